@@ -286,7 +286,7 @@ pub struct State {
     pub etcd_pid: Option<u32>,
     /// The settings with which that etcd was started.
     pub runs_with: Option<EtcdSettings>,
-    /// Whether that etcd was started because nobody answered, and not all others have been heard since.
+    /// Whether that etcd, or one before it, was started because nobody answered, and not all others have been heard since.
     pub unheard: bool,
     /// How often this keeper started etcd since it started itself.
     pub etcd_starts: u32,

@@ -64,7 +64,8 @@ impl Keeper {
         let state = &mut self.store.state;
         state.etcd_pid = Some(etcd.pid());
         state.runs_with = Some(order.etcd.clone());
-        state.unheard = look.decision.reason() == Reason::ColdStart;
+        // A quorum that answers now ends no search that is open: it may be one of old members.
+        state.unheard |= look.decision.reason() == Reason::ColdStart;
         // It reaches as far as it should: the right disk is back.
         state.held = None;
         state.etcd_starts = state.etcd_starts.saturating_add(1);

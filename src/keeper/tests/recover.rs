@@ -510,17 +510,37 @@ fn an_old_member_that_runs_alone_ends_once_it_hears_of_the_new_life() {
     assert_eq!(others[0].state().etcd_pid, None);
 }
 
+/// The cluster is recovered on `node`. The others come up earlier than it does, as after a power cut of all, and are a quorum.
+fn old_quorum(node: &mut Node, others: &mut [Node]) {
+    order(node, &recovery("survive", survivor(node)));
+    node.start_keeper();
+    node.wait_state("its record", |state| state.began.as_ref().is_some_and(|began| began.is_recorded));
+    node.power_off();
+    others.iter_mut().for_each(Node::start_keeper);
+    others.iter().for_each(Node::wait_ready);
+}
+
 #[test]
 fn a_quorum_of_old_members_ends_once_the_recovered_one_answers() {
     let bed = Bed::new();
     let (mut node, mut others) = last_of_three(&bed, &etcd_bin("etcd"));
-    order(&node, &recovery("survive", survivor(&node)));
+    old_quorum(&mut node, &mut others);
     node.start_keeper();
-    node.wait_state("its record", |state| state.began.as_ref().is_some_and(|began| began.is_recorded));
-    // They come up a moment earlier than it does, as after a power cut of all.
-    node.power_off();
-    others.iter_mut().for_each(Node::start_keeper);
-    others.iter().for_each(Node::wait_ready);
+    others.iter().for_each(|other| drop(other.wait_phase(Phase::Waiting, "Superseded")));
+}
+
+#[test]
+fn old_members_that_restart_beside_their_quorum_still_look_for_the_recovered_one() {
+    let bed = Bed::new();
+    let mut others = bed.voters(5, &etcd_bin("etcd"));
+    others.iter_mut().for_each(Node::power_off);
+    let mut node = others.remove(0);
+    old_quorum(&mut node, &mut others);
+    for other in &mut others {
+        other.stop_keeper();
+        other.start_keeper();
+        other.wait_ready();
+    }
     node.start_keeper();
     others.iter().for_each(|other| drop(other.wait_phase(Phase::Waiting, "Superseded")));
 }

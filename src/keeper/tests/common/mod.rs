@@ -233,11 +233,16 @@ impl Bed {
 
     /// Three voters of a new cluster, all with this etcd.
     pub fn three_voters(&self, etcd: &Path) -> Vec<Node> {
+        self.voters(3, etcd)
+    }
+
+    /// So many of them.
+    pub fn voters(&self, count: u8, etcd: &Path) -> Vec<Node> {
         let first = self.bootstrapped_with("cp1", etcd.to_owned());
         let through = first.client();
         let mut nodes = vec![first];
-        for name in ["cp2", "cp3"] {
-            let mut node = self.node(name);
+        for number in 2..=count {
+            let mut node = self.node(&format!("cp{number}"));
             node.etcd = etcd.to_owned();
             node.write_order();
             node.start_keeper();
