@@ -22,7 +22,7 @@ pub(crate) fn address(world: &World, seat: &SeatObject) -> Address {
     }
     // Where a member is listed its agent has to say that the address is gone.
     let is_gone = listed.is_none() || world.nodes[seat.node].agent_answers();
-    if is_gone { Address::Moved { to: url(&own) } } else { Address::Right }
+    if is_gone { Address::Moved { to: url(own) } } else { Address::Right }
 }
 
 /// MemberUpdate, and in the next pass the order: whoever does the one may die before the other.
@@ -51,7 +51,7 @@ pub(crate) fn readdress(world: &mut World, node: usize, member: Option<MemberId>
 pub(crate) fn turns(world: &mut World, node: usize) {
     let own = world.member_on(node);
     let is_well = |id: &MemberId| {
-        let at = world.raft.listed(*id).map(|m| host(&m.peer_url).to_owned());
+        let at = world.raft.listed(*id).map(|m| host(&m.peer_url));
         world.raft.runs(*id) && (0..world.nodes.len()).any(|n| Some(world.address(n)) == at)
     };
     let others = || world.raft.voters().filter(|id| Some(*id) != own);

@@ -73,7 +73,7 @@ pub(crate) fn found(world: &mut World, controller: &Controller, node: usize, see
 
 /// The keeper's part: one that is permitted to begins a cluster on an empty disk, once.
 pub(crate) fn begin(world: &mut World, node: usize) {
-    let (now, url) = (world.now, crate::world::url(&world.address(node)));
+    let (now, url) = (world.now, crate::world::url(world.address(node)));
     let Some(keeper) = world.nodes[node].keeper.as_mut() else { return };
     if keeper.founded.is_some() || keeper.data.is_some() || keeper.order.is_some() {
         return;

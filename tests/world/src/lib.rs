@@ -36,5 +36,8 @@ pub use execute::{Failure, Interrupt, execute};
 pub use observe::{Controller, Observation, Sight, observe};
 pub use world::{BOOT, Setup, World};
 
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// Milliseconds, on a clock that begins with the World.
 pub type Ms = u64;

@@ -65,17 +65,13 @@ impl Log {
     pub(crate) fn follow(&mut self, leader: &Self, budget: u64) {
         let agreed = self.agrees_up_to(leader);
         let until = leader.last_index().min(agreed.saturating_add(budget));
-        let mut copied = Vec::new();
+        self.0.clear();
         for (term, last) in &leader.0 {
-            if copied.last().is_some_and(|(_, l)| *l >= until) {
+            if self.last_index() >= until {
                 break;
             }
-            copied.push((*term, (*last).min(until)));
+            self.0.push((*term, (*last).min(until)));
         }
-        if until == 0 {
-            copied.clear();
-        }
-        self.0 = copied;
     }
 }
 

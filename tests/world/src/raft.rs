@@ -324,7 +324,7 @@ impl Raft {
     }
 
     fn publish_names(&mut self) {
-        if !self.works() {
+        if self.config.iter().all(|m| !m.name.is_empty()) || !self.works() {
             return;
         }
         // A learner serves nobody before it has the data; on a link of full speed that is soon enough not to matter here.

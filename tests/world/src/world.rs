@@ -1,6 +1,8 @@
 //! The World: everything there is, and how time passes. It holds no randomness: who drives it decides what happens when, so that the
 //! same history always ends in the same World, and a World can be cloned, compared and explored.
 
+use std::sync::LazyLock;
+
 use etcd_operator_plan::{MemberId, Snapshot, Spec, Tombstone, wait_ms};
 
 use crate::api::{Api, BootObject};
@@ -74,9 +76,13 @@ pub struct World {
     pub trace: Trace,
 }
 
+/// Both addresses of each node. Written once, as each tick compares them.
+static ADDRESSES: LazyLock<Vec<[String; 2]>> =
+    LazyLock::new(|| (0..=ELSEWHERE).map(|node| [0, 9].map(|net| format!("10.0.{net}.{}", node + 1))).collect());
+
 /// The other address that a node may have.
-fn moved_ip(node: usize) -> String {
-    format!("10.0.9.{}", node + 1)
+fn moved_ip(node: usize) -> &'static str {
+    &ADDRESSES[node][1]
 }
 
 impl World {
@@ -161,11 +167,11 @@ impl World {
     /// The peer URL of whoever is on a node.
     #[must_use]
     pub fn peer_url(&self, node: usize) -> String {
-        url(&self.address(node))
+        url(self.address(node))
     }
 
     /// Where a node is now.
-    pub(crate) fn address(&self, node: usize) -> String {
+    pub(crate) fn address(&self, node: usize) -> &'static str {
         let is_moved = self.nodes.get(node).is_some_and(|n| n.moved);
         if is_moved { moved_ip(node) } else { ip(node) }
     }
@@ -175,7 +181,7 @@ impl World {
     pub fn member_on(&self, node: usize) -> Option<MemberId> {
         // It may be listed at the address that its node has given up again.
         let hosts = [ip(node), moved_ip(node)];
-        let is_of = |m: &&crate::raft::Listed| m.id != BOOT && hosts.iter().any(|own| own == host(&m.peer_url));
+        let is_of = |m: &&crate::raft::Listed| m.id != BOOT && hosts.contains(&host(&m.peer_url));
         self.raft.config.iter().find(is_of).map(|m| m.id)
     }
 
@@ -243,10 +249,11 @@ pub(crate) fn url(ip: &str) -> String {
 
 /// `10.0.0.1` of `https://10.0.0.1:2380`.
 pub(crate) fn host(url: &str) -> &str {
-    url.trim_start_matches("https://").split(':').next().unwrap_or_default()
+    let address = url.strip_prefix("https://").unwrap_or(url);
+    &address[..address.bytes().position(|byte| byte == b':').unwrap_or(address.len())]
 }
 
 /// Internal IP of a node.
-pub(crate) fn ip(node: usize) -> String {
-    format!("10.0.0.{}", node + 1)
+pub(crate) fn ip(node: usize) -> &'static str {
+    &ADDRESSES[node][0]
 }

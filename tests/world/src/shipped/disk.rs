@@ -134,7 +134,7 @@ pub(crate) fn boot_node(world: &World) -> Option<usize> {
 
 /// Address of boot's machine.
 pub(crate) fn boot_ip(world: &World) -> String {
-    ip(boot_node(world).unwrap_or(ELSEWHERE))
+    ip(boot_node(world).unwrap_or(ELSEWHERE)).to_owned()
 }
 
 /// Where a member's clients reach it.
@@ -633,6 +633,6 @@ fn copy(from: &Path, to: &Path) -> std::io::Result<()> {
 fn boot_pod(node: usize) -> String {
     format!(
         "{{kind: Pod, apiVersion: v1, metadata: {{name: boot-etcd}}, spec: {{containers: [{{name: etcd, image: {REPOSITORY}:v{VERSION}, command: [etcd, --listen-client-urls=https://{}:12379, --data-dir=/data, --max-learners=9], volumeMounts: [{{name: d, mountPath: /data}}]}}], volumes: [{{name: d, hostPath: {{path: /var/lib/boot-etcd}}}}]}}}}",
-        ip(node)
+        ip(node).to_owned()
     )
 }

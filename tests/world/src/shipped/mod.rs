@@ -402,7 +402,7 @@ impl<'a> Stage<'a> {
             url.clone_into(&mut boot.peer_url);
         }
         if let Some((node, per_second, _)) = tale.slow {
-            world.raft.slow.insert(url(&ip(node)), per_second);
+            world.raft.slow.insert(url(ip(node)), per_second);
         }
         let mut disks = Disks::new(&world, tale.boot_is).expect("temporary files");
         // Today's refuse by themselves what the controller must not order.
@@ -750,7 +750,7 @@ impl<'a> Stage<'a> {
             if let Some((node, _, until)) = self.tale.slow
                 && world.now >= self.began.saturating_add(until)
             {
-                world.raft.slow.remove(&url(&ip(node)));
+                world.raft.slow.remove(&url(ip(node)));
             }
             if self.tale.boot_is != BootIs::AsSetUp {
                 self.machine.tick(&mut world);
