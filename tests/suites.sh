@@ -2,7 +2,8 @@
 # Runs the test suites one after the other, counts what each ran, and fails if one ran nothing.
 # usage: suites.sh test|soak
 #   TEST_SEED=N               seed of what is sampled (default: a new one, printed)
-#   SOAK_FIRST="moved filled"   scenarios that a soak plays first
+#   SOAK_FIRST="moved filled"   scenarios that a soak plays first (those that run alone: first of these)
+#   SOAK_LANES=N              beds that a soak runs side by side (default: one per core, if there are 5 GiB of memory for each)
 # A soak that was ended goes on where it was: what passed before with the very same sources, as far as its outcome depends on them, is not run
 # again, and says when it ran; with nothing changed beside what is committed. SOAK_ANEW=1 runs all of it.
 # The simulated World runs beside other suites and takes what CPU they leave: in a soak beside all, in `make test` not beside the scenarios.
@@ -13,6 +14,8 @@ export TEST_TIER=$tier
 export TEST_SEED=${TEST_SEED:-$(date +%s)}
 bed=${BED:?run this by make test or make soak}
 [ ! -e target/bed/state.json ] || { echo "a bed is up, which the scenarios would take away: make bed-down first" >&2; exit 1; }
+SOAK_LANES=${SOAK_LANES:-$(awk -v most="$(nproc)" '/^MemTotal/ {n = int($2 / 5 / 2^20); print (n < 1 ? 1 : n < most ? n : most)}' /proc/meminfo)}
+[[ $SOAK_LANES =~ ^[1-9][0-9]?$ ]] || { echo "SOAK_LANES=$SOAK_LANES: give a number of beds from 1 to 99" >&2; exit 1; }
 echo "tier $tier, TEST_SEED=$TEST_SEED"
 ETCD_BIN=$(tests/bed/go/build.sh etcd)
 KUBE_BIN=$(tests/bed/go/build.sh kubernetes)
@@ -30,17 +33,18 @@ if [ "$tier" = soak ]; then export WORLD_CASES=${WORLD_CASES:-3000}; fi
 export WORLD_SEED=${WORLD_SEED:-$TEST_SEED}
 
 log=$(mktemp -d)
-beside=
+beside= lanes=() has_lanes=
+# A cgroup (v1, else v2) whose processes get a core only while nobody else wants it.
+idle=/sys/fs/cgroup/cpu/etcd-operator-idle
+[ -d "${idle%/*}" ] || idle=/sys/fs/cgroup/etcd-operator-idle
 clean_up() {
-    if [ -n "$beside" ]; then
-        kill "$beside" 2>/dev/null || true
-        # What runs at the lowest priority has a session of its own.
-        [ ! -e "$log/lowest" ] || kill -- "-$(cat "$log/lowest")" 2>/dev/null || true
-        wait "$beside" || true
-    fi
-    rm -rf "$log"
+    kill $beside "${lanes[@]}" 2>/dev/null || true
+    # What runs at the lowest priority has a session of its own.
+    [ ! -e "$log/lowest" ] || kill -- "-$(cat "$log/lowest")" 2>/dev/null || true
     # Left by a scenario that was ended from outside.
-    [ ! -e target/bed/state.json ] || "$bed" down || true
+    if [ -n "$has_lanes" ] || [ -e target/bed/state.json ]; then "$bed" down || true; fi
+    for _ in {1..50}; do [ ! -d "$idle" ] || rmdir "$idle" 2>/dev/null || sleep 0.1; done
+    rm -rf "$log"
 }
 trap clean_up EXIT
 trap 'exit 130' INT TERM
@@ -102,10 +106,11 @@ passed_before() {
     printf '%s\t0\t%-24s %4d passed  0 failed  %4d s  at %s%s\n' "$passed" "$1" "$passed" "$seconds" "$when" "$before" >>"$log/results"
 }
 
-# command…: with what CPU the others leave. The kernel may share it out by session first, whatever nice says.
+# cargo test…: its tests get what CPU the others leave. Not so cargo itself, for whose locks others wait.
 lowest() {
     local code=0
-    setsid --wait bash -c 'echo $$ >"$0"; echo 19 2>/dev/null >/proc/self/autogroup; exec nice -n 19 "$@"' "$log/lowest" "$@" || code=$?
+    env "CARGO_TARGET_$(rustc --print host-tuple | tr a-z- A-Z_)_RUNNER=tests/idle.sh $idle" \
+        setsid --wait bash -c 'echo $$ >"$0"; exec "$@"' "$log/lowest" "$@" || code=$?
     rm -f "$log/lowest"
     return $code
 }
@@ -154,14 +159,32 @@ check crds crds_are_current
 check alerts tests/monitoring.sh
 suite unit "${all[@]}" --lib --bins
 suite docs "${all[@]}" --test docs
-# With the optimisation of the image on the bed: ten times as fast.
-world=(cargo test --locked -q --profile bed -p etcd-operator-world)
-parts=(--lib --test properties --test red_cases --test scenarios)
+# Ten times as fast as a debug build. The soak's profile is faster still, but takes longer to build than a sample runs.
+profile=$([ "$tier" = soak ] && echo soak || echo bed)
+optimised=("${all[@]}" --profile "$profile")
+parts=(--test properties --test red_cases --test scenarios)
 
-# One by one: where they are ended there is less to run again.
-scenario() { suite "$1" "${all[@]}" --test "$1" -- --test-threads=1 --nocapture; }
+# number, name…: plays those of these scenarios that no other lane has taken, each a suite: where they are ended there is less to run again.
+lane() {
+    local name
+    for name in "${@:2}"; do
+        mkdir "$log/$name.taken" 2>/dev/null || continue
+        suite "$name" "$bed" lane "$1" -- "${optimised[@]}" --test "$name" -- --test-threads=1 --nocapture
+    done
+}
 
-tales=("${world[@]}" --test shipped --)
+# count, name…: plays these scenarios, on so many beds at a time.
+side_by_side() {
+    local number pid
+    for ((number = 1; number <= $1; number++)); do
+        lane "$number" "${@:2}" > >(sed -u "s/^/lane $number: /") 2>&1 </dev/null &
+        lanes+=($!)
+    done
+    for pid in "${lanes[@]}"; do wait "$pid"; done
+    lanes=()
+}
+
+tales=("${optimised[@]}" --test shipped --)
 # Fails if there are none: without a name all would be played, or nothing.
 names_of_tales() { "${tales[@]}" --list --format terse | sed -n 's/: test$//p' | grep .; }
 
@@ -169,40 +192,39 @@ names_of_tales() { "${tales[@]}" --list --format terse | sed -n 's/: test$//p' |
 play_beside() {
     local tale names
     if [ "$tier" = test ]; then
-        suite world lowest "${world[@]}" "${parts[@]}" --test model
+        suite world lowest "${optimised[@]}" "${parts[@]}" --test model
         names=$(names_of_tales | shuf -n "$TALES" --random-source=<(yes "$TEST_SEED"))
         suite tales lowest "${tales[@]}" --exact $names
         return
     fi
     # Two faults, of a pivot to 3 a slice of them (make model: all).
-    suite model lowest env WORLD_ALL=1 "${world[@]}" --test model -- --nocapture
+    suite model lowest env WORLD_ALL=1 "${optimised[@]}" --test model -- --nocapture
     # Group by group, for the same reason as the scenarios.
     names=$(names_of_tales)
     for tale in $names; do suite "$tale" lowest env WORLD_ALL=1 "${tales[@]}" --exact "$tale" --nocapture; done
-    suite world lowest "${world[@]}" "${parts[@]}"
+    suite world lowest "${optimised[@]}" "${parts[@]}"
 }
 
-# name: a scenario that was not asked for first.
-later() { [[ " ${SOAK_FIRST:-} " = *" $1 "* ]] || scenario "$1"; }
-
+# target…: built with the World's tests, before anything runs that the build would slow down.
 begin_beside() {
-    # Built before: a scenario builds the image in the same place.
-    "${world[@]}" --tests --no-run
+    cargo build --locked --workspace --profile "$profile" $(of tests/world) "$@"
     play_beside > >(sed -u 's/^/beside: /') 2>&1 </dev/null &
     beside=$!
 }
 
 if [ "$tier" = soak ]; then
-    for name in ${SOAK_FIRST:-}; do scenario "$name"; done
-    # With nothing beside them: pivots that must lose nothing, also while the leadership moves, and what is measured beside the same by hand.
-    alone="old_api_server upgraded pivot_elsewhere pivot_to_three beside_by_hand"
-    for name in $alone; do later "$name"; done
-    begin_beside
+    begin_beside --bin bed $(of tests/scenarios)
+    has_lanes=1
+    "$bed" prepare-lanes
+    # With no other bed beside them: pivots that must lose nothing, also while the leadership moves, and what is measured.
+    alone=(old_api_server upgraded pivot_elsewhere pivot_to_three beside_by_hand many)
+    # First, so that the lanes end at about the same time.
+    longest=(dies_in_its_calls cut_while_restored rolled_out restored at_each_phase scaled_and_healed)
+    names=$(basename -s .rs ${SOAK_FIRST:-} "${longest[@]}" tests/scenarios/tests/*.rs)
+    side_by_side "$SOAK_LANES" $(grep -vxFf <(printf '%s\n' "${alone[@]}") <<<"$names")
+    side_by_side 1 $names
+    "$bed" down
     suite bed "${all[@]}" --no-fail-fast --features etcd-operator-bed/machine $(of tests/bed) -- --test-threads=1 --nocapture
-    for file in tests/scenarios/tests/*.rs; do
-        name=$(basename "$file" .rs)
-        [[ " $alone " = *" $name "* ]] || later "$name"
-    done
 else
     suite scenarios "${all[@]}" --no-fail-fast $(of tests/scenarios) -- --test-threads=1 --nocapture
     begin_beside

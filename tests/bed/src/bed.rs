@@ -433,7 +433,7 @@ pub(crate) fn clean_machine() -> Result<()> {
 
 /// Takes away a bed's own files: only names that the bed made.
 pub(crate) fn remove_files(dir: &Path) -> Result<()> {
-    for name in ["nodes", "pki", "kubectl-cache", "shared"] {
+    for name in ["nodes", "pki", "kubectl-cache", "shared", "lanes"] {
         let path = dir.join(name);
         if path.exists() {
             fs::remove_dir_all(&path).at(&path)?;

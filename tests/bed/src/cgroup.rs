@@ -55,29 +55,32 @@ fn parse(mounts: &str) -> Vec<Hierarchy> {
     if v1.is_empty() { v2 } else { v1 }
 }
 
+/// The cgroup above all of this bed's, in each hierarchy.
+fn prefix() -> PathBuf {
+    [PREFIX.to_owned()].into_iter().chain(crate::lane::own()).collect()
+}
+
 /// Makes the cgroup `<prefix>/<name>` in each hierarchy.
 ///
 /// # Errors
 /// The folder or file that refused.
 pub fn create(name: &str) -> Result<()> {
     for h in hierarchies()? {
-        let parent = h.mount.join(PREFIX);
-        let own = parent.join(name);
-        fs::create_dir_all(&own).at(&own)?;
-        if h.options.is_none() {
-            for dir in [&h.mount, &parent] {
-                enable_controllers(dir)?;
+        let mut above = h.mount;
+        for part in &prefix().join(name) {
+            let dir = above.join(part);
+            fs::create_dir_all(&dir).at(&dir)?;
+            if h.options.is_none() {
+                enable_controllers(&above)?;
             }
-        }
-        // v1's cpuset is empty at first, and nothing may join an empty one.
-        for file in ["cpuset.cpus", "cpuset.mems"] {
-            for dir in [&parent, &own] {
-                let path = dir.join(file);
-                let above = dir.parent().map(|d| d.join(file)).unwrap_or_default();
-                if h.options.is_some() && path.exists() {
-                    fs::write(&path, fs::read(&above).at(&above)?).at(&path)?;
+            // v1's cpuset is empty at first, and nothing may join an empty one.
+            for file in ["cpuset.cpus", "cpuset.mems"] {
+                let (from, to) = (above.join(file), dir.join(file));
+                if h.options.is_some() && to.exists() {
+                    fs::write(&to, fs::read(&from).at(&from)?).at(&to)?;
                 }
             }
+            above = dir;
         }
     }
     Ok(())
@@ -100,7 +103,7 @@ pub fn enable_controllers(dir: &Path) -> Result<()> {
 /// If the kernel refuses.
 pub fn join(name: &str, pid: u32) -> Result<()> {
     for h in hierarchies()? {
-        let procs = h.mount.join(PREFIX).join(name).join("cgroup.procs");
+        let procs = h.mount.join(prefix()).join(name).join("cgroup.procs");
         fs::write(&procs, pid.to_string()).at(&procs)?;
     }
     Ok(())
@@ -139,7 +142,7 @@ fn processes(relative: &Path) -> BTreeSet<i32> {
 /// # Errors
 /// If a process does not die or a cgroup cannot be removed in 10 s.
 pub fn destroy(name: Option<&str>) -> Result<()> {
-    let relative = name.map_or_else(|| PathBuf::from(PREFIX), |name| Path::new(PREFIX).join(name));
+    let relative = name.map_or_else(prefix, |name| prefix().join(name));
     let started = Instant::now();
     loop {
         for pid in processes(&relative) {

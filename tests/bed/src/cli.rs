@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use etcd_operator_bed::faults::{self, Direction, Process, Signal};
 use etcd_operator_bed::layout::Node;
-use etcd_operator_bed::{ApiServerEtcd, Bed, Error, Layout, Options, Result, State, cmd, down, node, node_init};
+use etcd_operator_bed::{ApiServerEtcd, Bed, Error, Layout, Options, Result, State, cmd, down, lane, node, node_init};
 
 /// A real Kubernetes control plane on one Linux machine.
 #[derive(Parser)]
@@ -107,6 +107,16 @@ enum Verb {
     Thaw {
         /// Name of the copy
         name: String,
+    },
+    /// Build all that scenarios need, and make the machine ready for lanes; `down` ends them all
+    PrepareLanes,
+    /// Run a command where it can have a bed of its own, beside those of other lanes
+    Lane {
+        /// Which lane; each is for one command at a time
+        number: u8,
+        /// Command and arguments
+        #[arg(last = true, required = true)]
+        command: Vec<String>,
     },
     #[command(hide = true)]
     NodeLaunch { node: String },
@@ -215,6 +225,8 @@ pub fn run(arguments: &Arguments) -> Result<ExitCode> {
             cmd::catch_signals()?;
             Bed::thaw(layout, name).map(|_| ())
         }
+        Verb::PrepareLanes => lane::prepare(&layout),
+        Verb::Lane { number, command } => lane::enter(&layout, *number, command),
         Verb::NodeLaunch { node } => node::launch(&layout, &State::load(&layout)?.options.node(node)?),
         Verb::NodeInit { node } => {
             let options = State::load(&layout)?.options;

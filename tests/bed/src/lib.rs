@@ -16,6 +16,7 @@ mod freeze;
 mod handover;
 mod images;
 mod install;
+pub mod lane;
 pub mod layout;
 pub mod lb;
 pub mod manifests;

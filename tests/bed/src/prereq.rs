@@ -154,6 +154,10 @@ const SYSCTLS: [&str; 8] = [
 /// # Errors
 /// If one cannot be written.
 pub fn raise_sysctls() -> Result<()> {
+    // It would put them back under the other lanes.
+    if crate::lane::own().is_some() {
+        return Ok(());
+    }
     let saved: std::collections::BTreeMap<_, _> = SYSCTLS
         .iter()
         .filter_map(|name| Some((*name, std::fs::read_to_string(Path::new("/proc/sys").join(name)).ok()?)))
