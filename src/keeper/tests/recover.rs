@@ -5,13 +5,12 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use crate::common::{self, Bed, Node, copy_dir, etcd_bin, other_etcd, plain_flags, port, wait_for, wait_long};
+use crate::common::{Bed, Node, copy_dir, etcd_bin, other_etcd, plain_flags, port, wait_for, wait_long};
 use etcd_operator_etcd::client::{EtcdClient, Tls};
 use etcd_operator_etcd::wal::{self, DataDir, Reach};
 use etcd_operator_keeper::binary::boot_id;
 use etcd_operator_keeper::contract::{FORMAT, OneShot, Phase, Recovery, RecoveryState, RecoveryStep, Run, Source, State};
 use etcd_operator_keeper::lineage::{KEY, Record};
-use rustix::process::Signal;
 use serde_json::json;
 
 pub(crate) fn recovery(id: &str, from: Source) -> Recovery {
@@ -586,10 +585,7 @@ fn a_power_cut_at_any_moment_leaves_a_node_of_the_old_life_or_of_the_new() {
             node.start_keeper();
             random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
             std::thread::sleep(Duration::from_millis((random >> 33) % 2_500));
-            // With all that it has started: a copy of etcd, or etcdutl.
-            let children = children(node.keeper_pid());
             node.power_off();
-            children.into_iter().for_each(|pid| common::kill(pid, Signal::KILL));
             let owner = wal::classify(&node.data_dir()).unwrap();
             println!("cut {cut}: {:?}, {owner:?}", node.state().recovery.map(|r| (r.step, r.message)));
         }
@@ -626,9 +622,7 @@ fn a_power_cut_at_any_moment_of_a_restore_leaves_the_old_data_or_the_new() {
         order(&node, &Recovery { lineage, while_it_serves: true, ..recovery(&id, Source::Snapshot) });
         random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         std::thread::sleep(Duration::from_millis((random >> 33) % 2_500));
-        let children = children(node.keeper_pid());
         node.power_off();
-        children.into_iter().for_each(|pid| common::kill(pid, Signal::KILL));
         println!("cut {cut}: {:?}", node.state().recovery.map(|r| (r.id, r.step, r.message)));
         node.start_keeper();
         wait_step(&node, &id, RecoveryStep::Done);
@@ -687,12 +681,6 @@ fn a_power_cut_between_the_old_data_and_the_new_goes_on_to_the_new() {
     fs::rename(&aside, node.data_dir()).unwrap();
     wait_step(&node, "switch", RecoveryStep::Done);
     node.wait_ready();
-}
-
-/// PIDs of a process's children.
-fn children(pid: u32) -> Vec<u32> {
-    let text = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap_or_default();
-    text.split_whitespace().filter_map(|pid| pid.parse().ok()).collect()
 }
 
 #[test]

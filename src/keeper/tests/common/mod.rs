@@ -6,6 +6,7 @@ pub mod pki;
 pub mod plain;
 
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -509,16 +510,19 @@ impl Node {
         }
     }
 
-    /// As when a container dies: the keeper and its etcd at once.
+    /// As when a container dies: the keeper and all that it has started at once, also an etcd that its state does not name yet.
     pub fn power_off(&mut self) {
-        let etcd = self.state().etcd_pid;
+        let mut started: BTreeSet<u32> =
+            self.state().etcd_pid.into_iter().filter(|pid| is_etcd(*pid, &self.paths.data)).collect();
         if let Some(mut keeper) = self.keeper.take() {
+            kill(keeper.id(), Signal::STOP);
+            started.extend(children(keeper.id()));
             let _ = keeper.kill();
             let _ = keeper.wait();
         }
-        if let Some(etcd) = etcd.filter(|pid| is_etcd(*pid, &self.paths.data)) {
-            kill(etcd, Signal::KILL);
-            wait_for("etcd's end", String::new, || (!is_etcd(etcd, &self.paths.data)).then_some(()));
+        for pid in started {
+            kill(pid, Signal::KILL);
+            wait_for("etcd's end", String::new, || (!is_etcd(pid, &self.paths.data)).then_some(()));
         }
     }
 
@@ -549,6 +553,12 @@ impl Drop for Node {
 pub fn kill(pid: u32, signal: Signal) {
     let pid = Pid::from_raw(i32::try_from(pid).unwrap()).unwrap();
     let _ = kill_process(pid, signal);
+}
+
+/// PIDs of a process's children.
+fn children(pid: u32) -> Vec<u32> {
+    let found = Command::new("pgrep").args(["--parent", &pid.to_string()]).output().unwrap();
+    String::from_utf8(found.stdout).unwrap().lines().map(|pid| pid.parse().unwrap()).collect()
 }
 
 /// Whether this process is the etcd on this data: a PID may have been given to another.
