@@ -2,7 +2,7 @@
 # Runs the test suites one after the other, counts what each ran, and fails if one ran nothing.
 # usage: suites.sh test|soak
 #   TEST_SEED=N               seed of what is sampled (default: a new one, printed)
-#   SOAK_FIRST="moved filled"   scenarios that a soak plays first, each among those that need as much of the machine
+#   SOAK_FIRST="moved filled"   scenarios that a soak plays first, with no other bed beside them
 #   SOAK_LANES=N              beds that a soak runs side by side (default: one per core, if there are 5 GiB of memory for each)
 # A soak that was ended goes on where it was: what passed before with the very same sources, as far as its outcome depends on them, is not run
 # again, and says when it ran; with nothing changed beside what is committed. SOAK_ANEW=1 runs all of it.
@@ -218,11 +218,12 @@ if [ "$tier" = soak ]; then
     "$bed" prepare-lanes
     # First, so that the lanes end at about the same time.
     longest=(dies_in_its_calls cut_while_restored rolled_out restored at_each_phase scaled_and_healed)
-    names=$(basename -s .rs ${SOAK_FIRST:-} "${longest[@]}" tests/scenarios/tests/*.rs)
+    names=$(basename -s .rs "${longest[@]}" tests/scenarios/tests/*.rs)
     # With no other bed beside them: pivots that must lose nothing, also while the leadership moves, and what is measured.
     alone=$(printf '%s\n' old_api_server upgraded pivot_elsewhere pivot_to_three beside_by_hand many)
     # Where no write may fail a bed needs two cores: with one its API server falls behind the witness at times.
     strict=$(grep -lE 'assert_(clean|unharmed)' tests/scenarios/tests/*.rs | xargs basename -s .rs)
+    side_by_side 1 ${SOAK_FIRST:-}
     side_by_side "$SOAK_LANES" $(grep -vxF -e "$alone" -e "$strict" <<<"$names")
     side_by_side $((SOAK_LANES / 2)) $(grep -vxF -e "$alone" <<<"$names")
     side_by_side 1 $names
