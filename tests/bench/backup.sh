@@ -1,12 +1,13 @@
 #!/usr/bin/env bash
 # `etcd-operator snapshot save` beside the same by hand: `etcdctl snapshot save`, `zstd` with the same level and one thread, fsync. Ours also reads what it
 # wrote to its end. Then `snapshot restore` of that beside `zstd -d` and `etcdutl snapshot restore`. Alternating, the median of RUNS=3, on a database of GB=4.
-# Prints times, their ratio, and the largest resident set of ours; and how long etcd took for a write while it was backed up, beside a quiet time.
+# Prints times, their ratio, and the largest resident set of ours; and how long an API server took for a write while its etcd was backed up, beside a quiet time.
 # usage: backup.sh (by `make bench-backup`)
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 gb=${GB:-4} runs=${RUNS:-3}
 etcd_bin=$(tests/bed/go/build.sh etcd)
+kube_bin=$(tests/bed/go/build.sh kubernetes)
 echo "building the operator as it is shipped ..."
 cargo build --locked -q --release -p etcd-operator
 operator=${CARGO_TARGET_DIR:-target}/release/etcd-operator
@@ -14,13 +15,13 @@ dir=$(mktemp -d)
 # The database, a plain snapshot, one that is restored, and what is compressed.
 free=$(df --output=avail -BG "$dir" | tail -1 | tr -dc 0-9)
 [ "$free" -ge $((gb * 5)) ] || { echo "$dir has $free GB free, and $((gb * 5)) are needed: another TMPDIR, or GB=1" >&2; rmdir "$dir"; exit 1; }
-etcd=
-clean_up() { [ -z "$etcd" ] || { kill "$etcd" 2> /dev/null || true; wait "$etcd" 2> /dev/null || true; }; rm -rf "$dir"; }
+etcd= api=
+clean_up() { for pid in $api $etcd; do { kill -KILL "$pid" && wait "$pid"; } 2> /dev/null || true; done; rm -rf "$dir"; }
 trap clean_up EXIT
 trap 'exit 130' INT TERM
 
 cd "$dir"
-openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout ca.key -out ca.crt -subj /CN=bench -days 1 2> /dev/null
+openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout ca.key -out ca.crt -subj /CN=bench-ca -days 1 2> /dev/null
 openssl req -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout tls.key -out tls.csr -subj /CN=bench 2> /dev/null
 openssl x509 -req -in tls.csr -CA ca.crt -CAkey ca.key -CAcreateserial -days 1 -out tls.crt \
     -extfile <(printf 'subjectAltName=IP:127.0.0.1\nextendedKeyUsage=serverAuth,clientAuth') 2> /dev/null
@@ -29,7 +30,7 @@ url=https://127.0.0.1:$port
 "$etcd_bin/etcd" --data-dir=data --listen-client-urls="$url" --advertise-client-urls="$url" --listen-peer-urls="http://127.0.0.1:$((port + 1))" \
     --initial-advertise-peer-urls="http://127.0.0.1:$((port + 1))" --initial-cluster="default=http://127.0.0.1:$((port + 1))" \
     --cert-file=tls.crt --key-file=tls.key --trusted-ca-file=ca.crt --client-cert-auth --quota-backend-bytes=$((8 << 30)) \
-    --unsafe-no-fsync --snapshot-count=200 > etcd.log 2>&1 &
+    --snapshot-count=200 > etcd.log 2>&1 &
 etcd=$!
 ctl() { "$etcd_bin/etcdctl" --endpoints="$url" --cacert=ca.crt --cert=tls.crt --key=tls.key --command-timeout=30s "$@"; }
 until ctl endpoint health > /dev/null 2>&1; do sleep 0.2; kill -0 "$etcd" || { cat etcd.log >&2; exit 1; }; done
@@ -59,24 +60,20 @@ by_hand_restore() {
     sync -f restored
     rm plain.db
 }
-ours_restore() { "$operator" snapshot restore ours/*.db.zst restored --etcdutl "$etcd_bin/etcdutl" > /dev/null; sync -f restored; }
-# Writes one after the other for as long as a command takes; the 99th percentile of their times.
-p99_during() {
-    "$@" &
-    local running=$! began
-    : > writes
-    while kill -0 "$running" 2> /dev/null; do
-        began=$(now)
-        ctl put probe value > /dev/null
-        echo $(($(now) - began)) >> writes
-    done
-    wait "$running"
-    sort -n writes | awk '{a[NR] = $1} END {print a[int(NR * 0.99 + 0.5)]}'
-}
+# `time` would count etcdutl's memory as ours.
+cat > etcdutl << EOF
+#!/bin/sh
+awk '/^VmHWM/ {print \$2}' /proc/\$PPID/status >> rss_restore
+exec "$etcd_bin/etcdutl" "\$@"
+EOF
+chmod +x etcdutl
+ours_restore() { "$operator" snapshot restore ours/*.db.zst restored --etcdutl ./etcdutl > /dev/null; sync -f restored; }
 for ((run = 1; run <= runs; run++)); do
     for what in by_hand ours by_hand_restore ours_restore; do
         case $what in by_hand) rm -rf hand.db hand.db.zst ;; ours) rm -rf ours ;; esac
         rm -rf restored
+        # Nobody pays for what the one before has left to the disk.
+        sync -f .
         began=$(now)
         "$what"
         echo $(($(now) - began)) >> "$what.ms"
@@ -92,6 +89,31 @@ beside() {
 cat saved
 beside "" "backup, ours with its proof"
 beside _restore "restore"
-echo "largest resident set of the backup: $(($(sort -n rss | tail -1) / 1024)) MiB"
-rm -rf ours
-echo "99th percentile of a write by etcdctl: $(p99_during sleep 20) ms in quiet, $(p99_during ours) ms during a backup"
+largest() { echo "$(($(sort -n "$1" | tail -1) / 1024)) MiB"; }
+echo "largest resident set of ours: $(largest rss) in a backup, $(largest rss_restore) in a restore"
+rm -rf ours restored
+sync -f .
+
+echo "starting an API server on this etcd ..."
+token=$(openssl rand -hex 16) api_url=https://127.0.0.1:$((port + 2))
+echo "$token,bench,bench,system:masters" > tokens
+"$kube_bin/kube-apiserver" --etcd-servers="$url" --etcd-cafile=ca.crt --etcd-certfile=tls.crt --etcd-keyfile=tls.key \
+    --bind-address=127.0.0.1 --advertise-address=127.0.0.1 --endpoint-reconciler-type=none --secure-port=$((port + 2)) \
+    --tls-cert-file=tls.crt --tls-private-key-file=tls.key --token-auth-file=tokens \
+    --service-account-issuer=bench --service-account-key-file=tls.crt --service-account-signing-key-file=tls.key > api.log 2>&1 &
+api=$!
+ask() { curl -sS --fail --fail-early --max-time 30 --noproxy '*' --cacert ca.crt --oauth2-bearer "$token" "$@"; }
+until ask "$api_url"/{readyz,api/v1/namespaces/default} > /dev/null 2>&1; do sleep 0.2; kill -0 "$api" || { cat api.log >&2; exit 1; }; done
+# when, command…: up to 50 writes per second, one after the other, for as long as the command takes.
+writes_during() {
+    "${@:2}" &
+    local running=$!
+    while kill -0 "$running" 2> /dev/null; do
+        ask --rate 50/s --json '{"metadata": {"generateName": "probe-"}}' -o /dev/null -w '%{time_total}\n' \
+            "$api_url/api/v1/namespaces/default/configmaps?n=[1-50]"
+    done > writes
+    wait "$running"
+    sort -n writes | awk -v when="$1" '{ms[NR] = $1 * 1000} END {printf "%d writes to the API %s: p99 %.0f ms, the longest %.0f ms\n", NR, when, ms[int(NR * 0.99 + 0.5)], ms[NR]}'
+}
+writes_during "in quiet" sleep 20
+writes_during "during a backup" ours
