@@ -67,7 +67,8 @@ sourced() {
     local but='^src/.*(_tests[.]rs$|/tests[.]rs$|/tests/|/tables/)'
     if [ -e "tests/scenarios/tests/$1.rs" ]; then
         sources=("${all[@]}" tests/scenarios/src "tests/scenarios/tests/$1.rs" tests/scenarios/*.sh tests/scenarios/Cargo.toml)
-        sources+=(tests/bench/by-hand.sh docs/runbooks.md)
+        sources+=(docs/runbooks.md)
+        ! grep -qE '\b(run_)?by_hand\b' "tests/scenarios/tests/$1.rs" || sources+=(tests/bench/by-hand.sh)
     elif [ "$1" = world ]; then
         sources=("${build[@]}" tests/world)
     elif [ "$1" = model ]; then

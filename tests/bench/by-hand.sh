@@ -66,6 +66,15 @@ insist() {
         sleep 0.1
     done
 }
+# endpoint, add|promote|remove, argument…: one that timed out may have been made all the same, and etcd then refuses the next try.
+member() {
+    local said
+    ! said=$(ctl "$1" member "${@:2}" 2>&1) || return 0
+    case $2:$said in
+        add:*"already exist"* | promote:*"can only promote a learner member" | remove:*"member not found") ;;
+        *) echo "$said" >&2; return 1 ;;
+    esac
+}
 member_id() { ctl "$1" member list -w simple | awk -F', ' -v url="$2" '$4 == url {print $1}'; }
 
 certificates() { # node: server and peer certificate from the CA that boot trusts
@@ -80,7 +89,7 @@ certificates() { # node: server and peer certificate from the CA that boot trust
 }
 
 add_learner() { # node
-    insist ctl "$home" member add "$1-1" --learner --peer-urls "$(peer_url "$1")"
+    insist member "$home" add "$1-1" --learner --peer-urls "$(peer_url "$1")"
     step added "\"node\":\"$1\""
 }
 
@@ -124,7 +133,7 @@ wait_started() { # node. Often 7 s: joining by snapshot loses etcd's first propo
 listening() { [ -n "$(in_netns "$1" ss -Hltn "( sport = :$2 )")" ] || { echo "nothing listens on port $2 of $1" >&2; return 1; }; }
 
 promote() { # node: etcd itself refuses while the learner is behind
-    insist ctl "$home" member promote "$(member_id "$home" "$(peer_url "$1")")"
+    insist member "$home" promote "$(member_id "$home" "$(peer_url "$1")")"
     step promoted "\"node\":\"$1\""
 }
 
@@ -196,7 +205,7 @@ join() { # node
 leave() { # node. Removed first, then stopped, as kubeadm does; the lead goes elsewhere before.
     local id; id=$(member_id "$home" "$(peer_url "$1")")
     ctl "$(url "$1")" move-leader "$(member_id "$home" "${home%:*}:2380")" > /dev/null 2>&1 || true
-    insist ctl "$home" member remove "$id"
+    insist member "$home" remove "$id"
     step removed "\"node\":\"$1\""
     stop_member "$1"
 }
@@ -226,7 +235,7 @@ replace() {
     for node in "${seats[@]}"; do [ "$node" = "$lost" ] || home=$(url "$node"); done
     # Before the kubelet starts it again: with an empty log under its old ID it would harm the others.
     rm -f "$(manifests "$lost")/etcd-by-hand.yaml"
-    insist ctl "$home" member remove "$(member_id "$home" "$(peer_url "$lost")")"
+    insist member "$home" remove "$(member_id "$home" "$(peer_url "$lost")")"
     step removed "\"node\":\"$lost\""
     stop_member "$lost"
     join "$lost"
@@ -263,12 +272,12 @@ if [ "${BLUNT:-}" = 1 ]; then
     kill -KILL "$pid"
     mv "$(manifests "$boot_node")/boot-etcd.yaml" "$bed/nodes/$boot_node/etc/kubernetes/boot-etcd.yaml.away"
     step boot-killed
-    insist ctl "$rest" member remove "$boot_id"
+    insist member "$rest" remove "$boot_id"
     step boot-removed
 else
     kill -TERM "$pid"
     step boot-signalled
-    insist ctl "$rest" member remove "$boot_id"
+    insist member "$rest" remove "$boot_id"
     step boot-removed
     mv "$(manifests "$boot_node")/boot-etcd.yaml" "$bed/nodes/$boot_node/etc/kubernetes/boot-etcd.yaml.away"
     sleep 0.3
