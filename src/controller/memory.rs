@@ -40,8 +40,8 @@ pub(crate) struct Memory {
     pub(crate) clients: HashMap<String, Arc<dyn Endpoint>>,
     /// When no other EtcdCluster was seen to be the datastore's (ms).
     pub(crate) alone_ms: Option<u64>,
-    /// Nodes, and when they were read (ms).
-    pub(crate) nodes: Option<(u64, Vec<Node>)>,
+    /// When the Nodes were read (ms), after which generation of the EtcdCluster, and what they were.
+    pub(crate) nodes: Option<(u64, Option<i64>, Vec<Node>)>,
     /// Lag of each member: when, and how much; the newest two samples.
     pub(crate) lags: HashMap<u64, Vec<(u64, u64)>>,
     /// Since when each member has answered without a break (ms).

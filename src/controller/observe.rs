@@ -168,7 +168,7 @@ pub(crate) async fn observe(context: &Context, name: &str, memory: &mut Memory) 
     let list =
         context.members().list(&ListParams::default().labels(&selector)).await.map_err(api_error("listing EtcdMembers"))?;
     let now_ms = clock::now_ms();
-    let all_nodes = nodes(context, memory, now_ms).await?;
+    let all_nodes = nodes(context, memory, cluster.metadata.generation, now_ms).await?;
     let status = cluster.status.clone().unwrap_or_default();
     let boot_ip = cluster.spec.self_hosted.as_ref().and_then(|s| {
         members::address(&s.boot_member_client_endpoint).rsplit_once(':').and_then(|(ip, _)| ip.parse::<IpAddr>().ok())
@@ -236,8 +236,15 @@ pub(crate) async fn observe(context: &Context, name: &str, memory: &mut Memory) 
 /// As kubectl does.
 const NODES_PER_PAGE: u32 = 500;
 
-async fn nodes(context: &Context, memory: &mut Memory, now_ms: u64) -> Result<Vec<Node>, ControllerError> {
-    if let Some((at, nodes)) = &memory.nodes
+/// Never older than the spec: whoever cordons a node and then scales means both.
+async fn nodes(
+    context: &Context,
+    memory: &mut Memory,
+    generation: Option<i64>,
+    now_ms: u64,
+) -> Result<Vec<Node>, ControllerError> {
+    if let Some((at, after, nodes)) = &memory.nodes
+        && *after == generation
         && now_ms.saturating_sub(*at) < NODES_FRESH_MS
     {
         return Ok(nodes.clone());
@@ -256,7 +263,7 @@ async fn nodes(context: &Context, memory: &mut Memory, now_ms: u64) -> Result<Ve
             None => break,
         }
     }
-    memory.nodes = Some((now_ms, nodes.clone()));
+    memory.nodes = Some((now_ms, generation, nodes.clone()));
     Ok(nodes)
 }
 
