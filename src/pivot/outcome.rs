@@ -9,6 +9,8 @@ use crate::clock::Instant;
 
 /// How long a hold must last before it counts: one that passes by itself is no outcome.
 const HOLD_COUNTS_AFTER: Duration = Duration::from_secs(5);
+/// The same for nodes. A kubelet that starts may say NotReady first, and reports every 10 s (its `nodeStatusUpdateFrequency`).
+const WANT_OF_NODES_COUNTS_AFTER: Duration = Duration::from_secs(30);
 /// The same for a datastore that does not answer.
 const SILENCE_COUNTS_AFTER: Duration = Duration::from_secs(60);
 
@@ -99,7 +101,7 @@ impl Judge {
             }
             _ => {}
         }
-        self.held(&status.reason, &status.message)
+        self.held(&status.reason, &status.message, crate::clock::instant())
     }
 
     /// Whether boot is out.
@@ -113,12 +115,11 @@ impl Judge {
         pivot.boot_removed.is_some() || pivot.phase == "RemovingBoot"
     }
 
-    fn held(&mut self, reason: &str, message: &str) -> Option<End> {
+    fn held(&mut self, reason: &str, message: &str, now: Instant) -> Option<End> {
         let Some(hold) = HoldReason::ALL.iter().find(|r| r.as_str() == reason) else {
             self.held = None;
             return None;
         };
-        let now = crate::clock::instant();
         let since = match &self.held {
             Some((known, since)) if known == reason => *since,
             _ => {
@@ -126,8 +127,11 @@ impl Judge {
                 now
             }
         };
-        let silence = matches!(hold, HoldReason::EtcdUnreachable | HoldReason::BootUnreachable | HoldReason::ToleranceTooLow);
-        let limit = if silence { SILENCE_COUNTS_AFTER } else { HOLD_COUNTS_AFTER };
+        let limit = match hold {
+            HoldReason::EtcdUnreachable | HoldReason::BootUnreachable | HoldReason::ToleranceTooLow => SILENCE_COUNTS_AFTER,
+            HoldReason::NotEnoughNodes => WANT_OF_NODES_COUNTS_AFTER,
+            _ => HOLD_COUNTS_AFTER,
+        };
         (now - since >= limit).then(|| End::Held { reason: reason.to_owned(), next_step: message.to_owned() })
     }
 
@@ -188,6 +192,15 @@ mod tests {
     fn a_status_of_an_older_generation_is_no_outcome() {
         let mut judge = Judge::new(false, false, 2, crate::clock::instant(), Duration::from_secs(60));
         assert_eq!(judge.judge(&cluster("Complete", true, true)), None);
+    }
+
+    #[test]
+    fn a_hold_is_no_outcome_while_it_may_pass_by_itself() {
+        for (reason, too_early, late) in [("InvalidSpec", 4, 5), ("NotEnoughNodes", 29, 30), ("BootUnreachable", 59, 60)] {
+            let (mut judge, start) = (judge(), crate::clock::instant());
+            let after = |seconds| judge.held(reason, "", start + Duration::from_secs(seconds)).map(|end| end.exit_code());
+            assert_eq!([0, too_early, late].map(after), [None, None, Some(3)], "{reason}");
+        }
     }
 
     #[test]
