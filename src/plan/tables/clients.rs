@@ -64,6 +64,14 @@ fn a_client_of_boot_alone_holds_however_long_it_has_been() {
 }
 
 #[test]
+fn an_address_without_any_connection_loses_nothing_with_boot() {
+    let mut o = ready(3);
+    o.gate = Gate::NotChecked;
+    counted(&mut o, 145_000, vec![remote(30, &[30, 30, 30]), remote(0, &[0, 0, 0])]);
+    does(&o, Step::CheckGate);
+}
+
+#[test]
 fn at_size_1_a_client_of_boot_alone_keeps_the_learner_a_learner() {
     let mut o = ready(1);
     counted(&mut o, 900_000, vec![remote(30, &[0])]);
