@@ -133,7 +133,14 @@ fn a_full_database_takes_writes_again_by_hand_where_no_operator_runs() {
     let etcdctl = |command: &str, more: &[(&str, &str)]| {
         let ip = leader.ip();
         let fill = [&[("<cluster>", "kube-etcd"), ("<node IP>", &ip), ("<node>", &leader.name)], more].concat();
-        runbook.run_with_kubectl(&stage, &[DIRECTORY, ETCDCTL, URL, command], &fill).unwrap()
+        let run = || runbook.run_with_kubectl(&stage, &[DIRECTORY, ETCDCTL, URL, command], &fill);
+        run().unwrap_or_else(|said| {
+            assert!(said.contains("websocket: close"), "{said}");
+            // It ends the connections to an API server that is not ready.
+            println!("the load balancer:\n{}", std::fs::read_to_string(stage.bed.layout.path("haproxy.log")).unwrap());
+            stage.bed.wait_api().unwrap();
+            run().or_else(|said| if said.contains("has been compacted") { Ok(said) } else { Err(said) }).unwrap()
+        })
     };
     let defragment = |node: &Node| etcdctl("E https://<IP of each node>:2379 defrag", &[("<IP of each node>", &node.ip())]);
     etcdctl(
