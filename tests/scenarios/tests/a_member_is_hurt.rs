@@ -134,24 +134,35 @@ fn a_full_disk(member: &Member) {
     stage.bed.power_cut(node).unwrap();
     stage.bed.start(node).unwrap();
     // Its data, on a small file system of its own. As above, before its containerd is up.
-    let move_data = "cd /var/lib/etcd/kube-system && mkdir /run/small && mount -t tmpfs -o size=$(($(du -sm .. | cut -f 1) + 20))m tmpfs /run/small \
+    let move_data = "cd /var/lib/etcd/kube-system && mkdir /run/small && mount -t tmpfs -o size=$(($(du -sm .. | cut -f 1) + 200))m tmpfs /run/small \
                      && cp -a /var/lib/etcd/. /run/small && mount --bind /run/small /var/lib/etcd";
     member.until("its data is on a small disk", || exec(&member.node, &["bash", "-c", move_data]).is_ok());
     member.until("it serves from there", || member.serves());
 
     let ballast = "/var/lib/etcd/ballast";
-    let full = exec(&member.node, &["dd", "if=/dev/zero", &format!("of={ballast}"), "bs=64k"]).unwrap_err().to_string();
-    assert!(full.contains("No space left on device"), "{full}");
     let other = format!("https://{}:2379", stage.bed.options().all()[0].ip());
     let value = vec![b'x'; 1_000_000];
-    member.until("its etcd ends for want of room", || {
-        stage.bed.etcdctl_with_input(&other, &["put", "ballast"], &value).unwrap();
-        member.state()["message"].as_str().is_some_and(|message| message.contains("no space left on device"))
-    });
-    // It is tried again and again.
-    std::thread::sleep(Duration::from_secs(60));
-    assert!(!member.serves());
-    assert_eq!(stage.members(), members);
+    let fill = || {
+        let dd = ["dd", "if=/dev/zero", &format!("of={ballast}"), "bs=64k", "oflag=append", "conv=notrunc"];
+        let full = exec(&member.node, &dd).unwrap_err().to_string();
+        assert!(full.contains("No space left on device"), "{full}");
+        member.until("its etcd ends for want of room", || {
+            stage.bed.etcdctl_with_input(&other, &["put", "ballast"], &value).unwrap();
+            member.state()["message"].as_str().is_some_and(|message| message.contains("no space left on device"))
+        });
+    };
+    fill();
+    // It is tried again and again, and may get by with the room that its own files have.
+    let since = Instant::now();
+    while since.elapsed() < Duration::from_secs(60) {
+        std::thread::sleep(Duration::from_secs(5));
+        assert_eq!(stage.members(), members);
+        if member.serves() {
+            let files = exec(&member.node, &["bash", "-c", "df /var/lib/etcd; du -a /var/lib/etcd"]);
+            println!("it serves from a disk that was full:\n{}", files.unwrap_or_default());
+            fill();
+        }
+    }
 
     let runbook = Runbook::section(stage, "A disk is full");
     let shown = runbook.run(&member.node, "df -h /var/lib/etcd /var/lib/etcd-operator", &[]).unwrap();
