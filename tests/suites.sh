@@ -4,6 +4,7 @@
 #   TEST_SEED=N               seed of what is sampled (default: a new one, printed)
 #   SOAK_FIRST="moved filled"   scenarios that a soak plays first, with no other bed beside them
 #   SOAK_LANES=N              beds that a soak runs side by side (default: one per core, if there are 5 GiB of memory for each)
+#   SOAK_AFTER=COMMIT         after mending what a soak of that commit found: only what had not passed there, and SOAK_FIRST. The summary says so.
 # A soak that was ended goes on where it was: what passed before with the very same sources, as far as its outcome depends on them, is not run
 # again, and says when it ran; with nothing changed beside what is committed. SOAK_ANEW=1 runs all of it.
 # The simulated World runs beside other suites and takes what CPU they leave: in a soak beside all, in `make test` not beside the scenarios.
@@ -49,13 +50,14 @@ clean_up() {
 trap clean_up EXIT
 trap 'exit 130' INT TERM
 # What passed and failed before: name and sources, passed, failed, seconds, when.
-ledger=
+ledger= earlier=
 if [ "$tier" = soak ] && [ -z "$(git status --porcelain 2>&1)" ]; then
     mkdir -p "$BED_CACHE/soaks"
     ledger=$BED_CACHE/soaks/ledger
     [ -z "${SOAK_ANEW:-}" ] || rm -f "$ledger"
     touch "$ledger"
     commit=$(git rev-parse HEAD)
+    [ -z "${SOAK_AFTER:-}" ] || earlier=$(git rev-parse -q --verify --short "$SOAK_AFTER^{commit}") || { echo "SOAK_AFTER=$SOAK_AFTER: name a commit" >&2; exit 1; }
     echo "commit $commit; what passed before on the same sources is not run again (SOAK_ANEW=1: all)"
 fi
 
@@ -96,15 +98,20 @@ note() {
     printf '%s\t%s\t%-24s %4d passed  %d failed  %4d s%s\n' "$2" "$3" "$@" "$before" >>"$log/results"
 }
 
-# name: whether it passed before; its line of the summary then says when.
+# name [where]: whether it passed before; its line of the summary then says when.
 passed_before() {
     [ -n "$ledger" ] || return 1
     local known; known=$(sourced "$1")
     local line; line=$(awk -F'\t' -v name="$known" '$1 == name && $3 == 0 {last = $0} END {print last}' "$ledger")
-    [ -n "$line" ] || return 1
+    if [ -z "$line" ]; then
+        # Never in place of a failure on these sources.
+        [ -n "$earlier" ] && [ -z "${2:-}" ] && [[ " ${SOAK_FIRST:-} " != *" $1 "* ]] && ! grep -q "^$known" "$ledger" || return 1
+        commit=$earlier passed_before "$1" " on $earlier"
+        return
+    fi
     local passed bad seconds when; IFS=$'\t' read -r _ passed bad seconds when <<<"$line"
     local before; before=$(awk -F'\t' -v name="$known" '$1 == name && $3 > 0 {n++} END {if (n) print ", failed " n " times before"}' "$ledger")
-    printf '%s\t0\t%-24s %4d passed  0 failed  %4d s  at %s%s\n' "$passed" "$1" "$passed" "$seconds" "$when" "$before" >>"$log/results"
+    printf '%s\t0\t%-24s %4d passed  0 failed  %4d s  at %s%s\n' "$passed" "$1" "$passed" "$seconds" "$when${2:-}" "$before" >>"$log/results"
 }
 
 # cargo test…: its tests get what CPU the others leave. Not so cargo itself, for whose locks others wait.
@@ -247,4 +254,7 @@ fi
 
 printf '\n'
 cut -f3- "$log/results"
-awk -F'\t' '{passed += $1; failed += $2} END {printf "\n%d passed, %d failed\n", passed, failed; exit failed > 0}' "$log/results"
+awk -F'\t' -v earlier="$earlier" '{passed += $1; failed += $2} /Z on / {old += $1} END {
+    printf "\n%d passed%s, %d failed\n", passed, (old ? " (" old " of them on " earlier ", not on these sources)" : ""), failed
+    exit failed > 0
+}' "$log/results"
