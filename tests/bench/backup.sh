@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# `etcd-operator snapshot save` beside the same by hand: `etcdctl snapshot save`, `zstd` with the same level and one thread, fsync. Ours also reads what it
+# `etcd-operator snapshot save` beside the same by hand: `etcdctl snapshot save` piped through `zstd` with the same level and one thread, fsync. Ours also reads what it
 # wrote to its end. Then `snapshot restore` of that beside `zstd -d` and `etcdutl snapshot restore`. Alternating, the median of RUNS=3, on a database of GB=4.
 # Prints times, their ratio, and the largest resident set of ours; and how long an API server took for a write while its etcd was backed up, beside a quiet time.
 # usage: backup.sh (by `make bench-backup`)
@@ -15,8 +15,8 @@ dir=$(mktemp -d)
 # The database, a plain snapshot, one that is restored, and what is compressed.
 free=$(df --output=avail -BG "$dir" | tail -1 | tr -dc 0-9)
 [ "$free" -ge $((gb * 5)) ] || { echo "$dir has $free GB free, and $((gb * 5)) are needed: another TMPDIR, or GB=1" >&2; rmdir "$dir"; exit 1; }
-etcd= api=
-clean_up() { for pid in $api $etcd; do { kill -KILL "$pid" && wait "$pid"; } 2> /dev/null || true; done; rm -rf "$dir"; }
+etcd= api= running=
+clean_up() { for pid in ${running:+$(pgrep -P "$running" || true)} $running $api $etcd; do { kill -KILL "$pid" && wait "$pid"; } 2> /dev/null || true; done; rm -rf "$dir"; }
 trap clean_up EXIT
 trap 'exit 130' INT TERM
 
@@ -44,11 +44,17 @@ for ((n = 0; n < gb * 1000; n++)); do
 done
 
 now() { date +%s%3N; }
+# etcdctl writes to no standard output, but to a named pipe in the place of its unfinished file. It fails only when it has written all, at its fsync;
+# that all is there is shown by the restore, which checks the digest.
 by_hand() {
-    ctl --command-timeout=10m snapshot save hand.db > said 2>&1 || { cat said >&2; exit 1; }
-    zstd -q -3 -T1 hand.db -o hand.db.zst
+    rm -f hand.db.part
+    mkfifo hand.db.part
+    zstd -q -3 -T1 < hand.db.part > hand.db.zst &
+    running=$!
+    ctl --command-timeout=10m snapshot save hand.db > said 2>&1 || grep -q 'sync.*invalid argument' said || { cat said >&2; exit 1; }
+    wait "$running"
+    running=
     sync hand.db.zst
-    rm hand.db
 }
 ours() {
     mkdir ours
@@ -70,7 +76,7 @@ chmod +x etcdutl
 ours_restore() { "$operator" snapshot restore ours/*.db.zst restored --etcdutl ./etcdutl > /dev/null; sync -f restored; }
 for ((run = 1; run <= runs; run++)); do
     for what in by_hand ours by_hand_restore ours_restore; do
-        case $what in by_hand) rm -rf hand.db hand.db.zst ;; ours) rm -rf ours ;; esac
+        case $what in by_hand) rm -f hand.db.zst ;; ours) rm -rf ours ;; esac
         rm -rf restored
         # Nobody pays for what the one before has left to the disk.
         sync -f .
@@ -103,16 +109,18 @@ echo "$token,bench,bench,system:masters" > tokens
     --service-account-issuer=bench --service-account-key-file=tls.crt --service-account-signing-key-file=tls.key > api.log 2>&1 &
 api=$!
 ask() { curl -sS --fail --fail-early --max-time 30 --noproxy '*' --cacert ca.crt --oauth2-bearer "$token" "$@"; }
-until ask "$api_url"/{readyz,api/v1/namespaces/default} > /dev/null 2>&1; do sleep 0.2; kill -0 "$api" || { cat api.log >&2; exit 1; }; done
+limit=$((SECONDS + 120))
+until ask "$api_url"/{readyz,api/v1/namespaces/default} > /dev/null 2>&1; do sleep 0.2; kill -0 "$api" && ((SECONDS < limit)) || { cat api.log >&2; exit 1; }; done
 # when, command…: up to 50 writes per second, one after the other, for as long as the command takes.
 writes_during() {
     "${@:2}" &
-    local running=$!
+    running=$!
     while kill -0 "$running" 2> /dev/null; do
         ask --rate 50/s --json '{"metadata": {"generateName": "probe-"}}' -o /dev/null -w '%{time_total}\n' \
             "$api_url/api/v1/namespaces/default/configmaps?n=[1-50]"
     done > writes
     wait "$running"
+    running=
     sort -n writes | awk -v when="$1" '{ms[NR] = $1 * 1000} END {printf "%d writes to the API %s: p99 %.0f ms, the longest %.0f ms\n", NR, when, ms[int(NR * 0.99 + 0.5)], ms[NR]}'
 }
 writes_during "in quiet" sleep 20
