@@ -69,6 +69,8 @@ pub use restores::id_of as restore_id;
 
 /// How long a settled cluster is left alone when no watch reports anything: etcd has no watch for its health.
 const SETTLED_LOOK: Duration = Duration::from_secs(10);
+/// Passes at a time, beside the datastore's.
+const PASSES: usize = 4;
 /// How long after an error before a cluster is looked at again.
 const AFTER_ERROR: Duration = Duration::from_secs(2);
 /// The same after somebody else wrote first: what we read was old, nothing is wrong.
@@ -164,6 +166,8 @@ pub(crate) struct Context {
     pub(crate) remote: backups::Runs,
     dial: Arc<dyn Dial>,
     memories: Mutex<HashMap<String, memory::Shared>>,
+    /// First come, first served. Under kube-runtime's own limit the next is taken from a hash set, and some never are.
+    passes: tokio::sync::Semaphore,
     stopping: AtomicBool,
     /// How often in a row this replica stood aside as etcd did not answer it.
     asides: AtomicU32,
@@ -248,6 +252,7 @@ pub async fn serve(args: ControllerArgs, client: Client, dial: Arc<dyn Dial>, to
         ports: tokio::sync::Mutex::default(),
         remote: backups::Runs::default(),
         memories: Mutex::default(),
+        passes: tokio::sync::Semaphore::new(PASSES),
         stopping: AtomicBool::new(false),
         asides: AtomicU32::new(0),
         args,
@@ -260,7 +265,6 @@ pub async fn serve(args: ControllerArgs, client: Client, dial: Arc<dyn Dial>, to
         Some(ObjectRef::<EtcdCluster>::new(&m.spec.cluster_name).within(&namespace))
     };
     let controller = kube::runtime::Controller::new(everywhere, watch_config())
-        .with_config(kube::runtime::controller::Config::default().concurrency(4))
         .trigger_backoff(crate::retry::WatchBackoff::default())
         .watches(members, watch_config(), of_cluster)
         .reconcile_all_on(lease.acquired())
@@ -289,11 +293,14 @@ async fn stop(context: &Context, told_to_stop: impl Future<Output = ()>) {
 }
 
 async fn reconcile(cluster: Arc<EtcdCluster>, context: Arc<Context>) -> Result<Action, ControllerError> {
+    let is_ours = cluster.metadata.namespace.as_deref() == Some(&context.args.namespace);
+    let is_datastore = is_ours && found::Kind::of(&cluster, &[]) == found::Kind::Datastore;
+    let _turn = if is_datastore { None } else { context.passes.acquire().await.ok() };
     if !context.lease.may_act() || context.is_stopping() {
         return Ok(Action::await_change());
     }
     let name = cluster.metadata.name.clone().unwrap_or_default();
-    if cluster.metadata.namespace.as_deref() != Some(&context.args.namespace) {
+    if !is_ours {
         status::refuse_namespace(&context, &cluster).await?;
         return Ok(Action::await_change());
     }
