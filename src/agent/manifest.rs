@@ -41,8 +41,10 @@ const OPERATOR: &str = "operator";
 const COPY: &str = "manifest.yaml";
 /// Where upstream's image has etcd.
 pub(crate) const ETCD: &str = "/usr/local/bin/etcd";
-/// What `system-node-critical` stands for. By number as well: a kubelet without an API cannot look the class up.
-const NODE_CRITICAL: i32 = 2_000_001_000;
+/// The datastore's priority. By number as well: a kubelet without an API cannot look the class up.
+const NODE_CRITICAL: (&str, i32) = ("system-node-critical", 2_000_001_000);
+/// That of other clusters. On a full node a kubelet makes room only for a higher one, and after a reboot any pod may be the first.
+const CLUSTER_CRITICAL: (&str, i32) = ("system-cluster-critical", 2_000_000_000);
 /// etcd drains its clients for up to 7 s before it stops raft, and the keeper stops after it.
 const GRACE_SECONDS: i64 = 30;
 
@@ -136,7 +138,8 @@ pub(crate) fn apply(
             None => {
                 // What runs stays, whatever is allowed by now: its certificates and orders are more than its image.
                 allow_image("spec.seat.image", &seat.pod.image, &args.allowed_image_prefixes)?;
-                render(&inputs, &digest, &seed(&here)?)?
+                let priority = if crate::seat::is_datastores(&seat.order.client_url) { NODE_CRITICAL } else { CLUSTER_CRITICAL };
+                render(&inputs, &digest, &seed(&here)?, priority)?
             }
         };
         files::write_if_changed(&notes(&here).join(COPY), text.as_bytes(), files::SECRET)?;
@@ -290,7 +293,7 @@ fn uid(digest: &str, seed: &str) -> String {
     format!("{}-{}-4{}-a{}-{}", part(0, 8), part(8, 12), part(13, 16), part(17, 20), part(20, 32))
 }
 
-fn render(inputs: &Inputs<'_>, digest: &str, seed: &str) -> Result<String, Problem> {
+fn render(inputs: &Inputs<'_>, digest: &str, seed: &str, (class, priority): (&str, i32)) -> Result<String, Problem> {
     let mut labels = inputs.labels.clone();
     labels.insert(NAME.into(), "etcd".into());
     labels.insert(CLUSTER.into(), inputs.cluster.into());
@@ -330,8 +333,8 @@ fn render(inputs: &Inputs<'_>, digest: &str, seed: &str) -> Result<String, Probl
             dns_policy: Some("Default".into()),
             enable_service_links: Some(false),
             automount_service_account_token: Some(false),
-            priority_class_name: Some("system-node-critical".into()),
-            priority: Some(NODE_CRITICAL),
+            priority_class_name: Some(class.into()),
+            priority: Some(priority),
             restart_policy: Some("Always".into()),
             termination_grace_period_seconds: Some(GRACE_SECONDS),
             containers: vec![container(inputs, digest, command.to_vec(), &dir, &data)],
@@ -423,7 +426,7 @@ mod tests {
         let (namespace, cluster, probe_port) = ("etcd-system", "kube-etcd", seat.probe_port);
         let template = *template;
         let inputs = Inputs { namespace, cluster, image, labels, annotations, requests, limits, template, probe_port, dir, data };
-        render(&inputs, &digest(&inputs).unwrap(), "seed").unwrap()
+        render(&inputs, &digest(&inputs).unwrap(), "seed", NODE_CRITICAL).unwrap()
     }
 
     /// A change of this text by a change of the renderer is fine for new members; the digest in it must stay, or every etcd restarts.
@@ -436,6 +439,21 @@ mod tests {
             return;
         }
         assert_eq!(rendered, expected, "run with UPDATE_SNAPSHOTS=1 if the change is meant");
+    }
+
+    #[test]
+    fn the_datastore_outranks_other_clusters() {
+        let priority = |port: u16| {
+            let root = tempfile::tempdir().unwrap();
+            let args = testing::args(root.path());
+            std::fs::create_dir_all(&args.static_pod_path).unwrap();
+            let mut seat = testing::member().spec.seat.unwrap();
+            seat.order.client_url = format!("https://192.0.2.11:{port}");
+            apply(&args, "any", &seat, None, Replace::No).unwrap();
+            let pod: RenderedPod = serde_yaml_ng::from_str(&on_disk(&args, "any").unwrap().unwrap().text).unwrap();
+            pod.spec.unwrap().priority.unwrap()
+        };
+        assert!(priority(2379) > priority(22_379));
     }
 
     #[test]
@@ -512,7 +530,7 @@ mod tests {
     fn render_of(args: &AgentArgs, seat: &Seat) -> String {
         let node = args.node_paths("kube-etcd");
         let inputs = Inputs::of(args, "kube-etcd", &seat.pod, seat.probe_port, &node);
-        render(&inputs, &digest(&inputs).unwrap(), &seed(&args.paths("kube-etcd")).unwrap()).unwrap()
+        render(&inputs, &digest(&inputs).unwrap(), &seed(&args.paths("kube-etcd")).unwrap(), NODE_CRITICAL).unwrap()
     }
 
     #[test]

@@ -547,7 +547,7 @@ const SAMPLED: [&str; 35] = [
 ];
 
 /// Scenarios that take more than 5 min: `make soak` only.
-const LONG: [&str; 21] = [
+const LONG: [&str; 22] = [
     "the_only_member_that_an_api_server_lists_is_not_restarted",
     "an_etcd_restore_outlives_the_power_of_all_nodes_at_any_moment",
     "a_recovery_outlives_the_power_of_its_node_at_any_moment",
@@ -560,6 +560,7 @@ const LONG: [&str; 21] = [
     "an_old_api_server_and_a_gigabyte_lose_no_write",
     "at_rest_it_writes_nothing",
     "fifty_clusters_settle_and_rest",
+    "clusters_without_room_displace_nobody",
     "databases_shrink_under_load_and_a_full_one_takes_writes_again_by_itself",
     "a_full_database_takes_writes_again_by_hand_where_no_operator_runs",
     "all_nodes_have_other_addresses_and_nothing_is_lost",

@@ -27,8 +27,10 @@ fn fifty_clusters_settle_and_rest() {
     host(&stage);
     let size = |number: u32| if number <= OF_THREE { 3 } else { 1_u64 };
     let started = std::time::Instant::now();
+    // With the default a node of two cores has room for 18.
+    let pod = json!({"resources": {"requests": {"cpu": "10m", "memory": "32Mi"}}});
     for number in 1..=CLUSTERS {
-        post(&stage, &format!("c{number}"), json!({"size": size(number)}));
+        post(&stage, &format!("c{number}"), json!({"size": size(number), "pod": pod}));
     }
     for number in 1..=CLUSTERS {
         wait_ready(&stage, &format!("c{number}"), size(number), LIMIT);
