@@ -4,7 +4,7 @@
 #   TEST_SEED=N               seed of what is sampled (default: a new one, printed)
 #   SOAK_FIRST="moved filled"   scenarios that a soak plays first, with no other bed beside them
 #   SOAK_LANES=N              beds that a soak runs side by side (default: one per core, if there are 5 GiB of memory for each)
-#   SOAK_AFTER=COMMIT         after mending what a soak of that commit found: only what had not passed there, and SOAK_FIRST. The summary says so.
+#   SOAK_AFTER="COMMIT …"     after mending what soaks of these commits (newest first) found: only what had not passed there, and SOAK_FIRST. The summary says so.
 # A soak that was ended goes on where it was: what passed before with the very same sources, as far as its outcome depends on them, is not run
 # again, and says when it ran; with nothing changed beside what is committed. SOAK_ANEW=1 runs all of it.
 # The simulated World runs beside other suites and takes what CPU they leave: in a soak beside all, in `make test` not beside the scenarios.
@@ -57,7 +57,9 @@ if [ "$tier" = soak ] && [ -z "$(git status --porcelain 2>&1)" ]; then
     [ -z "${SOAK_ANEW:-}" ] || rm -f "$ledger"
     touch "$ledger"
     commit=$(git rev-parse HEAD)
-    [ -z "${SOAK_AFTER:-}" ] || earlier=$(git rev-parse -q --verify --short "$SOAK_AFTER^{commit}") || { echo "SOAK_AFTER=$SOAK_AFTER: name a commit" >&2; exit 1; }
+    for one in ${SOAK_AFTER:-}; do
+        earlier+=" $(git rev-parse -q --verify --short "$one^{commit}")" || { echo "SOAK_AFTER: $one is no commit" >&2; exit 1; }
+    done
     echo "commit $commit; what passed before on the same sources is not run again (SOAK_ANEW=1: all)"
 fi
 
@@ -104,10 +106,15 @@ passed_before() {
     local known; known=$(sourced "$1")
     local line; line=$(awk -F'\t' -v name="$known" '$1 == name && $3 == 0 {last = $0} END {print last}' "$ledger")
     if [ -z "$line" ]; then
-        # Never in place of a failure on these sources.
-        [ -n "$earlier" ] && [ -z "${2:-}" ] && [[ " ${SOAK_FIRST:-} " != *" $1 "* ]] && ! grep -q "^$known" "$ledger" || return 1
-        commit=$earlier passed_before "$1" " on $earlier"
-        return
+        [ -z "${2:-}" ] && [[ " ${SOAK_FIRST:-} " != *" $1 "* ]] || return 1
+        local one
+        for one in $earlier; do
+            # Never in place of a failure on the sources named before: the newest commit comes first.
+            ! grep -q "^$known" "$ledger" || return 1
+            ! commit=$one passed_before "$1" " on $one" || return 0
+            known=$(commit=$one sourced "$1")
+        done
+        return 1
     fi
     local passed bad seconds when; IFS=$'\t' read -r _ passed bad seconds when <<<"$line"
     local before; before=$(awk -F'\t' -v name="$known" '$1 == name && $3 > 0 {n++} END {if (n) print ", failed " n " times before"}' "$ledger")
@@ -254,7 +261,7 @@ fi
 
 printf '\n'
 cut -f3- "$log/results"
-awk -F'\t' -v earlier="$earlier" '{passed += $1; failed += $2} /Z on / {old += $1} END {
-    printf "\n%d passed%s, %d failed\n", passed, (old ? " (" old " of them on " earlier ", not on these sources)" : ""), failed
+awk -F'\t' '{passed += $1; failed += $2} /Z on / {old += $1} END {
+    printf "\n%d passed%s, %d failed\n", passed, (old ? " (" old " of them on earlier commits, not on these sources)" : ""), failed
     exit failed > 0
 }' "$log/results"
