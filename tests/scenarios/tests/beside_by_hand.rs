@@ -1,7 +1,7 @@
 //! What the operator does after the pivot, beside the same by hand in the same run: scaling under 1,000 writes/s, and disks of 1 GB that are wiped.
 
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use etcd_operator_bed::faults::{self, Process, Signal};
 use etcd_operator_scenarios::ballast::{self, Load};
@@ -50,7 +50,9 @@ impl Who {
 /// Failed writes are compared, not judged.
 fn measured(stage: &Stage, act: impl FnOnce()) -> Verdict {
     let verdict = stage.under_witness(None, |options| options.allow.push(Invariant::FailedWrite), act);
-    assert!(verdict.violations.is_empty(), "{:#?}", verdict.violations);
+    let log = |node| ["etcd-by-hand", "etcd-kube-etcd"].map(|pod| stage.pod_log(&node, pod, UNIX_EPOCH)).concat();
+    let logs = || stage.bed.options().all().into_iter().map(log).collect::<String>();
+    assert!(verdict.violations.is_empty(), "{:#?}\n{}", verdict.violations, logs());
     verdict
 }
 
