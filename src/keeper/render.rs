@@ -77,6 +77,10 @@ pub struct PeerUrlDiffers {
     ordered: String,
 }
 
+/// As kubeadm has it; etcd's default is 10 min. The watches of a member that died go on at the others from the last revision that they heard of,
+/// and etcd takes no write while it reads all that came since (mvcc's `syncWatchers`).
+const WATCH_PROGRESS: &str = "watch-progress-notify-interval=5s";
+
 /// Renders etcd's flags.
 ///
 /// # Errors
@@ -114,10 +118,12 @@ pub fn flags(order: &Order, paths: &Paths, version: EtcdVersion, start: &Start<'
         let learners = if etcd.max_learners == 0 { MAX_LEARNERS } else { etcd.max_learners };
         flags.push(format!("--max-learners={learners}"));
         flags.push(format!("--feature-gates=InitialCorruptCheck={check},CompactHashCheck=true"));
+        flags.push(format!("--{WATCH_PROGRESS}"));
     } else {
         // 3.5 has a constant of one learner, and these names; 3.7 has them no more.
         flags.push(format!("--experimental-initial-corrupt-check={check}"));
         flags.push("--experimental-compact-hash-check-enabled=true".to_owned());
+        flags.push(format!("--experimental-{WATCH_PROGRESS}"));
     }
     for (flag, value) in [
         ("quota-backend-bytes", etcd.quota_backend_bytes),
@@ -247,6 +253,7 @@ mod tests {
             let new = rendered(version, &Start::Data(InitialCheck::On));
             assert!(!new.iter().any(|f| f.contains("experimental")));
             assert!(new.contains(&"--max-learners=9".to_owned()));
+            assert!(new.contains(&"--watch-progress-notify-interval=5s".to_owned()));
             assert!(new.contains(&"--feature-gates=InitialCorruptCheck=true,CompactHashCheck=true".to_owned()));
             let cold = rendered(version, &Start::Data(InitialCheck::Off));
             assert!(cold.contains(&"--feature-gates=InitialCorruptCheck=false,CompactHashCheck=true".to_owned()));

@@ -111,7 +111,7 @@ start_member() { # node: the static manifest, written in one rename
                     "--listen-client-http-urls=http://127.0.0.1:2381",
                     "--listen-peer-urls=https://\($ip):2380", "--initial-advertise-peer-urls=https://\($ip):2380",
                     "--initial-cluster=\($cluster)", "--initial-cluster-state=existing", "--max-learners=9",
-                    "--feature-gates=InitialCorruptCheck=false,CompactHashCheck=true",
+                    "--feature-gates=InitialCorruptCheck=false,CompactHashCheck=true", "--watch-progress-notify-interval=5s",
                     "--trusted-ca-file=\($pki)/ca.crt", "--cert-file=\($pki)/by-hand-server.crt", "--key-file=\($pki)/by-hand-server.key", "--client-cert-auth=true",
                     "--peer-trusted-ca-file=\($pki)/ca.crt", "--peer-cert-file=\($pki)/by-hand-peer.crt", "--peer-key-file=\($pki)/by-hand-peer.key", "--peer-client-cert-auth=true"],
                   volumeMounts: [{name: "pki", mountPath: $pki, readOnly: true}, {name: "data", mountPath: "/var/lib/etcd"}],
