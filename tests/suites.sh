@@ -4,7 +4,7 @@
 #   TEST_SEED=N               seed of what is sampled (default: a new one, printed)
 #   SOAK_FIRST="moved filled"   scenarios that a soak plays first, with no other bed beside them
 #   SOAK_LANES=N              beds that a soak runs side by side (default: one per core, if there are 5 GiB of memory for each)
-#   SOAK_AFTER="COMMIT …"     after mending what soaks of these commits (newest first) found: only what had not passed there, and SOAK_FIRST. The summary says so.
+#   SOAK_AFTER="COMMIT …"     after mending what soaks of these commits (newest first) found: only what had not passed there, unit tests, and SOAK_FIRST. The summary says so.
 # A soak that was ended goes on where it was: what passed before with the very same sources, as far as its outcome depends on them, is not run
 # again, and says when it ran; with nothing changed beside what is committed. SOAK_ANEW=1 runs all of it.
 # The simulated World runs beside other suites and takes what CPU they leave: in a soak beside all, in `make test` not beside the scenarios.
@@ -106,7 +106,7 @@ passed_before() {
     local known; known=$(sourced "$1")
     local line; line=$(awk -F'\t' -v name="$known" '$1 == name && $3 == 0 {last = $0} END {print last}' "$ledger")
     if [ -z "$line" ]; then
-        [ -z "${2:-}" ] && [[ " ${SOAK_FIRST:-} " != *" $1 "* ]] || return 1
+        [ -z "${2:-}" ] && [[ " unit docs ${SOAK_FIRST:-} " != *" $1 "* ]] || return 1
         local one
         for one in $earlier; do
             # Never in place of a failure on the sources named before: the newest commit comes first.
