@@ -9,8 +9,10 @@ use etcd_operator_scenarios::{Stage, is_sampled};
 use etcd_operator_witness::{Invariant, Verdict};
 
 const LIMIT: Duration = Duration::from_secs(300);
-/// Writes per second beside the witness's 50 through the API.
-const RATE: u32 = 950;
+/// Writes per second through the API. With 50 of the 1,000, two cores do not keep up with five members even while nothing changes.
+const API_RATE: u32 = 10;
+/// Writes per second to etcd itself.
+const RATE: u32 = 1_000 - API_RATE;
 /// `by-hand.sh` as a careful human would run it.
 const CAREFUL: [(&str, &str); 2] = [("CAREFUL", "1"), ("WAIT_CLIENTS", "1")];
 
@@ -47,9 +49,16 @@ impl Who {
     }
 }
 
-/// Failed writes are compared, not judged.
-fn measured(stage: &Stage, act: impl FnOnce()) -> Verdict {
-    let verdict = stage.under_witness(None, |options| options.allow.push(Invariant::FailedWrite), act);
+/// Under so many writes per second through the API. Failed writes are compared, not judged.
+fn measured(stage: &Stage, rate: u32, act: impl FnOnce()) -> Verdict {
+    let verdict = stage.under_witness(
+        None,
+        |options| {
+            options.rate = rate;
+            options.allow.push(Invariant::FailedWrite);
+        },
+        act,
+    );
     let log = |node| ["etcd-by-hand", "etcd-kube-etcd"].map(|pod| stage.pod_log(&node, pod, UNIX_EPOCH)).concat();
     let logs = || stage.bed.options().all().into_iter().map(log).collect::<String>();
     assert!(verdict.violations.is_empty(), "{:#?}\n{}", verdict.violations, logs());
@@ -80,7 +89,7 @@ fn a_thousand_writes_a_second_while_it_scales_lose_no_more_than_by_hand() {
         let mut took = Duration::ZERO;
         // The first member stays.
         let load = Load::start(&stage, &format!("https://{}:2379", stage.bed.options().all()[0].ip()), RATE);
-        let verdict = measured(&stage, || {
+        let verdict = measured(&stage, API_RATE, || {
             for size in [3, 5, 3, 1] {
                 let started = Instant::now();
                 who.scale(&stage, size);
@@ -109,7 +118,11 @@ fn wiped_disks_of_a_gigabyte_are_filled_again_like_by_hand() {
     for who in [Who::Human, Who::Operator] {
         let stage = Stage::on(3);
         who.pivot(&stage, 3);
-        ballast::fill(&stage, &format!("https://{}:2379", stage.bed.options().all()[0].ip()), 1_000);
+        let first = format!("https://{}:2379", stage.bed.options().all()[0].ip());
+        ballast::fill(&stage, &first, 1_000);
+        // As the API server does within ten minutes: it is to be data, and not history that a survivor reads for a watch (ARCHITECTURE.md).
+        let revision = stage.endpoint_status(&first)["header"]["revision"].to_string();
+        stage.bed.etcdctl(&first, &["compaction", "--physical", "--command-timeout=5m", &revision]).unwrap();
         let leader = stage.leader();
         let follower = ["cp1", "cp2", "cp3"].into_iter().find(|n| *n != leader).expect("a follower");
         for (node, role) in [(follower.to_owned(), "follower"), (leader, "leader")] {
@@ -133,7 +146,7 @@ fn wiped_disks_of_a_gigabyte_are_filled_again_like_by_hand() {
                 }
                 took = wiped.elapsed();
             };
-            let verdict = measured(&stage, || ballast::flushed(&stage, replace));
+            let verdict = measured(&stage, 50, || ballast::flushed(&stage, replace));
             assert_eq!(stage.members().len(), 3);
             say(who, &format!("the {role}'s disk with 1 GB wiped"), took, &verdict);
         }
@@ -148,7 +161,7 @@ fn power_cut(stage: &Stage) {
     let leader = stage.leader();
     // The API server runs on the first.
     let node = stage.bed.options().node(if leader == "cp2" { "cp2" } else { "cp3" }).unwrap();
-    let verdict = measured(stage, || {
+    let verdict = measured(stage, 50, || {
         stage.bed.power_cut(std::slice::from_ref(&node)).unwrap();
         std::thread::sleep(Duration::from_secs(30));
     });
