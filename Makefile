@@ -49,8 +49,8 @@ test: packages ## What CI runs: all suites, a seeded sample of the slow ones
 soak: packages ## All suites in full
 	@BED=$(BED) tests/suites.sh soak
 
-model: packages ## The model checker to its end, every pair of faults in a pivot and in what may follow it for up to 3 members: many hours on 2 cores
-	@WORLD_ALL=1 WORLD_SLICES=$(or $(WORLD_SLICES),all) cargo test --locked -q --workspace --profile soak --test model -- --nocapture
+model: packages ## The model checker alone, as in a soak: every pair of faults for up to 3 members, every single one for 4 and 5
+	@WORLD_ALL=1 cargo test --locked -q --workspace --profile soak --test model -- --nocapture
 
 bench: build ## The operator's pivot beside the same by hand
 	@BED=$(BED) tests/bench/run.sh

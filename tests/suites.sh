@@ -212,7 +212,6 @@ play_beside() {
         suite tales lowest "${tales[@]}" --exact $names
         return
     fi
-    # Two faults, of a pivot to 3 a slice of them (make model: all).
     suite model lowest env WORLD_ALL=1 "${optimised[@]}" --test model -- --nocapture
     # Group by group, for the same reason as the scenarios.
     names=$(names_of_tales)

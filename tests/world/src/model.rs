@@ -49,27 +49,11 @@ pub struct Pivot {
     pub faults: u8,
     /// The planner: the real one, or a wrong one that must be found out.
     pub planner: Planner,
-    /// Which of the first faults are tried.
-    slice: Slice,
     explored: Explored,
     /// Whether keepers do not look before a restart.
     blind_keepers: bool,
     /// Shapes from which a World without faults is known to come to rest.
     good: Mutex<HashSet<u64>>,
-}
-
-/// Every `of`-th of what may go wrong first, from the `number`-th on.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Slice {
-    /// From 0.
-    pub number: usize,
-    /// How many slices make the whole.
-    pub of: usize,
-}
-
-impl Slice {
-    /// All there is.
-    pub const WHOLE: Self = Self { number: 0, of: 1 };
 }
 
 /// A state: a run, what may still go wrong, what heals when.
@@ -238,15 +222,7 @@ impl Pivot {
     /// A pivot in which so many things go wrong.
     #[must_use]
     pub fn new(setup: Setup, faults: u8, planner: Planner) -> Self {
-        Self {
-            setup,
-            faults,
-            planner,
-            slice: Slice::WHOLE,
-            explored: Explored::Pivot,
-            blind_keepers: false,
-            good: Mutex::default(),
-        }
+        Self { setup, faults, planner, explored: Explored::Pivot, blind_keepers: false, good: Mutex::default() }
     }
 
     /// The pivot is over, and this is different.
@@ -267,13 +243,6 @@ impl Pivot {
     #[must_use]
     pub fn with_blind_keepers(mut self) -> Self {
         self.blind_keepers = true;
-        self
-    }
-
-    /// Of what may go wrong first, only these.
-    #[must_use]
-    pub fn in_slice(mut self, slice: Slice) -> Self {
-        self.slice = slice;
         self
     }
 
@@ -480,14 +449,8 @@ impl Model for Pivot {
         if state.run.world.is_unseen() && state.run.world.raft.would_tell() {
             actions.push(Action::Compaction);
         }
-        if state.faults_left == 0 {
-            return;
-        }
-        let goes_on = actions.len();
-        actions.extend(self.explored.mishaps(&state.run.world));
-        if state.faults_left == self.faults {
-            let first = actions.split_off(goes_on);
-            actions.extend(first.into_iter().skip(self.slice.number).step_by(self.slice.of));
+        if state.faults_left > 0 {
+            actions.extend(self.explored.mishaps(&state.run.world));
         }
     }
 

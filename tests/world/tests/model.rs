@@ -1,22 +1,19 @@
 //! All orders of the events of a pivot, of what may follow it, and of the beginning of a cluster without one, with one thing or two going wrong at any situation.
 //!
-//! `make test` explores one fault; `make soak` (`WORLD_ALL=1`) two, where that is long one slice of the first faults in [`SLICES`], by the seed;
-//! `make model` (`WORLD_SLICES=all`, or a list of numbers) all of them.
+//! `make test` explores one fault; `make soak` and `make model` (`WORLD_ALL=1`) two for up to three members.
 #![allow(clippy::panic, clippy::unwrap_used, reason = "a test ends by it")]
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 use std::sync::Mutex;
 use std::time::Duration;
 
 use etcd_operator_plan::{Etcd, Founding, MemberId, Observed, Plan, Removal, Restart, RunsWith, Step, Stores, WaitFor, plan};
-use etcd_operator_world::model::{Alarm, Change, HOLDS, Pivot, RESTS, STEPS, Slice, UNBROKEN, Whose};
+use etcd_operator_world::model::{Alarm, Change, HOLDS, Pivot, RESTS, STEPS, UNBROKEN, Whose};
 use etcd_operator_world::pods::{BAD, BROKEN};
 use etcd_operator_world::{BOOT, BootHost, Setup};
 use stateright::report::{ReportData, ReportDiscovery, Reporter};
 use stateright::{Checker, HasDiscoveries, Model};
-
-/// Slices of what goes wrong first where two things do.
-const SLICES: usize = 16;
 
 /// Says how far it is, where it takes longer.
 struct Heartbeat {
@@ -58,19 +55,6 @@ fn explore(name: &str, pivot: Pivot) -> BTreeSet<&'static str> {
     found
 }
 
-/// The slices to explore of a pivot to 3 in which two things go wrong: those asked for, or one by the seed.
-fn slices() -> Vec<usize> {
-    let number = |text: &str| text.trim().parse::<usize>().ok().filter(|n| *n < SLICES);
-    match std::env::var("WORLD_SLICES").as_deref() {
-        Ok("all") => (0..SLICES).collect(),
-        Ok(list) => list.split(',').map(|n| number(n).unwrap_or_else(|| panic!("WORLD_SLICES: {n:?} is no slice"))).collect(),
-        Err(_) => {
-            let seed = std::env::var("WORLD_SEED").ok().and_then(|s| s.parse::<usize>().ok());
-            vec![seed.unwrap_or(0) % SLICES]
-        }
-    }
-}
-
 /// A pivot to explore, and its name.
 type Job = (String, Pivot);
 
@@ -108,17 +92,15 @@ fn most() -> u8 {
 
 /// What happens after a pivot: nodes, size, how many things go wrong at most, and what.
 fn after(changes: &[(usize, u32, u8, Change)]) -> Vec<Job> {
-    let jobs = |(nodes, size, faults, change): &(usize, u32, u8, Change)| {
-        let pivot = || Pivot::new(Setup::of(*nodes, *size), (*faults).min(most()), plan).then(*change);
-        sliced(&format!("{change:?} at {size} of {nodes} nodes"), pivot)
+    let job = |(nodes, size, faults, change): &(usize, u32, u8, Change)| {
+        let pivot = Pivot::new(Setup::of(*nodes, *size), (*faults).min(most()), plan).then(*change);
+        (format!("{change:?} at {size} of {nodes} nodes"), pivot)
     };
-    changes.iter().flat_map(jobs).collect()
+    changes.iter().map(job).collect()
 }
 
 fn assert_reached(reached: &BTreeSet<&'static str>, all: &[&str]) {
-    // A slice alone need not come to all of them.
-    let is_whole = most() == 1 || slices().len() == SLICES;
-    assert!(!is_whole || all.iter().all(|name| reached.contains(name)), "reached: {reached:?}");
+    assert!(all.iter().all(|name| reached.contains(name)), "reached: {reached:?}");
 }
 
 #[test]
@@ -135,10 +117,13 @@ fn two_stores_that_differ_are_held_and_one_of_three_is_replaced_whatever_else_go
 #[test]
 fn another_pod_is_rolled_out_or_taken_back_whatever_else_goes_wrong() {
     let reached = survive(after(&[
+        (1, 1, 2, Change::Pod(1)),
+        (2, 2, 2, Change::Pod(1)),
         (3, 3, 2, Change::Pod(1)),
         (3, 3, 1, Change::Pod(BAD)),
         (3, 3, 1, Change::Pod(BROKEN)),
         // One fault more only in a soak: five restarts, each after 145 s of waiting for the API servers, take their time.
+        (4, 4, most() - 1, Change::Pod(1)),
         (5, 5, most() - 1, Change::Pod(1)),
     ]));
     assert_reached(&reached, &["PrepareRollOut", "RollOut", "RollBack", "RollOutFailed", "RollOutNotPrepared"]);
@@ -149,6 +134,7 @@ fn a_node_with_another_address_keeps_its_member_whatever_else_goes_wrong() {
     let reached = survive(after(&[
         (3, 3, 2, Change::Address(Whose::Follower)),
         (3, 3, 2, Change::Address(Whose::Leader)),
+        (4, 4, 1, Change::Address(Whose::Leader)),
         (5, 5, 1, Change::Address(Whose::Leader)),
     ]));
     assert_reached(&reached, &["Readdress"]);
@@ -156,39 +142,28 @@ fn a_node_with_another_address_keeps_its_member_whatever_else_goes_wrong() {
 
 #[test]
 fn a_cluster_without_a_boot_member_begins_once_whatever_goes_wrong() {
-    let beginning = |size| Pivot::new(Setup::of(3, size), most(), plan).without_boot();
-    let mut jobs = vec![("begins with 1".to_owned(), beginning(1))];
-    jobs.extend(sliced("begins with 3", || beginning(3)));
-    assert_reached(&survive(jobs), &["Found", "AddLearner"]);
+    let beginning = |size| (format!("begins with {size}"), Pivot::new(Setup::of(3, size), most(), plan).without_boot());
+    assert_reached(&survive([1, 2, 3].map(beginning).into()), &["Found", "AddLearner"]);
 }
-
-/// With one fault the whole of it, with two the slices that are asked for.
-fn sliced(name: &str, pivot: impl Fn() -> Pivot) -> Vec<Job> {
-    if pivot().faults < 2 {
-        return vec![(name.to_owned(), pivot())];
-    }
-    let slice = |number| (format!("{name}, slice {number} of {SLICES}"), pivot().in_slice(Slice { number, of: SLICES }));
-    slices().into_iter().map(slice).collect()
-}
-
-/// Nodes, size before, size after, and how many things go wrong at most (`make soak`, `make model`).
-const CHANGES: [(usize, u32, u32, u8); 6] = [(4, 3, 3, 2), (3, 1, 3, 2), (3, 3, 1, 2), (3, 2, 3, 2), (5, 3, 5, 1), (5, 5, 3, 1)];
 
 #[test]
-fn a_change_of_size_or_settings_and_the_loss_of_members_survive_whatever_goes_wrong() {
-    let most = most();
-    let jobs = CHANGES.iter().flat_map(|(nodes, from, to, faults)| {
-        let change = || Pivot::new(Setup::of(*nodes, *from), (*faults).min(most), plan).then(Change::Size(*to));
-        sliced(&format!("{from} to {to} of {nodes} nodes"), change)
-    });
-    let resettled = RESETTLED.iter().flat_map(|(nodes, size, faults)| {
-        let change = || Pivot::new(Setup::of(*nodes, *size), (*faults).min(most), plan).then(Change::Settings);
-        let blind = || change().with_blind_keepers();
-        let name = format!("other settings for {size} of {nodes} nodes");
-        sliced(&name, change).into_iter().chain(sliced(&format!("{name}, keepers that do not look"), blind))
-    });
-    let reached = survive(resettled.chain(jobs).collect());
-    assert_reached(&reached, &AFTER_A_PIVOT);
+fn a_change_of_size_and_the_loss_of_members_survive_whatever_goes_wrong() {
+    let pairs = |sizes: RangeInclusive<u32>| sizes.clone().flat_map(move |from| sizes.clone().map(move |to| (from, to)));
+    // Where the size stays there is a node to take over.
+    let nodes = |from: u32, to: u32| (from.max(to) + u32::from(from == to)).max(3) as usize;
+    let small = pairs(1..=3).map(|(from, to)| (nodes(from, to), from, 2, Change::Size(to)));
+    let large = pairs(3..=5).filter(|pair| *pair != (3, 3)).map(|(from, to)| (nodes(from, to), from, 1, Change::Size(to)));
+    let reached = survive(after(&small.chain(large).collect::<Vec<_>>()));
+    assert_reached(&reached, &["MemberDown"]);
+}
+
+#[test]
+fn other_settings_are_rolled_out_whatever_goes_wrong() {
+    let jobs =
+        || after(&[(1, 2), (2, 2), (3, 2), (4, 1), (5, 1)].map(|(size, faults)| (size as usize, size, faults, Change::Settings)));
+    let blind = |(name, pivot): Job| (format!("{name}, keepers that do not look"), pivot.with_blind_keepers());
+    let reached = survive(jobs().into_iter().chain(jobs().into_iter().map(blind)).collect());
+    assert_reached(&reached, &["RollOut", "CallOffRollOut", "ToleranceTooLow"]);
 }
 
 /// What a pivot never comes to: there no machine is gone for so long.
@@ -208,27 +183,23 @@ const ELSEWHERE: [&str; 10] = [
     "RollOutNotPrepared",
 ];
 
-/// Nodes and size, and how many things go wrong at most.
-const RESETTLED: [(usize, u32, u8); 4] = [(1, 1, 2), (2, 2, 2), (3, 3, 2), (5, 5, 1)];
-
 #[test]
 fn a_pivot_survives_whatever_goes_wrong_at_any_of_its_situations() {
     let faults = most();
     let boot_only = Setup { boot_only_servers: 1, ..Setup::of(1, 1) };
     let elsewhere = Setup { boot: BootHost::Elsewhere, ..Setup::of(1, 1) };
-    let mut jobs = vec![
+    let jobs = vec![
         ("an API server that lists only boot".to_owned(), Pivot::new(boot_only, 0, plan)),
         ("to 1, boot elsewhere".to_owned(), Pivot::new(elsewhere, faults, plan)),
         ("to 1".to_owned(), Pivot::new(Setup::of(1, 1), faults, plan)),
+        ("to 2".to_owned(), Pivot::new(Setup::of(2, 2), faults, plan)),
+        ("to 3".to_owned(), Pivot::new(Setup::of(3, 3), faults, plan)),
     ];
-    jobs.extend(sliced("to 3", || Pivot::new(Setup::of(3, 3), faults, plan)));
     let reached = survive(jobs);
     let is_missing = |name: &&&str| !reached.contains(**name) && !AFTER_A_PIVOT.contains(name) && !ELSEWHERE.contains(name);
     let missing: Vec<_> = STEPS.iter().chain(&HOLDS).filter(is_missing).collect();
     println!("never reached: {missing:?}");
-    // A slice alone need not come to all of them.
-    let is_whole = faults == 2 && slices().len() == SLICES;
-    assert!(!is_whole || missing.is_empty(), "never reached: {missing:?}");
+    assert!(faults < 2 || missing.is_empty(), "never reached: {missing:?}");
 }
 
 /// Removes boot at once where the real planner would look at the gate first.
