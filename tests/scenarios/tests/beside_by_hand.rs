@@ -115,7 +115,7 @@ fn wiped_disks_of_a_gigabyte_are_filled_again_like_by_hand() {
     if !is_sampled("wiped_disks_of_a_gigabyte_are_filled_again_like_by_hand") {
         return;
     }
-    for who in [Who::Human, Who::Operator] {
+    let [by_hand, operator] = [Who::Human, Who::Operator].map(|who| {
         let stage = Stage::on(3);
         who.pivot(&stage, 3);
         let first = format!("https://{}:2379", stage.bed.options().all()[0].ip());
@@ -125,7 +125,7 @@ fn wiped_disks_of_a_gigabyte_are_filled_again_like_by_hand() {
         stage.bed.etcdctl(&first, &["compaction", "--physical", "--command-timeout=5m", &revision]).unwrap();
         let leader = stage.leader();
         let follower = ["cp1", "cp2", "cp3"].into_iter().find(|n| *n != leader).expect("a follower");
-        for (node, role) in [(follower.to_owned(), "follower"), (leader, "leader")] {
+        let figures = [(follower.to_owned(), "follower"), (leader, "leader")].map(|(node, role)| {
             let before = stage.members();
             let mut took = Duration::ZERO;
             let replace = || {
@@ -149,10 +149,19 @@ fn wiped_disks_of_a_gigabyte_are_filled_again_like_by_hand() {
             let verdict = measured(&stage, 50, || ballast::flushed(&stage, replace));
             assert_eq!(stage.members().len(), 3);
             say(who, &format!("the {role}'s disk with 1 GB wiped"), took, &verdict);
-        }
+            (role, took.as_secs_f64(), verdict.writes.failing_ms)
+        });
         if who == Who::Operator {
             power_cut(&stage);
         }
+        figures
+    });
+    for ((role, human_took, human_ms), (_, took, ms)) in by_hand.into_iter().zip(operator) {
+        let failing = if human_ms > 0.0 { format!("{:.2}", ms / human_ms) } else { format!("{ms:.0} ms to none") };
+        println!(
+            "== the {role}, operator to by hand: {:.2} until three are ready, {failing} of failing writes",
+            took / human_took
+        );
     }
 }
 
