@@ -6,4 +6,4 @@ pub mod api;
 pub mod door;
 pub mod etcd;
 pub mod host;
-pub mod plan;
+pub use etcd_operator_crash_plan as plan;

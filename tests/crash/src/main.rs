@@ -27,15 +27,7 @@ fn main() -> ExitCode {
             telemetry::start();
             cli::block_on(run_agent(flags.into()))
         }
-        other @ (Command::Keeper(_)
-        | Command::Prove(_)
-        | Command::Drill(_)
-        | Command::Pivot(_)
-        | Command::Guard
-        | Command::Snapshot(_)
-        | Command::Recover(_)
-        | Command::Ctl(_)
-        | Command::Crds(_)) => other.run(),
+        other => other.run(),
     }
 }
 

@@ -1,7 +1,6 @@
 //! All orders of the events of a pivot, of what may follow it, and of the beginning of a cluster without one, with one thing or two going wrong at any situation.
 //!
 //! `make test` explores one fault; `make soak` and `make model` (`WORLD_ALL=1`) two for up to three members.
-#![allow(clippy::panic, clippy::unwrap_used, reason = "a test ends by it")]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;

@@ -1,5 +1,4 @@
 //! Properties over random histories. `WORLD_SEED=… WORLD_CASES=…` replays and widens.
-#![allow(clippy::panic, clippy::expect_used, reason = "a test ends by it")]
 
 use std::cell::Cell;
 

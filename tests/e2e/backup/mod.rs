@@ -1,0 +1,4 @@
+//! Backups, and restores through the API.
+
+mod restore;
+mod scheduled;

@@ -1,0 +1,37 @@
+//! Two beds with the same names and addresses: the end of one leaves the other as it is, and `down` on the machine ends what is left.
+
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::process::{Command, Stdio};
+
+use etcd_operator_bed::{Layout, down, lane};
+
+fn in_lane(number: &str, script: &str) -> Command {
+    let bed = etcd_operator_bed::binaries::built("bed").unwrap();
+    let mut command = Command::new(&bed);
+    command.args(["lane", number, "--", "bash", "-ec", script]).env("BED", bed).env("BED_NODES", "1");
+    command
+}
+
+#[test]
+fn lanes_are_apart() {
+    let layout = Layout::find(None).unwrap();
+    down(&layout).unwrap();
+    let refused = in_lane("1", "true").output().unwrap();
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("bed prepare-lanes"), "{refused:?}");
+
+    lane::prepare(&layout).unwrap();
+    let mut first = in_lane("1", r#""$BED" up; echo up; read; "$BED" status; read"#);
+    let mut first = first.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+    let mut input = first.stdin.take().unwrap();
+    let mut said = BufReader::new(first.stdout.take().unwrap()).lines().map(Result::unwrap);
+    assert_eq!(said.next().unwrap(), "up");
+    let second = in_lane("2", r#""$BED" up; "$BED" power-cut --all; "$BED" down; exit 7"#).status().unwrap();
+    writeln!(input).unwrap();
+    let status = said.next().unwrap();
+    down(&layout).unwrap();
+
+    assert_eq!(second.code(), Some(7));
+    assert!(status.contains(" ready "), "{status}");
+    assert_eq!(first.wait().unwrap().code(), None, "it is killed");
+    assert!(!layout.path("lanes").exists());
+}

@@ -1,0 +1,6 @@
+//! Tests of the test bed itself.
+
+mod faults;
+mod lanes;
+mod power_cut;
+mod witness;

@@ -1,0 +1,4 @@
+//! Benchmarks: `make bench` runs them, the test tiers do not.
+
+mod fifty_clusters;
+mod manual_baseline;

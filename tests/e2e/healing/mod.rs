@@ -1,0 +1,6 @@
+//! Members that crash, stall, move or hold corrupt data.
+
+mod address_change;
+mod corruption;
+mod member_faults;
+mod slow_members;

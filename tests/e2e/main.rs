@@ -1,0 +1,13 @@
+//! End-to-end scenarios on the test bed, in one binary so that it is linked once. Each module is an area.
+
+mod backup;
+mod bed;
+mod bench;
+mod healing;
+mod maintenance;
+mod pivot;
+mod recovery;
+mod rollout;
+mod scaling;
+mod standalone;
+mod support;

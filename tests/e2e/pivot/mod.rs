@@ -1,0 +1,16 @@
+//! The pivot from boot etcd to members on the control-plane nodes.
+
+mod abort;
+mod bare_nodes;
+mod boot_command;
+mod bootkube;
+mod faults_by_phase;
+mod hold;
+mod old_api_server;
+mod operator_crashes;
+mod operator_upgrade;
+mod power_cut;
+mod preflight;
+mod slow_learner;
+mod three_members;
+mod topologies;

@@ -1,0 +1,6 @@
+//! Recovery without an API server.
+
+mod expired_certificates;
+mod power_cut;
+mod quorum_loss;
+mod reinstall;

@@ -1,0 +1,6 @@
+//! Rollouts of settings, pod templates and etcd versions.
+
+mod forced;
+mod settings;
+mod single_endpoint;
+mod version;

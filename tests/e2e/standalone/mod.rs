@@ -1,0 +1,4 @@
+//! EtcdClusters that are not the datastore.
+
+mod lifecycle;
+mod node_pressure;

@@ -1,0 +1,5 @@
+//! Backups in a directory and in object stores.
+
+mod buckets;
+mod common;
+mod local;

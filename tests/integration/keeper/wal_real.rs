@@ -1,0 +1,118 @@
+//! The readers of log and database against those of a real etcd.
+
+use std::fs;
+use std::os::unix::fs::FileExt;
+use std::process::{Command, Stdio};
+
+use super::common::{Bed, etcd_bin, plain_flags, port, wait_for};
+use etcd_operator_etcd::db::{Db, DbError};
+use etcd_operator_etcd::wal::{Damage, DataDir, classify, reach};
+
+#[test]
+fn a_real_log_names_its_owner_and_reaches_as_far_as_etcd_says() {
+    let mut bed = Bed::with_boot();
+    let client = bed.boot().client.clone();
+    for n in 0..20 {
+        bed.etcdctl(&client, &["put", &format!("k{n}"), &"v".repeat(200)]);
+    }
+    let status = bed.etcdctl(&client, &["endpoint", "status"])[0]["Status"].clone();
+    let (cluster, member) = (status["header"]["cluster_id"].as_u64().unwrap(), status["header"]["member_id"].as_u64().unwrap());
+    bed.boot.as_mut().unwrap().end();
+    let data = bed.boot().data.clone();
+    let DataDir::Intact(owner) = classify(&data).unwrap() else { panic!("not intact") };
+    assert_eq!((owner.cluster.0, owner.member.0), (cluster, member));
+    let got = reach(&data.join("member/wal")).unwrap();
+    eprintln!("{got:?}, etcd said {status}");
+    assert!(got.last_index >= status["raftIndex"].as_u64().unwrap() && got.commit <= got.last_index);
+    assert_eq!((got.term, got.vote, got.torn), (status["raftTerm"].as_u64().unwrap(), member, false));
+
+    // Cut at every byte of what is written, as a power cut may leave it: never a panic, never a longer log, never another owner.
+    let segment = data.join("member/wal/0000000000000000-0000000000000000.wal");
+    let bytes = fs::read(&segment).unwrap();
+    let written = bytes.iter().rposition(|b| *b != 0).unwrap() + 1;
+    for length in 0..written {
+        fs::write(&segment, &bytes[..length]).unwrap();
+        match classify(&data).unwrap() {
+            DataDir::Intact(cut) => assert_eq!(cut, owner),
+            DataDir::Damaged(Damage::Wal(_)) => assert!(length < 256, "{length}"),
+            other => panic!("{length}: {other:?}"),
+        }
+        if let Ok(cut) = reach(&data.join("member/wal")) {
+            assert!(cut.last_index <= got.last_index);
+        }
+    }
+    fs::remove_file(&segment).unwrap();
+    assert_eq!(classify(&data).unwrap(), DataDir::Damaged(Damage::DbWithoutWal));
+}
+
+#[test]
+fn an_etcd_killed_in_its_very_first_start_leaves_a_database_without_a_log() {
+    let bed = Bed::new();
+    let pki = bed.tmp.path().join("pki");
+    bed.ca.write(&pki, &["127.0.0.1".parse().unwrap()]);
+    let data = bed.tmp.path().join("data");
+    let peer = format!("https://127.0.0.1:{}", port());
+    // A peer that accepts connections and never answers: etcd hangs after it made the database.
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let mut etcd = Command::new(etcd_bin("etcd"))
+        .args(plain_flags("new", &data, &pki, &format!("https://127.0.0.1:{}", port()), &peer))
+        .arg(format!("--initial-cluster=new={peer},old=https://{}", silent.local_addr().unwrap()))
+        .arg("--initial-cluster-state=existing")
+        .stderr(Stdio::null())
+        .spawn()
+        .unwrap();
+    wait_for("a database", String::new, || data.join("member/snap/db").exists().then_some(()));
+    etcd.kill().unwrap();
+    etcd.wait().unwrap();
+    assert_eq!(classify(&data).unwrap(), DataDir::Damaged(Damage::DbWithoutWal));
+}
+
+#[test]
+fn a_real_database_is_read_while_its_etcd_writes_it() {
+    let mut bed = Bed::with_boot();
+    let client = bed.boot().client.clone();
+    let file = bed.boot().data.join("member/snap/db");
+    let value = |key: &str| Db::open(&file).unwrap().newest(|found| found.ends_with(key.as_bytes())).unwrap();
+    let put = |key: &str, value: &str| drop(bed.etcdctl(&client, &["put", key, value]));
+    // It is written every 100 ms.
+    let until = |key: &str, wanted: Option<&str>| {
+        let is_there = || (value(key).as_deref() == wanted.map(str::as_bytes)).then_some(());
+        wait_for(&format!("{key} is {wanted:?}"), String::new, is_there);
+    };
+    put("/a/first", "x");
+    until("/first", Some("x"));
+    // The cluster's version is settled some seconds after its start.
+    wait_for("its version", String::new, || (Db::open(&file).unwrap().version().unwrap() == Some((3, 6))).then_some(()));
+    assert_eq!(value("/second"), None);
+    // More than a page, and then a tree of pages.
+    let large = "y".repeat(20_000);
+    put("/a/large", &large);
+    for n in 0..300 {
+        put(&format!("/a/{n}"), &"v".repeat(300));
+    }
+    put("/a/first", "z");
+    until("/first", Some("z"));
+    until("/large", Some(&large));
+    until("/0", Some(&"v".repeat(300)));
+    bed.etcdctl(&client, &["del", "/a/first"]);
+    until("/first", None);
+    bed.boot.as_mut().unwrap().end();
+    let whole = fs::read(&file).unwrap();
+    let copy = bed.tmp.path().join("copy.db");
+    let open = |bytes: &[u8]| {
+        fs::write(&copy, bytes).unwrap();
+        Db::open(&copy)
+    };
+    assert!(matches!(open(&whole[..8 << 10]), Err(DbError::CutShort { .. })));
+    assert!(matches!(open(&[7; 100_000]), Err(DbError::NoHead)));
+    // Whatever is damaged, it is an error or a value, and never a panic.
+    open(&whole).unwrap();
+    let file = fs::OpenOptions::new().write(true).open(&copy).unwrap();
+    let mut damaged = 0;
+    for at in (2..whole.len() >> 12).flat_map(|page| [0, 8, 10, 12, 16, 20, 24, 28].map(|at| (page << 12) + at)) {
+        file.write_all_at(&[0xff; 4], at as u64).unwrap();
+        damaged += usize::from(Db::open(&copy).unwrap().newest(|found| found == b"/a/0").is_err());
+        file.write_all_at(&whole[at..at + 4], at as u64).unwrap();
+    }
+    assert!(damaged > 0);
+}

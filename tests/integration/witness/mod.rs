@@ -1,0 +1,4 @@
+//! The witness must report each kind of violation.
+
+mod loopback;
+mod violations;
