@@ -1,4 +1,4 @@
-# promtool test rules: each alert fires where it should, and is silent in a healthy cluster.
+# For `promtool test rules`: each alert fires when it should, and none fires in a healthy cluster.
 rule_files: [rules.yaml]
 evaluation_interval: 30s
 tests:
@@ -21,7 +21,7 @@ tests:
       - {series: 'etcd_operator_last_pass_timestamp_seconds{cluster="kube-etcd",instance="a"}', values: '0+30x240'}
       - {series: 'etcd_operator_steps_total{cluster="kube-etcd",step="AddLearner",outcome="not_yet",instance="a"}', values: '0+1x40 40x200'}
       - {series: 'etcd_operator_watch_age_seconds{instance="a"}', values: '190x240'}
-      # A member whose node is off: what fails says nothing of how fast the others answer.
+      # A member whose node is off: failed calls must not count towards latency.
       - {series: 'etcd_operator_etcd_call_duration_seconds_bucket{call="Status",code="timeout",le="+Inf",instance="a"}', values: '0+3x240'}
       - {series: 'etcd_operator_passes_total{cluster="kube-etcd",outcome="error",instance="a"}', values: '0+1x20 20x220'}
       - {series: 'etcd_operator_etcd_call_duration_seconds_bucket{call="Status",code="ok",le="0.001",instance="a"}', values: '0+3x240'}
@@ -46,19 +46,19 @@ tests:
       - {alertname: EtcdOperatorWatchHangs, eval_time: 110m}
       - {alertname: EtcdAnswersSlowly, eval_time: 110m}
 
-  - name: everything that can be wrong
+  - name: every failure at once
     interval: 30s
     input_series:
       - {series: 'etcd_operator_leading{instance="a"}', values: '0x240'}
       - {series: 'etcd_operator_failure_tolerance{cluster="lost",instance="a"}', values: '-1x240'}
       - {series: 'etcd_operator_failure_tolerance{cluster="bare",instance="a"}', values: '0x240'}
       - {series: 'etcd_operator_size_wanted{cluster="bare",instance="a"}', values: '3x240'}
-      # One of one is as it should be.
+      # A single-member cluster is not expected to tolerate a failure.
       - {series: 'etcd_operator_failure_tolerance{cluster="single",instance="a"}', values: '0x240'}
       - {series: 'etcd_operator_size_wanted{cluster="single",instance="a"}', values: '1x240'}
       - {series: 'etcd_operator_hold{cluster="c",reason="EtcdUnreachable",instance="a"}', values: '1x240'}
       - {series: 'etcd_operator_hold{cluster="d",reason="NotEnoughNodes",instance="a"}', values: '1x240'}
-      # A human's own wish.
+      # Requested by the administrator.
       - {series: 'etcd_operator_hold{cluster="e",reason="HoldBootRemoval",instance="a"}', values: '1x240'}
       - {series: 'etcd_operator_member_healthy{cluster="c",member="cp1-1",node="cp1",role="voter",instance="a"}', values: '0x240'}
       - {series: 'etcd_operator_member_lag_entries{cluster="c",member="cp1-1",node="cp1",instance="a"}', values: '6000x240'}
@@ -81,62 +81,62 @@ tests:
     alert_rule_test:
       - alertname: EtcdVotersNotAnswering
         eval_time: 110m
-        exp_alerts: [{exp_labels: {severity: critical, cluster: lost, instance: a}, exp_annotations: {summary: "lost: fewer voters than a quorum answer the operator"}}]
+        exp_alerts: [{exp_labels: {severity: critical, cluster: lost, instance: a}, exp_annotations: {summary: "lost: the controller cannot reach a quorum of voters"}}]
       - alertname: EtcdNotAnswering
         eval_time: 110m
-        exp_alerts: [{exp_labels: {severity: critical, cluster: c}, exp_annotations: {summary: "c: no linearizable answer from etcd"}}]
+        exp_alerts: [{exp_labels: {severity: critical, cluster: c}, exp_annotations: {summary: "c: etcd is not answering linearizable requests"}}]
       - alertname: EtcdNoFailureTolerance
         eval_time: 110m
-        exp_alerts: [{exp_labels: {severity: warning, cluster: bare, instance: a}, exp_annotations: {summary: "bare: the next member that fails takes the quorum with it"}}]
+        exp_alerts: [{exp_labels: {severity: warning, cluster: bare, instance: a}, exp_annotations: {summary: "bare: one more member failure will lose quorum"}}]
       - alertname: EtcdMemberUnhealthy
         eval_time: 110m
-        exp_alerts: [{exp_labels: {severity: warning, cluster: c, member: cp1-1, node: cp1, role: voter, instance: a}, exp_annotations: {summary: "c: member cp1-1 on cp1 is not healthy"}}]
+        exp_alerts: [{exp_labels: {severity: warning, cluster: c, member: cp1-1, node: cp1, role: voter, instance: a}, exp_annotations: {summary: "c: member cp1-1 on cp1 is unhealthy"}}]
       - alertname: EtcdMemberLags
         eval_time: 110m
         exp_alerts: [{exp_labels: {severity: warning, cluster: c, member: cp1-1, node: cp1, instance: a}, exp_annotations: {summary: "c: member cp1-1 on cp1 lags 6000 entries behind"}}]
       - alertname: EtcdRefusesWrites
         eval_time: 110m
-        exp_alerts: [{exp_labels: {severity: critical, cluster: c, alarm: NOSPACE}, exp_annotations: {summary: "c: etcd refuses writes (alarm NOSPACE)"}}]
+        exp_alerts: [{exp_labels: {severity: critical, cluster: c, alarm: NOSPACE}, exp_annotations: {summary: "c: etcd is rejecting writes (alarm NOSPACE)"}}]
       - alertname: EtcdDatabaseLarge
         eval_time: 110m
-        exp_alerts: [{exp_labels: {severity: warning, cluster: c, member: cp1-1, node: cp1, instance: a}, exp_annotations: {summary: "c: the database of cp1-1 has 87.5% of its quota"}}]
+        exp_alerts: [{exp_labels: {severity: warning, cluster: c, member: cp1-1, node: cp1, instance: a}, exp_annotations: {summary: "c: the database of cp1-1 is at 87.5% of its quota"}}]
       - alertname: EtcdDatabaseFragmented
         eval_time: 110m
-        exp_alerts: [{exp_labels: {severity: warning, cluster: c, member: cp1-1, node: cp1, instance: a}, exp_annotations: {summary: "c: only 28.57% of the large database of cp1-1 are in use, and nobody defragments it"}}]
+        exp_alerts: [{exp_labels: {severity: warning, cluster: c, member: cp1-1, node: cp1, instance: a}, exp_annotations: {summary: "c: only 28.57% of the large database of cp1-1 is in use, and it has not been defragmented"}}]
       - alertname: EtcdCertificateExpires
         eval_time: 110m
-        exp_alerts: [{exp_labels: {severity: warning, cluster: c, node: cp1, usage: peer, instance: a}, exp_annotations: {summary: "c: the peer certificate of cp1 ends in 30d 0h 10m 0s"}}]
+        exp_alerts: [{exp_labels: {severity: warning, cluster: c, node: cp1, usage: peer, instance: a}, exp_annotations: {summary: "c: the peer certificate of cp1 expires in 30d 0h 10m 0s"}}]
       - alertname: EtcdBackupOverdue
         eval_time: 110m
-        exp_alerts: [{exp_labels: {severity: warning, backup: nightly, cluster: c}, exp_annotations: {summary: "c: the backup nightly is 1h 40m 0s overdue"}}]
+        exp_alerts: [{exp_labels: {severity: warning, backup: nightly, cluster: c}, exp_annotations: {summary: "c: backup nightly is 1h 40m 0s overdue"}}]
       - alertname: EtcdBackupNotRestorable
         eval_time: 110m
         exp_alerts: [{exp_labels: {severity: warning, backup: nightly, cluster: c}, exp_annotations: {summary: "c: the last restore drill of nightly failed"}}]
       - alertname: EtcdOperatorHolds
         eval_time: 110m
-        exp_alerts: [{exp_labels: {severity: warning, cluster: d, reason: NotEnoughNodes, instance: a}, exp_annotations: {summary: "d: the operator holds (NotEnoughNodes) and waits for a human"}}]
+        exp_alerts: [{exp_labels: {severity: warning, cluster: d, reason: NotEnoughNodes, instance: a}, exp_annotations: {summary: "d: the operator is blocked (NotEnoughNodes) and needs attention"}}]
       - alertname: EtcdOperatorNotLed
         eval_time: 110m
-        exp_alerts: [{exp_labels: {severity: critical}, exp_annotations: {summary: "no replica of the operator leads: etcd has lost its quorum, or nothing is healed, scaled or renewed"}}]
+        exp_alerts: [{exp_labels: {severity: critical}, exp_annotations: {summary: "No controller replica is leader: etcd may have lost quorum, and healing, scaling and certificate renewal have stopped"}}]
       - alertname: EtcdOperatorPassesFail
         eval_time: 110m
-        exp_alerts: [{exp_labels: {severity: warning, cluster: c, instance: a}, exp_annotations: {summary: "c: passes fail"}}]
+        exp_alerts: [{exp_labels: {severity: warning, cluster: c, instance: a}, exp_annotations: {summary: "c: reconciles are failing"}}]
       - alertname: EtcdOperatorRepeats
         eval_time: 110m
-        exp_alerts: [{exp_labels: {severity: warning, cluster: c, step: AddLearner, outcome: not_yet, instance: a}, exp_annotations: {summary: "c: the step AddLearner was tried 300 times in 15 min and does not come off"}}]
+        exp_alerts: [{exp_labels: {severity: warning, cluster: c, step: AddLearner, outcome: not_yet, instance: a}, exp_annotations: {summary: "c: step AddLearner was tried 300 times in 15 min without success"}}]
       - alertname: EtcdOperatorWatchHangs
         eval_time: 110m
-        exp_alerts: [{exp_labels: {severity: warning, instance: a}, exp_annotations: {summary: "a: no watch on the API was begun for 11m 40s"}}]
+        exp_alerts: [{exp_labels: {severity: warning, instance: a}, exp_annotations: {summary: "a: no API watch has been started for 11m 40s"}}]
       - alertname: EtcdAnswersSlowly
         eval_time: 110m
-        exp_alerts: [{exp_labels: {severity: warning, call: Status}, exp_annotations: {summary: "etcd takes 2.038s for one of 100 calls (Status)"}}]
+        exp_alerts: [{exp_labels: {severity: warning, call: Status}, exp_annotations: {summary: "The p99 latency of etcd Status calls is 2.038s"}}]
 
   - name: no operator at all
     interval: 30s
     alert_rule_test:
       - alertname: EtcdOperatorNotLed
         eval_time: 10m
-        exp_alerts: [{exp_labels: {severity: critical}, exp_annotations: {summary: "no replica of the operator leads: etcd has lost its quorum, or nothing is healed, scaled or renewed"}}]
+        exp_alerts: [{exp_labels: {severity: critical}, exp_annotations: {summary: "No controller replica is leader: etcd may have lost quorum, and healing, scaling and certificate renewal have stopped"}}]
 
   - name: an operator without a cluster
     interval: 30s
@@ -147,4 +147,4 @@ tests:
     alert_rule_test:
       - alertname: EtcdNotManaged
         eval_time: 110m
-        exp_alerts: [{exp_labels: {severity: warning}, exp_annotations: {summary: "the operator knows no EtcdCluster of the API's own data: nothing is healed, backed up or renewed"}}]
+        exp_alerts: [{exp_labels: {severity: warning}, exp_annotations: {summary: "No self-hosted EtcdCluster exists: the Kubernetes datastore gets no healing, backups or certificate renewal"}}]

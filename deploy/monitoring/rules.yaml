@@ -1,47 +1,47 @@
-# Alert rules for Prometheus (rule_files), on the controller's metrics: port 23791 of the nodes on which its replicas run, the next of four ports
-# where two share a node. For the Prometheus Operator put `groups` under the spec of a PrometheusRule. The section of each alert in docs/runbooks.md
-# says what to do. Checked by promtool in `make test` (rules.test.yaml beside this file).
+# Prometheus alerting rules (rule_files) for the controller's metrics, served on port 23791 of each replica's node (up to 23794 when
+# replicas share a node). For the Prometheus Operator, put `groups` under the spec of a PrometheusRule.
+# docs/runbooks/alerts.md says what to do about each alert. tests/monitoring.sh checks this file against rules.test.yaml.
 groups:
   - name: etcd-operator
     rules:
-      # Where the quorum of the cluster's own etcd is lost the API is gone, and with it every replica's Lease: then nobody leads.
+      # Also fires when the self-hosted etcd loses quorum: without the API no replica can hold the Lease.
       - alert: EtcdOperatorNotLed
         expr: absent(etcd_operator_leading) or max(etcd_operator_leading) == 0
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "no replica of the operator leads: etcd has lost its quorum, or nothing is healed, scaled or renewed"
+          summary: "No controller replica is leader: etcd may have lost quorum, and healing, scaling and certificate renewal have stopped"
       - alert: EtcdNotManaged
         expr: max(etcd_operator_leading) == 1 unless on () count(etcd_operator_condition{type="PivotComplete"}) > 0
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "the operator knows no EtcdCluster of the API's own data: nothing is healed, backed up or renewed"
+          summary: "No self-hosted EtcdCluster exists: the Kubernetes datastore gets no healing, backups or certificate renewal"
       - alert: EtcdVotersNotAnswering
         expr: etcd_operator_failure_tolerance < 0
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.cluster }}: fewer voters than a quorum answer the operator"
+          summary: "{{ $labels.cluster }}: the controller cannot reach a quorum of voters"
       - alert: EtcdNotAnswering
-        # Replicas that hear nothing of etcd lead in turns.
+        # Replicas that cannot reach etcd take turns as leader, hence the 2 min window.
         expr: max by (cluster) (max_over_time(etcd_operator_hold{reason="EtcdUnreachable"}[2m])) == 1
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.cluster }}: no linearizable answer from etcd"
+          summary: "{{ $labels.cluster }}: etcd is not answering linearizable requests"
       - alert: EtcdNoFailureTolerance
         expr: etcd_operator_failure_tolerance == 0 and on (cluster, instance) etcd_operator_size_wanted >= 3
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.cluster }}: the next member that fails takes the quorum with it"
+          summary: "{{ $labels.cluster }}: one more member failure will lose quorum"
       - alert: EtcdMemberUnhealthy
         expr: etcd_operator_member_healthy{role="voter"} == 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.cluster }}: member {{ $labels.member }} on {{ $labels.node }} is not healthy"
+          summary: "{{ $labels.cluster }}: member {{ $labels.member }} on {{ $labels.node }} is unhealthy"
       - alert: EtcdMemberLags
         expr: etcd_operator_member_lag_entries > 5000
         for: 5m
@@ -49,39 +49,39 @@ groups:
         annotations:
           summary: "{{ $labels.cluster }}: member {{ $labels.member }} on {{ $labels.node }} lags {{ $value }} entries behind"
       - alert: EtcdRefusesWrites
-        # Where the API stands on that etcd no replica leads, and each of them says so.
+        # Every replica reports alarms, because none can hold the Lease while the API's own etcd rejects writes.
         expr: max by (cluster, alarm) (etcd_operator_alarm) == 1
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.cluster }}: etcd refuses writes (alarm {{ $labels.alarm }})"
+          summary: "{{ $labels.cluster }}: etcd is rejecting writes (alarm {{ $labels.alarm }})"
       - alert: EtcdDatabaseLarge
         expr: etcd_operator_member_db_size_bytes / etcd_operator_member_db_quota_bytes > 0.8
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.cluster }}: the database of {{ $labels.member }} has {{ $value | humanizePercentage }} of its quota"
+          summary: "{{ $labels.cluster }}: the database of {{ $labels.member }} is at {{ $value | humanizePercentage }} of its quota"
       - alert: EtcdDatabaseFragmented
-        # The operator defragments from 45 % of unused pages on, where it may.
+        # The operator normally defragments once 45 % of the pages are unused.
         expr: etcd_operator_member_db_in_use_bytes / etcd_operator_member_db_size_bytes < 0.5 and etcd_operator_member_db_size_bytes / etcd_operator_member_db_quota_bytes > 0.5
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.cluster }}: only {{ $value | humanizePercentage }} of the large database of {{ $labels.member }} are in use, and nobody defragments it"
+          summary: "{{ $labels.cluster }}: only {{ $value | humanizePercentage }} of the large database of {{ $labels.member }} is in use, and it has not been defragmented"
       - alert: EtcdCertificateExpires
-        # A year long, and signed anew after two thirds of it.
+        # Certificates are valid for a year and renewed after two thirds of it.
         expr: etcd_operator_certificate_expiry_timestamp_seconds - time() < 60 * 24 * 3600
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.cluster }}: the {{ $labels.usage }} certificate of {{ $labels.node }} ends in {{ $value | humanizeDuration }}"
+          summary: "{{ $labels.cluster }}: the {{ $labels.usage }} certificate of {{ $labels.node }} expires in {{ $value | humanizeDuration }}"
       - alert: EtcdBackupOverdue
-        # Both replicas say so; a run that fails is tried again after 1 min, 2 min, … 1 h.
+        # Both replicas report this. A failed backup is retried with a backoff from 1 min to 1 h.
         expr: time() - max by (backup, cluster) (etcd_operator_backup_due_timestamp_seconds) > 3600
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.cluster }}: the backup {{ $labels.backup }} is {{ $value | humanizeDuration }} overdue"
+          summary: "{{ $labels.cluster }}: backup {{ $labels.backup }} is {{ $value | humanizeDuration }} overdue"
       - alert: EtcdBackupNotRestorable
         expr: min by (backup, cluster) (etcd_operator_backup_restorable) == 0
         for: 5m
@@ -93,29 +93,29 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.cluster }}: the operator holds ({{ $labels.reason }}) and waits for a human"
+          summary: "{{ $labels.cluster }}: the operator is blocked ({{ $labels.reason }}) and needs attention"
       - alert: EtcdOperatorPassesFail
         expr: time() - etcd_operator_last_pass_timestamp_seconds > 300 or increase(etcd_operator_passes_total{outcome="error"}[10m]) > 50
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.cluster }}: passes fail"
+          summary: "{{ $labels.cluster }}: reconciles are failing"
       - alert: EtcdOperatorRepeats
-        # A pivot to nine members is some sixty steps.
+        # For comparison, a pivot to nine members takes about sixty steps.
         expr: increase(etcd_operator_steps_total{outcome!="done"}[15m]) > 100
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.cluster }}: the step {{ $labels.step }} was tried {{ $value | humanize }} times in 15 min and does not come off"
+          summary: "{{ $labels.cluster }}: step {{ $labels.step }} was tried {{ $value | humanize }} times in 15 min without success"
       - alert: EtcdOperatorWatchHangs
-        # A process that does not get over it ends after 600 s.
+        # A replica that does not recover exits after 600 s.
         expr: etcd_operator_watch_age_seconds > 400
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: no watch on the API was begun for {{ $value | humanizeDuration }}"
+          summary: "{{ $labels.instance }}: no API watch has been started for {{ $value | humanizeDuration }}"
       - alert: EtcdAnswersSlowly
         expr: histogram_quantile(0.99, sum by (le, call) (rate(etcd_operator_etcd_call_duration_seconds_bucket{call=~"MemberList|Status",code="ok"}[5m]))) > 1
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "etcd takes {{ $value | humanizeDuration }} for one of 100 calls ({{ $labels.call }})"
+          summary: "The p99 latency of etcd {{ $labels.call }} calls is {{ $value | humanizeDuration }}"
