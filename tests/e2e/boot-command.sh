@@ -1,6 +1,6 @@
 #!/bin/sh
 # What `etcd-operator pivot --boot-command` calls where boot etcd is a plain process: boot-command.sh drain|kill|start.
-# An example for installers; tests/boot_is_no_pod.rs runs it.
+# An example for installers; tests/e2e/pivot/boot_command.rs runs it.
 #
 #   BOOT_DIR  on boot's machine: `run`, a script that becomes boot etcd (exec etcd …), and what this one notes there
 #   BOOT_ON   how to run a command on boot's machine, "ssh root@192.0.2.10"; empty = here

@@ -1,5 +1,5 @@
-//! An EtcdRestore of the cluster's own datastore, from a node and from a bucket, while it serves: the backup's objects are there, what was written since is not, and the same object applied again restores
-//! nothing (F28). What was there before comes back by the runbook's commands.
+//! An EtcdRestore of the datastore while it serves, from a node and from a bucket: the backup's objects are there, later writes
+//! are gone, and applying the same object again restores nothing. The runbook's commands bring the previous data back.
 
 use std::path::Path;
 use std::time::{Duration, Instant};

@@ -114,7 +114,7 @@ fn wiped_disks_of_a_gigabyte_are_filled_again_like_by_hand() {
         who.pivot(&stage, 3);
         let first = format!("https://{}:2379", stage.bed.options().all()[0].ip());
         ballast::fill(&stage, &first, 1_000);
-        // As the API server does within ten minutes: it is to be data, and not history that a survivor reads for a watch (ARCHITECTURE.md).
+        // As the API server does within ten minutes: it is to be data, and not history that a survivor reads for a watch (docs/design/etcd-behaviour.md).
         let revision = stage.endpoint_status(&first)["header"]["revision"].to_string();
         stage.bed.etcdctl(&first, &["compaction", "--physical", "--command-timeout=5m", &revision]).unwrap();
         let leader = stage.leader();

@@ -1,5 +1,5 @@
-//! A node comes back with another address (F21): its member goes with it, with its data, while the others serve. All of them do: the runbook's commands bring
-//! the cluster back as it was.
+//! A node comes back with another address: its member moves with its data while the others serve. When all addresses change, the
+//! runbook's commands bring the cluster back.
 
 use std::time::{Duration, Instant};
 

@@ -1,5 +1,5 @@
-//! Bits flip in a member's database (F18): etcd finds out at a compaction, and then refuses every write, the Kubernetes API's and the operator's
-//! own among them; or it finds out when it starts, and does not. In both cases another member takes its place without a human.
+//! Bits flip in a member's database. etcd notices at a compaction and then rejects every write, including the API's and the
+//! operator's, or it notices at startup and exits. In both cases the member is replaced automatically.
 
 use std::fs::OpenOptions;
 use std::os::unix::fs::FileExt as _;

@@ -1,5 +1,5 @@
-//! What happens to members after the pivot: out of memory, a keeper that stands still, a disk that comes late, data wiped under a running
-//! etcd, a full disk (faults F17, F33, F34). The other two members serve all the time.
+//! Member faults after the pivot: out of memory, a frozen keeper, a disk that is mounted late, data wiped under a running etcd, a
+//! full disk. The other two members serve throughout.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};

@@ -1,5 +1,5 @@
-//! A member that is paused, slow, cut off or without its Node object is not a dead one (F14, F16, F25, F30): nobody takes its place, though a node is free and
-//! the time for that has come.
+//! A member that is paused, slow, partitioned or without its Node object is not dead: it is not replaced, even though a node is
+//! free and the replacement timeout has passed.
 
 use std::cell::Cell;
 use std::time::Duration;

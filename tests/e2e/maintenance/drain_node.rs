@@ -1,4 +1,4 @@
-//! `kubectl drain` of control nodes, one after the other and one too many (F24).
+//! `kubectl drain` of control-plane nodes: one at a time, and one too many.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! A pivot on nodes that have a kubelet and little else: no DNS (the bed has none), no pod network, no kube-proxy; and kubelets that are
-//! killed as the manifests appear (F22, F23).
+//! A pivot on nodes that have a kubelet and little else: no DNS (the bed has none), no pod network, no kube-proxy, and kubelets
+//! that are killed as the manifests appear.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

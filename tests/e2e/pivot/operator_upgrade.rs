@@ -1,5 +1,5 @@
-//! Another build of the operator in the middle of a pivot (F35): first the controllers alone, one version ahead of the agents; then the agents;
-//! then the keepers, one after the other, while their etcds run on.
+//! An operator upgrade in the middle of a pivot: first the controllers alone, one version ahead of the agents, then the agents,
+//! then the keepers one at a time while etcd keeps running.
 
 use std::time::Duration;
 

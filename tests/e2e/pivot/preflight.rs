@@ -86,7 +86,7 @@ fn what_cannot_be_done_is_refused_with_a_reason_and_boot_is_untouched() {
     assert_eq!(stage.members(), ["boot"]);
 }
 
-/// An EtcdCluster that somebody wrote to get at the nodes (F32): refused in words that name the field, and nothing of it reaches a node.
+/// A malicious EtcdCluster is rejected with a message that names the field, and nothing of it reaches a node.
 #[test]
 fn an_enemys_cluster_reaches_no_node() {
     let stage = Stage::with_boot_on("cp1");

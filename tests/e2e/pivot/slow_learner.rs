@@ -1,4 +1,4 @@
-//! A new member that is cut off as it joins (F14, F15): it is given up, another node takes its place, and nobody else notices.
+//! A new member is partitioned as it joins: it is evicted, another node takes its place, and clients notice nothing.
 
 use std::time::Duration;
 

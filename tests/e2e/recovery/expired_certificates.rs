@@ -1,5 +1,5 @@
-//! A control plane that was off until the certificates of all its members had ended comes back by one command on each node, without an API (F20); then the controller
-//! signs as ever.
+//! A control plane that was off until all member certificates expired comes back with one command on each node, without an API.
+//! Afterwards the controller signs certificates as usual.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! A control plane that has lost its etcd for good comes back by commands on one node, without an API: from the last disk with all that was acknowledged, and from
-//! a backup (F9, F10, F28, F29), by the commands of the runbook as they stand there. The controller heals the rest by itself.
+//! A control plane that has lost quorum for good is recovered on one node by the runbook's commands, without an API: from the
+//! last disk with every acknowledged write, and from a backup. The controller heals the rest.
 
 use std::path::PathBuf;
 use std::process::Command;

@@ -64,7 +64,7 @@ fn it_grows_rests_and_changes_hands() {
     });
     faults::signal(&node, Process::Controller, Signal::Resume).unwrap();
 
-    // An EtcdMember that somebody deletes is made again as it was (F31), and its agent follows.
+    // A deleted EtcdMember is re-created as it was, and its agent follows.
     kubectl(&["patch", "etcd", "kube-etcd", "-n", "kube-system", "--type=merge", "-p", r#"{"spec":{"paused":false}}"#]);
     kubectl(&["delete", "etcdm", "kube-etcd-cp2", "-n", "kube-system"]);
     let member = [

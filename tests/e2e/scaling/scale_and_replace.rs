@@ -1,5 +1,5 @@
-//! After the pivot the member set is the operator's to keep: `kubectl scale` up and down on the cluster's own etcd, and members that are lost (F5, F8,
-//! F11, F12, F31).
+//! After the pivot the operator manages the membership: `kubectl scale` up and down on the datastore, and replacement of lost
+//! members.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;

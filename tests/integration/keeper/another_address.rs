@@ -1,4 +1,4 @@
-//! A node that has got another address (F21): etcd is told first, then the keeper; the data is the same.
+//! A node's address changes: etcd is updated first, then the keeper, and the data stays.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! A file system that is full, under etcd's data and the keeper's own files alike (F17).
+//! A full file system, under both etcd's data and the keeper's own files.
 
 use std::fs;
 use std::io::{ErrorKind, Write as _};

@@ -1,4 +1,4 @@
-//! A disk that was rolled back, or a log that was cut short, under a voter that promised to keep what is gone (F12, F18).
+//! A voter's disk is rolled back or its log is truncated, so that entries it acknowledged are gone.
 
 use std::fs;
 

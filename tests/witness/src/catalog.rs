@@ -16,7 +16,7 @@ pub const LABEL: &str = "etcd-witness";
 pub const VALUE: &str = "etcd-witness/value";
 /// API group of the witness's own two types.
 pub const OWN_GROUP: &str = "witness.etcd.test";
-/// Fewest types that make a run worth its name (issue 3).
+/// Minimum number of resource types. The API server has one etcd client per type, so fewer would miss failures.
 pub const FEWEST_TYPES: usize = 30;
 
 /// A resource type.

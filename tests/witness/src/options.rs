@@ -33,7 +33,7 @@ pub struct Options {
 }
 
 impl Options {
-    /// The defaults of issue 3: 50 writes/s, each etcd polled every 100 ms.
+    /// The defaults: 50 writes/s, each etcd polled every 100 ms.
     pub fn new(bed: impl Into<PathBuf>, out: impl Into<PathBuf>) -> Self {
         Options {
             bed: bed.into(),

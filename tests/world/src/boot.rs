@@ -1,6 +1,6 @@
 //! Boot etcd as a static pod: its kubelet starts it whenever it is down and its manifest is there, which makes the kubelet the
-//! dead-man of a drain. The agent of its node signals it, asks the others whether it is still listed, and kills or lets it come back
-//! (design D7.5); its journal is on disk and needs no API.
+//! dead-man of a drain. The agent of its node signals it, asks the others whether it is still listed, and kills or lets it come back.
+//! Its journal is on disk and needs no API.
 
 use etcd_operator_plan::{BootDrain, Snapshot, Tombstone};
 

@@ -1,5 +1,5 @@
-//! The invariants (faults.md), checked while the story runs. A check judges a step of the operator only if no fault hit between its
-//! observation and the step: a node that dies in that instant is not the operator's doing.
+//! The invariants (listed in `tests/witness/README.md`), checked during a run. A check judges a step of the operator only if no
+//! fault hit between its observation and the step: a node that dies in that instant is not the operator's doing.
 
 use std::collections::BTreeMap;
 
@@ -69,7 +69,7 @@ pub enum Violation {
     },
     /// The cluster was begun a second time.
     BegunTwice,
-    /// A member was restarted while another voter was down (design D6, rule 1).
+    /// A member was restarted while another voter was down.
     RestartedBesideDeadVoter {
         /// Which.
         member: MemberId,
@@ -79,7 +79,7 @@ pub enum Violation {
         /// Which.
         member: MemberId,
     },
-    /// A learner was promoted although a voter that was to remain did not run (design D6, rule 3), and no more members could fail after it.
+    /// A learner was promoted although a voter that was to remain did not run, and no more members could fail after it.
     PromotedBesideDeadVoter,
 }
 

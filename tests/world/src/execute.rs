@@ -13,7 +13,7 @@ use crate::world::{BOOT, World};
 
 /// How long a controller waits for the signal (GOAWAY on its own stream) before it takes the order back, ms.
 const SIGNAL_MS: Ms = 3_000;
-/// MemberRemove follows the signal within this time or not at all (design D7.5), ms.
+/// MemberRemove follows the signal within this time or not at all, ms.
 const REMOVE_DEADLINE_MS: Ms = 5_000;
 /// Lag up to which the gate counts a voter as caught up.
 const GATE_LAG: u64 = 100;

@@ -1,5 +1,5 @@
-//! Nodes: power, the agent (needs the API) and the keeper (needs only its disk). The keeper here is the start table of design §3 as
-//! far as a disk that is never wiped needs it.
+//! Nodes: power, the agent (needs the API) and the keeper (needs only its disk). The keeper here follows
+//! `src/keeper/table.rs` as far as a disk that is never wiped needs it.
 
 use etcd_operator_plan::{DATA_IS_CORRUPT, KeeperView, MemberId, Readiness, Snapshot, Tombstone};
 

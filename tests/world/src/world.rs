@@ -13,7 +13,7 @@ use crate::nodes::Node;
 use crate::raft::Raft;
 use crate::{Ms, boot};
 
-/// How far time goes in one go, ms: the interval at which drains are watched (design D7.5).
+/// How far time goes in one go, ms: the interval at which drains are watched.
 pub const TICK_MS: Ms = 50;
 /// Boot's member ID.
 pub const BOOT: MemberId = MemberId(1);

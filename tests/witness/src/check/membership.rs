@@ -122,7 +122,7 @@ fn check_step(before: &Held, after: &Held, violations: &mut Vec<Violation>) {
     let mut broken = |what: String| violations.push(Violation::new(Invariant::I5, after.from, what));
     let seen_as_it_happened = after.from.saturating_sub(before.until) <= CLOSE;
     let added: Vec<&Member> = after.members.iter().filter(|member| !before.has(member.id)).collect();
-    // Several learners at once are allowed while the only voter is the first one (design D7.2).
+    // Several learners at once are allowed while the only voter is the first one.
     let learners = after.learners().count();
     if !added.is_empty() && learners > 1 && before.voters().count() > 1 {
         broken(format!(

@@ -1,5 +1,5 @@
 //! Which binary a keeper is, and its hand-over to another: the keeper's side as far as agents and controllers see it. What really happens
-//! to a process and its etcd is tested beside the keeper (`src/keeper/tests/hand_over.rs`).
+//! to a process and its etcd is tested in `tests/integration/keeper/hand_over.rs`.
 
 use std::fs;
 use std::path::Path;

@@ -28,7 +28,7 @@ use crate::world::{BOOT, ELSEWHERE, World, host, ip};
 const POD_STARTS_MS: Ms = 1_500;
 /// Size of an entry on disk: 20,000 of them are 1.2 GiB, in a file without blocks.
 const ENTRY_BYTES: u64 = 64 << 10;
-/// A keeper that gave its member back to be started again (design D7.5), ms after the signal.
+/// A keeper that gave its member back to be started again, ms after the signal.
 const GIVE_UP_MS: Ms = 10_000;
 /// Between the removal, as the keeper sees it, and SIGKILL, ms.
 const KILL_AFTER_MS: Ms = 200;
