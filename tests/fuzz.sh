@@ -8,7 +8,7 @@ seconds=${1:-60}
 shift || true
 targets=("$@")
 [ "${#targets[@]}" != 0 ] || targets=(log db backup schedule member)
-etcd_bin=$(tests/bed/go/build.sh etcd)
+etcd_bin=$(tests/tools.sh etcd)
 dir=$(mktemp -d)
 # Files are written for each input.
 memory=$(mktemp -d -p /dev/shm)

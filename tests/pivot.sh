@@ -7,4 +7,5 @@ json=target/bed/bed.json
 exec target/bed/bin/etcd-operator pivot \
     --kubeconfig "$(jq -r .kubeconfig "$json")" \
     --boot-endpoint "$(jq -r .boot.clientEndpoint "$json")" \
+    --etcd-version "$(jq -r .etcdVersion "$json")" \
     --size "${SIZE:-3}" "$@"

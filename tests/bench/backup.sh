@@ -6,8 +6,8 @@
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 gb=${GB:-4} runs=${RUNS:-3}
-etcd_bin=$(tests/bed/go/build.sh etcd)
-kube_bin=$(tests/bed/go/build.sh kubernetes)
+etcd_bin=$(tests/tools.sh etcd)
+kube_bin=$(tests/tools.sh kubernetes)
 echo "building the operator as it is shipped ..."
 cargo build --locked -q --release -p etcd-operator
 operator=${CARGO_TARGET_DIR:-target}/release/etcd-operator

@@ -10,4 +10,4 @@ mod recovery;
 mod rollout;
 mod scaling;
 mod standalone;
-mod support;
+pub mod support;

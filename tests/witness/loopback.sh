@@ -54,8 +54,8 @@ up() {
 
 start() {
     local etcd kubernetes
-    etcd=$("$here/../bed/go/build.sh" etcd)
-    kubernetes=$("$here/../bed/go/build.sh" kubernetes)
+    etcd=$("$here/../tools.sh" etcd)
+    kubernetes=$("$here/../tools.sh" kubernetes)
     "$etcd/etcd" --name boot --data-dir "$dir/data" \
         --listen-client-urls "https://127.0.0.1:$etcd_port" --advertise-client-urls "https://127.0.0.1:$etcd_port" \
         --listen-peer-urls "https://127.0.0.1:$peer_port" --initial-advertise-peer-urls "https://127.0.0.1:$peer_port" \

@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::cmd::{self, progress, run, run_prepared, wait_for};
 use crate::error::{At, Error, Result};
-use crate::layout::{API_URL, Layout, NAMESPACE, Node, Options, RUN};
+use crate::layout::{API_URL, Layout, Node, Options, RUN};
 use crate::state::{NodeStatus, State, Status, is_ready, switched_on};
 use crate::{binaries, cgroup, config, faults, images, lb, network, node, pki, prereq, state};
 
@@ -45,9 +45,7 @@ impl Bed {
     pub fn up(layout: Layout, options: Options) -> Result<Self> {
         options.validate()?;
         prereq::check(&layout)?;
-        let programs = binaries::build(&layout)?;
-        // Not once the API server runs: the older it is, the longer its channels to the seats wait between two tries, up to 2 min.
-        binaries::compile_operator(&layout, options.operator)?;
+        let programs = binaries::build(&layout, &options)?;
         let lock = state::lock()?;
         if let Some(dir) = state::complete() {
             // Half-made ones are taken away without a question; this one may be in somebody's use.
@@ -79,7 +77,7 @@ impl Bed {
         bed.create_network()?;
         bed.settle_disk()?;
         bed.first_start()?;
-        bed.bootstrap_objects()?;
+        bed.label_nodes()?;
         let nodes = bed.options().all();
         // No lease yet: a kubelet makes its first only 10 s after it registered.
         bed.wait_nodes_ready(&nodes, None)?;
@@ -167,7 +165,7 @@ impl Bed {
     /// The step that failed.
     pub fn wipe(&self, node: &Node) -> Result<()> {
         node::power_cut(node)?;
-        let programs = binaries::build(&self.layout)?;
+        let programs = binaries::build(&self.layout, self.options())?;
         let store = images::seed(&self.layout, &programs)?;
         for dir in ["var/lib", "var/log"] {
             let dir = self.layout.disk(node, dir);
@@ -271,23 +269,13 @@ impl Bed {
         Ok(())
     }
 
-    /// What an installer posts: labels of the control nodes, and etcd's CA for the operator.
-    fn bootstrap_objects(&self) -> Result<()> {
+    /// Labels the control-plane nodes, as an installer does.
+    fn label_nodes(&self) -> Result<()> {
         let names: Vec<_> = self.options().all().into_iter().map(|n| n.name).collect();
         let mut label = vec!["label", "--overwrite", "nodes"];
         label.extend(names.iter().map(String::as_str));
         label.push("node-role.kubernetes.io/control-plane=");
-        wait_for("the nodes to register", READY_LIMIT, &self.hint(), || self.kubectl(&label).map_err(|e| e.to_string()))?;
-        let authority = pki::Authority::load(&self.layout.path("pki"), "etcd-ca")?;
-        let key = self.layout.path("pki/etcd-ca.key");
-        self.apply(&json!({
-            "apiVersion": "v1", "kind": "Secret", "type": "kubernetes.io/tls",
-            "metadata": { "name": "etcd-ca", "namespace": NAMESPACE },
-            "data": {
-                "tls.crt": config::base64(authority.certificate().as_bytes()),
-                "tls.key": config::base64(&fs::read(&key).at(&key)?),
-            },
-        }))
+        wait_for("the nodes to register", READY_LIMIT, &self.hint(), || self.kubectl(&label).map_err(|e| e.to_string())).map(drop)
     }
 
     /// Applies an object.
@@ -433,7 +421,7 @@ pub(crate) fn clean_machine() -> Result<()> {
 
 /// Takes away a bed's own files: only names that the bed made.
 pub(crate) fn remove_files(dir: &Path) -> Result<()> {
-    for name in ["nodes", "pki", "kubectl-cache", "shared", "lanes"] {
+    for name in ["nodes", "pki", "kubectl-cache", "shared", "overlay", "lanes"] {
         let path = dir.join(name);
         if path.exists() {
             fs::remove_dir_all(&path).at(&path)?;

@@ -1,4 +1,4 @@
-//! The programs of the bed: Kubernetes and etcd from their Go modules, the operator from this checkout.
+//! The programs of the bed: Kubernetes and etcd from `tests/tools.sh`, the operator from this checkout.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -7,64 +7,78 @@ use std::sync::{Mutex, PoisonError};
 
 use crate::cmd::{progress, run_long};
 use crate::error::{At, Error, Result};
-use crate::layout::{Layout, Operator};
+use crate::layout::{Layout, Operator, Options};
 
-/// Folders of built programs; the folder's name changes with their content.
+/// Folders of installed programs; a folder's path changes with its content.
 #[derive(Debug, Clone)]
 pub struct Programs {
     /// kube-apiserver, kubelet, kubectl, …
     pub kubernetes: PathBuf,
-    /// etcd, etcdctl, etcdutl.
+    /// etcd and, from 3.6 on, etcdctl and etcdutl.
     pub etcd: PathBuf,
+    /// The name of the image that holds them.
+    pub etcd_image: String,
     /// The sandbox's first process.
     pub pause: PathBuf,
 }
 
-/// Builds (once per content) and puts what is run on nodes and on the host into `bin/`.
+/// Installs the programs (once per version) and puts those that run on nodes and on the host into `bin/`.
 ///
 /// # Errors
-/// The build that failed.
-pub fn build(layout: &Layout) -> Result<Programs> {
-    let programs = Programs { etcd: go(layout, "etcd")?, kubernetes: go(layout, "kubernetes")?, pause: own(layout, "pause")? };
+/// The installation that failed.
+pub fn build(layout: &Layout, options: &Options) -> Result<Programs> {
+    let etcd = tool(layout, &["etcd"])?;
+    let programs = Programs {
+        etcd: if options.has_etcd_3_5() { tool(layout, &["etcd-3.5"])? } else { etcd.clone() },
+        etcd_image: options.etcd_image(),
+        kubernetes: tool(layout, &["kubernetes", &options.kubernetes])?,
+        pause: own(layout, "pause")?,
+    };
     let bin = layout.path("bin");
     fs::create_dir_all(&bin).at(&bin)?;
-    for (from, names) in
-        [(&programs.kubernetes, &["kubectl", "kubelet", "kube-proxy"][..]), (&programs.etcd, &["etcd", "etcdctl", "etcdutl"])]
-    {
+    for (from, names) in [(&programs.kubernetes, ["kubectl", "kubelet", "kube-proxy"]), (&etcd, ["etcd", "etcdctl", "etcdutl"])] {
         for name in names {
             place(&from.join(name), &bin.join(name))?;
         }
     }
     let own = std::env::current_exe().at(Path::new("/proc/self/exe"))?;
-    // A test's own executable is no `bed`: it lies in deps/, next to which is the real one.
-    let bed = if own.ends_with("bed") { own } else { bed_beside(&own)? };
+    // A test's own executable is not `bed`.
+    let bed = if own.ends_with("bed") { own } else { built("bed")? };
     if bed != layout.bin("bed") {
         place(&bed, &layout.bin("bed"))?;
     }
     Ok(programs)
 }
 
-/// Builds (once per content) the programs of a folder of `tests/bed/go`; returns where they are.
+/// Runs `tests/tools.sh` with these arguments; returns the folder that holds the tool.
 ///
 /// # Errors
-/// The build that failed.
-pub fn go(layout: &Layout, what: &str) -> Result<PathBuf> {
-    let mut command = Command::new(layout.checkout.join("tests/bed/go/build.sh"));
-    command.arg(what).env("BED_CACHE", layout.cache()?);
-    let out = run_long(command, &format!("tests/bed/go/build.sh {what}"))?;
+/// The installation that failed.
+pub fn tool(layout: &Layout, arguments: &[&str]) -> Result<PathBuf> {
+    let mut command = Command::new(layout.checkout.join("tests/tools.sh"));
+    command.args(arguments).env("BED_CACHE", layout.cache()?);
+    let out = run_long(command, &format!("tests/tools.sh {}", arguments.join(" ")))?;
     Ok(PathBuf::from(out.trim()))
 }
 
-fn bed_beside(own: &Path) -> Result<PathBuf> {
-    let folders = own.ancestors().skip(1).take(2);
-    folders
-        .map(|d| d.join("bed"))
-        .find(|p| p.is_file())
-        .ok_or_else(|| Error::State(format!("no `bed` program next to {}: cargo build -p etcd-operator-bed", own.display())))
+/// A program of this workspace, as cargo last built it. Tests do not build: they would wait for cargo's lock, and take the CPU from the
+/// tests beside them.
+///
+/// # Errors
+/// If it has not been built.
+pub fn built(name: &str) -> Result<PathBuf> {
+    let target = std::env::var_os("CARGO_TARGET_DIR").unwrap_or_else(|| "target".into());
+    let profile = format!("{}-unknown-linux-gnu/debug", std::env::consts::ARCH);
+    let path = crate::layout::checkout().join(target).join(profile).join(name);
+    if path.is_file() {
+        Ok(path)
+    } else {
+        Err(Error::State(format!("{} is missing: cargo build --workspace --bins", path.display())))
+    }
 }
 
-/// Puts a program in place by rename: the old one may be running. A hard link where possible, else a copy.
-fn place(from: &Path, to: &Path) -> Result<()> {
+/// Puts a program in place by rename: the old one may be running.
+pub(crate) fn place(from: &Path, to: &Path) -> Result<()> {
     use std::os::unix::fs::MetadataExt;
     let source = fs::metadata(from).at(from)?;
     if fs::metadata(to).is_ok_and(|m| m.ino() == source.ino() && m.dev() == source.dev()) {
@@ -72,11 +86,11 @@ fn place(from: &Path, to: &Path) -> Result<()> {
     }
     let temp = to.with_extension("new");
     let _ = fs::remove_file(&temp);
-    // cargo writes into its output file in place, so what it built is copied; the Go cache never changes.
-    if from.components().any(|c| c.as_os_str() == "go") && fs::hard_link(from, &temp).is_ok() {
-        return fs::rename(&temp, to).at(to);
+    // Cargo may write into its output in place, so that is copied; installed tools never change.
+    let is_tool = from.components().any(|c| c.as_os_str() == "go" || c.as_os_str() == "tools");
+    if !is_tool || fs::hard_link(from, &temp).is_err() {
+        fs::copy(from, &temp).at(from)?;
     }
-    fs::copy(from, &temp).at(from)?;
     fs::rename(&temp, to).at(to)
 }
 
@@ -136,49 +150,13 @@ fn kept(layout: &Layout, name: &str, files: &[PathBuf]) -> Result<PathBuf> {
     Ok(layout.cache()?.join(format!("{name}-{}", key.get(..16).unwrap_or(&key))))
 }
 
-/// Builds the operator as a static binary and puts it into `bin/`. Returns whether it differs from the one there.
+/// Builds the operator. `--workspace` gives the dependencies the features that they have in the tests' build, so none is compiled twice.
 ///
 /// # Errors
 /// If cargo fails.
-pub fn build_operator(layout: &Layout, operator: Operator) -> Result<bool> {
-    let built = compile_operator(layout, operator)?;
-    let own = layout.bin("etcd-operator");
-    let new = fs::read(&built).at(&built)?;
-    if fs::read(&own).is_ok_and(|old| old == new) {
-        return Ok(false);
-    }
-    fs::create_dir_all(layout.path("bin")).at(&own)?;
-    place(&built, &own)?;
-    Ok(true)
-}
-
-/// Builds the operator as a static binary, and says where it is.
-///
-/// # Errors
-/// If cargo fails.
-pub fn compile_operator(layout: &Layout, operator: Operator) -> Result<PathBuf> {
-    let triple = format!("{}-unknown-linux-gnu", std::env::consts::ARCH);
-    let manifest = layout.checkout.join("Cargo.toml");
-    let profile = if fs::read_to_string(&manifest).at(&manifest)?.contains("[profile.bed]") { "bed" } else { "dev" };
-    let target = std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| layout.checkout.join("target"), PathBuf::from);
-    let target = layout.checkout.join(target);
-    progress("building the operator (static; a cold build takes a few minutes) ...");
+pub fn compile_operator(layout: &Layout, operator: Operator) -> Result<()> {
+    progress("building the operator (the first build takes a few minutes) ...");
     let mut command = Command::new("cargo");
-    command.args([
-        "build",
-        "--locked",
-        "--profile",
-        profile,
-        "--target",
-        &triple,
-        "-p",
-        operator.package(),
-        "--bin",
-        operator.package(),
-    ]);
-    command.current_dir(&layout.checkout).env("RUSTFLAGS", "-C target-feature=+crt-static");
-    command.env("CARGO_TARGET_DIR", &target);
-    run_long(command, "cargo build of etcd-operator")?;
-    let folder = if profile == "dev" { "debug" } else { profile };
-    Ok(target.join(&triple).join(folder).join(operator.package()))
+    command.args(["build", "--locked", "--workspace", "--bin", operator.package()]).current_dir(&layout.checkout);
+    run_long(command, "cargo build of etcd-operator").map(drop)
 }

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use etcd_operator_bed::faults::{self, Direction, Process, Signal};
 use etcd_operator_bed::layout::Node;
-use etcd_operator_bed::{ApiServerEtcd, Bed, Error, Layout, Options, Result, State, cmd, down, lane, node, node_init};
+use etcd_operator_bed::{ApiServerEtcd, Bed, Error, Layout, Options, Result, State, binaries, cmd, down, lane, node, node_init};
 
 /// A real Kubernetes control plane on one Linux machine.
 #[derive(Parser)]
@@ -92,6 +92,11 @@ enum Verb {
     },
     /// Build the operator, load its image, kubectl apply -k
     Install,
+    /// Import an image archive into all nodes that are on
+    LoadImage {
+        /// An OCI or Docker archive
+        archive: PathBuf,
+    },
     /// Replace the temporary control plane by one on each node, on the new etcd
     Handover {
         /// What the API servers list [default: what the operator published, else all seats]
@@ -137,6 +142,9 @@ struct Up {
     /// What the temporary API server lists in --etcd-servers
     #[arg(long, value_enum, default_value = "all")]
     api_server_etcd: EtcdList,
+    /// 1.33, 1.34 or 1.37 [default: 1.34 if micromamba is on the PATH, else 1.37]
+    #[arg(long, env = "KUBERNETES_VERSION")]
+    kubernetes_version: Option<String>,
 }
 
 #[derive(Args)]
@@ -182,7 +190,11 @@ pub fn run(arguments: &Arguments) -> Result<ExitCode> {
                 EtcdList::All => ApiServerEtcd::All,
                 EtcdList::BootOnly => ApiServerEtcd::BootOnly,
             };
-            let options = Options { nodes: up.nodes, boot_node: up.boot_node.clone(), api_server_etcd, ..Options::default() };
+            let kubernetes = up.kubernetes_version.clone().unwrap_or_default();
+            let options =
+                Options { nodes: up.nodes, boot_node: up.boot_node.clone(), api_server_etcd, kubernetes, ..Options::default() };
+            // Before the API server runs: the older it is, the longer it waits between two attempts to reach a new member.
+            binaries::compile_operator(&layout, options.operator)?;
             Bed::up(layout, options).map(|_| ())
         }
         Verb::Down => down(&layout),
@@ -218,7 +230,12 @@ pub fn run(arguments: &Arguments) -> Result<ExitCode> {
         Verb::Resume(target) => signal(&open()?, target, Signal::Resume),
         Verb::Kill { target, term } => signal(&open()?, target, if *term { Signal::Terminate } else { Signal::Kill }),
         Verb::Exec { node, command } => return exec(&open()?.options().node(node)?, command),
-        Verb::Install => open()?.install(),
+        Verb::Install => {
+            let bed = open()?;
+            binaries::compile_operator(&layout, bed.options().operator)?;
+            bed.install()
+        }
+        Verb::LoadImage { archive } => open()?.load_image(archive),
         Verb::Handover { etcd_servers } => open()?.handover(etcd_servers),
         Verb::Freeze { name } => open()?.freeze(name),
         Verb::Thaw { name } => {

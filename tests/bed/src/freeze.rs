@@ -8,7 +8,7 @@ use crate::cmd::{self, progress, run};
 use crate::error::{At, Error, Result};
 use crate::layout::Layout;
 use crate::state::State;
-use crate::{binaries, images, node, prereq, state};
+use crate::{binaries, config, images, node, prereq, state};
 
 /// Not copied: image content is the same on all nodes and comes from the cache, and dead containers are of no use.
 const CONTAINERD: &str = "containerd";
@@ -53,7 +53,8 @@ impl Bed {
             return Err(Error::State(format!("nothing is frozen as {name}: bed freeze {name}")));
         }
         prereq::check(&layout)?;
-        let programs = binaries::build(&layout)?;
+        let frozen: State = config::read_json(&source.join("state.json"))?;
+        let programs = binaries::build(&layout, &frozen.options)?;
         let lock = state::lock()?;
         let thawed = Self::put_back(&layout, &source, &programs);
         if matches!(thawed, Err(Error::Interrupted)) {
@@ -106,7 +107,7 @@ fn folder(layout: &Layout, name: &str) -> Result<PathBuf> {
     if name.is_empty() || !name.chars().all(plain) {
         return Err(Error::State(format!("`{name}`: a name has letters, digits, - and _ only")));
     }
-    let frozen = layout.path("frozen");
+    let frozen = layout.frozen();
     fs::create_dir_all(&frozen).at(&frozen)?;
     Ok(frozen.join(name))
 }

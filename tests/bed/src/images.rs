@@ -12,10 +12,10 @@ use sha2::{Digest, Sha256};
 use crate::binaries::Programs;
 use crate::cmd::{progress, run, wait_for};
 use crate::error::{At, Error, Result};
-use crate::layout::{ETCD_IMAGE, KUBE_IMAGE, Layout, OPERATOR_IMAGE, PAUSE_IMAGE, RUN, write};
+use crate::layout::{ETCD_REPOSITORY, KUBE_IMAGE, Layout, OPERATOR_IMAGE, PAUSE_IMAGE, RUN, write};
 
 /// Changes when the way images are made changes, so that old stores in the cache are not used.
-const VERSION: &str = "1";
+const VERSION: &str = "2";
 
 /// SHA-256 as hex.
 #[must_use]
@@ -35,10 +35,12 @@ struct Image<'a> {
 /// # Errors
 /// The step that failed.
 pub fn seed(layout: &Layout, programs: &Programs) -> Result<PathBuf> {
-    let name = |p: &Path| p.file_name().map(|n| n.to_string_lossy().into_owned()).unwrap_or_default();
+    let name = |p: &Path| p.to_string_lossy().into_owned();
     let parts = [VERSION.to_owned(), name(&programs.kubernetes), name(&programs.etcd), name(&programs.pause)];
     let key = digest(parts.join("\n").as_bytes());
     let store = layout.cache()?.join(format!("images-{}", key.get(..16).unwrap_or(&key)));
+    // Lanes may want the same store at the same time.
+    let _lock = crate::state::wait_for_lock(&store.with_extension("lock"))?;
     if store.join("complete").exists() {
         return Ok(store.join("containerd"));
     }
@@ -47,15 +49,13 @@ pub fn seed(layout: &Layout, programs: &Programs) -> Result<PathBuf> {
     let work = store.join("work");
     fs::create_dir_all(&work).at(&work)?;
     let at_bin = |dir: &Path, names: &[&str]| -> Vec<(String, PathBuf)> {
-        names.iter().map(|n| (format!("usr/local/bin/{n}"), dir.join(n))).collect()
+        names.iter().map(|n| (format!("usr/local/bin/{n}"), dir.join(n))).filter(|(_, file)| file.exists()).collect()
     };
+    let mut kubernetes = at_bin(&programs.kubernetes, &["kube-apiserver", "kube-controller-manager", "kube-scheduler"]);
+    kubernetes.extend(loader_and_libraries(&programs.kubernetes.join("kubelet"))?);
     let images = [
-        Image { name: ETCD_IMAGE, files: at_bin(&programs.etcd, &["etcd", "etcdctl", "etcdutl"]), entrypoint: None },
-        Image {
-            name: KUBE_IMAGE,
-            files: at_bin(&programs.kubernetes, &["kube-apiserver", "kube-controller-manager", "kube-scheduler"]),
-            entrypoint: None,
-        },
+        Image { name: &programs.etcd_image, files: at_bin(&programs.etcd, &["etcd", "etcdctl", "etcdutl"]), entrypoint: None },
+        Image { name: KUBE_IMAGE, files: kubernetes, entrypoint: None },
         Image { name: PAUSE_IMAGE, files: vec![("pause".into(), programs.pause.join("pause"))], entrypoint: Some("/pause") },
     ];
     let mut archives = Vec::new();
@@ -68,6 +68,17 @@ pub fn seed(layout: &Layout, programs: &Programs) -> Result<PathBuf> {
     fs::remove_dir_all(&work).at(&work)?;
     write(&store.join("complete"), "", 0o644)?;
     Ok(store.join("containerd"))
+}
+
+/// What a dynamically linked program needs of this machine, as files of an image. conda-forge's Kubernetes is such; a Go build is not.
+fn loader_and_libraries(program: &Path) -> Result<Vec<(String, PathBuf)>> {
+    // ldd fails for a static program.
+    let listed = run(&["ldd".as_ref(), program.as_os_str()]).unwrap_or_default();
+    let paths = listed.split_whitespace().filter_map(|word| word.strip_prefix('/'));
+    paths
+        .map(|inside| (inside, Path::new("/").join(inside)))
+        .map(|(inside, file)| Ok((inside.to_owned(), file.canonicalize().at(&file)?)))
+        .collect()
 }
 
 /// Makes the operator's image from `bin/etcd-operator`; the node loads it at its next start or by `install`.
@@ -93,8 +104,7 @@ pub fn operator(layout: &Layout) -> Result<()> {
 pub fn etcd(layout: &Layout, programs: &Path, tag: &str) -> Result<PathBuf> {
     let dir = layout.path("images");
     fs::create_dir_all(&dir).at(&dir)?;
-    let repository = ETCD_IMAGE.rsplit_once(':').map_or(ETCD_IMAGE, |(repository, _)| repository);
-    let (name, file) = (format!("{repository}:{tag}"), format!("etcd-{tag}.tar"));
+    let (name, file) = (format!("{ETCD_REPOSITORY}:{tag}"), format!("etcd-{tag}.tar"));
     let image = Image { name: &name, files: vec![("usr/local/bin/etcd".into(), programs.join("etcd"))], entrypoint: None };
     build(&image, &dir.join(format!(".etcd-{tag}")), &dir.join(&file))?;
     Ok(Path::new("/run/bed/images").join(file))

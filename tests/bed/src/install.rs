@@ -1,5 +1,7 @@
 //! The operator as an installer puts it in: image, one ConfigMap, `kubectl apply -k`.
 
+use std::fs;
+use std::path::Path;
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -7,33 +9,61 @@ use serde_json::{Value, json};
 use crate::bed::Bed;
 use crate::cmd::{progress, wait_for};
 use crate::error::{At, Error, Result};
-use crate::layout::{API_URL, ETCD_IMAGE, NAMESPACE, OPERATOR_IMAGE};
+use crate::layout::{API_URL, ETCD_REPOSITORY, NAMESPACE, OPERATOR_IMAGE, write};
 use crate::state::switched_on;
-use crate::{binaries, images, node};
+use crate::{binaries, config, images, node};
 
 /// How long the operator's pods may take to run.
 const ROLLOUT_LIMIT: Duration = Duration::from_secs(120);
 
 impl Bed {
-    /// Builds the operator, loads its image where it changed, and applies `deploy/` with the bed's overlay.
+    /// Loads the operator as cargo last built it, and applies `deploy/` with the bed's overlay.
     ///
     /// # Errors
     /// The step that failed.
     pub fn install(&self) -> Result<()> {
-        let reloaded = self.load_operator()?;
-        let repository = ETCD_IMAGE.rsplit_once(':').map_or(ETCD_IMAGE, |(repository, _)| repository);
-        self.apply(&json!({
+        let operator = self.options().operator;
+        self.install_from(&binaries::built(operator.package())?, &self.layout.checkout.join(operator.overlay()))
+    }
+
+    /// The same with the binary and the manifests of the released commit.
+    ///
+    /// # Errors
+    /// The step that failed.
+    pub fn install_release(&self) -> Result<()> {
+        let release = binaries::tool(&self.layout, &["release"])?;
+        // The bed's overlay names deploy/ by a relative path.
+        let root = self.layout.path("overlay");
+        let overlay = Path::new(crate::Operator::Shipped.overlay()).join("kustomization.yaml");
+        let own = self.layout.checkout.join(&overlay);
+        write(&root.join(&overlay), fs::read(&own).at(&own)?, 0o644)?;
+        crate::cmd::run(&[Path::new("cp"), Path::new("-r"), &release.join("deploy"), &release.join("crds"), &root])?;
+        self.install_from(&release.join("etcd-operator"), &root.join(crate::Operator::Shipped.overlay()))
+    }
+
+    fn install_from(&self, binary: &Path, overlay: &Path) -> Result<()> {
+        let reloaded = self.load_binary(binary)?;
+        let encoded = |name: &str| {
+            let path = self.layout.path("pki").join(name);
+            fs::read(&path).at(&path).map(|content| config::base64(&content))
+        };
+        let secret = json!({
+            "apiVersion": "v1", "kind": "Secret", "type": "kubernetes.io/tls",
+            "metadata": { "name": "etcd-ca", "namespace": NAMESPACE },
+            "data": { "tls.crt": encoded("etcd-ca.crt")?, "tls.key": encoded("etcd-ca.key")? },
+        });
+        let settings = json!({
             "apiVersion": "v1", "kind": "ConfigMap",
             "metadata": { "name": "etcd-operator", "namespace": NAMESPACE },
             "data": {
                 "ETCD_OPERATOR_API_SERVERS": API_URL,
-                "ETCD_OPERATOR_DEFAULT_REPOSITORY": repository,
-                "ETCD_OPERATOR_ALLOWED_IMAGES": repository,
+                "ETCD_OPERATOR_DEFAULT_REPOSITORY": ETCD_REPOSITORY,
+                "ETCD_OPERATOR_ALLOWED_IMAGES": ETCD_REPOSITORY,
             },
-        }))?;
+        });
+        self.apply(&json!({ "apiVersion": "v1", "kind": "List", "items": [secret, settings] }))?;
         // The tag is the same, so nothing else makes pods that run already take a new image.
         let outdated = if reloaded { self.operator_pods()? } else { Vec::new() };
-        let overlay = self.layout.checkout.join(self.options().operator.overlay());
         let out = self.kubectl(&["apply", "-k", &overlay.to_string_lossy()])?;
         out.lines().for_each(|line| progress(format!("  {line}")));
         for pod in &outdated {
@@ -88,17 +118,49 @@ impl Bed {
         Ok(names.map(str::to_owned).collect())
     }
 
-    /// Builds the operator and loads its image into all nodes that are on; true if one of them got a new one.
+    /// Loads the operator as cargo last built it into all nodes that are on.
     ///
     /// # Errors
     /// The step that failed.
-    pub fn load_operator(&self) -> Result<bool> {
-        let changed = binaries::build_operator(&self.layout, self.options().operator)?;
-        if changed || !self.layout.path("images/operator.sha256").exists() {
-            images::operator(&self.layout)?;
-        }
+    pub fn load_operator(&self) -> Result<()> {
+        self.load_binary(&binaries::built(self.options().operator.package())?).map(drop)
+    }
+
+    /// Makes the operator's image of a binary and loads it into all nodes that are on; true if it differs from the one before.
+    fn load_binary(&self, binary: &Path) -> Result<bool> {
+        let changed = Self::stage_binary(&self.layout, binary)?;
         self.load_images()?;
         Ok(changed)
+    }
+
+    /// Makes the operator's image of a binary, which nodes load when they start; true if it differs from the one before.
+    ///
+    /// # Errors
+    /// The step that failed.
+    pub fn stage_binary(layout: &crate::Layout, binary: &Path) -> Result<bool> {
+        let own = layout.bin("etcd-operator");
+        let changed = fs::read(&own).ok() != Some(fs::read(binary).at(binary)?);
+        if changed {
+            fs::create_dir_all(layout.path("bin")).at(&own)?;
+            binaries::place(binary, &own)?;
+        }
+        if changed || !layout.path("images/operator.sha256").exists() {
+            images::operator(layout)?;
+        }
+        Ok(changed)
+    }
+
+    /// Imports an image archive into all nodes that are on.
+    ///
+    /// # Errors
+    /// The step that failed.
+    pub fn load_image(&self, archive: &Path) -> Result<()> {
+        let images = self.layout.path("images");
+        fs::create_dir_all(&images).at(&images)?;
+        let copy = images.join("import.tar");
+        fs::copy(archive, &copy).at(archive)?;
+        self.import(Path::new("/run/bed/images/import.tar"))?;
+        fs::remove_file(&copy).at(&copy)
     }
 
     /// Loads another etcd into all nodes that are on, under the bed's repository: `what` is a folder of `tests/bed/go`, `tag` the image's.
@@ -106,7 +168,11 @@ impl Bed {
     /// # Errors
     /// The step that failed.
     pub fn load_etcd(&self, what: &str, tag: &str) -> Result<()> {
-        let archive = images::etcd(&self.layout, &binaries::go(&self.layout, what)?, tag)?;
+        self.import(&images::etcd(&self.layout, &binaries::tool(&self.layout, &[what])?, tag)?)
+    }
+
+    /// `archive` is the path that the nodes see.
+    fn import(&self, archive: &Path) -> Result<()> {
         let import = ["ctr", "-n", "k8s.io", "images", "import", &archive.to_string_lossy()];
         switched_on(self.options()).iter().try_for_each(|node| node::exec(node, &import).map(drop))
     }

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 
 use crate::error::{Error, Result};
-use crate::layout::{Layout, Operator, RUN, write};
+use crate::layout::{Layout, Options, RUN, write};
 use crate::{binaries, cgroup, images, prereq, state};
 
 /// Names the lane to all that runs in it.
@@ -40,13 +40,7 @@ pub(crate) fn own() -> Option<String> {
 /// The step that failed.
 pub fn prepare(layout: &Layout) -> Result<()> {
     prereq::check(layout)?;
-    let programs = binaries::build(layout)?;
-    for other in ["etcd-3.5", "etcd-3.7"] {
-        binaries::go(layout, other)?;
-    }
-    for operator in [Operator::Shipped, Operator::Crashing] {
-        binaries::compile_operator(layout, operator)?;
-    }
+    let programs = binaries::build(layout, &Options::default())?;
     let _lock = state::lock()?;
     images::seed(layout, &programs)?;
     prereq::raise_sysctls()?;

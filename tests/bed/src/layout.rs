@@ -37,10 +37,10 @@ pub const SERVICE_IP: &str = "10.96.0.1";
 pub const NAMESPACE: &str = "kube-system";
 /// Name of the EtcdCluster.
 pub const CLUSTER: &str = "kube-etcd";
-/// Upstream's etcd and nothing else.
-pub const ETCD_IMAGE: &str = "etcd.test/etcd:v3.6.16";
-/// Kubernetes' binaries.
-pub const KUBE_IMAGE: &str = "kube.test/kubernetes:v1.37.2";
+/// Repository of etcd's images, which hold upstream's binaries and nothing else.
+pub const ETCD_REPOSITORY: &str = "etcd.test/etcd";
+/// Kubernetes' binaries, of the bed's version.
+pub const KUBE_IMAGE: &str = "kube.test/kubernetes:bed";
 /// The sandbox image.
 pub const PAUSE_IMAGE: &str = "kube.test/pause:1";
 /// The operator as built from the checkout.
@@ -147,6 +147,9 @@ pub struct Options {
     /// Which operator it runs.
     #[serde(default)]
     pub operator: Operator,
+    /// The version of Kubernetes, as `tests/tools.sh kubernetes` takes it; empty for its default.
+    #[serde(default)]
+    pub kubernetes: String,
     /// Nodes that have got another address, and the number in it ([`crate::Bed::readdress`]).
     #[serde(default)]
     pub addresses: BTreeMap<u8, u8>,
@@ -159,12 +162,28 @@ impl Default for Options {
             boot_node: "cp1".into(),
             api_server_etcd: ApiServerEtcd::All,
             operator: Operator::Shipped,
+            kubernetes: std::env::var("KUBERNETES_VERSION").unwrap_or_default(),
             addresses: BTreeMap::new(),
         }
     }
 }
 
 impl Options {
+    /// The version of etcd that matches the API servers' etcd client.
+    #[must_use]
+    pub fn etcd_version(&self) -> &'static str {
+        if self.has_etcd_3_5() { "3.5.36" } else { "3.6.16" }
+    }
+    /// Whether etcd is a 3.5, which Kubernetes 1.33 needs.
+    #[must_use]
+    pub fn has_etcd_3_5(&self) -> bool {
+        self.kubernetes.trim_start_matches('v').starts_with("1.33")
+    }
+    /// The image of boot etcd and of the members.
+    #[must_use]
+    pub fn etcd_image(&self) -> String {
+        format!("{ETCD_REPOSITORY}:v{}", self.etcd_version())
+    }
     /// All nodes.
     #[must_use]
     pub fn all(&self) -> Vec<Node> {
@@ -215,7 +234,7 @@ impl Layout {
     /// # Errors
     /// If the folder cannot be made.
     pub fn find(dir: Option<&Path>) -> Result<Self> {
-        let checkout = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+        let checkout = checkout();
         let checkout = checkout.canonicalize().at(&checkout)?;
         let dir = match (dir, std::env::var_os("BED_DIR")) {
             (Some(dir), _) => dir.to_owned(),
@@ -246,6 +265,12 @@ impl Layout {
     pub fn shared(&self) -> PathBuf {
         self.path("shared")
     }
+    /// Where frozen copies are kept. Lanes share it with the machine's bed, so that each copy is made once.
+    #[must_use]
+    pub fn frozen(&self) -> PathBuf {
+        let machine = crate::lane::own().and_then(|_| self.dir.ancestors().nth(2));
+        machine.unwrap_or(&self.dir).join("frozen")
+    }
     /// The admin's kubeconfig.
     #[must_use]
     pub fn kubeconfig(&self) -> PathBuf {
@@ -262,6 +287,11 @@ impl Layout {
             .or_else(|| var("HOME").map(|d| d.join(".cache/etcd-operator-bed")))
             .ok_or_else(|| Error::State("neither BED_CACHE nor HOME is set".into()))
     }
+}
+
+/// The checkout that this was built from.
+pub(crate) fn checkout() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
 }
 
 /// Writes a file whole: to a name that starts with a dot, then renamed. The kubelet reads its manifest folder at any

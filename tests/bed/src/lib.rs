@@ -33,4 +33,4 @@ pub use bed::{Bed, TestBed, down};
 pub use error::{Error, Result};
 pub use layout::{ApiServerEtcd, Layout, Operator, Options};
 pub use pki::rfc3339_now as now;
-pub use state::{NodeStatus, State, Status};
+pub use state::{NodeStatus, State, Status, wait_for_lock};

@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 
 use crate::layout::{
-    API_PORT, ApiServerEtcd, BOOT_API_PORT, BOOT_CLIENT_PORT, BOOT_PEER_PORT, ETCD_IMAGE, KUBE_IMAGE, MAX_LEARNERS, NAMESPACE,
-    Node, Options, SERVICE_CIDR,
+    API_PORT, ApiServerEtcd, BOOT_API_PORT, BOOT_CLIENT_PORT, BOOT_PEER_PORT, KUBE_IMAGE, MAX_LEARNERS, NAMESPACE, Node, Options,
+    SERVICE_CIDR,
 };
 
 /// A manifest's file name and content.
@@ -28,7 +28,7 @@ pub fn boot(options: &Options, node: &Node) -> Vec<Manifest> {
         ApiServerEtcd::BootOnly => vec![boot_client_url(node)],
     };
     vec![
-        ("boot-etcd.yaml", boot_etcd(node)),
+        ("boot-etcd.yaml", boot_etcd(options, node)),
         ("boot-kube-apiserver.yaml", api_server("boot-kube-apiserver", node, BOOT_API_PORT, &servers)),
         ("boot-kube-controller-manager.yaml", controller_manager("boot-kube-controller-manager", 20_257)),
         ("boot-kube-scheduler.yaml", scheduler("boot-kube-scheduler", 20_259)),
@@ -57,9 +57,9 @@ pub fn seats(options: &Options) -> Vec<String> {
     options.all().iter().map(|n| format!("https://{}:2379", n.ip())).collect()
 }
 
-fn boot_etcd(node: &Node) -> Value {
+fn boot_etcd(options: &Options, node: &Node) -> Value {
     let ip = node.ip();
-    let command = vec![
+    let mut command = vec![
         "/usr/local/bin/etcd".to_owned(),
         "--name=boot".into(),
         "--data-dir=/var/lib/etcd-boot".into(),
@@ -69,7 +69,6 @@ fn boot_etcd(node: &Node) -> Value {
         format!("--initial-advertise-peer-urls=https://{ip}:{BOOT_PEER_PORT}"),
         format!("--initial-cluster=boot=https://{ip}:{BOOT_PEER_PORT}"),
         "--initial-cluster-state=new".into(),
-        format!("--max-learners={MAX_LEARNERS}"),
         format!("--trusted-ca-file={PKI}/etcd/ca.crt"),
         format!("--cert-file={PKI}/etcd/server.crt"),
         format!("--key-file={PKI}/etcd/server.key"),
@@ -79,8 +78,12 @@ fn boot_etcd(node: &Node) -> Value {
         format!("--peer-key-file={PKI}/etcd/peer.key"),
         "--peer-client-cert-auth=true".into(),
     ];
+    // etcd 3.5 has no such flag and allows one learner.
+    if !options.has_etcd_3_5() {
+        command.push(format!("--max-learners={MAX_LEARNERS}"));
+    }
     let mounts = [("pki", "/etc/kubernetes/pki/etcd", true), ("data", "/var/lib/etcd-boot", false)];
-    pod("boot-etcd", ETCD_IMAGE, &command, &mounts, None)
+    pod("boot-etcd", &options.etcd_image(), &command, &mounts, None)
 }
 
 fn api_server(name: &str, node: &Node, port: u16, etcd_servers: &[String]) -> Value {

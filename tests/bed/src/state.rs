@@ -63,6 +63,7 @@ impl State {
             "namespace": NAMESPACE,
             "cluster": CLUSTER,
             "nodes": nodes,
+            "etcdVersion": self.options.etcd_version(),
             "boot": { "node": boot.name, "clientEndpoint": crate::manifests::boot_client_url(&boot) },
             "etcdClient": { "ca": pki("etcd-ca.crt"), "cert": pki("etcd-client.crt"), "key": pki("etcd-client.key") },
             "api": { "loadBalancer": API_URL, "servers": self.api_servers()? },
@@ -135,6 +136,19 @@ pub fn lock() -> Result<Lock> {
         }
         Err(e) => Err(Error::State(format!("{}: {e}", path.display()))),
     }
+}
+
+/// Waits for an exclusive lock on a file, which is created if need be.
+///
+/// # Errors
+/// If the file cannot be opened.
+pub fn wait_for_lock(path: &Path) -> Result<Lock> {
+    if let Some(folder) = path.parent() {
+        fs::create_dir_all(folder).at(folder)?;
+    }
+    let file = fs::File::options().create(true).write(true).truncate(false).open(path).at(path)?;
+    file.lock().at(path)?;
+    Ok(Lock { _file: file.into() })
 }
 
 /// Remembers whose bed is up on this machine.

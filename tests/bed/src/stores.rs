@@ -109,7 +109,7 @@ impl Server {
                 std::fs::write(self.path("store-ca.crt"), &behind.ca).unwrap();
             }
             (Speaks::S3 | Speaks::Google, _) => {
-                let bin = std::env::var("S3_BIN").expect("S3_BIN: the folder that tests/bed/go/build.sh s3 prints");
+                let bin = std::env::var("S3_BIN").expect("S3_BIN: the folder that tests/tools.sh s3 prints");
                 command.arg(Path::new(&bin).join("versitygw"));
                 command.args(["--access", ID, "--secret", SECRET, "--region", "us-east-1", "--quiet", "--port", &self.address]);
             }

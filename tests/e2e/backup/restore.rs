@@ -118,9 +118,7 @@ fn a_backup_takes_the_place_of_the_data_of_the_cluster_that_serves() {
 
 #[test]
 fn a_backup_in_a_bucket_comes_back_by_way_of_a_node() {
-    let stage = Stage::on(1);
-    stage.pivot(1);
-    stage.wait_for("Ready", LIMIT);
+    let stage = Stage::pivoted(1);
     let server = Server::up(HOST_IP);
     let (secret, s3) = bucket(&server, "bucket/here");
     stage.bed.apply(&secret).unwrap();

@@ -86,9 +86,7 @@ fn restored(stage: &Stage, file: &std::path::Path) -> (u64, u64) {
 
 #[test]
 fn backups_lie_on_two_nodes_are_whole_and_are_not_more_than_wanted() {
-    let stage = Stage::on(3);
-    stage.pivot(3);
-    stage.wait_for("Ready", LIMIT);
+    let stage = Stage::pivoted(3);
     let leader = stage.leader();
 
     // While all is well there is nothing to recover, as each node's own binary says.

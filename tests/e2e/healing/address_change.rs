@@ -23,9 +23,7 @@ fn listed(stage: &Stage, name: &str) -> Option<(u64, String)> {
 
 #[test]
 fn a_node_with_another_address_keeps_its_member() {
-    let stage = Stage::on(3);
-    stage.pivot(3);
-    stage.wait_for("Ready", LIMIT);
+    let stage = Stage::pivoted(3);
     let node = stage.bed.options().node("cp3").unwrap();
     let (id, _) = listed(&stage, "cp3-1").expect("its member");
     let mut moved = None;
@@ -64,9 +62,7 @@ fn a_node_with_another_address_keeps_its_member() {
 
 #[test]
 fn all_nodes_have_other_addresses_and_nothing_is_lost() {
-    let stage = Stage::on(3);
-    stage.pivot(3);
-    stage.wait_for("Ready", LIMIT);
+    let stage = Stage::pivoted(3);
     let old = stage.bed.options().all();
     let before: Vec<_> = old.iter().map(|node| listed(&stage, &format!("{}-1", node.name))).collect();
     let verdict = stage.under_witness(

@@ -63,8 +63,7 @@ fn corrupt(stage: &Stage, bad: &Node, member: &str, good: &Node) -> i64 {
 
 #[test]
 fn a_member_with_flipped_bits_is_replaced_whoever_finds_out() {
-    let stage = Stage::with_boot_on("cp1");
-    stage.pivot(3);
+    let stage = Stage::pivoted(3);
     let nodes = stage.bed.options().all();
     found_by_a_compaction(&stage, &nodes);
     found_at_its_start(&stage, &nodes);

@@ -45,8 +45,7 @@ impl Member<'_> {
 
 #[test]
 fn a_member_that_is_hurt_comes_back_or_says_why_not() {
-    let stage = Stage::with_boot_on("cp1");
-    stage.pivot(3);
+    let stage = Stage::pivoted(3);
     let nodes = stage.bed.options().all();
     let member = |index: usize| Member { stage: &stage, node: nodes[index].clone() };
     out_of_memory(&member(1));

@@ -28,9 +28,7 @@ fn guarded(stage: &Stage, nodes: &[&str]) {
 
 #[test]
 fn the_drain_of_one_node_too_many_is_held_back() {
-    let stage = Stage::on(3);
-    stage.pivot(3);
-    stage.wait_for("Ready", LIMIT);
+    let stage = Stage::pivoted(3);
     guarded(&stage, &["cp1", "cp2", "cp3"]);
     let verdict = stage.under_witness(
         None,

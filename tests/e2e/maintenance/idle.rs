@@ -9,9 +9,7 @@ const AT_REST: Duration = Duration::from_secs(300);
 
 #[test]
 fn at_rest_it_writes_nothing() {
-    let stage = Stage::with_boot_on("cp1");
-    stage.pivot(3);
-    stage.wait_for("Ready", Duration::from_secs(60));
+    let stage = Stage::pivoted(3);
     let nodes = stage.bed.options().all();
     let boot = stage.bed.options().boot().unwrap();
     let requests = || audited(&stage, &boot);

@@ -183,9 +183,9 @@ fn another_ca(stage: &Stage, good: &Value) {
 /// Boot is not alone.
 fn a_second_member(stage: &Stage, good: &Value) {
     let endpoint = stage.boot_endpoint();
-    let add = ["member", "add", "stranger", "--learner", "--peer-urls", "https://10.9.9.9:2380", "-w", "json"];
+    let add = ["member", "add", "stranger", "--learner", "--peer-urls", "https://10.83.0.99:2380", "-w", "json"];
     let added: Value = serde_json::from_str(&stage.bed.etcdctl(&endpoint, &add).unwrap()).unwrap();
-    held(stage, good.clone(), "BootNotAlone", "10.9.9.9");
+    held(stage, good.clone(), "BootNotAlone", "10.83.0.99");
     let id = format!("{:x}", added["member"]["ID"].as_u64().unwrap());
     stage.bed.etcdctl(&endpoint, &["member", "remove", &id]).unwrap();
 }
@@ -193,7 +193,7 @@ fn a_second_member(stage: &Stage, good: &Value) {
 /// A boot older than 3.5.26: a real one, beside the bed's own.
 fn an_old_boot(stage: &Stage, good: &Value) {
     let layout = &stage.bed.layout;
-    let etcd = binaries::go(layout, "etcd-3.5").unwrap().join("etcd").display().to_string();
+    let etcd = binaries::tool(layout, &["etcd-too-old"]).unwrap().join("etcd").display().to_string();
     let node = stage.bed.options().boot().unwrap();
     let pki = layout.disk(&node, "etc/kubernetes/pki/etcd");
     let file = |name: &str| pki.join(name).display().to_string();

@@ -2,22 +2,22 @@
 
 use crate::support::pivot_that_loses_nothing;
 
-fn pivot(name: &str, boot_node: &str, size: u32, members: &[&str]) {
+fn pivot(boot_node: &str, size: u32, members: &[&str]) {
     let stage = pivot_that_loses_nothing(boot_node, size);
     assert_eq!(stage.members(), members);
 }
 
 #[test]
 fn one_member_beside_boot_on_the_same_node() {
-    pivot("one_member_beside_boot_on_the_same_node", "cp1", 1, &["cp1-1"]);
+    pivot("cp1", 1, &["cp1-1"]);
 }
 
 #[test]
 fn one_member_and_boot_on_another_node() {
-    pivot("one_member_and_boot_on_another_node", "cp3", 1, &["cp1-1"]);
+    pivot("cp3", 1, &["cp1-1"]);
 }
 
 #[test]
 fn three_members_and_boot_on_the_third_node() {
-    pivot("three_members_and_boot_on_the_third_node", "cp3", 3, &["cp1-1", "cp2-1", "cp3-1"]);
+    pivot("cp3", 3, &["cp1-1", "cp2-1", "cp3-1"]);
 }

@@ -34,9 +34,7 @@ fn of(stage: &Stage, node: &Node) -> [(Value, Value); 3] {
 
 #[test]
 fn certificates_that_all_ended_are_renewed_on_the_nodes() {
-    let stage = Stage::on(3);
-    stage.pivot(3);
-    stage.wait_for("Ready", LIMIT);
+    let stage = Stage::pivoted(3);
     let all = stage.bed.options().all();
     let verdict = stage.under_witness(
         None,

@@ -63,9 +63,7 @@ fn ends_whole(stage: &Stage, round: u32, before: u64) -> bool {
 
 #[test]
 fn an_etcd_restore_outlives_the_power_of_all_nodes_at_any_moment() {
-    let stage = Stage::on(3);
-    stage.pivot(3);
-    stage.wait_for("Ready", LIMIT);
+    let stage = Stage::pivoted(3);
     for round in 0..ROUNDS {
         back_up(&stage, round);
         let before = stage.agreed_cluster();
@@ -109,9 +107,7 @@ fn is_over(stage: &Stage, node: &Node) -> bool {
 
 #[test]
 fn a_recovery_outlives_the_power_of_its_node_at_any_moment() {
-    let stage = Stage::on(3);
-    stage.pivot(3);
-    stage.wait_for("Ready", LIMIT);
+    let stage = Stage::pivoted(3);
     let all = stage.bed.options().all();
     for round in 0..ROUNDS {
         let copy = back_up(&stage, round);

@@ -66,9 +66,7 @@ fn until_healed(stage: &Stage, since: Instant) {
 
 #[test]
 fn two_of_three_disks_are_lost_and_nothing_that_was_acknowledged_is() {
-    let stage = Stage::on(3);
-    stage.pivot(3);
-    stage.wait_for("Ready", LIMIT);
+    let stage = Stage::pivoted(3);
     let all = stage.bed.options().all();
     let before = status(&stage);
     assert_eq!(before["lineage"], 1);

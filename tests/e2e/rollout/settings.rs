@@ -26,9 +26,7 @@ fn patch(stage: &Stage, spec: &str) {
 
 #[test]
 fn other_settings_roll_out_one_member_at_a_time() {
-    let stage = Stage::on(3);
-    stage.pivot(3);
-    stage.wait_for("Ready", LIMIT);
+    let stage = Stage::pivoted(3);
     let (before, leader) = (etcds(&stage), stage.leader());
     assert_eq!(before.len(), 3);
     let mut order = Vec::new();

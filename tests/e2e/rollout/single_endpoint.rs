@@ -11,8 +11,7 @@ const LIMIT: Duration = Duration::from_secs(600);
 
 #[test]
 fn the_only_member_that_an_api_server_lists_is_not_restarted() {
-    let stage = Stage::on(3);
-    stage.pivot(3);
+    let stage = Stage::pivoted(3);
     let node = stage.bed.options().node("cp2").unwrap();
     let bed = stage.bed.layout.path("bin/bed");
     let status = Command::new(bed).args(["handover", "--etcd-servers", &format!("https://{}:2379", node.ip())]).status();

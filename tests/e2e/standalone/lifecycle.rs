@@ -73,8 +73,7 @@ fn wipe(stage: &Stage, node: &Node, member: &str) {
 
 #[test]
 fn other_clusters_live_beside_the_datastore_and_end_in_the_archives() {
-    let stage = Stage::with_boot_on("cp1");
-    stage.pivot(3);
+    let stage = Stage::pivoted(3);
     let verdict = stage.under_witness(Some(3), |_| {}, || lives_and_ends(&stage));
     assert_clean(&verdict);
     assert_eq!(stage.members(), ["cp1-1", "cp2-1", "cp3-1"]);

@@ -13,8 +13,7 @@ const CLUSTERS: u32 = 30;
 
 #[test]
 fn clusters_without_room_displace_nobody() {
-    let stage = Stage::on(1);
-    stage.pivot(1);
+    let stage = Stage::pivoted(1);
     host(&stage);
     let nodes = stage.bed.options().all();
     let all = get(&stage, "node", &nodes[0].name)["status"]["allocatable"]["cpu"].take();

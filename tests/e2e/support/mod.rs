@@ -4,6 +4,7 @@ pub mod ballast;
 pub mod on_node;
 pub mod others;
 pub mod runbook;
+mod start;
 pub mod usage;
 
 use std::collections::BTreeMap;
@@ -12,52 +13,19 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, SystemTime};
 
-use etcd_operator_bed::{ApiServerEtcd, Bed, Layout, Operator, Options, TestBed, down};
+use etcd_operator_bed::{Bed, TestBed};
 use etcd_operator_crash_plan::{Entry, Role, Shared, Then, When};
 use etcd_operator_witness::verdict::Failure;
 use etcd_operator_witness::{Invariant, Options as WitnessOptions, Verdict, Witness};
 use serde_json::{Value, json};
-use sha2::{Digest, Sha256};
 
-/// A bed that stands just before the pivot: the operator is installed and runs, nothing of ours is in etcd's membership.
+/// A test bed with the operator on it; `start.rs` has the states that a scenario can start from.
 pub struct Stage {
     /// The bed; taken away when this goes out of scope.
     pub bed: TestBed,
 }
 
 impl Stage {
-    /// Three nodes, boot on `boot_node`.
-    #[must_use]
-    pub fn with_boot_on(boot_node: &str) -> Self {
-        Self::new(&Options { boot_node: boot_node.to_owned(), ..Options::default() })
-    }
-
-    /// So many nodes, boot on `cp1`.
-    #[must_use]
-    pub fn on(nodes: u8) -> Self {
-        Self::new(&Options { nodes, ..Options::default() })
-    }
-
-    /// The same, with API servers that list only boot.
-    #[must_use]
-    pub fn with_api_server_on_boot_only() -> Self {
-        Self::new(&Options { api_server_etcd: ApiServerEtcd::BootOnly, ..Options::default() })
-    }
-
-    /// Three nodes, boot on `cp1`, and an operator that dies or stands still where [`Stage::faults`] says.
-    #[must_use]
-    pub fn with_crashing_operator() -> Self {
-        Self::with_crashing_operator_on(3)
-    }
-
-    /// The same on this many nodes.
-    #[must_use]
-    pub fn with_crashing_operator_on(nodes: u8) -> Self {
-        let stage = Self::new(&Options { nodes, operator: Operator::Crashing, ..Options::default() });
-        stage.faults().clear().unwrap();
-        stage
-    }
-
     /// The faults of a crashing operator.
     #[must_use]
     pub fn faults(&self) -> Shared {
@@ -78,23 +46,6 @@ impl Stage {
         println!("== {what}");
     }
 
-    fn new(options: &Options) -> Self {
-        let layout = Layout::find(None).unwrap();
-        down(&layout).unwrap();
-        let name = frozen_name(&layout, options);
-        if !Bed::is_frozen(&layout, &name) {
-            println!("making the bed (the next scenario starts from a copy)");
-            let bed = TestBed::new(Bed::up(layout.clone(), options.clone()).unwrap());
-            bed.install().unwrap();
-            wait_for_operator(&bed);
-            bed.freeze(&name).unwrap();
-        }
-        let bed = TestBed::new(Bed::thaw(layout, &name).unwrap());
-        bed.install().unwrap();
-        wait_for_operator(&bed);
-        Self { bed }
-    }
-
     fn program(&self, name: &str) -> PathBuf {
         self.bed.layout.path("bin").join(name)
     }
@@ -105,6 +56,9 @@ impl Stage {
         let mut command = Command::new(self.program("etcd-operator"));
         command.arg("pivot").arg("--kubeconfig").arg(self.bed.layout.kubeconfig());
         command.arg("--boot-endpoint").arg(self.boot_endpoint()).arg("--size").arg(size.to_string());
+        if self.bed.options().has_etcd_3_5() {
+            command.args(["--etcd-version", self.bed.options().etcd_version()]);
+        }
         command
     }
 
@@ -428,19 +382,6 @@ impl Drop for Ended {
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
-}
-
-/// The copy depends on the operator's binary, what is deployed, and the bed's options.
-fn frozen_name(layout: &Layout, options: &Options) -> String {
-    let mut digest = Sha256::new();
-    digest.update(format!("{options:?}"));
-    for folder in ["deploy", "crds", "tests/bed/src", "tests/bed/overlay", options.operator.overlay()] {
-        let mut files: Vec<_> = std::fs::read_dir(layout.checkout.join(folder)).unwrap().map(|e| e.unwrap().path()).collect();
-        files.sort();
-        files.iter().filter(|f| f.is_file()).for_each(|f| digest.update(std::fs::read(f).unwrap()));
-    }
-    let hex: String = digest.finalize().iter().take(6).map(|b| format!("{b:02x}")).collect();
-    format!("before-pivot-{hex}")
 }
 
 fn wait_for_operator(bed: &Bed) {

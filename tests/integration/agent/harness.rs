@@ -74,9 +74,9 @@ impl Drop for Process {
 
 fn tool(variable: &str, what: &str, name: &str) -> PathBuf {
     let folder = std::env::var(variable)
-        .unwrap_or_else(|_| panic!("set {variable} to the folder with {name}: {variable}=$(tests/bed/go/build.sh {what}) cargo test -p etcd-operator-agent"));
+        .unwrap_or_else(|_| panic!("set {variable} to the folder with {name}: {variable}=$(tests/tools.sh {what})"));
     let path = Path::new(&folder).join(name);
-    assert!(path.exists(), "{} does not exist: {variable} must be what tests/bed/go/build.sh {what} prints", path.display());
+    assert!(path.exists(), "{} does not exist: {variable} must be what tests/tools.sh {what} prints", path.display());
     path
 }
 

@@ -1,7 +1,7 @@
 //! The agent against a real kube-apiserver and real etcds: what the controller orders through EtcdMember happens on the "node", and
 //! boot's end goes by the members' word alone.
 //!
-//! Needs `KUBE_BIN` and `ETCD_BIN` (see tests/bed/go/build.sh).
+//! Needs `KUBE_BIN` and `ETCD_BIN` (see tests/tools.sh).
 
 #![allow(
     missing_docs,

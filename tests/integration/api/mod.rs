@@ -21,7 +21,7 @@ struct Api {
 
 impl Api {
     fn up() -> Self {
-        let bin = std::env::var("KUBE_BIN").expect("KUBE_BIN: the folder that tests/bed/go/build.sh kubernetes prints");
+        let bin = std::env::var("KUBE_BIN").expect("KUBE_BIN: the folder that tests/tools.sh kubernetes prints");
         let api = Self {
             folder: tempfile::tempdir().unwrap(),
             kubectl: Path::new(&bin).join("kubectl"),

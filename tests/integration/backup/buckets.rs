@@ -1,7 +1,7 @@
 //! Against servers over TLS with CAs of their own (`etcd_operator_bed::stores`): one that speaks S3, Azure's Blob Storage, and Google's Cloud Storage. The full
 //! cycle, and what goes wrong there.
 //!
-//! Needs `S3_BIN` (see tests/bed/go/build.sh) and npm.
+//! Needs `S3_BIN` (see tests/tools.sh) and npm.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

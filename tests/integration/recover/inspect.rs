@@ -1,6 +1,6 @@
 //! `recover inspect` on what real etcds left behind: three members, of which one fell behind before all of them died.
 //!
-//! Needs `ETCD_BIN` (see tests/bed/go/build.sh).
+//! Needs `ETCD_BIN` (see tests/tools.sh).
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -21,7 +21,7 @@ impl Drop for Etcd {
 }
 
 fn bin(name: &str) -> PathBuf {
-    Path::new(&std::env::var("ETCD_BIN").expect("ETCD_BIN: the folder that tests/bed/go/build.sh etcd prints")).join(name)
+    Path::new(&std::env::var("ETCD_BIN").expect("ETCD_BIN: the folder that tests/tools.sh etcd prints")).join(name)
 }
 
 /// A node's roots, as the operator lays them out.

@@ -1,7 +1,7 @@
 //! `recover` on a node, with real etcds under real keepers: members whose certificates have all ended find each other again; whom `renew-certs` refuses; and what
 //! `from-snapshot` and `retire` look at.
 //!
-//! Needs `ETCD_BIN` (see tests/bed/go/build.sh), and the keeper's example.
+//! Needs `ETCD_BIN` (see tests/tools.sh), and the keeper's example.
 
 use std::fs;
 use std::path::{Path, PathBuf};

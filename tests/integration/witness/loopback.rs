@@ -1,5 +1,5 @@
 //! The witness against a real API server and a real etcd on loopback: a quiet run is clean, and what is done to etcd
-//! behind its back is seen. (Needs the programs of `tests/bed/go/build.sh`, which builds them if they are missing.)
+//! behind its back is seen. (Needs the programs of `tests/tools.sh`, which builds them if they are missing.)
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

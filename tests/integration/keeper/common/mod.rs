@@ -22,16 +22,16 @@ pub const PATIENCE: Duration = Duration::from_secs(40);
 /// The folder with etcd, etcdctl and etcdutl.
 pub fn etcd_bin(name: &str) -> PathBuf {
     let Some(etcd) = std::env::var_os("ETCD_BIN") else {
-        panic!("set ETCD_BIN to the folder with etcd: export ETCD_BIN=$(tests/bed/go/build.sh etcd)");
+        panic!("set ETCD_BIN to the folder with etcd: export ETCD_BIN=$(tests/tools.sh etcd)");
     };
     let path = PathBuf::from(etcd).join(name);
-    assert!(path.is_file(), "{} is missing: tests/bed/go/build.sh etcd", path.display());
+    assert!(path.is_file(), "{} is missing: tests/tools.sh etcd", path.display());
     path
 }
 
 /// An etcd of another minor version: `etcd-3.5`, `etcd-3.7`.
 pub fn other_etcd(what: &str) -> PathBuf {
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/bed/go/build.sh");
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/tools.sh");
     let built = Command::new(script).arg(what).stderr(Stdio::inherit()).output().unwrap();
     assert!(built.status.success(), "{what} was not built");
     Path::new(String::from_utf8_lossy(&built.stdout).trim()).join("etcd")

@@ -1,0 +1,71 @@
+#!/usr/bin/env bash
+# Installs a program that the tests or the packaging need into the cache, once, and prints the directory that holds it.
+# With micromamba on the PATH it comes prebuilt from conda-forge where that has it; otherwise it is built from source.
+#
+# usage: tools.sh kubernetes [VERSION]   1.33, 1.34 or 1.37; default: $KUBERNETES_VERSION, else 1.34 with micromamba and 1.37 without
+#        tools.sh etcd|etcd-3.5|etcd-3.7|etcd-too-old|s3|helm|nextest|deny
+#        tools.sh release                the binary, deploy/ and crds/ of the released commit
+set -euo pipefail
+cd "$(dirname "$0")/.."
+cache=${BED_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/etcd-operator-bed}/tools
+release=90f1caf
+
+has_conda() { command -v micromamba > /dev/null; }
+
+# usage: once NAME COMMAND...   COMMAND installs into $prefix/bin.
+once() {
+    prefix=$cache/$1
+    if [ ! -e "$prefix/.complete" ]; then
+        mkdir -p "$cache"
+        exec 9> "$prefix.lock"
+        flock 9
+        if [ ! -e "$prefix/.complete" ]; then
+            echo "installing $1 ..." >&2
+            rm -rf "$prefix"
+            "${@:2}" >&2
+            touch "$prefix/.complete"
+        fi
+    fi
+    echo "$prefix/bin"
+}
+
+from_conda() { micromamba create --quiet --yes --prefix "$prefix" --override-channels --channel conda-forge "$@"; }
+from_go() { GOBIN=$prefix/bin go install "$1"; }
+# Outside of the checkout, whose cargo settings are for the operator.
+from_cargo() { (cd / && env -u CARGO_TARGET_DIR cargo install --locked --root "$prefix" "$1"); }
+
+from_git() {
+    mkdir -p "$prefix/source" "$prefix/bin"
+    git archive "$release" | tar -x -C "$prefix/source"
+    local target
+    target=$(rustc --print host-tuple)
+    (cd "$prefix/source" && RUSTFLAGS="-C target-feature=+crt-static" cargo build --locked --profile bed --target "$target" --target-dir target)
+    cp -r "$prefix/source"/{"target/$target/bed/etcd-operator",deploy,crds} "$prefix/bin/"
+    rm -rf "$prefix/source"
+}
+
+kubernetes() {
+    local version=${1#v}
+    if [ -z "$version" ]; then version=$(has_conda && echo 1.34 || echo 1.37); fi
+    case $version in
+        1.37 | 1.37.2) exec tests/bed/go/build.sh kubernetes ;;
+        1.34 | 1.34.3) version=1.34.3 ;;
+        1.33 | 1.33.4) version=1.33.4 ;;
+        *) echo "KUBERNETES_VERSION=$version: the bed has 1.33, 1.34 and 1.37" >&2; exit 1 ;;
+    esac
+    has_conda || { echo "KUBERNETES_VERSION=$version comes from conda-forge: put micromamba on the PATH, or use 1.37" >&2; exit 1; }
+    once "kubernetes-$version" from_conda "kubernetes-server=$version" "kubernetes-client=$version"
+}
+
+# usage: prebuilt_or NAME CONDA_PACKAGE COMMAND...
+prebuilt_or() { if has_conda; then once "$1" from_conda "$2"; else once "$1" "${@:3}"; fi; }
+
+case ${1:-} in
+    kubernetes) kubernetes "${2:-${KUBERNETES_VERSION:-}}" ;;
+    etcd | etcd-3.5 | etcd-3.7 | etcd-too-old | s3) exec tests/bed/go/build.sh "$1" ;;
+    helm) prebuilt_or helm-4.2.0 kubernetes-helm=4.2.0 from_go helm.sh/helm/v4/cmd/helm@v4.2.0 ;;
+    nextest) prebuilt_or nextest-0.9.132 cargo-nextest=0.9.132 from_cargo cargo-nextest@0.9.132 ;;
+    deny) prebuilt_or deny-0.19.0 cargo-deny=0.19.0 from_cargo cargo-deny@0.19.0 ;;
+    release) once "release-$release" from_git ;;
+    *) sed -n 's/^# \(usage: tools\|       tools\)/\1/p' tests/tools.sh >&2; exit 2 ;;
+esac
