@@ -1,6 +1,7 @@
-# Everything a stranger needs. Each target says what it does and installs what is missing (Debian packages, as root).
-#   BED_NODES=3   nodes of the bed (1 to 5)      BOOT_NODE=cp1   where boot etcd and the temporary control plane run
-#   SIZE=3        members after the pivot        KEEP=1          make demo leaves the bed up
+# Each target installs what it needs (Debian packages, as root). docs/development.md says more.
+#   BED_NODES=3   nodes of the test bed (1 to 5)   BOOT_NODE=cp1   where boot etcd and the temporary control plane run
+#   SIZE=3        members after the pivot          KEEP=1          make demo leaves the bed up
+#   KUBERNETES_VERSION=1.33|1.34|1.37              FILTER=REGEX    part of soak, model, crash-points, mutants or fuzz
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 
@@ -9,14 +10,16 @@ BOOT_NODE ?= cp1
 SIZE ?= $(BED_NODES)
 export BED_NODES BOOT_NODE SIZE
 
-# Build caches live outside the checkout, keyed by content, so that a fresh clone finds what an older one built.
+# The caches are outside of the checkout, so that a fresh clone finds what an earlier one built.
 export BED_CACHE ?= $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/etcd-operator-bed
-export CARGO_TARGET_DIR ?= $(BED_CACHE)/target-$(shell cat Cargo.lock rust-toolchain.toml | sha256sum | cut -c1-12)
+export CARGO_TARGET_DIR ?= $(BED_CACHE)/target-$(shell sed -n 's/^channel = "\(.*\)"/\1/p' rust-toolchain.toml)
 
-BED = $(CARGO_TARGET_DIR)/debug/bed
-BIN = target/bed/bin
+BUILT = $(CARGO_TARGET_DIR)/$(shell uname -m)-unknown-linux-gnu/debug
+export BED = $(BUILT)/bed
+EXHAUSTIVE = WORLD_ALL=1 PATH="$$(tests/tools.sh nextest):$$PATH" \
+	cargo nextest run --locked --workspace --cargo-profile exhaustive --profile exhaustive --test simulation --no-capture
 
-.PHONY: help demo bed pivot handover bed-down test soak model bench bench-backup mutants fuzz crds build packages
+.PHONY: help demo bed pivot handover bed-down check test soak model crash-points bench bench-backup mutants fuzz crds docs build packages
 
 help: ## This list
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 14
@@ -26,45 +29,54 @@ packages:
 	@tests/claim-target.sh
 
 build: packages
-	@cargo build --locked -p etcd-operator-bed -p etcd-operator-witness --bins
+	@cargo build --locked --workspace --bin etcd-operator --bin bed --bin witness
 
-demo: build ## From nothing: bed, pivot, hand-over, a tour, a power cut of all nodes; then tears down (KEEP=1 leaves it)
-	@BED=$(BED) tests/demo.sh
+demo: ## Installs the package on a real control plane, pivots, and cuts the power of all nodes (KEEP=1 leaves the bed up)
+	@tests/demo.sh
 
 bed: build ## A control plane on one boot etcd, with the operator installed, just before the pivot
 	@$(BED) up && $(BED) install
 
-pivot: ## The operator's pivot on that bed
+pivot: ## Runs the pivot on that bed
 	@tests/pivot.sh
 
-handover: ## API servers, controller managers and schedulers on all nodes, the temporary ones gone
+handover: ## Replaces the temporary control plane by one on each node
 	@target/bed/bin/bed handover
 
-bed-down: ## Take the bed away
+bed-down: ## Removes the bed
 	@[ ! -x target/bed/bin/bed ] || target/bed/bin/bed down
 
-test: packages ## What CI runs: all suites, a seeded sample of the slow ones
-	@BED=$(BED) tests/suites.sh test
+check: packages ## Formatting, clippy, unit, golden and document tests, a sample of the model
+	@tests/suites.sh check
 
-soak: packages ## All suites in full
-	@BED=$(BED) tests/suites.sh soak
+test: packages ## What CI runs: check, integration tests, and seeded samples of the simulation and of the scenarios
+	@tests/suites.sh test
 
-model: packages ## The model checker alone, as in a soak: every pair of faults for up to 3 members, every single one for 4 and 5
-	@WORLD_ALL=1 cargo test --locked -q --workspace --profile soak --test model -- --nocapture
+soak: packages ## Every test and scenario once; FILTER=backup runs those whose names match
+	@tests/suites.sh soak
 
-bench: build ## The operator's pivot beside the same by hand
-	@BED=$(BED) tests/bench/run.sh
+model: packages ## The whole model check: any two faults for up to 3 members, any one for 4 and 5; FILTER=
+	@$(EXHAUSTIVE) -E 'test(/^model::/) & test(/$(or $(FILTER),.)/)'
 
-bench-backup: packages ## Backups beside the same by hand; GB=4
+crash-points: packages ## The simulated controller and agents crash at every one of their calls; FILTER=
+	@$(EXHAUSTIVE) -E 'test(/^operator::/) & test(/$(or $(FILTER),.)/)'
+
+bench: build ## Benchmarks on the bed; BENCH=pivot (default), manual_baseline or fifty_clusters
+	@$(if $(filter-out pivot,$(BENCH)),FILTER=$(BENCH) tests/suites.sh bench,tests/bench/run.sh)
+
+bench-backup: packages ## Backups compared with etcdctl, zstd and etcdutl; GB=4
 	@tests/packages.sh zstd time
 	@tests/bench/backup.sh
 
-mutants: ## Mutation tests of the planner and of the keeper's start table; needs cargo-mutants
-	@tests/mutants.sh
+mutants: ## Mutation tests; FILTER=plan or keeper; needs cargo-mutants
+	@tests/mutants.sh $(FILTER)
 
-fuzz: packages ## Feeds what libFuzzer finds to all readers of what others have written; SECONDS=60 for each
+fuzz: packages ## Fuzzes the parsers; SECONDS=60 for each, FILTER=log, db, backup, schedule or member
 	@tests/packages.sh g++
-	@tests/fuzz.sh $(or $(SECONDS),60)
+	@tests/fuzz.sh $(or $(SECONDS),60) $(FILTER)
 
-crds: ## Generate crds/ from the Rust types
-	@cargo run --locked -q -- crds --out crds
+crds: build ## Generates crds/ from the Rust types
+	@$(BUILT)/etcd-operator crds --out crds
+
+docs: crds ## Generates the reference pages of docs/reference
+	@UPDATE_DOCS=1 cargo test --locked -q --workspace --test integration docs::

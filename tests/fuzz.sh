@@ -23,7 +23,7 @@ flags="-Cpasses=sancov-module -Cllvm-args=-sanitizer-coverage-level=4 -Cllvm-arg
 flags+=" -Cllvm-args=-sanitizer-coverage-pc-table -Cllvm-args=-sanitizer-coverage-trace-compares -Ccodegen-units=1 -Cdebug-assertions -Coverflow-checks"
 build=${CARGO_TARGET_DIR:-$PWD/target}/fuzz
 triple=$(rustc -vV | sed -n 's/^host: //p')
-RUSTFLAGS=$flags cargo build --locked -q --profile bed --target "$triple" --target-dir "$build" -p etcd-operator-fuzz --features fuzz --bins
+RUSTFLAGS=$flags cargo build --locked -q --profile exhaustive --target "$triple" --target-dir "$build" -p etcd-operator-fuzz --features fuzz --bins
 
 # What a real etcd writes: some keys, a change of the membership, a snapshot.
 port=$((20000 + RANDOM % 10000))
@@ -54,7 +54,7 @@ mkdir -p target/fuzz
 failed=0
 for target in "${targets[@]}"; do
     printf '\n== %s, for %s s\n' "$target" "$seconds"
-    program=$build/$triple/bed/fuzz-$target
+    program=$build/$triple/exhaustive/fuzz-$target
     found=$PWD/target/fuzz/$target-
     if ! TMPDIR=$memory "$program" "$dir/$target" -max_total_time="$seconds" -max_len=65536 -timeout=10 -rss_limit_mb=1024 -artifact_prefix="$found" \
         -print_final_stats=1 > "$dir/out" 2>&1; then

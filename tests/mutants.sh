@@ -1,7 +1,10 @@
 #!/usr/bin/env bash
 # Mutation tests of the two pure tables, the planner and the keeper's start table: each change that cargo-mutants makes to them must fail
 # one of their own unit tests. None is exempt. One that no test can tell from the original goes into .cargo/mutants.toml, with the reason.
+# usage: mutants.sh [plan|keeper]
 set -euo pipefail
+only=${1:-}
+case $only in "" | plan | keeper) ;; *) echo "FILTER=$only: use plan or keeper" >&2; exit 2 ;; esac
 cd "$(dirname "$0")/.."
 cargo mutants --version > /dev/null 2>&1 || {
     echo "cargo-mutants is missing; get it by: cargo install cargo-mutants --locked" >&2; exit 1
@@ -19,6 +22,7 @@ lines() { if [ -e "$1" ]; then wc -l < "$1"; else echo 0; fi; }
 # name, argument…: mutates what the arguments select.
 part() {
     local name=$1; shift
+    [ "${only:-$name}" = "$name" ] || return 0
     local code=0
     printf '\n== %s: cargo mutants %s\n' "$name" "$*"
     cargo mutants --output "$out/$name" --jobs 1 "$@" || code=$?

@@ -10,7 +10,7 @@ etcd_bin=$(tests/tools.sh etcd)
 kube_bin=$(tests/tools.sh kubernetes)
 echo "building the operator as it is shipped ..."
 cargo build --locked -q --release -p etcd-operator
-operator=${CARGO_TARGET_DIR:-target}/release/etcd-operator
+operator=${CARGO_TARGET_DIR:-target}/$(rustc --print host-tuple)/release/etcd-operator
 dir=$(mktemp -d)
 # The database, a plain snapshot, one that is restored, and what is compressed.
 free=$(df --output=avail -BG "$dir" | tail -1 | tr -dc 0-9)

@@ -4,7 +4,7 @@
 # usage: run.sh (by `make bench`)
 set -euo pipefail
 cd "$(dirname "$0")/../.."
-bed=${BED:-${CARGO_TARGET_DIR:?run this by make bench}/debug/bed}
+bed=${BED:?run this by make bench}
 runs=${RUNS:-3} size=${SIZE:-3}
 json=target/bed/bed.json
 [ ! -e target/bed/state.json ] || { echo "a bed is up, which the benchmark would take away: make bed-down first" >&2; exit 1; }

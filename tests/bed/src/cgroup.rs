@@ -109,6 +109,26 @@ pub fn join(name: &str, pid: u32) -> Result<()> {
     Ok(())
 }
 
+/// Multiplies the share of the CPU that this lane gets when lanes compete for it; 1 is the default. Does nothing outside of a lane.
+///
+/// # Errors
+/// If the kernel refuses.
+pub fn set_lane_weight(factor: u32) -> Result<()> {
+    let Some(lane) = crate::lane::own() else { return Ok(()) };
+    for h in hierarchies()? {
+        for group in [lane.clone(), crate::lane::command_cgroup(&lane)] {
+            // v1's file and default, then v2's.
+            for (file, default) in [("cpu.shares", 1024), ("cpu.weight", 100)] {
+                let path = h.mount.join(PREFIX).join(&group).join(file);
+                if path.exists() {
+                    fs::write(&path, (default * factor).to_string()).at(&path)?;
+                }
+            }
+        }
+    }
+    Ok(())
+}
+
 /// Folders of a cgroup tree, children before parents.
 fn tree(root: &Path, found: &mut Vec<PathBuf>) {
     let entries = fs::read_dir(root).into_iter().flatten().flatten();

@@ -33,6 +33,11 @@ pub(crate) fn own() -> Option<String> {
     std::env::var(VARIABLE).ok()
 }
 
+/// The cgroup of a lane's command. It is beside the cgroup of the lane's bed, where `down` in the lane kills everything.
+pub(crate) fn command_cgroup(lane: &str) -> String {
+    format!("{lane}-command")
+}
+
 /// Does what no lane can do: builds, as a lane has no way to a registry, and raises the sysctls that all share. `down` outside of the lanes
 /// ends them all, and puts those back.
 ///
@@ -56,8 +61,7 @@ pub fn enter(layout: &Layout, number: u8, command: &[String]) -> Result<()> {
         return Err(Error::State("the machine is not ready for lanes: bed prepare-lanes".into()));
     }
     let name = format!("lane-{number}");
-    // Beside the cgroup of its bed, where `down` in the lane kills everything.
-    let own = format!("{name}-command");
+    let own = command_cgroup(&name);
     cgroup::create(&own)?;
     cgroup::join(&own, std::process::id())?;
     let error = Command::new("unshare")

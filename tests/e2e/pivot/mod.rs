@@ -6,6 +6,7 @@ mod boot_command;
 mod bootkube;
 mod faults_by_phase;
 mod hold;
+mod kubernetes_versions;
 mod old_api_server;
 mod operator_crashes;
 mod operator_upgrade;

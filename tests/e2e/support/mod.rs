@@ -13,7 +13,7 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, SystemTime};
 
-use etcd_operator_bed::{Bed, TestBed};
+use etcd_operator_bed::{Bed, TestBed, cgroup};
 use etcd_operator_crash_plan::{Entry, Role, Shared, Then, When};
 use etcd_operator_witness::verdict::Failure;
 use etcd_operator_witness::{Invariant, Options as WitnessOptions, Verdict, Witness};
@@ -355,6 +355,8 @@ impl Stage {
     pub fn under_witness(&self, size: Option<usize>, configure: impl FnOnce(&mut WitnessOptions), act: impl FnOnce()) -> Verdict {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         self.bed.settle_disk().unwrap();
+        // Another lane that starts its API server must not delay the writes that are judged here.
+        cgroup::set_lane_weight(50).unwrap();
         let began = SystemTime::now();
         let out = self.bed.layout.path("witness");
         let _ = std::fs::remove_dir_all(&out);
@@ -366,6 +368,7 @@ impl Stage {
         act();
         std::thread::sleep(Duration::from_secs(10));
         let verdict = runtime.block_on(running.stop()).unwrap();
+        cgroup::set_lane_weight(1).unwrap();
         println!("{}", serde_json::to_string_pretty(&verdict).unwrap());
         if !verdict.clean {
             self.complaints(began).iter().for_each(|line| println!("{line}"));
