@@ -185,6 +185,7 @@ impl From<ControllerFlags> for ControllerArgs {
             default_repository: flags.default_repository,
             learner_patience: Duration::from_secs(flags.learner_patience),
             replace_after: Duration::from_secs(flags.replace_after),
+            roll_out: etcd_operator_plan::RollOutTimers::default(),
             lease: LeaseTimes {
                 duration: Duration::from_secs(flags.lease_duration),
                 renew_deadline: Duration::from_secs(flags.lease_renew_deadline),

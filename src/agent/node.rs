@@ -30,6 +30,8 @@ pub struct AgentArgs {
     pub allowed_image_prefixes: Vec<String>,
     /// Hundredths of a file system that backups leave free.
     pub backup_reserve: u64,
+    /// How long a forced rollout may leave the member down before the agent rolls it back: as long as the controller would wait.
+    pub roll_out_timeout: std::time::Duration,
     /// `/proc` of the node's PID and network namespace.
     pub proc: PathBuf,
     /// The binary that becomes `bin/keeper`; `/proc/self/exe` = this one.
@@ -50,6 +52,7 @@ impl Default for AgentArgs {
             controller_uid: 23790,
             allowed_image_prefixes: Vec::new(),
             backup_reserve: etcd_operator_backup::DiskRoom::PERCENT,
+            roll_out_timeout: std::time::Duration::from_millis(etcd_operator_plan::RollOutTimers::default().timeout_ms),
             proc: "/proc".into(),
             keeper_binary: "/proc/self/exe".into(),
         }

@@ -20,8 +20,6 @@ use crate::manifest::{self, Copy};
 use crate::node::notes;
 use crate::problem::Problem;
 
-/// How long none may run with another pod: as long as the controller gives it (`plan/roll_out.rs`). An image is there and proven by then.
-const RUNS_WITHIN: Duration = Duration::from_secs(300);
 /// So long one process has to run: an etcd that has too little memory, or cannot use its data, ends before, again and again.
 const RUNS_FOR: Duration = Duration::from_secs(60);
 /// Between two looks.
@@ -134,7 +132,7 @@ async fn look(agent: &Agent, cluster: &str, seen: &mut Option<Seen>) -> Result<(
             let is_tried = state.pod.is_none_or(|pod| pod == trial.tried);
             return if is_tried && answers(agent, &paths, &url).await { files::remove(&place).map(drop) } else { Ok(()) };
         }
-        if now - seen.since < RUNS_WITHIN {
+        if now - seen.since < agent.args.roll_out_timeout {
             return Ok(());
         }
         tracing::error!(
@@ -195,14 +193,14 @@ mod tests {
         std::fs::write(process.join("cmdline"), "/usr/local/bin/etcd\0--listen-client-urls=https://192.0.2.11:2379\0").unwrap();
         look(&agent, "kube-etcd", &mut seen).await.unwrap();
         let watched = seen.as_mut().unwrap();
-        watched.since -= RUNS_WITHIN;
+        watched.since -= agent.args.roll_out_timeout;
         watched.etcd.as_mut().unwrap().1 -= RUNS_FOR;
         look(&agent, "kube-etcd", &mut seen).await.unwrap();
         assert_eq!(lies(), new);
         std::fs::remove_dir_all(&process).unwrap();
         look(&agent, "kube-etcd", &mut seen).await.unwrap();
         assert_eq!(lies(), new, "it has its time anew");
-        seen.as_mut().unwrap().since -= RUNS_WITHIN;
+        seen.as_mut().unwrap().since -= agent.args.roll_out_timeout;
         look(&agent, "kube-etcd", &mut seen).await.unwrap();
         assert_eq!(lies(), old);
         assert_eq!(taken_back(&paths).unwrap().as_deref(), Some("r1"));

@@ -46,7 +46,7 @@ pub(crate) struct Memory {
     pub(crate) lags: HashMap<u64, Vec<(u64, u64)>>,
     /// Since when each member has answered without a break (ms).
     pub(crate) healthy_since: HashMap<u64, u64>,
-    /// Since when each member has not answered for [`super::pods::SETTLED_MS`] without a break (ms).
+    /// Since when each member has not answered for [`etcd_operator_plan::RollOutTimers::settle_ms`] without a break (ms).
     pub(crate) unsettled_since: HashMap<u64, u64>,
     /// When each member's database was read last for its hash (ms).
     pub(crate) read_ms: HashMap<u64, u64>,

@@ -97,6 +97,8 @@ pub struct ControllerArgs {
     pub learner_patience: Duration,
     /// How long a voter must be down, and its node gone, before another node takes its place.
     pub replace_after: Duration,
+    /// How long the stages of a rollout may take.
+    pub roll_out: etcd_operator_plan::RollOutTimers,
     /// What it counts.
     pub metrics: Metrics,
     /// Where that is served; `None` = nowhere.

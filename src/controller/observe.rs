@@ -224,7 +224,7 @@ pub(crate) async fn observe(context: &Context, name: &str, memory: &mut Memory) 
         api_minor: memory.api_minor.filter(|_| is_to_check),
         etcd: Err(String::new()),
     };
-    view.etcd = read_etcd(&view, memory).await;
+    view.etcd = read_etcd(&view, memory, context.args.roll_out.settle_ms).await;
     if let Err(why) = recovered::recall(&mut view, memory).await {
         view.etcd = Err(why);
     }
@@ -428,7 +428,7 @@ async fn unknown_endpoints(view: &View, memory: &mut Memory) -> Vec<String> {
     standing
 }
 
-pub(super) async fn read_etcd(view: &View, memory: &mut Memory) -> Result<Reading, String> {
+pub(super) async fn read_etcd(view: &View, memory: &mut Memory, settle_ms: u64) -> Result<Reading, String> {
     if let Err(why) = &view.ca {
         return Err(why.clone());
     }
@@ -452,7 +452,7 @@ pub(super) async fn read_etcd(view: &View, memory: &mut Memory) -> Result<Readin
             continue;
         };
         let healthy_since = *memory.healthy_since.entry(member.id.0).or_insert(view.now_ms);
-        if view.now_ms.saturating_sub(healthy_since) >= pods::SETTLED_MS {
+        if view.now_ms.saturating_sub(healthy_since) >= settle_ms {
             memory.unsettled_since.remove(&member.id.0);
         }
         let samples = memory.lags.entry(member.id.0).or_default();
@@ -574,6 +574,7 @@ pub(crate) fn observed(view: &View, memory: &Memory, args: &ControllerArgs) -> p
         preflight: preflight::evaluate(view, memory),
         learner_patience_ms: args.learner_patience_ms(),
         replace_after_ms: args.replace_after_ms(),
+        roll_out_timeout_ms: args.roll_out.timeout_ms,
         adds_beside_dead: view
             .etcd
             .as_ref()

@@ -4,7 +4,7 @@ use etcd_operator_api::cluster::Resources;
 use etcd_operator_api::member::{EtcdMember, Pod, PodStatus, RollOut, RunSpec, Seat};
 use etcd_operator_etcd::client::MemberStatus;
 use etcd_operator_etcd::ids::MemberId;
-use etcd_operator_plan::{Downgrade, NodeName, Preparation, RunsWith, WELL_WITHIN_MS};
+use etcd_operator_plan::{Downgrade, NodeName, Preparation, RollOutTimers, RunsWith};
 use semver::Version;
 
 use super::memory::Memory;
@@ -17,9 +17,6 @@ use crate::clock;
 const ROLL_OUT: &str = "pod";
 /// After so long without a healthy member beside it a snapshot is no way back any more.
 const SOURCE_LOST_AFTER_MS: u64 = 300_000;
-/// How long a member must have been well with another pod before the next one gets it, ms: one that dies after half a minute would else take the quorum with it,
-/// and the pod before would be forgotten.
-pub(crate) const SETTLED_MS: u64 = 60_000;
 /// What the IDs of snapshots begin with.
 const SNAPSHOT: &str = "snapshot";
 
@@ -172,12 +169,12 @@ fn is_well(view: &View, member: &EtcdMember) -> bool {
 }
 
 /// Whether it has been so for long enough. What it was given back ran before.
-fn is_settled(view: &View, member: &EtcdMember) -> bool {
+fn is_settled(view: &View, member: &EtcdMember, timers: RollOutTimers) -> bool {
     let Some(seat) = member.spec.seat.as_ref().filter(|seat| seat.rolled_back.is_none()) else { return true };
     let ordered = seat.roll_out.as_ref().and_then(|order| members::asked_at(ROLL_OUT, &order.id));
     // What is still to come was written by a clock that was wrong.
     let last = [ordered, since(view, member, true)].into_iter().flatten().filter(|at| *at <= view.now_ms).max();
-    view.now_ms.saturating_sub(last.unwrap_or(0)) >= SETTLED_MS
+    view.now_ms.saturating_sub(last.unwrap_or(0)) >= timers.settle_ms
 }
 
 /// Since when a member is healthy, or is not, by the status, ms.
@@ -194,8 +191,8 @@ pub(crate) async fn ensure(context: &Context, view: &View) -> Result<usize, Cont
     let is_over = rolled_back(view).is_some() || view.seats().into_iter().all(|m| self::view(m, &wanted) == RunsWith::Current);
     let mut written = 0;
     for member in view.seats() {
-        let is_done = is_well(view, member) && is_settled(view, member);
-        let goes_back = may_go_back(view, member) && !runs_unwell(view, member);
+        let is_done = is_well(view, member) && is_settled(view, member, context.args.roll_out);
+        let goes_back = may_go_back(view, member) && !runs_unwell(view, member, context.args.roll_out);
         let Some(right) = put_right(member, &wanted, is_done, goes_back, is_over) else { continue };
         members::change(context, member, |spec| spec.seat = Some(right.clone())).await?;
         written += 1;
@@ -204,10 +201,10 @@ pub(crate) async fn ensure(context: &Context, view: &View) -> Result<usize, Cont
 }
 
 /// Whether its etcd runs, as its keeper says, and has not been well for so long that it would have been given back the pod before if it did not run.
-fn runs_unwell(view: &View, member: &EtcdMember) -> bool {
+fn runs_unwell(view: &View, member: &EtcdMember, timers: RollOutTimers) -> bool {
     let keeper = member.status.as_ref().and_then(|s| s.keeper.as_ref());
     let since = replaced_ms(member).zip(since(view, member, false)).map(|(replaced, unwell)| replaced.max(unwell));
-    let is_long = since.is_some_and(|at| view.now_ms.saturating_sub(at) > WELL_WITHIN_MS);
+    let is_long = since.is_some_and(|at| view.now_ms.saturating_sub(at) > timers.timeout_ms);
     is_long && keeper.is_some_and(|k| k.phase == "Running")
 }
 

@@ -258,7 +258,7 @@ fn an_etcd_that_runs_and_is_not_well_waits_for_another_spec_and_not_for_the_pod_
             Some(RollOut { id, overruled: false, before: Some(pod("3.6.16")), stays: false });
         let keeper = serde_json::json!({"phase": phase});
         member.status.as_mut().unwrap().keeper = Some(serde_json::from_value(keeper).unwrap());
-        runs_unwell(&view, &view.members[0])
+        runs_unwell(&view, &view.members[0], RollOutTimers::default())
     };
     assert!(unwell("Running", 7, 6));
     assert!(!unwell("Waiting", 7, 6), "it is given back the pod before");

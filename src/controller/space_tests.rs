@@ -9,7 +9,7 @@ use std::time::Instant;
 use etcd_operator_api::EtcdCluster;
 use etcd_operator_etcd::client::{EtcdClient, Tls};
 use etcd_operator_etcd::dial::Grpc;
-use etcd_operator_plan::{HoldReason, Plan, Step};
+use etcd_operator_plan::{HoldReason, Plan, RollOutTimers, Step};
 use serde_json::json;
 
 use super::*;
@@ -165,6 +165,7 @@ impl Etcds {
             lease: LeaseTimes::default(),
             learner_patience: PATIENCE,
             replace_after: PATIENCE,
+            roll_out: RollOutTimers::default(),
             metrics: Metrics::default(),
             metrics_address: None,
             standalone: false,
@@ -181,7 +182,7 @@ async fn pass_by_pass(view: &mut View, memory: &mut Memory, args: &ControllerArg
     loop {
         assert!(since.elapsed() < PATIENCE, "no end: {steps:?}");
         view.now_ms = clock::now_ms();
-        view.etcd = read_etcd(view, memory).await;
+        view.etcd = read_etcd(view, memory, RollOutTimers::default().settle_ms).await;
         let now = seen(view, memory, args);
         if view.etcd.is_ok() && now.space.full.is_empty() {
             return (steps, None);
@@ -233,7 +234,7 @@ async fn comes_back(what: &str) {
     etcds.etcdctl(&["put", "another", "value"]).unwrap();
 
     // Each reads its database once before hashes are made of them.
-    let reading = read_etcd(&view, &mut memory).await.unwrap();
+    let reading = read_etcd(&view, &mut memory, RollOutTimers::default().settle_ms).await.unwrap();
     let mut cut_off = reading.clone();
     cut_off.members[0].0.client_urls = vec!["https://127.0.0.1:1".into()];
     let why = corrupt::read_next(&mut memory, &cut_off, 1 << 10).await.unwrap().unwrap_err();

@@ -39,7 +39,7 @@ pub use observed::{
 pub use outcome::{HoldReason, Plan, Removal, Restart, Step, WaitFor};
 pub use progress::{Progress, Sample};
 pub use quorum::{Tolerance, quorum_of};
-pub use roll_out::WELL_WITHIN_MS;
+pub use roll_out::RollOutTimers;
 pub use shrink::{OVERRULE, overrule};
 pub use space::{DEFRAGMENT, Database, Defragment, Space};
 

@@ -53,6 +53,8 @@ pub struct Observed {
     pub learner_patience_ms: u64,
     /// How long a voter must be away, with its node, before its place is given to another node, ms.
     pub replace_after_ms: u64,
+    /// [`crate::RollOutTimers::timeout_ms`].
+    pub roll_out_timeout_ms: u64,
     /// Whether etcd takes a learner while a voter is down: from 3.5.30 and 3.6.11 on.
     pub adds_beside_dead: bool,
     /// Why what the spec wants the members to run with must not be carried out.

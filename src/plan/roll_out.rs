@@ -8,8 +8,22 @@ use crate::{
     SLOW_LOOK_MS, Seat, Step, WaitFor, grow, hand_over, heal, shrink, ways,
 };
 
-/// How long a member may take to be well with another pod, ms; then it gets back the one before. An image is pulled and proven by then.
-pub const WELL_WITHIN_MS: u64 = 300_000;
+/// How long the stages of a rollout may take. The defaults are the product's; scenarios shorten what they have to wait for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RollOutTimers {
+    /// How long a member must stay healthy with a new pod before the next one gets it, in ms. Otherwise a pod that crashes after half a
+    /// minute would take the quorum with it, and the previous pod would be forgotten.
+    pub settle_ms: u64,
+    /// How long a member may take to become healthy with a new pod before it is rolled back, in ms. The image is already on the node.
+    pub timeout_ms: u64,
+}
+
+impl Default for RollOutTimers {
+    fn default() -> Self {
+        Self { settle_ms: 60_000, timeout_ms: 300_000 }
+    }
+}
+
 /// How long the nodes may take to pull an image, and one of them to take a snapshot, ms, before a human is told. It goes on all the same.
 const PREPARED_WITHIN_MS: u64 = 300_000;
 /// How long an agent may take to bring an order to restart, ms. After that it is taken back: it would come at any time.
@@ -115,7 +129,7 @@ pub(crate) fn let_join(o: &Observed, members: &[EtcdMember]) -> Option<Plan> {
 /// A member that was given another pod, has had its time and is not well gets back the one before. What this observer has not seen itself does not count: right
 /// after a power cut all are down. One that is well for a moment before it dies again is not. Nor does silence alone: an etcd that runs, as its keeper says, may be cut off from here and no more.
 pub(crate) fn take_back(o: &Observed, members: &[EtcdMember]) -> Option<Plan> {
-    let is_over = |at: Option<u64>| at.is_some_and(|at| o.now_ms.saturating_sub(at) > WELL_WITHIN_MS);
+    let is_over = |at: Option<u64>| at.is_some_and(|at| o.now_ms.saturating_sub(at) > o.roll_out_timeout_ms);
     let has_failed = |seat: &&Seat| {
         let is_down = is_over(seat.unsettled_since_ms) && !grow::listed(seat, members).is_some_and(is_healthy);
         let runs = seat.keeper == KeeperView::Running;
@@ -155,7 +169,8 @@ fn under_way(o: &Observed, counts: impl Fn(&Seat) -> bool) -> Option<Plan> {
     let open = || o.seats.iter().filter(|seat| seat.runs_with == RunsWith::UnderWay && counts(seat));
     open().next()?;
     let since = |seat: &Seat| seat.replaced_ms.or(seat.restart_ordered_ms);
-    if let Some(seat) = open().find(|seat| since(seat).is_some_and(|at| o.now_ms.saturating_sub(at) > 2 * WELL_WITHIN_MS)) {
+    if let Some(seat) = open().find(|seat| since(seat).is_some_and(|at| o.now_ms.saturating_sub(at) > 2 * o.roll_out_timeout_ms))
+    {
         return Some(Plan::hold(
             HoldReason::RollOutFailed,
             format!(

@@ -97,6 +97,7 @@ fn before_the_first_change(nodes: usize, size: u32) -> Observed {
         preflight: Preflight::Passed,
         learner_patience_ms: PATIENCE,
         replace_after_ms: GRACE,
+        roll_out_timeout_ms: crate::RollOutTimers::default().timeout_ms,
         adds_beside_dead: true,
         roll_out_refused: None,
         rolled_back: None,

@@ -7,6 +7,20 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 
+/// The operator's timers in scenarios that would otherwise wait minutes for them.
+pub mod short {
+    use std::time::Duration;
+
+    /// For `--learner-patience`.
+    pub const LEARNER_TIMEOUT: Duration = Duration::from_secs(30);
+    /// For `--replace-after`.
+    pub const REPLACE_AFTER: Duration = Duration::from_secs(15);
+    /// How long a restarted member must stay healthy.
+    pub const SETTLE: Duration = Duration::from_secs(10);
+    /// How long a member may take to become healthy with a new pod.
+    pub const ROLL_OUT_TIMEOUT: Duration = Duration::from_secs(90);
+}
+
 /// Which process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Role {

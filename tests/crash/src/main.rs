@@ -10,7 +10,7 @@ use etcd_operator::telemetry;
 use etcd_operator_agent::{AgentArgs, AgentError};
 use etcd_operator_client::{ApiServers, ClientOptions};
 use etcd_operator_crash::door::Door;
-use etcd_operator_crash::plan::{Role, Shared};
+use etcd_operator_crash::plan::{Role, Shared, short};
 use etcd_operator_crash::{api, etcd, host};
 
 /// Where the bed mounts the folder that scenarios and nodes share.
@@ -31,7 +31,18 @@ fn main() -> ExitCode {
     }
 }
 
-async fn run_controller(args: ControllerArgs) -> Result<(), ControllerError> {
+/// Whether the scenario asked for short timers, by a key of the operator's ConfigMap.
+fn has_short_timers() -> bool {
+    std::env::var_os("SHORT_TIMERS").is_some()
+}
+
+async fn run_controller(mut args: ControllerArgs) -> Result<(), ControllerError> {
+    if has_short_timers() {
+        args.learner_patience = short::LEARNER_TIMEOUT;
+        args.replace_after = short::REPLACE_AFTER;
+        args.roll_out.settle_ms = short::SETTLE.as_secs() * 1000;
+        args.roll_out.timeout_ms = short::ROLL_OUT_TIMEOUT.as_secs() * 1000;
+    }
     let servers = ApiServers::connect(&args.api).await?;
     let door = Door::new(Role::Controller, Shared::at(SHARED));
     let client = api::client(servers.client(), door.clone());
@@ -39,7 +50,10 @@ async fn run_controller(args: ControllerArgs) -> Result<(), ControllerError> {
     Ok(())
 }
 
-async fn run_agent(args: AgentArgs) -> Result<(), AgentError> {
+async fn run_agent(mut args: AgentArgs) -> Result<(), AgentError> {
+    if has_short_timers() {
+        args.roll_out_timeout = short::ROLL_OUT_TIMEOUT;
+    }
     let servers =
         ApiServers::connect(&ClientOptions { api_servers: args.api_servers.clone(), kubeconfig: args.kubeconfig.clone() })
             .await?;

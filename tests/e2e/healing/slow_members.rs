@@ -9,19 +9,15 @@ use etcd_operator_bed::faults::{self, Direction, Process, Signal};
 use etcd_operator_witness::Invariant;
 
 const LIMIT: Duration = Duration::from_secs(300);
-/// How long a voter must be down, and its node away, before another one takes its place here, s.
-const REPLACED_AFTER: &str = "60";
 /// What a bad disk may take for one write.
 const DISK_DELAY: Duration = Duration::from_millis(400);
-/// Longer than [`REPLACED_AFTER`].
-const LASTS: Duration = Duration::from_secs(90);
+/// 30 s longer than a voter must be down, with its node, to be replaced.
+const LASTS: Duration = Duration::from_secs(etcd_operator_crash_plan::short::REPLACE_AFTER.as_secs() + 30);
 
 #[test]
 fn paused_slow_and_cut_off_members_are_not_replaced() {
-    let stage = Stage::on(4);
+    let stage = Stage::with_short_timers(4);
     stage.pivot(3);
-    stage.wait_for("Ready", LIMIT);
-    stage.set("ETCD_OPERATOR_REPLACE_AFTER", REPLACED_AFTER);
     stage.wait_for("Ready", LIMIT);
     let before = stage.members();
     // The API server, on cp1, has two ways left.

@@ -8,10 +8,8 @@ use etcd_operator_crash_plan::When;
 
 #[test]
 fn a_starved_learner_is_evicted_and_another_node_takes_its_place() {
-    let stage = Stage::with_crashing_operator_on(4);
+    let stage = Stage::with_short_timers(4);
     let kubectl = |args: &[&str]| stage.bed.kubectl(args).unwrap();
-    // The shortest patience there is: nobody wants to wait 5 min for this.
-    stage.set("ETCD_OPERATOR_LEARNER_PATIENCE", "60");
 
     let verdict = stage.under_witness(
         Some(3),

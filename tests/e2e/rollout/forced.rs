@@ -9,7 +9,7 @@ const LIMIT: Duration = Duration::from_secs(600);
 
 #[test]
 fn a_pod_that_was_forced_through_at_size_1_and_does_not_come_up_is_taken_back() {
-    let stage = Stage::on(1);
+    let stage = Stage::with_short_timers(1);
     stage.pivot(1);
     stage.wait_for("Ready", LIMIT);
     let reason = || stage.cluster()["status"]["reason"].clone();

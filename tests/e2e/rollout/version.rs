@@ -44,7 +44,7 @@ fn held(stage: &Stage, reason: &str) -> String {
 
 #[test]
 fn another_version_rolls_out_one_member_at_a_time_and_a_bad_pod_is_taken_back() {
-    let stage = Stage::on(3);
+    let stage = Stage::with_short_timers(3);
     stage.pivot(3);
     stage.wait_for("Ready", LIMIT);
     let (before, leader) = (etcds(&stage), stage.leader());

@@ -45,7 +45,7 @@ impl Stage {
         stage
     }
 
-    /// So many nodes, before the pivot, and an operator whose own long timers are short (see `tests/crash/src/main.rs`).
+    /// So many nodes, before the pivot, and an operator whose own long timers are short ([`etcd_operator_crash_plan::short`]).
     #[must_use]
     pub fn with_short_timers(nodes: u8) -> Self {
         let stage = Self::with_crashing_operator_on(nodes);

@@ -119,6 +119,7 @@ pub fn observe(world: &World, controller: &mut Controller, sight: &Sight) -> Opt
         preflight: preflight(world, &api),
         learner_patience_ms: PATIENCE_MS,
         replace_after_ms: REPLACE_AFTER_MS,
+        roll_out_timeout_ms: etcd_operator_plan::RollOutTimers::default().timeout_ms,
         adds_beside_dead: true,
         roll_out_refused: None,
         rolled_back: pods::rolled_back(&api),

@@ -189,7 +189,9 @@ fn existing(proc: &Path, pids: u64) -> Option<u64> {
 impl Disks {
     /// The disks of fresh nodes, boot's manifest and data on its own.
     pub(crate) fn new(world: &World, boot_is: BootIs) -> std::io::Result<Self> {
-        let memory = Path::new("/dev/shm");
+        // tests/suites.sh names a directory that it removes even if the test is killed.
+        let memory = std::env::var_os("WORLD_DISKS").unwrap_or_else(|| "/dev/shm".into());
+        let memory = Path::new(&memory);
         let mut builder = tempfile::Builder::new();
         builder.prefix(PREFIX);
         // The agents' preflight asks for 1 GiB.

@@ -646,6 +646,7 @@ impl<'a> Stage<'a> {
                     lease: LeaseTimes::default(),
                     learner_patience: PATIENCE,
                     replace_after: REPLACE_AFTER,
+                    roll_out: etcd_operator_plan::RollOutTimers::default(),
                     metrics: Metrics::default(),
                     metrics_address: None,
                     standalone: true,
