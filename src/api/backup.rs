@@ -1,4 +1,5 @@
-//! EtcdBackup: what is to be backed up, when, where to, and how much of it is kept. Field names of v1beta2 are kept (`docs/compatibility.md`).
+//! EtcdBackup: what is backed up, when, where to, and how much is retained. Field names of v1beta2 are kept
+//! (`docs/reference/compatibility.md`).
 
 use kube::{CustomResource, KubeSchema};
 use schemars::JsonSchema;
@@ -7,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::condition::Condition;
 use crate::member::{BackupTaken, is_zero};
 
-/// Backups of an EtcdCluster: one, or one after the other. Deleting it deletes no backup.
+/// Specification of the backup: the cluster, the schedule, the storage and the retention.
 #[derive(CustomResource, KubeSchema, Clone, Debug, PartialEq, Deserialize, Serialize)]
 #[kube(
     group = "etcd.database.coreos.com",
@@ -15,11 +16,13 @@ use crate::member::{BackupTaken, is_zero};
     kind = "EtcdBackup",
     plural = "etcdbackups",
     shortname = "etcdb",
+    doc = "EtcdBackup takes backups of an EtcdCluster, once or on a schedule, and stores them on nodes or in an object store. \
+           Deleting an EtcdBackup does not delete its backups.",
     namespaced,
     status = "EtcdBackupStatus",
     derive = "PartialEq",
     validation = Rule::new("self.metadata.name.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$') && self.metadata.name.size() <= 52")
-        .message("metadata.name: at most 52 lower case letters, digits and '-', as a directory is named after it"),
+        .message("metadata.name: must be at most 52 lowercase letters, digits or '-', because it is used as a directory name"),
     printcolumn = r#"{"name":"Cluster","type":"string","jsonPath":".spec.clusterName"}"#,
     printcolumn = r#"{"name":"Store","type":"string","jsonPath":".spec.storageType"}"#,
     printcolumn = r#"{"name":"Schedule","type":"string","jsonPath":".spec.backupPolicy.schedule"}"#,
@@ -31,52 +34,57 @@ use crate::member::{BackupTaken, is_zero};
 )]
 #[serde(rename_all = "camelCase")]
 #[x_kube(validation = Rule::new("!has(self.node) || self.storageType == 'Node'")
-    .message("spec.node: goes with spec.storageType: Node"))]
+    .message("spec.node: allowed only when spec.storageType is Node"))]
 #[x_kube(validation = Rule::new("has(self.s3) == (self.storageType == 'S3')")
-    .message("spec.s3: goes with spec.storageType: S3, and is needed there"))]
+    .message("spec.s3: required when spec.storageType is S3, and not allowed otherwise"))]
 #[x_kube(validation = Rule::new("has(self.abs) == (self.storageType == 'ABS')")
-    .message("spec.abs: goes with spec.storageType: ABS, and is needed there"))]
+    .message("spec.abs: required when spec.storageType is ABS, and not allowed otherwise"))]
 #[x_kube(validation = Rule::new("has(self.gcs) == (self.storageType == 'GCS')")
-    .message("spec.gcs: goes with spec.storageType: GCS, and is needed there"))]
+    .message("spec.gcs: required when spec.storageType is GCS, and not allowed otherwise"))]
 #[x_kube(validation = Rule::new("(has(self.clusterName) && self.clusterName != '') || (has(self.etcdEndpoints) && self.etcdEndpoints.size() > 0)")
-    .message("spec.clusterName: the name of an EtcdCluster of this namespace is needed"))]
+    .message("spec.clusterName: required; set it to the name of an EtcdCluster in this namespace"))]
 #[x_kube(validation = Rule::new("!has(oldSelf.clusterName) || oldSelf.clusterName == '' || (has(self.clusterName) && self.clusterName == oldSelf.clusterName)")
-    .message("spec.clusterName: cannot be changed, as the backups that are there are of that cluster; make another EtcdBackup"))]
+    .message("spec.clusterName: cannot be changed, because the existing backups belong to that cluster; create another EtcdBackup"))]
 pub struct EtcdBackupSpec {
-    /// The EtcdCluster, in the same namespace. Unset: the one that serves at `etcdEndpoints`; the operator writes it here.
-    // Always there: a controller of before cannot do without.
+    /// Name of the EtcdCluster to back up, in the same namespace. If unset, the operator fills in the cluster that serves at
+    /// `etcdEndpoints`. Immutable once set.
+    // Always serialized: older controllers require the field.
     #[serde(default)]
     #[x_kube(validation = Rule::new("self.size() <= 40")
-        .message("spec.clusterName: the name of an EtcdCluster of this namespace"))]
+        .message("spec.clusterName: must be the name of an EtcdCluster in this namespace"))]
     pub cluster_name: String,
-    /// v1beta2's way to name the EtcdCluster: URLs of its Service `<cluster>-client`, or of its members. Not read where `clusterName` is set.
+    /// Alternative to `clusterName`, for compatibility with coreos/etcd-operator: URLs of the cluster's Service
+    /// `<cluster>-client` or of its members. Ignored when `clusterName` is set.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub etcd_endpoints: Vec<String>,
-    /// v1beta2's. Not read: the operator has a certificate of its own.
+    /// Ignored: the operator uses its own client certificate. Accepted for compatibility with coreos/etcd-operator.
     #[serde(default, rename = "clientTLSSecret", skip_serializing_if = "String::is_empty")]
     pub client_tls_secret: String,
-    /// Where backups go. Node: a directory on nodes that carry members, which is there when nothing else is.
+    /// Type of storage for the backups: Node, S3, ABS or GCS. Node, the default, stores them on nodes that run members, in
+    /// `/var/lib/etcd-operator/<namespace>/<cluster>/backups/<name>`, and depends on no other service.
     #[serde(default)]
     pub storage_type: StorageType,
-    /// When, and how much is kept. Unset: one backup, now.
+    /// Schedule and retention of the backups. If unset, a single backup is taken immediately.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup_policy: Option<BackupPolicy>,
-    /// Begins no backup while it is set; one that is under way comes to its end.
+    /// Prevents new backups from starting while true. A backup in progress still finishes.
     #[serde(default)]
     pub suspend: bool,
-    /// Restores the newest backup again and again, for a try. Unset: never.
+    /// Periodic restore test of the newest backup: a temporary etcd is started from it on a member's node, checked for its
+    /// revision and key count, and discarded. The test needs free disk space of twice the database size and as much memory as a
+    /// member. If unset, no restore tests run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore_drill: Option<RestoreDrill>,
-    /// About storageType Node.
+    /// Options for `storageType` Node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<NodeStore>,
-    /// About storageType S3.
+    /// The S3-compatible store for the backups. Required when `storageType` is S3.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub s3: Option<S3Store>,
-    /// About storageType ABS.
+    /// The Azure Blob Storage container for the backups. Required when `storageType` is ABS.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub abs: Option<AbsStore>,
-    /// About storageType GCS.
+    /// The Google Cloud Storage bucket for the backups. Required when `storageType` is GCS.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gcs: Option<GcsStore>,
 }
@@ -89,7 +97,7 @@ impl EtcdBackupSpec {
     }
 }
 
-/// Where backups lie.
+/// Type of storage that holds backups.
 #[allow(clippy::upper_case_acronyms, reason = "v1beta2's words")]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 pub enum StorageType {
@@ -104,59 +112,62 @@ pub enum StorageType {
     GCS,
 }
 
-/// When, and how much is kept.
+/// Schedule and retention of backups.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, KubeSchema)]
 #[serde(rename_all = "camelCase")]
 #[x_kube(validation = Rule::new("!has(self.schedule) || !has(self.backupIntervalInSecond) || self.backupIntervalInSecond == 0")
-    .message("spec.backupPolicy: either schedule or backupIntervalInSecond"))]
+    .message("spec.backupPolicy: set either schedule or backupIntervalInSecond, not both"))]
 #[x_kube(validation = Rule::new("!has(self.timeZone) || has(self.schedule)")
-    .message("spec.backupPolicy.timeZone: goes with schedule"))]
+    .message("spec.backupPolicy.timeZone: allowed only together with schedule"))]
 pub struct BackupPolicy {
-    /// How long one backup may take, in seconds; unset or 0: 600. Of each node anew.
+    /// Timeout of one backup in seconds, applied to each node separately. Defaults to 600 if unset or 0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[x_kube(validation = Rule::new("self >= 0 && self <= 86400")
-        .message("spec.backupPolicy.timeoutInSecond: 1 to 86400, or 0 for the default of 600"))]
+        .message("spec.backupPolicy.timeoutInSecond: must be 1 to 86400, or 0 for the default of 600"))]
     pub timeout_in_second: Option<i64>,
-    /// Seconds between two backups; unset or 0: one backup only.
+    /// Interval between backups in seconds, at least 60. Mutually exclusive with `schedule`. If neither is set, a single backup
+    /// is taken; 0 counts as unset.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[x_kube(validation = Rule::new("self == 0 || self >= 60")
-        .message("spec.backupPolicy.backupIntervalInSecond: 60 or more, or 0 for a single backup"))]
+        .message("spec.backupPolicy.backupIntervalInSecond: must be at least 60, or 0 for a single backup"))]
     pub backup_interval_in_second: Option<i64>,
-    /// When, as in cron: minute, hour, day of the month, month, day of the week; or `@daily` and the like. A time that was missed is made up for once.
+    /// Schedule in cron format (minute, hour, day of month, month, day of week), or a macro such as `@daily`. Missed runs are
+    /// caught up with a single backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[x_kube(validation = Rule::new("self.size() <= 128").message("spec.backupPolicy.schedule: at most 128 characters"))]
+    #[x_kube(validation = Rule::new("self.size() <= 128").message("spec.backupPolicy.schedule: must be at most 128 characters"))]
     pub schedule: Option<String>,
-    /// IANA time zone of the schedule, such as `Europe/Berlin`. Unset: UTC.
+    /// IANA time zone of the schedule, such as `Europe/Berlin`. Defaults to UTC.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[x_kube(validation = Rule::new("self.size() <= 64").message("spec.backupPolicy.timeZone: at most 64 characters"))]
+    #[x_kube(validation = Rule::new("self.size() <= 64").message("spec.backupPolicy.timeZone: must be at most 64 characters"))]
     pub time_zone: Option<String>,
-    /// So many are kept in each place; 0: all; unset: 10 on nodes, all in a bucket. The newest of each etcd cluster always is.
+    /// Number of backups to retain in each location; 0 retains all. Defaults to 10 on nodes and to all in an object store. The
+    /// newest backup of each etcd cluster is always retained.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[x_kube(validation = Rule::new("self >= 0 && self <= 10000").message("spec.backupPolicy.maxBackups: 1 to 10000, or 0 for all"))]
+    #[x_kube(validation = Rule::new("self >= 0 && self <= 10000").message("spec.backupPolicy.maxBackups: must be 1 to 10000, or 0 to retain all backups"))]
     pub max_backups: Option<i64>,
-    /// None is kept for longer, in seconds; unset or 0: for ever. The newest of each etcd cluster always is.
+    /// Maximum age of a backup in seconds; unset or 0 means no limit. The newest backup of each etcd cluster is always retained.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[x_kube(validation = Rule::new("self >= 0").message("spec.backupPolicy.maxAgeInSecond: not negative; 0 for any age"))]
+    #[x_kube(validation = Rule::new("self >= 0").message("spec.backupPolicy.maxAgeInSecond: must not be negative; use 0 for no limit"))]
     pub max_age_in_second: Option<i64>,
 }
 
-/// A try whether a backup can be restored: on a node with a member an etcd of its own comes up with it, is asked for its revision and the number of its keys, and is
-/// thrown away. It needs twice the database's size of free disk there, and the memory of a member.
+/// Periodic test that the newest backup can be restored.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, KubeSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RestoreDrill {
-    /// Seconds between two of them.
-    #[x_kube(validation = Rule::new("self >= 600").message("spec.restoreDrill.intervalInSecond: 600 or more; a week is 604800"))]
+    /// Interval between restore tests in seconds, at least 600.
+    #[x_kube(validation = Rule::new("self >= 600").message("spec.restoreDrill.intervalInSecond: must be at least 600; a week is 604800"))]
     pub interval_in_second: i64,
 }
 
-/// About a directory on nodes.
+/// Options for backups stored on nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, KubeSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct NodeStore {
-    /// On so many nodes, each of its own member; fewer where there are not so many healthy ones. Unset: 2.
+    /// Number of nodes that each store a backup of their own member, from 1 to 9. Fewer copies are taken if fewer members are
+    /// healthy. Defaults to 2.
     #[serde(default = "default_copies")]
-    #[x_kube(validation = Rule::new("self >= 1 && self <= 9").message("spec.node.copies: 1 to 9"))]
+    #[x_kube(validation = Rule::new("self >= 1 && self <= 9").message("spec.node.copies: must be 1 to 9"))]
     pub copies: i32,
 }
 
@@ -177,78 +188,86 @@ const IS_PATH: &str =
 /// What the URL of Azure's and Google's stores may be: an account may be part of its path.
 const IS_URL: &str = "self == '' || (self.matches('^https://[^?#@ ]+$') && self.size() <= 255)";
 
-/// About a store that speaks S3.
+/// A location in an S3-compatible store.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, KubeSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct S3Store {
-    /// `<bucket>/<prefix>`. Several EtcdBackups may share it.
-    #[x_kube(validation = Rule::new(IS_PATH).message("spec.s3.path: <bucket>/<prefix> of letters, digits and ._-"))]
+    /// Location in the store. In an EtcdBackup it is `<bucket>/<prefix>`, which several EtcdBackups may share; in an EtcdRestore
+    /// it also includes the file name.
+    #[x_kube(validation = Rule::new(IS_PATH).message("spec.s3.path: must be <bucket>/<prefix>, using letters, digits and ._-"))]
     pub path: String,
-    /// URL of the store; unset = Amazon's.
+    /// HTTPS URL of the store. Defaults to Amazon S3.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     #[x_kube(validation = Rule::new("self == '' || (self.matches('^https://[^/?#@ ]+$') && self.size() <= 255)")
-        .message("spec.s3.endpoint: https://<host>[:<port>]; a backup holds every Secret of the cluster"))]
+        .message("spec.s3.endpoint: must be https://<host>[:<port>]; TLS is required because a backup contains every Secret of the cluster"))]
     pub endpoint: String,
-    /// Its region; unset: the one in the Secret, or `us-east-1`.
+    /// Region of the bucket. Defaults to the region in the Secret, or to `us-east-1`.
     #[serde(default, skip_serializing_if = "String::is_empty")]
-    #[x_kube(validation = Rule::new("self.matches('^[a-zA-Z0-9-]*$') && self.size() <= 64").message("spec.s3.region: letters, digits and '-'"))]
+    #[x_kube(validation = Rule::new("self.matches('^[a-zA-Z0-9-]*$') && self.size() <= 64").message("spec.s3.region: must consist of letters, digits and '-'"))]
     pub region: String,
-    /// `https://<endpoint>/<bucket>` instead of `https://<bucket>.<endpoint>`.
+    /// Addresses the bucket as `https://<endpoint>/<bucket>` instead of `https://<bucket>.<endpoint>`.
     #[serde(default)]
     pub force_path_style: bool,
-    /// Secret with `credentials` and, if wanted, `config` as files of the AWS command line (profile `default`). Unset: workload identity of the controller's pod.
-    /// The controller reads Secret `etcd-backup`; other names have to be added to its Role.
+    /// Name of a Secret with the key `credentials` and optionally `config`, in the format of the AWS CLI files (profile
+    /// `default`). If unset, the workload identity of the controller's pod is used. The controller may read the Secret
+    /// `etcd-backup`; add any other name to its Role.
     #[serde(default, skip_serializing_if = "String::is_empty")]
-    #[x_kube(validation = Rule::new("self.size() <= 253").message("spec.s3.awsSecret: the name of a Secret"))]
+    #[x_kube(validation = Rule::new("self.size() <= 253").message("spec.s3.awsSecret: must be the name of a Secret"))]
     pub aws_secret: String,
-    /// Secret with `ca.crt`, which signs the store's certificate; unset = the CAs that browsers trust. May be the same as awsSecret.
+    /// Name of a Secret whose `ca.crt` signs the store's certificate. It may be the same Secret as `awsSecret`. Defaults to the
+    /// public root CAs.
     #[serde(default, skip_serializing_if = "String::is_empty")]
-    #[x_kube(validation = Rule::new("self.size() <= 253").message("spec.s3.caSecret: the name of a Secret"))]
+    #[x_kube(validation = Rule::new("self.size() <= 253").message("spec.s3.caSecret: must be the name of a Secret"))]
     pub ca_secret: String,
 }
 
-/// About Azure's Blob Storage.
+/// A location in Azure Blob Storage.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, KubeSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct AbsStore {
-    /// `<container>/<prefix>`. Several EtcdBackups may share it.
-    #[x_kube(validation = Rule::new(IS_PATH).message("spec.abs.path: <container>/<prefix> of letters, digits and ._-"))]
+    /// Location in the store. In an EtcdBackup it is `<container>/<prefix>`, which several EtcdBackups may share; in an
+    /// EtcdRestore it also includes the file name.
+    #[x_kube(validation = Rule::new(IS_PATH).message("spec.abs.path: must be <container>/<prefix>, using letters, digits and ._-"))]
     pub path: String,
-    /// Secret with `storage-account` and `storage-key`; without the latter the workload identity of the controller's pod is used.
-    /// The controller reads Secret `etcd-backup`; other names have to be added to its Role.
-    #[x_kube(validation = Rule::new("self.size() >= 1 && self.size() <= 253").message("spec.abs.absSecret: the name of a Secret"))]
+    /// Name of a Secret with the keys `storage-account` and `storage-key`. Without `storage-key`, the workload identity of the
+    /// controller's pod is used. The controller may read the Secret `etcd-backup`; add any other name to its Role.
+    #[x_kube(validation = Rule::new("self.size() >= 1 && self.size() <= 253").message("spec.abs.absSecret: must be the name of a Secret"))]
     pub abs_secret: String,
-    /// URL of the account; unset = `https://<account>.blob.core.windows.net`.
+    /// HTTPS URL of the storage account. Defaults to `https://<account>.blob.core.windows.net`.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     #[x_kube(validation = Rule::new(IS_URL)
-        .message("spec.abs.endpoint: https://<host>[:<port>][/<account>]; a backup holds every Secret of the cluster"))]
+        .message("spec.abs.endpoint: must be https://<host>[:<port>][/<account>]; TLS is required because a backup contains every Secret of the cluster"))]
     pub endpoint: String,
-    /// Secret with `ca.crt`, which signs the store's certificate; unset = the CAs that browsers trust. May be the same as absSecret.
+    /// Name of a Secret whose `ca.crt` signs the store's certificate. It may be the same Secret as `absSecret`. Defaults to the
+    /// public root CAs.
     #[serde(default, skip_serializing_if = "String::is_empty")]
-    #[x_kube(validation = Rule::new("self.size() <= 253").message("spec.abs.caSecret: the name of a Secret"))]
+    #[x_kube(validation = Rule::new("self.size() <= 253").message("spec.abs.caSecret: must be the name of a Secret"))]
     pub ca_secret: String,
 }
 
-/// About Google's Cloud Storage.
+/// A location in Google Cloud Storage.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, KubeSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct GcsStore {
-    /// `<bucket>/<prefix>`. Several EtcdBackups may share it.
-    #[x_kube(validation = Rule::new(IS_PATH).message("spec.gcs.path: <bucket>/<prefix> of letters, digits and ._-"))]
+    /// Location in the store. In an EtcdBackup it is `<bucket>/<prefix>`, which several EtcdBackups may share; in an EtcdRestore
+    /// it also includes the file name.
+    #[x_kube(validation = Rule::new(IS_PATH).message("spec.gcs.path: must be <bucket>/<prefix>, using letters, digits and ._-"))]
     pub path: String,
-    /// Secret with `credentials.json`, the key of a service account, or `access-token`, which is good for an hour and opens no backup to a node. Unset: workload
-    /// identity of the controller's pod. The controller reads Secret `etcd-backup`; other names have to be added to its Role.
+    /// Name of a Secret with either `credentials.json` (a service account key) or `access-token`. An access token expires after
+    /// an hour and cannot sign the URLs from which nodes download a backup to restore it. If unset, the workload identity of the
+    /// controller's pod is used. The controller may read the Secret `etcd-backup`; add any other name to its Role.
     #[serde(default, skip_serializing_if = "String::is_empty")]
-    #[x_kube(validation = Rule::new("self.size() <= 253").message("spec.gcs.gcpSecret: the name of a Secret"))]
+    #[x_kube(validation = Rule::new("self.size() <= 253").message("spec.gcs.gcpSecret: must be the name of a Secret"))]
     pub gcp_secret: String,
-    /// URL of the store; unset = Google's.
+    /// HTTPS URL of the store. Defaults to Google Cloud Storage.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     #[x_kube(validation = Rule::new(IS_URL)
-        .message("spec.gcs.endpoint: https://<host>[:<port>]; a backup holds every Secret of the cluster"))]
+        .message("spec.gcs.endpoint: must be https://<host>[:<port>]; TLS is required because a backup contains every Secret of the cluster"))]
     pub endpoint: String,
-    /// Secret with `ca.crt`, which signs the store's certificate; unset = the CAs that browsers trust. May be the same as gcpSecret.
+    /// Name of a Secret whose `ca.crt` signs the store's certificate. It may be the same Secret as `gcpSecret`. Defaults to the
+    /// public root CAs.
     #[serde(default, skip_serializing_if = "String::is_empty")]
-    #[x_kube(validation = Rule::new("self.size() <= 253").message("spec.gcs.caSecret: the name of a Secret"))]
+    #[x_kube(validation = Rule::new("self.size() <= 253").message("spec.gcs.caSecret: must be the name of a Secret"))]
     pub ca_secret: String,
 }
 
@@ -295,59 +314,59 @@ impl Bucket {
     }
 }
 
-/// What became of it.
+/// Observed state of the backups.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct EtcdBackupStatus {
-    /// Whether the last run ended with a backup that was read again and found whole.
+    /// Whether the last run produced a backup that was read back and verified.
     #[serde(default)]
     pub succeeded: bool,
-    /// What it came to, in one word.
+    /// Machine-readable result of the last run, in CamelCase.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub reason: String,
-    /// The same for a human, with the next step.
+    /// Human-readable result of the last run, with the action to take, if any.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub message: String,
-    /// etcd's version in the newest backup.
+    /// Version of etcd from which the newest backup was taken.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub etcd_version: String,
-    /// All up to this revision is in the newest backup.
+    /// Revision up to which the newest backup contains all writes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub etcd_revision: Option<i64>,
-    /// When the newest backup was begun, RFC 3339.
+    /// Start time of the newest backup, in RFC 3339 format.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_success_date: Option<String>,
-    /// For when the last run was due, RFC 3339.
+    /// Time at which the last run was due, in RFC 3339 format.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_execution_date: Option<String>,
-    /// The newest backup, wherever it lies; the copy with the highest revision first.
+    /// All copies of the newest backup, the one with the highest revision first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub newest: Vec<Copy>,
-    /// The run that is under way.
+    /// The run in progress, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub run: Option<Run>,
-    /// The last restore drill, or the one that is under way.
+    /// The restore test in progress, or else the last one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub drill: Option<Drill>,
-    /// Runs in a row that ended without a backup.
+    /// Number of consecutive runs that produced no backup.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub failures: i64,
-    /// Not before this time is it tried again, RFC 3339.
+    /// Earliest time of the next attempt after a failure, in RFC 3339 format.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub not_before: Option<String>,
-    /// Succeeded.
+    /// Conditions of the backup. The only type is Succeeded.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     pub conditions: Vec<Condition>,
-    /// metadata.generation that this belongs to.
+    /// The `metadata.generation` from which this status was computed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
 }
 
-/// A backup in one place.
+/// One copy of a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 pub struct Copy {
-    /// The node; empty: not on a node.
+    /// Name of the node that stores the copy. Empty if the copy is in an object store.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub node: String,
     /// What was taken.
@@ -355,41 +374,41 @@ pub struct Copy {
     pub taken: BackupTaken,
 }
 
-/// A restore drill.
+/// State of a restore test.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Drill {
-    /// Its ID.
+    /// ID of the restore test.
     pub id: String,
-    /// Of which backup.
+    /// Path or URL of the backup under test.
     pub path: String,
-    /// On which node.
+    /// Name of the node that runs the test.
     pub node: String,
-    /// When it was begun, RFC 3339.
+    /// Start time of the test, in RFC 3339 format.
     pub began: String,
-    /// Whether the backup could be restored; unset: it is under way.
+    /// Whether the backup could be restored. Unset while the test is running.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub succeeded: Option<bool>,
-    /// What was there, or why not.
+    /// Key count and revision of the restored data, or the cause of the failure.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub message: String,
-    /// When one succeeded last, RFC 3339.
+    /// Time of the last successful restore test, in RFC 3339 format.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_success_date: Option<String>,
 }
 
-/// A run that is under way.
+/// A backup run in progress.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Run {
-    /// Its ID, which its backups carry in their names.
+    /// ID of the run. It is part of the names of the run's backup files.
     pub id: String,
-    /// When it was due, RFC 3339.
+    /// Time at which the run was due, in RFC 3339 format.
     pub due: String,
-    /// The node that is asked at the moment.
+    /// Name of the node that is currently asked to take a backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
-    /// Since when, RFC 3339.
+    /// Time at which that node was asked, in RFC 3339 format.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub asked: Option<String>,
 }

@@ -1,5 +1,6 @@
-//! EtcdCluster: what the installer posts and the admin scales. Field names of v1beta2 are kept; `docs/compatibility.md` says per field
-//! whether it is honoured, translated, ignored with a condition, or refused.
+//! EtcdCluster: what the installer creates and the administrator scales. Field names of v1beta2 are kept;
+//! `docs/reference/compatibility.md` says for each field whether it is honoured, translated, ignored with a condition, or
+//! rejected.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +13,7 @@ use crate::condition::Condition;
 use crate::extra_args;
 use crate::restore::Restore;
 
-/// A cluster of etcd members that this Kubernetes cluster hosts.
+/// Desired state of the etcd cluster.
 #[derive(CustomResource, KubeSchema, Clone, Debug, PartialEq, Deserialize, Serialize)]
 #[kube(
     group = "etcd.database.coreos.com",
@@ -20,18 +21,20 @@ use crate::restore::Restore;
     kind = "EtcdCluster",
     plural = "etcdclusters",
     shortname = "etcd",
+    doc = "EtcdCluster is an etcd cluster whose members run as static pods on the nodes of this Kubernetes cluster. With \
+           `spec.selfHosted`, it is the datastore of that Kubernetes cluster.",
     namespaced,
     status = "EtcdClusterStatus",
     derive = "PartialEq",
     scale = r#"{"specReplicasPath":".spec.size","statusReplicasPath":".status.size","labelSelectorPath":".status.selector"}"#,
     validation = Rule::new("self.metadata.name.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$') && self.metadata.name.size() <= 40")
-        .message("metadata.name: at most 40 lower case letters, digits and '-', as names of pods and files are made from it"),
+        .message("metadata.name: must be at most 40 lowercase letters, digits or '-', because pod and file names are derived from it"),
     validation = Rule::new("has(oldSelf.spec.selfHosted) || !has(self.spec.selfHosted) || !has(self.status) || !has(self.status.firstPort)")
-        .message("spec.selfHosted: cannot be added; this cluster has begun on its own, without a boot etcd to move away from"),
+        .message("spec.selfHosted: cannot be added; this cluster was bootstrapped as a standalone cluster and has no boot etcd to pivot from"),
     validation = Rule::new("!has(self.spec.selfHosted) || !has(oldSelf.spec.selfHosted) || self.spec.selfHosted.bootMemberClientEndpoint == oldSelf.spec.selfHosted.bootMemberClientEndpoint || (has(oldSelf.status) && has(oldSelf.status.pivot) && has(oldSelf.status.pivot.bootRemoved))")
-        .message("spec.selfHosted.bootMemberClientEndpoint: cannot be changed during a pivot; delete the object before it has begun, or set abort"),
+        .message("spec.selfHosted.bootMemberClientEndpoint: cannot be changed during a pivot; delete the EtcdCluster if the pivot has not started, or set spec.selfHosted.abort"),
     validation = Rule::new("!has(self.spec.firstPort) || !has(oldSelf.status) || !has(oldSelf.status.firstPort) || self.spec.firstPort == oldSelf.status.firstPort")
-        .message("spec.firstPort: cannot be changed; the members' URLs are made from status.firstPort"),
+        .message("spec.firstPort: cannot be changed; the members' URLs are derived from status.firstPort"),
     printcolumn = r#"{"name":"Size","type":"integer","jsonPath":".spec.size"}"#,
     printcolumn = r#"{"name":"Ready","type":"integer","jsonPath":".status.size"}"#,
     printcolumn = r#"{"name":"Version","type":"string","jsonPath":".status.currentVersion"}"#,
@@ -45,61 +48,65 @@ use crate::restore::Restore;
 )]
 #[serde(rename_all = "camelCase")]
 #[x_kube(validation = Rule::new("!has(oldSelf.selfHosted) || has(self.selfHosted)")
-    .message("spec.selfHosted: cannot be taken away; the cluster's API server depends on this etcd"))]
+    .message("spec.selfHosted: cannot be removed; the cluster's API server depends on this etcd"))]
 #[x_kube(validation = Rule::new("has(self.selfHosted) || !has(self.TLS) || !has(self.TLS.ca) || self.TLS.ca.secretName != 'etcd-ca'")
-    .message("spec.TLS.ca.secretName: etcd-ca is the CA of the cluster's own datastore; name another Secret, or leave it out: one is made"))]
+    .message("spec.TLS.ca.secretName: etcd-ca is the CA of the cluster's own datastore; name another Secret, or omit the field to have a CA generated"))]
 #[x_kube(validation = Rule::new("!has(self.firstPort) || !has(self.selfHosted)")
-    .message("spec.firstPort: not with spec.selfHosted, whose members listen on 2379 to 2383"))]
+    .message("spec.firstPort: not allowed with spec.selfHosted, whose members listen on 2379 to 2383"))]
 #[x_kube(validation = Rule::new("!has(self.selfHosted) || !has(self.etcd) || !has(self.etcd.extraArgs) || !self.etcd.extraArgs.exists(k, k.startsWith('auto-compaction'))")
-    .message("spec.etcd.extraArgs: no auto-compaction with spec.selfHosted: the API servers compact what they store"))]
+    .message("spec.etcd.extraArgs: auto-compaction is not allowed with spec.selfHosted, because the API servers compact their own data"))]
 #[x_kube(validation = Rule::new("!has(oldSelf.firstPort) || (has(self.firstPort) && self.firstPort == oldSelf.firstPort)")
-    .message("spec.firstPort: cannot be changed; the members' URLs are made from it"))]
+    .message("spec.firstPort: cannot be changed; the members' URLs are derived from it"))]
 #[x_kube(validation = Rule::new("!has(oldSelf.TLS) || !has(oldSelf.TLS.ca) || (has(self.TLS) && has(self.TLS.ca) && self.TLS.ca == oldSelf.TLS.ca)")
-    .message("spec.TLS.ca: cannot be changed yet; members that trust different CAs could not talk to each other"))]
+    .message("spec.TLS.ca: cannot be changed; members that trust different CAs cannot communicate"))]
 pub struct EtcdClusterSpec {
-    /// Number of members, 1 to 9; odd is best. `kubectl scale` changes it.
+    /// Number of members, from 1 to 9; an odd number is recommended. `kubectl scale` sets this field. Defaults to 3.
     #[serde(default = "default_size")]
     #[x_kube(validation = Rule::new("self >= 1 && self <= 9")
-        .message("spec.size: must be 1 to 9 (odd is best: an even size tolerates no more failures); a cluster is not deleted by scaling it to 0"))]
+        .message("spec.size: must be 1 to 9 (preferably odd: an even size adds no fault tolerance); to delete a cluster, delete the EtcdCluster instead of scaling to 0"))]
     pub size: i32,
-    /// etcd's version, `3.6.16`; a leading `v` is accepted.
+    /// Version of etcd, such as `3.6.16`. A leading `v` is accepted.
     #[serde(default = "default_version")]
     #[x_kube(validation = Rule::new("self.matches('^v?[0-9]+[.][0-9]+[.][0-9]+$') && self.size() <= 32")
-        .message("spec.version: must be a version of etcd such as 3.6.16"))]
+        .message("spec.version: must be an etcd version such as 3.6.16"))]
     pub version: String,
-    /// Image repository of etcd, without tag; the tag is `v` + version. Empty: the controller's `--default-repository`.
+    /// Repository of the etcd image, without a tag. The tag is `v` followed by `version`. Defaults to the controller's
+    /// `--default-repository`.
     #[serde(default)]
     #[x_kube(validation = Rule::new("self.matches('^[a-zA-Z0-9._:/-]*$') && self.size() <= 255")
-        .message("spec.repository: an image repository without tag: letters, digits and ._:/-"))]
+        .message("spec.repository: must be an image repository without a tag, using letters, digits and ._:/-"))]
     pub repository: String,
-    /// Stops the operator from changing anything in this cluster.
+    /// Stops the operator from making any change to this cluster while true.
     #[serde(default)]
     pub paused: bool,
-    /// How etcd's pods look.
+    /// Settings of the etcd pods. They are static pods, so fields that only concern the scheduler are ignored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pod: Option<PodPolicy>,
-    /// etcd's own settings. A change restarts the members one at a time, the leader last.
+    /// Configuration of etcd. Unset fields use etcd's defaults, except for the quota. A change restarts the members one at a
+    /// time, the leader last.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub etcd: Option<EtcdPolicy>,
-    /// This etcd is the cluster's own datastore.
+    /// Makes this etcd cluster the datastore of the Kubernetes cluster that hosts it, by a pivot from a temporary boot etcd.
+    /// Cannot be removed once set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub self_hosted: Option<SelfHosted>,
-    /// The first of the five ports that each member takes on its node: client, peer, metrics, clients over HTTP, probes (the last three on loopback). Unset: the
-    /// lowest free of 22379, 22389, …. Only without selfHosted, and only where the operator may host such clusters (`deploy/standalone.yaml`).
+    /// First of the five consecutive ports that each member uses on its node: client, peer, metrics, HTTP client and probes (the
+    /// last three on loopback). Defaults to the lowest free port of 22379, 22389 and so on. Immutable. Allowed only without
+    /// `selfHosted`, and only if the operator is installed with support for standalone clusters.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[x_kube(validation = Rule::new("self >= 1024 && self <= 65531")
-        .message("spec.firstPort: must be 1024 to 65531, as five ports from there on are taken"))]
+        .message("spec.firstPort: must be 1024 to 65531, because five consecutive ports are used"))]
     #[x_kube(validation = Rule::new("self < 2375 || self > 2383")
-        .message("spec.firstPort: 2379 to 2383 are those of the cluster's own datastore"))]
+        .message("spec.firstPort: ports 2379 to 2383 are reserved for the cluster's own datastore"))]
     pub first_port: Option<i32>,
-    /// Certificates.
+    /// TLS configuration of the cluster.
     #[serde(default, rename = "TLS", skip_serializing_if = "Option::is_none")]
     pub tls: Option<TlsPolicy>,
-    /// v1beta1's backup policy: ignored; see EtcdBackup.
+    /// Ignored: this is the backup policy of v1beta1. Use an EtcdBackup instead.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "anything")]
     pub backup: Option<Value>,
-    /// v1beta1's restore policy: ignored; see EtcdRestore.
+    /// Ignored: this is the restore policy of v1beta1. Use an EtcdRestore instead.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "anything")]
     pub restore: Option<Value>,
@@ -116,109 +123,119 @@ pub fn default_version() -> String {
     "3.6.16".into()
 }
 
-/// How etcd's pods look. Static pods are not scheduled: fields that only mean something to the scheduler are ignored.
+/// Settings of the etcd pods.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct PodPolicy {
-    /// Labels of the pods, besides ours.
+    /// Additional labels for the etcd pods.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
-    /// Annotations of the pods, besides ours.
+    /// Additional annotations for the etcd pods.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub annotations: BTreeMap<String, String>,
-    /// Nodes that may carry a member. Empty: the control nodes. `node-role.kubernetes.io/master` is read as `…/control-plane`.
+    /// Labels that a node must have to run a member. Defaults to the control-plane nodes. The key
+    /// `node-role.kubernetes.io/master` is read as `node-role.kubernetes.io/control-plane`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub node_selector: BTreeMap<String, String>,
-    /// Requests and limits of the etcd container.
+    /// Compute resources of the etcd container.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resources: Option<Resources>,
-    /// Ignored: members are spread over zones and nodes.
+    /// Ignored: the operator spreads members across zones and nodes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "anything")]
     pub affinity: Option<Value>,
-    /// Ignored: there is never more than one member on a node.
+    /// Ignored: a node never runs more than one member of a cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "anything")]
     pub anti_affinity: Option<Value>,
-    /// Ignored: static pods tolerate every taint that does not evict by execution.
+    /// Ignored: static pods tolerate all taints except those with the effect NoExecute.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "anything")]
     pub tolerations: Option<Value>,
-    /// Ignored: etcd's settings are typed.
+    /// Ignored: configure etcd with `spec.etcd` instead.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "anything")]
     pub etcd_env: Option<Value>,
-    /// Ignored: the data lies on the node's disk.
+    /// Ignored: the data is stored on the node's disk.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "anything")]
     pub persistent_volume_claim_spec: Option<Value>,
-    /// Ignored: etcd has no service account.
+    /// Ignored: the etcd pods have no service account.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "anything")]
     pub automount_service_account_token: Option<Value>,
-    /// Ignored: there is no init container.
+    /// Ignored: the etcd pods have no init container.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "anything")]
     pub busybox_image: Option<Value>,
-    /// Ignored: the operator sets it.
+    /// Ignored: the operator sets the security context.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "anything")]
     pub security_context: Option<Value>,
 }
 
-/// etcd's own settings; what is not set is etcd's default, but for the quota.
+/// Configuration of etcd.
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "camelCase")]
 #[x_kube(validation = Rule::new("(has(self.electionTimeout) ? self.electionTimeout : 1000) >= 5 * (has(self.heartbeatInterval) ? self.heartbeatInterval : 100)")
-    .message("spec.etcd.electionTimeout: must be at least five times heartbeatInterval (defaults: 1000 and 100 ms), as etcd demands"))]
+    .message("spec.etcd.electionTimeout: must be at least five times heartbeatInterval (defaults: 1000 and 100 ms), as etcd requires"))]
 pub struct EtcdPolicy {
-    /// `--quota-backend-bytes`, 1 GiB to 16 GiB; default 8 GiB, the most that etcd advises. Not below what the database has by now.
+    /// Database size limit in bytes (`--quota-backend-bytes`), from 1 GiB to 16 GiB. Must exceed the current database size.
+    /// Defaults to 8 GiB, the largest size that etcd recommends.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[x_kube(validation = Rule::new("self >= 1073741824 && self <= 17179869184")
         .message("spec.etcd.quotaBackendBytes: must be 1073741824 (1 GiB) to 17179869184 (16 GiB)"))]
     pub quota_backend_bytes: Option<i64>,
-    /// `--heartbeat-interval` in ms, 10 to 5000; about the round trip between members, or more. Default 100.
+    /// Heartbeat interval in milliseconds (`--heartbeat-interval`), from 10 to 5000. Set it to at least the round-trip time
+    /// between members. Defaults to 100.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[x_kube(validation = Rule::new("self >= 10 && self <= 5000")
         .message("spec.etcd.heartbeatInterval: must be 10 to 5000 (ms)"))]
     pub heartbeat_interval: Option<i32>,
-    /// `--election-timeout` in ms, 100 to 50000. Default 1000.
+    /// Election timeout in milliseconds (`--election-timeout`), from 100 to 50000 and at least five times `heartbeatInterval`.
+    /// Defaults to 1000.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[x_kube(validation = Rule::new("self >= 100 && self <= 50000")
         .message("spec.etcd.electionTimeout: must be 100 to 50000 (ms)"))]
     pub election_timeout: Option<i32>,
-    /// `--max-request-bytes`, 1572864 (etcd's default, 1.5 MiB) to 10485760 (10 MiB, the most that etcd advises). The API servers have a limit of their own, about 3 MB.
+    /// Maximum size of a client request in bytes (`--max-request-bytes`), from 1572864 (1.5 MiB, the default) to 10485760 (10
+    /// MiB, the largest size that etcd recommends). API servers have their own limit of about 3 MB.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[x_kube(validation = Rule::new("self >= 1572864 && self <= 10485760")
         .message("spec.etcd.maxRequestBytes: must be 1572864 (1.5 MiB) to 10485760 (10 MiB)"))]
     pub max_request_bytes: Option<i32>,
-    /// `--max-txn-ops`, 128 (etcd's default) to 10000.
+    /// Maximum number of operations in a transaction (`--max-txn-ops`), from 128 (the default) to 10000.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[x_kube(validation = Rule::new("self >= 128 && self <= 10000").message("spec.etcd.maxTxnOps: must be 128 to 10000"))]
     pub max_txn_ops: Option<i32>,
-    /// `--snapshot-count`, 1000 to 1000000: writes between two snapshots of the log. Fewer need less memory. Default: etcd's own, 10000 from 3.6 on, before 100000.
+    /// Number of writes between Raft snapshots (`--snapshot-count`), from 1000 to 1000000. Lower values use less memory. Defaults
+    /// to etcd's own default: 10000 since 3.6, and 100000 in earlier versions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[x_kube(validation = Rule::new("self >= 1000 && self <= 1000000").message("spec.etcd.snapshotCount: must be 1000 to 1000000"))]
     pub snapshot_count: Option<i32>,
-    /// Other flags and their values, as `log-level: warn`: `auto-compaction-mode` and `auto-compaction-retention` (not with `selfHosted`), `cipher-suites`, `enable-pprof`,
-    /// `log-level`, `metrics`, `tls-min-version`.
+    /// Additional etcd flags, without leading dashes, such as `log-level: warn`. The allowed flags are `auto-compaction-mode` and
+    /// `auto-compaction-retention` (neither with `selfHosted`), `cipher-suites`, `enable-pprof`, `log-level`, `metrics` and
+    /// `tls-min-version`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(schema_with = "extra_args::schema")]
     #[x_kube(validation = Rule::new(extra_args::rule()).message(extra_args::message().as_str()))]
     #[x_kube(validation = Rule::new("!('auto-compaction-mode' in self && self['auto-compaction-mode'] == 'revision' && 'auto-compaction-retention' in self) || self['auto-compaction-retention'].matches('^[0-9]+$')")
-        .message("spec.etcd.extraArgs: auto-compaction-retention is a number of revisions with auto-compaction-mode: revision"))]
+        .message("spec.etcd.extraArgs: auto-compaction-retention must be a number of revisions when auto-compaction-mode is revision"))]
     #[x_kube(validation = Rule::new("!('cipher-suites' in self && 'tls-min-version' in self && self['tls-min-version'] == 'TLS1.3')")
-        .message("spec.etcd.extraArgs: cipher-suites are those of TLS 1.2, and go without tls-min-version: TLS1.3"))]
+        .message("spec.etcd.extraArgs: cipher-suites apply to TLS 1.2 and cannot be combined with tls-min-version: TLS1.3"))]
     #[x_kube(validation = Rule::new("!('cipher-suites' in self) || self['cipher-suites'].contains('TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256')")
-        .message("spec.etcd.extraArgs: cipher-suites must have TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256: without it HTTP/2 does not work with the members' keys, and etcd does not start"))]
+        .message("spec.etcd.extraArgs: cipher-suites must include TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256; without it, HTTP/2 does not work with the members' keys and etcd does not start"))]
     pub extra_args: BTreeMap<String, String>,
-    /// Whether members whose databases are mostly unused pages are defragmented while all is well. Default Auto. A database that has reached its quota, so that
-    /// etcd refuses writes, is defragmented in any case.
+    /// When to defragment a member whose database consists mostly of unused pages. The member serves no requests meanwhile, for
+    /// about one second per 100 MB. Auto, the default, defragments one member at a time while all are healthy and the others form
+    /// a quorum, which takes three or more members. Always also defragments in clusters of one or two members, and when an API
+    /// server lists only that member, at the cost of a pause. Never disables routine defragmentation. A database that has reached
+    /// its quota is defragmented regardless of this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub defragment: Option<Defragment>,
 }
 
-/// When databases are defragmented. Meanwhile that member answers nobody, about a second per 100 MB.
+/// When databases are defragmented.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 pub enum Defragment {
     /// One member at a time, while all are healthy and the others are a quorum: with three members or more.
@@ -230,14 +247,15 @@ pub enum Defragment {
     Never,
 }
 
-/// Requests and limits.
+/// Compute resources of a container.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 pub struct Resources {
-    /// `cpu`, `memory`. Where there is neither a request nor a limit: 100m and 100Mi.
+    /// Requests for `cpu` and `memory`. A resource with neither a request nor a limit gets a request of 100m (`cpu`) or 100Mi
+    /// (`memory`).
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty", deserialize_with = "quantities")]
     #[schemars(schema_with = "quantities_schema")]
     pub requests: BTreeMap<String, String>,
-    /// `cpu`, `memory`.
+    /// Limits for `cpu` and `memory`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty", deserialize_with = "quantities")]
     #[schemars(schema_with = "quantities_schema")]
     pub limits: BTreeMap<String, String>,
@@ -264,33 +282,35 @@ fn quantities_schema(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
     schemars::json_schema!({ "type": "object", "additionalProperties": { "x-kubernetes-int-or-string": true } })
 }
 
-/// This etcd is the cluster's own datastore.
+/// Settings of the pivot, which makes this etcd cluster the Kubernetes cluster's own datastore.
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct SelfHosted {
-    /// Client URL of the boot etcd, `https://<IP>:<port>`, as boot advertises it.
+    /// Client URL of boot etcd, the temporary etcd with which the control plane was started, exactly as it advertises it:
+    /// `https://<IPv4>:<port>`. Cannot be changed during a pivot.
     #[x_kube(validation = Rule::new("self.matches('^https://[0-9]{1,3}([.][0-9]{1,3}){3}:[0-9]{1,5}$')")
-        .message("spec.selfHosted.bootMemberClientEndpoint: must be https://<IPv4>:<port>; plain http and names are refused: boot needs TLS, and names need a DNS that may run on this very etcd"))]
+        .message("spec.selfHosted.bootMemberClientEndpoint: must be https://<IPv4>:<port>; plain http and host names are rejected, because boot etcd must use TLS and DNS may depend on this etcd"))]
     pub boot_member_client_endpoint: String,
-    /// Leave boot in the cluster for good.
+    /// Keeps boot etcd as a permanent member of the cluster.
     #[serde(default)]
     pub skip_boot_member_removal: bool,
-    /// Stop before boot's removal until this is false.
+    /// Pauses the pivot before the removal of boot etcd while true.
     #[serde(default)]
     pub hold_boot_removal: bool,
-    /// Go back to boot alone; possible until boot has been removed.
+    /// Rolls the pivot back, leaving boot etcd as the only member. Possible until boot etcd has been removed.
     #[serde(default)]
     pub abort: bool,
-    /// Only check whether the pivot could be made; change nothing.
+    /// Runs only the preflight checks and changes nothing.
     #[serde(default)]
     pub preflight_only: bool,
-    /// How a boot that is no static pod is stopped. Unset: it is removed alive, and a write in flight may fail. Without effect where the
-    /// agent of boot's node finds its static pod.
+    /// How to stop a boot etcd that is not a static pod. The only value is Command: `etcd-operator pivot --boot-command` stops
+    /// it, and must keep running until the pivot completes. If unset, boot etcd is removed while it is running, and a write in
+    /// flight may fail. Has no effect if the agent on boot etcd's node finds its static pod.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stop_boot: Option<StopBoot>,
 }
 
-/// How a boot that is no static pod is stopped.
+/// How to stop a boot etcd that is not a static pod.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 pub enum StopBoot {
     /// By `etcd-operator pivot --boot-command`, which runs as long as the pivot: the order stands in status.pivot.bootDrain, the answer in
@@ -298,163 +318,168 @@ pub enum StopBoot {
     Command,
 }
 
-/// Certificates.
+/// TLS configuration of a cluster.
 #[derive(JsonSchema, Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 pub struct TlsPolicy {
-    /// The CA that signs the members' certificates. In a pivot it must be the one that boot trusts.
+    /// The CA that signs the members' certificates. For a pivot, it must be the CA that boot etcd trusts. Defaults to the Secret
+    /// `etcd-ca` with `selfHosted`, and otherwise to a CA that the operator generates. Immutable once set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca: Option<CaRef>,
-    /// v1beta2's ready-made certificates: ignored, as each node makes its own keys and they never leave it.
+    /// Ignored: each node generates its own private keys, which never leave it.
     #[serde(default, rename = "static", skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "anything")]
     pub static_: Option<Value>,
 }
 
-/// The CA's Secret.
+/// Reference to the Secret that holds a CA.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct CaRef {
-    /// Name of a Secret of type `kubernetes.io/tls` in the same namespace.
+    /// Name of a Secret of type `kubernetes.io/tls`, in the same namespace, that holds the CA's certificate and key.
     pub secret_name: String,
 }
 
 /// Name of the CA's Secret where `spec.TLS.ca` names none.
 pub const DEFAULT_CA_SECRET: &str = "etcd-ca";
 
-/// What the operator has seen and done.
+/// Observed state of the etcd cluster.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct EtcdClusterStatus {
-    /// Creating, Running (from the first new voter on) or Failed (nothing goes on without a human). As in v1beta2.
+    /// Phase of the cluster: Creating, Running (from the promotion of the first new member on) or Failed (user action is
+    /// required).
     #[serde(default)]
     pub phase: String,
-    /// Why the operator waits or holds, one CamelCase word; empty when all is as wanted.
+    /// Machine-readable reason why the operator is waiting or blocked, in CamelCase. Empty when the cluster matches its spec.
     #[serde(default)]
     pub reason: String,
-    /// The same for a human, with the next step.
+    /// Human-readable description of what the operator is doing or waiting for, with the action to take, if any.
     #[serde(default)]
     pub message: String,
-    /// Number of ready voters.
+    /// Number of ready voting members.
     #[serde(default)]
     pub size: i32,
-    /// Selector of the members' pods, for the scale subresource.
+    /// Label selector of the members' pods, for the scale subresource.
     #[serde(default)]
     pub selector: String,
-    /// Members by readiness.
+    /// Names of the members, grouped by readiness.
     #[serde(default)]
     pub members: Members,
-    /// Each member that etcd lists, as it was last seen.
+    /// Last observed state of each member that etcd lists.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["id"]))]
     pub member_states: Vec<MemberState>,
-    /// Version that all members run.
+    /// Version of etcd that all members run.
     #[serde(default)]
     pub current_version: String,
-    /// Version that is wanted.
+    /// Version of etcd that the spec requests.
     #[serde(default)]
     pub target_version: String,
-    /// ID of the etcd cluster, hex.
+    /// ID of the etcd cluster, in hexadecimal.
     #[serde(default, rename = "clusterID", skip_serializing_if = "Option::is_none")]
     pub cluster_id: Option<String>,
-    /// Which life of the cluster; raised by each recovery or restore.
+    /// Incarnation of the cluster's data. Each recovery or restore increments it.
     #[serde(default)]
     pub lineage: i64,
-    /// The first of the five ports of its members; only without selfHosted.
+    /// First of the five ports that each member uses. Set only for clusters without `selfHosted`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub first_port: Option<i32>,
-    /// The one beginning of a cluster without selfHosted: never a second one.
+    /// Record of the bootstrap of a cluster without `selfHosted`. It ensures that the cluster is bootstrapped only once.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub founding: Option<Founding>,
-    /// Client URLs of the ready voters; never empty once there is one.
+    /// Client URLs of the ready voting members. Once set, the list never becomes empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub endpoints: Vec<String>,
-    /// The move from boot to members of our own.
+    /// Progress of the pivot from boot etcd to the members that the operator manages.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pivot: Option<PivotStatus>,
-    /// An EtcdRestore that is under way.
+    /// The EtcdRestore in progress, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore: Option<Restore>,
-    /// IDs of the EtcdRestores that this cluster's data has gone through: none is carried out twice.
+    /// IDs of the EtcdRestores that have been applied to this cluster's data. None of them is applied again.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub restored: Vec<String>,
-    /// IDs of the last 50 EtcdRestores that failed or were called off: none is begun again when its object is made anew.
+    /// IDs of the last 50 EtcdRestores that failed or were cancelled. None of them starts again if its object is re-created.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub given_up_restores: Vec<String>,
-    /// The disruptive step that a controller has announced; of another cluster ID or lineage it is void.
+    /// The disruptive step that a controller has announced, which keeps other controllers from taking one. It is ignored if its
+    /// cluster ID or lineage is not the current one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub intent: Option<Intent>,
-    /// metadata.generation that this status belongs to.
+    /// The `metadata.generation` from which this status was computed.
     #[serde(default)]
     pub observed_generation: i64,
-    /// Available, Progressing, Degraded, PivotComplete, Ready, KeepersCurrent, FieldIgnored.
+    /// Conditions of the cluster: Available, Progressing, Degraded, PivotComplete, Ready, KeepersCurrent and FieldIgnored.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     pub conditions: Vec<Condition>,
 }
 
-/// The first member of a cluster without selfHosted.
+/// Bootstrap of a cluster without `selfHosted`.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Founding {
-    /// Its node.
+    /// Name of the node of the first member.
     pub node: String,
-    /// What etcd makes the cluster's ID of (`--initial-cluster-token`), and the ID of the permission.
+    /// Token from which etcd derives the cluster ID (`--initial-cluster-token`). It is also the ID of the permission to
+    /// bootstrap.
     pub token: String,
-    /// The ID that this member will have, hex.
+    /// Expected ID of the first member, in hexadecimal.
     #[serde(rename = "memberID")]
     pub member_id: String,
-    /// The ID that the cluster will have, hex.
+    /// Expected ID of the cluster, in hexadecimal.
     #[serde(rename = "clusterID")]
     pub cluster_id: String,
 }
 
-/// Members by readiness, names as etcd lists them.
+/// Names of the members as etcd lists them, grouped by readiness.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 pub struct Members {
-    /// Voters that answer and know a leader.
+    /// Names of the voting members that respond and have a leader.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ready: Vec<String>,
-    /// All others.
+    /// Names of all other members.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unready: Vec<String>,
 }
 
-/// A member that etcd lists.
+/// State of a member that etcd lists.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct MemberState {
-    /// Its ID, hex.
+    /// ID of the member, in hexadecimal.
     pub id: String,
-    /// Its name; empty until it has started.
+    /// Name of the member. Empty until the member has started.
     #[serde(default)]
     pub name: String,
-    /// The node that carries it; empty if none of the cluster's does.
+    /// Name of the node that runs the member. Empty if it is none of this cluster's nodes.
     #[serde(default)]
     pub node: String,
-    /// What it is.
+    /// Role of the member: Voter, Learner, Boot (the temporary boot etcd) or Foreign (not added by the operator).
     pub role: MemberRole,
-    /// Whether it answers, knows a leader and raises no alarm.
+    /// Whether the member responds, has a leader and raises no alarm.
     pub healthy: bool,
-    /// Why it is not, for a human.
+    /// Human-readable reason why the member is unhealthy.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub message: String,
-    /// Whether it leads.
+    /// Whether the member is the leader.
     #[serde(default)]
     pub leader: bool,
-    /// etcd's version there; empty while it does not answer.
+    /// Version of etcd that the member runs. Empty while the member does not respond.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub version: String,
-    /// Size of its database in MiB when anything else here changed last: by itself a size that grows is written nowhere but in metrics.
+    /// Size of the member's database in MiB, as of the last change to another field of this entry. The metrics have the current
+    /// size.
     #[serde(default, rename = "dbSizeMiB", skip_serializing_if = "Option::is_none")]
     pub db_size_mib: Option<i64>,
-    /// When the operator had its database defragmented last, RFC 3339.
+    /// Time at which the operator last defragmented the member, in RFC 3339 format.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_defragmentation_time: Option<String>,
-    /// When role or health changed last, RFC 3339.
+    /// Time at which the member's role or health last changed, in RFC 3339 format.
     pub last_transition_time: String,
 }
 
-/// What a member is.
+/// Role of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 pub enum MemberRole {
     /// It votes.
@@ -467,44 +492,46 @@ pub enum MemberRole {
     Foreign,
 }
 
-/// The move from boot to members of our own.
+/// Progress of the pivot.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct PivotStatus {
-    /// Preflight, Snapshot, Preparing, Joining, WaitingForClients, Gate, MovingLeader, RemovingBoot, Tombstone, Complete, Aborting,
-    /// Aborted or PreflightPassed.
+    /// Phase of the pivot: Preflight, Snapshot, Preparing, Joining, WaitingForClients, Gate, MovingLeader, RemovingBoot,
+    /// Tombstone, Complete, Aborting, Aborted or PreflightPassed.
     #[serde(default)]
     pub phase: String,
-    /// Since when, RFC 3339.
+    /// Time at which the current phase started, in RFC 3339 format.
     #[serde(default)]
     pub since: String,
-    /// Boot's member ID, hex, as first seen.
+    /// Member ID of boot etcd as first observed, in hexadecimal.
     #[serde(default, rename = "bootMemberID", skip_serializing_if = "Option::is_none")]
     pub boot_member_id: Option<String>,
-    /// ID of the preflight that passed, so that it is not repeated; `found` where boot was out already when this status was begun.
+    /// ID of the preflight that passed, which is then not repeated. The value is `found` if boot etcd had already been removed
+    /// when this status was first written.
     #[serde(default, rename = "preflightID", skip_serializing_if = "Option::is_none")]
     pub preflight_id: Option<String>,
-    /// Since when all new members have been listening, RFC 3339.
+    /// Time since which all new members have been listening, in RFC 3339 format.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub listening_since: Option<String>,
-    /// Where the snapshot of boot lies: `<node>:<path>`.
+    /// Location of the snapshot of boot etcd, as `<node>:<path>`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot: Option<String>,
-    /// When boot was seen to be out of the member list, RFC 3339.
+    /// Time at which boot etcd was first observed to be absent from the member list, in RFC 3339 format.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub boot_removed: Option<String>,
-    /// The order to stop boot, where a command does that (spec.selfHosted.stopBoot).
+    /// Request to `etcd-operator pivot --boot-command` to stop boot etcd; see `spec.selfHosted.stopBoot`. The command responds in
+    /// the annotation `etcd.database.coreos.com/boot-command`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub boot_drain: Option<CommandOrder>,
 }
 
-/// The order to stop boot by its command.
+/// Request to stop boot etcd by its command.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct CommandOrder {
-    /// Unique ID, which ends in the attempt.
+    /// Unique ID of the request. It ends with the number of the attempt.
     pub id: String,
-    /// Nobody carried it out in time: it must not be begun any more.
+    /// Whether the request has timed out and must no longer be started.
     #[serde(default)]
     pub withdrawn: bool,
 }
@@ -513,16 +540,16 @@ pub struct CommandOrder {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Intent {
-    /// The step, as text.
+    /// Description of the step.
     pub step: String,
-    /// Which controller.
+    /// Identity of the controller that announced the step.
     pub holder: String,
-    /// Until when no other controller may take a disruptive step, RFC 3339.
+    /// Time until which no other controller may take a disruptive step, in RFC 3339 format.
     pub expires: String,
-    /// Cluster ID that it belongs to, hex.
+    /// ID of the etcd cluster to which the step applies, in hexadecimal.
     #[serde(rename = "clusterID")]
     pub cluster_id: String,
-    /// Lineage that it belongs to.
+    /// Lineage of the cluster to which the step applies.
     pub lineage: i64,
 }
 

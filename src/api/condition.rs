@@ -3,28 +3,29 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// One condition.
+/// One aspect of the current state of an object.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Condition {
-    /// Available, Progressing, Degraded, PivotComplete, Ready, KeepersCurrent or FieldIgnored.
+    /// Type of the condition. An EtcdCluster has Available, Progressing, Degraded, PivotComplete, Ready, KeepersCurrent and
+    /// FieldIgnored; an EtcdBackup has Succeeded.
     #[serde(rename = "type")]
     pub type_: String,
-    /// True, False or Unknown.
+    /// Status of the condition: True, False or Unknown.
     pub status: String,
-    /// Why, one CamelCase word.
+    /// Machine-readable reason for the status, in CamelCase.
     pub reason: String,
-    /// The same for a human, with the next step.
+    /// Human-readable explanation of the status, with the action to take, if any.
     #[serde(default)]
     pub message: String,
-    /// When the status last changed, RFC 3339.
+    /// Time at which the status last changed, in RFC 3339 format.
     pub last_transition_time: String,
-    /// metadata.generation that it belongs to.
+    /// The `metadata.generation` from which the condition was computed.
     #[serde(default)]
     pub observed_generation: i64,
 }
 
-/// Reasons that conditions carry besides the planner's. Each has a section in `docs/runbooks.md`.
+/// Reasons that conditions carry besides the planner's. Each is described in `docs/runbooks/reasons.md`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reason {
     /// Available.

@@ -27,7 +27,10 @@ pub(crate) fn rule() -> String {
 /// What it says to anything else.
 pub(crate) fn message() -> String {
     let names: Vec<_> = ALLOWED.iter().map(|(name, _)| *name).collect();
-    format!("spec.etcd.extraArgs: only {}, without dashes before them and with a value that etcd takes", names.join(", "))
+    format!(
+        "spec.etcd.extraArgs: only {} are allowed, without leading dashes and with a value that etcd accepts",
+        names.join(", ")
+    )
 }
 
 /// Bounded, so that the API server knows what the rule may cost.

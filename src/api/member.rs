@@ -15,7 +15,7 @@ pub fn boot_name(cluster: &str) -> String {
     format!("{cluster}--boot")
 }
 
-/// One member, or one node that may become one, or the boot member. Spec: the controller only. Status: the agent of `nodeName` only.
+/// Desired state of the member on its node. Only the controller writes it.
 #[derive(CustomResource, Clone, Debug, PartialEq, Deserialize, Serialize, JsonSchema)]
 #[kube(
     group = "etcd.database.coreos.com",
@@ -23,6 +23,8 @@ pub fn boot_name(cluster: &str) -> String {
     kind = "EtcdMember",
     plural = "etcdmembers",
     shortname = "etcdm",
+    doc = "EtcdMember represents one etcd member, a node that is eligible for one, or the boot etcd of a pivot. The operator \
+           manages these objects: the controller writes the spec, and the node's agent writes the status.",
     namespaced,
     status = "EtcdMemberStatus",
     derive = "PartialEq",
@@ -35,55 +37,59 @@ pub fn boot_name(cluster: &str) -> String {
 )]
 #[serde(rename_all = "camelCase")]
 pub struct EtcdMemberSpec {
-    /// The EtcdCluster this belongs to, in the same namespace.
+    /// Name of the EtcdCluster that this object belongs to, in the same namespace.
     pub cluster_name: String,
-    /// The node whose agent carries this out.
+    /// Name of the node whose agent applies this spec.
     pub node_name: String,
-    /// Candidate: the node is eligible. Member: it has a seat. Boot: the installer's temporary etcd.
+    /// What this object represents: Candidate (an eligible node without a member), Member (a node that is assigned a member) or
+    /// Boot (the temporary boot etcd).
     pub role: Role,
-    /// Counts the lives of this seat: never reused. The member is named `<node>-<generation>`.
+    /// Sequence number of the member on this node; it is never reused. The member is named `<node>-<generation>`.
     #[serde(default)]
     pub generation: i64,
-    /// Which life of the cluster; raised by each recovery or restore.
+    /// Incarnation of the cluster's data. Each recovery or restore increments it.
     #[serde(default)]
     pub lineage: i64,
-    /// Echoed by the agent as status.observedNonce: proves that the status is fresh.
+    /// Value that the agent echoes in `status.observedNonce` to show that the status is current.
     #[serde(default)]
     pub nonce: String,
-    /// Certificates signed by the controller for the keys whose CSRs stand in the status, and the CA, as PEM.
+    /// The CA certificate, and the certificates that the controller signed for the requests in `status.csr`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificates: Option<Certificates>,
-    /// The seat, if the role is Member.
+    /// The member assigned to this node: its static pod and the desired state of its etcd. Required when `role` is Member.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub seat: Option<Seat>,
-    /// What to do with the boot member, if the role is Boot.
+    /// Operations to perform on boot etcd. Each has an ID and is performed once; the status reports its result under that ID.
+    /// Required when `role` is Boot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub boot: Option<BootSpec>,
-    /// Listeners on this node (`ip:port`) whose clients the agent counts; empty = none. Only set while the pivot waits for clients.
+    /// Listeners on this node (`ip:port`) whose client connections the agent counts. Set only while the pivot waits for clients.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub count_clients: Vec<String>,
-    /// Connections from this node to these `ip:port` by processes of the operator, to be reported so that they can be left out.
+    /// Addresses (`ip:port`) to which the agent counts the connections of the operator's own processes on this node, so that they
+    /// can be excluded from the client counts.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub count_own: Vec<String>,
-    /// Checks to be made on the node before anything is changed.
+    /// Preflight checks to run on the node before anything is changed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub preflight: Option<PreflightSpec>,
-    /// Backups to be taken of this node's member and kept on the node.
+    /// Requests to back up this node's member and store the backup on the node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub backups: Vec<BackupOrder>,
-    /// A backup on this node that takes the place of the cluster's data.
+    /// Request to replace the cluster's data with a backup on this node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore: Option<RestoreOrder>,
-    /// A backup that is restored for a try, beside the member, and thrown away.
+    /// Request for a restore test: a backup is restored into a temporary etcd next to the member, and then discarded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub drill: Option<DrillOrder>,
-    /// When a learner of this node was evicted last, RFC 3339; cleared once a member of it votes.
+    /// Time at which a learner on this node was last evicted, in RFC 3339 format. Cleared when a member on this node becomes a
+    /// voter.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub evicted: Option<String>,
-    /// How many learners of this node were evicted since a member of it voted.
+    /// Number of learners evicted from this node since a member on it was last a voter.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub evictions: u32,
-    /// There is no such node any more: what the status says is of before.
+    /// Whether the Node object no longer exists. If so, the status is stale.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub node_gone: bool,
 }
@@ -105,18 +111,19 @@ pub enum Role {
     Boot,
 }
 
-/// Certificates as PEM.
+/// Certificates in PEM format.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 pub struct Certificates {
-    /// The etcd CA.
+    /// Certificate of the etcd CA, in PEM format.
     pub ca: String,
-    /// For etcd's peer port. Absent for the boot member.
+    /// Certificate for etcd's peer port, in PEM format. Absent for boot etcd.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub peer: Option<String>,
-    /// For etcd's client port. Absent for the boot member.
+    /// Certificate for etcd's client port, in PEM format. Absent for boot etcd.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub server: Option<String>,
-    /// For this node's keeper and agent as clients of etcd; carries no SANs.
+    /// Client certificate with which this node's keeper and agent connect to etcd, in PEM format. It has no subject alternative
+    /// names.
     pub client: String,
 }
 
@@ -127,48 +134,49 @@ pub struct Seat {
     /// The pod.
     #[serde(flatten)]
     pub pod: Pod,
-    /// Loopback port of the keeper's probes.
+    /// Loopback port on which the keeper, the process that supervises etcd, serves its probes.
     pub probe_port: u16,
-    /// Report the size of the member's data. Only set while it is a learner that is behind.
+    /// Requests the size of the member's data in `status.data`. Set only while the member is a learner that is catching up.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub measure_data: bool,
-    /// SHA-256 (hex) of the keeper that is to run here; absent = the one that does. Only the agent whose own binary it is can bring it.
+    /// SHA-256 (hexadecimal) of the keeper binary to run on this node. If unset, the current keeper keeps running. The agent can
+    /// install only its own binary as the keeper.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keeper: Option<String>,
-    /// An order to put another pod in the place of the one that runs. Without it a pod with other inputs waits until etcd does not run.
+    /// Request to replace the running pod. Without it, changes to the pod are applied only while etcd is not running.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub roll_out: Option<RollOut>,
-    /// The pod that did not come up here, and was taken back.
+    /// The pod that failed to start on this node and was rolled back.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rolled_back: Option<Pod>,
-    /// An image to be proven on this node, beside the pod that runs: pulled, and `etcd --version` run in it.
+    /// Image to check on this node: it is pulled, and `etcd --version` is run in it, next to the running pod.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub prove: Option<String>,
-    /// ID of a snapshot to be taken of this member and kept on the node.
+    /// ID of a request to take a snapshot of this member and store it on the node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot: Option<String>,
-    /// The keeper's order.
+    /// Desired state of etcd. The agent writes it to the node as `order.json`, which the keeper follows.
     pub order: OrderSpec,
 }
 
-/// What the static pod is made from; a change of it restarts etcd.
+/// Inputs of the static pod. A change restarts etcd.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 pub struct Pod {
-    /// etcd's image, `repository:vX.Y.Z`.
+    /// Image of etcd, as `repository:vX.Y.Z`.
     pub image: String,
-    /// Labels of the pod, besides ours.
+    /// Additional labels of the pod.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
-    /// Annotations of the pod, besides ours.
+    /// Additional annotations of the pod.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub annotations: BTreeMap<String, String>,
-    /// Resource requests of the container (cpu, memory).
+    /// Resource requests of the etcd container (`cpu` and `memory`).
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub requests: BTreeMap<String, String>,
-    /// Resource limits of the container (cpu, memory).
+    /// Resource limits of the etcd container (`cpu` and `memory`).
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub limits: BTreeMap<String, String>,
-    /// Version of what the agent makes of all that ([`Self::TEMPLATE`]).
+    /// Version of the template from which the agent renders the static pod manifest.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub template: u32,
 }
@@ -188,15 +196,16 @@ impl Pod {
 /// An order to put another pod in the place of the one that runs.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 pub struct RollOut {
-    /// Unique ID; the time in it tells its age.
+    /// Unique ID of the rollout. It includes the time of the request.
     pub id: String,
-    /// Also where the other voters are no quorum meanwhile: a human wants it.
+    /// Forces the rollout even if the other voters do not form a quorum. Set when an administrator overrides that check.
     #[serde(default)]
     pub overruled: bool,
-    /// The pod that is replaced, to go back to; absent where this order is the way back.
+    /// The pod being replaced, kept for a rollback. Absent if this request is itself a rollback.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub before: Option<Pod>,
-    /// Taken back: what runs stays. It is here until its agent is seen to have read that.
+    /// Whether the request is cancelled, so that the running pod stays. The request is kept until the agent has observed the
+    /// cancellation.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub stays: bool,
 }
@@ -205,50 +214,52 @@ pub struct RollOut {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct OrderSpec {
-    /// Raised by each change within a lineage.
+    /// Sequence number of this desired state. Each change within a lineage increments it.
     pub sequence: i64,
-    /// Wait: prove the image and wait. Run: run etcd, if the start table allows it. Stop: stay stopped.
+    /// Whether etcd should run: Wait (check the image and wait), Run (start etcd if the keeper finds it safe) or Stop (stay
+    /// stopped).
     pub run: RunSpec,
-    /// Cluster ID, 16 hex digits.
+    /// ID of the etcd cluster, as 16 hexadecimal digits.
     #[serde(default, rename = "clusterID", skip_serializing_if = "Option::is_none")]
     pub cluster_id: Option<String>,
-    /// Member ID, 16 hex digits.
+    /// ID of the member, as 16 hexadecimal digits.
     #[serde(default, rename = "memberID", skip_serializing_if = "Option::is_none")]
     pub member_id: Option<String>,
-    /// `<node>-<generation>`.
+    /// Name of the member, `<node>-<generation>`.
     pub member_name: String,
-    /// `https://<node IP>:2380`.
+    /// Peer URL of the member, such as `https://<node IP>:2380`.
     #[serde(rename = "peerURL")]
     pub peer_url: String,
-    /// `https://<node IP>:2379`.
+    /// Client URL of the member, such as `https://<node IP>:2379`.
     #[serde(rename = "clientURL")]
     pub client_url: String,
-    /// Loopback port of etcd's metrics and `/readyz`.
+    /// Loopback port on which etcd serves metrics and `/readyz`.
     pub metrics_port: u16,
     /// Loopback port of etcd's HTTP gateway.
     pub client_http_port: u16,
-    /// etcd's `--max-learners`: boot's, since all members must have the same. 0 = 9.
+    /// Value of etcd's `--max-learners`. It is taken from boot etcd, because all members must use the same value. 0 means 9.
     #[serde(default)]
     pub max_learners: u16,
-    /// etcd's settings, from its next start on.
+    /// Configuration of etcd. It takes effect at the next start of etcd.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub settings: Option<Settings>,
-    /// An order to restart etcd, if it runs with other settings.
+    /// Request to restart etcd if it runs with a different configuration.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restart: Option<RestartSpec>,
-    /// Client endpoints at which the keeper asks for the member list.
+    /// Client endpoints from which the keeper reads the member list.
     #[serde(default)]
     pub ask: Vec<String>,
     /// ID of a one-shot permission to bootstrap a new cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bootstrap: Option<String>,
-    /// ID of a drain (SIGTERM now, this member is being removed).
+    /// ID of a request to drain this member: etcd receives SIGTERM because the member is being removed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub drain: Option<String>,
-    /// ID of an order to archive the data of this removed member.
+    /// ID of a request to archive the data of this member after its removal.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub archive: Option<String>,
-    /// The same of a member that was not removed: its whole cluster is deleted. Only with `run: Stop`.
+    /// Archives the data although the member was not removed, because the whole cluster is being deleted. Allowed only when `run`
+    /// is Stop.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub retire: bool,
 }
@@ -256,9 +267,9 @@ pub struct OrderSpec {
 /// An order to restart etcd once.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 pub struct RestartSpec {
-    /// Unique ID.
+    /// Unique ID of the restart.
     pub id: String,
-    /// Also where the other voters are no quorum meanwhile: a human wants it.
+    /// Forces the restart even if the other voters do not form a quorum. Set when an administrator overrides that check.
     #[serde(default)]
     pub overruled: bool,
 }
@@ -267,25 +278,25 @@ pub struct RestartSpec {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Settings {
-    /// `--quota-backend-bytes`; 0 = the operator's default, 8 GiB.
+    /// Database size limit in bytes (`--quota-backend-bytes`). 0 means the operator's default of 8 GiB.
     #[serde(default)]
     pub quota_backend_bytes: i64,
-    /// `--heartbeat-interval`, ms.
+    /// Heartbeat interval in milliseconds (`--heartbeat-interval`). 0 means etcd's default.
     #[serde(default)]
     pub heartbeat_ms: i32,
-    /// `--election-timeout`, ms.
+    /// Election timeout in milliseconds (`--election-timeout`). 0 means etcd's default.
     #[serde(default)]
     pub election_ms: i32,
-    /// `--max-request-bytes`.
+    /// Maximum size of a client request in bytes (`--max-request-bytes`). 0 means etcd's default.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub max_request_bytes: i32,
-    /// `--max-txn-ops`.
+    /// Maximum number of operations in a transaction (`--max-txn-ops`). 0 means etcd's default.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub max_txn_ops: i32,
-    /// `--snapshot-count`.
+    /// Number of writes between Raft snapshots (`--snapshot-count`). 0 means etcd's default.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub snapshot_count: i32,
-    /// Other flags and their values (`extra_args`).
+    /// Additional etcd flags, from the EtcdCluster's `spec.etcd.extraArgs`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub extra_args: BTreeMap<String, String>,
 }
@@ -305,15 +316,15 @@ pub enum RunSpec {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct BootSpec {
-    /// Boot's client endpoint, by IP.
+    /// Client URL of boot etcd, with an IP address as its host.
     pub client_endpoint: String,
-    /// Take a snapshot of boot and keep it on the node.
+    /// ID of a request to take a snapshot of boot etcd and store it on the node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot: Option<String>,
-    /// SIGTERM boot's etcd; kill it once it is no longer listed.
+    /// Request to send SIGTERM to boot etcd, and to kill it once it is no longer in the member list.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub drain: Option<BootDrain>,
-    /// Put boot's manifest into the archive and make its data dir unusable for etcd.
+    /// ID of a request to fence boot etcd: its manifest is archived, and its data directory is made unusable for etcd.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tombstone: Option<String>,
 }
@@ -336,15 +347,15 @@ impl BootSpec {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct BootDrain {
-    /// Unique ID.
+    /// Unique ID of the request.
     pub id: String,
-    /// Boot's member ID, hex: the one whose absence from the list allows the kill.
+    /// Member ID of boot etcd, in hexadecimal. The process is killed only once this ID is absent from the member list.
     #[serde(rename = "memberID")]
     pub member_id: String,
-    /// The cluster's ID, hex: an answer of another cluster counts as none.
+    /// ID of the etcd cluster, in hexadecimal. Responses from any other cluster are ignored.
     #[serde(rename = "clusterID")]
     pub cluster_id: String,
-    /// Client endpoints of the other members, to be asked for the member list (linearizable).
+    /// Client endpoints of the other members, from which the member list is read linearizably.
     pub ask: Vec<String>,
 }
 
@@ -352,99 +363,100 @@ pub struct BootDrain {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct PreflightSpec {
-    /// Client URLs of all seats there may be: what an API server should list.
+    /// Client URLs of all potential members. An API server should list all of them in `--etcd-servers`.
     #[serde(default)]
     pub seats: Vec<String>,
-    /// Unique ID, echoed in the status.
+    /// Unique ID of the request, echoed in `status.preflight`.
     pub id: String,
-    /// The image that the members would run: the agent must allow it.
+    /// Image that the members would run. The agent must allow it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image: Option<String>,
-    /// Bytes that must be free for etcd's data on this node.
+    /// Free disk space, in bytes, required for etcd's data on this node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub need_bytes: Option<i64>,
-    /// Addresses `ip:port` that must be free on this node.
+    /// Addresses (`ip:port`) that must be unused on this node.
     #[serde(default)]
     pub ports: Vec<String>,
-    /// Addresses `ip:port` that must accept a TCP connection from this node.
+    /// Addresses (`ip:port`) that must accept a TCP connection from this node.
     #[serde(default)]
     pub reach: Vec<String>,
 }
 
-/// What the agent of the node sees and did.
+/// Observed state of the member on its node. Only the agent of that node writes it.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct EtcdMemberStatus {
-    /// spec.nonce as last seen.
+    /// The `spec.nonce` that the agent last observed.
     #[serde(default)]
     pub observed_nonce: String,
-    /// metadata.generation that this status belongs to.
+    /// The `metadata.generation` from which this status was computed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
     /// Version of the agent.
     #[serde(default)]
     pub agent_version: String,
-    /// SHA-256 (hex) of the agent's own binary: the keeper that it can bring.
+    /// SHA-256 (hexadecimal) of the agent's binary, which it can install as the keeper.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub offers: Option<String>,
-    /// The node's clock when the nonce was echoed, ms since 1970.
+    /// The node's clock when the nonce was echoed, in milliseconds since the Unix epoch.
     #[serde(default)]
     pub clock_ms: i64,
-    /// CSRs of the keys made on this node, PEM.
+    /// Certificate signing requests for the private keys generated on this node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub csr: Option<Csr>,
-    /// When the first of the certificates ends that are on this node, s since 1970: those in the spec may not have come here. Unset: there are none.
+    /// Earliest expiry of the certificates installed on this node, in seconds since the Unix epoch. These may differ from the
+    /// certificates in the spec. Unset if none are installed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificates_end: Option<i64>,
-    /// Why the node could not carry out the spec, as CamelCase word; empty if it could.
+    /// Machine-readable reason why the agent could not apply the spec, in CamelCase. Empty if it was applied.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub problem: String,
-    /// The same for a human, with the next step.
+    /// Human-readable explanation of `problem`, with the action to take.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub problem_message: String,
-    /// File system of the data directory (`f_fsid`, hex).
+    /// ID of the file system that holds the data directory (`f_fsid`), in hexadecimal.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub file_system: Option<String>,
-    /// What the keeper says.
+    /// State reported by the keeper, the process that supervises etcd in the member's pod.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keeper: Option<KeeperStatus>,
-    /// The static pod on this node.
+    /// The static pod installed on this node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pod: Option<PodStatus>,
-    /// What is known of the image in spec.seat.prove, or of the last one.
+    /// Result of the image check requested in `spec.seat.prove`, or else of the last one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proof: Option<ProofStatus>,
-    /// The snapshot of spec.seat.snapshot.
+    /// The snapshot requested in `spec.seat.snapshot`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot: Option<SnapshotStatus>,
-    /// What became of the backups in spec.backups.
+    /// Results of the backups requested in `spec.backups`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub backups: Vec<BackupReport>,
-    /// What became of spec.restore.
+    /// Progress of the restore requested in `spec.restore`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore: Option<RestoreReport>,
-    /// What became of spec.drill.
+    /// Result of the restore test requested in `spec.drill`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub drill: Option<DrillReport>,
-    /// What became of the boot member.
+    /// State of boot etcd, and results of the operations requested in `spec.boot`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub boot: Option<BootStatus>,
-    /// Clients of the listeners in spec.countClients.
+    /// Client connections of each listener in `spec.countClients`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub clients: Vec<ClientCount>,
-    /// Connections of our own processes on this node, per address in spec.countOwn.
+    /// Connections from the operator's own processes on this node to each address in `spec.countOwn`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub own: Vec<OwnCount>,
-    /// Outcome of the preflight.
+    /// Results of the checks requested in `spec.preflight`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub preflight: Option<PreflightStatus>,
-    /// API servers that run on this node.
+    /// The API servers that run on this node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub api_servers: Vec<ApiServerStatus>,
-    /// Size of the member's data, while spec.seat.measureData asks for it.
+    /// Size of the member's data. Reported only while `spec.seat.measureData` is true.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data: Option<DataSize>,
-    /// No interface of the node has the address in the URLs of spec.seat: etcd could not listen there.
+    /// Whether the address in the member's URLs is missing from all of the node's interfaces, so that etcd cannot listen on it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub address_gone: bool,
 }
@@ -456,16 +468,17 @@ pub struct PodStatus {
     /// What its manifest was made from.
     #[serde(flatten)]
     pub pod: Pod,
-    /// Whether the keeper that runs was started from this manifest; absent where the keeper does not say.
+    /// Whether the running keeper was started from this manifest. Absent if the keeper does not report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub runs: Option<bool>,
-    /// Why spec.seat.rollOut is not carried out yet.
+    /// Human-readable reason why the rollout in `spec.seat.rollOut` has not been performed yet.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub message: String,
-    /// ID of the last spec.seat.rollOut that this node took back by itself: a human had put it through without a quorum of the others, and no etcd stayed up with it.
+    /// ID of the last `spec.seat.rollOut` that this node rolled back on its own, because it was forced without a quorum of the
+    /// other members and etcd did not stay up.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub taken_back: Option<String>,
-    /// Its manifest is not there (any more): the kubelet runs none.
+    /// Whether the manifest is absent, so that the kubelet does not run the pod.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub put_away: bool,
 }
@@ -473,46 +486,46 @@ pub struct PodStatus {
 /// An image that was run on a node.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 pub struct ProofStatus {
-    /// The image.
+    /// The image that was checked.
     pub image: String,
-    /// The version of its etcd, from running it; empty if that failed.
+    /// Version that etcd in the image reported. Empty if it could not be run.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub version: String,
-    /// Why that failed.
+    /// Human-readable reason why the image could not be run.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub message: String,
-    /// Whether it can read the log of this node's member; absent while that has not been looked at.
+    /// Whether etcd in the image can read the write-ahead log of this node's member. Absent until that has been checked.
     #[serde(default, rename = "readsLog", skip_serializing_if = "Option::is_none")]
     pub reads_log: Option<bool>,
 }
 
-/// An API server on a node.
+/// An API server that runs on a node.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ApiServerStatus {
-    /// Its `--etcd-servers`.
+    /// Value of the API server's `--etcd-servers` flag.
     pub etcd_servers: Vec<String>,
 }
 
 /// How much a member has on disk.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 pub struct DataSize {
-    /// Whose data, `<node>-<generation>`: what was said of an earlier member of the node says nothing of this one.
+    /// Name of the member whose data was measured, `<node>-<generation>`.
     pub member: String,
-    /// MiB of file contents, rounded down so that not every byte is a write; a snapshot that is being received counts.
+    /// Size of the member's files in MiB, rounded down. It includes a snapshot that is still being received.
     pub mib: i64,
 }
 
 /// CSRs, PEM.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 pub struct Csr {
-    /// For the peer port. Absent for the boot member.
+    /// Request for the peer certificate, in PEM format. Absent for boot etcd.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub peer: Option<String>,
-    /// For the client port. Absent for the boot member.
+    /// Request for the server certificate, in PEM format. Absent for boot etcd.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub server: Option<String>,
-    /// As a client of etcd.
+    /// Request for the client certificate, in PEM format.
     pub client: String,
 }
 
@@ -523,46 +536,46 @@ pub struct KeeperStatus {
     /// Version of the keeper.
     #[serde(default)]
     pub version: String,
-    /// Version of etcd in the image, from running it.
+    /// Version that etcd in the image reported.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub etcd_version: Option<String>,
-    /// Deciding, Waiting, Running, Stopped, Refused or Draining.
+    /// Phase of the keeper: Deciding, Waiting, Running, Stopped, Refused or Draining.
     #[serde(default)]
     pub phase: String,
-    /// Why, one CamelCase word.
+    /// Machine-readable reason for the phase, in CamelCase. Empty while etcd is running normally.
     #[serde(default)]
     pub reason: String,
-    /// Why, for a human.
+    /// Human-readable explanation of the phase, with the action to take, if any.
     #[serde(default)]
     pub message: String,
-    /// Lineage of the order last accepted.
+    /// Lineage of the desired state (`spec.seat.order`) that the keeper last accepted.
     #[serde(default)]
     pub order_lineage: i64,
-    /// Sequence of the order last accepted.
+    /// Sequence number of the desired state (`spec.seat.order`) that the keeper last accepted.
     #[serde(default)]
     pub order_sequence: i64,
-    /// Member IDs (hex) that ran on this node.
+    /// IDs of the members that have run on this node, in hexadecimal.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ran_here: Vec<String>,
-    /// Member IDs (hex) known to be removed.
+    /// IDs of the members that are known to have been removed, in hexadecimal.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub removed: Vec<String>,
-    /// IDs of one-shots that were carried out.
+    /// IDs of the one-shot requests that the keeper has performed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub consumed: Vec<String>,
-    /// A drain under way or done: its ID.
+    /// ID of the current or last drain.
     #[serde(default, rename = "drainID", skip_serializing_if = "Option::is_none")]
     pub drain_id: Option<String>,
-    /// Signalled, Gone or StartedAgain.
+    /// Progress of that drain: Signalled, Gone or StartedAgain.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub drain_step: Option<String>,
-    /// SHA-256 (hex) of the binary that runs.
+    /// SHA-256 (hexadecimal) of the running keeper binary.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub binary: Option<String>,
-    /// A hand-over to another keeper that is under way, or what became of the last one.
+    /// State of the current or last in-place upgrade of the keeper. etcd keeps running during such an upgrade.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hand_over: Option<HandOverStatus>,
-    /// The settings with which etcd runs; absent while it does not, and where the keeper is too old to say.
+    /// Configuration with which etcd is running. Absent if etcd is not running or the keeper does not report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub runs_with: Option<Settings>,
 }
@@ -570,11 +583,13 @@ pub struct KeeperStatus {
 /// A hand-over from one keeper to another, while etcd runs on.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 pub struct HandOverStatus {
-    /// SHA-256 (hex) of the binary that takes over.
+    /// SHA-256 (hexadecimal) of the new keeper binary.
     pub to: String,
-    /// How far it is.
+    /// Progress of the upgrade: Begun (the old keeper is about to execute the new one), Proving (the new keeper runs on
+    /// probation, and a restart would still start the old one), Done (the kubelet starts the new one) or Refused (the upgrade
+    /// failed, and is retried once `spec.seat.keeper` has been removed).
     pub step: KeeperHandOverStep,
-    /// Why it was refused.
+    /// Human-readable reason why the upgrade failed.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub message: String,
 }
@@ -596,28 +611,31 @@ pub enum KeeperHandOverStep {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct BootStatus {
-    /// Path of boot's static manifest on the node, if it is a static pod.
+    /// Path of boot etcd's static pod manifest on the node, if it is a static pod.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub manifest: Option<String>,
-    /// Boot's `--max-learners`, of its static pod or else its process; 1 where it has no such flag (etcd's default).
+    /// Value of boot etcd's `--max-learners`, read from its static pod or else from its process. It is 1, etcd's default, if the
+    /// flag is not set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_learners: Option<u16>,
-    /// Whether boot's etcd process was found and can be signalled.
+    /// Whether the boot etcd process was found and can be signalled.
     #[serde(default)]
     pub process_found: bool,
-    /// The snapshot.
+    /// The snapshot requested in `spec.boot.snapshot`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot: Option<SnapshotStatus>,
-    /// ID of the drain that `drainStep` belongs to.
+    /// ID of the drain that `drainStep` describes.
     #[serde(default, rename = "drainID", skip_serializing_if = "Option::is_none")]
     pub drain_id: Option<String>,
-    /// How far it is.
+    /// Progress of the drain: Signalled (SIGTERM was sent), Gone (boot etcd was removed and its process has exited), StartedAgain
+    /// (its removal was not confirmed within 10 s, so the kubelet restarts it) or Failed (the process could not be found or
+    /// signalled).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub drain_step: Option<BootDrainStep>,
-    /// ID of the tombstone that was set.
+    /// ID of the `spec.boot.tombstone` request that has been performed.
     #[serde(default, rename = "tombstoneID", skip_serializing_if = "Option::is_none")]
     pub tombstone_id: Option<String>,
-    /// What failed last, with the next step.
+    /// Human-readable description of the last failure, with the action to take.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub message: String,
 }
@@ -639,52 +657,52 @@ pub enum BootDrainStep {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct SnapshotStatus {
-    /// ID of the request.
+    /// ID of the request for the snapshot.
     pub id: String,
-    /// Path on the node.
+    /// Path of the snapshot on the node.
     pub path: String,
-    /// Size in bytes.
+    /// Size of the snapshot in bytes.
     pub bytes: i64,
-    /// Hex SHA-256 of the database, as verified against the digest that etcd appends.
+    /// SHA-256 (hexadecimal) of the database, verified against the digest that etcd appends to the snapshot.
     pub sha256: String,
 }
 
-/// A backup to be taken of a node's member, once.
+/// Request to take one backup of a node's member.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct BackupOrder {
-    /// The EtcdBackup.
+    /// Name of the EtcdBackup.
     pub name: String,
-    /// Of which run; each is tried once.
+    /// ID of the backup run. Each run is attempted once.
     pub id: String,
-    /// Backups of this EtcdBackup that the node keeps; 0 = any number.
+    /// Number of this EtcdBackup's backups to retain on the node; 0 retains all.
     #[serde(default)]
     pub keep: u32,
-    /// And for how long, in seconds; 0 = for ever.
+    /// Maximum age of those backups in seconds; 0 means no limit.
     #[serde(default)]
     pub max_age_seconds: i64,
-    /// How long this one may take, in seconds.
+    /// Timeout of this backup in seconds.
     pub timeout_seconds: i64,
-    /// metadata.uid of the EtcdCluster, for the backup's manifest.
+    /// The `metadata.uid` of the EtcdCluster, recorded in the backup's manifest.
     #[serde(default, rename = "clusterUID", skip_serializing_if = "String::is_empty")]
     pub cluster_uid: String,
 }
 
-/// What became of it.
+/// Result of a backup request.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct BackupReport {
-    /// The EtcdBackup.
+    /// Name of the EtcdBackup.
     pub name: String,
-    /// Of which run.
+    /// ID of the backup run.
     pub id: String,
-    /// The backup, if it was taken and proven.
+    /// The backup, if it was taken and verified.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub taken: Option<BackupTaken>,
-    /// Why not, as CamelCase word.
+    /// Machine-readable reason why the backup failed, in CamelCase.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub reason: String,
-    /// The same for a human.
+    /// Human-readable explanation of the failure.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub message: String,
 }
@@ -697,31 +715,31 @@ impl BackupReport {
     }
 }
 
-/// A backup that was read again and found whole.
+/// A backup that was read back and verified.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct BackupTaken {
-    /// Where it lies.
+    /// Path of the backup on the node, or its URL in an object store.
     pub path: String,
-    /// When it was begun, RFC 3339.
+    /// Start time of the backup, in RFC 3339 format.
     pub time: String,
-    /// etcd's version.
+    /// Version of etcd from which the backup was taken.
     pub etcd_version: String,
-    /// etcd's cluster ID, hex.
+    /// ID of the etcd cluster, in hexadecimal.
     #[serde(rename = "clusterID")]
     pub cluster_id: String,
-    /// All up to this revision is in it.
+    /// Revision up to which the backup contains all writes.
     pub revision: i64,
-    /// Its size in bytes.
+    /// Size of the stored backup in bytes.
     pub bytes: i64,
     /// Size of the database in bytes.
     pub db_bytes: i64,
-    /// SHA-256 of what is stored, hex.
+    /// SHA-256 (hexadecimal) of the stored backup.
     pub sha256: String,
-    /// Backups of this EtcdBackup that are there now; absent where that is not known.
+    /// Number of this EtcdBackup's backups now in the same location. Absent if unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kept: Option<i64>,
-    /// Why older ones could not be removed.
+    /// Human-readable reason why older backups could not be deleted.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub not_cleared: String,
 }
@@ -730,20 +748,21 @@ pub struct BackupTaken {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RestoreOrder {
-    /// Each is carried out once.
+    /// ID of the restore. Each ID is restored at most once.
     pub id: String,
-    /// The backup, in this cluster's directory of backups on the node.
+    /// Path of the backup, within this cluster's backup directory on the node.
     pub path: String,
-    /// Replace the data. Without it the backup is only proven and unpacked beside.
+    /// Replaces the data if true. Otherwise the backup is only verified and unpacked next to the data.
     #[serde(default)]
     pub go: bool,
-    /// IDs of those that the cluster had before, to be remembered in the one that is restored.
+    /// IDs of the cluster's earlier restores, to be recorded in the restored cluster.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub before: Vec<String>,
-    /// Of a backup that is not on the node.
+    /// Source from which to download the backup if it is in an object store.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub remote: Option<RemoteBackup>,
-    /// metadata.uid of the EtcdCluster, which that in the backup of its own datastore must have; empty = any.
+    /// The `metadata.uid` of the EtcdCluster. In a backup of the Kubernetes cluster's own datastore, the stored EtcdCluster must
+    /// have the same UID. If empty, any UID is accepted.
     #[serde(default, rename = "clusterUID", skip_serializing_if = "String::is_empty")]
     pub cluster_uid: String,
 }
@@ -752,48 +771,49 @@ pub struct RestoreOrder {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RemoteBackup {
-    /// Opens it for 15 min: whoever reads this can read every Secret in the backup.
+    /// Signed URL of the backup, valid for 15 minutes. Anyone who can read this field can read every Secret in the backup.
     pub url: String,
-    /// PEM of the CAs that sign the store's certificate; empty = those that browsers trust.
+    /// Certificates of the CAs that sign the store's certificate, in PEM format. Defaults to the public root CAs.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub ca: String,
-    /// Size of the snapshot in it, bytes.
+    /// Size of the uncompressed snapshot in bytes.
     pub db_bytes: i64,
-    /// SHA-256 of the database, hex.
+    /// SHA-256 (hexadecimal) of the database.
     pub db_sha256: String,
 }
 
 /// A restore drill.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 pub struct DrillOrder {
-    /// Each is carried out once.
+    /// ID of the restore test. Each ID is run once.
     pub id: String,
-    /// The backup, in this cluster's directory of backups on the node.
+    /// Path of the backup, within this cluster's backup directory on the node.
     pub path: String,
-    /// Of a backup that is not on the node.
+    /// Source from which to download the backup if it is in an object store.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub remote: Option<RemoteBackup>,
 }
 
-/// What became of it.
+/// Result of a restore test.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 pub struct DrillReport {
-    /// Of which.
+    /// ID of the restore test.
     pub id: String,
-    /// Whether an etcd came up with all that is in the backup.
+    /// Whether etcd started with all the data of the backup.
     pub succeeded: bool,
-    /// Its revision and keys, or why not.
+    /// Key count and revision of the restored data, or the cause of the failure.
     pub message: String,
 }
 
-/// What became of it.
+/// Progress of a restore on its node.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 pub struct RestoreReport {
-    /// Of which.
+    /// ID of the restore.
     pub id: String,
-    /// How far it is.
+    /// Progress of the restore: Proven (the backup is verified and unpacked), Replacing (the keeper is replacing the data), Done
+    /// (the node runs the restored cluster) or Failed (nothing was changed).
     pub step: RestoreStep,
-    /// What is done at the moment, or why it failed.
+    /// Human-readable description of the current activity, or the cause of the failure.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub message: String,
 }
@@ -811,40 +831,40 @@ pub enum RestoreStep {
     Failed,
 }
 
-/// Clients of one listener, as seen on the listener's node.
+/// Client connections of one listener, counted on the listener's node.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 pub struct ClientCount {
-    /// `ip:port` of the listener.
+    /// Address (`ip:port`) of the listener.
     pub listener: String,
-    /// Established connections per remote IP, our own not left out yet.
+    /// Number of established connections for each remote IP address, including those of the operator itself.
     pub remotes: BTreeMap<String, i64>,
 }
 
 /// Established connections of the operator's own processes on this node.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 pub struct OwnCount {
-    /// `ip:port` that they go to.
+    /// Destination (`ip:port`) of the connections.
     pub to: String,
-    /// How many, per local IP.
+    /// Number of connections for each local IP address.
     pub locals: BTreeMap<String, i64>,
 }
 
 /// Outcome of the preflight.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 pub struct PreflightStatus {
-    /// ID of the request.
+    /// ID of the request in `spec.preflight`.
     pub id: String,
-    /// The checks.
+    /// Results of the individual checks.
     pub checks: Vec<Check>,
 }
 
-/// One check.
+/// Result of one preflight check.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 pub struct Check {
-    /// Name, CamelCase: Port, Reach, Disk, Clock, ...
+    /// Name of the check in CamelCase, such as Port, Reach, Disk or Clock.
     pub name: String,
-    /// Whether it passed.
+    /// Whether the check passed.
     pub ok: bool,
-    /// What was seen, and the way out if it failed.
+    /// What the check observed and, if it failed, the action to take.
     pub message: String,
 }

@@ -1,4 +1,4 @@
-//! EtcdRestore: which EtcdCluster gets the data of which backup. Field names of v1beta2 are kept (`docs/compatibility.md`).
+//! EtcdRestore: which EtcdCluster gets the data of which backup. Field names of v1beta2 are kept (`docs/reference/compatibility.md`).
 
 use kube::{CustomResource, KubeSchema};
 use schemars::JsonSchema;
@@ -6,8 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::backup::{AbsStore, Bucket, GcsStore, S3Store, StorageType};
 
-/// Puts the data of a backup in the place of an EtcdCluster's, once. What was written since the backup is not in the cluster any more; the old data is kept in
-/// the archive of one node.
+/// Specification of the restore: the target cluster and the backup to restore. Immutable.
 #[derive(CustomResource, KubeSchema, Clone, Debug, PartialEq, Deserialize, Serialize)]
 #[kube(
     group = "etcd.database.coreos.com",
@@ -15,13 +14,15 @@ use crate::backup::{AbsStore, Bucket, GcsStore, S3Store, StorageType};
     kind = "EtcdRestore",
     plural = "etcdrestores",
     shortname = "etcdr",
+    doc = "EtcdRestore replaces the data of an EtcdCluster with a backup, once. Everything written after the backup is \
+           discarded from the cluster; the previous data is kept in the archive of one node.",
     namespaced,
     status = "EtcdRestoreStatus",
     derive = "PartialEq",
     validation = Rule::new("self.metadata.name.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$') && self.metadata.name.size() <= 40")
-        .message("metadata.name: at most 40 lower case letters, digits and '-'"),
+        .message("metadata.name: must be at most 40 lowercase letters, digits or '-'"),
     validation = Rule::new("self.spec == oldSelf.spec")
-        .message("spec: cannot be changed; make another EtcdRestore"),
+        .message("spec: cannot be changed; create another EtcdRestore"),
     printcolumn = r#"{"name":"Cluster","type":"string","jsonPath":".spec.etcdCluster.name"}"#,
     printcolumn = r#"{"name":"Phase","type":"string","jsonPath":".status.phase"}"#,
     printcolumn = r#"{"name":"Reason","type":"string","jsonPath":".status.reason"}"#,
@@ -30,29 +31,33 @@ use crate::backup::{AbsStore, Bucket, GcsStore, S3Store, StorageType};
 )]
 #[serde(rename_all = "camelCase")]
 #[x_kube(validation = Rule::new("has(self.node) == (self.backupStorageType == 'Node')")
-    .message("spec.node: is needed with spec.backupStorageType: Node, and goes with that only"))]
+    .message("spec.node: required when spec.backupStorageType is Node, and not allowed otherwise"))]
 #[x_kube(validation = Rule::new("has(self.s3) == (self.backupStorageType == 'S3')")
-    .message("spec.s3: is needed with spec.backupStorageType: S3, and goes with that only"))]
+    .message("spec.s3: required when spec.backupStorageType is S3, and not allowed otherwise"))]
 #[x_kube(validation = Rule::new("has(self.abs) == (self.backupStorageType == 'ABS')")
-    .message("spec.abs: is needed with spec.backupStorageType: ABS, and goes with that only"))]
+    .message("spec.abs: required when spec.backupStorageType is ABS, and not allowed otherwise"))]
 #[x_kube(validation = Rule::new("has(self.gcs) == (self.backupStorageType == 'GCS')")
-    .message("spec.gcs: is needed with spec.backupStorageType: GCS, and goes with that only"))]
+    .message("spec.gcs: required when spec.backupStorageType is GCS, and not allowed otherwise"))]
 pub struct EtcdRestoreSpec {
-    /// The EtcdCluster, in the same namespace. It goes on serving until its data is replaced.
+    /// The EtcdCluster to restore, in the same namespace. It keeps serving until its data is replaced.
     pub etcd_cluster: ClusterRef,
-    /// Where the backup is. A node with a member must reach the bucket.
+    /// Type of storage that holds the backup: Node (the default), S3, ABS or GCS. An object store must be reachable from a node
+    /// that runs a member.
     #[serde(default)]
     pub backup_storage_type: StorageType,
-    /// Which backup on a node.
+    /// The backup to restore from a node. Required when `backupStorageType` is Node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<NodeBackup>,
-    /// Which backup in a bucket: `path` is that of its data, `<bucket>/<prefix>/<time>-<id>.db.zst`, as `status.newest` of an EtcdBackup has it behind `s3://`.
+    /// The backup to restore from an S3-compatible store. Required when `backupStorageType` is S3. `path` names the backup file,
+    /// `<bucket>/<prefix>/<time>-<id>.db.zst`, as in an EtcdBackup's `status.newest` without `s3://`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub s3: Option<S3Store>,
-    /// The same in a container of Azure's Blob Storage; behind `abs://`.
+    /// The backup to restore from Azure Blob Storage. Required when `backupStorageType` is ABS. `path` names the backup file, as
+    /// in an EtcdBackup's `status.newest` without `abs://`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub abs: Option<AbsStore>,
-    /// The same in a bucket of Google's Cloud Storage; behind `gs://`.
+    /// The backup to restore from Google Cloud Storage. Required when `backupStorageType` is GCS. `path` names the backup file,
+    /// as in an EtcdBackup's `status.newest` without `gs://`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gcs: Option<GcsStore>,
 }
@@ -65,72 +70,72 @@ impl EtcdRestoreSpec {
     }
 }
 
-/// An EtcdCluster of the same namespace.
+/// Reference to an EtcdCluster in the same namespace.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, KubeSchema)]
 pub struct ClusterRef {
-    /// Its name.
+    /// Name of the EtcdCluster.
     #[x_kube(validation = Rule::new("self.size() >= 1 && self.size() <= 40")
-        .message("spec.etcdCluster.name: the name of an EtcdCluster of this namespace"))]
+        .message("spec.etcdCluster.name: must be the name of an EtcdCluster in this namespace"))]
     pub name: String,
 }
 
-/// A backup on a node.
+/// A backup stored on a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, KubeSchema)]
 #[serde(rename_all = "camelCase")]
 #[x_kube(validation = Rule::new("(self.backupName != '') != (self.path != '')")
-    .message("spec.node: either backupName, or nodeName and path"))]
+    .message("spec.node: set either backupName, or nodeName and path"))]
 #[x_kube(validation = Rule::new("(self.nodeName != '') == (self.path != '')")
-    .message("spec.node: nodeName and path go together"))]
+    .message("spec.node: nodeName and path must be set together"))]
 pub struct NodeBackup {
-    /// An EtcdBackup: its newest backup.
+    /// Name of an EtcdBackup whose newest backup is restored. Mutually exclusive with `nodeName` and `path`.
     #[serde(default)]
     pub backup_name: String,
-    /// The node on which `path` lies.
+    /// Name of the node that stores `path`.
     #[serde(default)]
-    #[x_kube(validation = Rule::new("self.size() <= 63").message("spec.node.nodeName: the name of a node"))]
+    #[x_kube(validation = Rule::new("self.size() <= 63").message("spec.node.nodeName: must be the name of a node"))]
     pub node_name: String,
-    /// A backup there, as `status.newest` of an EtcdBackup or `etcd-operator snapshot list` names it.
+    /// Path of the backup on that node, as shown by an EtcdBackup's `status.newest` or by `etcd-operator snapshot list`.
     #[serde(default)]
     #[x_kube(validation = Rule::new("self == '' || (self.matches('^/[a-zA-Z0-9._/-]+$') && self.size() <= 512)")
-        .message("spec.node.path: the path of a backup on that node"))]
+        .message("spec.node.path: must be the absolute path of a backup on that node"))]
     pub path: String,
 }
 
-/// What became of it. Where the cluster that is restored is this API's own datastore, the object is gone with what was written since the backup: see the
-/// Events and `status.restored` of the EtcdCluster.
+/// Observed state of the restore. Restoring the Kubernetes cluster's own datastore discards this object along with everything
+/// else written after the backup; in that case, see the Events and `status.restored` of the EtcdCluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct EtcdRestoreStatus {
-    /// Whether the cluster has the data of the backup.
+    /// Whether the cluster now holds the data of the backup.
     #[serde(default)]
     pub succeeded: bool,
-    /// Empty: not begun. Running, Succeeded or Failed.
+    /// Phase of the restore: Running, Succeeded or Failed. Empty until the restore starts.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub phase: String,
-    /// How far it is, or what it came to, in one word.
+    /// Machine-readable progress or result of the restore, in CamelCase.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub reason: String,
-    /// The same for a human, with the next step.
+    /// Human-readable progress or result of the restore, with the action to take, if any.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub message: String,
 }
 
-/// A restore that is under way, in the status of its EtcdCluster.
+/// A restore in progress, as recorded in the status of its EtcdCluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Restore {
-    /// The EtcdRestore.
+    /// Name of the EtcdRestore.
     pub name: String,
-    /// metadata.uid of it.
+    /// The `metadata.uid` of the EtcdRestore.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub uid: String,
-    /// Made of its name and spec: the same one is carried out once.
+    /// ID derived from the name and spec of the EtcdRestore. Each ID is restored at most once.
     pub id: String,
-    /// The node with the backup.
+    /// Name of the node on which the backup is restored.
     pub node: String,
-    /// Where it lies there, or in which bucket.
+    /// Path of the backup on that node, or its URL in an object store.
     pub path: String,
-    /// The backup was proven, and the members of the other nodes go.
+    /// Whether the backup has been verified. Once it is, the members on the other nodes are removed.
     #[serde(default)]
     pub proven: bool,
 }
