@@ -1,4 +1,4 @@
-//! The CA of an etcd cluster, and what it signs. Only the controller holds it (design D5).
+//! The CA of an etcd cluster, and what it signs. Only the controller holds it.
 
 use std::net::IpAddr;
 use std::ops::Range;
@@ -49,7 +49,7 @@ pub enum Usage {
     Peer,
     /// etcd's client port; needs clientAuth too, as etcd's own gateway is its client. SANs: node IPs and loopback.
     Server,
-    /// A client of etcd: no SANs, or etcd would compare them with the remote address (traps, "TLS").
+    /// A client of etcd: no SANs, or etcd would compare them with the remote address.
     Client,
 }
 
@@ -76,7 +76,7 @@ impl Ca {
     pub fn from_pem(place: &str, cert: &str, key: &str) -> Result<Self, PkiError> {
         let bad = |why: String| PkiError::Ca { place: place.to_owned(), why };
         let key = KeyPair::from_pem(key).map_err(|e| {
-            bad(format!("its key: {e}; it must be PEM in PKCS#8 form (`openssl pkcs8 -topk8 -nocrypt` converts it)"))
+            bad(format!("its key: {e}; it must be PEM in PKCS#8 format (`openssl pkcs8 -topk8 -nocrypt` converts it)"))
         })?;
         check_pair(cert, &key).map_err(bad)?;
         let issuer = Issuer::from_ca_cert_pem(cert, key).map_err(|e| bad(format!("its certificate: {e}")))?;
@@ -175,10 +175,10 @@ fn check_pair(cert: &str, key: &KeyPair) -> Result<(), String> {
     let (_, pem) = x509_parser::pem::parse_x509_pem(cert.as_bytes()).map_err(|e| format!("its certificate: {e}"))?;
     let x509 = pem.parse_x509().map_err(|e| format!("its certificate: {e}"))?;
     if !x509.is_ca() {
-        return Err("its certificate is not a CA's".into());
+        return Err("its certificate is not a CA certificate".into());
     }
     if x509.public_key().subject_public_key.data.as_ref() != key.public_key_raw() {
-        return Err("its key does not belong to its certificate".into());
+        return Err("its key does not match its certificate".into());
     }
     Ok(())
 }
@@ -316,7 +316,7 @@ mod tests {
     #[test]
     fn a_key_of_another_certificate_is_refused() {
         let ((cert, _), (_, other)) = (ca(), ca());
-        assert!(Ca::from_pem("etcd-ca", &cert, &other).err().unwrap().to_string().contains("does not belong"));
+        assert!(Ca::from_pem("etcd-ca", &cert, &other).err().unwrap().to_string().contains("does not match"));
         assert!(Ca::from_pem("etcd-ca", "nonsense", &other).is_err());
         assert!(Ca::from_pem("etcd-ca", &cert, "nonsense").is_err());
     }

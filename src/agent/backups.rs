@@ -102,7 +102,7 @@ impl Work {
         match outcome {
             Ok(taken) => BackupReport { name, id, taken: Some(taken), reason: String::new(), message: String::new() },
             Err((reason, message)) => {
-                tracing::warn!(backup = %name, run = %id, reason, message, "no backup was taken");
+                tracing::warn!(backup = %name, run = %id, reason, message, "backup failed");
                 BackupReport { name, id, taken: None, reason, message }
             }
         }

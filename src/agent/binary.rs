@@ -22,7 +22,7 @@ impl Binary {
     pub(crate) fn own(&self) -> Option<&str> {
         let read = || {
             sha256(&self.path)
-                .inspect_err(|error| tracing::error!(path = %self.path.display(), %error, "the agent's own binary cannot be read: no keeper will be handed over"))
+                .inspect_err(|error| tracing::error!(path = %self.path.display(), %error, "cannot read the agent's own binary; the keeper will not be upgraded"))
                 .ok()
         };
         self.own.get_or_init(read).as_deref()

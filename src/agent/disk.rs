@@ -1,4 +1,4 @@
-//! Is the data directory on the disk it was on? (F34, traps: a hostPath of type DirectoryOrCreate, and containerd itself, make an empty
+//! Is the data directory on the disk it was on? (A hostPath of type DirectoryOrCreate, and containerd itself, make an empty
 //! directory when a disk is late; etcd on it would look like a member that lost its data.)
 //!
 //! Two witnesses: a marker file *on* the disk with a random word, and that word with the file system's `f_fsid` in the agent's notes
@@ -36,7 +36,7 @@ pub(crate) fn prepare(paths: &Paths) -> Result<String, Problem> {
             if foreign {
                 return Err(Problem::new(
                     Reason::DataDirNotOurs,
-                    format!("{} is not empty and was not made by this operator; move what is in it away", paths.data.display()),
+                    format!("{} is not empty and was not created by this operator; move its contents away", paths.data.display()),
                 ));
             }
             // A marker without a record: the notes' disk was replaced, the data's was not. Keep the word that is there.
@@ -49,7 +49,8 @@ pub(crate) fn prepare(paths: &Paths) -> Result<String, Problem> {
             return Err(Problem::new(
                 Reason::DiskMissing,
                 format!(
-                    "{} is on file system {current}, its data is on {} and the marker is not there: mount that disk; if it is lost for good, see the runbook (DiskMissing; the record is {})",
+                    "{} is on file system {current} and has no marker file, but its data is on {}; mount that disk; if it is \
+                     permanently lost, see DiskMissing in docs/runbooks/reasons.md (the record is {})",
                     paths.data.display(),
                     record.file_system,
                     record_file.display()

@@ -63,7 +63,7 @@ pub(crate) fn look(args: &AgentArgs, member: &EtcdMember) -> Result<Option<Seen>
     // Its EtcdBackup may be gone, and nobody wait for it.
     let unpacked = std::fs::metadata(paths.drill_snapshot(&order.id)).and_then(|snapshot| snapshot.modified());
     if unpacked.is_ok_and(|at| at.elapsed().is_ok_and(|since| since > LIMIT)) {
-        let late = Drilled { id: order.id.clone(), outcome: Err(format!("it was not over after {} min", LIMIT.as_secs() / 60)) };
+        let late = Drilled { id: order.id.clone(), outcome: Err(format!("timed out after {} min", LIMIT.as_secs() / 60)) };
         files::write_json(&paths.drilled(), &late, files::SECRET)?;
         return look(args, member);
     }
@@ -78,7 +78,7 @@ pub(crate) fn look(args: &AgentArgs, member: &EtcdMember) -> Result<Option<Seen>
     let flags = ["drill", "--dir", &dir, "--etcd", ETCD, "--id", &order.id, "--ip", &ip.to_string()];
     let text = beside(args, cluster, &name(cluster), &seat.pod.image, "drill/keeper", &flags)?;
     if files::write_if_changed(&manifest, text.as_bytes(), files::SECRET)? {
-        tracing::info!(%cluster, id = order.id, "a backup is restored for a try");
+        tracing::info!(%cluster, id = order.id, "starting a restore test");
     }
     Ok(Some(Seen::Restoring))
 }

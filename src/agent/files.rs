@@ -77,7 +77,7 @@ pub(crate) fn read_json<T: serde::de::DeserializeOwned>(path: &Path) -> Result<O
     Ok(read(path)?.and_then(|content| match serde_json::from_slice(&content) {
         Ok(value) => Some(value),
         Err(error) => {
-            tracing::warn!(path = %path.display(), %error, "file cannot be parsed, treated as missing");
+            tracing::warn!(path = %path.display(), %error, "cannot parse the file; treating it as missing");
             None
         }
     }))
@@ -109,7 +109,7 @@ pub(crate) fn make_dir(path: &Path, mode: u32) -> Result<(), Problem> {
         }
         Ok(())
     };
-    step().map_err(|error| Problem::file("make directory", path, &error))
+    step().map_err(|error| Problem::file("create directory", path, &error))
 }
 
 /// Moves a file to another directory, over mounts if need be (two bind mounts of one file system refuse a rename): the copy is

@@ -61,7 +61,7 @@ impl Host for Linux {
             match clock::within(REACH, tokio::net::TcpStream::connect(address)).await {
                 Some(Ok(_)) => Ok(()),
                 Some(Err(error)) => Err(format!("cannot be reached: {error}")),
-                None => Err(format!("did not answer within {} s", REACH.as_secs())),
+                None => Err(format!("did not respond within {} s", REACH.as_secs())),
             }
         })
     }

@@ -77,8 +77,8 @@ pub async fn run(args: AgentArgs) -> Result<(), AgentError> {
     tracing::info!(node = %args.node_name, namespace = %args.namespace, servers = ?servers.urls(), "agent started");
     tokio::select! {
         () = serve(args, servers, Arc::new(host::Linux)) => {}
-        _ = terminate.recv() => tracing::info!("SIGTERM: the agent ends, etcd goes on"),
-        _ = interrupt.recv() => tracing::info!("SIGINT: the agent ends, etcd goes on"),
+        _ = terminate.recv() => tracing::info!("received SIGTERM; the agent exits and etcd keeps running"),
+        _ = interrupt.recv() => tracing::info!("received SIGINT; the agent exits and etcd keeps running"),
     }
     Ok(())
 }
@@ -97,10 +97,10 @@ pub async fn serve(args: AgentArgs, servers: ApiServers, host: Arc<dyn host::Hos
 fn check(args: &AgentArgs) -> Result<(), AgentError> {
     let bad = |flag, why: &str| Err(AgentError::Argument { flag, why: why.to_owned() });
     if args.node_name.is_empty() {
-        return bad("--node-name", "must be set, in a pod from spec.nodeName (NODE_NAME)");
+        return bad("--node-name", "must be set; in a pod, from spec.nodeName (NODE_NAME)");
     }
     if args.namespace.is_empty() {
-        return bad("--namespace", "must be set, in a pod from metadata.namespace");
+        return bad("--namespace", "must be set; in a pod, from metadata.namespace");
     }
     for (flag, path) in
         [("--static-pod-path", &args.static_pod_path), ("--operator-root", &args.operator_root), ("--data-root", &args.data_root)]
@@ -110,7 +110,7 @@ fn check(args: &AgentArgs) -> Result<(), AgentError> {
         }
     }
     if args.allowed_image_prefixes.is_empty() {
-        tracing::warn!("no image is allowed: every member will be refused; set --allowed-image");
+        tracing::warn!("no image is allowed, so every member will be rejected; set --allowed-image");
     }
     Ok(())
 }

@@ -1,8 +1,8 @@
-//! The static pod: constant for the member's life (design D2). What changes during that life is in the order file.
+//! The static pod: constant for the member's life. What changes during that life is in the order file.
 //!
-//! It is rewritten only when one of [`Inputs`] changes, never because a newer agent would render it otherwise: rewriting it restarts etcd
-//! (traps, "Kubernetes objects"). So the agent keeps a copy of what it wrote, with a digest of the inputs in an annotation, and puts that
-//! copy back when somebody edits or removes the file (F31).
+//! It is rewritten only when one of [`Inputs`] changes, never because a newer agent would render it otherwise: rewriting it restarts etcd.
+//! So the agent keeps a copy of what it wrote, with a digest of the inputs in an annotation, and puts that
+//! copy back when somebody edits or removes the file.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -155,7 +155,8 @@ pub(crate) fn apply(
     if seat.roll_out.is_none() {
         return Err(Problem::new(
             Reason::NotRolledOut,
-            "spec.seat's image, resources, labels or annotations differ from those of the pod that runs, which keeps its own: they need the controller's order (spec.seat.rollOut)",
+            "the image, resources, labels or annotations in spec.seat differ from those of the running pod; they are applied \
+             once the controller requests a rollout (spec.seat.rollOut)",
         ));
     }
     Ok(wrote)
@@ -251,7 +252,8 @@ pub(crate) fn is_ours(args: &AgentArgs, cluster: &str) -> Result<(), Problem> {
         return Err(Problem::new(
             Reason::NodeFiles,
             format!(
-                "{} starts a member whose files are in {}, not in {}: it is of an EtcdCluster of another namespace, or of another ETCD_OPERATOR_ROOT, and is left alone; put that back as it was",
+                "{} starts a member whose files are in {}, not in {}: it belongs to an EtcdCluster in another namespace, or to \
+                 another ETCD_OPERATOR_ROOT, and is left untouched; restore the previous namespace or setting",
                 path.display(),
                 dir.display(),
                 own.display()
@@ -263,7 +265,10 @@ pub(crate) fn is_ours(args: &AgentArgs, cluster: &str) -> Result<(), Problem> {
     }
     Err(Problem::new(
         Reason::NodeFiles,
-        format!("{} is no manifest of this operator's, and is left alone: use another name for the EtcdCluster", path.display()),
+        format!(
+            "{} was not written by this operator and is left untouched; use another name for the EtcdCluster",
+            path.display()
+        ),
     ))
 }
 
@@ -547,7 +552,7 @@ mod tests {
         for args in [moved, other_root] {
             for replace in [Replace::No, Replace::Idle, Replace::Yes] {
                 let problem = apply(&args, "kube-etcd", &seat, None, replace).unwrap_err();
-                assert!(problem.message.contains("is left alone"), "{problem:?}");
+                assert!(problem.message.contains("is left untouched"), "{problem:?}");
             }
             assert!(remove(&args, "kube-etcd").is_err());
         }

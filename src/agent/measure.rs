@@ -11,7 +11,7 @@ pub(crate) fn data(dir: &Path, member: &str) -> Option<DataSize> {
     let bytes = match size(dir) {
         Ok(bytes) => bytes,
         Err(error) => {
-            tracing::warn!(dir = %dir.display(), %error, "the member's data cannot be measured");
+            tracing::warn!(dir = %dir.display(), %error, "cannot measure the member's data");
             return None;
         }
     };

@@ -9,7 +9,7 @@ use etcd_operator_keeper::contract::Paths;
 pub struct AgentArgs {
     /// The node this agent runs on (`NODE_NAME`).
     pub node_name: String,
-    /// The operator's own namespace: EtcdMembers elsewhere are not looked at (design D11).
+    /// The operator's own namespace: EtcdMembers elsewhere are not looked at.
     pub namespace: String,
     /// URLs of the API servers, by IP; empty = in-cluster default.
     pub api_servers: Vec<String>,

@@ -1,4 +1,4 @@
-//! Keys are made on the node and never leave it (design D5): the CSR goes out in the status, the certificate comes in with the spec.
+//! Keys are made on the node and never leave it: the CSR goes out in the status, the certificate comes in with the spec.
 //! What the certificate may be used for is the controller's business; the CSR only proves that we have the key.
 
 use std::path::Path;
@@ -44,7 +44,7 @@ fn request(pki: &Path, kind: &str, node: &str) -> Result<String, Problem> {
     let unusable = |what: &str, error: &dyn std::fmt::Display| {
         Problem::new(
             Reason::KeysUnusable,
-            format!("{what} of {kind} in {}: {error}; move the {kind}.* files away to have new ones made", pki.display()),
+            format!("{what} of {kind} in {}: {error}; move the {kind}.* files away to have new ones generated", pki.display()),
         )
     };
     let key_file = pki.join(format!("{kind}.key"));
@@ -99,7 +99,8 @@ pub(crate) fn install(pki: &Path, certificates: &Certificates, etcd_runs: bool) 
     if etcd_runs && trusted.as_ref().is_some_and(|trusted| trusted.key != ca.key) {
         return Err(Problem::new(
             Reason::CertificateMismatch,
-            "spec.certificates.ca is another CA than the one that the etcd here runs with: it would be cut off from its peers, and keeps what it has",
+            "spec.certificates.ca differs from the CA that etcd on this node uses; it was not installed, because that would cut \
+             the member off from its peers",
         ));
     }
     for (kind, pem) in all {
@@ -124,7 +125,7 @@ pub(crate) fn install(pki: &Path, certificates: &Certificates, etcd_runs: bool) 
 /// without an address that the node has by now.
 fn has_newer(pki: &Path, kind: &str, pem: &str) -> bool {
     let there = files::read(&pki.join(format!("{kind}.crt"))).ok().flatten().unwrap_or_default();
-    let there = parse(&pki.join(format!("{kind} that is there")), kind, &String::from_utf8_lossy(&there));
+    let there = parse(&pki.join(format!("{kind} (installed)")), kind, &String::from_utf8_lossy(&there));
     let (Ok(there), Ok(offered)) = (there, parse(pki, kind, pem)) else { return false };
     let is_valid = there.begins <= now_s() && now_s() < there.ends;
     let is_later = there.begins > offered.begins && there.ends > offered.ends;
@@ -137,7 +138,7 @@ fn has_newer(pki: &Path, kind: &str, pem: &str) -> bool {
 pub(crate) fn end(pki: &Path) -> Option<i64> {
     let of = |kind: &str| {
         let text = files::read(&pki.join(format!("{kind}.crt"))).ok().flatten()?;
-        parse(&pki.join(format!("{kind} that is there")), kind, &String::from_utf8_lossy(&text)).ok().map(|found| found.ends)
+        parse(&pki.join(format!("{kind} (installed)")), kind, &String::from_utf8_lossy(&text)).ok().map(|found| found.ends)
     };
     ["ca", "peer", "server", "client"].into_iter().filter_map(of).min()
 }
@@ -156,7 +157,8 @@ fn belongs(pki: &Path, kind: &str, pem: &str) -> Result<(), Problem> {
         return Err(Problem::new(
             Reason::CertificateMismatch,
             format!(
-                "spec.certificates.{kind} is not valid yet by this node's clock, by {} s; set up time synchronisation (chrony) here and for the controller",
+                "spec.certificates.{kind} is not valid yet by this node's clock, for another {} s; set up time synchronisation \
+                 (chrony) on this node and on the controller's",
                 found.begins - now_s()
             ),
         ));
@@ -167,7 +169,8 @@ fn belongs(pki: &Path, kind: &str, pem: &str) -> Result<(), Problem> {
     Err(Problem::new(
         Reason::CertificateMismatch,
         format!(
-            "spec.certificates.{kind} is not for the key on this node; the controller signs anew from status.csr, wait for it"
+            "spec.certificates.{kind} does not match the key on this node; waiting for the controller to sign a new certificate \
+             from status.csr"
         ),
     ))
 }
@@ -195,8 +198,9 @@ fn parse(pki: &Path, kind: &str, pem: &str) -> Result<Found, Problem> {
 }
 
 fn parsed(kind: &str, pem: &str) -> Result<Found, Problem> {
-    let wrong =
-        |error: String| Problem::new(Reason::CertificateMismatch, format!("spec.certificates.{kind} is no certificate: {error}"));
+    let wrong = |error: String| {
+        Problem::new(Reason::CertificateMismatch, format!("spec.certificates.{kind} is not a valid certificate: {error}"))
+    };
     let first = Pem::iter_from_buffer(pem.as_bytes())
         .next()
         .ok_or_else(|| wrong("no PEM block".into()))?
@@ -358,7 +362,7 @@ pub(crate) mod tests {
         // While etcd runs it is not cut off from its peers.
         let another = super::tests::ca();
         let mut others = Certificates { ca: another.pem(), peer: None, server: None, client: sign(&ours.client, &another) };
-        assert!(install(dir.path(), &others, true).unwrap_err().message.contains("another CA"));
+        assert!(install(dir.path(), &others, true).unwrap_err().message.contains("differs from the CA"));
         assert_eq!(std::fs::read_to_string(dir.path().join("ca.crt")).unwrap(), ca.pem());
         others.ca = ca.pem();
         others.client = sign(&ours.client, &ca);

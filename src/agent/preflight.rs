@@ -60,7 +60,7 @@ pub(crate) async fn run(
     });
     let mut checks = local
         .await
-        .unwrap_or_else(|error| vec![check("Node", Err(format!("the checks ended early: {error}; see the agent's log")))]);
+        .unwrap_or_else(|error| vec![check("Node", Err(format!("the checks were interrupted: {error}; see the agent's log")))]);
     checks.extend(reach);
     PreflightStatus { id: spec.id, checks }
 }
@@ -84,9 +84,11 @@ fn ports(sockets: Result<Vec<Socket>, Problem>, ports: &[String]) -> Vec<Check> 
                 "Port",
                 match taken {
                     None => Ok(format!("{port} is free")),
-                    Some(socket) => {
-                        Err(format!("{port} is taken: a process of UID {} listens on {}; stop it, unless it is the etcd that serves this cluster", socket.uid, socket.local))
-                    }
+                    Some(socket) => Err(format!(
+                        "{port} is in use: a process of UID {} listens on {}; stop it, unless it is the etcd that serves \
+                             this cluster",
+                        socket.uid, socket.local
+                    )),
                 },
             )
         })
@@ -101,7 +103,9 @@ fn image(args: &AgentArgs, image: &str) -> Check {
 async fn reach(agent: &Agent, address: &str) -> Check {
     let outcome = match agent.host.reach(address).await {
         Ok(()) => Ok(format!("{address} accepts connections")),
-        Err(why) => Err(format!("{address} {why}; check that it listens on that address, and firewalls and routes")),
+        Err(why) => {
+            Err(format!("{address} {why}; check that the process listens on that address, and check firewalls and routes"))
+        }
     };
     check("Reach", outcome)
 }
@@ -143,7 +147,7 @@ fn judge(times: &[Duration]) -> Result<String, String> {
     if slow > FSYNC_SLOW {
         Err(format!("{slow} of {} fsyncs took more than {} ms: etcd needs a faster disk", times.len(), FSYNC_LIMIT.as_millis()))
     } else if slowest > FSYNC_ADVICE {
-        Ok(format!("{said}; etcd advises at most {} ms", FSYNC_ADVICE.as_millis()))
+        Ok(format!("{said}; etcd recommends at most {} ms", FSYNC_ADVICE.as_millis()))
     } else {
         Ok(said)
     }
@@ -154,7 +158,11 @@ fn free(args: &AgentArgs, wanted: Option<i64>) -> Check {
     let root = args.reach(&args.data_root);
     let outcome = files::free_bytes(&root).map_err(|problem| problem.message).and_then(|bytes| {
         let text = format!("{} MiB are free for {}", bytes >> 20, root.display());
-        if bytes >= needed { Ok(text) } else { Err(format!("{text}, at least {} MiB are needed: make room", needed >> 20)) }
+        if bytes >= needed {
+            Ok(text)
+        } else {
+            Err(format!("{text}, but at least {} MiB are needed; free disk space", needed >> 20))
+        }
     });
     check("Space", outcome)
 }
@@ -166,10 +174,11 @@ fn api_servers(args: &AgentArgs, seats: &[String]) -> Check {
         seats.iter().filter(|seat| lists.iter().any(|list| !list.contains(seat))).map(String::as_str).collect();
     missing.sort_unstable();
     let message = match (lists.len(), missing.as_slice()) {
-        (0, _) => "no API server runs here".to_owned(),
-        (_, []) => "the API server lists all seats in --etcd-servers".to_owned(),
+        (0, _) => "no API server runs on this node".to_owned(),
+        (_, []) => "the API server lists all potential members in --etcd-servers".to_owned(),
         (_, missing) => format!(
-            "WARNING: the API server here does not list {} in --etcd-servers: if members are made there, the pivot holds before it removes boot (ApiServerOnBootMember)",
+            "WARNING: the API server on this node does not list {} in --etcd-servers; if members are placed there, the pivot is \
+             blocked before it removes boot etcd (ApiServerOnBootMember)",
             missing.join(", ")
         ),
     };
@@ -186,7 +195,10 @@ fn static_pods(args: &AgentArgs) -> Check {
             .map(|()| format!("{} is writable", dir.display()))
             .map_err(|error| format!("{} is not writable: {error}; check the DaemonSet's mount, and SELinux", dir.display()))
     } else {
-        Err(format!("{} is no directory: set the kubelet's staticPodPath, or the agent's --static-pod-path to it", dir.display()))
+        Err(format!(
+            "{} is not a directory; set the kubelet's staticPodPath, or set the agent's --static-pod-path to it",
+            dir.display()
+        ))
     };
     check("StaticPodPath", outcome)
 }
@@ -234,7 +246,7 @@ mod tests {
         let times =
             |slow: usize| [vec![Duration::from_millis(3); FSYNC_WRITES - slow], vec![Duration::from_millis(333); slow]].concat();
         assert_eq!(judge(&times(0)).unwrap(), "the slowest of 20 fsyncs took 3 ms");
-        assert_eq!(judge(&times(2)).unwrap(), "the slowest of 20 fsyncs took 333 ms; etcd advises at most 10 ms");
+        assert_eq!(judge(&times(2)).unwrap(), "the slowest of 20 fsyncs took 333 ms; etcd recommends at most 10 ms");
         assert_eq!(judge(&times(3)).unwrap_err(), "3 of 20 fsyncs took more than 250 ms: etcd needs a faster disk");
     }
 

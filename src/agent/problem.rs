@@ -1,4 +1,4 @@
-//! Why the agent could not carry out a spec: a closed list of words for `status.problem`, each with a section in the runbook.
+//! Why the agent could not carry out a spec: a closed list of words for `status.problem`, each described in `docs/runbooks/reasons.md`.
 
 use std::fmt;
 use std::path::Path;
@@ -77,7 +77,7 @@ impl Problem {
             std::io::ErrorKind::PermissionDenied => {
                 "; on SELinux hosts the agent must be allowed to write there (container type spc_t)"
             }
-            std::io::ErrorKind::StorageFull => "; make room on that file system",
+            std::io::ErrorKind::StorageFull => "; free space on that file system",
             std::io::ErrorKind::ReadOnlyFilesystem => "; the file system is read-only: check the disk and the DaemonSet's mounts",
             _ => "",
         };

@@ -33,7 +33,7 @@ pub(crate) fn apply(args: &AgentArgs, cluster: &str, image: Option<&str>) -> Res
         files::remove(&proof)?;
     }
     if files::write_if_changed(&manifest, text.as_bytes(), files::SECRET)? {
-        tracing::info!(cluster, image, "an image is to be proven");
+        tracing::info!(cluster, image, "starting an image check");
     }
     Ok(())
 }
@@ -76,7 +76,7 @@ pub(crate) async fn reads_log(version: String, data_dir: PathBuf) -> Result<bool
     }
     let look = move || wal::has_v2_requests(&log);
     let seen = tokio::task::spawn_blocking(look).await.map_err(|error| error.to_string())?;
-    seen.map(|has| !has).map_err(|error| format!("looking through the log: {error}"))
+    seen.map(|has| !has).map_err(|error| format!("reading the write-ahead log: {error}"))
 }
 
 /// Name of a member's newest snapshot of its own: what is before it in the log is not read any more.

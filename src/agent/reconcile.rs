@@ -115,7 +115,8 @@ impl Memory {
         if let Some(path) =
             [&args.static_pod_path, &args.data_root, &args.operator_root].into_iter().find(|path| is_deleted(path))
         {
-            tracing::error!(path = %path.display(), "the directory was deleted or made anew, and this container has the old one: ending, for a container that has the new one");
+            tracing::error!(path = %path.display(), "the directory was deleted or re-created, and this container still mounts the old one; exiting so that the \
+                 kubelet mounts the new one");
             std::process::exit(1);
         }
         let before = member.status.clone().unwrap_or_default();
@@ -137,7 +138,8 @@ impl Memory {
         let mut seen = tokio::task::spawn_blocking(move || on_disk(&agent, &subject, &pki, look, asked.as_ref()))
             .await
             .unwrap_or_else(|error| {
-                let problem = Problem::new(Reason::NodeFiles, format!("the pass ended early: {error}; see the agent's log"));
+                let problem =
+                    Problem::new(Reason::NodeFiles, format!("the reconcile was interrupted: {error}; see the agent's log"));
                 Seen { problems: vec![problem], ..Seen::default() }
             });
 

@@ -68,14 +68,14 @@ pub(crate) fn look(args: &AgentArgs, member: &EtcdMember) -> Result<Option<Seen>
         return Ok(Some(Seen::Report(report(order, step, &recovery.message))));
     }
     if state.consumed.contains(&order.id) {
-        return Ok(Some(Seen::Report(report(order, RestoreStep::Failed, "it was carried out on this node before"))));
+        return Ok(Some(Seen::Report(report(order, RestoreStep::Failed, "this restore was already performed on this node"))));
     }
     // As the store says that was restored from a backup which was taken while this one was under way: nobody wants it any more.
     if u64::try_from(spec.lineage).unwrap_or(0) < known_lineage(&state, &Source::Snapshot) {
         return Ok(Some(Seen::Report(report(
             order,
             RestoreStep::Failed,
-            "it was ordered before the cluster was recovered: make another EtcdRestore if it is still wanted",
+            "the restore was requested before the cluster was recovered; create another EtcdRestore to retry",
         ))));
     }
     if !paths.snapshot_to_recover(&order.id).is_file() {
@@ -121,7 +121,7 @@ fn begin(paths: &Paths, order: &RestoreOrder, state: &State) -> Result<(), Probl
             return Err(Problem::new(
                 Reason::NodeFiles,
                 format!(
-                    "the restore waits for a recovery that was ordered on this node: see {} and `recover status`",
+                    "the restore is waiting for a recovery that was requested on this node; see {} and `recover status`",
                     file.display()
                 ),
             ));
@@ -139,7 +139,7 @@ fn begin(paths: &Paths, order: &RestoreOrder, state: &State) -> Result<(), Probl
         boot_id: boot_id(),
         ordered_ms: clock::now_ms(),
     };
-    tracing::warn!(restore = order.id, "the keeper is told to put a backup into the place of the cluster's data");
+    tracing::warn!(restore = order.id, "asking the keeper to replace the cluster's data with a backup");
     files::write_json(&file, &recovery, files::SECRET)
 }
 
@@ -195,7 +195,8 @@ pub fn starts_with(etcd: &str, db: &Path) -> Result<(), String> {
     let runs = EtcdVersion::of_state(etcd).map(|version| (version.major, version.minor));
     match of.zip(runs) {
         Some((of, runs)) if of > runs => Err(format!(
-            "the backup is of etcd {}.{}, and the members run {etcd}, which does not start on that: set spec.version of the EtcdCluster to {}.{}.x first, or take an older backup",
+            "the backup is from etcd {}.{}, but the members run {etcd}, which cannot start on it; set spec.version of the \
+             EtcdCluster to {}.{}.x first, or use an older backup",
             of.0, of.1, of.0, of.1
         )),
         _ => Ok(()),
@@ -217,12 +218,16 @@ pub fn has_cluster(db: &Path, namespace: &str, cluster: &str, uid: Option<&str>)
             let stored = object.pointer("/metadata/uid").and_then(serde_json::Value::as_str);
             match stored.zip(uid.filter(|uid| !uid.is_empty())) {
                 Some((stored, uid)) if stored != uid => Err(format!(
-                    "the backup's EtcdCluster {cluster} has the UID {stored}, and the one here {uid}: it is of another Kubernetes cluster, or of before this one was posted anew. If it is the right one all the same, make another EtcdRestore with the annotation {OVERRULE}={ANOTHER_CLUSTER}"
+                    "EtcdCluster {cluster} has the UID {stored} in the backup, but {uid} in this cluster: the backup is from \
+                     another Kubernetes cluster, or predates the re-creation of the EtcdCluster. To restore it anyway, create \
+                     another EtcdRestore with the annotation {OVERRULE}={ANOTHER_CLUSTER}"
                 )),
                 _ => Ok(()),
             }
         }
-        Ok(None) => Err(format!("the backup is not of this cluster's API, or of before the pivot: there is no {key} in it")),
+        Ok(None) => {
+            Err(format!("the backup is not from this cluster's datastore, or predates the pivot: it does not contain {key}"))
+        }
         Err(why) => Err(format!("the backup's database {why}")),
     }
 }
@@ -233,7 +238,8 @@ fn has_place(bytes: u64, member: &EtcdMember, paths: &Paths) -> Result<(), Strin
     let quota = seat::quota(&order.and_then(|order| order.settings.clone()).unwrap_or_default());
     if bytes >= quota {
         return Err(format!(
-            "the backup's database has {bytes} bytes, and etcd would refuse every write at {quota}: raise spec.etcd.quotaBackendBytes of the EtcdCluster first"
+            "the backup's database has {bytes} bytes, and etcd would reject all writes at {quota}; raise \
+             spec.etcd.quotaBackendBytes of the EtcdCluster first"
         ));
     }
     order.map_or(Ok(()), |order| disk::fits_archive(paths, &order.member_name, ARCHIVE_LIMIT)).map_err(|error| error.to_string())
@@ -247,7 +253,7 @@ fn reachable(args: &AgentArgs, cluster: &str, path: &str) -> Result<PathBuf, Str
     let of = inside.and_then(|inside| inside.iter().next()?.to_str());
     let found = of.and_then(|of| Some(args.paths(of).backups().join(path.strip_prefix(args.node_paths(of).backups()).ok()?)));
     found.ok_or_else(|| {
-        format!("{} is not below {}: copy the backup there, with its manifest", path.display(), own.backups().display())
+        format!("{} is not under {}; copy the backup there, with its manifest", path.display(), own.backups().display())
     })
 }
 
@@ -270,7 +276,7 @@ pub(crate) fn packed(args: &AgentArgs, cluster: &str, path: &str, remote: Option
     }
     let from = reachable(args, cluster, path)?;
     let manifest =
-        manifest_beside(&from)?.ok_or_else(|| format!("{} has no manifest beside it: it is no backup", from.display()))?;
+        manifest_beside(&from)?.ok_or_else(|| format!("{} is not a backup: there is no manifest next to it", from.display()))?;
     Ok(Packed { db_bytes: manifest.db_bytes, at: At::Disk(from) })
 }
 
@@ -290,7 +296,7 @@ impl Packed {
                 loop {
                     tries -= 1;
                     match fetched(remote, to, &room).await {
-                        Err(why) if tries > 0 => tracing::warn!(why, "a backup was not fetched, it is tried again"),
+                        Err(why) if tries > 0 => tracing::warn!(why, "failed to download the backup; retrying"),
                         done => return done,
                     }
                     clock::sleep(PAUSE).await;
@@ -374,6 +380,6 @@ mod tests {
         std::fs::create_dir_all(&own).unwrap();
         std::fs::write(own.join("db"), "x").unwrap();
         let why = has_place(1, &member, &paths).unwrap_err();
-        assert!(why.contains("Remove there what nobody needs"), "{why}");
+        assert!(why.contains("Delete archived data that is no longer needed"), "{why}");
     }
 }

@@ -1,4 +1,4 @@
-//! Who is connected to whom, from `/proc/net/tcp` and `tcp6` (design D7.3). The parser is pure; the agent runs in the node's network
+//! Who is connected to whom, from `/proc/net/tcp` and `tcp6` (see `docs/design/pivot.md`). The parser is pure; the agent runs in the node's network
 //! namespace, so that its own `/proc/net` is the node's.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -37,10 +37,10 @@ pub(crate) async fn write(
                     pause = PAUSE.0;
                 }
                 Err(kube::Error::Api(error)) if error.code == 404 => {
-                    tracing::debug!(member = %seen.name_any(), "EtcdMember is gone, no status written");
+                    tracing::debug!(member = %seen.name_any(), "the EtcdMember is gone; not writing its status");
                 }
                 Err(error) => {
-                    tracing::warn!(%error, member = %seen.name_any(), "status could not be written, it is tried again");
+                    tracing::warn!(%error, member = %seen.name_any(), "failed to write the status; retrying");
                     retry = Some(pause);
                     pause = (pause * 2).min(PAUSE.1);
                 }
@@ -71,7 +71,7 @@ fn differs(wish: &EtcdMemberStatus, seen: &EtcdMember, last: Option<&(EtcdMember
         return false;
     }
     // A server that keeps less than it was sent: writing the same again and again would not help. (One with an older CRD refuses fields that it does
-    // not know, and the status stays what it was: README, "Upgrade and roll back".)
+    // not know, and the status stays what it was: see `docs/upgrades.md`.)
     !last.is_some_and(|(sent, answer)| sent == wish && answer.uid() == newest.uid() && answer.status == newest.status)
 }
 

@@ -96,7 +96,7 @@ pub(crate) async fn watch(agent: Arc<Agent>) {
             if let Some(name) = name.to_str()
                 && let Err(problem) = look(&agent, name, all.entry(name.to_owned()).or_default()).await
             {
-                tracing::warn!(%problem, cluster = name, "the pod that was forced through cannot be looked after");
+                tracing::warn!(%problem, cluster = name, "cannot monitor the forced rollout");
             }
         }
     }
@@ -138,7 +138,7 @@ async fn look(agent: &Agent, cluster: &str, seen: &mut Option<Seen>) -> Result<(
         tracing::error!(
             cluster,
             order = trial.id,
-            "no etcd stays up with the pod that was forced through: the one before is put back"
+            "etcd does not stay up after the forced rollout; rolling back to the previous pod"
         );
         trial.step = Step::TakingBack;
         files::write_json(&place, &trial, files::SECRET)?;

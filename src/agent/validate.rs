@@ -1,4 +1,4 @@
-//! The allow-list (F32): what the agent carries out at all. The API's own validation may be off, old or gone round by whoever can write
+//! The allow-list: what the agent carries out at all. The API's own validation may be off, old or gone round by whoever can write
 //! EtcdMembers, and each field ends in a path, an argument or a manifest that root acts on. So everything is checked here once more,
 //! before anything is written to the node.
 
@@ -46,18 +46,18 @@ pub fn validate(member: &EtcdMember) -> Result<(), Problem> {
     }
     match (spec.role, &spec.seat, &spec.boot) {
         (Role::Member, Some(seat), None) => check_seat(seat, &spec.node_name, spec.generation)?,
-        (Role::Member, None, _) => return Err(bad("spec.seat", "is needed with role Member")),
+        (Role::Member, None, _) => return Err(bad("spec.seat", "is required with role Member")),
         (Role::Boot, None, Some(boot)) => check_boot(boot)?,
-        (Role::Boot, _, None) => return Err(bad("spec.boot", "is needed with role Boot")),
+        (Role::Boot, _, None) => return Err(bad("spec.boot", "is required with role Boot")),
         (Role::Candidate, None, None) => {}
         (Role::Candidate, Some(seat), None) if seat.order.run == RunSpec::Stop => {
             check_seat(seat, &spec.node_name, spec.generation)?;
         }
         (Role::Candidate, Some(_), None) => {
-            return Err(bad("spec.seat.order.run", "must be Stop with role Candidate: the seat was given back"));
+            return Err(bad("spec.seat.order.run", "must be Stop with role Candidate, because the node no longer has a member"));
         }
-        (_, Some(_), _) => return Err(bad("spec.seat", "is only for roles Member and Candidate")),
-        (_, _, Some(_)) => return Err(bad("spec.boot", "is only for role Boot")),
+        (_, Some(_), _) => return Err(bad("spec.seat", "is allowed only with roles Member and Candidate")),
+        (_, _, Some(_)) => return Err(bad("spec.boot", "is allowed only with role Boot")),
     }
     addresses("spec.countClients", &spec.count_clients)?;
     addresses("spec.countOwn", &spec.count_own)?;
@@ -81,7 +81,7 @@ pub fn validate(member: &EtcdMember) -> Result<(), Problem> {
 
 fn check_remote(field: &str, remote: Option<&RemoteBackup>) -> Result<(), Problem> {
     match remote.filter(|remote| !remote.url.starts_with("https://") || remote.db_bytes < 0) {
-        Some(_) => Err(bad(field, "must be at an https:// URL, of a size that is not negative")),
+        Some(_) => Err(bad(field, "must have an https:// URL and a size that is not negative")),
         None => Ok(()),
     }
 }
@@ -105,10 +105,10 @@ fn check_backups(orders: &[BackupOrder]) -> Result<(), Problem> {
         lower_id(&format!("spec.backups[{place}].id"), &order.id)?;
         if order.max_age_seconds < 0 || order.timeout_seconds < 1 {
             let fields = format!("spec.backups[{place}].maxAgeSeconds, timeoutSeconds");
-            return Err(bad(&fields, "must not be negative, and the second at least 1"));
+            return Err(bad(&fields, "maxAgeSeconds must not be negative, and timeoutSeconds must be at least 1"));
         }
         if orders.iter().take(place).any(|other| other.name == order.name) {
-            return Err(bad(&format!("spec.backups[{place}].name"), "stands there twice"));
+            return Err(bad(&format!("spec.backups[{place}].name"), "is a duplicate"));
         }
     }
     Ok(())
@@ -121,7 +121,8 @@ fn check_backups(orders: &[BackupOrder]) -> Result<(), Problem> {
 pub fn validate_pod(pod: &Pod) -> Result<(), Problem> {
     if pod.template > Pod::TEMPLATE {
         let what = format!(
-            "is {}, and this agent makes pods up to {}: it is older than the controller; see to it that its DaemonSet rolls out",
+            "is {}, but this agent supports templates up to {}: it is older than the controller; make sure that its DaemonSet \
+             rolls out",
             pod.template,
             Pod::TEMPLATE
         );
@@ -187,7 +188,10 @@ fn check_order(order: &OrderSpec, node: &str, generation: i64) -> Result<(), Pro
             return Err(bad("spec.seat.order.settings", "must not be negative"));
         }
         if !extra_args::are_ours(extra_args) {
-            return Err(bad("spec.seat.order.settings.extraArgs", "must be what spec.etcd.extraArgs of an EtcdCluster may have"));
+            return Err(bad(
+                "spec.seat.order.settings.extraArgs",
+                "must contain only what spec.etcd.extraArgs of an EtcdCluster allows",
+            ));
         }
     }
     // It names a directory beside the archive and other members: exactly this one, nothing that merely looks like a name.
@@ -195,7 +199,7 @@ fn check_order(order: &OrderSpec, node: &str, generation: i64) -> Result<(), Pro
         return Err(bad("spec.seat.order.memberName", "must be <spec.nodeName>-<spec.generation>"));
     }
     if order.retire && (order.run != RunSpec::Stop || order.archive.is_none()) {
-        return Err(bad("spec.seat.order.retire", "goes with run: Stop and archive"));
+        return Err(bad("spec.seat.order.retire", "requires run: Stop and archive"));
     }
     // Whatever the controller believes.
     if order.retire && endpoint("", &order.client_url).is_ok_and(|address| address.port() == DATASTORE_PORT) {
@@ -234,10 +238,10 @@ fn check_boot(boot: &BootSpec) -> Result<(), Problem> {
         hex_id("spec.boot.drain.clusterID", &drain.cluster_id)?;
         endpoints("spec.boot.drain.ask", &drain.ask)?;
         if drain.ask.is_empty() {
-            return Err(bad("spec.boot.drain.ask", "must name a member besides boot: nobody else can confirm the removal"));
+            return Err(bad("spec.boot.drain.ask", "must name a member other than boot etcd, to confirm the removal"));
         }
         if drain.ask.contains(&boot.client_endpoint) {
-            return Err(bad("spec.boot.drain.ask", "must not name boot itself"));
+            return Err(bad("spec.boot.drain.ask", "must not name boot etcd itself"));
         }
     }
     Ok(())
@@ -264,7 +268,7 @@ fn check_certificates(certificates: &Certificates) -> Result<(), Problem> {
         let Some(pem) = pem else { continue };
         let clean = pem.bytes().all(|byte| byte == b'\n' || (b' '..=b'~').contains(&byte));
         if pem.len() > PEM || !clean || !pem.trim_start().starts_with("-----BEGIN CERTIFICATE-----") {
-            return Err(bad(&format!("spec.certificates.{field}"), "must be a certificate as PEM, at most 64 KiB"));
+            return Err(bad(&format!("spec.certificates.{field}"), "must be a PEM certificate of at most 64 KiB"));
         }
     }
     Ok(())
@@ -292,7 +296,7 @@ pub(crate) fn allow_image(field: &str, image: &str, allowed: &[String]) -> Resul
     Err(bad(
         field,
         &format!(
-            "{} is of no repository that this agent allows ({}); see the agent's flag --allowed-image",
+            "{} is not in a repository that this agent allows ({}); see the agent's flag --allowed-image",
             shown(image),
             allowed.join(", ")
         ),
@@ -335,13 +339,13 @@ fn label_key(field: &str, key: &str) -> Result<(), Problem> {
     label_word(field, word)?;
     let Some(prefix) = prefix else { return Ok(()) };
     if prefix.len() > 253 || !is_name(prefix) {
-        return Err(bad(field, &format!("{} is no valid key", shown(key))));
+        return Err(bad(field, &format!("{} is not a valid key", shown(key))));
     }
     let reserved = ["etcd.database.coreos.com", "app.kubernetes.io", "kubernetes.io"].contains(&prefix)
         || prefix.ends_with(".alpha.kubernetes.io")
         || prefix.ends_with(".beta.kubernetes.io");
     if reserved {
-        return Err(bad(field, &format!("keys below {prefix}/ are set by the operator and the kubelet only")));
+        return Err(bad(field, &format!("keys with the prefix {prefix}/ are reserved for the operator and the kubelet")));
     }
     Ok(())
 }
@@ -353,7 +357,7 @@ fn label_word(field: &str, word: &str) -> Result<(), Problem> {
     if word.len() <= NAME && word.bytes().all(inner) && ends(bytes.first().copied()) && ends(bytes.last().copied()) {
         return Ok(());
     }
-    Err(bad(field, &format!("{} is no valid word: letters, digits and -_. between them, at most {NAME}", shown(word))))
+    Err(bad(field, &format!("{} is not valid: use at most {NAME} letters and digits, with -_. between them", shown(word))))
 }
 
 fn resources(field: &str, quantities: &BTreeMap<String, String>) -> Result<(), Problem> {
@@ -368,7 +372,7 @@ fn resources(field: &str, quantities: &BTreeMap<String, String>) -> Result<(), P
             && digits.iter().all(|digits| !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit()))
             && ["", "m", "k", "M", "G", "T", "Ki", "Mi", "Gi", "Ti"].contains(&unit);
         if !good {
-            return Err(bad(field, &format!("{} of {resource} is no quantity such as 250m or 512Mi", shown(quantity))));
+            return Err(bad(field, &format!("{} of {resource} is not a quantity such as 250m or 512Mi", shown(quantity))));
         }
     }
     Ok(())
@@ -458,7 +462,10 @@ fn shown(value: &str) -> String {
 fn bad(field: &str, why: &str) -> Problem {
     Problem::new(
         Reason::InvalidSpec,
-        format!("{field}: {why}; nothing was written to the node, correct the EtcdMember (or the EtcdCluster it is made from)"),
+        format!(
+            "{field}: {why}; nothing was written to the node; correct the EtcdMember, or the EtcdCluster from which it is \
+             derived"
+        ),
     )
 }
 

@@ -34,7 +34,7 @@ fn ordinary_specs_pass() {
 #[test]
 fn a_pod_that_only_a_newer_agent_can_make_is_refused() {
     let why = refused(|m| seat(m).pod.template = Pod::TEMPLATE + 1);
-    assert!(why.starts_with("spec.seat.template") && why.contains("see to it that its DaemonSet rolls out"), "{why}");
+    assert!(why.starts_with("spec.seat.template") && why.contains("make sure that its DaemonSet rolls out"), "{why}");
 }
 
 #[test]
@@ -109,7 +109,7 @@ fn orders_of_backups_of_an_enemy_are_refused() {
     }
     let never = BackupOrder { timeout_seconds: 0, ..good.clone() };
     assert!(refused(|m| m.spec.backups = vec![never]).contains("timeoutSeconds"));
-    assert!(refused(|m| m.spec.backups = vec![good.clone(), good.clone()]).contains("twice"));
+    assert!(refused(|m| m.spec.backups = vec![good.clone(), good.clone()]).contains("is a duplicate"));
     assert!(refused(|m| m.spec.backups = (0..65).map(|n| order(&format!("b{n}"), "run")).collect()).contains("64"));
 }
 

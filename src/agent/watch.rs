@@ -63,10 +63,10 @@ pub(crate) async fn run(agent: Arc<Agent>, servers: ApiServers) {
                     pause = PAUSE.0;
                 }
                 Ok(Event::Apply(member)) => apply(&mut workers, &agent, &api, &contact, member),
-                // Nothing is torn down because an object went: it may have been a mistake, and comes back (F31).
+                // Nothing is torn down because an object went: it may have been a mistake, and comes back.
                 Ok(Event::Delete(member)) => drop(workers.remove(&member.name_any())),
                 Err(error) => {
-                    tracing::warn!(%error, server = %servers.current(), "lost the EtcdMembers; nothing on the node is changed until they are seen again");
+                    tracing::warn!(%error, server = %servers.current(), "the watch on EtcdMembers failed; nothing on the node is changed until it is re-established");
                     break;
                 }
             }
@@ -99,7 +99,7 @@ fn apply(
         worker.subject.send_replace(member);
         return;
     }
-    tracing::info!(member = %name, role = ?member.spec.role, "an EtcdMember of this node");
+    tracing::info!(member = %name, role = ?member.spec.role, "managing an EtcdMember of this node");
     let (subject, subjects) = watch::channel(member);
     let (wanted, wishes) = watch::channel(None);
     let tasks = [

@@ -138,10 +138,10 @@ impl Bucket {
         let field = self.provider.field();
         let (bucket, prefix) = self.path.split_once('/').unwrap_or((&self.path, ""));
         if bucket.is_empty() {
-            return Err(Error::Config(format!("{field}.path: {:?} names no bucket; write <bucket>/<prefix>", self.path)));
+            return Err(Error::Config(format!("{field}.path: {:?} names no bucket; use <bucket>/<prefix>", self.path)));
         }
         if !bucket.bytes().all(is_of_name) {
-            return Err(Error::Config(format!("{field}.path: {bucket:?} is no bucket's name; write <bucket>/<prefix>")));
+            return Err(Error::Config(format!("{field}.path: {bucket:?} is not a valid bucket name; use <bucket>/<prefix>")));
         }
         let prefix = Path::parse(prefix).map_err(|error| Error::Config(format!("{field}.path: {:?}: {error}", self.path)))?;
         Ok((bucket.to_owned(), prefix))
@@ -163,13 +163,15 @@ impl Bucket {
     pub async fn signed(&self, valid: Duration) -> Result<(Manifest, String), Error> {
         let field = self.provider.field();
         if matches!(self.provider, Provider::Google(Some(GoogleKey::Token(_)))) {
-            let why = "gcs.gcpSecret: nodes read a backup by a signed URL, and an access token signs none: use credentials.json";
+            let why = "gcs.gcpSecret: nodes download a backup from a signed URL, which an access token cannot sign; use \
+                 credentials.json";
             return Err(Error::Config(why.into()));
         }
         // The library signs for Google's own host, whatever the endpoint.
         if matches!(self.provider, Provider::Google(_)) && !["", "https://storage.googleapis.com"].contains(&self.endpoint()) {
             let why = format!(
-                "gcs.endpoint: nodes read a backup by a signed URL, which there is for storage.googleapis.com only: copy the backup and its manifest to a node (not at {:?})",
+                "gcs.endpoint: nodes download a backup from a signed URL, which is supported only for storage.googleapis.com, \
+                 not for {:?}; copy the backup and its manifest to a node",
                 self.endpoint
             );
             return Err(Error::Config(why));
@@ -179,7 +181,8 @@ impl Bucket {
         let name = parts.split_last().and_then(|(file, dir)| Some((Name::parse(file.as_ref())?, dir)));
         let Some((name, dir)) = name.filter(|(name, _)| object.filename() == Some(&name.data())) else {
             let why = format!(
-                "{field}.path: {:?} is no backup: write <bucket>/<prefix>/<time>-<id>.db.zst, as status.newest of an EtcdBackup has it",
+                "{field}.path: {:?} is not a backup; use <bucket>/<prefix>/<time>-<id>.db.zst, as in status.newest of an \
+                 EtcdBackup",
                 self.path
             );
             return Err(Error::Config(why));
@@ -198,12 +201,15 @@ impl Bucket {
         let (bucket, prefix) = self.place()?;
         let field = self.provider.field();
         if !self.endpoint.is_empty() && !self.endpoint.starts_with("https://") {
-            let why =
-                format!("{field}.endpoint: {:?} must be https://…: a backup holds every Secret of the cluster", self.endpoint);
+            let why = format!(
+                "{field}.endpoint: {:?} must be https://…, because a backup contains every Secret of the cluster",
+                self.endpoint
+            );
             return Err(Error::Config(why));
         }
         if !self.provider.can_be_sent() {
-            let why = "the region, the account, an ID or a token in its Secret has a character that none has, such as a quote or the end of a line";
+            let why = "the region, the account, or an ID or token in its Secret contains an invalid character, such as a quote or a \
+                 newline";
             return Err(Error::Config(format!("{field}: {why}")));
         }
         let client = self.client()?;
@@ -264,7 +270,7 @@ impl Bucket {
         };
         // What is wrong with a key is told with words of it.
         if objects.is_err() && matches!(self.provider, Provider::Google(Some(GoogleKey::ServiceAccount(_)))) {
-            return Err(Error::Config("gcs.gcpSecret: credentials.json is no key of a service account".into()));
+            return Err(Error::Config("gcs.gcpSecret: credentials.json is not a service account key".into()));
         }
         Ok((objects.map_err(store(field))?, prefix))
     }
@@ -272,11 +278,11 @@ impl Bucket {
     /// As URLs are written: over what is none the library panics once it signs a request.
     fn checked(&self, url: &str) -> Result<String, Error> {
         let field = self.provider.field();
-        let bad = |why: &str| Error::Config(format!("{field}.endpoint: {url:?} is no URL: {why}"));
+        let bad = |why: &str| Error::Config(format!("{field}.endpoint: {url:?} is not a valid URL: {why}"));
         let parsed = Url::parse(url).map_err(|error| bad(&error.to_string()))?;
         let host = parsed.host_str().unwrap_or_default();
         if !is_address(host) && !host.bytes().all(is_of_name) {
-            return Err(bad("its host has characters that no name has"));
+            return Err(bad("its host contains invalid characters"));
         }
         Ok(parsed.as_str().trim_end_matches('/').to_owned())
     }
@@ -288,9 +294,8 @@ impl Bucket {
     fn client(&self) -> Result<ClientOptions, Error> {
         let field = self.provider.field();
         let mut roots = match &self.ca {
-            Some(pem) => {
-                Certificate::from_pem_bundle(pem).map_err(|error| Error::Config(format!("{field}: the CA is no PEM: {error}")))?
-            }
+            Some(pem) => Certificate::from_pem_bundle(pem)
+                .map_err(|error| Error::Config(format!("{field}: the CA is not valid PEM: {error}")))?,
             None => Vec::new(),
         };
         // Who gives credentials to a workload has a certificate of theirs.
@@ -388,7 +393,7 @@ mod tests {
         let quoted = Provider::Azure { account: "\"account\"".into(), key: None };
         for provider in [torn, quoted] {
             let error = Bucket { provider, ..at("b") }.store().map(drop).unwrap_err().to_string();
-            assert!(error.contains("a character that none has") && !error.contains("secret\""), "{error}");
+            assert!(error.contains("an invalid character") && !error.contains("secret\""), "{error}");
         }
         let no_key = |key: &str| Provider::Google(Some(GoogleKey::ServiceAccount(Hidden(key.into()))));
         for key in ["", "{}", r#""secret""#, r#"{"client_email": "a", "private_key_id": "b", "private_key": "secret"}"#] {

@@ -78,7 +78,7 @@ pub enum Error {
     #[error("{0}")]
     Config(String),
     /// It took longer than so many seconds.
-    #[error("not finished within {0} s (backupPolicy.timeoutInSecond)")]
+    #[error("timed out after {0} s (backupPolicy.timeoutInSecond)")]
     Late(u64),
     /// There is no room for it.
     #[error("{0}")]
@@ -154,7 +154,7 @@ fn lasting(error: &object_store::Error) -> String {
     let said = joined(causes(error).map(ToString::to_string).filter(|text| !text.contains(AROUND)));
     // A page for a browser, mostly with the number of the request.
     let plain = said.split(": <").next().unwrap_or_default();
-    if plain.is_empty() { "the store does not answer as it should".into() } else { plain.to_owned() }
+    if plain.is_empty() { "unexpected response from the store".into() } else { plain.to_owned() }
 }
 
 fn joined(texts: impl Iterator<Item = String>) -> String {

@@ -13,7 +13,7 @@ use crate::error::{Error, Reason};
 /// # Errors
 /// When it cannot be opened. The URL, which is as good as the backup, is in no message.
 pub async fn fetch(url: &str, ca: Option<&[u8]>) -> Result<impl AsyncRead + Send + Unpin + use<>, Error> {
-    let failed = |reason, words: String| Error::Store { what: "cannot fetch the backup".into(), words, reason };
+    let failed = |reason, words: String| Error::Store { what: "cannot download the backup".into(), words, reason };
     let unanswered = |error: reqwest::Error| {
         let error = error.without_url();
         let causes = std::iter::successors(Some(&error as &(dyn std::error::Error + 'static)), |error| error.source());
@@ -33,5 +33,5 @@ pub async fn fetch(url: &str, ca: Option<&[u8]>) -> Result<impl AsyncRead + Send
         404 => Reason::StoreMissing,
         _ => Reason::StoreUnavailable,
     };
-    Err(failed(reason, format!("the store answered {}", answer.status())))
+    Err(failed(reason, format!("the store responded with {}", answer.status())))
 }

@@ -144,14 +144,15 @@ impl Manifest {
         struct Head {
             format: u32,
         }
-        let head: Head = serde_json::from_slice(json).map_err(|error| damaged(format!("is no manifest: {error}")))?;
+        let head: Head = serde_json::from_slice(json).map_err(|error| damaged(format!("is not a valid manifest: {error}")))?;
         if head.format > FORMAT {
-            let why = format!("is of format {}, and this program reads up to {FORMAT}: use a newer one", head.format);
+            let why = format!("has format {}, but this program reads up to {FORMAT}; use a newer version", head.format);
             return Err(damaged(why));
         }
-        let manifest: Self = serde_json::from_slice(json).map_err(|error| damaged(format!("is no manifest: {error}")))?;
+        let manifest: Self =
+            serde_json::from_slice(json).map_err(|error| damaged(format!("is not a valid manifest: {error}")))?;
         if manifest.object != name.data() {
-            return Err(damaged("speaks of another object: it was renamed or copied; give it its old name back".into()));
+            return Err(damaged("describes another object: the backup was renamed or copied; restore its original name".into()));
         }
         Ok(manifest)
     }

@@ -59,14 +59,14 @@ pub async fn unpack(
 ) -> Result<Proven, String> {
     let proven = prove(stored, &mut Meter::new(out, room)).await.map_err(|error| format!("{shown}: {error}"))?;
     if db_sha256.is_some_and(|wanted| wanted != proven.db_sha256) {
-        return Err(format!("{shown} is a whole snapshot, and not the one of its manifest"));
+        return Err(format!("{shown} is a valid snapshot, but does not match its manifest"));
     }
     Ok(proven)
 }
 
 async fn named_once_whole(out: &Path, write: impl AsyncFnOnce(&mut File) -> Result<Proven, String>) -> Result<Proven, String> {
     if out.exists() {
-        return Err(format!("{} is there already: name another file", out.display()));
+        return Err(format!("{} already exists; name another file", out.display()));
     }
     let cannot = |error: std::io::Error| format!("{}: {error}", out.display());
     let dir = out.parent().filter(|dir| *dir != Path::new("")).unwrap_or(Path::new("."));
@@ -74,7 +74,10 @@ async fn named_once_whole(out: &Path, write: impl AsyncFnOnce(&mut File) -> Resu
     let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary).await;
     let mut file = file.map_err(|error| match error.kind() {
         std::io::ErrorKind::AlreadyExists => {
-            format!("{} is there: somebody writes it now, or was interrupted; then remove it", temporary.display())
+            format!(
+                "{} already exists: another process is writing it, or was interrupted; in the latter case, remove it",
+                temporary.display()
+            )
         }
         _ => cannot(error),
     })?;

@@ -45,15 +45,16 @@ impl DiskRoom {
 
 impl Room for DiskRoom {
     fn check(&self, bytes: u64) -> Result<(), String> {
-        let stat =
-            rustix::fs::statvfs(&self.dir).map_err(|error| format!("cannot ask {} for its room: {error}", self.dir.display()))?;
+        let stat = rustix::fs::statvfs(&self.dir)
+            .map_err(|error| format!("cannot determine the free space of {}: {error}", self.dir.display()))?;
         let (free, all) = (stat.f_bavail.saturating_mul(stat.f_frsize), stat.f_blocks.saturating_mul(stat.f_frsize));
         let reserve = self.bytes.max(all / 100 * self.percent);
         if free >= bytes.saturating_add(reserve) {
             return Ok(());
         }
         Err(format!(
-            "{} has {} MiB free; a backup needs {} MiB and leaves {} MiB to etcd: free some, or keep fewer (backupPolicy.maxBackups)",
+            "{} has {} MiB free; a backup needs {} MiB and must leave {} MiB for etcd; free disk space, or retain fewer backups \
+             (backupPolicy.maxBackups)",
             self.dir.display(),
             free >> 20,
             bytes >> 20,

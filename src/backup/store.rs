@@ -125,7 +125,7 @@ impl Store {
             match manifest {
                 Ok(manifest) if size == Some(manifest.bytes) => listed.backups.push(Backup { name, manifest }),
                 Ok(manifest) => {
-                    let has = size.map_or_else(|| "is not there".to_owned(), |bytes| format!("has {bytes} bytes"));
+                    let has = size.map_or_else(|| "is missing".to_owned(), |bytes| format!("has {bytes} bytes"));
                     let why = format!("{} {has}; its manifest says {}", self.shown(&name.data()), manifest.bytes);
                     listed.damaged.push((name, Error::Damaged(why)));
                 }
@@ -155,7 +155,7 @@ impl Store {
         let failed = || format!("cannot read {}", self.shown(&file));
         let got = self.objects.get(&self.path(&file)).await.map_err(store(failed()))?;
         if got.meta.size > MANIFEST_LIMIT {
-            return Err(Error::Damaged(format!("{} has {} bytes: no manifest", self.shown(&file), got.meta.size)));
+            return Err(Error::Damaged(format!("{} has {} bytes, too many for a manifest", self.shown(&file), got.meta.size)));
         }
         Manifest::read(name, &got.bytes().await.map_err(store(failed()))?)
     }

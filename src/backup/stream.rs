@@ -195,7 +195,7 @@ async fn open<'a>(stored: impl AsyncRead + Send + Unpin + 'a) -> std::io::Result
 /// # Errors
 /// `Damaged` when it is cut short or altered; what was written to `out` is then worthless. Else when it cannot be read or written.
 pub async fn prove(stored: impl AsyncRead + Send + Unpin, out: &mut (dyn AsyncWrite + Send + Unpin)) -> Result<Proven, Error> {
-    let cannot_write = |error| Error::Room(format!("cannot write what was read: {error}"));
+    let cannot_write = |error| Error::Room(format!("cannot write the data that was read: {error}"));
     let mut tee = Tee { inner: stored, hasher: Sha256::new(), bytes: 0 };
     let mut digest = TrailingDigest::new();
     let mut reader = open(&mut tee).await.map_err(broken)?;
@@ -211,15 +211,14 @@ pub async fn prove(stored: impl AsyncRead + Send + Unpin, out: &mut (dyn AsyncWr
     }
     drop(reader);
     out.flush().await.map_err(cannot_write)?;
-    let (db_bytes, db_sha256) =
-        digest.finish().map_err(|why| Error::Damaged(format!("it is no whole snapshot of etcd: {why}")))?;
+    let (db_bytes, db_sha256) = digest.finish().map_err(|why| Error::Damaged(format!("not a complete etcd snapshot: {why}")))?;
     Ok(Proven { bytes: tee.bytes, sha256: hex(&tee.hasher.finalize()), db_bytes, db_sha256 })
 }
 
 /// A stream that breaks off is damaged, unless the store itself failed.
 fn broken(error: std::io::Error) -> Error {
     if error.get_ref().is_some_and(|inner| inner.is::<object_store::Error>()) {
-        return of_io("reading broke off", &error);
+        return of_io("the read was interrupted", &error);
     }
-    Error::Damaged(format!("it cannot be read to its end: {error}"))
+    Error::Damaged(format!("cannot be read completely: {error}"))
 }

@@ -159,7 +159,7 @@ async fn proven(place: &Store, name: &Name, progress: &Progress, sent: &Snapshot
         return Ok(read);
     }
     let why = format!("etcd sent a database with SHA-256 {}, and {} has one with {}", sent.sha256, name.data(), read.db_sha256);
-    Err(Error::Damaged(format!("{why}: the store alters what it is given")))
+    Err(Error::Damaged(format!("{why}: the store altered the data")))
 }
 
 /// A member whose data is that of the cluster: it is part of a quorum, as a linearizable read through it shows, and nothing accuses its store.
@@ -167,15 +167,22 @@ async fn fit(etcd: &dyn Endpoint, order: &Order) -> Result<MemberStatus, Error> 
     let members = etcd.member_list(ASK).await?;
     let status = etcd.status(ASK).await?;
     if let Some(wanted) = order.cluster_id.filter(|id| *id != members.cluster_id) {
-        let why =
-            format!("{} is of cluster {:016x}, and a backup of {:016x} is wanted", etcd.url(), members.cluster_id.0, wanted.0);
+        let why = format!(
+            "{} belongs to cluster {:016x}, but a backup of {:016x} was requested",
+            etcd.url(),
+            members.cluster_id.0,
+            wanted.0
+        );
         return Err(Error::Source(why));
     }
     if status.is_learner {
-        return Err(Error::Source(format!("{} is a learner: it may not have all data yet", etcd.url())));
+        return Err(Error::Source(format!("{} is a learner and may not have all the data yet", etcd.url())));
     }
     if !status.accused().is_empty() {
-        let why = format!("etcd has the alarm CORRUPT: which store is right is not known ({})", status.errors.join("; "));
+        let why = format!(
+            "etcd has raised the alarm CORRUPT, so it is unknown which member's data is correct ({})",
+            status.errors.join("; ")
+        );
         return Err(Error::Corrupt(why));
     }
     Ok(status)

@@ -44,9 +44,9 @@ pub(crate) struct Shared {
 /// Why a request got no answer. The text goes to logs and conditions.
 #[derive(Debug, thiserror::Error)]
 enum NoAnswer {
-    #[error("API server {url} did not answer within {} s", REQUEST_TIMEOUT.as_secs())]
+    #[error("API server {url} did not respond within {} s", REQUEST_TIMEOUT.as_secs())]
     Timeout { url: String },
-    #[error("API server {url} was given up while the request waited; the next one goes to another server")]
+    #[error("failed over from API server {url} while the request was waiting; the next request goes to another server")]
     GivenUp { url: String },
 }
 

@@ -43,7 +43,9 @@ pub struct ClientOptions {
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
     /// Neither a kubeconfig nor a service account.
-    #[error("no credentials for the API: {0}; name a kubeconfig (KUBECONFIG), or run in a pod with a service account")]
+    #[error(
+        "no credentials for the Kubernetes API: {0}; specify a kubeconfig (KUBECONFIG), or run in a pod with a service account"
+    )]
     InCluster(#[from] kube::config::InClusterError),
     /// The kubeconfig cannot be used.
     #[error("kubeconfig {path}: {source}")]
@@ -99,7 +101,7 @@ impl ApiServers {
     /// # Errors
     /// If there is no kubeconfig, or it cannot be used.
     pub async fn of_kubectl(kubeconfig: Option<&Path>, context: Option<&str>) -> Result<Self, ClientError> {
-        let path = kubeconfig.map_or_else(|| PathBuf::from("of $KUBECONFIG or ~/.kube/config"), Path::to_path_buf);
+        let path = kubeconfig.map_or_else(|| PathBuf::from("from $KUBECONFIG or ~/.kube/config"), Path::to_path_buf);
         let wrap = |source| ClientError::Kubeconfig { path: path.clone(), source };
         let read = kubeconfig.map_or_else(Kubeconfig::read, Kubeconfig::read_from).map_err(wrap)?;
         let options = KubeConfigOptions { context: context.map(str::to_owned), ..KubeConfigOptions::default() };

@@ -51,7 +51,7 @@ async fn look(shared: &Shared, silent: u32) -> u32 {
     match others.into_iter().max_by_key(|(health, _)| *health) {
         Some((better, other)) if better > health => {
             let to = shared.servers().get(other).map_or("", |server| server.url.as_str());
-            tracing::info!(from = %server.url, to, "API server does not answer or is not ready, moving on");
+            tracing::info!(from = %server.url, to, "API server does not respond or is not ready; failing over");
             shared.move_from(index, other);
             0
         }

@@ -91,7 +91,7 @@ pub(crate) async fn act(context: &Context, view: &View, memory: &mut Memory, ste
 pub(crate) fn passing(call: &'static str, result: Result<(), EtcdError>) -> Result<Outcome, ControllerError> {
     match result {
         Err(error) if etcd::is_passing(&error) => {
-            tracing::debug!(call, error = %error, "etcd does not take the call yet");
+            tracing::debug!(call, error = %error, "etcd does not accept the request yet");
             Ok(Outcome::NotYet)
         }
         Err(error) => Err(error.into()),
@@ -103,7 +103,7 @@ pub(crate) fn passing(call: &'static str, result: Result<(), EtcdError>) -> Resu
 fn of_downgrade(result: Result<(), EtcdError>) -> Result<Outcome, ControllerError> {
     match result {
         Err(error) if error.to_string().contains("downgrade") => {
-            tracing::debug!(%error, "etcd does not take the call yet");
+            tracing::debug!(%error, "etcd does not accept the request yet");
             Ok(Outcome::NotYet)
         }
         other => passing("Downgrade", other),
@@ -112,7 +112,7 @@ fn of_downgrade(result: Result<(), EtcdError>) -> Result<Outcome, ControllerErro
 
 pub(crate) fn seat_of<'a>(view: &'a View, node: &NodeName) -> Result<(&'a EtcdMember, &'a Seat), ControllerError> {
     let member = view.member_of(&node.0).ok_or_else(|| ControllerError::Object(format!("{node} has no EtcdMember")))?;
-    let seat = member.spec.seat.as_ref().ok_or_else(|| ControllerError::Object(format!("{node} has no seat")))?;
+    let seat = member.spec.seat.as_ref().ok_or_else(|| ControllerError::Object(format!("{node} has no member assigned")))?;
     Ok((member, seat))
 }
 
@@ -263,7 +263,7 @@ pub(crate) async fn any_voter(view: &View, memory: &mut Memory) -> Result<Arc<dy
     let leader = reading.members.iter().filter_map(|(_, s)| s.as_ref()).find_map(|s| s.leader);
     let voters = reading.members.iter().filter(|(m, s)| !m.is_learner && s.is_some());
     let best = voters.clone().find(|(m, _)| Some(m.id) == leader).or_else(|| voters.clone().next());
-    let url = best.and_then(|(m, _)| m.client_urls.first()).ok_or_else(|| ControllerError::Object("no voter answers".into()))?;
+    let url = best.and_then(|(m, _)| m.client_urls.first()).ok_or_else(|| ControllerError::Object("no voter responds".into()))?;
     etcd::client(memory, url).await
 }
 
@@ -388,7 +388,7 @@ async fn check_gate(view: &View, memory: &mut Memory) -> Result<(), ControllerEr
         Err(Failure::NotYet(why)) => Gate::NotYet { at_ms: clock::now_ms(), why },
         Err(Failure::Mismatch(what)) => Gate::HashMismatch { what },
     };
-    tracing::info!(gate = ?gate, "gate before boot's removal");
+    tracing::info!(gate = ?gate, "checked whether boot etcd can be removed");
     memory.gate = Some((reading.ids(), gate));
     Ok(())
 }
@@ -414,19 +414,19 @@ async fn gate_of(view: &View, memory: &mut Memory, reading: &etcd::Reading) -> R
     }
     let is_silent_voter = |(m, s): &&(Member, Option<MemberStatus>)| !m.is_learner && s.is_none() && Some(m.id) != boot;
     if let Some((silent, _)) = reading.members.iter().find(is_silent_voter) {
-        return Ok(Err(Failure::NotYet(format!("{} does not answer", silent.name))));
+        return Ok(Err(Failure::NotYet(format!("{} does not respond", silent.name))));
     }
     // A learner takes no writes.
     for (member, _) in reading.members.iter().filter(|(m, s)| !m.is_learner && s.is_some() && Some(m.id) != boot) {
         let Some(url) = member.client_urls.first() else { continue };
         let id = member.id;
         if let Err(error) = etcd::client(memory, url).await?.write_and_read(&format!("gate-{id}")).await {
-            return Ok(Err(Failure::NotYet(format!("no write through {id}: {error}"))));
+            return Ok(Err(Failure::NotYet(format!("a write through {id} failed: {error}"))));
         }
     }
     match corrupt::read_next(memory, reading, corrupt::LARGE).await? {
         Ok(None) => {}
-        Ok(Some(id)) => return Ok(Err(Failure::NotYet(format!("{id} has read its database, for the hash to be made of it")))),
+        Ok(Some(id)) => return Ok(Err(Failure::NotYet(format!("{id} has read its database in preparation for hashing it")))),
         Err(why) => return Ok(Err(Failure::NotYet(why))),
     }
     let (revision, hashes) = match corrupt::hashes(memory, reading, |_| true).await? {
@@ -435,7 +435,7 @@ async fn gate_of(view: &View, memory: &mut Memory, reading: &etcd::Reading) -> R
     };
     let Some((_, first)) = hashes.first() else { return Ok(Ok(())) };
     if hashes.iter().any(|(_, h)| h.compact_revision != first.compact_revision) {
-        return Ok(Err(Failure::NotYet("the members were compacting while their hashes were taken".into())));
+        return Ok(Err(Failure::NotYet("the members were compacting while their hashes were computed".into())));
     }
     if hashes.iter().any(|(_, h)| h.hash != first.hash) {
         let all: Vec<String> = hashes.iter().map(|(id, h)| format!("{id}: {:08x}", h.hash)).collect();

@@ -66,7 +66,7 @@ pub(crate) async fn pass(
     let seen = observed(view, memory, &context.args);
     let plan = plan::plan(&seen);
     if matches!(plan, Plan::Do(Step::Defragment { .. })) && context.remote.break_off(&view.name()) {
-        tracing::warn!("a database is full, and is defragmented once the backup that is being taken has ended");
+        tracing::warn!("a database is full; it will be defragmented once the running backup has stopped");
         return Ok(Some((metrics::Outcome::Waits, Some(AGAIN))));
     }
     let new = status::compute(context, view, memory, &seen, &plan);
@@ -78,7 +78,7 @@ pub(crate) async fn pass(
     if (view.is_standalone() || matches!(plan, Plan::Hold { .. }))
         && let Err(error) = status::write(context, view, new, &plan, memory).await
     {
-        tracing::debug!(%error, "the status cannot be written");
+        tracing::debug!(%error, "failed to write the status");
     }
     let outcome = match &plan {
         Plan::Do(
@@ -115,7 +115,7 @@ async fn take(context: &Context, view: &View, memory: &mut Memory, seen: &Observ
         return Ok(());
     }
     let (accused, full) = (&seen.accused, &seen.space.full);
-    tracing::warn!(cluster = %view.name(), step = ?step, ?accused, ?full, "step, while etcd refuses writes");
+    tracing::warn!(cluster = %view.name(), step = ?step, ?accused, ?full, "taking a step while etcd rejects writes");
     // One that etcd has not taken, or not answered, explains nothing.
     if pass::act(context, view, memory, step).await? == Outcome::NotYet {
         return Ok(());

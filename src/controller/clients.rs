@@ -127,9 +127,10 @@ where
     K: Resource + Clone + Debug + DeserializeOwned,
 {
     let name = name(view);
-    match api.get_opt(&name).await.map_err(api_error("reading what clients need"))? {
+    match api.get_opt(&name).await.map_err(api_error("reading the cluster's client resources"))? {
         Some(object) if !members::is_of(&object, &view.name()) => Err(ControllerError::Object(format!(
-            "{kind} {name} is there and is not this cluster's: delete it, and it is made anew for the cluster's clients"
+            "{kind} {name} already exists and does not belong to this cluster; delete it so that the operator can create it for \
+             the cluster's clients"
         ))),
         there => Ok(there),
     }
@@ -141,7 +142,7 @@ where
 {
     let params = PatchParams::apply("etcd-operator").force();
     let patch = Patch::Apply(object);
-    api.patch(&object.name_any(), &params, &patch).await.map(drop).map_err(api_error("publishing what clients need"))
+    api.patch(&object.name_any(), &params, &patch).await.map(drop).map_err(api_error("applying the cluster's client resources"))
 }
 
 fn service(view: &View) -> Service {

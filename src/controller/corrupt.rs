@@ -75,13 +75,13 @@ pub(crate) async fn compare(view: &View, memory: &mut Memory) -> Result<(), Cont
             match beside_each_other(&hashes, down(memory, &reading).await) {
                 // What one has beyond the revision that all have nobody has compared; and no write comes that would explain it.
                 Stores::Compared { same, .. } if is_alarmed && !have_one_revision(&reading, &same) => {
-                    Stores::Unclear { why: "members with equal stores are at different revisions".into() }
+                    Stores::Unclear { why: "members with equal hashes are at different revisions".into() }
                 }
                 stores => stores,
             }
         }
     };
-    tracing::warn!(?stores, "the stores of the members were compared");
+    tracing::warn!(?stores, "compared the members' hashes");
     memory.stores = Some(Compared { at_ms: clock::now_ms(), ids: reading.ids(), is_alarmed, stores });
     Ok(())
 }
@@ -121,7 +121,7 @@ fn beside_each_other(hashes: &[(MemberId, HashKv)], down: Vec<plan::MemberId>) -
     }
     let most = groups.iter().max_by_key(|(_, ids)| ids.len()).map(|(key, _)| *key);
     let Some((key, same)) = most.and_then(|key| Some((key, groups.remove(&key)?))) else {
-        return Stores::Unclear { why: "no member answers".into() };
+        return Stores::Unclear { why: "no member responds".into() };
     };
     // Hashes of stores that are compacted differently say nothing about each other.
     if groups.keys().any(|(_, compacted)| *compacted != key.1) {
@@ -147,7 +147,9 @@ pub(crate) async fn read_next(
     let Some((id, url)) = next else { return Ok(Ok(None)) };
     let client = etcd::client(memory, url).await?;
     if let Err(error) = client.snapshot(&mut tokio::io::sink()).await {
-        return Ok(Err(format!("{id} could not read its database, and would take no write while a hash is made of it: {error}")));
+        return Ok(Err(format!(
+            "{id} failed to read its database ahead of hashing, without which hashing would block its writes: {error}"
+        )));
     }
     memory.read_ms.insert(id.0, clock::now_ms());
     Ok(Ok(Some(id)))
@@ -160,7 +162,7 @@ pub(crate) async fn hashes(
     among: impl Fn(&Member) -> bool,
 ) -> Result<Result<(i64, Vec<(MemberId, HashKv)>), String>, ControllerError> {
     let answering = || reading.members.iter().filter_map(|(m, s)| s.as_ref().map(|s| (m, s))).filter(|(m, _)| among(m));
-    let Some(revision) = answering().map(|(_, s)| s.revision).min() else { return Ok(Err("no member answers".into())) };
+    let Some(revision) = answering().map(|(_, s)| s.revision).min() else { return Ok(Err("no member responds".into())) };
     let mut hashes = Vec::new();
     for (member, _) in answering() {
         match hash(memory, reading, member, revision).await? {
@@ -187,7 +189,7 @@ async fn hash(
     Ok(match hash {
         // Before 3.6 it does not say.
         Ok(hash) if hash.revision != 0 && hash.revision != revision => {
-            Err(format!("{id} has told its hash at revision {}, not {revision}", hash.revision))
+            Err(format!("{id} reported its hash at revision {}, not {revision}", hash.revision))
         }
         Ok(hash) => Ok(hash),
         Err(error) => Err(format!("no hash from {id}: {error}")),

@@ -1,4 +1,4 @@
-//! The published list of client endpoints: ready voters only, never empty (design D8).
+//! The published list of client endpoints: ready voters only, never empty.
 
 use std::collections::BTreeMap;
 
@@ -39,7 +39,7 @@ pub(crate) async fn publish(context: &Context, view: &View, memory: &mut Memory)
     let api: Api<ConfigMap> = Api::namespaced(context.client.clone(), &context.args.namespace);
     let data = BTreeMap::from([("etcd-servers".to_owned(), urls.join(","))]);
     if is_known
-        && api.get_opt(&name).await.map_err(api_error("looking at the endpoints"))?.and_then(|map| map.data).as_ref()
+        && api.get_opt(&name).await.map_err(api_error("reading the endpoints ConfigMap"))?.and_then(|map| map.data).as_ref()
             == Some(&data)
     {
         memory.published = (urls, view.now_ms);

@@ -40,7 +40,7 @@ pub(crate) async fn client(memory: &mut Memory, endpoint: &str) -> Result<Arc<dy
     if let Some(client) = memory.clients.get(endpoint) {
         return Ok(client.clone());
     }
-    let Some((_, _, tls)) = &memory.ca else { return Err(ControllerError::Object("no CA has been read yet".into())) };
+    let Some((_, _, tls)) = &memory.ca else { return Err(ControllerError::Object("the CA has not been loaded yet".into())) };
     let client = memory.dial.etcd(endpoint, tls).await?;
     memory.clients.insert(endpoint.to_owned(), client.clone());
     Ok(client)

@@ -52,7 +52,7 @@ impl Kind {
             |m: &&EtcdMember| m.metadata.owner_references.iter().flatten().any(|o| Some(&o.uid) != cluster.metadata.uid.as_ref());
         if let Some(member) = members.iter().find(is_other) {
             let why = format!(
-                "EtcdMember {} belongs to an earlier EtcdCluster of this name, and is about to go with it",
+                "EtcdMember {} belongs to an earlier EtcdCluster of this name and is about to be garbage-collected",
                 member.name_any()
             );
             return Self::Unclear { why };
@@ -65,7 +65,9 @@ impl Kind {
             None => Self::Standalone,
             Some(member) => Self::Unclear {
                 why: format!(
-                    "an etcd of an earlier EtcdCluster of this name is on node {}, and nothing else is known of it: give EtcdCluster and EtcdMembers back as they were last, from a backup and with their status, and with spec.selfHosted if it was the cluster's own datastore; or use another name",
+                    "node {} has an etcd from an earlier EtcdCluster of this name, about which nothing else is known; restore \
+                     the EtcdCluster and its EtcdMembers from a backup, including their status, and including spec.selfHosted \
+                     if it was the cluster's own datastore; or use another name",
                     member.spec.node_name
                 ),
             },
@@ -122,7 +124,8 @@ pub(crate) fn founding(context_allows: bool, view: &View, memory: &Memory) -> pl
     let not = |reason, why: String| plan::Founding::NotAllowed { reason, why };
     match &view.kind {
         Kind::Datastore if view.cluster.spec.self_hosted.is_none() && view.status.cluster_id.is_none() && view.etcd.is_err() => {
-            let why = "spec.selfHosted is missing, and its EtcdMembers are those of a cluster's own datastore: set it as it was";
+            let why = "spec.selfHosted is missing, but the EtcdMembers belong to a cluster's own datastore; set it to its previous \
+                 value";
             return not(HoldReason::InvalidSpec, why.into());
         }
         Kind::Datastore => return plan::Founding::Over,
@@ -140,14 +143,21 @@ pub(crate) fn founding(context_allows: bool, view: &View, memory: &Memory) -> pl
         };
     }
     if !is_hosted(context_allows, view) {
-        let why = "spec.selfHosted is missing, and this operator hosts no other clusters: set spec.selfHosted (`etcd-operator pivot` does), or let it host them: kubectl apply -f deploy/standalone.yaml, and ETCD_OPERATOR_STANDALONE: \"true\" in ConfigMap etcd-operator";
+        let why = "spec.selfHosted is missing, and standalone clusters are not enabled; set spec.selfHosted (`etcd-operator pivot` \
+             does), or enable them: kubectl apply -f deploy/standalone.yaml, and set ETCD_OPERATOR_STANDALONE: \"true\" in \
+             ConfigMap etcd-operator";
         return not(HoldReason::InvalidSpec, why.into());
     }
     if view.cluster.metadata.deletion_timestamp.is_some() {
-        return not(HoldReason::InvalidSpec, "the EtcdCluster is deleted: nothing is begun any more".into());
+        return not(HoldReason::InvalidSpec, "the EtcdCluster is being deleted and will not be bootstrapped".into());
     }
     if !view.name().starts_with(|first: char| first.is_ascii_lowercase()) {
-        return not(HoldReason::InvalidSpec, "metadata.name: must begin with a letter, as a Service is called after it; delete this EtcdCluster and make it with another name".into());
+        return not(
+            HoldReason::InvalidSpec,
+            "metadata.name: must start with a letter, because a Service is named after it; delete this EtcdCluster and \
+             re-create it with another name"
+                .into(),
+        );
     }
     if !view.cluster.finalizers().iter().any(|f| f == retire::FINALIZER) {
         return memory.not_taken_over.clone().map_or(plan::Founding::Unheard, |why| not(HoldReason::InvalidSpec, why));
@@ -212,9 +222,14 @@ fn is_asked(member: &EtcdMember, memory: &Memory) -> bool {
 fn no_port(view: &View) -> String {
     match view.cluster.spec.first_port {
         Some(port) => format!(
-            "spec.firstPort is {port}, and another EtcdCluster of this namespace has one of the five ports from there on (status.firstPort): delete this EtcdCluster and make it with another one, or with none"
+            "spec.firstPort is {port}, but another EtcdCluster in this namespace uses one of the five ports starting there (see \
+             its status.firstPort); delete this EtcdCluster and re-create it with another firstPort, or without one"
         ),
-        None => "every tenth port from 22379 to 23779 is taken by an EtcdCluster of this namespace: delete this EtcdCluster and make it with a spec.firstPort".into(),
+        None => {
+            "all default port ranges from 22379 to 23779 are used by EtcdClusters in this namespace; delete this EtcdCluster \
+             and re-create it with spec.firstPort set"
+                .into()
+        }
     }
 }
 
@@ -233,7 +248,8 @@ pub(crate) async fn ensure(context: &Context, view: &View, memory: &mut Memory) 
     let made = match take_over(context, view).await {
         Err(ControllerError::Api { source, .. }) if matches!(&*source, kube::Error::Api(status) if status.code == 403) => {
             let way = "kubectl apply -f deploy/standalone.yaml";
-            memory.not_taken_over = Some(format!("the controller has not the rights that such clusters need: {way} ({source})"));
+            memory.not_taken_over =
+                Some(format!("the controller lacks the permissions that standalone clusters require; run {way} ({source})"));
             if !is_over {
                 return Ok(0);
             }
@@ -321,7 +337,9 @@ async fn write(context: &Context, view: &View, new: EtcdClusterStatus) -> Result
     // Pruned, it would be written for ever.
     if written.status.is_none_or(|s| s.first_port != ports || s.founding != founding) {
         return Err(ControllerError::Object(
-            "the API server's CRDs are older than this operator, and do not know status.firstPort and status.founding: kubectl apply -k crds".into(),
+            "the installed CRDs are older than this operator and lack status.firstPort and status.founding; run kubectl apply \
+             -k crds"
+                .into(),
         ));
     }
     Ok(1)
@@ -364,14 +382,15 @@ pub(crate) async fn act(context: &Context, view: &View, node: &NodeName) -> Resu
     let Some(founding) = &view.status.founding else {
         let token = members::unique(&format!("found-{}", view.name()));
         let founding = of_seat(&node.0, &seat.order.peer_url, &token);
-        tracing::info!(cluster = %view.name(), %node, member = founding.member_id, "this member begins the cluster");
+        tracing::info!(cluster = %view.name(), %node, member = founding.member_id, "bootstrapping the cluster with this member");
         let status = EtcdClusterStatus { founding: Some(founding), ..view.status.clone() };
         // With the resourceVersion that was read: of two controllers one fails.
         return write(context, view, status).await.map(|_| Outcome::Done);
     };
     if of_seat(&node.0, &seat.order.peer_url, &founding.token) != *founding {
         return Err(ControllerError::Object(format!(
-            "status.founding was made for another peer URL than {}: the node has got another address; delete the EtcdCluster and make it again",
+            "status.founding was recorded for a peer URL other than {}: the node's address has changed; delete and re-create \
+             the EtcdCluster",
             seat.order.peer_url
         )));
     }
@@ -466,15 +485,15 @@ mod tests {
         assert_eq!(founding(true, &view(|_| ()), &memory), plan::Founding::Open);
         assert!(refused(&view(|_| ()), false, &memory).contains("kubectl apply -f deploy/standalone.yaml"));
         let digit = view(|v| v.cluster.metadata.name = Some("1c".into()));
-        assert!(refused(&digit, true, &memory).contains("make it with another name"));
+        assert!(refused(&digit, true, &memory).contains("re-create it with another name"));
         let now = || Some(serde_json::from_value(serde_json::json!("2026-01-01T00:00:00Z")).unwrap());
         let mut deleted = view(|_| ());
         deleted.cluster.metadata.deletion_timestamp = now();
-        assert!(refused(&deleted, true, &memory).contains("is deleted"));
+        assert!(refused(&deleted, true, &memory).contains("is being deleted"));
         assert_eq!(refused(&view(|v| v.ca = Err("no CA".into())), true, &memory), "no CA");
         assert!(refused(&view(|v| v.status.first_port = None), true, &memory).contains("spec.firstPort"));
         let datastores = view(|v| (v.kind, v.etcd) = (Kind::Datastore, Err("silent".into())));
-        assert!(refused(&datastores, true, &memory).contains("set it as it was"));
+        assert!(refused(&datastores, true, &memory).contains("set it to its previous value"));
         let unclear = view(|v| v.kind = Kind::Unclear { why: "somebody's".into() });
         assert_eq!(refused(&unclear, true, &memory), "somebody's");
         // Not taken over yet: for want of rights, or as not all were heard.

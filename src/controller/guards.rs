@@ -96,7 +96,7 @@ async fn apply(context: &Context, view: &View, memory: &mut Memory, nodes: BTree
         if view.now_ms.saturating_sub(*at) < LOOK_MS {
             return Ok(());
         }
-        let what = "looking at the guards";
+        let what = "reading the quorum guards";
         let budget = budgets.get_opt(&name).await.map_err(api_error(what))?.and_then(|b| b.spec?.min_available);
         let replicas = deployments.get_opt(&name).await.map_err(api_error(what))?.and_then(|d| d.spec?.replicas);
         let as_wanted = (IntOrString::Int(small(available(&wanted))), small(how_many(&wanted)));
@@ -107,11 +107,14 @@ async fn apply(context: &Context, view: &View, memory: &mut Memory, nodes: BTree
     }
     let params = PatchParams::apply("etcd-operator").force();
     let fewer = memory.guarded.as_ref().is_some_and(|(known, _)| known.nodes.len() > wanted.nodes.len());
-    let there = if wanted.stay { deployments.get_opt(&name).await.map_err(api_error("looking at the guards"))? } else { None };
+    let there =
+        if wanted.stay { deployments.get_opt(&name).await.map_err(api_error("reading the quorum guards"))? } else { None };
     // One that does not say for which nodes it is, as an older operator's, has them all.
     let there = there.as_ref().map(|there| guarded_nodes(there).unwrap_or_else(|| wanted.nodes.keys().cloned().collect()));
     let budget = Patch::Apply(budget(&wanted));
-    let budget = async { budgets.patch(&name, &params, &budget).await.map_err(api_error("applying the guards' budget")) };
+    let budget = async {
+        budgets.patch(&name, &params, &budget).await.map_err(api_error("applying the PodDisruptionBudget of the quorum guards"))
+    };
     let guards = async {
         let own = |is_old: bool| -> BTreeMap<String, i32> {
             let is_its = |node: &String| there.as_ref().is_none_or(|there| there.contains(node)) == is_old;
@@ -145,7 +148,7 @@ async fn apply(context: &Context, view: &View, memory: &mut Memory, nodes: BTree
 
 async fn apply_guards(deployments: &Api<Deployment>, name: &str, guards: Value) -> Result<(), ControllerError> {
     let params = PatchParams::apply("etcd-operator").force();
-    deployments.patch(name, &params, &Patch::Apply(guards)).await.map(drop).map_err(api_error("applying the guards"))
+    deployments.patch(name, &params, &Patch::Apply(guards)).await.map(drop).map_err(api_error("applying the quorum guards"))
 }
 
 /// Leaves those that are there as they are.
@@ -153,7 +156,7 @@ async fn scale(deployments: &Api<Deployment>, name: &str, replicas: usize) -> Re
     let patch = Patch::Merge(json!({"spec": {"replicas": replicas}}));
     match deployments.patch(name, &PatchParams::default(), &patch).await {
         Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
-        scaled => scaled.map(drop).map_err(api_error("scaling the guards")),
+        scaled => scaled.map(drop).map_err(api_error("scaling the quorum guards")),
     }
 }
 

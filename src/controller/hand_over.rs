@@ -42,8 +42,8 @@ fn why_outdated(view: &View, seen: &Observed, seat: &Seat, own: &str) -> Option<
     let keeper = status.keeper?;
     Some(match &seat.binary {
         KeeperBinary::Current => return None,
-        KeeperBinary::Refused { message } => format!("the operator's was refused: {message}"),
-        KeeperBinary::Ordered | KeeperBinary::HandingOver => format!("hands over{}", hindrance(seat)),
+        KeeperBinary::Refused { message } => format!("the keeper upgrade failed: {message}"),
+        KeeperBinary::Ordered | KeeperBinary::HandingOver => format!("the keeper upgrade is in progress{}", hindrance(seat)),
         KeeperBinary::Outdated => {
             let node = seen.nodes.iter().find(|n| n.name == seat.node);
             let place = match node {
@@ -51,15 +51,17 @@ fn why_outdated(view: &View, seen: &Observed, seat: &Seat, own: &str) -> Option<
                 Some(node) if node.readiness == Readiness::Ready => "",
                 Some(_) | None => ", and its node is not Ready",
             };
-            format!("waits for its turn{place}{}", hindrance(seat))
+            format!("waiting for its turn{place}{}", hindrance(seat))
         }
         // One that has just started has not read its own binary yet.
         KeeperBinary::Unknown if keeper.binary.is_none() && keeper.phase != "Running" => return None,
         KeeperBinary::Unknown if keeper.binary.is_none() => {
-            "its keeper is from before there were hand-overs and has to be replaced by hand (runbook KeepersOutdated)".into()
+            "its keeper does not support in-place upgrades and must be replaced manually (see KeepersOutdated in \
+             docs/runbooks/reasons.md)"
+                .into()
         }
-        KeeperBinary::Unknown if status.offers.as_deref() == Some(own) => "nothing is known of it".into(),
-        KeeperBinary::Unknown => "its agent is of another version than the controller, or silent".into(),
+        KeeperBinary::Unknown if status.offers.as_deref() == Some(own) => "its keeper's version is unknown".into(),
+        KeeperBinary::Unknown => "its agent does not respond, or its version differs from the controller's".into(),
     })
 }
 

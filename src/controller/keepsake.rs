@@ -50,8 +50,8 @@ pub(crate) async fn is_there(context: &Context, view: &View, memory: &mut Memory
         }
         if !std::mem::replace(&mut asked.given_up, true) {
             let why = answer
-                .map_or_else(|| "its agent does not answer".into(), |report| format!("{}: {}", report.reason, report.message));
-            tracing::warn!(cluster = %view.name(), why, "no backup before this change");
+                .map_or_else(|| "its agent does not respond".into(), |report| format!("{}: {}", report.reason, report.message));
+            tracing::warn!(cluster = %view.name(), why, "proceeding without a pre-change backup");
             withdraw(context, &view.members, |order| order.name == NAME).await?;
         }
         return Ok(true);

@@ -1,5 +1,5 @@
 //! Moving the leadership. While it moves, raft drops proposals: a write that comes in that time fails with a timeout. It takes two fsyncs
-//! and some round trips, about 3 ms where nothing else is busy, so the moment is chosen with care (design D6, rule 9).
+//! and some round trips, about 3 ms where nothing else is busy, so the moment is chosen with care.
 
 use std::time::Duration;
 
@@ -35,7 +35,7 @@ pub(crate) async fn transfer(view: &View, memory: &mut Memory, from: MemberId, t
         // A successor that has just died would leave the cluster without a leader for an election.
         return Ok(Outcome::NotYet);
     }
-    tracing::info!(quiet = moment.is_some(), ms = started.elapsed().as_millis(), "moving the leadership");
+    tracing::info!(quiet = moment.is_some(), ms = started.elapsed().as_millis(), "transferring leadership");
     passing("MoveLeader", old.move_leader(to).await)
 }
 

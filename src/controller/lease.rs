@@ -1,5 +1,5 @@
 //! Leadership by a Lease, as client-go does it: whoever holds it renews it; who sees it unchanged for its whole duration on his own
-//! clock takes it with the resourceVersion he saw. Economy, not safety: two controllers at once are safe (design D10).
+//! clock takes it with the resourceVersion he saw. Economy, not safety: two controllers at once are safe.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -158,23 +158,21 @@ impl Keeper {
             };
             let is_refused = !stands_aside && matches!(&outcome, Some(Err(error)) if super::alarm::is_refusal(error));
             match outcome {
-                Some(Ok(false)) if stands_aside => say("this replica stands aside for another".into()),
+                Some(Ok(false)) if stands_aside => say("this replica is yielding leadership to another".into()),
                 Some(Ok(true)) => {
                     renewed = clock::instant();
                     if *held.borrow() != Held::Yes {
                         turns.fetch_add(1, Ordering::SeqCst);
                     }
                     set(held, Held::Yes);
-                    say("this replica leads".into());
+                    say("this replica is the leader".into());
                 }
                 Some(Ok(false)) => {
                     set(held, Held::No);
-                    say("another replica leads".into());
+                    say("another replica is the leader".into());
                 }
-                Some(Err(error)) => {
-                    say(format!("the Lease {NAME} cannot be read or written, so this replica does nothing: {error}"))
-                }
-                None => say(format!("the API does not answer for the Lease {NAME}, so this replica does nothing")),
+                Some(Err(error)) => say(format!("cannot read or write the Lease {NAME}, so this replica is idle: {error}")),
+                None => say(format!("the API server does not respond to requests for the Lease {NAME}, so this replica is idle")),
             }
             if renewed.elapsed() >= self.times.renew_deadline {
                 set(held, if is_refused { Held::Refused } else { Held::No });

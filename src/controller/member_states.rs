@@ -63,15 +63,15 @@ fn why_unhealthy(view: &View, node: &str, status: Option<&MemberStatus>) -> Stri
         let keeper = view.member_of(node).and_then(|m| m.status.as_ref()?.keeper.clone());
         let said = keeper.filter(|k| k.phase != "Running" && !k.reason.is_empty());
         return match said {
-            Some(keeper) => format!("does not answer; its keeper: {}: {}", keeper.reason, keeper.message),
-            None => "does not answer".into(),
+            Some(keeper) => format!("does not respond; its keeper reports {}: {}", keeper.reason, keeper.message),
+            None => "does not respond".into(),
         };
     };
     if status.is_healthy() {
         return String::new();
     }
     match status.leader {
-        None => "knows no leader".into(),
+        None => "has no leader".into(),
         Some(_) => status.errors.join("; "),
     }
 }

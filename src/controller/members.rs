@@ -90,7 +90,8 @@ async fn labelled(context: &Context, wanted: &EtcdMember) -> Result<EtcdMember, 
         || (there.spec.role == Role::Boot) != (wanted.spec.role == Role::Boot)
     {
         return Err(ControllerError::Object(format!(
-            "EtcdMember {name} is of node {} of cluster {}, and that of node {} of cluster {} would have its name: rename the cluster",
+            "EtcdMember {name} belongs to node {} of cluster {}, and node {} of cluster {} would need the same name; rename the \
+             cluster",
             there.spec.node_name, there.spec.cluster_name, wanted.spec.node_name, wanted.spec.cluster_name
         )));
     }
@@ -105,7 +106,7 @@ pub(crate) async fn change(
     member: &EtcdMember,
     edit: impl Fn(&mut EtcdMemberSpec),
 ) -> Result<EtcdMember, ControllerError> {
-    let what = "changing an EtcdMember";
+    let what = "updating an EtcdMember";
     let name = member.name_any();
     let mut base = member.clone();
     loop {
@@ -140,7 +141,7 @@ pub(crate) async fn own(
     let mut owned = member.clone();
     owned.metadata.owner_references = owners;
     let done = context.members().replace(&member.name_any(), &PostParams::default(), &owned).await;
-    done.map(drop).map_err(api_error("giving an EtcdMember its owner"))
+    done.map(drop).map_err(api_error("setting the owner of an EtcdMember"))
 }
 
 /// Changes the order of a seat; its sequence goes up if anything changes.

@@ -1,5 +1,6 @@
-//! The controller: observe → plan → guard → act → status, for each EtcdCluster of its namespace. Talks to the API and to etcd, never to a
-//! node. One pass takes at most one disruptive step and never sleeps; what it learned is derived again in the next one.
+//! The controller reconciles each EtcdCluster of its namespace (see `pass.rs`). It talks to the API and to etcd, never to a node.
+//! One pass takes at most one disruptive step, and the next pass observes everything again. Most waits are requeues, but a few
+//! steps wait within the pass, such as the drain of a member in `remove.rs`.
 
 mod act;
 mod alarm;
@@ -83,7 +84,7 @@ const LAST_PASS: Duration = Duration::from_secs(20);
 /// What the controller needs to know.
 #[derive(Clone, Debug)]
 pub struct ControllerArgs {
-    /// The namespace in which EtcdClusters are honoured (design D11).
+    /// The namespace in which EtcdClusters are honoured.
     pub namespace: String,
     /// Name of this replica, as holder of the Lease.
     pub holder: String,
@@ -147,7 +148,7 @@ pub enum ControllerError {
     #[error("{0}")]
     Object(String),
     /// Only another process would do better.
-    #[error("this process ends, so that the kubelet starts it anew: {0}")]
+    #[error("exiting so that the kubelet restarts this process: {0}")]
     Stuck(String),
 }
 
@@ -235,7 +236,7 @@ async fn own_binary() -> Option<String> {
     match tokio::task::spawn_blocking(|| sha256(std::path::Path::new(OWN))).await {
         Ok(Ok(hash)) => Some(hash),
         Ok(Err(error)) => {
-            tracing::error!(%error, "the controller's own binary cannot be read: no keeper will be handed over");
+            tracing::error!(%error, "cannot read the controller's own binary; keepers will not be upgraded");
             None
         }
         Err(_) => None,
@@ -324,7 +325,7 @@ async fn reconcile_one(name: &str, context: &Context) -> Result<(Outcome, Action
     let now_ms = clock::now_ms();
     let is_back = now_ms.saturating_add(CLOCK_STEP_MS) < memory.last_ms;
     if is_back {
-        tracing::warn!(by_ms = memory.last_ms.saturating_sub(now_ms), "the clock was set back: everything is looked at anew");
+        tracing::warn!(by_ms = memory.last_ms.saturating_sub(now_ms), "the clock was set back; discarding cached observations");
     }
     if memory.turn != context.lease.turn() || is_back {
         // Of etcd, and not of who leads.
@@ -346,9 +347,9 @@ fn is_conflict(error: &ControllerError) -> bool {
 fn after_error(cluster: Arc<EtcdCluster>, error: &ControllerError, _: Arc<Context>) -> Action {
     let name = cluster.metadata.name.clone().unwrap_or_default();
     if is_conflict(error) {
-        tracing::debug!(cluster = %name, error = %error, "somebody else wrote first, the pass is repeated");
+        tracing::debug!(cluster = %name, error = %error, "update conflict; reconciling again");
         return Action::requeue(AFTER_CONFLICT);
     }
-    tracing::warn!(cluster = %name, error = %error, "pass failed, it is repeated");
+    tracing::warn!(cluster = %name, error = %error, "failed to reconcile the EtcdCluster; retrying");
     Action::requeue(AFTER_ERROR)
 }

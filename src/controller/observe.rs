@@ -52,7 +52,7 @@ pub(crate) struct View {
     pub(crate) ca: Result<Arc<Ca>, String>,
     /// The pod security level that the namespace enforces, where that was looked for: before the preflight has passed.
     pub(crate) pod_security: Option<String>,
-    /// Minor version of the Kubernetes API, where that was looked for: as long.
+    /// Minor version of the Kubernetes API, read only until the preflight has passed.
     pub(crate) api_minor: Option<u32>,
     /// What etcd says, or why it says nothing.
     pub(crate) etcd: Result<Reading, String>,
@@ -187,7 +187,8 @@ pub(crate) async fn observe(context: &Context, name: &str, memory: &mut Memory) 
     let ca = match &kind {
         Kind::Unclear { why } => Err(why.clone()),
         Kind::Standalone if secret == DEFAULT_CA_SECRET => Err(format!(
-            "spec.TLS.ca.secretName: {secret} is the CA of the cluster's own datastore; name another Secret, or leave it out: one is made"
+            "spec.TLS.ca.secretName: {secret} is the CA of the cluster's own datastore; name another Secret, or omit the field \
+             to have a CA generated"
         )),
         Kind::Datastore | Kind::Standalone => ca(context, &cluster, &kind, &secret, is_new, memory, now_ms).await?,
     };
@@ -282,7 +283,10 @@ async fn pod_security(context: &Context) -> Result<Option<String>, ControllerErr
     let namespace = match api.get_opt(&context.args.namespace).await {
         // A check that cannot be made must not end the pass, whose other checks can.
         Err(kube::Error::Api(status)) if status.code == 403 => {
-            tracing::debug!(why = status.message, "the namespace may not be read, so its pod security level is not checked");
+            tracing::debug!(
+                why = status.message,
+                "not allowed to read the namespace; skipping the check of its Pod Security level"
+            );
             None
         }
         other => other.map_err(api_error("reading the namespace"))?,
@@ -324,21 +328,23 @@ async fn ca(
                     format!("add it to the resourceNames in deploy/rbac-controller.yaml, or name it {DEFAULT_CA_SECRET}")
                 }
             };
-            return Ok(Err(format!("the controller may not read Secret {name}: {way} ({})", status.message)));
+            return Ok(Err(format!("the controller is not allowed to read Secret {name}: {way} ({})", status.message)));
         }
         other => other.map_err(api_error("reading the CA's Secret"))?,
     };
     let Some(secret) = found else {
-        let whose = if *kind == Kind::Standalone { "the members'" } else { "boot's" };
+        let whose = if *kind == Kind::Standalone { "the members'" } else { "boot etcd's" };
         return Ok(Err(format!(
-            "Secret {name} does not exist in {}; create it from the CA that signed {whose} certificates, its key in PKCS#8 form: kubectl -n {} create secret tls {name} --cert=ca.crt --key=ca.key",
+            "Secret {name} does not exist in {}; create it from the CA that signed {whose} certificates, with the key in PKCS#8 \
+             format: kubectl -n {} create secret tls {name} --cert=ca.crt --key=ca.key",
             context.args.namespace, context.args.namespace
         )));
     };
     // Of one that has begun `same_ca` decides.
     if is_new && name == clients::ca_name(&cluster.name_any()) && !members::is_of(&secret, &cluster.name_any()) {
         return Ok(Err(format!(
-            "Secret {name}, in which the cluster's own CA would be, is there and is not this cluster's: delete it, or name it in spec.TLS.ca.secretName"
+            "Secret {name}, which would hold this cluster's generated CA, already exists and does not belong to this cluster; \
+             delete it, or name it in spec.TLS.ca.secretName"
         )));
     }
     let version = secret.meta().resource_version.clone().unwrap_or_default();
@@ -372,7 +378,9 @@ async fn own_ca(context: &Context, cluster: &str, secret: &str, ca: Arc<Ca>) -> 
     Ok(match other {
         None => Ok(ca),
         Some(other) => Err(format!(
-            "Secret {secret} holds the CA of EtcdCluster {other}, whose clients could then do anything in this one, and the reverse: name another Secret in spec.TLS.ca.secretName, or leave it out: one is made; to change it delete this EtcdCluster and make it again"
+            "Secret {secret} holds the CA of EtcdCluster {other}, so the clients of each cluster would have full access to the \
+             other; delete this EtcdCluster and re-create it with another Secret in spec.TLS.ca.secretName, or without that \
+             field to have a CA generated"
         )),
     })
 }
@@ -388,7 +396,9 @@ fn same_ca(cluster: &EtcdCluster, members: &[EtcdMember], secret: &str, ca: Arc<
     match other.filter(|_| is_seen) {
         None => Ok(ca),
         Some(member) => Err(format!(
-            "Secret {secret} holds another CA than the one that the members run with: put that back (its certificate is spec.certificates.ca of EtcdMember {}, the key is where it was made); the CA of a running cluster cannot be replaced yet, and its certificate only by one of the same key and subject",
+            "Secret {secret} holds a different CA from the one that the members use; restore the original CA (its certificate \
+             is in spec.certificates.ca of EtcdMember {}; its key is wherever the CA was created); the CA of a running cluster \
+             cannot be replaced, and its certificate can only be renewed with the same key and subject",
             member.name_any()
         )),
     }
@@ -677,7 +687,7 @@ mod tests {
         };
         let of = |id, key: &KeyPair| same_ca(&cluster(id), std::slice::from_ref(&member), "etcd-ca", ca(key)).map(drop);
         assert_eq!(of(Some("7"), &key), Ok(()), "its certificate may be renewed");
-        assert!(of(Some("7"), &other).unwrap_err().contains("etcd-ca holds another CA"));
+        assert!(of(Some("7"), &other).unwrap_err().contains("etcd-ca holds a different CA"));
         assert_eq!(of(None, &other), Ok(()), "before the pivot the wrong one may be put right");
         let put_right = same_ca(&cluster(Some("7")), &[waiting], "etcd-ca", ca(&other)).map(drop);
         assert_eq!(put_right, Ok(()), "and what was signed before with the wrong one runs nowhere");

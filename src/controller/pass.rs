@@ -1,4 +1,6 @@
-//! One pass over one cluster: observe → plan → guard → record the intent → act → status.
+//! One pass over one cluster. After observing it, deletion, a duplicate datastore, alarms, the Lease, a recovery, certificate
+//! signing and the `ensure` writers can each end the pass early. Otherwise it plans, writes the status, records the intent if the
+//! step is disruptive, and takes the step.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -141,7 +143,7 @@ pub(crate) async fn run(
         memory.forget_pivot();
     }
     if silent {
-        tracing::warn!(cluster = name, "etcd does not answer this replica, though the API does: another one may lead");
+        tracing::warn!(cluster = name, "this replica reaches the API server but not etcd; yielding leadership");
         context.lease.stand_aside(STANDS_ASIDE);
     }
     context.args.metrics.set_cluster(name, Some(figures::of(&view, memory, &seen, &plan, &new)));
@@ -212,7 +214,7 @@ fn tell_clients(seen: &Observed, plan: &Plan, memory: &mut Memory) {
     if let (ClientCounts::Known { remotes, .. }, Plan::Wait { what: WaitFor::ApiServersConnect, .. }) = (&seen.clients, plan)
         && memory.clients_told != *remotes
     {
-        tracing::info!(?remotes, "clients of boot, and their connections to each new member");
+        tracing::info!(?remotes, "clients of boot etcd and their connections to each new member");
         memory.clients_told.clone_from(remotes);
     }
 }

@@ -56,8 +56,8 @@ pub(crate) fn of_new(view: &View) -> Pod {
     others.cloned().unwrap_or(wanted)
 }
 
-/// Of a member that has not come to be with that for some time: the same version, and all else as the spec says. What no node can be given any more, such as an image
-/// whose registry is gone, can so be put right.
+/// The pod for a new member that stays unprepared with that of [`of_new`]: the same version, and everything else from the spec.
+/// This lets the spec replace what nodes can no longer obtain, such as an image whose registry is gone.
 pub(crate) fn by_the_spec(view: &View) -> Pod {
     let pod = of_new(view);
     match pod.image.rsplit_once(":v") {
@@ -271,32 +271,38 @@ const DOWNGRADES_FROM: (u64, u64) = (3, 6);
 /// Which versions may follow which: etcd's own rule is one minor version at a time.
 fn skew(running: &[&str], wanted: &str) -> Option<String> {
     let Some(to) = parse(wanted) else {
-        return Some(format!("spec.version is {wanted}; it must be a version of etcd such as 3.6.16"));
+        return Some(format!("spec.version is {wanted}; it must be an etcd version such as 3.6.16"));
     };
     let lowest = running.iter().filter_map(|version| parse(version)).min()?;
     let (runs, rises) = (minor(&lowest), (lowest.major, lowest.minor + 1));
     if to < OLDEST_BOOT {
-        Some(format!("spec.version is {wanted}; the oldest that the operator runs is {OLDEST_BOOT}"))
+        Some(format!("spec.version is {wanted}; the oldest supported version is {OLDEST_BOOT}"))
     } else if minor(&to) < runs && (minor(&to) != (runs.0, runs.1.saturating_sub(1)) || runs < DOWNGRADES_FROM) {
         let before = if runs < DOWNGRADES_FROM { runs } else { (runs.0, runs.1.saturating_sub(1)) };
         Some(format!(
-            "spec.version is {wanted}, and all members run {lowest} or later: etcd goes down by one minor version at a time, from {}.{} on; set spec.version to {}.{}.x",
+            "spec.version is {wanted}, but all members run {lowest} or later: etcd can be downgraded by only one minor version \
+             at a time, and only from {}.{} or later; set spec.version to {}.{}.x",
             DOWNGRADES_FROM.0, DOWNGRADES_FROM.1, before.0, before.1
         ))
     } else if minor(&to) < runs && running.iter().filter_map(|version| parse(version)).any(|version| minor(&version) != runs) {
         Some(format!(
-            "spec.version is {wanted}, and the members run {lowest} and later ones: etcd goes down by one minor version at a time; set spec.version to {}.{}.x first",
+            "spec.version is {wanted}, but the members run a mix of {lowest} and later versions: etcd can be downgraded by only \
+             one minor version at a time; set spec.version to {}.{}.x first",
             runs.0, runs.1
         ))
     } else if minor(&to) > rises {
         Some(format!(
-            "spec.version is {wanted}, and a member runs {lowest}: etcd goes up by one minor version at a time; set spec.version to {}.{}.x first",
+            "spec.version is {wanted}, but a member runs {lowest}: etcd can be upgraded by only one minor version at a time; \
+             set spec.version to {}.{}.x first",
             rises.0, rises.1
         ))
     } else {
         let is_rise = minor(&to) == rises;
         (is_rise && lowest < OLDEST_BOOT).then(|| {
-            format!("spec.version is {wanted}, and a member runs {lowest}: set spec.version to {OLDEST_BOOT} or a later patch of it first")
+            format!(
+                "spec.version is {wanted}, but a member runs {lowest}; set spec.version to {OLDEST_BOOT} or a later patch \
+                 release first"
+            )
         })
     }
 }
@@ -307,7 +313,9 @@ pub(crate) fn rolled_back(view: &View) -> Option<String> {
     let member =
         view.seats().into_iter().find(|m| m.spec.seat.as_ref().is_some_and(|s| s.rolled_back.as_ref() == Some(&wanted)))?;
     Some(format!(
-        "etcd on {} did not come up with {} and what else the spec says of the pod, and was given back what it had; no other member is tried: see the pod's log, then set spec.version, repository and pod to something else, or back and anew to have the same tried again",
+        "etcd on {} failed to start with {} and the pod settings in the spec, and was rolled back; the rollout is stopped: \
+         check the pod's log, then correct spec.version, spec.repository or spec.pod; to retry unchanged, revert the spec and \
+         apply the change again",
         member.spec.node_name, wanted.image
     ))
 }
@@ -334,12 +342,16 @@ pub(crate) fn preparation(view: &View, memory: &Memory) -> Preparation {
                 return Preparation::Failed { why: format!("{} cannot be run on {node}: {}", wanted.image, proof.message) };
             }
             Some(proof) if proof.version != view.cluster.spec.plain_version() => {
-                return Preparation::Failed { why: format!("{} holds etcd {} on {node}", wanted.image, proof.version) };
+                return Preparation::Failed { why: format!("{} contains etcd {} on {node}", wanted.image, proof.version) };
             }
             Some(proof) => match proof.reads_log {
                 Some(true) => {}
-                Some(false) => missing.push(format!("the log on {node} holds requests that etcd 3.5 wrote, which {} cannot read: they go with etcd's own next snapshot, after 10,000 writes at most", proof.version)),
-                None => missing.push(format!("the log on {node} is still to be looked through")),
+                Some(false) => missing.push(format!(
+                    "the write-ahead log on {node} contains requests written by etcd 3.5 that {} cannot read; etcd's next Raft \
+                     snapshot drops them, after at most 10,000 writes",
+                    proof.version
+                )),
+                None => missing.push(format!("the write-ahead log on {node} has not been checked yet")),
             },
         }
     }
@@ -362,10 +374,7 @@ pub(crate) fn preparation(view: &View, memory: &Memory) -> Preparation {
     };
     for (member, (_, status)) in outdated().filter(|(m, (_, s))| status_of(view, m).is_none() && is_newer(&s.pod)) {
         let node = &member.spec.node_name;
-        missing.push(format!(
-            "etcd on {node} ({}) does not answer, so that nobody knows which version its data is of",
-            status.pod.image
-        ));
+        missing.push(format!("etcd on {node} ({}) does not respond, so its storage version is unknown", status.pod.image));
     }
     if missing.is_empty() {
         let unconverted: Vec<String> = answering(view)
@@ -375,7 +384,7 @@ pub(crate) fn preparation(view: &View, memory: &Memory) -> Preparation {
         match unconverted.as_slice() {
             [] => return Preparation::Ready,
             _ if downgrades(view).next().is_none() => return Preparation::Unconverted,
-            ids => missing.push(format!("etcd has not converted the data of {} yet", ids.join(", "))),
+            ids => missing.push(format!("etcd has not downgraded the storage version of {} yet", ids.join(", "))),
         }
     }
     Preparation::Pending {

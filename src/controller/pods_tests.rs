@@ -115,7 +115,7 @@ fn versions_go_up_by_one_minor_and_down_only_where_the_cluster_has_not_gone_up()
     assert!(refused(&["3.7.1"; 3], "3.5.33").contains("set spec.version to 3.6.x"));
     assert!(refused(&["3.7.1", "3.6.16"], "3.5.33").contains("set spec.version to 3.6.x first"), "not two at once");
     assert!(refused(&["3.6.16"; 3], "4.0.0").contains("3.7.x first"));
-    assert!(refused(&["3.5.21"; 3], "3.6.16").contains("3.5.26 or a later patch of it first"));
+    assert!(refused(&["3.5.21"; 3], "3.6.16").contains("3.5.26 or a later patch release first"));
     assert!(refused(&["3.5.33"; 3], "3.5.9").contains("oldest"));
     assert!(refused(&["3.5.33"; 3], "latest").contains("such as 3.6.16"));
     assert_eq!(skew(&[], "3.6.16"), None, "nobody answers: no restart either");

@@ -84,7 +84,8 @@ pub(crate) fn evaluate(view: &View, memory: &Memory) -> Preflight {
     }
     if view.now_ms.saturating_sub(*asked_ms) > AGENT_ANSWERS_MS {
         let message = format!(
-            "the agent on {} does not answer; look at its pod (kubectl -n {} get pods -l app.kubernetes.io/component=agent -o wide)",
+            "the agent on {} does not respond; check its pod (kubectl -n {} get pods -l app.kubernetes.io/component=agent -o \
+             wide)",
             silent.join(", "),
             view.cluster.namespace().unwrap_or_default()
         );
@@ -124,7 +125,7 @@ fn clock(now_ms: u64, asked_ms: u64, theirs_ms: i64) -> Option<String> {
         return None;
     }
     let off = theirs.abs_diff(now_ms) / 1000;
-    Some(format!("its clock is {off} s away from the controller's; set up time synchronisation (chrony)"))
+    Some(format!("its clock differs from the controller's by {off} s; set up time synchronisation (chrony)"))
 }
 
 fn of_cluster(view: &View) -> Option<(HoldReason, String)> {
@@ -137,10 +138,11 @@ fn of_cluster(view: &View) -> Option<(HoldReason, String)> {
         let is_selected = |node: &&Node| view.cluster.spec.node_selector().iter().all(|(k, v)| node.labels().get(k) == Some(v));
         let without: Vec<String> = view.all_nodes.iter().filter(is_selected).map(ResourceExt::name_any).collect();
         let message = if without.is_empty() {
-            format!("no node has the labels {}; label the control nodes or change spec.pod.nodeSelector", labels.join(","))
+            format!("no node has the labels {}; label the control-plane nodes or change spec.pod.nodeSelector", labels.join(","))
         } else {
             format!(
-                "no address of type InternalIP yet: {}; start their kubelets with --node-ip, or the cloud controller manager",
+                "these nodes have no InternalIP address yet: {}; start their kubelets with --node-ip, or start the cloud \
+                 controller manager",
                 without.join(", ")
             )
         };
@@ -164,7 +166,8 @@ fn of_cluster(view: &View) -> Option<(HoldReason, String)> {
         return Some((
             HoldReason::NotEnoughNodes,
             format!(
-                "spec.size is {size}, and of the nodes that match spec.pod.nodeSelector these are not Ready: {}; start them, or lower spec.size",
+                "spec.size is {size}, but these nodes that match spec.pod.nodeSelector are not Ready: {}; start them, or lower \
+                 spec.size",
                 names.join(", ")
             ),
         ));
@@ -174,7 +177,7 @@ fn of_cluster(view: &View) -> Option<(HoldReason, String)> {
         for ip in ips(node) {
             if let Some(other) = owners.insert(ip, node.name_any()) {
                 let message = format!(
-                    "nodes {other} and {} both claim {ip}; certificates name node IPs, so each must be unique",
+                    "nodes {other} and {} both claim {ip}; certificates contain node IPs, so each must be unique",
                     node.name_any()
                 );
                 return Some((HoldReason::PreflightFailed, message));
@@ -185,7 +188,8 @@ fn of_cluster(view: &View) -> Option<(HoldReason, String)> {
         let namespace = view.cluster.namespace().unwrap_or_default();
         // The kubelet runs a static pod that admission refuses, but nobody sees it in the API.
         let message = format!(
-            "namespace {namespace} enforces the pod security level {level:?}, which refuses the members' pods and the agents': kubectl label --overwrite namespace {namespace} pod-security.kubernetes.io/enforce=privileged"
+            "namespace {namespace} enforces the Pod Security level {level:?}, which rejects the member and agent pods; run \
+             kubectl label --overwrite namespace {namespace} pod-security.kubernetes.io/enforce=privileged"
         );
         return Some((HoldReason::PreflightFailed, message));
     }
@@ -197,7 +201,7 @@ fn of_cluster(view: &View) -> Option<(HoldReason, String)> {
 
 /// What is said where nothing names etcd's image.
 pub(crate) const NO_REPOSITORY: &str =
-    "spec.repository is empty and the controller has no --default-repository; name the repository of etcd's image";
+    "spec.repository is empty and the controller has no --default-repository; set it to the repository of the etcd image";
 
 /// What the agents would refuse once there are seats is said before: in the words of the EtcdCluster, and with nothing to be taken back.
 pub(crate) fn of_pod(pod: &Pod) -> Option<String> {
@@ -216,7 +220,8 @@ fn of_boot(view: &View) -> Option<(HoldReason, String)> {
         return Some((
             HoldReason::BootNotAlone,
             format!(
-                "boot must be the only member of its cluster, but etcd lists {}; a pivot starts from one boot etcd",
+                "boot etcd must be the only member of its cluster, but the member list has {}; a pivot starts from a single \
+                 boot etcd",
                 names.join(", ")
             ),
         ));
@@ -228,7 +233,8 @@ fn of_boot(view: &View) -> Option<(HoldReason, String)> {
         return Some((
             HoldReason::BootPeerUrlLoopback,
             format!(
-                "boot's peer URL is {url}, which no other node reaches; run `etcdctl member update {} --peer-urls=https://<boot's node IP>:<peer port>`",
+                "boot etcd's peer URL is {url}, which other nodes cannot reach; run `etcdctl member update {} \
+                 --peer-urls=https://<boot node IP>:<peer port>`",
                 member.id
             ),
         ));
@@ -237,7 +243,8 @@ fn of_boot(view: &View) -> Option<(HoldReason, String)> {
         return Some((
             HoldReason::PreflightFailed,
             format!(
-                "boot's peer URL is {url}; it must be https://<IP>:<port>, as names need a DNS that may run on this very etcd: run `etcdctl member update {} --peer-urls=https://<boot's node IP>:<peer port>`",
+                "boot etcd's peer URL is {url}; it must be https://<IP>:<port>, because DNS may depend on this etcd; run \
+                 `etcdctl member update {} --peer-urls=https://<boot node IP>:<peer port>`",
                 member.id
             ),
         ));
@@ -247,7 +254,8 @@ fn of_boot(view: &View) -> Option<(HoldReason, String)> {
         return Some((
             HoldReason::PreflightFailed,
             format!(
-                "boot's database has {} MiB, more than {MOST_OF_QUOTA} % of the members' quota of {} MiB, at which etcd stops all writes; compact and defragment boot first",
+                "boot etcd's database is {} MiB, more than {MOST_OF_QUOTA} % of the members' quota of {} MiB, at which etcd \
+                 rejects all writes; compact and defragment boot etcd first",
                 bytes >> 20,
                 QUOTA_BYTES >> 20
             ),
@@ -255,14 +263,18 @@ fn of_boot(view: &View) -> Option<(HoldReason, String)> {
     }
     let version = status.as_ref()?.version.parse::<Version>().ok()?;
     if version < OLDEST_BOOT {
-        return Some((HoldReason::BootTooOld, format!("boot runs etcd {version}; upgrade it to {OLDEST_BOOT} or newer first")));
+        return Some((
+            HoldReason::BootTooOld,
+            format!("boot etcd runs version {version}; upgrade it to {OLDEST_BOOT} or newer first"),
+        ));
     }
     let wanted = view.cluster.spec.plain_version().parse::<Version>().ok()?;
     if (wanted.major, wanted.minor) != (version.major, version.minor) {
         return Some((
             HoldReason::InvalidSpec,
             format!(
-                "spec.version is {wanted}, boot runs {version}: they must be of one minor version during the pivot; set spec.version to a {}.{}.x",
+                "spec.version is {wanted}, but boot etcd runs {version}: they must have the same minor version during the \
+                 pivot; set spec.version to {}.{}.x",
                 version.major, version.minor
             ),
         ));
@@ -286,7 +298,9 @@ fn client_mix(api_minor: u32, etcd: &Version) -> Option<String> {
     let is_new = (etcd.major, etcd.minor) >= (3, 6);
     (is_new != (client == (3, 6))).then(|| {
         format!(
-            "the API servers of Kubernetes 1.{api_minor} have an etcd client of {}.{}, and boot runs etcd {etcd}: requests that reach a member that is just joining would fail; begin with a boot etcd of {} (Kubernetes 1.33 and older: 3.5, newer: 3.6 and newer){}",
+            "the API servers of Kubernetes 1.{api_minor} use etcd client {}.{}, but boot etcd runs {etcd}: requests that reach \
+             a joining member would fail; use a boot etcd of version {} (Kubernetes 1.33 and older: 3.5, newer: 3.6 and \
+             newer){}",
             client.0,
             client.1,
             if is_new { "3.5" } else { "3.6" },
@@ -304,7 +318,8 @@ fn boot_process(view: &View) -> Option<(HoldReason, String)> {
     Some((
         HoldReason::BootProcessNotFound,
         format!(
-            "boot answers at {}, but the agent on {} finds {} of it; boot must be a static pod of that node, or be stopped by a command (pivot --boot-command): {}",
+            "boot etcd responds at {}, but the agent on {} finds {} for it; boot etcd must be a static pod on that node, or be \
+             stopped by a command (pivot --boot-command): {}",
             view.boot_endpoint().unwrap_or_default(),
             member.spec.node_name,
             if boot.process_found { "no static pod manifest" } else { "no etcd process" },
@@ -381,10 +396,10 @@ mod tests {
         };
         let (reason, message) = why(vec![node("worker", &["10.0.0.7"])], Vec::new());
         assert_eq!(reason, HoldReason::NoControlNode);
-        assert!(message.contains("label the control nodes"), "{message}");
+        assert!(message.contains("label the control-plane nodes"), "{message}");
         let (reason, message) = why(vec![control("cp1", &[], "True")], Vec::new());
         assert_eq!(reason, HoldReason::NoControlNode);
-        assert!(message.contains("InternalIP yet: cp1; start") && message.contains("--node-ip"), "{message}");
+        assert!(message.contains("InternalIP address yet: cp1; start") && message.contains("--node-ip"), "{message}");
         let nodes = vec![control("cp1", &["10.0.0.1"], "True"), control("cp2", &["10.0.0.2"], "False")];
         let (reason, message) = why(nodes.clone(), nodes);
         assert_eq!(reason, HoldReason::NotEnoughNodes);
@@ -397,7 +412,7 @@ mod tests {
         for (minor, version) in [(30, "3.5.26"), (33, "3.5.33"), (34, "3.6.4"), (37, "3.7.0")] {
             assert_eq!(mix(minor, version), "");
         }
-        assert!(mix(33, "3.6.16").contains("a boot etcd of 3.5"));
-        assert!(mix(34, "3.5.33").contains("a boot etcd of 3.6"));
+        assert!(mix(33, "3.6.16").contains("a boot etcd of version 3.5"));
+        assert!(mix(34, "3.5.33").contains("a boot etcd of version 3.6"));
     }
 }

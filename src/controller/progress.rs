@@ -1,4 +1,4 @@
-//! Learners that get on, and learners that do not (design D6, rule 2): measured in bytes on their node's disk and in entries applied.
+//! Learners that get on, and learners that do not: measured in bytes on their node's disk and in entries applied.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -167,7 +167,7 @@ pub(crate) async fn evict(
             return Ok(Outcome::NotYet);
         }
     }
-    tracing::warn!(node = %node, member = %id, object = %member.name_any(), "the learner is evicted");
+    tracing::warn!(node = %node, member = %id, object = %member.name_any(), "evicting the learner");
     remove::listed(view, memory, id).await
 }
 
@@ -185,15 +185,16 @@ pub(crate) async fn note_eviction(context: &Context, view: &View, member: &EtcdM
 pub(crate) fn why_evicted(seen: &Observed, node: &NodeName) -> String {
     let seat = seen.seats.iter().find(|s| s.node == *node);
     let why = match seat.map(|s| &s.keeper) {
-        Some(plan::KeeperView::Refused { reason, .. }) => format!("its keeper says {reason}"),
+        Some(plan::KeeperView::Refused { reason, .. }) => format!("its keeper reports {reason}"),
         Some(_) | None => {
             // Since when, and not for how long: each other word is a write.
             let since = seat.and_then(|s| s.no_progress_since_ms).map(clock::rfc3339).unwrap_or_default();
-            format!("no progress of it was seen since {since}")
+            format!("it has made no progress since {since}")
         }
     };
     format!(
-        "evicting the learner on {node}: {why}; another node takes its place, or the same again if there is none: see to its power, its disk and its way to port 2380 of the others"
+        "evicting the learner on {node}: {why}; another node will be used, or the same node if there is no other; check the \
+         node's power, its disk and its connectivity to port 2380 of the other members"
     )
 }
 
@@ -201,7 +202,7 @@ pub(crate) fn why_evicted(seen: &Observed, node: &NodeName) -> String {
 pub(crate) fn stands_still(seen: &Observed, seat: &Seat) -> String {
     match seat.no_progress_since_ms {
         Some(since) if seen.now_ms.saturating_sub(since) >= TOLD_AFTER_MS => format!(
-            ", no progress was seen since {}: it is evicted at {}",
+            ", no progress since {}, will be evicted at {}",
             clock::rfc3339(since),
             clock::rfc3339(since.saturating_add(seen.learner_patience_ms))
         ),

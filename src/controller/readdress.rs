@@ -170,12 +170,12 @@ pub(crate) async fn act(
         if passing("MemberUpdate", updated)? == Outcome::NotYet {
             return Ok(Outcome::NotYet);
         }
-        tracing::info!(%node, member = %id, peer_url, "member updated: its node has another address");
+        tracing::info!(%node, member = %id, peer_url, "updated the member's peer URL: its node's address has changed");
     }
     if !moves {
         return Ok(Outcome::Done);
     }
-    let ip = parse(&peer_url).ok_or_else(|| ControllerError::Object(format!("{peer_url} is no address")))?.ip();
+    let ip = parse(&peer_url).ok_or_else(|| ControllerError::Object(format!("{peer_url} is not a valid address")))?.ip();
     let client_url = members::url(ip, parse(&seat.order.client_url).map_or(view.ports().client, |a| a.port()));
     let restart = RestartSpec { id: members::ask(settings::RESTART, view.now_ms), overruled: false };
     let written = members::change(context, member, |spec| {

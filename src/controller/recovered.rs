@@ -79,7 +79,7 @@ pub(crate) async fn adopt(context: &Context, view: &View, memory: &mut Memory) -
     new.endpoints = vec![endpoint];
     let written = status::replace(context, object).await?;
     let note = format!(
-        "etcd cluster {known} was recovered on a node, and is {} now (lineage {lineage}): its members are replaced",
+        "etcd cluster {known} was recovered on a node and is now {} (lineage {lineage}); replacing its members",
         life.cluster_id
     );
     tracing::warn!(cluster = %view.name(), note);
@@ -110,7 +110,7 @@ pub(super) async fn recall(view: &mut View, memory: &mut Memory) -> Result<(), S
             Err(error) => whys.push(error.to_string()),
         }
     }
-    Err(format!("what etcd knows of its life cannot be read: {}", whys.join("; ")))
+    Err(format!("cannot read the lineage record from etcd: {}", whys.join("; ")))
 }
 
 /// What the record tells of EtcdRestores. Of those that a human made on a node there is no object.
@@ -136,7 +136,10 @@ async fn boot_alone(view: &View, memory: &mut Memory, known: ClusterId) -> Optio
 /// All machines were lost, and an installer's boot etcd serves a backup of the cluster: what the API says of members and of the pivot is of before, and there is another pivot to be made.
 async fn begin_anew(context: &Context, view: &View, boot: &dyn Endpoint, cluster: ClusterId) -> Result<bool, ControllerError> {
     let Some(mut object) = stands_on_boot(context, view, boot).await? else {
-        tracing::warn!(boot = boot.url(), "boot answers, and is not seen to hold what the API serves: it is left alone");
+        tracing::warn!(
+            boot = boot.url(),
+            "boot etcd responds, but does not appear to hold the data that the API server serves; ignoring it"
+        );
         return Ok(false);
     };
     let lineage = view.status.lineage + 1;
@@ -163,7 +166,7 @@ async fn begin_anew(context: &Context, view: &View, boot: &dyn Endpoint, cluster
     restores::remember(status, given_up);
     let written = status::replace(context, object).await?;
     let note = format!(
-        "no member answers, and boot etcd at {} serves a backup of this cluster (lineage {lineage}): the pivot is made anew",
+        "no member responds, and boot etcd at {} serves a backup of this cluster (lineage {lineage}); restarting the pivot",
         boot.url()
     );
     tracing::warn!(cluster = %view.name(), note);
@@ -256,7 +259,11 @@ fn only(lives: Vec<(String, Record)>) -> Option<(String, Record)> {
         // On nodes that did not know of each other: which of them counts only a human can say.
         [(_, one), (_, other), ..] => {
             let (one, other) = (&one.cluster_id, &other.cluster_id);
-            tracing::error!(one, other, "the cluster was recovered on more than one node: stop all but the one that is to stay");
+            tracing::error!(
+                one,
+                other,
+                "the cluster was recovered on more than one node; stop all but the one that you want to keep"
+            );
             None
         }
     }

@@ -1,4 +1,4 @@
-//! Drain, remove, kill (design D7.5): the one way in which a living member leaves.
+//! Drain, remove, kill (see `docs/design/membership.md`): the one way in which a living member leaves.
 //!
 //! We hold a watch open on the member, so that its drain goes on; the one beside it (boot's agent or command, a member's keeper) sends SIGTERM; the
 //! closed listener is the sign; MemberRemove follows as soon as requests in flight can be done, with a deadline. Whoever signalled asks the other members himself and kills
@@ -61,7 +61,7 @@ pub(crate) async fn boot(
         Removal::Alive => return remove_now(&leaving, clock::instant()).await,
         Removal::Drain { attempt } => attempt,
     };
-    let Some(stopper) = Stopper::of(view) else { return Err(ControllerError::Object("boot has no EtcdMember".into())) };
+    let Some(stopper) = Stopper::of(view) else { return Err(ControllerError::Object("boot etcd has no EtcdMember".into())) };
     let Ok(reading) = &view.etcd else { return Ok(Outcome::NotYet) };
     let drain = BootDrain {
         id: format!("{}-{attempt}", members::unique("drain")),
@@ -73,7 +73,7 @@ pub(crate) async fn boot(
     let answers = view.status_of(id).is_some();
     let watch = leaving.client.hold_watch().await;
     if answers && let Err(error) = &watch {
-        tracing::info!(error = %error, "boot's drain could not be held open; trying again");
+        tracing::info!(error = %error, "failed to hold boot etcd's drain open; retrying");
         return Ok(Outcome::NotYet);
     }
     stopper.order(context, &drain).await?;
@@ -82,7 +82,7 @@ pub(crate) async fn boot(
     let at = match sign_of_boot(context, &stopper, &drain.id, &leaving).await {
         Some(Answer::Signalled) => clock::instant(),
         refused => {
-            tracing::warn!(answers, ?refused, "boot was not signalled");
+            tracing::warn!(answers, ?refused, "boot etcd was not signalled");
             // What was answered is not begun again, and counts the attempts as long as it stands.
             if refused.is_none() {
                 stopper.take_back(context).await?;
@@ -145,7 +145,7 @@ async fn remove_now(leaving: &Leaving, since: Instant) -> Result<Outcome, Contro
                     // etcd syncs what it knows to be committed only with its next entry. Whoever lost its power before that would still need the vote of the one that
                     // is gone: a last voter for ever.
                     if let Some(Err(error)) = clock::within(SETTLED_WITHIN, other.write_and_read("removal")).await {
-                        tracing::debug!(%error, "no write has followed the removal yet");
+                        tracing::debug!(%error, "the write that follows the removal failed");
                     }
                     return Ok(Outcome::Done);
                 }
@@ -178,8 +178,9 @@ async fn leaving(view: &View, memory: &mut Memory, id: MemberId) -> Result<Leavi
     }
     let member = reading.members.iter().find(|(m, _)| m.id == id).map(|(m, _)| m);
     let url = member.and_then(|m| m.client_urls.iter().find(|u| !u.contains("127.0.0.1"))).cloned().unwrap_or_default();
-    let address =
-        members::address(&url).parse().map_err(|_| ControllerError::Object(format!("{id} has no client URL by IP: {url:?}")))?;
+    let address = members::address(&url)
+        .parse()
+        .map_err(|_| ControllerError::Object(format!("{id} has no client URL with an IP address: {url:?}")))?;
     Ok(Leaving { id, client: etcd::client(memory, &url).await?, address, others, dial: memory.dial.clone() })
 }
 
@@ -219,7 +220,7 @@ pub(crate) async fn member(
     }
     let watch = leaving.client.hold_watch().await;
     if let Err(error) = &watch {
-        tracing::info!(member = %id, error = %error, "the member's drain could not be held open; trying again");
+        tracing::info!(member = %id, error = %error, "failed to hold the member's drain open; retrying");
         return Ok(Outcome::NotYet);
     }
     let object = members::change(context, object, |spec| {
@@ -236,7 +237,7 @@ pub(crate) async fn member(
         }
     });
     if closed.await.is_none() {
-        tracing::warn!(member = %id, "the member was not signalled in time, the order is taken back; its keeper starts it again if it was");
+        tracing::warn!(member = %id, "the member was not signalled in time; cancelling the drain (its keeper restarts it if it was stopped)");
         let name = object.metadata.name.clone().unwrap_or_default();
         let fresh = context.members().get(&name).await.map_err(api_error("reading an EtcdMember"))?;
         members::change(context, &fresh, |spec| {

@@ -42,7 +42,7 @@ pub(crate) const NOT: &str = "not-";
 /// How soon one that waits for something else.
 const SLOW_LOOK: Duration = Duration::from_secs(10);
 
-/// Reasons of an EtcdRestore's status. Each has a section in `docs/runbooks.md`.
+/// Reasons of an EtcdRestore's status. Each is described in `docs/runbooks/reasons.md`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reason {
     /// The cluster has the data of the backup.
@@ -99,7 +99,7 @@ fn after_error(restore: Arc<EtcdRestore>, error: &ControllerError, _: Arc<Contex
     if is_conflict(error) {
         return Action::requeue(AFTER_CONFLICT);
     }
-    tracing::warn!(restore = %restore.name_any(), error = %error, "pass over an EtcdRestore failed, it is repeated");
+    tracing::warn!(restore = %restore.name_any(), error = %error, "failed to reconcile the EtcdRestore; retrying");
     Action::requeue(AFTER_ERROR)
 }
 
@@ -115,7 +115,7 @@ async fn reconcile(restore: Arc<EtcdRestore>, context: Arc<Context>) -> Result<A
     let name = &restore.spec.etcd_cluster.name;
     let Some(cluster) = context.clusters().get_opt(name).await.map_err(api_error("reading an EtcdCluster"))? else {
         let why = format!(
-            "spec.etcdCluster.name: there is no EtcdCluster {name} in this namespace; an EtcdRestore puts data into one that serves"
+            "spec.etcdCluster.name: EtcdCluster {name} not found in this namespace; an EtcdRestore requires a running cluster"
         );
         return say(&context, &restore, Reason::ClusterNotReady, &why, SLOW_LOOK).await;
     };
@@ -125,29 +125,31 @@ async fn reconcile(restore: Arc<EtcdRestore>, context: Arc<Context>) -> Result<A
         if let Some(under_way) = status.restore.as_ref().filter(|under_way| under_way.id == id) {
             give_up(&context, &cluster, under_way).await?;
         }
-        let why = "the cluster's data is that of the backup, or of one after it; another EtcdRestore needs another name";
+        let why = "the backup has been restored; to restore again, create an EtcdRestore with another name";
         return say(&context, &restore, Reason::Restored, why, LOOK).await;
     }
     match status.restore.clone() {
         Some(under_way) if is_it(&restore, &under_way) => go_on(&context, &restore, &cluster, under_way).await,
         Some(other) => {
-            let why = format!("EtcdRestore {} is under way", other.name);
+            let why = format!("EtcdRestore {} is in progress", other.name);
             say(&context, &restore, Reason::ClusterNotReady, &why, SLOW_LOOK).await
         }
         // Its object may come from the very backup that was restored.
         None if restore.status.as_ref().is_some_and(|s| s.phase == "Running") => {
-            let why = "it was under way and is not any more: another restore or a recovery came in between, or somebody took it out of the EtcdCluster's status";
+            let why =
+                "the restore was interrupted by another restore or a recovery, or was removed from the EtcdCluster's status";
             never(&context, &restore, cluster, id, why).await
         }
         // A tool that keeps objects in files or in a backup of its own makes them anew, at any later time and without a status.
         None if status.given_up_restores.contains(&id) => {
-            let why =
-                "one of the same name and spec failed before, or was called off; if it is wanted now, make it with another name";
+            let why = "an EtcdRestore with the same name and spec already failed or was cancelled; to retry, create it with another \
+                 name";
             say(&context, &restore, Reason::RestoreFailed, why, LOOK).await
         }
         None if is_of_another_day(&restore, clock::now_ms()) => {
             let why = format!(
-                "by the controller's clock it was made more than {} min ago, and could not begin: what was written since would be lost",
+                "the EtcdRestore could not start within {} min of its creation (by the controller's clock), and restoring now \
+                 would discard the writes made since",
                 BEGUN_WITHIN_MS / 60_000
             );
             never(&context, &restore, cluster, id, &why).await
@@ -166,7 +168,7 @@ async fn never(
 ) -> Result<Action, ControllerError> {
     remember(cluster.status.get_or_insert_default(), [id]);
     status::replace(context, cluster).await?;
-    say(context, restore, Reason::RestoreFailed, &format!("{why}. Make another EtcdRestore if it is still wanted"), LOOK).await
+    say(context, restore, Reason::RestoreFailed, &format!("{why}. Create another EtcdRestore to retry"), LOOK).await
 }
 
 /// How long ago it was made, by the controller's clock.
@@ -185,7 +187,7 @@ async fn begin(context: &Context, restore: &EtcdRestore, cluster: &EtcdCluster, 
     let status = cluster.status.clone().unwrap_or_default();
     let is_ready = status.conditions.iter().any(|c| c.type_ == "Ready" && c.status == "True");
     if !is_ready || cluster.spec.paused || cluster.metadata.deletion_timestamp.is_some() {
-        let why = format!("EtcdCluster {} is not Ready, or paused: {} {}", cluster.name_any(), status.reason, status.message);
+        let why = format!("EtcdCluster {} is not Ready, or is paused: {} {}", cluster.name_any(), status.reason, status.message);
         return say(context, restore, Reason::ClusterNotReady, why.trim_end(), SLOW_LOOK).await;
     }
     let from = restore.spec.node.clone().unwrap_or_default();
@@ -213,12 +215,13 @@ async fn begin(context: &Context, restore: &EtcdRestore, cluster: &EtcdCluster, 
     let Some((node, path)) = choose(&status, &places) else {
         let places: Vec<String> = places.iter().map(|(node, path)| format!("{node}:{path}")).collect();
         let why = format!(
-            "no node with a healthy voter has the backup (it lies at: {}): name one that lies on such a node, or copy it there with its manifest and name it by nodeName and path",
+            "no node with a healthy voter has the backup (it is stored at: {}); name a backup on such a node, or copy it there \
+             with its manifest and set spec.node.nodeName and spec.node.path",
             if places.is_empty() { "nowhere".to_owned() } else { places.join(", ") }
         );
         return say(context, restore, Reason::BackupNotFound, &why, SLOW_LOOK).await;
     };
-    tracing::warn!(restore = %restore.name_any(), cluster = %cluster.name_any(), node, path, "a restore begins");
+    tracing::warn!(restore = %restore.name_any(), cluster = %cluster.name_any(), node, path, "starting a restore");
     let name = members::name_of(&cluster.name_any(), &node);
     if let Some(member) = context.members().get_opt(&name).await.map_err(api_error("reading an EtcdMember"))? {
         forget(context, &member).await?;
@@ -226,7 +229,7 @@ async fn begin(context: &Context, restore: &EtcdRestore, cluster: &EtcdCluster, 
     let (name, uid) = (restore.name_any(), restore.uid().unwrap_or_default());
     let under_way = Restore { name, uid, id, node, path, proven: false };
     write(context, cluster, under_way).await?;
-    say(context, restore, Reason::Restoring, "the backup is proven and unpacked", LOOK).await
+    say(context, restore, Reason::Restoring, "verifying and unpacking the backup", LOOK).await
 }
 
 /// The first whose node has a healthy voter.
@@ -264,15 +267,15 @@ enum Next {
 fn next(status: &EtcdClusterStatus, under_way: &Restore, order: Option<&RestoreOrder>, report: Option<&RestoreReport>) -> Next {
     let Some(order) = order.filter(|order| order.id == under_way.id) else { return Next::Prove };
     match report.filter(|report| report.id == under_way.id).map(|report| (report.step, &report.message)) {
-        None => Next::Wait("the backup is proven and unpacked"),
+        None => Next::Wait("verifying and unpacking the backup"),
         Some((RestoreStep::Failed, why)) => Next::GiveUp(why.clone()),
         Some((RestoreStep::Proven, _)) if !under_way.proven => Next::Shrink,
         Some((RestoreStep::Proven, _)) if !order.go && !is_alone(status, &under_way.node) => {
-            Next::Wait("the members of the other nodes go, one after the other; see the EtcdCluster's status")
+            Next::Wait("removing the members on the other nodes, one at a time; see the EtcdCluster's status")
         }
         Some((RestoreStep::Proven, _)) if !order.go => Next::Replace,
         Some((RestoreStep::Proven | RestoreStep::Replacing, _)) => Next::Replacing,
-        Some((RestoreStep::Done, _)) => Next::Wait("the restored cluster is taken over"),
+        Some((RestoreStep::Done, _)) => Next::Wait("adopting the restored cluster"),
     }
 }
 
@@ -294,7 +297,7 @@ async fn go_on(
     let member = context.members().get_opt(&name).await.map_err(api_error("reading an EtcdMember"))?;
     let Some(member) = member.filter(|member| member.spec.seat.is_some()) else {
         give_up(context, cluster, &under_way).await?;
-        let why = format!("the member of {} is gone, and with it the backup there", under_way.node);
+        let why = format!("the member on {}, the node that has the backup, is gone", under_way.node);
         return say(context, restore, Reason::RestoreFailed, &why, LOOK).await;
     };
     let report = member.status.as_ref().and_then(|status| status.restore.as_ref());
@@ -304,7 +307,8 @@ async fn go_on(
     if !is_told && is_lost(&status, &under_way.node, clock::now_ms()) {
         give_up(context, cluster, &under_way).await?;
         let why = format!(
-            "the member of {}, beside the backup, does not answer. Nothing was changed; make another EtcdRestore when the cluster is well again",
+            "the member on {}, the node that has the backup, does not respond. Nothing was changed; create another EtcdRestore \
+             when the cluster is healthy again",
             under_way.node
         );
         return say(context, restore, Reason::RestoreFailed, &why, LOOK).await;
@@ -312,7 +316,9 @@ async fn go_on(
     if !is_told && age_ms(restore, clock::now_ms()) > GO_WITHIN_MS {
         give_up(context, cluster, &under_way).await?;
         let why = format!(
-            "it was made more than {} min ago, and the data could not be replaced yet: what was written since would be lost. The cluster goes on with what it has, and members that have gone come back; make another EtcdRestore if it is still wanted",
+            "the data could not be replaced within {} min of the EtcdRestore's creation, and restoring now would discard the \
+             writes made since. The cluster keeps its data, and removed members are added back; create another EtcdRestore to \
+             retry",
             GO_WITHIN_MS / 60_000
         );
         return say(context, restore, Reason::RestoreFailed, &why, LOOK).await;
@@ -337,7 +343,7 @@ async fn go_on(
                 cluster_uid: if may_be_of_another(restore) { String::new() } else { cluster.uid().unwrap_or_default() },
             };
             members::change(context, &member, |spec| spec.restore = Some(order.clone())).await?;
-            "the backup is proven and unpacked".to_owned()
+            "verifying and unpacking the backup".to_owned()
         }
         Next::Shrink | Next::Replace if cluster.spec.paused => {
             // What is written meanwhile would not be in it.
@@ -346,11 +352,11 @@ async fn go_on(
         }
         Next::Shrink => {
             write(context, cluster, Restore { proven: true, ..under_way }).await?;
-            "the members of the other nodes go".to_owned()
+            "removing the members on the other nodes".to_owned()
         }
         Next::Replace => {
             let Some(kept) = keepsake::of_replaced(context, &member).await? else {
-                return say(context, restore, Reason::Restoring, "what is there now is backed up", LOOK).await;
+                return say(context, restore, Reason::Restoring, "backing up the current data", LOOK).await;
             };
             let words = replacing(kept, &under_way.node);
             if restore.status.as_ref().is_none_or(|status| status.message != words) {
@@ -359,7 +365,7 @@ async fn go_on(
                 clock::sleep(READ).await;
                 return Ok(Action::requeue(LOOK));
             }
-            tracing::warn!(cluster = %cluster.name_any(), node = under_way.node, words, "the data of the cluster is replaced by that of a backup");
+            tracing::warn!(cluster = %cluster.name_any(), node = under_way.node, words, "replacing the cluster's data with a backup");
             members::change(context, &member, |spec| {
                 if let Some(order) = &mut spec.restore {
                     order.go = true;
@@ -372,7 +378,7 @@ async fn go_on(
         Next::Wait(what) => what.to_owned(),
         Next::GiveUp(why) => {
             give_up(context, cluster, &under_way).await?;
-            let why = format!("{why}. Nothing was changed: the cluster has the data that it had, and grows back to its size");
+            let why = format!("{why}. Nothing was changed: the cluster keeps its data and scales back to its size");
             return say(context, restore, Reason::RestoreFailed, &why, LOOK).await;
         }
     };
@@ -392,9 +398,9 @@ pub(crate) fn before(status: &EtcdClusterStatus) -> Vec<String> {
 /// Where the way back is, as long as anybody can be told.
 fn replacing(kept: &BackupReport, node: &str) -> String {
     match &kept.taken {
-        Some(taken) => format!("the data is replaced; what was there before is kept: {node}:{}", taken.path),
+        Some(taken) => format!("replacing the data; the previous data is backed up at {node}:{}", taken.path),
         None => format!(
-            "the data is replaced; of what was there before there is no backup ({}: {}), only the archive of {node}",
+            "replacing the data; the backup of the previous data failed ({}: {}), so it is kept only in the archive on {node}",
             kept.reason, kept.message
         ),
     }
@@ -447,7 +453,7 @@ pub(crate) async fn ensure(context: &Context, view: &View) -> Result<usize, Cont
     if there.is_some_and(|there| is_it(&there, under_way)) {
         return Ok(0);
     }
-    tracing::warn!(cluster = %view.name(), restore = under_way.name, "the EtcdRestore was deleted: it is given up");
+    tracing::warn!(cluster = %view.name(), restore = under_way.name, "the EtcdRestore was deleted; cancelling the restore");
     give_up(context, &view.cluster, under_way).await?;
     Ok(1)
 }
@@ -458,7 +464,8 @@ pub(crate) async fn of_before(context: &Context, cluster: &str, done: &[String])
     let all = context.restores().list(&ListParams::default()).await.map_err(api_error("listing EtcdRestores"))?;
     let not_done: Vec<EtcdRestore> = all.items.into_iter().filter(|restore| !done.contains(&id_of(restore))).collect();
     for restore in not_done.iter().filter(|restore| !is_over(restore)) {
-        let why = "it stood in the backup that the cluster was restored from. Make another EtcdRestore if it is still wanted";
+        let why =
+            "this EtcdRestore was part of the backup from which the cluster was restored. Create another EtcdRestore to retry";
         say(context, restore, Reason::RestoreFailed, why, LOOK).await?;
     }
     Ok(not_done.iter().filter(|restore| restore.spec.etcd_cluster.name == cluster).map(id_of).collect())

@@ -59,12 +59,13 @@ pub(crate) async fn pass(
     if view.kind != Kind::Standalone {
         // It has begun nothing that could end: the object was taken for a new cluster's before its EtcdMembers said more.
         if let Err(error) = let_go(context, view).await {
-            tracing::warn!(%error, "the finalizer of an EtcdCluster that is deleted cannot be taken away");
+            tracing::warn!(%error, "failed to remove the finalizer of a deleted EtcdCluster");
         }
         return Ok(None);
     }
     if view.cluster.spec.paused {
-        say(context, view, "the EtcdCluster is deleted, and spec.paused is true: set it to false, and its members stop").await?;
+        say(context, view, "the EtcdCluster is being deleted, but spec.paused is true; set it to false to stop its members")
+            .await?;
         return Ok(Some((metrics::Outcome::Holds, None)));
     }
     // A drain must not wait for members that are to end.
@@ -87,7 +88,8 @@ pub(crate) async fn pass(
         view.members.iter().filter_map(|m| Some(format!("{} ({})", m.spec.node_name, left(view, m)?))).collect();
     if written > 0 || !left.is_empty() {
         let message = format!(
-            "the EtcdCluster is deleted: its members stop, and their data is moved into <data>/archive/ of their nodes; left: {}; of a node that is gone for good delete the Node object",
+            "the EtcdCluster is being deleted: stopping its members and moving their data to <data>/archive/ on their nodes; \
+             remaining: {}; if a node is permanently gone, delete its Node object",
             left.join("; ")
         );
         say(context, view, &message).await?;
@@ -95,12 +97,12 @@ pub(crate) async fn pass(
     }
     for member in &view.members {
         if let Err(error) = members::own(context, member, clients::owners(view)).await {
-            say(context, view, &format!("the EtcdMembers cannot be given an owner with which they go: {error}")).await?;
+            say(context, view, &format!("cannot set the owner reference that garbage-collects the EtcdMembers: {error}")).await?;
             return Err(error);
         }
     }
     let_go(context, view).await?;
-    tracing::info!(cluster = %view.name(), "all members are stopped, their data is archived");
+    tracing::info!(cluster = %view.name(), "all members are stopped and their data is archived");
     context.args.metrics.set_cluster(&view.name(), None);
     Ok(Some((metrics::Outcome::Settled, None)))
 }
@@ -108,7 +110,7 @@ pub(crate) async fn pass(
 async fn let_go(context: &Context, view: &View) -> Result<(), ControllerError> {
     let mut cluster = view.cluster.clone();
     cluster.finalizers_mut().retain(|f| f != FINALIZER);
-    write(context, &cluster, "taking the finalizer away").await
+    write(context, &cluster, "removing the finalizer").await
 }
 
 /// Nodes that had a member, and have no EtcdMember any more: somebody deleted it.
@@ -153,7 +155,7 @@ async fn stop(context: &Context, view: &View, member: &EtcdMember) -> Result<(),
     if written.spec.seat.is_none_or(|seat| seat.order.retire) {
         return Ok(());
     }
-    let old = "the API server's CRDs are older than this operator, and do not know spec.seat.order.retire: kubectl apply -k crds";
+    let old = "the installed CRDs are older than this operator and lack spec.seat.order.retire; run kubectl apply -k crds";
     say(context, view, old).await?;
     Err(ControllerError::Object(old.into()))
 }
@@ -166,7 +168,7 @@ fn left(view: &View, member: &EtcdMember) -> Option<String> {
     let status = member.status.clone().unwrap_or_default();
     let is_asked = !member.spec.nonce.is_empty();
     if is_asked && !is_fresh(member) {
-        return Some("its agent has not answered".into());
+        return Some("its agent has not responded".into());
     }
     if !status.problem.is_empty() {
         return Some(format!("{}: {}", status.problem, status.problem_message));
@@ -176,17 +178,18 @@ fn left(view: &View, member: &EtcdMember) -> Option<String> {
     }
     if member.spec.seat.is_none() {
         return Some(format!(
-            "its EtcdMember was deleted while its etcd ran: move etcd-{}.yaml out of the kubelet's static pod folder there; its data stays where it is",
+            "its EtcdMember was deleted while etcd was running; move etcd-{}.yaml out of the kubelet's static pod directory on \
+             that node; the data stays in place",
             view.name()
         ));
     }
     let keeper = status.keeper.unwrap_or_default();
     let hint = if keeper.phase == "Stopped" {
-        "; if it stays so, its agent or keeper is older than this controller: upgrade the agents"
+        "; if this persists, its agent or keeper is older than this controller: upgrade the agents"
     } else {
         ""
     };
-    Some(format!("its keeper: {} {} {}{hint}", keeper.phase, keeper.reason, keeper.message))
+    Some(format!("its keeper reports {} {} {}{hint}", keeper.phase, keeper.reason, keeper.message))
 }
 
 async fn say(context: &Context, view: &View, message: &str) -> Result<(), ControllerError> {
@@ -208,7 +211,7 @@ async fn say(context: &Context, view: &View, message: &str) -> Result<(), Contro
         return Ok(());
     }
     if view.status.reason != RETIRING {
-        tracing::info!(cluster = %view.name(), message, "it ends");
+        tracing::info!(cluster = %view.name(), message, "deleting the cluster");
     }
     status::replace(context, EtcdCluster { status: Some(new), ..view.cluster.clone() }).await.map(drop)
 }

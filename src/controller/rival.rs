@@ -34,11 +34,11 @@ pub(crate) async fn of(context: &Context, own: &EtcdCluster, memory: &mut Memory
     Ok(found.map(|first| {
         let name = whole_name(first);
         let way = if progress(first) == [false; 3] {
-            format!("delete {name}, if that was a first try, or this one")
+            format!("delete either {name}, if it was an abandoned attempt, or this one")
         } else {
             "delete this one".into()
         };
-        format!("spec.selfHosted: EtcdCluster {name} is that of the cluster's own datastore, and there is one only: {way}")
+        format!("spec.selfHosted: EtcdCluster {name} is already the cluster's own datastore, and there can be only one; {way}")
     }))
 }
 

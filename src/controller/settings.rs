@@ -116,7 +116,9 @@ fn side_by_side(all: impl Iterator<Item = Settings>) -> Option<String> {
     let (heartbeat, election) = all.map(of).reduce(|(h, e), (heartbeat, election)| (h.max(heartbeat), e.min(election)))?;
     (heartbeat.saturating_mul(2) > election).then(|| {
         format!(
-            "spec.etcd: members with a heartbeat of {heartbeat} ms and others with an election timeout of {election} ms would run side by side meanwhile, and lose their leader again and again; change it in steps (electionTimeout first where both go up)"
+            "spec.etcd: during the rollout, members with a heartbeat interval of {heartbeat} ms would run alongside members \
+             with an election timeout of {election} ms and repeatedly lose their leader; change the values in steps (when \
+             raising both, electionTimeout first)"
         )
     })
 }
@@ -134,7 +136,8 @@ fn quota(view: &View) -> Option<String> {
 fn too_full(quota: i64, largest: i64) -> Option<String> {
     (largest > quota / 10 * 9).then(|| {
         format!(
-            "spec.etcd.quotaBackendBytes is {quota}, and a database has {largest} bytes: at its quota etcd refuses all writes, the Kubernetes API's among them; raise it, or compact and defragment first"
+            "spec.etcd.quotaBackendBytes is {quota}, but a database already has {largest} bytes: at its quota etcd rejects all \
+             writes, including those of the Kubernetes API; raise the quota, or compact and defragment first"
         )
     })
 }
@@ -258,11 +261,14 @@ mod tests {
         assert_eq!(refused(&[with(0, 0), with(200, 2000)]), None);
         assert_eq!(refused(&[with(0, 0), with(500, 5000)]), None);
         let why = refused(&[with(0, 0), with(501, 5000)]).unwrap();
-        assert!(why.contains("heartbeat of 501 ms") && why.contains("timeout of 1000 ms") && why.contains("in steps"), "{why}");
+        assert!(
+            why.contains("heartbeat interval of 501 ms") && why.contains("timeout of 1000 ms") && why.contains("in steps"),
+            "{why}"
+        );
         assert!(refused(&[with(1000, 10_000), with(0, 0)]).is_some());
         assert_eq!(too_full(1000, 900), None);
         let why = too_full(1000, 901).unwrap();
-        assert!(why.contains("901 bytes") && why.contains("raise it"), "{why}");
+        assert!(why.contains("901 bytes") && why.contains("raise the quota"), "{why}");
     }
 
     #[test]
@@ -288,7 +294,7 @@ mod tests {
             refusal(&view)
         };
         assert_eq!(of(Some(8 << 30)), None);
-        assert!(of(Some(16 << 30)).is_some_and(|why| why.contains("raise it")));
+        assert!(of(Some(16 << 30)).is_some_and(|why| why.contains("raise the quota")));
         assert!(of(None).is_some(), "boot's is not known");
     }
 

@@ -238,7 +238,7 @@ async fn comes_back(what: &str) {
     let mut cut_off = reading.clone();
     cut_off.members[0].0.client_urls = vec!["https://127.0.0.1:1".into()];
     let why = corrupt::read_next(&mut memory, &cut_off, 1 << 10).await.unwrap().unwrap_err();
-    assert!(why.contains("could not read its database"), "{why}");
+    assert!(why.contains("failed to read its database"), "{why}");
     let mut have_read = Vec::new();
     for _ in 0..4 {
         have_read.extend(corrupt::read_next(&mut memory, &reading, 1 << 10).await.unwrap().unwrap());

@@ -94,13 +94,14 @@ fn unreachable_boot(view: &View) -> (String, String) {
         return (
             HoldReason::CaNotTrustedByBoot.to_string(),
             format!(
-                "{endpoint} and the CA in Secret {} do not trust each other: put the CA that signed boot's certificates there ({why})",
+                "{endpoint} and the CA in Secret {} do not trust each other; store the CA that signed boot etcd's certificates \
+                 in that Secret ({why})",
                 view.cluster.spec.ca_secret()
             ),
         );
     }
-    let advice = "check spec.selfHosted.bootMemberClientEndpoint, and that boot runs and listens there with TLS";
-    (HoldReason::BootUnreachable.to_string(), format!("no answer from boot: {why}; {advice}"))
+    let advice = "check spec.selfHosted.bootMemberClientEndpoint, and that boot etcd is running and listening there with TLS";
+    (HoldReason::BootUnreachable.to_string(), format!("boot etcd does not respond: {why}; {advice}"))
 }
 
 /// Where the pivot is, from the plan.
@@ -316,7 +317,8 @@ fn conditions(view: &View, seen: &Observed, plan: &Plan, status: &mut EtcdCluste
     );
     let ignored = view.cluster.spec.ignored_fields();
     if !ignored.is_empty() {
-        let message = format!("accepted and without effect: {}; see docs/compatibility.md", ignored.join(", "));
+        let message =
+            format!("these fields are accepted but ignored: {}; see docs/reference/compatibility.md", ignored.join(", "));
         set("FieldIgnored", Some(true), Reason::FieldIgnored.as_str(), &message);
     } else {
         all.retain(|c| c.type_ != "FieldIgnored");
@@ -354,7 +356,7 @@ pub(crate) async fn write(
     let event = match plan {
         Plan::Hold { .. } => Some((EventType::Warning, status.reason.clone(), status.message.clone())),
         Plan::Done if status.pivot.as_ref().is_some_and(|p| p.phase == "Complete") => {
-            Some((EventType::Normal, "PivotComplete".into(), "boot is out; the members on the nodes serve alone".into()))
+            Some((EventType::Normal, "PivotComplete".into(), "boot etcd has been removed; the cluster is self-hosted".into()))
         }
         Plan::Do(_) | Plan::Wait { .. } | Plan::Done => {
             let degraded = status.conditions.iter().find(|c| c.type_ == "Degraded" && c.status == "True");
@@ -443,14 +445,15 @@ pub(crate) async fn clients_not_served(context: &Context, view: &View, memory: &
 /// Where the rights are that may be missing.
 fn rights(view: &View, what: &str) -> String {
     if view.is_standalone() {
-        return format!("an EtcdCluster without spec.selfHosted needs {what} as in deploy/standalone.yaml");
+        return format!("an EtcdCluster without spec.selfHosted needs permissions for {what}, as in deploy/standalone.yaml");
     }
-    format!("an EtcdCluster of another name than kube-etcd needs {what} in deploy/rbac-controller.yaml")
+    format!("an EtcdCluster not named kube-etcd needs permissions for {what} in deploy/rbac-controller.yaml")
 }
 
 /// The guards could not be applied: nothing else waits for them.
 pub(crate) async fn not_guarded(context: &Context, view: &View, memory: &mut Memory, error: &ControllerError) {
-    let note = format!("{error}; until then kubectl drain does not spare the quorum; {}", rights(view, "its guards"));
+    let note =
+        format!("{error}; until this is fixed, kubectl drain does not protect the quorum; {}", rights(view, "its quorum guards"));
     once(context, view, &mut memory.guards_failed, "GuardsNotApplied", note).await;
 }
 
@@ -471,7 +474,7 @@ async fn publish(context: &Context, cluster: &EtcdCluster, type_: EventType, rea
     }
     let event = Event { type_, reason: reason.clone(), note: Some(note), action: reason, secondary: None };
     if let Err(error) = context.recorder.publish(&event, &cluster.object_ref(&())).await {
-        tracing::debug!(error = %error, "Event not written");
+        tracing::debug!(error = %error, "failed to record an Event");
     }
 }
 
@@ -480,13 +483,16 @@ pub(crate) async fn refuse_namespace(context: &Context, cluster: &EtcdCluster) -
     let way = if rival::is_served(cluster) {
         let own = cluster.namespace().unwrap_or_default();
         format!(
-            "its members go on, and nobody looks after them: put the operator back into namespace {own}, as no other can take them over"
+            "its members keep running unmanaged; move the operator back to namespace {own}, because an operator in another \
+             namespace cannot adopt them"
         )
     } else {
-        "create it there".to_owned()
+        "create it in that namespace".to_owned()
     };
     let only = &context.args.namespace;
-    let message = format!("EtcdClusters are honoured in namespace {only} only, as they are root on the control plane; {way}");
+    let message = format!(
+        "EtcdClusters are reconciled only in namespace {only}, because they grant root access to the control plane; {way}"
+    );
     let mut status = cluster.status.clone().unwrap_or_default();
     let generation = cluster.metadata.generation.unwrap_or(0);
     if status.reason == Reason::WrongNamespace.as_str() && status.observed_generation == generation {
@@ -510,6 +516,6 @@ pub(crate) async fn refuse_namespace(context: &Context, cluster: &EtcdCluster) -
     let object = EtcdCluster { status: Some(status), ..cluster.clone() };
     api.replace_status(&cluster.name_any(), &PostParams::default(), &object)
         .await
-        .map_err(api_error("refusing an EtcdCluster in another namespace"))
+        .map_err(api_error("rejecting an EtcdCluster in another namespace"))
         .map(drop)
 }

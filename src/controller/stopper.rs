@@ -48,7 +48,7 @@ impl<'a> Stopper<'a> {
                 let status = object.status.get_or_insert_default();
                 // Written over the version that carries our own intent: with that gone, the step is another controller's.
                 if status.intent.as_ref().is_none_or(|intent| intent.holder != context.args.holder) {
-                    return Err(ControllerError::Object("boot was not told to stop: another controller took over".into()));
+                    return Err(ControllerError::Object("did not ask boot etcd to stop: another controller took over".into()));
                 }
                 let order = CommandOrder { id: drain.id.clone(), withdrawn: false };
                 status.pivot.get_or_insert_default().boot_drain = Some(order);
@@ -84,7 +84,8 @@ impl<'a> Stopper<'a> {
     pub(crate) async fn take_back(&self, context: &Context) -> Result<(), ControllerError> {
         match self {
             Self::Agent(member) => {
-                let fresh = context.members().get(&member.name_any()).await.map_err(api_error("reading boot's EtcdMember"))?;
+                let fresh =
+                    context.members().get(&member.name_any()).await.map_err(api_error("reading boot etcd's EtcdMember"))?;
                 members::change(context, &fresh, |spec| {
                     if let Some(boot) = &mut spec.boot {
                         boot.drain = None;

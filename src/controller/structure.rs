@@ -34,7 +34,9 @@ pub(crate) async fn ensure(context: &Context, view: &View, memory: &Memory) -> R
             match members::create(context, &members::name_of(&cluster, &node), None, spec).await {
                 Ok(_) => written += 1,
                 // It holds up no other node.
-                Err(error) => tracing::warn!(node, %error, "it has no EtcdMember, and gets no member"),
+                Err(error) => {
+                    tracing::warn!(node, %error, "failed to create the node's EtcdMember; the node cannot get a member")
+                }
             }
         }
     }
@@ -85,7 +87,7 @@ pub(crate) async fn sign(context: &Context, view: &View, memory: &mut Memory) ->
     for member in &view.members {
         // One node's bad request must not keep the others from being served.
         let signed = if found::is_strange(view, member) {
-            Err("an etcd runs there that this cluster has not begun".to_owned())
+            Err("the node runs an etcd that this cluster did not start".to_owned())
         } else {
             certificates(view, ca, member).map_err(|error| error.to_string())
         };
@@ -98,7 +100,7 @@ pub(crate) async fn sign(context: &Context, view: &View, memory: &mut Memory) ->
             }
             Err(why) => {
                 if known.as_ref() != Some(&why) {
-                    tracing::warn!(member = %member.name_any(), %why, "certificate requests are not signed");
+                    tracing::warn!(member = %member.name_any(), %why, "not signing the certificate requests");
                 }
                 memory.unsigned.insert(member.name_any(), why);
             }
@@ -117,10 +119,10 @@ pub(crate) fn there(view: &View, node: &str, addresses: &[IpAddr]) -> Option<(Ip
     })
 }
 
-/// The seat of a member that is listed, though the EtcdMember says otherwise: that one was deleted and made again, or restored from an older state (F31).
+/// The seat of a member that is listed, though the EtcdMember says otherwise: that one was deleted and made again, or restored from an older state.
 fn seat_of_listed(view: &View, node: &str, (ip, id, generation): (IpAddr, MemberId, i64)) -> Option<Seat> {
     let reading = view.etcd.as_ref().ok()?;
-    tracing::info!(node, member = %id, "the EtcdMember of a listed member is made anew");
+    tracing::info!(node, member = %id, "re-creating the EtcdMember of a listed member");
     let mut seat = super::act::new_seat(view, node, ip, generation);
     seat.order.run = RunSpec::Run;
     seat.order.cluster_id = Some(reading.cluster_id.to_string());
@@ -252,7 +254,7 @@ async fn newer_order(context: &Context, view: &View, member: &EtcdMember) -> Res
 /// on a machine that was installed anew, is another cluster, with the same ID.
 async fn others_to_ask(context: &Context, view: &View, member: &EtcdMember) -> Result<usize, ControllerError> {
     let Some(ask) = whom_to_ask(view, member) else { return Ok(0) };
-    tracing::info!(member = %member.name_any(), ?ask, "its keeper is told whom to ask");
+    tracing::info!(member = %member.name_any(), ?ask, "updating the endpoints that the keeper queries");
     members::change_order(context, member, |order| order.ask.clone_from(&ask)).await?;
     Ok(1)
 }
@@ -291,7 +293,7 @@ async fn forgotten_drain(context: &Context, view: &View, member: &EtcdMember) ->
     if !is_listed || is_announced || keeper.phase == "Draining" {
         return Ok(0);
     }
-    tracing::info!(member = %member.name_any(), drain, "an order to stop, left by a controller that is gone, is taken back");
+    tracing::info!(member = %member.name_any(), drain, "cancelling a drain left by a previous controller");
     members::change_order(context, member, |order| order.drain = None).await?;
     Ok(1)
 }
@@ -350,7 +352,7 @@ fn certificates(view: &View, ca: &Ca, member: &EtcdMember) -> Result<Option<Cert
         return match &member.spec.certificates {
             Some(_) => Ok(None),
             None => Err(ControllerError::Object(format!(
-                "no address of node {node} is known: it has no InternalIP, or is not selected"
+                "no address is known for node {node}: it has no InternalIP, or does not match spec.pod.nodeSelector"
             ))),
         };
     }
@@ -370,7 +372,7 @@ pub(crate) fn seat(view: &View, memory: &Memory, member: &EtcdMember, own_binary
     let cluster = view.etcd.as_ref().ok().map(|r| r.cluster_id);
     let node = &member.spec.node_name;
     let order = member.spec.seat.as_ref().map(|s| &s.order);
-    // Of another cluster's life it says nothing (design D4).
+    // Of another cluster's life it says nothing.
     let is_of_this = |o: &&OrderSpec| cluster.is_none_or(|id| o.cluster_id.as_deref() == Some(id.to_string().as_str()));
     let ordered = order.filter(is_of_this).and_then(|o| o.member_id.as_deref()).and_then(|id| u64::from_str_radix(id, 16).ok());
     let status = member.status.clone().unwrap_or_default();
@@ -418,7 +420,7 @@ pub(crate) fn keeper(memory: &Memory, member: &EtcdMember) -> plan::KeeperView {
     let missing = |why: String| plan::KeeperView::NotPrepared { why };
     let status = member.status.clone().unwrap_or_default();
     if members::was_retired(member) {
-        let message = "`recover retire` was run on this node: the data is not started again".into();
+        let message = "`recover retire` was run on this node, so etcd will not start on this data again".into();
         return plan::KeeperView::Refused { reason: "DataLost".into(), message };
     }
     // What its keeper says of a loss is true whatever else goes wrong on the node.
@@ -433,16 +435,20 @@ pub(crate) fn keeper(memory: &Memory, member: &EtcdMember) -> plan::KeeperView {
         return missing("its certificates are not signed yet: the agent has not sent its requests".into());
     }
     let Some(keeper) = status.keeper else {
-        return missing("its keeper has not been heard of: is the image there, and may its container write to /var/lib/etcd-operator (SELinux)?".into());
+        return missing(
+            "its keeper has not reported yet; if this persists, check that the image is available and that the container may \
+             write to /var/lib/etcd-operator (SELinux)"
+                .into(),
+        );
     };
     let running = keeper.phase == "Running";
     if !running && !is_fresh(member) {
-        return missing("its agent has not answered".into());
+        return missing("its agent has not responded".into());
     }
-    let Some(seat) = &member.spec.seat else { return missing("it has no seat".into()) };
+    let Some(seat) = &member.spec.seat else { return missing("it has no member assigned".into()) };
     if !running && keeper.order_sequence < seat.order.sequence {
         // What it said before is of an earlier seat.
-        return missing("its keeper has not read its order yet".into());
+        return missing("its keeper has not read the desired state yet".into());
     }
     // Of the seat's image: a version that the spec has since been set to is not what this member was made for.
     let wanted = seat.pod.image.rsplit_once(":v").map_or("", |(_, version)| version);
@@ -450,7 +456,7 @@ pub(crate) fn keeper(memory: &Memory, member: &EtcdMember) -> plan::KeeperView {
         Some(version) if version == wanted => {}
         // One that runs while its pod is about to be replaced.
         Some(_) if running => {}
-        Some(version) => return missing(format!("its image holds etcd {version}, not {wanted}")),
+        Some(version) => return missing(format!("its image contains etcd {version}, not {wanted}")),
         None => return missing("its keeper has not run etcd from the image yet".into()),
     }
     match keeper.phase.as_str() {
@@ -618,13 +624,13 @@ const SIGNAL_ENDS_WITHIN_MS: u64 = 30_000;
 /// Who is connected to boot and to the new members, without our own connections.
 pub(crate) fn clients(view: &View, memory: &Memory) -> plan::ClientCounts {
     let unknown = |missing: String| plan::ClientCounts::Unknown { missing };
-    let Some(nonce) = &memory.count else { return unknown("not asked for".into()) };
-    let Some(since) = listening_since(view, memory) else { return unknown("the new members do not all listen yet".into()) };
+    let Some(nonce) = &memory.count else { return unknown("not requested yet".into()) };
+    let Some(since) = listening_since(view, memory) else { return unknown("not all new members are listening yet".into()) };
     // An order to count that reached only some of the agents is no count.
     let is_asked = |l: &String| view.members.iter().any(|m| m.spec.count_clients.contains(l));
     let unseen = usize::from(view.boot_member().is_none());
     if let Some(listener) = listeners(view).iter().skip(unseen).find(|l| !is_asked(l)) {
-        return unknown(format!("nobody has been asked about {listener}"));
+        return unknown(format!("no agent has been asked about {listener}"));
     }
     // A node may reach boot from one of its addresses, and the new members from another.
     let node = |ip: &str| {
@@ -638,13 +644,16 @@ pub(crate) fn clients(view: &View, memory: &Memory) -> plan::ClientCounts {
         let asked =
             member.spec.role != Role::Candidate && !(member.spec.count_clients.is_empty() && member.spec.count_own.is_empty());
         if asked && (member.spec.nonce != *nonce || status.observed_nonce != *nonce) {
-            return unknown(format!("the agent of {} has not answered", member.spec.node_name));
+            return unknown(format!("the agent on {} has not responded", member.spec.node_name));
         }
         // Sockets that could not be read are not "no clients".
         let all_clients = member.spec.count_clients.iter().all(|l| status.clients.iter().any(|c| c.listener == *l));
         let all_own = member.spec.count_own.iter().all(|l| status.own.iter().any(|o| o.to == *l));
         if asked && !(all_clients && all_own && status.problem.is_empty()) {
-            return unknown(format!("the agent of {} cannot count: {}", member.spec.node_name, status.problem_message));
+            return unknown(format!(
+                "the agent on {} cannot count connections: {}",
+                member.spec.node_name, status.problem_message
+            ));
         }
         for seen in &status.clients {
             let remotes = counts.entry(seen.listener.clone()).or_default();
@@ -656,7 +665,7 @@ pub(crate) fn clients(view: &View, memory: &Memory) -> plan::ClientCounts {
         own.locals.iter().for_each(|(ip, n)| *remotes.entry(node(ip)).or_default() -= n);
     }
     let listeners = listeners(view);
-    let Some((boot, ours)) = listeners.split_first() else { return unknown("no boot member".into()) };
+    let Some((boot, ours)) = listeners.split_first() else { return unknown("boot etcd is not a member".into()) };
     for listener in &listeners {
         let ip = &node(listener.rsplit_once(':').map_or("", |(ip, _)| ip));
         let Some(remotes) = counts.get_mut(listener) else { continue };

@@ -209,7 +209,7 @@ impl EtcdClient {
                 let error = error.into();
                 (error.kind, error.message)
             }
-            Err(_) => (ErrorKind::Timeout, format!("no answer in {} ms", limit.as_millis())),
+            Err(_) => (ErrorKind::Timeout, format!("no response within {} ms", limit.as_millis())),
         };
         Err(EtcdError::Call { endpoint: self.endpoint.clone(), call, kind, message })
     }
@@ -382,7 +382,7 @@ impl EtcdClient {
         self.call("MoveLeader", CALL_TIMEOUT, client.move_leader(to.0)).await.map(drop)
     }
 
-    /// The hash of the store at a revision that this member has applied. Its writes stall for about 0.9 s per GB (traps, "Hashes").
+    /// The hash of the store at a revision that this member has applied. Its writes stall for about 0.9 s per GB.
     ///
     /// # Errors
     /// When it does not answer within a minute.
@@ -410,7 +410,7 @@ impl EtcdClient {
             endpoint: self.endpoint.clone(),
             call: "Range",
             kind: ErrorKind::Other,
-            message: "a key just written through this member was not read back".into(),
+            message: "a key just written through this member could not be read back".into(),
         })
     }
 
@@ -457,7 +457,7 @@ impl EtcdClient {
         self.call("Put", limit, client.put(key, value, None)).await.map(drop)
     }
 
-    /// Opens a watch and holds it open: while it is open, the member's drain after SIGTERM goes on (traps: with no stream it stops
+    /// Opens a watch and holds it open: while it is open, the member's drain after SIGTERM goes on (with no stream it stops
     /// voting at once). Dropping the handle ends it.
     ///
     /// # Errors

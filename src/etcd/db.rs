@@ -34,10 +34,10 @@ pub enum DbError {
     #[error("cannot be read: {0}")]
     Io(#[from] io::Error),
     /// No meta record is whole.
-    #[error("has no head that can be read")]
+    #[error("has no readable meta page")]
     NoHead,
     /// It ends too soon.
-    #[error("was cut short: it has {length} of {reaches} bytes")]
+    #[error("is truncated: it has {length} of {reaches} bytes")]
     CutShort {
         /// Its length in bytes.
         length: u64,
@@ -48,7 +48,7 @@ pub enum DbError {
     #[error("is damaged: page {0}")]
     Damaged(u64),
     /// An etcd writes too fast for it to be read.
-    #[error("is being written to: an etcd serves it, ask that")]
+    #[error("is being written to by a running etcd; query that etcd instead")]
     Busy,
 }
 

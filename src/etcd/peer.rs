@@ -16,7 +16,7 @@ use crate::client::{HashKv, Tls};
 use crate::error::{ErrorKind, EtcdError};
 use crate::ids::ClusterId;
 
-/// Hashing takes about 0.9 s per GB (traps, "Hashes").
+/// Hashing takes about 0.9 s per GB.
 const LIMIT: Duration = Duration::from_secs(60);
 /// Longest answer: it is a small JSON object, or a line of text.
 const ANSWER_BYTES: usize = 16 * 1024;
@@ -39,12 +39,12 @@ struct Answer {
 pub async fn hash_kv(peer_url: &str, tls: &Tls, cluster: ClusterId, revision: i64) -> Result<HashKv, EtcdError> {
     let failed = |message: String| EtcdError::Call {
         endpoint: peer_url.to_owned(),
-        call: "HashKV by its peer URL",
+        call: "HashKV via the peer URL",
         kind: ErrorKind::Other,
         message,
     };
     let answer = tokio::time::timeout(LIMIT, ask(peer_url, tls, cluster, revision));
-    let answer = answer.await.map_err(|_| failed(format!("no answer within {} s", LIMIT.as_secs())))?.map_err(failed)?;
+    let answer = answer.await.map_err(|_| failed(format!("no response within {} s", LIMIT.as_secs())))?.map_err(failed)?;
     Ok(HashKv { hash: answer.hash, revision: answer.hash_revision, compact_revision: answer.compact_revision })
 }
 
@@ -73,7 +73,7 @@ async fn ask(peer_url: &str, tls: &Tls, cluster: ClusterId, revision: i64) -> Re
     };
     tokio::select! {
         answer = exchange => answer,
-        ended = connection => Err(format!("the connection ended early: {ended:?}")),
+        ended = connection => Err(format!("the connection closed early: {ended:?}")),
     }
 }
 

@@ -36,7 +36,10 @@ impl TrailingDigest {
         if self.held.as_slice() == digest.as_slice() {
             return Ok((self.bytes, hex(&digest)));
         }
-        Err(format!("{} bytes arrived and their SHA-256 is not the one at their end: cut short or damaged", self.bytes))
+        Err(format!(
+            "received {} bytes whose SHA-256 does not match the trailing digest: the snapshot is truncated or damaged",
+            self.bytes
+        ))
     }
 }
 

@@ -71,10 +71,12 @@ pub enum Damage {
 impl fmt::Display for Damage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::DbWithoutWal => write!(f, "a database without a WAL (lost, or etcd was stopped in its very first start)"),
+            Self::DbWithoutWal => {
+                write!(f, "a database without a WAL (the WAL was lost, or etcd was stopped during its first start)")
+            }
             Self::WalWithoutDb => write!(f, "a WAL without a database"),
             Self::Wal(why) => write!(f, "the WAL cannot be read: {why}"),
-            Self::Strange(path) => write!(f, "neither empty nor etcd's: found {}", path.display()),
+            Self::Strange(path) => write!(f, "neither empty nor an etcd data directory: found {}", path.display()),
         }
     }
 }
@@ -204,7 +206,7 @@ pub fn reach(wal_dir: &Path) -> Result<Reach, WalError> {
                 METADATA => {
                     let this = segment.metadata(&record)?;
                     if *whose.get_or_insert(this) != this {
-                        return Err(segment.corrupt("its metadata is another member's"));
+                        return Err(segment.corrupt("its metadata belongs to another member"));
                     }
                 }
                 // A later entry may have a lower index: raft overwrote its tail. The last one written is the last one.
@@ -213,7 +215,7 @@ pub fn reach(wal_dir: &Path) -> Result<Reach, WalError> {
                     (reach.last_term, reach.last_index) = (entry.term, entry.index);
                 }
                 HARD_STATE => {
-                    let state = HardState::decode(data).map_err(|_| segment.corrupt("a state cannot be decoded"))?;
+                    let state = HardState::decode(data).map_err(|_| segment.corrupt("a hard state cannot be decoded"))?;
                     (reach.term, reach.vote, reach.commit) = (state.term, state.vote, state.commit);
                 }
                 SNAPSHOT => {
@@ -223,7 +225,7 @@ pub fn reach(wal_dir: &Path) -> Result<Reach, WalError> {
                     }
                 }
                 CRC => {}
-                _ => return Err(segment.corrupt("a record of unknown kind")),
+                _ => return Err(segment.corrupt("a record of unknown type")),
             }
         }
         crc = Some(segment.crc);
@@ -402,7 +404,7 @@ impl Segment {
     }
 
     fn mark(&self, data: &[u8]) -> Result<SnapshotMark, WalError> {
-        SnapshotMark::decode(data).map_err(|_| self.corrupt("a snapshot mark cannot be decoded"))
+        SnapshotMark::decode(data).map_err(|_| self.corrupt("a snapshot record cannot be decoded"))
     }
 
     fn open(path: &Path, crc: Option<u32>) -> Result<Self, WalError> {
@@ -420,7 +422,7 @@ impl Segment {
     fn metadata(&self, record: &Record) -> Result<Owner, WalError> {
         let metadata = Metadata::decode(record.data.as_slice()).map_err(|_| self.corrupt("its metadata cannot be decoded"))?;
         if metadata.node_id == 0 || metadata.cluster_id == 0 {
-            return Err(self.corrupt("its metadata names no member or no cluster"));
+            return Err(self.corrupt("its metadata has no member ID or no cluster ID"));
         }
         Ok(Owner { cluster: ClusterId(metadata.cluster_id), member: MemberId(metadata.node_id) })
     }
@@ -432,7 +434,7 @@ impl Segment {
             return Ok(Next::End);
         }
         if left < 8 {
-            return Ok(Next::Torn("a length breaks off"));
+            return Ok(Next::Torn("a length field is truncated"));
         }
         let mut word = [0; 8];
         self.reader.read_exact(&mut word).map_err(io)?;
@@ -448,19 +450,19 @@ impl Segment {
         // Not allocated by the length that the file claims, but as it comes.
         (&mut self.reader).take(length + padding).read_to_end(&mut frame).map_err(io)?;
         let Some(body) = usize::try_from(length).ok().and_then(|length| frame.get(..length)) else {
-            return Ok(Next::Torn("a record breaks off"));
+            return Ok(Next::Torn("a record is truncated"));
         };
         let Ok(record) = Record::decode(body) else {
             return Ok(Next::Torn("a record cannot be decoded"));
         };
         if record.kind == CRC {
             if self.crc_known && record.crc != self.crc {
-                return Err(self.corrupt("it does not continue the segment before it (CRC)"));
+                return Err(self.corrupt("it does not continue the previous segment (CRC mismatch)"));
             }
             (self.crc, self.crc_known) = (record.crc, true);
         } else {
             if !self.crc_known {
-                return Err(self.corrupt("it does not begin with a CRC"));
+                return Err(self.corrupt("it does not start with a CRC record"));
             }
             let crc = crc32c(self.crc, &record.data);
             if crc != record.crc {

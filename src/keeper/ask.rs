@@ -70,7 +70,7 @@ enum Not {
 pub async fn ask(pki: &Path, endpoints: &[String], whose: &Whose, limit: Duration) -> Answer {
     let tls = match Tls::read(pki) {
         Ok(tls) => tls,
-        Err(error) => return Answer::Nothing(format!("the client certificate cannot be read: {error}")),
+        Err(error) => return Answer::Nothing(format!("cannot read the client certificate: {error}")),
     };
     if endpoints.is_empty() {
         return Answer::Nothing("no endpoint of another member is known".to_owned());
@@ -128,7 +128,7 @@ pub(crate) async fn settle(pki: &Path, endpoints: &[String], limit: Duration) {
     if tokio::time::timeout(limit, first(endpoints, one)).await.is_ok_and(|done| done.is_ok()) {
         return;
     }
-    tracing::warn!("no member has written since the removal");
+    tracing::warn!("no member has committed a write since the removal");
 }
 
 /// What becomes of this member.
@@ -161,7 +161,7 @@ pub async fn others_are_a_quorum(
         Answer::Members(members) => members.members,
         Answer::Nothing(why) => return Err(why),
     };
-    let tls = Tls::read(pki).map_err(|error| format!("the client certificate cannot be read: {error}"))?;
+    let tls = Tls::read(pki).map_err(|error| format!("cannot read the client certificate: {error}"))?;
     let voters: Vec<_> = members.into_iter().filter(|m| !m.is_learner).collect();
     let mut tasks = JoinSet::new();
     for member in voters.iter().filter(|m| m.id != own.member).cloned() {
@@ -191,14 +191,14 @@ pub async fn others_are_a_quorum(
     if well > of / 2 {
         return Ok(());
     }
-    Err(format!("{well} of the {others} other voters are well, which is no quorum of {of}"))
+    Err(format!("{well} of the {others} other voters are healthy, which is not a quorum of {of}"))
 }
 
 async fn ask_one(endpoint: &str, tls: &Tls, whose: &Whose, limit: Duration) -> Result<Members, String> {
     let client = EtcdClient::new(endpoint, tls).await.map_err(|e| e.to_string())?;
     tokio::select! {
         answer = list(&client, whose, limit) => answer,
-        () = leaderless(&client, limit) => Err(format!("{endpoint}: is up and knows no leader")),
+        () = leaderless(&client, limit) => Err(format!("{endpoint}: is up but has no leader")),
     }
 }
 
@@ -218,11 +218,12 @@ async fn leaderless(client: &EtcdClient, limit: Duration) {
 async fn list(client: &EtcdClient, whose: &Whose, limit: Duration) -> Result<Members, String> {
     let members = client.member_list(limit).await.map_err(|e| e.to_string())?;
     if members.cluster_id != whose.cluster {
-        return Err(format!("{}: is of cluster {}, not {}", client.endpoint(), members.cluster_id, whose.cluster));
+        return Err(format!("{}: belongs to cluster {}, not {}", client.endpoint(), members.cluster_id, whose.cluster));
     }
     if !whose.counts(&members.members) {
         return Err(format!(
-            "{}: lists nobody but itself, and was no member when this node heard of them last: it is another cluster with the same ID",
+            "{}: lists only itself and was not in the last member list that this node saw: it is another cluster with the same \
+             ID",
             client.endpoint()
         ));
     }

@@ -55,8 +55,8 @@ impl Hashed {
         {
             match done.await {
                 Ok(Ok(hash)) => self.hash = Some(hash),
-                Ok(Err(error)) => tracing::error!(path = %self.path.display(), %error, "the binary cannot be read"),
-                Err(error) => tracing::error!(path = %self.path.display(), %error, "the binary was not read to its end"),
+                Ok(Err(error)) => tracing::error!(path = %self.path.display(), %error, "cannot read the binary"),
+                Err(error) => tracing::error!(path = %self.path.display(), %error, "hashing the binary was interrupted"),
             }
         }
         self.hash.as_deref()

@@ -98,7 +98,7 @@ impl Etcd {
         }
         // Not waited for through `Child`: as PID 1 the keeper reaps whatever ends, and takes its status there.
         let child = command.spawn()?;
-        let pid = i32::try_from(child.id()).ok().and_then(Pid::from_raw).ok_or_else(|| io::Error::other("a PID out of range"))?;
+        let pid = i32::try_from(child.id()).ok().and_then(Pid::from_raw).ok_or_else(|| io::Error::other("PID out of range"))?;
         Ok(Self { pid, since: now() })
     }
 
@@ -131,11 +131,11 @@ impl Etcd {
     /// # Errors
     /// In words, when the process is no child of this one or no etcd.
     pub fn adopt(pid: u32, binary: &Path, ran: Duration) -> Result<Self, String> {
-        let id = i32::try_from(pid).ok().and_then(Pid::from_raw).ok_or_else(|| format!("{pid} is no PID"))?;
+        let id = i32::try_from(pid).ok().and_then(Pid::from_raw).ok_or_else(|| format!("{pid} is not a valid PID"))?;
         let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).map_err(|error| format!("process {pid}: {error}"))?;
-        let (name, parent) = name_and_parent(&stat).ok_or_else(|| format!("process {pid} cannot be made out: {stat}"))?;
+        let (name, parent) = name_and_parent(&stat).ok_or_else(|| format!("cannot parse the status of process {pid}: {stat}"))?;
         if parent != std::process::id() {
-            return Err(format!("process {pid} is no child of this keeper"));
+            return Err(format!("process {pid} is not a child of this keeper"));
         }
         // The kernel keeps 15 bytes of a name. `exe` would say more, but a process that has ended has none.
         let wanted = binary.file_name().unwrap_or_default().to_string_lossy();
@@ -217,7 +217,7 @@ pub async fn version(binary: &Path) -> Result<EtcdVersion, String> {
         Ok(Ok(Ok(output))) => output,
         Ok(Ok(Err(error))) => return Err(format!("{}: {error}", binary.display())),
         Ok(Err(error)) => return Err(error.to_string()),
-        Err(_) => return Err(format!("`{} --version` did not end in {} s", binary.display(), VERSION_LIMIT.as_secs())),
+        Err(_) => return Err(format!("`{} --version` did not exit within {} s", binary.display(), VERSION_LIMIT.as_secs())),
     };
     let text = String::from_utf8_lossy(&output.stdout);
     EtcdVersion::parse(&text)
@@ -241,7 +241,7 @@ mod tests {
             std::thread::yield_now();
         }
         assert!(adopt(child.id(), "/bin/sleepy").unwrap_err().contains("is `sleep`, not sleepy"));
-        assert!(adopt(std::process::id(), "/bin/sleep").unwrap_err().contains("no child of this keeper"));
+        assert!(adopt(std::process::id(), "/bin/sleep").unwrap_err().contains("not a child of this keeper"));
         child.kill().unwrap();
         // Ended, not reaped: still its child.
         let is_zombie = || std::fs::read_to_string(format!("/proc/{}/stat", child.id())).unwrap().contains(") Z ");

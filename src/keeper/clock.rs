@@ -19,7 +19,7 @@ pub struct Timing {
     pub mark: Duration,
     /// How long to wait for a missing disk before the container ends.
     pub disk_wait: Duration,
-    /// How long a drained member waits to be removed before it is started again (design D7.5).
+    /// How long a drained member waits to be removed before it is started again.
     pub drain: Duration,
     /// How often the others are asked whether it is removed.
     pub drain_poll: Duration,

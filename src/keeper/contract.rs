@@ -13,11 +13,14 @@ use serde::{Deserialize, Serialize};
 pub const FORMAT: u32 = 1;
 
 /// etcd's `--max-learners`, the same on every member for ever: etcd checks it when the entry is applied, each member with its own
-/// flag, so that different values would fork the membership (traps, "Membership"). 9 = the largest cluster we allow.
+/// flag, so that different values would fork the membership. 9 = the largest cluster we allow.
 pub const MAX_LEARNERS: u32 = 9;
 /// `--quota-backend-bytes` of the members, the most that etcd advises. Explicit: boot may have more than etcd's default of 2 GiB in it, and a
 /// member with a lower quota than the rest stops all writes (NOSPACE is the cluster's).
 pub const QUOTA_BYTES: u64 = 8 << 30;
+
+/// Prefix of [`State::message`] while a drain is postponed. Agents and keepers of other versions match it: do not reword it.
+pub const NOT_DRAINED: &str = "not drained yet";
 
 /// Variable of the pod's environment with the digest of what its manifest was made from: the keeper passes it on in [`State::pod`].
 pub const KEEPER_POD: &str = "KEEPER_POD";
@@ -50,7 +53,7 @@ pub struct Order {
     /// A permission that is used up by the first start that needs it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub permission: Option<Permission>,
-    /// Stop serving now, since this member is being removed (drain, remove, kill: design D7.5).
+    /// Stop serving now, since this member is being removed (drain, remove, kill; see `docs/design/membership.md`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub drain: Option<OneShot>,
     /// Move the data of this removed member into the archive.
@@ -90,7 +93,7 @@ pub struct EtcdSettings {
     pub client_url: String,
     /// Loopback port for etcd's own `/metrics` and `/readyz` (plain http).
     pub metrics_port: u16,
-    /// Loopback port for etcd's HTTP gateway, apart from gRPC, so that gRPC's own graceful stop works (traps).
+    /// Loopback port for etcd's HTTP gateway, apart from gRPC, so that gRPC's own graceful stop works.
     pub client_http_port: u16,
     /// `--max-learners`, the same on every member for ever, boot's too: it is judged when a change is applied, by each member for itself, and
     /// members that differ would apply different memberships. 0 = [`MAX_LEARNERS`].

@@ -60,7 +60,8 @@ pub enum ArchiveError {
     InUse(PathBuf),
     /// The archive would exceed its bound.
     #[error(
-        "the old data has no room in the archive: {archive} holds {held} bytes, the data has {more}, and the bound is {limit}. Remove there what nobody needs any more"
+        "the old data does not fit in the archive: {archive} holds {held} bytes, the data has {more}, and the limit is {limit}. \
+         Delete archived data that is no longer needed"
     )]
     Full {
         /// The archive.

@@ -1,4 +1,4 @@
-//! Drain, remove, kill: how a living member is removed without a failed write (design D7.5).
+//! Drain, remove, kill: how a living member is removed without a failed write (see `docs/design/membership.md`).
 //!
 //! SIGTERM makes etcd finish what it has begun; while a client's stream is open on it this lasts up to 7 s, in which it still votes.
 //! Meanwhile the controller removes it. Nothing from here on goes through the API, which may be served by this very member: the keeper
@@ -39,7 +39,7 @@ impl Keeper {
         match tokio::time::timeout(HOLD_LIMIT, watch).await {
             Ok(Ok(held)) => Some(held),
             Ok(Err(error)) => {
-                tracing::info!(%error, "no stream of the keeper's own holds the drain open");
+                tracing::info!(%error, "failed to open the stream that holds the drain open");
                 None
             }
             Err(_) => None,
@@ -98,9 +98,9 @@ impl Keeper {
         } else {
             DrainStep::StartedAgain
         };
-        tracing::info!(%member, removed, after_ms = signalled.elapsed().as_millis(), "the drain is decided");
+        tracing::info!(%member, removed, after_ms = signalled.elapsed().as_millis(), "drain finished");
         self.close_drain(step);
-        self.save("how the drain ended");
+        self.save("drain result");
         if gone {
             reap_orphans();
         } else {

@@ -50,7 +50,9 @@ pub async fn drill(args: DrillArgs, mut events: Events) -> ExitCode {
     // Once: it would begin anew after each power cut, beside etcd, or for ever where there is too little memory.
     let outcome = match fs::File::create_new(paths.drill().join(format!("{}.begun", args.id))) {
         Ok(_) => restored(&mut events, &args, &paths, &data).await,
-        Err(_) => Err(Cut::Failed("its pod was ended before it was done: the node restarted, or has too little memory".into())),
+        Err(_) => {
+            Err(Cut::Failed("the test pod was terminated before it finished: the node restarted or ran out of memory".into()))
+        }
     };
     // It takes the room of etcd's own.
     let _ = fs::remove_dir_all(&data);
@@ -59,9 +61,9 @@ pub async fn drill(args: DrillArgs, mut events: Events) -> ExitCode {
         Err(Cut::Failed(why)) => Err(why),
         Err(Cut::Terminated) => return ExitCode::SUCCESS,
     };
-    tracing::info!(id = args.id, ?outcome, "the backup was restored for a try");
+    tracing::info!(id = args.id, ?outcome, "restore test finished");
     if let Err(error) = files::write(&paths.drilled(), &Drilled { id: args.id, outcome }) {
-        tracing::error!(%error, "what came of the drill cannot be written");
+        tracing::error!(%error, "cannot write the result of the restore test");
         return ExitCode::FAILURE;
     }
     wait(&mut events).await
@@ -128,18 +130,18 @@ async fn restored(events: &mut Events, args: &DrillArgs, paths: &Paths, data: &P
     let served = served?;
     if served.revision < wanted.revision || served.keys != wanted.keys {
         return Err(Cut::Failed(format!(
-            "etcd serves {} keys at revision {}, and the database has {} at {}",
+            "etcd serves {} keys at revision {}, but the database has {} at {}",
             served.keys, served.revision, wanted.keys, wanted.revision
         )));
     }
     if served.content != wanted.content {
-        return Err(Cut::Failed(format!("etcd serves the {} keys of the database, and not the values", served.keys)));
+        return Err(Cut::Failed(format!("etcd serves the {} keys of the database, but with different values", served.keys)));
     }
     Ok(Restored { revision: served.revision, keys: served.keys })
 }
 
 async fn served(url: &str, pki: &Path) -> Result<Keys, String> {
-    let tls = Tls::read(pki).map_err(|error| format!("the client certificate cannot be read: {error}"))?;
+    let tls = Tls::read(pki).map_err(|error| format!("cannot read the client certificate: {error}"))?;
     let client = EtcdClient::new(url, &tls).await.map_err(|error| error.to_string())?;
     let revision = client.status(ASK).await.map_err(|error| error.to_string())?.revision;
     client.keys(revision, ASK).await.map_err(|error| error.to_string())

@@ -34,7 +34,7 @@ pub fn read<T: DeserializeOwned>(path: &Path) -> Found<T> {
         Ok(size) if size as u64 > MAX_FILE => Found::Unusable(format!("is larger than {MAX_FILE} bytes")),
         Ok(_) => match serde_json::from_slice(&text) {
             Ok(value) => Found::Whole(value),
-            Err(error) => Found::Unusable(format!("is torn or not what it should be: {error}")),
+            Err(error) => Found::Unusable(format!("is truncated or malformed: {error}")),
         },
     }
 }
@@ -56,7 +56,7 @@ pub fn write<T: Serialize>(path: &Path, value: &T) -> io::Result<()> {
 pub fn write_text(path: &Path, text: &[u8]) -> io::Result<()> {
     let (dir, name) = (path.parent(), path.file_name().and_then(|n| n.to_str()));
     let (Some(dir), Some(name)) = (dir, name) else {
-        return Err(io::Error::new(io::ErrorKind::InvalidInput, "not a path of a file"));
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, "not a file path"));
     };
     let temporary = dir.join(format!(".{name}.tmp"));
     let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
@@ -99,15 +99,12 @@ impl Store {
         let (mut state, at_start, written) = match read::<State>(&path) {
             Found::Whole(state) if state.format == FORMAT => (state.clone(), StateAtStart::Found, Some(state)),
             Found::Whole(state) => {
-                tracing::error!(
-                    format = state.format,
-                    "the state file has a format that this keeper does not read: starting without it"
-                );
+                tracing::error!(format = state.format, "the state file has an unsupported format; starting without it");
                 (State::default(), StateAtStart::Lost, None)
             }
             Found::Missing => (State::default(), StateAtStart::Lost, None),
             Found::Unusable(why) => {
-                tracing::error!(path = %path.display(), why, "the state file cannot be used: starting without it");
+                tracing::error!(path = %path.display(), why, "the state file is unusable; starting without it");
                 (State::default(), StateAtStart::Lost, None)
             }
         };

@@ -50,7 +50,7 @@ impl FirstStart {
             Ok((inotify, inode)) if !member.join("wal").exists() => Some(Self { inotify, member, inode }),
             Ok(_) => None,
             Err(error) => {
-                tracing::warn!(%error, "cannot watch the data directory: should etcd give up its join, this member must be replaced");
+                tracing::warn!(%error, "cannot watch the data directory; if etcd fails to join, this member must be replaced");
                 None
             }
         }

@@ -1,4 +1,4 @@
-//! Handing over to another keeper while etcd runs on (design D3), the old one's side; the new one's is `take_over.rs`.
+//! Handing over to another keeper while etcd runs on (see `docs/design/rollout.md`), the old one's side; the new one's is `take_over.rs`.
 //!
 //! The order names the binary that is to run, the agent puts it beside the one that does (`bin/keeper.next`). If it is that binary, and
 //! its self-check passes in this very pod, this process becomes it by execve: the same PID, so that the container lives on, and etcd
@@ -95,7 +95,7 @@ impl Keeper {
             && let Some(hash) = self.own.look().await.map(str::to_owned)
         {
             self.store.state.keeper_binary = Some(hash);
-            self.save("which binary runs");
+            self.save("keeper binary");
         }
     }
 
@@ -121,7 +121,7 @@ impl Keeper {
             return Some(wanted);
         }
         if self.pauses.foreign.as_deref() != Some(found) {
-            tracing::warn!(found, wanted, "bin/keeper.next is not the keeper that is wanted: it is not run");
+            tracing::warn!(found, wanted, "bin/keeper.next is not the requested keeper; not running it");
             self.pauses.foreign = Some(found.to_owned());
         }
         None
@@ -130,18 +130,18 @@ impl Keeper {
     /// Runs the next keeper's self-check, with the arguments that it will have. Whatever happens meanwhile comes first.
     async fn check(&mut self, running: Option<&Running>) -> Checked {
         let path = self.paths.keeper_next();
-        tracing::info!(path = %path.display(), "another keeper is to take over: its self-check runs");
+        tracing::info!(path = %path.display(), "running the new keeper's self-check");
         let (pid, output) = match spawn_check(&path) {
             Ok(started) => started,
             // Somebody still has it open for writing: it is about to change.
             Err(error) if error.kind() == io::ErrorKind::ExecutableFileBusy => return Checked::NotNow(Meanwhile::Nothing),
             // Out of memory, of processes: that passes. What is no program does not.
             Err(error) if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::OutOfMemory) => {
-                tracing::warn!(%error, "the next keeper's self-check cannot be run now: it is tried again");
+                tracing::warn!(%error, "cannot run the new keeper's self-check now; retrying");
                 self.pauses.until = Some(now() + AGAIN);
                 return Checked::NotNow(Meanwhile::Nothing);
             }
-            Err(error) => return Checked::Failed(format!("its self-check cannot be run: {error}")),
+            Err(error) => return Checked::Failed(format!("cannot run its self-check: {error}")),
         };
         let limit = self.args.timing.self_check;
         let until = now() + limit;
@@ -174,7 +174,7 @@ impl Keeper {
             if now() >= until {
                 kill(pid);
                 // A busy node says nothing about the binary.
-                tracing::warn!(seconds = limit.as_secs(), "the next keeper's self-check did not end in time: it is tried again");
+                tracing::warn!(seconds = limit.as_secs(), "the new keeper's self-check timed out; retrying");
                 self.pauses.until = Some(now() + AGAIN);
                 return Checked::NotNow(Meanwhile::Nothing);
             }
@@ -185,23 +185,23 @@ impl Keeper {
     fn forget_refusal(&mut self) {
         let is_refused = self.store.state.hand_over.as_ref().is_some_and(|h| h.step == HandOverStep::Refused);
         if is_refused && self.store.state.order_refused.is_none() && self.order.as_ref().is_some_and(|o| o.keeper.is_none()) {
-            tracing::info!("the order wants no other keeper any more: what was refused before may be tried again");
+            tracing::info!("the keeper upgrade is no longer requested; a failed upgrade may now be retried");
             self.store.state.hand_over = None;
-            self.save("that a refusal is forgotten");
+            self.save("keeper upgrade failure cleared");
         }
     }
 
     /// Not tried again until somebody says so: a keeper that fails here once fails here again, and each try is a risk for what runs.
     pub(crate) fn refuse(&mut self, to: String, message: String) {
-        tracing::error!(to, message, "the hand-over to another keeper is refused; this one goes on");
+        tracing::error!(to, message, "keeper upgrade failed; the current keeper keeps running");
         self.store.state.hand_over = Some(HandOver { to, step: HandOverStep::Refused, message, etcd: None, boot_id: boot_id() });
-        self.save("that a hand-over was refused");
+        self.save("keeper upgrade failed");
     }
 
     /// The last words of this keeper. Returns only if the hand-over does not come about.
     async fn become_next(&mut self, to: String, running: Option<&Running>) -> Meanwhile {
         if let Err(error) = self.keep_previous() {
-            tracing::error!(%error, "bin/keeper cannot be kept as bin/keeper.prev: no hand-over; it is tried again");
+            tracing::error!(%error, "cannot save bin/keeper as bin/keeper.prev; retrying the keeper upgrade later");
             self.pauses.until = Some(now() + AGAIN);
             return Meanwhile::Nothing;
         }
@@ -215,7 +215,7 @@ impl Keeper {
         let begun = HandOver { to: to.clone(), step: HandOverStep::Begun, message: String::new(), etcd, boot_id: boot_id() };
         self.store.state.hand_over = Some(begun);
         // Without this on disk the next keeper would not know of its etcd.
-        if !self.save("that a hand-over begins") {
+        if !self.save("keeper upgrade started") {
             self.store.state.hand_over = before;
             self.pauses.until = Some(now() + AGAIN);
             return Meanwhile::Nothing;
@@ -233,17 +233,17 @@ impl Keeper {
         };
         if !matches!(meanwhile, Meanwhile::Nothing) {
             self.store.state.hand_over = before;
-            self.save("that a hand-over was broken off");
+            self.save("keeper upgrade interrupted");
             return meanwhile;
         }
-        tracing::info!(to, "handing over");
+        tracing::info!(to, "executing the new keeper");
         // A SIGTERM from here until the next keeper listens for it (some ms) is lost: PID 1 ignores what it has no handler for, and
         // blocking it over an execve takes unsafe code. The kubelet then kills the container after its grace period, as a power cut
         // would: etcd's data is fsynced, the state says Begun, and `bin/keeper` is the old one. An etcd that ends in this gap stays a
         // zombie, which the next keeper reaps as soon as it has adopted it.
         let error = exec(&self.paths.keeper_next());
         if let Err(error) = self.events.after_failed_exec() {
-            tracing::error!(%error, "SIGPIPE cannot be caught");
+            tracing::error!(%error, "cannot install the SIGPIPE handler");
         }
         self.refuse(to, format!("it cannot be executed: {error}"));
         Meanwhile::Nothing
@@ -304,14 +304,14 @@ async fn verdict(ended: Ended, mut output: JoinHandle<Vec<u8>>) -> Checked {
     let text = String::from_utf8_lossy(&output);
     let words = || tail(text.trim());
     if !ended.is_success() {
-        return Checked::Failed(format!("its self-check ended with {ended}: {}", words()));
+        return Checked::Failed(format!("its self-check failed with {ended}: {}", words()));
     }
     let takes_over = |line: &str| {
         let report: Option<serde_json::Value> = serde_json::from_str(line).ok();
         report.is_some_and(|report| report.get(TAKES_OVER) == Some(&serde_json::Value::Bool(true)))
     };
     if !text.lines().any(takes_over) {
-        return Checked::Failed(format!("it does not say that it can take over a running etcd: {}", words()));
+        return Checked::Failed(format!("its self-check does not report that it can adopt a running etcd: {}", words()));
     }
     Checked::Passed
 }

@@ -88,12 +88,12 @@ impl Drop for Output {
 /// `server/storage/wal/walpb/record.go`, `server/storage/mvcc/kvstore.go`; a panic or a fault in bbolt's code.
 pub(crate) fn data_fault(text: &str) -> Option<&'static str> {
     if text.contains("found data inconsistency with peers") {
-        Some("etcd compared its store with its peers', and they differ")
+        Some("etcd found that its data differs from that of its peers")
     } else if text.contains("walpb: crc mismatch") {
-        Some("etcd cannot read its log: a checksum is wrong")
+        Some("etcd cannot read its log: checksum mismatch")
     } else if text.contains("is out of range [lastIndex(") {
         // `raft/log.go`: the leader goes on from what this member has acknowledged.
-        Some("its log is shorter than it was, as the leader knows: the disk is an older copy, or was cut short")
+        Some("its log is shorter than what it acknowledged to the leader: the disk is an older copy, or was truncated")
     } else if text.contains("failed to find database snapshot file") || text.contains("does not match with snapshot") {
         // `storage/backend.go`, `etcdserver/bootstrap.go`: the usual end of a disk that keeps what was synced only for as long as it has power.
         Some("its database is older than its log: the disk has lost writes")
@@ -101,7 +101,7 @@ pub(crate) fn data_fault(text: &str) -> Option<&'static str> {
         || says(text, "discovery failed", &["proto:"])
         || ["cannot be repaired", "failed to open WAL", "discovery failed"].iter().any(|what| says(text, what, &WAL_SAYS))
     {
-        Some("etcd cannot read its log: a part of it is missing or damaged")
+        Some("etcd cannot read its log: part of it is missing or damaged")
     } else if fell_over_its_database(text)
         || text.contains("failed to unmarshal mvccpb.KeyValue")
         || says(text, "failed to open database", &BBOLT_SAYS)

@@ -18,7 +18,7 @@ pub fn archive(paths: &Paths, own: &str, members: &Members, ended: &[String], li
     let entries = match fs::read_dir(&paths.data) {
         Ok(entries) => entries,
         Err(error) => {
-            tracing::warn!(%error, "what removed members have left cannot be looked for");
+            tracing::warn!(%error, "cannot search for orphaned data of removed members");
             return;
         }
     };
@@ -32,10 +32,10 @@ pub fn archive(paths: &Paths, own: &str, members: &Members, ended: &[String], li
         }
         match disk::archive(paths, name, limit) {
             Ok(to) => {
-                tracing::warn!(member = %owner.member, to = %to.display(), "data of a removed member moved into the archive")
+                tracing::warn!(member = %owner.member, to = %to.display(), "archived the data of a removed member")
             }
             Err(error) => {
-                tracing::warn!(member = %owner.member, %error, "data of a removed member cannot be moved into the archive")
+                tracing::warn!(member = %owner.member, %error, "cannot archive the data of a removed member")
             }
         }
     }

@@ -74,7 +74,7 @@ pub fn run(args: KeeperArgs) -> ExitCode {
         match supervise::Keeper::new(args) {
             Ok(mut keeper) => keeper.run().await,
             Err(error) => {
-                tracing::error!(%error, "the keeper cannot begin");
+                tracing::error!(%error, "the keeper failed to start");
                 ExitCode::FAILURE
             }
         }
@@ -138,7 +138,7 @@ fn with_runtime(future: impl Future<Output = ExitCode>) -> ExitCode {
             code
         }
         Err(error) => {
-            tracing::error!(%error, "no async runtime");
+            tracing::error!(%error, "cannot start the async runtime");
             ExitCode::FAILURE
         }
     }

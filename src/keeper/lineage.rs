@@ -103,11 +103,11 @@ pub(crate) async fn leave(
     limit: Duration,
 ) -> Result<(), EtcdError> {
     let config = |why: String| EtcdError::Config { endpoint: endpoint.to_owned(), why };
-    let tls = Tls::read(pki).map_err(|error| config(format!("the client certificate cannot be read: {error}")))?;
+    let tls = Tls::read(pki).map_err(|error| config(format!("cannot read the client certificate: {error}")))?;
     let client = EtcdClient::new(endpoint, &tls).await?;
     let (cluster, before) = client.get(KEY, limit).await?;
     if cluster != owner.cluster {
-        return Err(config(format!("is of cluster {cluster}")));
+        return Err(config(format!("belongs to cluster {cluster}")));
     }
     let before = before.and_then(|value| serde_json::from_slice::<Record>(&value).ok());
     let status = client.status(limit).await?;
@@ -115,7 +115,7 @@ pub(crate) async fn leave(
     // Alarms are part of the data. That the database is full etcd says again if it is true; and there is no other member any more that this one could differ from.
     disarm(&client, &status).await?;
     for accused in status.accused() {
-        tracing::warn!(%accused, "the data is from a time when etcd found that its members differed: alarm CORRUPT is taken back");
+        tracing::warn!(%accused, "the recovered data carries an old CORRUPT alarm; disarming it");
         client.disarm_corrupt(accused).await?;
     }
     let record = Record {
@@ -137,7 +137,7 @@ pub(crate) async fn leave(
     match (make_room(&client, revision, limit).await, written) {
         (Ok(()), Err(_)) => client.put(KEY, value, limit).await,
         (Err(error), Err(refused)) => {
-            tracing::error!(%error, "the database is full, and cannot be defragmented: runbook DatabaseFull, by hand");
+            tracing::error!(%error, "the database is full and cannot be defragmented; follow docs/runbooks/disk-full.md");
             // Each try takes etcd away for a while.
             sleep(AGAIN).await;
             Err(refused)
@@ -155,7 +155,7 @@ async fn make_room(client: &EtcdClient, revision: i64, limit: Duration) -> Resul
     }
     let status = client.status(limit).await?;
     if status.db_in_use / 9 < status.db_size / 10 {
-        tracing::warn!(bytes = status.db_size, used = status.db_in_use, "the database was full: it is defragmented");
+        tracing::warn!(bytes = status.db_size, used = status.db_in_use, "the database is full; defragmenting it");
         client.defragment(DEFRAGMENT).await?;
     }
     // A write was refused meanwhile.
@@ -221,7 +221,8 @@ pub(crate) fn hear(unheard: &mut Vec<String>, heard: Vec<(String, Life)>, starte
             Life::Next(record) => tracing::error!(
                 endpoint,
                 cluster = record.cluster_id,
-                "the cluster was recovered on another node while it served here, and goes on here: stop that etcd, whose writes are not in this one"
+                "the cluster was also recovered on another node while it was serving here, and continues here; stop the etcd on \
+                 that node, whose writes are not in this cluster"
             ),
         }
     }

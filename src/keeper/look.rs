@@ -116,13 +116,13 @@ fn disk(paths: &Paths, state: &State, seen: &mut Vec<String>) -> (Disk, Option<F
     match FileSystem::of(paths) {
         Ok(Some(found)) => match &state.file_system {
             Some(recorded) if !found.is(recorded) => {
-                seen.push(format!("file system is `{}`, recorded is `{recorded}`", found.record()));
+                seen.push(format!("the file system is `{}`, but `{recorded}` was recorded", found.record()));
                 (Disk::Missing, None)
             }
             Some(_) | None => (Disk::Right, Some(found)),
         },
         Ok(None) => {
-            seen.push(format!("there is no {}", paths.marker().display()));
+            seen.push(format!("{} does not exist", paths.marker().display()));
             (Disk::Missing, None)
         }
         Err(error) => {
@@ -176,7 +176,7 @@ fn data(paths: &Paths, order: &Order, identity: Option<Owner>, seen: &mut Vec<St
         DataDir::Empty => DataFact::Empty,
         DataDir::Intact(owner) if Some(owner) == identity => DataFact::Mine,
         DataDir::Intact(owner) => {
-            seen.push(format!("{} is of member {} of cluster {}", dir.display(), owner.member, owner.cluster));
+            seen.push(format!("{} belongs to member {} of cluster {}", dir.display(), owner.member, owner.cluster));
             DataFact::Foreign
         }
         DataDir::Damaged(damage) => {
@@ -230,12 +230,12 @@ async fn log(
     match reaches {
         Ok(Ok(last)) if last >= mark => Ok((LogFact::Whole, None)),
         Ok(Ok(last)) => {
-            seen.push(format!("the log ends at {last}, and held {mark}"));
+            seen.push(format!("the log ends at index {last}, but previously reached {mark}"));
             Ok(behind)
         }
         Ok(Err(error @ WalError::Io { .. })) => Err(error),
         Ok(Err(error)) => {
-            seen.push(format!("{error}; the log held {mark}"));
+            seen.push(format!("{error}; the log previously reached {mark}"));
             Ok(behind)
         }
         Err(error) => {
@@ -263,7 +263,7 @@ async fn peers(
     seen: &mut Vec<String>,
 ) -> Peers {
     let Some(cluster) = identity::cluster(order, identity) else {
-        seen.push("the order names no cluster".to_owned());
+        seen.push("the desired state has no cluster ID".to_owned());
         return Peers::NoAnswer;
     };
     let (pki, others) = (paths.pki(), ask::others(order, state));

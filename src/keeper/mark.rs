@@ -45,7 +45,7 @@ fn key(peer_url: &str) -> String {
 pub(crate) async fn read(pki: &Path, endpoints: &[String], owner: Owner, peer_urls: &[&str], limit: Duration) -> Read {
     let tls = match Tls::read(pki) {
         Ok(tls) => tls,
-        Err(error) => return Read::Nothing(format!("the client certificate cannot be read: {error}")),
+        Err(error) => return Read::Nothing(format!("cannot read the client certificate: {error}")),
     };
     let first = ask::first(endpoints, |endpoint| {
         let (tls, keys) = (tls.clone(), peer_urls.iter().map(|url| key(url)).collect::<Vec<_>>());
@@ -55,7 +55,10 @@ pub(crate) async fn read(pki: &Path, endpoints: &[String], owner: Owner, peer_ur
             for key in keys {
                 let (cluster, value) = client.get(&key, limit).await?;
                 if cluster != owner.cluster {
-                    return Err(EtcdError::Config { endpoint, why: format!("is of cluster {cluster}, not {}", owner.cluster) });
+                    return Err(EtcdError::Config {
+                        endpoint,
+                        why: format!("belongs to cluster {cluster}, not {}", owner.cluster),
+                    });
                 }
                 highest = highest.max(value.and_then(|value| of(owner, &value)));
             }
@@ -68,7 +71,7 @@ pub(crate) async fn read(pki: &Path, endpoints: &[String], owner: Owner, peer_ur
             let why = failures.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ");
             // With etcd's authentication on, nothing of ours can be read or written, and a member must start all the same.
             if !failures.is_empty() && failures.iter().all(is_denied) {
-                tracing::warn!(why, "etcd does not let itself be read: how far this member's log should reach is not known");
+                tracing::warn!(why, "etcd denies reads, so this member's high-water mark is unknown");
                 return Read::Index(None);
             }
             Read::Nothing(why)
@@ -84,7 +87,7 @@ fn of(owner: Owner, value: &[u8]) -> Option<u64> {
     match serde_json::from_slice::<Mark>(value) {
         Ok(mark) => (mark.member == owner.member.to_string()).then_some(mark.index),
         Err(error) => {
-            tracing::warn!(%error, "this member's mark is none that a keeper wrote");
+            tracing::warn!(%error, "this member's high-water mark is malformed");
             None
         }
     }
@@ -108,7 +111,7 @@ pub(crate) async fn leave(
     limit: Duration,
 ) -> Result<(u64, bool), EtcdError> {
     let config = |why: String| EtcdError::Config { endpoint: endpoint.to_owned(), why };
-    let tls = Tls::read(pki).map_err(|error| config(format!("the client certificate cannot be read: {error}")))?;
+    let tls = Tls::read(pki).map_err(|error| config(format!("cannot read the client certificate: {error}")))?;
     let client = EtcdClient::new(endpoint, &tls).await?;
     let status = client.status(limit).await?;
     if (status.cluster_id, status.member_id) != (owner.cluster, owner.member) {

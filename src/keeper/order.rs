@@ -33,21 +33,22 @@ pub fn load(path: &Path, state: &State) -> Loaded {
     // The format first: a later format need not have our fields.
     let refused = match read::<Format>(path) {
         Found::Missing if copy.is_none() => return Loaded { order: None, refused: None },
-        Found::Missing => "the order file is missing".to_owned(),
-        Found::Unusable(why) => format!("the order file {why}"),
+        Found::Missing => "order.json is missing".to_owned(),
+        Found::Unusable(why) => format!("order.json {why}"),
         Found::Whole(Format { format }) if format != FORMAT => {
-            format!("the order file has format {format}; this keeper reads {FORMAT}: upgrade the keeper first")
+            format!("order.json has format {format}, but this keeper reads {FORMAT}; upgrade the keeper first")
         }
         Found::Whole(_) => match read::<Order>(path) {
-            Found::Missing => "the order file is missing".to_owned(),
-            Found::Unusable(why) => format!("the order file {why}"),
+            Found::Missing => "order.json is missing".to_owned(),
+            Found::Unusable(why) => format!("order.json {why}"),
             Found::Whole(order) => match objection(&order, state) {
                 None => return Loaded { order: Some(order), refused: None },
                 Some(why) => why,
             },
         },
     };
-    let fallback = if copy.is_some() { "the last order accepted stays in force" } else { "there is no earlier order" };
+    let fallback =
+        if copy.is_some() { "the last accepted desired state stays in effect" } else { "there is no earlier desired state" };
     Loaded { order: copy, refused: Some(format!("{refused}; {fallback}")) }
 }
 
@@ -60,13 +61,19 @@ struct Format {
 #[must_use]
 pub fn objection(order: &Order, state: &State) -> Option<String> {
     if order.lineage < state.order_lineage {
-        return Some(format!("the order is of lineage {}, the last one accepted of {}", order.lineage, state.order_lineage));
+        return Some(format!(
+            "order.json has lineage {}, but the last accepted lineage is {}",
+            order.lineage, state.order_lineage
+        ));
     }
     if order.lineage == state.order_lineage && order.sequence < state.order_sequence {
-        return Some(format!("the order has sequence {}, the last one accepted {}", order.sequence, state.order_sequence));
+        return Some(format!(
+            "order.json has sequence {}, but the last accepted sequence is {}",
+            order.sequence, state.order_sequence
+        ));
     }
     if let Err((field, why)) = check(order) {
-        return Some(format!("the order's {field} {why}"));
+        return Some(format!("order.json: {field} {why}"));
     }
     if order.lineage != state.order_lineage {
         return None;
@@ -80,10 +87,10 @@ fn takes_back(order: &Order, last: &Order, state: &State) -> Option<&'static str
     let same_name = order.member_name == last.member_name;
     let is_over = last.member_id.as_ref().is_some_and(|id| state.removed.contains(id));
     if order.run == Run::Wait && last.run == Run::Run && last.member_id.is_some() && same_name && !is_over {
-        return Some("the order says to wait to be added, and this member was told to run before");
+        return Some("order.json says to wait to be added, but this member was already told to run");
     }
     let same_id = order.member_id.is_some() && order.member_id == last.member_id;
-    (same_id && !same_name).then_some("the order gives the data of this member another name than the one that it has")
+    (same_id && !same_name).then_some("order.json changes the name of this member")
 }
 
 /// The order comes from the API, where an enemy may have written it: everything that becomes a path or an argument is checked here.
@@ -96,13 +103,13 @@ fn check(order: &Order) -> Result<(), (&'static str, &'static str)> {
     }
     let hex = |id: &Option<String>| id.as_ref().is_none_or(|id| u64::from_str_radix(id, 16).is_ok_and(|id| id != 0));
     if !hex(&order.cluster_id) {
-        return Err(("clusterId", "must be a hexadecimal number of 64 bits, not 0"));
+        return Err(("clusterId", "must be a non-zero 64-bit hexadecimal number"));
     }
     if !hex(&order.member_id) {
-        return Err(("memberId", "must be a hexadecimal number of 64 bits, not 0"));
+        return Err(("memberId", "must be a non-zero 64-bit hexadecimal number"));
     }
     if order.member_id.is_some() && order.cluster_id.is_none() {
-        return Err(("memberId", "needs a clusterId beside it"));
+        return Err(("memberId", "requires clusterId"));
     }
     for (field, url) in [("etcd.peerUrl", &order.etcd.peer_url), ("etcd.clientUrl", &order.etcd.client_url)] {
         if address(url).is_none() {

@@ -100,7 +100,7 @@ fn a_missing_or_torn_order_leaves_the_last_one_in_force() {
     for length in 0..text.len() {
         let loaded = load_text(&text[..length], &state);
         assert_eq!(loaded.order, Some(order(1, 1)));
-        assert!(loaded.refused.unwrap().contains("torn"));
+        assert!(loaded.refused.unwrap().contains("truncated"));
         assert_eq!(load_text(&text[..length], &State::default()).order, None);
     }
     let gone = load(std::path::Path::new("/nowhere/order.json"), &state);

@@ -70,7 +70,7 @@ pub fn serve(port: u16, listening: Option<TcpListener>, health: Arc<Health>) -> 
             match listening.take().map_or_else(|| listen(port), Ok) {
                 Ok(listener) => break listener,
                 Err(error) if !said => {
-                    tracing::error!(port, %error, "cannot listen for probes, trying again: is the port taken?");
+                    tracing::error!(port, %error, "cannot listen for probes; retrying (check that the port is free)");
                     said = true;
                 }
                 Err(_) => {}
@@ -110,7 +110,7 @@ fn answer(mut stream: TcpStream, health: &Health) -> std::io::Result<()> {
         ("/livez", _) => ("200 OK", "ok".to_owned()),
         ("/readyz", Readiness::Ready) => ("200 OK", "ok".to_owned()),
         ("/readyz", Readiness::NotReady) => ("503 Service Unavailable", health.text()),
-        _ => ("404 Not Found", "there are /livez and /readyz".to_owned()),
+        _ => ("404 Not Found", "not found; use /livez or /readyz".to_owned()),
     };
     let length = body.len() + 1;
     write!(

@@ -32,10 +32,10 @@ pub async fn prove(args: ProveArgs, mut events: Events) -> ExitCode {
     loop {
         let version = version(&args.etcd).await.map(|version| version.to_string());
         let pause = if version.is_ok() { LONG } else { AGAIN };
-        tracing::info!(image = args.image, ?version, "the image was run");
+        tracing::info!(image = args.image, ?version, "checked the image");
         let proof = Proof { image: args.image.clone(), version };
         if let Err(error) = files::write(&file, &proof) {
-            tracing::error!(%error, file = %file.display(), "the proof cannot be written");
+            tracing::error!(%error, file = %file.display(), "cannot write the result of the image check");
         }
         let until = now() + pause;
         // Its own child is reaped where it was run.

@@ -84,20 +84,21 @@ impl Keeper {
                 let settled = wal::settle(&copy.join("member/wal")).map_err(|error| error.to_string())?;
                 if (settled.last_term, settled.last_index) != (*last_term, *last_index) {
                     return Err(Cut::Failed(format!(
-                        "the log ends at term {} and index {}, and was looked at when it ended at term {last_term} and index {last_index}: look again",
+                        "the log ends at term {} and index {}, but ended at term {last_term} and index {last_index} when it was \
+                         inspected; inspect the node again",
                         settled.last_term, settled.last_index
                     )));
                 }
-                self.say(recovery, "etcd applies its log");
+                self.say(recovery, "replaying the write-ahead log");
                 self.apply(order, &copy).await?;
                 (copy.join("member/snap/db"), true)
             }
-            Source::Retire => return Err(Cut::Failed("nothing is made where a node is retired".into())),
+            Source::Retire => return Err(Cut::Failed("no data is built on a node that is being retired".into())),
         };
         if !snapshot.is_file() {
-            return Err(Cut::Failed(format!("there is no {}", snapshot.display())));
+            return Err(Cut::Failed(format!("{} does not exist", snapshot.display())));
         }
-        self.say(recovery, "making the data of the new cluster");
+        self.say(recovery, "building the data of the new cluster");
         let peer_url = &order.etcd.peer_url;
         let mut args = vec![
             "snapshot".to_owned(),
@@ -124,10 +125,7 @@ impl Keeper {
         match wal::classify(&data).map_err(at(&data))? {
             DataDir::Intact(made) if made == owner => {}
             other => {
-                return Err(Cut::Failed(format!(
-                    "etcdutl made something else than the data of member {}: {other:?}",
-                    owner.member
-                )));
+                return Err(Cut::Failed(format!("etcdutl did not produce the data of member {}: {other:?}", owner.member)));
             }
         }
         let dir = File::open(&work).map_err(at(&work))?;
@@ -140,7 +138,7 @@ impl Keeper {
     fn say(&mut self, recovery: &Recovery, what: &str) {
         tracing::info!(id = recovery.id, what, "recovering");
         self.note_recovery(recovery, RecoveryStep::Building, what);
-        self.save("how far a recovery is");
+        self.save("recovery progress");
     }
 
     /// Runs an etcd on the copy that takes no part in anything: at loopback, at a port that no client knows.
@@ -154,7 +152,7 @@ impl Keeper {
         if ended.is_as_told() {
             Ok(())
         } else {
-            Err(Cut::Failed(format!("etcd on a copy of the data ended with {ended}{}", said(&log))))
+            Err(Cut::Failed(format!("etcd on a copy of the data exited with {ended}{}", said(&log))))
         }
     }
 
@@ -186,7 +184,7 @@ pub(crate) async fn until_ready(
             Event::Terminate => return Err(kill(events, child).await),
             Event::Child => {
                 if let Some(ended) = child.reap() {
-                    return Err(Cut::Failed(format!("etcd does not run on a copy of the data: {ended}{}", said(log))));
+                    return Err(Cut::Failed(format!("etcd failed to start on a copy of the data: {ended}{}", said(log))));
                 }
             }
             Event::Time => {}
@@ -197,7 +195,7 @@ pub(crate) async fn until_ready(
         if now() >= until {
             let _ = kill(events, child).await;
             return Err(Cut::Failed(format!(
-                "etcd on a copy of the data was not ready in {} s{}",
+                "etcd on a copy of the data was not ready within {} s{}",
                 APPLIED_WITHIN.as_secs(),
                 said(log)
             )));

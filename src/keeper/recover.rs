@@ -42,7 +42,7 @@ impl Keeper {
             Found::Unusable(why) => why,
         };
         // As for an order: it counts as if it were not there.
-        tracing::debug!(path = %path.display(), why, "the order to recover is not used");
+        tracing::debug!(path = %path.display(), why, "ignoring the recovery request");
         None
     }
 
@@ -75,12 +75,12 @@ impl Keeper {
             }
             // Two lives at once are worse than none here.
             Some(why) if look.members.is_some() => return self.stuck_between(&why),
-            Some(why) => tracing::warn!(why, "the recovery goes on all the same: its data was whole before"),
+            Some(why) => tracing::warn!(why, "continuing the recovery anyway: its data is already complete"),
             None => {}
         }
         // Also where it goes on after a power cut, in which all of them start.
         if !is_between && !recovery.while_it_serves && !self.is_quiet(recovery) {
-            self.publish(Phase::Waiting, Reason::Recovering, "no quorum answers; it is waited for a little longer");
+            self.publish(Phase::Waiting, Reason::Recovering, "no quorum responds; waiting a little longer for one");
             return Next::Idle(ASK_AGAIN);
         }
         if recovery.from == Source::Retire {
@@ -105,8 +105,8 @@ impl Keeper {
         if let Some(began) = &mut self.store.state.recovery {
             began.moved |= self.paths.member(&order.member_name).exists();
         }
-        if !self.save("that the new data is whole") {
-            return self.stuck("the state file cannot be written");
+        if !self.save("recovered data complete") {
+            return self.stuck("cannot write the state file");
         }
         match self.switch(&order, owner) {
             Ok(()) => self.begin_life(recovery, &order, Some(owner)),
@@ -125,7 +125,7 @@ impl Keeper {
             return false;
         }
         self.note_recovery(recovery, RecoveryStep::Building, "");
-        self.save("that a restore begins")
+        self.save("restore started")
     }
 
     /// Whether it is one for a keeper whose etcd does not run: what was ordered while the cluster served is begun by the keeper that has seen that it has no other member.
@@ -153,7 +153,7 @@ impl Keeper {
                 // Whoever ordered it sees that it was seen.
                 if self.began(recovery).is_none() {
                     self.note_recovery(recovery, RecoveryStep::Waiting, "");
-                    self.save("that a recovery is ordered");
+                    self.save("recovery requested");
                 }
                 false
             }
@@ -177,13 +177,13 @@ impl Keeper {
         }
         match wal::classify(&new) {
             Ok(DataDir::Intact(found)) if found == owner => {}
-            Ok(found) => return Err(format!("{} is not what was made: {found:?}", new.display())),
+            Ok(found) => return Err(format!("{} is not the data that was built: {found:?}", new.display())),
             Err(error) => return Err(format!("{}: {error}", new.display())),
         }
         if place.exists() {
             let to = disk::archive(&self.paths, &order.member_name, self.args.archive_limit)
-                .map_err(|error| format!("the old data cannot be moved into the archive: {error}"))?;
-            tracing::warn!(to = %to.display(), "the data from before the recovery was moved into the archive");
+                .map_err(|error| format!("cannot archive the old data: {error}"))?;
+            tracing::warn!(to = %to.display(), "archived the data from before the recovery");
         }
         std::fs::rename(&new, &place)
             .and_then(|()| sync_dir(&self.paths.data))
@@ -236,12 +236,12 @@ impl Keeper {
         (state.marked_as, state.drain) = (None, None);
         note(&mut state.consumed, &recovery.id);
         self.note_recovery(recovery, RecoveryStep::Done, "");
-        if !self.save("that the recovery is done") {
+        if !self.save("recovery finished") {
             // Nothing may start before that: at the next start it would be a stranger's data.
             self.store.state = before;
-            return self.stuck("the state file cannot be written");
+            return self.stuck("cannot write the state file");
         }
-        tracing::warn!(lineage = recovery.lineage, id = recovery.id, "recovered: a new life of the cluster begins");
+        tracing::warn!(lineage = recovery.lineage, id = recovery.id, "recovered the cluster with a new lineage");
         self.backoff.reset();
         self.clear_recovery(recovery);
         Next::Decide
@@ -249,17 +249,17 @@ impl Keeper {
 
     /// It is over, and nothing was changed.
     pub(crate) fn not_recovered(&mut self, recovery: &Recovery, why: &str) {
-        tracing::error!(why, id = recovery.id, "the recovery that was ordered is not carried out");
+        tracing::error!(why, id = recovery.id, "the requested recovery was not performed");
         note(&mut self.store.state.consumed, &recovery.id);
         self.note_recovery(recovery, RecoveryStep::Failed, why);
-        self.save("that a recovery failed");
+        self.save("recovery failed");
         self.clear_recovery(recovery);
     }
 
     /// There is no way back by itself.
     fn stuck_between(&mut self, why: &str) -> Next {
         self.stuck(&format!(
-            "{why}. What was here before is in {}; once {} is removed, this is given up",
+            "{why}. The previous data is in {}; to abandon the recovery, remove {}",
             self.paths.archive().display(),
             self.paths.recovery_order().display()
         ))
@@ -293,7 +293,7 @@ impl Keeper {
             let removed = if path.is_dir() { std::fs::remove_dir_all(&path) } else { std::fs::remove_file(&path) };
             match removed {
                 Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                    tracing::warn!(%error, path = %path.display(), "what a recovery needed on the way cannot be removed");
+                    tracing::warn!(%error, path = %path.display(), "cannot remove a temporary file of the recovery");
                 }
                 _ => {}
             }
@@ -313,37 +313,36 @@ impl Keeper {
         if let Some(began) = &mut self.store.state.began {
             began.is_recorded = true;
         }
-        self.save("that the recovery is written down in the cluster");
+        self.save("recovery recorded in etcd");
     }
 
     /// Why a recovery is not carried out.
     fn objection(&self, recovery: &Recovery, order: Option<&Order>, look: &Look) -> Option<String> {
         let Some(order) = order else {
             return Some(
-                "no order was ever accepted on this node: it has no member to recover, and no addresses to serve at".into(),
+                "this node was never assigned a member: it has no member to recover and no addresses to serve on".into(),
             );
         };
         let known = known_lineage(&self.store.state, &recovery.from);
         if recovery.lineage <= known {
             return Some(format!(
-                "it is of lineage {}, and this node knows of {known} already: was it recovered before?",
+                "the request is for lineage {}, but this node already knows lineage {known}; check whether the cluster has \
+                 already been recovered",
                 recovery.lineage
             ));
         }
         if order.cluster_id.is_none() && look.identity.is_none() {
-            return Some(
-                "a member was planned on this node and never added: it does not know of which etcd cluster it is".into(),
-            );
+            return Some("a member was prepared on this node but never added, so its etcd cluster ID is unknown".into());
         }
         match look.facts.peers {
             PeersFact::NoAnswer => {}
             PeersFact::NotListed | PeersFact::Unstarted | PeersFact::Started => {
-                return Some("a quorum of the cluster answers".into());
+                return Some("a quorum of the cluster responds".into());
             }
             PeersFact::Superseded if recovery.from == Source::Retire => {}
             PeersFact::Superseded if recovery.other_is_lost && !look.is_said => {}
             PeersFact::Superseded => {
-                return Some(format!("the cluster was recovered on another node already ({})", look.detail));
+                return Some(format!("the cluster has already been recovered on another node ({})", look.detail));
             }
         }
         let plain = |b: u8| b.is_ascii_alphanumeric() || b == b'-';
@@ -353,15 +352,15 @@ impl Keeper {
         let retired = retired(&self.store.state);
         match &recovery.from {
             Source::Snapshot => None,
-            Source::Retire => retired.map(|_| "this node was retired already".into()),
+            Source::Retire => retired.map(|_| "this node has already been retired".into()),
             Source::Survivor { .. } if look.facts.identity == IdentityFact::Removed => {
-                Some("the member of this node was removed from the cluster: its data is not the cluster's".into())
+                Some("this node's member was removed from the cluster, so its data is no longer the cluster's".into())
             }
             Source::Survivor { member, .. } => {
                 let own = look.identity.or_else(|| identity::of(retired?));
                 let found = wal::classify(&self.paths.member(&order.member_name));
                 let is_own = own.is_some_and(|own| own.member.to_string() == *member && found.ok() == Some(DataDir::Intact(own)));
-                (!is_own).then(|| format!("the data here is not that of member {member}: {}", look.detail))
+                (!is_own).then(|| format!("the data on this node does not belong to member {member}: {}", look.detail))
             }
         }
     }
@@ -390,7 +389,7 @@ fn end(state: &mut State, cluster: Option<String>, begins: bool) {
     }
 }
 
-const ORDER_ANEW: &str = "it was ordered on another day, or before this machine was started: look again, and order it anew";
+const ORDER_ANEW: &str = "the recovery request is stale or predates the last reboot; inspect the nodes and run the command again";
 
 /// Why it is not begun any more: whoever ordered it is gone.
 fn stale(recovery: &Recovery) -> Option<String> {

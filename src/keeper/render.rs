@@ -71,7 +71,7 @@ pub enum InitialCheck {
 
 /// Why an initial cluster cannot be rendered.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the cluster lists this member with {listed}, the order has {ordered}")]
+#[error("the cluster lists this member with {listed}, but the desired state has {ordered}")]
 pub struct PeerUrlDiffers {
     listed: String,
     ordered: String,

@@ -10,7 +10,7 @@ use tokio::task::JoinHandle;
 use crate::ask::{self, Answer, Whose, Without};
 use crate::child::{Ended, Etcd, Event, reap_orphans};
 use crate::clock::{now, unix_millis};
-use crate::contract::{Began, EtcdSettings, Order, Phase, Recovery, Restart, Run, Unless};
+use crate::contract::{Began, EtcdSettings, NOT_DRAINED, Order, Phase, Recovery, Restart, Run, Unless};
 use crate::disk;
 use crate::first_start::{FirstStart, Verdict};
 use crate::hand_over::Meanwhile;
@@ -86,7 +86,7 @@ impl Keeper {
                     drains.begin_anew();
                     if self.store.state.message.starts_with(NOT_DRAINED) {
                         self.store.state.message.clear();
-                        self.save("that no drain is waited for");
+                        self.save("drain no longer pending");
                     }
                     to_drain = wanted;
                 }
@@ -129,7 +129,7 @@ impl Keeper {
                             }
                         } else if let Some(recovery) = &recovery {
                             let others = format!("{} members are listed", answer.members.len());
-                            let why = if recovery.while_it_serves { &others } else { "a quorum of the cluster answers" };
+                            let why = if recovery.while_it_serves { &others } else { "a quorum of the cluster responds" };
                             self.not_recovered(recovery, why);
                         }
                     }
@@ -143,13 +143,13 @@ impl Keeper {
             if let Some(began) = self.unrecorded(&running) {
                 match records.poll(|| self.leave_record(&running, began)).await {
                     Some(Ok(())) => self.recorded(),
-                    Some(Err(error)) => tracing::debug!(%error, "the recovery is not written down in the cluster yet"),
+                    Some(Err(error)) => tracing::debug!(%error, "the recovery is not recorded in etcd yet"),
                     None => {}
                 }
             }
             consider = self.order_changed() && {
                 let changed = self.load_order();
-                self.save("the order");
+                self.save("desired state");
                 changed
             };
             if !consider {
@@ -170,7 +170,7 @@ impl Keeper {
                     // Nor does one that lay about while something else was done here.
                     Some((_, at)) if at.elapsed() > ANSWER_HOLDS => restarts.begin_anew(),
                     Some((Ok(()), _)) => return self.stop(&running.etcd, Reason::SettingsChanged).await,
-                    Some((Err(why), _)) => tracing::warn!(why, "etcd is not restarted with other settings yet"),
+                    Some((Err(why), _)) => tracing::warn!(why, "postponing the restart of etcd with new settings"),
                     None => {}
                 }
             }
@@ -178,22 +178,22 @@ impl Keeper {
                 Some(Ok((index, is_left))) => {
                     if is_left && self.store.state.marked_as.as_ref() != Some(&running.order.etcd.peer_url) {
                         self.store.state.marked_as = Some(running.order.etcd.peer_url.clone());
-                        self.save("under which URL its marks are");
+                        self.save("peer URL of the high-water mark");
                     }
                     // The first mark follows its first sample soon.
                     marks.due = marks.due.min(now() + if applied.is_none() { soon(timing.mark) } else { timing.mark });
                     applied = Some(index);
                 }
-                Some(Err(error)) => tracing::debug!(%error, "no mark was left"),
+                Some(Err(error)) => tracing::debug!(%error, "failed to write the high-water mark"),
                 None => {}
             }
             match members.poll(|| self.ask_members(&running)).await {
                 Some(Answer::Members(answer)) => {
                     alone_since = None;
                     self.remember(&answer);
-                    self.save("the members' endpoints");
+                    self.save("member endpoints");
                     if !answer.members.iter().any(|m| m.id == running.owner.member) {
-                        tracing::warn!("the cluster does not list this member any more, and its etcd has not noticed");
+                        tracing::warn!("the cluster no longer lists this member, but its etcd is still running");
                         return self.stop(&running.etcd, Reason::MemberRemoved).await;
                     }
                 }
@@ -216,7 +216,7 @@ impl Keeper {
                 }
                 if unheard.is_empty() {
                     self.store.state.unheard = false;
-                    self.save("that all others have been heard");
+                    self.save("all peers contacted");
                 }
             }
             // Without a quorum it serves nobody, and with another one of before it would: has the cluster been recovered elsewhere?
@@ -242,7 +242,7 @@ impl Keeper {
         }
         if let Some(owner) = identity::newest(order, &self.store.state).filter(|owner| *owner != running.owner) {
             // A new member comes with a new name. An order that contradicts the data must not end a healthy etcd.
-            tracing::error!(ordered = %owner.member, running = %running.owner.member, "the order names another member than the one that runs");
+            tracing::error!(ordered = %owner.member, running = %running.owner.member, "the desired state names a member other than the running one");
         }
         Wanted::Keep
     }
@@ -255,7 +255,7 @@ impl Keeper {
             return Some(restart);
         }
         self.restarted(&order);
-        self.save("that there was nothing to restart etcd for");
+        self.save("restart not needed");
         None
     }
 
@@ -268,11 +268,11 @@ impl Keeper {
     }
 
     fn not_drained(&mut self, why: &str) {
-        tracing::warn!(why, "etcd is not drained yet");
+        tracing::warn!(why, "postponing the drain of etcd");
         let message = format!("{NOT_DRAINED}: {why}");
         if self.store.state.message != message {
             self.store.state.message = message;
-            self.save("why it is not drained");
+            self.save("drain postponed");
         }
     }
 
@@ -334,7 +334,7 @@ impl Keeper {
 
     /// The keeper was told to end: etcd goes first.
     async fn end(&mut self, etcd: &Etcd) -> Next {
-        tracing::info!("told to end: etcd finishes its requests first");
+        tracing::info!("shutting down; etcd finishes its requests first");
         etcd.terminate();
         self.wait_for_end(etcd, None).await;
         self.store.state.etcd_pid = None;
@@ -369,7 +369,7 @@ impl Keeper {
                 }
                 Event::Time => {
                     if limit.take().is_some() {
-                        tracing::warn!(pid = etcd.pid(), "etcd has not ended in time: killed");
+                        tracing::warn!(pid = etcd.pid(), "etcd did not exit in time; killing it");
                         etcd.kill();
                     }
                 }
@@ -399,7 +399,7 @@ impl Keeper {
         } else {
             self.backoff.failed(self.args.timing.backoff)
         };
-        tracing::error!(%ended, ran_ms = ran.as_millis(), pause_ms = pause.as_millis(), "etcd ended by itself");
+        tracing::error!(%ended, ran_ms = ran.as_millis(), pause_ms = pause.as_millis(), "etcd exited unexpectedly");
         match fault.filter(|_| is_fault && !is_forgotten) {
             Some(fault) => self.publish(Phase::Refused, Reason::DataCorrupt, &format!("{fault}{words}")),
             None => self.publish(Phase::Waiting, Reason::EtcdExited, &format!("{ended} after {} s{words}", ran.as_secs())),
@@ -414,7 +414,7 @@ impl Keeper {
             return false;
         }
         if let Err(error) = disk::archive(&self.paths, &running.order.member_name, self.args.archive_limit) {
-            tracing::warn!(%error, "what etcd left of its first start cannot be moved away");
+            tracing::warn!(%error, "cannot archive the files left by etcd's failed first start");
             return false;
         }
         let id = running.owner.member.to_string();
@@ -426,13 +426,13 @@ impl Keeper {
             state.consumed.retain(|consumed| *consumed != permission.id);
             state.identity = None;
         }
-        if !self.save("that a first start came to nothing") {
+        if !self.save("first start failed") {
             self.store.state = before;
             return false;
         }
         tracing::warn!(
             member = id,
-            "etcd gave up its first start before it made a log: this member never took part and may join"
+            "etcd exited during its first start, before creating a log; this member never participated and may join again"
         );
         true
     }
@@ -454,9 +454,6 @@ impl crate::supervise::Backoff {
 }
 
 /// Something that is asked now and then, beside everything else.
-/// Begin of what the state says while a drain waits.
-const NOT_DRAINED: &str = "not drained yet";
-
 struct Rounds<T> {
     every: Duration,
     due: Instant,

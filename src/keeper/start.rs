@@ -81,7 +81,7 @@ impl Keeper {
         if self.backoff.has_failed() {
             match Output::begin(&self.paths) {
                 Ok((output, file)) => return (Some(output), Some(file)),
-                Err(error) => tracing::warn!(%error, "what etcd says cannot be read along"),
+                Err(error) => tracing::warn!(%error, "cannot capture etcd's output"),
             }
         }
         Output::forget(&self.paths);
@@ -122,7 +122,7 @@ impl Keeper {
             }
             // A member that ran here before starts also when the state's disk is full: nothing new must be remembered.
             Err(error) => {
-                tracing::error!(%error, "the state file cannot be written");
+                tracing::error!(%error, "cannot write the state file");
                 Ok(())
             }
             Ok(()) => Ok(()),
@@ -165,7 +165,7 @@ impl Keeper {
 const COMPARED_UP_TO: u64 = 256 << 20;
 
 fn plan<'a>(order: &'a Order, look: &'a Look, is_small: bool) -> Result<(Owner, Start<'a>), Obstacle> {
-    let unknown = || Obstacle(Reason::NotAddedYet, "no identity".to_owned());
+    let unknown = || Obstacle(Reason::NotAddedYet, "no member ID yet".to_owned());
     match look.decision {
         Decision::Start(reason) => {
             let check = if reason == Reason::Listed && is_small { InitialCheck::On } else { InitialCheck::Off };

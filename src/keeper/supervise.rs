@@ -185,7 +185,7 @@ impl Keeper {
         {
             tracing::warn!(
                 permission = permission.id,
-                "there is no state, but the order holds a permission: it may have been used here"
+                "the state file is missing, but order.json holds a bootstrap permission; assuming that it was already used"
             );
             let id = permission.id.clone();
             note(&mut self.store.state.consumed, &id);
@@ -193,7 +193,10 @@ impl Keeper {
         let identity = self.order.as_ref().and_then(|order| identity::newest(order, &self.store.state));
         if let (StateAtStart::Lost, Some(owner)) = (at_start, identity) {
             let id = owner.member.to_string();
-            tracing::warn!(member = id, "there is no state, but the order names a member: it may have run here");
+            tracing::warn!(
+                member = id,
+                "the state file is missing, but order.json names a member; assuming that it may have run on this node"
+            );
             note(&mut self.store.state.ran_here, &id);
             self.suspect = Some(id);
         }
@@ -294,7 +297,7 @@ impl Keeper {
                 | Decision::RecordRemoval(reason),
                 None,
             ) => {
-                self.publish(Phase::Waiting, reason, "there is no order");
+                self.publish(Phase::Waiting, reason, "there is no desired state");
                 again
             }
         }
@@ -311,11 +314,11 @@ impl Keeper {
 
     fn record_removal(&mut self, look: &Look) -> Next {
         if let Some(owner) = look.identity {
-            tracing::warn!(member = %owner.member, "the cluster does not list this member any more: it never runs again");
+            tracing::warn!(member = %owner.member, "the cluster no longer lists this member; it will not be started again");
             note(&mut self.store.state.removed, &owner.member.to_string());
         }
         // In memory it holds at once; on disk it is tried again with each change.
-        self.save("that the member was removed");
+        self.save("member removed");
         Next::Decide
     }
 
@@ -323,11 +326,11 @@ impl Keeper {
         self.publish(Phase::Stopped, reason, &look.detail);
         let (reason, why) = match disk::archive(&self.paths, &order.member_name, self.args.archive_limit) {
             Ok(to) => {
-                tracing::warn!(to = %to.display(), ?reason, "data moved into the archive");
+                tracing::warn!(to = %to.display(), ?reason, "archived the data");
                 if let (Reason::ArchivingRemoved | Reason::Retiring, Some(archive)) = (reason, &order.archive) {
                     note(&mut self.store.state.consumed, &archive.id);
                 }
-                self.save("that data was archived");
+                self.save("data archived");
                 return Next::Decide;
             }
             Err(error @ ArchiveError::Full { .. }) => (Reason::ArchiveFull, error.to_string()),
@@ -353,7 +356,7 @@ impl Keeper {
                 return Next::Decide;
             }
             if now() >= until {
-                tracing::error!(detail, "the data disk is still missing: ending, so that the kubelet mounts it anew");
+                tracing::error!(detail, "the data disk is still missing; exiting so that the kubelet mounts it again");
                 return Next::Exit(ExitCode::FAILURE);
             }
         }
@@ -400,13 +403,13 @@ impl Keeper {
         let loaded = order::load(&path, &self.store.state);
         let state = &mut self.store.state;
         if let (Some(why), true) = (&loaded.refused, loaded.refused != state.order_refused) {
-            tracing::warn!(why, "the order file is not used");
+            tracing::warn!(why, "ignoring order.json");
         }
         state.order_refused = loaded.refused;
         let changed = loaded.order != self.order;
         if let (Some(order), None) = (&loaded.order, &state.order_refused) {
             if state.last_order.as_deref() != Some(order) {
-                tracing::info!(lineage = order.lineage, sequence = order.sequence, run = ?order.run, "order accepted");
+                tracing::info!(lineage = order.lineage, sequence = order.sequence, run = ?order.run, "accepted a new desired state");
             }
             // If this node is recovered one day it must know all lives that are over: the store that it begins from may be of the first.
             let before = state.last_order.as_ref().and_then(|before| before.cluster_id.clone());
@@ -434,14 +437,14 @@ impl Keeper {
         self.health.set_text(format!("{phase:?} {reason}: {message}"));
         let state = &mut self.store.state;
         (state.phase, state.reason, state.message) = (phase, reason.to_string(), message);
-        self.save("what the keeper does");
+        self.save("keeper phase");
     }
 
     /// Saves the state where that is not a condition of going on. Returns whether it is on disk.
     pub(crate) fn save(&mut self, what: &'static str) -> bool {
         let result = self.store.save();
         if let Err(error) = &result {
-            tracing::error!(%error, what, "the state file cannot be written");
+            tracing::error!(%error, what, "cannot write the state file");
         }
         result.is_ok()
     }

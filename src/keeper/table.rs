@@ -1,7 +1,7 @@
 //! The start table: what to do with the data that lies here, given what the order and the peers say.
 //!
 //! A pure function of [`Facts`], asked each time before etcd starts. etcd has no guard of its own: a voter that lost its log and is
-//! started on an empty directory joins under its old ID, and raft is broken (traps, "Membership"). Only this stands between.
+//! started on an empty directory joins under its old ID, and raft is broken. Only this stands between.
 
 use std::fmt;
 
@@ -185,7 +185,7 @@ impl Decision {
     }
 }
 
-/// The table of design §3.
+/// The start table: decides from the facts whether and how etcd starts.
 #[must_use]
 pub fn decide(facts: &Facts) -> Decision {
     match facts.disk {
@@ -272,7 +272,7 @@ fn unknown(facts: &Facts) -> Decision {
     }
 }
 
-/// Why, as one word for the state file. Each has a section in the runbook.
+/// Why, as one word for the state file. Each is described in `docs/runbooks/reasons.md`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Reason {
     /// Data is this member's, nobody answers.
@@ -354,6 +354,9 @@ pub enum Reason {
 }
 
 impl Reason {
+    /// The reasons that only say how a running etcd was started or adopted.
+    pub const OF_A_START: [Self; 5] = [Self::ColdStart, Self::Listed, Self::Joining, Self::Bootstrapping, Self::TakenOver];
+
     /// All of them, for the tests and the runbook.
     pub const ALL: &'static [Self] = &[
         Self::ColdStart,
@@ -400,83 +403,87 @@ impl Reason {
     #[must_use]
     pub fn message(self) -> &'static str {
         match self {
-            Self::ColdStart => "the data is this member's and no quorum answers: started on it",
-            Self::Listed => "the data is this member's and the cluster lists it: started on it",
-            Self::Joining => "the cluster lists this member, which never ran: started to join",
-            Self::Bootstrapping => "started as a new cluster, by the order's permission",
+            Self::ColdStart => "started on this member's existing data while no quorum responds",
+            Self::Listed => "started on this member's existing data; the cluster lists the member",
+            Self::Joining => "started to join the cluster as a new member",
+            Self::Bootstrapping => "started as the first member of a new cluster",
             Self::NoOrder => {
-                "there is no order yet: the agent of this node writes one when the controller has planned this member"
+                "no desired state yet: the agent writes order.json once the controller has assigned a member to this node"
             }
-            Self::OrderedToWait => "prepared; the order says to wait until the controller has added this member",
-            Self::OrderedToStop => "stopped by order",
+            Self::OrderedToWait => "prepared; waiting for the controller to add this member",
+            Self::OrderedToStop => "stopped at the controller's request",
             Self::NotAddedYet => "waiting to be added: the cluster does not list this member yet",
             Self::EmptyAndNoAnswer => {
-                "there is no data here and no quorum of the cluster answers: waiting for the other members. A new cluster is never \
-                 started by itself; if the others are lost for good, see the runbook (EmptyAndNoAnswer)"
+                "this node has no data and no quorum responds: waiting for the other members. The keeper never bootstraps a new \
+                 cluster on its own; if the others are permanently lost, see EmptyAndNoAnswer in docs/runbooks/reasons.md"
             }
             Self::ForeignData => {
-                "the data here is another member's or another cluster's, and the cluster does not ask for this member: nothing is \
-                 touched. Mount the right disk, or let the controller give this node a new member"
+                "the data on this node belongs to another member or cluster, and the cluster is not waiting for this member; \
+                 the data is left untouched. Mount the correct disk, or let the controller assign this node a new member"
             }
             Self::DamagedData => {
-                "the data here is incomplete, and no cluster lists this member: nothing is touched. Mount the right disk, or let the \
-                 controller give this node a new member"
+                "the data on this node is incomplete, and no cluster lists this member; the data is left untouched. Mount the \
+                 correct disk, or let the controller assign this node a new member"
             }
             Self::DataLost => {
-                "the cluster lists this member but its data is gone or damaged. It must not come back under its old ID, which may have \
-                 promised what it no longer knows: the controller must remove the member and add a new one"
+                "the cluster lists this member, but its data is missing or damaged. It must not rejoin under its old ID, \
+                 because it may have lost acknowledged writes: the controller must remove the member and add a new one"
             }
             Self::StateLost => {
-                "the cluster lists this member, there is no data, and the keeper's state file is gone, so nobody knows whether it ran \
-                 here: the controller must remove the member and add a new one"
+                "the cluster lists this member, but both its data and the keeper's state file are missing, so it is unknown \
+                 whether it ran on this node: the controller must remove the member and add a new one"
             }
             Self::LogBehind => {
-                "the log here ends before entries that this member had: the disk is an older copy, or was cut short. It must not come back \
-                 under its ID, which promised to keep them: the controller must remove the member and add a new one"
+                "the log lacks entries that this member had: the disk is an older copy, or was truncated. It must not rejoin \
+                 under its old ID, because it has lost acknowledged writes: the controller must remove the member and add a new \
+                 one"
             }
             Self::DataCorrupt => {
-                "etcd does not run on the data here: the controller replaces this member once it has seen that the stores of all others are \
-                 equal. Tried again every 10 min, and with each order"
+                "etcd cannot run on this node's data: the controller replaces this member once it has verified that all other \
+                 members have equal hashes. The start is retried every 10 min and whenever the desired state changes"
             }
-            Self::MarkUnread => {
-                "the members answer, but how far this member's log should reach could not be read from them: asking again"
-            }
+            Self::MarkUnread => "the members respond, but this member's high-water mark could not be read from them; retrying",
             Self::Superseded => {
-                "the cluster was recovered on another node, and this member is of its life before that: it does not start. Its data stays; the \
-                 controller gives this node a new member"
+                "the cluster was recovered on another node, and this member belongs to the previous lineage, so it will not \
+                 start. Its data is kept; the controller assigns this node a new member"
             }
-            Self::Recovering => "the recovery that was ordered on this node is under way; it goes on after a restart",
+            Self::Recovering => "the recovery requested on this node is in progress; it resumes after a restart",
             Self::MemberRemoved => {
-                "the member was removed from the cluster: it never runs again. Its data stays until it is archived on order"
+                "the member was removed from the cluster and will not be started again. Its data is kept until the controller \
+                 requests that it be archived"
             }
-            Self::ArchivingForeign => "another member's data is moved into the archive, since the cluster waits for this member",
-            Self::Retiring => "the cluster is deleted: the data of its member is moved into the archive",
+            Self::ArchivingForeign => "archiving another member's data, because the cluster is waiting for this member",
+            Self::Retiring => "the cluster is being deleted; archiving its member's data",
             Self::OthersDataStays => {
-                "the cluster is deleted; the data here is another member's, or damaged: it stays where it is"
+                "the cluster is being deleted; the data on this node belongs to another member or is damaged, and is left in \
+                 place"
             }
-            Self::ArchivingRemoved => "the data of the removed member is moved into the archive",
+            Self::ArchivingRemoved => "archiving the data of the removed member",
             Self::DiskMissing => {
-                "the data directory is not on its disk (no marker file, or another file system): mount the disk. The container ends \
-                 after a minute so that the kubelet mounts it anew"
+                "the data directory is not on its disk (no marker file, or a different file system); mount the disk. The \
+                 container exits after a minute so that the kubelet mounts the directory again"
             }
-            Self::ArchiveFull => "the archive has reached its bound: a human must look through it and delete what is not needed",
-            Self::ArchiveFailed => "the data could not be moved into the archive",
-            Self::DataInUse => "another process holds etcd's locks on this data: waiting until it ends",
-            Self::DiskUnreadable => "the data directory cannot be read",
+            Self::ArchiveFull => "the archive has reached its size limit; delete archived data that is no longer needed",
+            Self::ArchiveFailed => "cannot move the data into the archive",
+            Self::DataInUse => "another process holds etcd's locks on the data; waiting for it to exit",
+            Self::DiskUnreadable => "cannot read the data directory",
             Self::StateUnwritable => {
-                "the state file cannot be written, and etcd must not start for the first time before it is: free disk space or repair the file system"
+                "cannot write the state file, which is required before etcd's first start; free disk space or repair the file \
+                 system"
             }
-            Self::EtcdNotRunnable => "the image's etcd does not run",
-            Self::CertificatesMissing => "a certificate or key is missing: the agent writes it when the controller has signed it",
+            Self::EtcdNotRunnable => "cannot run etcd from the image",
+            Self::CertificatesMissing => "a certificate or key is missing; the agent writes it once the controller has signed it",
             Self::PeerUrlDiffers => {
-                "the cluster lists another peer URL than the order has: the controller must update the member first"
+                "the cluster lists a different peer URL than the desired state has; the controller must update the member first"
             }
-            Self::EtcdExited => "etcd ended by itself; looking at order, data and peers again before it is started",
-            Self::SettingsChanged => "restarting etcd with other settings",
-            Self::Removing => "the member is being removed: etcd finishes its requests and ends",
-            Self::Terminated => "the keeper was told to end",
-            Self::KeeperStarted => "the keeper has started and looks at order, disk and peers",
-            Self::TakenOver => "another keeper took over; etcd went on",
+            Self::EtcdExited => {
+                "etcd exited unexpectedly; checking the desired state, the data and the peers before restarting it"
+            }
+            Self::SettingsChanged => "restarting etcd with new settings",
+            Self::Removing => "the member is being removed; etcd finishes its requests and exits",
+            Self::Terminated => "the keeper was told to shut down",
+            Self::KeeperStarted => "the keeper has started and is checking the desired state, the disk and the peers",
+            Self::TakenOver => "the keeper was upgraded in place; etcd kept running",
         }
     }
 }

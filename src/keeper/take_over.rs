@@ -59,7 +59,7 @@ impl Arrival {
                 let adopted = handed.and_then(|handed| match adopt(args, paths, &store.state, &handed) {
                     Ok(adopted) => Some(adopted),
                     Err(why) => {
-                        tracing::info!(why, "there is no etcd to go on with");
+                        tracing::info!(why, "no running etcd to adopt");
                         None
                     }
                 });
@@ -102,7 +102,7 @@ fn take(
     }
     let own = sha256(Path::new(OWN)).map_err(|error| Cannot::TakeOver(format!("it cannot read its own binary: {error}")))?;
     let open = state.hand_over.as_ref().filter(|h| h.step == HandOverStep::Begun && h.to == own);
-    let open = open.ok_or_else(|| Cannot::TakeOver(format!("the state has no hand-over to it ({own})")))?;
+    let open = open.ok_or_else(|| Cannot::TakeOver(format!("the state file records no upgrade to it ({own})")))?;
     let listening = probe::listen(args.probe_port)
         .map_err(|error| Cannot::TakeOver(format!("it cannot listen for probes on port {}: {error}", args.probe_port)))?;
     let adopted = open.etcd.as_ref().map(|handed| adopt(args, paths, state, handed)).transpose().map_err(Cannot::TakeOver)?;
@@ -122,15 +122,15 @@ const AGAIN: Duration = Duration::from_secs(1);
 /// Becomes `bin/keeper` again.
 fn go_back(paths: &Paths, store: &mut Store, why: Cannot) -> ! {
     match why {
-        Cannot::Read => tracing::error!("the state cannot be read: going back to bin/keeper, which can"),
+        Cannot::Read => tracing::error!("cannot read the state file; rolling back to bin/keeper"),
         Cannot::TakeOver(why) => {
-            tracing::error!(why, "cannot take over: going back to bin/keeper");
+            tracing::error!(why, "cannot take over; rolling back to bin/keeper");
             if let Some(open) = &mut store.state.hand_over {
                 // Its etcd stays in the record: the one before is to adopt it.
                 (open.step, open.message) = (HandOverStep::Refused, format!("it could not take over: {why}"));
             }
             if let Err(error) = store.save() {
-                tracing::error!(%error, "why there was no hand-over cannot be written down");
+                tracing::error!(%error, "cannot record why the keeper upgrade failed");
             }
         }
     }
@@ -139,7 +139,7 @@ fn go_back(paths: &Paths, store: &mut Store, why: Cannot) -> ! {
     loop {
         for binary in [paths.keeper(), paths.keeper_prev()] {
             let error = exec(&binary);
-            tracing::error!(%error, path = %binary.display(), "cannot go back: trying again");
+            tracing::error!(%error, path = %binary.display(), "cannot roll back; retrying");
         }
         crate::clock::pause(AGAIN);
     }
@@ -156,15 +156,13 @@ fn close(state: &mut State, boot: &str, own: impl FnOnce() -> io::Result<String>
     if own().is_ok_and(|own| own == open.to) {
         open.step = HandOverStep::Done;
     } else if open.boot_id != boot {
-        tracing::warn!(to = open.to, "the machine went down before a new keeper had proven itself: no fault of its own");
+        tracing::warn!(to = open.to, "the machine went down while the new keeper was on probation; the upgrade may be retried");
         state.hand_over = None;
     } else {
         open.step = HandOverStep::Refused;
-        open.message = "it ended before it had proven itself, and etcd with it, which was started again; its log is that of the container before this one".to_owned();
-        tracing::error!(
-            to = open.to,
-            "a new keeper ended before it had proven itself: it is not tried again until somebody says so"
-        );
+        open.message =
+            "it exited during its probation, which also restarted etcd; see the log of the previous container".to_owned();
+        tracing::error!(to = open.to, "the new keeper exited during its probation; the upgrade is not retried automatically");
     }
 }
 
@@ -172,10 +170,10 @@ fn close(state: &mut State, boot: &str, own: impl FnOnce() -> io::Result<String>
 fn adopt(args: &KeeperArgs, paths: &Paths, state: &State, handed: &HandedEtcd) -> Result<(Running, EtcdVersion), String> {
     let etcd = Etcd::adopt(handed.pid, &args.etcd, Duration::from_secs(handed.ran_seconds))?;
     // The order that the other one followed, not one that has come since: what differs in that is seen by the loop, and acted upon.
-    let order: Order = state.last_order.as_deref().cloned().ok_or("the state has no order")?;
+    let order: Order = state.last_order.as_deref().cloned().ok_or("the state file has no desired state")?;
     // What it runs with, which that order may have been about to change.
     let order = Order { etcd: state.runs_with.clone().unwrap_or_else(|| order.etcd.clone()), ..order };
-    let version = state.etcd_version.as_deref().and_then(EtcdVersion::of_state).ok_or("the state has no version of etcd")?;
+    let version = state.etcd_version.as_deref().and_then(EtcdVersion::of_state).ok_or("the state file has no etcd version")?;
     let id = |id: &str| u64::from_str_radix(id, 16).map_err(|error| format!("ID {id}: {error}"));
     let owner = Owner {
         cluster: etcd_operator_etcd::ids::ClusterId(id(&handed.cluster_id)?),
@@ -189,7 +187,7 @@ fn adopt(args: &KeeperArgs, paths: &Paths, state: &State, handed: &HandedEtcd) -
 impl Keeper {
     /// Goes on with an etcd that runs already.
     pub(crate) fn go_on(&mut self, (running, version): (Running, EtcdVersion)) -> Running {
-        tracing::info!(pid = running.etcd.pid(), member = %running.owner.member, "etcd is adopted");
+        tracing::info!(pid = running.etcd.pid(), member = %running.owner.member, "adopted the running etcd");
         self.version = Some(version);
         // One from before this was noted has it as its order has it: other settings would have restarted etcd.
         self.store.state.runs_with.get_or_insert_with(|| running.order.etcd.clone());
@@ -204,15 +202,15 @@ impl Keeper {
             return;
         }
         if let Err(error) = keep(&self.paths) {
-            tracing::error!(%error, "the new keeper cannot become bin/keeper; it is tried again");
+            tracing::error!(%error, "cannot install the new keeper as bin/keeper; retrying");
             return self.prove_anew();
         }
         self.prove_until = None;
         if let Some(open) = &mut self.store.state.hand_over {
             open.step = HandOverStep::Done;
-            tracing::info!(binary = open.to, "the hand-over is done: bin/keeper is this keeper");
+            tracing::info!(binary = open.to, "keeper upgrade finished; this keeper is now bin/keeper");
         }
-        self.save("that the hand-over is done");
+        self.save("keeper upgrade finished");
     }
 
     /// etcd ended, or bin/keeper could not be written: the time begins again.
@@ -264,7 +262,7 @@ mod tests {
     fn an_open_hand_over_ends_at_the_next_start() {
         for step in [HandOverStep::Begun, HandOverStep::Proving] {
             let (end, why) = closed(step, "old", "b1").unwrap();
-            assert!(end == HandOverStep::Refused && why.contains("before it had proven itself"));
+            assert!(end == HandOverStep::Refused && why.contains("during its probation"));
             assert_eq!(closed(step, "new", "b1").unwrap().0, HandOverStep::Done, "cut off after the rename");
             assert_eq!(closed(step, "old", "b2"), None, "a power cut is no fault of its own");
         }

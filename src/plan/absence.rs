@@ -1,4 +1,4 @@
-//! For how long voters have been down, and their nodes away (design D6, rule 4). No clock: whoever observes notes what he saw, and when.
+//! For how long voters have been down, and their nodes away. No clock: whoever observes notes what he saw, and when.
 
 use std::collections::BTreeMap;
 

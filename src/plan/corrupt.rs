@@ -43,7 +43,7 @@ pub(crate) fn plan(o: &Observed, members: &[EtcdMember]) -> Option<Plan> {
         return disarm(*gone);
     }
     if o.boot.listed(members).is_some() {
-        return held("this is not done by the operator during a pivot", members, accused);
+        return held("the operator does not repair this during a pivot", members, accused);
     }
     let (same, other, down) = match &o.stores {
         Stores::NotCompared => return Some(Plan::Do(Step::CompareStores)),
@@ -57,7 +57,7 @@ pub(crate) fn plan(o: &Observed, members: &[EtcdMember]) -> Option<Plan> {
         return Some(Plan::Do(Step::CompareStores));
     }
     if voters.iter().filter(|m| same.contains(&m.id)).count() < quorum_of(voters.len()) {
-        return held("no quorum of the members has equal stores, so nobody can say which one is right", members, accused);
+        return held("no quorum of the members has equal hashes, so it is unknown which data is correct", members, accused);
     }
     // By etcd's own comparison with a quorum, or by ours. Whom that one names, and who does not answer now, may answer wrongly again: etcd does not
     // compare at every start, and not where it was compacted meanwhile.
@@ -69,18 +69,22 @@ pub(crate) fn plan(o: &Observed, members: &[EtcdMember]) -> Option<Plan> {
     }
     if !other.is_empty() {
         let others = list(other);
-        return held(&format!("{others} differ from the others, and etcd accuses somebody else"), members, accused);
+        return held(
+            &format!("the hashes of {others} differ from the rest, although the alarm names another member"),
+            members,
+            accused,
+        );
     }
     let is_settled = |id: &MemberId| same.contains(id) || down.contains(id);
     match accused.iter().find(|id| is_settled(id) || (**id == NOBODY && members.iter().all(|m| is_settled(&m.id)))) {
         Some(harmless) => disarm(*harmless),
-        None => held("a member whose store nobody can see may be the wrong one", members, accused),
+        None => held("a member whose hash cannot be read may be the corrupt one", members, accused),
     }
 }
 
 fn remove(o: &Observed, members: &[EtcdMember], bad: &EtcdMember, same: &[MemberId]) -> Plan {
     let Some(seat) = o.seats.iter().find(|s| bad.peer_urls.contains(&s.peer_url)) else {
-        return Plan::hold(HoldReason::HashMismatch, by_hand(&format!("{} is none of the operator's members", bad.id), bad.id));
+        return Plan::hold(HoldReason::HashMismatch, by_hand(&format!("{} is not managed by the operator", bad.id), bad.id));
     };
     // It has a vote, and none that anybody should count on.
     let mut seen = members.to_vec();
@@ -89,7 +93,8 @@ fn remove(o: &Observed, members: &[EtcdMember], bad: &EtcdMember, same: &[Member
         return Plan::hold(
             HoldReason::ToleranceTooLow,
             format!(
-                "the store of {} on {} differs from the others', and removing it would leave too few healthy voters; bring the other unhealthy members back first",
+                "the hash of {} on {} differs from the others, but removing it would leave too few healthy voters; bring the \
+                 other unhealthy members back first",
                 bad.id, seat.node
             ),
         );
@@ -110,16 +115,18 @@ fn disarm(member: MemberId) -> Option<Plan> {
 
 fn held(why: &str, members: &[EtcdMember], accused: &[MemberId]) -> Option<Plan> {
     let who = accused.iter().find(|id| **id != NOBODY).or_else(|| members.first().map(|m| &m.id)).copied().unwrap_or(NOBODY);
-    Some(Plan::hold(HoldReason::HashMismatch, by_hand(&format!("etcd accuses {}, and {why}", list(accused)), who)))
+    Some(Plan::hold(HoldReason::HashMismatch, by_hand(&format!("the alarm names {}, and {why}", list(accused)), who)))
 }
 
 fn by_hand(why: &str, who: MemberId) -> String {
     format!(
-        "etcd refuses every write, as it found that the members' stores differ (alarm CORRUPT): {why}; compare them (etcdctl endpoint hashkv --cluster), then etcdctl member remove {who}, or whichever is wrong, and etcdctl alarm disarm"
+        "etcd rejects all writes because the members' data differs (alarm CORRUPT): {why}; compare their hashes (etcdctl \
+         endpoint hashkv --cluster), then run etcdctl member remove {who}, or whichever member is corrupt, and etcdctl alarm \
+         disarm"
     )
 }
 
 fn list(ids: &[MemberId]) -> String {
-    let name = |id: &MemberId| if *id == NOBODY { "nobody in particular".to_owned() } else { id.to_string() };
+    let name = |id: &MemberId| if *id == NOBODY { "no specific member".to_owned() } else { id.to_string() };
     ids.iter().map(name).collect::<Vec<_>>().join(", ")
 }

@@ -1,4 +1,4 @@
-//! A learner that will not become a voter gives up its place (design D6, rule 2). It has no vote, so that its removal costs no tolerance
+//! A learner that will not become a voter gives up its place (see `docs/design/membership.md`). It has no vote, so that its removal costs no tolerance
 //! and is no answer to an error: the data is where it was. The seat is then given back (`seats.rs`), and goes to the node whose last eviction
 //! is the longest ago: another one, or the same again under a new name and ID if there is none.
 

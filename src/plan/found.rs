@@ -28,7 +28,11 @@ fn open(o: &Observed) -> Plan {
     if let Etcd::Known { cluster, .. } = &o.etcd {
         return Plan::hold(
             HoldReason::UnknownMember,
-            format!("etcd of cluster {:016x} answers at a seat, and nothing says that it was begun here", cluster.0),
+            format!(
+                "an etcd of cluster {:016x} responds at a member's address, but there is no record that this EtcdCluster \
+                 bootstrapped it",
+                cluster.0
+            ),
         );
     }
     // Once there are seats, what listens at their ports is ours.
@@ -62,7 +66,8 @@ fn chosen(seat: &Seat, is_permitted: bool) -> Plan {
         KeeperView::Waiting { reason } if STUCK.contains(&reason.as_str()) => grow::refused(
             seat,
             reason,
-            "the first member cannot begin there, and none is begun a second time: see the runbook; as long as the cluster holds nothing, delete the EtcdCluster and make it again",
+            "the first member cannot start there, and a cluster is never bootstrapped twice; see docs/runbooks/reasons.md, or, \
+             if the cluster holds no data yet, delete and re-create the EtcdCluster",
         ),
         KeeperView::NotPrepared { .. } => Plan::wait(WaitFor::MembersPrepared),
         KeeperView::Waiting { .. } | KeeperView::Running | KeeperView::Stopped => Plan::wait(WaitFor::FirstMember),
@@ -77,7 +82,8 @@ fn gone(o: &Observed) -> Plan {
     Plan::hold(
         HoldReason::EtcdUnreachable,
         format!(
-            "the first member was begun on {node}, whose EtcdMember has no seat any more: nothing is begun a second time beside its data; bring the node back, or delete the EtcdCluster and make it again"
+            "the cluster was bootstrapped on {node}, which no longer has a member assigned, and a cluster is never bootstrapped \
+             twice; bring the node back, or delete and re-create the EtcdCluster"
         ),
     )
 }

@@ -1,4 +1,4 @@
-//! Adding members: one at a time, learner first (design D6, rules 2 and 3).
+//! Adding members: one at a time, learner first (see `docs/design/membership.md`).
 
 use crate::quorum::{is_healthy, may_promote, takes_a_learner};
 use crate::{
@@ -75,7 +75,8 @@ pub(crate) fn unknown_members(o: &Observed, members: &[EtcdMember]) -> Option<Pl
     Some(Plan::hold(
         HoldReason::UnknownMember,
         format!(
-            "etcd lists {} which the operator did not add; it is never removed by itself: remove it with `etcdctl member remove`, or find out who added it",
+            "etcd lists {}, which the operator did not add and never removes; remove it with `etcdctl member remove`, or find \
+             out who added it",
             foreign.join(", ")
         ),
     ))
@@ -134,7 +135,8 @@ fn one(o: &Observed, members: &[EtcdMember], seat: &Seat, promotion: Promotion) 
             return Some(Plan::hold(
                 HoldReason::MemberDown,
                 format!(
-                    "the seat of {} is at {}, which etcd lists for {other} on another node: give each node an address of its own, or lower spec.size",
+                    "the member planned on {} has the address {}, which etcd lists for {other} on another node; give each node \
+                     a unique address, or lower spec.size",
                     seat.node, seat.peer_url
                 ),
             ));

@@ -1,7 +1,7 @@
 //! Keepers of the operator's own version, after an upgrade of the operator: one seat after the other, last of all concerns.
 //!
-//! A hand-over takes nothing down: etcd runs on under the new keeper (design D3, F35). If it goes wrong all the same, etcd on that node is
-//! restarted. So it is a voluntary step (design D6, rule 7): only while nothing else is wrong or under way, and the next one only after the
+//! A hand-over takes nothing down: etcd runs on under the new keeper. If it goes wrong all the same, etcd on that node is
+//! restarted. So it is a voluntary step: only while nothing else is wrong or under way, and the next one only after the
 //! one before has come to its end. At size 1 it is taken as well: there the keeper would otherwise stay what it was for ever.
 
 use crate::quorum::is_healthy;
@@ -14,7 +14,9 @@ pub(crate) fn plan(o: &Observed) -> Option<Plan> {
         return Some(Plan::hold(
             HoldReason::KeeperHandOverFailed,
             format!(
-                "the operator's keeper was refused on {}: {message}; the one before it runs; no other node is tried: install another build of the operator, or have it tried again (runbook KeeperHandOverFailed)",
+                "the keeper upgrade failed on {}: {message}; the previous keeper keeps running, and no other node is upgraded; \
+                 install another build of the operator, or retry the upgrade (see KeeperHandOverFailed in \
+                 docs/runbooks/reasons.md)",
                 seat.node
             ),
         ));

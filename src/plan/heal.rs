@@ -1,4 +1,4 @@
-//! Voters that do not come back are replaced (design D6, rule 4). Slow, paused or cut off is not dead: what proves a loss is a keeper that says
+//! Voters that do not come back are replaced (see `docs/design/membership.md`). Slow, paused or cut off is not dead: what proves a loss is a keeper that says
 //! that the data is gone, or a node that has been away for as long as its member.
 //!
 //! On the same node its peer URL is taken: remove, add a learner, promote. On another one a successor is seated first, and proves its image,
@@ -45,7 +45,9 @@ pub(crate) fn on_corrupt_data(o: &Observed, members: &[EtcdMember]) -> Option<Pl
         Some(Plan::hold(
             HoldReason::HashMismatch,
             format!(
-                "etcd on {} does not run on its data, and {why}: it is not replaced, as its data may be the right one; compare the others (etcdctl endpoint hashkv --cluster), then etcdctl member remove {} or whichever is wrong",
+                "etcd on {} cannot run on its data, and {why}; it is not replaced, because its data may be the correct copy; \
+                 compare the other members (etcdctl endpoint hashkv --cluster), then run etcdctl member remove {}, or whichever \
+                 member is corrupt",
                 seat.node, member.id
             ),
         ))
@@ -53,13 +55,13 @@ pub(crate) fn on_corrupt_data(o: &Observed, members: &[EtcdMember]) -> Option<Pl
     let mut others = members.iter().filter(|m| !m.is_learner && m.id != member.id);
     match &o.stores {
         // It costs the members time, and nothing would come of it.
-        _ if !others.all(is_healthy) => held("not all the others answer, so that their stores cannot be compared"),
+        _ if !others.all(is_healthy) => held("not all other members respond, so their hashes cannot be compared"),
         Stores::NotCompared => Some(Plan::Do(Step::CompareStores)),
-        Stores::Unclear { why } => held(&format!("the others' stores cannot be compared: {why}")),
+        Stores::Unclear { why } => held(&format!("the other members' hashes cannot be compared: {why}")),
         Stores::Compared { same, other, .. } => {
             let mut others = members.iter().filter(|m| !m.is_learner && m.id != member.id);
             let are_equal = other.is_empty() && others.all(|m| same.contains(&m.id));
-            if are_equal { Some(removal) } else { held("the stores of the others are not seen to be equal") }
+            if are_equal { Some(removal) } else { held("the other members' hashes are not confirmed to be equal") }
         }
     }
 }
@@ -93,7 +95,9 @@ pub(crate) fn no_node(o: &Observed, members: &[EtcdMember]) -> Option<Plan> {
     Some(Plan::hold(
         HoldReason::MemberDown,
         format!(
-            "{} on {} is down, and its node too, and no other node can take its place (ready, not cordoned, with the labels of spec.pod.nodeSelector and an address that no other member has, not even this one): bring the node back, or add one (with a lower spec.size no more members could fail than now)",
+            "{} on {} is down along with its node, and no other node can take its place (it must be Ready, not cordoned, match \
+             spec.pod.nodeSelector and have an address that no member uses, including this one); bring the node back, or add a \
+             node (lowering spec.size would not improve fault tolerance)",
             member.id, seat.node
         ),
     ))

@@ -61,7 +61,10 @@ pub fn plan(o: &Observed) -> Plan {
         return plan;
     }
     let Etcd::Known { members, .. } = &o.etcd else {
-        return Plan::hold(HoldReason::EtcdUnreachable, format!("no linearizable member list: {}", o.etcd.why_unknown()));
+        return Plan::hold(
+            HoldReason::EtcdUnreachable,
+            format!("cannot read the member list linearizably: {}", o.etcd.why_unknown()),
+        );
     };
     // Nothing else could be carried out.
     if let Some(plan) = corrupt::plan(o, members).or_else(|| space::make_room(o, members)) {
@@ -157,7 +160,7 @@ fn refuse_bad_input(o: &Observed) -> Option<Plan> {
     if !SIZES.contains(&o.spec.size) {
         return Some(Plan::hold(
             HoldReason::InvalidSpec,
-            format!("spec.size is {}; set it to 1 to 9 (odd is best: an even size tolerates no more failures)", o.spec.size),
+            format!("spec.size is {}; set it to 1 to 9 (preferably odd: an even size adds no fault tolerance)", o.spec.size),
         ));
     }
     None

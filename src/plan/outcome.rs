@@ -322,7 +322,7 @@ macro_rules! reasons {
 }
 
 reasons! {
-    /// Why the planner holds. Each has a section in `docs/runbooks.md`.
+    /// Why the planner holds. Each is described in `docs/runbooks/reasons.md`.
     HoldReason {
         /// A field of the spec cannot be carried out.
         InvalidSpec,

@@ -1,4 +1,4 @@
-//! The pivot: from one boot member to `size` members on our seats, without boot (design D7). Level-triggered: everything is derived
+//! The pivot: from one boot member to `size` members on our seats, without boot (see `docs/design/pivot.md`). Level-triggered: everything is derived
 //! from what is observed, so that a crash at any point only means that the next controller looks again.
 //!
 //! In order: preflight → snapshot of boot → seats prepared → learners joined and promoted → clients seen → gate → leader moved →
@@ -74,7 +74,7 @@ pub(crate) fn plan(o: &Observed, members: &[EtcdMember]) -> Plan {
     if o.spec.hold_boot_removal && !two_voters {
         return Plan::hold(
             HoldReason::HoldBootRemoval,
-            "selfHosted.holdBootRemoval is set; boot stays a member until it is false again",
+            "selfHosted.holdBootRemoval is set; boot etcd stays a member until you set it to false",
         );
     }
     remove_boot(o, members, boot)
@@ -133,7 +133,7 @@ fn is_lost(remote: &crate::RemoteClient) -> bool {
     u64::from(best) * 5 < u64::from(remote.to_boot) * 4
 }
 
-/// Whether the API servers would go on without boot (design D7.3). `None` = they would.
+/// Whether the API servers would go on without boot. `None` = they would.
 fn clients_seen(o: &Observed, two_voters: bool) -> Option<Plan> {
     let (since, remotes) = match &o.clients {
         ClientCounts::Unknown { .. } => return Some(Plan::Do(Step::CountClients)),
@@ -161,7 +161,8 @@ fn clients_seen(o: &Observed, two_voters: bool) -> Option<Plan> {
         return Some(Plan::hold(
             HoldReason::ApiServerOnBootMember,
             format!(
-                "{} has {} connections to boot and none, or only a few, to any new member: an API server there would lose its etcd; add the new members to its --etcd-servers and restart it",
+                "{} has {} connections to boot etcd but few or none to any new member: an API server there would lose its etcd; \
+                 add the new members to its --etcd-servers and restart it",
                 lost.ip, lost.to_boot
             ),
         ));
@@ -185,7 +186,7 @@ fn on_boot_alone(o: &Observed, remotes: &[crate::RemoteClient]) -> Option<String
     let boot = o.boot.listed(members)?.id;
     let lists_ours = |a: &crate::ApiServer| members.iter().any(|m| m.id != boot && a.lists.contains(&m.id));
     if let Some(server) = o.api_servers.iter().find(|a| a.lists.contains(&boot) && !lists_ours(a)) {
-        return Some(format!("the API server on {} lists boot and none of the new members", server.node));
+        return Some(format!("the API server on {} lists boot etcd and none of the new members", server.node));
     }
     let is_used = remotes.iter().any(|r| r.to_members.iter().any(|n| *n > FEW_CONNECTIONS));
     (!is_used).then(|| "no API server is connected to a new member".to_owned())
@@ -214,7 +215,7 @@ fn remove_boot(o: &Observed, members: &[EtcdMember], boot: &EtcdMember) -> Plan 
     if !may_remove(members, boot.id) {
         return Plan::hold(
             HoldReason::ToleranceTooLow,
-            "removing boot would leave too few healthy voters; bring the unhealthy members back first",
+            "removing boot etcd would leave too few healthy voters; bring the unhealthy members back first",
         );
     }
     if let EtcdHealth::Healthy { is_leader: true, .. } = boot.health {
@@ -259,17 +260,19 @@ fn tried_too_often(o: &Observed, members: &[EtcdMember]) -> Option<Plan> {
     if *drain == BootDrain::Unanswered {
         return Some(Plan::hold(
             HoldReason::BootCommandMissing,
-            "boot was to be stopped by its command (selfHosted.stopBoot), and nobody ran it: run `etcd-operator pivot --boot-command <program>` where that program can be run; the pivot goes on as soon as it does",
+            "boot etcd must be stopped by a command (selfHosted.stopBoot), but the command has not been run; run `etcd-operator \
+             pivot --boot-command <program>` on a machine that can run that program, and the pivot continues",
         ));
     }
     let look = match host {
-        BootHost::Command => "look at what boot's command printed (on stderr of the pivot command)",
-        BootHost::StaticPod | BootHost::NotFound | BootHost::Elsewhere => "look at the agent's log on its node",
+        BootHost::Command => "check the output of the boot command (on the pivot command's stderr)",
+        BootHost::StaticPod | BootHost::NotFound | BootHost::Elsewhere => "check the agent's log on its node",
     };
     Some(Plan::hold(
         HoldReason::BootCameBack,
         format!(
-            "boot was told to stop and had to be started again each time; {look}, then set selfHosted.holdBootRemoval to true and back to false"
+            "boot etcd had to be restarted after each attempt to stop it; {look}, then set selfHosted.holdBootRemoval to true \
+             and back to false"
         ),
     ))
 }
@@ -291,7 +294,8 @@ fn gate(o: &Observed) -> Option<Plan> {
         Gate::HashMismatch { what } => Some(Plan::hold(
             HoldReason::HashMismatch,
             format!(
-                "the stores differ: {what}; do not go on: compare with `etcdctl endpoint hashkv`, restore from the snapshot of boot if in doubt"
+                "the members' hashes differ: {what}; do not continue: compare them with `etcdctl endpoint hashkv`, and if in \
+                 doubt restore from the snapshot of boot etcd"
             ),
         )),
         Gate::NotChecked | Gate::Passed { .. } | Gate::NotYet { .. } => Some(Plan::Do(Step::CheckGate)),
@@ -332,7 +336,9 @@ fn removal(o: &Observed, boot: &EtcdMember) -> Plan {
         BootHost::NotFound => {
             return Plan::hold(
                 HoldReason::BootProcessNotFound,
-                "boot answers, but the agent of its node finds no etcd process or no static pod manifest of it; see the status of the EtcdMember <cluster>--boot, or run the pivot command with --boot-command if boot is no static pod",
+                "boot etcd responds, but the agent on its node finds no etcd process or no static pod manifest for it; see the \
+                 status of the EtcdMember <cluster>--boot, or run the pivot command with --boot-command if boot etcd is not a \
+                 static pod",
             );
         }
     };
@@ -356,7 +362,8 @@ fn after_removal(o: &Observed, members: &[EtcdMember]) -> Plan {
         // The endpoint answers for a cluster in which no member has its URL: nothing is known about boot, so nothing is done.
         return Plan::hold(
             HoldReason::BootUnreachable,
-            "no member advertises selfHosted.bootMemberClientEndpoint as its client URL; correct the field, or boot's --advertise-client-urls",
+            "no member advertises selfHosted.bootMemberClientEndpoint as its client URL; correct the field, or boot etcd's \
+             --advertise-client-urls",
         );
     }
     match tombstone {

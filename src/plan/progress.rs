@@ -1,4 +1,4 @@
-//! Whether a learner gets on (design D6, rule 2). No clock: whoever observes notes what he saw, and when.
+//! Whether a learner gets on. No clock: whoever observes notes what he saw, and when.
 
 use crate::grow::CAUGHT_UP_ENTRIES;
 

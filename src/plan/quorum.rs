@@ -1,4 +1,4 @@
-//! Quorum arithmetic: which membership steps are allowed (design D6, rule 1).
+//! Quorum arithmetic: which membership steps are allowed (see `docs/design/membership.md`).
 
 use crate::{EtcdHealth, EtcdMember, MemberId, Observed};
 
@@ -41,7 +41,7 @@ pub fn is_healthy(member: &EtcdMember) -> bool {
     }
 }
 
-/// The members as a voluntary step has to take them (rule 7): one whose node is cordoned or NotReady counts as down, as somebody is about to
+/// The members as a voluntary step has to take them: one whose node is cordoned or NotReady counts as down, as somebody is about to
 /// take it down, or something has; so does one that is about to be restarted, or whose new keeper has yet to prove itself.
 pub(crate) fn voluntary(o: &Observed, members: &[EtcdMember]) -> Vec<EtcdMember> {
     let is_going = |s: &crate::Seat| {

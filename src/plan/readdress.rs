@@ -1,4 +1,4 @@
-//! A node that has got another address (F21): its member cannot listen at the old one, nor do its peers find it. While the others are a quorum etcd is told
+//! A node that has got another address: its member cannot listen at the old one, nor do its peers find it. While the others are a quorum etcd is told
 //! the new URL first, and then its keeper: its data is as good as before, so it is not replaced. A learner is: etcd before 3.5.31 and 3.6.12 takes
 //! one that is updated for a voter.
 
@@ -40,12 +40,14 @@ pub(crate) fn step(seat: &Seat, member: Option<&EtcdMember>) -> Plan {
 pub(crate) fn taken(o: &Observed, members: &[EtcdMember], seat: &Seat, to: &String) -> Option<Plan> {
     let own = grow::listed(seat, members).map(|m| m.id);
     let of_member = members.iter().find(|m| Some(m.id) != own && m.peer_urls.contains(to)).map(|m| m.id.to_string());
-    let of_seat = || o.seats.iter().find(|s| s.node != seat.node && s.peer_url == *to).map(|s| format!("the seat of {}", s.node));
+    let of_seat =
+        || o.seats.iter().find(|s| s.node != seat.node && s.peer_url == *to).map(|s| format!("the member planned on {}", s.node));
     let whose = of_member.or_else(of_seat)?;
     Some(Plan::hold(
         HoldReason::MemberDown,
         format!(
-            "{} has another address now, and {to} is that of {whose}: give that one's node an address of its own, or lower spec.size",
+            "the address of {} has changed, but {to} is already used by {whose}; give that member's node a unique address, or \
+             lower spec.size",
             seat.node
         ),
     ))

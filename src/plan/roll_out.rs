@@ -1,5 +1,5 @@
-//! What members run with was changed in the spec (etcd's settings, its image, the pod): they are restarted with it one at a time, the leader last (design D6,
-//! rules 1 and 7). Each is down for a while, so that a quorum must be there without it; and the next one is not touched before the one before is back and well.
+//! What members run with was changed in the spec (etcd's settings, its image, the pod): they are restarted with it one at a time, the leader last (see
+//! `docs/design/rollout.md`). Each is down for a while, so that a quorum must be there without it; and the next one is not touched before the one before is back and well.
 
 use crate::pivot::successor;
 use crate::quorum::{is_healthy, may_be_down, voluntary};
@@ -87,7 +87,9 @@ pub(crate) fn plan(o: &Observed, members: &[EtcdMember]) -> Option<Plan> {
         return Some(Plan::hold(
             HoldReason::ToleranceTooLow,
             format!(
-                "etcd on {} has to be restarted for what the spec says, and the others are no quorum meanwhile (a member whose node is cordoned or NotReady counts as down): bring the nodes back, or scale to 3 for it, or set the spec back{}",
+                "etcd on {} must be restarted to apply the spec, but the other members would not form a quorum meanwhile (a \
+                 member whose node is cordoned or NotReady counts as down); bring the nodes back, scale to 3, or revert the \
+                 spec{}",
                 seat.node,
                 shrink::overrule(HoldReason::ToleranceTooLow)
             ),
@@ -150,8 +152,10 @@ fn handed_over_first(seat: &Seat, goes_on: bool) -> bool {
 /// What must be there before the first restart.
 fn prepare(o: &Observed) -> Option<Plan> {
     let hold = |what: &str| {
-        let next_step =
-            format!("{what}; no member is restarted before that: mend it (runbook RollOutNotPrepared), or set the spec back");
+        let next_step = format!(
+            "{what}; no member is restarted until this is fixed (see RollOutNotPrepared in docs/runbooks/reasons.md) or the \
+                 spec is reverted"
+        );
         Some(Plan::hold(HoldReason::RollOutNotPrepared, next_step))
     };
     match &o.roll_out {
@@ -174,7 +178,11 @@ fn under_way(o: &Observed, counts: impl Fn(&Seat) -> bool) -> Option<Plan> {
         return Some(Plan::hold(
             HoldReason::RollOutFailed,
             format!(
-                "etcd on {} was to be restarted more than 10 min ago and is not done with it: its agent or its kubelet has not carried that out, or it has not been well since, and what it had before cannot be put back or its keeper says that etcd runs: see spec.seat, status.pod and status.problemMessage of its EtcdMember, and the pod's events and log on that node; set what the spec says of the pod to something with which it comes up",
+                "the restart of etcd on {} has not finished after more than 10 min: either its agent or kubelet has not \
+                 performed it, or the member has been unhealthy since and cannot be rolled back (the previous pod cannot be \
+                 restored, or its keeper reports that etcd is running); check spec.seat, status.pod and status.problemMessage \
+                 of its EtcdMember, and the pod's events and log on that node; then set the spec to pod settings with which \
+                 etcd starts",
                 seat.node
             ),
         ));
@@ -205,7 +213,8 @@ fn api_servers(o: &Observed, seen: &[EtcdMember], seat: &Seat, member: &EtcdMemb
         return Some(Plan::hold(
             HoldReason::ApiServerWouldLoseEtcd,
             format!(
-                "the API server on {} lists {} on {} in --etcd-servers, and no healthy member that stays while it is restarted for what the spec says: list all members there, or set the spec back{}",
+                "the API server on {} lists {} on {} in --etcd-servers, and no other healthy member to use while that one \
+                 restarts to apply the spec; list all members there, or revert the spec{}",
                 lost.node,
                 member.id,
                 seat.node,

@@ -30,13 +30,16 @@ fn not_enough(o: &Observed, seats: usize) -> Plan {
     if o.nodes.is_empty() {
         return Plan::hold(
             HoldReason::NoControlNode,
-            "no node matches spec.pod.nodeSelector; label the control nodes (node-role.kubernetes.io/control-plane) or change the selector",
+            "no node matches spec.pod.nodeSelector; label the control-plane nodes (node-role.kubernetes.io/control-plane) or \
+             change the selector",
         );
     }
     Plan::hold(
         HoldReason::NotEnoughNodes,
         format!(
-            "spec.size is {}, but only {seats} of the {} nodes that match spec.pod.nodeSelector can take a member (ready, not cordoned, with an address that no other member has, without another etcd of this name{}); add nodes or lower spec.size",
+            "spec.size is {}, but only {seats} of the {} nodes that match spec.pod.nodeSelector can take a member (Ready, not \
+             cordoned, with an address that no other member uses, and without another etcd of this name{}); add nodes or lower \
+             spec.size",
             o.spec.size,
             o.nodes.len(),
             resting(o)
@@ -82,11 +85,7 @@ fn free<'a>(o: &'a Observed, members: &[EtcdMember], taken: &[NodeName]) -> Opti
 /// The nodes that are left alone for a while after several evictions.
 fn resting(o: &Observed) -> String {
     let resting = o.nodes.iter().filter(|n| !evict::may_return(o, n)).map(|n| n.name.to_string()).collect::<Vec<_>>();
-    if resting.is_empty() {
-        String::new()
-    } else {
-        format!("; {}: tried again later, after several evictions", resting.join(", "))
-    }
+    if resting.is_empty() { String::new() } else { format!("; {}: backing off after several evictions", resting.join(", ")) }
 }
 
 /// NotReady for want of a network does not count during a pivot: the network is an add-on that comes later.

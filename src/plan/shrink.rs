@@ -1,4 +1,4 @@
-//! Fewer members: scaling in, one at a time (design D6, rule 5), and back to boot alone (abort).
+//! Fewer members: scaling in, one at a time (see `docs/design/membership.md`), and back to boot alone (abort).
 
 use std::cmp::Reverse;
 
@@ -72,7 +72,8 @@ fn not_stopped(seat: &Seat, member: &EtcdMember, way_back: &str) -> Option<Plan>
         Plan::hold(
             HoldReason::MemberNotStopped,
             format!(
-                "the keeper on {} was told {DRAINS} times to stop {} and did not: do the agent and the kubelet run there? Bring them back, or {way_back}; it is tried again after 5 min",
+                "the keeper on {} was asked {DRAINS} times to stop {} and did not; check that the agent and the kubelet are \
+                 running there, or {way_back}; the removal is retried after 5 min",
                 seat.node, member.id
             ),
         )
@@ -98,7 +99,7 @@ fn remove(members: &[EtcdMember], seat: &Seat, leaves: &EtcdMember) -> Plan {
 /// The human's last word: it counts while it stands there.
 #[must_use]
 pub fn overrule(reason: HoldReason) -> String {
-    format!("; or overrule this once you know what it costs: annotation {OVERRULE}={reason}")
+    format!("; or, if you accept the risk, override this check with the annotation {OVERRULE}={reason}")
 }
 
 /// Why a voter cannot go.
@@ -120,7 +121,8 @@ fn obstacle(
         return Some(Plan::hold(
             HoldReason::ToleranceTooLow,
             format!(
-                "removing {} on {} would leave too few healthy voters (down, cordoned or NotReady: {}); bring these back, or set spec.size back to {now}{}",
+                "removing {} on {} would leave too few healthy voters (down, cordoned or NotReady: {}); bring them back, or set \
+                 spec.size back to {now}{}",
                 leaves.id,
                 seat.node,
                 down.collect::<Vec<_>>().join(", "),
@@ -139,7 +141,8 @@ fn obstacle(
         return Some(Plan::hold(
             HoldReason::ApiServerWouldLoseEtcd,
             format!(
-                "the API server on {} lists {} on {} in --etcd-servers, and no healthy member that stays: list all members there and restart it, or set spec.size back to {now}{}",
+                "the API server on {} lists {} on {} in --etcd-servers, and no healthy member that would remain; list all \
+                 members there and restart it, or set spec.size back to {now}{}",
                 lost.node,
                 leaves.id,
                 seat.node,
@@ -165,7 +168,8 @@ pub(crate) fn back_to_boot(o: &Observed, members: &[EtcdMember]) -> Plan {
     if !is_healthy(boot) {
         return Plan::hold(
             HoldReason::ToleranceTooLow,
-            "selfHosted.abort is set, but boot is not healthy: the data is safe with the new members; bring boot back or take abort away",
+            "selfHosted.abort is set, but boot etcd is not healthy; the data is safe on the new members; bring boot etcd back, \
+             or unset selfHosted.abort",
         );
     }
     let mut listed: Vec<(&Seat, &EtcdMember)> = o.seats.iter().filter_map(|s| grow::listed(s, members).map(|m| (s, m))).collect();
@@ -180,11 +184,12 @@ pub(crate) fn back_to_boot(o: &Observed, members: &[EtcdMember]) -> Plan {
         let mut stranded = o.api_servers.iter().filter(|a| !a.lists.is_empty() && !a.lists.contains(&boot.id));
         let may_lose = o.spec.overruled == Some(HoldReason::ApiServerWouldLoseEtcd);
         if let Some(stranded) = stranded.next().filter(|_| !may_lose) {
-            let way_out = if o.spec.abort { ", or take selfHosted.abort away" } else { "" };
+            let way_out = if o.spec.abort { ", or unset selfHosted.abort" } else { "" };
             return Plan::hold(
                 HoldReason::ApiServerWouldLoseEtcd,
                 format!(
-                    "the new members are to go again, but the API server on {} lists them in --etcd-servers and not boot: list boot there too and restart it{way_out}{}",
+                    "the new members must be removed, but the API server on {} lists them and not boot etcd in --etcd-servers; \
+                     add boot etcd there and restart it{way_out}{}",
                     stranded.node,
                     overrule(HoldReason::ApiServerWouldLoseEtcd)
                 ),
@@ -204,7 +209,7 @@ pub(crate) fn back_to_boot(o: &Observed, members: &[EtcdMember]) -> Plan {
         if missed_an_answer(o, seat, member) {
             return Plan::Wait { what: WaitFor::VotersHealthy, look_again_ms: FAST_LOOK_MS * 5 };
         }
-        if let Some(plan) = not_stopped(seat, member, "take selfHosted.abort away") {
+        if let Some(plan) = not_stopped(seat, member, "unset selfHosted.abort") {
             return plan;
         }
     }

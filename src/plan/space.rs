@@ -176,7 +176,7 @@ pub(crate) fn make_room(o: &Observed, members: &[EtcdMember]) -> Option<Plan> {
     }
     if o.boot.listed(members).is_some() {
         return Some(full(
-            "the operator leaves that alone during a pivot; compact, defragment each member, and take the alarm back",
+            "the operator does not repair this during a pivot; compact, defragment each member, and disarm the alarm",
         ));
     }
     // Whoever is silent may be at it, ordered by another controller. Nobody waits for ever: no write passes that would replace one that is dead.
@@ -190,7 +190,7 @@ pub(crate) fn make_room(o: &Observed, members: &[EtcdMember]) -> Option<Plan> {
     // Its alarm would be raised again with the next write, whatever became of the others.
     if let Some((member, db)) = answering().find(|(_, db)| !db.fits(db.in_use)) {
         return Some(full(&format!(
-            "{} of the {} MiB of {} are in use, without any old revisions; delete what is not needed",
+            "{} of the {} MiB of {} are in use even after compaction; delete data that is not needed",
             db.in_use >> 20,
             db.quota >> 20,
             whose(o, member)
@@ -199,7 +199,7 @@ pub(crate) fn make_room(o: &Observed, members: &[EtcdMember]) -> Option<Plan> {
     let is_large = |m: &&EtcdMember| space.of(m.id).is_some_and(|db| !db.fits(db.size));
     if let Some(learner) = members.iter().filter(|m| m.is_learner).find(is_large) {
         return Some(full(&format!(
-            "etcd defragments no learner, and {} is one: etcdctl member remove {}; the operator adds another",
+            "etcd cannot defragment a learner, and {} is one; run etcdctl member remove {}, and the operator adds a new one",
             whose(o, learner),
             learner.id
         )));
@@ -207,7 +207,8 @@ pub(crate) fn make_room(o: &Observed, members: &[EtcdMember]) -> Option<Plan> {
     let is_tried = |m: &&EtcdMember| space.is_left_alone(m.id, o.now_ms, FULL_AGAIN_MS);
     if let Some(member) = members.iter().filter(is_large).find(is_tried) {
         return Some(full(&format!(
-            "{} was defragmented less than a minute ago, and is full again or did not become smaller; it is tried again; see its etcd's log (has its disk room for a second file?), and what writes so much",
+            "{} was defragmented less than a minute ago, but is full again or did not shrink; the operator will retry; check \
+             its etcd's log, that its disk has space for a second copy of the database, and which client writes so much",
             whose(o, member)
         )));
     }
@@ -218,7 +219,8 @@ pub(crate) fn make_room(o: &Observed, members: &[EtcdMember]) -> Option<Plan> {
     }
     if space.is_in_vain(accused, o.now_ms) {
         return Some(full(&format!(
-            "all have room as far as can be seen, and yet member {accused} has raised its alarm again less than 10 min after it was taken back; compare its quota (--quota-backend-bytes) with its size"
+            "all databases appear to be below their quota, but member {accused} raised its alarm again less than 10 min after \
+             it was disarmed; compare its quota (--quota-backend-bytes) with its size"
         )));
     }
     Some(Plan::Do(Step::DisarmNoSpace { member: accused }))
@@ -239,7 +241,8 @@ fn full(why: &str) -> Plan {
     Plan::hold(
         HoldReason::DatabaseFull,
         format!(
-            "a database has reached its quota, and etcd refuses every write but deletes (alarm NOSPACE): {why} (runbook DatabaseFull)"
+            "a database has reached its quota, and etcd rejects all writes except deletes (alarm NOSPACE): {why} (see \
+             DatabaseFull in docs/runbooks/reasons.md)"
         ),
     )
 }

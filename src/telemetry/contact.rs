@@ -97,7 +97,7 @@ impl Heard {
         let stalled = self.answers.filter(|(_, last)| now - *last < ANSWERED).map(|(since, _)| now - since.max(watched));
         match stalled {
             Some(age) if age > WATCHED => {
-                Err(format!("the API answers, and no watch on {resource} was begun for {} s", age.as_secs()))
+                Err(format!("the API server responds, but no watch on {resource} has been started for {} s", age.as_secs()))
             }
             Some(_) | None => Ok(()),
         }
@@ -105,9 +105,9 @@ impl Heard {
 
     fn ready(&self, now: Instant) -> Result<(), String> {
         match self.answers {
-            None => Err("the API has not answered yet".into()),
+            None => Err("the API server has not responded yet".into()),
             Some((_, last)) if now - last >= ANSWERED => {
-                Err(format!("the API has not answered for {} s", (now - last).as_secs()))
+                Err(format!("the API server has not responded for {} s", (now - last).as_secs()))
             }
             Some(_) => self.live(now),
         }
@@ -116,7 +116,7 @@ impl Heard {
 
 impl Collector for Contact {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
-        let help = "How long ago the oldest of the watches on the API was begun; each lives for 200 s";
+        let help = "Age of the oldest watch on the API server; each watch is restarted after 200 s";
         let metric = encoder.encode_descriptor("watch_age_seconds", help, None, MetricType::Gauge)?;
         ConstGauge::new(self.heard().oldest().0.elapsed().as_secs_f64()).encode(metric)
     }
@@ -144,11 +144,11 @@ mod tests {
         let contact = Contact::default();
         let begun = instant();
         let verdict = |at| (contact.heard().live(at), contact.heard().ready(at));
-        assert_eq!(verdict(begun), (Ok(()), Err("the API has not answered yet".into())));
+        assert_eq!(verdict(begun), (Ok(()), Err("the API server has not responded yet".into())));
         contact.note_at(begun, &call("watch", Some(200)));
         let later = begun + WATCHED + Duration::from_secs(1);
         answers(&contact, begun, later);
-        let hangs = Err("the API answers, and no watch on etcdclusters was begun for 601 s".to_owned());
+        let hangs = Err("the API server responds, but no watch on etcdclusters has been started for 601 s".to_owned());
         assert_eq!(verdict(later), (hangs.clone(), hangs.clone()));
         // Of another resource.
         contact.note_at(later, &ApiCall { resource: "etcdmembers".into(), ..call("watch", Some(200)) });
@@ -180,7 +180,7 @@ mod tests {
             contact.note_at(later, &call("watch", code));
         }
         assert_eq!(contact.heard().live(later), Ok(()));
-        assert_eq!(contact.heard().ready(later), Err("the API has not answered for 1200 s".into()));
+        assert_eq!(contact.heard().ready(later), Err("the API server has not responded for 1200 s".into()));
         // Back: whoever asks for the Lease is faster than a watch.
         contact.note_at(later, &call("get", Some(200)));
         assert_eq!((contact.heard().live(later), contact.heard().ready(later)), (Ok(()), Ok(())));

@@ -23,13 +23,13 @@ pub async fn serve(address: SocketAddr, metrics: Metrics) {
         let address = SocketAddr::new(address.ip(), port);
         match TcpListener::bind(address).await {
             Ok(listener) => {
-                tracing::info!(%address, "metrics are served");
+                tracing::info!(%address, "serving metrics");
                 if let Err(error) = axum::serve(listener, routes(metrics)).await {
-                    tracing::error!(%error, "metrics are not served any more");
+                    tracing::error!(%error, "the metrics server stopped");
                 }
                 return;
             }
-            Err(error) => tracing::info!(%address, %error, "metrics cannot be served there"),
+            Err(error) => tracing::info!(%address, %error, "cannot serve metrics on this address"),
         }
     }
     tracing::warn!(%address, "no port is free for metrics; choose another one with --metrics-address");
@@ -102,7 +102,7 @@ mod tests {
         assert!(metrics.ends_with("# EOF\n"), "{metrics}");
         assert!(ask(port, "/livez").await.contains("ok"));
         let ready = ask(port, "/readyz").await;
-        assert!(ready.starts_with("HTTP/1.1 503") && ready.contains("the API has not answered yet"), "{ready}");
+        assert!(ready.starts_with("HTTP/1.1 503") && ready.contains("the API server has not responded yet"), "{ready}");
         server.abort();
     }
 }

@@ -49,33 +49,33 @@ macro_rules! gauges {
 
 gauges! {
     /// `spec.size`.
-    SIZE_WANTED = "size_wanted": "Members that the spec wants";
+    SIZE_WANTED = "size_wanted": "Number of members that the spec requests";
     /// Voters and learners.
-    MEMBER_HEALTHY = "member_healthy": "Whether a listed member answers, knows a leader and reports nothing wrong of its own";
+    MEMBER_HEALTHY = "member_healthy": "Whether a listed member responds, has a leader and reports no error of its own";
     /// Who leads.
-    MEMBER_LEADER = "member_is_leader": "Whether a listed member leads";
+    MEMBER_LEADER = "member_is_leader": "Whether a listed member is the leader";
     /// Lag.
-    MEMBER_LAG = "member_lag_entries": "Raft entries that a member has not applied yet, behind the highest commit index seen in the same round";
+    MEMBER_LAG = "member_lag_entries": "Raft entries that a member has not applied yet, relative to the highest commit index observed at the same time";
     /// Size.
     MEMBER_DB = "member_db_size_bytes": "Size of a member's database on disk";
     /// What of it is used.
-    MEMBER_DB_IN_USE = "member_db_in_use_bytes": "The part of a member's database that is in use; defragmentation gives the rest back";
+    MEMBER_DB_IN_USE = "member_db_in_use_bytes": "Bytes of a member's database that are in use; defragmentation reclaims the rest";
     /// What it may be.
-    MEMBER_DB_QUOTA = "member_db_quota_bytes": "Size of a member's database at which etcd takes no more writes";
+    MEMBER_DB_QUOTA = "member_db_quota_bytes": "Database size at which etcd rejects writes";
     /// Alarms.
-    ALARM = "alarm": "1 while etcd's alarm NOSPACE or CORRUPT is raised, and writes are refused";
+    ALARM = "alarm": "1 while etcd's NOSPACE or CORRUPT alarm is raised and writes are rejected";
     /// Tolerance.
-    TOLERANCE = "failure_tolerance": "Healthy voters that may fail before the quorum is lost; negative: it is lost";
+    TOLERANCE = "failure_tolerance": "Number of healthy voters that can fail without loss of quorum; negative if the quorum is lost";
     /// Conditions.
-    CONDITION = "condition": "A condition of the EtcdCluster: 1 True, 0 False, -1 Unknown";
+    CONDITION = "condition": "Status of a condition of the EtcdCluster: 1 True, 0 False, -1 Unknown";
     /// Holds.
-    HOLD = "hold": "1 while the operator holds, with the reason";
+    HOLD = "hold": "1 while the operator is blocked, labelled with the reason";
     /// Since when.
-    HOLD_SINCE = "hold_since_timestamp_seconds": "When the operator began to hold for this reason, as far as this replica has seen";
+    HOLD_SINCE = "hold_since_timestamp_seconds": "Time since which the operator has been blocked for this reason, as observed by this replica";
     /// Certificates.
-    CERTIFICATE = "certificate_expiry_timestamp_seconds": "When the certificate that the controller signed last for a node expires";
+    CERTIFICATE = "certificate_expiry_timestamp_seconds": "Expiry time of the certificate that the controller last signed for a node";
     /// The last pass.
-    LAST_PASS = "last_pass_timestamp_seconds": "When the last pass over this EtcdCluster ended without an error";
+    LAST_PASS = "last_pass_timestamp_seconds": "Time at which the last successful reconcile of this EtcdCluster finished";
 }
 
 /// One value of a gauge.
@@ -193,25 +193,25 @@ impl Default for Metrics {
     fn default() -> Self {
         let mut registry = Registry::with_prefix("etcd_operator");
         let passes = Family::default();
-        registry.register("passes", "Passes over an EtcdCluster, by how they ended", passes.clone());
+        registry.register("passes", "Reconciles of an EtcdCluster, by outcome", passes.clone());
         let pass_seconds = Histograms::new_with_constructor(seconds);
-        registry.register_with_unit("pass_duration", "How long passes took", Unit::Seconds, pass_seconds.clone());
+        registry.register_with_unit("pass_duration", "Duration of reconciles", Unit::Seconds, pass_seconds.clone());
         let steps = Family::default();
         registry.register(
             "steps",
-            "Steps taken, by kind and outcome: done, not_yet (refused in a way that passes), error",
+            "Steps taken, by kind and outcome: done, not_yet (rejected temporarily) or error",
             steps.clone(),
         );
         let etcd_calls = Histograms::new_with_constructor(seconds);
-        let help = "Calls to etcd by kind; code is ok, or what the error means";
+        let help = "Duration of calls to etcd, by kind; code is ok or the class of the error";
         registry.register_with_unit("etcd_call_duration", help, Unit::Seconds, etcd_calls.clone());
         let api_calls = Histograms::new_with_constructor(seconds);
-        let help =
-            "Requests to the API servers until their answer (of a watch: until it begins); code is the HTTP status, or none";
+        let help = "Duration of requests to the API servers until the response (for a watch, until it starts); code is the HTTP \
+             status, or none";
         registry.register_with_unit("api_call_duration", help, Unit::Seconds, api_calls.clone());
         let leading = prometheus_client::metrics::gauge::Gauge::default();
-        registry.register("leading", "1 where this replica holds the Lease", leading.clone());
-        registry.register("build", "The operator", Info::new([("version", env!("CARGO_PKG_VERSION"))]));
+        registry.register("leading", "1 if this replica holds the Lease", leading.clone());
+        registry.register("build", "Build information of the operator", Info::new([("version", env!("CARGO_PKG_VERSION"))]));
         let (gauges, contact, backups) = (Gauges::default(), Contact::default(), BackupFigures::default());
         registry.register_collector(Box::new(gauges.clone()));
         registry.register_collector(Box::new(contact.clone()));

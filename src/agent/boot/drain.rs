@@ -1,4 +1,4 @@
-//! Drain, remove, kill (design D7.5): the agent's side, on boot's node.
+//! Drain, remove, kill (see `docs/design/pivot.md`): the agent's side, on boot's node.
 //!
 //! SIGTERM, with boot's manifest untouched, so that the kubelet itself is the dead-man: whatever becomes of this agent, boot comes back.
 //! The controller removes boot meanwhile. We ask the *other* members, by a linearizable read every 50 ms, whether it is still listed.
@@ -100,17 +100,17 @@ async fn begin(place: Place, journal: Journal) -> Result<(), String> {
         Listed::No => return finish(place, journal, &members).await,
         Listed::Yes => {}
         Listed::Unknown => {
-            let why = "none of the other members answers this node, so nobody could confirm the removal; nothing was signalled. Check the network and the certificate in the boot member's spec";
+            let why = "no other member responds to this node, so the removal could not be confirmed; boot etcd was not signalled. \
+                 Check the network, and the certificate in the spec of boot etcd's EtcdMember";
             return end(&place, journal, BootDrainStep::Failed, why);
         }
     }
     // Recorded first: a crash right here leaves a journal that says more than was done, which is harmless.
     let journal = step(&place, journal, BootDrainStep::Signalled, "")?;
     match place.agent.host.signal(&place.proc, pid, journal.endpoint, Signal::TERM) {
-        Ok(_) => tracing::info!(pid, "SIGTERM sent to boot etcd"),
+        Ok(_) => tracing::info!(pid, "sent SIGTERM to boot etcd"),
         Err(error) => {
-            let why =
-                format!("boot's etcd (PID {pid}) cannot be signalled: {error}; the agent needs hostPID and the capability KILL");
+            let why = format!("cannot signal boot etcd (PID {pid}): {error}; the agent needs hostPID and the capability KILL");
             return end(&place, journal, BootDrainStep::Failed, &why);
         }
     }
@@ -132,13 +132,13 @@ async fn decide(place: Place, journal: Journal, members: Others) -> Result<(), S
             &place,
             journal,
             BootDrainStep::StartedAgain,
-            "boot was still listed 10 s after the signal: left to the kubelet, which starts it again",
+            "boot etcd was still listed 10 s after the signal; the kubelet will restart it",
         ),
         Listed::Unknown => end(
             &place,
             journal,
             BootDrainStep::StartedAgain,
-            "no other member answered within 10 s of the signal: boot is left to the kubelet, which starts it again",
+            "no other member responded within 10 s of the signal; the kubelet will restart boot etcd",
         ),
     }
 }
@@ -162,14 +162,15 @@ fn target(place: &Place, endpoint: SocketAddr) -> Result<i32, String> {
     let pod = find::pod(&place.static_pods, endpoint).map_err(|problem| problem.message)?;
     if pod.is_none() {
         return Err(format!(
-            "no manifest in {} serves {endpoint}: boot is no static pod here, nobody would start it again, so it was not signalled; remove it alive",
+            "no manifest in {} serves {endpoint}: boot etcd is not a static pod on this node and would not be restarted, so it \
+             was not signalled; remove it while it is running",
             place.static_pods.display()
         ));
     }
     match find::processes(&place.proc, endpoint).as_slice() {
         [pid] => Ok(*pid),
-        [] => Err(format!("no etcd process on this node serves {endpoint}; if boot is dead, remove it without a drain")),
-        several => Err(format!("processes {several:?} all look like boot's etcd at {endpoint}; nothing was signalled")),
+        [] => Err(format!("no etcd process on this node serves {endpoint}; if boot etcd is down, remove it without a drain")),
+        several => Err(format!("processes {several:?} all look like boot etcd at {endpoint}; none was signalled")),
     }
 }
 
@@ -180,7 +181,7 @@ pub(super) fn archive_manifest(place: &Place, endpoint: SocketAddr) -> Result<()
     files::make_dir(&archive, 0o700)?;
     let name = pod.manifest.file_name().unwrap_or_default();
     files::move_file(&pod.manifest, &archive.join(name))?;
-    tracing::info!(manifest = %pod.manifest.display(), "boot's manifest archived");
+    tracing::info!(manifest = %pod.manifest.display(), "archived boot etcd's manifest");
     Ok(())
 }
 
@@ -193,11 +194,13 @@ async fn hunt(place: &Place, endpoint: SocketAddr) -> Result<(), String> {
         absent = if pids.is_empty() { absent + 1 } else { 0 };
         for pid in pids {
             if let Err(error) = place.agent.host.signal(&place.proc, pid, endpoint, Signal::KILL) {
-                return Err(format!("boot is removed but its etcd (PID {pid}) cannot be killed: {error}; kill it by hand"));
+                return Err(format!(
+                    "boot etcd was removed, but its process (PID {pid}) cannot be killed: {error}; kill it manually"
+                ));
             }
         }
         if started.elapsed() > HUNT {
-            return Err("boot is removed but its etcd is started again and again; take its manifest away by hand".into());
+            return Err("boot etcd was removed, but keeps being restarted; remove its manifest manually".into());
         }
         clock::sleep(LOOK_EVERY).await;
     }
@@ -212,7 +215,7 @@ fn step(place: &Place, journal: Journal, step: BootDrainStep, message: &str) -> 
 }
 
 fn end(place: &Place, journal: Journal, outcome: BootDrainStep, message: &str) -> Result<(), String> {
-    tracing::info!(?outcome, message, "boot's drain ended");
+    tracing::info!(?outcome, message, "drain of boot etcd finished");
     step(place, journal, outcome, message).map(drop)
 }
 
@@ -233,13 +236,14 @@ pub(super) enum Until {
 }
 
 pub(super) async fn others(place: &Place, drain: &BootDrain) -> Result<Others, String> {
-    let tls = Tls::read(&place.pki)
-        .map_err(|error| format!("no client certificate to ask the other members with ({error}); wait for spec.certificates"))?;
+    let tls = Tls::read(&place.pki).map_err(|error| {
+        format!("no client certificate for querying the other members ({error}); waiting for spec.certificates")
+    })?;
     let mut clients = Vec::with_capacity(drain.ask.len());
     for endpoint in &drain.ask {
         clients.push(place.agent.host.dial().etcd(endpoint, &tls).await.map_err(|error| error.to_string())?);
     }
-    let bad = |error: std::num::ParseIntError| format!("spec.boot.drain has an ID that is not hex: {error}");
+    let bad = |error: std::num::ParseIntError| format!("spec.boot.drain has an ID that is not hexadecimal: {error}");
     Ok(Others { clients, boot: drain.member_id.parse().map_err(bad)?, cluster: drain.cluster_id.parse().map_err(bad)? })
 }
 

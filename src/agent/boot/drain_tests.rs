@@ -38,7 +38,7 @@ async fn a_boot_that_nobody_would_start_again_is_not_signalled() {
     run(place.clone(), order("https://127.0.0.1:1"), endpoint()).await.unwrap();
     let journal = journal(&place).unwrap().unwrap();
     assert_eq!(journal.step, BootDrainStep::Failed);
-    assert!(journal.message.contains("no static pod"), "{}", journal.message);
+    assert!(journal.message.contains("not a static pod"), "{}", journal.message);
 }
 
 #[tokio::test]

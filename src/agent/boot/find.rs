@@ -80,10 +80,12 @@ fn ends_for_good(pod: &Pod, data: &DataPlace) -> Option<String> {
     let policy = pod.spec.as_ref().and_then(|spec| spec.restart_policy.as_deref()).unwrap_or("Always");
     match data {
         DataPlace::Node(_) | DataPlace::Pod if policy == "Always" => None,
-        DataPlace::Node(_) => Some(format!("its pod has restartPolicy {policy}; leave that out of its manifest")),
+        DataPlace::Node(_) => Some(format!("its pod has restartPolicy {policy}; remove that field from its manifest")),
         // Whoever changes the manifest gets another pod.
         DataPlace::Pod | DataPlace::Container => Some(
-            "its data goes with its pod. DO NOT EDIT its manifest as it is, that deletes the data: docs/runbooks.md, PreflightFailed, says how the data gets into a directory of the node".into(),
+            "its data is stored inside its pod. DO NOT EDIT its manifest yet, because that deletes the data; see \
+             PreflightFailed in docs/runbooks/reasons.md for how to move the data to a directory on the node"
+                .into(),
         ),
     }
 }

@@ -46,7 +46,7 @@ fn boots_manifest_is_found_among_others() {
     assert_eq!((found.max_learners, found.ends_for_good), (1, None));
     fs::write(dir.path().join("d-boot.yaml"), BOOT.replace("  hostNetwork: true", "  restartPolicy: Never")).unwrap();
     let why = pod(dir.path(), endpoint()).unwrap().unwrap().ends_for_good.unwrap();
-    assert!(why.contains("restartPolicy Never; leave that out"), "{why}");
+    assert!(why.contains("restartPolicy Never; remove that field"), "{why}");
     let passing = BOOT
         .replace("  hostNetwork: true", "  restartPolicy: Never")
         .replace("hostPath: {path: /var/lib/boot-etcd}", "emptyDir: {}");

@@ -172,10 +172,10 @@ pub(crate) fn resume(agent: &Arc<Agent>) {
         (journal.step == BootDrainStep::Signalled).then_some((place, journal))
     });
     for (place, journal) in open {
-        tracing::info!(drain = %journal.drain.id, "going on with the drain of boot that an earlier agent began");
+        tracing::info!(drain = %journal.drain.id, "resuming the drain of boot etcd that a previous agent started");
         agent.spawn(async move {
             if let Err(why) = drain::run(place, journal.drain, journal.endpoint).await {
-                tracing::warn!(%why, "the drain of boot could not be ended");
+                tracing::warn!(%why, "failed to finish the drain of boot etcd");
             }
         });
     }

@@ -36,14 +36,15 @@ pub(crate) async fn take(
         return Ok(done);
     }
     files::make_dir(&place.snapshots, 0o700).map_err(|problem| problem.message)?;
-    let tls = Tls::read(&pki).map_err(|error| format!("no client certificate yet ({error}); wait for spec.certificates"))?;
+    let tls = Tls::read(&pki).map_err(|error| format!("no client certificate yet ({error}); waiting for spec.certificates"))?;
     let client = place.agent.host.dial().etcd(&endpoint, &tls).await.map_err(|error| error.to_string())?;
 
     // Mostly it lies beside etcd's own data.
     let size = client.status(ASK).await.map_err(|error| error.to_string())?.db_size;
     let bytes = if name.starts_with(OF_MEMBERS) { LEFT_TO_MEMBERS } else { LEFT };
     let room = DiskRoom { dir: place.snapshots.clone(), percent: 0, bytes };
-    room.check(u64::try_from(size).unwrap_or(0)).map_err(|why| format!("the snapshot before the change has no room: {why}"))?;
+    room.check(u64::try_from(size).unwrap_or(0))
+        .map_err(|why| format!("not enough disk space for the pre-change snapshot: {why}"))?;
     let temporary = files::temporary(&file);
     let outcome = stream(client.as_ref(), &temporary).await;
     let (bytes, sha256) = match outcome {
@@ -56,7 +57,7 @@ pub(crate) async fn take(
     };
     std::fs::rename(&temporary, &file)
         .and_then(|()| files::sync_parent(&file))
-        .map_err(|error| format!("cannot name {}: {error}", file.display()))?;
+        .map_err(|error| format!("cannot rename the snapshot to {}: {error}", file.display()))?;
     // As the node names it: a human looks for it there.
     let path = place.snapshots_on_node.join(format!("{name}.db")).to_string_lossy().into_owned();
     let done = SnapshotStatus { id, path, bytes: i64::try_from(bytes).unwrap_or(i64::MAX), sha256 };
@@ -75,7 +76,7 @@ fn remove_older(dir: &Path, newest: &str) {
             && !name.starts_with(newest)
             && let Err(error) = std::fs::remove_file(&path)
         {
-            tracing::warn!(%error, path = %path.display(), "an older snapshot cannot be removed");
+            tracing::warn!(%error, path = %path.display(), "cannot remove an older snapshot");
         }
     }
 }

@@ -19,8 +19,8 @@ use crate::problem::{Problem, Reason};
 /// What the data's new name ends in.
 const SUFFIX: &str = "removed-by-etcd-operator";
 /// What stands in the file that takes its place.
-const TEXT: &str = "This was the data directory of the etcd that the cluster was started with. Its members have moved to the control nodes and this one
-was removed, so it must not start again: on an empty directory it would be a second cluster at an address that API servers may still
+const TEXT: &str = "This was the data directory of the etcd that the cluster was started with. Its members have moved to the control-plane nodes and
+this one was removed, so it must not start again: on an empty directory it would be a second cluster at an address that API servers may still
 list. The data is kept beside this file, with the suffix .removed-by-etcd-operator. Both may be deleted once nothing lists the address.
 ";
 /// For the members' word that boot is removed.
@@ -64,7 +64,7 @@ async fn confirm(place: &Place, endpoint: SocketAddr, ordered: Option<BootDrain>
     let Some(order) = ordered.or(journal.map(|journal| journal.drain)) else {
         return if may_be_alone(place, endpoint).await {
             Err(format!(
-                "an etcd runs at {endpoint} that may be the only member of its cluster: no tombstone was set; it is tried again"
+                "the etcd running at {endpoint} may be the only member of its cluster, so no tombstone was set; retrying"
             ))
         } else {
             Ok(())
@@ -72,10 +72,8 @@ async fn confirm(place: &Place, endpoint: SocketAddr, ordered: Option<BootDrain>
     };
     match drain::others(place, &order).await?.ask(ASK, Until::Any).await {
         Listed::No => Ok(()),
-        Listed::Yes => Err("boot is still a member, so no tombstone was set; remove it first".into()),
-        Listed::Unknown => {
-            Err("no other member says whether boot is still one, so no tombstone was set; it is tried again".into())
-        }
+        Listed::Yes => Err("boot etcd is still a member, so no tombstone was set; remove it first".into()),
+        Listed::Unknown => Err("no other member confirms that boot etcd was removed, so no tombstone was set; retrying".into()),
     }
 }
 
@@ -95,19 +93,21 @@ async fn may_be_alone(place: &Place, endpoint: SocketAddr) -> bool {
 pub(super) fn could_lay(place: &Place, endpoint: SocketAddr) -> Result<String, String> {
     let pod = find::pod(&place.static_pods, endpoint).map_err(|problem| problem.message)?;
     if let Some(why) = pod.as_ref().and_then(|pod| pod.ends_for_good.as_ref()) {
-        return Err(format!("boot has to come back where its node restarts or its removal fails, and would not: {why}"));
+        return Err(format!("boot etcd must come back if its node reboots or its removal fails, but it would not: {why}"));
     }
     // That boot is no static pod is told by who needs to know; what lies in the pod goes with it.
-    let Some(DataPlace::Node(data)) = pod.map(|pod| pod.data) else { return Ok("boot keeps no data on this node".into()) };
+    let Some(DataPlace::Node(data)) = pod.map(|pod| pod.data) else { return Ok("boot etcd stores no data on this node".into()) };
     let (shown, here) = (data.display(), place.reach(&data));
     let probe = here.join(".etcd-operator-preflight.tmp");
     fs::read_dir(&here)
         .and_then(|_| fs::write(&probe, b""))
         .and_then(|()| fs::remove_file(&probe))
-        .map(|()| format!("boot's data {shown} can be put away"))
+        .map(|()| format!("boot etcd's data {shown} can be archived"))
         .map_err(|error| {
             format!(
-                "boot's data {shown} cannot be reached and written by the agent ({error}), so boot could not be kept from starting again after the pivot; mount it into the agent's pod (deploy/agent.yaml, volume boot-data), and let boot run as root"
+                "the agent cannot access and write boot etcd's data {shown} ({error}), so it could not prevent boot etcd from \
+                 starting again after the pivot; mount the directory into the agent's pod (deploy/agent.yaml, volume \
+                 boot-data), and run boot etcd as root"
             )
         })
 }
@@ -135,7 +135,8 @@ fn lay(place: &Place, id: String, endpoint: SocketAddr) -> Result<Note, Problem>
             return Err(Problem::new(
                 Reason::NodeFiles,
                 format!(
-                    "no manifest of boot in {} or in its archive, so where its data is is not known; move boot's data directory away by hand and put a file in its place",
+                    "boot etcd's manifest is neither in {} nor in the archive, so the location of its data is unknown; move its \
+                     data directory away manually and create a file in its place",
                     place.static_pods.display()
                 ),
             ));
@@ -159,7 +160,7 @@ fn bury(place: &Place, on_node: &Path) -> Result<(), Problem> {
         match lay_over(&whole) {
             Ok(()) => return Ok(()),
             Err(problem) if part.exists() => {
-                tracing::debug!(%problem, "boot's data directory stays, only what is in it is moved")
+                tracing::debug!(%problem, "cannot move boot etcd's data directory; moving its contents instead")
             }
             Err(problem) => return Err(problem),
         }
@@ -173,7 +174,8 @@ fn lay_over(victim: &Path) -> Result<(), Problem> {
         return Err(Problem::new(
             Reason::NodeFiles,
             format!(
-                "boot's data {} cannot be reached by the agent; mount it into the agent's pod, or move it away by hand and put a file in its place",
+                "the agent cannot access boot etcd's data {}; mount it into the agent's pod, or move it away manually and \
+                 create a file in its place",
                 victim.display()
             ),
         ));
@@ -181,7 +183,7 @@ fn lay_over(victim: &Path) -> Result<(), Problem> {
     if victim.is_dir() {
         let (name, _) = kept(victim)?;
         fs::rename(victim, &name).map_err(|error| Problem::file("rename", victim, &error))?;
-        tracing::info!(data = %victim.display(), kept = %name.display(), "boot's data kept under another name");
+        tracing::info!(data = %victim.display(), kept = %name.display(), "renamed boot etcd's data");
     }
     if !victim.exists() {
         files::write(victim, TEXT.as_bytes(), files::PUBLIC)?;

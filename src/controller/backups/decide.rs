@@ -134,7 +134,7 @@ pub(crate) fn next(run: &Run, sources: &[Source], copies: usize, timeout_ms: u64
     silent.retain(|node| !answered(node));
     silent.sort();
     silent.dedup();
-    let why = "its agent did not answer in time: is it running, and does the node still carry a member?";
+    let why = "the agent did not respond in time; check that it is running and that the node still has a member";
     end.failed.extend(silent.into_iter().map(|node| (node, Reason::AgentSilent.to_string(), why.to_owned())));
     Next::End(end)
 }

@@ -47,8 +47,8 @@ fn next(
         return match reported {
             Ok(Some(report)) if report.id == drill.id => Next::End(report.succeeded, report.message.clone()),
             Ok(_) if began.is_some_and(|at| now_ms - at < LIMIT_MS) => Next::Wait,
-            Ok(_) => Next::End(false, format!("it was not over after {} min", LIMIT_MS / 60_000)),
-            Err(()) => Next::End(false, "the node has no member any more".into()),
+            Ok(_) => Next::End(false, format!("timed out after {} min", LIMIT_MS / 60_000)),
+            Err(()) => Next::End(false, "the node no longer has a member".into()),
         };
     }
     let interval_ms =
@@ -153,7 +153,7 @@ impl Pass<'_> {
             Some(bucket) => match remote::signed(self.context, &bucket.at(&drill.path)).await {
                 Ok(remote) => Some(remote),
                 Err((reason, why)) => {
-                    tracing::warn!(backup = %self.backup.name_any(), reason, why, "a backup cannot be tried out yet");
+                    tracing::warn!(backup = %self.backup.name_any(), reason, why, "cannot start the restore test yet");
                     return Ok(AFTER_ERROR);
                 }
             },
@@ -168,7 +168,7 @@ impl Pass<'_> {
         let status = self.backup.status.clone().unwrap_or_default();
         let Some(mut drill) = status.drill.clone() else { return Ok(()) };
         let message: String = message.chars().take(WORDS).collect();
-        tracing::info!(backup = %self.backup.name_any(), succeeded, message, "a restore drill is over");
+        tracing::info!(backup = %self.backup.name_any(), succeeded, message, "restore test finished");
         (drill.succeeded, drill.message) = (Some(succeeded), message.clone());
         if succeeded {
             drill.last_success_date = Some(clock::rfc3339(now_ms));

@@ -32,11 +32,11 @@ impl Figures {
     }
 }
 
-const LAST: &str = "When the newest backup that was proven was begun";
-const DUE: &str = "When the first backup after the last success is due; in the past where it has not been taken yet";
-const FAILURES: &str = "Runs in a row that ended without a backup";
-const RESTORABLE: &str = "Whether the last restore drill could restore a backup";
-const DRILLED: &str = "When a restore drill succeeded last";
+const LAST: &str = "Start time of the newest verified backup";
+const DUE: &str = "Time at which the first backup after the last success is due; in the past if that backup is overdue";
+const FAILURES: &str = "Consecutive runs that produced no backup";
+const RESTORABLE: &str = "Whether the last restore test succeeded";
+const DRILLED: &str = "Time of the last successful restore test";
 
 impl Collector for Figures {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {

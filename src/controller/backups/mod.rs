@@ -52,7 +52,7 @@ const FIRST_PASS: Duration = Duration::from_secs(120);
 /// Longest message in a status.
 const WORDS: usize = 1024;
 
-/// Reasons of an EtcdBackup's status beside those of whoever took it ([`etcd_operator_backup::Reason`]). Each has a section in `docs/runbooks.md`.
+/// Reasons of an EtcdBackup's status beside those of whoever took it ([`etcd_operator_backup::Reason`]). Each is described in `docs/runbooks/reasons.md`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reason {
     /// As many backups as wanted were taken and proven.
@@ -126,7 +126,7 @@ fn after_error(backup: Arc<EtcdBackup>, error: &ControllerError, _: Arc<Context>
     if is_conflict(error) {
         return Action::requeue(AFTER_CONFLICT);
     }
-    tracing::warn!(backup = %backup.name_any(), error = %error, "pass over an EtcdBackup failed, it is repeated");
+    tracing::warn!(backup = %backup.name_any(), error = %error, "failed to reconcile the EtcdBackup; retrying");
     Action::requeue(AFTER_ERROR)
 }
 
@@ -184,7 +184,7 @@ impl Pass<'_> {
         let clusters = self.context.clusters();
         let cluster = clusters.get_opt(&spec.cluster_name).await.map_err(api_error("reading an EtcdCluster"))?;
         let Some(cluster) = cluster else {
-            let why = format!("spec.clusterName: there is no EtcdCluster {} in this namespace", spec.cluster_name);
+            let why = format!("spec.clusterName: EtcdCluster {} not found in this namespace", spec.cluster_name);
             return self.end(status, End::default(), Some((Reason::ClusterNotFound, why)), now_ms).await;
         };
         let of_cluster = ListParams::default().labels(&format!("{CLUSTER_LABEL}={}", spec.cluster_name));
@@ -264,8 +264,7 @@ impl Pass<'_> {
         };
         let member = member_on(members, &source.node);
         let Some((member, seat)) = member.and_then(|m| Some((m, m.spec.seat.as_ref()?))) else { return Ok(false) };
-        let missing =
-            || ("StoreMissing".to_owned(), "spec.storageType: needs the field of the same name, s3, abs or gcs".to_owned());
+        let missing = || ("StoreMissing".to_owned(), "spec.storageType: requires the matching field: s3, abs or gcs".to_owned());
         let bucket = self.backup.spec.bucket().ok_or_else(missing)?;
         let store = remote::store(self.context, &bucket).await?;
         let (dial, tls) = {
@@ -303,7 +302,7 @@ impl Pass<'_> {
 
     fn no_member(&self) -> String {
         let name = &self.backup.spec.cluster_name;
-        format!("EtcdCluster {name} has no member that votes and is healthy: see its status.memberStates")
+        format!("EtcdCluster {name} has no healthy voting member; see its status.memberStates")
     }
 
     /// Places that a backup is wanted in.
@@ -406,13 +405,13 @@ impl Pass<'_> {
         let places: Vec<String> = copies.iter().map(place).collect();
         let mut said = format!("revision {revision} on {}", places.join(", "));
         for copy in copies.iter().filter(|copy| !copy.taken.not_cleared.is_empty()) {
-            said = format!("{said}; older ones were not removed from {}: {}", place(copy), copy.taken.not_cleared);
+            said = format!("{said}; failed to delete older backups from {}: {}", place(copy), copy.taken.not_cleared);
         }
         if places.len() >= self.copies() {
             return (Reason::Verified.to_string(), said);
         }
         let why = if failed.is_empty() { "no other healthy member".to_owned() } else { failed.join("; ") };
-        (Reason::FewerCopies.to_string(), format!("{said}; {} were wanted: {why}", self.copies()))
+        (Reason::FewerCopies.to_string(), format!("{said}; {} copies were requested: {why}", self.copies()))
     }
 
     /// Puts the outcome into a status.
@@ -447,7 +446,7 @@ impl Pass<'_> {
         let note = note.chars().take(WORDS).collect();
         let event = Event { type_, reason: reason.to_owned(), note: Some(note), action: "Backup".into(), secondary: None };
         if let Err(error) = self.context.recorder.publish(&event, &self.backup.object_ref(&())).await {
-            tracing::debug!(%error, "an Event was not written");
+            tracing::debug!(%error, "failed to record an Event");
         }
     }
 }

@@ -174,9 +174,9 @@ struct Leads<'a> {
 impl Room for Leads<'_> {
     fn check(&self, _: u64) -> Result<(), String> {
         if self.is_broken_off.load(Ordering::Relaxed) {
-            return Err("etcd's database is full, and has to be defragmented first".into());
+            return Err("etcd's database is full and must be defragmented first".into());
         }
-        if self.lease.is_held() { Ok(()) } else { Err("this replica does not lead any more".into()) }
+        if self.lease.is_held() { Ok(()) } else { Err("this replica is no longer the leader".into()) }
     }
 }
 
@@ -210,9 +210,11 @@ pub(crate) async fn named(context: &Context, bucket: Bucket, cluster: &EtcdClust
     let own = cluster.status.as_ref().and_then(|status| status.cluster_id.clone()).unwrap_or_default();
     let uid = cluster.uid().unwrap_or_default();
     let why = || {
-        let what = format!("below {url} there is no backup of etcd cluster {own}");
-        let way =
-            format!("name the file, <time>-<id>{}, if you want one of another cluster, or of before a recovery", backup::DATA);
+        let what = format!("no backup of etcd cluster {own} found under {url}");
+        let way = format!(
+            "to restore a backup of another cluster, or one from before a recovery, name its file, <time>-<id>{}",
+            backup::DATA
+        );
         ("StoreMissing".to_owned(), format!("{what}: {way}"))
     };
     let newest = newest_of(found, &uid, &own).ok_or_else(why)?;
@@ -257,12 +259,17 @@ async fn place(context: &Context, bucket: &Bucket) -> Result<backup::Bucket, Fai
 async fn secret(context: &Context, field: &str, name: &str) -> Result<Secret, Failure> {
     let secrets: Api<Secret> = Api::namespaced(context.client.clone(), &context.args.namespace);
     secrets.get(name).await.map_err(|error| match error {
-        kube::Error::Api(status) if status.code == 404 => ("StoreDenied".to_owned(), format!("{field}: there is no Secret {name} in this namespace")),
+        kube::Error::Api(status) if status.code == 404 => {
+            ("StoreDenied".to_owned(), format!("{field}: Secret {name} not found in this namespace"))
+        }
         kube::Error::Api(status) if status.code == 403 => {
-            let why = format!("{field}: the controller may not read Secret {name}: call it etcd-backup, or add its name to the Role (deploy/rbac-controller.yaml)");
+            let why = format!(
+                "{field}: the controller is not allowed to read Secret {name}; name it etcd-backup, or add its name to the \
+                 controller's Role (deploy/rbac-controller.yaml)"
+            );
             ("StoreDenied".to_owned(), why)
         }
-        error => ("StoreDenied".to_owned(), format!("{field}: Secret {name} cannot be read: {error}")),
+        error => ("StoreDenied".to_owned(), format!("{field}: cannot read Secret {name}: {error}")),
     })
 }
 
@@ -301,7 +308,13 @@ fn of_google(name: &str, secret: &Secret) -> Result<Provider, Failure> {
     let key = match (text(secret, "credentials.json"), word(secret, "access-token")) {
         (Some(json), None) => GoogleKey::ServiceAccount(Hidden(json)),
         (None, Some(token)) => GoogleKey::Token(Hidden(token)),
-        _ => return Err(denied("spec.gcs.gcpSecret", name, "must have one of the keys `credentials.json` and `access-token`")),
+        _ => {
+            return Err(denied(
+                "spec.gcs.gcpSecret",
+                name,
+                "must have exactly one of the keys `credentials.json` and `access-token`",
+            ));
+        }
     };
     Ok(Provider::Google(Some(key)))
 }

@@ -43,17 +43,20 @@ pub(crate) fn parse(policy: Option<&BackupPolicy>) -> Result<Schedule, String> {
     };
     // To the minute, as in cron.
     let cron = CronParser::builder().seconds(Seconds::Disallowed).build().parse(text).map_err(|error| {
-        format!("spec.backupPolicy.schedule: {text:?} cannot be read ({error}); write minute, hour, day of the month, month and day of the week, such as \"0 3 * * *\", or @daily")
+        format!(
+            "spec.backupPolicy.schedule: cannot parse {text:?} ({error}); use cron format (minute, hour, day of month, month, \
+             day of week), such as \"0 3 * * *\", or @daily"
+        )
     })?;
     let zone = policy.time_zone.as_deref().unwrap_or("UTC");
     let zone = TimeZone::get(zone).map_err(|error| {
-        format!("spec.backupPolicy.timeZone: {zone:?} is not known ({error}); write an IANA name, such as Europe/Berlin")
+        format!("spec.backupPolicy.timeZone: unknown time zone {zone:?} ({error}); use an IANA name, such as Europe/Berlin")
     })?;
     // One that never comes is a mistake.
     let schedule = Schedule::Cron(Box::new(cron), zone);
     match schedule.next(0) {
         Some(_) => Ok(schedule),
-        None => Err(format!("spec.backupPolicy.schedule: {text:?} names a time that never comes")),
+        None => Err(format!("spec.backupPolicy.schedule: {text:?} never matches any date")),
     }
 }
 

@@ -16,10 +16,10 @@ impl Pass<'_> {
         if let Some(cluster) = clusters.items.iter().find(|cluster| serves_at(cluster, endpoints)) {
             let patch = Patch::Merge(json!({"spec": {"clusterName": cluster.name_any()}}));
             let named = self.api.patch(&self.backup.name_any(), &PatchParams::default(), &patch).await;
-            return named.map(drop).map_err(api_error("naming the EtcdCluster of an EtcdBackup"));
+            return named.map(drop).map_err(api_error("setting spec.clusterName of an EtcdBackup"));
         }
         let why = format!(
-            "spec.etcdEndpoints: no EtcdCluster of this namespace serves at {}: name it in spec.clusterName",
+            "spec.etcdEndpoints: no EtcdCluster in this namespace serves at {}; set spec.clusterName instead",
             endpoints.join(", ")
         );
         let status = self.backup.status.clone().unwrap_or_default();

@@ -83,21 +83,19 @@ pub fn history(wal_dir: &Path) -> Result<History, WalError> {
                     }
                     if entry.kind == CHANGE {
                         let change = ConfChange::decode(entry.data.as_slice());
-                        changes.push((
-                            entry.index,
-                            change.map_err(|_| segment.corrupt("a change of the membership cannot be decoded"))?,
-                        ));
+                        changes
+                            .push((entry.index, change.map_err(|_| segment.corrupt("a membership change cannot be decoded"))?));
                     }
                 }
                 HARD_STATE => {
-                    commit = HardState::decode(data).map_err(|_| segment.corrupt("a state cannot be decoded"))?.commit;
+                    commit = HardState::decode(data).map_err(|_| segment.corrupt("a hard state cannot be decoded"))?.commit;
                 }
                 SNAPSHOT => {
-                    let mark = Mark::decode(data).map_err(|_| segment.corrupt("a snapshot mark cannot be decoded"))?;
+                    let mark = Mark::decode(data).map_err(|_| segment.corrupt("a snapshot record cannot be decoded"))?;
                     marks.extend(mark.members.map(|members| (mark.index, members.voters)));
                 }
                 METADATA | CRC => {}
-                _ => return Err(segment.corrupt("a record of unknown kind")),
+                _ => return Err(segment.corrupt("a record of unknown type")),
             }
         }
         crc = Some(segment.crc);

@@ -22,10 +22,10 @@ pub fn settle(wal_dir: &Path) -> Result<Reach, WalError> {
     let mut segment = Segment::open(path, None)?;
     while segment.record(true)?.is_some() {}
     if !segment.crc_known {
-        return Err(segment.corrupt("it has no head"));
+        return Err(segment.corrupt("it has no header"));
     }
     if before.commit > before.last_index {
-        return Err(segment.corrupt("the log ends before an entry that it says was committed"));
+        return Err(segment.corrupt("the log ends before an entry that it records as committed"));
     }
     // The term of an entry that was saved before the state that goes with it.
     let term = before.term.max(before.last_term);

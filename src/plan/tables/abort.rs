@@ -33,7 +33,7 @@ fn the_seats_are_given_back_last() {
 fn an_unhealthy_boot_is_nothing_to_go_back_to() {
     let mut o = aborted(joined(3, 3));
     members(&mut o)[0].health = EtcdHealth::Unhealthy;
-    holds(&o, HoldReason::ToleranceTooLow, "take abort away");
+    holds(&o, HoldReason::ToleranceTooLow, "unset selfHosted.abort");
 }
 
 #[test]
@@ -72,7 +72,7 @@ fn no_voter_is_removed_while_nobody_is_seen_to_lead_and_boot_must_have_caught_up
 fn a_keeper_that_never_stops_its_member_is_named() {
     let mut o = aborted(joined(3, 2));
     o.seats[0].drains_in_vain = 3;
-    holds(&o, HoldReason::MemberNotStopped, "take selfHosted.abort away");
+    holds(&o, HoldReason::MemberNotStopped, "unset selfHosted.abort");
     // One that is down needs nobody to stop it.
     member(&mut o, 1).health = EtcdHealth::Unknown;
     o.seats[0].down_since_ms = Some(NOW - 10_000);

@@ -108,7 +108,7 @@ fn where_nobody_can_count_boots_clients_the_longest_backoff_stands_in() {
     let lists =
         |n: usize, members: &[usize]| ApiServer { node: name(n), lists: members.iter().map(|n| id(*n)).chain([BOOT]).collect() };
     o.api_servers = vec![lists(1, &[1, 2, 3]), lists(2, &[])];
-    holds(&o, HoldReason::ApiServerOnBootMember, "the API server on cp2 lists boot and none");
+    holds(&o, HoldReason::ApiServerOnBootMember, "the API server on cp2 lists boot etcd and none");
     o.api_servers.pop();
     does(&o, Step::CheckGate);
     // Back from an outage.

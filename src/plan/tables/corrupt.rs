@@ -62,11 +62,11 @@ fn nobody_is_removed_whom_etcd_does_not_accuse_or_the_stores_do_not_show() {
     // Two against one is no quorum of four, one against one none of two.
     holds(&alarmed(4, &[4], compared(&[1, 2], &[3, 4], &[])), HoldReason::HashMismatch, "no quorum");
     holds(&alarmed(2, &[2], compared(&[1], &[2], &[])), HoldReason::HashMismatch, "no quorum");
-    holds(&alarmed(3, &[2], compared(&[1, 2], &[3], &[])), HoldReason::HashMismatch, "accuses somebody else");
+    holds(&alarmed(3, &[2], compared(&[1, 2], &[3], &[])), HoldReason::HashMismatch, "the alarm names another member");
     // Nor a member that the operator did not add.
     let mut o = alarmed(3, &[3], compared(&[1, 2], &[3], &[]));
     o.seats.pop();
-    holds(&o, HoldReason::HashMismatch, "none of the operator's");
+    holds(&o, HoldReason::HashMismatch, "not managed by the operator");
 }
 
 #[test]
@@ -80,7 +80,7 @@ fn where_etcd_cannot_tell_who_it_is_the_stores_do() {
     does(&o, removes(1));
     o.stores = compared(&[1], &[2], &[]);
     member(&mut o, 3).health = EtcdHealth::Unknown;
-    holds(&o, HoldReason::HashMismatch, "nobody in particular");
+    holds(&o, HoldReason::HashMismatch, "no specific member");
     // Beside one of five that is down: whoever goes counts for nothing, accused by name or not.
     for (accused, n) in [(NOBODY, 4), (id(4), 4)] {
         let mut o = alarmed(5, &[], compared(&[1, 2, 3], &[n], &[5]));
@@ -119,7 +119,7 @@ fn an_alarm_that_accuses_the_innocent_or_nobody_is_taken_back() {
     does(&o, Step::DisarmCorrupt { member: NOBODY });
     (o.accused, o.stores) = (vec![NOBODY], compared(&[1, 2], &[], &[]));
     member(&mut o, 3).health = EtcdHealth::Unknown;
-    holds(&o, HoldReason::HashMismatch, "nobody can see");
+    holds(&o, HoldReason::HashMismatch, "whose hash cannot be read");
     // One that serves nobody has nothing to show.
     o.stores = compared(&[1, 2], &[], &[3]);
     does(&o, Step::DisarmCorrupt { member: NOBODY });

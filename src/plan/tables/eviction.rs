@@ -167,7 +167,7 @@ fn a_node_that_fails_again_and_again_is_left_alone_for_longer_and_longer() {
         does(&o, Step::AssignSeats { nodes: vec![name(3)] });
         if patiences > 0 {
             o.nodes[2].evicted_ms = Some(now - patiences * PATIENCE + 1);
-            holds(&o, HoldReason::NotEnoughNodes, "cp3: tried again later, after several evictions");
+            holds(&o, HoldReason::NotEnoughNodes, "cp3: backing off after several evictions");
         }
     }
 }

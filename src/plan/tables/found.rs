@@ -55,7 +55,7 @@ fn there_is_no_second_beginning() {
     // The seat of the first member is gone, or its data.
     let mut o = chosen(true);
     o.seats.remove(0);
-    holds(&o, HoldReason::EtcdUnreachable, "nothing is begun a second time");
+    holds(&o, HoldReason::EtcdUnreachable, "never bootstrapped twice");
     let mut o = chosen(true);
     o.seats[0].keeper = KeeperView::Refused { reason: "DataLost".into(), message: "gone".into() };
     holds(&o, HoldReason::MemberRefused, "DataLost");
@@ -66,12 +66,12 @@ fn there_is_no_second_beginning() {
     }
     // It has been seen before, and does not answer now.
     let o = Observed { founding: Founding::Over, ..seated_new(3) };
-    holds(&o, HoldReason::EtcdUnreachable, "no linearizable member list");
+    holds(&o, HoldReason::EtcdUnreachable, "cannot read the member list linearizably");
     // Somebody answers at one of the seats.
     let mut o = seated_new(3);
     o.etcd = Etcd::Known { cluster: ClusterId(7), members: Vec::new() };
     stranger(&mut o);
-    holds(&o, HoldReason::UnknownMember, "nothing says that it was begun here");
+    holds(&o, HoldReason::UnknownMember, "no record that this EtcdCluster bootstrapped it");
 }
 
 #[test]

@@ -288,7 +288,7 @@ fn where_no_node_can_take_over_it_is_waited_for_and_said() {
     holds(&o, HoldReason::MemberDown, "cp3");
     o.nodes.push(node(4));
     o.nodes[3].cordoned = true;
-    holds(&o, HoldReason::MemberDown, "add one");
+    holds(&o, HoldReason::MemberDown, "add a node");
     o.nodes[3].cordoned = false;
     does(&o, Step::AssignSeats { nodes: vec![name(4)] });
     // The size is lowered instead.

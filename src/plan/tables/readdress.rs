@@ -107,7 +107,7 @@ fn a_seat_is_never_told_to_run_as_the_member_of_another() {
     with_a_fourth_at(&mut o, "https://10.0.0.4:2380");
     o.seats[3].address = to(&url(3));
     // Held only where nothing else would be done: etcd takes no learner beside one of three that is down.
-    holds(&o, HoldReason::MemberDown, "https://10.0.0.3:2380 is that of 0000000000000003");
+    holds(&o, HoldReason::MemberDown, "https://10.0.0.3:2380 is already used by 0000000000000003");
     // Or had it first, as an order that is out of date.
     let mut o = after_the_pivot(3);
     with_a_fourth_at(&mut o, &url(3));
@@ -128,11 +128,11 @@ fn a_seat_is_never_told_to_run_as_the_member_of_another() {
 fn an_address_that_another_has_is_held_and_holds_up_no_other() {
     let mut o = moved(3, 60_000);
     member(&mut o, 2).peer_urls.push(TO.into());
-    holds(&o, HoldReason::MemberDown, "https://10.0.9.3:2380 is that of 0000000000000002");
+    holds(&o, HoldReason::MemberDown, "https://10.0.9.3:2380 is already used by 0000000000000002");
     // A seat that waits, with an order that is out of date.
     let mut o = moved(3, 60_000);
     with_a_fourth_at(&mut o, TO);
-    holds(&o, HoldReason::MemberDown, "https://10.0.9.3:2380 is that of the seat of cp4");
+    holds(&o, HoldReason::MemberDown, "https://10.0.9.3:2380 is already used by the member planned on cp4");
     // Nor the next one that has moved.
     let mut o = moved(5, 60_000);
     member(&mut o, 3).peer_urls.push("https://10.0.9.2:2380".into());

@@ -157,7 +157,7 @@ fn hold_stops_before_the_removal_and_at_size_1_before_the_promotion() {
     for size in [1, 2, 3, 5] {
         let mut o = ready(size);
         o.spec.hold_boot_removal = true;
-        holds(&o, HoldReason::HoldBootRemoval, "until it is false");
+        holds(&o, HoldReason::HoldBootRemoval, "until you set it to false");
     }
     // Nothing rests at two voters, of which none may fail: what was begun is ended.
     let mut o = led_by_ours(1);
@@ -249,7 +249,7 @@ fn a_boot_that_its_command_stops_goes_like_a_pod() {
     let mut o = led_by_ours(3);
     host(&mut o, BootHost::Command);
     drain(&mut o, BootDrain::Failed { attempt: 3 });
-    holds(&o, HoldReason::BootCameBack, "boot's command printed");
+    holds(&o, HoldReason::BootCameBack, "output of the boot command");
     // It need not answer to be killed.
     drain(&mut o, BootDrain::None);
     members(&mut o)[0].health = EtcdHealth::Unknown;
@@ -270,7 +270,7 @@ fn a_command_that_nobody_runs_is_held_at_once_and_nothing_rests_at_two_voters() 
     member(&mut o, 1).health = follower();
     does(&o, Step::RemoveMember { node: name(1), member: id(1) });
     members(&mut o).pop();
-    holds(&o, HoldReason::BootCommandMissing, "goes on as soon as");
+    holds(&o, HoldReason::BootCommandMissing, "and the pivot continues");
     // Somebody runs it now: the next member of the seat has a new name.
     drain(&mut o, BootDrain::None);
     does(&o, Step::Unseat { node: name(1) });

@@ -35,7 +35,7 @@ fn a_lowered_size_makes_no_old_gate_good_enough() {
 fn a_lowered_size_does_not_get_past_hold() {
     for mut o in lowered() {
         o.spec.hold_boot_removal = true;
-        holds(&o, HoldReason::HoldBootRemoval, "until it is false");
+        holds(&o, HoldReason::HoldBootRemoval, "until you set it to false");
     }
 }
 

@@ -226,7 +226,7 @@ fn the_alarm_stays_while_one_database_has_no_room_also_one_that_it_does_not_name
 fn what_is_full_of_current_data_is_held_and_nobody_defragmented_in_vain() {
     let mut o = alarmed(3, &[1], 1_000, 1_000);
     assert_eq!(carried_out(&mut o, 960), [Step::Compact]);
-    holds(&o, HoldReason::DatabaseFull, "delete what is not needed");
+    holds(&o, HoldReason::DatabaseFull, "delete data that is not needed");
     // Something was deleted, which shows once it is compacted away.
     o.space.is_compacted = false;
     assert_eq!(carried_out(&mut o, 940).last(), Some(&Step::DisarmNoSpace { member: id(1) }));

@@ -107,7 +107,7 @@ fn a_backup_takes_the_place_of_the_data_of_the_cluster_that_serves() {
     let node = &to.name;
     let back = "kubectl etcd restore --node NODE --path FILE --may-lose-writes";
     let said = runbook.run_with_kubectl(&stage, &[back], &[("NODE", node), ("FILE", file)]).unwrap();
-    assert!(said.contains(&format!("what was there before is kept: {node}:/")), "{said}");
+    assert!(said.contains(&format!("the previous data is backed up at {node}:/")), "{said}");
     stage.until("three members again", LIMIT, || status(&stage)["size"] == 3 && stage.members().len() == 3);
     let took = stage.power_cut_and_back();
     println!("/readyz {:.1} s after a power cut", took.as_secs_f32());

@@ -78,7 +78,7 @@ fn restored(stage: &Stage, file: &std::path::Path) -> (u64, u64) {
         "nothing is left beside it"
     );
     let why = snapshot(stage, &restore).unwrap_err();
-    assert!(why.contains("is there already"), "{why}");
+    assert!(why.contains("already exists"), "{why}");
     let out = Command::new(&etcdutl).args(["snapshot", "status", "-w", "json"]).arg(&db).output().unwrap();
     let said: Value = serde_json::from_slice(&out.stdout).unwrap();
     (said["revision"].as_u64().unwrap(), said["totalKey"].as_u64().unwrap())
@@ -189,7 +189,7 @@ fn in_a_bucket(stage: &Stage) {
     // Without the Secret, and with it: it is tried again by itself.
     post(stage, "bucket", &spec);
     let said = until(stage, "bucket", "no Secret", |s| s["reason"] == "StoreDenied");
-    assert!(said["message"].as_str().unwrap().contains("there is no Secret etcd-backup"), "{said:#}");
+    assert!(said["message"].as_str().unwrap().contains("Secret etcd-backup not found"), "{said:#}");
     stage.bed.apply(&secret).unwrap();
     server.stop();
     let other = json!({"clusterName": "kube-etcd", "storageType": "S3", "s3": spec["s3"]});

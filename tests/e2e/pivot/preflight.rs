@@ -33,7 +33,7 @@ fn what_cannot_be_done_is_refused_with_a_reason_and_boot_is_untouched() {
 
     held(&stage, with(good.clone(), "/size", json!(5)), "NotEnoughNodes", "only 3 node(s)");
     held(&stage, with(good.clone(), "/pod", json!({"nodeSelector": {"no-such": "label"}})), "NoControlNode", "no-such=label");
-    held(&stage, with(good.clone(), "/version", json!("3.5.26")), "InvalidSpec", "one minor version");
+    held(&stage, with(good.clone(), "/version", json!("3.5.26")), "InvalidSpec", "the same minor version");
     let closed = format!("https://{ip}:12399");
     held(&stage, with(good.clone(), "/selfHosted/bootMemberClientEndpoint", json!(closed)), "BootUnreachable", "12399");
     held(

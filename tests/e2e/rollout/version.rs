@@ -105,7 +105,7 @@ fn another_version_rolls_out_one_member_at_a_time_and_a_bad_pod_is_taken_back() 
         || {
             patch(&stage, r#"{"pod":{"resources":{"requests":{"cpu":"512"}}}}"#);
             let message = held(&stage, "RollOutFailed");
-            assert!(message.contains("did not come up"), "{message}");
+            assert!(message.contains("failed to start"), "{message}");
             stage.until("three serve", LIMIT, || run(&stage, NEXT).len() == 3);
         },
     );

@@ -94,7 +94,7 @@ fn begins_from_a_backup(stage: &Stage, source: &Client) {
     restore("mistake", "kube-etcd");
     stage.until("the datastore refuses it", LIMIT, || status(stage, "etcdrestore", "mistake")["reason"] == "RestoreFailed");
     let why = status(stage, "etcdrestore", "mistake")["message"].to_string();
-    assert!(why.contains("not of this cluster's API"), "{why}");
+    assert!(why.contains("not from this cluster's datastore"), "{why}");
 
     post(stage, "again", json!({"size": 3}));
     wait_ready(stage, "again", 3, LIMIT);

@@ -99,7 +99,7 @@ fn beside_a_controller(admin: &Admin) {
     let mut last = last.skip_while(|said| !looks(said));
     let (_, out, _) = last.next().expect("the hold is shown within 30 s");
     assert!(out.contains("Secret etcd-ca") && out.contains("docs/runbooks.md, section CaSecretUnusable"), "{out}");
-    let why = ["NoHealthyMember", "has no member that votes and is healthy"];
+    let why = ["NoHealthyMember", "has no healthy voting member"];
     admin.hears(&["backup", "early"], 3, &why);
     admin.hears(&["backups"], 0, &why);
     let restore = ["restore", "--node", "cp1", "--path", "/b/x.db.zst", "--may-lose-writes"];

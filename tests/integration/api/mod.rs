@@ -274,9 +274,9 @@ fn bad_clusters(api: &Api) {
         ("size11", with("size", json!(11)), "spec.size: must be 1 to 9"),
         ("negative", with("size", json!(-1)), "spec.size: must be 1 to 9"),
         ("text", with("size", json!("3")), "spec.size"),
-        ("version", with("version", json!("latest")), "spec.version: must be a version of etcd"),
-        ("control", with("version", json!("3.6.16\n")), "spec.version: must be a version of etcd"),
-        ("repository", with("repository", json!("evil;rm -rf /")), "spec.repository: an image repository"),
+        ("version", with("version", json!("latest")), "spec.version: must be an etcd version"),
+        ("control", with("version", json!("3.6.16\n")), "spec.version: must be an etcd version"),
+        ("repository", with("repository", json!("evil;rm -rf /")), "spec.repository: must be an image repository"),
         ("quota", with("etcd", json!({"quotaBackendBytes": 1024})), "spec.etcd.quotaBackendBytes: must be"),
         ("heartbeat", with("etcd", json!({"heartbeatInterval": 5})), "spec.etcd.heartbeatInterval: must be"),
         ("request", with("etcd", json!({"maxRequestBytes": 1024})), "spec.etcd.maxRequestBytes: must be"),
@@ -292,29 +292,33 @@ fn bad_clusters(api: &Api) {
         (
             "no-http2",
             extra(json!({"cipher-suites": "TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384"})),
-            "cipher-suites must have TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256",
+            "cipher-suites must include TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256",
         ),
         ("overflow", extra(json!({"auto-compaction-retention": "999999999"})), "spec.etcd.extraArgs: only auto-compaction-mode"),
         (
             "no-ciphers-of-1-3",
             extra(json!({"cipher-suites": "TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384", "tls-min-version": "TLS1.3"})),
-            "cipher-suites are those of TLS 1.2",
+            "cipher-suites apply to TLS 1.2",
         ),
-        ("compacted-twice", extra(json!({"auto-compaction-retention": "1h"})), "no auto-compaction with spec.selfHosted"),
+        (
+            "compacted-twice",
+            extra(json!({"auto-compaction-retention": "1h"})),
+            "auto-compaction is not allowed with spec.selfHosted",
+        ),
         (
             "revisions",
             json!({"size": 1, "etcd": {"extraArgs": {"auto-compaction-mode": "revision", "auto-compaction-retention": "1h"}}}),
-            "auto-compaction-retention is a number of revisions",
+            "auto-compaction-retention must be a number of revisions",
         ),
         ("election", with("etcd", json!({"heartbeatInterval": 300})), "spec.etcd.electionTimeout: must be at least five times"),
         ("http", hosted("http://10.0.0.1:12379"), "must be https://<IPv4>:<port>; plain http"),
         ("name", hosted("https://boot.example:12379"), "must be https://<IPv4>:<port>"),
         ("path", hosted("https://10.0.0.1:12379/../../x"), "must be https://<IPv4>:<port>"),
-        ("a-name-that-is-much-too-long-for-the-files-made-from-it", hosted(GOOD), "metadata.name: at most 40"),
-        ("with.dots", hosted(GOOD), "metadata.name: at most 40"),
-        ("port", with("firstPort", json!(23_000)), "spec.firstPort: not with spec.selfHosted"),
+        ("a-name-that-is-much-too-long-for-the-files-made-from-it", hosted(GOOD), "metadata.name: must be at most 40"),
+        ("with.dots", hosted(GOOD), "metadata.name: must be at most 40"),
+        ("port", with("firstPort", json!(23_000)), "spec.firstPort: not allowed with spec.selfHosted"),
         ("low-port", json!({"size": 1, "firstPort": 443}), "spec.firstPort: must be 1024 to 65531"),
-        ("datastores-port", json!({"size": 1, "firstPort": 2377}), "spec.firstPort: 2379 to 2383"),
+        ("datastores-port", json!({"size": 1, "firstPort": 2377}), "spec.firstPort: ports 2379 to 2383"),
         ("datastores-ca", json!({"size": 1, "TLS": {"ca": {"secretName": "etcd-ca"}}}), "spec.TLS.ca.secretName: etcd-ca is"),
     ];
     for (name, spec, words) in cases {
@@ -357,37 +361,37 @@ fn backups(api: &Api) {
     assert_eq!(api.ok(&["get", "etcdbackup", "once", "-n", "kube-system", "-o", "jsonpath={.spec.storageType}"], None), "Node");
     let cases = [
         ("none", json!({}), "spec.clusterName"),
-        ("empty", json!({"clusterName": ""}), "spec.clusterName: the name of an EtcdCluster"),
+        ("empty", json!({"clusterName": ""}), "spec.clusterName: required; set it to the name of an EtcdCluster"),
         ("store", json!({"clusterName": "c", "storageType": "Floppy"}), "spec.storageType"),
-        ("copies", json!({"clusterName": "c", "node": {"copies": 0}}), "spec.node.copies: 1 to 9"),
-        ("no-abs", json!({"clusterName": "c", "storageType": "ABS"}), "spec.abs: goes with spec.storageType: ABS"),
-        ("no-gcs", json!({"clusterName": "c", "gcs": {"path": "b"}}), "spec.gcs: goes with spec.storageType: GCS"),
+        ("copies", json!({"clusterName": "c", "node": {"copies": 0}}), "spec.node.copies: must be 1 to 9"),
+        ("no-abs", json!({"clusterName": "c", "storageType": "ABS"}), "spec.abs: required when spec.storageType is ABS"),
+        ("no-gcs", json!({"clusterName": "c", "gcs": {"path": "b"}}), "spec.gcs: required when spec.storageType is GCS"),
         (
             "plain",
             json!({"clusterName": "c", "storageType": "GCS", "gcs": {"path": "b", "endpoint": "http://10.0.0.1"}}),
-            "spec.gcs.endpoint: https://",
+            "spec.gcs.endpoint: must be https://",
         ),
         (
             "up",
             json!({"clusterName": "c", "storageType": "ABS", "abs": {"path": "b/../c", "absSecret": "azure"}}),
-            "spec.abs.path: <container>",
+            "spec.abs.path: must be <container>",
         ),
         (
             "both",
             policy(json!({"schedule": "@daily", "backupIntervalInSecond": 60})),
             "either schedule or backupIntervalInSecond",
         ),
-        ("zone", policy(json!({"timeZone": "UTC"})), "spec.backupPolicy.timeZone: goes with schedule"),
-        ("often", policy(json!({"backupIntervalInSecond": 5})), "spec.backupPolicy.backupIntervalInSecond: 60 or more"),
+        ("zone", policy(json!({"timeZone": "UTC"})), "spec.backupPolicy.timeZone: allowed only together with schedule"),
+        ("often", policy(json!({"backupIntervalInSecond": 5})), "spec.backupPolicy.backupIntervalInSecond: must be at least 60"),
         (
             "drill",
             json!({"clusterName": "c", "restoreDrill": {"intervalInSecond": 60}}),
-            "spec.restoreDrill.intervalInSecond: 600 or more",
+            "spec.restoreDrill.intervalInSecond: must be at least 600",
         ),
-        ("keep", policy(json!({"maxBackups": -1})), "spec.backupPolicy.maxBackups: 1 to 10000"),
-        ("age", policy(json!({"maxAgeInSecond": -1})), "spec.backupPolicy.maxAgeInSecond: not negative"),
-        ("timeout", policy(json!({"timeoutInSecond": 100_000})), "spec.backupPolicy.timeoutInSecond: 1 to 86400"),
-        ("with.dots", json!({"clusterName": "c"}), "metadata.name: at most 52"),
+        ("keep", policy(json!({"maxBackups": -1})), "spec.backupPolicy.maxBackups: must be 1 to 10000"),
+        ("age", policy(json!({"maxAgeInSecond": -1})), "spec.backupPolicy.maxAgeInSecond: must not be negative"),
+        ("timeout", policy(json!({"timeoutInSecond": 100_000})), "spec.backupPolicy.timeoutInSecond: must be 1 to 86400"),
+        ("with.dots", json!({"clusterName": "c"}), "metadata.name: must be at most 52"),
     ];
     for (name, spec, words) in cases {
         api.refused(&["create", "-f", "-"], Some(&backup(name, spec)), words);
@@ -413,16 +417,16 @@ fn restores(api: &Api) {
     let spec = json!({"etcdCluster": {"name": "kube-etcd"}, "backupStorageType": "GCS", "gcs": google});
     api.ok(&["create", "-f", "-"], Some(&restore("from-google", spec)));
     let cases = [
-        ("none", json!({"etcdCluster": {"name": "kube-etcd"}}), "spec.node: is needed"),
-        ("container", json!({"etcdCluster": {"name": "c"}, "backupStorageType": "ABS"}), "spec.abs: is needed"),
-        ("bucket", json!({"etcdCluster": {"name": "c"}, "backupStorageType": "S3"}), "spec.s3: is needed"),
-        ("two", json!({"etcdCluster": {"name": "c"}, "node": {"backupName": "b"}, "s3": s3}), "spec.s3: is needed"),
-        ("cluster", json!({"etcdCluster": {"name": ""}, "node": {"backupName": "b"}}), "spec.etcdCluster.name: the name"),
-        ("both", of(json!({"backupName": "b", "nodeName": "cp2", "path": "/x"})), "spec.node: either backupName"),
-        ("neither", of(json!({})), "spec.node: either backupName"),
-        ("half", of(json!({"path": "/x"})), "spec.node: nodeName and path go together"),
-        ("odd", of(json!({"nodeName": "cp2", "path": "/x y"})), "spec.node.path: the path"),
-        ("with.dots", of(json!({"backupName": "b"})), "metadata.name: at most 40"),
+        ("none", json!({"etcdCluster": {"name": "kube-etcd"}}), "spec.node: required when"),
+        ("container", json!({"etcdCluster": {"name": "c"}, "backupStorageType": "ABS"}), "spec.abs: required when"),
+        ("bucket", json!({"etcdCluster": {"name": "c"}, "backupStorageType": "S3"}), "spec.s3: required when"),
+        ("two", json!({"etcdCluster": {"name": "c"}, "node": {"backupName": "b"}, "s3": s3}), "spec.s3: required when"),
+        ("cluster", json!({"etcdCluster": {"name": ""}, "node": {"backupName": "b"}}), "spec.etcdCluster.name: must be the name"),
+        ("both", of(json!({"backupName": "b", "nodeName": "cp2", "path": "/x"})), "spec.node: set either backupName"),
+        ("neither", of(json!({})), "spec.node: set either backupName"),
+        ("half", of(json!({"path": "/x"})), "spec.node: nodeName and path must be set together"),
+        ("odd", of(json!({"nodeName": "cp2", "path": "/x y"})), "spec.node.path: must be the absolute path"),
+        ("with.dots", of(json!({"backupName": "b"})), "metadata.name: must be at most 40"),
     ];
     for (name, spec, words) in cases {
         api.refused(&["create", "-f", "-"], Some(&restore(name, spec)), words);
@@ -443,7 +447,7 @@ fn immutable_fields(api: &Api) {
         r#"{"spec":{"selfHosted":{"bootMemberClientEndpoint":"https://10.0.0.2:12379"}}}"#,
         "bootMemberClientEndpoint: cannot be changed",
     );
-    patch(r#"{"spec":{"selfHosted":null}}"#, "spec.selfHosted: cannot be taken away");
+    patch(r#"{"spec":{"selfHosted":null}}"#, "spec.selfHosted: cannot be removed");
     // Once boot is out the next one, with a backup in it after the loss of all machines, may be elsewhere.
     let is_out = r#"{"status":{"pivot":{"phase":"Complete","bootRemoved":"2026-01-01T00:00:00Z"}}}"#;
     api.ok(&["patch", "etcd", "defaults", "-n", "kube-system", "--subresource=status", "--type=merge", "-p", is_out], None);

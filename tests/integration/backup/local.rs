@@ -184,7 +184,7 @@ async fn what_was_cut_or_altered_is_found_out() {
     let listed = place.list().await.unwrap();
     assert!(listed.backups.is_empty() && listed.damaged.len() == 1, "{listed:?}");
     std::fs::remove_file(&path).unwrap();
-    assert!(place.list().await.unwrap().damaged[0].1.to_string().contains("is not there"));
+    assert!(place.list().await.unwrap().damaged[0].1.to_string().contains("is missing"));
 }
 
 #[tokio::test]

@@ -119,12 +119,12 @@ fn a_database_that_cannot_be_read_and_a_log_with_a_wrong_checksum_are_told_from_
     let wal = fs::read_dir(node.data_dir().join("member/wal")).unwrap().map(|e| e.unwrap().path());
     let wal = wal.filter(|path| path.extension().is_some_and(|e| e == "wal")).min().unwrap();
     overwrite(&wal, VALUE, &other());
-    is_refused(&mut node, "a checksum is wrong");
+    is_refused(&mut node, "checksum mismatch");
     overwrite(&wal, &other(), VALUE);
     // The file before this one is gone.
     let later = wal.with_file_name("0000000000000001-0000000000000002.wal");
     fs::rename(&wal, &later).unwrap();
-    is_refused(&mut node, "a part of it is missing");
+    is_refused(&mut node, "part of it is missing");
     fs::rename(&later, &wal).unwrap();
     node.start_keeper();
     node.wait_ready();

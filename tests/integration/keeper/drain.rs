@@ -52,7 +52,7 @@ fn a_drain_waits_until_the_others_can_do_without_this_member() {
     other.power_off();
     // As if the order came late: boot alone is no quorum of the two that would be left.
     node.change_order(|o| o.drain = drain("drain-1"));
-    common::wait_for("the refusal", || node.log(), || node.log().contains("etcd is not drained yet").then_some(()));
+    common::wait_for("the refusal", || node.log(), || node.log().contains("postponing the drain of etcd").then_some(()));
     std::thread::sleep(Duration::from_secs(3));
     assert!(is_etcd(etcd, &node.paths.data), "{}", node.log());
     assert_eq!(node.state().phase, Phase::Running);

@@ -70,7 +70,7 @@ fn a_whole_backup_comes_up_with_all_its_keys_and_what_is_none_does_not() {
     // It was ended in the middle: not again beside a member that may need the memory.
     fs::remove_file(node.paths.drilled()).unwrap();
     let why = drilled(&node, "good").unwrap_err();
-    assert!(why.contains("ended before it was done"), "{why}");
+    assert!(why.contains("terminated before it finished"), "{why}");
     // The one that serves was not disturbed.
     node.wait_ready();
     assert_eq!(bed.etcdctl(&node.client(), &["get", "d"])["count"], 1);

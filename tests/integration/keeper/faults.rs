@@ -146,7 +146,7 @@ fn a_torn_missing_or_older_order_leaves_etcd_alone_and_is_reported() {
     let mut node = bed.bootstrapped("cp1");
     let etcd = node.etcd_pid();
     fs::write(node.paths.order(), &fs::read(node.paths.order()).unwrap()[..50]).unwrap();
-    node.wait_state("the torn order", |s| s.order_refused.as_ref().is_some_and(|why| why.contains("torn")));
+    node.wait_state("the torn order", |s| s.order_refused.as_ref().is_some_and(|why| why.contains("truncated")));
     fs::remove_file(node.paths.order()).unwrap();
     node.wait_state("the missing order", |s| s.order_refused.as_ref().is_some_and(|why| why.contains("missing")));
     let mut older = node.order.clone();
@@ -185,7 +185,7 @@ fn other_settings_restart_etcd_only_by_an_order_of_its_own() {
     // Of one member: only a human can want that.
     let restart = |id: &str| Some(Restart { id: format!("restart-{id}"), unless: Unless::Never });
     node.change_order(|o| o.restart = Some(Restart { id: "r0".into(), unless: Unless::QuorumLost }));
-    common::wait_for("the refusal", || node.log(), || node.log().contains("etcd is not restarted").then_some(()));
+    common::wait_for("the refusal", || node.log(), || node.log().contains("postponing the restart of etcd").then_some(()));
     assert_eq!(node.etcd_pid(), etcd);
     node.change_order(|o| o.restart = restart("r1"));
     let state = node.wait_state("another etcd", |s| s.phase == Phase::Running && s.etcd_pid.is_some_and(|pid| pid != etcd));
@@ -222,7 +222,7 @@ fn a_restart_waits_until_the_others_are_a_quorum_without_it() {
         (o.etcd.max_request_bytes, o.etcd.max_txn_ops, o.etcd.snapshot_count) = (2 << 20, 256, 5_000);
         o.restart = Some(Restart { id: "r1".into(), unless: Unless::QuorumLost });
     });
-    common::wait_for("the refusal", || node.log(), || node.log().contains("etcd is not restarted").then_some(()));
+    common::wait_for("the refusal", || node.log(), || node.log().contains("postponing the restart of etcd").then_some(()));
     std::thread::sleep(Duration::from_secs(3));
     assert_eq!(node.etcd_pid(), etcd);
     other.start_keeper();

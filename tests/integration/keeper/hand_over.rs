@@ -81,7 +81,7 @@ fn runs_from(node: &Node) -> String {
 fn is_refused(node: &Node, etcd: u32, old: &str, why: &str) {
     let state = wait_step(node, HandOverStep::Refused);
     assert!(message(&state).contains(why), "{}", message(&state));
-    let checks = || node.log().matches("its self-check runs").count();
+    let checks = || node.log().matches("running the new keeper's self-check").count();
     let before = checks();
     std::thread::sleep(Duration::from_secs(1));
     let state = node.state();
@@ -146,19 +146,23 @@ fn a_keeper_that_fails_its_self_check_is_refused_and_not_tried_again() {
     let (etcd, old) = (node.etcd_pid(), node.state().keeper_binary.unwrap());
     let bad = offer_script(&node, "echo no such luck >&2; exit 3", "exit 1");
     order(&mut node, &bad);
-    is_refused(&node, etcd, &old, "its self-check ended with exit code 3: no such luck");
+    is_refused(&node, etcd, &old, "its self-check failed with exit code 3: no such luck");
     // Somebody takes the order back, and gives it again: what failed may have been the node's.
-    let before = node.log().matches("its self-check runs").count();
+    let before = node.log().matches("running the new keeper's self-check").count();
     node.change_order(|o| o.keeper = None);
     node.wait_state("the refusal is forgotten", |s| s.hand_over.is_none());
     order(&mut node, &bad);
-    wait_for("another try", || node.log(), || (node.log().matches("its self-check runs").count() > before).then_some(()));
-    is_refused(&node, etcd, &old, "its self-check ended with exit code 3: no such luck");
+    wait_for(
+        "another try",
+        || node.log(),
+        || (node.log().matches("running the new keeper's self-check").count() > before).then_some(()),
+    );
+    is_refused(&node, etcd, &old, "its self-check failed with exit code 3: no such luck");
     // Neither is one that does not know what a hand-over is, as from before there were any.
     let ancient = offer_script(&node, "echo '{}'", "exit 1");
     order(&mut node, &ancient);
     node.wait_state("its refusal", |s| s.hand_over.as_ref().is_some_and(|h| h.to == ancient));
-    is_refused(&node, etcd, &old, "does not say that it can take over");
+    is_refused(&node, etcd, &old, "does not report that it can adopt");
     // Another one is another matter.
     let good = offer(&node, "good");
     order(&mut node, &good);
@@ -177,7 +181,7 @@ fn a_self_check_has_its_time_and_what_happens_meanwhile_comes_first() {
     let (etcd, old) = (node.etcd_pid(), node.wait_state("its binary", |s| s.keeper_binary.is_some()).keeper_binary.unwrap());
     let slow = offer_script(&node, "exec sleep 60", "exit 1");
     order(&mut node, &slow);
-    wait_for("the self-check", || node.log(), || node.log().contains("its self-check runs").then_some(()));
+    wait_for("the self-check", || node.log(), || node.log().contains("running the new keeper's self-check").then_some(()));
     let killed = Instant::now();
     kill(etcd, Signal::KILL);
     let state = node.wait_state("another etcd", |s| s.phase == Phase::Running && s.etcd_pid.is_some_and(|pid| pid != etcd));
@@ -185,7 +189,7 @@ fn a_self_check_has_its_time_and_what_happens_meanwhile_comes_first() {
     assert!(killed.elapsed() < Duration::from_millis(3_500), "{:?}\n{}", killed.elapsed(), node.log());
     let etcd = state.etcd_pid.unwrap();
     // A node that has no time for it says nothing about the binary.
-    wait_for("the end of its time", || node.log(), || node.log().contains("self-check did not end in time").then_some(()));
+    wait_for("the end of its time", || node.log(), || node.log().contains("self-check timed out").then_some(()));
     let state = node.state();
     assert_eq!((state.etcd_pid, step(&state), state.keeper_binary.as_deref()), (Some(etcd), None, Some(old.as_str())));
 }
@@ -199,7 +203,7 @@ fn a_binary_that_is_not_the_one_ordered_is_not_run() {
     let run = format!("touch {}; echo '{{\"takesOver\":true}}'", ran.display());
     let foreign = offer_script(&node, &run, &run);
     order(&mut node, &"0123456789abcdef".repeat(4));
-    wait_for("a warning", || node.log(), || node.log().contains("is not the keeper that is wanted").then_some(()));
+    wait_for("a warning", || node.log(), || node.log().contains("is not the requested keeper").then_some(()));
     std::thread::sleep(Duration::from_secs(1));
     assert!(!ran.exists());
     let state = node.state();
@@ -221,7 +225,7 @@ fn a_keeper_that_dies_as_soon_as_it_runs_is_not_tried_again() {
     node.start_keeper();
     node.wait_phase(Phase::Running, "ColdStart");
     node.wait_ready();
-    is_refused(&node, node.etcd_pid(), &old, "it ended before it had proven itself");
+    is_refused(&node, node.etcd_pid(), &old, "it exited during its probation");
 }
 
 #[test]
@@ -241,7 +245,7 @@ fn a_keeper_that_cannot_take_over_goes_back_in_place() {
     is_refused(&node, etcd, &old, "it could not take over: it cannot listen for probes");
     assert_eq!((node.keeper_pid(), node.state().etcd_starts), (keeper, 0));
     assert!(runs_from(&node).ends_with("/bin/keeper"));
-    assert!(node.log().contains("going back to bin/keeper"));
+    assert!(node.log().contains("rolling back to bin/keeper"));
     // Which has adopted it as well.
     kill(etcd, Signal::KILL);
     node.wait_state("another etcd", |s| s.phase == Phase::Running && s.etcd_pid.is_some_and(|pid| pid != etcd));
@@ -281,7 +285,7 @@ fn a_power_cut_before_the_proof_meets_the_old_keeper() {
     node.power_off();
     node.start_keeper();
     node.wait_phase(Phase::Running, "ColdStart");
-    is_refused(&node, node.etcd_pid(), &old, "it ended before it had proven itself");
+    is_refused(&node, node.etcd_pid(), &old, "it exited during its probation");
 }
 
 #[test]

@@ -178,7 +178,7 @@ fn recovers_from_its_own_disk(etcd: &Path) {
         order(&others[0], &Recovery { id: id.into(), lineage: 3, other_is_lost: true, ..late });
         let state = wait_step(&others[0], id, RecoveryStep::Failed);
         let why = state.recovery.unwrap().message;
-        assert!(why.contains("on another day"), "{why}");
+        assert!(why.contains("is stale or predates the last reboot"), "{why}");
     }
     node.start_keeper();
     node.wait_ready();
@@ -249,7 +249,7 @@ fn a_snapshot_begins_a_new_life_where_all_data_is_gone() {
     fs::copy(&saved, nodes[0].paths.snapshot_to_recover("early")).unwrap();
     order(&nodes[0], &recovery("early", Source::Snapshot));
     let state = wait_step(&nodes[0], "early", RecoveryStep::Failed);
-    assert!(state.recovery.unwrap().message.contains("a quorum of the cluster answers"));
+    assert!(state.recovery.unwrap().message.contains("a quorum of the cluster responds"));
     let pid = nodes[0].etcd_pid();
     let old = cluster(&bed, &nodes[0]);
     let last = revision(&bed, &nodes[0]);
@@ -274,7 +274,7 @@ fn a_snapshot_begins_a_new_life_where_all_data_is_gone() {
     // Nor is anything taken from where there is nothing.
     order(node, &recovery("none", Source::Survivor { member: node.member_id(), last_term: 1, last_index: 1 }));
     let state = wait_step(node, "none", RecoveryStep::Failed);
-    assert!(state.recovery.unwrap().message.contains("is not that of member"));
+    assert!(state.recovery.unwrap().message.contains("does not belong to member"));
 
     fs::create_dir_all(node.paths.recovery()).unwrap();
     fs::copy(&saved, node.paths.snapshot_to_recover("back")).unwrap();
@@ -309,7 +309,7 @@ fn a_snapshot_on_an_empty_disk_is_given_up_where_the_old_quorum_comes_back() {
     order(node, &recovery("back", Source::Snapshot));
     node.start_keeper();
     let state = wait_step(node, "back", RecoveryStep::Failed);
-    assert!(state.recovery.unwrap().message.contains("a quorum of the cluster answers"));
+    assert!(state.recovery.unwrap().message.contains("a quorum of the cluster responds"));
 }
 
 #[test]
@@ -437,7 +437,7 @@ fn a_node_that_is_retired_never_serves_its_old_data_again() {
     let lineage = |recovery: Recovery| Recovery { lineage: 3, ..recovery };
     order(&others[0], &lineage(recovery("again", Source::Retire)));
     let state = wait_step(&others[0], "again", RecoveryStep::Failed);
-    assert!(state.recovery.unwrap().message.contains("retired already"));
+    assert!(state.recovery.unwrap().message.contains("already been retired"));
     let old = wal::owner(&others[0].data_dir().join("member/wal")).unwrap().cluster.to_string();
     let from = survivor(&others[0]);
     // A quorum of before that is there after all is not given up.
@@ -489,7 +489,7 @@ fn an_election_is_not_the_end_of_a_quorum() {
     nodes[dies].power_off();
     order(&nodes[2], &recovery("hasty", Source::Retire));
     let state = wait_step(&nodes[2], "hasty", RecoveryStep::Failed);
-    assert!(state.recovery.unwrap().message.contains("a quorum of the cluster answers"));
+    assert!(state.recovery.unwrap().message.contains("a quorum of the cluster responds"));
     assert_eq!(nodes[2].etcd_pid(), pid);
     bed.etcdctl(&nodes[2].client(), &["put", "key", "value"]);
 }

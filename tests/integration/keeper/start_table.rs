@@ -269,7 +269,7 @@ fn a_beginning_that_came_to_nothing_before_there_was_a_log_is_made_again() {
     node.wait_phase(Phase::Waiting, "NotAddedYet");
     node.change_order(|o| o.permission = Some(bootstrap("boot-cp1")));
     node.wait_ready();
-    assert!(once.exists() && node.log().contains("gave up its first start"), "{}", node.log());
+    assert!(once.exists() && node.log().contains("exited during its first start"), "{}", node.log());
     assert!(node.state().consumed.contains(&"boot-cp1".to_owned()));
 }
 
@@ -293,7 +293,7 @@ fn another_clusters_answer_is_no_answer() {
     node.change_order(|o| o.ask.push(other.client.clone()));
     node.start_keeper();
     let state = node.wait_phase(Phase::Waiting, "EmptyAndNoAnswer");
-    assert!(state.message.contains("is of cluster"), "{}", state.message);
+    assert!(state.message.contains("belongs to cluster"), "{}", state.message);
     node.stays(Phase::Waiting, "EmptyAndNoAnswer");
 }
 
@@ -369,6 +369,6 @@ fn several_learners_join_at_once() {
         node.wait_ready();
     }
     eprintln!("all three ready {:?} after the power cut; joins tried again: {}", on.elapsed(), {
-        nodes.iter().map(|n| n.log().matches("gave up its first start").count()).sum::<usize>()
+        nodes.iter().map(|n| n.log().matches("exited during its first start").count()).sum::<usize>()
     });
 }

@@ -172,8 +172,8 @@ fn what_nobody_would_take_is_not_signed() {
     bed.ca.expire(&node.paths.pki());
     let with = |cert: &Path| format!("--ca-cert={}", cert.display());
     refused(&other_key, &[&with(&other_cert)], "is not the CA that this node's member trusts");
-    refused(&other_key, &[&with(&ca_cert)], "its key does not belong to its certificate");
-    refused(&other_key, &[], "its key does not belong to its certificate");
+    refused(&other_key, &[&with(&ca_cert)], "its key does not match its certificate");
+    refused(&other_key, &[], "its key does not match its certificate");
     refused(&file(&bed, "torn.key", "torn"), &[], "PKCS#8");
     refused(&bed.tmp.path().join("nowhere.key"), &[], "nowhere.key: No such file");
     refused(&ca_key, &[&with(&bed.tmp.path().join("nowhere.crt"))], "nowhere.crt: No such file");
@@ -198,7 +198,7 @@ fn a_recovery_looks_first_whether_it_can_end_well_and_last_whether_it_is_alone()
     let save = || bed.etcdctl(&nodes[0].client(), &["snapshot", "save", saved.to_str().unwrap()]);
     save();
     let why = has_cluster(&saved, "kube-system", "kube-etcd", None).unwrap_err();
-    assert!(why.contains("there is no /etcd.database.coreos.com/etcdclusters/kube-system/kube-etcd in it"), "{why}");
+    assert!(why.contains("does not contain /etcd.database.coreos.com/etcdclusters/kube-system/kube-etcd"), "{why}");
     let object = r#"{"metadata": {"uid": "a"}}"#;
     bed.etcdctl(&nodes[0].client(), &["put", "/registry/etcd.database.coreos.com/etcdclusters/kube-system/kube-etcd", object]);
     save();
@@ -220,7 +220,7 @@ fn a_recovery_looks_first_whether_it_can_end_well_and_last_whether_it_is_alone()
     fs::create_dir_all(nodes[0].paths.archive()).unwrap();
     fs::File::create(&old).unwrap().set_len(ARCHIVE_LIMIT).unwrap();
     let why = recover(&nodes[0], &args).unwrap_err();
-    assert!(why.contains("Remove there what nobody needs any more") && !nodes[0].paths.recovery_order().exists(), "{why}");
+    assert!(why.contains("Delete archived data that is no longer needed") && !nodes[0].paths.recovery_order().exists(), "{why}");
     fs::remove_file(old).unwrap();
 
     // Another node is recovered at the same time.

@@ -201,7 +201,7 @@ fn a_boot_whose_command_nobody_runs_stays_and_is_held_with_the_way_out() {
 fn a_boot_that_advertises_a_name_is_held_and_nothing_is_joined_to_it() {
     let ending = tell(&Tale { boot_peer_url: Some("https://boot.example:12380"), ..Tale::of(Setup::of(3, 3)) });
     assert!(!ending.complete);
-    let words = "boot's peer URL is https://boot.example:12380; it must be https://<IP>:<port>";
+    let words = "boot etcd's peer URL is https://boot.example:12380; it must be https://<IP>:<port>";
     assert!(ending.story.contains(words) && ending.story.contains("etcdctl member update"), "{}", ending.story);
     assert!(ending.calls.values().flatten().all(|call| !call.starts_with("Member")), "{:?}", ending.calls);
 }
