@@ -13,10 +13,11 @@ use etcd_operator_etcd::ids::{ClusterId, MemberId};
 use etcd_operator_etcd::wal::Owner;
 use etcd_operator_keeper::ask;
 use etcd_operator_keeper::contract::{
-    DrainStep, EtcdSettings, FORMAT, HandOver, HandOverStep, OneShot, Order, Paths, Permission, PermissionKind, Phase,
-    QUOTA_BYTES, Restart, Run, State, Unless,
+    DrainStep, EtcdSettings, FORMAT, HandOver, HandOverStep, NOT_DRAINED, OneShot, Order, Paths, Permission, PermissionKind,
+    Phase, QUOTA_BYTES, Restart, Run, State, Unless,
 };
 use etcd_operator_keeper::order::address as keeper_address;
+use etcd_operator_keeper::table::Reason as KeeperReason;
 
 use crate::binary::Binary;
 use crate::files;
@@ -54,7 +55,7 @@ pub(crate) fn apply(
         true => Replace::No,
     };
     if manifest::apply(args, cluster, seat, state.pod.as_deref(), replace)? {
-        tracing::info!(%cluster, image = seat.pod.image, "static pod manifest written");
+        tracing::info!(%cluster, image = seat.pod.image, "wrote the static pod manifest");
     }
     offered.and(proven)
 }
@@ -98,10 +99,10 @@ pub(crate) async fn ask(agent: &Agent, member: &EtcdMember) -> Option<Asked> {
             let others = ask::others(&order(member.spec.lineage, &seat.order), &state);
             agent.host.others_are_a_quorum(&paths.pki(), &others, owner).await
         }
-        (false, _, _) => Err("its order names no member".into()),
+        (false, _, _) => Err("its desired state has no member ID".into()),
     };
     if let Err(why) = &answer {
-        tracing::debug!(why, "the pod is not replaced yet");
+        tracing::debug!(why, "postponing the replacement of the pod");
     }
     Some(Asked { answer, at: clock::instant() })
 }
@@ -141,13 +142,13 @@ pub(crate) fn give_back(args: &AgentArgs, member: &EtcdMember, seat: &Seat) -> R
     proof::apply(args, &member.spec.cluster_name, None)?;
     let is_over = state.is_none_or(|state| state.phase == Phase::Stopped && is_archived(&state));
     if is_over && manifest::remove(args, &member.spec.cluster_name)? {
-        tracing::info!(cluster = %member.spec.cluster_name, "static pod manifest removed: the seat was given back");
+        tracing::info!(cluster = %member.spec.cluster_name, "removed the static pod manifest: the node no longer has a member");
     }
     Ok(())
 }
 
 /// The first keeper of this node. A later one comes on the controller's word only, so that a cold start never meets a keeper that has
-/// not run here (design D3).
+/// not run here.
 fn copy_keeper(args: &AgentArgs, paths: &Paths) -> Result<(), Problem> {
     files::make_dir(&paths.bin(), 0o755)?;
     if paths.keeper().exists() { Ok(()) } else { copy_own(args, &paths.keeper()) }
@@ -173,7 +174,7 @@ fn offer_keeper(args: &AgentArgs, binary: &Binary, paths: &Paths, seat: &Seat) -
         return Ok(());
     }
     copy_own(args, &next)?;
-    tracing::info!(path = %next.display(), binary = wanted, "another keeper is offered");
+    tracing::info!(path = %next.display(), binary = wanted, "staged a new keeper binary");
     Ok(())
 }
 
@@ -197,14 +198,17 @@ pub(crate) fn write_order(paths: &Paths, lineage: i64, seat: &Seat) -> Result<()
         if current.run != Run::Stop && is_datastores(&current.etcd.client_url) && !is_datastores(&wanted.etcd.client_url) {
             return Err(Problem::new(
                 Reason::OrderOlder,
-                "the order on this node is of the cluster's own datastore, and the spec's of another cluster: it was not written; give EtcdCluster and EtcdMembers back as they were",
+                "order.json on this node belongs to the cluster's own datastore, but the spec describes another cluster, so it \
+                 was not written; restore the EtcdCluster and its EtcdMembers as they were",
             ));
         }
         if (wanted.lineage, wanted.sequence) < (current.lineage, current.sequence) {
             return Err(Problem::new(
                 Reason::OrderOlder,
                 format!(
-                    "the spec's order (lineage {}, sequence {}) is older than the one on this node ({}, {}) and was not written: an old view of the API, or one restored from a backup; the controller must go on from the node's",
+                    "the desired state in the spec (lineage {}, sequence {}) is older than the one on this node ({}, {}) and \
+                     was not written: the API's data is stale or was restored from a backup; the controller must continue from \
+                     the node's state",
                     wanted.lineage, wanted.sequence, current.lineage, current.sequence
                 ),
             ));
@@ -220,7 +224,8 @@ pub(crate) fn write_order(paths: &Paths, lineage: i64, seat: &Seat) -> Result<()
         return Err(Problem::new(
             Reason::KeeperTooOld,
             format!(
-                "this agent writes orders of format {FORMAT}, the keeper on the node reads {reads:?}; upgrade the keeper, or go back to the older agent"
+                "this agent writes order.json in format {FORMAT}, but the keeper on the node reads {reads:?}; upgrade the \
+                 keeper, or roll back the agent"
             ),
         ));
     }
@@ -303,17 +308,13 @@ pub(crate) fn pod_status(args: &AgentArgs, cluster: &str, asked: Option<&Asked>)
 /// What the keeper's state file says, for the status. None if there is none (yet), or it is torn.
 pub(crate) fn keeper_status(paths: &Paths) -> Result<Option<KeeperStatus>, Problem> {
     Ok(files::read_json::<State>(&paths.state())?.map(|state| {
-        // A refused order is news for the controller even while etcd runs.
-        let message = match &state.order_refused {
-            Some(why) => format!("{}; order refused: {why}", state.message),
-            None => state.message.clone(),
-        };
+        let (reason, message) = reason_and_message(&state);
         let count = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
         KeeperStatus {
             version: state.keeper_version,
             etcd_version: state.etcd_version,
             phase: phase(state.phase).into(),
-            reason: state.reason,
+            reason,
             message,
             order_lineage: count(state.order_lineage),
             order_sequence: count(state.order_sequence),
@@ -334,6 +335,18 @@ pub(crate) fn keeper_status(paths: &Paths) -> Result<Option<KeeperStatus>, Probl
             runs_with: state.runs_with.filter(|_| state.etcd_pid.is_some()).map(|with| settings(&with)),
         }
     }))
+}
+
+/// The state file keeps the reason for which etcd was started as long as etcd runs. In the status that would read as a problem
+/// (`Joining`, for ever), so it is left out there.
+fn reason_and_message(state: &State) -> (String, String) {
+    let is_started =
+        state.phase == Phase::Running && KeeperReason::OF_A_START.iter().any(|start| start.to_string() == state.reason);
+    let reason = if is_started { String::new() } else { state.reason.clone() };
+    // A postponed drain and a rejected order matter even while etcd runs.
+    let own = (!is_started || state.message.starts_with(NOT_DRAINED)).then(|| state.message.clone());
+    let rejected = state.order_refused.as_ref().map(|why| format!("desired state rejected: {why}"));
+    (reason, own.into_iter().chain(rejected).collect::<Vec<_>>().join("; "))
 }
 
 fn settings(with: &EtcdSettings) -> Settings {
@@ -607,6 +620,28 @@ mod tests {
         assert_eq!(status.binary.as_deref(), Some("b1"));
         let refused = HandOverStatus { to: "b2".into(), step: KeeperHandOverStep::Refused, message: "no luck".into() };
         assert_eq!(status.hand_over, Some(refused));
-        assert_eq!((status.phase.as_str(), status.message.as_str()), ("Running", "m; order refused: torn"));
+        assert_eq!((status.phase.as_str(), status.message.as_str()), ("Running", "m; desired state rejected: torn"));
+    }
+
+    #[test]
+    fn a_running_member_does_not_report_how_it_was_started() {
+        let root = tempfile::tempdir().unwrap();
+        let paths = testing::args(root.path()).paths("kube-etcd");
+        std::fs::create_dir_all(&paths.dir).unwrap();
+        let reported = |phase, reason: &str, message: &str, refused: Option<&str>| {
+            let (reason, message, order_refused) = (reason.into(), message.into(), refused.map(Into::into));
+            let state = State { phase, reason, message, order_refused, ..State::default() };
+            files::write_json(&paths.state(), &state, files::SECRET).unwrap();
+            let status = keeper_status(&paths).unwrap().unwrap();
+            [status.reason, status.message]
+        };
+        for start in ["Joining", "Listed", "ColdStart", "Bootstrapping", "TakenOver"] {
+            assert_eq!(reported(Phase::Running, start, "started", None), ["", ""], "{start}");
+        }
+        let postponed = "not drained yet: no quorum";
+        assert_eq!(reported(Phase::Running, "Joining", postponed, None), ["", postponed]);
+        assert_eq!(reported(Phase::Running, "Joining", "started", Some("torn")), ["", "desired state rejected: torn"]);
+        assert_eq!(reported(Phase::Running, "SettingsChanged", "stopping", None), ["SettingsChanged", "stopping"]);
+        assert_eq!(reported(Phase::Refused, "DataLost", "gone", None), ["DataLost", "gone"]);
     }
 }
