@@ -42,222 +42,253 @@ spec:
     name: v1beta2
     schema:
       openAPIV3Schema:
-        description: Auto-generated derived type for EtcdBackupSpec via `CustomResource`
+        description: EtcdBackup takes backups of an EtcdCluster, once or on a schedule, and stores them on nodes or in an object store. Deleting an EtcdBackup does not delete its backups.
         properties:
           spec:
-            description: 'Backups of an EtcdCluster: one, or one after the other. Deleting it deletes no backup.'
+            description: 'Specification of the backup: the cluster, the schedule, the storage and the retention.'
             properties:
               abs:
-                description: About storageType ABS.
+                description: The Azure Blob Storage container for the backups. Required when `storageType` is ABS.
                 nullable: true
                 properties:
                   absSecret:
                     description: |-
-                      Secret with `storage-account` and `storage-key`; without the latter the workload identity of the controller's pod is used.
-                      The controller reads Secret `etcd-backup`; other names have to be added to its Role.
+                      Name of a Secret with the keys `storage-account` and `storage-key`. Without `storage-key`, the workload identity of the
+                      controller's pod is used. The controller may read the Secret `etcd-backup`; add any other name to its Role.
                     type: string
                     x-kubernetes-validations:
-                    - message: 'spec.abs.absSecret: the name of a Secret'
+                    - message: 'spec.abs.absSecret: must be the name of a Secret'
                       rule: self.size() >= 1 && self.size() <= 253
                   caSecret:
-                    description: Secret with `ca.crt`, which signs the store's certificate; unset = the CAs that browsers trust. May be the same as absSecret.
+                    description: |-
+                      Name of a Secret whose `ca.crt` signs the store's certificate. It may be the same Secret as `absSecret`. Defaults to the
+                      public root CAs.
                     type: string
                     x-kubernetes-validations:
-                    - message: 'spec.abs.caSecret: the name of a Secret'
+                    - message: 'spec.abs.caSecret: must be the name of a Secret'
                       rule: self.size() <= 253
                   endpoint:
-                    description: URL of the account; unset = `https://<account>.blob.core.windows.net`.
+                    description: HTTPS URL of the storage account. Defaults to `https://<account>.blob.core.windows.net`.
                     type: string
                     x-kubernetes-validations:
-                    - message: 'spec.abs.endpoint: https://<host>[:<port>][/<account>]; a backup holds every Secret of the cluster'
+                    - message: 'spec.abs.endpoint: must be https://<host>[:<port>][/<account>]; TLS is required because a backup contains every Secret of the cluster'
                       rule: self == '' || (self.matches('^https://[^?#@ ]+$') && self.size() <= 255)
                   path:
-                    description: '`<container>/<prefix>`. Several EtcdBackups may share it.'
+                    description: |-
+                      Location in the store. In an EtcdBackup it is `<container>/<prefix>`, which several EtcdBackups may share; in an
+                      EtcdRestore it also includes the file name.
                     type: string
                     x-kubernetes-validations:
-                    - message: 'spec.abs.path: <container>/<prefix> of letters, digits and ._-'
+                    - message: 'spec.abs.path: must be <container>/<prefix>, using letters, digits and ._-'
                       rule: self.matches('^[a-zA-Z0-9][a-zA-Z0-9._-]*(/[a-zA-Z0-9._-]+)*$') && self.size() <= 512 && !self.matches('(^|/)[.][.]?(/|$)')
                 required:
                 - absSecret
                 - path
                 type: object
               backupPolicy:
-                description: 'When, and how much is kept. Unset: one backup, now.'
+                description: Schedule and retention of the backups. If unset, a single backup is taken immediately.
                 nullable: true
                 properties:
                   backupIntervalInSecond:
-                    description: 'Seconds between two backups; unset or 0: one backup only.'
+                    description: |-
+                      Interval between backups in seconds, at least 60. Mutually exclusive with `schedule`. If neither is set, a single backup
+                      is taken; 0 counts as unset.
                     format: int64
                     nullable: true
                     type: integer
                     x-kubernetes-validations:
-                    - message: 'spec.backupPolicy.backupIntervalInSecond: 60 or more, or 0 for a single backup'
+                    - message: 'spec.backupPolicy.backupIntervalInSecond: must be at least 60, or 0 for a single backup'
                       rule: self == 0 || self >= 60
                   maxAgeInSecond:
-                    description: 'None is kept for longer, in seconds; unset or 0: for ever. The newest of each etcd cluster always is.'
+                    description: Maximum age of a backup in seconds; unset or 0 means no limit. The newest backup of each etcd cluster is always retained.
                     format: int64
                     nullable: true
                     type: integer
                     x-kubernetes-validations:
-                    - message: 'spec.backupPolicy.maxAgeInSecond: not negative; 0 for any age'
+                    - message: 'spec.backupPolicy.maxAgeInSecond: must not be negative; use 0 for no limit'
                       rule: self >= 0
                   maxBackups:
-                    description: 'So many are kept in each place; 0: all; unset: 10 on nodes, all in a bucket. The newest of each etcd cluster always is.'
+                    description: |-
+                      Number of backups to retain in each location; 0 retains all. Defaults to 10 on nodes and to all in an object store. The
+                      newest backup of each etcd cluster is always retained.
                     format: int64
                     nullable: true
                     type: integer
                     x-kubernetes-validations:
-                    - message: 'spec.backupPolicy.maxBackups: 1 to 10000, or 0 for all'
+                    - message: 'spec.backupPolicy.maxBackups: must be 1 to 10000, or 0 to retain all backups'
                       rule: self >= 0 && self <= 10000
                   schedule:
-                    description: 'When, as in cron: minute, hour, day of the month, month, day of the week; or `@daily` and the like. A time that was missed is made up for once.'
+                    description: |-
+                      Schedule in cron format (minute, hour, day of month, month, day of week), or a macro such as `@daily`. Missed runs are
+                      caught up with a single backup.
                     nullable: true
                     type: string
                     x-kubernetes-validations:
-                    - message: 'spec.backupPolicy.schedule: at most 128 characters'
+                    - message: 'spec.backupPolicy.schedule: must be at most 128 characters'
                       rule: self.size() <= 128
                   timeZone:
-                    description: 'IANA time zone of the schedule, such as `Europe/Berlin`. Unset: UTC.'
+                    description: IANA time zone of the schedule, such as `Europe/Berlin`. Defaults to UTC.
                     nullable: true
                     type: string
                     x-kubernetes-validations:
-                    - message: 'spec.backupPolicy.timeZone: at most 64 characters'
+                    - message: 'spec.backupPolicy.timeZone: must be at most 64 characters'
                       rule: self.size() <= 64
                   timeoutInSecond:
-                    description: 'How long one backup may take, in seconds; unset or 0: 600. Of each node anew.'
+                    description: Timeout of one backup in seconds, applied to each node separately. Defaults to 600 if unset or 0.
                     format: int64
                     nullable: true
                     type: integer
                     x-kubernetes-validations:
-                    - message: 'spec.backupPolicy.timeoutInSecond: 1 to 86400, or 0 for the default of 600'
+                    - message: 'spec.backupPolicy.timeoutInSecond: must be 1 to 86400, or 0 for the default of 600'
                       rule: self >= 0 && self <= 86400
                 type: object
                 x-kubernetes-validations:
-                - message: 'spec.backupPolicy: either schedule or backupIntervalInSecond'
+                - message: 'spec.backupPolicy: set either schedule or backupIntervalInSecond, not both'
                   rule: '!has(self.schedule) || !has(self.backupIntervalInSecond) || self.backupIntervalInSecond == 0'
-                - message: 'spec.backupPolicy.timeZone: goes with schedule'
+                - message: 'spec.backupPolicy.timeZone: allowed only together with schedule'
                   rule: '!has(self.timeZone) || has(self.schedule)'
               clientTLSSecret:
-                description: 'v1beta2''s. Not read: the operator has a certificate of its own.'
+                description: 'Ignored: the operator uses its own client certificate. Accepted for compatibility with coreos/etcd-operator.'
                 type: string
               clusterName:
                 default: ''
-                description: 'The EtcdCluster, in the same namespace. Unset: the one that serves at `etcdEndpoints`; the operator writes it here.'
+                description: |-
+                  Name of the EtcdCluster to back up, in the same namespace. If unset, the operator fills in the cluster that serves at
+                  `etcdEndpoints`. Immutable once set.
                 type: string
                 x-kubernetes-validations:
-                - message: 'spec.clusterName: the name of an EtcdCluster of this namespace'
+                - message: 'spec.clusterName: must be the name of an EtcdCluster in this namespace'
                   rule: self.size() <= 40
               etcdEndpoints:
-                description: 'v1beta2''s way to name the EtcdCluster: URLs of its Service `<cluster>-client`, or of its members. Not read where `clusterName` is set.'
+                description: |-
+                  Alternative to `clusterName`, for compatibility with coreos/etcd-operator: URLs of the cluster's Service
+                  `<cluster>-client` or of its members. Ignored when `clusterName` is set.
                 items:
                   type: string
                 type: array
               gcs:
-                description: About storageType GCS.
+                description: The Google Cloud Storage bucket for the backups. Required when `storageType` is GCS.
                 nullable: true
                 properties:
                   caSecret:
-                    description: Secret with `ca.crt`, which signs the store's certificate; unset = the CAs that browsers trust. May be the same as gcpSecret.
+                    description: |-
+                      Name of a Secret whose `ca.crt` signs the store's certificate. It may be the same Secret as `gcpSecret`. Defaults to the
+                      public root CAs.
                     type: string
                     x-kubernetes-validations:
-                    - message: 'spec.gcs.caSecret: the name of a Secret'
+                    - message: 'spec.gcs.caSecret: must be the name of a Secret'
                       rule: self.size() <= 253
                   endpoint:
-                    description: URL of the store; unset = Google's.
+                    description: HTTPS URL of the store. Defaults to Google Cloud Storage.
                     type: string
                     x-kubernetes-validations:
-                    - message: 'spec.gcs.endpoint: https://<host>[:<port>]; a backup holds every Secret of the cluster'
+                    - message: 'spec.gcs.endpoint: must be https://<host>[:<port>]; TLS is required because a backup contains every Secret of the cluster'
                       rule: self == '' || (self.matches('^https://[^?#@ ]+$') && self.size() <= 255)
                   gcpSecret:
                     description: |-
-                      Secret with `credentials.json`, the key of a service account, or `access-token`, which is good for an hour and opens no backup to a node. Unset: workload
-                      identity of the controller's pod. The controller reads Secret `etcd-backup`; other names have to be added to its Role.
+                      Name of a Secret with either `credentials.json` (a service account key) or `access-token`. An access token expires after
+                      an hour and cannot sign the URLs from which nodes download a backup to restore it. If unset, the workload identity of the
+                      controller's pod is used. The controller may read the Secret `etcd-backup`; add any other name to its Role.
                     type: string
                     x-kubernetes-validations:
-                    - message: 'spec.gcs.gcpSecret: the name of a Secret'
+                    - message: 'spec.gcs.gcpSecret: must be the name of a Secret'
                       rule: self.size() <= 253
                   path:
-                    description: '`<bucket>/<prefix>`. Several EtcdBackups may share it.'
+                    description: |-
+                      Location in the store. In an EtcdBackup it is `<bucket>/<prefix>`, which several EtcdBackups may share; in an EtcdRestore
+                      it also includes the file name.
                     type: string
                     x-kubernetes-validations:
-                    - message: 'spec.gcs.path: <bucket>/<prefix> of letters, digits and ._-'
+                    - message: 'spec.gcs.path: must be <bucket>/<prefix>, using letters, digits and ._-'
                       rule: self.matches('^[a-zA-Z0-9][a-zA-Z0-9._-]*(/[a-zA-Z0-9._-]+)*$') && self.size() <= 512 && !self.matches('(^|/)[.][.]?(/|$)')
                 required:
                 - path
                 type: object
               node:
-                description: About storageType Node.
+                description: Options for `storageType` Node.
                 nullable: true
                 properties:
                   copies:
                     default: 2
-                    description: 'On so many nodes, each of its own member; fewer where there are not so many healthy ones. Unset: 2.'
+                    description: |-
+                      Number of nodes that each store a backup of their own member, from 1 to 9. Fewer copies are taken if fewer members are
+                      healthy. Defaults to 2.
                     format: int32
                     type: integer
                     x-kubernetes-validations:
-                    - message: 'spec.node.copies: 1 to 9'
+                    - message: 'spec.node.copies: must be 1 to 9'
                       rule: self >= 1 && self <= 9
                 type: object
               restoreDrill:
-                description: 'Restores the newest backup again and again, for a try. Unset: never.'
+                description: |-
+                  Periodic restore test of the newest backup: a temporary etcd is started from it on a member's node, checked for its
+                  revision and key count, and discarded. The test needs free disk space of twice the database size and as much memory as a
+                  member. If unset, no restore tests run.
                 nullable: true
                 properties:
                   intervalInSecond:
-                    description: Seconds between two of them.
+                    description: Interval between restore tests in seconds, at least 600.
                     format: int64
                     type: integer
                     x-kubernetes-validations:
-                    - message: 'spec.restoreDrill.intervalInSecond: 600 or more; a week is 604800'
+                    - message: 'spec.restoreDrill.intervalInSecond: must be at least 600; a week is 604800'
                       rule: self >= 600
                 required:
                 - intervalInSecond
                 type: object
               s3:
-                description: About storageType S3.
+                description: The S3-compatible store for the backups. Required when `storageType` is S3.
                 nullable: true
                 properties:
                   awsSecret:
                     description: |-
-                      Secret with `credentials` and, if wanted, `config` as files of the AWS command line (profile `default`). Unset: workload identity of the controller's pod.
-                      The controller reads Secret `etcd-backup`; other names have to be added to its Role.
+                      Name of a Secret with the key `credentials` and optionally `config`, in the format of the AWS CLI files (profile
+                      `default`). If unset, the workload identity of the controller's pod is used. The controller may read the Secret
+                      `etcd-backup`; add any other name to its Role.
                     type: string
                     x-kubernetes-validations:
-                    - message: 'spec.s3.awsSecret: the name of a Secret'
+                    - message: 'spec.s3.awsSecret: must be the name of a Secret'
                       rule: self.size() <= 253
                   caSecret:
-                    description: Secret with `ca.crt`, which signs the store's certificate; unset = the CAs that browsers trust. May be the same as awsSecret.
+                    description: |-
+                      Name of a Secret whose `ca.crt` signs the store's certificate. It may be the same Secret as `awsSecret`. Defaults to the
+                      public root CAs.
                     type: string
                     x-kubernetes-validations:
-                    - message: 'spec.s3.caSecret: the name of a Secret'
+                    - message: 'spec.s3.caSecret: must be the name of a Secret'
                       rule: self.size() <= 253
                   endpoint:
-                    description: URL of the store; unset = Amazon's.
+                    description: HTTPS URL of the store. Defaults to Amazon S3.
                     type: string
                     x-kubernetes-validations:
-                    - message: 'spec.s3.endpoint: https://<host>[:<port>]; a backup holds every Secret of the cluster'
+                    - message: 'spec.s3.endpoint: must be https://<host>[:<port>]; TLS is required because a backup contains every Secret of the cluster'
                       rule: self == '' || (self.matches('^https://[^/?#@ ]+$') && self.size() <= 255)
                   forcePathStyle:
                     default: false
-                    description: '`https://<endpoint>/<bucket>` instead of `https://<bucket>.<endpoint>`.'
+                    description: Addresses the bucket as `https://<endpoint>/<bucket>` instead of `https://<bucket>.<endpoint>`.
                     type: boolean
                   path:
-                    description: '`<bucket>/<prefix>`. Several EtcdBackups may share it.'
+                    description: |-
+                      Location in the store. In an EtcdBackup it is `<bucket>/<prefix>`, which several EtcdBackups may share; in an EtcdRestore
+                      it also includes the file name.
                     type: string
                     x-kubernetes-validations:
-                    - message: 'spec.s3.path: <bucket>/<prefix> of letters, digits and ._-'
+                    - message: 'spec.s3.path: must be <bucket>/<prefix>, using letters, digits and ._-'
                       rule: self.matches('^[a-zA-Z0-9][a-zA-Z0-9._-]*(/[a-zA-Z0-9._-]+)*$') && self.size() <= 512 && !self.matches('(^|/)[.][.]?(/|$)')
                   region:
-                    description: 'Its region; unset: the one in the Secret, or `us-east-1`.'
+                    description: Region of the bucket. Defaults to the region in the Secret, or to `us-east-1`.
                     type: string
                     x-kubernetes-validations:
-                    - message: 'spec.s3.region: letters, digits and ''-'''
+                    - message: 'spec.s3.region: must consist of letters, digits and ''-'''
                       rule: self.matches('^[a-zA-Z0-9-]*$') && self.size() <= 64
                 required:
                 - path
                 type: object
               storageType:
                 default: Node
-                description: 'Where backups go. Node: a directory on nodes that carry members, which is there when nothing else is.'
+                description: |-
+                  Type of storage for the backups: Node, S3, ABS or GCS. Node, the default, stores them on nodes that run members, in
+                  `/var/lib/etcd-operator/<namespace>/<cluster>/backups/<name>`, and depends on no other service.
                 enum:
                 - Node
                 - S3
@@ -266,51 +297,53 @@ spec:
                 type: string
               suspend:
                 default: false
-                description: Begins no backup while it is set; one that is under way comes to its end.
+                description: Prevents new backups from starting while true. A backup in progress still finishes.
                 type: boolean
             type: object
             x-kubernetes-validations:
-            - message: 'spec.node: goes with spec.storageType: Node'
+            - message: 'spec.node: allowed only when spec.storageType is Node'
               rule: '!has(self.node) || self.storageType == ''Node'''
-            - message: 'spec.s3: goes with spec.storageType: S3, and is needed there'
+            - message: 'spec.s3: required when spec.storageType is S3, and not allowed otherwise'
               rule: has(self.s3) == (self.storageType == 'S3')
-            - message: 'spec.abs: goes with spec.storageType: ABS, and is needed there'
+            - message: 'spec.abs: required when spec.storageType is ABS, and not allowed otherwise'
               rule: has(self.abs) == (self.storageType == 'ABS')
-            - message: 'spec.gcs: goes with spec.storageType: GCS, and is needed there'
+            - message: 'spec.gcs: required when spec.storageType is GCS, and not allowed otherwise'
               rule: has(self.gcs) == (self.storageType == 'GCS')
-            - message: 'spec.clusterName: the name of an EtcdCluster of this namespace is needed'
+            - message: 'spec.clusterName: required; set it to the name of an EtcdCluster in this namespace'
               rule: (has(self.clusterName) && self.clusterName != '') || (has(self.etcdEndpoints) && self.etcdEndpoints.size() > 0)
-            - message: 'spec.clusterName: cannot be changed, as the backups that are there are of that cluster; make another EtcdBackup'
+            - message: 'spec.clusterName: cannot be changed, because the existing backups belong to that cluster; create another EtcdBackup'
               rule: '!has(oldSelf.clusterName) || oldSelf.clusterName == '''' || (has(self.clusterName) && self.clusterName == oldSelf.clusterName)'
           status:
-            description: What became of it.
+            description: Observed state of the backups.
             nullable: true
             properties:
               conditions:
-                description: Succeeded.
+                description: Conditions of the backup. The only type is Succeeded.
                 items:
-                  description: One condition.
+                  description: One aspect of the current state of an object.
                   properties:
                     lastTransitionTime:
-                      description: When the status last changed, RFC 3339.
+                      description: Time at which the status last changed, in RFC 3339 format.
                       type: string
                     message:
                       default: ''
-                      description: The same for a human, with the next step.
+                      description: Human-readable explanation of the status, with the action to take, if any.
                       type: string
                     observedGeneration:
                       default: 0
-                      description: metadata.generation that it belongs to.
+                      description: The `metadata.generation` from which the condition was computed.
                       format: int64
                       type: integer
                     reason:
-                      description: Why, one CamelCase word.
+                      description: Machine-readable reason for the status, in CamelCase.
                       type: string
                     status:
-                      description: True, False or Unknown.
+                      description: 'Status of the condition: True, False or Unknown.'
                       type: string
                     type:
-                      description: Available, Progressing, Degraded, PivotComplete, Ready, KeepersCurrent or FieldIgnored.
+                      description: |-
+                        Type of the condition. An EtcdCluster has Available, Progressing, Degraded, PivotComplete, Ready, KeepersCurrent and
+                        FieldIgnored; an EtcdBackup has Succeeded.
                       type: string
                   required:
                   - lastTransitionTime
@@ -323,30 +356,30 @@ spec:
                 - type
                 x-kubernetes-list-type: map
               drill:
-                description: The last restore drill, or the one that is under way.
+                description: The restore test in progress, or else the last one.
                 nullable: true
                 properties:
                   began:
-                    description: When it was begun, RFC 3339.
+                    description: Start time of the test, in RFC 3339 format.
                     type: string
                   id:
-                    description: Its ID.
+                    description: ID of the restore test.
                     type: string
                   lastSuccessDate:
-                    description: When one succeeded last, RFC 3339.
+                    description: Time of the last successful restore test, in RFC 3339 format.
                     nullable: true
                     type: string
                   message:
-                    description: What was there, or why not.
+                    description: Key count and revision of the restored data, or the cause of the failure.
                     type: string
                   node:
-                    description: On which node.
+                    description: Name of the node that runs the test.
                     type: string
                   path:
-                    description: Of which backup.
+                    description: Path or URL of the backup under test.
                     type: string
                   succeeded:
-                    description: 'Whether the backup could be restored; unset: it is under way.'
+                    description: Whether the backup could be restored. Unset while the test is running.
                     nullable: true
                     type: boolean
                 required:
@@ -356,70 +389,70 @@ spec:
                 - path
                 type: object
               etcdRevision:
-                description: All up to this revision is in the newest backup.
+                description: Revision up to which the newest backup contains all writes.
                 format: int64
                 nullable: true
                 type: integer
               etcdVersion:
-                description: etcd's version in the newest backup.
+                description: Version of etcd from which the newest backup was taken.
                 type: string
               failures:
-                description: Runs in a row that ended without a backup.
+                description: Number of consecutive runs that produced no backup.
                 format: int64
                 type: integer
               lastExecutionDate:
-                description: For when the last run was due, RFC 3339.
+                description: Time at which the last run was due, in RFC 3339 format.
                 nullable: true
                 type: string
               lastSuccessDate:
-                description: When the newest backup was begun, RFC 3339.
+                description: Start time of the newest backup, in RFC 3339 format.
                 nullable: true
                 type: string
               message:
-                description: The same for a human, with the next step.
+                description: Human-readable result of the last run, with the action to take, if any.
                 type: string
               newest:
-                description: The newest backup, wherever it lies; the copy with the highest revision first.
+                description: All copies of the newest backup, the one with the highest revision first.
                 items:
-                  description: A backup in one place.
+                  description: One copy of a backup.
                   properties:
                     bytes:
-                      description: Its size in bytes.
+                      description: Size of the stored backup in bytes.
                       format: int64
                       type: integer
                     clusterID:
-                      description: etcd's cluster ID, hex.
+                      description: ID of the etcd cluster, in hexadecimal.
                       type: string
                     dbBytes:
                       description: Size of the database in bytes.
                       format: int64
                       type: integer
                     etcdVersion:
-                      description: etcd's version.
+                      description: Version of etcd from which the backup was taken.
                       type: string
                     kept:
-                      description: Backups of this EtcdBackup that are there now; absent where that is not known.
+                      description: Number of this EtcdBackup's backups now in the same location. Absent if unknown.
                       format: int64
                       nullable: true
                       type: integer
                     node:
-                      description: 'The node; empty: not on a node.'
+                      description: Name of the node that stores the copy. Empty if the copy is in an object store.
                       type: string
                     notCleared:
-                      description: Why older ones could not be removed.
+                      description: Human-readable reason why older backups could not be deleted.
                       type: string
                     path:
-                      description: Where it lies.
+                      description: Path of the backup on the node, or its URL in an object store.
                       type: string
                     revision:
-                      description: All up to this revision is in it.
+                      description: Revision up to which the backup contains all writes.
                       format: int64
                       type: integer
                     sha256:
-                      description: SHA-256 of what is stored, hex.
+                      description: SHA-256 (hexadecimal) of the stored backup.
                       type: string
                     time:
-                      description: When it was begun, RFC 3339.
+                      description: Start time of the backup, in RFC 3339 format.
                       type: string
                   required:
                   - bytes
@@ -433,33 +466,33 @@ spec:
                   type: object
                 type: array
               notBefore:
-                description: Not before this time is it tried again, RFC 3339.
+                description: Earliest time of the next attempt after a failure, in RFC 3339 format.
                 nullable: true
                 type: string
               observedGeneration:
-                description: metadata.generation that this belongs to.
+                description: The `metadata.generation` from which this status was computed.
                 format: int64
                 nullable: true
                 type: integer
               reason:
-                description: What it came to, in one word.
+                description: Machine-readable result of the last run, in CamelCase.
                 type: string
               run:
-                description: The run that is under way.
+                description: The run in progress, if any.
                 nullable: true
                 properties:
                   asked:
-                    description: Since when, RFC 3339.
+                    description: Time at which that node was asked, in RFC 3339 format.
                     nullable: true
                     type: string
                   due:
-                    description: When it was due, RFC 3339.
+                    description: Time at which the run was due, in RFC 3339 format.
                     type: string
                   id:
-                    description: Its ID, which its backups carry in their names.
+                    description: ID of the run. It is part of the names of the run's backup files.
                     type: string
                   node:
-                    description: The node that is asked at the moment.
+                    description: Name of the node that is currently asked to take a backup.
                     nullable: true
                     type: string
                 required:
@@ -468,7 +501,7 @@ spec:
                 type: object
               succeeded:
                 default: false
-                description: Whether the last run ended with a backup that was read again and found whole.
+                description: Whether the last run produced a backup that was read back and verified.
                 type: boolean
             type: object
         required:
@@ -476,7 +509,7 @@ spec:
         title: EtcdBackup
         type: object
         x-kubernetes-validations:
-        - message: 'metadata.name: at most 52 lower case letters, digits and ''-'', as a directory is named after it'
+        - message: 'metadata.name: must be at most 52 lowercase letters, digits or ''-'', because it is used as a directory name'
           rule: self.metadata.name.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$') && self.metadata.name.size() <= 52
     served: true
     storage: true

@@ -50,40 +50,44 @@ spec:
     name: v1beta2
     schema:
       openAPIV3Schema:
-        description: Auto-generated derived type for EtcdClusterSpec via `CustomResource`
+        description: EtcdCluster is an etcd cluster whose members run as static pods on the nodes of this Kubernetes cluster. With `spec.selfHosted`, it is the datastore of that Kubernetes cluster.
         properties:
           spec:
-            description: A cluster of etcd members that this Kubernetes cluster hosts.
+            description: Desired state of the etcd cluster.
             properties:
               TLS:
-                description: Certificates.
+                description: TLS configuration of the cluster.
                 nullable: true
                 properties:
                   ca:
-                    description: The CA that signs the members' certificates. In a pivot it must be the one that boot trusts.
+                    description: |-
+                      The CA that signs the members' certificates. For a pivot, it must be the CA that boot etcd trusts. Defaults to the Secret
+                      `etcd-ca` with `selfHosted`, and otherwise to a CA that the operator generates. Immutable once set.
                     nullable: true
                     properties:
                       secretName:
-                        description: Name of a Secret of type `kubernetes.io/tls` in the same namespace.
+                        description: Name of a Secret of type `kubernetes.io/tls`, in the same namespace, that holds the CA's certificate and key.
                         type: string
                     required:
                     - secretName
                     type: object
                   static:
-                    description: 'v1beta2''s ready-made certificates: ignored, as each node makes its own keys and they never leave it.'
+                    description: 'Ignored: each node generates its own private keys, which never leave it.'
                     nullable: true
                     x-kubernetes-preserve-unknown-fields: true
                 type: object
               backup:
-                description: 'v1beta1''s backup policy: ignored; see EtcdBackup.'
+                description: 'Ignored: this is the backup policy of v1beta1. Use an EtcdBackup instead.'
                 nullable: true
                 x-kubernetes-preserve-unknown-fields: true
               etcd:
-                description: etcd's own settings. A change restarts the members one at a time, the leader last.
+                description: |-
+                  Configuration of etcd. Unset fields use etcd's defaults, except for the quota. A change restarts the members one at a
+                  time, the leader last.
                 nullable: true
                 properties:
                   defragment:
-                    description: When databases are defragmented. Meanwhile that member answers nobody, about a second per 100 MB.
+                    description: When databases are defragmented.
                     enum:
                     - Auto
                     - Always
@@ -91,7 +95,9 @@ spec:
                     nullable: true
                     type: string
                   electionTimeout:
-                    description: '`--election-timeout` in ms, 100 to 50000. Default 1000.'
+                    description: |-
+                      Election timeout in milliseconds (`--election-timeout`), from 100 to 50000 and at least five times `heartbeatInterval`.
+                      Defaults to 1000.
                     format: int32
                     nullable: true
                     type: integer
@@ -103,21 +109,24 @@ spec:
                       maxLength: 300
                       type: string
                     description: |-
-                      Other flags and their values, as `log-level: warn`: `auto-compaction-mode` and `auto-compaction-retention` (not with `selfHosted`), `cipher-suites`, `enable-pprof`,
-                      `log-level`, `metrics`, `tls-min-version`.
+                      Additional etcd flags, without leading dashes, such as `log-level: warn`. The allowed flags are `auto-compaction-mode` and
+                      `auto-compaction-retention` (neither with `selfHosted`), `cipher-suites`, `enable-pprof`, `log-level`, `metrics` and
+                      `tls-min-version`.
                     maxProperties: 7
                     type: object
                     x-kubernetes-validations:
-                    - message: 'spec.etcd.extraArgs: only auto-compaction-mode, auto-compaction-retention, cipher-suites, enable-pprof, log-level, metrics, tls-min-version, without dashes before them and with a value that etcd takes'
+                    - message: 'spec.etcd.extraArgs: only auto-compaction-mode, auto-compaction-retention, cipher-suites, enable-pprof, log-level, metrics, tls-min-version are allowed, without leading dashes and with a value that etcd accepts'
                       rule: self.all(k, k == 'auto-compaction-mode' && self[k].matches('^(periodic|revision)$') || k == 'auto-compaction-retention' && self[k].matches('^([0-9]{1,6}[smh]?)$') || k == 'cipher-suites' && self[k].matches('^(TLS_ECDHE_(ECDSA|RSA)_WITH_(AES_128_GCM_SHA256|AES_256_GCM_SHA384|CHACHA20_POLY1305_SHA256)(,TLS_ECDHE_(ECDSA|RSA)_WITH_(AES_128_GCM_SHA256|AES_256_GCM_SHA384|CHACHA20_POLY1305_SHA256)){0,5})$') || k == 'enable-pprof' && self[k].matches('^(true|false)$') || k == 'log-level' && self[k].matches('^(debug|info|warn|error)$') || k == 'metrics' && self[k].matches('^(basic|extensive)$') || k == 'tls-min-version' && self[k].matches('^(TLS1[.][23])$'))
-                    - message: 'spec.etcd.extraArgs: auto-compaction-retention is a number of revisions with auto-compaction-mode: revision'
+                    - message: 'spec.etcd.extraArgs: auto-compaction-retention must be a number of revisions when auto-compaction-mode is revision'
                       rule: '!(''auto-compaction-mode'' in self && self[''auto-compaction-mode''] == ''revision'' && ''auto-compaction-retention'' in self) || self[''auto-compaction-retention''].matches(''^[0-9]+$'')'
-                    - message: 'spec.etcd.extraArgs: cipher-suites are those of TLS 1.2, and go without tls-min-version: TLS1.3'
+                    - message: 'spec.etcd.extraArgs: cipher-suites apply to TLS 1.2 and cannot be combined with tls-min-version: TLS1.3'
                       rule: '!(''cipher-suites'' in self && ''tls-min-version'' in self && self[''tls-min-version''] == ''TLS1.3'')'
-                    - message: 'spec.etcd.extraArgs: cipher-suites must have TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256: without it HTTP/2 does not work with the members'' keys, and etcd does not start'
+                    - message: 'spec.etcd.extraArgs: cipher-suites must include TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256; without it, HTTP/2 does not work with the members'' keys and etcd does not start'
                       rule: '!(''cipher-suites'' in self) || self[''cipher-suites''].contains(''TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256'')'
                   heartbeatInterval:
-                    description: '`--heartbeat-interval` in ms, 10 to 5000; about the round trip between members, or more. Default 100.'
+                    description: |-
+                      Heartbeat interval in milliseconds (`--heartbeat-interval`), from 10 to 5000. Set it to at least the round-trip time
+                      between members. Defaults to 100.
                     format: int32
                     nullable: true
                     type: integer
@@ -125,7 +134,9 @@ spec:
                     - message: 'spec.etcd.heartbeatInterval: must be 10 to 5000 (ms)'
                       rule: self >= 10 && self <= 5000
                   maxRequestBytes:
-                    description: '`--max-request-bytes`, 1572864 (etcd''s default, 1.5 MiB) to 10485760 (10 MiB, the most that etcd advises). The API servers have a limit of their own, about 3 MB.'
+                    description: |-
+                      Maximum size of a client request in bytes (`--max-request-bytes`), from 1572864 (1.5 MiB, the default) to 10485760 (10
+                      MiB, the largest size that etcd recommends). API servers have their own limit of about 3 MB.
                     format: int32
                     nullable: true
                     type: integer
@@ -133,7 +144,7 @@ spec:
                     - message: 'spec.etcd.maxRequestBytes: must be 1572864 (1.5 MiB) to 10485760 (10 MiB)'
                       rule: self >= 1572864 && self <= 10485760
                   maxTxnOps:
-                    description: '`--max-txn-ops`, 128 (etcd''s default) to 10000.'
+                    description: Maximum number of operations in a transaction (`--max-txn-ops`), from 128 (the default) to 10000.
                     format: int32
                     nullable: true
                     type: integer
@@ -141,7 +152,9 @@ spec:
                     - message: 'spec.etcd.maxTxnOps: must be 128 to 10000'
                       rule: self >= 128 && self <= 10000
                   quotaBackendBytes:
-                    description: '`--quota-backend-bytes`, 1 GiB to 16 GiB; default 8 GiB, the most that etcd advises. Not below what the database has by now.'
+                    description: |-
+                      Database size limit in bytes (`--quota-backend-bytes`), from 1 GiB to 16 GiB. Must exceed the current database size.
+                      Defaults to 8 GiB, the largest size that etcd recommends.
                     format: int64
                     nullable: true
                     type: integer
@@ -149,7 +162,9 @@ spec:
                     - message: 'spec.etcd.quotaBackendBytes: must be 1073741824 (1 GiB) to 17179869184 (16 GiB)'
                       rule: self >= 1073741824 && self <= 17179869184
                   snapshotCount:
-                    description: '`--snapshot-count`, 1000 to 1000000: writes between two snapshots of the log. Fewer need less memory. Default: etcd''s own, 10000 from 3.6 on, before 100000.'
+                    description: |-
+                      Number of writes between Raft snapshots (`--snapshot-count`), from 1000 to 1000000. Lower values use less memory. Defaults
+                      to etcd's own default: 10000 since 3.6, and 100000 in earlier versions.
                     format: int32
                     nullable: true
                     type: integer
@@ -158,130 +173,141 @@ spec:
                       rule: self >= 1000 && self <= 1000000
                 type: object
                 x-kubernetes-validations:
-                - message: 'spec.etcd.electionTimeout: must be at least five times heartbeatInterval (defaults: 1000 and 100 ms), as etcd demands'
+                - message: 'spec.etcd.electionTimeout: must be at least five times heartbeatInterval (defaults: 1000 and 100 ms), as etcd requires'
                   rule: '(has(self.electionTimeout) ? self.electionTimeout : 1000) >= 5 * (has(self.heartbeatInterval) ? self.heartbeatInterval : 100)'
               firstPort:
                 description: |-
-                  The first of the five ports that each member takes on its node: client, peer, metrics, clients over HTTP, probes (the last three on loopback). Unset: the
-                  lowest free of 22379, 22389, …. Only without selfHosted, and only where the operator may host such clusters (`deploy/standalone.yaml`).
+                  First of the five consecutive ports that each member uses on its node: client, peer, metrics, HTTP client and probes (the
+                  last three on loopback). Defaults to the lowest free port of 22379, 22389 and so on. Immutable. Allowed only without
+                  `selfHosted`, and only if the operator is installed with support for standalone clusters.
                 format: int32
                 nullable: true
                 type: integer
                 x-kubernetes-validations:
-                - message: 'spec.firstPort: must be 1024 to 65531, as five ports from there on are taken'
+                - message: 'spec.firstPort: must be 1024 to 65531, because five consecutive ports are used'
                   rule: self >= 1024 && self <= 65531
-                - message: 'spec.firstPort: 2379 to 2383 are those of the cluster''s own datastore'
+                - message: 'spec.firstPort: ports 2379 to 2383 are reserved for the cluster''s own datastore'
                   rule: self < 2375 || self > 2383
               paused:
                 default: false
-                description: Stops the operator from changing anything in this cluster.
+                description: Stops the operator from making any change to this cluster while true.
                 type: boolean
               pod:
-                description: How etcd's pods look.
+                description: Settings of the etcd pods. They are static pods, so fields that only concern the scheduler are ignored.
                 nullable: true
                 properties:
                   affinity:
-                    description: 'Ignored: members are spread over zones and nodes.'
+                    description: 'Ignored: the operator spreads members across zones and nodes.'
                     nullable: true
                     x-kubernetes-preserve-unknown-fields: true
                   annotations:
                     additionalProperties:
                       type: string
-                    description: Annotations of the pods, besides ours.
+                    description: Additional annotations for the etcd pods.
                     type: object
                   antiAffinity:
-                    description: 'Ignored: there is never more than one member on a node.'
+                    description: 'Ignored: a node never runs more than one member of a cluster.'
                     nullable: true
                     x-kubernetes-preserve-unknown-fields: true
                   automountServiceAccountToken:
-                    description: 'Ignored: etcd has no service account.'
+                    description: 'Ignored: the etcd pods have no service account.'
                     nullable: true
                     x-kubernetes-preserve-unknown-fields: true
                   busyboxImage:
-                    description: 'Ignored: there is no init container.'
+                    description: 'Ignored: the etcd pods have no init container.'
                     nullable: true
                     x-kubernetes-preserve-unknown-fields: true
                   etcdEnv:
-                    description: 'Ignored: etcd''s settings are typed.'
+                    description: 'Ignored: configure etcd with `spec.etcd` instead.'
                     nullable: true
                     x-kubernetes-preserve-unknown-fields: true
                   labels:
                     additionalProperties:
                       type: string
-                    description: Labels of the pods, besides ours.
+                    description: Additional labels for the etcd pods.
                     type: object
                   nodeSelector:
                     additionalProperties:
                       type: string
-                    description: 'Nodes that may carry a member. Empty: the control nodes. `node-role.kubernetes.io/master` is read as `…/control-plane`.'
+                    description: |-
+                      Labels that a node must have to run a member. Defaults to the control-plane nodes. The key
+                      `node-role.kubernetes.io/master` is read as `node-role.kubernetes.io/control-plane`.
                     type: object
                   persistentVolumeClaimSpec:
-                    description: 'Ignored: the data lies on the node''s disk.'
+                    description: 'Ignored: the data is stored on the node''s disk.'
                     nullable: true
                     x-kubernetes-preserve-unknown-fields: true
                   resources:
-                    description: Requests and limits of the etcd container.
+                    description: Compute resources of the etcd container.
                     nullable: true
                     properties:
                       limits:
                         additionalProperties:
                           x-kubernetes-int-or-string: true
-                        description: '`cpu`, `memory`.'
+                        description: Limits for `cpu` and `memory`.
                         type: object
                       requests:
                         additionalProperties:
                           x-kubernetes-int-or-string: true
-                        description: '`cpu`, `memory`. Where there is neither a request nor a limit: 100m and 100Mi.'
+                        description: |-
+                          Requests for `cpu` and `memory`. A resource with neither a request nor a limit gets a request of 100m (`cpu`) or 100Mi
+                          (`memory`).
                         type: object
                     type: object
                   securityContext:
-                    description: 'Ignored: the operator sets it.'
+                    description: 'Ignored: the operator sets the security context.'
                     nullable: true
                     x-kubernetes-preserve-unknown-fields: true
                   tolerations:
-                    description: 'Ignored: static pods tolerate every taint that does not evict by execution.'
+                    description: 'Ignored: static pods tolerate all taints except those with the effect NoExecute.'
                     nullable: true
                     x-kubernetes-preserve-unknown-fields: true
                 type: object
               repository:
                 default: ''
-                description: 'Image repository of etcd, without tag; the tag is `v` + version. Empty: the controller''s `--default-repository`.'
+                description: |-
+                  Repository of the etcd image, without a tag. The tag is `v` followed by `version`. Defaults to the controller's
+                  `--default-repository`.
                 type: string
                 x-kubernetes-validations:
-                - message: 'spec.repository: an image repository without tag: letters, digits and ._:/-'
+                - message: 'spec.repository: must be an image repository without a tag, using letters, digits and ._:/-'
                   rule: self.matches('^[a-zA-Z0-9._:/-]*$') && self.size() <= 255
               restore:
-                description: 'v1beta1''s restore policy: ignored; see EtcdRestore.'
+                description: 'Ignored: this is the restore policy of v1beta1. Use an EtcdRestore instead.'
                 nullable: true
                 x-kubernetes-preserve-unknown-fields: true
               selfHosted:
-                description: This etcd is the cluster's own datastore.
+                description: |-
+                  Makes this etcd cluster the datastore of the Kubernetes cluster that hosts it, by a pivot from a temporary boot etcd.
+                  Cannot be removed once set.
                 nullable: true
                 properties:
                   abort:
                     default: false
-                    description: Go back to boot alone; possible until boot has been removed.
+                    description: Rolls the pivot back, leaving boot etcd as the only member. Possible until boot etcd has been removed.
                     type: boolean
                   bootMemberClientEndpoint:
-                    description: Client URL of the boot etcd, `https://<IP>:<port>`, as boot advertises it.
+                    description: |-
+                      Client URL of boot etcd, the temporary etcd with which the control plane was started, exactly as it advertises it:
+                      `https://<IPv4>:<port>`. Cannot be changed during a pivot.
                     type: string
                     x-kubernetes-validations:
-                    - message: 'spec.selfHosted.bootMemberClientEndpoint: must be https://<IPv4>:<port>; plain http and names are refused: boot needs TLS, and names need a DNS that may run on this very etcd'
+                    - message: 'spec.selfHosted.bootMemberClientEndpoint: must be https://<IPv4>:<port>; plain http and host names are rejected, because boot etcd must use TLS and DNS may depend on this etcd'
                       rule: self.matches('^https://[0-9]{1,3}([.][0-9]{1,3}){3}:[0-9]{1,5}$')
                   holdBootRemoval:
                     default: false
-                    description: Stop before boot's removal until this is false.
+                    description: Pauses the pivot before the removal of boot etcd while true.
                     type: boolean
                   preflightOnly:
                     default: false
-                    description: Only check whether the pivot could be made; change nothing.
+                    description: Runs only the preflight checks and changes nothing.
                     type: boolean
                   skipBootMemberRemoval:
                     default: false
-                    description: Leave boot in the cluster for good.
+                    description: Keeps boot etcd as a permanent member of the cluster.
                     type: boolean
                   stopBoot:
-                    description: How a boot that is no static pod is stopped.
+                    description: How to stop a boot etcd that is not a static pod.
                     enum:
                     - Command
                     nullable: true
@@ -291,66 +317,68 @@ spec:
                 type: object
               size:
                 default: 3
-                description: Number of members, 1 to 9; odd is best. `kubectl scale` changes it.
+                description: Number of members, from 1 to 9; an odd number is recommended. `kubectl scale` sets this field. Defaults to 3.
                 format: int32
                 type: integer
                 x-kubernetes-validations:
-                - message: 'spec.size: must be 1 to 9 (odd is best: an even size tolerates no more failures); a cluster is not deleted by scaling it to 0'
+                - message: 'spec.size: must be 1 to 9 (preferably odd: an even size adds no fault tolerance); to delete a cluster, delete the EtcdCluster instead of scaling to 0'
                   rule: self >= 1 && self <= 9
               version:
                 default: 3.6.16
-                description: etcd's version, `3.6.16`; a leading `v` is accepted.
+                description: Version of etcd, such as `3.6.16`. A leading `v` is accepted.
                 type: string
                 x-kubernetes-validations:
-                - message: 'spec.version: must be a version of etcd such as 3.6.16'
+                - message: 'spec.version: must be an etcd version such as 3.6.16'
                   rule: self.matches('^v?[0-9]+[.][0-9]+[.][0-9]+$') && self.size() <= 32
             type: object
             x-kubernetes-validations:
-            - message: 'spec.selfHosted: cannot be taken away; the cluster''s API server depends on this etcd'
+            - message: 'spec.selfHosted: cannot be removed; the cluster''s API server depends on this etcd'
               rule: '!has(oldSelf.selfHosted) || has(self.selfHosted)'
-            - message: 'spec.TLS.ca.secretName: etcd-ca is the CA of the cluster''s own datastore; name another Secret, or leave it out: one is made'
+            - message: 'spec.TLS.ca.secretName: etcd-ca is the CA of the cluster''s own datastore; name another Secret, or omit the field to have a CA generated'
               rule: has(self.selfHosted) || !has(self.TLS) || !has(self.TLS.ca) || self.TLS.ca.secretName != 'etcd-ca'
-            - message: 'spec.firstPort: not with spec.selfHosted, whose members listen on 2379 to 2383'
+            - message: 'spec.firstPort: not allowed with spec.selfHosted, whose members listen on 2379 to 2383'
               rule: '!has(self.firstPort) || !has(self.selfHosted)'
-            - message: 'spec.etcd.extraArgs: no auto-compaction with spec.selfHosted: the API servers compact what they store'
+            - message: 'spec.etcd.extraArgs: auto-compaction is not allowed with spec.selfHosted, because the API servers compact their own data'
               rule: '!has(self.selfHosted) || !has(self.etcd) || !has(self.etcd.extraArgs) || !self.etcd.extraArgs.exists(k, k.startsWith(''auto-compaction''))'
-            - message: 'spec.firstPort: cannot be changed; the members'' URLs are made from it'
+            - message: 'spec.firstPort: cannot be changed; the members'' URLs are derived from it'
               rule: '!has(oldSelf.firstPort) || (has(self.firstPort) && self.firstPort == oldSelf.firstPort)'
-            - message: 'spec.TLS.ca: cannot be changed yet; members that trust different CAs could not talk to each other'
+            - message: 'spec.TLS.ca: cannot be changed; members that trust different CAs cannot communicate'
               rule: '!has(oldSelf.TLS) || !has(oldSelf.TLS.ca) || (has(self.TLS) && has(self.TLS.ca) && self.TLS.ca == oldSelf.TLS.ca)'
           status:
-            description: What the operator has seen and done.
+            description: Observed state of the etcd cluster.
             nullable: true
             properties:
               clusterID:
-                description: ID of the etcd cluster, hex.
+                description: ID of the etcd cluster, in hexadecimal.
                 nullable: true
                 type: string
               conditions:
-                description: Available, Progressing, Degraded, PivotComplete, Ready, KeepersCurrent, FieldIgnored.
+                description: 'Conditions of the cluster: Available, Progressing, Degraded, PivotComplete, Ready, KeepersCurrent and FieldIgnored.'
                 items:
-                  description: One condition.
+                  description: One aspect of the current state of an object.
                   properties:
                     lastTransitionTime:
-                      description: When the status last changed, RFC 3339.
+                      description: Time at which the status last changed, in RFC 3339 format.
                       type: string
                     message:
                       default: ''
-                      description: The same for a human, with the next step.
+                      description: Human-readable explanation of the status, with the action to take, if any.
                       type: string
                     observedGeneration:
                       default: 0
-                      description: metadata.generation that it belongs to.
+                      description: The `metadata.generation` from which the condition was computed.
                       format: int64
                       type: integer
                     reason:
-                      description: Why, one CamelCase word.
+                      description: Machine-readable reason for the status, in CamelCase.
                       type: string
                     status:
-                      description: True, False or Unknown.
+                      description: 'Status of the condition: True, False or Unknown.'
                       type: string
                     type:
-                      description: Available, Progressing, Degraded, PivotComplete, Ready, KeepersCurrent or FieldIgnored.
+                      description: |-
+                        Type of the condition. An EtcdCluster has Available, Progressing, Degraded, PivotComplete, Ready, KeepersCurrent and
+                        FieldIgnored; an EtcdBackup has Succeeded.
                       type: string
                   required:
                   - lastTransitionTime
@@ -364,33 +392,35 @@ spec:
                 x-kubernetes-list-type: map
               currentVersion:
                 default: ''
-                description: Version that all members run.
+                description: Version of etcd that all members run.
                 type: string
               endpoints:
-                description: Client URLs of the ready voters; never empty once there is one.
+                description: Client URLs of the ready voting members. Once set, the list never becomes empty.
                 items:
                   type: string
                 type: array
               firstPort:
-                description: The first of the five ports of its members; only without selfHosted.
+                description: First of the five ports that each member uses. Set only for clusters without `selfHosted`.
                 format: int32
                 nullable: true
                 type: integer
               founding:
-                description: 'The one beginning of a cluster without selfHosted: never a second one.'
+                description: Record of the bootstrap of a cluster without `selfHosted`. It ensures that the cluster is bootstrapped only once.
                 nullable: true
                 properties:
                   clusterID:
-                    description: The ID that the cluster will have, hex.
+                    description: Expected ID of the cluster, in hexadecimal.
                     type: string
                   memberID:
-                    description: The ID that this member will have, hex.
+                    description: Expected ID of the first member, in hexadecimal.
                     type: string
                   node:
-                    description: Its node.
+                    description: Name of the node of the first member.
                     type: string
                   token:
-                    description: What etcd makes the cluster's ID of (`--initial-cluster-token`), and the ID of the permission.
+                    description: |-
+                      Token from which etcd derives the cluster ID (`--initial-cluster-token`). It is also the ID of the permission to
+                      bootstrap.
                     type: string
                 required:
                 - clusterID
@@ -399,29 +429,31 @@ spec:
                 - token
                 type: object
               givenUpRestores:
-                description: 'IDs of the last 50 EtcdRestores that failed or were called off: none is begun again when its object is made anew.'
+                description: IDs of the last 50 EtcdRestores that failed or were cancelled. None of them starts again if its object is re-created.
                 items:
                   type: string
                 type: array
               intent:
-                description: The disruptive step that a controller has announced; of another cluster ID or lineage it is void.
+                description: |-
+                  The disruptive step that a controller has announced, which keeps other controllers from taking one. It is ignored if its
+                  cluster ID or lineage is not the current one.
                 nullable: true
                 properties:
                   clusterID:
-                    description: Cluster ID that it belongs to, hex.
+                    description: ID of the etcd cluster to which the step applies, in hexadecimal.
                     type: string
                   expires:
-                    description: Until when no other controller may take a disruptive step, RFC 3339.
+                    description: Time until which no other controller may take a disruptive step, in RFC 3339 format.
                     type: string
                   holder:
-                    description: Which controller.
+                    description: Identity of the controller that announced the step.
                     type: string
                   lineage:
-                    description: Lineage that it belongs to.
+                    description: Lineage of the cluster to which the step applies.
                     format: int64
                     type: integer
                   step:
-                    description: The step, as text.
+                    description: Description of the step.
                     type: string
                 required:
                 - clusterID
@@ -432,49 +464,51 @@ spec:
                 type: object
               lineage:
                 default: 0
-                description: Which life of the cluster; raised by each recovery or restore.
+                description: Incarnation of the cluster's data. Each recovery or restore increments it.
                 format: int64
                 type: integer
               memberStates:
-                description: Each member that etcd lists, as it was last seen.
+                description: Last observed state of each member that etcd lists.
                 items:
-                  description: A member that etcd lists.
+                  description: State of a member that etcd lists.
                   properties:
                     dbSizeMiB:
-                      description: 'Size of its database in MiB when anything else here changed last: by itself a size that grows is written nowhere but in metrics.'
+                      description: |-
+                        Size of the member's database in MiB, as of the last change to another field of this entry. The metrics have the current
+                        size.
                       format: int64
                       nullable: true
                       type: integer
                     healthy:
-                      description: Whether it answers, knows a leader and raises no alarm.
+                      description: Whether the member responds, has a leader and raises no alarm.
                       type: boolean
                     id:
-                      description: Its ID, hex.
+                      description: ID of the member, in hexadecimal.
                       type: string
                     lastDefragmentationTime:
-                      description: When the operator had its database defragmented last, RFC 3339.
+                      description: Time at which the operator last defragmented the member, in RFC 3339 format.
                       nullable: true
                       type: string
                     lastTransitionTime:
-                      description: When role or health changed last, RFC 3339.
+                      description: Time at which the member's role or health last changed, in RFC 3339 format.
                       type: string
                     leader:
                       default: false
-                      description: Whether it leads.
+                      description: Whether the member is the leader.
                       type: boolean
                     message:
-                      description: Why it is not, for a human.
+                      description: Human-readable reason why the member is unhealthy.
                       type: string
                     name:
                       default: ''
-                      description: Its name; empty until it has started.
+                      description: Name of the member. Empty until the member has started.
                       type: string
                     node:
                       default: ''
-                      description: The node that carries it; empty if none of the cluster's does.
+                      description: Name of the node that runs the member. Empty if it is none of this cluster's nodes.
                       type: string
                     role:
-                      description: What it is.
+                      description: 'Role of the member: Voter, Learner, Boot (the temporary boot etcd) or Foreign (not added by the operator).'
                       enum:
                       - Voter
                       - Learner
@@ -482,7 +516,7 @@ spec:
                       - Foreign
                       type: string
                     version:
-                      description: etcd's version there; empty while it does not answer.
+                      description: Version of etcd that the member runs. Empty while the member does not respond.
                       type: string
                   required:
                   - healthy
@@ -496,107 +530,113 @@ spec:
                 x-kubernetes-list-type: map
               members:
                 default: {}
-                description: Members by readiness.
+                description: Names of the members, grouped by readiness.
                 properties:
                   ready:
-                    description: Voters that answer and know a leader.
+                    description: Names of the voting members that respond and have a leader.
                     items:
                       type: string
                     type: array
                   unready:
-                    description: All others.
+                    description: Names of all other members.
                     items:
                       type: string
                     type: array
                 type: object
               message:
                 default: ''
-                description: The same for a human, with the next step.
+                description: Human-readable description of what the operator is doing or waiting for, with the action to take, if any.
                 type: string
               observedGeneration:
                 default: 0
-                description: metadata.generation that this status belongs to.
+                description: The `metadata.generation` from which this status was computed.
                 format: int64
                 type: integer
               phase:
                 default: ''
-                description: Creating, Running (from the first new voter on) or Failed (nothing goes on without a human). As in v1beta2.
+                description: |-
+                  Phase of the cluster: Creating, Running (from the promotion of the first new member on) or Failed (user action is
+                  required).
                 type: string
               pivot:
-                description: The move from boot to members of our own.
+                description: Progress of the pivot from boot etcd to the members that the operator manages.
                 nullable: true
                 properties:
                   bootDrain:
-                    description: The order to stop boot, where a command does that (spec.selfHosted.stopBoot).
+                    description: |-
+                      Request to `etcd-operator pivot --boot-command` to stop boot etcd; see `spec.selfHosted.stopBoot`. The command responds in
+                      the annotation `etcd.database.coreos.com/boot-command`.
                     nullable: true
                     properties:
                       id:
-                        description: Unique ID, which ends in the attempt.
+                        description: Unique ID of the request. It ends with the number of the attempt.
                         type: string
                       withdrawn:
                         default: false
-                        description: 'Nobody carried it out in time: it must not be begun any more.'
+                        description: Whether the request has timed out and must no longer be started.
                         type: boolean
                     required:
                     - id
                     type: object
                   bootMemberID:
-                    description: Boot's member ID, hex, as first seen.
+                    description: Member ID of boot etcd as first observed, in hexadecimal.
                     nullable: true
                     type: string
                   bootRemoved:
-                    description: When boot was seen to be out of the member list, RFC 3339.
+                    description: Time at which boot etcd was first observed to be absent from the member list, in RFC 3339 format.
                     nullable: true
                     type: string
                   listeningSince:
-                    description: Since when all new members have been listening, RFC 3339.
+                    description: Time since which all new members have been listening, in RFC 3339 format.
                     nullable: true
                     type: string
                   phase:
                     default: ''
                     description: |-
-                      Preflight, Snapshot, Preparing, Joining, WaitingForClients, Gate, MovingLeader, RemovingBoot, Tombstone, Complete, Aborting,
-                      Aborted or PreflightPassed.
+                      Phase of the pivot: Preflight, Snapshot, Preparing, Joining, WaitingForClients, Gate, MovingLeader, RemovingBoot,
+                      Tombstone, Complete, Aborting, Aborted or PreflightPassed.
                     type: string
                   preflightID:
-                    description: ID of the preflight that passed, so that it is not repeated; `found` where boot was out already when this status was begun.
+                    description: |-
+                      ID of the preflight that passed, which is then not repeated. The value is `found` if boot etcd had already been removed
+                      when this status was first written.
                     nullable: true
                     type: string
                   since:
                     default: ''
-                    description: Since when, RFC 3339.
+                    description: Time at which the current phase started, in RFC 3339 format.
                     type: string
                   snapshot:
-                    description: 'Where the snapshot of boot lies: `<node>:<path>`.'
+                    description: Location of the snapshot of boot etcd, as `<node>:<path>`.
                     nullable: true
                     type: string
                 type: object
               reason:
                 default: ''
-                description: Why the operator waits or holds, one CamelCase word; empty when all is as wanted.
+                description: Machine-readable reason why the operator is waiting or blocked, in CamelCase. Empty when the cluster matches its spec.
                 type: string
               restore:
-                description: An EtcdRestore that is under way.
+                description: The EtcdRestore in progress, if any.
                 nullable: true
                 properties:
                   id:
-                    description: 'Made of its name and spec: the same one is carried out once.'
+                    description: ID derived from the name and spec of the EtcdRestore. Each ID is restored at most once.
                     type: string
                   name:
-                    description: The EtcdRestore.
+                    description: Name of the EtcdRestore.
                     type: string
                   node:
-                    description: The node with the backup.
+                    description: Name of the node on which the backup is restored.
                     type: string
                   path:
-                    description: Where it lies there, or in which bucket.
+                    description: Path of the backup on that node, or its URL in an object store.
                     type: string
                   proven:
                     default: false
-                    description: The backup was proven, and the members of the other nodes go.
+                    description: Whether the backup has been verified. Once it is, the members on the other nodes are removed.
                     type: boolean
                   uid:
-                    description: metadata.uid of it.
+                    description: The `metadata.uid` of the EtcdRestore.
                     type: string
                 required:
                 - id
@@ -605,22 +645,22 @@ spec:
                 - path
                 type: object
               restored:
-                description: 'IDs of the EtcdRestores that this cluster''s data has gone through: none is carried out twice.'
+                description: IDs of the EtcdRestores that have been applied to this cluster's data. None of them is applied again.
                 items:
                   type: string
                 type: array
               selector:
                 default: ''
-                description: Selector of the members' pods, for the scale subresource.
+                description: Label selector of the members' pods, for the scale subresource.
                 type: string
               size:
                 default: 0
-                description: Number of ready voters.
+                description: Number of ready voting members.
                 format: int32
                 type: integer
               targetVersion:
                 default: ''
-                description: Version that is wanted.
+                description: Version of etcd that the spec requests.
                 type: string
             type: object
         required:
@@ -628,13 +668,13 @@ spec:
         title: EtcdCluster
         type: object
         x-kubernetes-validations:
-        - message: 'metadata.name: at most 40 lower case letters, digits and ''-'', as names of pods and files are made from it'
+        - message: 'metadata.name: must be at most 40 lowercase letters, digits or ''-'', because pod and file names are derived from it'
           rule: self.metadata.name.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$') && self.metadata.name.size() <= 40
-        - message: 'spec.selfHosted: cannot be added; this cluster has begun on its own, without a boot etcd to move away from'
+        - message: 'spec.selfHosted: cannot be added; this cluster was bootstrapped as a standalone cluster and has no boot etcd to pivot from'
           rule: has(oldSelf.spec.selfHosted) || !has(self.spec.selfHosted) || !has(self.status) || !has(self.status.firstPort)
-        - message: 'spec.selfHosted.bootMemberClientEndpoint: cannot be changed during a pivot; delete the object before it has begun, or set abort'
+        - message: 'spec.selfHosted.bootMemberClientEndpoint: cannot be changed during a pivot; delete the EtcdCluster if the pivot has not started, or set spec.selfHosted.abort'
           rule: '!has(self.spec.selfHosted) || !has(oldSelf.spec.selfHosted) || self.spec.selfHosted.bootMemberClientEndpoint == oldSelf.spec.selfHosted.bootMemberClientEndpoint || (has(oldSelf.status) && has(oldSelf.status.pivot) && has(oldSelf.status.pivot.bootRemoved))'
-        - message: 'spec.firstPort: cannot be changed; the members'' URLs are made from status.firstPort'
+        - message: 'spec.firstPort: cannot be changed; the members'' URLs are derived from status.firstPort'
           rule: '!has(self.spec.firstPort) || !has(oldSelf.status) || !has(oldSelf.status.firstPort) || self.spec.firstPort == oldSelf.status.firstPort'
     served: true
     storage: true

@@ -35,38 +35,38 @@ spec:
     name: v1beta2
     schema:
       openAPIV3Schema:
-        description: Auto-generated derived type for EtcdMemberSpec via `CustomResource`
+        description: 'EtcdMember represents one etcd member, a node that is eligible for one, or the boot etcd of a pivot. The operator manages these objects: the controller writes the spec, and the node''s agent writes the status.'
         properties:
           spec:
-            description: 'One member, or one node that may become one, or the boot member. Spec: the controller only. Status: the agent of `nodeName` only.'
+            description: Desired state of the member on its node. Only the controller writes it.
             properties:
               backups:
-                description: Backups to be taken of this node's member and kept on the node.
+                description: Requests to back up this node's member and store the backup on the node.
                 items:
-                  description: A backup to be taken of a node's member, once.
+                  description: Request to take one backup of a node's member.
                   properties:
                     clusterUID:
-                      description: metadata.uid of the EtcdCluster, for the backup's manifest.
+                      description: The `metadata.uid` of the EtcdCluster, recorded in the backup's manifest.
                       type: string
                     id:
-                      description: Of which run; each is tried once.
+                      description: ID of the backup run. Each run is attempted once.
                       type: string
                     keep:
                       default: 0
-                      description: Backups of this EtcdBackup that the node keeps; 0 = any number.
+                      description: Number of this EtcdBackup's backups to retain on the node; 0 retains all.
                       format: uint32
                       minimum: 0.0
                       type: integer
                     maxAgeSeconds:
                       default: 0
-                      description: And for how long, in seconds; 0 = for ever.
+                      description: Maximum age of those backups in seconds; 0 means no limit.
                       format: int64
                       type: integer
                     name:
-                      description: The EtcdBackup.
+                      description: Name of the EtcdBackup.
                       type: string
                     timeoutSeconds:
-                      description: How long this one may take, in seconds.
+                      description: Timeout of this backup in seconds.
                       format: int64
                       type: integer
                   required:
@@ -76,29 +76,31 @@ spec:
                   type: object
                 type: array
               boot:
-                description: What to do with the boot member, if the role is Boot.
+                description: |-
+                  Operations to perform on boot etcd. Each has an ID and is performed once; the status reports its result under that ID.
+                  Required when `role` is Boot.
                 nullable: true
                 properties:
                   clientEndpoint:
-                    description: Boot's client endpoint, by IP.
+                    description: Client URL of boot etcd, with an IP address as its host.
                     type: string
                   drain:
-                    description: SIGTERM boot's etcd; kill it once it is no longer listed.
+                    description: Request to send SIGTERM to boot etcd, and to kill it once it is no longer in the member list.
                     nullable: true
                     properties:
                       ask:
-                        description: Client endpoints of the other members, to be asked for the member list (linearizable).
+                        description: Client endpoints of the other members, from which the member list is read linearizably.
                         items:
                           type: string
                         type: array
                       clusterID:
-                        description: 'The cluster''s ID, hex: an answer of another cluster counts as none.'
+                        description: ID of the etcd cluster, in hexadecimal. Responses from any other cluster are ignored.
                         type: string
                       id:
-                        description: Unique ID.
+                        description: Unique ID of the request.
                         type: string
                       memberID:
-                        description: 'Boot''s member ID, hex: the one whose absence from the list allows the kill.'
+                        description: Member ID of boot etcd, in hexadecimal. The process is killed only once this ID is absent from the member list.
                         type: string
                     required:
                     - ask
@@ -107,32 +109,34 @@ spec:
                     - memberID
                     type: object
                   snapshot:
-                    description: Take a snapshot of boot and keep it on the node.
+                    description: ID of a request to take a snapshot of boot etcd and store it on the node.
                     nullable: true
                     type: string
                   tombstone:
-                    description: Put boot's manifest into the archive and make its data dir unusable for etcd.
+                    description: 'ID of a request to fence boot etcd: its manifest is archived, and its data directory is made unusable for etcd.'
                     nullable: true
                     type: string
                 required:
                 - clientEndpoint
                 type: object
               certificates:
-                description: Certificates signed by the controller for the keys whose CSRs stand in the status, and the CA, as PEM.
+                description: The CA certificate, and the certificates that the controller signed for the requests in `status.csr`.
                 nullable: true
                 properties:
                   ca:
-                    description: The etcd CA.
+                    description: Certificate of the etcd CA, in PEM format.
                     type: string
                   client:
-                    description: For this node's keeper and agent as clients of etcd; carries no SANs.
+                    description: |-
+                      Client certificate with which this node's keeper and agent connect to etcd, in PEM format. It has no subject alternative
+                      names.
                     type: string
                   peer:
-                    description: For etcd's peer port. Absent for the boot member.
+                    description: Certificate for etcd's peer port, in PEM format. Absent for boot etcd.
                     nullable: true
                     type: string
                   server:
-                    description: For etcd's client port. Absent for the boot member.
+                    description: Certificate for etcd's client port, in PEM format. Absent for boot etcd.
                     nullable: true
                     type: string
                 required:
@@ -140,44 +144,46 @@ spec:
                 - client
                 type: object
               clusterName:
-                description: The EtcdCluster this belongs to, in the same namespace.
+                description: Name of the EtcdCluster that this object belongs to, in the same namespace.
                 type: string
               countClients:
-                description: Listeners on this node (`ip:port`) whose clients the agent counts; empty = none. Only set while the pivot waits for clients.
+                description: Listeners on this node (`ip:port`) whose client connections the agent counts. Set only while the pivot waits for clients.
                 items:
                   type: string
                 type: array
               countOwn:
-                description: Connections from this node to these `ip:port` by processes of the operator, to be reported so that they can be left out.
+                description: |-
+                  Addresses (`ip:port`) to which the agent counts the connections of the operator's own processes on this node, so that they
+                  can be excluded from the client counts.
                 items:
                   type: string
                 type: array
               drill:
-                description: A backup that is restored for a try, beside the member, and thrown away.
+                description: 'Request for a restore test: a backup is restored into a temporary etcd next to the member, and then discarded.'
                 nullable: true
                 properties:
                   id:
-                    description: Each is carried out once.
+                    description: ID of the restore test. Each ID is run once.
                     type: string
                   path:
-                    description: The backup, in this cluster's directory of backups on the node.
+                    description: Path of the backup, within this cluster's backup directory on the node.
                     type: string
                   remote:
-                    description: Of a backup that is not on the node.
+                    description: Source from which to download the backup if it is in an object store.
                     nullable: true
                     properties:
                       ca:
-                        description: PEM of the CAs that sign the store's certificate; empty = those that browsers trust.
+                        description: Certificates of the CAs that sign the store's certificate, in PEM format. Defaults to the public root CAs.
                         type: string
                       dbBytes:
-                        description: Size of the snapshot in it, bytes.
+                        description: Size of the uncompressed snapshot in bytes.
                         format: int64
                         type: integer
                       dbSha256:
-                        description: SHA-256 of the database, hex.
+                        description: SHA-256 (hexadecimal) of the database.
                         type: string
                       url:
-                        description: 'Opens it for 15 min: whoever reads this can read every Secret in the backup.'
+                        description: Signed URL of the backup, valid for 15 minutes. Anyone who can read this field can read every Secret in the backup.
                         type: string
                     required:
                     - dbBytes
@@ -189,65 +195,67 @@ spec:
                 - path
                 type: object
               evicted:
-                description: When a learner of this node was evicted last, RFC 3339; cleared once a member of it votes.
+                description: |-
+                  Time at which a learner on this node was last evicted, in RFC 3339 format. Cleared when a member on this node becomes a
+                  voter.
                 nullable: true
                 type: string
               evictions:
-                description: How many learners of this node were evicted since a member of it voted.
+                description: Number of learners evicted from this node since a member on it was last a voter.
                 format: uint32
                 minimum: 0.0
                 type: integer
               generation:
                 default: 0
-                description: 'Counts the lives of this seat: never reused. The member is named `<node>-<generation>`.'
+                description: Sequence number of the member on this node; it is never reused. The member is named `<node>-<generation>`.
                 format: int64
                 type: integer
               lineage:
                 default: 0
-                description: Which life of the cluster; raised by each recovery or restore.
+                description: Incarnation of the cluster's data. Each recovery or restore increments it.
                 format: int64
                 type: integer
               nodeGone:
-                description: 'There is no such node any more: what the status says is of before.'
+                description: Whether the Node object no longer exists. If so, the status is stale.
                 type: boolean
               nodeName:
-                description: The node whose agent carries this out.
+                description: Name of the node whose agent applies this spec.
                 type: string
               nonce:
                 default: ''
-                description: 'Echoed by the agent as status.observedNonce: proves that the status is fresh.'
+                description: Value that the agent echoes in `status.observedNonce` to show that the status is current.
                 type: string
               preflight:
-                description: Checks to be made on the node before anything is changed.
+                description: Preflight checks to run on the node before anything is changed.
                 nullable: true
                 properties:
                   id:
-                    description: Unique ID, echoed in the status.
+                    description: Unique ID of the request, echoed in `status.preflight`.
                     type: string
                   image:
-                    description: 'The image that the members would run: the agent must allow it.'
+                    description: Image that the members would run. The agent must allow it.
                     nullable: true
                     type: string
                   needBytes:
-                    description: Bytes that must be free for etcd's data on this node.
+                    description: Free disk space, in bytes, required for etcd's data on this node.
                     format: int64
                     nullable: true
                     type: integer
                   ports:
                     default: []
-                    description: Addresses `ip:port` that must be free on this node.
+                    description: Addresses (`ip:port`) that must be unused on this node.
                     items:
                       type: string
                     type: array
                   reach:
                     default: []
-                    description: Addresses `ip:port` that must accept a TCP connection from this node.
+                    description: Addresses (`ip:port`) that must accept a TCP connection from this node.
                     items:
                       type: string
                     type: array
                   seats:
                     default: []
-                    description: 'Client URLs of all seats there may be: what an API server should list.'
+                    description: Client URLs of all potential members. An API server should list all of them in `--etcd-servers`.
                     items:
                       type: string
                     type: array
@@ -255,43 +263,45 @@ spec:
                 - id
                 type: object
               restore:
-                description: A backup on this node that takes the place of the cluster's data.
+                description: Request to replace the cluster's data with a backup on this node.
                 nullable: true
                 properties:
                   before:
-                    description: IDs of those that the cluster had before, to be remembered in the one that is restored.
+                    description: IDs of the cluster's earlier restores, to be recorded in the restored cluster.
                     items:
                       type: string
                     type: array
                   clusterUID:
-                    description: metadata.uid of the EtcdCluster, which that in the backup of its own datastore must have; empty = any.
+                    description: |-
+                      The `metadata.uid` of the EtcdCluster. In a backup of the Kubernetes cluster's own datastore, the stored EtcdCluster must
+                      have the same UID. If empty, any UID is accepted.
                     type: string
                   go:
                     default: false
-                    description: Replace the data. Without it the backup is only proven and unpacked beside.
+                    description: Replaces the data if true. Otherwise the backup is only verified and unpacked next to the data.
                     type: boolean
                   id:
-                    description: Each is carried out once.
+                    description: ID of the restore. Each ID is restored at most once.
                     type: string
                   path:
-                    description: The backup, in this cluster's directory of backups on the node.
+                    description: Path of the backup, within this cluster's backup directory on the node.
                     type: string
                   remote:
-                    description: Of a backup that is not on the node.
+                    description: Source from which to download the backup if it is in an object store.
                     nullable: true
                     properties:
                       ca:
-                        description: PEM of the CAs that sign the store's certificate; empty = those that browsers trust.
+                        description: Certificates of the CAs that sign the store's certificate, in PEM format. Defaults to the public root CAs.
                         type: string
                       dbBytes:
-                        description: Size of the snapshot in it, bytes.
+                        description: Size of the uncompressed snapshot in bytes.
                         format: int64
                         type: integer
                       dbSha256:
-                        description: SHA-256 of the database, hex.
+                        description: SHA-256 (hexadecimal) of the database.
                         type: string
                       url:
-                        description: 'Opens it for 15 min: whoever reads this can read every Secret in the backup.'
+                        description: Signed URL of the backup, valid for 15 minutes. Anyone who can read this field can read every Secret in the backup.
                         type: string
                     required:
                     - dbBytes
@@ -303,51 +313,55 @@ spec:
                 - path
                 type: object
               role:
-                description: 'Candidate: the node is eligible. Member: it has a seat. Boot: the installer''s temporary etcd.'
+                description: |-
+                  What this object represents: Candidate (an eligible node without a member), Member (a node that is assigned a member) or
+                  Boot (the temporary boot etcd).
                 enum:
                 - Candidate
                 - Member
                 - Boot
                 type: string
               seat:
-                description: The seat, if the role is Member.
+                description: 'The member assigned to this node: its static pod and the desired state of its etcd. Required when `role` is Member.'
                 nullable: true
                 properties:
                   annotations:
                     additionalProperties:
                       type: string
-                    description: Annotations of the pod, besides ours.
+                    description: Additional annotations of the pod.
                     type: object
                   image:
-                    description: etcd's image, `repository:vX.Y.Z`.
+                    description: Image of etcd, as `repository:vX.Y.Z`.
                     type: string
                   keeper:
-                    description: SHA-256 (hex) of the keeper that is to run here; absent = the one that does. Only the agent whose own binary it is can bring it.
+                    description: |-
+                      SHA-256 (hexadecimal) of the keeper binary to run on this node. If unset, the current keeper keeps running. The agent can
+                      install only its own binary as the keeper.
                     nullable: true
                     type: string
                   labels:
                     additionalProperties:
                       type: string
-                    description: Labels of the pod, besides ours.
+                    description: Additional labels of the pod.
                     type: object
                   limits:
                     additionalProperties:
                       type: string
-                    description: Resource limits of the container (cpu, memory).
+                    description: Resource limits of the etcd container (`cpu` and `memory`).
                     type: object
                   measureData:
-                    description: Report the size of the member's data. Only set while it is a learner that is behind.
+                    description: Requests the size of the member's data in `status.data`. Set only while the member is a learner that is catching up.
                     type: boolean
                   order:
-                    description: The keeper's order.
+                    description: Desired state of etcd. The agent writes it to the node as `order.json`, which the keeper follows.
                     properties:
                       archive:
-                        description: ID of an order to archive the data of this removed member.
+                        description: ID of a request to archive the data of this member after its removal.
                         nullable: true
                         type: string
                       ask:
                         default: []
-                        description: Client endpoints at which the keeper asks for the member list.
+                        description: Client endpoints from which the keeper reads the member list.
                         items:
                           type: string
                         type: array
@@ -362,101 +376,105 @@ spec:
                         minimum: 0.0
                         type: integer
                       clientURL:
-                        description: '`https://<node IP>:2379`.'
+                        description: Client URL of the member, such as `https://<node IP>:2379`.
                         type: string
                       clusterID:
-                        description: Cluster ID, 16 hex digits.
+                        description: ID of the etcd cluster, as 16 hexadecimal digits.
                         nullable: true
                         type: string
                       drain:
-                        description: ID of a drain (SIGTERM now, this member is being removed).
+                        description: 'ID of a request to drain this member: etcd receives SIGTERM because the member is being removed.'
                         nullable: true
                         type: string
                       maxLearners:
                         default: 0
-                        description: 'etcd''s `--max-learners`: boot''s, since all members must have the same. 0 = 9.'
+                        description: Value of etcd's `--max-learners`. It is taken from boot etcd, because all members must use the same value. 0 means 9.
                         format: uint16
                         maximum: 65535.0
                         minimum: 0.0
                         type: integer
                       memberID:
-                        description: Member ID, 16 hex digits.
+                        description: ID of the member, as 16 hexadecimal digits.
                         nullable: true
                         type: string
                       memberName:
-                        description: '`<node>-<generation>`.'
+                        description: Name of the member, `<node>-<generation>`.
                         type: string
                       metricsPort:
-                        description: Loopback port of etcd's metrics and `/readyz`.
+                        description: Loopback port on which etcd serves metrics and `/readyz`.
                         format: uint16
                         maximum: 65535.0
                         minimum: 0.0
                         type: integer
                       peerURL:
-                        description: '`https://<node IP>:2380`.'
+                        description: Peer URL of the member, such as `https://<node IP>:2380`.
                         type: string
                       restart:
-                        description: An order to restart etcd, if it runs with other settings.
+                        description: Request to restart etcd if it runs with a different configuration.
                         nullable: true
                         properties:
                           id:
-                            description: Unique ID.
+                            description: Unique ID of the restart.
                             type: string
                           overruled:
                             default: false
-                            description: 'Also where the other voters are no quorum meanwhile: a human wants it.'
+                            description: Forces the restart even if the other voters do not form a quorum. Set when an administrator overrides that check.
                             type: boolean
                         required:
                         - id
                         type: object
                       retire:
-                        description: 'The same of a member that was not removed: its whole cluster is deleted. Only with `run: Stop`.'
+                        description: |-
+                          Archives the data although the member was not removed, because the whole cluster is being deleted. Allowed only when `run`
+                          is Stop.
                         type: boolean
                       run:
-                        description: 'Wait: prove the image and wait. Run: run etcd, if the start table allows it. Stop: stay stopped.'
+                        description: |-
+                          Whether etcd should run: Wait (check the image and wait), Run (start etcd if the keeper finds it safe) or Stop (stay
+                          stopped).
                         enum:
                         - Wait
                         - Run
                         - Stop
                         type: string
                       sequence:
-                        description: Raised by each change within a lineage.
+                        description: Sequence number of this desired state. Each change within a lineage increments it.
                         format: int64
                         type: integer
                       settings:
-                        description: etcd's settings, from its next start on.
+                        description: Configuration of etcd. It takes effect at the next start of etcd.
                         nullable: true
                         properties:
                           electionMs:
                             default: 0
-                            description: '`--election-timeout`, ms.'
+                            description: Election timeout in milliseconds (`--election-timeout`). 0 means etcd's default.
                             format: int32
                             type: integer
                           extraArgs:
                             additionalProperties:
                               type: string
-                            description: Other flags and their values (`extra_args`).
+                            description: Additional etcd flags, from the EtcdCluster's `spec.etcd.extraArgs`.
                             type: object
                           heartbeatMs:
                             default: 0
-                            description: '`--heartbeat-interval`, ms.'
+                            description: Heartbeat interval in milliseconds (`--heartbeat-interval`). 0 means etcd's default.
                             format: int32
                             type: integer
                           maxRequestBytes:
-                            description: '`--max-request-bytes`.'
+                            description: Maximum size of a client request in bytes (`--max-request-bytes`). 0 means etcd's default.
                             format: int32
                             type: integer
                           maxTxnOps:
-                            description: '`--max-txn-ops`.'
+                            description: Maximum number of operations in a transaction (`--max-txn-ops`). 0 means etcd's default.
                             format: int32
                             type: integer
                           quotaBackendBytes:
                             default: 0
-                            description: '`--quota-backend-bytes`; 0 = the operator''s default, 8 GiB.'
+                            description: Database size limit in bytes (`--quota-backend-bytes`). 0 means the operator's default of 8 GiB.
                             format: int64
                             type: integer
                           snapshotCount:
-                            description: '`--snapshot-count`.'
+                            description: Number of writes between Raft snapshots (`--snapshot-count`). 0 means etcd's default.
                             format: int32
                             type: integer
                         type: object
@@ -470,53 +488,53 @@ spec:
                     - sequence
                     type: object
                   probePort:
-                    description: Loopback port of the keeper's probes.
+                    description: Loopback port on which the keeper, the process that supervises etcd, serves its probes.
                     format: uint16
                     maximum: 65535.0
                     minimum: 0.0
                     type: integer
                   prove:
-                    description: 'An image to be proven on this node, beside the pod that runs: pulled, and `etcd --version` run in it.'
+                    description: 'Image to check on this node: it is pulled, and `etcd --version` is run in it, next to the running pod.'
                     nullable: true
                     type: string
                   requests:
                     additionalProperties:
                       type: string
-                    description: Resource requests of the container (cpu, memory).
+                    description: Resource requests of the etcd container (`cpu` and `memory`).
                     type: object
                   rollOut:
-                    description: An order to put another pod in the place of the one that runs. Without it a pod with other inputs waits until etcd does not run.
+                    description: Request to replace the running pod. Without it, changes to the pod are applied only while etcd is not running.
                     nullable: true
                     properties:
                       before:
-                        description: The pod that is replaced, to go back to; absent where this order is the way back.
+                        description: The pod being replaced, kept for a rollback. Absent if this request is itself a rollback.
                         nullable: true
                         properties:
                           annotations:
                             additionalProperties:
                               type: string
-                            description: Annotations of the pod, besides ours.
+                            description: Additional annotations of the pod.
                             type: object
                           image:
-                            description: etcd's image, `repository:vX.Y.Z`.
+                            description: Image of etcd, as `repository:vX.Y.Z`.
                             type: string
                           labels:
                             additionalProperties:
                               type: string
-                            description: Labels of the pod, besides ours.
+                            description: Additional labels of the pod.
                             type: object
                           limits:
                             additionalProperties:
                               type: string
-                            description: Resource limits of the container (cpu, memory).
+                            description: Resource limits of the etcd container (`cpu` and `memory`).
                             type: object
                           requests:
                             additionalProperties:
                               type: string
-                            description: Resource requests of the container (cpu, memory).
+                            description: Resource requests of the etcd container (`cpu` and `memory`).
                             type: object
                           template:
-                            description: Version of what the agent makes of all that ([`Self::TEMPLATE`]).
+                            description: Version of the template from which the agent renders the static pod manifest.
                             format: uint32
                             minimum: 0.0
                             type: integer
@@ -524,47 +542,49 @@ spec:
                         - image
                         type: object
                       id:
-                        description: Unique ID; the time in it tells its age.
+                        description: Unique ID of the rollout. It includes the time of the request.
                         type: string
                       overruled:
                         default: false
-                        description: 'Also where the other voters are no quorum meanwhile: a human wants it.'
+                        description: Forces the rollout even if the other voters do not form a quorum. Set when an administrator overrides that check.
                         type: boolean
                       stays:
-                        description: 'Taken back: what runs stays. It is here until its agent is seen to have read that.'
+                        description: |-
+                          Whether the request is cancelled, so that the running pod stays. The request is kept until the agent has observed the
+                          cancellation.
                         type: boolean
                     required:
                     - id
                     type: object
                   rolledBack:
-                    description: The pod that did not come up here, and was taken back.
+                    description: The pod that failed to start on this node and was rolled back.
                     nullable: true
                     properties:
                       annotations:
                         additionalProperties:
                           type: string
-                        description: Annotations of the pod, besides ours.
+                        description: Additional annotations of the pod.
                         type: object
                       image:
-                        description: etcd's image, `repository:vX.Y.Z`.
+                        description: Image of etcd, as `repository:vX.Y.Z`.
                         type: string
                       labels:
                         additionalProperties:
                           type: string
-                        description: Labels of the pod, besides ours.
+                        description: Additional labels of the pod.
                         type: object
                       limits:
                         additionalProperties:
                           type: string
-                        description: Resource limits of the container (cpu, memory).
+                        description: Resource limits of the etcd container (`cpu` and `memory`).
                         type: object
                       requests:
                         additionalProperties:
                           type: string
-                        description: Resource requests of the container (cpu, memory).
+                        description: Resource requests of the etcd container (`cpu` and `memory`).
                         type: object
                       template:
-                        description: Version of what the agent makes of all that ([`Self::TEMPLATE`]).
+                        description: Version of the template from which the agent renders the static pod manifest.
                         format: uint32
                         minimum: 0.0
                         type: integer
@@ -572,11 +592,11 @@ spec:
                     - image
                     type: object
                   snapshot:
-                    description: ID of a snapshot to be taken of this member and kept on the node.
+                    description: ID of a request to take a snapshot of this member and store it on the node.
                     nullable: true
                     type: string
                   template:
-                    description: Version of what the agent makes of all that ([`Self::TEMPLATE`]).
+                    description: Version of the template from which the agent renders the static pod manifest.
                     format: uint32
                     minimum: 0.0
                     type: integer
@@ -591,23 +611,23 @@ spec:
             - role
             type: object
           status:
-            description: What the agent of the node sees and did.
+            description: Observed state of the member on its node. Only the agent of that node writes it.
             nullable: true
             properties:
               addressGone:
-                description: 'No interface of the node has the address in the URLs of spec.seat: etcd could not listen there.'
+                description: Whether the address in the member's URLs is missing from all of the node's interfaces, so that etcd cannot listen on it.
                 type: boolean
               agentVersion:
                 default: ''
                 description: Version of the agent.
                 type: string
               apiServers:
-                description: API servers that run on this node.
+                description: The API servers that run on this node.
                 items:
-                  description: An API server on a node.
+                  description: An API server that runs on a node.
                   properties:
                     etcdServers:
-                      description: Its `--etcd-servers`.
+                      description: Value of the API server's `--etcd-servers` flag.
                       items:
                         type: string
                       type: array
@@ -616,60 +636,60 @@ spec:
                   type: object
                 type: array
               backups:
-                description: What became of the backups in spec.backups.
+                description: Results of the backups requested in `spec.backups`.
                 items:
-                  description: What became of it.
+                  description: Result of a backup request.
                   properties:
                     id:
-                      description: Of which run.
+                      description: ID of the backup run.
                       type: string
                     message:
-                      description: The same for a human.
+                      description: Human-readable explanation of the failure.
                       type: string
                     name:
-                      description: The EtcdBackup.
+                      description: Name of the EtcdBackup.
                       type: string
                     reason:
-                      description: Why not, as CamelCase word.
+                      description: Machine-readable reason why the backup failed, in CamelCase.
                       type: string
                     taken:
-                      description: The backup, if it was taken and proven.
+                      description: The backup, if it was taken and verified.
                       nullable: true
                       properties:
                         bytes:
-                          description: Its size in bytes.
+                          description: Size of the stored backup in bytes.
                           format: int64
                           type: integer
                         clusterID:
-                          description: etcd's cluster ID, hex.
+                          description: ID of the etcd cluster, in hexadecimal.
                           type: string
                         dbBytes:
                           description: Size of the database in bytes.
                           format: int64
                           type: integer
                         etcdVersion:
-                          description: etcd's version.
+                          description: Version of etcd from which the backup was taken.
                           type: string
                         kept:
-                          description: Backups of this EtcdBackup that are there now; absent where that is not known.
+                          description: Number of this EtcdBackup's backups now in the same location. Absent if unknown.
                           format: int64
                           nullable: true
                           type: integer
                         notCleared:
-                          description: Why older ones could not be removed.
+                          description: Human-readable reason why older backups could not be deleted.
                           type: string
                         path:
-                          description: Where it lies.
+                          description: Path of the backup on the node, or its URL in an object store.
                           type: string
                         revision:
-                          description: All up to this revision is in it.
+                          description: Revision up to which the backup contains all writes.
                           format: int64
                           type: integer
                         sha256:
-                          description: SHA-256 of what is stored, hex.
+                          description: SHA-256 (hexadecimal) of the stored backup.
                           type: string
                         time:
-                          description: When it was begun, RFC 3339.
+                          description: Start time of the backup, in RFC 3339 format.
                           type: string
                       required:
                       - bytes
@@ -687,11 +707,11 @@ spec:
                   type: object
                 type: array
               boot:
-                description: What became of the boot member.
+                description: State of boot etcd, and results of the operations requested in `spec.boot`.
                 nullable: true
                 properties:
                   drainID:
-                    description: ID of the drain that `drainStep` belongs to.
+                    description: ID of the drain that `drainStep` describes.
                     nullable: true
                     type: string
                   drainStep:
@@ -704,39 +724,41 @@ spec:
                     nullable: true
                     type: string
                   manifest:
-                    description: Path of boot's static manifest on the node, if it is a static pod.
+                    description: Path of boot etcd's static pod manifest on the node, if it is a static pod.
                     nullable: true
                     type: string
                   maxLearners:
-                    description: Boot's `--max-learners`, of its static pod or else its process; 1 where it has no such flag (etcd's default).
+                    description: |-
+                      Value of boot etcd's `--max-learners`, read from its static pod or else from its process. It is 1, etcd's default, if the
+                      flag is not set.
                     format: uint16
                     maximum: 65535.0
                     minimum: 0.0
                     nullable: true
                     type: integer
                   message:
-                    description: What failed last, with the next step.
+                    description: Human-readable description of the last failure, with the action to take.
                     type: string
                   processFound:
                     default: false
-                    description: Whether boot's etcd process was found and can be signalled.
+                    description: Whether the boot etcd process was found and can be signalled.
                     type: boolean
                   snapshot:
-                    description: The snapshot.
+                    description: The snapshot requested in `spec.boot.snapshot`.
                     nullable: true
                     properties:
                       bytes:
-                        description: Size in bytes.
+                        description: Size of the snapshot in bytes.
                         format: int64
                         type: integer
                       id:
-                        description: ID of the request.
+                        description: ID of the request for the snapshot.
                         type: string
                       path:
-                        description: Path on the node.
+                        description: Path of the snapshot on the node.
                         type: string
                       sha256:
-                        description: Hex SHA-256 of the database, as verified against the digest that etcd appends.
+                        description: SHA-256 (hexadecimal) of the database, verified against the digest that etcd appends to the snapshot.
                         type: string
                     required:
                     - bytes
@@ -745,28 +767,30 @@ spec:
                     - sha256
                     type: object
                   tombstoneID:
-                    description: ID of the tombstone that was set.
+                    description: ID of the `spec.boot.tombstone` request that has been performed.
                     nullable: true
                     type: string
                 type: object
               certificatesEnd:
-                description: 'When the first of the certificates ends that are on this node, s since 1970: those in the spec may not have come here. Unset: there are none.'
+                description: |-
+                  Earliest expiry of the certificates installed on this node, in seconds since the Unix epoch. These may differ from the
+                  certificates in the spec. Unset if none are installed.
                 format: int64
                 nullable: true
                 type: integer
               clients:
-                description: Clients of the listeners in spec.countClients.
+                description: Client connections of each listener in `spec.countClients`.
                 items:
-                  description: Clients of one listener, as seen on the listener's node.
+                  description: Client connections of one listener, counted on the listener's node.
                   properties:
                     listener:
-                      description: '`ip:port` of the listener.'
+                      description: Address (`ip:port`) of the listener.
                       type: string
                     remotes:
                       additionalProperties:
                         format: int64
                         type: integer
-                      description: Established connections per remote IP, our own not left out yet.
+                      description: Number of established connections for each remote IP address, including those of the operator itself.
                       type: object
                   required:
                   - listener
@@ -775,36 +799,36 @@ spec:
                 type: array
               clockMs:
                 default: 0
-                description: The node's clock when the nonce was echoed, ms since 1970.
+                description: The node's clock when the nonce was echoed, in milliseconds since the Unix epoch.
                 format: int64
                 type: integer
               csr:
-                description: CSRs of the keys made on this node, PEM.
+                description: Certificate signing requests for the private keys generated on this node.
                 nullable: true
                 properties:
                   client:
-                    description: As a client of etcd.
+                    description: Request for the client certificate, in PEM format.
                     type: string
                   peer:
-                    description: For the peer port. Absent for the boot member.
+                    description: Request for the peer certificate, in PEM format. Absent for boot etcd.
                     nullable: true
                     type: string
                   server:
-                    description: For the client port. Absent for the boot member.
+                    description: Request for the server certificate, in PEM format. Absent for boot etcd.
                     nullable: true
                     type: string
                 required:
                 - client
                 type: object
               data:
-                description: Size of the member's data, while spec.seat.measureData asks for it.
+                description: Size of the member's data. Reported only while `spec.seat.measureData` is true.
                 nullable: true
                 properties:
                   member:
-                    description: 'Whose data, `<node>-<generation>`: what was said of an earlier member of the node says nothing of this one.'
+                    description: Name of the member whose data was measured, `<node>-<generation>`.
                     type: string
                   mib:
-                    description: MiB of file contents, rounded down so that not every byte is a write; a snapshot that is being received counts.
+                    description: Size of the member's files in MiB, rounded down. It includes a snapshot that is still being received.
                     format: int64
                     type: integer
                 required:
@@ -812,17 +836,17 @@ spec:
                 - mib
                 type: object
               drill:
-                description: What became of spec.drill.
+                description: Result of the restore test requested in `spec.drill`.
                 nullable: true
                 properties:
                   id:
-                    description: Of which.
+                    description: ID of the restore test.
                     type: string
                   message:
-                    description: Its revision and keys, or why not.
+                    description: Key count and revision of the restored data, or the cause of the failure.
                     type: string
                   succeeded:
-                    description: Whether an etcd came up with all that is in the backup.
+                    description: Whether etcd started with all the data of the backup.
                     type: boolean
                 required:
                 - id
@@ -830,43 +854,46 @@ spec:
                 - succeeded
                 type: object
               fileSystem:
-                description: File system of the data directory (`f_fsid`, hex).
+                description: ID of the file system that holds the data directory (`f_fsid`), in hexadecimal.
                 nullable: true
                 type: string
               keeper:
-                description: What the keeper says.
+                description: State reported by the keeper, the process that supervises etcd in the member's pod.
                 nullable: true
                 properties:
                   binary:
-                    description: SHA-256 (hex) of the binary that runs.
+                    description: SHA-256 (hexadecimal) of the running keeper binary.
                     nullable: true
                     type: string
                   consumed:
-                    description: IDs of one-shots that were carried out.
+                    description: IDs of the one-shot requests that the keeper has performed.
                     items:
                       type: string
                     type: array
                   drainID:
-                    description: 'A drain under way or done: its ID.'
+                    description: ID of the current or last drain.
                     nullable: true
                     type: string
                   drainStep:
-                    description: Signalled, Gone or StartedAgain.
+                    description: 'Progress of that drain: Signalled, Gone or StartedAgain.'
                     nullable: true
                     type: string
                   etcdVersion:
-                    description: Version of etcd in the image, from running it.
+                    description: Version that etcd in the image reported.
                     nullable: true
                     type: string
                   handOver:
-                    description: A hand-over to another keeper that is under way, or what became of the last one.
+                    description: State of the current or last in-place upgrade of the keeper. etcd keeps running during such an upgrade.
                     nullable: true
                     properties:
                       message:
-                        description: Why it was refused.
+                        description: Human-readable reason why the upgrade failed.
                         type: string
                       step:
-                        description: How far it is.
+                        description: |-
+                          Progress of the upgrade: Begun (the old keeper is about to execute the new one), Proving (the new keeper runs on
+                          probation, and a restart would still start the old one), Done (the kubelet starts the new one) or Refused (the upgrade
+                          failed, and is retried once `spec.seat.keeper` has been removed).
                         enum:
                         - Begun
                         - Proving
@@ -874,7 +901,7 @@ spec:
                         - Refused
                         type: string
                       to:
-                        description: SHA-256 (hex) of the binary that takes over.
+                        description: SHA-256 (hexadecimal) of the new keeper binary.
                         type: string
                     required:
                     - step
@@ -882,70 +909,70 @@ spec:
                     type: object
                   message:
                     default: ''
-                    description: Why, for a human.
+                    description: Human-readable explanation of the phase, with the action to take, if any.
                     type: string
                   orderLineage:
                     default: 0
-                    description: Lineage of the order last accepted.
+                    description: Lineage of the desired state (`spec.seat.order`) that the keeper last accepted.
                     format: int64
                     type: integer
                   orderSequence:
                     default: 0
-                    description: Sequence of the order last accepted.
+                    description: Sequence number of the desired state (`spec.seat.order`) that the keeper last accepted.
                     format: int64
                     type: integer
                   phase:
                     default: ''
-                    description: Deciding, Waiting, Running, Stopped, Refused or Draining.
+                    description: 'Phase of the keeper: Deciding, Waiting, Running, Stopped, Refused or Draining.'
                     type: string
                   ranHere:
-                    description: Member IDs (hex) that ran on this node.
+                    description: IDs of the members that have run on this node, in hexadecimal.
                     items:
                       type: string
                     type: array
                   reason:
                     default: ''
-                    description: Why, one CamelCase word.
+                    description: Machine-readable reason for the phase, in CamelCase. Empty while etcd is running normally.
                     type: string
                   removed:
-                    description: Member IDs (hex) known to be removed.
+                    description: IDs of the members that are known to have been removed, in hexadecimal.
                     items:
                       type: string
                     type: array
                   runsWith:
-                    description: The settings with which etcd runs; absent while it does not, and where the keeper is too old to say.
+                    description: Configuration with which etcd is running. Absent if etcd is not running or the keeper does not report it.
                     nullable: true
                     properties:
                       electionMs:
                         default: 0
-                        description: '`--election-timeout`, ms.'
+                        description: Election timeout in milliseconds (`--election-timeout`). 0 means etcd's default.
                         format: int32
                         type: integer
                       extraArgs:
                         additionalProperties:
                           type: string
-                        description: Other flags and their values (`extra_args`).
+                        description: Additional etcd flags, from the EtcdCluster's `spec.etcd.extraArgs`.
                         type: object
                       heartbeatMs:
                         default: 0
-                        description: '`--heartbeat-interval`, ms.'
+                        description: Heartbeat interval in milliseconds (`--heartbeat-interval`). 0 means etcd's default.
                         format: int32
                         type: integer
                       maxRequestBytes:
-                        description: '`--max-request-bytes`.'
+                        description: Maximum size of a client request in bytes (`--max-request-bytes`). 0 means etcd's default.
                         format: int32
                         type: integer
                       maxTxnOps:
-                        description: '`--max-txn-ops`.'
+                        description: Maximum number of operations in a transaction (`--max-txn-ops`). 0 means etcd's default.
                         format: int32
                         type: integer
                       quotaBackendBytes:
                         default: 0
-                        description: '`--quota-backend-bytes`; 0 = the operator''s default, 8 GiB.'
+                        description: Database size limit in bytes (`--quota-backend-bytes`). 0 means the operator's default of 8 GiB.
                         format: int64
                         type: integer
                       snapshotCount:
-                        description: '`--snapshot-count`.'
+                        description: Number of writes between Raft snapshots (`--snapshot-count`). 0 means etcd's default.
                         format: int32
                         type: integer
                     type: object
@@ -955,20 +982,20 @@ spec:
                     type: string
                 type: object
               observedGeneration:
-                description: metadata.generation that this status belongs to.
+                description: The `metadata.generation` from which this status was computed.
                 format: int64
                 nullable: true
                 type: integer
               observedNonce:
                 default: ''
-                description: spec.nonce as last seen.
+                description: The `spec.nonce` that the agent last observed.
                 type: string
               offers:
-                description: 'SHA-256 (hex) of the agent''s own binary: the keeper that it can bring.'
+                description: SHA-256 (hexadecimal) of the agent's binary, which it can install as the keeper.
                 nullable: true
                 type: string
               own:
-                description: Connections of our own processes on this node, per address in spec.countOwn.
+                description: Connections from the operator's own processes on this node to each address in `spec.countOwn`.
                 items:
                   description: Established connections of the operator's own processes on this node.
                   properties:
@@ -976,10 +1003,10 @@ spec:
                       additionalProperties:
                         format: int64
                         type: integer
-                      description: How many, per local IP.
+                      description: Number of connections for each local IP address.
                       type: object
                     to:
-                      description: '`ip:port` that they go to.'
+                      description: Destination (`ip:port`) of the connections.
                       type: string
                   required:
                   - locals
@@ -987,48 +1014,50 @@ spec:
                   type: object
                 type: array
               pod:
-                description: The static pod on this node.
+                description: The static pod installed on this node.
                 nullable: true
                 properties:
                   annotations:
                     additionalProperties:
                       type: string
-                    description: Annotations of the pod, besides ours.
+                    description: Additional annotations of the pod.
                     type: object
                   image:
-                    description: etcd's image, `repository:vX.Y.Z`.
+                    description: Image of etcd, as `repository:vX.Y.Z`.
                     type: string
                   labels:
                     additionalProperties:
                       type: string
-                    description: Labels of the pod, besides ours.
+                    description: Additional labels of the pod.
                     type: object
                   limits:
                     additionalProperties:
                       type: string
-                    description: Resource limits of the container (cpu, memory).
+                    description: Resource limits of the etcd container (`cpu` and `memory`).
                     type: object
                   message:
-                    description: Why spec.seat.rollOut is not carried out yet.
+                    description: Human-readable reason why the rollout in `spec.seat.rollOut` has not been performed yet.
                     type: string
                   putAway:
-                    description: 'Its manifest is not there (any more): the kubelet runs none.'
+                    description: Whether the manifest is absent, so that the kubelet does not run the pod.
                     type: boolean
                   requests:
                     additionalProperties:
                       type: string
-                    description: Resource requests of the container (cpu, memory).
+                    description: Resource requests of the etcd container (`cpu` and `memory`).
                     type: object
                   runs:
-                    description: Whether the keeper that runs was started from this manifest; absent where the keeper does not say.
+                    description: Whether the running keeper was started from this manifest. Absent if the keeper does not report it.
                     nullable: true
                     type: boolean
                   takenBack:
-                    description: 'ID of the last spec.seat.rollOut that this node took back by itself: a human had put it through without a quorum of the others, and no etcd stayed up with it.'
+                    description: |-
+                      ID of the last `spec.seat.rollOut` that this node rolled back on its own, because it was forced without a quorum of the
+                      other members and etcd did not stay up.
                     nullable: true
                     type: string
                   template:
-                    description: Version of what the agent makes of all that ([`Self::TEMPLATE`]).
+                    description: Version of the template from which the agent renders the static pod manifest.
                     format: uint32
                     minimum: 0.0
                     type: integer
@@ -1036,22 +1065,22 @@ spec:
                 - image
                 type: object
               preflight:
-                description: Outcome of the preflight.
+                description: Results of the checks requested in `spec.preflight`.
                 nullable: true
                 properties:
                   checks:
-                    description: The checks.
+                    description: Results of the individual checks.
                     items:
-                      description: One check.
+                      description: Result of one preflight check.
                       properties:
                         message:
-                          description: What was seen, and the way out if it failed.
+                          description: What the check observed and, if it failed, the action to take.
                           type: string
                         name:
-                          description: 'Name, CamelCase: Port, Reach, Disk, Clock, ...'
+                          description: Name of the check in CamelCase, such as Port, Reach, Disk or Clock.
                           type: string
                         ok:
-                          description: Whether it passed.
+                          description: Whether the check passed.
                           type: boolean
                       required:
                       - message
@@ -1060,50 +1089,52 @@ spec:
                       type: object
                     type: array
                   id:
-                    description: ID of the request.
+                    description: ID of the request in `spec.preflight`.
                     type: string
                 required:
                 - checks
                 - id
                 type: object
               problem:
-                description: Why the node could not carry out the spec, as CamelCase word; empty if it could.
+                description: Machine-readable reason why the agent could not apply the spec, in CamelCase. Empty if it was applied.
                 type: string
               problemMessage:
-                description: The same for a human, with the next step.
+                description: Human-readable explanation of `problem`, with the action to take.
                 type: string
               proof:
-                description: What is known of the image in spec.seat.prove, or of the last one.
+                description: Result of the image check requested in `spec.seat.prove`, or else of the last one.
                 nullable: true
                 properties:
                   image:
-                    description: The image.
+                    description: The image that was checked.
                     type: string
                   message:
-                    description: Why that failed.
+                    description: Human-readable reason why the image could not be run.
                     type: string
                   readsLog:
-                    description: Whether it can read the log of this node's member; absent while that has not been looked at.
+                    description: Whether etcd in the image can read the write-ahead log of this node's member. Absent until that has been checked.
                     nullable: true
                     type: boolean
                   version:
-                    description: The version of its etcd, from running it; empty if that failed.
+                    description: Version that etcd in the image reported. Empty if it could not be run.
                     type: string
                 required:
                 - image
                 type: object
               restore:
-                description: What became of spec.restore.
+                description: Progress of the restore requested in `spec.restore`.
                 nullable: true
                 properties:
                   id:
-                    description: Of which.
+                    description: ID of the restore.
                     type: string
                   message:
-                    description: What is done at the moment, or why it failed.
+                    description: Human-readable description of the current activity, or the cause of the failure.
                     type: string
                   step:
-                    description: How far it is.
+                    description: |-
+                      Progress of the restore: Proven (the backup is verified and unpacked), Replacing (the keeper is replacing the data), Done
+                      (the node runs the restored cluster) or Failed (nothing was changed).
                     enum:
                     - Proven
                     - Replacing
@@ -1115,21 +1146,21 @@ spec:
                 - step
                 type: object
               snapshot:
-                description: The snapshot of spec.seat.snapshot.
+                description: The snapshot requested in `spec.seat.snapshot`.
                 nullable: true
                 properties:
                   bytes:
-                    description: Size in bytes.
+                    description: Size of the snapshot in bytes.
                     format: int64
                     type: integer
                   id:
-                    description: ID of the request.
+                    description: ID of the request for the snapshot.
                     type: string
                   path:
-                    description: Path on the node.
+                    description: Path of the snapshot on the node.
                     type: string
                   sha256:
-                    description: Hex SHA-256 of the database, as verified against the digest that etcd appends.
+                    description: SHA-256 (hexadecimal) of the database, verified against the digest that etcd appends to the snapshot.
                     type: string
                 required:
                 - bytes

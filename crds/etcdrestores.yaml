@@ -33,42 +33,46 @@ spec:
     name: v1beta2
     schema:
       openAPIV3Schema:
-        description: Auto-generated derived type for EtcdRestoreSpec via `CustomResource`
+        description: EtcdRestore replaces the data of an EtcdCluster with a backup, once. Everything written after the backup is discarded from the cluster; the previous data is kept in the archive of one node.
         properties:
           spec:
-            description: |-
-              Puts the data of a backup in the place of an EtcdCluster's, once. What was written since the backup is not in the cluster any more; the old data is kept in
-              the archive of one node.
+            description: 'Specification of the restore: the target cluster and the backup to restore. Immutable.'
             properties:
               abs:
-                description: The same in a container of Azure's Blob Storage; behind `abs://`.
+                description: |-
+                  The backup to restore from Azure Blob Storage. Required when `backupStorageType` is ABS. `path` names the backup file, as
+                  in an EtcdBackup's `status.newest` without `abs://`.
                 nullable: true
                 properties:
                   absSecret:
                     description: |-
-                      Secret with `storage-account` and `storage-key`; without the latter the workload identity of the controller's pod is used.
-                      The controller reads Secret `etcd-backup`; other names have to be added to its Role.
+                      Name of a Secret with the keys `storage-account` and `storage-key`. Without `storage-key`, the workload identity of the
+                      controller's pod is used. The controller may read the Secret `etcd-backup`; add any other name to its Role.
                     type: string
                     x-kubernetes-validations:
-                    - message: 'spec.abs.absSecret: the name of a Secret'
+                    - message: 'spec.abs.absSecret: must be the name of a Secret'
                       rule: self.size() >= 1 && self.size() <= 253
                   caSecret:
-                    description: Secret with `ca.crt`, which signs the store's certificate; unset = the CAs that browsers trust. May be the same as absSecret.
+                    description: |-
+                      Name of a Secret whose `ca.crt` signs the store's certificate. It may be the same Secret as `absSecret`. Defaults to the
+                      public root CAs.
                     type: string
                     x-kubernetes-validations:
-                    - message: 'spec.abs.caSecret: the name of a Secret'
+                    - message: 'spec.abs.caSecret: must be the name of a Secret'
                       rule: self.size() <= 253
                   endpoint:
-                    description: URL of the account; unset = `https://<account>.blob.core.windows.net`.
+                    description: HTTPS URL of the storage account. Defaults to `https://<account>.blob.core.windows.net`.
                     type: string
                     x-kubernetes-validations:
-                    - message: 'spec.abs.endpoint: https://<host>[:<port>][/<account>]; a backup holds every Secret of the cluster'
+                    - message: 'spec.abs.endpoint: must be https://<host>[:<port>][/<account>]; TLS is required because a backup contains every Secret of the cluster'
                       rule: self == '' || (self.matches('^https://[^?#@ ]+$') && self.size() <= 255)
                   path:
-                    description: '`<container>/<prefix>`. Several EtcdBackups may share it.'
+                    description: |-
+                      Location in the store. In an EtcdBackup it is `<container>/<prefix>`, which several EtcdBackups may share; in an
+                      EtcdRestore it also includes the file name.
                     type: string
                     x-kubernetes-validations:
-                    - message: 'spec.abs.path: <container>/<prefix> of letters, digits and ._-'
+                    - message: 'spec.abs.path: must be <container>/<prefix>, using letters, digits and ._-'
                       rule: self.matches('^[a-zA-Z0-9][a-zA-Z0-9._-]*(/[a-zA-Z0-9._-]+)*$') && self.size() <= 512 && !self.matches('(^|/)[.][.]?(/|$)')
                 required:
                 - absSecret
@@ -76,7 +80,9 @@ spec:
                 type: object
               backupStorageType:
                 default: Node
-                description: Where the backup is. A node with a member must reach the bucket.
+                description: |-
+                  Type of storage that holds the backup: Node (the default), S3, ABS or GCS. An object store must be reachable from a node
+                  that runs a member.
                 enum:
                 - Node
                 - S3
@@ -84,117 +90,131 @@ spec:
                 - GCS
                 type: string
               etcdCluster:
-                description: The EtcdCluster, in the same namespace. It goes on serving until its data is replaced.
+                description: The EtcdCluster to restore, in the same namespace. It keeps serving until its data is replaced.
                 properties:
                   name:
-                    description: Its name.
+                    description: Name of the EtcdCluster.
                     type: string
                     x-kubernetes-validations:
-                    - message: 'spec.etcdCluster.name: the name of an EtcdCluster of this namespace'
+                    - message: 'spec.etcdCluster.name: must be the name of an EtcdCluster in this namespace'
                       rule: self.size() >= 1 && self.size() <= 40
                 required:
                 - name
                 type: object
               gcs:
-                description: The same in a bucket of Google's Cloud Storage; behind `gs://`.
+                description: |-
+                  The backup to restore from Google Cloud Storage. Required when `backupStorageType` is GCS. `path` names the backup file,
+                  as in an EtcdBackup's `status.newest` without `gs://`.
                 nullable: true
                 properties:
                   caSecret:
-                    description: Secret with `ca.crt`, which signs the store's certificate; unset = the CAs that browsers trust. May be the same as gcpSecret.
+                    description: |-
+                      Name of a Secret whose `ca.crt` signs the store's certificate. It may be the same Secret as `gcpSecret`. Defaults to the
+                      public root CAs.
                     type: string
                     x-kubernetes-validations:
-                    - message: 'spec.gcs.caSecret: the name of a Secret'
+                    - message: 'spec.gcs.caSecret: must be the name of a Secret'
                       rule: self.size() <= 253
                   endpoint:
-                    description: URL of the store; unset = Google's.
+                    description: HTTPS URL of the store. Defaults to Google Cloud Storage.
                     type: string
                     x-kubernetes-validations:
-                    - message: 'spec.gcs.endpoint: https://<host>[:<port>]; a backup holds every Secret of the cluster'
+                    - message: 'spec.gcs.endpoint: must be https://<host>[:<port>]; TLS is required because a backup contains every Secret of the cluster'
                       rule: self == '' || (self.matches('^https://[^?#@ ]+$') && self.size() <= 255)
                   gcpSecret:
                     description: |-
-                      Secret with `credentials.json`, the key of a service account, or `access-token`, which is good for an hour and opens no backup to a node. Unset: workload
-                      identity of the controller's pod. The controller reads Secret `etcd-backup`; other names have to be added to its Role.
+                      Name of a Secret with either `credentials.json` (a service account key) or `access-token`. An access token expires after
+                      an hour and cannot sign the URLs from which nodes download a backup to restore it. If unset, the workload identity of the
+                      controller's pod is used. The controller may read the Secret `etcd-backup`; add any other name to its Role.
                     type: string
                     x-kubernetes-validations:
-                    - message: 'spec.gcs.gcpSecret: the name of a Secret'
+                    - message: 'spec.gcs.gcpSecret: must be the name of a Secret'
                       rule: self.size() <= 253
                   path:
-                    description: '`<bucket>/<prefix>`. Several EtcdBackups may share it.'
+                    description: |-
+                      Location in the store. In an EtcdBackup it is `<bucket>/<prefix>`, which several EtcdBackups may share; in an EtcdRestore
+                      it also includes the file name.
                     type: string
                     x-kubernetes-validations:
-                    - message: 'spec.gcs.path: <bucket>/<prefix> of letters, digits and ._-'
+                    - message: 'spec.gcs.path: must be <bucket>/<prefix>, using letters, digits and ._-'
                       rule: self.matches('^[a-zA-Z0-9][a-zA-Z0-9._-]*(/[a-zA-Z0-9._-]+)*$') && self.size() <= 512 && !self.matches('(^|/)[.][.]?(/|$)')
                 required:
                 - path
                 type: object
               node:
-                description: Which backup on a node.
+                description: The backup to restore from a node. Required when `backupStorageType` is Node.
                 nullable: true
                 properties:
                   backupName:
                     default: ''
-                    description: 'An EtcdBackup: its newest backup.'
+                    description: Name of an EtcdBackup whose newest backup is restored. Mutually exclusive with `nodeName` and `path`.
                     type: string
                   nodeName:
                     default: ''
-                    description: The node on which `path` lies.
+                    description: Name of the node that stores `path`.
                     type: string
                     x-kubernetes-validations:
-                    - message: 'spec.node.nodeName: the name of a node'
+                    - message: 'spec.node.nodeName: must be the name of a node'
                       rule: self.size() <= 63
                   path:
                     default: ''
-                    description: A backup there, as `status.newest` of an EtcdBackup or `etcd-operator snapshot list` names it.
+                    description: Path of the backup on that node, as shown by an EtcdBackup's `status.newest` or by `etcd-operator snapshot list`.
                     type: string
                     x-kubernetes-validations:
-                    - message: 'spec.node.path: the path of a backup on that node'
+                    - message: 'spec.node.path: must be the absolute path of a backup on that node'
                       rule: self == '' || (self.matches('^/[a-zA-Z0-9._/-]+$') && self.size() <= 512)
                 type: object
                 x-kubernetes-validations:
-                - message: 'spec.node: either backupName, or nodeName and path'
+                - message: 'spec.node: set either backupName, or nodeName and path'
                   rule: (self.backupName != '') != (self.path != '')
-                - message: 'spec.node: nodeName and path go together'
+                - message: 'spec.node: nodeName and path must be set together'
                   rule: (self.nodeName != '') == (self.path != '')
               s3:
-                description: 'Which backup in a bucket: `path` is that of its data, `<bucket>/<prefix>/<time>-<id>.db.zst`, as `status.newest` of an EtcdBackup has it behind `s3://`.'
+                description: |-
+                  The backup to restore from an S3-compatible store. Required when `backupStorageType` is S3. `path` names the backup file,
+                  `<bucket>/<prefix>/<time>-<id>.db.zst`, as in an EtcdBackup's `status.newest` without `s3://`.
                 nullable: true
                 properties:
                   awsSecret:
                     description: |-
-                      Secret with `credentials` and, if wanted, `config` as files of the AWS command line (profile `default`). Unset: workload identity of the controller's pod.
-                      The controller reads Secret `etcd-backup`; other names have to be added to its Role.
+                      Name of a Secret with the key `credentials` and optionally `config`, in the format of the AWS CLI files (profile
+                      `default`). If unset, the workload identity of the controller's pod is used. The controller may read the Secret
+                      `etcd-backup`; add any other name to its Role.
                     type: string
                     x-kubernetes-validations:
-                    - message: 'spec.s3.awsSecret: the name of a Secret'
+                    - message: 'spec.s3.awsSecret: must be the name of a Secret'
                       rule: self.size() <= 253
                   caSecret:
-                    description: Secret with `ca.crt`, which signs the store's certificate; unset = the CAs that browsers trust. May be the same as awsSecret.
+                    description: |-
+                      Name of a Secret whose `ca.crt` signs the store's certificate. It may be the same Secret as `awsSecret`. Defaults to the
+                      public root CAs.
                     type: string
                     x-kubernetes-validations:
-                    - message: 'spec.s3.caSecret: the name of a Secret'
+                    - message: 'spec.s3.caSecret: must be the name of a Secret'
                       rule: self.size() <= 253
                   endpoint:
-                    description: URL of the store; unset = Amazon's.
+                    description: HTTPS URL of the store. Defaults to Amazon S3.
                     type: string
                     x-kubernetes-validations:
-                    - message: 'spec.s3.endpoint: https://<host>[:<port>]; a backup holds every Secret of the cluster'
+                    - message: 'spec.s3.endpoint: must be https://<host>[:<port>]; TLS is required because a backup contains every Secret of the cluster'
                       rule: self == '' || (self.matches('^https://[^/?#@ ]+$') && self.size() <= 255)
                   forcePathStyle:
                     default: false
-                    description: '`https://<endpoint>/<bucket>` instead of `https://<bucket>.<endpoint>`.'
+                    description: Addresses the bucket as `https://<endpoint>/<bucket>` instead of `https://<bucket>.<endpoint>`.
                     type: boolean
                   path:
-                    description: '`<bucket>/<prefix>`. Several EtcdBackups may share it.'
+                    description: |-
+                      Location in the store. In an EtcdBackup it is `<bucket>/<prefix>`, which several EtcdBackups may share; in an EtcdRestore
+                      it also includes the file name.
                     type: string
                     x-kubernetes-validations:
-                    - message: 'spec.s3.path: <bucket>/<prefix> of letters, digits and ._-'
+                    - message: 'spec.s3.path: must be <bucket>/<prefix>, using letters, digits and ._-'
                       rule: self.matches('^[a-zA-Z0-9][a-zA-Z0-9._-]*(/[a-zA-Z0-9._-]+)*$') && self.size() <= 512 && !self.matches('(^|/)[.][.]?(/|$)')
                   region:
-                    description: 'Its region; unset: the one in the Secret, or `us-east-1`.'
+                    description: Region of the bucket. Defaults to the region in the Secret, or to `us-east-1`.
                     type: string
                     x-kubernetes-validations:
-                    - message: 'spec.s3.region: letters, digits and ''-'''
+                    - message: 'spec.s3.region: must consist of letters, digits and ''-'''
                       rule: self.matches('^[a-zA-Z0-9-]*$') && self.size() <= 64
                 required:
                 - path
@@ -203,32 +223,32 @@ spec:
             - etcdCluster
             type: object
             x-kubernetes-validations:
-            - message: 'spec.node: is needed with spec.backupStorageType: Node, and goes with that only'
+            - message: 'spec.node: required when spec.backupStorageType is Node, and not allowed otherwise'
               rule: has(self.node) == (self.backupStorageType == 'Node')
-            - message: 'spec.s3: is needed with spec.backupStorageType: S3, and goes with that only'
+            - message: 'spec.s3: required when spec.backupStorageType is S3, and not allowed otherwise'
               rule: has(self.s3) == (self.backupStorageType == 'S3')
-            - message: 'spec.abs: is needed with spec.backupStorageType: ABS, and goes with that only'
+            - message: 'spec.abs: required when spec.backupStorageType is ABS, and not allowed otherwise'
               rule: has(self.abs) == (self.backupStorageType == 'ABS')
-            - message: 'spec.gcs: is needed with spec.backupStorageType: GCS, and goes with that only'
+            - message: 'spec.gcs: required when spec.backupStorageType is GCS, and not allowed otherwise'
               rule: has(self.gcs) == (self.backupStorageType == 'GCS')
           status:
             description: |-
-              What became of it. Where the cluster that is restored is this API's own datastore, the object is gone with what was written since the backup: see the
-              Events and `status.restored` of the EtcdCluster.
+              Observed state of the restore. Restoring the Kubernetes cluster's own datastore discards this object along with everything
+              else written after the backup; in that case, see the Events and `status.restored` of the EtcdCluster.
             nullable: true
             properties:
               message:
-                description: The same for a human, with the next step.
+                description: Human-readable progress or result of the restore, with the action to take, if any.
                 type: string
               phase:
-                description: 'Empty: not begun. Running, Succeeded or Failed.'
+                description: 'Phase of the restore: Running, Succeeded or Failed. Empty until the restore starts.'
                 type: string
               reason:
-                description: How far it is, or what it came to, in one word.
+                description: Machine-readable progress or result of the restore, in CamelCase.
                 type: string
               succeeded:
                 default: false
-                description: Whether the cluster has the data of the backup.
+                description: Whether the cluster now holds the data of the backup.
                 type: boolean
             type: object
         required:
@@ -236,9 +256,9 @@ spec:
         title: EtcdRestore
         type: object
         x-kubernetes-validations:
-        - message: 'metadata.name: at most 40 lower case letters, digits and ''-'''
+        - message: 'metadata.name: must be at most 40 lowercase letters, digits or ''-'''
           rule: self.metadata.name.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$') && self.metadata.name.size() <= 40
-        - message: 'spec: cannot be changed; make another EtcdRestore'
+        - message: 'spec: cannot be changed; create another EtcdRestore'
           rule: self.spec == oldSelf.spec
     served: true
     storage: true

@@ -1,4 +1,5 @@
-//! Why the agent could not carry out a spec: a closed list of words for `status.problem`, each described in `docs/runbooks/reasons.md`.
+//! Why the agent could not carry out a spec: a closed list of words for `status.problem`, each described in
+//! `docs/runbooks/reasons.md`.
 
 use std::fmt;
 use std::path::Path;

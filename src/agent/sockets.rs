@@ -1,5 +1,5 @@
-//! Who is connected to whom, from `/proc/net/tcp` and `tcp6` (see `docs/design/pivot.md`). The parser is pure; the agent runs in the node's network
-//! namespace, so that its own `/proc/net` is the node's.
+//! Who is connected to whom, from `/proc/net/tcp` and `tcp6` (see `docs/design/pivot.md`). The parser is pure; the agent runs in
+//! the node's network namespace, so that its own `/proc/net` is the node's.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};

@@ -1,4 +1,5 @@
-//! EtcdRestore: which EtcdCluster gets the data of which backup. Field names of v1beta2 are kept (`docs/reference/compatibility.md`).
+//! EtcdRestore: which EtcdCluster gets the data of which backup. Field names of v1beta2 are kept
+//! (`docs/reference/compatibility.md`).
 
 use kube::{CustomResource, KubeSchema};
 use schemars::JsonSchema;

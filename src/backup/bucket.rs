@@ -208,8 +208,8 @@ impl Bucket {
             return Err(Error::Config(why));
         }
         if !self.provider.can_be_sent() {
-            let why = "the region, the account, or an ID or token in its Secret contains an invalid character, such as a quote or a \
-                 newline";
+            let why = "the region, the account, or an ID or token in its Secret contains an invalid character, such as a quote \
+                       or a newline";
             return Err(Error::Config(format!("{field}: {why}")));
         }
         let client = self.client()?;

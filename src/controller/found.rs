@@ -124,8 +124,8 @@ pub(crate) fn founding(context_allows: bool, view: &View, memory: &Memory) -> pl
     let not = |reason, why: String| plan::Founding::NotAllowed { reason, why };
     match &view.kind {
         Kind::Datastore if view.cluster.spec.self_hosted.is_none() && view.status.cluster_id.is_none() && view.etcd.is_err() => {
-            let why = "spec.selfHosted is missing, but the EtcdMembers belong to a cluster's own datastore; set it to its previous \
-                 value";
+            let why = "spec.selfHosted is missing, but the EtcdMembers belong to a cluster's own datastore; set it to its \
+                       previous value";
             return not(HoldReason::InvalidSpec, why.into());
         }
         Kind::Datastore => return plan::Founding::Over,
@@ -143,9 +143,9 @@ pub(crate) fn founding(context_allows: bool, view: &View, memory: &Memory) -> pl
         };
     }
     if !is_hosted(context_allows, view) {
-        let why = "spec.selfHosted is missing, and standalone clusters are not enabled; set spec.selfHosted (`etcd-operator pivot` \
-             does), or enable them: kubectl apply -f deploy/standalone.yaml, and set ETCD_OPERATOR_STANDALONE: \"true\" in \
-             ConfigMap etcd-operator";
+        let why = "spec.selfHosted is missing, and standalone clusters are not enabled; set spec.selfHosted (`etcd-operator \
+                   pivot` does), or enable them: kubectl apply -f deploy/standalone.yaml, and set ETCD_OPERATOR_STANDALONE: \
+                   \"true\" in ConfigMap etcd-operator";
         return not(HoldReason::InvalidSpec, why.into());
     }
     if view.cluster.metadata.deletion_timestamp.is_some() {

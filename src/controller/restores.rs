@@ -142,8 +142,8 @@ async fn reconcile(restore: Arc<EtcdRestore>, context: Arc<Context>) -> Result<A
         }
         // A tool that keeps objects in files or in a backup of its own makes them anew, at any later time and without a status.
         None if status.given_up_restores.contains(&id) => {
-            let why = "an EtcdRestore with the same name and spec already failed or was cancelled; to retry, create it with another \
-                 name";
+            let why = "an EtcdRestore with the same name and spec already failed or was cancelled; to retry, create it with \
+                       another name";
             say(&context, &restore, Reason::RestoreFailed, why, LOOK).await
         }
         None if is_of_another_day(&restore, clock::now_ms()) => {

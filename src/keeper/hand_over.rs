@@ -1,4 +1,5 @@
-//! Handing over to another keeper while etcd runs on (see `docs/design/rollout.md`), the old one's side; the new one's is `take_over.rs`.
+//! Handing over to another keeper while etcd runs on (see `docs/design/rollout.md`), the old one's side; the new one's is
+//! `take_over.rs`.
 //!
 //! The order names the binary that is to run, the agent puts it beside the one that does (`bin/keeper.next`). If it is that binary, and
 //! its self-check passes in this very pod, this process becomes it by execve: the same PID, so that the container lives on, and etcd

@@ -1,6 +1,7 @@
-//! A learner that will not become a voter gives up its place (see `docs/design/membership.md`). It has no vote, so that its removal costs no tolerance
-//! and is no answer to an error: the data is where it was. The seat is then given back (`seats.rs`), and goes to the node whose last eviction
-//! is the longest ago: another one, or the same again under a new name and ID if there is none.
+//! A learner that will not become a voter gives up its place (see `docs/design/membership.md`). It has no vote, so that its
+//! removal costs no tolerance and is no answer to an error: the data is where it was. The seat is then given back (`seats.rs`),
+//! and goes to the node whose last eviction is the longest ago: another one, or the same again under a new name and ID if there
+//! is none.
 
 use crate::grow::{is_caught_up, listed};
 use crate::{EtcdMember, KeeperView, Node, NodeName, Observed, Plan, Seat, Step, quorum};

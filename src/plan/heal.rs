@@ -1,5 +1,5 @@
-//! Voters that do not come back are replaced (see `docs/design/membership.md`). Slow, paused or cut off is not dead: what proves a loss is a keeper that says
-//! that the data is gone, or a node that has been away for as long as its member.
+//! Voters that do not come back are replaced (see `docs/design/membership.md`). Slow, paused or cut off is not dead: what proves
+//! a loss is a keeper that says that the data is gone, or a node that has been away for as long as its member.
 //!
 //! On the same node its peer URL is taken: remove, add a learner, promote. On another one a successor is seated first, and proves its image,
 //! certificate and disk. Then the set is kept as long as etcd allows it: add the learner, let it catch up, remove the dead, promote. Beside one of

@@ -1,5 +1,5 @@
-//! The pivot: from one boot member to `size` members on our seats, without boot (see `docs/design/pivot.md`). Level-triggered: everything is derived
-//! from what is observed, so that a crash at any point only means that the next controller looks again.
+//! The pivot: from one boot member to `size` members on our seats, without boot (see `docs/design/pivot.md`). Level-triggered:
+//! everything is derived from what is observed, so that a crash at any point only means that the next controller looks again.
 //!
 //! In order: preflight → snapshot of boot → seats prepared → learners joined and promoted → clients seen → gate → leader moved →
 //! boot drained, removed, killed → tombstone. At size 1 the clients are waited for while the new member is still a learner, so that

@@ -1,5 +1,6 @@
-//! What members run with was changed in the spec (etcd's settings, its image, the pod): they are restarted with it one at a time, the leader last (see
-//! `docs/design/rollout.md`). Each is down for a while, so that a quorum must be there without it; and the next one is not touched before the one before is back and well.
+//! What members run with was changed in the spec (etcd's settings, its image, the pod): they are restarted with it one at a time,
+//! the leader last (see `docs/design/rollout.md`). Each is down for a while, so that a quorum must be there without it; and the
+//! next one is not touched before the one before is back and well.
 
 use crate::pivot::successor;
 use crate::quorum::{is_healthy, may_be_down, voluntary};

@@ -100,8 +100,8 @@ async fn begin(place: Place, journal: Journal) -> Result<(), String> {
         Listed::No => return finish(place, journal, &members).await,
         Listed::Yes => {}
         Listed::Unknown => {
-            let why = "no other member responds to this node, so the removal could not be confirmed; boot etcd was not signalled. \
-                 Check the network, and the certificate in the spec of boot etcd's EtcdMember";
+            let why = "no other member responds to this node, so the removal could not be confirmed; boot etcd was not \
+                       signalled. Check the network, and the certificate in the spec of boot etcd's EtcdMember";
             return end(&place, journal, BootDrainStep::Failed, why);
         }
     }

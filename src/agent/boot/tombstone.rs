@@ -19,9 +19,11 @@ use crate::problem::{Problem, Reason};
 /// What the data's new name ends in.
 const SUFFIX: &str = "removed-by-etcd-operator";
 /// What stands in the file that takes its place.
-const TEXT: &str = "This was the data directory of the etcd that the cluster was started with. Its members have moved to the control-plane nodes and
-this one was removed, so it must not start again: on an empty directory it would be a second cluster at an address that API servers may still
-list. The data is kept beside this file, with the suffix .removed-by-etcd-operator. Both may be deleted once nothing lists the address.
+const TEXT: &str = "\
+This was the data directory of the etcd that the cluster was started with. Its members have moved to the control-plane
+nodes and this one was removed, so it must not start again: on an empty directory it would be a second cluster at an
+address that API servers may still list. The data is kept beside this file, with the suffix .removed-by-etcd-operator.
+Both may be deleted once nothing lists the address.
 ";
 /// For the members' word that boot is removed.
 const ASK: Duration = Duration::from_secs(3);

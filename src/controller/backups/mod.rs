@@ -52,7 +52,8 @@ const FIRST_PASS: Duration = Duration::from_secs(120);
 /// Longest message in a status.
 const WORDS: usize = 1024;
 
-/// Reasons of an EtcdBackup's status beside those of whoever took it ([`etcd_operator_backup::Reason`]). Each is described in `docs/runbooks/reasons.md`.
+/// Reasons of an EtcdBackup's status beside those of whoever took it ([`etcd_operator_backup::Reason`]). Each is described in
+/// `docs/runbooks/reasons.md`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reason {
     /// As many backups as wanted were taken and proven.
