@@ -105,6 +105,8 @@ fn kubelet(options: &Options, node: &Node) -> Value {
         "enforceNodeAllocatable": [],
         "failCgroupV1": false,
         "crashLoopBackOff": { "maxContainerRestartPeriod": restart_within },
+        // On by default from 1.35.
+        "featureGates": { "KubeletCrashLoopBackOffMax": true },
         "failSwapOn": false,
         "clusterDomain": "cluster.local",
         "resolvConf": "/etc/resolv.conf",
