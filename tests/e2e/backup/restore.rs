@@ -82,7 +82,7 @@ fn a_backup_takes_the_place_of_the_data_of_the_cluster_that_serves() {
     assert_eq!(status(&stage)["clusterID"], after["clusterID"]);
 
     // It was a mistake.
-    let runbook = Runbook::section(&stage, "Reasons of an EtcdRestore");
+    let runbook = Runbook::page(&stage, "reasons.md").section("Undo a restore");
     let newest = "ls -t /var/lib/etcd-operator/kube-system/<cluster>/backups/before-restore/*.zst | head -n 1";
     let kept: Vec<(String, String)> = stage
         .bed

@@ -74,7 +74,7 @@ fn all_nodes_have_other_addresses_and_nothing_is_lost() {
             let now: Vec<Node> = old.iter().map(|node| stage.bed.readdress(node).unwrap()).collect();
             let why = recover(&now[0], &["from-survivor", "--may-lose-writes"]).unwrap_err();
             assert!(why.contains("does not have the address"), "{why}");
-            let runbook = Runbook::section(&stage, "All nodes have other addresses");
+            let runbook = Runbook::page(&stage, "addresses-changed.md");
             let to_others = |node: &Node, command: &str, more: &[(&str, &str)]| {
                 for (other, was) in now.iter().zip(&old).filter(|(other, _)| other.name != node.name) {
                     let (was, is) = (was.ip(), other.ip());

@@ -160,7 +160,7 @@ fn a_full_disk(member: &Member) {
         }
     }
 
-    let runbook = Runbook::section(stage, "A disk is full");
+    let runbook = Runbook::page(stage, "disk-full.md");
     let shown = runbook.run(&member.node, "df -h /var/lib/etcd /var/lib/etcd-operator", &[]).unwrap();
     assert!(shown.contains("100%"), "{shown}");
     exec(&member.node, &["rm", ballast]).unwrap();

@@ -112,7 +112,7 @@ fn a_full_database_takes_writes_again_by_hand_where_no_operator_runs() {
 
     let nodes = stage.bed.options().all();
     // Which kind of full it is.
-    let disk = Runbook::section(&stage, "A disk is full");
+    let disk = Runbook::page(&stage, "disk-full.md");
     disk.run(&nodes[0], "df -h /var/lib/etcd /var/lib/etcd-operator", &[]).unwrap();
     disk.run(
         &nodes[0],
@@ -120,7 +120,7 @@ fn a_full_database_takes_writes_again_by_hand_where_no_operator_runs() {
         &[],
     )
     .unwrap_or_else(|said| said);
-    let runbook = Runbook::section(&stage, "Reasons of an EtcdCluster");
+    let runbook = Runbook::page(&stage, "reasons.md").section("DatabaseFull");
     let leader = stage.bed.options().node(&stage.leader()).unwrap();
     let others: Vec<&Node> = nodes.iter().filter(|node| node.name != leader.name).collect();
     // Asked of the leader, by way of its own pod.

@@ -124,11 +124,7 @@ fn a_recovery_outlives_the_power_of_its_node_at_any_moment() {
         std::thread::scope(|scope| {
             let ordered = scope.spawn(|| {
                 let fill = [("FILE", path), ("--gone ADDRESS …", &gone.join(" "))];
-                Runbook::section(&stage, "No quorum, and no API").run(
-                    first,
-                    "$recover from-snapshot FILE --gone ADDRESS …",
-                    &fill,
-                )
+                Runbook::page(&stage, "quorum-lost.md").run(first, "$recover from-snapshot FILE --gone ADDRESS …", &fill)
             });
             std::thread::sleep(after);
             stage.bed.power_cut(std::slice::from_ref(first)).unwrap();

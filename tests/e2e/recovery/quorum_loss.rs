@@ -22,7 +22,7 @@ fn control(stage: &Stage, name: &str) -> Node {
     stage.bed.options().node(name).unwrap()
 }
 
-const RUNBOOK: &str = "No quorum, and no API";
+const RUNBOOK: &str = "quorum-lost.md";
 
 /// The report of a node that is off, from its disk.
 fn report(stage: &Stage, node: &Node) -> PathBuf {
@@ -96,7 +96,7 @@ fn two_of_three_disks_are_lost_and_nothing_that_was_acknowledged_is() {
             let reports: Vec<String> = others.iter().map(|node| format!("--report {}.json", node.name)).collect();
             let gone: Vec<String> = others.iter().map(|node| format!("--gone {}", node.ip())).collect();
             let (reports, gone) = (reports.join(" "), gone.join(" "));
-            let runbook = Runbook::section(&stage, RUNBOOK);
+            let runbook = Runbook::page(&stage, RUNBOOK);
             let compared = runbook.run(&last, "$recover inspect *.json", &[]).unwrap();
             assert!(compared.contains(&last.name), "{compared}");
             // Alone it knows neither what the others had, nor what became of them.
@@ -174,7 +174,7 @@ fn all_data_is_lost_and_a_backup_brings_the_cluster_back() {
             stage.bed.start(&[first.clone(), kept.clone()]).unwrap();
             until_keeper_says(&first, &stage, "EmptyAndNoAnswer");
             until_keeper_says(kept, &stage, "ColdStart");
-            let runbook = Runbook::section(&stage, RUNBOOK);
+            let runbook = Runbook::page(&stage, RUNBOOK);
             // The command is cut off, as by a connection that breaks; the keeper goes on, and whoever comes back stays with it.
             let why = recover(&first, &["from-survivor", "--may-lose-writes"]).unwrap_err();
             assert!(why.contains("no data to begin from"), "{why}");

@@ -21,7 +21,7 @@ fn all_machines_are_lost_and_the_pivot_is_made_anew_from_a_backup() {
     let ip = boot.ip().to_string();
     let restore = "etcd-operator snapshot restore FILE /var/lib/etcd-boot -- --name=boot --initial-cluster=boot=https://BOOT:12380 --initial-advertise-peer-urls=https://BOOT:12380 --bump-revision=1000000000 --mark-compacted";
     let fill = [("FILE", kept.to_str().unwrap()), ("/var/lib/etcd-boot", data.to_str().unwrap()), ("BOOT", &ip)];
-    let runbook = Runbook::section(&stage, "All machines are lost");
+    let runbook = Runbook::page(&stage, "all-machines-lost.md");
     runbook.run_with_kubectl(&stage, &[restore], &fill).unwrap();
     let began = Instant::now();
     let nodes = stage.bed.options().all();

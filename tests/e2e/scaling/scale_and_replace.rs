@@ -199,7 +199,7 @@ impl Image {
 fn gone(stage: &Stage, node: &Node) {
     let before = stage.members();
     stage.bed.power_cut(std::slice::from_ref(node)).unwrap();
-    let runbook = Runbook::section(stage, "One member is lost");
+    let runbook = Runbook::page(stage, "member-lost.md");
     let says = |command: &str| runbook.run_with_kubectl(stage, &[command], &[]).unwrap_or_else(|said| said);
     stage.until("it is named", LIMIT, || says("kubectl etcd status").contains(&node.name));
     let new = replaced(stage, &before, &format!("{} is gone", node.name));

@@ -7,39 +7,48 @@ use etcd_operator_bed::node;
 
 use super::{Stage, text_of};
 
-/// Where on a node they are run, and where the files are that they name.
+/// The working directory of commands on a node, which holds the files that they name.
 pub const FOLDER: &str = "var/lib";
 
-/// A section of `docs/runbooks.md`.
+/// A page of `docs/runbooks/`, or one section of it.
 pub struct Runbook {
-    heading: &'static str,
+    name: String,
     text: String,
-    /// The line that says what `$recover` is.
-    definition: String,
 }
 
 impl Runbook {
-    /// The one with this heading.
+    /// The page with this file name.
     #[must_use]
-    pub fn section(stage: &Stage, heading: &'static str) -> Self {
-        let all = std::fs::read_to_string(stage.bed.layout.checkout.join("docs/runbooks.md")).unwrap();
-        let (_, text) = all.split_once(&format!("\n## {heading}\n")).unwrap_or_else(|| panic!("there is no section {heading:?}"));
-        let text = text.split("\n## ").next().unwrap_or_default().to_owned();
-        let definition =
-            all.lines().map(str::trim).find(|line| line.starts_with("recover=")).expect("$recover is defined").to_owned();
-        Self { heading, text, definition }
+    pub fn page(stage: &Stage, file: &str) -> Self {
+        let name = format!("docs/runbooks/{file}");
+        let text =
+            std::fs::read_to_string(stage.bed.layout.checkout.join(&name)).unwrap_or_else(|error| panic!("{name}: {error}"));
+        Self { name, text }
     }
 
-    /// Runs a command of this section as root on a node that runs, with what stands for its placeholders; what it printed if it succeeded, else what it complained of.
-    #[allow(clippy::missing_errors_doc, reason = "it says so")]
+    /// Only the text between this heading and the next one.
+    #[must_use]
+    pub fn section(self, heading: &str) -> Self {
+        let (_, rest) =
+            self.text.split_once(&format!("# {heading}\n")).unwrap_or_else(|| panic!("{} has no section {heading:?}", self.name));
+        let text = rest.split("\n##").next().unwrap_or_default().to_owned();
+        Self { name: format!("{}, section {heading:?},", self.name), text }
+    }
+
+    /// Runs one of its commands as root on a running node, with the placeholders replaced. Returns the output, as an error if
+    /// the command failed.
+    #[allow(clippy::missing_errors_doc, reason = "the summary says it")]
     pub fn run(&self, on: &Node, command: &str, placeholders: &[(&str, &str)]) -> Result<String, String> {
         let filled = self.filled(&[command], placeholders);
-        let script = format!("cd /{FOLDER} && {} && {filled}", self.definition);
+        // A page that uses `$recover` must define it, so that a reader can follow it without another page.
+        let definition = self.code_lines().find(|line| line.starts_with("recover="));
+        assert!(definition.is_some() || !command.contains("$recover"), "{} does not define $recover", self.name);
+        let script = format!("cd /{FOLDER} && {} && {filled}", definition.unwrap_or("true"));
         told(&on.name, &filled, &node::inside(on).unwrap().args(["bash", "-c", &script]).output().unwrap())
     }
 
-    /// The same of commands for whoever has kubectl, on any machine; the last one does it, the others define what it uses.
-    #[allow(clippy::missing_errors_doc, reason = "it says so")]
+    /// Like [`Self::run`], on the administrator's machine. The commands before the last one define what it uses.
+    #[allow(clippy::missing_errors_doc, reason = "the summary says it")]
     pub fn run_with_kubectl(&self, stage: &Stage, commands: &[&str], placeholders: &[(&str, &str)]) -> Result<String, String> {
         let (filled, layout) = (self.filled(commands, placeholders), &stage.bed.layout);
         let plugin = layout.bin("kubectl-etcd");
@@ -52,13 +61,17 @@ impl Runbook {
         told("an admin", &filled, &command.output().unwrap())
     }
 
+    /// The lines of its fenced code blocks, without indentation.
+    fn code_lines(&self) -> impl Iterator<Item = &str> {
+        self.text.split("```").skip(1).step_by(2).flat_map(|block| block.lines().skip(1)).map(str::trim)
+    }
+
     fn filled(&self, commands: &[&str], placeholders: &[(&str, &str)]) -> String {
         for command in commands {
-            // In a sentence, or a line of its own, after which there may be a remark.
-            let is_line =
-                |line: &str| line.trim().strip_prefix(command).is_some_and(|rest| rest.is_empty() || rest.starts_with("  "));
-            let is_said = self.text.contains(&format!("`{command}`")) || self.text.lines().any(is_line);
-            assert!(is_said, "section {:?} does not say `{command}`", self.heading);
+            // A line of a code block may end in a comment.
+            let is_command =
+                |line: &str| line.strip_prefix(command).is_some_and(|rest| rest.is_empty() || rest.trim_start().starts_with('#'));
+            assert!(self.code_lines().any(is_command), "{} has no code block with `{command}`", self.name);
         }
         let filled = placeholders.iter().fold(commands.join("\n"), |script, (placeholder, value)| {
             assert!(script.contains(placeholder), "{script} has no {placeholder}");
