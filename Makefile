@@ -79,4 +79,4 @@ crds: build ## Generates crds/ from the Rust types
 	@$(BUILT)/etcd-operator crds --out crds
 
 docs: crds ## Generates the reference pages of docs/reference
-	@UPDATE_DOCS=1 cargo test --locked -q --workspace --test integration docs::
+	@UPDATE_DOCS=1 cargo test --locked -q --workspace --test integration docs::reference

@@ -2,6 +2,7 @@
 //!
 //! One test function per subject, one API server for all of them: starting it takes longer than the tests.
 
+mod documents;
 mod kubectl;
 
 use std::io::Write;
@@ -234,7 +235,7 @@ fn good_clusters(api: &Api) {
     assert_eq!(version, etcd_operator_api::cluster::default_version());
 }
 
-/// What docs/compatibility.md says of each field: accepted, kept, and named if it has no effect.
+/// What docs/reference/compatibility.md says of each field: accepted, kept, and named if it has no effect.
 fn every_field_of_the_ancestor(api: &Api) {
     let text = std::fs::read_to_string(format!("{ROOT}/tests/fixtures/every-field.json")).unwrap();
     let fixture: Value = serde_json::from_str(&text).unwrap();
@@ -248,13 +249,13 @@ fn every_field_of_the_ancestor(api: &Api) {
     }
     let typed: etcd_operator_api::EtcdCluster = serde_json::from_value(stored).unwrap();
     let ignored = typed.spec.ignored_fields();
-    let table = std::fs::read_to_string(format!("{ROOT}/docs/compatibility.md")).unwrap();
+    let table = std::fs::read_to_string(format!("{ROOT}/docs/reference/compatibility.md")).unwrap();
     let said = |field: &str| {
         let last = field.rsplit('.').next().unwrap();
         table.lines().any(|line| line.contains("FieldIgnored") && line.split(['`', '.']).any(|word| word == last))
     };
     for field in &ignored {
-        assert!(said(field), "docs/compatibility.md does not say that {field} is ignored");
+        assert!(said(field), "docs/reference/compatibility.md does not say that {field} is ignored");
     }
     assert_eq!(ignored.len(), 11, "{ignored:?}");
     let spec = &typed.spec;

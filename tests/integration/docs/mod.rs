@@ -1,5 +1,9 @@
 //! Documents that must not drift from the code.
 
+mod commands;
+mod links;
+pub mod markdown;
+mod reference;
 mod runbooks;
 
 use std::collections::BTreeSet;
@@ -20,8 +24,8 @@ fn metrics_in(text: &str) -> BTreeSet<String> {
     names.collect()
 }
 
-#[test]
-fn alerts_and_dashboard_ask_for_metrics_that_exist() {
+/// What `/metrics` serves once every metric has a value.
+fn all_metrics() -> String {
     use etcd_operator::telemetry::metrics::{GAUGES, Metrics, Outcome, Sample};
     use etcd_operator_client::{ApiCall, CallObserver};
     let metrics = Metrics::default();
@@ -38,7 +42,12 @@ fn alerts_and_dashboard_ask_for_metrics_that_exist() {
     let (backups, mut writer) = kube::runtime::reflector::store::<etcd_operator_api::EtcdBackup>();
     writer.apply_watcher_event(&kube::runtime::watcher::Event::Apply(serde_json::from_value(backup).unwrap()));
     metrics.backups.watch(backups);
-    let existing = metrics_in(&metrics.text().unwrap());
+    metrics.text().unwrap()
+}
+
+#[test]
+fn alerts_and_dashboard_ask_for_metrics_that_exist() {
+    let existing = metrics_in(&all_metrics());
     for file in ["rules.yaml", "rules.test.yaml", "dashboard.json"] {
         let used = metrics_in(&read(&format!("deploy/monitoring/{file}")));
         assert!(used.len() > 9, "{file}: {used:?}");

@@ -1,0 +1,34 @@
+//! The manifests in the documents are accepted by a real API server.
+
+use serde::Deserialize as _;
+use serde_json::Value;
+
+use super::{Api, ROOT};
+use crate::docs::markdown::{self, Block};
+
+/// The Kubernetes objects in a YAML block. Other YAML, such as Helm values or a kustomization, has no kind or no name.
+fn objects(block: &Block) -> Vec<Value> {
+    let documents = serde_yaml_ng::Deserializer::from_str(&block.text);
+    let values =
+        documents.map(|document| Value::deserialize(document).unwrap_or_else(|error| panic!("{}: {error}", block.place)));
+    values.filter(|value| value["kind"].is_string() && value["metadata"].is_object()).collect()
+}
+
+#[test]
+fn the_manifests_in_the_documents_pass_a_strict_dry_run() {
+    let api = Api::up();
+    api.ok(&["apply", "-k", &format!("{ROOT}/deploy")], None);
+    api.ok(&["wait", "--for=condition=Established", "--timeout=30s", "crd", "--all"], None);
+    let (mut checked, mut refused) = (0, Vec::new());
+    for block in markdown::blocks().iter().filter(|block| block.language == "yaml") {
+        for object in objects(block) {
+            checked += 1;
+            let output = api.kubectl(&["apply", "--dry-run=server", "--validate=strict", "-f", "-"], Some(&object));
+            if !output.status.success() {
+                refused.push(format!("{}: {}", block.place, String::from_utf8_lossy(&output.stderr)));
+            }
+        }
+    }
+    assert!(checked > 0, "found no manifests");
+    assert!(refused.is_empty(), "{}", refused.join("\n"));
+}
