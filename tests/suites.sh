@@ -158,7 +158,8 @@ on_beds() {
     has_beds=1
     "$BED" prepare-lanes
     export "$runner=tests/lane.sh"
-    suite "$1" "$2" --profile e2e "${@:3}"
+    sed -E "s/^((no-failed-write|under-load) = . max-threads =) 1/\1 $(((lanes + 1) / 3 > 1 ? (lanes + 1) / 3 : 1))/" .config/nextest.toml > "$log/nextest.toml"
+    suite "$1" "$2" --config-file "$log/nextest.toml" --profile e2e "${@:3}"
     unset "$runner"
     "$BED" down
 }

@@ -174,6 +174,10 @@ fn pod(name: &str, image: &str, command: &[String], mounts: &[(&str, &str, bool)
         "volumeMounts": mounts,
         "resources": { "requests": { "cpu": "50m", "memory": "50Mi" } },
     });
+    if let Some(container) = container.as_object_mut().filter(|_| image == KUBE_IMAGE) {
+        // Beds are short of CPU, not of memory.
+        container.insert("env".into(), json!([{ "name": "GOGC", "value": "400" }]));
+    }
     if let (Some((port, path)), Some(container)) = (liveness, container.as_object_mut()) {
         let probe = json!({
             "httpGet": { "host": "127.0.0.1", "port": port, "path": path, "scheme": "HTTPS" },

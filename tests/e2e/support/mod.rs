@@ -355,14 +355,14 @@ impl Stage {
     pub fn under_witness(&self, size: Option<usize>, configure: impl FnOnce(&mut WitnessOptions), act: impl FnOnce()) -> Verdict {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         self.bed.settle_disk().unwrap();
-        // Another lane that starts its API server must not delay the writes that are judged here.
-        cgroup::set_lane_weight(50).unwrap();
         let began = SystemTime::now();
         let out = self.bed.layout.path("witness");
         let _ = std::fs::remove_dir_all(&out);
         let mut options = WitnessOptions::new(self.bed.layout.path("bed.json"), out);
         options.size = size;
         configure(&mut options);
+        // Another lane that starts its API server must not delay the writes that are judged here, least of all where none may fail.
+        cgroup::set_lane_weight(if options.allow.contains(&Invariant::FailedWrite) { 8 } else { 64 }).unwrap();
         let running = runtime.block_on(Witness::start(options)).unwrap();
         std::thread::sleep(Duration::from_secs(3));
         act();
