@@ -11,6 +11,7 @@ use etcd_operator_client::ClientOptions;
 use etcd_operator_keeper::{DrillArgs, KeeperArgs, ProveArgs};
 
 use crate::controller::{self, ControllerArgs, LeaseTimes};
+use crate::install::{InstallArgs, UninstallArgs};
 use crate::kubectl::KubectlArgs;
 use crate::pivot::PivotArgs;
 use crate::recover::RecoverArgs;
@@ -48,6 +49,11 @@ pub fn run() -> ExitCode {
 /// What to run.
 #[derive(Subcommand)]
 pub enum Command {
+    // These two take their help text from their arguments' types.
+    #[allow(missing_docs)]
+    Install(Box<InstallArgs>),
+    #[allow(missing_docs)]
+    Uninstall(UninstallArgs),
     /// Plans and carries out membership changes (a Deployment with two replicas).
     Controller(ControllerFlags),
     /// Carries orders out on one node (a DaemonSet on the control nodes).
@@ -101,6 +107,8 @@ impl Command {
                 telemetry::told_to_stop().await;
                 Ok(())
             }),
+            Self::Install(args) => crate::install::main(&args),
+            Self::Uninstall(args) => crate::install::uninstall::main(&args),
             Self::Pivot(args) => crate::pivot::main(args),
             Self::Snapshot(args) => crate::snapshot::main(args),
             Self::Recover(args) => crate::recover::main(args),

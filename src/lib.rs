@@ -4,6 +4,7 @@
 pub mod cli;
 pub mod clock;
 pub mod controller;
+pub mod install;
 pub mod kubectl;
 pub mod pivot;
 pub mod pki;

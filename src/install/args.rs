@@ -1,0 +1,166 @@
+//! The flags of `install`.
+
+use std::path::PathBuf;
+
+use clap::{Args, ValueEnum};
+use etcd_operator_client::{ApiServers, ClientError, ClientOptions};
+
+use super::{api_servers, paths, settings};
+
+/// Install or upgrade the operator
+///
+/// Checks the cluster, applies the manifests and waits until the operator runs. On a later run, whatever the flags do not name keeps
+/// its installed value; the defaults below apply to the first installation.
+///
+/// Exit codes: 0 installed; 1 an API request failed; 2 invalid flag or file; 3 a check failed and nothing was changed; 4 applied, but
+/// the operator was not running before the timeout.
+#[derive(Args, Debug)]
+pub struct InstallArgs {
+    /// The operator's image. Required for the first installation
+    #[arg(long, value_parser = image)]
+    pub(super) image: Option<String>,
+    /// Certificate of the CA that boot etcd trusts, PEM or DER. Required unless the CA Secret exists
+    #[arg(long, value_name = "FILE")]
+    pub(super) ca_cert: Option<PathBuf>,
+    /// Private key of that CA: PKCS#1, SEC1 or PKCS#8, PEM or DER [default: the --ca-cert file]
+    #[arg(long, value_name = "FILE", requires = "ca_cert")]
+    pub(super) ca_key: Option<PathBuf>,
+    /// API servers for the operator's pods, `https://<IP>:<port>` (comma-separated or repeated). "auto" discovers them again [default: auto]
+    #[arg(long = "api-server", value_name = "URL", value_delimiter = ',', value_parser = api_servers::parse)]
+    pub(super) api_servers: Vec<String>,
+    /// Repository of etcd's image, without a tag. It is also added to the allowed images [default: registry.k8s.io/etcd]
+    #[arg(long, value_name = "REPOSITORY", value_parser = repository)]
+    pub(super) etcd_repository: Option<String>,
+    /// Also manage standalone clusters. This lets the controller read and write every Secret in its namespace
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub(super) standalone: Option<bool>,
+    /// Set one of the operator's settings, such as ETCD_OPERATOR_REPLACE_AFTER=600 (repeatable)
+    #[arg(long, value_name = "KEY=VALUE", value_parser = settings::parse_assignment)]
+    pub(super) set: Vec<(String, String)>,
+    /// Return a setting to its default (repeatable)
+    #[arg(long, value_name = "KEY", value_parser = settings::parse_key)]
+    pub(super) unset: Vec<String>,
+    /// Secret for pulling the operator's image (repeatable)
+    #[arg(long = "image-pull-secret", value_name = "NAME", value_parser = object_name)]
+    pub(super) image_pull_secrets: Vec<String>,
+    /// SELinux type of the agent, such as spc_t
+    #[arg(long, value_name = "TYPE", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub(super) selinux_type: Option<String>,
+
+    /// Only check, and change nothing. "client" renders a first installation without contacting a cluster
+    #[arg(long, value_enum, value_name = "MODE", num_args = 0..=1, require_equals = true, default_missing_value = "server")]
+    pub(super) dry_run: Option<DryRun>,
+    /// With --dry-run, print the manifests
+    #[arg(short, long, value_enum, value_name = "FORMAT", requires = "dry_run")]
+    pub(super) output: Option<Output>,
+    /// Do not wait until the operator runs
+    #[arg(long)]
+    pub(super) no_wait: bool,
+    /// How long to wait, in seconds
+    #[arg(long, value_name = "SECONDS", default_value_t = 300)]
+    pub(super) timeout: u64,
+    #[command(flatten)]
+    pub(super) connection: Connection,
+
+    /// Namespace of the operator, created if it is missing [default: kube-system]
+    #[arg(short, long, value_parser = namespace, help_heading = "Names")]
+    pub(super) namespace: Option<String>,
+    /// Name of the self-hosted EtcdCluster [default: kube-etcd]
+    #[arg(long, visible_alias = "name", value_name = "NAME", value_parser = cluster_name, help_heading = "Names")]
+    pub(super) cluster: Option<String>,
+    /// Name of the CA's Secret [default: etcd-ca]
+    #[arg(long, value_name = "NAME", value_parser = object_name, help_heading = "Names")]
+    pub(super) ca_secret: Option<String>,
+    /// Let the controller read this Secret with backup credentials, in addition to etcd-backup (repeatable)
+    #[arg(long = "backup-secret", value_name = "NAME", value_parser = object_name, help_heading = "Names")]
+    pub(super) backup_secrets: Vec<String>,
+
+    /// The kubelet's static pod directory [default: /etc/kubernetes/manifests]
+    #[arg(long, value_name = "DIR", value_parser = paths::parse, help_heading = "Paths on the nodes")]
+    pub(super) static_pod_path: Option<String>,
+    /// Directory for the members' data [default: /var/lib/etcd]
+    #[arg(long, value_name = "DIR", value_parser = paths::parse, help_heading = "Paths on the nodes")]
+    pub(super) data_root: Option<String>,
+    /// Directory for the operator's state, certificates, binaries and backups [default: /var/lib/etcd-operator]
+    #[arg(long, value_name = "DIR", value_parser = paths::parse, help_heading = "Paths on the nodes")]
+    pub(super) operator_root: Option<String>,
+    /// Data directory of boot etcd [default: /var/lib/etcd-boot]
+    #[arg(long, value_name = "DIR", value_parser = paths::parse, help_heading = "Paths on the nodes")]
+    pub(super) boot_data: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(super) enum DryRun {
+    Server,
+    Client,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(super) enum Output {
+    Yaml,
+}
+
+#[derive(Args, Debug)]
+pub(super) struct Connection {
+    /// Path of the kubeconfig [default: $KUBECONFIG, ~/.kube/config, or the pod's service account]
+    #[arg(long, value_name = "FILE")]
+    kubeconfig: Option<PathBuf>,
+    /// Context in the kubeconfig [default: the current one]
+    #[arg(long, value_name = "NAME")]
+    context: Option<String>,
+}
+
+impl Connection {
+    pub(super) async fn connect(&self) -> Result<ApiServers, ClientError> {
+        let is_named = self.kubeconfig.is_some() || self.context.is_some() || std::env::var_os("KUBECONFIG").is_some();
+        match ApiServers::of_kubectl(self.kubeconfig.as_deref(), self.context.as_deref()).await {
+            Err(_) if !is_named && std::env::var_os("KUBERNETES_SERVICE_HOST").is_some() => {
+                ApiServers::connect(&ClientOptions::default()).await
+            }
+            result => result,
+        }
+    }
+}
+
+fn image(text: &str) -> Result<String, String> {
+    let is_valid = text.starts_with(|c: char| c.is_ascii_alphanumeric())
+        && text.ends_with(|c: char| c.is_ascii_alphanumeric())
+        && text.chars().all(|c| c.is_ascii_alphanumeric() || "./:@_-".contains(c))
+        && !text.contains("//");
+    is_valid.then(|| text.to_owned()).ok_or_else(|| "expected REPOSITORY:TAG or REPOSITORY@DIGEST, without a scheme".into())
+}
+
+fn repository(text: &str) -> Result<String, String> {
+    let has_tag = text.contains('@') || text.rsplit('/').next().is_some_and(|last| last.contains(':'));
+    if has_tag {
+        return Err("leave out the tag: it follows from the EtcdCluster's spec.version".into());
+    }
+    let is_valid = image(text).is_ok() && !text.contains(|c: char| c.is_ascii_uppercase());
+    is_valid.then(|| text.to_owned()).ok_or_else(|| "expected a lower-case image repository, without a scheme".into())
+}
+
+fn is_label(text: &str, longest: usize) -> bool {
+    (1..=longest).contains(&text.len())
+        && text.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-')
+        && !text.starts_with('-')
+        && !text.ends_with('-')
+}
+
+fn label(text: &str, longest: usize) -> Result<String, String> {
+    let expected = || format!("expected at most {longest} lower-case letters, digits and inner '-'");
+    is_label(text, longest).then(|| text.to_owned()).ok_or_else(expected)
+}
+
+pub(super) fn namespace(text: &str) -> Result<String, String> {
+    label(text, 63)
+}
+
+/// The limit is that of the EtcdCluster's schema.
+fn cluster_name(text: &str) -> Result<String, String> {
+    label(text, 40)
+}
+
+fn object_name(text: &str) -> Result<String, String> {
+    let is_valid = text.len() <= 253 && text.split('.').all(|part| is_label(part, 253));
+    is_valid.then(|| text.to_owned()).ok_or_else(|| "expected lower-case letters, digits and inner '-' or '.'".into())
+}

@@ -1,0 +1,167 @@
+//! Decides what to install. For each value, a flag wins over what is installed, and that over the default.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use etcd_operator_api::cluster::DEFAULT_CA_SECRET;
+use serde_json::Value;
+
+use super::InstallArgs;
+use super::api_servers::AUTO;
+use super::ca::CaPair;
+use super::error::InstallError;
+use super::installed::Installed;
+use super::manifests::{DEFAULT_CLUSTER, SECRET_NAME_IN_POLICY};
+use super::objects::{items, text};
+use super::paths::{Mount, NodePath};
+use super::settings::{self, ALLOWED_IMAGES, API_SERVERS, DEFAULT_REPOSITORY, STANDALONE, Settings};
+
+const DEFAULT_ETCD_REPOSITORY: &str = "registry.k8s.io/etcd";
+
+pub(super) struct Desired {
+    pub(super) namespace: String,
+    pub(super) image: String,
+    pub(super) cluster: String,
+    pub(super) ca_secret: String,
+    /// `None` leaves the Secret as it is.
+    pub(super) ca: Option<CaPair>,
+    pub(super) backup_secrets: Vec<String>,
+    /// Empty keeps the installed ones.
+    pub(super) image_pull_secrets: Vec<String>,
+    /// `None` keeps the installed one.
+    pub(super) selinux_type: Option<String>,
+    pub(super) settings: Settings,
+    /// The directories that the agent uses.
+    pub(super) paths: BTreeMap<NodePath, String>,
+    pub(super) mounts: BTreeMap<NodePath, Mount>,
+}
+
+impl Desired {
+    pub(super) fn merge(args: &InstallArgs, installed: &Installed, discovered: &[String]) -> Result<Self, InstallError> {
+        let installed_image = || text(installed.controller.as_ref()?, "/spec/template/spec/containers/0/image");
+        let Some(image) = args.image.as_deref().or_else(installed_image) else {
+            let message = format!("--image is required: the operator is not installed in namespace {}", installed.namespace);
+            return Err(InstallError::Usage(message));
+        };
+        let mut desired = Self {
+            namespace: installed.namespace.clone(),
+            image: image.to_owned(),
+            cluster: args.cluster.as_deref().or_else(|| installed_cluster(installed)).unwrap_or(DEFAULT_CLUSTER).to_owned(),
+            ca_secret: args
+                .ca_secret
+                .as_deref()
+                .or_else(|| installed_ca_secret(installed))
+                .unwrap_or(DEFAULT_CA_SECRET)
+                .to_owned(),
+            ca: None,
+            backup_secrets: args.backup_secrets.clone(),
+            image_pull_secrets: args.image_pull_secrets.clone(),
+            selinux_type: args.selinux_type.clone(),
+            settings: merge_settings(args, &installed.settings, discovered)?,
+            paths: BTreeMap::new(),
+            mounts: BTreeMap::new(),
+        };
+        NodePath::ALL.into_iter().try_for_each(|path| desired.merge_path(path, args, installed))?;
+        Ok(desired)
+    }
+
+    fn merge_path(&mut self, which: NodePath, args: &InstallArgs, installed: &Installed) -> Result<(), InstallError> {
+        let agent = installed.agent.as_ref();
+        let earlier = which.installed(agent, &installed.settings);
+        let of_members = || installed.member_pods.iter().find_map(|pod| which.of_member(pod));
+        let given = which.given(args);
+        let path = given.map(str::to_owned).or(earlier).or_else(of_members).unwrap_or_else(|| which.default_path().to_owned());
+        // A mount that was edited by hand stays as it is unless a flag names another directory.
+        let kept = agent
+            .and_then(|agent| which.mount(agent))
+            .filter(|mount| Path::new(&path).starts_with(&mount.container) && (given.is_none() || mount.host == mount.container));
+        let mount = kept.unwrap_or_else(|| Mount { host: path.clone(), container: path.clone() });
+        if let Some((other, _)) = self.mounts.iter().find(|(_, other)| other.container == mount.container) {
+            let (flag, other) = (which.flag(), other.flag());
+            return Err(InstallError::Usage(format!("{flag} and {other} are both {path}; each needs a directory of its own")));
+        }
+        if let Some(key) = which.setting() {
+            self.settings.insert(key.to_owned(), path.clone());
+        }
+        self.paths.insert(which, path);
+        self.mounts.insert(which, mount);
+        Ok(())
+    }
+
+    pub(super) fn is_standalone(&self) -> bool {
+        is_standalone(&self.settings)
+    }
+
+    pub(super) fn api_servers(&self) -> Vec<&str> {
+        settings::items(&self.settings, API_SERVERS)
+    }
+
+    /// Whether this run turns standalone clusters off.
+    pub(super) fn ends_standalone(&self, installed: &Installed) -> bool {
+        is_standalone(&installed.settings) && !self.is_standalone()
+    }
+}
+
+fn is_standalone(settings: &Settings) -> bool {
+    settings.get(STANDALONE).is_some_and(|value| value == "true")
+}
+
+fn merge_settings(args: &InstallArgs, installed: &Settings, discovered: &[String]) -> Result<Settings, InstallError> {
+    let mut merged = installed.clone();
+    merged.retain(|key, _| !args.unset.contains(key));
+    merged.extend(args.set.iter().cloned());
+    if let Some(standalone) = args.standalone {
+        merged.insert(STANDALONE.into(), standalone.to_string());
+    }
+
+    if !args.api_servers.is_empty() || settings::items(&merged, API_SERVERS).is_empty() {
+        let given = if args.api_servers.is_empty() { &[AUTO.to_owned()] } else { args.api_servers.as_slice() };
+        let urls: Vec<&str> = given
+            .iter()
+            .flat_map(|url| if url == AUTO { discovered } else { std::slice::from_ref(url) })
+            .map(String::as_str)
+            .collect();
+        merged.insert(API_SERVERS.into(), urls.join(","));
+    }
+
+    // An installation that allows images but has no default relies on spec.repository, and gets no default now.
+    let is_first = !installed.contains_key(DEFAULT_REPOSITORY) && !installed.contains_key(ALLOWED_IMAGES);
+    if let Some(repository) = args.etcd_repository.as_deref().or(is_first.then_some(DEFAULT_ETCD_REPOSITORY)) {
+        merged.insert(DEFAULT_REPOSITORY.into(), repository.to_owned());
+    }
+    // The earlier repository stays allowed, because members run its image until the rollout has reached them.
+    let is_touched = args.etcd_repository.is_some() || is_first || merged.get(ALLOWED_IMAGES) != installed.get(ALLOWED_IMAGES);
+    if let Some(repository) = merged.get(DEFAULT_REPOSITORY).filter(|repository| is_touched && !repository.is_empty()) {
+        let mut allowed = settings::items(&merged, ALLOWED_IMAGES);
+        if !allowed.contains(&repository.as_str()) {
+            allowed.push(repository);
+        }
+        let allowed = allowed.join(",");
+        merged.insert(ALLOWED_IMAGES.into(), allowed);
+    }
+
+    if args.dry_run == Some(super::DryRun::Client) && settings::items(&merged, API_SERVERS).is_empty() {
+        return Err(InstallError::Usage("--dry-run=client cannot discover the API servers; name them with --api-server".into()));
+    }
+    Ok(merged)
+}
+
+/// Before the pivot, only the controller's Role records the cluster's name.
+fn installed_cluster(installed: &Installed) -> Option<&str> {
+    installed.datastore().and_then(|cluster| text(cluster, "/metadata/name")).or_else(|| {
+        let rules = items(installed.role.as_ref()?, "/rules").iter();
+        rules.filter_map(|rule| text(rule, "/resourceNames/0")).find_map(|name| name.strip_suffix("-endpoints"))
+    })
+}
+
+/// Before the pivot, the protection policy records the Secret's name.
+fn installed_ca_secret(installed: &Installed) -> Option<&str> {
+    installed.datastore().map(ca_secret_of).or_else(|| {
+        let condition = text(installed.protection.as_ref()?, "/spec/matchConditions/0/expression")?;
+        condition.split_once(SECRET_NAME_IN_POLICY)?.1.split('\'').nth(1)
+    })
+}
+
+pub(super) fn ca_secret_of(cluster: &Value) -> &str {
+    text(cluster, "/spec/TLS/ca/secretName").unwrap_or(DEFAULT_CA_SECRET)
+}

@@ -1,0 +1,56 @@
+//! Why `install` or `uninstall` failed, and the exit code for it.
+
+use etcd_operator_client::ClientError;
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum InstallError {
+    #[error("{0}")]
+    Usage(String),
+    #[error(transparent)]
+    Client(#[from] ClientError),
+    #[error("{action}: {}", describe(.source))]
+    Api { action: String, source: Box<kube::Error> },
+    #[error("cannot render the manifests: {0}")]
+    Manifest(String),
+    #[error("nothing was changed, because:{}", list(.0))]
+    Checks(Vec<String>),
+    #[error(
+        "the manifests are applied, but the operator is not running after {seconds} s:{}\nFix the cause and run the command again.",
+        list(.problems)
+    )]
+    NotRunning { seconds: u64, problems: Vec<String> },
+}
+
+impl InstallError {
+    /// For `map_err`. `action` is a phrase such as "cannot list Nodes".
+    pub(super) fn api(action: impl Into<String>) -> impl FnOnce(kube::Error) -> Self {
+        move |source| Self::Api { action: action.into(), source: Box::new(source) }
+    }
+
+    pub(super) fn exit_code(&self) -> u8 {
+        match self {
+            Self::Client(_) | Self::Api { .. } | Self::Manifest(_) => 1,
+            Self::Usage(_) => 2,
+            Self::Checks(_) => 3,
+            Self::NotRunning { .. } => 4,
+        }
+    }
+}
+
+/// The API server's own message, or the innermost cause of a failed connection.
+pub(super) fn describe(error: &kube::Error) -> String {
+    match error {
+        kube::Error::Api(status) if status.code == 403 => {
+            format!("{}; use a kubeconfig with the role cluster-admin", status.message)
+        }
+        kube::Error::Api(status) => status.message.clone(),
+        other => {
+            let causes = std::iter::successors(Some(other as &dyn std::error::Error), |error| error.source());
+            causes.last().map(ToString::to_string).unwrap_or_default()
+        }
+    }
+}
+
+fn list(items: &[String]) -> String {
+    items.iter().map(|item| format!("\n  - {item}")).collect()
+}

@@ -1,0 +1,126 @@
+//! What is in the cluster already. An installation is read from its objects and not from a record of its own, so one that was made
+//! with `kubectl apply -k` or edited by hand is understood too.
+
+use k8s_openapi::api::core::v1::{Node, Pod};
+use kube::api::{ApiResource, DynamicObject, GroupVersionKind, ListParams};
+use kube::{Api, Client};
+use serde_json::Value;
+
+use super::error::InstallError;
+use super::manifests::{AGENT, CONFIG_MAP, CONTROLLER, DEFAULT_NAMESPACE, GROUP, PROTECTION, RBAC, STANDALONE};
+use super::objects::{Id, get, text};
+use super::settings::Settings;
+
+pub(super) const CONTROL_PLANE_LABEL: &str = "node-role.kubernetes.io/control-plane";
+
+#[derive(Debug, Default)]
+pub(super) struct Installed {
+    /// The namespace that the other fields were read from.
+    pub(super) namespace: String,
+    /// The namespace of an existing installation, if it is a different one.
+    pub(super) other_namespace: Option<String>,
+    pub(super) namespace_object: Option<Value>,
+    pub(super) settings: Settings,
+    pub(super) controller: Option<Value>,
+    pub(super) agent: Option<Value>,
+    /// The controller's Role.
+    pub(super) role: Option<Value>,
+    pub(super) standalone_role: Option<Value>,
+    /// The policy that guards against deletion.
+    pub(super) protection: Option<Value>,
+    /// The control-plane nodes.
+    pub(super) nodes: Vec<Node>,
+    /// The EtcdClusters of all namespaces.
+    pub(super) clusters: Vec<Value>,
+    /// The EtcdMembers that have an etcd member assigned, in all namespaces.
+    pub(super) members: Vec<Value>,
+    /// The members' mirror pods. They are there even if all custom resources were deleted.
+    pub(super) member_pods: Vec<Pod>,
+}
+
+impl Installed {
+    pub(super) fn nothing(namespace: Option<&str>) -> Self {
+        Self { namespace: namespace.unwrap_or(DEFAULT_NAMESPACE).to_owned(), ..Self::default() }
+    }
+
+    pub(super) async fn read(client: &Client, namespace: Option<&str>) -> Result<Self, InstallError> {
+        let binding = get(client, &Id::new(RBAC, "ClusterRoleBinding", None, CONTROLLER)).await?;
+        let members: Vec<Value> = custom_resources(client, "EtcdMember")
+            .await?
+            .into_iter()
+            .filter(|member| member.pointer("/spec/seat").is_some())
+            .collect();
+        let existing = binding.as_ref().and_then(|binding| text(binding, "/subjects/0/namespace"));
+        let existing = existing.or_else(|| text(members.first()?, "/metadata/namespace"));
+        let namespace = namespace.or(existing).unwrap_or(DEFAULT_NAMESPACE);
+        let local = async |api_version, kind, name| get(client, &Id::new(api_version, kind, Some(namespace), name)).await;
+
+        let config_map = local("v1", "ConfigMap", CONFIG_MAP).await?;
+        let settings = config_map.and_then(|config_map| serde_json::from_value(config_map.get("data")?.clone()).ok());
+        let nodes = Api::<Node>::all(client.clone()).list(&ListParams::default().labels(CONTROL_PLANE_LABEL)).await;
+        let of_members = ListParams::default().labels(&format!("app.kubernetes.io/name=etcd,{GROUP}/cluster"));
+        let member_pods = Api::<Pod>::all(client.clone()).list(&of_members).await;
+        Ok(Self {
+            namespace: namespace.to_owned(),
+            other_namespace: existing.filter(|existing| *existing != namespace).map(str::to_owned),
+            namespace_object: get(client, &Id::new("v1", "Namespace", None, namespace)).await?,
+            settings: settings.unwrap_or_default(),
+            controller: local("apps/v1", "Deployment", CONTROLLER).await?,
+            agent: local("apps/v1", "DaemonSet", AGENT).await?,
+            role: local(RBAC, "Role", CONTROLLER).await?,
+            standalone_role: local(RBAC, "Role", STANDALONE).await?,
+            protection: get(client, &Id::new("admissionregistration.k8s.io/v1", "ValidatingAdmissionPolicy", None, PROTECTION))
+                .await?,
+            nodes: nodes.map_err(InstallError::api("cannot list Nodes"))?.items,
+            clusters: custom_resources(client, "EtcdCluster").await?,
+            member_pods: member_pods.map_err(InstallError::api("cannot list Pods"))?.items,
+            members,
+        })
+    }
+
+    /// The EtcdClusters that the operator manages: those of its own namespace.
+    pub(super) fn own_clusters(&self) -> impl Iterator<Item = &Value> {
+        self.clusters.iter().filter(|cluster| text(cluster, "/metadata/namespace") == Some(&self.namespace))
+    }
+
+    /// The self-hosted EtcdCluster. If there are several, the controller serves the one that has begun its pivot.
+    pub(super) fn datastore(&self) -> Option<&Value> {
+        let self_hosted = self.own_clusters().filter(|cluster| is_self_hosted(cluster));
+        self_hosted.min_by_key(|cluster| (!has_begun_pivot(cluster), text(cluster, "/metadata/creationTimestamp")))
+    }
+
+    pub(super) fn has_members(&self) -> bool {
+        !self.members.is_empty() || !self.member_pods.is_empty()
+    }
+
+    /// The Helm release that owns the controller.
+    pub(super) fn helm_release(&self) -> Option<&str> {
+        text(self.controller.as_ref()?, "/metadata/annotations/meta.helm.sh~1release-name")
+    }
+
+    /// The value of a label of the namespace.
+    pub(super) fn namespace_label(&self, label: &str) -> Option<&str> {
+        self.namespace_object.as_ref()?.pointer("/metadata/labels")?.get(label)?.as_str()
+    }
+}
+
+pub(super) fn is_self_hosted(cluster: &Value) -> bool {
+    cluster.pointer("/spec/selfHosted").is_some()
+}
+
+/// The same condition as in the protection policy of `deploy/admission.yaml`.
+pub(super) fn has_begun_pivot(cluster: &Value) -> bool {
+    cluster.pointer("/status/pivot/preflightID").is_some()
+        && cluster.pointer("/spec/selfHosted/preflightOnly") != Some(&Value::Bool(true))
+        && text(cluster, "/status/pivot/phase") != Some("Aborted")
+}
+
+/// The objects of one of our kinds, in all namespaces; none if the CRD is missing.
+pub(super) async fn custom_resources(client: &Client, kind: &str) -> Result<Vec<Value>, InstallError> {
+    let resource = ApiResource::from_gvk(&GroupVersionKind::gvk(GROUP, "v1beta2", kind));
+    match Api::<DynamicObject>::all_with(client.clone(), &resource).list(&ListParams::default()).await {
+        Ok(list) => Ok(list.iter().filter_map(|object| serde_json::to_value(object).ok()).collect()),
+        Err(kube::Error::Api(status)) if status.code == 404 => Ok(Vec::new()),
+        Err(error) => Err(InstallError::api(format!("cannot list {kind}s"))(error)),
+    }
+}

@@ -1,0 +1,157 @@
+//! `etcd-operator install` and `uninstall`.
+//!
+//! An installation reads the cluster ([`installed`]), merges what it finds with the flags ([`desired`]), checks the result
+//! ([`checks`]), renders the manifests of `deploy/` ([`manifests`]), applies them ([`objects`]) and waits ([`rollout`]). Nothing is
+//! written before every check and a server-side dry run of every object have passed.
+
+mod api_servers;
+mod args;
+mod ca;
+mod checks;
+mod desired;
+mod error;
+mod installed;
+mod manifests;
+mod objects;
+mod paths;
+mod rollout;
+mod settings;
+pub mod uninstall;
+
+use std::io::Write as _;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use etcd_operator_api::cluster::DEFAULT_CA_SECRET;
+use kube::Client;
+use serde_json::Value;
+
+pub use args::InstallArgs;
+use args::{DryRun, Output};
+use ca::CaPair;
+use desired::Desired;
+use error::InstallError;
+use installed::Installed;
+use objects::{Changes, Id};
+pub use uninstall::UninstallArgs;
+
+/// Runs `install`.
+#[must_use]
+pub fn main(args: &InstallArgs) -> ExitCode {
+    run("install", install(args))
+}
+
+fn run(command: &str, work: impl Future<Output = Result<(), InstallError>>) -> ExitCode {
+    let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+        Ok(runtime) => runtime,
+        Err(error) => return crate::cli::fail(&format!("cannot start: {error}")),
+    };
+    match runtime.block_on(work) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("etcd-operator {command}: {error}");
+            ExitCode::from(error.exit_code())
+        }
+    }
+}
+
+async fn install(args: &InstallArgs) -> Result<(), InstallError> {
+    let given_ca = args.ca_cert.as_deref().map(|cert| CaPair::read(cert, args.ca_key.as_deref())).transpose()?;
+    if args.dry_run == Some(DryRun::Client) {
+        return render_offline(args, given_ca);
+    }
+    // With -o yaml, stdout carries nothing but the manifests.
+    let report = |line: String| if args.output.is_some() { eprintln!("{line}") } else { say(&line) };
+
+    let servers = args.connection.connect().await?;
+    let client = servers.client();
+    let version = checks::kubernetes_version(&client, &servers.current()).await?;
+    let installed = Installed::read(&client, args.namespace.as_deref()).await?;
+    let discovered = api_servers::discover(&client, &servers.current(), &installed.nodes).await?;
+    let mut desired = Desired::merge(args, &installed, &discovered.all)?;
+
+    let mut failures = checks::failures(&desired, &installed);
+    let secret = objects::get(&client, &Id::new("v1", "Secret", Some(&desired.namespace), &desired.ca_secret)).await?;
+    match ca::to_write(given_ca, secret.as_ref()) {
+        Ok(ca) => desired.ca = ca,
+        Err(problem) => failures.push(format!("Secret {}/{} {problem}", desired.namespace, desired.ca_secret)),
+    }
+    if !failures.is_empty() {
+        return Err(InstallError::Checks(failures));
+    }
+    let manifests = manifests::render(&desired, &installed)?;
+    let changes = objects::dry_run(&client, &manifests).await?;
+    for warning in checks::warnings(&desired, &installed, &discovered.running) {
+        eprintln!("Warning: {warning}");
+    }
+    report(format!("Checks passed: Kubernetes {version}, {}", count(installed.nodes.len(), "control-plane node")));
+    report(format!("API servers: {}", desired.api_servers().join(", ")));
+
+    let cleanups = manifests::cleanups(&desired, &installed);
+    let changes = Changes { removed: cleanups.len(), ..changes };
+    if args.dry_run.is_some() {
+        report(format!("Dry run in namespace {}: {changes}", desired.namespace));
+        return args.output.map_or(Ok(()), |Output::Yaml| print_yaml(&manifests));
+    }
+    objects::apply(&client, &manifests).await?;
+    objects::clean_up(&client, &cleanups).await?;
+    report(format!("Applied {} in namespace {}: {changes}", desired.image, desired.namespace));
+    finish(&client, args, &desired, &installed).await
+}
+
+async fn finish(client: &Client, args: &InstallArgs, desired: &Desired, installed: &Installed) -> Result<(), InstallError> {
+    let timeout = Duration::from_secs(args.timeout);
+    rollout::crds_established(client, timeout).await?;
+    if !args.no_wait {
+        say(&format!("The operator is running: {}", rollout::operator_running(client, &desired.namespace, timeout).await?));
+    }
+    if installed.datastore().is_none() {
+        let flags = [
+            ("--namespace", desired.namespace.as_str(), manifests::DEFAULT_NAMESPACE),
+            ("--name", &desired.cluster, manifests::DEFAULT_CLUSTER),
+            ("--ca-secret", &desired.ca_secret, DEFAULT_CA_SECRET),
+        ];
+        let flags: String = flags
+            .iter()
+            .filter(|(_, value, default)| value != default)
+            .map(|(flag, value, _)| format!(" {flag} {value}"))
+            .collect();
+        say(&format!("Next: etcd-operator pivot{flags} --boot-endpoint https://<boot etcd's IP>:<port>"));
+    }
+    Ok(())
+}
+
+/// `--dry-run=client`: what a first installation would apply, without a cluster.
+fn render_offline(args: &InstallArgs, ca: Option<CaPair>) -> Result<(), InstallError> {
+    let installed = Installed::nothing(args.namespace.as_deref());
+    let desired = Desired { ca, ..Desired::merge(args, &installed, &[])? };
+    let manifests = manifests::render(&desired, &installed)?;
+    match args.output {
+        Some(Output::Yaml) => print_yaml(&manifests),
+        None => {
+            manifests.iter().for_each(|object| say(&Id::of(object).to_string()));
+            Ok(())
+        }
+    }
+}
+
+fn print_yaml(manifests: &[Value]) -> Result<(), InstallError> {
+    for object in manifests {
+        let id = Id::of(object);
+        if id.kind == "Secret" {
+            eprintln!("Warning: the output contains the CA's private key");
+        }
+        let text = serde_saphyr::to_string(object).map_err(|error| InstallError::Manifest(format!("{id}: {error}")))?;
+        say(&format!("---\n{}", text.strip_suffix('\n').unwrap_or(&text)));
+    }
+    Ok(())
+}
+
+/// Prints a line. A closed pipe (`| head`) must not abort an installation half way.
+fn say(line: &str) {
+    let _ = writeln!(std::io::stdout(), "{line}");
+}
+
+fn count(number: usize, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
+}

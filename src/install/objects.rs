@@ -1,0 +1,172 @@
+//! Reads, applies and deletes objects of any kind. They are plain JSON, so fields that this version does not know survive.
+
+use std::fmt;
+
+use kube::api::{ApiResource, DeleteParams, DynamicObject, GroupVersionKind, Patch, PatchParams};
+use kube::{Api, Client};
+use serde_json::Value;
+
+use super::error::{InstallError, describe};
+
+const FIELD_MANAGER: &str = "etcd-operator-install";
+
+/// Identifies an object.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Id {
+    api_version: String,
+    pub(super) kind: String,
+    namespace: Option<String>,
+    pub(super) name: String,
+}
+
+impl Id {
+    pub(super) fn new(api_version: &str, kind: &str, namespace: Option<&str>, name: &str) -> Self {
+        Self { api_version: api_version.into(), kind: kind.into(), namespace: namespace.map(str::to_owned), name: name.into() }
+    }
+
+    pub(super) fn of(object: &Value) -> Self {
+        let field = |pointer| text(object, pointer).unwrap_or_default();
+        Self::new(field("/apiVersion"), field("/kind"), text(object, "/metadata/namespace"), field("/metadata/name"))
+    }
+
+    fn api(&self, client: &Client) -> Api<DynamicObject> {
+        let (group, version) = self.api_version.split_once('/').unwrap_or(("", &self.api_version));
+        let resource = ApiResource::from_gvk(&GroupVersionKind::gvk(group, version, &self.kind));
+        match &self.namespace {
+            Some(namespace) => Api::namespaced_with(client.clone(), namespace, &resource),
+            None => Api::all_with(client.clone(), &resource),
+        }
+    }
+}
+
+impl fmt::Display for Id {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.namespace {
+            Some(namespace) => write!(f, "{} {namespace}/{}", self.kind, self.name),
+            None => write!(f, "{} {}", self.kind, self.name),
+        }
+    }
+}
+
+/// What an installation changes.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Changes {
+    pub(super) created: usize,
+    pub(super) updated: usize,
+    pub(super) unchanged: usize,
+    pub(super) removed: usize,
+}
+
+impl fmt::Display for Changes {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.created + self.updated + self.removed == 0 {
+            return f.write_str("no changes");
+        }
+        let all =
+            [(self.created, "created"), (self.updated, "updated"), (self.removed, "removed"), (self.unchanged, "unchanged")];
+        let parts: Vec<String> =
+            all.iter().filter(|(count, _)| *count > 0).map(|(count, what)| format!("{count} {what}")).collect();
+        f.write_str(&parts.join(", "))
+    }
+}
+
+/// A removal that server-side apply does not make, because another field manager may own the field too.
+#[derive(Debug)]
+pub(super) enum Cleanup {
+    /// A strategic merge patch.
+    Patch(Id, Value),
+    Delete(Id),
+}
+
+pub(super) async fn get(client: &Client, id: &Id) -> Result<Option<Value>, InstallError> {
+    let object = id.api(client).get_opt(&id.name).await.map_err(InstallError::api(format!("cannot read {id}")))?;
+    Ok(object.and_then(|object| serde_json::to_value(object).ok()))
+}
+
+/// Lets the API server judge every object: rights, admission and immutable fields.
+pub(super) async fn dry_run(client: &Client, objects: &[Value]) -> Result<Changes, InstallError> {
+    let (mut changes, mut failures) = (Changes::default(), Vec::new());
+    for object in objects {
+        let id = Id::of(object);
+        let live = get(client, &id).await?;
+        let params = PatchParams::apply(FIELD_MANAGER).force().dry_run();
+        match (id.api(client).patch(&id.name, &params, &Patch::Apply(object)).await, live) {
+            (Ok(_), None) => changes.created += 1,
+            (Ok(result), Some(live)) if content(serde_json::to_value(&result).unwrap_or_default()) == content(live.clone()) => {
+                changes.unchanged += 1;
+            }
+            (Ok(_), Some(_)) => changes.updated += 1,
+            // Its namespace, or the role that it binds, is an earlier object of this dry run.
+            (Err(kube::Error::Api(status)), None) if status.code == 404 => changes.created += 1,
+            (Err(error @ kube::Error::Api(_)), _) => failures.push(format!("{id} would be rejected: {}", describe(&error))),
+            (Err(error), _) => return Err(InstallError::api(format!("cannot check {id}"))(error)),
+        }
+    }
+    if failures.is_empty() { Ok(changes) } else { Err(InstallError::Checks(failures)) }
+}
+
+/// An object without the fields that change on their own.
+fn content(mut object: Value) -> Value {
+    for pointer in ["/status", "/metadata/managedFields", "/metadata/resourceVersion", "/metadata/generation"] {
+        object.pointer_mut(pointer).map(Value::take);
+    }
+    object
+}
+
+/// Server-side apply, in order. It takes fields over from `kubectl apply`.
+pub(super) async fn apply(client: &Client, objects: &[Value]) -> Result<(), InstallError> {
+    for object in objects {
+        let id = Id::of(object);
+        let action = format!("the installation is incomplete, so run the command again; cannot apply {id}");
+        let params = PatchParams::apply(FIELD_MANAGER).force();
+        id.api(client).patch(&id.name, &params, &Patch::Apply(object)).await.map_err(InstallError::api(action))?;
+    }
+    Ok(())
+}
+
+pub(super) async fn clean_up(client: &Client, cleanups: &[Cleanup]) -> Result<(), InstallError> {
+    for cleanup in cleanups {
+        match cleanup {
+            Cleanup::Patch(id, changes) => patch(client, id, changes).await?,
+            Cleanup::Delete(id) => delete(client, id).await?,
+        }
+    }
+    Ok(())
+}
+
+/// Sends a strategic merge patch.
+pub(super) async fn patch(client: &Client, id: &Id, changes: &Value) -> Result<(), InstallError> {
+    let result = id.api(client).patch(&id.name, &PatchParams::default(), &Patch::Strategic(changes)).await;
+    result.map(drop).map_err(InstallError::api(format!("cannot update {id}")))
+}
+
+/// Deletes an object if it exists.
+pub(super) async fn delete(client: &Client, id: &Id) -> Result<(), InstallError> {
+    match id.api(client).delete(&id.name, &DeleteParams::background()).await {
+        Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
+        result => result.map(drop).map_err(InstallError::api(format!("cannot delete {id}"))),
+    }
+}
+
+pub(super) fn text<'a>(object: &'a Value, pointer: &str) -> Option<&'a str> {
+    object.pointer(pointer)?.as_str()
+}
+
+pub(super) fn items<'a>(object: &'a Value, pointer: &str) -> &'a [Value] {
+    object.pointer(pointer).and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default()
+}
+
+pub(super) fn items_mut<'a>(object: &'a mut Value, pointer: &str) -> &'a mut [Value] {
+    object.pointer_mut(pointer).and_then(Value::as_array_mut).map(Vec::as_mut_slice).unwrap_or_default()
+}
+
+/// Sets the value at a JSON pointer, and creates the maps that lead to it.
+pub(super) fn set(object: &mut Value, pointer: &str, value: impl Into<Value>) {
+    let Some((parent, key)) = pointer.rsplit_once('/') else { return };
+    if object.pointer(parent).is_none() {
+        set(object, parent, serde_json::Map::new());
+    }
+    if let Some(map) = object.pointer_mut(parent).and_then(Value::as_object_mut) {
+        map.insert(key.replace("~1", "/"), value.into());
+    }
+}
