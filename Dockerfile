@@ -1,5 +1,13 @@
-# The static binary and nothing else. Build it first:
-#   RUSTFLAGS="-C target-feature=+crt-static" cargo build --release --locked --target x86_64-unknown-linux-gnu
+# Builds the operator's image from source: docker build -t IMAGE .
+# `make dist` builds the same image without a container engine.
+FROM rust:1.95-bookworm AS build
+RUN apt-get update && apt-get install -y --no-install-recommends protobuf-compiler libprotobuf-dev
+WORKDIR /src
+COPY . .
+# .cargo/config.toml makes the binary static, and puts it below target/<host triple>.
+RUN cargo build --release --locked --bin etcd-operator && cp "target/$(rustc --print host-tuple)/release/etcd-operator" /etcd-operator
+
 FROM scratch
-COPY target/x86_64-unknown-linux-gnu/release/etcd-operator /etcd-operator
+COPY --from=build /etcd-operator /etcd-operator
+LABEL org.opencontainers.image.title=etcd-operator org.opencontainers.image.licenses=Apache-2.0
 ENTRYPOINT ["/etcd-operator"]

@@ -19,7 +19,7 @@ export BED = $(BUILT)/bed
 EXHAUSTIVE = WORLD_ALL=1 PATH="$$(tests/tools.sh nextest):$$PATH" \
 	cargo nextest run --locked --workspace --cargo-profile exhaustive --profile exhaustive --test simulation --no-capture
 
-.PHONY: help demo bed pivot handover bed-down check test soak model crash-points bench bench-backup mutants fuzz crds docs build packages
+.PHONY: help demo bed pivot handover bed-down check test soak model crash-points bench bench-backup mutants fuzz crds docs dist build packages
 
 help: ## This list
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 14
@@ -80,3 +80,6 @@ crds: build ## Generates crds/ from the Rust types
 
 docs: crds ## Generates the reference pages of docs/reference
 	@UPDATE_DOCS=1 cargo test --locked -q --workspace --test integration docs::reference
+
+dist: packages ## Builds the release files in target/dist; IMAGE=, DIST_URL=, DIST_DIR=, DIST_BINARY=
+	@deploy/dist.sh

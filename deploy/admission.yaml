@@ -1,6 +1,6 @@
-# What RBAC cannot say. Needs Kubernetes 1.33: older ones do not put the node's name into an agent's token (ServiceAccountTokenNodeBinding).
+# Restrictions that RBAC cannot express. They need Kubernetes 1.33: older versions do not put the node's name into a pod's token.
 #
-# An agent writes only the status of the EtcdMembers of its own node: what it says there is signed into a certificate.
+# An agent may write only the status of the EtcdMembers of its own node, because the controller signs certificates from that status.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
@@ -14,11 +14,11 @@ spec:
         operations: [CREATE, UPDATE]
         resources: [etcdmembers, etcdmembers/status]
   matchConditions:
-    # In whatever namespace the operator is installed.
+    # Matches in any namespace, so the policy does not depend on where the operator is installed.
     - name: is-an-agent
       expression: request.userInfo.username.startsWith('system:serviceaccount:') && request.userInfo.username.endsWith(':etcd-operator-agent')
   variables:
-    # Set by the API server for tokens of pods; nobody else can set it.
+    # Only the API server can set this, and it does so for tokens that are bound to a pod.
     - name: nodes
       expression: >-
         'authentication.kubernetes.io/node-name' in request.userInfo.extra
@@ -26,7 +26,7 @@ spec:
   validations:
     - expression: request.operation == 'UPDATE' && request.subResource == 'status'
       message: an agent writes the status of EtcdMembers and nothing else of them
-    # The old object: what the request says the node is does not count.
+    # The stored object decides, because the request could name any node.
     - expression: request.operation == 'UPDATE' && variables.nodes == [oldObject.spec.nodeName]
       messageExpression: >-
         'an agent writes only the status of its own node: its token is of ' + (size(variables.nodes) == 0 ? 'no node' : variables.nodes[0])
@@ -40,10 +40,10 @@ spec:
   policyName: etcd-operator-agents
   validationActions: [Deny]
 ---
-# What the cluster's datastore hangs on is not deleted by mistake: the EtcdCluster from the preflight on, its CRDs, its CA, and every
-# namespace with the label etcd.database.coreos.com/protected. An annotation that names the object lets it go:
+# Guards what the datastore depends on against accidental deletion: the EtcdCluster from the preflight checks on, the CRDs, the CA's
+# Secret, and every namespace with the label etcd.database.coreos.com/protected. To delete one of them, annotate it first:
 #   kubectl annotate <kind> <name> etcd.database.coreos.com/allow-deletion=<name>
-# (Kubernetes lets no policy guard policies: who may delete these two is RBAC's matter.)
+# Admission policies cannot guard admission policies, so use RBAC to limit who may delete these two.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
@@ -69,7 +69,8 @@ spec:
         operations: [DELETE]
         resources: [secrets]
   matchConditions:
-    # etcd-ca is the default of spec.TLS.ca.secretName: add yours if it has another name or namespace. By the object, as a request to delete all of them names none.
+    # etcd-ca is the default of spec.TLS.ca.secretName. `etcd-operator install` and the chart put in another name or namespace.
+    # The name comes from oldObject, because a request to delete a whole collection has none.
     - name: is-protected
       expression: >-
         (request.resource.resource == 'customresourcedefinitions' && oldObject.metadata.name.endsWith('.etcd.database.coreos.com'))

@@ -12,7 +12,8 @@ spec:
       app.kubernetes.io/component: agent
   updateStrategy:
     rollingUpdate:
-      # More than the machines that may be lost: else one that is down would keep all others from a new agent, and with it from what puts things right. etcd needs none.
+      # More than the nodes that may fail, so that a node that is down cannot block the upgrade of the others.
+      # etcd keeps running without an agent.
       maxUnavailable: 50%
   template:
     metadata:
@@ -24,7 +25,7 @@ spec:
       priorityClassName: system-node-critical
       hostNetwork: true
       dnsPolicy: Default
-      # To find and to signal boot's etcd.
+      # The agent finds boot etcd's process and signals it.
       hostPID: true
       nodeSelector:
         node-role.kubernetes.io/control-plane: ""
@@ -36,7 +37,7 @@ spec:
           imagePullPolicy: IfNotPresent
           args: [agent]
           envFrom:
-            # ETCD_OPERATOR_API_SERVERS, ETCD_OPERATOR_ALLOWED_IMAGES
+            # The settings: docs/reference/settings.md
             - configMapRef:
                 name: etcd-operator
                 optional: true
@@ -63,7 +64,7 @@ spec:
             readOnlyRootFilesystem: true
             capabilities:
               drop: [ALL]
-              # A boot that keeps its data in its pod need not run as root; and etcd's data may have been given to another user.
+              # Boot etcd may run as another user, and etcd's data may belong to one.
               add: [DAC_OVERRIDE, KILL]
           volumeMounts:
             - name: manifests
@@ -72,7 +73,7 @@ spec:
               mountPath: /var/lib/etcd-operator
             - name: data
               mountPath: /var/lib/etcd
-              # A data disk that is mounted later than the agent starts must be seen.
+              # The agent must see a data disk that is mounted after it has started.
               mountPropagation: HostToContainer
             - name: boot-data
               mountPath: /var/lib/etcd-boot
@@ -89,8 +90,8 @@ spec:
           hostPath:
             path: /var/lib/etcd
             type: DirectoryOrCreate
-        # The data of the installer's boot etcd, to leave the tombstone in: change path here and mountPath above, both to its directory, if it lies elsewhere. Not needed any more once the
-        # pivot is complete.
+        # Boot etcd's data directory, where the agent leaves the tombstone. It is not needed after the pivot. If the data is
+        # elsewhere, change both this path and the mountPath above, as `etcd-operator install --boot-data` does.
         - name: boot-data
           hostPath:
             path: /var/lib/etcd-boot

@@ -7,7 +7,7 @@ metadata:
     app.kubernetes.io/component: controller
 spec:
   replicas: 2
-  # One control node is enough for both: a third pod beside them would find no place.
+  # Both replicas may share a single control-plane node, which may have no capacity for a third pod.
   strategy:
     type: RollingUpdate
     rollingUpdate:
@@ -31,7 +31,7 @@ spec:
       nodeSelector:
         node-role.kubernetes.io/control-plane: ""
       tolerations:
-        # The first that fits counts: both replicas may be on the machine that is gone.
+        # The first matching toleration applies. Both replicas may be on a failed node, so they must be evicted from it.
         - {key: node.kubernetes.io/unreachable, operator: Exists, effect: NoExecute, tolerationSeconds: 60}
         - operator: Exists
       affinity:
@@ -45,7 +45,7 @@ spec:
                     app.kubernetes.io/name: etcd-operator
                     app.kubernetes.io/component: controller
       securityContext:
-        # The agents tell the controller's connections to etcd from the API servers' by this UID (--controller-uid).
+        # The agents use this UID to tell the controller's etcd connections from those of the API servers (--controller-uid).
         runAsUser: 23790
         runAsGroup: 23790
         runAsNonRoot: true
@@ -57,8 +57,7 @@ spec:
           imagePullPolicy: IfNotPresent
           args: [controller]
           envFrom:
-            # ETCD_OPERATOR_API_SERVERS, ETCD_OPERATOR_DEFAULT_REPOSITORY, ETCD_OPERATOR_LEARNER_PATIENCE,
-            # ETCD_OPERATOR_REPLACE_AFTER, ETCD_OPERATOR_METRICS_ADDRESS, ETCD_OPERATOR_STANDALONE
+            # The settings: docs/reference/settings.md
             - configMapRef:
                 name: etcd-operator
                 optional: true

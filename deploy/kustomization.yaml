@@ -1,5 +1,5 @@
 # kubectl apply -k deploy
-# The image's name stands here once: set newName and newTag to where you keep it.
+# Set your image with newName and newTag, here or in an overlay. The CA's Secret and the settings are not included: docs/install.md
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: kube-system

@@ -3,8 +3,8 @@ kind: ServiceAccount
 metadata:
   name: etcd-operator-agent
 ---
-# No Secrets, no specs: an agent reads EtcdMembers and writes their status. RBAC cannot tell one node's EtcdMember from another's: that is
-# admission.yaml's matter.
+# An agent reads EtcdMembers and writes their status. It has no access to Secrets. RBAC cannot limit it to its own node;
+# admission.yaml does that.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:

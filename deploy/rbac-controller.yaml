@@ -3,7 +3,7 @@ kind: ServiceAccount
 metadata:
   name: etcd-operator-controller
 ---
-# What lies outside the operator's own namespace: nodes, and EtcdClusters that are refused with a reason since they are elsewhere.
+# Nodes, and the EtcdClusters of other namespaces, which the controller rejects with a reason in their status.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -37,31 +37,32 @@ kind: Role
 metadata:
   name: etcd-operator-controller
 rules:
-  # Specs are the controller's, statuses the agents': no write of etcdmembers/status, no delete of anything.
+  # The controller writes the spec and the agents write the status. The controller may not delete anything.
   - apiGroups: [etcd.database.coreos.com]
     resources: [etcdmembers]
     verbs: [get, list, watch, create, update]
-  # Whether a backup is due, and what came of it. The agents take them.
+  # The controller schedules backups and restores, and the agents carry them out.
   - apiGroups: [etcd.database.coreos.com]
     resources: [etcdbackups, etcdrestores]
     verbs: [get, list, watch]
-  # Of which EtcdCluster one is that names endpoints only.
+  # To record the EtcdCluster of an EtcdBackup that names only endpoints.
   - apiGroups: [etcd.database.coreos.com]
     resources: [etcdbackups]
     verbs: [patch]
   - apiGroups: [etcd.database.coreos.com]
     resources: [etcdbackups/status, etcdrestores/status]
     verbs: [update]
-  # The CA, and the credentials of backups. Other names (spec.TLS.ca.secretName, an EtcdBackup's awsSecret, absSecret, gcpSecret and caSecret) have to be added here.
+  # The CA and the backup credentials. Add any other Secret that spec.TLS.ca.secretName or an EtcdBackup names
+  # (`etcd-operator install --ca-secret`, `--backup-secret`).
   - apiGroups: [""]
     resources: [secrets]
     resourceNames: [etcd-ca, etcd-backup]
     verbs: [get]
-  # This namespace itself, for the pod security level that it enforces.
+  # To read the Pod Security level of this namespace.
   - apiGroups: [""]
     resources: [namespaces]
     verbs: [get]
-  # The published endpoints, <cluster>-endpoints. An EtcdCluster of another name has to be added here.
+  # The published endpoints, <cluster>-endpoints. The name follows the EtcdCluster's (`etcd-operator install --cluster`).
   - apiGroups: [""]
     resources: [configmaps]
     verbs: [create]
@@ -69,7 +70,7 @@ rules:
     resources: [configmaps]
     resourceNames: [kube-etcd-endpoints]
     verbs: [get, patch]
-  # The guards beside the members, etcd-guard-<cluster> and etcd-late-guard-<cluster>. An EtcdCluster of another name has to be added here.
+  # The quorum guards, etcd-guard-<cluster> and etcd-late-guard-<cluster>. These names follow the EtcdCluster's too.
   - apiGroups: [apps]
     resources: [deployments]
     verbs: [create]
@@ -84,7 +85,7 @@ rules:
     resources: [poddisruptionbudgets]
     resourceNames: [etcd-guard-kube-etcd]
     verbs: [get, patch]
-  # Its own pod, for the image of the guards.
+  # The guards run the image of the controller's own pod.
   - apiGroups: [""]
     resources: [pods]
     verbs: [get]

@@ -1,16 +1,17 @@
-# kubectl apply -f deploy/standalone.yaml; and ETCD_OPERATOR_STANDALONE: "true" in ConfigMap etcd-operator.
-# What EtcdClusters without spec.selfHosted need beyond deploy/rbac-controller.yaml: their names are not known beforehand. With it the controller may read and write every Secret of its namespace.
+# Additional rights for standalone clusters (EtcdClusters without spec.selfHosted), whose names are not known in advance.
+# They let the controller read and write every Secret in its namespace.
+# `etcd-operator install --standalone` applies this file and sets ETCD_OPERATOR_STANDALONE: "true" in ConfigMap etcd-operator.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
   name: etcd-operator-standalone
   namespace: kube-system
 rules:
-  # The finalizer. What ends with a cluster is its by ownerReferences: nothing is deleted here either.
+  # For the finalizer. A cluster's objects are garbage-collected through ownerReferences, so no delete is needed.
   - apiGroups: [etcd.database.coreos.com]
     resources: [etcdclusters]
     verbs: [patch]
-  # <cluster>-etcd-ca, and <cluster>-client for its clients. Anything here that carries no label of the cluster is left as it is.
+  # <cluster>-etcd-ca and <cluster>-client. The controller does not change an object that lacks the cluster's label.
   - apiGroups: [""]
     resources: [secrets]
     verbs: [get, create, patch]

@@ -1,0 +1,10 @@
+apiVersion: v2
+name: etcd-operator
+description: Self-hosted etcd for Kubernetes
+type: application
+version: 0.1.0
+appVersion: v0.1.0
+kubeVersion: ">=1.33.0-0"
+keywords: [etcd, operator, control-plane]
+annotations:
+  artifacthub.io/license: Apache-2.0

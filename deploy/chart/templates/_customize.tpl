@@ -1,0 +1,66 @@
+{{/*
+These change an object of files/ in place, as src/install/manifests.rs does for `etcd-operator install`.
+Each takes a list of the root context and the object.
+*/}}
+
+{{- define "etcd-operator.customizeRole" -}}
+{{- $values := (first .).Values -}}
+{{- range $rule := (last .).rules -}}
+  {{- if $rule.resourceNames -}}
+    {{- $names := list -}}
+    {{- range $rule.resourceNames -}}
+      {{- $names = append $names (eq . "etcd-ca" | ternary $values.ca.secretName (replace "kube-etcd" $values.clusterName .)) -}}
+    {{- end -}}
+    {{- if has "secrets" $rule.resources -}}
+      {{- $names = concat $names $values.backupSecrets -}}
+    {{- end -}}
+    {{- $_ := set $rule "resourceNames" (uniq $names) -}}
+  {{- end -}}
+{{- end -}}
+{{- end -}}
+
+{{- define "etcd-operator.customizeProtection" -}}
+{{- $root := first . -}}
+{{- $secret := "request.namespace == '%s' && oldObject.metadata.name == '%s'" -}}
+{{- $ours := printf $secret $root.Release.Namespace $root.Values.ca.secretName -}}
+{{- $condition := first (last .).spec.matchConditions -}}
+{{- $_ := set $condition "expression" (replace (printf $secret "kube-system" "etcd-ca") $ours $condition.expression) -}}
+{{- end -}}
+
+{{- define "etcd-operator.customizeWorkload" -}}
+{{- $root := first . -}}
+{{- $template := (last .).spec.template -}}
+{{- $container := first $template.spec.containers -}}
+{{- $checksum := include "etcd-operator.settingsChecksum" $root -}}
+{{- $_ := set $template.metadata "annotations" (dict "etcd.database.coreos.com/settings-checksum" $checksum) -}}
+{{- $_ = set $container "image" (include "etcd-operator.image" $root) -}}
+{{- with $root.Values.imagePullSecrets -}}
+  {{- $_ = set $template.spec "imagePullSecrets" . -}}
+{{- end -}}
+{{- with (get $root.Values $container.name).resources -}}
+  {{- $_ = mergeOverwrite $container.resources . -}}
+{{- end -}}
+{{- end -}}
+
+{{- define "etcd-operator.customizeAgent" -}}
+{{- $values := (first .).Values -}}
+{{- $pod := (last .).spec.template.spec -}}
+{{- $container := first $pod.containers -}}
+{{- $paths := dict
+  "manifests" $values.paths.staticPods
+  "operator" $values.paths.operatorRoot
+  "data" $values.paths.dataRoot
+  "boot-data" $values.paths.bootData -}}
+{{- range $pod.volumes -}}
+  {{- $_ := set .hostPath "path" (get $paths .name) -}}
+{{- end -}}
+{{- range $container.volumeMounts -}}
+  {{- $_ := set . "mountPath" (get $paths .name) -}}
+{{- end -}}
+{{- with $values.agent.nodeSelector -}}
+  {{- $_ := set $pod "nodeSelector" . -}}
+{{- end -}}
+{{- with $values.agent.seLinuxType -}}
+  {{- $_ := set $container.securityContext "seLinuxOptions" (dict "type" .) -}}
+{{- end -}}
+{{- end -}}

@@ -1,0 +1,31 @@
+{{- /* Renders nothing. It refuses values that would cut the operator off from existing members, as a forgotten --reuse-values does. */ -}}
+{{- if ne (len (values .Values.paths | uniq)) 4 }}
+  {{- fail "paths: each needs a directory of its own" }}
+{{- end }}
+{{- $api := "etcd.database.coreos.com/v1beta2" }}
+{{- if .Capabilities.APIVersions.Has (printf "%s/EtcdMember" $api) }}
+  {{- $installed := (lookup "v1" "ConfigMap" .Release.Namespace "etcd-operator").data | default dict }}
+  {{- $settings := dict
+    "staticPods" "ETCD_OPERATOR_STATIC_POD_PATH" "operatorRoot" "ETCD_OPERATOR_ROOT" "dataRoot" "ETCD_OPERATOR_DATA_ROOT" }}
+  {{- range (lookup $api "EtcdMember" .Release.Namespace "").items }}
+    {{- if .spec.seat }}
+      {{- range $value, $key := $settings }}
+        {{- $used := get $installed $key }}
+        {{- if and $used (ne $used (get $.Values.paths $value)) }}
+          {{- fail (printf "etcd members use %s, and their files are not moved; set paths.%s=%s" $used $value $used) }}
+        {{- end }}
+      {{- end }}
+    {{- end }}
+  {{- end }}
+  {{- range (lookup $api "EtcdCluster" .Release.Namespace "").items }}
+    {{- $secret := dig "spec" "TLS" "ca" "secretName" "etcd-ca" . }}
+    {{- $hasBegun := and (dig "status" "pivot" "preflightID" "" .) (ne (dig "status" "pivot" "phase" "" .) "Aborted") }}
+    {{- if not (hasKey .spec "selfHosted") }}
+      {{- if and (eq (get $installed "ETCD_OPERATOR_STANDALONE") "true") (not $.Values.standalone) }}
+        {{- fail (printf "EtcdCluster %s would be orphaned; set standalone=true, or delete it first" .metadata.name) }}
+      {{- end }}
+    {{- else if and $hasBegun (or (ne .metadata.name $.Values.clusterName) (ne $secret $.Values.ca.secretName)) }}
+      {{- fail (printf "the datastore cannot be renamed; set clusterName=%s and ca.secretName=%s" .metadata.name $secret) }}
+    {{- end }}
+  {{- end }}
+{{- end }}

@@ -1,0 +1,51 @@
+{{- with .Values.monitoring.podMonitor }}
+{{- if .enabled }}
+---
+apiVersion: monitoring.coreos.com/v1
+kind: PodMonitor
+metadata:
+  name: etcd-operator
+  namespace: {{ $.Release.Namespace | quote }}
+  labels: {{ toJson .labels }}
+spec:
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: etcd-operator
+      app.kubernetes.io/component: controller
+  # The pods declare no port: on the host's network it would be a hostPort, and two replicas could not share a node.
+  podMetricsEndpoints:
+    {{- range .ports }}
+    - interval: {{ $.Values.monitoring.podMonitor.interval }}
+      relabelings:
+        - sourceLabels: [__meta_kubernetes_pod_host_ip]
+          targetLabel: __address__
+          replacement: "$1:{{ int . }}"
+    {{- end }}
+{{- end }}
+{{- end }}
+{{- with .Values.monitoring.rules }}
+{{- if .enabled }}
+---
+apiVersion: monitoring.coreos.com/v1
+kind: PrometheusRule
+metadata:
+  name: etcd-operator
+  namespace: {{ $.Release.Namespace | quote }}
+  labels: {{ toJson .labels }}
+spec:
+  {{- $.Files.Get "files/rules.yaml" | nindent 2 }}
+{{- end }}
+{{- end }}
+{{- with .Values.monitoring.dashboard }}
+{{- if .enabled }}
+---
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: etcd-operator-dashboard
+  namespace: {{ $.Release.Namespace | quote }}
+  labels: {{ toJson .labels }}
+data:
+  etcd-operator.json: {{ $.Files.Get "files/dashboard.json" | toJson }}
+{{- end }}
+{{- end }}

@@ -1,0 +1,10 @@
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: etcd-operator
+  namespace: {{ .Release.Namespace | quote }}
+  annotations:
+    # It records where the members' data is, which the next installation must know.
+    helm.sh/resource-policy: keep
+data:
+  {{- include "etcd-operator.settings" . | fromJson | toYaml | nindent 2 }}

@@ -1,0 +1,68 @@
+image:
+  # Required. `make dist` writes its IMAGE into the packaged chart.
+  repository: ""
+  # Defaults to the chart's appVersion.
+  tag: ""
+  # sha256:... It takes precedence over the tag.
+  digest: ""
+# Secrets for pulling the operator's image, as [{name: ...}].
+imagePullSecrets: []
+
+# The CA that boot etcd trusts. Leave cert and key empty if the Secret exists.
+ca:
+  secretName: etcd-ca
+  # PEM, the signing certificate first: --set-file ca.cert=ca.crt
+  cert: ""
+  # PEM in PKCS#8 form: --set-file ca.key=ca.key. Helm also stores it in the release's own Secret.
+  key: ""
+
+# Name of the self-hosted EtcdCluster.
+clusterName: kube-etcd
+# Secrets with backup credentials that the controller may read, in addition to etcd-backup.
+backupSecrets: []
+# Also manage standalone clusters. This lets the controller read and write every Secret in its namespace.
+standalone: false
+
+# API servers for the operator's pods, as https://<IP>:<port>. If empty, the installed list is kept, or one is made from the
+# Service `kubernetes` and the control-plane nodes. `helm template` cannot look these up and needs the list.
+apiServers: []
+# Repository of etcd's image, without a tag. Changing it restarts the members, one at a time.
+etcdRepository: registry.k8s.io/etcd
+# Other repositories that may run as etcd. An entry that ends in / allows everything below it.
+allowedImages: []
+# Other settings (docs/reference/settings.md), such as {ETCD_OPERATOR_REPLACE_AFTER: 600}.
+settings: {}
+
+# Directories on the nodes. Only bootData can be changed once there are members.
+paths:
+  staticPods: /etc/kubernetes/manifests
+  dataRoot: /var/lib/etcd
+  operatorRoot: /var/lib/etcd-operator
+  bootData: /var/lib/etcd-boot
+
+# Empty values keep those of the manifests.
+controller:
+  resources: {}
+agent:
+  resources: {}
+  nodeSelector: {}
+  # For example spc_t.
+  seLinuxType: ""
+
+monitoring:
+  # Needs the Prometheus Operator's CRDs.
+  podMonitor:
+    enabled: false
+    labels: {}
+    interval: 30s
+    # Add 23792 if both controllers can run on the same node.
+    ports: [23791]
+  # Needs the Prometheus Operator's CRDs.
+  rules:
+    enabled: false
+    labels: {}
+  # A ConfigMap for Grafana's dashboard sidecar.
+  dashboard:
+    enabled: false
+    labels:
+      grafana_dashboard: "1"

@@ -1,0 +1,168 @@
+#!/usr/bin/env bash
+# Builds the release files, without a container engine (`make dist`). Needs cargo, jq, GNU tar and gzip.
+#
+#   IMAGE=HOST/NAME:TAG   name of the image, in its archive and in the chart (default: localhost/etcd-operator:v<version>)
+#   DIST_URL=URL          where you will publish the files, for the krew manifest (default: none, the bare file name)
+#   DIST_DIR=DIR          where to write them (default: target/dist)
+#   DIST_BINARY=FILE      package this static binary instead of building one
+set -euo pipefail
+root=$(cd "$(dirname "$0")/.." && pwd)
+
+die() {
+    echo "dist: $*" >&2
+    exit 1
+}
+command -v jq > /dev/null || die "jq is missing; install it"
+
+version=$(sed -n '/^version = /{s/.*"\(.*\)"/\1/p;q}' "$root/Cargo.toml")
+image=${IMAGE:-localhost/etcd-operator:v$version}
+# containerd imports the name as it is, while the kubelet would expand a name that has no registry host.
+[[ $image =~ ^(localhost|[a-z0-9-]+[.:][a-z0-9.:-]+)/[a-z0-9._/-]+:[A-Za-z0-9._-]+$ ]] || die "IMAGE=$image: expected HOST/NAME:TAG"
+out=$(realpath -m "${DIST_DIR:-$root/target/dist}")
+helm=$("$root/tests/tools.sh" helm)/helm
+
+if [ -n "${DIST_BINARY:-}" ]; then
+    [ -f "$DIST_BINARY" ] || die "DIST_BINARY=$DIST_BINARY: no such file"
+    binary=$(realpath "$DIST_BINARY")
+    compression=-1
+else
+    binary=$(cd "$root" && cargo build --release --locked --bin etcd-operator --message-format=json-render-diagnostics | jq -r '.executable // empty')
+    compression=-9
+fi
+# A dynamic binary names its loader in its first page.
+if grep -qa '/ld-' <(head -c 4096 "$binary"); then
+    die "$binary is not static, so it cannot run in the image; build it in the checkout, with RUSTFLAGS unset"
+fi
+# The ELF header's e_machine.
+case $(od -An -tx1 -j18 -N2 "$binary" | tr -d ' ') in
+    3e00) arch=amd64 triple=x86_64-unknown-linux-gnu ;;
+    b700) arch=arm64 triple=aarch64-unknown-linux-gnu ;;
+    *) die "$binary is not a Linux binary for amd64 or arm64" ;;
+esac
+
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+trap 'exit 130' INT TERM
+mkdir "$work/out" "$work/bin"
+install -m 755 "$binary" "$work/bin/etcd-operator"
+base=etcd-operator-$version-linux-$arch
+# Fixed times and owners make the archives depend on their content alone.
+epoch=${SOURCE_DATE_EPOCH:-$(git -C "$root" log -1 --format=%ct 2> /dev/null || echo 0)}
+created=$(date -u -d "@$epoch" +%FT%TZ)
+
+pack() { tar --sort=name --mtime="@$epoch" --owner=0 --group=0 --numeric-owner --mode=u+rw,go=rX -c "$@"; }
+sha256() { sha256sum < "$1" | cut -d' ' -f1; }
+
+binary_archive() {
+    # A copy and not a link, because krew refuses archives with links.
+    cp "$work/bin/etcd-operator" "$work/bin/kubectl-etcd"
+    cp "$root/LICENSE" "$work/bin/"
+    pack -C "$work/bin" LICENSE etcd-operator kubectl-etcd | gzip -n "$compression" > "$work/out/$base.tar.gz"
+}
+
+# usage: blob MEDIA_TYPE < CONTENT   Stores a blob of the image and prints its descriptor.
+blob() {
+    local sum
+    cat > "$work/blob"
+    sum=$(sha256 "$work/blob")
+    jq -nc --arg type "$1" --arg digest "sha256:$sum" --argjson size "$(stat -c %s "$work/blob")" '{mediaType: $type, digest: $digest, size: $size}'
+    mv "$work/blob" "$work/oci/blobs/sha256/$sum"
+}
+
+# An OCI image layout, plus the manifest.json that older versions of `docker load` need.
+image_archive() {
+    local layer config manifest
+    mkdir -p "$work/oci/blobs/sha256"
+    layer=$(pack -C "$work/bin" etcd-operator | blob application/vnd.oci.image.layer.v1.tar)
+    config=$(jq -nc --arg arch "$arch" --arg created "$created" --arg version "$version" --argjson layer "$layer" '{
+        created: $created, architecture: $arch, os: "linux",
+        config: {Entrypoint: ["/etcd-operator"], Labels: {
+            "org.opencontainers.image.title": "etcd-operator",
+            "org.opencontainers.image.version": $version,
+            "org.opencontainers.image.licenses": "Apache-2.0"}},
+        rootfs: {type: "layers", diff_ids: [$layer.digest]}, history: [{created: $created}]
+    }' | blob application/vnd.oci.image.config.v1+json)
+    manifest=$(jq -nc --argjson config "$config" --argjson layer "$layer" '{
+        schemaVersion: 2, mediaType: "application/vnd.oci.image.manifest.v1+json", config: $config, layers: [$layer]
+    }' | blob application/vnd.oci.image.manifest.v1+json)
+    jq -nc --argjson manifest "$manifest" --arg image "$image" --arg tag "${image##*:}" --arg arch "$arch" '{
+        schemaVersion: 2, mediaType: "application/vnd.oci.image.index.v1+json",
+        manifests: [$manifest + {
+            platform: {architecture: $arch, os: "linux"},
+            annotations: {"io.containerd.image.name": $image, "org.opencontainers.image.ref.name": $tag}}]
+    }' > "$work/oci/index.json"
+    jq -nc --argjson config "$config" --argjson layer "$layer" --arg image "$image" '
+        def file: "blobs/" + (.digest | sub(":"; "/"));
+        [{Config: ($config | file), RepoTags: [$image], Layers: [$layer | file]}]' > "$work/oci/manifest.json"
+    echo '{"imageLayoutVersion":"1.0.0"}' > "$work/oci/oci-layout"
+    pack -C "$work/oci" oci-layout index.json manifest.json blobs > "$work/out/$base.oci.tar"
+}
+
+chart() {
+    cp -rL "$root/deploy/chart" "$work/chart"
+    find "$work/chart" -exec touch -d "@$epoch" {} +
+    sed -i -e "s|^  repository: \"\"|  repository: \"${image%:*}\"|" -e "s|^  tag: \"\"|  tag: \"${image##*:}\"|" "$work/chart/values.yaml"
+    touch -d "@$epoch" "$work/chart/values.yaml"
+    "$helm" package "$work/chart" --version "$version" --app-version "v$version" --destination "$work/out" > /dev/null
+}
+
+# krew wants the file to be named after the plugin.
+krew_manifest() {
+    local url=${DIST_URL:-}
+    cat > "$work/out/etcd.yaml" << END
+apiVersion: krew.googlecontainertools.github.com/v1alpha2
+kind: Plugin
+metadata:
+  name: etcd
+spec:
+  version: v$version
+  shortDescription: Manage etcd clusters of etcd-operator
+  description: |
+    Shows the health and the members of an etcd cluster that etcd-operator manages,
+    takes and restores backups, moves the leadership and collects support bundles.
+  platforms:
+    - selector:
+        matchLabels: {os: linux, arch: $arch}
+      uri: "${url:+${url%/}/}$base.tar.gz"
+      sha256: "$(sha256 "$work/out/$base.tar.gz")"
+      bin: kubectl-etcd
+      files:
+        - {from: kubectl-etcd, to: .}
+        - {from: LICENSE, to: .}
+END
+}
+
+# CycloneDX: the crates that are compiled into the binary, with their checksums from Cargo.lock.
+sbom() {
+    awk -F'"' '/^name = /{name = $2} /^version = /{version = $2} /^checksum = /{print name "@" version, $2}' "$root/Cargo.lock" > "$work/sums"
+    (cd "$root" && cargo tree --quiet --locked --package etcd-operator --target "$triple" --edges normal,no-proc-macro --prefix depth --format ' {p}|{l}|') |
+        jq -Rn --rawfile sums "$work/sums" --arg created "$created" --arg binary "$(sha256 "$work/bin/etcd-operator")" '
+            ($sums | split("\n") | map(select(. != "") | split(" ") | {(.[0]): .[1]}) | add) as $sums
+            | [inputs | capture("^(?<depth>[0-9]+) (?<name>[^ ]+) v(?<version>[^ |]+)[^|]*[|](?<license>[^|]*)")
+                | .depth |= tonumber | .ref = "pkg:cargo/\(.name)@\(.version | @uri)"] as $crates
+            | def hashes: if . then {hashes: [{alg: "SHA-256", content: .}]} else {} end;
+            def component: {type: "library", "bom-ref": .ref, name, version, purl: .ref}
+                + (if .license == "" then {} else {licenses: [{expression: (.license | gsub(" */ *"; " OR "))}]} end)
+                + ($sums["\(.name)@\(.version)"] | hashes);
+            (reduce $crates[] as $crate ({path: [], edges: {}};
+                .path = .path[:$crate.depth] + [$crate.ref]
+                | .edges[$crate.ref] += []
+                | if $crate.depth > 0 then .edges[.path[-2]] += [$crate.ref] else . end)).edges as $edges
+            | {
+                bomFormat: "CycloneDX", specVersion: "1.5", version: 1,
+                metadata: {timestamp: $created, component: (($crates[0] | component) + {type: "application"} + ($binary | hashes))},
+                components: ($crates[1:] | unique_by(.ref) | map(component)),
+                dependencies: ($edges | to_entries | map({ref: .key, dependsOn: (.value | unique)}))
+            }' > "$work/out/$base.cdx.json"
+}
+
+binary_archive
+image_archive
+chart
+krew_manifest
+sbom
+(cd "$work/out" && sha256sum -- * > "$work/SHA256SUMS")
+mkdir -p "$out"
+mv "$work/SHA256SUMS" "$work/out"/* "$out/"
+echo "Packaged $image in $out:"
+awk '{print "  " $2} END {print "  SHA256SUMS"}' "$out/SHA256SUMS"
