@@ -1,39 +1,98 @@
 #!/usr/bin/env bash
-# The whole story on one machine: a control plane on one boot etcd, the pivot into the cluster's own etcd, the hand-over, a tour, and a
-# power cut of all nodes. Takes the bed away at the end, also after Ctrl-C; KEEP=1 leaves it.
+# Builds the package, installs it on a real control plane, pivots, and cuts the power of all nodes. Removes the bed at the end, also after
+# Ctrl-C; KEEP=1 leaves it. The output of the builds and of the bed goes to target/demo.log.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-bed=${BED:?run this by \`make demo\`}
-say() { printf '\n\033[1m== %s\033[0m\n' "$*"; }
+bed=${BED:?run this through make demo}
+log=target/demo.log
+package=$PWD/target/demo
+image=etcd-operator.test/etcd-operator:demo
+mkdir -p target
+: > "$log"
+has_bed='' job=''
+
 clean_up() {
-    code=$?
-    trap - EXIT INT TERM
-    if [ "${KEEP:-}" = 1 ]; then
-        say "the bed stays up: export KUBECONFIG=$PWD/target/bed/admin.kubeconfig PATH=$PWD/target/bed/bin:\$PATH; make bed-down takes it away"
-    else
-        say "taking the bed away"
-        "$bed" down || true
+    local code=$?
+    trap - EXIT
+    trap '' INT TERM
+    [ -z "$job" ] || { kill -- "-$job" 2> /dev/null && wait "$job"; } || true
+    if [ -n "$has_bed" ] && [ "${KEEP:-}" = 1 ]; then
+        printf '\nThe bed stays up until you run "make bed-down". To use it:\n'
+        echo "  export KUBECONFIG=$PWD/target/bed/admin.kubeconfig PATH=$package:$PWD/target/bed/bin:\$PATH"
+    elif [ -n "$has_bed" ]; then
+        "$bed" down >> "$log" 2>&1 || echo "The bed could not be removed: see $log, and run make bed-down" >&2
     fi
+    [ "$code" != 0 ] || printf '\nDone in %d min %d s.\n' $((SECONDS / 60)) $((SECONDS % 60))
     exit "$code"
 }
-say "1. ${BED_NODES:-3} nodes, a temporary control plane on one boot etcd (the first run builds Kubernetes: about 7 min)"
-# A bed that is in use is refused here, before there is anything to clean up; after Ctrl-C `up` cleans up itself.
-"$bed" up || { code=$?; echo "the bed was not made; make bed-down takes away what is left of it" >&2; exit "$code"; }
-trap clean_up EXIT INT TERM
-export KUBECONFIG=$PWD/target/bed/admin.kubeconfig PATH=$PWD/target/bed/bin:$PATH
-say "2. the operator: kubectl apply -k deploy"
-"$bed" install
-kubectl -n kube-system rollout status --timeout=180s daemonset/etcd-operator-agent deployment/etcd-operator-controller
-say "3. the pivot: members on the nodes take over from boot etcd"
-tests/pivot.sh
-say "4. the hand-over: API servers on all nodes, the temporary ones gone"
-"$bed" handover
-say "5. a tour"
-kubectl -n kube-system get etcd -o wide
-kubectl -n kube-system get etcdmembers
-kubectl -n kube-system get pods -l app.kubernetes.io/name=etcd -o wide
-kubectl -n kube-system logs --tail=3 -l app.kubernetes.io/name=etcd
-say "6. a power cut of all nodes; nothing of the operator is needed to come back"
-"$bed" power-cut --all
-"$bed" start --all --wait
-kubectl -n kube-system get etcd
+trap clean_up EXIT
+trap 'exit 130' INT TERM
+
+# usage: step TITLE COMMAND...   Runs it with its output in the log, and shows how long it took.
+step() {
+    local started=$SECONDS code=0
+    printf '%s ... ' "$1"
+    # In a process group of its own, so that clean_up can stop all of it.
+    set -m
+    "${@:2}" >> "$log" 2>&1 < /dev/null &
+    job=$!
+    set +m
+    wait "$job" || code=$?
+    job=''
+    [ "$code" = 0 ] || { printf 'failed. The end of %s:\n' "$log"; tail -n 20 "$log"; exit "$code"; }
+    echo "$((SECONDS - started)) s"
+}
+
+# Shows a command as a user would type it, and runs it.
+show() {
+    printf '\n$ %s\n' "$*"
+    "$@"
+}
+
+install_tools() {
+    tests/packages.sh
+    tests/claim-target.sh
+    for tool in helm kubernetes; do tests/tools.sh "$tool"; done
+}
+
+build() {
+    # Beside cargo, which cannot keep all cores busy from start to end.
+    tests/tools.sh etcd &
+    cargo build --locked --workspace --bin etcd-operator --bin bed
+    wait $!
+}
+
+# The development build: a release build would take several times as long.
+make_package() {
+    rm -rf "$package"
+    IMAGE=$image DIST_DIR=$package DIST_BINARY=${bed%/*}/etcd-operator deploy/dist.sh
+    tar -xzf "$package"/etcd-operator-*.tar.gz -C "$package"
+}
+
+start_bed() {
+    "$bed" up
+    "$bed" load-image "$package"/*.oci.tar
+}
+
+power_cut() {
+    "$bed" power-cut --all
+    "$bed" start --all --wait
+}
+
+[ ! -e target/bed/state.json ] || { echo "A bed is up already: run make bed-down first." >&2; exit 1; }
+echo "The details are in $log."
+step "Installing packages and Kubernetes (without micromamba, the first time: 7 min)" install_tools
+step "Building the operator and etcd (the first time: 9 min on 2 cores)" build
+step "Packaging" make_package
+has_bed=1
+step "Starting ${BED_NODES:-3} nodes and a temporary control plane on one boot etcd" start_bed
+
+export KUBECONFIG=$PWD/target/bed/admin.kubeconfig PATH=$package:$PWD/target/bed/bin:$PATH
+described() { jq -r "$1" target/bed/bed.json; }
+show etcd-operator install --image "$image" --etcd-repository etcd.test/etcd \
+    --ca-cert target/bed/pki/etcd-ca.crt --ca-key target/bed/pki/etcd-ca.key
+show etcd-operator pivot --boot-endpoint "$(described .boot.clientEndpoint)" --size "${SIZE:-3}" --etcd-version "$(described .etcdVersion)"
+echo
+step "Replacing the temporary control plane by one on each node" "$bed" handover
+step "Cutting the power of all nodes, and waiting until the API answers again" power_cut
+show kubectl etcd status
