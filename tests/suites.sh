@@ -23,7 +23,7 @@ echo "tier $tier, TEST_SEED=$TEST_SEED"
 unit='kind(lib) | kind(bin)'
 pinned='binary(integration) & test(/^(golden|docs)::/)'
 integration="binary(integration) - ($pinned)"
-model_sample='binary(simulation) & test(/^planner::|^model::a_cluster_without_a_boot_member/)'
+model_sample='binary(simulation) & test(/^planner::|^model::a_pivot_survives/)'
 simulation="binary(simulation) - ($model_sample)"
 benchmarks='binary(e2e) & test(/^bench::/)'
 # These look at the whole machine, so they run outside of the lanes.
