@@ -137,7 +137,7 @@ pub(crate) async fn leave(
     match (make_room(&client, revision, limit).await, written) {
         (Ok(()), Err(_)) => client.put(KEY, value, limit).await,
         (Err(error), Err(refused)) => {
-            tracing::error!(%error, "the database is full and cannot be defragmented; follow docs/runbooks/disk-full.md");
+            tracing::error!(%error, "the database is full and defragmenting failed; see DatabaseFull in docs/runbooks/reasons.md");
             // Each try takes etcd away for a while.
             sleep(AGAIN).await;
             Err(refused)
