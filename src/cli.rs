@@ -64,7 +64,18 @@ pub enum Command {
     Prove(ProveFlags),
     /// Restores a backup for a try; not to be called by hand.
     Drill(DrillFlags),
-    /// Moves the cluster's datastore from boot etcd to members on the control nodes.
+    /// Move the cluster's datastore from boot etcd to members on the control-plane nodes.
+    ///
+    /// Creates the EtcdCluster, or adopts an existing one, and follows the operator's progress. It is safe to run again.
+    #[command(after_long_help = "Exit codes:
+  0    Complete
+  1    The command failed, or the Kubernetes API is unreachable
+  2    Invalid usage
+  3    Blocked; the reason is printed, and the operator continues once it is resolved
+  4    Timed out with boot etcd still a member; holdBootRemoval is set, run again to continue
+  5    Timed out after boot etcd was stopped
+  6    Refused
+  130  Interrupted; the operator continues without this command")]
     Pivot(PivotArgs),
     /// Takes, lists, proves and unpacks backups; needs no API.
     Snapshot(SnapshotArgs),

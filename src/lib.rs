@@ -6,6 +6,8 @@ pub mod clock;
 pub mod controller;
 pub mod install;
 pub mod kubectl;
+mod links;
+mod output;
 pub mod pivot;
 pub mod pki;
 pub mod recover;

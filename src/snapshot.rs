@@ -1,13 +1,12 @@
 //! `etcd-operator snapshot`: backups by hand, and a look at those that are there. Needs no API.
 
 use std::ffi::OsString;
-use std::io::{IsTerminal as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
-use clap::{Args, Subcommand, ValueEnum};
+use clap::{Args, Subcommand};
 use etcd_operator_backup::{
     Backup, DiskRoom, Listed, Manifest, NoLimit, Order, Progress, Proven, Room as _, Store, counted, manifest_beside, prove,
     take, timestamp, unpack, write_plain,
@@ -18,6 +17,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::cli::{block_on, fail};
 use crate::clock;
+use crate::output::{Format, Output, TransferBar, size, table};
 use crate::telemetry::told_to_stop;
 
 /// A human ends it sooner.
@@ -105,21 +105,6 @@ struct Restore {
     /// Its flags for the new member: --name, --initial-cluster, --initial-advertise-peer-urls, --bump-revision and so on.
     #[arg(last = true)]
     flags: Vec<OsString>,
-}
-
-/// How to print.
-#[derive(Args, Clone, Copy)]
-pub(crate) struct Format {
-    /// How to print.
-    #[arg(short = 'o', long = "output", value_enum, default_value_t = Output::Table)]
-    pub(crate) output: Output,
-}
-
-/// For a human, or a program.
-#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Output {
-    Table,
-    Json,
 }
 
 /// Runs it to its end.
@@ -354,55 +339,24 @@ fn print(format: Format, rows: &[Row]) {
     }
 }
 
-/// Lines with columns one below the other.
-pub(crate) fn table<R: AsRef<[String]>>(rows: &[R]) -> String {
-    let width = |column: usize| rows.iter().filter_map(|row| row.as_ref().get(column)).map(String::len).max().unwrap_or(0);
-    let widths: Vec<usize> = (0..rows.first().map_or(0, |row| row.as_ref().len())).map(width).collect();
-    let line = |row: &R| {
-        let cells: Vec<String> = row.as_ref().iter().zip(&widths).map(|(cell, width)| format!("{cell:width$}")).collect();
-        format!("{}\n", cells.join("  ").trim_end())
-    };
-    rows.iter().map(line).collect()
-}
-
-/// A size for a human.
-pub(crate) fn size(bytes: u64) -> String {
-    if bytes < 10 << 20 { format!("{} KiB", bytes >> 10) } else { format!("{} MiB", bytes >> 20) }
-}
-
-/// Says how far the work is, at first called `what`, until it is done.
-async fn with_bar<T>(what: &'static str, work: impl AsyncFnOnce(&Progress) -> T) -> T {
+/// Shows the progress of `work` while it runs. `verb` names its first pass over the data; a second pass verifies it.
+async fn with_bar<T>(verb: &'static str, work: impl AsyncFnOnce(&Progress) -> T) -> T {
     let progress = Arc::new(Progress::default());
-    let bar = tokio::spawn(show(what, Arc::clone(&progress)));
+    let bar = tokio::spawn(show(verb, Arc::clone(&progress)));
     let done = work(&progress).await;
     bar.abort();
-    clear_line();
+    // The bar must be cleared before anything else is printed.
+    let _ = bar.await;
     done
 }
 
-/// On a terminal one line that changes; else a line now and then.
-async fn show(first: &'static str, progress: Arc<Progress>) {
-    let mut shown = 0_u32;
+async fn show(verb: &'static str, progress: Arc<Progress>) {
+    let mut bar = TransferBar::new();
     loop {
         tokio::time::sleep(SHOW_EVERY).await;
-        let (round, done, of) = progress.now();
-        if of == 0 {
-            continue;
+        let (round, done, total) = progress.now();
+        if total > 0 {
+            bar.update(if round == 1 { verb } else { "verified" }, done, total);
         }
-        let what = if round == 1 { first } else { "proven" };
-        let line = format!("{} of {} {what} ({} %)", size(done), size(of), (done * 100 / of.max(1)).min(100));
-        shown += 1;
-        if std::io::stderr().is_terminal() {
-            eprint!("\r\x1b[K{line}");
-            let _ = std::io::stderr().flush();
-        } else if shown.is_multiple_of(10) {
-            eprintln!("{line}");
-        }
-    }
-}
-
-fn clear_line() {
-    if std::io::stderr().is_terminal() {
-        eprint!("\r\x1b[K");
     }
 }

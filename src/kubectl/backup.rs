@@ -10,7 +10,7 @@ use serde::Serialize;
 use super::api::{Failure, Here};
 use super::{Progress, Verdict, ago, follow, print, print_json, stamp};
 use crate::clock;
-use crate::snapshot::{Format, Output, size, table};
+use crate::output::{Format, Output, size, table};
 
 #[derive(Args)]
 pub(super) struct Take {

@@ -7,7 +7,7 @@ use etcd_operator_api::cluster::{MemberRole, MemberState};
 use super::overview::{Backup, Notice, Overview};
 use super::{Verdict, ago, span};
 use crate::clock;
-use crate::snapshot::table;
+use crate::output::table;
 
 /// One screen, in parts with a line between them.
 pub(super) fn screen(seen: &Overview, now_ms: u64) -> String {

@@ -14,7 +14,7 @@ use super::led::{Led, NOT_LED};
 use super::overview::{Overview, Read};
 use super::{Verdict, led, live, print, print_json, screen};
 use crate::clock;
-use crate::snapshot::{Format, Output};
+use crate::output::{Format, Output};
 
 /// How often `--watch` looks.
 const LOOK_EVERY: Duration = Duration::from_secs(2);

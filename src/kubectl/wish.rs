@@ -12,7 +12,7 @@ use serde_json::json;
 use super::api::{Failure, Here};
 use super::{Progress, Verdict, follow, led, status};
 use crate::clock;
-use crate::snapshot::Format;
+use crate::output::Format;
 use crate::telemetry::told_to_stop;
 
 /// For how long it is tried to take a wish back, s: etcd may have a new leader just now.

@@ -1,8 +1,8 @@
-//! A boot that is no pod (design D7.5): the program of `--boot-command` is called as `PROGRAM drain|kill|start`. The controller orders the
-//! drain through the EtcdCluster's status and is answered by an annotation; nothing here decides about boot's membership.
+//! Stops a boot etcd that is not a pod, by calling `--boot-command` as `PROGRAM drain|kill|start`. The controller requests the drain
+//! in the EtcdCluster's status, and this command replies in an annotation. Nothing here decides about membership.
 //!
-//! What the program owes, as this command may die at any time: `drain` sends SIGTERM and returns, and from then on starts boot again after
-//! 10 s by itself, unless `kill` came; `kill` ends boot and keeps it from starting again; `start` starts it unless it runs or `kill` came.
+//! This command may die at any time, so the program must guarantee the following. `drain` sends SIGTERM and returns, and restarts
+//! boot etcd after 10 s unless `kill` follows. `kill` stops it permanently. `start` starts it unless it is running or was killed.
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -23,26 +23,27 @@ use crate::clock::{self, Instant};
 
 /// How long a call of the program may take.
 const CALL_LIMIT: Duration = Duration::from_secs(5);
-/// How long after the signal boot is started again if it is still a member (design D7.5).
+/// How long after the signal boot etcd is restarted if it is still a member.
 const START_AFTER: Duration = Duration::from_secs(10);
 /// Between two calls of `kill`, when the first one failed.
 const KILL_AGAIN: Duration = Duration::from_secs(1);
-/// The end of a pivot in which boot was stopped by the command.
-pub(super) const DONE: &str = "boot is out and was killed by --boot-command; the members on the nodes serve alone. It must never start again: on an empty directory it would be a second cluster at an address that API servers may still list";
+/// The outcome of a pivot in which the program stopped boot etcd.
+pub(super) const DONE: &str = "boot etcd is removed and was killed by --boot-command, and all members are healthy. \
+    Never start it again: with an empty data directory it would form a second cluster at an address that API servers may still list";
 
 /// What the program is called with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verb {
     /// Send SIGTERM; start it again after 10 s unless `kill` came.
     Drain,
-    /// End it, for good.
+    /// Stop it permanently.
     Kill,
     /// Start it, unless it runs or `kill` came.
     Start,
 }
 
 impl Verb {
-    /// The word.
+    /// The argument for the program.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -53,9 +54,9 @@ impl Verb {
     }
 }
 
-/// What stops and starts a boot that is no pod.
+/// What stops and starts a boot etcd that is not a pod.
 pub trait BootCommand: Send + Sync {
-    /// Does it. An error is for a human.
+    /// Runs one step. The error is shown to the user.
     fn call(&self, verb: Verb) -> BoxFuture<'_, Result<(), String>>;
 }
 
@@ -68,7 +69,7 @@ impl Program {
         use std::os::unix::fs::PermissionsExt as _;
         let usage = |why: &str| {
             PivotError::Usage(format!(
-                "--boot-command {}: {why}; name one executable file, which is called with drain, kill or start and nothing else",
+                "--boot-command {}: {why}; specify an executable file; its only argument will be drain, kill or start",
                 path.display()
             ))
         };
@@ -88,7 +89,7 @@ impl Program {
             .stdin(Stdio::null())
             .stdout(Stdio::from(std::io::stderr()))
             .stderr(Stdio::inherit())
-            // A Ctrl-C is for this command: whoever starts boot again after 10 s must not hear it.
+            // A Ctrl-C is for this command: the process that restarts boot etcd after 10 s must not receive it.
             .process_group(0)
             .spawn()
             .map_err(|error| format!("{named}: cannot be run: {error}"))?;
@@ -98,7 +99,7 @@ impl Program {
             Some(Err(error)) => Err(format!("{named}: {error}")),
             None => {
                 let _ = child.start_kill();
-                Err(format!("{named}: not done within {} s", CALL_LIMIT.as_secs()))
+                Err(format!("{named}: timed out after {}s", CALL_LIMIT.as_secs()))
             }
         }
     }
@@ -199,7 +200,7 @@ enum Looked {
     BootIsOut,
 }
 
-/// Whoever runs the program for one pivot.
+/// Runs the program during one pivot.
 pub struct Attendant {
     command: Arc<dyn BootCommand>,
     /// The order whose signal is known, and since when.
@@ -215,7 +216,7 @@ pub struct Attendant {
 }
 
 impl Attendant {
-    /// One that has just begun.
+    /// Starts with no knowledge of earlier calls.
     #[must_use]
     pub fn new(command: Arc<dyn BootCommand>) -> Self {
         Self {
@@ -234,19 +235,19 @@ impl Attendant {
         self.signalled.as_ref().is_some_and(|(_, at)| at.elapsed() < START_AFTER + CALL_LIMIT)
     }
 
-    /// Does what is due, and answers. Returns what a human should know.
+    /// Does what is due, and answers. Returns a note for the user.
     pub async fn look(&mut self, api: &Api<EtcdCluster>, name: &str, cluster: &EtcdCluster) -> Option<String> {
         let seen = self.seen(cluster);
         let (id, step, note) = match next(&seen) {
             Action::Nothing => return self.send(api, name).await,
             Action::SayReady { id } => (id, CommandStep::Ready, None),
             Action::Drain { id } => self.drain(id).await,
-            Action::Start { id } => self.start(id, "boot was still a member 10 s after its signal: started again").await,
+            Action::Start { id } => self.start(id, "Restarted boot etcd: it was still a member 10s after SIGTERM").await,
             Action::Kill { id } => match self.command.call(Verb::Kill).await {
-                Ok(()) => (id, CommandStep::Gone, Some("boot is out: killed".into())),
+                Ok(()) => (id, CommandStep::Gone, Some("Killed boot etcd after its removal".into())),
                 Err(why) => {
                     self.kill_failed = Some(clock::instant());
-                    return Some(format!("boot is out, but {why}; it is tried again, and must not start any more"));
+                    return Some(format!("Failed to kill boot etcd, retrying: {why}. It is removed and must not start again"));
                 }
             },
         };
@@ -261,7 +262,8 @@ impl Attendant {
         if is_over || at.elapsed() < START_AFTER {
             return None;
         }
-        let (id, step, note) = self.start(id, "no API says that boot is out, 10 s after its signal: started again").await;
+        let (id, step, note) =
+            self.start(id, "Restarted boot etcd: the API did not confirm its removal within 10s of SIGTERM").await;
         self.unsent = Some(CommandAnswer { id, step });
         note
     }
@@ -278,12 +280,12 @@ impl Attendant {
         match self.command.call(Verb::Drain).await {
             Ok(()) => {
                 self.signalled = Some((id.clone(), clock::instant()));
-                (id, CommandStep::Signalled, Some("boot was told to stop".into()))
+                (id, CommandStep::Signalled, Some("Sent SIGTERM to boot etcd".into()))
             }
             Err(why) => {
                 // Whether it was signalled is not known. Where it runs, this does nothing.
                 let started = self.command.call(Verb::Start).await.err().map(|why| format!("; {why}")).unwrap_or_default();
-                (id, CommandStep::Failed, Some(format!("boot could not be told to stop: {why}{started}")))
+                (id, CommandStep::Failed, Some(format!("Failed to stop boot etcd: {why}{started}")))
             }
         }
     }
@@ -322,9 +324,7 @@ impl Attendant {
                 self.unsent = None;
                 None
             }
-            Err(error) => {
-                Some(format!("the API did not take the answer to an order to stop boot, which is tried again: {error}"))
-            }
+            Err(error) => Some(format!("Failed to report the result of the boot command, retrying: {error}")),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The EtcdCluster that the command posts, adopts, holds or takes back.
+//! The EtcdCluster that the command creates, adopts, pauses or deletes.
 
 use std::time::Duration;
 
@@ -12,14 +12,14 @@ use super::outcome::{End, Judge};
 use super::{PivotArgs, PivotError};
 use crate::clock;
 
-/// How long the controller may take to see that the pivot is to be held, and how often it is looked whether it has.
+/// How long the controller may take to observe `holdBootRemoval`, and how often that is checked.
 const SEEN_WITHIN: Duration = Duration::from_secs(10);
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 
 /// Members, unless `--size` says otherwise.
 const DEFAULT_SIZE: i32 = 3;
 
-/// What can be said without the API.
+/// Validates the flags that need no API.
 pub(super) fn check_arguments(args: &PivotArgs) -> Result<(), PivotError> {
     let usage = |text: String| Err(PivotError::Usage(text));
     let good = |name: &str| {
@@ -30,27 +30,29 @@ pub(super) fn check_arguments(args: &PivotArgs) -> Result<(), PivotError> {
     };
     for (flag, name) in [("--name", &args.name), ("--namespace", &args.namespace)] {
         if !good(name) || name.len() > 40 {
-            return usage(format!("{flag} {name:?}: at most 40 lower case letters, digits and '-'"));
+            return usage(format!("{flag} {name:?}: must be at most 40 lowercase letters, digits and '-'"));
         }
     }
     if let Some(size) = args.size.filter(|size| !(1..=9).contains(size)) {
-        return usage(format!("--size {size}: must be 1 to 9 (odd is best)"));
+        return usage(format!("--size {size}: must be 1 to 9 (an odd number is recommended)"));
     }
     if let Some(version) = &args.etcd_version
         && semver::Version::parse(version.strip_prefix('v').unwrap_or(version)).is_err()
     {
-        return usage(format!("--etcd-version {version:?}: must be a version of etcd such as 3.6.16"));
+        return usage(format!("--etcd-version {version:?}: must be an etcd version such as 3.6.16"));
     }
     if let Some(endpoint) = &args.boot_endpoint {
         let address = endpoint.strip_prefix("https://").and_then(|a| a.parse::<std::net::SocketAddr>().ok());
         if address.is_none() {
-            return usage(format!("--boot-endpoint {endpoint:?}: must be https://<IP>:<port>; plain http and names are refused"));
+            return usage(format!(
+                "--boot-endpoint {endpoint:?}: must be https://<IP>:<port>; plain HTTP and host names are not supported"
+            ));
         }
     }
     Ok(())
 }
 
-/// Posts the EtcdCluster, or adopts the one that is there. Returns the generation whose status counts.
+/// Creates the EtcdCluster, or adopts an existing one. Returns the generation whose status counts.
 pub(super) async fn post(api: &Api<EtcdCluster>, args: &PivotArgs) -> Result<i64, PivotError> {
     let found = api.get_opt(&args.name).await.map_err(refused_or_silent)?;
     let Some(found) = found else {
@@ -58,10 +60,13 @@ pub(super) async fn post(api: &Api<EtcdCluster>, args: &PivotArgs) -> Result<i64
             return Err(PivotError::Refused(format!("there is no EtcdCluster {} to abort", args.name)));
         }
         let Some(endpoint) = &args.boot_endpoint else {
-            return Err(PivotError::Usage(format!("--boot-endpoint: needed, as there is no EtcdCluster {} yet", args.name)));
+            return Err(PivotError::Usage(format!(
+                "--boot-endpoint is required because EtcdCluster {} does not exist yet",
+                args.name
+            )));
         };
         match api.create(&PostParams::default(), &object(args, endpoint)).await {
-            // Another one of the same, on another node.
+            // The same command is running on another node.
             Err(kube::Error::Api(status)) if status.code == 409 => {}
             created => return Ok(created.map_err(refused_or_silent)?.metadata.generation.unwrap_or(0)),
         }
@@ -73,7 +78,7 @@ pub(super) async fn post(api: &Api<EtcdCluster>, args: &PivotArgs) -> Result<i64
 async fn adopt(api: &Api<EtcdCluster>, args: &PivotArgs, found: &EtcdCluster) -> Result<i64, PivotError> {
     let Some(hosted) = &found.spec.self_hosted else {
         return Err(PivotError::Refused(format!(
-            "EtcdCluster {} exists and has no spec.selfHosted: it is not this cluster's datastore",
+            "EtcdCluster {} exists without spec.selfHosted, so it is not this cluster's datastore",
             args.name
         )));
     };
@@ -83,9 +88,9 @@ async fn adopt(api: &Api<EtcdCluster>, args: &PivotArgs, found: &EtcdCluster) ->
         && !(is_out && args.restored)
     {
         let way = if is_out {
-            "; if all members are lost and a backup was restored into this boot etcd: --restored"
+            "; if all members were lost and a backup was restored into this boot etcd, add --restored"
         } else {
-            ": use that one, or delete this EtcdCluster first"
+            "; use that endpoint, or delete the EtcdCluster first"
         };
         return Err(PivotError::Refused(format!(
             "EtcdCluster {} exists with boot endpoint {}, not {endpoint}{way}",
@@ -95,16 +100,16 @@ async fn adopt(api: &Api<EtcdCluster>, args: &PivotArgs, found: &EtcdCluster) ->
     differing(args, &found.spec)?;
     if args.check && !hosted.preflight_only {
         return Err(PivotError::Refused(format!(
-            "EtcdCluster {} exists already; --check posts one of its own: look at `kubectl -n {} get etcd {}` instead",
+            "EtcdCluster {} already exists, and --check needs to create its own; run `kubectl -n {} get etcd {}` instead",
             args.name, args.namespace, args.name
         )));
     }
     if is_out {
-        // Of a store that was restored the status is of before. One that follows a change is of now; this one has no effect any more.
+        // After a restore the status is stale. This change has no effect any more, but forces a fresh status.
         let patch = json!({"spec": {"selfHosted": {"holdBootRemoval": true}}});
         api.patch(&args.name, &PatchParams::default(), &Patch::Merge(patch)).await.map_err(refused_or_silent)?;
     }
-    // Run again after a timeout or a check: go on.
+    // Resume after a timeout or a check.
     let mut hosted = json!({"holdBootRemoval": false, "preflightOnly": args.check, "abort": args.abort});
     if let Some(fields) = hosted.as_object_mut() {
         fields.extend(stop_boot(args).map(|stop| ("stopBoot".to_owned(), json!(stop))));
@@ -119,21 +124,21 @@ fn stop_boot(args: &PivotArgs) -> Option<StopBoot> {
     args.boot_command.as_ref().map(|_| StopBoot::Command)
 }
 
-/// Whether boot is on no node of the cluster and nothing says how to stop it. `None` = not known yet.
+/// Whether boot etcd runs outside the cluster's nodes with no command to stop it. `None` = not known yet.
 pub(super) async fn is_removed_alive(client: Client, args: &PivotArgs, generation: i64, cluster: &EtcdCluster) -> Option<bool> {
     let hosted = cluster.spec.self_hosted.as_ref()?;
     let status = cluster.status.as_ref().filter(|status| status.observed_generation >= generation)?;
     if args.abort || hosted.stop_boot.is_some() || hosted.skip_boot_member_removal || Judge::is_boot_removed(cluster) {
         return Some(false);
     }
-    // The controller makes boot's EtcdMember, if any, in the pass in which it writes boot's ID.
+    // The controller creates boot etcd's EtcdMember, if any, in the reconcile that records its member ID.
     status.pivot.as_ref()?.boot_member_id.as_ref()?;
     let members: Api<EtcdMember> = Api::namespaced(client, &args.namespace);
     let found = members.get_opt(&boot_name(&args.name)).await.ok()?;
     Some(found.is_none())
 }
 
-/// A flag that differs from what the EtcdCluster has must not be dropped in silence.
+/// A flag that differs from the existing EtcdCluster must not be ignored silently.
 fn differing(args: &PivotArgs, spec: &EtcdClusterSpec) -> Result<(), PivotError> {
     let size =
         args.size.filter(|size| *size != spec.size).map(|size| ("--size", "spec.size", spec.size.to_string(), size.to_string()));
@@ -145,14 +150,14 @@ fn differing(args: &PivotArgs, spec: &EtcdClusterSpec) -> Result<(), PivotError>
     if let Some((flag, field, has, wanted)) = size.or(version).or(repository) {
         let path = field.trim_start_matches("spec.");
         return Err(PivotError::Refused(format!(
-            "EtcdCluster {name} exists with {field} {has:?}, so {flag} has no effect; leave it out, or change the object: kubectl -n {namespace} patch etcd {name} --type=merge -p '{{\"spec\":{{\"{path}\":{wanted}}}}}'",
+            "EtcdCluster {name} exists with {field} {has:?}, so {flag} has no effect; omit it, or change the object: kubectl -n {namespace} patch etcd {name} --type=merge -p '{{\"spec\":{{\"{path}\":{wanted}}}}}'",
             name = args.name,
             namespace = args.namespace,
         )));
     }
     match &args.ca_secret {
         Some(secret) if secret != spec.ca_secret() => Err(PivotError::Refused(format!(
-            "EtcdCluster {} exists with CA Secret {:?}, which cannot be changed, so --ca-secret has no effect: leave it out",
+            "EtcdCluster {} exists with CA Secret {:?}, which cannot be changed, so --ca-secret has no effect; omit it",
             args.name,
             spec.ca_secret()
         ))),
@@ -160,25 +165,28 @@ fn differing(args: &PivotArgs, spec: &EtcdClusterSpec) -> Result<(), PivotError>
     }
 }
 
-/// What the agents found, a line per check.
-pub(super) async fn checks(args: &PivotArgs, client: Client) -> Result<Vec<String>, PivotError> {
+/// The EtcdMembers of the cluster.
+pub(super) async fn members(args: &PivotArgs, client: Client) -> Result<Vec<EtcdMember>, PivotError> {
     let members: Api<EtcdMember> = Api::namespaced(client, &args.namespace);
     let selector = format!("etcd.database.coreos.com/cluster={}", args.name);
-    let list = members.list(&ListParams::default().labels(&selector)).await.map_err(refused_or_silent)?;
-    let mut lines: Vec<String> = list
-        .items
-        .iter()
-        .flat_map(|member| {
-            let checks =
-                member.status.as_ref().and_then(|s| s.preflight.as_ref()).map(|p| p.checks.as_slice()).unwrap_or_default();
-            checks.iter().map(|check| {
-                format!("{} {}: {}: {}", member.spec.node_name, if check.ok { "ok" } else { "FAILED" }, check.name, check.message)
-            })
-        })
-        .collect();
-    lines.sort();
-    lines.dedup();
-    Ok(lines)
+    Ok(members.list(&ListParams::default().labels(&selector)).await.map_err(refused_or_silent)?.items)
+}
+
+/// The node, name, result and message of a preflight check.
+pub(super) type CheckResult = [String; 4];
+
+/// The preflight checks that the agents reported.
+pub(super) async fn checks(args: &PivotArgs, client: Client) -> Result<Vec<CheckResult>, PivotError> {
+    let mut results = Vec::new();
+    for member in members(args, client).await? {
+        for check in member.status.and_then(|status| status.preflight).map(|preflight| preflight.checks).unwrap_or_default() {
+            let result = if check.ok { "ok" } else { "FAILED" };
+            results.push([member.spec.node_name.clone(), check.name, result.to_owned(), check.message]);
+        }
+    }
+    results.sort();
+    results.dedup();
+    Ok(results)
 }
 
 fn object(args: &PivotArgs, endpoint: &str) -> EtcdCluster {
@@ -191,7 +199,7 @@ fn object(args: &PivotArgs, endpoint: &str) -> EtcdCluster {
     let tls = args.ca_secret.clone().map(|secret_name| TlsPolicy { ca: Some(CaRef { secret_name }), static_: None });
     let spec = EtcdClusterSpec {
         size: args.size.unwrap_or(DEFAULT_SIZE),
-        // As the API's own default; kept in one place, the CRD.
+        // The CRD's default.
         version: args.etcd_version.clone().unwrap_or_else(etcd_operator_api::cluster::default_version),
         repository: args.repository.clone().unwrap_or_default(),
         paused: false,
@@ -210,20 +218,19 @@ fn object(args: &PivotArgs, endpoint: &str) -> EtcdCluster {
     }
 }
 
-/// After a check: the EtcdCluster goes, and the EtcdMembers that carry no member with it.
+/// After a check, deletes the EtcdCluster and those EtcdMembers that run no member.
 pub(super) async fn take_back(api: &Api<EtcdCluster>, args: &PivotArgs, client: Client) -> Result<(), PivotError> {
     api.delete(&args.name, &DeleteParams::default()).await.map_err(refused_or_silent)?;
+    let list = members(args, client.clone()).await?;
     let members: Api<EtcdMember> = Api::namespaced(client, &args.namespace);
-    let selector = format!("etcd.database.coreos.com/cluster={}", args.name);
-    let list = members.list(&ListParams::default().labels(&selector)).await.map_err(refused_or_silent)?;
-    for member in list.items.iter().filter(|m| m.spec.role != Role::Member) {
+    for member in list.iter().filter(|m| m.spec.role != Role::Member) {
         members.delete(&member.name_any(), &DeleteParams::default()).await.map_err(refused_or_silent)?;
     }
     Ok(())
 }
 
-/// After a timeout: boot stays until somebody runs the command again. A removal that was begun before the hold takes its course, and so does a pivot that
-/// has come to two voters, which stand no loss.
+/// After a timeout: keeps boot etcd until the command is run again. A removal that has started continues, and so does
+/// a pivot with two voters, which tolerate no failure.
 pub(super) async fn hold(api: &Api<EtcdCluster>, args: &PivotArgs, waiting_for: String) -> End {
     let patch = json!({"spec": {"selfHosted": {"holdBootRemoval": true}}});
     let mut cluster = match api.patch(&args.name, &PatchParams::default(), &Patch::Merge(patch)).await {
@@ -242,7 +249,7 @@ pub(super) async fn hold(api: &Api<EtcdCluster>, args: &PivotArgs, waiting_for: 
             return End::TimedOutBootInCharge { waiting_for, is_held: true };
         }
         if asked.elapsed() >= SEEN_WITHIN {
-            let why = "the controller goes on with what it has begun".to_owned();
+            let why = "the controller does not pause at two voters".to_owned();
             return if goes_on {
                 End::TimedOutUnknown { why, waiting_for }
             } else {
@@ -254,7 +261,7 @@ pub(super) async fn hold(api: &Api<EtcdCluster>, args: &PivotArgs, waiting_for: 
     }
 }
 
-/// Whether a single new member votes beside boot.
+/// Whether a single new member votes alongside boot etcd.
 fn is_one_of_two_voters(cluster: &EtcdCluster) -> bool {
     let status = cluster.status.clone().unwrap_or_default();
     cluster.spec.size == 1 && status.member_states.iter().filter(|member| member.role != MemberRole::Learner).count() == 2
@@ -263,9 +270,9 @@ fn is_one_of_two_voters(cluster: &EtcdCluster) -> bool {
 fn refused_or_silent(error: kube::Error) -> PivotError {
     match error {
         kube::Error::Api(status) if status.code == 404 => {
-            PivotError::Refused(format!("{}; is the operator installed (kubectl apply -k deploy)?", status.message))
+            PivotError::Refused(format!("{}; install the operator first (etcd-operator install)", status.message))
         }
-        // Nobody there, nobody that knows us, or too busy: no word about what was asked for.
+        // These statuses say nothing about the request itself.
         kube::Error::Api(status) if [401, 429].contains(&status.code) || status.code >= 500 => {
             PivotError::Api(status.message.clone())
         }

@@ -1,21 +1,27 @@
-//! `etcd-operator pivot`: posts (or adopts) the EtcdCluster, shows what the controller does, and ends when boot is out. It plans nothing
-//! itself: run again, it goes on where things are.
+//! `etcd-operator pivot`: creates or adopts the EtcdCluster, shows the controller's progress, and exits when boot etcd is removed.
+//! It plans nothing itself, so it can be run again at any point.
 
 mod boot_command;
+mod checklist;
 mod cluster;
 mod outcome;
 mod progress;
+mod render;
+mod stage;
+mod summary;
+#[cfg(test)]
+mod tests;
 
+use std::convert::Infallible;
 use std::path::PathBuf;
 use std::process::ExitCode;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use etcd_operator_api::EtcdCluster;
+use etcd_operator_api::cluster::{EtcdCluster, default_version};
 use etcd_operator_client::ApiServers;
-use kube::Api;
+use kube::{Api, Client};
 
 use crate::cli::ApiFlags;
 use crate::clock;
@@ -24,17 +30,16 @@ use boot_command::Program;
 pub use boot_command::{Attendant, BootCommand, Verb};
 use outcome::{End, Judge};
 use progress::Progress;
+use stage::Goal;
 
-/// How often the status is read.
+/// How often the status is read and the screen is redrawn.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// What took longer than this to be read is not acted upon: an order to stop boot is taken back after 10 s.
+/// How often the EtcdMembers are listed.
+const LIST_MEMBERS_EVERY: Duration = Duration::from_secs(1);
+/// A slower response is not acted on, because a request to stop boot etcd is withdrawn after 10 s.
 const ANSWER_IS_OLD: Duration = Duration::from_secs(3);
 
-/// Moves the cluster's datastore from boot etcd to members on the control nodes.
-///
-/// Exit codes: 0 done (boot is out); 1 could not run, or the API did not answer; 2 bad usage; 3 held: reason and next step are printed, and
-/// the pivot goes on by itself once the cause is gone; 4 timed out, boot is still in charge (holdBootRemoval was set: run the command again
-/// to go on); 5 timed out after boot was stopped; 6 refused; 130 interrupted: the operator goes on without this command.
+/// Flags of `pivot`.
 #[derive(Args, Clone, Debug)]
 pub struct PivotArgs {
     #[command(flatten)]
@@ -45,49 +50,62 @@ pub struct PivotArgs {
     /// Name of the EtcdCluster.
     #[arg(long, default_value = "kube-etcd")]
     name: String,
-    /// Client URL of boot etcd, https://<IP>:<port>. Needed unless the EtcdCluster exists.
-    #[arg(long)]
+    /// Client URL of boot etcd, `https://IP:PORT`. Required unless the EtcdCluster exists.
+    #[arg(long, value_name = "URL")]
     boot_endpoint: Option<String>,
-    /// Program that stops and starts a boot that is no static pod, called as `<program> drain|kill|start`. `drain` sends SIGTERM and starts
-    /// boot again after 10 s unless `kill` came; `kill` ends it for good. Without it such a boot is removed alive.
+    /// Program that stops and starts a boot etcd that is not a static pod.
+    ///
+    /// It is called as `PROGRAM drain|kill|start`. `drain` sends SIGTERM, and restarts boot etcd after 10 seconds unless `kill`
+    /// follows. `kill` stops it permanently. `start` starts it unless it is running or was killed. Without this flag, a boot etcd
+    /// outside the cluster's nodes is removed while it is running.
     #[arg(long, value_name = "PROGRAM")]
     boot_command: Option<PathBuf>,
-    /// Number of members. Default: 3.
-    #[arg(long)]
+    /// Number of members, 1 to 9. Default: 3.
+    #[arg(long, value_name = "COUNT")]
     size: Option<i32>,
-    /// Version of etcd. Default: the API's.
-    #[arg(long)]
+    #[arg(long, value_name = "VERSION", help = format!("etcd version of the members. Default: {}", default_version()))]
     etcd_version: Option<String>,
-    /// Repository of etcd's image. Default: the controller's --default-repository.
+    /// Repository of the etcd image. Default: the controller's --default-repository.
     #[arg(long)]
     repository: Option<String>,
-    /// Secret with the CA that boot trusts. Default: etcd-ca.
-    #[arg(long)]
+    /// Secret that holds the CA that boot etcd trusts. Default: etcd-ca.
+    #[arg(long, value_name = "NAME")]
     ca_secret: Option<String>,
-    /// Only check whether it could be done; the EtcdCluster that is posted for it is taken back.
+    /// Only run the preflight checks. The EtcdCluster created for them is deleted afterwards.
     #[arg(long, conflicts_with = "abort")]
     check: bool,
-    /// Go back to boot alone; possible until boot has been removed.
+    /// Remove the new members and return to boot etcd. Possible until boot etcd has been removed.
     #[arg(long)]
     abort: bool,
-    /// All members are lost, and a backup of the cluster was restored into this boot etcd, which is at another endpoint than the first one. At the same endpoint it
-    /// is not needed.
+    /// Accept a new --boot-endpoint after all members were lost and a backup was restored into that boot etcd.
+    ///
+    /// Not needed if boot etcd has the same endpoint as in the first pivot.
     #[arg(long, requires = "boot_endpoint")]
     restored: bool,
-    /// How long to wait, in seconds.
-    #[arg(long, default_value_t = 600)]
+    /// How long to wait for the pivot.
+    #[arg(long, value_name = "SECONDS", default_value_t = 600)]
     timeout: u64,
-    /// How to report.
-    #[arg(short, long, value_enum, default_value_t = Output::Text)]
+    /// Output format.
+    #[arg(short, long, value_name = "FORMAT", value_enum, default_value_t = Output::Text)]
     output: Output,
 }
 
-/// How to report.
+impl PivotArgs {
+    fn goal(&self) -> Goal {
+        match (self.check, self.abort) {
+            (true, _) => Goal::Check,
+            (false, true) => Goal::Abort,
+            (false, false) => Goal::Pivot,
+        }
+    }
+}
+
+/// The values of `--output`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Output {
-    /// One line per change.
+    /// A checklist on a terminal, otherwise one line per change.
     Text,
-    /// One JSON object per change, on stdout.
+    /// One JSON object per change.
     Json,
 }
 
@@ -98,9 +116,9 @@ enum PivotError {
     Client(#[from] etcd_operator_client::ClientError),
     #[error("{0}")]
     Usage(String),
-    #[error("the API refused it: {0}")]
+    #[error("refused: {0}")]
     Refused(String),
-    #[error("the API does not answer: {0}")]
+    #[error("the Kubernetes API is unreachable: {0}")]
     Api(String),
 }
 
@@ -111,13 +129,8 @@ pub fn main(args: PivotArgs) -> ExitCode {
         Ok(runtime) => runtime,
         Err(error) => return crate::cli::fail(&format!("cannot start: {error}")),
     };
-    let output = args.output;
-    let place = (!args.check).then(|| format!("-n {} etcd {}", args.namespace, args.name));
     match runtime.block_on(run(args)) {
-        Ok(end) => {
-            progress::last_words(output, &end, place.as_deref());
-            ExitCode::from(end.exit_code())
-        }
+        Ok(end) => ExitCode::from(end.exit_code()),
         Err(error) => {
             eprintln!("etcd-operator pivot: {error}");
             ExitCode::from(match error {
@@ -135,69 +148,87 @@ async fn run(args: PivotArgs) -> Result<End, PivotError> {
     let servers = ApiServers::connect(&args.api.clone().into()).await?;
     let api: Api<EtcdCluster> = Api::namespaced(servers.client(), &args.namespace);
     let wanted_generation = cluster::post(&api, &args).await?;
-    let mut progress = Progress::new(args.output);
+    let progress = Progress::start(&args, wanted_generation);
     let boot = match program {
-        Some(program) => Boot::Attended(Attendant::new(Arc::new(program))),
+        Some(program) => Boot::Attended(Attendant::new(progress.suspended_during(program))),
         None => Boot::LeftToOthers,
     };
     let stops_boot = AtomicBool::new(false);
-    let end = {
-        let watching = watch(&api, &args, wanted_generation, boot, &stops_boot, &mut progress);
-        let mut watching = std::pin::pin!(watching);
-        let mut told = 0;
-        loop {
-            tokio::select! {
-                end = &mut watching => break end,
-                () = told_to_stop() => {
-                    told += 1;
-                    if told > 1 || !stops_boot.load(Ordering::SeqCst) {
-                        break End::Interrupted;
-                    }
-                    eprintln!("boot is being stopped: this command ends when that is done (interrupt it once more to end it now; then run it again soon)");
-                }
-            }
-        }
+    let end = tokio::select! {
+        end = watch(&api, &args, wanted_generation, boot, &stops_boot, &progress) => end,
+        () = interrupted(&stops_boot, &progress) => End::Interrupted,
+        never = list_members(servers.client(), &args, &progress) => match never {},
+        never = redraw(&progress) => match never {},
     };
-    progress.end_line();
+    progress.close(&end);
     if args.check {
-        for line in cluster::checks(&args, servers.client()).await? {
-            progress.note(&line);
-        }
+        progress.show_checks(&cluster::checks(&args, servers.client()).await?);
         cluster::take_back(&api, &args, servers.client()).await?;
     }
-    match end {
+    let end = match end {
         End::TimedOutBootInCharge { waiting_for, .. } if !args.check && !args.abort => {
-            Ok(cluster::hold(&api, &args, waiting_for).await)
+            cluster::hold(&api, &args, waiting_for).await
         }
-        end => Ok(end),
+        end => end,
+    };
+    progress.finish(&args, &end);
+    Ok(end)
+}
+
+/// Returns at the first signal, or at the second while this command is stopping boot etcd.
+async fn interrupted(stops_boot: &AtomicBool, progress: &Progress) {
+    told_to_stop().await;
+    if stops_boot.load(Ordering::SeqCst) {
+        progress.note(
+            "Boot etcd is being stopped, and this command exits when that is done. Interrupt again to exit now, then rerun it soon.",
+        );
+        told_to_stop().await;
     }
 }
 
-/// Who stops boot.
+/// Lists the EtcdMembers for the display. It is separate from [`watch`], so that a slow list cannot delay the boot command.
+async fn list_members(client: Client, args: &PivotArgs, progress: &Progress) -> Infallible {
+    loop {
+        if let Ok(members) = cluster::members(args, client.clone()).await {
+            progress.set_members(members);
+        }
+        clock::sleep(LIST_MEMBERS_EVERY).await;
+    }
+}
+
+/// Keeps the display current while a request is slow.
+async fn redraw(progress: &Progress) -> Infallible {
+    loop {
+        progress.tick();
+        clock::sleep(LOOK_EVERY).await;
+    }
+}
+
+/// Who stops boot etcd.
 enum Boot {
-    /// This command does, by its program.
+    /// This command, through `--boot-command`.
     Attended(Attendant),
-    /// The agent of its node, or nobody: not known yet.
+    /// The agent on its node, if there is one. That is not known yet.
     LeftToOthers,
-    /// That has been said.
+    /// Not this command. The user was warned if there is no agent either.
     Known,
 }
 
-/// Reads the status until there is an outcome. A lost API is waited out: it may be the very thing that is being moved.
-/// `stops_boot` is true as long as nobody else would end what this command has begun with boot.
+/// Reads the status until there is an outcome. API errors are retried, because the datastore is being moved.
+/// `stops_boot` is true while boot etcd is being stopped by this command, which nothing else would finish.
 async fn watch(
     api: &Api<EtcdCluster>,
     args: &PivotArgs,
     generation: i64,
     mut boot: Boot,
     stops_boot: &AtomicBool,
-    progress: &mut Progress,
+    progress: &Progress,
 ) -> End {
     let mut judge = Judge::new(args.check, args.abort, generation, clock::instant(), Duration::from_secs(args.timeout));
     loop {
         let asked = clock::instant();
         match api.get_opt(&args.name).await {
-            // An order that was on its way for so long may be taken back by now.
+            // A request to stop boot etcd may have been withdrawn since.
             Ok(Some(_)) if asked.elapsed() > ANSWER_IS_OLD => {}
             Ok(Some(cluster)) => {
                 progress.show(&cluster);
@@ -217,9 +248,9 @@ async fn watch(
                     (None, _) => {}
                 }
             }
-            Ok(None) => return End::Refused { why: format!("EtcdCluster {} was deleted while this command waited", args.name) },
+            Ok(None) => return End::Refused { why: format!("EtcdCluster {} was deleted during the pivot", args.name) },
             Err(error) => {
-                progress.note(&format!("the API did not answer: {error}"));
+                progress.show_error(&error);
                 if let Boot::Attended(attendant) = &mut boot
                     && let Some(note) = attendant.look_without_api().await
                 {
@@ -235,7 +266,7 @@ async fn watch(
     }
 }
 
-/// Carries out what is ordered of boot; or says, once, that nobody will.
+/// Runs the boot command when the controller asks for it, or warns once that nothing will stop boot etcd.
 async fn attend(
     boot: &mut Boot,
     api: &Api<EtcdCluster>,
@@ -249,7 +280,9 @@ async fn attend(
             let is_alive = cluster::is_removed_alive(api.clone().into_client(), args, generation, cluster).await?;
             *boot = Boot::Known;
             is_alive.then(|| {
-                "boot is on no node of this cluster, so nobody stops it before it is removed: a write in flight may fail, and you have to keep it from starting again. --boot-command names a program that does both".into()
+                "Warning: boot etcd does not run on a node of this cluster, so it will be removed while it is running. \
+                 A write in flight may fail, and you must keep it from restarting. Use --boot-command to avoid both."
+                    .into()
             })
         }
         Boot::Known => None,

@@ -1,4 +1,4 @@
-//! When the command ends, and how.
+//! When the command exits, and with which outcome.
 
 use std::time::Duration;
 
@@ -7,32 +7,32 @@ use etcd_operator_plan::HoldReason;
 
 use crate::clock::Instant;
 
-/// How long a hold must last before it counts: one that passes by itself is no outcome.
+/// How long the pivot must be blocked before the command exits. Short blocks clear by themselves.
 const HOLD_COUNTS_AFTER: Duration = Duration::from_secs(5);
-/// The same for nodes. A kubelet that starts may say NotReady first, and reports every 10 s (its `nodeStatusUpdateFrequency`).
+/// The same for nodes. A starting kubelet may report NotReady first, and reports every 10 s (its `nodeStatusUpdateFrequency`).
 const WANT_OF_NODES_COUNTS_AFTER: Duration = Duration::from_secs(30);
-/// The same for a datastore that does not answer.
+/// The same for an unreachable etcd.
 const SILENCE_COUNTS_AFTER: Duration = Duration::from_secs(60);
 
-/// How the command ends.
+/// The outcome of the command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum End {
-    /// Boot is out (or, with --abort, alone again; with --check, all checks passed).
+    /// Boot etcd is removed. With --abort it is the only member again; with --check all checks passed.
     Done { what: &'static str },
-    /// The operator holds.
+    /// The pivot is blocked.
     Held { reason: String, next_step: String },
-    /// Boot is still a member.
+    /// Boot etcd is still a member.
     TimedOutBootInCharge {
-        /// The last that was waited for.
+        /// The last status.
         waiting_for: String,
-        /// Whether the removal of boot is held from now on.
+        /// Whether `holdBootRemoval` was set.
         is_held: bool,
     },
-    /// Boot was stopped, and what follows is not finished.
+    /// Boot etcd was stopped, and the remaining steps have not finished.
     TimedOutBootStopped { waiting_for: String },
-    /// The API did not take the hold: boot may be removed at any time, or be out.
+    /// The removal could not be paused: boot etcd may be removed at any time, or be gone already.
     TimedOutUnknown { why: String, waiting_for: String },
-    /// The API or the operator does not take it.
+    /// The API or the operator rejected the request.
     Refused { why: String },
     /// By a signal.
     Interrupted,
@@ -47,13 +47,13 @@ impl End {
             Self::TimedOutBootInCharge { .. } => 4,
             Self::TimedOutBootStopped { .. } => 5,
             Self::Refused { .. } => 6,
-            // As a shell counts a command that SIGINT ended.
+            // What a shell reports after SIGINT.
             Self::Interrupted => 130,
         }
     }
 }
 
-/// Judges one status after the other.
+/// Decides from successive statuses whether there is an outcome.
 pub(super) struct Judge {
     check: bool,
     abort: bool,
@@ -66,7 +66,7 @@ pub(super) struct Judge {
 
 impl Judge {
     pub(super) fn new(check: bool, abort: bool, generation: i64, now: Instant, timeout: Duration) -> Self {
-        let waiting_for = "the controller has not looked at the EtcdCluster yet; is it running?".to_owned();
+        let waiting_for = "the controller has not reconciled the EtcdCluster; check that it is running".to_owned();
         Self { check, abort, generation, deadline: now + timeout, held: None, boot_stopped: false, waiting_for }
     }
 
@@ -86,17 +86,17 @@ impl Judge {
         let boot = cluster.spec.self_hosted.as_ref().map(|s| s.boot_member_client_endpoint.clone()).unwrap_or_default();
         match pivot.phase.as_str() {
             "PreflightPassed" if self.check => return Some(End::Done { what: "all checks passed; nothing was changed" }),
-            "Aborted" if self.abort => return Some(End::Done { what: "boot is alone again" }),
+            "Aborted" if self.abort => return Some(End::Done { what: "boot etcd is the only member again" }),
             "Complete" if self.abort => {
-                return Some(End::Refused { why: "boot has been removed already: there is nothing to go back to".into() });
+                return Some(End::Refused { why: "boot etcd has already been removed, so the pivot cannot be aborted".into() });
             }
-            // Not by the phase alone: boot is out of the member list and of the published endpoints, and all members serve.
+            // The phase is not enough: boot etcd must be gone from the member list and the endpoints, and all members ready.
             "Complete" if ready && pivot.boot_removed.is_some() && !status.endpoints.contains(&boot) => {
-                return Some(End::Done { what: "boot is out; the members on the nodes serve alone" });
+                return Some(End::Done { what: "boot etcd is removed and all members are healthy" });
             }
             "BootKept" if cluster.spec.self_hosted.as_ref().is_some_and(|s| s.skip_boot_member_removal) => {
                 return Some(End::Done {
-                    what: "all members serve; boot stays a member, as selfHosted.skipBootMemberRemoval says",
+                    what: "all members have joined; boot etcd stays a member because spec.selfHosted.skipBootMemberRemoval is set",
                 });
             }
             _ => {}
@@ -104,12 +104,12 @@ impl Judge {
         self.held(&status.reason, &status.message, crate::clock::instant())
     }
 
-    /// Whether boot is out.
+    /// Whether boot etcd has been removed.
     pub(super) fn is_boot_removed(cluster: &EtcdCluster) -> bool {
         cluster.status.as_ref().and_then(|s| s.pivot.as_ref()).is_some_and(|p| p.boot_removed.is_some())
     }
 
-    /// Whether boot was told to stop, or is out.
+    /// Whether boot etcd is being stopped or has been removed.
     pub(super) fn is_boot_stopped(cluster: &EtcdCluster) -> bool {
         let pivot = cluster.status.clone().unwrap_or_default().pivot.unwrap_or_default();
         pivot.boot_removed.is_some() || pivot.phase == "RemovingBoot"

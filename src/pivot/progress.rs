@@ -1,142 +1,207 @@
-//! What the command prints: one line per change.
+//! Prints the progress of a pivot: a checklist on a terminal, otherwise a log, or JSON.
 
-use std::io::{IsTerminal as _, Write as _};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use etcd_operator_api::EtcdCluster;
+use etcd_operator_api::member::EtcdMember;
+use futures::future::BoxFuture;
 use serde_json::{Value, json};
 
-use super::Output;
+use super::checklist::Checklist;
+use super::cluster::CheckResult;
 use super::outcome::End;
+use super::render::{self, Log};
+use super::{BootCommand, Output, PivotArgs, Verb, summary};
 use crate::clock::{self, Instant};
+use crate::output::{LiveText, Theme, one_line, table};
 
-/// How often plain output says that it still waits for the same.
+/// How often an unchanged JSON object or note is repeated.
 const REPEAT_AFTER: Duration = Duration::from_secs(15);
 
-pub(super) struct Progress {
-    output: Output,
-    /// On a terminal the last line is live: it shows the time that passes.
-    is_live: bool,
+/// The command's output, shared by the tasks that read the API, run the boot command and redraw the screen.
+#[derive(Clone)]
+pub(super) struct Progress(Arc<Mutex<State>>);
+
+struct State {
     started: Instant,
-    last: String,
-    said: Instant,
+    checklist: Checklist,
+    members: Vec<EtcdMember>,
+    sink: Sink,
+    /// Another program is writing to the terminal.
+    is_suspended: bool,
+    /// The last JSON object or note, and when it was printed.
+    last: Option<(String, Instant)>,
+}
+
+enum Sink {
+    Terminal(LiveText, Theme),
+    Log(Log),
+    Json,
+    /// The checklist is final. Notes are still printed.
+    Closed,
 }
 
 impl Progress {
-    pub(super) fn new(output: Output) -> Self {
-        let now = clock::instant();
-        let is_live = output == Output::Text && std::io::stdout().is_terminal();
-        Self { output, is_live, started: now, last: String::new(), said: now }
+    /// `generation` is the first generation of the EtcdCluster whose status belongs to this run.
+    pub(super) fn start(args: &PivotArgs, generation: i64) -> Self {
+        let sink = match args.output {
+            Output::Json => Sink::Json,
+            Output::Text => {
+                println!("{}", summary::heading(args));
+                LiveText::on_stdout()
+                    .map_or_else(|| Sink::Log(Log::default()), |live| Sink::Terminal(live, Theme::from_environment()))
+            }
+        };
+        let checklist = Checklist::new(args.goal(), &args.namespace, generation);
+        let state = State { started: clock::instant(), checklist, members: Vec::new(), sink, is_suspended: false, last: None };
+        Self(Arc::new(Mutex::new(state)))
     }
 
-    /// Shows phase, members and what is waited for.
-    pub(super) fn show(&mut self, cluster: &EtcdCluster) {
-        let status = cluster.status.clone().unwrap_or_default();
-        if status.observed_generation == 0 {
-            return self.say(
-                "waiting for the controller to look at the EtcdCluster; is it running?",
-                |_| json!({"note": "waiting for the controller"}),
-            );
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Shows the EtcdCluster as it was just read.
+    pub(super) fn show(&self, cluster: &EtcdCluster) {
+        let state = &mut *self.state();
+        state.checklist.observe(state.started.elapsed(), cluster, &state.members);
+        if matches!(state.sink, Sink::Json) {
+            state.print_json(status_json(cluster));
         }
-        let pivot = status.pivot.unwrap_or_default();
-        let members = format!("ready {:?}, not ready {:?}", status.members.ready, status.members.unready);
-        let line = format!("{:<18} {:<60} {} {}", pivot.phase, members, status.reason, status.message);
-        self.say(line.trim_end(), |_| {
-            json!({"phase": pivot.phase, "ready": status.members.ready, "unready": status.members.unready,
-                   "reason": status.reason, "message": status.message})
-        });
+        state.draw();
     }
 
-    /// Shows a remark.
-    pub(super) fn note(&mut self, text: &str) {
-        self.say(text, |text| json!({"note": text}));
-    }
-
-    /// A new line for what changed; what stays the same is shown with the time on a terminal, and repeated now and then elsewhere.
-    fn say(&mut self, line: &str, as_json: impl FnOnce(&str) -> Value) {
-        let is_new = line != self.last;
-        let is_due = self.said.elapsed() >= REPEAT_AFTER;
-        let seconds = self.started.elapsed().as_secs_f32();
-        if is_new && !self.last.is_empty() {
-            self.end_line();
+    /// Shows that the EtcdCluster could not be read.
+    pub(super) fn show_error(&self, error: &kube::Error) {
+        let state = &mut *self.state();
+        state.checklist.observe_error(state.started.elapsed(), error.to_string());
+        if matches!(state.sink, Sink::Json) {
+            state.print_json(json!({"note": format!("the Kubernetes API is unreachable: {error}")}));
         }
-        if self.is_live {
-            print!("\r\x1b[K{seconds:6.1} s  {line}");
-            let _ = std::io::stdout().flush();
-        } else if is_new || is_due {
-            match self.output {
-                Output::Text => println!("{seconds:6.1} s  {line}"),
-                Output::Json => {
-                    let mut object = as_json(line);
-                    if let Some(fields) = object.as_object_mut() {
-                        fields.insert("seconds".into(), seconds.into());
-                    }
-                    println!("{object}");
-                }
+    }
+
+    /// Keeps the EtcdMembers for the next [`Self::show`].
+    pub(super) fn set_members(&self, members: Vec<EtcdMember>) {
+        self.state().members = members;
+    }
+
+    /// Shows that time has passed.
+    pub(super) fn tick(&self) {
+        self.state().draw();
+    }
+
+    /// Prints a line that stays.
+    pub(super) fn note(&self, text: &str) {
+        let mut state = self.state();
+        if matches!(state.sink, Sink::Json) {
+            state.print_json(json!({"note": text}));
+        } else if state.is_due(text) {
+            match &state.sink {
+                Sink::Terminal(live, _) => live.print_above(&one_line(text)),
+                Sink::Log(_) | Sink::Json | Sink::Closed => println!("{}", render::log_line(state.started.elapsed(), text)),
             }
         }
-        if is_new || is_due {
-            self.said = clock::instant();
-            line.clone_into(&mut self.last);
+    }
+
+    /// Draws the checklist for the last time.
+    pub(super) fn close(&self, end: &End) {
+        let state = &mut *self.state();
+        if matches!(end, End::Done { .. }) {
+            state.checklist.complete(state.started.elapsed());
+        }
+        // The terminal's echo of Ctrl-C has moved the cursor, so a redraw would be misplaced.
+        if *end != End::Interrupted {
+            state.draw();
+        }
+        if !matches!(state.sink, Sink::Json)
+            && let Sink::Terminal(live, _) = std::mem::replace(&mut state.sink, Sink::Closed)
+        {
+            live.leave();
+            println!();
         }
     }
 
-    /// Ends the live line.
-    pub(super) fn end_line(&mut self) {
-        if self.is_live && !self.last.is_empty() {
-            println!();
-            self.last.clear();
+    /// Prints the results of the preflight checks.
+    pub(super) fn show_checks(&self, checks: &[CheckResult]) {
+        let mut state = self.state();
+        if matches!(state.sink, Sink::Json) {
+            for [node, check, result, message] in checks {
+                state.print_json(json!({"note": format!("{node} {result}: {check}: {message}")}));
+            }
+        } else if !checks.is_empty() {
+            let header = ["NODE", "CHECK", "RESULT", "MESSAGE"].map(str::to_owned);
+            println!("{}", table(&[&[header], checks].concat()));
         }
+    }
+
+    /// Prints the outcome.
+    pub(super) fn finish(&self, args: &PivotArgs, end: &End) {
+        let state = self.state();
+        match args.output {
+            Output::Text => println!("{}", summary::text(args, end, state.started.elapsed(), state.checklist.etcd_servers())),
+            Output::Json => println!("{}", summary::json(args, end)),
+        }
+    }
+
+    /// Wraps a command that writes to the terminal, so that the checklist is hidden while it runs.
+    pub(super) fn suspended_during(&self, command: impl BootCommand + 'static) -> Arc<dyn BootCommand> {
+        Arc::new(Suspending { progress: self.clone(), command })
     }
 }
 
-/// The outcome. `place` = the EtcdCluster as kubectl's arguments; `None` after a check, which leaves none.
-pub(super) fn last_words(output: Output, end: &End, place: Option<&str>) {
-    let taken_back = place.is_none();
-    let place = place.unwrap_or_default();
-    let hold = format!("kubectl patch {place} --type=merge -p '{{\"spec\":{{\"selfHosted\":{{\"holdBootRemoval\":true}}}}}}'");
-    let (outcome, text) = match end {
-        End::Done { what } => ("done", (*what).to_owned()),
-        End::Held { reason, next_step } if taken_back => ("held", format!("{reason}: {next_step}")),
-        End::TimedOutBootInCharge { waiting_for, .. } if taken_back => {
-            ("timedOut", format!("the checks were not finished; nothing was changed. They were waiting for: {waiting_for}"))
+impl State {
+    fn draw(&mut self) {
+        let frame = self.checklist.frame(self.started.elapsed());
+        match &mut self.sink {
+            Sink::Terminal(live, _) if self.is_suspended => live.set(String::new()),
+            Sink::Terminal(live, theme) => live.set(render::screen(&frame, *theme)),
+            Sink::Log(log) => log.changes(&frame).iter().for_each(|line| println!("{line}")),
+            Sink::Json | Sink::Closed => {}
         }
-        End::Interrupted if taken_back => ("interrupted", "nothing was changed".to_owned()),
-        End::Held { reason, next_step } => (
-            "held",
-            format!("{reason}: {next_step}. The pivot goes on by itself once that is done; to keep boot all the same: {hold}"),
-        ),
-        End::TimedOutBootInCharge { waiting_for, is_held: true } => (
-            "timedOut",
-            format!(
-                "boot is still in charge and stays so (holdBootRemoval is set); run the command again to go on. It was waiting for: {waiting_for}"
-            ),
-        ),
-        End::TimedOutBootInCharge { waiting_for, is_held: false } => (
-            "timedOut",
-            format!(
-                "boot is still in charge; the operator goes on by itself (kubectl get {place}). It was waiting for: {waiting_for}"
-            ),
-        ),
-        End::TimedOutBootStopped { waiting_for } => (
-            "timedOutBootStopped",
-            format!(
-                "boot was stopped and the rest is not finished; run the command again to watch. It was waiting for: {waiting_for}"
-            ),
-        ),
-        End::TimedOutUnknown { why, waiting_for } => (
-            "timedOutUnknown",
-            format!(
-                "the removal of boot could not be held ({why}): it may be under way or done. Leave boot and all members as they are, and run the command again once the API answers. It was waiting for: {waiting_for}"
-            ),
-        ),
-        End::Refused { why } => ("refused", why.clone()),
-        End::Interrupted => {
-            ("interrupted", format!("the operator goes on without this command (kubectl get {place}); to keep boot: {hold}"))
+    }
+
+    fn print_json(&mut self, mut object: Value) {
+        if self.is_due(&object.to_string()) {
+            if let Some(fields) = object.as_object_mut() {
+                fields.insert("seconds".into(), self.started.elapsed().as_secs_f32().into());
+            }
+            println!("{object}");
         }
+    }
+
+    /// Whether `text` is new or should be repeated. If so, it counts as printed.
+    fn is_due(&mut self, text: &str) -> bool {
+        let is_due = self.last.as_ref().is_none_or(|(last, at)| last != text || at.elapsed() >= REPEAT_AFTER);
+        if is_due {
+            self.last = Some((text.to_owned(), clock::instant()));
+        }
+        is_due
+    }
+}
+
+fn status_json(cluster: &EtcdCluster) -> Value {
+    let Some(status) = cluster.status.as_ref().filter(|status| status.observed_generation != 0) else {
+        return json!({"note": "waiting for the controller"});
     };
-    match output {
-        Output::Text => println!("{outcome}: {text}"),
-        Output::Json => println!("{}", json!({"outcome": outcome, "message": text, "exitCode": end.exit_code()})),
+    let phase = status.pivot.as_ref().map(|pivot| pivot.phase.as_str()).unwrap_or_default();
+    json!({"phase": phase, "ready": status.members.ready, "unready": status.members.unready,
+           "reason": status.reason, "message": status.message})
+}
+
+struct Suspending<C> {
+    progress: Progress,
+    command: C,
+}
+
+impl<C: BootCommand> BootCommand for Suspending<C> {
+    fn call(&self, verb: Verb) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async move {
+            self.progress.state().is_suspended = true;
+            self.progress.tick();
+            let result = self.command.call(verb).await;
+            self.progress.state().is_suspended = false;
+            result
+        })
     }
 }

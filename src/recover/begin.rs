@@ -21,7 +21,7 @@ use super::certificates::complaint;
 use super::report::missing_address;
 use super::{Here, Report, certificates, compare, read_reports};
 use crate::cli::fail;
-use crate::snapshot::{Format, Output};
+use crate::output::{Format, Output};
 
 /// How long the keeper may take to look at the order. It looks ten times a second; before that it may stop an etcd, which takes up to 30 s.
 const SEEN_WITHIN: Duration = Duration::from_secs(60);

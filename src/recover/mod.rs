@@ -15,7 +15,7 @@ use clap::{Args, Subcommand};
 use etcd_operator_keeper::contract::Paths;
 
 use crate::cli::{block_on, fail};
-use crate::snapshot::{Format, Output, table};
+use crate::output::{Format, Output, table};
 pub use certificates::Certificate;
 pub use compare::{Verdict, compare};
 pub use report::{Data, Report, inspect};

@@ -79,7 +79,7 @@ impl Stage {
         let mut pivot = Ended(self.pivot_command(size).stdout(Stdio::piped()).spawn().unwrap());
         for line in BufReader::new(pivot.0.stdout.take().unwrap()).lines().map(Result::unwrap) {
             println!("{line}");
-            assert!(!line.contains("nobody stops it"), "boot is a static pod, which its node's agent stops");
+            assert!(!line.contains("removed while it is running"), "boot is a static pod, which its node's agent stops");
         }
         self.end_pivot(pivot);
     }

@@ -1,0 +1,173 @@
+//! Output that the commands share: tables, sizes, durations, progress bars and text that is redrawn in place.
+
+use std::io::Write as _;
+use std::time::Duration;
+
+use clap::{Args, ValueEnum};
+use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use tabwriter::TabWriter;
+
+use crate::clock::{self, Instant};
+
+/// How often progress is printed where it cannot be redrawn, as in a log file.
+const PLAIN_PROGRESS_EVERY: Duration = Duration::from_secs(5);
+
+/// The `--output` flag.
+#[derive(Args, Clone, Copy)]
+pub(crate) struct Format {
+    /// Output format.
+    #[arg(short = 'o', long = "output", value_name = "FORMAT", value_enum, default_value_t = Output::Table)]
+    pub(crate) output: Output,
+}
+
+/// The values of `--output`.
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Output {
+    Table,
+    Json,
+}
+
+/// Rows with aligned columns, each ending in a newline.
+pub(crate) fn table<R: AsRef<[String]>>(rows: &[R]) -> String {
+    let mut aligned = Vec::new();
+    let mut writer = TabWriter::new(&mut aligned).minwidth(0).padding(2);
+    // Writing to memory cannot fail.
+    for row in rows {
+        let cells: Vec<String> = row.as_ref().iter().map(|cell| one_line(cell)).collect();
+        let _ = writeln!(writer, "{}", cells.join("\t"));
+    }
+    let _ = writer.flush();
+    drop(writer);
+    String::from_utf8_lossy(&aligned).lines().flat_map(|line| [line.trim_end(), "\n"]).collect()
+}
+
+/// Replaces tabs, newlines and other control characters, which would break a table or a redraw.
+pub(crate) fn one_line(text: &str) -> String {
+    text.replace(char::is_control, " ")
+}
+
+/// A size in KiB or MiB.
+pub(crate) fn size(bytes: u64) -> String {
+    if bytes < 10 << 20 { format!("{} KiB", bytes >> 10) } else { format!("{} MiB", bytes >> 20) }
+}
+
+/// A duration to the second: `45s`, `2m05s`.
+pub(crate) fn duration(time: Duration) -> String {
+    match time.as_secs() {
+        seconds @ 0..60 => format!("{seconds}s"),
+        seconds => format!("{}m{:02}s", seconds / 60, seconds % 60),
+    }
+}
+
+/// What a terminal may be sent besides ASCII.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Theme {
+    /// Colours, unless `NO_COLOR` is set.
+    pub(crate) color: bool,
+    /// Characters beyond ASCII, if the locale is UTF-8.
+    pub(crate) unicode: bool,
+}
+
+/// ANSI text attributes, by their SGR codes.
+#[derive(Clone, Copy)]
+pub(crate) enum Color {
+    Dim = 2,
+    Red = 31,
+    Green = 32,
+    Yellow = 33,
+    Cyan = 36,
+}
+
+impl Theme {
+    pub(crate) fn from_environment() -> Self {
+        let set = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
+        let locale = ["LC_ALL", "LC_CTYPE", "LANG"].into_iter().find_map(set).unwrap_or_default();
+        Self { color: set("NO_COLOR").is_none(), unicode: locale.to_lowercase().replace('-', "").contains("utf8") }
+    }
+
+    pub(crate) fn paint(self, color: Color, text: &str) -> String {
+        if self.color { format!("\x1b[{}m{text}\x1b[0m", color as u8) } else { text.to_owned() }
+    }
+}
+
+/// Lines at the bottom of the terminal that are redrawn in place.
+pub(crate) struct LiveText(ProgressBar);
+
+impl LiveText {
+    /// `None` if stdout is not a terminal, or is one that cannot move its cursor (`TERM=dumb`).
+    pub(crate) fn on_stdout() -> Option<Self> {
+        let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::stdout()).with_style(style("{msg}"));
+        (!bar.is_hidden()).then_some(Self(bar))
+    }
+
+    /// Replaces the text. An empty text clears it.
+    pub(crate) fn set(&self, text: String) {
+        if text != self.0.message() {
+            self.0.set_message(text);
+            self.0.force_draw();
+        }
+    }
+
+    /// Prints a permanent line above the text.
+    pub(crate) fn print_above(&self, line: &str) {
+        self.0.suspend(|| println!("{line}"));
+    }
+
+    /// Leaves the text on the screen and moves the cursor below it.
+    pub(crate) fn leave(self) {
+        self.0.set_draw_target(ProgressDrawTarget::hidden());
+        println!();
+    }
+}
+
+/// The progress of a transfer, on stderr: a bar on a terminal, otherwise an occasional line. The bar is cleared on drop.
+pub(crate) struct TransferBar {
+    bar: ProgressBar,
+    printed: Instant,
+}
+
+impl TransferBar {
+    pub(crate) fn new() -> Self {
+        let style = style("{msg} [{wide_bar}] {percent}%").progress_chars("=> ");
+        Self {
+            bar: ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr()).with_style(style),
+            printed: clock::instant(),
+        }
+    }
+
+    /// Reports that `done` of `total` bytes have been `verb` ("read", "verified").
+    pub(crate) fn update(&mut self, verb: &str, done: u64, total: u64) {
+        let text = format!("{} of {} {verb}", size(done), size(total));
+        if !self.bar.is_hidden() {
+            self.bar.update(|state| {
+                state.set_len(total);
+                state.set_pos(done.min(total));
+            });
+            self.bar.set_message(text);
+        } else if self.printed.elapsed() >= PLAIN_PROGRESS_EVERY {
+            self.printed = clock::instant();
+            eprintln!("{text} ({}%)", (done.saturating_mul(100) / total.max(1)).min(100));
+        }
+    }
+}
+
+fn style(template: &str) -> ProgressStyle {
+    ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn columns_stay_aligned_whatever_the_cells_contain() {
+        let rows = [["NODE", "NOTE", "AGE"], ["nœud-1", "a\tb\nc", "1s"], ["", "\x1b[2J", ""]].map(|row| row.map(str::to_owned));
+        assert_eq!(table(&rows), "NODE    NOTE   AGE\nnœud-1  a b c  1s\n         [2J\n");
+    }
+
+    #[test]
+    fn durations_have_minutes_from_sixty_seconds_on() {
+        let texts = [0, 59, 60, 125, 6000].map(|seconds| duration(Duration::from_secs(seconds)));
+        assert_eq!(texts, ["0s", "59s", "1m00s", "2m05s", "100m00s"]);
+    }
+}

@@ -1,0 +1,101 @@
+//! The first and the last lines that `pivot` prints.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use super::PivotArgs;
+use super::outcome::End;
+use super::stage::Goal;
+use crate::output::duration;
+
+/// What the command is about to do.
+pub(super) fn heading(args: &PivotArgs) -> String {
+    let cluster = format!("EtcdCluster {}/{}", args.namespace, args.name);
+    match args.goal() {
+        Goal::Pivot | Goal::KeepBoot => format!("Pivoting from boot etcd to {cluster}"),
+        Goal::Check => format!("Checking a pivot from boot etcd to {cluster}"),
+        Goal::Abort => format!("Aborting the pivot to {cluster}"),
+    }
+}
+
+/// The outcome for a reader. `etcd_servers` is the value for the API servers' flag of that name.
+pub(super) fn text(args: &PivotArgs, end: &End, took: Duration, etcd_servers: Option<String>) -> String {
+    let subject = match args.goal() {
+        Goal::Pivot | Goal::KeepBoot => "Pivot",
+        Goal::Check => "Check",
+        Goal::Abort => "Abort",
+    };
+    let result = match end {
+        End::Done { .. } => "complete in",
+        End::Held { .. } => "blocked after",
+        End::TimedOutBootInCharge { .. } | End::TimedOutBootStopped { .. } | End::TimedOutUnknown { .. } => "timed out after",
+        End::Refused { .. } => "refused after",
+        End::Interrupted => "interrupted after",
+    };
+    let servers =
+        etcd_servers.map(|list| format!("\nConfigure the API servers with:\n  --etcd-servers={list}")).unwrap_or_default();
+    format!("{subject} {result} {}: {}{servers}", duration(took), message(args, end).join("\n"))
+}
+
+/// The outcome for a program.
+pub(super) fn json(args: &PivotArgs, end: &End) -> Value {
+    let outcome = match end {
+        End::Done { .. } => "done",
+        End::Held { .. } => "held",
+        End::TimedOutBootInCharge { .. } => "timedOut",
+        End::TimedOutBootStopped { .. } => "timedOutBootStopped",
+        End::TimedOutUnknown { .. } => "timedOutUnknown",
+        End::Refused { .. } => "refused",
+        End::Interrupted => "interrupted",
+    };
+    let lines = message(args, end);
+    let message = lines.iter().map(|line| line.trim_start()).collect::<Vec<_>>().join(" ");
+    json!({"outcome": outcome, "message": message, "exitCode": end.exit_code()})
+}
+
+/// What happened and what to do next, as lines.
+fn message(args: &PivotArgs, end: &End) -> Vec<String> {
+    let object = format!("-n {} etcd {}", args.namespace, args.name);
+    let hold = format!(r#"  kubectl patch {object} --type=merge -p '{{"spec":{{"selfHosted":{{"holdBootRemoval":true}}}}}}'"#);
+    let sentence = |text: &str| format!("{}.", text.trim_end_matches('.'));
+    let timed_out = |what: &str, status: &str| vec![what.to_owned(), format!("Last status: {status}")];
+    match end {
+        End::Done { what } => vec![sentence(what)],
+        // A check deletes its EtcdCluster, so nothing continues.
+        End::Held { reason, next_step } if args.check => vec![format!("{reason}: {next_step}")],
+        End::TimedOutBootInCharge { waiting_for, .. } if args.check => {
+            timed_out("the checks did not finish; nothing was changed.", waiting_for)
+        }
+        End::Interrupted if args.check => vec!["nothing was changed.".into()],
+        End::Held { reason, next_step } => vec![
+            format!("{reason}: {}", sentence(next_step)),
+            "The operator continues once that is resolved. To keep it from removing boot etcd:".into(),
+            hold,
+        ],
+        End::TimedOutBootInCharge { waiting_for, is_held: true } => timed_out(
+            "boot etcd is still a member and will not be removed (holdBootRemoval is set). Run the command again to continue.",
+            waiting_for,
+        ),
+        End::TimedOutBootInCharge { waiting_for, is_held: false } => {
+            timed_out(&format!("boot etcd is still a member, and the operator continues (kubectl get {object})."), waiting_for)
+        }
+        End::TimedOutBootStopped { waiting_for } => timed_out(
+            "boot etcd was stopped, and the remaining steps have not finished. Run the command again to follow them.",
+            waiting_for,
+        ),
+        End::TimedOutUnknown { why, waiting_for } => timed_out(
+            &format!(
+                "the removal of boot etcd could not be paused ({why}) and may be in progress or complete. \
+                 Leave boot etcd and the members as they are, and run the command again once the API is reachable."
+            ),
+            waiting_for,
+        ),
+        End::Refused { why } => vec![why.clone()],
+        End::Interrupted => vec![
+            format!("the operator continues without this command (kubectl get {object})."),
+            "To keep it from removing boot etcd:".into(),
+            hold,
+        ],
+    }
+}
