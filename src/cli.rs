@@ -5,11 +5,12 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use clap::{Args, Parser, Subcommand};
+use clap::{Args, CommandFactory as _, Parser, Subcommand};
 use etcd_operator_agent::AgentArgs;
 use etcd_operator_client::ClientOptions;
 use etcd_operator_keeper::{DrillArgs, KeeperArgs, ProveArgs};
 
+use crate::completion::CompletionFlags;
 use crate::controller::{self, ControllerArgs, LeaseTimes};
 use crate::install::{InstallArgs, UninstallArgs};
 use crate::kubectl::KubectlArgs;
@@ -27,8 +28,8 @@ pub struct Cli {
     pub command: Command,
 }
 
-// The same binary under the name by which kubectl finds its plugins.
-/// Looks after a cluster's etcd through the Kubernetes API.
+// The same binary, called by the name under which kubectl finds the plugin.
+/// Inspect and operate etcd through the Kubernetes API.
 #[derive(Parser)]
 #[command(name = "kubectl etcd", bin_name = "kubectl etcd", version)]
 struct Plugin {
@@ -36,7 +37,7 @@ struct Plugin {
     args: KubectlArgs,
 }
 
-/// Runs what the command line says.
+/// Parses the command line and runs the command.
 #[must_use]
 pub fn run() -> ExitCode {
     let called = std::env::args_os().next().map(PathBuf::from);
@@ -54,15 +55,15 @@ pub enum Command {
     Install(Box<InstallArgs>),
     #[allow(missing_docs)]
     Uninstall(UninstallArgs),
-    /// Plans and carries out membership changes (a Deployment with two replicas).
+    /// Run the controller, which reconciles EtcdClusters, backups and restores (a Deployment).
     Controller(ControllerFlags),
-    /// Carries orders out on one node (a DaemonSet on the control nodes).
+    /// Run the agent, which manages the members on one node (a DaemonSet).
     Agent(AgentFlags),
-    /// PID 1 of the etcd static pod; not to be called by hand.
+    /// Supervise etcd as PID 1 of its static pod (internal).
     Keeper(KeeperFlags),
-    /// Runs the etcd of an image that is to be rolled out; not to be called by hand.
+    /// Check an etcd image before a rollout (internal).
     Prove(ProveFlags),
-    /// Restores a backup for a try; not to be called by hand.
+    /// Test that a backup can be restored (internal).
     Drill(DrillFlags),
     /// Move the cluster's datastore from boot etcd to members on the control-plane nodes.
     ///
@@ -77,20 +78,24 @@ pub enum Command {
   6    Refused
   130  Interrupted; the operator continues without this command")]
     Pivot(PivotArgs),
-    /// Takes, lists, proves and unpacks backups; needs no API.
+    /// Save, list, verify and restore snapshots, without the Kubernetes API.
     Snapshot(SnapshotArgs),
-    /// For a node with no API: what lies on it, and which of several nodes has the most.
+    /// Inspect and recover a cluster from one of its nodes while the Kubernetes API is down.
     Recover(RecoverArgs),
-    /// What `kubectl etcd` does: looks after etcd from an admin's own machine.
+    /// Inspect and operate etcd through the Kubernetes API; the same as `kubectl etcd`.
     Ctl(KubectlArgs),
-    /// Stands beside a member so that `kubectl drain` sees it; not to be called by hand.
+    /// Run a quorum guard, the pod that makes `kubectl drain` respect the quorum (internal).
     Guard,
-    /// Writes the CRDs as YAML.
+    /// Write the CustomResourceDefinitions as YAML files.
     Crds(CrdsFlags),
+    /// Print a shell completion script.
+    ///
+    /// To load it in bash, run `source <(etcd-operator completion bash)`.
+    Completion(CompletionFlags),
 }
 
 impl Command {
-    /// Runs it to its end.
+    /// Runs the command and returns its exit code.
     #[must_use]
     pub fn run(self) -> ExitCode {
         match self {
@@ -125,18 +130,20 @@ impl Command {
             Self::Recover(args) => crate::recover::main(args),
             Self::Ctl(args) => crate::kubectl::main(args),
             Self::Crds(flags) => flags.run(),
+            Self::Completion(flags) => flags.print(Cli::command(), "etcd-operator"),
         }
     }
 }
 
-/// Where the API is.
+/// How to reach the Kubernetes API.
 #[derive(Args, Clone, Debug)]
 pub struct ApiFlags {
-    /// URLs of the API servers, by IP (comma-separated or repeated). Default: the address in the pod's environment or the kubeconfig.
-    #[arg(long = "api-server", env = "ETCD_OPERATOR_API_SERVERS", value_delimiter = ',')]
+    /// URLs of the API servers, by IP address (comma-separated or repeated). Default: the address from the pod's environment or
+    /// the kubeconfig.
+    #[arg(long = "api-server", env = "ETCD_OPERATOR_API_SERVERS", value_delimiter = ',', value_name = "URL")]
     api_servers: Vec<String>,
-    /// A kubeconfig. Default: the pod's service account, else ~/.kube/config.
-    #[arg(long, env = "KUBECONFIG")]
+    /// Path to a kubeconfig. Default: the pod's service account, or ~/.kube/config.
+    #[arg(long, env = "KUBECONFIG", value_name = "FILE")]
     kubeconfig: Option<PathBuf>,
 }
 
@@ -151,35 +158,36 @@ impl From<ApiFlags> for ClientOptions {
 pub struct ControllerFlags {
     #[command(flatten)]
     api: ApiFlags,
-    /// The namespace in which EtcdClusters are honoured.
+    /// Namespace whose EtcdClusters are reconciled.
     #[arg(long, env = "POD_NAMESPACE", default_value = "kube-system")]
     namespace: String,
-    /// Name of this replica.
-    #[arg(long, env = "POD_NAME")]
+    /// Identity of this replica in leader election.
+    #[arg(long, env = "POD_NAME", value_name = "NAME")]
     holder: String,
-    /// Repository of etcd's image where spec.repository is empty.
-    #[arg(long, env = "ETCD_OPERATOR_DEFAULT_REPOSITORY", default_value = "")]
+    /// Repository of the etcd image when spec.repository is empty.
+    #[arg(long, env = "ETCD_OPERATOR_DEFAULT_REPOSITORY", default_value = "", value_name = "REPOSITORY")]
     default_repository: String,
-    /// How long a learner that is behind may receive nothing before it is evicted and another node is tried, in seconds.
-    #[arg(long, env = "ETCD_OPERATOR_LEARNER_PATIENCE", default_value_t = 300, value_parser = clap::value_parser!(u64).range(60..))]
+    /// How long a lagging learner may make no progress before it is evicted and another node is tried. At least 60.
+    #[arg(long, visible_alias = "learner-timeout", env = "ETCD_OPERATOR_LEARNER_PATIENCE", default_value_t = 300, value_parser = clap::value_parser!(u64).range(60..), value_name = "SECONDS")]
     learner_patience: u64,
-    /// How long a voter must be down, and its node gone or NotReady, before another node takes its place, in seconds.
-    #[arg(long, env = "ETCD_OPERATOR_REPLACE_AFTER", default_value_t = 300, value_parser = clap::value_parser!(u64).range(60..))]
+    /// How long a voter must be down, with its node deleted or NotReady, before it is replaced on another node. At least 60.
+    #[arg(long, env = "ETCD_OPERATOR_REPLACE_AFTER", default_value_t = 300, value_parser = clap::value_parser!(u64).range(60..), value_name = "SECONDS")]
     replace_after: u64,
-    /// Where /metrics, /livez and /readyz are served, plain HTTP. Replicas that share a node take the next of four ports. "off" = nowhere.
-    #[arg(long, env = "ETCD_OPERATOR_METRICS_ADDRESS", default_value = "0.0.0.0:23791", value_parser = metrics_address)]
+    /// Address for /metrics, /livez and /readyz over plain HTTP, or "off". Replicas on the same node use the next free port, of
+    /// four in all.
+    #[arg(long, env = "ETCD_OPERATOR_METRICS_ADDRESS", default_value = "0.0.0.0:23791", value_parser = metrics_address, value_name = "IP:PORT")]
     metrics_address: MetricsAddress,
-    /// Hosts EtcdClusters without spec.selfHosted, too ("true"): needs the rights of deploy/standalone.yaml.
+    /// Also manage standalone EtcdClusters, those without spec.selfHosted. Needs the permissions in deploy/standalone.yaml.
     #[arg(long, env = "ETCD_OPERATOR_STANDALONE")]
     standalone: bool,
-    /// How long other replicas wait before they take over, in seconds.
-    #[arg(long, default_value_t = 15)]
+    /// How long other replicas wait before they take over the leader Lease.
+    #[arg(long, default_value_t = 15, value_name = "SECONDS")]
     lease_duration: u64,
-    /// How long to try to renew before giving up leadership, in seconds.
-    #[arg(long, default_value_t = 10)]
+    /// How long the leader tries to renew its Lease before it steps down.
+    #[arg(long, default_value_t = 10, value_name = "SECONDS")]
     lease_renew_deadline: u64,
-    /// Pause between tries to renew, in seconds.
-    #[arg(long, default_value_t = 2)]
+    /// Interval between attempts to renew the Lease.
+    #[arg(long, default_value_t = 2, value_name = "SECONDS")]
     lease_retry: u64,
 }
 
@@ -223,29 +231,29 @@ impl From<ControllerFlags> for ControllerArgs {
 pub struct AgentFlags {
     #[command(flatten)]
     api: ApiFlags,
-    /// The node.
-    #[arg(long, env = "NODE_NAME")]
+    /// Name of this node.
+    #[arg(long, env = "NODE_NAME", value_name = "NAME")]
     node_name: String,
-    /// The namespace in which EtcdMembers are honoured.
+    /// Namespace whose EtcdMembers are reconciled.
     #[arg(long, env = "POD_NAMESPACE", default_value = "kube-system")]
     namespace: String,
-    /// The kubelet's folder of static pods.
-    #[arg(long, env = "ETCD_OPERATOR_STATIC_POD_PATH", default_value = "/etc/kubernetes/manifests")]
+    /// The kubelet's static pod directory.
+    #[arg(long, env = "ETCD_OPERATOR_STATIC_POD_PATH", default_value = "/etc/kubernetes/manifests", value_name = "DIR")]
     static_pod_path: PathBuf,
-    /// Where orders, state, keys and binaries lie on the node.
-    #[arg(long, env = "ETCD_OPERATOR_ROOT", default_value = "/var/lib/etcd-operator")]
+    /// Directory on the node for the operator's state, keys and binaries.
+    #[arg(long, env = "ETCD_OPERATOR_ROOT", default_value = "/var/lib/etcd-operator", value_name = "DIR")]
     operator_root: PathBuf,
-    /// Where etcd's data lies on the node.
-    #[arg(long, env = "ETCD_OPERATOR_DATA_ROOT", default_value = "/var/lib/etcd")]
+    /// Directory on the node for etcd's data.
+    #[arg(long, env = "ETCD_OPERATOR_DATA_ROOT", default_value = "/var/lib/etcd", value_name = "DIR")]
     data_root: PathBuf,
-    /// UID of the controller, whose connections are left out when clients are counted. 23790 is what deploy/ uses.
-    #[arg(long, default_value_t = 23790)]
+    /// User ID that the controller runs as. Its connections are not counted as etcd clients.
+    #[arg(long, default_value_t = 23790, value_name = "UID")]
     controller_uid: u32,
-    /// Prefixes of images that may run as etcd on this node (comma-separated or repeated).
-    #[arg(long = "allowed-image", env = "ETCD_OPERATOR_ALLOWED_IMAGES", value_delimiter = ',')]
+    /// Image name prefixes that are allowed to run as etcd on this node (comma-separated or repeated).
+    #[arg(long = "allowed-image", env = "ETCD_OPERATOR_ALLOWED_IMAGES", value_delimiter = ',', value_name = "PREFIX")]
     allowed_images: Vec<String>,
-    /// How much of a node's file system backups leave free, in hundredths. (Kubelets remove images where less than 15 is free.)
-    #[arg(long, env = "ETCD_OPERATOR_BACKUP_RESERVE", default_value_t = etcd_operator_backup::DiskRoom::PERCENT, value_parser = clap::value_parser!(u64).range(1..=90))]
+    /// Percentage of a node's file system that backups leave free, 1 to 90. By default the kubelet removes images below 15.
+    #[arg(long, env = "ETCD_OPERATOR_BACKUP_RESERVE", default_value_t = etcd_operator_backup::DiskRoom::PERCENT, value_parser = clap::value_parser!(u64).range(1..=90), value_name = "PERCENT")]
     backup_reserve: u64,
 }
 
@@ -271,19 +279,19 @@ impl From<AgentFlags> for AgentArgs {
 /// Flags of the keeper.
 #[derive(Args)]
 pub struct KeeperFlags {
-    /// `/var/lib/etcd-operator/<namespace>/<cluster>`.
+    /// The cluster's state directory, `/var/lib/etcd-operator/NAMESPACE/CLUSTER`.
     #[arg(long)]
     dir: PathBuf,
-    /// `/var/lib/etcd/<namespace>/<cluster>`.
-    #[arg(long)]
+    /// The cluster's data directory, `/var/lib/etcd/NAMESPACE/CLUSTER`.
+    #[arg(long, value_name = "DIR")]
     data: PathBuf,
-    /// etcd's binary in the image.
-    #[arg(long, default_value = "/usr/local/bin/etcd")]
+    /// Path to the etcd binary in the image.
+    #[arg(long, default_value = "/usr/local/bin/etcd", value_name = "FILE")]
     etcd: PathBuf,
     /// Loopback port of the probes.
-    #[arg(long)]
+    #[arg(long, value_name = "PORT")]
     probe_port: u16,
-    /// Only read the files, say what would be done, and end.
+    /// Read the files, print what would be done, and exit.
     #[arg(long)]
     self_check: bool,
 }
@@ -307,13 +315,13 @@ impl KeeperFlags {
 /// Flags of `prove`.
 #[derive(Args)]
 pub struct ProveFlags {
-    /// `/var/lib/etcd-operator/<namespace>/<cluster>`.
+    /// The cluster's state directory, `/var/lib/etcd-operator/NAMESPACE/CLUSTER`.
     #[arg(long)]
     dir: PathBuf,
-    /// etcd's binary in the image.
-    #[arg(long)]
+    /// Path to the etcd binary in the image.
+    #[arg(long, value_name = "FILE")]
     etcd: PathBuf,
-    /// The image that this runs in.
+    /// Name of the image that is being checked.
     #[arg(long)]
     image: String,
 }
@@ -321,16 +329,16 @@ pub struct ProveFlags {
 /// Flags of `drill`.
 #[derive(Args)]
 pub struct DrillFlags {
-    /// `/var/lib/etcd-operator/<namespace>/<cluster>`.
+    /// The cluster's state directory, `/var/lib/etcd-operator/NAMESPACE/CLUSTER`.
     #[arg(long)]
     dir: PathBuf,
-    /// etcd's binary in the image.
-    #[arg(long)]
+    /// Path to the etcd binary in the image.
+    #[arg(long, value_name = "FILE")]
     etcd: PathBuf,
-    /// Which drill.
+    /// ID of the restore drill.
     #[arg(long)]
     id: String,
-    /// An address of this node that the server's certificate names.
+    /// An IP address of this node that is in the server certificate.
     #[arg(long)]
     ip: IpAddr,
 }
@@ -338,8 +346,8 @@ pub struct DrillFlags {
 /// Flags of `crds`.
 #[derive(Args)]
 pub struct CrdsFlags {
-    /// The folder to write to.
-    #[arg(long, default_value = "crds")]
+    /// Directory to write to.
+    #[arg(long, default_value = "crds", value_name = "DIR")]
     out: PathBuf,
 }
 
@@ -361,7 +369,7 @@ impl CrdsFlags {
     }
 }
 
-/// Runs a part of the operator to its end.
+/// Runs an async command and reports its error.
 pub fn block_on<E: std::fmt::Display>(part: impl Future<Output = Result<(), E>>) -> ExitCode {
     let runtime = match tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build() {
         Ok(runtime) => runtime,
@@ -373,7 +381,7 @@ pub fn block_on<E: std::fmt::Display>(part: impl Future<Output = Result<(), E>>)
     }
 }
 
-/// The last words of a command.
+/// Prints an error and returns exit code 1.
 #[must_use]
 pub fn fail(message: &str) -> ExitCode {
     eprintln!("etcd-operator: {message}");

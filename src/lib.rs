@@ -3,6 +3,7 @@
 
 pub mod cli;
 pub mod clock;
+pub mod completion;
 pub mod controller;
 pub mod install;
 pub mod kubectl;

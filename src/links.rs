@@ -4,6 +4,12 @@
 pub(crate) const KUBECTL_PLUGIN: &str = "docs/reference/kubectl-plugin.md";
 /// Backups and their schedules.
 pub(crate) const BACKUP: &str = "docs/backup.md";
+/// Restores through the Kubernetes API.
+pub(crate) const RESTORE: &str = "docs/restore.md";
+/// Recovery when no node is left.
+pub(crate) const ALL_MACHINES_LOST: &str = "docs/runbooks/all-machines-lost.md";
+/// Recovery when the nodes have new IP addresses.
+pub(crate) const ADDRESSES_CHANGED: &str = "docs/runbooks/addresses-changed.md";
 /// Recovery when etcd has no quorum and the Kubernetes API is down.
 pub(crate) const QUORUM_LOST: &str = "docs/runbooks/quorum-lost.md";
 

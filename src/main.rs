@@ -1,9 +1,9 @@
-//! The etcd operator: one binary for controller, agent, keeper, the pivot command and the plugin of kubectl.
+//! The etcd operator: one binary for the controller, the agent, the keeper, the commands and the kubectl plugin.
 
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    // ring is the one TLS provider; a second installation (tests) is no error.
+    // ring is the only TLS provider. The call fails only if one is installed already.
     let _ = rustls::crypto::ring::default_provider().install_default();
     etcd_operator::cli::run()
 }

@@ -1,4 +1,4 @@
-//! `etcd-operator snapshot`: backups by hand, and a look at those that are there. Needs no API.
+//! `etcd-operator snapshot`: saves, lists, verifies and restores backups without the Kubernetes API.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -20,7 +20,7 @@ use crate::clock;
 use crate::output::{Format, Output, TransferBar, size, table};
 use crate::telemetry::told_to_stop;
 
-/// A human ends it sooner.
+/// Effectively no limit; the user can interrupt it.
 const SAVE_WITHIN: Duration = Duration::from_secs(86_400);
 /// How often the progress is shown.
 const SHOW_EVERY: Duration = Duration::from_millis(500);
@@ -34,35 +34,36 @@ pub struct SnapshotArgs {
 
 #[derive(Subcommand)]
 enum What {
-    /// Takes a backup of the member at an endpoint, and proves it.
+    /// Save a backup of the member at an endpoint, and verify it.
     Save(Save),
-    /// Shows the backups in a directory, the oldest first.
+    /// List the backups in a directory, oldest first.
     List(List),
-    /// Reads backups or snapshots to their end and says whether they are whole. Ends with 1 if one is not.
+    /// Verify the integrity of backups or snapshots. Exits with 1 if any is damaged.
     Verify(Verify),
-    /// Makes a plain snapshot of a backup, as `etcdutl snapshot restore` reads it.
+    /// Extract a backup to a plain snapshot, as `etcdutl snapshot restore` expects it.
     Get(Get),
-    /// Makes the data directory of a new cluster of a backup, for an etcd that you run yourself.
+    /// Restore a backup into a new data directory, for an etcd that you run yourself.
     ///
-    /// The operator's clusters are restored by an EtcdRestore (`kubectl etcd restore`), or by `recover from-snapshot` where there is no API.
+    /// To restore a cluster that the operator manages, use `kubectl etcd restore`, or `recover from-snapshot` if the Kubernetes
+    /// API is down.
     Restore(Restore),
 }
 
 #[derive(Args)]
 struct Save {
-    /// The directory to write to, which must be there.
+    /// An existing directory to write to.
     dir: PathBuf,
-    /// The member's client URL. A healthy follower is best.
-    #[arg(long)]
+    /// Client URL of the member, preferably a healthy follower.
+    #[arg(long, value_name = "URL")]
     endpoint: String,
-    /// The CA of etcd's certificates, PEM.
-    #[arg(long)]
+    /// CA certificate of etcd, in PEM format.
+    #[arg(long, value_name = "FILE")]
     cacert: PathBuf,
-    /// The client's certificate, PEM.
-    #[arg(long)]
+    /// Client certificate, in PEM format.
+    #[arg(long, value_name = "FILE")]
     cert: PathBuf,
-    /// Its key, PEM.
-    #[arg(long)]
+    /// Client key, in PEM format.
+    #[arg(long, value_name = "FILE")]
     key: PathBuf,
     #[command(flatten)]
     format: Format,
@@ -70,7 +71,7 @@ struct Save {
 
 #[derive(Args)]
 struct List {
-    /// The directory.
+    /// The directory to list.
     dir: PathBuf,
     #[command(flatten)]
     format: Format,
@@ -78,8 +79,8 @@ struct List {
 
 #[derive(Args)]
 struct Verify {
-    /// Files (`.db.zst`, or plain `.db`), or directories with backups.
-    #[arg(required = true)]
+    /// Backups (`.db.zst`), plain snapshots (`.db`), or directories of backups.
+    #[arg(required = true, value_name = "PATH")]
     paths: Vec<PathBuf>,
     #[command(flatten)]
     format: Format,
@@ -89,7 +90,8 @@ struct Verify {
 struct Get {
     /// The backup (`.db.zst`).
     backup: PathBuf,
-    /// The file to write, which must not be there.
+    /// The file to create. It must not exist.
+    #[arg(value_name = "FILE")]
     out: PathBuf,
 }
 
@@ -97,20 +99,20 @@ struct Get {
 struct Restore {
     /// The backup (`.db.zst`), or a plain snapshot (`.db`).
     backup: PathBuf,
-    /// The data directory to make, which must not be there. Its disk needs twice the database's size.
+    /// The data directory to create. It must not exist, and its disk needs twice the size of the database.
     data_dir: PathBuf,
-    /// etcd's own tool for that, of the version of the etcd that is to run.
-    #[arg(long, default_value = "etcdutl")]
+    /// The etcdutl binary, of the same version as the etcd that will run.
+    #[arg(long, default_value = "etcdutl", value_name = "PROGRAM")]
     etcdutl: PathBuf,
-    /// Its flags for the new member: --name, --initial-cluster, --initial-advertise-peer-urls, --bump-revision and so on.
-    #[arg(last = true)]
+    /// Flags for etcdutl, such as --name, --initial-cluster, --initial-advertise-peer-urls and --bump-revision.
+    #[arg(last = true, value_name = "ETCDUTL_FLAG")]
     flags: Vec<OsString>,
 }
 
-/// Runs it to its end.
+/// Runs the command and returns its exit code.
 #[must_use]
 pub fn main(args: SnapshotArgs) -> ExitCode {
-    // What is in etcd is for whoever runs this.
+    // The files hold Secrets, so only their owner may read them.
     rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
     let mut all_whole = true;
     let work = async {
@@ -121,13 +123,13 @@ pub fn main(args: SnapshotArgs) -> ExitCode {
             What::Get(get) => self::get(&get).await,
             What::Restore(restore) => tokio::select! {
                 restored = self::restore(&restore) => restored,
-                () = told_to_stop() => Err("interrupted: nothing was made".into()),
-                () = hung_up() => Err("the terminal is gone: nothing was made".into()),
+                () = told_to_stop() => Err("interrupted; nothing was created".into()),
+                () = hung_up() => Err("the terminal was closed; nothing was created".into()),
             },
         }
     };
     let code = block_on(work);
-    if code == ExitCode::SUCCESS && !all_whole { fail("not all of it is whole") } else { code }
+    if code == ExitCode::SUCCESS && !all_whole { fail("verification failed") } else { code }
 }
 
 async fn save(args: &Save) -> Result<(), String> {
@@ -162,7 +164,7 @@ async fn list(args: &List) -> Result<(), String> {
         eprintln!("{}: {error}", args.dir.join(name.data()).display());
     }
     for name in &listed.unfinished {
-        eprintln!("{}: has no manifest: not finished, or under way", args.dir.join(name.data()).display());
+        eprintln!("{}: no manifest; the backup is incomplete or in progress", args.dir.join(name.data()).display());
     }
     Ok(())
 }
@@ -178,7 +180,7 @@ async fn verify(args: &Verify) -> Result<bool, String> {
         if path.is_dir() {
             let listed = listed(path).await?;
             if listed.backups.is_empty() {
-                eprintln!("{}: there is no backup", path.display());
+                eprintln!("{}: no backups found", path.display());
                 whole = false;
             }
             files.extend(listed.backups.iter().map(|backup| path.join(backup.name.data())));
@@ -223,7 +225,7 @@ async fn verified(file: &Path) -> Result<(Proven, Option<Manifest>), String> {
     if let Some(manifest) = &manifest
         && (&manifest.sha256, manifest.bytes, &manifest.db_sha256) != (&proven.sha256, proven.bytes, &proven.db_sha256)
     {
-        return Err("is a whole snapshot, and not the one of its manifest".into());
+        return Err("the snapshot is intact but does not match its manifest".into());
     }
     Ok((proven, manifest))
 }
@@ -257,7 +259,7 @@ async fn hung_up() {
 async fn restore(args: &Restore) -> Result<(), String> {
     let shown = args.data_dir.display();
     if args.data_dir.exists() {
-        return Err(format!("{shown} is there already: name a directory that is to be made"));
+        return Err(format!("{shown} already exists; specify a new directory"));
     }
     let dir = args.data_dir.parent().filter(|dir| *dir != Path::new("")).unwrap_or(Path::new("."));
     // Beside it, on the same disk; it goes whatever comes of this.
@@ -278,12 +280,12 @@ async fn restore(args: &Restore) -> Result<(), String> {
     // What is in it was proven right now.
     etcdutl.args(["snapshot", "restore", "--skip-hash-check"]).arg(&plain).arg("--data-dir").arg(&made).args(&args.flags);
     let ended = etcdutl.kill_on_drop(true).output().await;
-    let ended = ended.map_err(|error| format!("{}: {error}; --etcdutl names it", args.etcdutl.display()))?;
+    let ended = ended.map_err(|error| format!("{}: {error}; specify its path with --etcdutl", args.etcdutl.display()))?;
     if !ended.status.success() {
         return Err(format!("etcdutl snapshot restore: {}: {}", ended.status, String::from_utf8_lossy(&ended.stderr).trim_end()));
     }
     std::fs::rename(&made, &args.data_dir).map_err(|error| format!("{shown}: {error}"))?;
-    println!("{shown}: a new cluster with {} of data; SHA-256 of the database {}", size(proven.db_bytes), proven.db_sha256);
+    println!("{shown}: restored {} into a new cluster; SHA-256 of the database {}", size(proven.db_bytes), proven.db_sha256);
     Ok(())
 }
 

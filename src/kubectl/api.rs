@@ -1,4 +1,4 @@
-//! The API as kubectl finds it, and what it refuses, in words that name the way out.
+//! Connects to the API as kubectl does, and explains its errors.
 
 use std::fmt::Debug;
 use std::path::PathBuf;
@@ -12,46 +12,44 @@ use kube::{Api, Resource, ResourceExt};
 use serde::de::DeserializeOwned;
 
 use crate::controller::CLUSTER_LABEL;
+use crate::links::{self, KUBECTL_PLUGIN, QUORUM_LOST};
 
-/// The cluster that is meant where there are several and none is named: the API's own.
+/// The default among several EtcdClusters: the Kubernetes datastore.
 const USUAL: &str = "kube-etcd";
 
-/// Which API, and what of it.
+/// The global flags.
 #[derive(Args)]
 pub(super) struct Place {
-    /// The kubeconfig. Default: as kubectl, $KUBECONFIG or ~/.kube/config.
-    #[arg(long, global = true)]
+    /// Path to a kubeconfig. Default: $KUBECONFIG, or ~/.kube/config.
+    #[arg(long, global = true, value_name = "FILE")]
     kubeconfig: Option<PathBuf>,
-    /// The context in the kubeconfig. Default: the current one.
-    #[arg(long, global = true)]
+    /// The kubeconfig context to use. Default: the current context.
+    #[arg(long, global = true, value_name = "NAME")]
     context: Option<String>,
     /// Namespace of the operator.
     #[arg(short, long, global = true, default_value = "kube-system")]
     namespace: String,
-    /// The EtcdCluster. Default: the only one, or kube-etcd.
-    #[arg(long, global = true)]
+    /// Name of the EtcdCluster. Default: the only one, or kube-etcd.
+    #[arg(long, global = true, value_name = "NAME")]
     cluster: Option<String>,
 }
 
-/// Why there is no answer to what was asked.
+/// Why a command failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Failure {
     #[error(transparent)]
     Client(#[from] ClientError),
     #[error(
-        "the API at {url} does not answer: {why}\nIs it the API of the right cluster (--context)? If etcd has lost its quorum no kubectl helps: on a control node, as root,\n  \
-         /var/lib/etcd-operator/{namespace}/{cluster}/bin/keeper recover inspect --namespace {namespace} --cluster {cluster}\nand docs/runbooks.md, \"No quorum, and no API\""
+        "the Kubernetes API at {url} is unreachable: {why}\nCheck that --context selects the right cluster. If etcd has lost quorum, run as root on a control-plane node:\n  /var/lib/etcd-operator/{namespace}/{cluster}/bin/keeper recover inspect --namespace {namespace} --cluster {cluster}\nSee {QUORUM_LOST}"
     )]
     Silent { url: String, why: String, namespace: String, cluster: String },
-    #[error("the API does not know you ({0}): see to the credentials in the kubeconfig")]
+    #[error("authentication failed ({0}); check the credentials in the kubeconfig")]
     Unknown(String),
-    #[error("{0}\nREADME.md, \"From your own machine\", says which rights are needed")]
+    #[error("{0}\nSee {KUBECTL_PLUGIN} for the required permissions")]
     Forbidden(String),
-    #[error(
-        "the API has no {0}: the operator is not installed there (kubectl apply -k deploy), or it is the API of another cluster (--context)"
-    )]
+    #[error("the API has no {0}: the operator is not installed (etcd-operator install), or --context selects another cluster")]
     NotInstalled(String),
-    #[error("the API refused it: {0}")]
+    #[error("the API rejected the request: {0}")]
     Refused(String),
     #[error("{0}")]
     NotThere(String),
@@ -59,7 +57,7 @@ pub(super) enum Failure {
     Local(String),
 }
 
-/// The API, and which EtcdCluster is meant.
+/// The API connection and the selected EtcdCluster.
 pub(super) struct Here {
     servers: ApiServers,
     pub(super) namespace: String,
@@ -94,19 +92,19 @@ impl Here {
         listed.map(|list| list.items).map_err(|error| self.failure(&K::plural(&()), error))
     }
 
-    /// The EtcdCluster that is meant.
+    /// The selected EtcdCluster.
     pub(super) async fn cluster(&self) -> Result<EtcdCluster, Failure> {
         choose(self.list(&ListParams::default()).await?, self.cluster.as_deref(), &self.namespace)
     }
 
-    /// Why a call got no answer, or a refusal.
+    /// Explains a failed request for the resource `what`.
     pub(super) fn failure(&self, what: &str, error: kube::Error) -> Failure {
         let cluster = self.cluster.as_deref().unwrap_or(USUAL);
         explain(what, &error, &self.servers.current(), &self.namespace, cluster)
     }
 }
 
-/// Everything of one EtcdCluster.
+/// Selects the objects of one EtcdCluster.
 pub(super) fn of_cluster(cluster: &str) -> ListParams {
     ListParams::default().labels(&format!("{CLUSTER_LABEL}={cluster}"))
 }
@@ -116,7 +114,8 @@ fn choose(mut all: Vec<EtcdCluster>, named: Option<&str>, namespace: &str) -> Re
     let at = match (named, all.len()) {
         (_, 0) => {
             return Err(Failure::NotThere(format!(
-                "there is no EtcdCluster in namespace {namespace}: the pivot has not begun (etcd-operator pivot), the operator lives in another one (-n), or the object was deleted (docs/runbooks.md, EtcdNotManaged)"
+                "there is no EtcdCluster in namespace {namespace}: the pivot has not started (etcd-operator pivot), the operator is in another namespace (-n), or the object was deleted (see {})",
+                links::alert("EtcdNotManaged")
             )));
         }
         (None, 1) => Some(0),
@@ -127,7 +126,7 @@ fn choose(mut all: Vec<EtcdCluster>, named: Option<&str>, namespace: &str) -> Re
         (None, Some(named)) => {
             Err(Failure::NotThere(format!("there is no EtcdCluster {named} in namespace {namespace}, only: {names}")))
         }
-        (None, None) => Err(Failure::NotThere(format!("which EtcdCluster? --cluster names one of: {names}"))),
+        (None, None) => Err(Failure::NotThere(format!("there are several EtcdClusters; select one with --cluster: {names}"))),
     }
 }
 
@@ -136,7 +135,7 @@ fn explain(what: &str, error: &kube::Error, url: &str, namespace: &str, cluster:
         kube::Error::Api(status) => match status.code {
             401 => Failure::Unknown(status.message.clone()),
             403 => Failure::Forbidden(status.message.clone()),
-            // Of the object, not of its kind.
+            // The object is missing, not its resource type.
             404 if status.details.as_ref().is_some_and(|details| !details.name.is_empty()) => {
                 Failure::NotThere(status.message.clone())
             }
@@ -144,7 +143,7 @@ fn explain(what: &str, error: &kube::Error, url: &str, namespace: &str, cluster:
             _ => Failure::Refused(status.message.clone()),
         },
         kube::Error::SerdeError(why) => Failure::Local(format!(
-            "the answer of {url} cannot be read ({why}): is this program older than the operator there, or is that no API server?"
+            "cannot parse the response from {url} ({why}): this program may be older than the operator, or that is not an API server"
         )),
         other => {
             let causes = std::iter::successors(Some(other as &(dyn std::error::Error + 'static)), |error| error.source());
@@ -171,21 +170,24 @@ pub(super) mod tests {
         let forbidden = r#"etcdclusters.etcd.database.coreos.com is forbidden: User "jane" cannot list resource "etcdclusters" in API group "etcd.database.coreos.com" in the namespace "kube-system""#;
         assert_eq!(
             words(403, forbidden, json!(null)),
-            format!("{forbidden}\nREADME.md, \"From your own machine\", says which rights are needed")
+            format!("{forbidden}\nSee docs/reference/kubectl-plugin.md for the required permissions")
         );
         assert_eq!(
             words(401, "Unauthorized", json!(null)),
-            "the API does not know you (Unauthorized): see to the credentials in the kubeconfig"
+            "authentication failed (Unauthorized); check the credentials in the kubeconfig"
         );
         assert!(
             words(404, "404 page not found", json!(null))
-                .starts_with("the API has no etcdclusters: the operator is not installed there")
+                .starts_with("the API has no etcdclusters: the operator is not installed")
         );
         assert_eq!(words(404, "pods \"etcd-x\" not found", json!({"name": "etcd-x"})), "pods \"etcd-x\" not found");
-        assert_eq!(words(422, "spec.size: too much", json!(null)), "the API refused it: spec.size: too much");
+        assert_eq!(words(422, "spec.size: too much", json!(null)), "the API rejected the request: spec.size: too much");
         let page = kube::Error::SerdeError(serde_json::from_str::<Value>("<html>").unwrap_err());
         let said = explain("etcdclusters", &page, "https://10.0.0.1:6443", "kube-system", USUAL).to_string();
-        assert!(said.contains("https://10.0.0.1:6443 cannot be read") && said.contains("is that no API server?"), "{said}");
+        assert!(
+            said.contains("cannot parse the response from https://10.0.0.1:6443") && said.contains("not an API server"),
+            "{said}"
+        );
     }
 
     /// By a kubeconfig that names this server.
@@ -207,10 +209,10 @@ pub(super) mod tests {
         drop(listener);
         let failure = here(&url).await.cluster().await.unwrap_err().to_string();
         let wanted = format!(
-            "the API at {url} does not answer: Connection refused (os error 111)
-Is it the API of the right cluster (--context)? If etcd has lost its quorum no kubectl helps: on a control node, as root,
+            "the Kubernetes API at {url} is unreachable: Connection refused (os error 111)
+Check that --context selects the right cluster. If etcd has lost quorum, run as root on a control-plane node:
   /var/lib/etcd-operator/kube-system/kube-etcd/bin/keeper recover inspect --namespace kube-system --cluster kube-etcd
-and docs/runbooks.md, \"No quorum, and no API\""
+See docs/runbooks/quorum-lost.md"
         );
         assert_eq!(failure, wanted);
     }
@@ -228,12 +230,12 @@ and docs/runbooks.md, \"No quorum, and no API\""
         assert_eq!(choice(&["events"], None).unwrap(), "events");
         assert_eq!(choice(&["events", "kube-etcd"], None).unwrap(), "kube-etcd");
         assert_eq!(choice(&["events", "kube-etcd"], Some("events")).unwrap(), "events");
-        assert_eq!(choice(&["a", "b"], None).unwrap_err(), "which EtcdCluster? --cluster names one of: a, b");
+        assert_eq!(choice(&["a", "b"], None).unwrap_err(), "there are several EtcdClusters; select one with --cluster: a, b");
         assert_eq!(choice(&["a"], Some("b")).unwrap_err(), "there is no EtcdCluster b in namespace kube-system, only: a");
         assert!(
             choice(&[], None)
                 .unwrap_err()
-                .starts_with("there is no EtcdCluster in namespace kube-system: the pivot has not begun")
+                .starts_with("there is no EtcdCluster in namespace kube-system: the pivot has not started")
         );
     }
 }

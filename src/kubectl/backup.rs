@@ -10,14 +10,15 @@ use serde::Serialize;
 use super::api::{Failure, Here};
 use super::{Progress, Verdict, ago, follow, print, print_json, stamp};
 use crate::clock;
+use crate::links::BACKUP;
 use crate::output::{Format, Output, size, table};
 
 #[derive(Args)]
 pub(super) struct Take {
-    /// Name of the EtcdBackup that is made for it, and of its directory on the nodes. Default: manual-<time>.
+    /// Name of the EtcdBackup to create, and of its directory on the nodes. Default: `manual-TIMESTAMP`.
     name: Option<String>,
-    /// How long to wait for it, in seconds. It goes on without this command.
-    #[arg(long, default_value_t = 1800)]
+    /// How long to wait. The backup continues after a timeout.
+    #[arg(long, default_value_t = 1800, value_name = "SECONDS")]
     timeout: u64,
     #[command(flatten)]
     format: Format,
@@ -42,9 +43,9 @@ impl Take {
         };
         let api = here.api::<EtcdBackup>();
         api.create(&PostParams::default(), &EtcdBackup::new(&name, spec)).await.map_err(|error| match error {
-            kube::Error::Api(status) if status.code == 409 => Failure::NotThere(format!(
-                "there is an EtcdBackup {name} already, and each is taken once: give another name, or none"
-            )),
+            kube::Error::Api(status) if status.code == 409 => {
+                Failure::NotThere(format!("EtcdBackup {name} already exists; choose another name, or omit it"))
+            }
             error => here.failure("etcdbackups", error),
         })?;
         let look = async || match api.get_opt(&name).await {
@@ -52,12 +53,12 @@ impl Take {
                 Progress::UnderWay(text) => Progress::UnderWay(format!("{name}: {text}")),
                 Progress::Over(verdict) => Progress::Over((verdict, backup)),
             }),
-            Ok(None) => Err(Failure::NotThere(format!("EtcdBackup {name} was deleted while this command waited"))),
+            Ok(None) => Err(Failure::NotThere(format!("EtcdBackup {name} was deleted before it finished"))),
             // The backup goes on; etcd may have a new leader just now.
             Err(error) => Ok(Progress::UnderWay(here.failure("etcdbackups", error).to_string())),
         };
         let Some((verdict, backup)) = follow(self.timeout, look).await? else {
-            eprintln!("{name} is still under way after {} s: `kubectl etcd backups` shows what becomes of it", self.timeout);
+            eprintln!("{name} is still in progress after {}s; follow it with `kubectl etcd backups`", self.timeout);
             return Ok(Verdict::UnderWay);
         };
         show(self.format, &[backup])?;
@@ -70,10 +71,10 @@ fn progress(backup: &EtcdBackup) -> Progress<Verdict> {
     let status = backup.status.clone().unwrap_or_default();
     if let Some(run) = status.run {
         let at = run.node.map(|node| format!(" on {node}")).unwrap_or_default();
-        return Progress::UnderWay(format!("it is being taken and proven{at}"));
+        return Progress::UnderWay(format!("saving and verifying the backup{at}"));
     }
     match (status.reason.as_str(), status.succeeded) {
-        ("", _) => Progress::UnderWay("waiting for the controller (`kubectl etcd status` says whether one leads)".into()),
+        ("", _) => Progress::UnderWay("waiting for the controller (`kubectl etcd status` shows whether one is running)".into()),
         (_, true) => Progress::Over(Verdict::Well),
         (_, false) => Progress::Over(Verdict::Unwell),
     }
@@ -137,7 +138,7 @@ fn show(format: Format, backups: &[EtcdBackup]) -> Result<(), Failure> {
 /// A line for each place that has the newest backup; below, why others have none.
 fn text(all: &[Shown], now_ms: u64) -> String {
     if all.is_empty() {
-        return "There is no EtcdBackup: `kubectl etcd backup` takes one; README.md, \"Back it up\", has a schedule.\n".into();
+        return format!("No EtcdBackups found. Take a backup with `kubectl etcd backup`, or see {BACKUP} for schedules.\n");
     }
     let mut rows =
         vec![["NAME", "SCHEDULE", "STORE", "REASON", "TAKEN", "REVISION", "SIZE", "KEPT", "NEWEST"].map(str::to_owned)];
@@ -195,7 +196,7 @@ mod tests {
         let of = |status: Value| progress(&backup("b", json!(null), status));
         assert!(matches!(of(json!(null)), Progress::UnderWay(text) if text.contains("waiting for the controller")));
         let run = json!({"id": "r", "due": "2026-01-01T00:00:00Z", "node": "cp2"});
-        assert_eq!(of(json!({"run": run})), Progress::UnderWay("it is being taken and proven on cp2".into()));
+        assert_eq!(of(json!({"run": run})), Progress::UnderWay("saving and verifying the backup on cp2".into()));
         assert_eq!(of(json!({"succeeded": true, "reason": "FewerCopies"})), Progress::Over(Verdict::Well));
         assert_eq!(of(json!({"succeeded": false, "reason": "NoRoom"})), Progress::Over(Verdict::Unwell));
         assert!(matches!(of(json!({"succeeded": false, "reason": "NoRoom", "run": run})), Progress::UnderWay(_)));
@@ -213,8 +214,8 @@ mod tests {
         let all: Vec<Shown> = all.iter().map(shown).collect();
         let wanted = "\
 NAME     SCHEDULE    STORE  REASON    TAKEN  REVISION  SIZE    KEPT  NEWEST
-nightly  0 3 * * *   Node   Verified  5 h    4711      20 MiB  3     cp2:/var/lib/b/x.db.zst
-nightly  0 3 * * *   Node   Verified  5 h    4711      20 MiB  3     cp3:/var/lib/b/x.db.zst
+nightly  0 3 * * *   Node   Verified  5h     4711      20 MiB  3     cp2:/var/lib/b/x.db.zst
+nightly  0 3 * * *   Node   Verified  5h     4711      20 MiB  3     cp3:/var/lib/b/x.db.zst
 now      once        Node   NoRoom    -      -         -       -     -
 often    every 60 s  Node   -         -      -         -       -     -
 now: NoRoom: cp1: NoRoom: 2 GiB are missing

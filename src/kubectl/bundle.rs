@@ -1,4 +1,4 @@
-//! `support-bundle`: what somebody else needs to find a fault. No Secret is read, and what may hold one by accident is left out.
+//! `support-bundle`: collects diagnostics. No Secret is read, and fields that might hold one are omitted.
 
 use std::fs::File;
 use std::io::Write as _;
@@ -28,7 +28,7 @@ const OPERATOR: &str = "app.kubernetes.io/name=etcd-operator";
 
 #[derive(Args)]
 pub(super) struct Bundle {
-    /// The file to write, which must not be there.
+    /// The file to create. It must not exist.
     #[arg(value_name = "FILE.tar")]
     file: PathBuf,
 }
@@ -50,9 +50,10 @@ impl Bundle {
         let mut pods: Vec<Pod> =
             here.list(&ListParams::default().labels(OPERATOR)).await.or_else(|why| archive.lacks("pods", &why))?;
         if let Ok(cluster) = here.cluster().await.map(|cluster| cluster.name_any()) {
-            let others: Vec<&String> = names.iter().filter(|name| **name != cluster).collect();
+            let others: Vec<&str> = names.iter().map(String::as_str).filter(|name| *name != cluster).collect();
             if !others.is_empty() {
-                archive.lacks::<()>("pods and logs", &Failure::Local(format!("of {others:?}: --cluster names one of them")))?;
+                let why = format!("those of {} need a bundle of their own (--cluster)", others.join(", "));
+                archive.lacks::<()>("pods and logs", &Failure::Local(why))?;
             }
             let members = here.list::<Pod>(&of_cluster(&cluster)).await.or_else(|why| archive.lacks("members' pods", &why))?;
             // Its guards are the operator's, too.
@@ -89,7 +90,7 @@ async fn logs(here: &Here, pod: &Pod, archive: &mut Archive) -> Result<(), Failu
             };
             let text = match clock::within(LOG_LIMIT, here.api::<Pod>().logs(&name, &params)).await {
                 Some(text) => text.map_err(|error| here.failure("pods", error)),
-                None => Err(Failure::Local(format!("not there after {} s", LOG_LIMIT.as_secs()))),
+                None => Err(Failure::Local(format!("timed out after {}s", LOG_LIMIT.as_secs()))),
             };
             let before = if previous { ".previous" } else { "" };
             archive.add(&format!("logs/{name}.{}{before}.log", container.name), text)?;
@@ -154,7 +155,7 @@ impl Archive {
 
     /// Notes what could not be read: the rest is worth having.
     fn lacks<T: Default>(&mut self, what: &str, why: &Failure) -> Result<T, Failure> {
-        eprintln!("left out: {what}: {why}");
+        eprintln!("skipped {what}: {why}");
         self.lacking.push_str(&format!("{what}: {why}\n"));
         Ok(T::default())
     }
@@ -187,7 +188,10 @@ impl Archive {
             self.add("left-out.txt", Ok(lacking))?;
         }
         self.write(&tar::end())?;
-        println!("{}: look through it before you send it: it names nodes, addresses and objects", self.path.display());
+        println!(
+            "Wrote {}. Review it before you share it: it contains node names, addresses and object names.",
+            self.path.display()
+        );
         Ok(())
     }
 }

@@ -1,4 +1,4 @@
-//! Whether a controller leads. At rest nothing is written into an EtcdCluster, so its status looks the same when nobody keeps it true any more.
+//! Whether a controller holds the Lease. An idle controller writes no status, so the status alone does not show that it is gone.
 
 use std::time::Duration;
 
@@ -32,7 +32,7 @@ impl Led {
         let Self::No { since_ms } = self else { return None };
         let since = since_ms.map(|at| format!(" for {}", span(now_ms.saturating_sub(at)))).unwrap_or_default();
         Some(format!(
-            "no controller has renewed its Lease{since}, so that nothing is healed, and what is shown may be as old. Either none runs (kubectl -n {namespace} get pods -l app.kubernetes.io/component=controller), or etcd refuses writes"
+            "no controller has renewed its Lease{since}, so nothing is being reconciled and this status may be stale. Either no controller is running (kubectl -n {namespace} get pods -l app.kubernetes.io/component=controller), or etcd rejects writes"
         ))
     }
 }
@@ -52,7 +52,7 @@ pub(super) async fn look(here: &Here) -> Result<Led, Failure> {
             return Ok(Led::No { since_ms: renewed_ms(&lease) });
         }
         if before.is_none() {
-            eprintln!("no controller has renewed its Lease lately: looking for up to {} s", good_for(&lease).as_secs());
+            eprintln!("no controller has renewed its Lease recently; waiting up to {}s", good_for(&lease).as_secs());
             before = Some(lease);
         }
         clock::sleep(LOOK_EVERY).await;

@@ -15,16 +15,16 @@ use super::api::{Failure, Here, of_cluster};
 
 #[derive(Args)]
 pub(super) struct Logs {
-    /// The node, or the member.
+    /// Name of a node or of a member.
     #[arg(value_name = "NODE|MEMBER")]
     who: String,
-    /// Go on with what is written from now on.
+    /// Stream new log lines.
     #[arg(short, long)]
     follow: bool,
-    /// Lines from the end. Default: all that there are.
-    #[arg(long)]
+    /// Number of recent lines to print. Default: all.
+    #[arg(long, value_name = "LINES")]
     tail: Option<i64>,
-    /// Of the container before the one that runs.
+    /// Print the log of the previous container.
     #[arg(short, long)]
     previous: bool,
 }
@@ -43,7 +43,10 @@ impl Logs {
         let mut stream = std::pin::pin!(stream);
         let mut buffer = vec![0; 1 << 16];
         loop {
-            let read = stream.read(&mut buffer).await.map_err(|error| Failure::Refused(format!("the log broke off: {error}")))?;
+            let read = stream
+                .read(&mut buffer)
+                .await
+                .map_err(|error| Failure::Local(format!("the log stream was interrupted: {error}")))?;
             let Some(chunk) = buffer.get(..read).filter(|chunk| !chunk.is_empty()) else { return Ok(()) };
             // That nobody reads on (`| head`) is no failure.
             if out.write_all(chunk).and_then(|()| out.flush()).is_err() {
@@ -63,10 +66,7 @@ fn pod_of(cluster: &str, members: &[EtcdMember], who: &str) -> Result<String, Fa
     };
     seated.iter().find(is_meant).map(|member| pod(member)).ok_or_else(|| {
         let all: Vec<String> = seated.iter().map(|member| format!("{} ({})", member.spec.node_name, name(member))).collect();
-        Failure::NotThere(format!(
-            "{who} is neither a node with a member of {cluster} nor a member: there are {}",
-            all.join(", ")
-        ))
+        Failure::NotThere(format!("{cluster} has no member or node named {who}; its members are: {}", all.join(", ")))
     })
 }
 
@@ -110,6 +110,6 @@ mod tests {
         }
         let logs = Logs { who: "cp2".into(), follow: false, tail: None, previous: false };
         let why = logs.copy(&here, &mut Vec::new()).await.unwrap_err().to_string();
-        assert_eq!(why, "cp2 is neither a node with a member of kube-etcd nor a member: there are cp1 ()");
+        assert_eq!(why, "kube-etcd has no member or node named cp2; its members are: cp1 ()");
     }
 }

@@ -1,4 +1,4 @@
-//! `kubectl etcd`: what an admin asks at a machine of their own. It goes through the Kubernetes API alone, as such a machine reaches no etcd and no node.
+//! `kubectl etcd`. It uses only the Kubernetes API, because an administrator's machine may reach neither etcd nor the nodes.
 
 mod api;
 mod backup;
@@ -23,7 +23,7 @@ use serde::Serialize;
 use crate::clock;
 use api::{Failure, Place};
 
-/// Looks after a cluster's etcd through the Kubernetes API.
+/// Flags and commands of `kubectl etcd`.
 #[derive(Args)]
 pub struct KubectlArgs {
     #[command(flatten)]
@@ -34,51 +34,78 @@ pub struct KubectlArgs {
 
 #[derive(Subcommand)]
 enum Verb {
-    /// Says whether etcd is well, and if not, what to do.
+    /// Show whether etcd is healthy, and what to do if it is not.
     ///
-    /// Exit codes: 0 all is as wanted; 1 no answer, or a refusal; 2 bad usage; 3 somebody has to look: reason and next step are printed; 4 a change is under way, and
-    /// nothing is wrong. What stands under "To see to" does not count.
+    /// Entries under "Warnings" do not affect the exit code.
+    #[command(after_long_help = "Exit codes:
+  0  Healthy
+  1  The request failed or was refused
+  2  Invalid usage
+  3  Unhealthy; the reason and the next step are printed
+  4  A change is in progress")]
     Status(status::Status),
-    /// Shows etcd's members.
+    /// List the etcd members.
     Members(status::Members),
-    /// Takes a backup now, and waits until it is proven.
+    /// Take a backup and wait until it is verified.
     ///
-    /// It lies on the nodes of two members, and stays there until somebody removes it. Exit codes: 0 proven; 1 no answer, or a refusal; 2 bad usage; 3 not taken: the
-    /// reason is printed, and the operator tries again by itself; 4 still under way.
+    /// The backup is stored on the nodes of two members and is kept until you delete it.
+    #[command(after_long_help = "Exit codes:
+  0  Verified
+  1  The request failed or was refused
+  2  Invalid usage
+  3  The backup failed; the reason is printed, and the operator retries
+  4  Still in progress")]
     Backup(backup::Take),
-    /// Shows the EtcdBackups, and the newest backup of each.
+    /// List the EtcdBackups and the latest backup of each.
     Backups(backup::List),
-    /// Puts a backup in the place of etcd's data, in the whole cluster.
+    /// Replace the cluster's data with a backup.
     ///
-    /// The API serves on while the backup is proven and the members of the other nodes go; then it is away for seconds, and comes back with what the backup has. The old data
-    /// stays in the archive of one node. Exit codes: 0 restored; 1 no answer, or a refusal; 2 bad usage; 3 given up, nothing was changed; 4 still under way.
+    /// The Kubernetes API stays available while the backup is verified and the members on the other nodes are removed. It is then
+    /// unavailable for some seconds and returns with the data of the backup. The old data is archived on one node.
+    #[command(after_long_help = "Exit codes:
+  0  Restored
+  1  The request failed or was refused
+  2  Invalid usage
+  3  The restore failed or was cancelled; nothing was changed
+  4  Still in progress")]
     Restore(restore::Restore),
-    /// Has the member of a node lead, from the next quiet moment on.
+    /// Transfer leadership to the member on a node.
     ///
-    /// Exit codes: 0 it leads; 1 no answer, or a refusal; 2 bad usage; 4 something else came first all the time, which is printed.
+    /// The transfer waits until no other change is in progress.
+    #[command(after_long_help = "Exit codes:
+  0  The member is the leader
+  1  The request failed or was refused
+  2  Invalid usage
+  4  Timed out; what it waited for is printed")]
     MoveLeader(wish::MoveLeader),
-    /// Has each member's database defragmented now, one after the other, however few unused pages it has.
+    /// Defragment the members' databases, one at a time.
     ///
-    /// The operator does that by itself where it is worth it. Exit codes: 0 done; 1 no answer, or a refusal; 2 bad usage; 3 etcd refused one or gave it up, which is printed; 4
-    /// still under way.
+    /// The operator does this automatically when enough space can be reclaimed. This command does it regardless.
+    #[command(after_long_help = "Exit codes:
+  0  Done
+  1  The request failed or was refused
+  2  Invalid usage
+  3  A defragmentation failed; the error is printed
+  4  Still in progress")]
     Defrag(wish::Defrag),
-    /// Prints the log of a member's etcd.
+    /// Print a member's etcd log.
     Logs(logs::Logs),
-    /// Writes what somebody else needs to find a fault into a tar file. No Secret is read.
+    /// Collect diagnostics into a tar file. No Secrets are read.
     ///
-    /// In it: EtcdClusters, EtcdMembers, EtcdBackups, EtcdRestores and their Events; pods and logs of controller, agents and members; the published endpoints; versions.
-    /// These name nodes, addresses and API objects, and hold certificates, but no keys. Look through it before you send it.
+    /// The file contains the EtcdClusters, EtcdMembers, EtcdBackups and EtcdRestores with their Events, the pods and logs of the
+    /// controller, agents and members, the published endpoints, and versions. These include node names, addresses, object names
+    /// and certificates, but no keys. Review the file before you share it.
     SupportBundle(bundle::Bundle),
 }
 
-/// What a verb came to; scripts rely on the exit codes, programs on the words.
+/// The outcome of a command. The exit codes and the variant names, which appear in JSON, are stable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 enum Verdict {
-    /// All is as wanted.
+    /// Healthy, or done.
     Well,
-    /// Not yet, and nothing is wrong.
+    /// In progress, with no fault.
     UnderWay,
-    /// Somebody has to look.
+    /// Needs attention.
     Unwell,
 }
 
@@ -92,7 +119,7 @@ impl Verdict {
     }
 }
 
-/// Runs it to its end.
+/// Runs the command and returns its exit code.
 #[must_use]
 pub fn main(args: KubectlArgs) -> ExitCode {
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
@@ -123,17 +150,17 @@ async fn run(KubectlArgs { place, verb }: KubectlArgs) -> Result<Verdict, Failur
     }
 }
 
-/// How often it is looked what became of something.
+/// The polling interval.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 
-/// How far something is that a verb waits for.
+/// The state of an operation that a command waits for.
 #[derive(Debug, PartialEq, Eq)]
 enum Progress<T> {
     UnderWay(String),
     Over(T),
 }
 
-/// Looks until it is over, for so many seconds, and says what it waits for whenever that changes. `None` = it is not over.
+/// Polls for up to `timeout` seconds and prints each change. Returns `None` on timeout.
 async fn follow<T>(timeout: u64, mut look: impl AsyncFnMut() -> Result<Progress<T>, Failure>) -> Result<Option<T>, Failure> {
     let began = clock::instant();
     let mut said = String::new();
@@ -153,7 +180,7 @@ async fn follow<T>(timeout: u64, mut look: impl AsyncFnMut() -> Result<Progress<
     }
 }
 
-/// Prints what was asked for. That nobody reads it to its end (`| head`) is no failure.
+/// Prints to stdout. A closed pipe (`| head`) is not an error.
 fn print(text: &str) {
     let _ = std::io::stdout().write_all(text.as_bytes());
 }
@@ -164,23 +191,23 @@ fn print_json(value: &impl Serialize) -> Result<(), Failure> {
     Ok(())
 }
 
-/// A span of time for a human: the largest unit of which there are two.
+/// A duration in the largest unit that fits twice, like the ages that kubectl shows.
 fn span(ms: u64) -> String {
     let seconds = ms / 1000;
     match seconds {
-        0..120 => format!("{seconds} s"),
-        120..7_200 => format!("{} min", seconds / 60),
-        7_200..172_800 => format!("{} h", seconds / 3600),
-        172_800.. => format!("{} d", seconds / 86_400),
+        0..120 => format!("{seconds}s"),
+        120..7_200 => format!("{}m", seconds / 60),
+        7_200..172_800 => format!("{}h", seconds / 3600),
+        172_800.. => format!("{}d", seconds / 86_400),
     }
 }
 
-/// The digits of a time, to the second: a name for what is made once.
+/// A timestamp for object names, to the second.
 fn stamp(ms: u64) -> String {
     clock::rfc3339(ms).chars().filter(char::is_ascii_digit).take(14).collect()
 }
 
-/// How long ago an RFC 3339 time was; `?` if it is none.
+/// The age of an RFC 3339 time, or `?` if it does not parse.
 fn ago(time: &str, now_ms: u64) -> String {
     clock::parse_rfc3339(time).map_or_else(|| "?".into(), |at| span(now_ms.saturating_sub(at)))
 }

@@ -1,4 +1,4 @@
-//! What the API's objects say of an etcd cluster, in one piece. Pure.
+//! Summarizes the API objects of an etcd cluster. Pure.
 
 use std::collections::BTreeMap;
 
@@ -15,9 +15,10 @@ use super::Verdict;
 use super::led::{Led, NOT_LED};
 use crate::clock;
 use crate::controller::{BackupReason, lists_member};
+use crate::links::BACKUP;
 use crate::pki;
 
-/// A certificate that ends sooner was not signed anew in time; as in the alert EtcdCertificateExpires.
+/// A certificate that expires sooner was not renewed in time. The alert EtcdCertificateExpires has the same limit.
 const ENDS_SOON_MS: u64 = 60 * 24 * 3_600_000;
 
 /// What was read.
@@ -37,13 +38,13 @@ pub(super) struct Overview {
     pub(super) namespace: String,
     pub(super) cluster: String,
     pub(super) verdict: Verdict,
-    /// Why it is not well, or not yet: one word with a section in docs/runbooks.md; empty where a step is being taken.
+    /// Why it is unhealthy or progressing; a reason that the runbooks explain. Empty while a step is being taken.
     pub(super) reason: String,
-    /// The same for a human, with the next step.
+    /// The explanation, with the next step.
     pub(super) message: String,
-    /// What the operator does about it right now, where that is something else.
+    /// What the operator is doing about it, if that differs from the message.
     pub(super) step: String,
-    /// Members that are wanted.
+    /// The desired number of members.
     pub(super) size: i32,
     /// Voters that are ready.
     pub(super) ready: i32,
@@ -57,11 +58,11 @@ pub(super) struct Overview {
     /// Raft entries that members are behind at the moment, by node; empty where the controller could not be asked.
     pub(super) lags: BTreeMap<String, u64>,
     pub(super) conditions: Vec<Condition>,
-    /// The newest backup that was proven.
+    /// The latest verified backup.
     pub(super) backup: Option<Backup>,
-    /// Of the members' nodes, the first to end first.
+    /// The members' certificates, in order of expiry.
     pub(super) certificates: Vec<Certificate>,
-    /// What else somebody has to see to; etcd may be well all the same.
+    /// Other things that need attention, even if etcd is healthy.
     pub(super) notices: Vec<Notice>,
 }
 
@@ -78,7 +79,7 @@ pub(super) struct Backup {
     pub(super) name: String,
     /// RFC 3339.
     pub(super) time: String,
-    /// Where it lies.
+    /// Where it is stored.
     pub(super) copies: Vec<Copy>,
 }
 
@@ -94,7 +95,7 @@ pub(super) struct Certificate {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(super) struct Notice {
     pub(super) subject: String,
-    /// One word with a section in docs/runbooks.md, or empty.
+    /// A reason or alert that the runbooks explain, or empty.
     pub(super) reason: String,
     pub(super) message: String,
 }
@@ -135,7 +136,7 @@ impl Read {
         }
     }
 
-    /// Whether it is well, and if not, why. What nobody keeps true any more is not well, whatever it says.
+    /// The verdict, with its reason and message. A status that no controller maintains counts as unhealthy.
     fn verdict(&self, status: &EtcdClusterStatus) -> (Verdict, String, String) {
         let said = (status.reason.clone(), status.message.clone());
         let unwell = |(reason, message)| (Verdict::Unwell, reason, message);
@@ -158,7 +159,7 @@ impl Read {
             return unwell(words(available));
         }
         if self.cluster.metadata.generation.unwrap_or(0) > status.observed_generation {
-            let message = "the controller has not looked at the newest change of the EtcdCluster yet".to_owned();
+            let message = "the controller has not reconciled the latest change to the EtcdCluster yet".to_owned();
             return (Verdict::UnderWay, Reason::NotYet.as_str().into(), message);
         }
         let rests = status.message.is_empty() && status.pivot.as_ref().is_some_and(|pivot| RESTS.contains(&pivot.phase.as_str()));
@@ -207,7 +208,7 @@ impl Read {
                 subject: format!("API server on {}", member.spec.node_name),
                 reason: String::new(),
                 message: format!(
-                    "does not list {}: set its --etcd-servers to what ConfigMap {}-endpoints has, one API server after the other",
+                    "does not list {}: set its --etcd-servers to the value in ConfigMap {}-endpoints, one API server at a time",
                     missing.join(", "),
                     self.cluster.name_any()
                 ),
@@ -241,7 +242,7 @@ impl Read {
         (ends_ms < self.now_ms.saturating_add(ENDS_SOON_MS)).then(|| Notice {
             subject: format!("{} certificate of {}", first.usage, first.node),
             reason: "EtcdCertificateExpires".into(),
-            message: format!("ends at {} and should have been signed anew by now", first.ends),
+            message: format!("expires at {} and should have been renewed by now", first.ends),
         })
     }
 
@@ -268,7 +269,7 @@ impl Read {
         let none = newest.is_none().then(|| Notice {
             subject: "backup".into(),
             reason: String::new(),
-            message: "there is none: `kubectl etcd backup` takes one; README.md, \"Back it up\", has a schedule".into(),
+            message: format!("none exists; take one with `kubectl etcd backup`, or see {BACKUP} for schedules"),
         });
         let drill = |backup: &EtcdBackup| {
             let drill = backup.status.as_ref()?.drill.as_ref().filter(|drill| drill.succeeded == Some(false))?;

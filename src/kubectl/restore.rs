@@ -11,6 +11,7 @@ use super::api::{Failure, Here};
 use super::{Progress, Verdict, ago, follow, stamp};
 use crate::clock;
 use crate::controller::restore_id;
+use crate::links::RESTORE;
 use crate::telemetry::told_to_stop;
 
 /// A restore raises the store's revision by a billion (`keeper/rebuild.rs`); nothing else does by half of that within a day.
@@ -18,20 +19,20 @@ const RAISED: u64 = 500_000_000;
 
 #[derive(Args)]
 pub(super) struct Restore {
-    /// The EtcdBackup whose newest backup it is.
+    /// The EtcdBackup whose latest backup is restored.
     #[arg(required_unless_present = "node")]
     backup: Option<String>,
-    /// Another backup of it, as `snapshot list` or the bucket names it.
+    /// Restore this backup instead of the latest, by its path on a node (see `snapshot list`) or in the bucket.
     #[arg(long)]
     path: Option<String>,
-    /// The node on which that lies, unless it is in a bucket.
+    /// The node that stores --path, unless it is in a bucket.
     #[arg(long, requires = "path")]
     node: Option<String>,
-    /// Says that what was written since the backup may go, in every namespace.
+    /// Confirm that all writes since the backup will be lost, in every namespace.
     #[arg(long)]
     may_lose_writes: bool,
-    /// How long to wait for it, in seconds. It goes on without this command.
-    #[arg(long, default_value_t = 3600)]
+    /// How long to wait. The restore continues after a timeout.
+    #[arg(long, default_value_t = 3600, value_name = "SECONDS")]
     timeout: u64,
 }
 
@@ -47,26 +48,26 @@ impl Restore {
         if let Some(backup) = backup.as_ref().filter(|backup| backup.spec.cluster_name != cluster) {
             let (name, of) = (backup.name_any(), &backup.spec.cluster_name);
             return Err(Failure::Local(format!(
-                "nothing was changed: EtcdBackup {name} is of {of}, not of {cluster}: --cluster {of}; to begin another cluster from it, make an EtcdRestore (README)"
+                "nothing was changed: EtcdBackup {name} belongs to {of}, not {cluster}. Use --cluster {of}, or create an EtcdRestore to start another cluster from it (see {RESTORE})"
             )));
         }
         let (spec, what) = wanted(&cluster, backup.as_ref(), self.path.as_deref(), self.node.as_deref(), clock::now_ms())?;
         if !self.may_lose_writes {
             return Err(Failure::Local(format!(
-                "nothing was changed. The data of {cluster} would be that of {what}: all that was written since is lost, in every namespace. If it may be, say --may-lose-writes"
+                "nothing was changed. This would replace the data of {cluster} with {what}, and all later writes would be lost, in every namespace. To confirm, add --may-lose-writes"
             )));
         }
         // It would begin whenever that is mended, with nobody watching.
         let status = object.status.unwrap_or_default();
         if let Some(under_way) = &status.restore {
             return Err(Failure::NotThere(format!(
-                "nothing was changed: another restore is under way ({}), and this one would undo it: see `kubectl -n {} get etcdrestores`",
+                "nothing was changed: another restore is in progress ({}), and this one would undo it. See `kubectl -n {} get etcdrestores`",
                 under_way.id, here.namespace
             )));
         }
         if !status.conditions.iter().any(|condition| condition.type_ == "Ready" && condition.status == "True") {
             return Err(Failure::NotThere(format!(
-                "nothing was changed: {cluster} is not Ready ({} {}), and has to be before: see `kubectl etcd status`",
+                "nothing was changed: {cluster} is not Ready ({} {}), which a restore requires. See `kubectl etcd status`",
                 status.reason, status.message
             )));
         }
@@ -74,12 +75,12 @@ impl Restore {
         let call_off = format!("kubectl -n {} delete etcdrestore {name}", here.namespace);
         let api = here.api::<EtcdRestore>();
         let made = api.create(&PostParams::default(), &EtcdRestore::new(&name, spec)).await.map_err(|error| {
-            eprintln!("if it was taken all the same, it is called off by: {call_off}");
+            eprintln!("if the EtcdRestore was created despite this error, cancel it with: {call_off}");
             here.failure("etcdrestores", error)
         })?;
         let id = restore_id(&made);
         let began: u64 = made.resource_version().and_then(|version| version.parse().ok()).unwrap_or(0);
-        eprintln!("{name}: {what}. Until the data is replaced it is called off by: {call_off}");
+        eprintln!("{name}: restoring {what}. Until the data is replaced, you can cancel with: {call_off}");
         let look = async || {
             let restore = api.get_opt(&name).await;
             // It is gone with what was written since the backup, where that is this API's own.
@@ -92,7 +93,9 @@ impl Restore {
                 }
                 (Ok(restore), Ok(cluster)) => progress(&id, restore.as_ref(), cluster.as_ref(), true),
                 (Err(error), _) | (_, Err(error)) => Progress::UnderWay(match here.failure("etcdrestores", error) {
-                    Failure::Silent { .. } => "the API does not answer, as while its data is replaced".into(),
+                    Failure::Silent { .. } => {
+                        "the Kubernetes API is unreachable, which is expected while its data is replaced".into()
+                    }
                     failure => failure.to_string(),
                 }),
             })
@@ -103,9 +106,7 @@ impl Restore {
         };
         match followed {
             Some(Ok(())) => {
-                eprintln!(
-                    "{cluster} has the data of the backup; the other members come back by themselves: `kubectl etcd status`"
-                );
+                eprintln!("{cluster} is restored. The other members rejoin automatically; see `kubectl etcd status`");
                 Ok(Verdict::Well)
             }
             Some(Err(why)) => {
@@ -113,14 +114,14 @@ impl Restore {
                 Ok(Verdict::Unwell)
             }
             None => {
-                eprintln!("{name} goes on without this command, as soon as it can; it is called off by: {call_off}");
+                eprintln!("{name} continues without this command. To cancel it: {call_off}");
                 Ok(Verdict::UnderWay)
             }
         }
     }
 }
 
-/// The EtcdRestore for that, and what a human calls the backup.
+/// The spec of the EtcdRestore, and a description of the backup.
 fn wanted(
     cluster: &str,
     backup: Option<&EtcdBackup>,
@@ -133,7 +134,7 @@ fn wanted(
     let what = match (path, newest) {
         (Some(path), _) => path.to_owned(),
         (None, Some(taken)) => {
-            format!("the newest backup of {name}, revision {}, {} old", taken.revision, ago(&taken.time, now_ms))
+            format!("the latest backup of {name} (revision {}, {} old)", taken.revision, ago(&taken.time, now_ms))
         }
         (None, None) => {
             return Err(Failure::NotThere(format!("EtcdBackup {name} has no backup yet: see `kubectl etcd backups`")));
@@ -149,12 +150,12 @@ fn wanted(
     };
     let at = path.or(newest.map(|taken| taken.path.as_str())).unwrap_or_default();
     match (backup.and_then(|backup| backup.spec.bucket()).map(|bucket| bucket.at(at)), path, node) {
-        (Some(_), _, Some(_)) => return Err(Failure::Local(format!("--node: the backups of {name} lie in a bucket"))),
+        (Some(_), _, Some(_)) => return Err(Failure::Local(format!("--node: the backups of {name} are stored in a bucket"))),
         (Some(Bucket::S3(s3)), ..) => spec.s3 = Some(s3),
         (Some(Bucket::Abs(abs)), ..) => spec.abs = Some(abs),
         (Some(Bucket::Gcs(gcs)), ..) => spec.gcs = Some(gcs),
         (None, Some(_), None) => {
-            return Err(Failure::Local(format!("--path: the backups of {name} lie on nodes: name one by --node")));
+            return Err(Failure::Local(format!("--path: the backups of {name} are stored on nodes; select one with --node")));
         }
         (None, Some(path), Some(node)) => {
             spec.node = Some(NodeBackup { node_name: node.to_owned(), path: path.to_owned(), ..NodeBackup::default() });
@@ -178,11 +179,11 @@ fn progress(
         _ if is_restored => Progress::Over(Ok(())),
         Some(status) if status.phase == "Failed" => Progress::Over(Err(format!("{}: {}", status.reason, status.message))),
         Some(status) if status.reason.is_empty() => {
-            Progress::UnderWay("waiting for the controller (`kubectl etcd status` says whether one leads)".into())
+            Progress::UnderWay("waiting for the controller (`kubectl etcd status` shows whether one is running)".into())
         }
         Some(status) => Progress::UnderWay(format!("{}: {}", status.reason, status.message)),
-        None if is_of_before => Progress::Over(Err("somebody has called it off: nothing was changed".into())),
-        None => Progress::UnderWay("the API has the data of the backup; the controller takes the cluster over".into()),
+        None if is_of_before => Progress::Over(Err("the restore was cancelled; nothing was changed".into())),
+        None => Progress::UnderWay("the API has the data of the backup; waiting for the controller to adopt the cluster".into()),
     }
 }
 
@@ -220,7 +221,7 @@ mod tests {
         };
         let (spec, what) = of(&on_nodes, None, None).unwrap();
         assert_eq!((&spec["backupStorageType"], &spec["node"]["backupName"]), (&json!("Node"), &json!("nightly")));
-        assert_eq!(what, "the newest backup of nightly, revision 4711, 5 h old");
+        assert_eq!(what, "the latest backup of nightly (revision 4711, 5h old)");
         let (spec, what) = of(&on_nodes, Some("/b/y.db.zst"), Some("cp3")).unwrap();
         assert_eq!(
             (&spec["node"]["nodeName"], &spec["node"]["path"], what.as_str()),
@@ -270,6 +271,6 @@ mod tests {
         assert!(waits(Some(&restore(json!(null)))).starts_with("waiting for the controller"));
         assert!(waits(None).starts_with("the API has the data of the backup"));
         let called_off = progress("r-1", None, Some(&cluster(&["r-0"])), true);
-        assert!(matches!(called_off, Progress::Over(Err(why)) if why.contains("called it off")));
+        assert!(matches!(called_off, Progress::Over(Err(why)) if why.contains("was cancelled")));
     }
 }

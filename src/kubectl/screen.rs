@@ -1,13 +1,14 @@
-//! An overview as text: first whether it is well and what to do, then the rest. Pure.
+//! An overview as text: first the health and the next step, then the details. Pure.
 
 use std::collections::BTreeMap;
 
 use etcd_operator_api::cluster::{MemberRole, MemberState};
 
+use super::led::NOT_LED;
 use super::overview::{Backup, Notice, Overview};
 use super::{Verdict, ago, span};
-use crate::clock;
 use crate::output::table;
+use crate::{clock, links};
 
 /// One screen, in parts with a line between them.
 pub(super) fn screen(seen: &Overview, now_ms: u64) -> String {
@@ -21,7 +22,7 @@ fn counts(seen: &Overview, now_ms: u64) -> String {
         Some(tolerance) => {
             format!("{} of {} members ready{}; {}\n", seen.ready, seen.size, versions(seen), may_fail(tolerance))
         }
-        None => format!("{} members are wanted; nothing is known of them yet\n", seen.size),
+        None => format!("{} members desired; no status reported yet\n", seen.size),
     };
     match &seen.pivot {
         Some(pivot) => format!("{members}Pivot: {}, for {}\n", pivot.phase, ago(&pivot.since, now_ms)),
@@ -30,10 +31,10 @@ fn counts(seen: &Overview, now_ms: u64) -> String {
 }
 
 fn ends_and_backup(seen: &Overview, now_ms: u64) -> String {
-    let backup = seen.backup.as_ref().map(|backup| format!("Newest backup: {}\n", newest(backup, now_ms)));
+    let backup = seen.backup.as_ref().map(|backup| format!("Latest backup: {}\n", newest(backup, now_ms)));
     let first = seen.certificates.first().map(|first| {
         let left = clock::parse_rfc3339(&first.ends).unwrap_or(0).saturating_sub(now_ms);
-        format!("Certificates: the first ends in {} ({} of {})\n", span(left), first.usage, first.node)
+        format!("Next certificate expiry: {} ({} certificate of {})\n", span(left), first.usage, first.node)
     });
     backup.into_iter().chain(first).collect()
 }
@@ -46,7 +47,7 @@ fn notices(seen: &Overview) -> String {
         let reason = if notice.reason.is_empty() { String::new() } else { format!(" {}:", notice.reason) };
         format!("- {}:{reason} {}\n", notice.subject, notice.message)
     };
-    format!("To see to:\n{}", seen.notices.iter().map(line).collect::<String>())
+    format!("Warnings:\n{}", seen.notices.iter().map(line).collect::<String>())
 }
 
 fn headline(seen: &Overview) -> String {
@@ -57,12 +58,13 @@ fn headline(seen: &Overview) -> String {
         (reason, "") => format!("  {reason}\n"),
         (reason, message) => format!("  {reason}: {message}\n"),
     };
-    let step = if seen.step.is_empty() { String::new() } else { format!("  The operator is at it: {}\n", seen.step) };
+    let step = if seen.step.is_empty() { String::new() } else { format!("  In progress: {}\n", seen.step) };
     match seen.verdict {
-        Verdict::Well => format!("{name} is well.\n"),
-        Verdict::UnderWay => format!("{name} is not as wanted yet; nothing is wrong.\n{why}"),
+        Verdict::Well => format!("{name}: Healthy\n"),
+        Verdict::UnderWay => format!("{name}: Progressing\n{why}"),
         Verdict::Unwell => {
-            format!("{name} IS NOT WELL.\n{why}{step}  What to do: docs/runbooks.md, section {}\n", seen.reason)
+            let runbook = if seen.reason == NOT_LED { links::alert(NOT_LED) } else { links::reason(&seen.reason) };
+            format!("{name}: UNHEALTHY\n{why}{step}  See {runbook}\n")
         }
     }
 }
@@ -71,15 +73,16 @@ fn versions(seen: &Overview) -> String {
     match (seen.version.as_str(), seen.target_version.as_str()) {
         ("", _) => String::new(),
         (version, target) if version == target => format!(", etcd {version}"),
-        (version, target) => format!(", etcd {version} (wanted: {target})"),
+        (version, target) => format!(", etcd {version} (desired: {target})"),
     }
 }
 
 fn may_fail(tolerance: i64) -> String {
     match tolerance {
-        ..0 => "THERE IS NO QUORUM".into(),
-        0 => "none may fail".into(),
-        more => format!("{more} more may fail"),
+        ..0 => "NO QUORUM".into(),
+        0 => "tolerates no further failure".into(),
+        1 => "tolerates 1 more failure".into(),
+        more => format!("tolerates {more} more failures"),
     }
 }
 
@@ -95,7 +98,7 @@ fn newest(backup: &Backup, now_ms: u64) -> String {
 /// The column that is left out where nothing is known of it.
 const BEHIND: usize = 5;
 
-/// The members as a table. Their sizes are those of the last change of anything else in it; how many entries they are behind is of now, where that is known.
+/// The members as a table. Sizes date from the last status change; lags are current, where they are known.
 pub(super) fn members(members: &[MemberState], lags: &BTreeMap<String, u64>, now_ms: u64) -> String {
     let mut rows = vec![["NODE", "MEMBER", "ROLE", "VERSION", "SIZE", "BEHIND", "SINCE", "HEALTH"].map(str::to_owned).to_vec()];
     let known = |text: &str| if text.is_empty() { "-".to_owned() } else { text.to_owned() };
@@ -110,9 +113,9 @@ pub(super) fn members(members: &[MemberState], lags: &BTreeMap<String, u64>, now
             lags.get(&member.node).map_or_else(|| "-".into(), ToString::to_string),
             ago(&member.last_transition_time, now_ms),
             match (member.healthy, member.message.as_str()) {
-                (true, _) => "well".into(),
-                (false, "") => "NOT WELL".into(),
-                (false, why) => format!("NOT WELL: {why}"),
+                (true, _) => "healthy".into(),
+                (false, "") => "UNHEALTHY".into(),
+                (false, why) => format!("UNHEALTHY: {why}"),
             },
         ]
     }));
@@ -129,7 +132,7 @@ fn role(member: &MemberState) -> String {
         MemberRole::Boot => "boot",
         MemberRole::Foreign => "foreign",
     };
-    if member.leader { format!("{role}, leads") } else { role.to_owned() }
+    if member.leader { format!("{role}, leader") } else { role.to_owned() }
 }
 
 #[cfg(test)]

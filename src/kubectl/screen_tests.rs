@@ -93,23 +93,23 @@ fn assert_screen(seen: &Overview, verdict: Verdict, wanted: &str) {
 fn a_healthy_cluster_fits_on_one_small_screen() {
     let seen = overview(healthy(), vec![member(1, NOW, json!(null))], vec![backup("nightly", verified())], Led::Yes);
     let wanted = "\
-kube-system/kube-etcd is well.
+kube-system/kube-etcd: Healthy
 
-3 of 3 members ready, etcd 3.6.16; 1 more may fail
+3 of 3 members ready, etcd 3.6.16; tolerates 1 more failure
 
-NODE  MEMBER  ROLE          VERSION  SIZE     SINCE  HEALTH
-cp1   cp1-1   voter         3.6.16   120 MiB  3 d    well
-cp2   cp2-1   voter, leads  3.6.16   120 MiB  3 d    well
-cp3   cp3-1   voter         3.6.16   120 MiB  3 d    well
+NODE  MEMBER  ROLE           VERSION  SIZE     SINCE  HEALTH
+cp1   cp1-1   voter          3.6.16   120 MiB  3d     healthy
+cp2   cp2-1   voter, leader  3.6.16   120 MiB  3d     healthy
+cp3   cp3-1   voter          3.6.16   120 MiB  3d     healthy
 
-Newest backup: 5 h ago, by nightly, revision 4711, on cp1 and cp3
-Certificates: the first ends in 365 d (client of cp1)
+Latest backup: 5h ago, by nightly, revision 4711, on cp1 and cp3
+Next certificate expiry: 365d (client certificate of cp1)
 ";
     assert_screen(&seen, Verdict::Well, wanted);
     // Where the controller could be asked.
     let lags = BTreeMap::from([("cp1".to_owned(), 0), ("cp3".to_owned(), 4_711)]);
     let table = members(&seen.members, &lags, NOW);
-    let behind: Vec<&str> = table.lines().filter_map(|line| line.get(46..52)).map(str::trim).collect();
+    let behind: Vec<&str> = table.lines().filter_map(|line| line.get(47..53)).map(str::trim).collect();
     assert_eq!(behind, ["BEHIND", "0", "-", "4711"], "{table}");
 }
 
@@ -128,25 +128,25 @@ fn a_held_cluster_says_why_and_what_to_do_first() {
     let members = vec![member(1, NOW - YEAR_MS + 20 * 24 * 3_600_000, problem)];
     let seen = overview(changed(healthy(), held), members, vec![backup("nightly", failed)], Led::Yes);
     let wanted = "\
-kube-system/kube-etcd IS NOT WELL.
+kube-system/kube-etcd: UNHEALTHY
   ToleranceTooLow: restarting a member would leave no quorum: scale to 3, or annotate it
-  What to do: docs/runbooks.md, section ToleranceTooLow
+  See ToleranceTooLow in docs/runbooks/reasons.md
 
-3 of 3 members ready, etcd 3.6.16; 1 more may fail
+3 of 3 members ready, etcd 3.6.16; tolerates 1 more failure
 
-NODE  MEMBER  ROLE          VERSION  SIZE     SINCE  HEALTH
-cp1   cp1-1   voter         3.6.16   120 MiB  3 d    well
-cp2   cp2-1   voter, leads  3.6.16   120 MiB  3 d    well
-cp3   cp3-1   voter         3.6.16   120 MiB  3 d    well
+NODE  MEMBER  ROLE           VERSION  SIZE     SINCE  HEALTH
+cp1   cp1-1   voter          3.6.16   120 MiB  3d     healthy
+cp2   cp2-1   voter, leader  3.6.16   120 MiB  3d     healthy
+cp3   cp3-1   voter          3.6.16   120 MiB  3d     healthy
 
-Certificates: the first ends in 20 d (client of cp1)
+Next certificate expiry: 20d (client certificate of cp1)
 
-To see to:
+Warnings:
 - condition KeepersCurrent is False: KeepersOutdated: cp1: waits for its turn
 - agent on cp1: NodeFiles: /etc/kubernetes/manifests: read-only file system
-- API server on cp1: does not list https://10.0.0.3:2379: set its --etcd-servers to what ConfigMap kube-etcd-endpoints has, one API server after the other
-- client certificate of cp1: EtcdCertificateExpires: ends at 2026-01-21T00:00:00.000Z and should have been signed anew by now
-- backup: there is none: `kubectl etcd backup` takes one; README.md, \"Back it up\", has a schedule
+- API server on cp1: does not list https://10.0.0.3:2379: set its --etcd-servers to the value in ConfigMap kube-etcd-endpoints, one API server at a time
+- client certificate of cp1: EtcdCertificateExpires: expires at 2026-01-21T00:00:00.000Z and should have been renewed by now
+- backup: none exists; take one with `kubectl etcd backup`, or see docs/backup.md for schedules
 - EtcdBackup nightly: NoRoom: cp1: NoRoom: 2 GiB are missing
 ";
     assert_screen(&seen, Verdict::Unwell, wanted);
@@ -168,19 +168,19 @@ fn a_lost_member_stands_in_the_table_with_what_its_keeper_says() {
     ]});
     let seen = overview(changed(status, degraded), Vec::new(), vec![backup("nightly", verified())], Led::Yes);
     let wanted = "\
-kube-system/kube-etcd IS NOT WELL.
+kube-system/kube-etcd: UNHEALTHY
   MembersUnready: cp1-1 does not answer
-  The operator is at it: removing the member on cp1: its data is gone
-  What to do: docs/runbooks.md, section MembersUnready
+  In progress: removing the member on cp1: its data is gone
+  See MembersUnready in docs/runbooks/reasons.md
 
-2 of 3 members ready, etcd 3.6.16; none may fail
+2 of 3 members ready, etcd 3.6.16; tolerates no further failure
 
-NODE  MEMBER  ROLE          VERSION  SIZE     SINCE  HEALTH
-cp1   cp1-1   voter         -        -        60 s   NOT WELL: does not answer; its keeper: DataLost: the data directory is empty, and this member has run here
-cp2   cp2-1   voter, leads  3.6.16   120 MiB  3 d    well
-cp3   cp3-1   voter         3.6.16   120 MiB  3 d    well
+NODE  MEMBER  ROLE           VERSION  SIZE     SINCE  HEALTH
+cp1   cp1-1   voter          -        -        60s    UNHEALTHY: does not answer; its keeper: DataLost: the data directory is empty, and this member has run here
+cp2   cp2-1   voter, leader  3.6.16   120 MiB  3d     healthy
+cp3   cp3-1   voter          3.6.16   120 MiB  3d     healthy
 
-Newest backup: 5 h ago, by nightly, revision 4711, on cp1 and cp3
+Latest backup: 5h ago, by nightly, revision 4711, on cp1 and cp3
 ";
     assert_screen(&seen, Verdict::Unwell, wanted);
 }
@@ -206,18 +206,18 @@ fn a_pivot_under_way_shows_its_phase_and_is_no_fault() {
     let of_boot = json!({"apiServers": [{"etcdServers": ["https://10.0.0.9:12379"]}]});
     let seen = overview(changed(status, joining), vec![member(1, NOW, of_boot)], vec![backup("nightly", verified())], Led::Yes);
     let wanted = "\
-kube-system/kube-etcd is not as wanted yet; nothing is wrong.
+kube-system/kube-etcd: Progressing
   LearnerCatchesUp: a learner is receiving the data: cp1, about 400 entries behind
 
-1 of 3 members ready, etcd 3.6.16; none may fail
-Pivot: Joining, for 4 min
+1 of 3 members ready, etcd 3.6.16; tolerates no further failure
+Pivot: Joining, for 4m
 
-NODE  MEMBER            ROLE         VERSION  SIZE   SINCE   HEALTH
-cp1   boot              boot, leads  3.6.16   3 MiB  10 min  well
-cp1   0000000000000001  learner      -        -      1 s     NOT WELL: does not answer
+NODE  MEMBER            ROLE          VERSION  SIZE   SINCE  HEALTH
+cp1   boot              boot, leader  3.6.16   3 MiB  10m    healthy
+cp1   0000000000000001  learner       -        -      1s     UNHEALTHY: does not answer
 
-Newest backup: 5 h ago, by nightly, revision 4711, on cp1 and cp3
-Certificates: the first ends in 365 d (client of cp1)
+Latest backup: 5h ago, by nightly, revision 4711, on cp1 and cp3
+Next certificate expiry: 365d (client certificate of cp1)
 ";
     assert_screen(&seen, Verdict::UnderWay, wanted);
 }
@@ -227,20 +227,21 @@ fn what_nobody_keeps_true_any_more_is_not_well_whatever_it_says() {
     let seen = overview(healthy(), Vec::new(), Vec::new(), Led::No { since_ms: Some(NOW - 300_000) });
     let text = screen(&seen, NOW);
     assert_eq!((seen.verdict, seen.reason.as_str()), (Verdict::Unwell, "EtcdOperatorNotLed"));
-    assert!(text.contains("no controller has renewed its Lease for 5 min"), "{text}");
+    assert!(text.contains("no controller has renewed its Lease for 5m,"), "{text}");
+    assert!(text.contains("See EtcdOperatorNotLed in docs/runbooks/alerts.md"), "{text}");
 }
 
 #[test]
 fn a_cluster_that_no_controller_has_looked_at_claims_nothing_of_its_members() {
     let seen = overview(json!(null), Vec::new(), Vec::new(), Led::Yes);
     let wanted = "\
-kube-system/kube-etcd is not as wanted yet; nothing is wrong.
-  NotYet: the controller has not looked at the newest change of the EtcdCluster yet
+kube-system/kube-etcd: Progressing
+  NotYet: the controller has not reconciled the latest change to the EtcdCluster yet
 
-3 members are wanted; nothing is known of them yet
+3 members desired; no status reported yet
 
-To see to:
-- backup: there is none: `kubectl etcd backup` takes one; README.md, \"Back it up\", has a schedule
+Warnings:
+- backup: none exists; take one with `kubectl etcd backup`, or see docs/backup.md for schedules
 ";
     assert_screen(&seen, Verdict::UnderWay, wanted);
 }

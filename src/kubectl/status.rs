@@ -16,12 +16,12 @@ use super::{Verdict, led, live, print, print_json, screen};
 use crate::clock;
 use crate::output::{Format, Output};
 
-/// How often `--watch` looks.
+/// How often `--watch` refreshes.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
 
 #[derive(Args)]
 pub(super) struct Status {
-    /// Look again every 2 s, until interrupted.
+    /// Refresh every 2 seconds until interrupted.
     #[arg(short, long, conflicts_with = "output")]
     watch: bool,
     #[command(flatten)]
@@ -43,7 +43,7 @@ impl Status {
     }
 }
 
-/// One look of several; whether anybody still reads. An API that does not answer ends nothing: it may be the very thing that one watches.
+/// Prints one refresh, and returns whether stdout is still open. API errors are shown and do not end the watch.
 async fn again(here: &Here) -> bool {
     let text = match look(here).await {
         Ok((seen, now_ms)) => screen::screen(&seen, now_ms),

@@ -1,4 +1,4 @@
-//! `move-leader` and `defrag`: what the controller sees to by itself, and an admin wants now. It is told by an annotation of the EtcdCluster.
+//! `move-leader` and `defrag`, which ask the controller through an annotation on the EtcdCluster.
 
 use clap::Args;
 use etcd_operator_api::cluster::{Defragment, MemberRole, MemberState};
@@ -15,15 +15,15 @@ use crate::clock;
 use crate::output::Format;
 use crate::telemetry::told_to_stop;
 
-/// For how long it is tried to take a wish back, s: etcd may have a new leader just now.
+/// How long to retry removing the annotation, in seconds. etcd may be electing a leader.
 const TAKEN_BACK_WITHIN: u64 = 60;
 
 #[derive(Args)]
 pub(super) struct MoveLeader {
-    /// The node whose member is to lead.
+    /// The node whose member should become the leader.
     node: String,
-    /// How long to wait for it, in seconds; then it is called off.
-    #[arg(long, default_value_t = 300)]
+    /// How long to wait before the request is cancelled.
+    #[arg(long, default_value_t = 300, value_name = "SECONDS")]
     timeout: u64,
 }
 
@@ -33,9 +33,7 @@ impl MoveLeader {
         let (name, node) = (cluster.name_any(), &self.node);
         let states = cluster.status.unwrap_or_default().member_states;
         if !states.iter().any(|state| state.node == *node && state.role == MemberRole::Voter && state.healthy) {
-            return Err(Failure::NotThere(format!(
-                "{node} has no healthy member of {name} that votes: see `kubectl etcd members`"
-            )));
+            return Err(Failure::NotThere(format!("{node} has no healthy voting member of {name}; see `kubectl etcd members`")));
         }
         wish(here, &name, LEADER, Some(node)).await?;
         let moved = tokio::select! {
@@ -48,15 +46,17 @@ impl MoveLeader {
             Ok(done.map_or_else(|failure| Progress::UnderWay(failure.to_string()), Progress::Over))
         });
         if taken_back.await?.is_none() {
-            eprintln!("the annotation {LEADER} stays on EtcdCluster {name}: the operator goes on seeing to it that {node} leads");
+            eprintln!(
+                "could not remove the annotation {LEADER} from EtcdCluster {name}; the operator keeps moving leadership to {node} until it is removed"
+            );
         }
         match moved? {
             Some(()) => {
-                eprintln!("{node} leads");
+                eprintln!("{node} is the leader");
                 Ok(Verdict::Well)
             }
             None => {
-                eprintln!("{node} does not lead: called off");
+                eprintln!("{node} did not become the leader; the request was cancelled");
                 Ok(Verdict::UnderWay)
             }
         }
@@ -67,8 +67,8 @@ impl MoveLeader {
 pub(super) struct Defrag {
     #[command(flatten)]
     format: Format,
-    /// How long to wait for it, in seconds. It goes on without this command.
-    #[arg(long, default_value_t = 1800)]
+    /// How long to wait. The defragmentation continues after a timeout.
+    #[arg(long, default_value_t = 1800, value_name = "SECONDS")]
     timeout: u64,
 }
 
@@ -81,19 +81,18 @@ impl Defrag {
             cluster.status.unwrap_or_default().member_states.iter().filter(|state| state.role == MemberRole::Voter).count();
         if voters < 3 && wanted != Defragment::Always {
             return Err(Failure::NotThere(format!(
-                "a member answers nobody while it is defragmented, about a second per 100 MB, and with {voters} of them nor does etcd. If it may be so:\n  \
-                 kubectl -n {} patch etcd {name} --type=merge -p '{{\"spec\":{{\"etcd\":{{\"defragment\":\"Always\"}}}}}}'",
+                "a member is unavailable while it is defragmented (about one second per 100 MB), and with {voters} voting member(s) so is etcd. To allow that:\n  kubectl -n {} patch etcd {name} --type=merge -p '{{\"spec\":{{\"etcd\":{{\"defragment\":\"Always\"}}}}}}'",
                 here.namespace
             )));
         }
         // By the controller's clock, which is the one that is compared with.
         let Some(asked_ms) = led::renewed(here).await? else {
-            return Err(Failure::NotThere("no controller leads, and nobody else does it: see `kubectl etcd status`".into()));
+            return Err(Failure::NotThere("no controller is running to do it; see `kubectl etcd status`".into()));
         };
         wish(here, &name, DEFRAGMENT, Some(&clock::rfc3339(asked_ms))).await?;
         let done = follow(self.timeout, async || Ok(seen(here, &name, |status| defragmented(status, asked_ms)).await)).await?;
         let Some(states) = done else {
-            eprintln!("not all are done after {} s; it goes on", self.timeout);
+            eprintln!("the defragmentation is still in progress after {}s, and continues", self.timeout);
             return Ok(Verdict::UnderWay);
         };
         // Else who joins later would be asked, too.
@@ -136,9 +135,9 @@ async fn seen<T>(here: &Here, name: &str, look: impl FnOnce(&EtcdClusterStatus) 
     }
 }
 
-const MOVES: &str = "the leadership moves at a quiet moment, unless the node is cordoned";
+const MOVES: &str = "waiting for the leadership transfer, which needs an idle cluster and a node that is not cordoned";
 /// What the status does not say of itself.
-const WAITS: &str = "while all are well, no node is cordoned, and each API server lists another member";
+const WAITS: &str = "needs healthy members, no cordoned node, and another member listed by each API server";
 
 fn leads(status: &EtcdClusterStatus, node: &str) -> Progress<()> {
     if status.member_states.iter().any(|state| state.leader && state.node == node) {
@@ -158,9 +157,9 @@ fn defragmented(status: &EtcdClusterStatus, asked_ms: u64) -> Progress<Vec<Membe
         return Progress::Over(status.member_states.clone());
     }
     let left = if left.is_empty() {
-        "the last one is at it".to_owned()
+        "waiting for the last defragmentation to finish".to_owned()
     } else {
-        format!("to be defragmented, {WAITS}: {}", left.join(", "))
+        format!("to be defragmented: {} ({WAITS})", left.join(", "))
     };
     Progress::UnderWay(first.map_or_else(|| left.clone(), |first| format!("{left}; {first}")))
 }
@@ -168,7 +167,7 @@ fn defragmented(status: &EtcdClusterStatus, asked_ms: u64) -> Progress<Vec<Membe
 /// The operator sees to everything else before.
 fn what_comes_first(status: &EtcdClusterStatus) -> Option<String> {
     let is_busy = !status.reason.is_empty();
-    is_busy.then(|| format!("first comes {}: {}", status.reason, status.message))
+    is_busy.then(|| format!("the operator is busy with {}: {}", status.reason, status.message))
 }
 
 #[cfg(test)]
@@ -211,7 +210,7 @@ mod tests {
         assert_eq!(leads(&status(2, [None; 3], &json!({})), "cp2"), Progress::Over(()));
         waits(leads(&status(2, [None; 3], &json!({})), "cp3"), MOVES);
         let busy = json!({"reason": "MemberDown", "message": "cp1 is away"});
-        waits(leads(&status(2, [None; 3], &busy), "cp3"), "first comes MemberDown: cp1 is away");
+        waits(leads(&status(2, [None; 3], &busy), "cp3"), "the operator is busy with MemberDown: cp1 is away");
     }
 
     #[test]
@@ -220,11 +219,11 @@ mod tests {
         let (before, since) = (Some("2025-12-31T23:59:59.999Z"), Some("2026-01-01T00:00:00.000Z"));
         let of = |times, more: Value| defragmented(&status(1, times, &more), ASKED);
         assert!(matches!(of([since; 3], json!({})), Progress::Over(states) if states.len() == 3));
-        waits(of([since, before, None], json!({})), &format!("to be defragmented, {WAITS}: cp2, cp3"));
+        waits(of([since, before, None], json!({})), &format!("to be defragmented: cp2, cp3 ({WAITS})"));
         let busy = json!({"reason": "VotersHealthy", "message": "cp3 has not caught up"});
-        let words = format!("to be defragmented, {WAITS}: cp3; first comes VotersHealthy: cp3 has not caught up");
+        let words = format!("to be defragmented: cp3 ({WAITS}); the operator is busy with VotersHealthy: cp3 has not caught up");
         waits(of([since, since, None], busy), &words);
         let intent = json!({"intent": {"step": "Defragment", "holder": "a", "expires": "2026-01-01T00:00:30Z", "clusterID": "1", "lineage": 0}});
-        waits(of([since; 3], intent), "the last one is at it");
+        waits(of([since; 3], intent), "waiting for the last defragmentation to finish");
     }
 }

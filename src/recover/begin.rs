@@ -1,4 +1,4 @@
-//! Ordering a recovery: what must be so before, the order itself, and staying with it until it is done. The keeper carries it out.
+//! Requests a recovery: checks its preconditions, writes the request for the keeper, and follows it to the end.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -21,6 +21,7 @@ use super::certificates::complaint;
 use super::report::missing_address;
 use super::{Here, Report, certificates, compare, read_reports};
 use crate::cli::fail;
+use crate::links::ALL_MACHINES_LOST;
 use crate::output::{Format, Output};
 
 /// How long the keeper may take to look at the order. It looks ten times a second; before that it may stop an etcd, which takes up to 30 s.
@@ -51,13 +52,13 @@ impl FromStr for Stored {
             None => Ok(Self::File(text.into())),
             Some(("https", _)) => Ok(Self::Url(text.to_owned())),
             Some((scheme, _)) => Err(format!(
-                "{scheme}:// cannot be read from here: have the bucket's owner sign an https URL (aws s3 presign …), or copy the backup to this node"
+                "{scheme}:// is not supported; use a presigned https URL (aws s3 presign), or copy the backup to this node"
             )),
         }
     }
 }
 
-/// Without what opens the door.
+/// Omits the query string, which holds the signature.
 impl fmt::Display for Stored {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -89,14 +90,18 @@ impl Room for Left<'_> {
 /// What must be said of the rest of the cluster.
 #[derive(Args)]
 pub(super) struct Rest {
-    /// A node of the cluster that is not this one, by its address: it is powered off, its disk is lost, or `recover retire` was run there. Each must be named. One
-    /// that was powered off must not come up where it cannot reach this node: two of them would be the old cluster.
+    /// Address of another node of the cluster that is powered off, has lost its disk, or was fenced with `recover retire`
+    /// (comma-separated or repeated).
+    ///
+    /// Every other member must be listed. A powered-off node must not start where it cannot reach this node, because two such
+    /// nodes would form the old cluster again.
     #[arg(long = "gone", value_name = "ADDRESS", value_delimiter = ',')]
     gone: Vec<String>,
-    /// Go on although the cluster was recovered on another node, as this one has heard: that node is lost, with all that was written there.
+    /// Continue although this node knows that the cluster was recovered on another node. Confirms that the other node is lost,
+    /// with everything written there.
     #[arg(long)]
     recovered_node_is_lost: bool,
-    /// Print what would be done, and end.
+    /// Print what would be done, and exit.
     #[arg(long)]
     dry_run: bool,
 }
@@ -123,20 +128,22 @@ pub(super) struct FromSurvivor {
     here: Here,
     #[command(flatten)]
     rest: Rest,
-    /// Reports of the other nodes that still have data (`recover inspect -o json`): this one must have the most.
+    /// Report (`recover inspect -o json`) from another node that still has data; repeat for each. This node must have the most
+    /// recent data.
     #[arg(long = "report", value_name = "FILE")]
     reports: Vec<PathBuf>,
-    /// Go on although writes that were acknowledged may be missing in the data of this node.
+    /// Continue although acknowledged writes may be missing from this node's data.
     #[arg(long)]
     may_lose_writes: bool,
 }
 
 #[derive(Args)]
 pub(super) struct FromSnapshot {
-    /// The backup (`.db.zst`), or a plain snapshot (`.db`) as etcdctl saves it: a file, or an https URL that needs no credentials, as a bucket's signed one.
+    /// The backup (`.db.zst`) or plain snapshot (`.db`): a file, or an HTTPS URL that needs no credentials, such as a presigned
+    /// URL.
     #[arg(value_name = "FILE|URL")]
     snapshot: Stored,
-    /// The CAs that sign the certificate of the URL's server, PEM. Default: those that browsers trust.
+    /// CA certificates for the URL's server, in PEM format. Default: the public CAs.
     #[arg(long, value_name = "FILE")]
     url_ca: Option<PathBuf>,
     #[command(flatten)]
@@ -149,7 +156,7 @@ pub(super) struct FromSnapshot {
 pub(super) struct Retire {
     #[command(flatten)]
     here: Here,
-    /// Print what would be done, and end.
+    /// Print what would be done, and exit.
     #[arg(long)]
     dry_run: bool,
 }
@@ -173,22 +180,21 @@ impl FromSurvivor {
         let report = self.here.inspect().await?;
         no_quorum(&report)?;
         let Some(own) = report.own() else {
-            let why = report.data.iter().find(|data| data.is_own).map_or("there is none", |data| data.problem.as_str());
+            let why = report.data.iter().find(|data| data.is_own).map_or("there is no member data", |data| data.problem.as_str());
             let removed = if report.removed { "its member was removed from the cluster; " } else { "" };
             return Err(format!(
-                "this node has no data to begin from: {removed}{why}. Recover from a backup (recover from-snapshot)"
+                "this node has no data to recover from: {removed}{why}. Recover from a backup with `recover from-snapshot`"
             ));
         };
         let others = read_reports(&self.reports)?;
         let all: Vec<Report> = others.iter().chain([&report]).cloned().collect();
         let verdict = compare(&all);
         if verdict.survivor.as_ref() != Some(&report.node) {
-            return Err(format!("not from this node: {}", verdict.words()));
+            return Err(format!("cannot recover from this node: {}", verdict.words()));
         }
         println!("{}", verdict.words());
         if !verdict.complete && !self.may_lose_writes {
-            return Err("writes that were acknowledged may be missing on this node: hand in the reports of the others (--report), or say that it may be so \
-                        (--may-lose-writes)"
+            return Err("acknowledged writes may be missing on this node; pass the other nodes' reports with --report, or accept the loss with --may-lose-writes"
                 .into());
         }
         let paths = self.here.paths();
@@ -199,7 +205,7 @@ impl FromSurvivor {
         room(&paths, disk::size(&place).map_err(|error| format!("{}: {error}", place.display()))?)?;
         let steps = [
             format!("stop etcd; copy the data of member {} to {}", own.member_id, paths.recovery().display()),
-            format!("have an etcd apply all of its log there, up to term {} and index {}", own.last_term, own.last_index),
+            format!("replay its log there, up to term {} and index {}", own.last_term, own.last_index),
         ];
         begin(&paths, &recovery, &report, self.rest.dry_run, &steps, None).await
     }
@@ -213,7 +219,7 @@ impl FromSnapshot {
         rest_is_gone(&paths, &report, &self.rest).await?;
         if let Some(own) = report.own() {
             println!(
-                "note: this node has whole data of its member, up to term {} and index {}: `recover from-survivor` may lose less",
+                "Note: this node has intact member data up to term {} and index {}; `recover from-survivor` may lose less",
                 own.last_term, own.last_index
             );
         }
@@ -221,7 +227,7 @@ impl FromSnapshot {
         room(&paths, self.snapshot.length()?)?;
         let lineage = next_lineage(&report, &[]);
         let recovery = recovery("recover", lineage, Source::Snapshot, self.rest.recovered_node_is_lost);
-        let steps = [format!("stop etcd; read {} to its end and put it into {}", self.snapshot, paths.recovery().display())];
+        let steps = [format!("stop etcd; verify {} and unpack it into {}", self.snapshot, paths.recovery().display())];
         begin(&paths, &recovery, &report, self.rest.dry_run, &steps, Some(&self)).await
     }
 
@@ -232,8 +238,8 @@ impl FromSnapshot {
             Stored::Url(_) => None,
         };
         Ok(manifest.map_or_else(
-            || "no manifest beside it says when it was taken; all that was written since is lost".to_owned(),
-            |known| format!("taken at {} (revision {}); all that was written since is lost", known.taken, known.revision),
+            || "no manifest, so its age is unknown; all later writes will be lost".to_owned(),
+            |known| format!("taken at {} (revision {}); all later writes will be lost", known.taken, known.revision),
         ))
     }
 
@@ -243,7 +249,7 @@ impl FromSnapshot {
         starts_with(&report.etcd_version, snapshot)?;
         if is_datastores(&report.own_endpoint) {
             has_cluster(snapshot, &report.namespace, &report.cluster, None).map_err(|why| {
-                format!("{why}. One of before the pivot goes into a boot etcd: runbook \"All machines are lost\"")
+                format!("{why}. Restore a backup from before the pivot into a boot etcd (see {ALL_MACHINES_LOST})")
             })?;
         }
         others_are_silent(paths, report).await
@@ -259,7 +265,7 @@ impl FromSnapshot {
                 let ca = self.url_ca.as_ref().map(read).transpose()?;
                 let stored = fetch(url, ca.as_deref()).await;
                 let stored =
-                    stored.map_err(|error| format!("{error}; have the URL signed anew, or copy the backup to this node"))?;
+                    stored.map_err(|error| format!("{error}; get a new presigned URL, or copy the backup to this node"))?;
                 write_plain(stored, &self.snapshot.to_string(), None, out, &room).await
             }
         }
@@ -271,12 +277,12 @@ impl Retire {
         let report = self.here.inspect().await?;
         no_quorum(&report)?;
         if report.is_retired {
-            println!("{} was retired already", report.node);
+            println!("{} is already retired", report.node);
             return Ok(());
         }
         if report.removed {
             println!(
-                "the member of {} was removed from the cluster, and never runs again: there is nothing to retire",
+                "the member on {} was removed from the cluster and cannot run again; there is nothing to retire",
                 report.node
             );
             return Ok(());
@@ -297,8 +303,8 @@ impl Resume {
         }
         match &state.recovery {
             Some(done) if is_recorded(&state, done.lineage) == Some(false) => until_served(&paths, done.lineage).await,
-            Some(over) => Err(format!("no recovery is under way on this node. The last one: {}", words(over))),
-            None => Err("no recovery was ever ordered on this node".into()),
+            Some(over) => Err(format!("no recovery is in progress on this node. The last one: {}", words(over))),
+            None => Err("no recovery has been requested on this node".into()),
         }
     }
 }
@@ -308,18 +314,18 @@ impl Status {
         let paths = self.here.paths();
         let state = match read::<State>(&paths.state()) {
             Found::Whole(state) => state,
-            Found::Missing => return fail(&format!("there is no {}", paths.state().display())),
+            Found::Missing => return fail(&format!("{} does not exist", paths.state().display())),
             Found::Unusable(why) => return fail(&format!("{} {why}", paths.state().display())),
         };
         match (self.format.output, &state.recovery) {
             (Output::Json, recovery) => {
                 println!("{}", serde_json::json!({ "recovery": recovery, "phase": state.phase, "reason": state.reason }))
             }
-            (Output::Table, None) => println!("no recovery was ever ordered on this node"),
+            (Output::Table, None) => println!("no recovery has been requested on this node"),
             (Output::Table, Some(recovery)) => {
                 println!("{}", words(recovery));
                 if recovery.step == RecoveryStep::Done && is_recorded(&state, recovery.lineage) == Some(false) {
-                    println!("etcd has not served on it yet: start no other node before it has");
+                    println!("etcd is not serving the recovered data yet; do not start any other node until it is");
                 }
                 println!("keeper: {:?} {}: {}", state.phase, state.reason, state.message);
             }
@@ -340,12 +346,11 @@ fn no_quorum(report: &Report) -> Result<(), String> {
     }
     // With these nobody can be asked, and no new life would be heard either.
     if let Some(complaint) = complaint(&report.certificates) {
-        return Err(format!("whether there is a quorum is not known: {complaint}"));
+        return Err(format!("cannot determine whether there is quorum: {complaint}"));
     }
     if report.own_endpoint.is_empty() || report.cluster_id.is_empty() {
         return Err(format!(
-            "this node never had a member, so it knows neither the cluster nor addresses to serve at: {}. Begin on a node that had a member; without any, restore a backup \
-             into the boot etcd of an installer, and pivot",
+            "this node never had a member, so it knows neither the cluster nor its own URLs: {}. Run this on a node that had a member. If none is left, restore a backup into a boot etcd and pivot (see {ALL_MACHINES_LOST})",
             report.message
         ));
     }
@@ -370,10 +375,10 @@ async fn others_are_silent(paths: &Paths, report: &Report) -> Result<(), String>
     match running_elsewhere(paths, report).await?.first() {
         None => Ok(()),
         Some((endpoint, cluster)) if *cluster == report.cluster_id => {
-            Err(format!("an etcd of this cluster runs at {endpoint}: run `recover retire` on that node, or power it off"))
+            Err(format!("a member of this cluster is running at {endpoint}; run `recover retire` on that node, or power it off"))
         }
         Some((endpoint, cluster)) => Err(format!(
-            "{endpoint} is of another cluster ({cluster}): was this one recovered there already? Then run nothing here but `recover retire`"
+            "{endpoint} belongs to another cluster ({cluster}). If this cluster was already recovered there, run only `recover retire` on this node"
         )),
     }
 }
@@ -384,8 +389,7 @@ async fn serves_alone(paths: &Paths, report: &Report) -> Result<(), String> {
     match running_elsewhere(paths, report).await?.into_iter().find(|(_, cluster)| Some(cluster) != own.as_ref()) {
         None => Ok(()),
         Some((endpoint, cluster)) => Err(format!(
-            "an etcd of another cluster ({cluster}) runs at {endpoint}: API servers that list both nodes use both. Power one of the two off at once; it may come back only \
-             installed anew"
+            "an etcd of another cluster ({cluster}) is running at {endpoint}, and API servers that list both nodes use both. Power off one of the two immediately, and reinstall it before it returns"
         )),
     }
 }
@@ -426,13 +430,13 @@ fn are_named(report: &Report, gone: &[String], voters: usize) -> Result<(), Stri
         .collect();
     if !unnamed.is_empty() {
         return Err(format!(
-            "nobody has said what became of the members at {}: power them off or run `recover retire` there, and name each with --gone",
+            "the members at {} are not accounted for; power them off or run `recover retire` there, and list each with --gone",
             unnamed.join(", ")
         ));
     }
     if voters > named.len() + 1 {
         return Err(format!(
-            "the log here says that {voters} members vote, and {} others are named: name each with --gone, also those that this node does not know, and with its port the boot etcd that was on this very node",
+            "this node's log has {voters} voting members, but only {} others are listed. List each with --gone, including those this node does not know; list a boot etcd that ran on this node with its port",
             named.len()
         ));
     }
@@ -444,7 +448,7 @@ fn room(paths: &Paths, database: u64) -> Result<(), String> {
     let (free, needed) = (stat.f_bavail.saturating_mul(stat.f_frsize), database.saturating_mul(COPIES));
     if free < needed {
         return Err(format!(
-            "{}: {} MiB are free, and {} are needed for what is made on the way; the archive there may hold what nobody needs any more",
+            "{}: {} MiB are free, but the recovery needs {} MiB; old data in the archive there may be safe to delete",
             paths.data.display(),
             free >> 20,
             needed >> 20
@@ -464,14 +468,13 @@ async fn begin(
 ) -> Result<(), String> {
     let mut steps = first.to_vec();
     if recovery.from == Source::Retire {
-        steps.push("wait for a member of the recovered cluster; the data here stays where it is and is not started again".into());
+        steps.push("wait for a member of the recovered cluster; the data on this node is kept and never started again".into());
     } else {
-        steps.push("make the data of a new cluster of one member: a new cluster ID, the revision at least 1,000,000,000 higher, all before it compacted".into());
+        steps.push("create a new single-member cluster from it: new cluster ID, revision raised by at least 1,000,000,000, earlier revisions compacted".into());
         steps.push(format!("move the old data to {}", paths.archive().display()));
         steps.push(format!("start etcd at {}, in lineage {}", report.own_endpoint, recovery.lineage));
     }
-    let head = if dry_run { "would be done" } else { "what is done" };
-    println!("{head} on {}, by its keeper:", report.node);
+    println!("The keeper on {} {}:", report.node, if dry_run { "would (dry run)" } else { "will" });
     for (n, step) in steps.iter().enumerate() {
         println!("  {}. {step}", n + 1);
     }
@@ -482,7 +485,7 @@ async fn begin(
         && let Some(state) = state(paths)
         && !state.consumed.contains(&open.id)
     {
-        return Err(format!("a recovery is open on this node already ({}): `recover status` says how far it is", open.id));
+        return Err(format!("a recovery is already in progress on this node ({}); see `recover status`", open.id));
     }
     // The keeper would find out only after it has made the new data.
     if recovery.from != Source::Retire
@@ -502,7 +505,7 @@ async fn begin(
         }
         println!("reading {} ...", from.snapshot);
         let proven = from.read(paths, &place).await?;
-        println!("a whole snapshot of {} bytes", proven.db_bytes);
+        println!("verified a snapshot of {} bytes", proven.db_bytes);
         if let Err(why) = from.is_right(paths, &place, proven.db_bytes, report).await {
             let _ = std::fs::remove_file(&place);
             return Err(why);
@@ -512,7 +515,7 @@ async fn begin(
     let recovery = &Recovery { ordered_ms: crate::clock::now_ms(), ..recovery.clone() };
     write(&paths.recovery_order(), recovery).map_err(|error| format!("{}: {error}", paths.recovery_order().display()))?;
     println!(
-        "ordered as {}; the keeper goes on with it also without this command, once no quorum has answered for 10 s (`recover resume` stays with it again)",
+        "requested as {}. The keeper starts after 10s without quorum and continues without this command; `recover resume` follows it again",
         recovery.id
     );
     stay(paths, recovery).await?;
@@ -526,7 +529,7 @@ async fn stay(paths: &Paths, recovery: &Recovery) -> Result<(), String> {
     let _ = std::fs::remove_file(paths.recovery_order());
     println!("{}", words(&done));
     match (done.step, &recovery.from) {
-        (RecoveryStep::Failed, _) => Err("nothing was changed: the old data is where it was".into()),
+        (RecoveryStep::Failed, _) => Err("nothing was changed; the old data is still in place".into()),
         (_, Source::Retire) => Ok(()),
         _ => until_served(paths, recovery.lineage).await,
     }
@@ -541,7 +544,7 @@ async fn follow(paths: &Paths, recovery: &Recovery) -> Result<RecoveryState, Str
         match seen {
             Some(seen) if matches!(seen.step, RecoveryStep::Done | RecoveryStep::Failed) => return Ok(seen),
             Some(seen) if seen.message != said => {
-                println!("  {} s: {}", began.elapsed().as_secs(), seen.message);
+                println!("  {}s: {}", began.elapsed().as_secs(), seen.message);
                 said = seen.message;
             }
             Some(_) => {}
@@ -554,21 +557,20 @@ async fn follow(paths: &Paths, recovery: &Recovery) -> Result<RecoveryState, Str
 
 /// Stays until the new cluster serves and says which one it follows: an old member that comes up before that finds nothing that keeps it from serving.
 async fn until_served(paths: &Paths, lineage: u64) -> Result<(), String> {
-    println!("etcd starts on the new data; keep the other nodes off until it has written down whom it follows ...");
+    println!("etcd is starting on the new data; keep the other nodes off until it has recorded the recovery ...");
     let began = Instant::now();
     while state(paths).and_then(|state| is_recorded(&state, lineage)) != Some(true) {
         if began.elapsed() > RECORDED_WITHIN {
             return Err(format!(
-                "the new data is in place, and etcd has not served in {} min: start no other node before `recover status` says that it does; its log says why (crictl logs)",
+                "the new data is in place, but etcd is not serving after {} min. Check its log (crictl logs), and do not start any other node until `recover status` shows that it is serving",
                 RECORDED_WITHIN.as_secs() / 60
             ));
         }
         tokio::time::sleep(POLL).await;
     }
-    println!("it serves, after {} s", began.elapsed().as_secs());
+    println!("etcd is serving after {}s", began.elapsed().as_secs());
     println!(
-        "next: 1. restart the API server of this node, then those of the others: they have seen a later life of what they cache. 2. Start the other nodes. The \
-         controller gives them new members, up to the size of the EtcdCluster"
+        "Next:\n  1. Restart the API server on this node, then the others: their caches hold data from before the recovery.\n  2. Start the other nodes. The controller adds new members on them, up to the size of the EtcdCluster."
     );
     Ok(())
 }
@@ -584,13 +586,11 @@ async fn withdraw(paths: &Paths, recovery: &Recovery) -> String {
     let _ = std::fs::remove_file(paths.snapshot_to_recover(&recovery.id));
     tokio::time::sleep(POLL * 10).await;
     if state(paths).and_then(|state| state.recovery).is_some_and(|seen| seen.id == recovery.id) {
-        return "the keeper has begun in this very moment: `recover status` says how far it is".into();
+        return "the keeper has just started the recovery; see `recover status`".into();
     }
-    let left =
-        removed.err().map(|error| format!(" (it cannot be removed: {error}; remove {})", paths.recovery_order().display()));
+    let left = removed.err().map(|error| format!(" (removing it failed: {error}; remove {})", paths.recovery_order().display()));
     format!(
-        "the keeper of this node has not looked at the order in {} s, and it was withdrawn{}. Does the pod etcd of this cluster run (crictl ps)? Without it start the \
-         kubelet; where a member was removed there is none any more: begin on another node; a keeper whose disk is not mounted, or of an earlier version, cannot recover",
+        "the keeper on this node did not pick up the request within {}s, so it was withdrawn{}. Check that this cluster's etcd pod is running (crictl ps), and start the kubelet if it is not. A node whose member was removed has no such pod; use another node. A keeper also cannot recover if its disk is not mounted or its version is too old",
         SEEN_WITHIN.as_secs(),
         left.unwrap_or_default()
     )
@@ -605,9 +605,9 @@ fn state(paths: &Paths) -> Option<State> {
 
 fn words(recovery: &RecoveryState) -> String {
     let step = match recovery.step {
-        RecoveryStep::Waiting => "it is begun once no quorum has answered for 10 s, or three election timeouts",
-        RecoveryStep::Building => "the new data is being made, the old is where it was",
-        RecoveryStep::Switching => "the new data is whole and takes the place of the old",
+        RecoveryStep::Waiting => "waiting until there has been no quorum for 10s, or three election timeouts",
+        RecoveryStep::Building => "building the new data; the old data is still in place",
+        RecoveryStep::Switching => "replacing the old data with the new",
         RecoveryStep::Done => "done",
         RecoveryStep::Failed => "failed",
     };
@@ -629,7 +629,7 @@ mod tests {
         let at = |ip: &str| Report { own_endpoint: format!("https://{ip}:2379"), cluster_id: "1".into(), ..Report::default() };
         assert_eq!(no_quorum(&at("127.0.0.1")), Ok(()));
         let why = no_quorum(&at("192.0.2.1")).unwrap_err();
-        assert!(why.contains("does not have the address 192.0.2.1") && why.contains("All nodes have other addresses"), "{why}");
+        assert!(why.contains("does not have the address 192.0.2.1") && why.contains("addresses-changed.md"), "{why}");
     }
 
     #[test]
@@ -643,7 +643,7 @@ mod tests {
         assert!(why.contains("10.0.0.2:2379") && !why.contains("10.0.0.3") && !why.contains("12379"), "{why}");
         // The same one twice, or this node, is nobody else.
         let why = named(&["10.0.0.2", "10.0.0.3", "https://10.0.0.3:2379", "10.0.0.1"], 4).unwrap_err();
-        assert!(why.contains("4 members vote, and 2 others"), "{why}");
+        assert!(why.contains("4 voting members, but only 2 others"), "{why}");
         // Of one that this node has never heard of only its address is known.
         assert_eq!(named(&["10.0.0.2", "10.0.0.3", "10.0.0.4"], 4), Ok(()));
     }
@@ -655,7 +655,7 @@ mod tests {
         assert!(matches!(Stored::from_str("backups/x.db.zst"), Ok(Stored::File(_))));
         for bad in ["http://store.example/x.db.zst", "s3://bucket/x.db.zst"] {
             let Err(why) = Stored::from_str(bad) else { panic!("{bad}") };
-            assert!(why.contains("sign an https URL"), "{why}");
+            assert!(why.contains("presigned https URL"), "{why}");
         }
     }
 

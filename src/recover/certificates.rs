@@ -1,5 +1,5 @@
-//! The certificates that lie on a node, and whether anybody takes them. A member whose certificates have ended is heard by nobody, and hears nobody: it looks like a
-//! lost quorum, and nothing is lost.
+//! The certificates on a node, and whether they are valid. Expired certificates look like a lost quorum, although no data is
+//! lost.
 
 use std::path::Path;
 
@@ -41,8 +41,8 @@ pub(super) fn judge(name: &str, pem: &str, now_ms: u64) -> Certificate {
     let now = i64::try_from(now_ms / 1000).unwrap_or(i64::MAX);
     let (ends, problem) = match pki::validity(pem) {
         None => (String::new(), "cannot be read".to_owned()),
-        Some(valid) if now >= valid.end => (time(valid.end), format!("ended at {}", time(valid.end))),
-        Some(valid) if now < valid.start => (time(valid.end), format!("begins at {} only", time(valid.start))),
+        Some(valid) if now >= valid.end => (time(valid.end), format!("expired at {}", time(valid.end))),
+        Some(valid) if now < valid.start => (time(valid.end), format!("is not valid until {}", time(valid.start))),
         Some(valid) => (time(valid.end), String::new()),
     };
     Certificate { name: name.to_owned(), ends, problem }
@@ -59,7 +59,7 @@ pub(super) fn complaint(all: &[Certificate]) -> Option<String> {
     let words: Vec<String> = bad.iter().map(|one| format!("{}.crt {}", one.name, one.problem)).collect();
     (!bad.is_empty()).then(|| {
         format!(
-            "{}, by this node's clock: nobody hears its member, which looks like a lost quorum. If the clock is right, `recover renew-certs`, on each node",
+            "{} according to this node's clock. Other members reject this one, which looks like a lost quorum. If the clock is correct, run `recover renew-certs` on each node",
             words.join(", ")
         )
     })
@@ -69,7 +69,7 @@ pub(super) fn complaint(all: &[Certificate]) -> Option<String> {
 pub(super) fn words(all: &[Certificate]) -> String {
     match (complaint(all), all.iter().map(|one| one.ends.as_str()).min()) {
         (Some(complaint), _) => complaint,
-        (None, Some(first)) => format!("all valid, the first ends at {first}"),
-        (None, None) => "there are none".to_owned(),
+        (None, Some(first)) => format!("all valid, next expiry {first}"),
+        (None, None) => "none found".to_owned(),
     }
 }

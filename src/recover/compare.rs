@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use super::certificates::complaint;
 use super::report::{Data, Report};
-use crate::clock;
+use crate::{clock, links};
 
 /// For so long a report counts that is not of a node that was retired: members that find each other again take writes.
 const GOOD_FOR_MS: u64 = 900_000;
@@ -52,15 +52,15 @@ pub fn compare(reports: &[Report]) -> Verdict {
     let mut names: Vec<(&str, &str)> = reports.iter().map(|r| (r.namespace.as_str(), r.cluster.as_str())).collect();
     names.dedup();
     if names.len() > 1 {
-        return Verdict::none("the reports are of different EtcdClusters".into());
+        return Verdict::none("the reports are from different EtcdClusters".into());
     }
     let mut nodes: Vec<&str> = reports.iter().map(|report| report.node.as_str()).collect();
     nodes.sort_unstable();
     if let Some([twice, _]) = nodes.windows(2).find_map(|pair| <&[&str; 2]>::try_from(pair).ok().filter(|[a, b]| a == b)) {
-        return Verdict::none(format!("there are two reports of {twice}: keep the newer one"));
+        return Verdict::none(format!("there are two reports of {twice}; keep the newer one"));
     }
     if let Some(report) = reports.iter().find(|report| report.quorum.is_some()) {
-        return Verdict::none(format!("on {} {}", report.node, report.quorum_words()));
+        return Verdict::none(format!("according to {}, {}", report.node, report.quorum_words()));
     }
     let newest = reports.iter().max_by_key(|report| report.lineage);
     let (lineage, cluster) = newest.map_or((0, ""), |report| (report.lineage, report.cluster_id.as_str()));
@@ -71,7 +71,7 @@ pub fn compare(reports: &[Report]) -> Verdict {
         .filter(is_before)
         .map(|report| {
             format!(
-                "{} is of lineage {}, before the last recovery (lineage {lineage}): it is left out",
+                "{} is excluded: its lineage {} is from before the last recovery (lineage {lineage})",
                 report.node, report.lineage
             )
         })
@@ -83,15 +83,15 @@ pub fn compare(reports: &[Report]) -> Verdict {
         let why = match report.data.iter().find(|data| data.is_own) {
             _ if report.removed => "its member was removed from the cluster".to_owned(),
             Some(data) => data.problem.clone(),
-            None => "it has no data of a member".to_owned(),
+            None => "it has no member data".to_owned(),
         };
-        notes.push(format!("{} is left out: {why}", report.node));
+        notes.push(format!("{} is excluded: {why}", report.node));
     }
     // Nothing that was acknowledged is in a learner's log alone, as long as there are those who voted on it.
     let (learners, mut whole): (Vec<_>, Vec<_>) = whole.into_iter().partition(|(_, data)| is_learner(data));
     for (report, data) in &learners {
         notes.push(format!(
-            "{} is left out: its member was a learner, from whose data etcd begins nothing anew (its log reaches term {} and index {})",
+            "{} is excluded: its member was a learner, and etcd cannot start a cluster from a learner's data (its log reaches term {} and index {})",
             report.node, data.last_term, data.last_index
         ));
     }
@@ -101,7 +101,7 @@ pub fn compare(reports: &[Report]) -> Verdict {
     if clusters.len() > 1 {
         return Verdict {
             notes,
-            ..Verdict::none(format!("the nodes have data of different etcd clusters: {}", clusters.join(", ")))
+            ..Verdict::none(format!("the nodes have data from different etcd clusters: {}", clusters.join(", ")))
         };
     }
     // The most first; of equal ones the first by name.
@@ -110,11 +110,14 @@ pub fn compare(reports: &[Report]) -> Verdict {
     });
     let Some((survivor, data)) = whole.first() else {
         let why = if learners.is_empty() {
-            "none of the nodes has whole data of its member: restore a backup"
+            "no node has intact member data; restore a backup".to_owned()
         } else {
-            "none of the nodes has whole data of a voter: save a learner's database (docs/runbooks.md, DataCorrupt), or restore a backup"
+            format!(
+                "no node has intact data of a voter; save a learner's database (see {}), or restore a backup",
+                links::reason("DataCorrupt")
+            )
         };
-        return Verdict { notes, ..Verdict::none(why.into()) };
+        return Verdict { notes, ..Verdict::none(why) };
     };
     // Each member once, and only where nothing says that it lacks what it once had, or may have got more since.
     let now_ms = reports.iter().filter_map(taken_ms).max().unwrap_or(0);
@@ -126,7 +129,7 @@ pub fn compare(reports: &[Report]) -> Verdict {
         // Whatever the survivor has got since is in what is begun from.
         (report.node != survivor.node && !report.is_retired && age_ms > GOOD_FOR_MS).then(|| {
             format!(
-                "its report is {} min older than the newest, and it may have taken writes since: inspect it again",
+                "its report is {} min older than the newest, so it may have accepted writes since; inspect it again",
                 age_ms / 60_000
             )
         })
@@ -134,7 +137,7 @@ pub fn compare(reports: &[Report]) -> Verdict {
     let mut counted = BTreeSet::new();
     for (report, data) in &whole {
         match objection(report, data) {
-            Some(why) => notes.push(format!("{} does not count for what may be lost: {why}", report.node)),
+            Some(why) => notes.push(format!("{} does not count towards ruling out lost writes: {why}", report.node)),
             None => drop(counted.insert(data.member_id.as_str())),
         }
     }
@@ -144,16 +147,16 @@ pub fn compare(reports: &[Report]) -> Verdict {
     let last = format!("its log reaches term {} and index {}", data.last_term, data.last_index);
     let because = match data.voters.iter().min_by_key(|voters| (meets_all(voters), present(voters))) {
         Some(voters) if complete => format!(
-            "{last}; the logs of {} of {} voters were compared, so that every write that was acknowledged is in it",
+            "{last}; the logs of {} of {} voters were compared, so it has every acknowledged write",
             present(voters),
             voters.len()
         ),
         Some(voters) => format!(
-            "{last}; only the logs of {} of {} voters were compared: writes that were acknowledged by the others alone may be missing. Report from more of them if any disk is left",
+            "{last}; only the logs of {} of {} voters were compared, so acknowledged writes may be missing. Add reports from the other nodes if their disks are readable",
             present(voters),
             voters.len()
         ),
-        None => format!("{last}; it does not say who votes: whether writes are missing in it is not known"),
+        None => format!("{last}; it does not record the voters, so it is not known whether writes are missing"),
     };
     Verdict { survivor: Some(survivor.node.clone()), complete, because, notes }
 }
@@ -253,7 +256,7 @@ mod tests {
         };
         let verdict = compare(&[learner("cp1", 801), report("cp2", 5, 800), report("cp3", 5, 800)]);
         assert_eq!((verdict.survivor.as_deref(), verdict.complete), (Some("cp2"), true), "{verdict:?}");
-        assert!(verdict.words().contains("cp1 is left out: its member was a learner"), "{}", verdict.words());
+        assert!(verdict.words().contains("cp1 is excluded: its member was a learner"), "{}", verdict.words());
         let verdict = compare(&[learner("cp1", 801)]);
         assert!(verdict.survivor.is_none() && verdict.because.contains("save a learner's database"), "{verdict:?}");
     }
@@ -296,8 +299,8 @@ mod tests {
         let none = Report { data: Vec::new(), ..report("cp4", 0, 0) };
         let verdict = compare(&[removed.clone(), damaged, report("cp3", 5, 1), none]);
         assert_eq!(verdict.survivor.as_deref(), Some("cp3"));
-        assert!(verdict.words().contains("cp1 is left out: its member was removed"), "{}", verdict.words());
-        assert!(verdict.words().contains("cp2 is left out: a WAL without a database"), "{}", verdict.words());
+        assert!(verdict.words().contains("cp1 is excluded: its member was removed"), "{}", verdict.words());
+        assert!(verdict.words().contains("cp2 is excluded: a WAL without a database"), "{}", verdict.words());
         assert!(compare(&[removed]).survivor.is_none());
         assert!(compare(&[]).survivor.is_none());
     }

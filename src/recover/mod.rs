@@ -1,5 +1,5 @@
-//! `etcd-operator recover`: what an engineer on a node needs when there is no API. Reads files of the node and asks the members; what is to be done it leaves to the
-//! keeper, in a file of its own. Needs no agent.
+//! `etcd-operator recover`: recovery on a node while the Kubernetes API is down. It reads the node's files, queries the members,
+//! and writes a request for the keeper to carry out. It needs no agent.
 
 mod begin;
 mod certificates;
@@ -29,41 +29,51 @@ pub struct RecoverArgs {
 
 #[derive(Subcommand)]
 enum What {
-    /// Says whose data lies on this node and how far its log reaches; or, given such reports of several nodes (`-o json`), which of them has the most
-    /// and what would be lost with it. Changes nothing.
+    /// Report the etcd data on this node, or compare the reports of several nodes. Changes nothing.
+    ///
+    /// Without arguments, shows which member's data is on this node and how far its log reaches. Given the `-o json` reports of
+    /// several nodes, shows which node has the most recent data and whether acknowledged writes may be lost.
     Inspect(Inspect),
-    /// Begins the cluster anew on this node, from the data of its member, with every entry of its log. For a cluster that has lost its quorum for good.
+    /// Rebuild the cluster from this node's data, after quorum is permanently lost.
+    ///
+    /// Every entry of the member's log is kept.
     FromSurvivor(begin::FromSurvivor),
-    /// Begins the cluster anew on this node, from a backup or snapshot. For a cluster that has lost all of its data.
+    /// Rebuild the cluster on this node from a backup or snapshot, after all data is lost.
     FromSnapshot(begin::FromSnapshot),
-    /// Makes this node wait for a member of the recovered cluster: its old data stays, and never serves again. For every other node that is there, before the
-    /// cluster is begun anew.
+    /// Fence this node's member, so that its old data never serves again.
+    ///
+    /// Run this on every other reachable node before you rebuild the cluster. The data is kept, and the node waits for a new
+    /// member of the recovered cluster.
     Retire(begin::Retire),
-    /// Signs the certificates of this node's member anew, with the CA's key. For a cluster whose certificates have ended, on each node: it has lost nothing else.
+    /// Renew the certificates of this node's member with the CA key.
+    ///
+    /// Run this on each node of a cluster whose certificates have expired. No data is lost.
     RenewCerts(renew::RenewCerts),
-    /// Stays with a recovery whose command was interrupted, until it is done, and says what comes next. The keeper goes on with it in any case.
+    /// Follow a recovery whose command was interrupted, and print the next steps.
+    ///
+    /// The keeper continues the recovery whether or not this is run.
     Resume(begin::Resume),
-    /// Says what became of the last recovery on this node.
+    /// Show the state of the last recovery on this node.
     Status(begin::Status),
 }
 
-/// Which cluster, and where it lies on this node.
+/// Selects the cluster and its directories on this node.
 #[derive(Args)]
 struct Here {
-    /// The EtcdCluster.
-    #[arg(long, default_value = "kube-etcd")]
+    /// Name of the EtcdCluster.
+    #[arg(long, default_value = "kube-etcd", value_name = "NAME")]
     cluster: String,
-    /// Its namespace.
+    /// Namespace of the EtcdCluster.
     #[arg(long, default_value = "kube-system")]
     namespace: String,
-    /// What this node is called. Default: its host name.
-    #[arg(long)]
+    /// Name of this node. Default: its host name.
+    #[arg(long, value_name = "NAME")]
     node: Option<String>,
-    /// Where orders, state and keys lie.
-    #[arg(long, env = "ETCD_OPERATOR_ROOT", default_value = "/var/lib/etcd-operator")]
+    /// Directory for the operator's state and keys.
+    #[arg(long, env = "ETCD_OPERATOR_ROOT", default_value = "/var/lib/etcd-operator", value_name = "DIR")]
     operator_root: PathBuf,
-    /// Where etcd's data lies.
-    #[arg(long, env = "ETCD_OPERATOR_DATA_ROOT", default_value = "/var/lib/etcd")]
+    /// Directory for etcd's data.
+    #[arg(long, env = "ETCD_OPERATOR_DATA_ROOT", default_value = "/var/lib/etcd", value_name = "DIR")]
     data_root: PathBuf,
 }
 
@@ -80,7 +90,8 @@ impl Here {
 
 #[derive(Args)]
 struct Inspect {
-    /// Reports of nodes, as `-o json` prints them. None: this node is looked at.
+    /// Reports to compare, from `recover inspect -o json`. Default: inspect this node.
+    #[arg(value_name = "REPORT")]
     reports: Vec<PathBuf>,
     #[command(flatten)]
     here: Here,
@@ -88,10 +99,10 @@ struct Inspect {
     format: Format,
 }
 
-/// Runs it to its end.
+/// Runs the command and returns its exit code.
 #[must_use]
 pub fn main(args: RecoverArgs) -> ExitCode {
-    // What is in etcd is for whoever runs this.
+    // The files hold Secrets, so only their owner may read them.
     rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
     match args.what {
         What::Inspect(args) => look(&args),
@@ -173,7 +184,7 @@ fn print_reports(reports: &[Report]) {
         if report.data.is_empty() {
             println!("{}: no data of {}/{}", report.node, report.namespace, report.cluster);
         }
-        let version = if report.etcd_version.is_empty() { "of an unknown version" } else { &report.etcd_version };
+        let version = if report.etcd_version.is_empty() { "(unknown version)" } else { &report.etcd_version };
         println!("{}: etcd {version}; keeper: {} {}: {}", report.node, report.phase, report.reason, report.message);
         println!("{}: {}", report.node, report.quorum_words());
         println!("{}: certificates: {}", report.node, certificates::words(&report.certificates));

@@ -1,4 +1,4 @@
-//! Signing the certificates of this node's member anew where no controller can: they are made of the keys that lie here, which stay where they are.
+//! Renews the certificates of this node's member when no controller can. The existing keys are reused.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
@@ -19,22 +19,23 @@ use crate::pki::{self, Ca, Names, Usage};
 pub(super) struct RenewCerts {
     #[command(flatten)]
     here: Here,
-    /// The key of the CA that signed them, PEM in PKCS#8 form. Default: from the Secret, as this node's etcd data has it.
+    /// The CA's private key, in PKCS#8 PEM format. Default: read from the CA Secret in this node's etcd data.
     #[arg(long, value_name = "FILE")]
     ca_key: Option<PathBuf>,
-    /// The CA's certificate. Default: the one that the member trusts. Where that one has ended itself, a new one of the same key takes its place.
+    /// The CA's certificate. Default: the one the member trusts. If that has expired too, pass a new one with the same key to
+    /// replace it.
     #[arg(long, value_name = "FILE")]
     ca_cert: Option<PathBuf>,
-    /// The CA's Secret (`spec.TLS.ca.secretName`), for where no key is given.
+    /// Name of the CA Secret (`spec.TLS.ca.secretName`), used when --ca-key is not given.
     #[arg(long, value_name = "NAME", default_value = "etcd-ca")]
     ca_secret: String,
-    /// An address that this node has now, if it has others than those that the certificates name.
+    /// Additional IP addresses for the certificates, if the node has new ones (comma-separated or repeated).
     #[arg(long = "address", value_name = "IP", value_delimiter = ',')]
     addresses: Vec<IpAddr>,
-    /// Sign also what is good for more than another third of its life.
+    /// Also renew certificates that have more than a third of their lifetime left.
     #[arg(long)]
     force: bool,
-    /// Print what would be done, and end.
+    /// Print what would be done, and exit.
     #[arg(long)]
     dry_run: bool,
 }
@@ -54,7 +55,7 @@ impl RenewCerts {
         let (paths, node) = (self.here.paths(), self.here.node.clone().unwrap_or_else(host_name));
         let (order, others) = member(&paths)?;
         let now_ms = clock::now_ms();
-        println!("{node}: {} by its clock, which must be right", clock::rfc3339(now_ms));
+        println!("{node}: the time on this node is {}; make sure that is correct", clock::rfc3339(now_ms));
         let (ca, new_root) = self.authority(&paths, &order, now_ms)?;
         // All of them first: either everything can be signed, or nothing is touched.
         let leaves = LEAVES.into_iter().map(|(name, usage)| leaf(&paths.pki(), name, usage)).collect::<Result<Vec<_>, _>>()?;
@@ -63,10 +64,10 @@ impl RenewCerts {
         let mut new = Vec::new();
         for leaf in &leaves {
             let must_name: &[IpAddr] = if leaf.usage == Usage::Client { &[] } else { &wanted };
-            let forced = || self.force.then(|| "is good".to_owned());
+            let forced = || self.force.then(|| "is still valid".to_owned());
             let Some(why) = why_anew(leaf, must_name, now_ms).or_else(forced) else {
                 let ends = pki::validity(&leaf.there).map(|valid| time(valid.end)).unwrap_or_default();
-                println!("  {}.crt: good until {ends}, left as it is (--force signs it all the same)", leaf.name);
+                println!("  {}.crt: valid until {ends}, unchanged (use --force to renew it)", leaf.name);
                 continue;
             };
             let (ips, dns) = names(&leaf.there, &known);
@@ -76,7 +77,7 @@ impl RenewCerts {
             new.push((&leaf.file, signed));
         }
         if new_root.is_some() {
-            println!("  ca.crt has ended: the one of --ca-cert takes its place, and etcd must be restarted");
+            println!("  ca.crt has expired: --ca-cert replaces it, and etcd must be restarted");
         }
         if self.dry_run || (new.is_empty() && new_root.is_none()) {
             return Ok(());
@@ -88,15 +89,12 @@ impl RenewCerts {
             write_text(file, pem.as_bytes()).map_err(|error| format!("{}: {error}; run this again", file.display()))?;
         }
         if root {
-            println!(
-                "etcd reads whom it trusts only when it starts. Restart it here: crictl stop $(crictl ps -q --name '^etcd$')"
-            );
+            println!("etcd reads its CA only at startup. Restart it on this node: crictl stop $(crictl ps -q --name '^etcd$')");
         } else {
-            println!("etcd and its keeper take them by themselves, from their next connections on: restart nothing");
+            println!("etcd and the keeper use the new certificates for new connections; no restart is needed");
         }
         println!(
-            "next: the same on every other node with a member. Then `recover inspect` says whether a quorum answers. If the API does not come back all the same, look at the API \
-             servers' own certificates, which are their installer's: --etcd-certfile first (kubeadm certs renew all)"
+            "Next: run this on every other node with a member, then check for quorum with `recover inspect`. If the Kubernetes API stays down, check the API servers' own certificates, starting with --etcd-certfile (kubeadm certs renew all)"
         );
         Ok(())
     }
@@ -106,7 +104,7 @@ impl RenewCerts {
         let names: Vec<String> = ips.iter().map(ToString::to_string).chain(dns).collect();
         let of = if names.is_empty() { String::new() } else { format!(" for {}", names.join(", ")) };
         let ends = pki::validity(signed).map(|valid| time(valid.end)).unwrap_or_default();
-        format!("{}{of}, until {ends}", if self.dry_run { "would be signed anew" } else { "signed anew" })
+        format!("{}{of}, until {ends}", if self.dry_run { "would be renewed" } else { "renewed" })
     }
 
     /// The CA's key, from the data that lies here: whatever it is, it is compared with the certificate that the member trusts.
@@ -114,7 +112,7 @@ impl RenewCerts {
         let secret = secret::read(&paths.member(&order.member_name), &self.here.namespace, &self.ca_secret);
         secret
             .and_then(|mut data| data.remove("tls.key").ok_or_else(|| format!("Secret {} has no tls.key", self.ca_secret)))
-            .map_err(|why| format!("{why}. Name the CA's key with --ca-key: its installer has it"))
+            .map_err(|why| format!("{why}. Pass the CA's key with --ca-key; the cluster's installer has it"))
     }
 
     /// The CA that the member trusts, with its key; and its new certificate, where the old one has ended.
@@ -125,7 +123,7 @@ impl RenewCerts {
         let given = text(given_file)?;
         if !pki::is_same(&given, &trusted) {
             return Err(format!(
-                "{} is not the CA that this node's member trusts ({}): what it signs nobody would take. Find the one that signed these",
+                "{} is not the CA that this node's member trusts ({}), so certificates signed by it would be rejected. Use the CA that signed the current ones",
                 given_file.display(),
                 trusted_file.display()
             ));
@@ -135,7 +133,7 @@ impl RenewCerts {
         let problem = judge(CA, root, now_ms).problem;
         if !problem.is_empty() {
             return Err(format!(
-                "the CA's own certificate {problem}, by this node's clock. If that is right, make a new one with the same key and subject, and name it with --ca-cert"
+                "the CA's own certificate {problem} according to this node's clock. If the clock is correct, create a new one with the same key and subject, and pass it with --ca-cert"
             ));
         }
         let (place, key) = match &self.ca_key {
@@ -155,7 +153,7 @@ fn member(paths: &Paths) -> Result<(Order, Vec<String>), String> {
     };
     let order = order::load(&paths.order(), &state).order.ok_or_else(|| {
         format!(
-            "there is no member on this node: {} has no order. The certificates of a node without one are signed by the controller, once the API is back",
+            "there is no member on this node: {} has no order file. The controller renews the certificates of such a node once the API is back",
             paths.dir.display()
         )
     })?;
@@ -185,14 +183,14 @@ fn why_anew(leaf: &Leaf, must_name: &[IpAddr], now_ms: u64) -> Option<String> {
         return Some(problem);
     }
     if !pki::matches(&leaf.there, &leaf.request) {
-        return Some("is not for the key beside it".into());
+        return Some("does not match its key".into());
     }
     if pki::is_due(&leaf.there, now_ms) {
-        return Some("has less than a third of its life left".into());
+        return Some("has less than a third of its lifetime left".into());
     }
     let missing: Vec<String> =
         must_name.iter().filter(|ip| !pki::covers(&leaf.there, &[**ip])).map(ToString::to_string).collect();
-    (!missing.is_empty()).then(|| format!("does not name {}", missing.join(", ")))
+    (!missing.is_empty()).then(|| format!("does not include {}", missing.join(", ")))
 }
 
 /// What the new one names: all that the old one did, and these. (Loopback stands in each server's anyway.)

@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use super::certificates::{self, Certificate};
 use crate::clock;
+use crate::links::ADDRESSES_CHANGED;
 
 /// The format that is written, and the newest that is read.
 const FORMAT: u32 = 1;
@@ -118,10 +119,10 @@ impl Report {
     /// When it is none, or of a newer format.
     pub fn read(json: &[u8]) -> Result<Self, String> {
         let report: Self =
-            serde_json::from_slice(json).map_err(|error| format!("is no report of `recover inspect -o json`: {error}"))?;
+            serde_json::from_slice(json).map_err(|error| format!("not a report from `recover inspect -o json`: {error}"))?;
         if report.format > FORMAT {
             return Err(format!(
-                "is of format {}, and this program reads up to {FORMAT}: use the newest one for all",
+                "the report has format {}, but this program reads up to {FORMAT}; use the newest program on all nodes",
                 report.format
             ));
         }
@@ -138,8 +139,8 @@ impl Report {
     #[must_use]
     pub fn quorum_words(&self) -> String {
         match self.quorum {
-            Some(members) => format!("a quorum answers, and lists {members} members: there is nothing to recover"),
-            None => format!("no quorum answers: {}", self.no_quorum),
+            Some(members) => format!("the cluster has quorum with {members} members; there is nothing to recover"),
+            None => format!("no quorum: {}", self.no_quorum),
         }
     }
 }
@@ -151,7 +152,7 @@ impl Report {
 pub async fn inspect(paths: &Paths, node: &str, namespace: &str, cluster: &str) -> Result<Report, String> {
     if !paths.dir.is_dir() && !paths.data.is_dir() {
         return Err(format!(
-            "there is neither {} nor {} on this node: name the cluster (--cluster, --namespace), or the roots",
+            "neither {} nor {} exists on this node; check --cluster, --namespace, --operator-root and --data-root",
             paths.dir.display(),
             paths.data.display()
         ));
@@ -214,7 +215,7 @@ pub async fn inspect(paths: &Paths, node: &str, namespace: &str, cluster: &str) 
                 }
             }
         }
-        None => report.no_quorum = "this node does not know of which etcd cluster it is".into(),
+        None => report.no_quorum = "this node does not know its etcd cluster ID".into(),
     }
     report.data = all_data(paths, own_name.as_deref(), state.held.as_ref(), &report)?;
     Ok(report)
@@ -224,8 +225,7 @@ pub async fn inspect(paths: &Paths, node: &str, namespace: &str, cluster: &str) 
 pub(super) fn missing_address(own_endpoint: &str) -> Option<String> {
     let ip = address(own_endpoint).map(|own| own.ip()).filter(|ip| !Linux.has_address(*ip))?;
     Some(format!(
-        "this machine does not have the address {ip}, at which its member serves. Give it that beside its own, and look again whether there is a quorum \
-         (docs/runbooks.md, \"All nodes have other addresses\")"
+        "this machine does not have the address {ip} that its member listens on. Add it as a second address and check for quorum again (see {ADDRESSES_CHANGED})"
     ))
 }
 
@@ -248,10 +248,11 @@ fn all_data(paths: &Paths, own_name: Option<&str>, held: Option<&Held>, report: 
             && (&data.cluster_id, &data.member_id) != (&report.cluster_id, &report.member_id)
         {
             data.problem =
-                format!("its log is of member {} of cluster {}, and this node's is another", data.member_id, data.cluster_id);
+                format!("its log belongs to member {} of cluster {}, not to this node's member", data.member_id, data.cluster_id);
         }
         if let Some(held) = held.filter(|held| held.member == data.member_id && data.last_index < held.index) {
-            data.suspect = format!("its log reached index {} before: the disk is an older copy, or was cut short", held.index);
+            data.suspect =
+                format!("its log reached index {} before, so the disk is an older copy or the log was truncated", held.index);
         }
         data.name = name;
         all.push(data);
@@ -273,11 +274,11 @@ fn data(dir: &Path) -> Data {
                     (data.last_term, data.last_index, data.commit) = (reach.last_term, reach.last_index, reach.commit);
                     data.voters = history.voters.iter().map(|all| all.iter().map(ToString::to_string).collect()).collect();
                     if history.damaged {
-                        data.suspect = "its log breaks off, and something follows that cannot be read".into();
+                        data.suspect = "its log is damaged: unreadable data follows the last valid entry".into();
                     }
                     if reach.commit > reach.last_index {
                         data.problem =
-                            format!("its log ends at index {}, and says that {} was committed", reach.last_index, reach.commit);
+                            format!("its log ends at index {}, although index {} was committed", reach.last_index, reach.commit);
                     }
                 }
                 Err(error) => data.problem = error.to_string(),

@@ -19,7 +19,7 @@ pub(super) fn read(data_dir: &Path, namespace: &str, name: &str) -> Result<BTree
     // Below whatever prefix the API servers have (`/registry`).
     let key = format!("/secrets/{namespace}/{name}");
     let stored = db.newest(|found| found.ends_with(key.as_bytes())).map_err(|error| at(error.to_string()))?;
-    let stored = stored.ok_or_else(|| at(format!("there is no Secret {name} of {namespace} in it")))?;
+    let stored = stored.ok_or_else(|| at(format!("it does not contain Secret {namespace}/{name}")))?;
     decode(&stored).map_err(|why| at(format!("Secret {name} {why}")))
 }
 
@@ -34,8 +34,7 @@ fn decode(stored: &[u8]) -> Result<BTreeMap<String, String>, String> {
         let entry = |entry| Some((text(field(entry, 1).first()?), text(field(entry, 2).first()?)));
         return Ok(data.filter_map(entry).collect());
     }
-    let secret: Secret =
-        serde_json::from_slice(stored).map_err(|error| format!("is stored in a way that is not known: {error}"))?;
+    let secret: Secret = serde_json::from_slice(stored).map_err(|error| format!("is stored in an unknown format: {error}"))?;
     Ok(secret.data.unwrap_or_default().into_iter().map(|(key, value)| (key, text(&value.0))).collect())
 }
 
@@ -59,7 +58,7 @@ mod tests {
         let json = br#"{"kind": "Secret", "apiVersion": "v1", "metadata": {}, "data": {"tls.crt": "Qw==", "tls.key": "Sw=="}}"#;
         assert_eq!(decode(json).unwrap(), wanted);
         assert!(decode(b"k8s:enc:aescbc:v1:key1:\x01\x02").unwrap_err().contains("is encrypted"));
-        assert!(decode(b"nonsense").unwrap_err().contains("not known"));
+        assert!(decode(b"nonsense").unwrap_err().contains("unknown format"));
         assert!(decode(&[PROTOBUF, b"\x12\x7f"].concat()).unwrap().is_empty());
     }
 }
