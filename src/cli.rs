@@ -1,5 +1,6 @@
 //! The command line.
 
+use std::ffi::OsStr;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -10,7 +11,7 @@ use etcd_operator_agent::AgentArgs;
 use etcd_operator_client::ClientOptions;
 use etcd_operator_keeper::{DrillArgs, KeeperArgs, ProveArgs};
 
-use crate::completion::CompletionFlags;
+use crate::completion::{self, CompletionFlags};
 use crate::controller::{self, ControllerArgs, LeaseTimes};
 use crate::install::{InstallArgs, UninstallArgs};
 use crate::kubectl::KubectlArgs;
@@ -41,10 +42,12 @@ struct Plugin {
 #[must_use]
 pub fn run() -> ExitCode {
     let called = std::env::args_os().next().map(PathBuf::from);
-    if called.as_deref().and_then(Path::file_name).is_some_and(|name| name == "kubectl-etcd") {
-        return crate::kubectl::main(Plugin::parse().args);
+    match called.as_deref().and_then(Path::file_name).and_then(OsStr::to_str) {
+        Some("kubectl-etcd") => crate::kubectl::main(Plugin::parse().args),
+        // kubectl runs an executable of this name to complete the plugin's arguments.
+        Some("kubectl_complete-etcd") => completion::for_kubectl(Plugin::command()),
+        _ => Cli::parse().command.run(),
     }
-    Cli::parse().command.run()
 }
 
 /// What to run.
@@ -90,7 +93,8 @@ pub enum Command {
     Crds(CrdsFlags),
     /// Print a shell completion script.
     ///
-    /// To load it in bash, run `source <(etcd-operator completion bash)`.
+    /// To load it in bash, run `source <(etcd-operator completion bash)`. To complete `kubectl etcd`, link this
+    /// binary as `kubectl_complete-etcd` in a directory on the PATH.
     Completion(CompletionFlags),
 }
 

@@ -40,7 +40,9 @@ pub(super) enum Failure {
     #[error(transparent)]
     Client(#[from] ClientError),
     #[error(
-        "the Kubernetes API at {url} is unreachable: {why}\nCheck that --context selects the right cluster. If etcd has lost quorum, run as root on a control-plane node:\n  /var/lib/etcd-operator/{namespace}/{cluster}/bin/keeper recover inspect --namespace {namespace} --cluster {cluster}\nSee {QUORUM_LOST}"
+        "the Kubernetes API at {url} is unreachable: {why}\nCheck that --context selects the right cluster. If etcd has \
+         lost quorum, run as root on a control-plane node:\n  /var/lib/etcd-operator/{namespace}/{cluster}/bin/keeper \
+         recover inspect --namespace {namespace} --cluster {cluster}\nSee {QUORUM_LOST}"
     )]
     Silent { url: String, why: String, namespace: String, cluster: String },
     #[error("authentication failed ({0}); check the credentials in the kubeconfig")]
@@ -114,7 +116,8 @@ fn choose(mut all: Vec<EtcdCluster>, named: Option<&str>, namespace: &str) -> Re
     let at = match (named, all.len()) {
         (_, 0) => {
             return Err(Failure::NotThere(format!(
-                "there is no EtcdCluster in namespace {namespace}: the pivot has not started (etcd-operator pivot), the operator is in another namespace (-n), or the object was deleted (see {})",
+                "there is no EtcdCluster in namespace {namespace}: the pivot has not started (etcd-operator pivot), the \
+                 operator is in another namespace (-n), or the object was deleted (see {})",
                 links::alert("EtcdNotManaged")
             )));
         }
@@ -143,7 +146,8 @@ fn explain(what: &str, error: &kube::Error, url: &str, namespace: &str, cluster:
             _ => Failure::Refused(status.message.clone()),
         },
         kube::Error::SerdeError(why) => Failure::Local(format!(
-            "cannot parse the response from {url} ({why}): this program may be older than the operator, or that is not an API server"
+            "cannot parse the response from {url} ({why}): this program may be older than the operator, or that is not an \
+             API server"
         )),
         other => {
             let causes = std::iter::successors(Some(other as &(dyn std::error::Error + 'static)), |error| error.source());

@@ -32,7 +32,9 @@ impl Led {
         let Self::No { since_ms } = self else { return None };
         let since = since_ms.map(|at| format!(" for {}", span(now_ms.saturating_sub(at)))).unwrap_or_default();
         Some(format!(
-            "no controller has renewed its Lease{since}, so nothing is being reconciled and this status may be stale. Either no controller is running (kubectl -n {namespace} get pods -l app.kubernetes.io/component=controller), or etcd rejects writes"
+            "no controller has renewed its Lease{since}, so nothing is being reconciled and this status may be stale. \
+             Either no controller is running (kubectl -n {namespace} get pods -l app.kubernetes.io/component=controller), or \
+             etcd rejects writes"
         ))
     }
 }

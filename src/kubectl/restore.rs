@@ -48,20 +48,23 @@ impl Restore {
         if let Some(backup) = backup.as_ref().filter(|backup| backup.spec.cluster_name != cluster) {
             let (name, of) = (backup.name_any(), &backup.spec.cluster_name);
             return Err(Failure::Local(format!(
-                "nothing was changed: EtcdBackup {name} belongs to {of}, not {cluster}. Use --cluster {of}, or create an EtcdRestore to start another cluster from it (see {RESTORE})"
+                "nothing was changed: EtcdBackup {name} belongs to {of}, not {cluster}. Use --cluster {of}, or create an \
+                 EtcdRestore to start another cluster from it (see {RESTORE})"
             )));
         }
         let (spec, what) = wanted(&cluster, backup.as_ref(), self.path.as_deref(), self.node.as_deref(), clock::now_ms())?;
         if !self.may_lose_writes {
             return Err(Failure::Local(format!(
-                "nothing was changed. This would replace the data of {cluster} with {what}, and all later writes would be lost, in every namespace. To confirm, add --may-lose-writes"
+                "nothing was changed. This would replace the data of {cluster} with {what}, and all later writes would be \
+                 lost, in every namespace. To confirm, add --may-lose-writes"
             )));
         }
         // It would begin whenever that is mended, with nobody watching.
         let status = object.status.unwrap_or_default();
         if let Some(under_way) = &status.restore {
             return Err(Failure::NotThere(format!(
-                "nothing was changed: another restore is in progress ({}), and this one would undo it. See `kubectl -n {} get etcdrestores`",
+                "nothing was changed: another restore is in progress ({}), and this one would undo it. See `kubectl -n {} \
+                 get etcdrestores`",
                 under_way.id, here.namespace
             )));
         }

@@ -47,7 +47,8 @@ impl MoveLeader {
         });
         if taken_back.await?.is_none() {
             eprintln!(
-                "could not remove the annotation {LEADER} from EtcdCluster {name}; the operator keeps moving leadership to {node} until it is removed"
+                "could not remove the annotation {LEADER} from EtcdCluster {name}; the operator keeps moving leadership to \
+                 {node} until it is removed"
             );
         }
         match moved? {
@@ -81,7 +82,9 @@ impl Defrag {
             cluster.status.unwrap_or_default().member_states.iter().filter(|state| state.role == MemberRole::Voter).count();
         if voters < 3 && wanted != Defragment::Always {
             return Err(Failure::NotThere(format!(
-                "a member is unavailable while it is defragmented (about one second per 100 MB), and with {voters} voting member(s) so is etcd. To allow that:\n  kubectl -n {} patch etcd {name} --type=merge -p '{{\"spec\":{{\"etcd\":{{\"defragment\":\"Always\"}}}}}}'",
+                "a member is unavailable while it is defragmented (about one second per 100 MB), and with {voters} voting \
+                 member(s) so is etcd. To allow that:\n  kubectl -n {} patch etcd {name} --type=merge -p \
+                 '{{\"spec\":{{\"etcd\":{{\"defragment\":\"Always\"}}}}}}'",
                 here.namespace
             )));
         }

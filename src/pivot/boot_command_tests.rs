@@ -129,7 +129,7 @@ fn what_cannot_be_run_is_bad_usage() {
         (dir.path().join("missing"), "No such file"),
         (dir.path().to_owned(), "not executable"),
         (file.clone(), "not executable"),
-        ("boot.sh drain".into(), "one executable file"),
+        ("boot.sh drain".into(), "specify an executable file"),
     ] {
         match Program::at(&path) {
             Err(PivotError::Usage(text)) => assert!(text.contains(words) && text.contains("--boot-command"), "{text}"),

@@ -150,7 +150,8 @@ fn differing(args: &PivotArgs, spec: &EtcdClusterSpec) -> Result<(), PivotError>
     if let Some((flag, field, has, wanted)) = size.or(version).or(repository) {
         let path = field.trim_start_matches("spec.");
         return Err(PivotError::Refused(format!(
-            "EtcdCluster {name} exists with {field} {has:?}, so {flag} has no effect; omit it, or change the object: kubectl -n {namespace} patch etcd {name} --type=merge -p '{{\"spec\":{{\"{path}\":{wanted}}}}}'",
+            "EtcdCluster {name} exists with {field} {has:?}, so {flag} has no effect; omit it, or change the object: \
+             kubectl -n {namespace} patch etcd {name} --type=merge -p '{{\"spec\":{{\"{path}\":{wanted}}}}}'",
             name = args.name,
             namespace = args.namespace,
         )));

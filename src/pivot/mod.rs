@@ -180,7 +180,8 @@ async fn interrupted(stops_boot: &AtomicBool, progress: &Progress) {
     told_to_stop().await;
     if stops_boot.load(Ordering::SeqCst) {
         progress.note(
-            "Boot etcd is being stopped, and this command exits when that is done. Interrupt again to exit now, then rerun it soon.",
+            "Boot etcd is being stopped, and this command exits when that is done. Interrupt again to exit now, then rerun \
+             it soon.",
         );
         told_to_stop().await;
     }

@@ -96,7 +96,8 @@ impl Judge {
             }
             "BootKept" if cluster.spec.self_hosted.as_ref().is_some_and(|s| s.skip_boot_member_removal) => {
                 return Some(End::Done {
-                    what: "all members have joined; boot etcd stays a member because spec.selfHosted.skipBootMemberRemoval is set",
+                    what: "all members have joined; boot etcd stays a member because spec.selfHosted.skipBootMemberRemoval is \
+                         set",
                 });
             }
             _ => {}

@@ -194,8 +194,11 @@ impl FromSurvivor {
         }
         println!("{}", verdict.words());
         if !verdict.complete && !self.may_lose_writes {
-            return Err("acknowledged writes may be missing on this node; pass the other nodes' reports with --report, or accept the loss with --may-lose-writes"
-                .into());
+            return Err(
+                "acknowledged writes may be missing on this node; pass the other nodes' reports with --report, or accept \
+                 the loss with --may-lose-writes"
+                    .into(),
+            );
         }
         let paths = self.here.paths();
         rest_is_gone(&paths, &report, &self.rest).await?;
@@ -350,7 +353,8 @@ fn no_quorum(report: &Report) -> Result<(), String> {
     }
     if report.own_endpoint.is_empty() || report.cluster_id.is_empty() {
         return Err(format!(
-            "this node never had a member, so it knows neither the cluster nor its own URLs: {}. Run this on a node that had a member. If none is left, restore a backup into a boot etcd and pivot (see {ALL_MACHINES_LOST})",
+            "this node never had a member, so it knows neither the cluster nor its own URLs: {}. Run this on a node that \
+             had a member. If none is left, restore a backup into a boot etcd and pivot (see {ALL_MACHINES_LOST})",
             report.message
         ));
     }
@@ -378,7 +382,8 @@ async fn others_are_silent(paths: &Paths, report: &Report) -> Result<(), String>
             Err(format!("a member of this cluster is running at {endpoint}; run `recover retire` on that node, or power it off"))
         }
         Some((endpoint, cluster)) => Err(format!(
-            "{endpoint} belongs to another cluster ({cluster}). If this cluster was already recovered there, run only `recover retire` on this node"
+            "{endpoint} belongs to another cluster ({cluster}). If this cluster was already recovered there, run only \
+             `recover retire` on this node"
         )),
     }
 }
@@ -389,7 +394,8 @@ async fn serves_alone(paths: &Paths, report: &Report) -> Result<(), String> {
     match running_elsewhere(paths, report).await?.into_iter().find(|(_, cluster)| Some(cluster) != own.as_ref()) {
         None => Ok(()),
         Some((endpoint, cluster)) => Err(format!(
-            "an etcd of another cluster ({cluster}) is running at {endpoint}, and API servers that list both nodes use both. Power off one of the two immediately, and reinstall it before it returns"
+            "an etcd of another cluster ({cluster}) is running at {endpoint}, and API servers that list both nodes use \
+             both. Power off one of the two immediately, and reinstall it before it returns"
         )),
     }
 }
@@ -436,7 +442,8 @@ fn are_named(report: &Report, gone: &[String], voters: usize) -> Result<(), Stri
     }
     if voters > named.len() + 1 {
         return Err(format!(
-            "this node's log has {voters} voting members, but only {} others are listed. List each with --gone, including those this node does not know; list a boot etcd that ran on this node with its port",
+            "this node's log has {voters} voting members, but only {} others are listed. List each with --gone, including \
+             those this node does not know; list a boot etcd that ran on this node with its port",
             named.len()
         ));
     }
@@ -470,7 +477,11 @@ async fn begin(
     if recovery.from == Source::Retire {
         steps.push("wait for a member of the recovered cluster; the data on this node is kept and never started again".into());
     } else {
-        steps.push("create a new single-member cluster from it: new cluster ID, revision raised by at least 1,000,000,000, earlier revisions compacted".into());
+        steps.push(
+            "create a new single-member cluster from it: new cluster ID, revision raised by at least 1,000,000,000, earlier \
+             revisions compacted"
+                .into(),
+        );
         steps.push(format!("move the old data to {}", paths.archive().display()));
         steps.push(format!("start etcd at {}, in lineage {}", report.own_endpoint, recovery.lineage));
     }
@@ -515,7 +526,8 @@ async fn begin(
     let recovery = &Recovery { ordered_ms: crate::clock::now_ms(), ..recovery.clone() };
     write(&paths.recovery_order(), recovery).map_err(|error| format!("{}: {error}", paths.recovery_order().display()))?;
     println!(
-        "requested as {}. The keeper starts after 10s without quorum and continues without this command; `recover resume` follows it again",
+        "requested as {}. The keeper starts after 10s without quorum and continues without this command; `recover resume` \
+         follows it again",
         recovery.id
     );
     stay(paths, recovery).await?;
@@ -562,7 +574,8 @@ async fn until_served(paths: &Paths, lineage: u64) -> Result<(), String> {
     while state(paths).and_then(|state| is_recorded(&state, lineage)) != Some(true) {
         if began.elapsed() > RECORDED_WITHIN {
             return Err(format!(
-                "the new data is in place, but etcd is not serving after {} min. Check its log (crictl logs), and do not start any other node until `recover status` shows that it is serving",
+                "the new data is in place, but etcd is not serving after {} min. Check its log (crictl logs), and do not \
+                 start any other node until `recover status` shows that it is serving",
                 RECORDED_WITHIN.as_secs() / 60
             ));
         }
@@ -570,7 +583,8 @@ async fn until_served(paths: &Paths, lineage: u64) -> Result<(), String> {
     }
     println!("etcd is serving after {}s", began.elapsed().as_secs());
     println!(
-        "Next:\n  1. Restart the API server on this node, then the others: their caches hold data from before the recovery.\n  2. Start the other nodes. The controller adds new members on them, up to the size of the EtcdCluster."
+        "Next:\n  1. Restart the API server on this node, then the others: their caches hold data from before the \
+         recovery.\n  2. Start the other nodes. The controller adds new members on them, up to the size of the EtcdCluster."
     );
     Ok(())
 }
@@ -590,7 +604,9 @@ async fn withdraw(paths: &Paths, recovery: &Recovery) -> String {
     }
     let left = removed.err().map(|error| format!(" (removing it failed: {error}; remove {})", paths.recovery_order().display()));
     format!(
-        "the keeper on this node did not pick up the request within {}s, so it was withdrawn{}. Check that this cluster's etcd pod is running (crictl ps), and start the kubelet if it is not. A node whose member was removed has no such pod; use another node. A keeper also cannot recover if its disk is not mounted or its version is too old",
+        "the keeper on this node did not pick up the request within {}s, so it was withdrawn{}. Check that this cluster's \
+         etcd pod is running (crictl ps), and start the kubelet if it is not. A node whose member was removed has no such \
+         pod; use another node. A keeper also cannot recover if its disk is not mounted or its version is too old",
         SEEN_WITHIN.as_secs(),
         left.unwrap_or_default()
     )

@@ -59,7 +59,8 @@ pub(super) fn complaint(all: &[Certificate]) -> Option<String> {
     let words: Vec<String> = bad.iter().map(|one| format!("{}.crt {}", one.name, one.problem)).collect();
     (!bad.is_empty()).then(|| {
         format!(
-            "{} according to this node's clock. Other members reject this one, which looks like a lost quorum. If the clock is correct, run `recover renew-certs` on each node",
+            "{} according to this node's clock. Other members reject this one, which looks like a lost quorum. If the clock \
+             is correct, run `recover renew-certs` on each node",
             words.join(", ")
         )
     })

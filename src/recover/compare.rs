@@ -91,7 +91,8 @@ pub fn compare(reports: &[Report]) -> Verdict {
     let (learners, mut whole): (Vec<_>, Vec<_>) = whole.into_iter().partition(|(_, data)| is_learner(data));
     for (report, data) in &learners {
         notes.push(format!(
-            "{} is excluded: its member was a learner, and etcd cannot start a cluster from a learner's data (its log reaches term {} and index {})",
+            "{} is excluded: its member was a learner, and etcd cannot start a cluster from a learner's data (its log \
+             reaches term {} and index {})",
             report.node, data.last_term, data.last_index
         ));
     }
@@ -152,7 +153,8 @@ pub fn compare(reports: &[Report]) -> Verdict {
             voters.len()
         ),
         Some(voters) => format!(
-            "{last}; only the logs of {} of {} voters were compared, so acknowledged writes may be missing. Add reports from the other nodes if their disks are readable",
+            "{last}; only the logs of {} of {} voters were compared, so acknowledged writes may be missing. Add reports \
+             from the other nodes if their disks are readable",
             present(voters),
             voters.len()
         ),

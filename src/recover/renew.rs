@@ -94,7 +94,9 @@ impl RenewCerts {
             println!("etcd and the keeper use the new certificates for new connections; no restart is needed");
         }
         println!(
-            "Next: run this on every other node with a member, then check for quorum with `recover inspect`. If the Kubernetes API stays down, check the API servers' own certificates, starting with --etcd-certfile (kubeadm certs renew all)"
+            "Next: run this on every other node with a member, then check for quorum with `recover inspect`. If the \
+             Kubernetes API stays down, check the API servers' own certificates, starting with --etcd-certfile (kubeadm \
+             certs renew all)"
         );
         Ok(())
     }
@@ -123,7 +125,8 @@ impl RenewCerts {
         let given = text(given_file)?;
         if !pki::is_same(&given, &trusted) {
             return Err(format!(
-                "{} is not the CA that this node's member trusts ({}), so certificates signed by it would be rejected. Use the CA that signed the current ones",
+                "{} is not the CA that this node's member trusts ({}), so certificates signed by it would be rejected. Use \
+                 the CA that signed the current ones",
                 given_file.display(),
                 trusted_file.display()
             ));
@@ -133,7 +136,8 @@ impl RenewCerts {
         let problem = judge(CA, root, now_ms).problem;
         if !problem.is_empty() {
             return Err(format!(
-                "the CA's own certificate {problem} according to this node's clock. If the clock is correct, create a new one with the same key and subject, and pass it with --ca-cert"
+                "the CA's own certificate {problem} according to this node's clock. If the clock is correct, create a new \
+                 one with the same key and subject, and pass it with --ca-cert"
             ));
         }
         let (place, key) = match &self.ca_key {
@@ -153,7 +157,8 @@ fn member(paths: &Paths) -> Result<(Order, Vec<String>), String> {
     };
     let order = order::load(&paths.order(), &state).order.ok_or_else(|| {
         format!(
-            "there is no member on this node: {} has no order file. The controller renews the certificates of such a node once the API is back",
+            "there is no member on this node: {} has no order file. The controller renews the certificates of such a node \
+             once the API is back",
             paths.dir.display()
         )
     })?;

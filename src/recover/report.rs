@@ -225,7 +225,8 @@ pub async fn inspect(paths: &Paths, node: &str, namespace: &str, cluster: &str) 
 pub(super) fn missing_address(own_endpoint: &str) -> Option<String> {
     let ip = address(own_endpoint).map(|own| own.ip()).filter(|ip| !Linux.has_address(*ip))?;
     Some(format!(
-        "this machine does not have the address {ip} that its member listens on. Add it as a second address and check for quorum again (see {ADDRESSES_CHANGED})"
+        "this machine does not have the address {ip} that its member listens on. Add it as a second address and check for \
+         quorum again (see {ADDRESSES_CHANGED})"
     ))
 }
 

@@ -92,7 +92,7 @@ fn backups_lie_on_two_nodes_are_whole_and_are_not_more_than_wanted() {
     // While all is well there is nothing to recover, as each node's own binary says.
     let cp1 = stage.bed.options().node("cp1").unwrap();
     let said = node::exec(&cp1, &["/var/lib/etcd-operator/kube-system/kube-etcd/bin/keeper", "recover", "inspect"]).unwrap();
-    assert!(said.contains("a quorum answers, and lists 3 members") && said.contains("cp1-1"), "{said}");
+    assert!(said.contains("the cluster has quorum with 3 members") && said.contains("cp1-1"), "{said}");
 
     // At once, under writes.
     let mut once = Value::Null;
@@ -136,7 +136,7 @@ fn backups_lie_on_two_nodes_are_whole_and_are_not_more_than_wanted() {
     for bad in [&whole[..middle], flipped.as_slice()] {
         std::fs::write(file, bad).unwrap();
         let why = snapshot(&stage, &["verify", &file.to_string_lossy()]).unwrap_err();
-        assert!(why.contains("not all of it is whole"), "{why}");
+        assert!(why.contains("verification failed"), "{why}");
     }
     std::fs::write(file, &whole).unwrap();
 

@@ -167,7 +167,7 @@ fn a_full_disk(member: &Member) {
     member.until("it serves once there is room", || member.serves());
     stage.wait_for("Ready", LIMIT);
     let status = runbook.run_with_kubectl(stage, &["kubectl etcd status"], &[]).unwrap();
-    assert!(status.contains("well"), "{status}");
+    assert!(status.contains("kube-etcd: Healthy"), "{status}");
     assert_eq!(stage.members(), members);
     assert_ne!(stage.agreed_cluster(), 0, "the others have what it has");
 }

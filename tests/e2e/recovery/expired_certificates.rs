@@ -59,7 +59,7 @@ fn certificates_that_all_ended_are_renewed_on_the_nodes() {
             all.iter().for_each(|node| until_keeper_says(node, &stage, "ColdStart"));
             let runbook = Runbook::page(&stage, "certificates-expired.md");
             let inspected = runbook.run(&all[0], "$recover inspect", &[]).unwrap();
-            assert!(inspected.contains("no quorum answers") && inspected.contains("peer.crt ended at 2021"), "{inspected}");
+            assert!(inspected.contains("no quorum: ") && inspected.contains("peer.crt expired at 2021"), "{inspected}");
             let why = recover(&all[0], &["from-survivor"]).unwrap_err();
             assert!(why.contains("renew-certs"), "{why}");
             let etcds: Vec<Value> = all.iter().map(|node| keeper_state(node, &stage)["etcdPid"].clone()).collect();

@@ -107,7 +107,7 @@ fn two_of_three_disks_are_lost_and_nothing_that_was_acknowledged_is() {
             let why = run("").unwrap_err();
             assert!(why.contains("--gone"), "{why}");
             let plan = run(&format!("{gone} --dry-run")).unwrap();
-            assert!(plan.contains("would be done"), "{plan}");
+            assert!(plan.contains("would (dry run)"), "{plan}");
             let started = Instant::now();
             run(&gone).unwrap();
             // The only API server may be on one of them.
@@ -116,7 +116,7 @@ fn two_of_three_disks_are_lost_and_nothing_that_was_acknowledged_is() {
             println!("== the API answers {:.1} s after the recovery was ordered", started.elapsed().as_secs_f32());
             until_healed(&stage, started);
             let why = recover(&last, &["from-survivor"]).unwrap_err();
-            assert!(why.contains("a quorum answers"), "{why}");
+            assert!(why.contains("the cluster has quorum"), "{why}");
         },
     );
     let after = status(&stage);
@@ -177,13 +177,13 @@ fn all_data_is_lost_and_a_backup_brings_the_cluster_back() {
             let runbook = Runbook::page(&stage, RUNBOOK);
             // The command is cut off, as by a connection that breaks; the keeper goes on, and whoever comes back stays with it.
             let why = recover(&first, &["from-survivor", "--may-lose-writes"]).unwrap_err();
-            assert!(why.contains("no data to begin from"), "{why}");
+            assert!(why.contains("no data to recover from"), "{why}");
             interrupted(kept, "retire");
             runbook.run(kept, "$recover resume", &[]).unwrap();
             let said = runbook.run(kept, "$recover status", &[]).unwrap();
             assert!(said.contains("done"), "{said}");
             let why = recover(kept, &["resume"]).unwrap_err();
-            assert!(why.contains("no recovery is under way"), "{why}");
+            assert!(why.contains("no recovery is in progress"), "{why}");
             let started = Instant::now();
             let gone = format!("--gone {} --gone {}", kept.ip(), lost.ip());
             let fill = [("FILE", url.as_str()), ("--gone ADDRESS …", &gone)];

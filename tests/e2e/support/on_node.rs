@@ -25,12 +25,12 @@ pub fn recover(node: &Node, args: &[&str]) -> Result<String, String> {
 /// `recover` that is killed as soon as it has ordered what it is to do.
 pub fn interrupted(node: &Node, verb: &str) {
     let script = format!(
-        "cd /run && /{OPERATOR}/bin/keeper recover {verb} --node {} >told 2>&1 & until grep -q '^ordered as' /run/told; do kill -0 $! && sleep 0.1 || break; done; kill -9 $!; cat /run/told",
+        "cd /run && /{OPERATOR}/bin/keeper recover {verb} --node {} >told 2>&1 & until grep -q '^requested as' /run/told; do kill -0 $! && sleep 0.1 || break; done; kill -9 $!; cat /run/told",
         node.name
     );
     let out = node::inside(node).unwrap().args(["bash", "-c", &script]).output().unwrap();
     println!("--- {}: recover {verb}, killed\n{}", node.name, text_of(&out));
-    assert!(text_of(&out).contains("ordered as"));
+    assert!(text_of(&out).contains("requested as"));
 }
 
 /// What the keeper has written down; `Null` if nothing.

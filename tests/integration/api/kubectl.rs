@@ -65,9 +65,9 @@ pub(super) fn finds_the_plugin_which_says_what_the_objects_do(api: &Api) {
         let patch = json!({"spec": {"etcd": {"defragment": how}}}).to_string();
         api.ok(&["patch", "etcd", "c", "-n", NAMESPACE, "--type=merge", "-p", &patch], None);
     };
-    admin.hears(&["defrag"], 1, &["nor does etcd", "\"defragment\":\"Always\""]);
+    admin.hears(&["defrag"], 1, &["so is etcd", "\"defragment\":\"Always\""]);
     defragment(json!("Always"));
-    admin.hears(&["defrag"], 1, &["no controller leads"]);
+    admin.hears(&["defrag"], 1, &["no controller is running"]);
     defragment(Value::Null);
     // There is one datastore, and another object has come as far as that.
     admin.set(&["etcd", "c"], &json!({"phase": "Running", "lineage": 2}));
@@ -98,7 +98,7 @@ fn beside_a_controller(admin: &Admin) {
     });
     let mut last = last.skip_while(|said| !looks(said));
     let (_, out, _) = last.next().expect("the hold is shown within 30 s");
-    assert!(out.contains("Secret etcd-ca") && out.contains("docs/runbooks.md, section CaSecretUnusable"), "{out}");
+    assert!(out.contains("Secret etcd-ca") && out.contains("CaSecretUnusable in docs/runbooks/reasons.md"), "{out}");
     let why = ["NoHealthyMember", "has no healthy voting member"];
     admin.hears(&["backup", "early"], 3, &why);
     admin.hears(&["backups"], 0, &why);
@@ -119,13 +119,13 @@ fn a_healthy_cluster(admin: &Admin) {
     admin.hears(
         &["status"],
         0,
-        &["asked/c is well.", "3 of 3 members ready, etcd 3.6.16; 1 more may fail", "cp2-1   voter, leads"],
+        &["asked/c: Healthy", "3 of 3 members ready, etcd 3.6.16; tolerates 1 more failure", "cp2-1   voter, leader"],
     );
     let seen: Value = serde_json::from_str(&admin.hears(&["status", "-o", "json"], 0, &[])).unwrap();
     assert_eq!((&seen["verdict"], &seen["tolerance"]), (&json!("Well"), &json!(1)));
     let members: Value = serde_json::from_str(&admin.hears(&["members", "-o", "json"], 0, &[])).unwrap();
     assert_eq!((members.as_array().unwrap().len(), &members[2]["node"]), (3, &json!("cp3")));
-    admin.hears(&["logs", "cp9"], 1, &["cp9 is neither a node with a member of c nor a member"]);
+    admin.hears(&["logs", "cp9"], 1, &["c has no member or node named cp9"]);
 }
 
 /// The test is the controller: there is no etcd.
@@ -139,7 +139,7 @@ fn a_backup_is_followed_to_its_end(admin: &Admin) {
     admin.set(&["etcdbackup", "now"], &proven);
     let (code, out, error) = said(command.wait_with_output().unwrap());
     assert!(code == 0 && out.contains("cp1:/backups/now/x.db.zst"), "{code}: {out}{error}");
-    admin.hears(&["backup", "now"], 1, &["there is an EtcdBackup now already"]);
+    admin.hears(&["backup", "now"], 1, &["EtcdBackup now already exists"]);
     admin.hears(&["status"], 0, &["by now, revision 4711, on cp1"]);
 }
 
@@ -166,25 +166,22 @@ fn wishes_are_written_down_and_followed(admin: &Admin) {
         states.iter_mut().enumerate().for_each(|(n, state)| change(n, state));
         admin.set(&["etcd", "c"], &json!({"memberStates": states}));
     };
-    admin.hears(&["move-leader", "cp9"], 1, &["cp9 has no healthy member of c that votes"]);
+    admin.hears(&["move-leader", "cp9"], 1, &["cp9 has no healthy voting member of c"]);
     let command = admin.command(&["move-leader", "cp3"]).spawn().unwrap();
     until(admin, &["get", "etcd", "c", "-o", &leader], |node| node == "cp3");
     states(&|n, state| state["leader"] = json!(n == 2));
     let (code, out, error) = said(command.wait_with_output().unwrap());
-    assert!(code == 0 && error.contains("cp3 leads"), "{code}: {out}{error}");
+    assert!(code == 0 && error.contains("cp3 is the leader"), "{code}: {out}{error}");
     until(admin, &["get", "etcd", "c", "-o", &leader], str::is_empty);
     // In vain, and taken back as well.
-    admin.hears(&["move-leader", "cp1", "--timeout", "1"], 4, &["the leadership moves at a quiet moment", "called off"]);
+    admin.hears(&["move-leader", "cp1", "--timeout", "1"], 4, &["waiting for the leadership transfer", "was cancelled"]);
     until(admin, &["get", "etcd", "c", "-o", &leader], str::is_empty);
 
     let command = admin.command(&["defrag"]).spawn().unwrap();
     let asked = until(admin, &["get", "etcd", "c", "-o", &defragment], |time| !time.is_empty());
     states(&|_, state| state["lastDefragmentationTime"] = json!(asked));
     let (code, out, error) = said(command.wait_with_output().unwrap());
-    assert!(
-        code == 0 && out.contains("cp3-1") && error.contains("to be defragmented, ") && error.contains(": cp1, cp2, cp3"),
-        "{code}: {out}{error}"
-    );
+    assert!(code == 0 && out.contains("cp3-1") && error.contains("to be defragmented: cp1, cp2, cp3"), "{code}: {out}{error}");
 }
 
 /// The test is the controller, and etcd.
@@ -196,12 +193,12 @@ fn a_restore_is_followed_until_its_object_is_gone_with_the_data(admin: &Admin) {
     admin.hears(
         &["restore", "theirs", "--may-lose-writes"],
         1,
-        &["nothing was changed", "is of other, not of c: --cluster other"],
+        &["nothing was changed", "belongs to other, not c. Use --cluster other"],
     );
-    admin.hears(&["restore", "now"], 1, &["nothing was changed", "the newest backup of now, revision 4711", "--may-lose-writes"]);
+    admin.hears(&["restore", "now"], 1, &["nothing was changed", "the latest backup of now (revision 4711", "--may-lose-writes"]);
     let other = json!({"name": "other", "uid": "u", "id": "restore-other-1", "node": "cp1", "path": "/b", "proven": false});
     admin.set(&["etcd", "c"], &json!({"restore": other}));
-    let under_way = "another restore is under way (restore-other-1)";
+    let under_way = "another restore is in progress (restore-other-1)";
     admin.hears(&["restore", "now", "--may-lose-writes"], 1, &["nothing was changed", under_way, "get etcdrestores"]);
     admin.set(&["etcd", "c"], &json!({"restore": null}));
     let command = admin.command(&["restore", "now", "--may-lose-writes"]).spawn().unwrap();
@@ -216,7 +213,7 @@ fn a_restore_is_followed_until_its_object_is_gone_with_the_data(admin: &Admin) {
     admin.api.ok(&["delete", "etcdrestore", &name, "-n", NAMESPACE], None);
     let (code, out, error) = said(command.wait_with_output().unwrap());
     assert!(
-        code == 0 && error.contains("Restoring: the data is replaced") && error.contains("has the data of the backup"),
+        code == 0 && error.contains("Restoring: the data is replaced") && error.contains("c is restored"),
         "{code}: {out}{error}"
     );
 }
@@ -229,7 +226,7 @@ fn a_bundle_has_no_secret(admin: &Admin) {
     admin.api.ok(&["patch", "etcd", "c", "-n", NAMESPACE, "--type=merge", "-p", env], None);
     let file = admin.path.path().join("x.tar");
     let file = file.to_str().unwrap();
-    admin.hears(&["support-bundle", file], 0, &["look through it before you send it"]);
+    admin.hears(&["support-bundle", file], 0, &["Review it before you share it"]);
     let text = String::from_utf8_lossy(&std::fs::read(file).unwrap()).into_owned();
     for part in [
         "etcdclusters.yaml",
@@ -238,7 +235,7 @@ fn a_bundle_has_no_secret(admin: &Admin) {
         "events.yaml",
         "pods.yaml",
         "versions.txt",
-        "asked/c is well.",
+        "asked/c: Healthy",
     ] {
         assert!(text.contains(part), "{part}");
     }
@@ -258,7 +255,7 @@ fn who_may_not_is_told_so(admin: &Admin) {
     let path = tempfile::tempdir().unwrap();
     std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_etcd-operator"), path.path().join("kubectl-etcd")).unwrap();
     let jane = Admin { api, path, kubeconfig };
-    jane.hears(&["status"], 1, &["cannot list resource \"etcdclusters\"", "README.md, \"From your own machine\""]);
+    jane.hears(&["status"], 1, &["cannot list resource \"etcdclusters\"", "docs/reference/kubectl-plugin.md"]);
     let role = "--resource=etcdclusters.etcd.database.coreos.com,etcdmembers.etcd.database.coreos.com,etcdbackups.etcd.database.coreos.com,leases.coordination.k8s.io";
     api.ok(&["create", "role", "reader", "-n", NAMESPACE, "--verb=get,list", role], None);
     api.ok(&["create", "rolebinding", "jane", "-n", NAMESPACE, "--role=reader", "--serviceaccount=asked:jane"], None);

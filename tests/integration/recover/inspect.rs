@@ -144,7 +144,7 @@ fn the_node_with_the_most_is_named_and_what_may_be_lost_without_the_others() {
     let of_one = verdict(&[file(2)]);
     assert_eq!((&of_one["survivor"], &of_one["complete"]), (&json!("cp3"), &json!(false)), "{of_one:#}");
     let (ok, text) = recover(&[file(2)]);
-    assert!(ok && text.contains("writes that were acknowledged by the others alone may be missing"), "{text}");
+    assert!(ok && text.contains("so acknowledged writes may be missing"), "{text}");
 
     // Bytes that a disk changed in the middle of the log: what follows may have been acknowledged.
     let segment = std::fs::read_dir(data_dir(root, "cp2").join("member/wal")).unwrap().map(|entry| entry.unwrap().path());
@@ -159,7 +159,7 @@ fn the_node_with_the_most_is_named_and_what_may_be_lost_without_the_others() {
         let says = |field: &str| suspect["data"][0][field].as_str().unwrap().to_owned();
         let is_padding = suspect["data"][0]["lastIndex"] == reports[1].1["data"][0]["lastIndex"];
         assert!(
-            is_padding || says("suspect").contains("something follows") || !says("problem").is_empty(),
+            is_padding || says("suspect").contains("unreadable data follows") || !says("problem").is_empty(),
             "byte {at}: {suspect:#}"
         );
         if !is_padding {
@@ -192,7 +192,7 @@ fn the_node_with_the_most_is_named_and_what_may_be_lost_without_the_others() {
     let after = verdict(&[file(0), file(1), file(2)]);
     assert_eq!((&after["survivor"], &after["complete"]), (&json!("cp3"), &json!(false)), "{after:#}");
     let (_, text) = recover(&["--cluster", "another", "--operator-root", "/nowhere", "--data-root", "/nowhere"]);
-    assert!(text.contains("name the cluster"), "{text}");
+    assert!(text.contains("check --cluster"), "{text}");
     let (ok, text) = recover(&[root.join("cp1.log").to_str().unwrap()]);
-    assert!(!ok && text.contains("is no report"), "{text}");
+    assert!(!ok && text.contains("not a report"), "{text}");
 }

@@ -75,7 +75,7 @@ fn members_whose_certificates_have_all_ended_come_back_with_their_data() {
         assert_eq!(node.probe("/readyz"), Some(503));
     }
     let inspected = recover(&nodes[0], &["inspect"]).unwrap();
-    assert!(inspected.contains("no quorum answers") && inspected.contains("peer.crt ended at 2021-01-01"), "{inspected}");
+    assert!(inspected.contains("no quorum: ") && inspected.contains("peer.crt expired at 2021-01-01"), "{inspected}");
     // It looks like a lost quorum, and is none.
     let why = recover(&nodes[0], &["from-survivor", "--may-lose-writes"]).unwrap_err();
     assert!(why.contains("renew-certs"), "{why}");
@@ -91,7 +91,7 @@ fn members_whose_certificates_have_all_ended_come_back_with_their_data() {
     bed.etcdctl(&nodes[1].client(), &["put", "key", "later"]);
     assert_eq!(nodes.iter().map(Node::etcd_pid).collect::<Vec<_>>(), pids, "none was restarted");
     let inspected = recover(&nodes[0], &["inspect"]).unwrap();
-    assert!(inspected.contains("a quorum answers") && inspected.contains("all valid"), "{inspected}");
+    assert!(inspected.contains("the cluster has quorum") && inspected.contains("all valid"), "{inspected}");
 }
 
 #[test]
@@ -106,10 +106,10 @@ fn a_ca_that_has_ended_itself_gets_a_new_certificate_of_its_key() {
     node.wait_ready();
     bed.try_etcdctl(&node.client(), &["get", "key"]).unwrap_err();
     let why = renew(&node, &ca_key, &[]).unwrap_err();
-    assert!(why.contains("the CA's own certificate ended at 2020-01-01") && why.contains("--ca-cert"), "{why}");
+    assert!(why.contains("the CA's own certificate expired at 2020-01-01") && why.contains("--ca-cert"), "{why}");
     let new = file(&bed, "new.crt", &bed.ca.again(2015, 2999));
     let said = renew(&node, &ca_key, &["--ca-cert", new.to_str().unwrap()]).unwrap();
-    assert!(said.contains("Restart it here"), "{said}");
+    assert!(said.contains("Restart it on this node"), "{said}");
     // As the command says.
     node.stop_keeper();
     node.start_keeper();
@@ -126,7 +126,7 @@ fn only_what_is_due_is_signed_anew_and_names_what_it_did() {
     bed.ca.expire(&node.paths.pki());
     let ended = all(&node);
     let said = renew(&node, &ca_key, &["--dry-run"]).unwrap();
-    assert!(said.contains("peer.crt ended at 2021-01-01T00:00:00Z: would be signed anew for 127.0.0.1"), "{said}");
+    assert!(said.contains("peer.crt expired at 2021-01-01T00:00:00Z: would be renewed for 127.0.0.1"), "{said}");
     assert_eq!(all(&node), ended);
     renew(&node, &ca_key, &[]).unwrap();
     let new = all(&node);
@@ -137,7 +137,7 @@ fn only_what_is_due_is_signed_anew_and_names_what_it_did() {
         assert_eq!(names(&new[n]).0, if n == 0 || n == 3 { vec![] } else { loopback }, "{kind}");
     }
     let said = renew(&node, &ca_key, &[]).unwrap();
-    assert!(said.contains("left as it is") && !said.contains("signed anew"), "{said}");
+    assert!(said.contains("unchanged") && !said.contains("renewed"), "{said}");
     assert_eq!(all(&node), new);
     // One that was lost or torn is made anew, and the others stay.
     fs::write(node.paths.pki().join("server.crt"), "torn").unwrap();
@@ -231,5 +231,5 @@ fn a_recovery_looks_first_whether_it_can_end_well_and_last_whether_it_is_alone()
         let _other = Plain::start_at(&bed, "other", &beside, &format!("https://127.0.0.1:{}", port()));
         recovery.join().unwrap().unwrap_err()
     });
-    assert!(why.contains("it serves") && why.contains("API servers that list both nodes use both"), "{why}");
+    assert!(why.contains("etcd is serving after") && why.contains("API servers that list both nodes use both"), "{why}");
 }
