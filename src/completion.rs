@@ -30,7 +30,7 @@ impl CompletionFlags {
 /// Answers kubectl's request to complete a plugin. The arguments are the words typed so far; the last one is incomplete.
 pub(crate) fn for_kubectl(plugin: Command) -> ExitCode {
     let words: Vec<String> = std::env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned()).collect();
-    print(candidates(plugin, &words).as_bytes())
+    print(&candidates(plugin, &words))
 }
 
 /// The matching subcommands or flags, one per line. Without any, the shell completes file names.
@@ -46,15 +46,15 @@ fn candidates(mut root: Command, words: &[String]) -> String {
     names.iter().filter(|name| name.starts_with(prefix)).flat_map(|name| [name, "\n"]).collect()
 }
 
-fn print(text: &[u8]) -> ExitCode {
-    match std::io::stdout().write_all(text) {
+fn print(text: &str) -> ExitCode {
+    match std::io::stdout().write_all(text.as_bytes()) {
         Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => crate::cli::fail(&format!("stdout: {error}")),
         Ok(()) | Err(_) => ExitCode::SUCCESS,
     }
 }
 
 /// The script is built in memory because the generator panics if a write fails.
-fn script(shell: Shell, command: Command, name: &'static str) -> Vec<u8> {
+fn script(shell: Shell, command: Command, name: &'static str) -> String {
     let shell = match shell {
         Shell::Bash => clap_complete::Shell::Bash,
         Shell::Zsh => clap_complete::Shell::Zsh,
@@ -62,7 +62,8 @@ fn script(shell: Shell, command: Command, name: &'static str) -> Vec<u8> {
     };
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut command.name(name), name, &mut script);
-    script
+    // clap_complete 4.6 spells a hyphen in the executable's name in two ways in its bash script, so no subcommand would match.
+    String::from_utf8_lossy(&script).replace(&name.replace('-', "__subcmd__"), &name.replace('-', "__"))
 }
 
 #[cfg(test)]
@@ -73,7 +74,7 @@ mod tests {
     use crate::cli::Cli;
 
     fn text(shell: Shell) -> String {
-        String::from_utf8(script(shell, Cli::command(), "etcd-operator")).unwrap()
+        script(shell, Cli::command(), "etcd-operator")
     }
 
     #[test]

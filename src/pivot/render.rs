@@ -38,7 +38,7 @@ fn item_line(frame: &Frame, item: &Item, theme: Theme) -> String {
         Mark::Pending => return theme.paint(Color::Dim, &format!("[ ] {title}")),
         Mark::Skipped => return theme.paint(Color::Dim, &format!("[-] {title} (skipped)")),
         Mark::Active if is_blocked => theme.paint(Color::Red, "!"),
-        Mark::Active => theme.paint(Color::Cyan, spinner(frame.now)),
+        Mark::Active => theme.paint(Color::Cyan, if theme.unicode { spinner(frame.now) } else { ">" }),
         Mark::Done => theme.paint(Color::Green, if theme.unicode { "✓" } else { "x" }),
     };
     match item.took {
@@ -49,10 +49,10 @@ fn item_line(frame: &Frame, item: &Item, theme: Theme) -> String {
 
 fn spinner(now: Duration) -> &'static str {
     match now.subsec_millis() / 250 {
-        0 => "|",
-        1 => "/",
-        2 => "-",
-        _ => "\\",
+        0 => "⠋",
+        1 => "⠹",
+        2 => "⠴",
+        _ => "⠧",
     }
 }
 

@@ -225,7 +225,7 @@ fn the_screen_has_a_line_per_stage_and_per_member() {
 [x] Running preflight checks              3s
 [x] Saving a snapshot of boot etcd        1s
 [x] Starting the member pods             20s
-[|] Adding the members                    8s
+[>] Adding the members                    8s
 [ ] Waiting for API servers to connect
 [ ] Verifying the members' data
 [ ] Transferring leadership
