@@ -78,15 +78,16 @@ pub fn blocks() -> Vec<Block> {
     pages().into_iter().flat_map(|page| page.blocks).collect()
 }
 
-/// The files below a directory, without hidden ones and build output.
+/// The files below a directory, without hidden ones, symbolic links and build output.
 pub fn files(directory: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(directory).unwrap().map(Result::unwrap) {
         let name = entry.file_name().to_string_lossy().into_owned();
-        if name.starts_with('.') || name == "target" || name == "node_modules" {
+        let kind = entry.file_type().unwrap();
+        if name.starts_with('.') || name == "target" || name == "node_modules" || kind.is_symlink() {
             continue;
         }
-        if entry.file_type().unwrap().is_dir() {
+        if kind.is_dir() {
             found.extend(files(&entry.path()));
         } else {
             found.push(entry.path());
