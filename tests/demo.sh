@@ -3,7 +3,8 @@
 # Ctrl-C; KEEP=1 leaves it. The output of the builds and of the bed goes to target/demo.log.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-bed=${BED:?run this through make demo}
+built=${CARGO_TARGET_DIR:?run this through make demo}/$(uname -m)-unknown-linux-gnu/demo
+bed=$built/bed
 log=target/demo.log
 package=$PWD/target/demo
 image=etcd-operator.test/etcd-operator:demo
@@ -58,19 +59,18 @@ install_tools() {
 build() {
     # Beside cargo, which cannot keep all cores busy from start to end.
     tests/tools.sh etcd &
-    cargo build --locked --workspace --bin etcd-operator --bin bed
+    cargo build --locked --workspace --profile demo --bin etcd-operator --bin bed
     wait $!
 }
 
-# The development build: a release build would take several times as long.
 make_package() {
     rm -rf "$package"
-    IMAGE=$image DIST_DIR=$package DIST_BINARY=${bed%/*}/etcd-operator deploy/dist.sh
+    IMAGE=$image DIST_DIR=$package DIST_BINARY=$built/etcd-operator deploy/dist.sh
     tar -xzf "$package"/etcd-operator-*.tar.gz -C "$package"
 }
 
 start_bed() {
-    "$bed" up
+    "$bed" up --no-build
     "$bed" load-image "$package"/*.oci.tar
 }
 
@@ -82,7 +82,7 @@ power_cut() {
 [ ! -e target/bed/state.json ] || { echo "A bed is up already: run make bed-down first." >&2; exit 1; }
 echo "The details are in $log."
 step "Installing packages and Kubernetes (without micromamba, the first time: 7 min)" install_tools
-step "Building the operator and etcd (the first time: 9 min on 2 cores)" build
+step "Building the operator and etcd (the first time: 6 min on 2 cores)" build
 step "Packaging" make_package
 has_bed=1
 step "Starting ${BED_NODES:-3} nodes and a temporary control plane on one boot etcd" start_bed

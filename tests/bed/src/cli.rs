@@ -145,6 +145,9 @@ struct Up {
     /// 1.33, 1.34 or 1.37 [default: 1.34 if micromamba is on the PATH, else 1.37]
     #[arg(long, env = "KUBERNETES_VERSION")]
     kubernetes_version: Option<String>,
+    /// Do not build the operator, which will come from a package
+    #[arg(long)]
+    no_build: bool,
 }
 
 #[derive(Args)]
@@ -194,7 +197,9 @@ pub fn run(arguments: &Arguments) -> Result<ExitCode> {
             let options =
                 Options { nodes: up.nodes, boot_node: up.boot_node.clone(), api_server_etcd, kubernetes, ..Options::default() };
             // Before the API server runs: the older it is, the longer it waits between two attempts to reach a new member.
-            binaries::compile_operator(&layout, options.operator)?;
+            if !up.no_build {
+                binaries::compile_operator(&layout, options.operator)?;
+            }
             Bed::up(layout, options).map(|_| ())
         }
         Verb::Down => down(&layout),
