@@ -87,7 +87,12 @@ spec:
                 nullable: true
                 properties:
                   defragment:
-                    description: When databases are defragmented.
+                    description: |-
+                      When to defragment a member whose database consists mostly of unused pages. The member serves no requests meanwhile, for about
+                      one second per 100 MB. Auto, the default, defragments one member at a time while all are healthy and the others form a quorum,
+                      which takes three or more members. Always also defragments in clusters of one or two members, and when an API server lists
+                      only that member, at the cost of a pause. Never disables routine defragmentation. A database that has reached its quota is
+                      defragmented regardless of this field.
                     enum:
                     - Auto
                     - Always
@@ -307,7 +312,10 @@ spec:
                     description: Keeps boot etcd as a permanent member of the cluster.
                     type: boolean
                   stopBoot:
-                    description: How to stop a boot etcd that is not a static pod.
+                    description: |-
+                      How to stop a boot etcd that is not a static pod. The only value is Command: `etcd-operator pivot --boot-command` stops it,
+                      and must keep running until the pivot completes. If unset, boot etcd is removed while it is running, and a write in flight may
+                      fail. Has no effect if the agent on boot etcd's node finds its static pod.
                     enum:
                     - Command
                     nullable: true

@@ -715,7 +715,10 @@ spec:
                     nullable: true
                     type: string
                   drainStep:
-                    description: How far boot's removal is on its node.
+                    description: |-
+                      Progress of the drain: Signalled (SIGTERM was sent), Gone (boot etcd was removed and its process has exited), StartedAgain
+                      (its removal was not confirmed within 10 s, so the kubelet restarts it) or Failed (the process could not be found or
+                      signalled).
                     enum:
                     - Signalled
                     - Gone

@@ -226,16 +226,17 @@ pub struct EtcdPolicy {
     #[x_kube(validation = Rule::new("!('cipher-suites' in self) || self['cipher-suites'].contains('TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256')")
         .message("spec.etcd.extraArgs: cipher-suites must include TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256; without it, HTTP/2 does not work with the members' keys and etcd does not start"))]
     pub extra_args: BTreeMap<String, String>,
-    /// When to defragment a member whose database consists mostly of unused pages. The member serves no requests meanwhile, for
-    /// about one second per 100 MB. Auto, the default, defragments one member at a time while all are healthy and the others form
-    /// a quorum, which takes three or more members. Always also defragments in clusters of one or two members, and when an API
-    /// server lists only that member, at the cost of a pause. Never disables routine defragmentation. A database that has reached
-    /// its quota is defragmented regardless of this field.
+    /// When to defragment members.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub defragment: Option<Defragment>,
 }
 
-/// When databases are defragmented.
+/// When to defragment a member whose database consists mostly of unused pages. The member serves no requests meanwhile, for about
+/// one second per 100 MB. Auto, the default, defragments one member at a time while all are healthy and the others form a quorum,
+/// which takes three or more members. Always also defragments in clusters of one or two members, and when an API server lists
+/// only that member, at the cost of a pause. Never disables routine defragmentation. A database that has reached its quota is
+/// defragmented regardless of this field.
+// For an optional enum, the CRD shows the description of the type and not that of the field.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 pub enum Defragment {
     /// One member at a time, while all are healthy and the others are a quorum: with three members or more.
@@ -303,14 +304,15 @@ pub struct SelfHosted {
     /// Runs only the preflight checks and changes nothing.
     #[serde(default)]
     pub preflight_only: bool,
-    /// How to stop a boot etcd that is not a static pod. The only value is Command: `etcd-operator pivot --boot-command` stops
-    /// it, and must keep running until the pivot completes. If unset, boot etcd is removed while it is running, and a write in
-    /// flight may fail. Has no effect if the agent on boot etcd's node finds its static pod.
+    /// How to stop a boot etcd that is not a static pod.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stop_boot: Option<StopBoot>,
 }
 
-/// How to stop a boot etcd that is not a static pod.
+/// How to stop a boot etcd that is not a static pod. The only value is Command: `etcd-operator pivot --boot-command` stops it,
+/// and must keep running until the pivot completes. If unset, boot etcd is removed while it is running, and a write in flight may
+/// fail. Has no effect if the agent on boot etcd's node finds its static pod.
+// For an optional enum, the CRD shows the description of the type and not that of the field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 pub enum StopBoot {
     /// By `etcd-operator pivot --boot-command`, which runs as long as the pivot: the order stands in status.pivot.bootDrain, the answer in

@@ -627,9 +627,7 @@ pub struct BootStatus {
     /// ID of the drain that `drainStep` describes.
     #[serde(default, rename = "drainID", skip_serializing_if = "Option::is_none")]
     pub drain_id: Option<String>,
-    /// Progress of the drain: Signalled (SIGTERM was sent), Gone (boot etcd was removed and its process has exited), StartedAgain
-    /// (its removal was not confirmed within 10 s, so the kubelet restarts it) or Failed (the process could not be found or
-    /// signalled).
+    /// Progress of the drain.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub drain_step: Option<BootDrainStep>,
     /// ID of the `spec.boot.tombstone` request that has been performed.
@@ -640,7 +638,10 @@ pub struct BootStatus {
     pub message: String,
 }
 
-/// How far boot's removal is on its node.
+/// Progress of the drain: Signalled (SIGTERM was sent), Gone (boot etcd was removed and its process has exited), StartedAgain
+/// (its removal was not confirmed within 10 s, so the kubelet restarts it) or Failed (the process could not be found or
+/// signalled).
+// For an optional enum, the CRD shows the description of the type and not that of the field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 pub enum BootDrainStep {
     /// SIGTERM was sent.
