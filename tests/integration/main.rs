@@ -6,6 +6,7 @@ mod agent;
 mod api;
 mod backup;
 mod docs;
+mod install;
 mod keeper;
 mod ports;
 mod recover;

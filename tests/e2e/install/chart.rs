@@ -1,0 +1,40 @@
+//! The packaged chart.
+
+use std::time::Duration;
+
+use super::User;
+
+#[test]
+fn the_packaged_chart_installs_and_the_datastore_outlives_its_release() {
+    let user = User::with_release_files();
+    let helm = format!("\"$({}/tests/tools.sh helm)/helm\" -n kube-system", user.stage.bed.layout.checkout.display());
+    let install = format!("{helm} install etcd-operator ./*.tgz --wait --set etcdRepository=etcd.test/etcd");
+    user.run(&format!("{install} --set-file ca.cert=etcd-ca.crt --set-file ca.key=etcd-ca.key"));
+    user.pivot();
+
+    user.run(&format!("{helm} uninstall etcd-operator"));
+    user.stage.until("the operator's pods are gone", Duration::from_secs(120), || user.operator_pods().is_empty());
+    user.stage.bed.kubectl(&["create", "configmap", "written-without-the-operator"]).unwrap();
+    assert_eq!(user.stage.members(), ["cp1-1", "cp2-1", "cp3-1"]);
+
+    // A new release takes the members over, which a new controller shows by observing a changed spec.
+    user.run(&install);
+    user.stage
+        .bed
+        .kubectl(&[
+            "patch",
+            "etcd/kube-etcd",
+            "-n",
+            "kube-system",
+            "--type=merge",
+            "-p",
+            r#"{"spec":{"etcd":{"defragment":"Never"}}}"#,
+        ])
+        .unwrap();
+    user.stage.until("the change is observed", Duration::from_secs(120), || {
+        let cluster = user.stage.cluster();
+        cluster["status"]["observedGeneration"] == cluster["metadata"]["generation"]
+    });
+    user.stage.wait_for("Ready", Duration::from_secs(120));
+    assert_eq!(user.stage.members(), ["cp1-1", "cp2-1", "cp3-1"]);
+}

@@ -1,0 +1,174 @@
+//! The Helm chart, and that it installs the same as the command and the kustomization.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
+
+use super::harness::{Cluster, IMAGE, ROOT, Run, Shell, objects};
+
+const SERVER: &str = "https://192.0.2.1:6443";
+const CA_VALUES: &str = "--set-file ca.cert=ca.crt --set-file ca.key=ca.key";
+
+type Objects = BTreeMap<String, Value>;
+
+fn command(shell: &Shell, flags: &str) -> Objects {
+    let line =
+        format!("etcd-operator install --dry-run=client -o yaml --api-server {SERVER} --ca-cert ca.crt --ca-key ca.key {flags}");
+    objects(&shell.run(&line).ok())
+}
+
+fn template(shell: &Shell, flags: &str) -> Run {
+    shell.run(&format!("helm template op {ROOT}/deploy/chart --set 'apiServers={{{SERVER}}}' {CA_VALUES} {flags}"))
+}
+
+/// The chart's objects, without the annotation that only Helm needs.
+fn chart(shell: &Shell, flags: &str) -> Objects {
+    let mut objects = objects(&template(shell, flags).ok());
+    for object in objects.values_mut() {
+        if object["metadata"].get("annotations") == Some(&json!({"helm.sh/resource-policy": "keep"})) {
+            object["metadata"].as_object_mut().unwrap().remove("annotations");
+        }
+    }
+    objects
+}
+
+/// A kustomization leaves the Secret and the settings to the user.
+fn without_settings(mut objects: Objects) -> Objects {
+    objects.retain(|_, object| object["kind"] != "Secret" && object["kind"] != "ConfigMap");
+    for metadata in objects.values_mut().filter_map(|object| object.pointer_mut("/spec/template/metadata")) {
+        metadata.as_object_mut().unwrap().remove("annotations").unwrap();
+    }
+    objects
+}
+
+#[track_caller]
+fn assert_same(left: &Objects, right: &Objects) {
+    assert_eq!(left.keys().collect::<Vec<_>>(), right.keys().collect::<Vec<_>>());
+    for (key, object) in left {
+        assert_eq!(*object, right[key], "{key}");
+    }
+}
+
+#[test]
+fn command_chart_and_kustomization_are_equal_with_the_defaults() {
+    let shell = Shell::new();
+    shell.make_ca("ca");
+    let version = env!("CARGO_PKG_VERSION");
+    let command = command(&shell, &format!("--image etcd-operator:v{version}"));
+    assert_same(&command, &chart(&shell, "-n kube-system --set image.repository=etcd-operator"));
+    assert_same(&without_settings(command), &objects(&shell.run(&format!("kubectl kustomize {ROOT}/deploy")).ok()));
+}
+
+#[test]
+fn command_chart_and_kustomization_are_equal_with_changed_values() {
+    let shell = Shell::new();
+    shell.make_ca("ca");
+    // The names contain each other's defaults, which a careless replacement would trip over.
+    let flags = "-n etcd-system --cluster etcd-canary --ca-secret kube-etcd-ca --backup-secret s3 --standalone --image-pull-secret pull \
+        --selinux-type spc_t --etcd-repository registry.example/etcd --set ETCD_OPERATOR_ALLOWED_IMAGES=mirror.example/ \
+        --set ETCD_OPERATOR_REPLACE_AFTER=1000000 --set ETCD_OPERATOR_METRICS_ADDRESS=off \
+        --static-pod-path /etc/pods --data-root /mnt/etcd --operator-root /mnt/operator --boot-data /mnt/boot";
+    let mut command = command(&shell, &format!("--image {IMAGE} {flags}"));
+    // Helm cannot own the namespace of its release.
+    assert_eq!(command.remove("Namespace etcd-system").unwrap()["metadata"]["labels"]["etcd.database.coreos.com/protected"], "");
+
+    let values = json!({
+        "image": {"repository": "registry.example/etcd-operator", "tag": "v1"}, "imagePullSecrets": [{"name": "pull"}],
+        "clusterName": "etcd-canary", "ca": {"secretName": "kube-etcd-ca"}, "backupSecrets": ["s3"], "standalone": true,
+        "agent": {"seLinuxType": "spc_t"}, "etcdRepository": "registry.example/etcd", "allowedImages": ["mirror.example/"],
+        "settings": {"ETCD_OPERATOR_REPLACE_AFTER": 1_000_000, "ETCD_OPERATOR_METRICS_ADDRESS": "off"},
+        "paths": {"staticPods": "/etc/pods", "dataRoot": "/mnt/etcd", "operatorRoot": "/mnt/operator", "bootData": "/mnt/boot"}});
+    std::fs::write(shell.path("values.json"), values.to_string()).unwrap();
+    assert_same(&command, &chart(&shell, "-n etcd-system -f values.json"));
+
+    let edited = format!(
+        r"mkdir deploy; cp {ROOT}/deploy/*.yaml deploy; cp -r {ROOT}/crds .; cd deploy
+        sed -i 's/kube-system/etcd-system/; s/kube-etcd/etcd-canary/g; s/\betcd-ca\b/kube-etcd-ca/; s/etcd-backup]/etcd-backup, s3]/' *.yaml
+        sed -i 's|/var/lib/etcd-|/mnt/|; s|/var/lib/etcd|/mnt/etcd|; s|/etc/kubernetes/manifests|/etc/pods|' agent.yaml
+        sed -i 's/^\( *\)runAsUser: 0/&\n\1seLinuxOptions: {{type: spc_t}}/' agent.yaml
+        sed -i 's/^\( *\)hostNetwork: true/&\n\1imagePullSecrets: [{{name: pull}}]/' agent.yaml controller.yaml
+        sed -i 's|  - agent.yaml|&\n  - standalone.yaml|; s|newTag: v.*|newTag: v1\n    newName: registry.example/etcd-operator|' kustomization.yaml
+        kubectl kustomize ."
+    );
+    assert_same(&without_settings(command), &objects(&shell.run(&edited).ok()));
+}
+
+#[test]
+fn the_chart_refuses_bad_values_and_ships_the_monitoring_files() {
+    let shell = Shell::new();
+    shell.make_ca("ca");
+    shell.run("openssl ec -in ca.key -out sec1.key").ok();
+    template(&shell, "").fails(1, &["image.repository is required"]);
+    for (flags, message) in [
+        ("--set path.dataRoot=/mnt", "'path' not allowed"),
+        ("--set paths.dataRoot=mnt", "dataRoot"),
+        ("--set paths.bootData=/var/lib/etcd", "a directory of its own"),
+        ("--set settings.ETCD_OPERATOR_REPLACE_AFTER=5", "ETCD_OPERATOR_REPLACE_AFTER"),
+        ("--set etcdRepository=registry.example/etcd:v3", "etcdRepository"),
+        ("--set-file ca.key=sec1.key", "openssl pkcs8"),
+    ] {
+        template(&shell, &format!("--set image.repository=operator {flags}")).fails(1, &[message]);
+    }
+
+    let all = "monitoring.podMonitor.enabled=true,monitoring.rules.enabled=true,monitoring.dashboard.enabled=true";
+    let objects = chart(&shell, &format!("--set image.repository=operator,agent.resources.limits.memory=1Gi,{all}"));
+    let file = |name: &str| std::fs::read_to_string(format!("{ROOT}/deploy/monitoring/{name}")).unwrap();
+    assert_eq!(objects["PrometheusRule etcd-operator"]["spec"], serde_yaml_ng::from_str::<Value>(&file("rules.yaml")).unwrap());
+    assert_eq!(objects["ConfigMap etcd-operator-dashboard"]["data"]["etcd-operator.json"], file("dashboard.json"));
+    let selector = |key: &str| &objects[key]["spec"]["selector"];
+    assert_eq!(selector("PodMonitor etcd-operator"), selector("Deployment etcd-operator-controller"));
+    let resources = &objects["DaemonSet etcd-operator-agent"]["spec"]["template"]["spec"]["containers"][0]["resources"];
+    assert_eq!(*resources, json!({"limits": {"memory": "1Gi"}, "requests": {"cpu": "10m", "memory": "32Mi"}}));
+}
+
+#[test]
+fn the_values_schema_has_every_setting_that_the_command_takes() {
+    let refusal = Shell::new().run("etcd-operator install --dry-run=client --set UNKNOWN=1").stderr;
+    let listed = refusal.split_once("the settings are ").unwrap().1.lines().next().unwrap();
+    // The chart has a value of its own for the allowed images.
+    let settings: Vec<&str> = listed.split(", ").filter(|key| *key != "ETCD_OPERATOR_ALLOWED_IMAGES").collect();
+    let schema: Value =
+        serde_json::from_slice(&std::fs::read(format!("{ROOT}/deploy/chart/values.schema.json")).unwrap()).unwrap();
+    assert_eq!(schema["properties"]["settings"]["properties"].as_object().unwrap().keys().collect::<Vec<_>>(), settings);
+}
+
+#[test]
+fn helm_upgrades_the_crds_and_cannot_take_the_datastore_down() {
+    let cluster = Cluster::up();
+    let helm = |flags: &str| {
+        cluster.run(&format!("helm upgrade --install op chart -n kube-system --set image.repository=operator {flags}"))
+    };
+    cluster.run(&format!("cp -rL {ROOT}/deploy/chart .")).ok();
+    helm("").fails(1, &["Secret kube-system/etcd-ca does not exist"]);
+    let discovered = objects(&cluster.first_install("--dry-run -o yaml --data-root /mnt/etcd").ok());
+    helm(&format!("{CA_VALUES} --set paths.dataRoot=/mnt/etcd")).ok();
+    assert_eq!(cluster.settings("kube-system"), discovered["ConfigMap etcd-operator"]["data"]);
+    cluster.install("").fails(3, &["use helm upgrade"]);
+    cluster.run("etcd-operator uninstall").fails(3, &["use helm uninstall"]);
+
+    cluster.pretend_pivot("kube-system", "kube-etcd", "etcd-ca");
+    let secret = cluster.get("kube-system", "secret/etcd-ca")["data"].clone();
+    cluster.shell.make_ca("other");
+    helm("").fails(1, &["set paths.dataRoot=/mnt/etcd"]);
+    helm("--reuse-values --set clusterName=other").fails(1, &["cannot be renamed"]);
+    helm("--reuse-values --set-file ca.cert=other.crt --set-file ca.key=other.key").fails(1, &["holds a different key"]);
+
+    // A newer chart, and values that no longer have the CA.
+    cluster.run("sed -i 's/^    - etcd$/&\\n    - etcdnew/' chart/files/crds/etcdclusters.yaml").ok();
+    helm("--set paths.dataRoot=/mnt/etcd").ok();
+    let crd = cluster.get("default", "crd/etcdclusters.etcd.database.coreos.com");
+    assert_eq!(crd["spec"]["names"]["shortNames"], json!(["etcd", "etcdnew"]));
+
+    cluster.run("helm uninstall op -n kube-system").ok();
+    let left: Vec<String> = cluster.versions().into_keys().filter(|key| !key.starts_with("CustomResourceDefinition")).collect();
+    let protection =
+        ["ValidatingAdmissionPolicy etcd-operator-protection", "ValidatingAdmissionPolicyBinding etcd-operator-protection"];
+    assert_eq!(left, [["ConfigMap etcd-operator", "Secret etcd-ca"], protection].concat());
+    assert_eq!(cluster.get("kube-system", "secret/etcd-ca")["data"], secret);
+    cluster.run("kubectl -n kube-system get etcd/kube-etcd etcdmember/member-cp1").ok();
+    cluster.run("kubectl -n kube-system delete etcd kube-etcd").fails(1, &["allow-deletion"]);
+
+    helm("").fails(1, &["set paths.dataRoot=/mnt/etcd"]);
+    helm("--set paths.dataRoot=/mnt/etcd").ok();
+    assert!(cluster.mounts("kube-system").contains(&"/mnt/etcd".to_owned()));
+}

@@ -1,0 +1,9 @@
+//! `install`, `uninstall`, the chart and the release files. The API server is real; there is no kubelet and no controller manager.
+
+mod ca;
+mod chart;
+mod command;
+mod dist;
+mod harness;
+mod uninstall;
+mod upgrade;
