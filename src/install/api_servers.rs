@@ -8,10 +8,10 @@ use std::net::{IpAddr, SocketAddr};
 use axum::http::Uri;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use kube::api::ListParams;
 use kube::{Api, Client};
 
 use super::error::InstallError;
+use super::objects::list;
 
 /// The value of `--api-server` that asks for discovery.
 pub(super) const AUTO: &str = "auto";
@@ -27,8 +27,7 @@ pub(super) struct Discovered {
 }
 
 pub(super) async fn discover(client: &Client, kubeconfig_url: &str, nodes: &[Node]) -> Result<Discovered, InstallError> {
-    let slices = Api::<EndpointSlice>::namespaced(client.clone(), "default")
-        .list(&ListParams::default().labels("kubernetes.io/service-name=kubernetes"))
+    let slices = list(Api::<EndpointSlice>::namespaced(client.clone(), "default"), "kubernetes.io/service-name=kubernetes")
         .await
         .map_err(InstallError::api("cannot list the EndpointSlices of Service default/kubernetes"))?;
     let endpoints: Vec<SocketAddr> = slices.iter().flat_map(addresses).collect();

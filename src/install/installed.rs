@@ -2,13 +2,13 @@
 //! with `kubectl apply -k` or edited by hand is understood too.
 
 use k8s_openapi::api::core::v1::{Node, Pod};
-use kube::api::{ApiResource, DynamicObject, GroupVersionKind, ListParams};
+use kube::api::{ApiResource, DynamicObject, GroupVersionKind};
 use kube::{Api, Client};
 use serde_json::Value;
 
 use super::error::InstallError;
 use super::manifests::{AGENT, CONFIG_MAP, CONTROLLER, DEFAULT_NAMESPACE, GROUP, PROTECTION, RBAC, STANDALONE};
-use super::objects::{Id, get, text};
+use super::objects::{Id, get, list, text};
 use super::settings::Settings;
 
 pub(super) const CONTROL_PLANE_LABEL: &str = "node-role.kubernetes.io/control-plane";
@@ -57,9 +57,8 @@ impl Installed {
 
         let config_map = local("v1", "ConfigMap", CONFIG_MAP).await?;
         let settings = config_map.and_then(|config_map| serde_json::from_value(config_map.get("data")?.clone()).ok());
-        let nodes = Api::<Node>::all(client.clone()).list(&ListParams::default().labels(CONTROL_PLANE_LABEL)).await;
-        let of_members = ListParams::default().labels(&format!("app.kubernetes.io/name=etcd,{GROUP}/cluster"));
-        let member_pods = Api::<Pod>::all(client.clone()).list(&of_members).await;
+        let nodes = list(Api::all(client.clone()), CONTROL_PLANE_LABEL).await;
+        let member_pods = list(Api::all(client.clone()), &format!("app.kubernetes.io/name=etcd,{GROUP}/cluster")).await;
         Ok(Self {
             namespace: namespace.to_owned(),
             other_namespace: existing.filter(|existing| *existing != namespace).map(str::to_owned),
@@ -71,9 +70,9 @@ impl Installed {
             standalone_role: local(RBAC, "Role", STANDALONE).await?,
             protection: get(client, &Id::new("admissionregistration.k8s.io/v1", "ValidatingAdmissionPolicy", None, PROTECTION))
                 .await?,
-            nodes: nodes.map_err(InstallError::api("cannot list Nodes"))?.items,
+            nodes: nodes.map_err(InstallError::api("cannot list Nodes"))?,
             clusters: custom_resources(client, "EtcdCluster").await?,
-            member_pods: member_pods.map_err(InstallError::api("cannot list Pods"))?.items,
+            member_pods: member_pods.map_err(InstallError::api("cannot list Pods"))?,
             members,
         })
     }
@@ -118,8 +117,8 @@ pub(super) fn has_begun_pivot(cluster: &Value) -> bool {
 /// The objects of one of our kinds, in all namespaces; none if the CRD is missing.
 pub(super) async fn custom_resources(client: &Client, kind: &str) -> Result<Vec<Value>, InstallError> {
     let resource = ApiResource::from_gvk(&GroupVersionKind::gvk(GROUP, "v1beta2", kind));
-    match Api::<DynamicObject>::all_with(client.clone(), &resource).list(&ListParams::default()).await {
-        Ok(list) => Ok(list.iter().filter_map(|object| serde_json::to_value(object).ok()).collect()),
+    match list(Api::<DynamicObject>::all_with(client.clone(), &resource), "").await {
+        Ok(objects) => Ok(objects.iter().filter_map(|object| serde_json::to_value(object).ok()).collect()),
         Err(kube::Error::Api(status)) if status.code == 404 => Ok(Vec::new()),
         Err(error) => Err(InstallError::api(format!("cannot list {kind}s"))(error)),
     }

@@ -1,14 +1,19 @@
 //! Reads, applies and deletes objects of any kind. They are plain JSON, so fields that this version does not know survive.
 
 use std::fmt;
+use std::time::Duration;
 
-use kube::api::{ApiResource, DeleteParams, DynamicObject, GroupVersionKind, Patch, PatchParams};
+use kube::api::{ApiResource, DeleteParams, DynamicObject, GroupVersionKind, ListParams, Patch, PatchParams};
 use kube::{Api, Client};
 use serde_json::Value;
 
 use super::error::{InstallError, describe};
+use crate::clock;
 
 const FIELD_MANAGER: &str = "etcd-operator-install";
+/// How long to retry a request that the API server asks to repeat later.
+const RETRY_LIMIT: Duration = Duration::from_secs(30);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Identifies an object.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -79,8 +84,30 @@ pub(super) enum Cleanup {
 }
 
 pub(super) async fn get(client: &Client, id: &Id) -> Result<Option<Value>, InstallError> {
-    let object = id.api(client).get_opt(&id.name).await.map_err(InstallError::api(format!("cannot read {id}")))?;
+    let api = id.api(client);
+    let object = retried(|| api.get_opt(&id.name)).await.map_err(InstallError::api(format!("cannot read {id}")))?;
     Ok(object.and_then(|object| serde_json::to_value(object).ok()))
+}
+
+pub(super) async fn list<K>(api: Api<K>, labels: &str) -> Result<Vec<K>, kube::Error>
+where
+    K: Clone + fmt::Debug + serde::de::DeserializeOwned,
+{
+    let params = ListParams::default().labels(labels);
+    Ok(retried(|| api.list(&params)).await?.items)
+}
+
+/// An API server answers 429 while it fills the cache of a kind, after its own start or after a CRD has changed.
+async fn retried<T, F: Future<Output = Result<T, kube::Error>>>(request: impl Fn() -> F) -> Result<T, kube::Error> {
+    let started = clock::instant();
+    loop {
+        match request().await {
+            Err(kube::Error::Api(status)) if status.code == 429 && started.elapsed() < RETRY_LIMIT => {
+                clock::sleep(RETRY_INTERVAL).await;
+            }
+            result => return result,
+        }
+    }
 }
 
 /// Lets the API server judge every object: rights, admission and immutable fields.

@@ -176,7 +176,7 @@ impl Cluster {
         self.set_status(namespace, &format!("etcd/{name}"), &json!({"pivot": {"phase": "Complete", "preflightID": "1"}}));
         let order = json!({"sequence": 1, "run": "Run", "memberName": "cp1-1", "peerURL": "https://192.0.2.1:2380",
             "clientURL": "https://192.0.2.1:2379", "metricsPort": 2381, "clientHttpPort": 2382, "maxLearners": 1});
-        let seat = json!({"pod": {"image": "registry.example/etcd:v3.6.16"}, "probePort": 2383, "order": order});
+        let seat = json!({"image": "registry.example/etcd:v3.6.16", "probePort": 2383, "order": order});
         self.create(&json!({"apiVersion": api, "kind": "EtcdMember", "metadata": {"name": "member-cp1", "namespace": namespace},
             "spec": {"clusterName": name, "nodeName": "cp1", "role": "Member", "seat": seat}}));
     }
@@ -201,7 +201,17 @@ impl Drop for Cluster {
 pub fn objects(yaml: &str) -> BTreeMap<String, Value> {
     let documents = serde_yaml_ng::Deserializer::from_str(yaml).map(|document| Value::deserialize(document).unwrap());
     let key = |object: &Value| format!("{} {}", object["kind"].as_str().unwrap(), object["metadata"]["name"].as_str().unwrap());
-    documents.filter(|object| !object.is_null()).map(|object| (key(&object), object)).collect()
+    documents.filter(|object| !object.is_null()).map(|object| (key(&object), with_integers(object))).collect()
+}
+
+/// Helm and kustomize print a schema's `0.0` as `0`, which is the same number.
+fn with_integers(value: Value) -> Value {
+    match value {
+        Value::Object(map) => map.into_iter().map(|(key, value)| (key, with_integers(value))).collect(),
+        Value::Array(items) => items.into_iter().map(with_integers).collect(),
+        Value::Number(number) => number.as_f64().filter(|n| n.fract() == 0.0).map_or(Value::Number(number), |n| json!(n as i64)),
+        other => other,
+    }
 }
 
 /// The certificate and the key of a Secret.
