@@ -6,6 +6,8 @@
   {{- $cert := join "\n" $certificates | replace "\r" "" | required "ca.cert must be a PEM certificate" | printf "%s\n" }}
   {{- $key := regexFind "-----BEGIN PRIVATE KEY-----[^-]+-----END PRIVATE KEY-----" .Values.ca.key | replace "\r" "" }}
   {{- $key = required "ca.key must be an unencrypted PEM key in PKCS#8 form; convert it: openssl pkcs8 -topk8 -nocrypt -in ca.key -out ca8.key" $key | printf "%s\n" }}
+  {{- /* Signing fails if the key does not belong to the first certificate. */}}
+  {{- $_ := genSignedCertWithKey "check" nil nil 1 (buildCustomCert (b64enc $cert) (b64enc $key)) $key }}
   {{- if and $installed (ne (dig "data" "tls.key" "" $installed | b64dec | nospace) (nospace $key)) }}
     {{- fail (printf "Secret %s holds a different key, and members would not trust certificates of the new CA; leave out ca.cert and ca.key to keep it" $name) }}
   {{- end }}
