@@ -81,5 +81,6 @@ crds: build ## Generates crds/ from the Rust types
 docs: crds ## Generates the reference pages of docs/reference
 	@UPDATE_DOCS=1 cargo test --locked -q --workspace --test integration docs::reference
 
-dist: packages ## Builds the release files in target/dist; IMAGE=, DIST_URL=, DIST_DIR=, DIST_BINARY=
+dist: ## Builds the release files in target/dist; IMAGE=, DIST_URL=, DIST_DIR=, DIST_BINARY=
+	@tests/claim-target.sh
 	@deploy/dist.sh

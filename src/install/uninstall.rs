@@ -99,9 +99,11 @@ fn cluster_refusal(cluster: &Value) -> String {
     let field = |pointer| text(cluster, pointer).unwrap_or_default();
     let (namespace, name) = (field("/metadata/namespace"), field("/metadata/name"));
     if has_begun_pivot(cluster) {
+        let can_abort = cluster.pointer("/status/pivot/bootRemoved").is_none();
         format!(
-            "EtcdCluster {namespace}/{name} is this cluster's datastore; without the operator its members are not replaced and their \
-             certificates expire. Until boot etcd is removed, etcd-operator pivot --abort undoes the pivot"
+            "EtcdCluster {namespace}/{name} is this cluster's datastore; without the operator, its members are not replaced and their \
+             certificates expire{}",
+            if can_abort { "; to undo the pivot: etcd-operator pivot --abort" } else { "" }
         )
     } else {
         format!("EtcdCluster {namespace}/{name} would be orphaned; delete it first: kubectl -n {namespace} delete etcd {name}")

@@ -32,6 +32,15 @@ fn chart(shell: &Shell, flags: &str) -> Objects {
     objects
 }
 
+/// kustomize does not know that admission policies are cluster-scoped. The API server drops the namespace that it gives them.
+fn kustomization(shell: &Shell, line: &str) -> Objects {
+    let mut objects = objects(&shell.run(line).ok());
+    for (_, policy) in objects.iter_mut().filter(|(key, _)| key.starts_with("ValidatingAdmissionPolicy")) {
+        policy["metadata"].as_object_mut().unwrap().remove("namespace");
+    }
+    objects
+}
+
 /// A kustomization leaves the Secret and the settings to the user.
 fn without_settings(mut objects: Objects) -> Objects {
     objects.retain(|_, object| object["kind"] != "Secret" && object["kind"] != "ConfigMap");
@@ -56,7 +65,7 @@ fn command_chart_and_kustomization_are_equal_with_the_defaults() {
     let version = env!("CARGO_PKG_VERSION");
     let command = command(&shell, &format!("--image etcd-operator:v{version}"));
     assert_same(&command, &chart(&shell, "-n kube-system --set image.repository=etcd-operator"));
-    assert_same(&without_settings(command), &objects(&shell.run(&format!("kubectl kustomize {ROOT}/deploy")).ok()));
+    assert_same(&without_settings(command), &kustomization(&shell, &format!("kubectl kustomize {ROOT}/deploy")));
 }
 
 #[test]
@@ -90,13 +99,14 @@ fn command_chart_and_kustomization_are_equal_with_changed_values() {
         sed -i 's|  - agent.yaml|&\n  - standalone.yaml|; s|newTag: v.*|newTag: v1\n    newName: registry.example/etcd-operator|' kustomization.yaml
         kubectl kustomize ."
     );
-    assert_same(&without_settings(command), &objects(&shell.run(&edited).ok()));
+    assert_same(&without_settings(command), &kustomization(&shell, &edited));
 }
 
 #[test]
 fn the_chart_refuses_bad_values_and_ships_the_monitoring_files() {
     let shell = Shell::new();
     shell.make_ca("ca");
+    shell.make_ca("other");
     shell.run("openssl ec -in ca.key -out sec1.key").ok();
     template(&shell, "").fails(1, &["image.repository is required"]);
     for (flags, message) in [
@@ -106,6 +116,7 @@ fn the_chart_refuses_bad_values_and_ships_the_monitoring_files() {
         ("--set settings.ETCD_OPERATOR_REPLACE_AFTER=5", "ETCD_OPERATOR_REPLACE_AFTER"),
         ("--set etcdRepository=registry.example/etcd:v3", "etcdRepository"),
         ("--set-file ca.key=sec1.key", "openssl pkcs8"),
+        ("--set-file ca.key=other.key", "doesn't match"),
     ] {
         template(&shell, &format!("--set image.repository=operator {flags}")).fails(1, &[message]);
     }
