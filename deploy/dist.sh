@@ -102,9 +102,10 @@ image_archive() {
 chart() {
     cp -rL "$root/deploy/chart" "$work/chart"
     find "$work/chart" -exec touch -d "@$epoch" {} +
-    sed -i -e "s|^  repository: \"\"|  repository: \"${image%:*}\"|" -e "s|^  tag: \"\"|  tag: \"${image##*:}\"|" "$work/chart/values.yaml"
+    sed -i -e "s|^  repository: \"\"|  repository: \"${image%:*}\"|" "$work/chart/values.yaml"
     touch -d "@$epoch" "$work/chart/values.yaml"
-    "$helm" package "$work/chart" --version "$version" --app-version "v$version" --destination "$work/out" > /dev/null
+    # The tag is the appVersion and not a value, because `helm upgrade --reuse-values` would keep the old chart's value.
+    "$helm" package "$work/chart" --version "$version" --app-version "${image##*:}" --destination "$work/out" > /dev/null
 }
 
 # krew wants the file to be named after the plugin.

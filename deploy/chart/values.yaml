@@ -8,13 +8,9 @@ image:
 # Secrets for pulling the operator's image, as [{name: ...}].
 imagePullSecrets: []
 
-# The CA that boot etcd trusts. Leave cert and key empty if the Secret exists.
 ca:
+  # The Secret with the CA that boot etcd trusts (tls.crt, and tls.key in PKCS#8 form). Create it before you install the chart.
   secretName: etcd-ca
-  # PEM, the signing certificate first: --set-file ca.cert=ca.crt
-  cert: ""
-  # PEM in PKCS#8 form: --set-file ca.key=ca.key. Helm also stores it in the release's own Secret.
-  key: ""
 
 # Name of the self-hosted EtcdCluster.
 clusterName: kube-etcd

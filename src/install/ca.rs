@@ -1,6 +1,7 @@
 //! Reads a CA in the forms that common tools write, and converts it to the one form that the controller and the agents take: PEM with
 //! LF line ends, the signing certificate first, the key in PKCS#8.
 
+use std::collections::HashSet;
 use std::io::Read as _;
 use std::path::Path;
 
@@ -8,6 +9,7 @@ use k8s_openapi::api::core::v1::Secret;
 use pem::{EncodeConfig, LineEnding, Pem};
 use rcgen::KeyPair;
 use serde_json::Value;
+use x509_parser::certificate::X509Certificate;
 use x509_parser::parse_x509_certificate;
 use yasna::models::ObjectIdentifier;
 
@@ -69,7 +71,7 @@ pub(super) enum SecretProblem {
          To replace a CA that no member uses, see \"The CA\" in docs/install.md"
     )]
     Different,
-    #[error("cannot be used (keys tls.crt and tls.key): {0}")]
+    #[error("cannot be used (keys tls.crt and tls.key): {0}. To replace the Secret, see \"The CA\" in docs/install.md")]
     Unusable(CaError),
 }
 
@@ -90,8 +92,9 @@ impl CaPair {
         let keys = keys(key)?;
         let parsed: Vec<_> = certificates.iter().filter_map(|der| Some((der, parse_x509_certificate(der).ok()?.1))).collect();
         let pairs = parsed.iter().flat_map(|(der, cert)| keys.iter().map(move |key| (*der, cert, key)));
-        // A bundle may hold the CA both before and after a renewal.
+        // A bundle may hold the CA both before and after a renewal. Of two that expire together, the first is kept.
         let own = pairs
+            .rev()
             .filter(|(_, cert, key)| cert.public_key().subject_public_key.data.as_ref() == key.public_key_raw())
             .max_by_key(|(_, cert, _)| (cert.is_ca(), cert.validity().not_after.timestamp()));
         let Some((own_der, own_cert, key)) = own else {
@@ -100,7 +103,9 @@ impl CaPair {
         if !own_cert.is_ca() {
             return Err(CaError::NotCa(own_cert.subject().to_string()));
         }
-        let others = parsed.iter().filter(|(der, cert)| *der != own_der && cert.is_ca()).map(|(der, _)| *der);
+        let is_own = |cert: &X509Certificate| cert.public_key() == own_cert.public_key() && cert.subject() == own_cert.subject();
+        let mut seen = HashSet::new();
+        let others = parsed.iter().filter(|(der, cert)| cert.is_ca() && !is_own(cert) && seen.insert(*der)).map(|(der, _)| *der);
         let cert: String = std::iter::once(own_der).chain(others).map(|der| encode("CERTIFICATE", der)).collect();
         if cert.len() > LARGEST_BUNDLE {
             return Err(CaError::TooLarge);
@@ -141,14 +146,18 @@ pub(super) fn to_write(given: Option<CaPair>, secret: Option<&Value>) -> Result<
         |name: &str| secret.data.as_ref().and_then(|data| data.get(name)).map(|bytes| bytes.0.as_slice()).unwrap_or_default();
     let (cert, key) = (field("tls.crt"), field("tls.key"));
     let existing = CaPair::parse(cert, key).map_err(SecretProblem::Unusable)?;
-    let chosen = match given {
+    let merged = match given {
         Some(given) if !pki::is_same(&given.cert, &existing.cert) => return Err(SecretProblem::Different),
-        Some(given) if given.expires() > existing.expires() => given,
-        // Files from before a renewal must not undo it.
-        Some(_) | None if is_usable_as_it_is(cert, key) => return Ok(None),
-        Some(_) | None => existing,
+        // Reading both as one bundle picks the certificate that expires later, and keeps every other CA that etcd trusts.
+        Some(given) => {
+            CaPair::parse(format!("{}{}", existing.cert, given.cert).as_bytes(), key).map_err(SecretProblem::Unusable)?
+        }
+        None => existing.clone(),
     };
-    Ok(Some(CaPair { secret_type: secret.type_.clone().unwrap_or(chosen.secret_type), ..chosen }))
+    if merged == existing && is_usable_as_it_is(cert, key) {
+        return Ok(None);
+    }
+    Ok(Some(CaPair { secret_type: secret.type_.clone().unwrap_or(merged.secret_type), ..merged }))
 }
 
 /// Whether both the controller and the agents take these bytes.

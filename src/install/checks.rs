@@ -3,13 +3,14 @@
 use std::path::Path;
 
 use kube::{Client, ResourceExt as _};
+use serde_json::Value;
 
 use super::api_servers::internal_ip;
 use super::desired::{Desired, ca_secret_of};
 use super::error::InstallError;
 use super::installed::{CONTROL_PLANE_LABEL, Installed, has_begun_pivot, is_self_hosted};
-use super::manifests::POD_SECURITY_LABEL;
-use super::objects::text;
+use super::manifests::{CONFIG_MAP, POD_SECURITY_LABEL};
+use super::objects::{items, text};
 use super::paths::NodePath;
 
 /// Older API servers do not put the node's name into a pod's token, which the agents' admission policy relies on.
@@ -36,19 +37,49 @@ pub(super) fn failures(desired: &Desired, installed: &Installed) -> Vec<String> 
     let paths = NodePath::ALL.into_iter().filter_map(|which| path(which, desired, installed));
     let single =
         [owner(installed), nodes(installed), pod_security(installed), names(desired, installed), standalone(desired, installed)];
-    single.into_iter().flatten().chain(paths).collect()
+    let workloads = [("controller", &installed.controller), ("agent", &installed.agent)];
+    let edits =
+        workloads.into_iter().filter_map(|(name, workload)| unsupported_edit(name, workload.as_ref()?, desired, installed));
+    single.into_iter().flatten().chain(paths).chain(edits).collect()
 }
 
 pub(super) fn warnings(desired: &Desired, installed: &Installed, running: &[String]) -> Vec<String> {
     let mut warnings = Vec::new();
-    if !running.is_empty() && !running.iter().any(|url| desired.api_servers().contains(&url.as_str())) {
+    let missing: Vec<&str> = running.iter().map(String::as_str).filter(|url| !desired.api_servers().contains(url)).collect();
+    if !missing.is_empty() {
         warnings.push(format!(
-            "the operator's list of API servers has none of {}; --api-server auto replaces the list",
-            running.join(", ")
+            "the operator's list of API servers lacks {}; --api-server auto replaces the list",
+            missing.join(", ")
         ));
+    }
+    if installed.controller.is_none() && installed.nodes.len() == 1 {
+        warnings.push("there is one control-plane node; after you add more, run etcd-operator install --api-server auto".into());
     }
     warnings.extend(nodes_without_ip(installed));
     warnings
+}
+
+/// An edit of a workload that would make this command misread the installation, or report a change that has no effect.
+fn unsupported_edit(name: &str, workload: &Value, desired: &Desired, installed: &Installed) -> Option<String> {
+    let container = workload.pointer("/spec/template/spec/containers/0")?;
+    if text(container, "/name") != Some(name) {
+        return Some(format!(
+            "the {name}'s pod has another container in front of its own; move that behind it, or keep using kustomize"
+        ));
+    }
+    let sources: Vec<_> = items(container, "/envFrom").iter().map(|source| text(source, "/configMapRef/name")).collect();
+    if sources != [Some(CONFIG_MAP)] {
+        return Some(format!(
+            "the {name}'s envFrom is not just ConfigMap {CONFIG_MAP}; move the settings there, or keep using kustomize"
+        ));
+    }
+    let mut variables = items(container, "/env").iter().filter_map(|variable| text(variable, "/name"));
+    // The paths have a check of their own.
+    let is_path = |key: &str| NodePath::ALL.iter().any(|path| path.setting() == Some(key));
+    let shadowed = variables.find(|key| !is_path(key) && desired.settings.get(*key) != installed.settings.get(*key))?;
+    Some(format!(
+        "the {name}'s container sets {shadowed} in its env, which overrides the setting; remove it there, and use --set"
+    ))
 }
 
 fn owner(installed: &Installed) -> Option<String> {

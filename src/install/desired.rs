@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use etcd_operator_api::cluster::DEFAULT_CA_SECRET;
+use kube::ResourceExt as _;
 use serde_json::Value;
 
 use super::InstallArgs;
@@ -11,7 +12,7 @@ use super::api_servers::AUTO;
 use super::ca::CaPair;
 use super::error::InstallError;
 use super::installed::Installed;
-use super::manifests::{DEFAULT_CLUSTER, SECRET_NAME_IN_POLICY};
+use super::manifests::{DEFAULT_CLUSTER, GROUP, SECRET_NAME_IN_POLICY};
 use super::objects::{items, text};
 use super::paths::{Mount, NodePath};
 use super::settings::{self, ALLOWED_IMAGES, API_SERVERS, DEFAULT_REPOSITORY, STANDALONE, Settings};
@@ -78,7 +79,11 @@ impl Desired {
         let mount = kept.unwrap_or_else(|| Mount { host: path.clone(), container: path.clone() });
         if let Some((other, _)) = self.mounts.iter().find(|(_, other)| other.container == mount.container) {
             let (flag, other) = (which.flag(), other.flag());
-            return Err(InstallError::Usage(format!("{flag} and {other} are both {path}; each needs a directory of its own")));
+            let remedy = match which {
+                NodePath::BootData => "leave out --boot-data, as that directory is mounted already",
+                NodePath::StaticPods | NodePath::DataRoot | NodePath::OperatorRoot => "each needs a directory of its own",
+            };
+            return Err(InstallError::Usage(format!("{flag} and {other} are both {path}; {remedy}")));
         }
         if let Some(key) = which.setting() {
             self.settings.insert(key.to_owned(), path.clone());
@@ -146,12 +151,16 @@ fn merge_settings(args: &InstallArgs, installed: &Settings, discovered: &[String
     Ok(merged)
 }
 
-/// Before the pivot, only the controller's Role records the cluster's name.
+/// Before the pivot, only the controller's Role records the cluster's name. After everything was deleted, only the members' pods do.
 fn installed_cluster(installed: &Installed) -> Option<&str> {
-    installed.datastore().and_then(|cluster| text(cluster, "/metadata/name")).or_else(|| {
-        let rules = items(installed.role.as_ref()?, "/rules").iter();
-        rules.filter_map(|rule| text(rule, "/resourceNames/0")).find_map(|name| name.strip_suffix("-endpoints"))
-    })
+    installed
+        .datastore()
+        .and_then(|cluster| text(cluster, "/metadata/name"))
+        .or_else(|| {
+            let rules = items(installed.role.as_ref()?, "/rules").iter();
+            rules.filter_map(|rule| text(rule, "/resourceNames/0")).find_map(|name| name.strip_suffix("-endpoints"))
+        })
+        .or_else(|| installed.member_pods.first()?.labels().get(&format!("{GROUP}/cluster")).map(String::as_str))
 }
 
 /// Before the pivot, the protection policy records the Secret's name.

@@ -50,15 +50,18 @@ impl Installed {
             .into_iter()
             .filter(|member| member.pointer("/spec/seat").is_some())
             .collect();
+        let member_pods = list(Api::all(client.clone()), &format!("app.kubernetes.io/name=etcd,{GROUP}/cluster")).await;
+        let member_pods: Vec<Pod> = member_pods.map_err(InstallError::api("cannot list Pods"))?;
         let existing = binding.as_ref().and_then(|binding| text(binding, "/subjects/0/namespace"));
         let existing = existing.or_else(|| text(members.first()?, "/metadata/namespace"));
+        let of_pods = member_pods.first().and_then(|pod| pod.metadata.namespace.clone());
+        let existing = existing.or(of_pods.as_deref());
         let namespace = namespace.or(existing).unwrap_or(DEFAULT_NAMESPACE);
         let local = async |api_version, kind, name| get(client, &Id::new(api_version, kind, Some(namespace), name)).await;
 
         let config_map = local("v1", "ConfigMap", CONFIG_MAP).await?;
         let settings = config_map.and_then(|config_map| serde_json::from_value(config_map.get("data")?.clone()).ok());
         let nodes = list(Api::all(client.clone()), CONTROL_PLANE_LABEL).await;
-        let member_pods = list(Api::all(client.clone()), &format!("app.kubernetes.io/name=etcd,{GROUP}/cluster")).await;
         Ok(Self {
             namespace: namespace.to_owned(),
             other_namespace: existing.filter(|existing| *existing != namespace).map(str::to_owned),
@@ -72,7 +75,7 @@ impl Installed {
                 .await?,
             nodes: nodes.map_err(InstallError::api("cannot list Nodes"))?,
             clusters: custom_resources(client, "EtcdCluster").await?,
-            member_pods: member_pods.map_err(InstallError::api("cannot list Pods"))?,
+            member_pods,
             members,
         })
     }

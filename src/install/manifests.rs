@@ -40,14 +40,13 @@ const ACCESS: [&str; 3] = [
 const STANDALONE_ACCESS: [&str; 1] = [include_str!("../../deploy/standalone.yaml")];
 const WORKLOADS: [&str; 2] = [include_str!("../../deploy/controller.yaml"), include_str!("../../deploy/agent.yaml")];
 
-/// Fields of a workload that keep their installed value. Server-side apply keeps what others have added to maps and keyed lists;
-/// these are the ones that it would reset.
-const KEPT_FIELDS: [&str; 7] = [
+/// Fields of a workload that keep their installed value. Server-side apply also keeps what others have added to maps and keyed
+/// lists, and resets every other field that the manifests set.
+const KEPT_FIELDS: [&str; 6] = [
     "/spec/template/spec/nodeSelector",
     "/spec/template/spec/tolerations",
     "/spec/template/spec/imagePullSecrets",
     "/spec/template/spec/containers/0/args",
-    "/spec/template/spec/containers/0/envFrom",
     "/spec/template/spec/containers/0/resources",
     "/spec/template/spec/containers/0/securityContext/seLinuxOptions",
 ];
@@ -150,8 +149,14 @@ fn namespace(desired: &Desired, installed: &Installed) -> Option<Value> {
     Some(object)
 }
 
-/// Puts the cluster's and the Secrets' names into the rules. Names that the installed Role grants stay, after the current ones.
+/// Puts the cluster's and the Secrets' names into the rules. Names that the installed Role grants stay, after the current ones,
+/// and so do rules that were added to it.
 fn customize_role(role: &mut Value, desired: &Desired, installed: Option<&Value>) {
+    let installed = installed.map_or(&[][..], |role| items(role, "/rules"));
+    let is_alike = |one: &Value, other: &Value| {
+        ["apiGroups", "resources", "verbs"].iter().all(|key| one.get(key) == other.get(key))
+            && one.get("resourceNames").is_some() == other.get("resourceNames").is_some()
+    };
     for rule in items_mut(role, "/rules").iter_mut().filter(|rule| rule.get("resourceNames").is_some()) {
         let names = |rule: &Value| -> Vec<String> {
             items(rule, "/resourceNames").iter().filter_map(Value::as_str).map(str::to_owned).collect()
@@ -163,8 +168,7 @@ fn customize_role(role: &mut Value, desired: &Desired, installed: Option<&Value>
                 other => other.replace(DEFAULT_CLUSTER, &desired.cluster),
             })
             .collect();
-        let is_alike = |other: &&Value| ["apiGroups", "resources", "verbs"].iter().all(|key| other.get(key) == rule.get(key));
-        let earlier = installed.into_iter().flat_map(|role| items(role, "/rules")).filter(is_alike).flat_map(names);
+        let earlier = installed.iter().filter(|other| is_alike(other, rule)).flat_map(names);
         let added = if text(rule, "/resources/0") == Some("secrets") { desired.backup_secrets.as_slice() } else { &[] };
         for name in earlier.chain(added.iter().cloned()) {
             if !all.contains(&name) {
@@ -173,6 +177,10 @@ fn customize_role(role: &mut Value, desired: &Desired, installed: Option<&Value>
         }
         set(rule, "/resourceNames", all);
     }
+    let own = items(role, "/rules");
+    let added = installed.iter().filter(|rule| !own.iter().any(|own| is_alike(own, rule)));
+    let rules: Vec<Value> = own.iter().chain(added).cloned().collect();
+    set(role, "/rules", rules);
 }
 
 fn customize_protection(policy: &mut Value, desired: &Desired) {

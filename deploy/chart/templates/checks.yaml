@@ -1,6 +1,10 @@
 {{- /* Renders nothing. It refuses values that would cut the operator off from existing members, as a forgotten --reuse-values does. */ -}}
 {{- if ne (len (values .Values.paths | uniq)) 4 }}
-  {{- fail "paths: each needs a directory of its own" }}
+  {{- fail "paths: each needs a directory of its own; if boot etcd's data is in dataRoot, leave bootData at its default" }}
+{{- end }}
+{{- /* The CA is not part of the release, so that no upgrade or rollback can replace it. Without a cluster, every lookup is empty. */}}
+{{- if and (lookup "v1" "Namespace" "" "kube-system") (not (lookup "v1" "Secret" .Release.Namespace .Values.ca.secretName)) }}
+  {{- fail (printf "Secret %s/%s does not exist; create it: kubectl -n %[1]s create secret tls %[2]s --cert=ca.crt --key=ca8.key" .Release.Namespace .Values.ca.secretName) }}
 {{- end }}
 {{- $api := "etcd.database.coreos.com/v1beta2" }}
 {{- if .Capabilities.APIVersions.Has (printf "%s/EtcdMember" $api) }}
@@ -9,6 +13,11 @@
     "staticPods" "ETCD_OPERATOR_STATIC_POD_PATH" "operatorRoot" "ETCD_OPERATOR_ROOT" "dataRoot" "ETCD_OPERATOR_DATA_ROOT" }}
   {{- range (lookup $api "EtcdMember" .Release.Namespace "").items }}
     {{- if .spec.seat }}
+      {{- $repository := get $installed "ETCD_OPERATOR_DEFAULT_REPOSITORY" }}
+      {{- $isUsed := and $repository (hasPrefix (printf "%s:" $repository) .spec.seat.image) }}
+      {{- if and $isUsed (not (has $repository (append $.Values.allowedImages $.Values.etcdRepository))) }}
+        {{- fail (printf "etcd members run images of %s; set etcdRepository=%[1]s, or add it to allowedImages until they have changed" $repository) }}
+      {{- end }}
       {{- range $value, $key := $settings }}
         {{- $used := get $installed $key }}
         {{- if and $used (ne $used (get $.Values.paths $value)) }}

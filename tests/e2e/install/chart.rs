@@ -9,7 +9,9 @@ fn the_packaged_chart_installs_and_the_datastore_outlives_its_release() {
     let user = User::with_release_files();
     let helm = format!("\"$({}/tests/tools.sh helm)/helm\" -n kube-system", user.stage.bed.layout.checkout.display());
     let install = format!("{helm} install etcd-operator ./*.tgz --wait --set etcdRepository=etcd.test/etcd");
-    user.run(&format!("{install} --set-file ca.cert=etcd-ca.crt --set-file ca.key=etcd-ca.key"));
+    let kubectl = user.stage.bed.layout.bin("kubectl");
+    user.run(&format!("{} -n kube-system create secret tls etcd-ca --cert=etcd-ca.crt --key=etcd-ca.key", kubectl.display()));
+    user.run(&install);
     user.pivot();
 
     user.run(&format!("{helm} uninstall etcd-operator"));

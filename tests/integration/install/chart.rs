@@ -7,18 +7,20 @@ use serde_json::{Value, json};
 use super::harness::{Cluster, IMAGE, ROOT, Run, Shell, objects};
 
 const SERVER: &str = "https://192.0.2.1:6443";
-const CA_VALUES: &str = "--set-file ca.cert=ca.crt --set-file ca.key=ca.key";
 
 type Objects = BTreeMap<String, Value>;
 
 fn command(shell: &Shell, flags: &str) -> Objects {
     let line =
         format!("etcd-operator install --dry-run=client -o yaml --api-server {SERVER} --ca-cert ca.crt --ca-key ca.key {flags}");
-    objects(&shell.run(&line).ok())
+    let mut objects = objects(&shell.run(&line).ok());
+    // The chart and the kustomization leave the CA's Secret to the user.
+    objects.retain(|_, object| object["kind"] != "Secret");
+    objects
 }
 
 fn template(shell: &Shell, flags: &str) -> Run {
-    shell.run(&format!("helm template op {ROOT}/deploy/chart --set 'apiServers={{{SERVER}}}' {CA_VALUES} {flags}"))
+    shell.run(&format!("helm template op {ROOT}/deploy/chart --set 'apiServers={{{SERVER}}}' {flags}"))
 }
 
 /// The chart's objects, without the annotation that only Helm needs.
@@ -41,9 +43,9 @@ fn kustomization(shell: &Shell, line: &str) -> Objects {
     objects
 }
 
-/// A kustomization leaves the Secret and the settings to the user.
+/// A kustomization also leaves the settings to the user.
 fn without_settings(mut objects: Objects) -> Objects {
-    objects.retain(|_, object| object["kind"] != "Secret" && object["kind"] != "ConfigMap");
+    objects.retain(|_, object| object["kind"] != "ConfigMap");
     for metadata in objects.values_mut().filter_map(|object| object.pointer_mut("/spec/template/metadata")) {
         metadata.as_object_mut().unwrap().remove("annotations").unwrap();
     }
@@ -105,9 +107,6 @@ fn command_chart_and_kustomization_are_equal_with_changed_values() {
 #[test]
 fn the_chart_refuses_bad_values_and_ships_the_monitoring_files() {
     let shell = Shell::new();
-    shell.make_ca("ca");
-    shell.make_ca("other");
-    shell.run("openssl ec -in ca.key -out sec1.key").ok();
     template(&shell, "").fails(1, &["image.repository is required"]);
     for (flags, message) in [
         ("--set path.dataRoot=/mnt", "'path' not allowed"),
@@ -115,8 +114,6 @@ fn the_chart_refuses_bad_values_and_ships_the_monitoring_files() {
         ("--set paths.bootData=/var/lib/etcd", "a directory of its own"),
         ("--set settings.ETCD_OPERATOR_REPLACE_AFTER=5", "ETCD_OPERATOR_REPLACE_AFTER"),
         ("--set etcdRepository=registry.example/etcd:v3", "etcdRepository"),
-        ("--set-file ca.key=sec1.key", "openssl pkcs8"),
-        ("--set-file ca.key=other.key", "doesn't match"),
     ] {
         template(&shell, &format!("--set image.repository=operator {flags}")).fails(1, &[message]);
     }
@@ -151,22 +148,24 @@ fn helm_upgrades_the_crds_and_cannot_take_the_datastore_down() {
     };
     cluster.run(&format!("cp -rL {ROOT}/deploy/chart .")).ok();
     helm("").fails(1, &["Secret kube-system/etcd-ca does not exist"]);
-    let discovered = objects(&cluster.first_install("--dry-run -o yaml --data-root /mnt/etcd").ok());
-    helm(&format!("{CA_VALUES} --set paths.dataRoot=/mnt/etcd")).ok();
+    let discovered =
+        objects(&cluster.first_install("--dry-run -o yaml --data-root /mnt/etcd --etcd-repository registry.example/etcd").ok());
+    cluster.run("kubectl -n kube-system create secret tls etcd-ca --cert=ca.crt --key=ca.key").ok();
+    let values = "--set paths.dataRoot=/mnt/etcd,etcdRepository=registry.example/etcd";
+    helm(values).ok();
     assert_eq!(cluster.settings("kube-system"), discovered["ConfigMap etcd-operator"]["data"]);
     cluster.install("").fails(3, &["use helm upgrade"]);
     cluster.run("etcd-operator uninstall").fails(3, &["use helm uninstall"]);
 
     cluster.pretend_pivot("kube-system", "kube-etcd", "etcd-ca");
     let secret = cluster.get("kube-system", "secret/etcd-ca")["data"].clone();
-    cluster.shell.make_ca("other");
-    helm("").fails(1, &["set paths.dataRoot=/mnt/etcd"]);
+    helm("--set etcdRepository=registry.example/etcd").fails(1, &["set paths.dataRoot=/mnt/etcd"]);
+    helm("--set paths.dataRoot=/mnt/etcd").fails(1, &["set etcdRepository=registry.example/etcd"]);
     helm("--reuse-values --set clusterName=other").fails(1, &["cannot be renamed"]);
-    helm("--reuse-values --set-file ca.cert=other.crt --set-file ca.key=other.key").fails(1, &["holds a different key"]);
 
-    // A newer chart, and values that no longer have the CA.
+    // A newer chart.
     cluster.run("sed -i 's/^    - etcd$/&\\n    - etcdnew/' chart/files/crds/etcdclusters.yaml").ok();
-    helm("--set paths.dataRoot=/mnt/etcd").ok();
+    helm(values).ok();
     let crd = cluster.get("default", "crd/etcdclusters.etcd.database.coreos.com");
     assert_eq!(crd["spec"]["names"]["shortNames"], json!(["etcd", "etcdnew"]));
 
@@ -179,7 +178,7 @@ fn helm_upgrades_the_crds_and_cannot_take_the_datastore_down() {
     cluster.run("kubectl -n kube-system get etcd/kube-etcd etcdmember/member-cp1").ok();
     cluster.run("kubectl -n kube-system delete etcd kube-etcd").fails(1, &["allow-deletion"]);
 
-    helm("").fails(1, &["set paths.dataRoot=/mnt/etcd"]);
-    helm("--set paths.dataRoot=/mnt/etcd").ok();
+    helm("--set etcdRepository=registry.example/etcd").fails(1, &["set paths.dataRoot=/mnt/etcd"]);
+    helm(values).ok();
     assert!(cluster.mounts("kube-system").contains(&"/mnt/etcd".to_owned()));
 }

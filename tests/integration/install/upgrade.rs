@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::harness::{AGENT, CONTROLLER, Cluster, IMAGE, ROOT};
+use super::harness::{AGENT, CONTROLLER, Cluster, IMAGE, ROOT, pair};
 
 fn granted_secrets(cluster: &Cluster, namespace: &str) -> Value {
     let role = cluster.get(namespace, "role/etcd-operator-controller");
@@ -78,6 +78,7 @@ fn the_released_kustomization_is_upgraded_with_its_edits() {
             -e 's|args: .agent.|args: [agent, --operator-root, /mnt/operator]|; s| path: /etc/kubernetes/manifests| path: /etc/pods|' \
             -e 's|memory: 256Mi|memory: 1Gi|' deploy/agent.yaml
         sed -i 's|etcd-ca, etcd-backup|&, s3|' deploy/rbac-controller.yaml
+        sed -i '0,/^rules:/s//&\n  - {{apiGroups: [added.example], resources: [things], verbs: [get]}}/' deploy/rbac-controller.yaml
         kubectl -n kube-system create secret tls etcd-ca --cert=ca.crt --key=ca.key
         kubectl -n kube-system create configmap etcd-operator --from-literal=ETCD_OPERATOR_DATA_ROOT=/mnt/etcd \
             --from-literal=ETCD_OPERATOR_API_SERVERS=https://192.0.2.9:443 --from-literal=ETCD_OPERATOR_REPLACE_AFTER=600 \
@@ -96,6 +97,7 @@ fn the_released_kustomization_is_upgraded_with_its_edits() {
     assert_eq!(cluster.get(ns, AGENT)["spec"]["template"]["spec"], expected);
     assert_eq!(cluster.get(ns, "secret/etcd-ca"), secret);
     assert_eq!(granted_secrets(&cluster, ns), json!(["etcd-ca", "etcd-backup", "s3"]));
+    assert!(cluster.get(ns, "role/etcd-operator-controller")["rules"].to_string().contains("added.example"));
     let settings = json!({
         "ETCD_OPERATOR_API_SERVERS": "https://192.0.2.9:443", "ETCD_OPERATOR_ALLOWED_IMAGES": "registry.example/",
         "ETCD_OPERATOR_REPLACE_AFTER": "600", "ETCD_OPERATOR_DATA_ROOT": "/mnt/etcd", "ETCD_OPERATOR_ROOT": "/mnt/operator",
@@ -112,10 +114,39 @@ fn the_released_kustomization_is_upgraded_with_its_edits() {
 }
 
 #[test]
+fn edits_that_would_be_misread_are_refused() {
+    let cluster = Cluster::up();
+    cluster.first_install("").ok();
+    cluster.run(&format!("kubectl -n kube-system set env {CONTROLLER} ETCD_OPERATOR_REPLACE_AFTER=900")).ok();
+    cluster.install("--set ETCD_OPERATOR_REPLACE_AFTER=600").fails(3, &["sets ETCD_OPERATOR_REPLACE_AFTER in its env"]);
+    for (path, value, message) in [
+        ("0/envFrom/0", json!({"configMapRef": {"name": "mine"}}), "envFrom is not just ConfigMap etcd-operator"),
+        ("0", json!({"name": "sidecar", "image": "sidecar"}), "another container in front"),
+    ] {
+        let patch = json!([{"op": "add", "path": format!("/spec/template/spec/containers/{path}"), "value": value}]);
+        cluster.run(&format!("kubectl -n kube-system patch {AGENT} --type=json -p '{patch}'")).ok();
+        cluster.install("").fails(3, &[message]);
+    }
+}
+
+#[test]
+fn renewing_the_ca_keeps_the_other_trusted_cas() {
+    let cluster = Cluster::up();
+    cluster.shell.make_ca("clients");
+    cluster.run("cat ca.crt clients.crt > bundle.crt; openssl x509 -in ca.crt -signkey ca.key -days 3650 -out renewed.crt").ok();
+    cluster.install(&format!("--image {IMAGE} --ca-cert bundle.crt --ca-key ca.key")).ok();
+    cluster.install("--ca-cert renewed.crt --ca-key ca.key").ok();
+    let expected = cluster.run("cat renewed.crt clients.crt").ok();
+    assert_eq!(pair(&cluster.get("kube-system", "secret/etcd-ca")).0, expected);
+    assert!(cluster.install("--ca-cert bundle.crt --ca-key ca.key").ok().contains("no changes"));
+}
+
+#[test]
 fn the_data_directory_is_found_in_the_members_pods_when_all_else_is_deleted() {
     let cluster = Cluster::up();
     cluster.pretend_member_pod("/mnt/etcd");
     cluster.first_install("--data-root /var/lib/etcd").fails(3, &["pass --data-root /mnt/etcd"]);
+    cluster.first_install("-n elsewhere").fails(3, &["in namespace kube-system"]);
     cluster.first_install("").ok();
     assert_eq!(cluster.settings("kube-system")["ETCD_OPERATOR_DATA_ROOT"], "/mnt/etcd");
     assert!(cluster.mounts("kube-system").contains(&"/mnt/etcd".to_owned()));
