@@ -16,7 +16,7 @@ use crate::problem::{Problem, Reason};
 /// The agent's note about the disk.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Record {
+pub struct Record {
     /// `f_fsid`, hex.
     file_system: String,
     /// Content of the marker.

@@ -41,6 +41,16 @@ pub use problem::{Problem, Reason};
 pub use seat::is_datastores;
 pub use validate::{validate, validate_pod};
 
+/// The files that the agent keeps on a node. Public only for the golden tests, which pin their formats.
+#[doc(hidden)]
+pub mod stored {
+    pub use crate::boot::drain::Journal as DrainJournal;
+    pub use crate::boot::tombstone::Note as TombstoneNote;
+    pub use crate::disk::Record as DiskRecord;
+    pub use crate::manifest::{Replace, apply as write_manifest};
+    pub use crate::trial::Trial;
+}
+
 use std::sync::Arc;
 
 use etcd_operator_client::{ApiServers, ClientError, ClientOptions};

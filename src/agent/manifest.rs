@@ -88,7 +88,7 @@ pub(crate) struct Copy {
 
 /// Whether the pod that runs may be replaced: its etcd is restarted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Replace {
+pub enum Replace {
     /// No etcd runs in it.
     Idle,
     /// etcd runs. Each node would restart it when it likes, all at once if it comes to that.
@@ -99,13 +99,7 @@ pub(crate) enum Replace {
 
 /// Writes the manifest if it is missing, edited, or its inputs changed and that may be. Returns whether it wrote. `running` is what the keeper
 /// that runs was started from, where it says so.
-pub(crate) fn apply(
-    args: &AgentArgs,
-    cluster: &str,
-    seat: &Seat,
-    running: Option<&str>,
-    replace: Replace,
-) -> Result<bool, Problem> {
+pub fn apply(args: &AgentArgs, cluster: &str, seat: &Seat, running: Option<&str>, replace: Replace) -> Result<bool, Problem> {
     let (here, node) = (args.paths(cluster), args.node_paths(cluster));
     let inputs = Inputs::of(args, cluster, &seat.pod, seat.probe_port, &node);
     let digest = digest(&inputs)?;

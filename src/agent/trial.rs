@@ -30,7 +30,7 @@ const ANSWERS_WITHIN: Duration = Duration::from_secs(2);
 /// What is tried out.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Trial {
+pub struct Trial {
     /// ID of the order.
     id: String,
     /// The manifest that is replaced, and the digest in it.

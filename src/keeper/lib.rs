@@ -45,6 +45,7 @@ use std::process::ExitCode;
 use child::Events;
 use clock::Timing;
 pub use drill::DrillArgs;
+pub use mark::Mark;
 pub use prove::ProveArgs;
 
 /// Bound of the archive unless set otherwise: some full-size databases (etcd's quota is 2 to 8 GiB).

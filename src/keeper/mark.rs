@@ -21,7 +21,7 @@ const PREFIX: &str = "etcd-operator/marks/";
 /// What a member leaves. One key per address, so that nothing grows with the members that come and go; of another member it says nothing: who takes over an
 /// address takes over its key.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Mark {
+pub struct Mark {
     /// Its ID, hex.
     member: String,
     /// An index that its log holds on disk.

@@ -6,6 +6,7 @@ mod agent;
 mod api;
 mod backup;
 mod docs;
+mod golden;
 mod install;
 mod keeper;
 mod ports;

@@ -40,7 +40,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// What was begun and how far it is: on disk before the signal is sent, so that a restarted agent goes on.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct Journal {
+pub struct Journal {
     /// The order.
     pub(super) drain: BootDrain,
     /// Boot's client endpoint, to find its process again.

@@ -1,9 +1,9 @@
 //! The boot member on its node: a snapshot of it, its end (drain, remove, kill), its tombstone.
 
-mod drain;
+pub(crate) mod drain;
 pub(crate) mod find;
 pub(crate) mod snapshot;
-mod tombstone;
+pub(crate) mod tombstone;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};

@@ -30,7 +30,7 @@ const ASK: Duration = Duration::from_secs(3);
 
 /// The note that a tombstone was set.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Note {
+pub struct Note {
     /// The order's ID.
     pub(super) id: String,
 }

@@ -3,3 +3,4 @@
 mod buckets;
 mod common;
 mod local;
+mod released;

@@ -1,0 +1,80 @@
+//! The CRDs, as `etcd-operator crds` writes them. Descriptions and validation messages are free to change.
+
+use serde_json::Value;
+
+use super::facts::Facts;
+use super::{binary, files_below, read};
+
+#[test]
+fn crd_schemas() {
+    let out = tempfile::tempdir().unwrap();
+    assert!(binary::command("crds --out").arg(out.path()).status().unwrap().success());
+    let mut facts = Facts::default();
+    for file in files_below(out.path()) {
+        let crd: Value = serde_yaml_ng::from_str(&read(&file)).unwrap();
+        let spec = &crd["spec"];
+        let kind = text(&spec["names"]["kind"]);
+        facts.add(format!("{kind} file {}", file.file_name().unwrap().display()));
+        facts.add(format!("{kind} group {}", spec["group"]));
+        facts.add(format!("{kind} scope {}", spec["scope"]));
+        for (name, value) in spec["names"].as_object().unwrap() {
+            let values = if value.is_array() { items(value) } else { std::slice::from_ref(value) };
+            values.iter().for_each(|value| facts.add(format!("{kind} {name} {value}")));
+        }
+        for version in items(&spec["versions"]) {
+            add_version(&mut facts, &format!("{kind}/{}", text(&version["name"])), version);
+        }
+    }
+    facts.assert_compatible("crds");
+}
+
+fn add_version(facts: &mut Facts, name: &str, version: &Value) {
+    facts.add(format!("{name} served {}", version["served"]));
+    for (subresource, paths) in version["subresources"].as_object().unwrap() {
+        facts.add(format!("{name} subresource {subresource}"));
+        paths
+            .as_object()
+            .unwrap()
+            .iter()
+            .for_each(|(key, path)| facts.add(format!("{name} subresource {subresource} {key} {path}")));
+    }
+    for column in items(&version["additionalPrinterColumns"]) {
+        let priority = column["priority"].as_i64().unwrap_or(0);
+        facts.add(format!("{name} column {} {} {} priority {priority}", column["name"], column["type"], column["jsonPath"]));
+    }
+    add_schema(facts, name, &version["schema"]["openAPIV3Schema"]);
+}
+
+fn add_schema(facts: &mut Facts, path: &str, schema: &Value) {
+    facts.add(path);
+    for (keyword, value) in schema.as_object().unwrap() {
+        match keyword.as_str() {
+            "description" | "title" => {}
+            "properties" => {
+                value.as_object().unwrap().iter().for_each(|(name, field)| add_schema(facts, &format!("{path}.{name}"), field));
+            }
+            "items" => add_schema(facts, &format!("{path}[]"), value),
+            "additionalProperties" => add_schema(facts, &format!("{path}.*"), value),
+            "enum" => {
+                facts.constrain(path, "enum");
+                items(value).iter().for_each(|value| facts.add(format!("{path} = {value}")));
+            }
+            "required" => items(value).iter().for_each(|field| facts.constrain(path, &format!("requires {}", text(field)))),
+            "x-kubernetes-validations" => {
+                items(value).iter().for_each(|rule| facts.constrain(path, &format!("rule {}", text(&rule["rule"]))));
+            }
+            "type" | "default" | "nullable" => facts.add(format!("{path} {keyword} {value}")),
+            _ if keyword.starts_with("x-kubernetes-") => facts.add(format!("{path} {keyword} {value}")),
+            // Every other keyword of OpenAPI restricts the values: format, minimum, maxLength, pattern and so on.
+            _ => facts.constrain(path, &format!("{keyword} {value}")),
+        }
+    }
+}
+
+fn items(list: &Value) -> &[Value] {
+    list.as_array().unwrap()
+}
+
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap()
+}

@@ -1,0 +1,80 @@
+//! Stored formats: each document is read with today's types, written back, and must have lost nothing.
+
+use etcd_operator_agent::stored;
+use etcd_operator_keeper::contract;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use super::facts::released;
+use super::{files_below, read, repository};
+
+/// The samples hold every field and enum variant of each format, and its smallest valid document.
+#[test]
+fn every_field_and_variant_survives_a_round_trip() {
+    let samples = released("samples");
+    let samples = samples.iter().map(|line| line.split_once(' ').unwrap());
+    let lost: Vec<_> = samples.flat_map(|(format, json)| losses(format, format, json)).collect();
+    assert!(lost.is_empty(), "incompatible with tests/fixtures/released/samples.txt:\n{}", lost.join("\n"));
+}
+
+#[test]
+fn files_written_by_the_release_open_whole() {
+    let documents = files_below(&repository("tests/fixtures/format-1/documents"));
+    let manifests = files_below(&repository("tests/fixtures/format-1/backups"));
+    let mut lost = Vec::new();
+    for file in documents.iter().chain(&manifests).filter(|file| file.extension().unwrap() == "json") {
+        let name = file.file_name().unwrap().to_str().unwrap();
+        let format = if manifests.contains(file) { "backup-manifest" } else { name.split('.').next().unwrap() };
+        lost.extend(losses(name, format, &read(file)));
+    }
+    assert!(lost.is_empty(), "incompatible with tests/fixtures/format-1:\n{}", lost.join("\n"));
+}
+
+/// What a round trip through today's type of that format loses of a document.
+fn losses(name: &str, format: &str, json: &str) -> Vec<String> {
+    let written = match format {
+        "order" => round_trip::<contract::Order>(json),
+        "state" => round_trip::<contract::State>(json),
+        "recover" => round_trip::<contract::Recovery>(json),
+        "proof" => round_trip::<contract::Proof>(json),
+        "drill-report" => round_trip::<contract::Drilled>(json),
+        "lineage" => round_trip::<etcd_operator_keeper::lineage::Record>(json),
+        "mark" => round_trip::<etcd_operator_keeper::Mark>(json),
+        "disk" => round_trip::<stored::DiskRecord>(json),
+        "trial" => round_trip::<stored::Trial>(json),
+        "drain" => round_trip::<stored::DrainJournal>(json),
+        "tombstone" => round_trip::<stored::TombstoneNote>(json),
+        "snapshot" => round_trip::<etcd_operator_api::member::SnapshotStatus>(json),
+        "backup-manifest" => round_trip::<etcd_operator_backup::Manifest>(json),
+        "inspect-report" => round_trip::<etcd_operator::recover::Report>(json),
+        "etcdclusters" => round_trip::<etcd_operator_api::EtcdCluster>(json),
+        "etcdmembers" => round_trip::<etcd_operator_api::EtcdMember>(json),
+        "etcdbackups" => round_trip::<etcd_operator_api::EtcdBackup>(json),
+        "etcdrestores" => round_trip::<etcd_operator_api::EtcdRestore>(json),
+        _ => panic!("{name}: unknown format {format}"),
+    };
+    match written {
+        Ok(written) => missing(&format!("{name} "), &serde_json::from_str(json).unwrap(), Some(&written)),
+        Err(error) => vec![format!("  {name} cannot be read: {error}")],
+    }
+}
+
+fn round_trip<T: DeserializeOwned + Serialize>(json: &str) -> serde_json::Result<Value> {
+    serde_json::to_value(serde_json::from_str::<T>(json)?)
+}
+
+/// The fields of `stored` that `written` lacks or has changed. New fields are fine.
+fn missing(path: &str, stored: &Value, written: Option<&Value>) -> Vec<String> {
+    match (stored, written) {
+        (Value::Object(fields), Some(Value::Object(now))) => {
+            fields.iter().flat_map(|(name, field)| missing(&format!("{path}.{name}"), field, now.get(name))).collect()
+        }
+        (Value::Array(items), Some(Value::Array(now))) if items.len() == now.len() => {
+            items.iter().zip(now).flat_map(|(item, now)| missing(&format!("{path}[]"), item, Some(now))).collect()
+        }
+        (_, Some(now)) if stored == now => Vec::new(),
+        (_, Some(now)) => vec![format!("  changed: {path} from {stored} to {now}")],
+        (_, None) => vec![format!("  removed or renamed: {path}")],
+    }
+}

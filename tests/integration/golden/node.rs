@@ -1,0 +1,125 @@
+//! What is on a node: paths, the static pod manifest and etcd's flags.
+
+use std::path::Path;
+
+use etcd_operator_agent::AgentArgs;
+use etcd_operator_agent::stored::{Replace, write_manifest};
+use etcd_operator_etcd::client::{Member, Members};
+use etcd_operator_etcd::ids::{ClusterId, MemberId};
+use etcd_operator_keeper::contract::Paths;
+use etcd_operator_keeper::render::{EtcdVersion, InitialCheck, Start, flags};
+use serde_json::{Value, json};
+
+use super::facts::Facts;
+use super::{read, repository};
+
+/// The agent's private files are pinned in `literals.rs`.
+#[test]
+fn paths_on_nodes() {
+    let paths = paths();
+    let mut facts = Facts::default();
+    for (what, path) in [
+        ("archive", paths.archive()),
+        ("backups", paths.backups()),
+        ("data marker", paths.marker()),
+        ("drill report", paths.drilled()),
+        ("drill snapshot", paths.drill_snapshot("ID")),
+        ("etcd log", paths.etcd_log()),
+        ("image check", paths.proof()),
+        ("keeper", paths.keeper()),
+        ("member data", paths.member("MEMBER")),
+        ("next keeper", paths.keeper_next()),
+        ("order", paths.order()),
+        ("pki", paths.pki()),
+        ("previous keeper", paths.keeper_prev()),
+        ("recovery request", paths.recovery_order()),
+        ("recovery snapshot", paths.snapshot_to_recover("ID")),
+        ("snapshots", paths.snapshots()),
+        ("state", paths.state()),
+    ] {
+        facts.add(format!("{what}: {}", path.display()));
+    }
+    facts.assert_compatible("paths");
+}
+
+/// The kubelet restarts etcd when its manifest changes.
+#[test]
+fn the_static_pod_manifest_is_unchanged() {
+    let seat = json!({"image": "registry.example/etcd:v3.6.16", "probePort": 2383,
+        "labels": {"team": "infra"}, "annotations": {"example.com/note": "a"},
+        "requests": {"cpu": "250m"}, "limits": {"memory": "2Gi"},
+        "order": {"sequence": 1, "run": "Run", "memberName": "cp1-1", "metricsPort": 2381, "clientHttpPort": 2382,
+            "peerURL": "https://192.0.2.11:2380", "clientURL": "https://192.0.2.11:2379"}});
+    let mut standalone = seat.clone();
+    standalone["order"]["clientURL"] = "https://192.0.2.11:22379".into();
+    standalone["template"] = 1.into();
+    for (name, seat) in [("static-pod.yaml", seat), ("static-pod-standalone.yaml", standalone)] {
+        let (file, rendered) = (repository(&format!("tests/fixtures/released/{name}")), manifest(seat, "seed"));
+        if std::env::var_os("GOLDEN_RECORD").is_some() && !file.exists() {
+            std::fs::write(&file, &rendered).unwrap();
+        }
+        assert_eq!(rendered, read(&file), "{name}");
+    }
+}
+
+#[test]
+fn a_member_of_the_release_gets_the_manifest_that_it_has() {
+    let fixture = |name: &str| read(&repository(&format!("tests/fixtures/format-1/{name}")));
+    let member: Value = serde_json::from_str(&fixture("documents/etcdmembers.member.json")).unwrap();
+    assert_eq!(manifest(member["spec"]["seat"].clone(), &fixture("agent/pod-seed")), fixture("agent/manifest.yaml"));
+}
+
+#[test]
+fn etcd_flags_are_unchanged() {
+    let order = |settings: Value| {
+        let mut order = json!({"format": 1, "lineage": 1, "sequence": 1, "memberName": "cp1-1", "run": "Run", "etcd": {
+            "peerUrl": "https://192.0.2.11:2380", "clientUrl": "https://192.0.2.11:2379", "metricsPort": 2381, "clientHttpPort": 2382}});
+        order["etcd"].as_object_mut().unwrap().extend(settings.as_object().unwrap().clone());
+        serde_json::from_value(order).unwrap()
+    };
+    let plain = order(json!({}));
+    let tuned = order(json!({"maxLearners": 1, "quotaBackendBytes": 1 << 30, "heartbeatMs": 200, "electionMs": 2000,
+        "maxRequestBytes": 1 << 21, "maxTxnOps": 256, "snapshotCount": 5000, "extraArgs": {"log-level": "warn"}}));
+    let member = |id| {
+        let peer_urls = vec![format!("https://192.0.2.{id}:2380")];
+        Member { id: MemberId(id), name: String::new(), peer_urls, client_urls: Vec::new(), is_learner: false }
+    };
+    let members = Members { cluster_id: ClusterId(1), members: vec![member(11), member(12)] };
+    let mut facts = Facts::default();
+    for (version, case, order, start) in [
+        ("3.5.26", "restart", &plain, Start::Data(InitialCheck::On)),
+        ("3.6.16", "restart", &plain, Start::Data(InitialCheck::On)),
+        ("3.7.1", "restart", &plain, Start::Data(InitialCheck::On)),
+        ("3.6.16", "tuned", &tuned, Start::Data(InitialCheck::Off)),
+        ("3.6.16", "join", &plain, Start::Join(&members, MemberId(11))),
+        ("3.6.16", "bootstrap", &plain, Start::New("token")),
+    ] {
+        let flags = flags(order, &paths(), EtcdVersion::of_state(version).unwrap(), &start).unwrap();
+        flags.iter().for_each(|flag| facts.add(format!("{version} {case} {flag}")));
+    }
+    facts.assert_unchanged("etcd-flags");
+}
+
+fn agent(host_root: &Path, allowed_image: &str) -> AgentArgs {
+    let (namespace, allowed_image_prefixes) = ("kube-system".into(), vec![allowed_image.into()]);
+    AgentArgs { namespace, host_root: host_root.into(), allowed_image_prefixes, ..AgentArgs::default() }
+}
+
+fn paths() -> Paths {
+    agent(Path::new(""), "").node_paths("kube-etcd")
+}
+
+/// The manifest that the agent writes for an EtcdMember's `spec.seat`.
+fn manifest(seat: Value, pod_seed: &str) -> String {
+    let root = tempfile::tempdir().unwrap();
+    let manifests = root.path().join("etc/kubernetes/manifests");
+    let notes = root.path().join("var/lib/etcd-operator/kube-system/kube-etcd/agent");
+    std::fs::create_dir_all(&manifests).unwrap();
+    std::fs::create_dir_all(&notes).unwrap();
+    std::fs::write(notes.join("pod-seed"), pod_seed).unwrap();
+    let args = agent(root.path(), seat["image"].as_str().unwrap().rsplit_once(':').unwrap().0);
+    write_manifest(&args, "kube-etcd", &serde_json::from_value(seat).unwrap(), None, Replace::No).unwrap();
+    let manifest = read(&manifests.join("etcd-kube-etcd.yaml"));
+    assert_eq!(read(&notes.join("manifest.yaml")), manifest, "the agent's copy");
+    manifest
+}

@@ -1,0 +1,93 @@
+//! Reasons, steps and decisions whose wire names derive from Rust enums.
+
+use etcd_operator::controller::{BackupReason, RestoreReason};
+use etcd_operator_api::boot_command::CommandStep;
+use etcd_operator_keeper::table::{Decision, Reason as KeeperReason};
+use etcd_operator_plan::{HoldReason, MemberId, NodeName, Removal, Restart, Step, WaitFor};
+
+use super::facts::Facts;
+
+#[test]
+fn reasons() {
+    let mut facts = Facts::default();
+    HoldReason::ALL.iter().for_each(|reason| facts.add(format!("cluster-blocked {reason}")));
+    WaitFor::ALL.iter().for_each(|reason| facts.add(format!("cluster-waiting {reason}")));
+    etcd_operator_api::condition::Reason::ALL.iter().for_each(|reason| facts.add(format!("condition {}", reason.as_str())));
+    KeeperReason::ALL.iter().for_each(|reason| facts.add(format!("keeper {reason}")));
+    etcd_operator_agent::Reason::ALL.iter().for_each(|reason| facts.add(format!("agent {}", reason.word())));
+    BackupReason::ALL.iter().for_each(|reason| facts.add(format!("backup {reason}")));
+    etcd_operator_backup::Reason::ALL.iter().for_each(|reason| facts.add(format!("backup {}", reason.word())));
+    RestoreReason::ALL.iter().for_each(|reason| facts.add(format!("restore {reason}")));
+    CommandStep::ALL.iter().for_each(|step| facts.add(format!("boot-command-annotation {}", step.as_str())));
+    // `keeper --self-check` prints the Debug form; `output.rs` checks that on the binary.
+    for decision in [
+        Decision::Start,
+        Decision::Join,
+        Decision::Bootstrap,
+        Decision::Archive,
+        Decision::Wait,
+        Decision::Refuse,
+        Decision::Stop,
+        Decision::RecordRemoval,
+        Decision::AwaitDisk,
+    ] {
+        facts.add(format!("self-check-decision {:?}", decision(KeeperReason::Listed)));
+    }
+    KeeperReason::ALL.iter().for_each(|&reason| facts.add(format!("self-check-decision {:?}", Decision::Wait(reason))));
+    facts.assert_compatible("reasons");
+}
+
+/// A step's kind is its Event reason and the label `step` of `etcd_operator_steps_total`. The controller writes the Debug form of a
+/// disruptive step to `status.intent.step`.
+#[test]
+fn steps() {
+    let mut facts = Facts::default();
+    for step in all_steps() {
+        facts.add(format!("kind {}", step.kind()));
+        if step.is_disruptive() {
+            facts.add(format!("status.intent.step {step:?}"));
+        }
+    }
+    facts.assert_compatible("steps");
+}
+
+fn all_steps() -> Vec<Step> {
+    let node = || NodeName("cp1".into());
+    let member = MemberId(10);
+    vec![
+        Step::RunPreflight,
+        Step::SnapshotBoot,
+        Step::AssignSeats { nodes: vec![node()] },
+        Step::Found { node: node() },
+        Step::AddLearner { node: node() },
+        Step::StartMember { node: node(), member },
+        Step::CountClients,
+        Step::Promote { node: node(), member },
+        Step::CheckGate,
+        Step::MoveLeader { from: member, to: MemberId(11) },
+        Step::RemoveBoot { boot: member, how: Removal::Drain { attempt: 1 } },
+        Step::RemoveBoot { boot: member, how: Removal::Alive },
+        Step::WithdrawBootDrain,
+        Step::TombstoneBoot,
+        Step::RemoveMember { node: node(), member },
+        Step::Evict { node: node(), member },
+        Step::Unseat { node: node() },
+        Step::Readdress { node: node(), member: Some(member) },
+        Step::Readdress { node: node(), member: None },
+        Step::CompareStores,
+        Step::RemoveCorrupt { node: node(), member },
+        Step::DisarmCorrupt { member },
+        Step::Compact,
+        Step::Defragment { member },
+        Step::DisarmNoSpace { member },
+        Step::PrepareRollOut,
+        Step::EnableDowngrade,
+        Step::CancelDowngrade,
+        Step::RollOut { node: node(), restart: Restart::WhileQuorum },
+        Step::RollOut { node: node(), restart: Restart::Overruled },
+        Step::RollBack { node: node() },
+        Step::CallOffRollOut { node: node() },
+        Step::HandOverKeeper { node: node() },
+        Step::CallOffHandOver { node: node() },
+    ]
+}
