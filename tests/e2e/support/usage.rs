@@ -39,12 +39,18 @@ pub fn used(nodes: &[Node]) -> BTreeMap<String, (f64, f64)> {
     all
 }
 
+/// The leading controller's `/metrics`. Empty where none leads.
+#[must_use]
+pub fn leader_metrics(nodes: &[Node]) -> String {
+    let all = nodes.iter().flat_map(|node| (23_791..23_795).map(move |port| (node.ip(), port)));
+    let leads = |text: &String| text.lines().any(|line| line == "etcd_operator_leading 1");
+    all.filter_map(|(ip, port)| get(&format!("{ip}:{port}"), "/metrics")).find(leads).unwrap_or_default()
+}
+
 /// Sums of the leading controller's counters, by name without labels. Empty where none leads.
 #[must_use]
 pub fn counters(nodes: &[Node]) -> BTreeMap<String, f64> {
-    let all = nodes.iter().flat_map(|node| (23_791..23_795).map(move |port| (node.ip(), port)));
-    let leads = |text: &String| text.lines().any(|line| line == "etcd_operator_leading 1");
-    let text = all.filter_map(|(ip, port)| get(&format!("{ip}:{port}"), "/metrics")).find(leads).unwrap_or_default();
+    let text = leader_metrics(nodes);
     let mut sums = BTreeMap::new();
     for line in text.lines().filter(|line| !line.starts_with('#')) {
         let Some((series, value)) = line.rsplit_once(' ') else { continue };
