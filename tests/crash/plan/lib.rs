@@ -12,9 +12,9 @@ pub mod short {
     use std::time::Duration;
 
     /// For `--learner-patience`.
-    pub const LEARNER_TIMEOUT: Duration = Duration::from_secs(30);
-    /// For `--replace-after`.
-    pub const REPLACE_AFTER: Duration = Duration::from_secs(15);
+    pub const LEARNER_TIMEOUT: Duration = Duration::from_secs(40);
+    /// For `--replace-after`. The timer restarts when two reconciles are more than a quarter of it apart, and they can be 7 s apart.
+    pub const REPLACE_AFTER: Duration = Duration::from_secs(40);
     /// How long a restarted member must stay healthy.
     pub const SETTLE: Duration = Duration::from_secs(10);
     /// How long a member may take to become healthy with a new pod.

@@ -68,7 +68,7 @@ fn what_cannot_be_done_is_refused_with_a_reason_and_boot_is_untouched() {
     };
     for (args, code, words) in [
         (&["--name", "a/b"][..], 2, "--name"),
-        (&["--namespace", "default"], 6, "kube-system only"),
+        (&["--namespace", "default"], 6, "only in namespace kube-system"),
         (&["--etcd-version", "latest"], 2, "--etcd-version"),
         (&["--abort"], 6, "no EtcdCluster"),
     ] {

@@ -42,5 +42,10 @@ pub fn keeper_state(node: &Node, stage: &Stage) -> Value {
 
 /// Waits until the keeper of a node that was just switched on has looked around.
 pub fn until_keeper_says(node: &Node, stage: &Stage, word: &str) {
-    stage.until(&format!("the keeper of {} says {word}", node.name), LIMIT, || keeper_state(node, stage)["reason"] == word);
+    // The file may still say the same from before the power cut. containerd creates its socket at each boot.
+    let socket = "/run/containerd/containerd.sock";
+    let is_fresh = || node::exec(node, &["test", "-e", socket, "-a", &format!("/{OPERATOR}/state.json"), "-nt", socket]).is_ok();
+    stage.until(&format!("the keeper of {} says {word}", node.name), LIMIT, || {
+        is_fresh() && keeper_state(node, stage)["reason"] == word
+    });
 }
