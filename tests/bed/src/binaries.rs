@@ -3,7 +3,6 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::{Mutex, PoisonError};
 
 use crate::cmd::{progress, run_long};
 use crate::error::{At, Error, Result};
@@ -94,9 +93,6 @@ pub(crate) fn place(from: &Path, to: &Path) -> Result<()> {
     fs::rename(&temp, to).at(to)
 }
 
-/// One thread of a process builds at a time; the next finds what it built.
-static BUILDS: Mutex<()> = Mutex::new(());
-
 /// Builds a program of our own in Go, `tests/bed/go/<name>`. Returns the folder that holds it.
 ///
 /// # Errors
@@ -104,7 +100,7 @@ static BUILDS: Mutex<()> = Mutex::new(());
 pub fn own(layout: &Layout, name: &str) -> Result<PathBuf> {
     let source = layout.checkout.join("tests/bed/go").join(name);
     let dir = kept(layout, &format!("go/{name}"), &[source.join("main.go"), source.join("go.mod")])?;
-    let _turn = BUILDS.lock().unwrap_or_else(PoisonError::into_inner);
+    let _lock = crate::wait_for_lock(&dir.with_extension("lock"))?;
     if !dir.join(name).is_file() {
         fs::create_dir_all(&dir).at(&dir)?;
         let temp = dir.join(format!(".{name}"));
@@ -126,7 +122,7 @@ pub fn azurite(layout: &Layout) -> Result<PathBuf> {
     let files = ["package.json", "package-lock.json"].map(|file| source.join(file));
     let dir = kept(layout, "azurite", &files)?;
     let main = dir.join("node_modules/azurite/dist/src/blob/main.js");
-    let _turn = BUILDS.lock().unwrap_or_else(PoisonError::into_inner);
+    let _lock = crate::wait_for_lock(&dir.with_extension("lock"))?;
     if !dir.join(".complete").is_file() {
         fs::create_dir_all(&dir).at(&dir)?;
         for file in &files {
