@@ -72,7 +72,7 @@ spec:
     # etcd-ca is the default of spec.TLS.ca.secretName. `etcd-operator install` and the chart put in another name or namespace.
     # The name comes from oldObject, because a request to delete a whole collection has none.
     - name: is-protected
-      expression: >-
+      expression: |-
         (request.resource.resource == 'customresourcedefinitions' && oldObject.metadata.name.endsWith('.etcd.database.coreos.com'))
         || (request.resource.resource == 'secrets' && request.namespace == 'kube-system' && oldObject.metadata.name == 'etcd-ca')
         || (request.resource.resource == 'namespaces'

@@ -78,7 +78,7 @@ fn the_released_kustomization_is_upgraded_with_its_edits() {
             -e 's|args: .agent.|args: [agent, --operator-root, /mnt/operator]|; s| path: /etc/kubernetes/manifests| path: /etc/pods|' \
             -e 's|memory: 256Mi|memory: 1Gi|' deploy/agent.yaml
         sed -i 's|etcd-ca, etcd-backup|&, s3|' deploy/rbac-controller.yaml
-        sed -i '0,/^rules:/s//&\n  - {{apiGroups: [added.example], resources: [things], verbs: [get]}}/' deploy/rbac-controller.yaml
+        sed -i '/^kind: Role$/,/^rules:/s/^rules:/&\n  - {{apiGroups: [added.example], resources: [things], verbs: [get]}}/' deploy/rbac-controller.yaml
         kubectl -n kube-system create secret tls etcd-ca --cert=ca.crt --key=ca.key
         kubectl -n kube-system create configmap etcd-operator --from-literal=ETCD_OPERATOR_DATA_ROOT=/mnt/etcd \
             --from-literal=ETCD_OPERATOR_API_SERVERS=https://192.0.2.9:443 --from-literal=ETCD_OPERATOR_REPLACE_AFTER=600 \
