@@ -18,12 +18,14 @@ down() {
         local pid; pid=$(cat "$dir/$name.pid")
         # Only what was started here: the process must still run with this folder on its command line.
         if tr '\0' ' ' 2>/dev/null < "/proc/$pid/cmdline" | grep -qF "$dir"; then
-            kill "$pid"
-            for _ in $(seq 100); do [ -d "/proc/$pid" ] || break; sleep 0.1; done
-            [ ! -d "/proc/$pid" ] || kill -9 "$pid"
+            # A graceful shutdown takes seconds, and nothing here needs one.
+            kill -9 "$pid"
+        else
+            rm "$dir/$name.pid"
         fi
-        rm -f "$dir/$name.pid"
     done
+    wait_until_gone
+    rm -f "$dir"/{kube-apiserver,etcd}.pid
 }
 
 # A process that was killed may hold its port and its data for a moment: what is started beside it would end at once.

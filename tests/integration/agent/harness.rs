@@ -276,6 +276,8 @@ impl Bed {
             operator_root: self.path("operator"),
             data_root: self.path("data"),
             allowed_image_prefixes: vec!["registry.example/etcd".into()],
+            // The test machine's disk may be fuller than a node's should be.
+            backup_reserve: 1,
             ..AgentArgs::default()
         }
     }
