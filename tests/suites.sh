@@ -3,7 +3,7 @@
 # usage: suites.sh check|test|soak|bench
 #   FILTER=REGEX    soak, bench: only the tests whose names match
 #   TEST_SEED=N     seed of the samples (default: a new one, printed)
-#   SOAK_LANES=N    beds that run side by side (default: one more than there are cores, if each has 4 GiB of memory)
+#   SOAK_LANES=N    beds that run side by side (default: one for each core, if each has 5 GiB of memory)
 set -euo pipefail
 tier=${1:?usage: suites.sh check|test|soak|bench}
 cd "$(dirname "$0")/.."
@@ -11,7 +11,7 @@ export BED=${BED:?run this through make}
 export TEST_TIER=$tier TEST_SEED=${TEST_SEED:-$(date +%s)}
 export WORLD_SEED=${WORLD_SEED:-$TEST_SEED}
 filter=${FILTER:-}
-lanes=${SOAK_LANES:-$(awk -v most=$(($(nproc) + 1)) '/^MemTotal/ {n = int($2 / 4 / 2^20); print (n < 1 ? 1 : n < most ? n : most)}' /proc/meminfo)}
+lanes=${SOAK_LANES:-$(awk -v most="$(nproc)" '/^MemTotal/ {n = int($2 / 5 / 2^20); print (n < 1 ? 1 : n < most ? n : most)}' /proc/meminfo)}
 [[ $lanes =~ ^[1-9][0-9]?$ ]] || { echo "SOAK_LANES=$lanes: give a number of beds from 1 to 99" >&2; exit 1; }
 if [ "$tier" != check ] && [ -e target/bed/state.json ]; then
     echo "a bed is up, and the scenarios would remove it: run make bed-down first" >&2
@@ -158,7 +158,7 @@ on_beds() {
     has_beds=1
     "$BED" prepare-lanes
     export "$runner=tests/lane.sh"
-    sed -E "s/^((no-failed-write|under-load) = . max-threads =) 1/\1 $(((lanes + 1) / 3 > 1 ? (lanes + 1) / 3 : 1))/" .config/nextest.toml > "$log/nextest.toml"
+    sed -E "s/^(no-failed-write = . max-threads =) 1/\1 $(((lanes + 1) / 2))/" .config/nextest.toml > "$log/nextest.toml"
     suite "$1" "$2" --config-file "$log/nextest.toml" --profile e2e "${@:3}"
     unset "$runner"
     "$BED" down

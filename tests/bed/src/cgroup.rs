@@ -109,6 +109,9 @@ pub fn join(name: &str, pid: u32) -> Result<()> {
     Ok(())
 }
 
+/// The weight of a lane that must get all the CPU that it asks for.
+pub const URGENT: u32 = 64;
+
 /// Multiplies the share of the CPU that this lane gets when lanes compete for it; 1 is the default. Does nothing outside of a lane.
 ///
 /// # Errors

@@ -9,7 +9,7 @@ use crate::cmd::{progress, wait_for};
 use crate::error::{At, Result};
 use crate::faults::{self, Process, Signal};
 use crate::layout::{API_PORT, CLUSTER, NAMESPACE, write};
-use crate::{config, lb, manifests};
+use crate::{cgroup, config, lb, manifests};
 
 const LIMIT: Duration = Duration::from_secs(180);
 
@@ -22,6 +22,8 @@ impl Bed {
     /// The step that failed; run again it goes on.
     pub fn handover(&mut self, etcd_servers: &[String]) -> Result<()> {
         let started = Instant::now();
+        // API servers that are short of CPU at their start time out and exit.
+        cgroup::set_lane_weight(cgroup::URGENT)?;
         let servers = if etcd_servers.is_empty() { self.etcd_servers() } else { etcd_servers.to_vec() };
         progress(format!("etcd servers: {}", servers.join(",")));
         let nodes = self.options().all();

@@ -362,7 +362,7 @@ impl Stage {
         options.size = size;
         configure(&mut options);
         // Another lane that starts its API server must not delay the writes that are judged here, least of all where none may fail.
-        cgroup::set_lane_weight(if options.allow.contains(&Invariant::FailedWrite) { 8 } else { 64 }).unwrap();
+        cgroup::set_lane_weight(if options.allow.contains(&Invariant::FailedWrite) { 8 } else { cgroup::URGENT }).unwrap();
         let running = runtime.block_on(Witness::start(options)).unwrap();
         std::thread::sleep(Duration::from_secs(3));
         act();
