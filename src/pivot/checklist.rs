@@ -236,8 +236,9 @@ impl Checklist {
     }
 
     fn notice(&self, now: Duration) -> Option<Notice> {
-        if let Some((since, error)) = &self.outage {
-            return (now.saturating_sub(*since) >= OUTAGE_SHOWN_AFTER).then(|| Notice {
+        // A short outage leaves the notice as it is, or each failed request would clear it and raise it again.
+        if let Some((_, error)) = self.outage.as_ref().filter(|(since, _)| now.saturating_sub(*since) >= OUTAGE_SHOWN_AFTER) {
+            return Some(Notice {
                 kind: NoticeKind::ApiUnreachable,
                 text: format!("The Kubernetes API is unreachable: {error}"),
                 advice: "Retrying until --timeout expires.".into(),

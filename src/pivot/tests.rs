@@ -182,6 +182,20 @@ fn a_block_is_logged_at_once_and_a_wait_only_when_it_is_longer_than_normal() {
 ",
         ),
         (
+            "a failed request does not repeat a hint",
+            &[
+                (0, "WaitingForClients", "ApiServersConnect", "boot=leader"),
+                (170, "Error", "", ""),
+                (171, "WaitingForClients", "ApiServersConnect", "boot=leader"),
+            ],
+            175,
+            "
+    0s  Waiting for API servers to connect (can take up to 145s)
+ 2m41s  Slower than usual (ApiServersConnect): the message
+ 2m41s    Check that --etcd-servers of every API server lists the new members.
+",
+        ),
+        (
             "a short and a long API outage",
             &[(0, "Gate", "", ""), (1, "Error", "", ""), (5, "Gate", "", ""), (6, "Error", "", ""), (20, "Gate", "", "")],
             21,

@@ -28,7 +28,7 @@ impl Bed {
         progress(format!("etcd servers: {}", servers.join(",")));
         let nodes = self.options().all();
         for node in &nodes {
-            for (file, manifest) in manifests::permanent(node, &servers) {
+            for (file, manifest) in manifests::permanent(self.options(), node, &servers) {
                 let path = self.layout.disk(node, "etc/kubernetes/manifests").join(file);
                 write(&path, config::pretty(&manifest), 0o600)?;
             }

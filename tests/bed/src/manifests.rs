@@ -29,7 +29,7 @@ pub fn boot(options: &Options, node: &Node) -> Vec<Manifest> {
     };
     vec![
         ("boot-etcd.yaml", boot_etcd(options, node)),
-        ("boot-kube-apiserver.yaml", api_server("boot-kube-apiserver", node, BOOT_API_PORT, &servers)),
+        ("boot-kube-apiserver.yaml", api_server(options, "boot-kube-apiserver", node, BOOT_API_PORT, &servers)),
         ("boot-kube-controller-manager.yaml", controller_manager("boot-kube-controller-manager", 20_257)),
         ("boot-kube-scheduler.yaml", scheduler("boot-kube-scheduler", 20_259)),
     ]
@@ -37,9 +37,9 @@ pub fn boot(options: &Options, node: &Node) -> Vec<Manifest> {
 
 /// The manifests of the control plane that stays.
 #[must_use]
-pub fn permanent(node: &Node, etcd_servers: &[String]) -> Vec<Manifest> {
+pub fn permanent(options: &Options, node: &Node, etcd_servers: &[String]) -> Vec<Manifest> {
     vec![
-        ("kube-apiserver.yaml", api_server("kube-apiserver", node, API_PORT, etcd_servers)),
+        ("kube-apiserver.yaml", api_server(options, "kube-apiserver", node, API_PORT, etcd_servers)),
         ("kube-controller-manager.yaml", controller_manager("kube-controller-manager", 10_257)),
         ("kube-scheduler.yaml", scheduler("kube-scheduler", 10_259)),
     ]
@@ -86,9 +86,9 @@ fn boot_etcd(options: &Options, node: &Node) -> Value {
     pod("boot-etcd", &options.etcd_image(), &command, &mounts, None)
 }
 
-fn api_server(name: &str, node: &Node, port: u16, etcd_servers: &[String]) -> Value {
+fn api_server(options: &Options, name: &str, node: &Node, port: u16, etcd_servers: &[String]) -> Value {
     let ip = node.ip();
-    let command = vec![
+    let mut command = vec![
         "/usr/local/bin/kube-apiserver".to_owned(),
         format!("--advertise-address={ip}"),
         format!("--secure-port={port}"),
@@ -116,6 +116,10 @@ fn api_server(name: &str, node: &Node, port: u16, etcd_servers: &[String]) -> Va
         format!("--audit-policy-file={AUDIT_POLICY}"),
         format!("--audit-log-path={AUDIT_LOGS}/audit.log"),
     ];
+    // In Kubernetes 1.33, tracing replaces the etcd client's retries, so every request that reaches a learner would fail.
+    if options.has_etcd_3_5() {
+        command.push("--feature-gates=APIServerTracing=false".into());
+    }
     let mounts = [("pki", PKI, true), ("audit-policy", AUDIT_POLICY, true), ("audit-logs", AUDIT_LOGS, false)];
     pod(name, KUBE_IMAGE, &command, &mounts, Some((port, "/livez")))
 }
