@@ -77,6 +77,8 @@ start_bed() {
 power_cut() {
     "$bed" power-cut --all
     "$bed" start --all --wait
+    # The API answers before its caches are filled and a controller leads again.
+    timeout 180 bash -c 'until kubectl etcd status; do sleep 1; done'
 }
 
 [ ! -e target/bed/state.json ] || { echo "A bed is up already: run make bed-down first." >&2; exit 1; }
@@ -94,5 +96,5 @@ show etcd-operator install --image "$image" --etcd-repository etcd.test/etcd \
 show etcd-operator pivot --boot-endpoint "$(described .boot.clientEndpoint)" --size "${SIZE:-3}" --etcd-version "$(described .etcdVersion)"
 echo
 step "Replacing the temporary control plane by one on each node" "$bed" handover
-step "Cutting the power of all nodes, and waiting until the API answers again" power_cut
+step "Cutting the power of all nodes, and waiting until etcd is healthy again" power_cut
 show kubectl etcd status
