@@ -18,6 +18,9 @@ rules:
   - apiGroups: [etcd.database.coreos.com]
     resources: [etcdclusters/status]
     verbs: [update]
+  # Before a pivot on Kubernetes 1.33, to see whether the feature gate APIServerTracing is off.
+  - nonResourceURLs: [/metrics]
+    verbs: [get]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding

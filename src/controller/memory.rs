@@ -87,8 +87,6 @@ pub(crate) struct Memory {
     pub(crate) lost_ms: Option<u64>,
     /// Since when something is missing that must be there before members are restarted with another image, ms.
     pub(crate) preparing_since: Option<u64>,
-    /// Minor version of the Kubernetes API.
-    pub(crate) api_minor: Option<u32>,
     /// What failed in the preflight before it, which is being repeated.
     pub(crate) preflight_failed: Option<String>,
     /// A step that was refused in a way that passes.
@@ -167,7 +165,6 @@ impl Memory {
             lost_ms: None,
             preparing_since: None,
             preflight_failed: None,
-            api_minor: None,
             refused: None,
             life_since: None,
             etcd_silent: None,

@@ -4,6 +4,7 @@
 
 mod act;
 mod alarm;
+mod api_server;
 mod backups;
 mod clients;
 mod corrupt;

@@ -13,6 +13,7 @@ use k8s_openapi::api::core::v1::{Namespace, Node, NodeStatus, Secret};
 use kube::api::{Api, ListParams};
 use kube::{Resource, ResourceExt};
 
+use super::api_server::{self, EtcdClient};
 use super::etcd::{self, Reading};
 use super::found::Kind;
 use super::members::Ports;
@@ -52,8 +53,8 @@ pub(crate) struct View {
     pub(crate) ca: Result<Arc<Ca>, String>,
     /// The pod security level that the namespace enforces, where that was looked for: before the preflight has passed.
     pub(crate) pod_security: Option<String>,
-    /// Minor version of the Kubernetes API, read only until the preflight has passed.
-    pub(crate) api_minor: Option<u32>,
+    /// The API server's etcd client, read only until the preflight has passed.
+    pub(crate) etcd_client: Option<EtcdClient>,
     /// What etcd says, or why it says nothing.
     pub(crate) etcd: Result<Reading, String>,
 }
@@ -200,9 +201,7 @@ pub(crate) async fn observe(context: &Context, name: &str, memory: &mut Memory) 
     let is_checked = status.pivot.as_ref().is_some_and(|p| p.preflight_id.is_some());
     let is_to_check = cluster.spec.self_hosted.is_some() && !is_checked;
     let pod_security = if is_to_check { pod_security(context).await? } else { None };
-    if is_to_check && memory.api_minor.is_none() {
-        memory.api_minor = api_minor(context).await;
-    }
+    let etcd_client = if is_to_check { api_server::etcd_client(&context.client).await? } else { None };
 
     // Of the boot of a pivot before, after the loss of all machines: the one of now is on none of the nodes.
     let is_left_over =
@@ -222,7 +221,7 @@ pub(crate) async fn observe(context: &Context, name: &str, memory: &mut Memory) 
         members,
         ca,
         pod_security,
-        api_minor: memory.api_minor.filter(|_| is_to_check),
+        etcd_client,
         etcd: Err(String::new()),
     };
     view.etcd = read_etcd(&view, memory, context.args.roll_out.settle_ms).await;
@@ -292,13 +291,6 @@ async fn pod_security(context: &Context) -> Result<Option<String>, ControllerErr
         other => other.map_err(api_error("reading the namespace"))?,
     };
     Ok(namespace.and_then(|n| n.labels().get("pod-security.kubernetes.io/enforce").cloned()))
-}
-
-/// `None` = it does not say: the check is left out.
-async fn api_minor(context: &Context) -> Option<u32> {
-    let version = context.client.apiserver_version().await.ok()?;
-    // Some distributions write "33+".
-    version.minor.trim_end_matches(|c: char| !c.is_ascii_digit()).parse().ok()
 }
 
 /// Name of the CA's Secret. The default of a cluster that is not the datastore is its own, and never that of the datastore.

@@ -10,12 +10,13 @@ use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt;
 use semver::Version;
 
+use super::api_server::EtcdClient;
 use super::members::Ports;
 use super::memory::Memory;
 use super::observe::{View, ips};
 use super::{Context, ControllerError, members, pods, settings};
 
-/// The oldest boot etcd that is accepted: the first 3.5 from which etcd's own upgrade path to 3.6 is safe (lessons, "etcd facts").
+/// The oldest boot etcd that is accepted: the first 3.5 from which etcd's own upgrade path to 3.6 is safe.
 pub(crate) const OLDEST_BOOT: Version = Version::new(3, 5, 26);
 /// The part of the quota that boot's database may have, %: what is written during the pivot comes on top.
 const MOST_OF_QUOTA: u64 = 80;
@@ -280,11 +281,23 @@ fn of_boot(view: &View) -> Option<(HoldReason, String)> {
         ));
     }
     let is_overruled = view.cluster.annotations().get(etcd_operator_plan::OVERRULE).is_some_and(|word| word == MIX.as_str());
-    // After the loss of all machines the data is of the version that it is of.
-    view.api_minor
-        .filter(|_| !is_overruled && view.status.lineage <= 1)
-        .and_then(|minor| client_mix(minor, &version))
-        .map(|message| (MIX, message))
+    let client = view.etcd_client.filter(|_| !is_overruled)?;
+    // After the loss of all machines the version is given by the data.
+    let mix = || client_mix(client.minor, &version).filter(|_| view.status.lineage <= 1);
+    without_retries(client).or_else(mix).map(|message| (MIX, message))
+}
+
+/// The controller's own requests would fail too, so the learner might never be promoted.
+fn without_retries(client: EtcdClient) -> Option<String> {
+    (!client.retries).then(|| {
+        format!(
+            "the API server of Kubernetes 1.{} has the feature gate APIServerTracing on (or the controller may not read its \
+             /metrics): its etcd client does not retry, and the API would fail while a member joins; restart every API server \
+             with --feature-gates=APIServerTracing=false{}",
+            client.minor,
+            etcd_operator_plan::overrule(MIX)
+        )
+    })
 }
 
 const MIX: HoldReason = HoldReason::ClientVersionMix;

@@ -152,7 +152,7 @@ impl Etcds {
             members: Vec::new(),
             ca: Ok(self.ca.clone()),
             pod_security: None,
-            api_minor: None,
+            etcd_client: None,
             etcd: Err(String::new()),
         };
         let mut memory = Memory::new(Arc::new(Grpc), 0);

@@ -42,7 +42,7 @@ pub(crate) fn view(nodes: Vec<Node>) -> View {
         members: Vec::new(),
         ca: Err(String::new()),
         pod_security: None,
-        api_minor: None,
+        etcd_client: None,
         etcd: Err(String::new()),
     }
 }

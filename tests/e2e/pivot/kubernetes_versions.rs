@@ -7,8 +7,12 @@ use serde_json::Value;
 
 use crate::support::{Stage, assert_unharmed};
 
+fn on(kubernetes: &str) -> Stage {
+    Stage::new(&Options { kubernetes: kubernetes.into(), ..Options::default() })
+}
+
 fn pivots(kubernetes: &str, etcd: &str) {
-    let stage = Stage::new(&Options { kubernetes: kubernetes.into(), ..Options::default() });
+    let stage = on(kubernetes);
     let version: Value = serde_json::from_str(&stage.bed.kubectl(&["get", "--raw=/version"]).unwrap()).unwrap();
     assert!(version["gitVersion"].as_str().unwrap().starts_with(&format!("v{kubernetes}.")), "{version}");
 
@@ -24,6 +28,30 @@ fn pivots(kubernetes: &str, etcd: &str) {
 #[test]
 fn kubernetes_1_33_pivots_with_etcd_3_5() {
     pivots("1.33", "3.5.");
+}
+
+#[test]
+fn kubernetes_1_33_with_tracing_blocks_the_pivot_until_the_gate_is_off() {
+    const LIMIT: Duration = Duration::from_secs(180);
+    let stage = on("1.33");
+    let node = stage.bed.options().boot().unwrap();
+    let manifest = stage.bed.layout.disk(&node, "etc/kubernetes/manifests/boot-kube-apiserver.yaml");
+    let original = std::fs::read_to_string(&manifest).unwrap();
+
+    std::fs::write(&manifest, original.replace("APIServerTracing=false", "APIServerTracing=true")).unwrap();
+    stage.until("the API server runs with tracing", LIMIT, || {
+        let metrics = stage.bed.kubectl(&["get", "--raw=/metrics"]).unwrap_or_default();
+        metrics.lines().any(|line| line.contains(r#"name="APIServerTracing""#) && line.ends_with(" 1"))
+    });
+    stage.until("the API accepts the EtcdCluster", LIMIT, || stage.bed.apply(&stage.etcd_cluster(3)).is_ok());
+    stage.until("the pivot is blocked", LIMIT, || stage.cluster()["status"]["reason"] == "ClientVersionMix");
+    let message = stage.cluster()["status"]["message"].to_string();
+    assert!(message.contains("--feature-gates=APIServerTracing=false"), "{message}");
+    assert_eq!(stage.members(), ["boot"]);
+
+    std::fs::write(&manifest, original).unwrap();
+    let phase = ["get", "etcd", "kube-etcd", "-n", "kube-system", "-o", "jsonpath={.status.pivot.phase}"];
+    stage.until("the pivot completes", LIMIT * 2, || stage.bed.kubectl(&phase).is_ok_and(|phase| phase == "Complete"));
 }
 
 #[test]
