@@ -78,7 +78,7 @@ power_cut() {
     "$bed" power-cut --all
     "$bed" start --all --wait
     # The API answers before its caches are filled and a controller leads again.
-    timeout 180 bash -c 'until kubectl etcd status > target/demo/status; do sleep 1; done'
+    timeout 180 bash -c 'until kubectl etcd status; do sleep 1; done'
 }
 
 [ ! -e target/bed/state.json ] || { echo "A bed is up already: run make bed-down first." >&2; exit 1; }
@@ -97,6 +97,4 @@ show etcd-operator pivot --boot-endpoint "$(described .boot.clientEndpoint)" --s
 echo
 step "Replacing the temporary control plane by one on each node" "$bed" handover
 step "Cutting the power of all nodes, and waiting until etcd is healthy again" power_cut
-# The answer from above: another call might reach an API server that is still filling its caches.
-printf '\n$ kubectl etcd status\n'
-cat "$package/status"
+show kubectl etcd status

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt as _;
-use http::{Request, Response};
+use http::header::RETRY_AFTER;
+use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, BodyStream, Full, StreamBody, combinators::UnsyncBoxBody};
 use kube::Client;
 use kube::client::Body;
@@ -18,6 +19,11 @@ use crate::observer::{self, ApiCall, CallObserver};
 
 /// For what may come at any time.
 const NO_LIMIT: Duration = Duration::from_secs(365 * 86_400);
+
+/// How often a command repeats a request for which the server asked it to wait; kubectl's number.
+const RETRIES: u32 = 10;
+/// A server that asks for a longer wait is not waited for.
+const LONGEST_RETRY_AFTER: Duration = Duration::from_secs(30);
 
 type AnyBody = UnsyncBoxBody<Bytes, BoxError>;
 
@@ -173,6 +179,33 @@ pub(crate) fn client(shared: &Arc<Shared>, namespace: &str) -> Client {
     Client::new(service, namespace)
 }
 
+/// The same for a command, which has no loop of its own around its requests: it waits as `Retry-After` says.
+pub(crate) fn retrying_client(shared: &Arc<Shared>, namespace: &str) -> Client {
+    let shared = Arc::clone(shared);
+    let service = tower::service_fn(move |mut request: Request<Body>| {
+        let shared = Arc::clone(&shared);
+        async move {
+            for _ in 0..RETRIES {
+                let Some(spare) = copy(&request) else { break };
+                let response = shared.observed_call(request).await?;
+                let Some(wait) = retry_after(&response, spare.method()) else { return Ok(response) };
+                clock::sleep(wait).await;
+                request = spare;
+            }
+            shared.observed_call(request).await
+        }
+    });
+    Client::new(service, namespace)
+}
+
+/// A request that got 429 was not carried out. After a server error that is not known, so only a read is repeated.
+fn retry_after<B>(response: &Response<B>, method: &Method) -> Option<Duration> {
+    let status = response.status();
+    let is_safe = status == StatusCode::TOO_MANY_REQUESTS || (status.is_server_error() && method == Method::GET);
+    let seconds = response.headers().get(RETRY_AFTER)?.to_str().ok()?.parse().ok()?;
+    Some(Duration::from_secs(seconds)).filter(|wait| is_safe && *wait <= LONGEST_RETRY_AFTER)
+}
+
 /// A watch's body that ends with an error when its server was given up (a dead server sends no FIN).
 fn until_given_up(body: Body, mut choice: watch::Receiver<Choice>) -> AnyBody {
     let given_up = async move {
@@ -283,6 +316,28 @@ pub(crate) mod tests {
         assert_eq!(shared.current().0, 2);
         // And stays there.
         assert_eq!(client.request::<String>(get("/x")).await.unwrap(), "here");
+    }
+
+    /// A server that answers with this status and `Retry-After` so many times, and then with 200.
+    fn busy(status: u16, times: u32) -> Client {
+        let calls = Arc::new(std::sync::atomic::AtomicU32::new(0));
+        let service = tower::service_fn(move |_: Request<Body>| {
+            let call = calls.fetch_add(1, std::sync::atomic::Ordering::SeqCst);
+            let response = Response::builder().status(if call < times { status } else { 200 }).header(RETRY_AFTER, "0");
+            std::future::ready(response.body(Body::from(call.to_string().into_bytes())))
+        });
+        let server = Server { url: "https://192.0.2.1".into(), client: Client::new(service, "default") };
+        retrying_client(&Arc::new(Shared::new(vec![server])), "default")
+    }
+
+    #[tokio::test]
+    async fn a_command_waits_as_retry_after_says_but_repeats_no_write_that_may_have_happened() {
+        let post = || Request::post("/x").body(b"{}".to_vec()).unwrap();
+        assert_eq!(busy(429, 3).request_text(get("/x")).await.unwrap(), "3");
+        assert_eq!(busy(429, 3).request_text(post()).await.unwrap(), "3");
+        assert_eq!(busy(503, 1).request_text(get("/x")).await.unwrap(), "1");
+        assert!(busy(504, 1).request_text(post()).await.is_err());
+        assert!(busy(429, RETRIES + 1).request_text(get("/x")).await.is_err());
     }
 
     #[tokio::test]

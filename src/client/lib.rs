@@ -96,7 +96,7 @@ impl ApiServers {
     }
 
     /// The server that kubectl would talk to: of this kubeconfig, else of those that `$KUBECONFIG` names, else of `~/.kube/config`; in this context, else
-    /// in the current one. As [`Self::connect`] otherwise; but nobody probes it: there is no other to go to.
+    /// in the current one. It is not probed, as there is no other to fail over to, and requests are repeated as `Retry-After` says.
     ///
     /// # Errors
     /// If there is no kubeconfig, or it cannot be used.
@@ -107,7 +107,8 @@ impl ApiServers {
         let options = KubeConfigOptions { context: context.map(str::to_owned), ..KubeConfigOptions::default() };
         let config = of_kubeconfig(read, &options).await.map_err(wrap)?;
         let namespace = config.default_namespace.clone();
-        Self::of(vec![config], namespace)
+        let servers = Self::of(vec![config], namespace)?;
+        Ok(Self { client: failover::retrying_client(&servers.shared, &servers.namespace), ..servers })
     }
 
     fn of(configs: Vec<Config>, namespace: String) -> Result<Self, ClientError> {
