@@ -77,7 +77,14 @@ async fn an_etcd_that_stands_still_for_three_seconds_is_seen() {
     let running = loopback.witness().await;
     seconds(3).await;
     loopback.signal("etcd", "STOP");
-    seconds(3).await;
+    // On a busy machine the API server still answers for a while what etcd had committed.
+    loop {
+        let acknowledged = journal_lines(&loopback);
+        seconds(3).await;
+        if journal_lines(&loopback) == acknowledged {
+            break;
+        }
+    }
     loopback.signal("etcd", "CONT");
     seconds(3).await;
     let verdict = running.stop().await.unwrap();
