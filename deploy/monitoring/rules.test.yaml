@@ -7,23 +7,25 @@ tests:
     input_series:
       - {series: 'etcd_operator_leading{instance="a"}', values: '1x240'}
       - {series: 'etcd_operator_leading{instance="b"}', values: '0x240'}
-      - {series: 'etcd_operator_failure_tolerance{cluster="kube-etcd",instance="a"}', values: '1x240'}
-      - {series: 'etcd_operator_size_wanted{cluster="kube-etcd",instance="a"}', values: '3x240'}
-      - {series: 'etcd_operator_condition{cluster="kube-etcd",type="PivotComplete",instance="a"}', values: '1x240'}
-      - {series: 'etcd_operator_member_healthy{cluster="kube-etcd",member="cp1-1",node="cp1",role="voter",instance="a"}', values: '1x240'}
-      - {series: 'etcd_operator_member_lag_entries{cluster="kube-etcd",member="cp1-1",node="cp1",instance="a"}', values: '3x240'}
-      - {series: 'etcd_operator_member_db_size_bytes{cluster="kube-etcd",member="cp1-1",node="cp1",instance="a"}', values: '1e9x240'}
-      - {series: 'etcd_operator_member_db_in_use_bytes{cluster="kube-etcd",member="cp1-1",node="cp1",instance="a"}', values: '3e8x240'}
-      - {series: 'etcd_operator_member_db_quota_bytes{cluster="kube-etcd",member="cp1-1",node="cp1",instance="a"}', values: '8589934592x240'}
-      - {series: 'etcd_operator_certificate_expiry_timestamp_seconds{cluster="kube-etcd",node="cp1",usage="peer",instance="a"}', values: '31536000x240'}
-      - {series: 'etcd_operator_backup_due_timestamp_seconds{backup="nightly",cluster="kube-etcd",instance="a"}', values: '8000x240'}
-      - {series: 'etcd_operator_backup_restorable{backup="nightly",cluster="kube-etcd",instance="a"}', values: '1x240'}
-      - {series: 'etcd_operator_last_pass_timestamp_seconds{cluster="kube-etcd",instance="a"}', values: '0+30x240'}
-      - {series: 'etcd_operator_steps_total{cluster="kube-etcd",step="AddLearner",outcome="not_yet",instance="a"}', values: '0+1x40 40x200'}
+      - {series: 'etcd_operator_failure_tolerance{cluster="kube-etcd",etcd_cluster="kube-etcd",instance="a"}', values: '1x240'}
+      - {series: 'etcd_operator_size_wanted{cluster="kube-etcd",etcd_cluster="kube-etcd",instance="a"}', values: '3x240'}
+      - {series: 'etcd_operator_condition{cluster="kube-etcd",etcd_cluster="kube-etcd",type="PivotComplete",instance="a"}', values: '1x240'}
+      - {series: 'etcd_operator_condition{cluster="kube-etcd",etcd_cluster="kube-etcd",type="MembersReconciled",instance="a"}', values: '1x240'}
+      - {series: 'etcd_operator_leftover_data_bytes{cluster="kube-etcd",etcd_cluster="kube-etcd",node="cp1",instance="a"}', values: '8589934592x240'}
+      - {series: 'etcd_operator_member_healthy{cluster="kube-etcd",etcd_cluster="kube-etcd",member="cp1-1",node="cp1",role="voter",instance="a"}', values: '1x240'}
+      - {series: 'etcd_operator_member_lag_entries{cluster="kube-etcd",etcd_cluster="kube-etcd",member="cp1-1",node="cp1",instance="a"}', values: '3x240'}
+      - {series: 'etcd_operator_member_db_size_bytes{cluster="kube-etcd",etcd_cluster="kube-etcd",member="cp1-1",node="cp1",instance="a"}', values: '1e9x240'}
+      - {series: 'etcd_operator_member_db_in_use_bytes{cluster="kube-etcd",etcd_cluster="kube-etcd",member="cp1-1",node="cp1",instance="a"}', values: '3e8x240'}
+      - {series: 'etcd_operator_member_db_quota_bytes{cluster="kube-etcd",etcd_cluster="kube-etcd",member="cp1-1",node="cp1",instance="a"}', values: '8589934592x240'}
+      - {series: 'etcd_operator_certificate_expiry_timestamp_seconds{cluster="kube-etcd",etcd_cluster="kube-etcd",node="cp1",usage="peer",instance="a"}', values: '31536000x240'}
+      - {series: 'etcd_operator_backup_due_timestamp_seconds{backup="nightly",cluster="kube-etcd",etcd_cluster="kube-etcd",instance="a"}', values: '8000x240'}
+      - {series: 'etcd_operator_backup_restorable{backup="nightly",cluster="kube-etcd",etcd_cluster="kube-etcd",instance="a"}', values: '1x240'}
+      - {series: 'etcd_operator_last_pass_timestamp_seconds{cluster="kube-etcd",etcd_cluster="kube-etcd",instance="a"}', values: '0+30x240'}
+      - {series: 'etcd_operator_steps_total{cluster="kube-etcd",etcd_cluster="kube-etcd",step="AddLearner",outcome="not_yet",instance="a"}', values: '0+1x40 40x200'}
       - {series: 'etcd_operator_watch_age_seconds{instance="a"}', values: '190x240'}
       # A member whose node is off: failed calls must not count towards latency.
       - {series: 'etcd_operator_etcd_call_duration_seconds_bucket{call="Status",code="timeout",le="+Inf",instance="a"}', values: '0+3x240'}
-      - {series: 'etcd_operator_passes_total{cluster="kube-etcd",outcome="error",instance="a"}', values: '0+1x20 20x220'}
+      - {series: 'etcd_operator_passes_total{cluster="kube-etcd",etcd_cluster="kube-etcd",outcome="error",instance="a"}', values: '0+1x20 20x220'}
       - {series: 'etcd_operator_etcd_call_duration_seconds_bucket{call="Status",code="ok",le="0.001",instance="a"}', values: '0+3x240'}
       - {series: 'etcd_operator_etcd_call_duration_seconds_bucket{call="Status",code="ok",le="+Inf",instance="a"}', values: '0+3x240'}
     alert_rule_test:
@@ -39,6 +41,8 @@ tests:
       - {alertname: EtcdCertificateExpires, eval_time: 110m}
       - {alertname: EtcdBackupOverdue, eval_time: 110m}
       - {alertname: EtcdBackupNotRestorable, eval_time: 110m}
+      - {alertname: EtcdNodeProblem, eval_time: 110m}
+      - {alertname: EtcdLeftoverDataLarge, eval_time: 110m}
       - {alertname: EtcdOperatorHolds, eval_time: 110m}
       - {alertname: EtcdOperatorNotLed, eval_time: 110m}
       - {alertname: EtcdOperatorPassesFail, eval_time: 110m}
@@ -50,30 +54,32 @@ tests:
     interval: 30s
     input_series:
       - {series: 'etcd_operator_leading{instance="a"}', values: '0x240'}
-      - {series: 'etcd_operator_failure_tolerance{cluster="lost",instance="a"}', values: '-1x240'}
-      - {series: 'etcd_operator_failure_tolerance{cluster="bare",instance="a"}', values: '0x240'}
-      - {series: 'etcd_operator_size_wanted{cluster="bare",instance="a"}', values: '3x240'}
+      - {series: 'etcd_operator_failure_tolerance{cluster="lost",etcd_cluster="lost",instance="a"}', values: '-1x240'}
+      - {series: 'etcd_operator_failure_tolerance{cluster="bare",etcd_cluster="bare",instance="a"}', values: '0x240'}
+      - {series: 'etcd_operator_size_wanted{cluster="bare",etcd_cluster="bare",instance="a"}', values: '3x240'}
       # A single-member cluster is not expected to tolerate a failure.
-      - {series: 'etcd_operator_failure_tolerance{cluster="single",instance="a"}', values: '0x240'}
-      - {series: 'etcd_operator_size_wanted{cluster="single",instance="a"}', values: '1x240'}
-      - {series: 'etcd_operator_hold{cluster="c",reason="EtcdUnreachable",instance="a"}', values: '1x240'}
-      - {series: 'etcd_operator_hold{cluster="d",reason="NotEnoughNodes",instance="a"}', values: '1x240'}
+      - {series: 'etcd_operator_failure_tolerance{cluster="single",etcd_cluster="single",instance="a"}', values: '0x240'}
+      - {series: 'etcd_operator_size_wanted{cluster="single",etcd_cluster="single",instance="a"}', values: '1x240'}
+      - {series: 'etcd_operator_hold{cluster="c",etcd_cluster="c",reason="EtcdUnreachable",instance="a"}', values: '1x240'}
+      - {series: 'etcd_operator_hold{cluster="d",etcd_cluster="d",reason="NotEnoughNodes",instance="a"}', values: '1x240'}
       # Requested by the administrator.
-      - {series: 'etcd_operator_hold{cluster="e",reason="HoldBootRemoval",instance="a"}', values: '1x240'}
-      - {series: 'etcd_operator_member_healthy{cluster="c",member="cp1-1",node="cp1",role="voter",instance="a"}', values: '0x240'}
-      - {series: 'etcd_operator_member_lag_entries{cluster="c",member="cp1-1",node="cp1",instance="a"}', values: '6000x240'}
-      - {series: 'etcd_operator_member_db_size_bytes{cluster="c",member="cp1-1",node="cp1",instance="a"}', values: '7516192768x240'}
-      - {series: 'etcd_operator_member_db_in_use_bytes{cluster="c",member="cp1-1",node="cp1",instance="a"}', values: '2147483648x240'}
-      - {series: 'etcd_operator_member_db_quota_bytes{cluster="c",member="cp1-1",node="cp1",instance="a"}', values: '8589934592x240'}
-      - {series: 'etcd_operator_alarm{cluster="c",alarm="NOSPACE",instance="a"}', values: '1x240'}
-      - {series: 'etcd_operator_alarm{cluster="c",alarm="NOSPACE",instance="b"}', values: '1x240'}
-      - {series: 'etcd_operator_certificate_expiry_timestamp_seconds{cluster="c",node="cp1",usage="peer",instance="a"}', values: '2599200x240'}
-      - {series: 'etcd_operator_backup_due_timestamp_seconds{backup="nightly",cluster="c",instance="a"}', values: '600x240'}
-      - {series: 'etcd_operator_backup_restorable{backup="nightly",cluster="c",instance="a"}', values: '0x240'}
-      - {series: 'etcd_operator_backup_due_timestamp_seconds{backup="nightly",cluster="c",instance="b"}', values: '600x240'}
-      - {series: 'etcd_operator_backup_restorable{backup="nightly",cluster="c",instance="b"}', values: '0x240'}
-      - {series: 'etcd_operator_last_pass_timestamp_seconds{cluster="c",instance="a"}', values: '0x240'}
-      - {series: 'etcd_operator_steps_total{cluster="c",step="AddLearner",outcome="not_yet",instance="a"}', values: '0+10x240'}
+      - {series: 'etcd_operator_hold{cluster="e",etcd_cluster="e",reason="HoldBootRemoval",instance="a"}', values: '1x240'}
+      - {series: 'etcd_operator_condition{cluster="c",etcd_cluster="c",type="MembersReconciled",instance="a"}', values: '0x240'}
+      - {series: 'etcd_operator_leftover_data_bytes{cluster="c",etcd_cluster="c",node="cp1",instance="a"}', values: '42949672960x240'}
+      - {series: 'etcd_operator_member_healthy{cluster="c",etcd_cluster="c",member="cp1-1",node="cp1",role="voter",instance="a"}', values: '0x240'}
+      - {series: 'etcd_operator_member_lag_entries{cluster="c",etcd_cluster="c",member="cp1-1",node="cp1",instance="a"}', values: '6000x240'}
+      - {series: 'etcd_operator_member_db_size_bytes{cluster="c",etcd_cluster="c",member="cp1-1",node="cp1",instance="a"}', values: '7516192768x240'}
+      - {series: 'etcd_operator_member_db_in_use_bytes{cluster="c",etcd_cluster="c",member="cp1-1",node="cp1",instance="a"}', values: '2147483648x240'}
+      - {series: 'etcd_operator_member_db_quota_bytes{cluster="c",etcd_cluster="c",member="cp1-1",node="cp1",instance="a"}', values: '8589934592x240'}
+      - {series: 'etcd_operator_alarm{cluster="c",etcd_cluster="c",alarm="NOSPACE",instance="a"}', values: '1x240'}
+      - {series: 'etcd_operator_alarm{cluster="c",etcd_cluster="c",alarm="NOSPACE",instance="b"}', values: '1x240'}
+      - {series: 'etcd_operator_certificate_expiry_timestamp_seconds{cluster="c",etcd_cluster="c",node="cp1",usage="peer",instance="a"}', values: '2599200x240'}
+      - {series: 'etcd_operator_backup_due_timestamp_seconds{backup="nightly",cluster="c",etcd_cluster="c",instance="a"}', values: '600x240'}
+      - {series: 'etcd_operator_backup_restorable{backup="nightly",cluster="c",etcd_cluster="c",instance="a"}', values: '0x240'}
+      - {series: 'etcd_operator_backup_due_timestamp_seconds{backup="nightly",cluster="c",etcd_cluster="c",instance="b"}', values: '600x240'}
+      - {series: 'etcd_operator_backup_restorable{backup="nightly",cluster="c",etcd_cluster="c",instance="b"}', values: '0x240'}
+      - {series: 'etcd_operator_last_pass_timestamp_seconds{cluster="c",etcd_cluster="c",instance="a"}', values: '0x240'}
+      - {series: 'etcd_operator_steps_total{cluster="c",etcd_cluster="c",step="AddLearner",outcome="not_yet",instance="a"}', values: '0+10x240'}
       - {series: 'etcd_operator_watch_age_seconds{instance="a"}', values: '700x240'}
       - {series: 'etcd_operator_etcd_call_duration_seconds_bucket{call="Status",code="ok",le="1.024",instance="a"}', values: '0x240'}
       - {series: 'etcd_operator_etcd_call_duration_seconds_bucket{call="Status",code="ok",le="2.048",instance="a"}', values: '0+3x240'}
@@ -81,49 +87,55 @@ tests:
     alert_rule_test:
       - alertname: EtcdVotersNotAnswering
         eval_time: 110m
-        exp_alerts: [{exp_labels: {severity: critical, cluster: lost, instance: a}, exp_annotations: {summary: "lost: the controller cannot reach a quorum of voters"}}]
+        exp_alerts: [{exp_labels: {severity: critical, etcd_cluster: lost, instance: a}, exp_annotations: {summary: "lost: the controller cannot reach a quorum of voters"}}]
       - alertname: EtcdNotAnswering
         eval_time: 110m
-        exp_alerts: [{exp_labels: {severity: critical, cluster: c}, exp_annotations: {summary: "c: etcd is not answering linearizable requests"}}]
+        exp_alerts: [{exp_labels: {severity: critical, etcd_cluster: c}, exp_annotations: {summary: "c: etcd is not answering linearizable requests"}}]
       - alertname: EtcdNoFailureTolerance
         eval_time: 110m
-        exp_alerts: [{exp_labels: {severity: warning, cluster: bare, instance: a}, exp_annotations: {summary: "bare: one more member failure will lose quorum"}}]
+        exp_alerts: [{exp_labels: {severity: warning, etcd_cluster: bare, instance: a}, exp_annotations: {summary: "bare: one more member failure will lose quorum"}}]
       - alertname: EtcdMemberUnhealthy
         eval_time: 110m
-        exp_alerts: [{exp_labels: {severity: warning, cluster: c, member: cp1-1, node: cp1, role: voter, instance: a}, exp_annotations: {summary: "c: member cp1-1 on cp1 is unhealthy"}}]
+        exp_alerts: [{exp_labels: {severity: warning, etcd_cluster: c, member: cp1-1, node: cp1, role: voter, instance: a}, exp_annotations: {summary: "c: member cp1-1 on cp1 is unhealthy"}}]
       - alertname: EtcdMemberLags
         eval_time: 110m
-        exp_alerts: [{exp_labels: {severity: warning, cluster: c, member: cp1-1, node: cp1, instance: a}, exp_annotations: {summary: "c: member cp1-1 on cp1 lags 6000 entries behind"}}]
+        exp_alerts: [{exp_labels: {severity: warning, etcd_cluster: c, member: cp1-1, node: cp1, instance: a}, exp_annotations: {summary: "c: member cp1-1 on cp1 lags 6000 entries behind"}}]
       - alertname: EtcdRefusesWrites
         eval_time: 110m
-        exp_alerts: [{exp_labels: {severity: critical, cluster: c, alarm: NOSPACE}, exp_annotations: {summary: "c: etcd is rejecting writes (alarm NOSPACE)"}}]
+        exp_alerts: [{exp_labels: {severity: critical, etcd_cluster: c, alarm: NOSPACE}, exp_annotations: {summary: "c: etcd is rejecting writes (alarm NOSPACE)"}}]
       - alertname: EtcdDatabaseLarge
         eval_time: 110m
-        exp_alerts: [{exp_labels: {severity: warning, cluster: c, member: cp1-1, node: cp1, instance: a}, exp_annotations: {summary: "c: the database of cp1-1 is at 87.5% of its quota"}}]
+        exp_alerts: [{exp_labels: {severity: warning, etcd_cluster: c, member: cp1-1, node: cp1, instance: a}, exp_annotations: {summary: "c: the database of cp1-1 is at 87.5% of its quota"}}]
       - alertname: EtcdDatabaseFragmented
         eval_time: 110m
-        exp_alerts: [{exp_labels: {severity: warning, cluster: c, member: cp1-1, node: cp1, instance: a}, exp_annotations: {summary: "c: only 28.57% of the large database of cp1-1 is in use, and it has not been defragmented"}}]
+        exp_alerts: [{exp_labels: {severity: warning, etcd_cluster: c, member: cp1-1, node: cp1, instance: a}, exp_annotations: {summary: "c: only 28.57% of the large database of cp1-1 is in use, and it has not been defragmented"}}]
       - alertname: EtcdCertificateExpires
         eval_time: 110m
-        exp_alerts: [{exp_labels: {severity: warning, cluster: c, node: cp1, usage: peer, instance: a}, exp_annotations: {summary: "c: the peer certificate of cp1 expires in 30d 0h 10m 0s"}}]
+        exp_alerts: [{exp_labels: {severity: warning, etcd_cluster: c, node: cp1, usage: peer, instance: a}, exp_annotations: {summary: "c: the peer certificate of cp1 expires in 30d 0h 10m 0s"}}]
       - alertname: EtcdBackupOverdue
         eval_time: 110m
-        exp_alerts: [{exp_labels: {severity: warning, backup: nightly, cluster: c}, exp_annotations: {summary: "c: backup nightly is 1h 40m 0s overdue"}}]
+        exp_alerts: [{exp_labels: {severity: warning, backup: nightly, etcd_cluster: c}, exp_annotations: {summary: "c: backup nightly is 1h 40m 0s overdue"}}]
       - alertname: EtcdBackupNotRestorable
         eval_time: 110m
-        exp_alerts: [{exp_labels: {severity: warning, backup: nightly, cluster: c}, exp_annotations: {summary: "c: the last restore drill of nightly failed"}}]
+        exp_alerts: [{exp_labels: {severity: warning, backup: nightly, etcd_cluster: c}, exp_annotations: {summary: "c: the last restore drill of nightly failed"}}]
+      - alertname: EtcdNodeProblem
+        eval_time: 110m
+        exp_alerts: [{exp_labels: {severity: warning, etcd_cluster: c, type: MembersReconciled, instance: a}, exp_annotations: {summary: "c: an agent or a keeper cannot apply its desired state"}}]
+      - alertname: EtcdLeftoverDataLarge
+        eval_time: 110m
+        exp_alerts: [{exp_labels: {severity: warning, etcd_cluster: c, node: cp1, instance: a}, exp_annotations: {summary: "c: earlier members left 40GiB of data on cp1"}}]
       - alertname: EtcdOperatorHolds
         eval_time: 110m
-        exp_alerts: [{exp_labels: {severity: warning, cluster: d, reason: NotEnoughNodes, instance: a}, exp_annotations: {summary: "d: the operator is blocked (NotEnoughNodes) and needs attention"}}]
+        exp_alerts: [{exp_labels: {severity: warning, etcd_cluster: d, reason: NotEnoughNodes, instance: a}, exp_annotations: {summary: "d: the operator is blocked (NotEnoughNodes) and needs attention"}}]
       - alertname: EtcdOperatorNotLed
         eval_time: 110m
         exp_alerts: [{exp_labels: {severity: critical}, exp_annotations: {summary: "No controller replica is leader: etcd may have lost quorum, and healing, scaling and certificate renewal have stopped"}}]
       - alertname: EtcdOperatorPassesFail
         eval_time: 110m
-        exp_alerts: [{exp_labels: {severity: warning, cluster: c, instance: a}, exp_annotations: {summary: "c: reconciles are failing"}}]
+        exp_alerts: [{exp_labels: {severity: warning, etcd_cluster: c, instance: a}, exp_annotations: {summary: "c: reconciles are failing"}}]
       - alertname: EtcdOperatorRepeats
         eval_time: 110m
-        exp_alerts: [{exp_labels: {severity: warning, cluster: c, step: AddLearner, outcome: not_yet, instance: a}, exp_annotations: {summary: "c: step AddLearner was tried 300 times in 15 min without success"}}]
+        exp_alerts: [{exp_labels: {severity: warning, etcd_cluster: c, step: AddLearner, outcome: not_yet, instance: a}, exp_annotations: {summary: "c: step AddLearner was tried 300 times in 15 min without success"}}]
       - alertname: EtcdOperatorWatchHangs
         eval_time: 110m
         exp_alerts: [{exp_labels: {severity: warning, instance: a}, exp_annotations: {summary: "a: no API watch has been started for 11m 40s"}}]
@@ -143,7 +155,7 @@ tests:
     input_series:
       - {series: 'etcd_operator_leading{instance="a"}', values: '1x240'}
       - {series: 'etcd_operator_leading{instance="b"}', values: '0x240'}
-      - {series: 'etcd_operator_size_wanted{cluster="orders",instance="a"}', values: '3x240'}
+      - {series: 'etcd_operator_size_wanted{cluster="orders",etcd_cluster="orders",instance="a"}', values: '3x240'}
     alert_rule_test:
       - alertname: EtcdNotManaged
         eval_time: 110m

@@ -1,6 +1,7 @@
 # Prometheus alerting rules (rule_files) for the controller's metrics, served on port 23791 of each replica's node (up to 23794 when
 # replicas share a node). For the Prometheus Operator, put `groups` under the spec of a PrometheusRule.
 # docs/runbooks/alerts.md says what to do about each alert. tests/monitoring.sh checks this file against rules.test.yaml.
+# Alerts name the EtcdCluster in `etcd_cluster` and drop `cluster`, so that Prometheus's external label of that name applies.
 groups:
   - name: etcd-operator
     rules:
@@ -18,94 +19,107 @@ groups:
         annotations:
           summary: "No self-hosted EtcdCluster exists: the Kubernetes datastore gets no healing, backups or certificate renewal"
       - alert: EtcdVotersNotAnswering
-        expr: etcd_operator_failure_tolerance < 0
+        expr: max without (cluster) (etcd_operator_failure_tolerance < 0)
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.cluster }}: the controller cannot reach a quorum of voters"
+          summary: "{{ $labels.etcd_cluster }}: the controller cannot reach a quorum of voters"
       - alert: EtcdNotAnswering
         # Replicas that cannot reach etcd take turns as leader, hence the 2 min window.
-        expr: max by (cluster) (max_over_time(etcd_operator_hold{reason="EtcdUnreachable"}[2m])) == 1
+        expr: max by (etcd_cluster) (max_over_time(etcd_operator_hold{reason="EtcdUnreachable"}[2m])) == 1
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.cluster }}: etcd is not answering linearizable requests"
+          summary: "{{ $labels.etcd_cluster }}: etcd is not answering linearizable requests"
       - alert: EtcdNoFailureTolerance
-        expr: etcd_operator_failure_tolerance == 0 and on (cluster, instance) etcd_operator_size_wanted >= 3
+        expr: max without (cluster) (etcd_operator_failure_tolerance == 0 and on (etcd_cluster, instance) etcd_operator_size_wanted >= 3)
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.cluster }}: one more member failure will lose quorum"
+          summary: "{{ $labels.etcd_cluster }}: one more member failure will lose quorum"
       - alert: EtcdMemberUnhealthy
-        expr: etcd_operator_member_healthy{role="voter"} == 0
+        expr: max without (cluster) (etcd_operator_member_healthy{role="voter"} == 0)
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.cluster }}: member {{ $labels.member }} on {{ $labels.node }} is unhealthy"
+          summary: "{{ $labels.etcd_cluster }}: member {{ $labels.member }} on {{ $labels.node }} is unhealthy"
       - alert: EtcdMemberLags
-        expr: etcd_operator_member_lag_entries > 5000
+        expr: max without (cluster) (etcd_operator_member_lag_entries > 5000)
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.cluster }}: member {{ $labels.member }} on {{ $labels.node }} lags {{ $value }} entries behind"
+          summary: "{{ $labels.etcd_cluster }}: member {{ $labels.member }} on {{ $labels.node }} lags {{ $value }} entries behind"
       - alert: EtcdRefusesWrites
         # Every replica reports alarms, because none can hold the Lease while the API's own etcd rejects writes.
-        expr: max by (cluster, alarm) (etcd_operator_alarm) == 1
+        expr: max by (etcd_cluster, alarm) (etcd_operator_alarm) == 1
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.cluster }}: etcd is rejecting writes (alarm {{ $labels.alarm }})"
+          summary: "{{ $labels.etcd_cluster }}: etcd is rejecting writes (alarm {{ $labels.alarm }})"
       - alert: EtcdDatabaseLarge
-        expr: etcd_operator_member_db_size_bytes / etcd_operator_member_db_quota_bytes > 0.8
+        expr: max without (cluster) (etcd_operator_member_db_size_bytes / etcd_operator_member_db_quota_bytes > 0.8)
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.cluster }}: the database of {{ $labels.member }} is at {{ $value | humanizePercentage }} of its quota"
+          summary: "{{ $labels.etcd_cluster }}: the database of {{ $labels.member }} is at {{ $value | humanizePercentage }} of its quota"
       - alert: EtcdDatabaseFragmented
         # The operator normally defragments once 45 % of the pages are unused.
-        expr: etcd_operator_member_db_in_use_bytes / etcd_operator_member_db_size_bytes < 0.5 and etcd_operator_member_db_size_bytes / etcd_operator_member_db_quota_bytes > 0.5
+        expr: max without (cluster) (etcd_operator_member_db_in_use_bytes / etcd_operator_member_db_size_bytes < 0.5 and etcd_operator_member_db_size_bytes / etcd_operator_member_db_quota_bytes > 0.5)
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.cluster }}: only {{ $value | humanizePercentage }} of the large database of {{ $labels.member }} is in use, and it has not been defragmented"
+          summary: "{{ $labels.etcd_cluster }}: only {{ $value | humanizePercentage }} of the large database of {{ $labels.member }} is in use, and it has not been defragmented"
       - alert: EtcdCertificateExpires
         # Certificates are valid for a year and renewed after two thirds of it.
-        expr: etcd_operator_certificate_expiry_timestamp_seconds - time() < 60 * 24 * 3600
+        expr: max without (cluster) (etcd_operator_certificate_expiry_timestamp_seconds - time() < 60 * 24 * 3600)
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.cluster }}: the {{ $labels.usage }} certificate of {{ $labels.node }} expires in {{ $value | humanizeDuration }}"
+          summary: "{{ $labels.etcd_cluster }}: the {{ $labels.usage }} certificate of {{ $labels.node }} expires in {{ $value | humanizeDuration }}"
       - alert: EtcdBackupOverdue
         # Both replicas report this. A failed backup is retried with a backoff from 1 min to 1 h.
-        expr: time() - max by (backup, cluster) (etcd_operator_backup_due_timestamp_seconds) > 3600
+        expr: time() - max by (backup, etcd_cluster) (etcd_operator_backup_due_timestamp_seconds) > 3600
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.cluster }}: backup {{ $labels.backup }} is {{ $value | humanizeDuration }} overdue"
+          summary: "{{ $labels.etcd_cluster }}: backup {{ $labels.backup }} is {{ $value | humanizeDuration }} overdue"
       - alert: EtcdBackupNotRestorable
-        expr: min by (backup, cluster) (etcd_operator_backup_restorable) == 0
+        expr: min by (backup, etcd_cluster) (etcd_operator_backup_restorable) == 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.cluster }}: the last restore drill of {{ $labels.backup }} failed"
-      - alert: EtcdOperatorHolds
-        expr: etcd_operator_hold{reason!~"EtcdUnreachable|HoldBootRemoval"} == 1
+          summary: "{{ $labels.etcd_cluster }}: the last restore drill of {{ $labels.backup }} failed"
+      - alert: EtcdNodeProblem
+        expr: max without (cluster) (etcd_operator_condition{type="MembersReconciled"} == 0)
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.cluster }}: the operator is blocked ({{ $labels.reason }}) and needs attention"
+          summary: "{{ $labels.etcd_cluster }}: an agent or a keeper cannot apply its desired state"
+      - alert: EtcdLeftoverDataLarge
+        # The archive of a cluster on a node takes no more than this.
+        expr: max without (cluster) (etcd_operator_leftover_data_bytes >= 32 * 2^30)
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.etcd_cluster }}: earlier members left {{ $value | humanize1024 }}B of data on {{ $labels.node }}"
+      - alert: EtcdOperatorHolds
+        expr: max without (cluster) (etcd_operator_hold{reason!~"EtcdUnreachable|HoldBootRemoval"} == 1)
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.etcd_cluster }}: the operator is blocked ({{ $labels.reason }}) and needs attention"
       - alert: EtcdOperatorPassesFail
-        expr: time() - etcd_operator_last_pass_timestamp_seconds > 300 or increase(etcd_operator_passes_total{outcome="error"}[10m]) > 50
+        expr: max without (cluster) (time() - etcd_operator_last_pass_timestamp_seconds > 300 or increase(etcd_operator_passes_total{outcome="error"}[10m]) > 50)
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.cluster }}: reconciles are failing"
+          summary: "{{ $labels.etcd_cluster }}: reconciles are failing"
       - alert: EtcdOperatorRepeats
         # For comparison, a pivot to nine members takes about sixty steps.
-        expr: increase(etcd_operator_steps_total{outcome!="done"}[15m]) > 100
+        expr: max without (cluster) (increase(etcd_operator_steps_total{outcome!="done"}[15m]) > 100)
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.cluster }}: step {{ $labels.step }} was tried {{ $value | humanize }} times in 15 min without success"
+          summary: "{{ $labels.etcd_cluster }}: step {{ $labels.step }} was tried {{ $value | humanize }} times in 15 min without success"
       - alert: EtcdOperatorWatchHangs
         # A replica that does not recover exits after 600 s.
         expr: etcd_operator_watch_age_seconds > 400
