@@ -61,7 +61,7 @@ model: packages ## The whole model check: any two faults for up to 3 members, an
 crash-points: packages ## The simulated controller and agents crash at every one of their calls; FILTER=
 	@$(EXHAUSTIVE) -E 'test(/^operator::/) & test(/$(or $(FILTER),.)/)'
 
-bench: build ## Benchmarks on the bed; BENCH=pivot (default), manual_baseline or fifty_clusters
+bench: build ## Benchmarks on the bed; BENCH=pivot (default), manual_baseline, fifty_clusters or many_nodes
 	@$(if $(filter-out pivot,$(BENCH)),FILTER=$(BENCH) tests/suites.sh bench,tests/bench/run.sh)
 
 bench-backup: packages ## Backups compared with etcdctl, zstd and etcdutl; GB=4

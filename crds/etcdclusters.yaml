@@ -86,6 +86,12 @@ spec:
                   time, the leader last.
                 nullable: true
                 properties:
+                  clientHTTP:
+                    description: |-
+                      Serves HTTP (the JSON gateway, `/health`, `/metrics`) on the client port beside gRPC, with the same client certificates.
+                      Allowed only without `selfHosted`. If unset, a new cluster serves HTTP and an existing one stays as it is.
+                    nullable: true
+                    type: boolean
                   defragment:
                     description: |-
                       When to defragment a member whose database consists mostly of unused pages. The member serves no requests meanwhile, for about
@@ -109,9 +115,15 @@ spec:
                     x-kubernetes-validations:
                     - message: 'spec.etcd.electionTimeout: must be 100 to 50000 (ms)'
                       rule: self >= 100 && self <= 50000
+                  exposeMetrics:
+                    description: |-
+                      Serves etcd's own `/metrics` and `/health` on the node's address too, over plain HTTP and without authentication, so that
+                      Prometheus can scrape them. The port is 2381, or `firstPort` + 2. Defaults to false: loopback only.
+                    nullable: true
+                    type: boolean
                   extraArgs:
                     additionalProperties:
-                      maxLength: 300
+                      maxLength: 1000
                       type: string
                     description: |-
                       Additional etcd flags, without leading dashes, such as `log-level: warn`. The allowed flags are `auto-compaction-mode` and
@@ -121,7 +133,7 @@ spec:
                     type: object
                     x-kubernetes-validations:
                     - message: 'spec.etcd.extraArgs: only auto-compaction-mode, auto-compaction-retention, cipher-suites, enable-pprof, log-level, metrics, tls-min-version are allowed, without leading dashes and with a value that etcd accepts'
-                      rule: self.all(k, k == 'auto-compaction-mode' && self[k].matches('^(periodic|revision)$') || k == 'auto-compaction-retention' && self[k].matches('^([0-9]{1,6}[smh]?)$') || k == 'cipher-suites' && self[k].matches('^(TLS_ECDHE_(ECDSA|RSA)_WITH_(AES_128_GCM_SHA256|AES_256_GCM_SHA384|CHACHA20_POLY1305_SHA256)(,TLS_ECDHE_(ECDSA|RSA)_WITH_(AES_128_GCM_SHA256|AES_256_GCM_SHA384|CHACHA20_POLY1305_SHA256)){0,5})$') || k == 'enable-pprof' && self[k].matches('^(true|false)$') || k == 'log-level' && self[k].matches('^(debug|info|warn|error)$') || k == 'metrics' && self[k].matches('^(basic|extensive)$') || k == 'tls-min-version' && self[k].matches('^(TLS1[.][23])$'))
+                      rule: self.all(k, k == 'auto-compaction-mode' && self[k].matches('^(periodic|revision)$') || k == 'auto-compaction-retention' && self[k].matches('^([0-9]{1,6}[smh]?)$') || k == 'cipher-suites' && self[k].matches('^(TLS_((ECDHE_ECDSA|ECDHE_RSA|RSA)_WITH_AES_(128_GCM_SHA256|256_GCM_SHA384|128_CBC_SHA|256_CBC_SHA|128_CBC_SHA256)|ECDHE_(ECDSA|RSA)_WITH_CHACHA20_POLY1305(_SHA256)?|AES_128_GCM_SHA256|AES_256_GCM_SHA384|CHACHA20_POLY1305_SHA256)(,TLS_((ECDHE_ECDSA|ECDHE_RSA|RSA)_WITH_AES_(128_GCM_SHA256|256_GCM_SHA384|128_CBC_SHA|256_CBC_SHA|128_CBC_SHA256)|ECDHE_(ECDSA|RSA)_WITH_CHACHA20_POLY1305(_SHA256)?|AES_128_GCM_SHA256|AES_256_GCM_SHA384|CHACHA20_POLY1305_SHA256))*)$') || k == 'enable-pprof' && self[k].matches('^(true|false)$') || k == 'log-level' && self[k].matches('^(debug|info|warn|error)$') || k == 'metrics' && self[k].matches('^(basic|extensive)$') || k == 'tls-min-version' && self[k].matches('^(TLS1[.][23])$'))
                     - message: 'spec.etcd.extraArgs: auto-compaction-retention must be a number of revisions when auto-compaction-mode is revision'
                       rule: '!(''auto-compaction-mode'' in self && self[''auto-compaction-mode''] == ''revision'' && ''auto-compaction-retention'' in self) || self[''auto-compaction-retention''].matches(''^[0-9]+$'')'
                     - message: 'spec.etcd.extraArgs: cipher-suites apply to TLS 1.2 and cannot be combined with tls-min-version: TLS1.3'
@@ -158,14 +170,13 @@ spec:
                       rule: self >= 128 && self <= 10000
                   quotaBackendBytes:
                     description: |-
-                      Database size limit in bytes (`--quota-backend-bytes`), from 1 GiB to 16 GiB. Must exceed the current database size.
-                      Defaults to 8 GiB, the largest size that etcd recommends.
-                    format: int64
+                      Database size limit (`--quota-backend-bytes`), in bytes or as a quantity, from 1Gi to 16Gi. Must exceed the current
+                      database size. Defaults to 8Gi, the largest size that etcd recommends.
                     nullable: true
-                    type: integer
+                    x-kubernetes-int-or-string: true
                     x-kubernetes-validations:
-                    - message: 'spec.etcd.quotaBackendBytes: must be 1073741824 (1 GiB) to 17179869184 (16 GiB)'
-                      rule: self >= 1073741824 && self <= 17179869184
+                    - message: 'spec.etcd.quotaBackendBytes: must be 1Gi (1073741824) to 16Gi (17179869184)'
+                      rule: 'type(self) == int ? self >= 1073741824 && self <= 17179869184 : self.size() <= 32 && isQuantity(self) && !quantity(self).isLessThan(quantity(''1Gi'')) && !quantity(self).isGreaterThan(quantity(''16Gi''))'
                   snapshotCount:
                     description: |-
                       Number of writes between Raft snapshots (`--snapshot-count`), from 1000 to 1000000. Lower values use less memory. Defaults
@@ -272,7 +283,7 @@ spec:
                 default: ''
                 description: |-
                   Repository of the etcd image, without a tag. The tag is `v` followed by `version`. Defaults to the controller's
-                  `--default-repository`.
+                  `--default-repository`; without that, to the repository that the members run, or else `registry.k8s.io/etcd`.
                 type: string
                 x-kubernetes-validations:
                 - message: 'spec.repository: must be an image repository without a tag, using letters, digits and ._:/-'
@@ -348,6 +359,8 @@ spec:
               rule: '!has(self.firstPort) || !has(self.selfHosted)'
             - message: 'spec.etcd.extraArgs: auto-compaction is not allowed with spec.selfHosted, because the API servers compact their own data'
               rule: '!has(self.selfHosted) || !has(self.etcd) || !has(self.etcd.extraArgs) || !self.etcd.extraArgs.exists(k, k.startsWith(''auto-compaction''))'
+            - message: 'spec.etcd.clientHTTP: not allowed with spec.selfHosted, because etcd could no longer stop without failing API requests; for metrics set spec.etcd.exposeMetrics'
+              rule: '!has(self.selfHosted) || !has(self.etcd) || !has(self.etcd.clientHTTP) || !self.etcd.clientHTTP'
             - message: 'spec.firstPort: cannot be changed; the members'' URLs are derived from it'
               rule: '!has(oldSelf.firstPort) || (has(self.firstPort) && self.firstPort == oldSelf.firstPort)'
             - message: 'spec.TLS.ca: cannot be changed; members that trust different CAs cannot communicate'
@@ -361,7 +374,9 @@ spec:
                 nullable: true
                 type: string
               conditions:
-                description: 'Conditions of the cluster: Available, Progressing, Degraded, PivotComplete, Ready, KeepersCurrent and FieldIgnored.'
+                description: |-
+                  Conditions of the cluster: Available, Progressing, Degraded, PivotComplete, Ready, KeepersCurrent, MembersReconciled and
+                  FieldIgnored.
                 items:
                   description: One aspect of the current state of an object.
                   properties:
@@ -385,8 +400,8 @@ spec:
                       type: string
                     type:
                       description: |-
-                        Type of the condition. An EtcdCluster has Available, Progressing, Degraded, PivotComplete, Ready, KeepersCurrent and
-                        FieldIgnored; an EtcdBackup has Succeeded.
+                        Type of the condition. An EtcdCluster has Available, Progressing, Degraded, PivotComplete, Ready, KeepersCurrent,
+                        MembersReconciled and FieldIgnored; an EtcdBackup has Succeeded.
                       type: string
                   required:
                   - lastTransitionTime

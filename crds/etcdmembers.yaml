@@ -172,6 +172,9 @@ spec:
                     description: Source from which to download the backup if it is in an object store.
                     nullable: true
                     properties:
+                      address:
+                        description: IP address to connect to instead of resolving the URL's host. Set if that host is a Service.
+                        type: string
                       ca:
                         description: Certificates of the CAs that sign the store's certificate, in PEM format. Defaults to the public root CAs.
                         type: string
@@ -290,6 +293,9 @@ spec:
                     description: Source from which to download the backup if it is in an object store.
                     nullable: true
                     properties:
+                      address:
+                        description: IP address to connect to instead of resolving the URL's host. Set if that host is a Service.
+                        type: string
                       ca:
                         description: Certificates of the CAs that sign the store's certificate, in PEM format. Defaults to the public root CAs.
                         type: string
@@ -445,11 +451,17 @@ spec:
                         description: Configuration of etcd. It takes effect at the next start of etcd.
                         nullable: true
                         properties:
+                          clientHTTP:
+                            description: Whether the client port serves HTTP beside gRPC.
+                            type: boolean
                           electionMs:
                             default: 0
                             description: Election timeout in milliseconds (`--election-timeout`). 0 means etcd's default.
                             format: int32
                             type: integer
+                          exposeMetrics:
+                            description: Whether etcd's metrics are served on the node's address too.
+                            type: boolean
                           extraArgs:
                             additionalProperties:
                               type: string
@@ -856,6 +868,9 @@ spec:
                 - message
                 - succeeded
                 type: object
+              duplicateManifest:
+                description: Names the files if the static pod directory has a second manifest of the member's pod. That blocks rollouts.
+                type: string
               fileSystem:
                 description: ID of the file system that holds the data directory (`f_fsid`), in hexadecimal.
                 nullable: true
@@ -946,11 +961,17 @@ spec:
                     description: Configuration with which etcd is running. Absent if etcd is not running or the keeper does not report it.
                     nullable: true
                     properties:
+                      clientHTTP:
+                        description: Whether the client port serves HTTP beside gRPC.
+                        type: boolean
                       electionMs:
                         default: 0
                         description: Election timeout in milliseconds (`--election-timeout`). 0 means etcd's default.
                         format: int32
                         type: integer
+                      exposeMetrics:
+                        description: Whether etcd's metrics are served on the node's address too.
+                        type: boolean
                       extraArgs:
                         additionalProperties:
                           type: string
@@ -984,6 +1005,10 @@ spec:
                     description: Version of the keeper.
                     type: string
                 type: object
+              leftoverGiB:
+                description: Size in GiB, rounded down, of the data that earlier members of this cluster left on the node. Unset below 1 GiB.
+                format: int64
+                type: integer
               observedGeneration:
                 description: The `metadata.generation` from which this status was computed.
                 format: int64

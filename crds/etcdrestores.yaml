@@ -72,8 +72,8 @@ spec:
                       EtcdRestore it also includes the file name.
                     type: string
                     x-kubernetes-validations:
-                    - message: 'spec.abs.path: must be <container>/<prefix>, using letters, digits and ._-'
-                      rule: self.matches('^[a-zA-Z0-9][a-zA-Z0-9._-]*(/[a-zA-Z0-9._-]+)*$') && self.size() <= 512 && !self.matches('(^|/)[.][.]?(/|$)')
+                    - message: 'spec.abs.path: must be <container>/<prefix>, without empty, . or .. segments'
+                      rule: self.matches('^((s3|gs|abs)://)?[a-zA-Z0-9][a-zA-Z0-9._-]*(/[^/[:cntrl:]]+)*/?$') && self.size() <= 512 && !self.matches('(^|/)[.][.]?(/|$)')
                 required:
                 - absSecret
                 - path
@@ -136,8 +136,8 @@ spec:
                       it also includes the file name.
                     type: string
                     x-kubernetes-validations:
-                    - message: 'spec.gcs.path: must be <bucket>/<prefix>, using letters, digits and ._-'
-                      rule: self.matches('^[a-zA-Z0-9][a-zA-Z0-9._-]*(/[a-zA-Z0-9._-]+)*$') && self.size() <= 512 && !self.matches('(^|/)[.][.]?(/|$)')
+                    - message: 'spec.gcs.path: must be <bucket>/<prefix>, without empty, . or .. segments'
+                      rule: self.matches('^((s3|gs|abs)://)?[a-zA-Z0-9][a-zA-Z0-9._-]*(/[^/[:cntrl:]]+)*/?$') && self.size() <= 512 && !self.matches('(^|/)[.][.]?(/|$)')
                 required:
                 - path
                 type: object
@@ -193,29 +193,47 @@ spec:
                     - message: 'spec.s3.caSecret: must be the name of a Secret'
                       rule: self.size() <= 253
                   endpoint:
-                    description: HTTPS URL of the store. Defaults to Amazon S3.
+                    description: |-
+                      HTTPS URL of the store. Its host may be a Service, as `<name>.<namespace>.svc`. Defaults to `endpoint_url` in the Secret,
+                      or to Amazon S3.
                     type: string
                     x-kubernetes-validations:
                     - message: 'spec.s3.endpoint: must be https://<host>[:<port>]; TLS is required because a backup contains every Secret of the cluster'
-                      rule: self == '' || (self.matches('^https://[^/?#@ ]+$') && self.size() <= 255)
+                      rule: self == '' || (self.matches('^https://[^?#@ ]+$') && self.size() <= 255)
                   forcePathStyle:
                     default: false
-                    description: Addresses the bucket as `https://<endpoint>/<bucket>` instead of `https://<bucket>.<endpoint>`.
+                    description: |-
+                      Addresses the bucket as `https://<endpoint>/<bucket>` instead of `https://<bucket>.<endpoint>`. That is done anyway if the
+                      bucket's name has a dot, or the endpoint is an IP address or a Service.
                     type: boolean
+                  kmsKeyID:
+                    description: 'ID, ARN or alias of the KMS key. It implies `serverSideEncryption: aws:kms`. Defaults to the key that Amazon manages.'
+                    type: string
+                    x-kubernetes-validations:
+                    - message: 'spec.s3.kmsKeyID: must be the ID, ARN or alias of a KMS key'
+                      rule: self.matches('^[!-~]*$') && self.size() <= 2048
                   path:
                     description: |-
                       Location in the store. In an EtcdBackup it is `<bucket>/<prefix>`, which several EtcdBackups may share; in an EtcdRestore
                       it also includes the file name.
                     type: string
                     x-kubernetes-validations:
-                    - message: 'spec.s3.path: must be <bucket>/<prefix>, using letters, digits and ._-'
-                      rule: self.matches('^[a-zA-Z0-9][a-zA-Z0-9._-]*(/[a-zA-Z0-9._-]+)*$') && self.size() <= 512 && !self.matches('(^|/)[.][.]?(/|$)')
+                    - message: 'spec.s3.path: must be <bucket>/<prefix>, without empty, . or .. segments'
+                      rule: self.matches('^((s3|gs|abs)://)?[a-zA-Z0-9][a-zA-Z0-9._-]*(/[^/[:cntrl:]]+)*/?$') && self.size() <= 512 && !self.matches('(^|/)[.][.]?(/|$)')
                   region:
                     description: Region of the bucket. Defaults to the region in the Secret, or to `us-east-1`.
                     type: string
                     x-kubernetes-validations:
                     - message: 'spec.s3.region: must consist of letters, digits and ''-'''
                       rule: self.matches('^[a-zA-Z0-9-]*$') && self.size() <= 64
+                  serverSideEncryption:
+                    description: |-
+                      Server-side encryption to request for each object, for buckets whose policy demands it: `AES256`, `aws:kms` or
+                      `aws:kms:dsse`. Defaults to the bucket's own setting.
+                    type: string
+                    x-kubernetes-validations:
+                    - message: 'spec.s3.serverSideEncryption: must be AES256, aws:kms or aws:kms:dsse'
+                      rule: self in ['', 'AES256', 'aws:kms', 'aws:kms:dsse']
                 required:
                 - path
                 type: object

@@ -11,7 +11,11 @@ metadata:
 rules:
   - apiGroups: [""]
     resources: [nodes]
-    verbs: [list]
+    verbs: [list, watch]
+  # For an object store that is named by its Service. The operator does not use the cluster's DNS.
+  - apiGroups: [""]
+    resources: [services]
+    verbs: [get]
   - apiGroups: [etcd.database.coreos.com]
     resources: [etcdclusters]
     verbs: [get, list, watch]

@@ -15,6 +15,7 @@ use crate::completion::{self, CompletionFlags};
 use crate::controller::{self, ControllerArgs, LeaseTimes};
 use crate::install::{InstallArgs, UninstallArgs};
 use crate::kubectl::KubectlArgs;
+use crate::output::errln;
 use crate::pivot::PivotArgs;
 use crate::recover::RecoverArgs;
 use crate::snapshot::SnapshotArgs;
@@ -168,9 +169,19 @@ pub struct ControllerFlags {
     /// Identity of this replica in leader election.
     #[arg(long, env = "POD_NAME", value_name = "NAME")]
     holder: String,
-    /// Repository of the etcd image when spec.repository is empty.
+    /// Repository of the etcd image when spec.repository is empty. Default: the one that the cluster's members run, or else
+    /// registry.k8s.io/etcd.
     #[arg(long, env = "ETCD_OPERATOR_DEFAULT_REPOSITORY", default_value = "", value_name = "REPOSITORY")]
     default_repository: String,
+    /// Object store locations that backups and restores may use, with everything below them (comma-separated or repeated):
+    /// `https://HOST[:PORT][/BUCKET]`, `s3://BUCKET`, `gs://BUCKET` or `abs://ACCOUNT`. Default: any.
+    #[arg(
+        long = "allowed-backup-location",
+        env = "ETCD_OPERATOR_ALLOWED_BACKUP_LOCATIONS",
+        value_delimiter = ',',
+        value_name = "URL"
+    )]
+    backup_locations: Vec<String>,
     /// How long a lagging learner may make no progress before it is evicted and another node is tried. At least 60.
     #[arg(long, visible_alias = "learner-timeout", env = "ETCD_OPERATOR_LEARNER_PATIENCE", default_value_t = 300, value_parser = clap::value_parser!(u64).range(60..), value_name = "SECONDS")]
     learner_patience: u64,
@@ -214,6 +225,12 @@ impl From<ControllerFlags> for ControllerArgs {
             holder: flags.holder,
             api: flags.api.into(),
             default_repository: flags.default_repository,
+            backup_locations: flags
+                .backup_locations
+                .iter()
+                .map(|url| url.trim().to_owned())
+                .filter(|url| !url.is_empty())
+                .collect(),
             learner_patience: Duration::from_secs(flags.learner_patience),
             replace_after: Duration::from_secs(flags.replace_after),
             roll_out: etcd_operator_plan::RollOutTimers::default(),
@@ -254,9 +271,9 @@ pub struct AgentFlags {
     #[arg(long, default_value_t = 23790, value_name = "UID")]
     controller_uid: u32,
     /// Image name prefixes that are allowed to run as etcd on this node (comma-separated or repeated).
-    #[arg(long = "allowed-image", env = "ETCD_OPERATOR_ALLOWED_IMAGES", value_delimiter = ',', value_name = "PREFIX")]
+    #[arg(long = "allowed-image", env = "ETCD_OPERATOR_ALLOWED_IMAGES", default_value = etcd_operator_api::cluster::DEFAULT_REPOSITORY, value_delimiter = ',', value_name = "PREFIX")]
     allowed_images: Vec<String>,
-    /// Percentage of a node's file system that backups leave free, 1 to 90. By default the kubelet removes images below 15.
+    /// Percentage of a node's file system that backups leave free, 1 to 90. By default the kubelet evicts pods below 15.
     #[arg(long, env = "ETCD_OPERATOR_BACKUP_RESERVE", default_value_t = etcd_operator_backup::DiskRoom::PERCENT, value_parser = clap::value_parser!(u64).range(1..=90), value_name = "PERCENT")]
     backup_reserve: u64,
 }
@@ -388,6 +405,6 @@ pub fn block_on<E: std::fmt::Display>(part: impl Future<Output = Result<(), E>>)
 /// Prints an error and returns exit code 1.
 #[must_use]
 pub fn fail(message: &str) -> ExitCode {
-    eprintln!("etcd-operator: {message}");
+    errln!("etcd-operator: {message}");
     ExitCode::FAILURE
 }

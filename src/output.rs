@@ -46,6 +46,24 @@ pub(crate) fn one_line(text: &str) -> String {
     text.replace(char::is_control, " ")
 }
 
+/// Escapes the control characters with which text from an API object or a file could command a terminal. The escapes are JSON's,
+/// so JSON keeps its meaning.
+pub(crate) fn printable(text: &str) -> String {
+    let escape =
+        |c: char| if c.is_control() && c != '\n' && c != '\t' { format!("\\u{:04x}", u32::from(c)) } else { c.to_string() };
+    text.chars().map(escape).collect()
+}
+
+/// `println!` for text that may contain a user's.
+macro_rules! outln {
+    ($($text:tt)*) => { println!("{}", $crate::output::printable(&format!($($text)*))) };
+}
+/// The same for `eprintln!`.
+macro_rules! errln {
+    ($($text:tt)*) => { eprintln!("{}", $crate::output::printable(&format!($($text)*))) };
+}
+pub(crate) use {errln, outln};
+
 /// A size in KiB or MiB.
 pub(crate) fn size(bytes: u64) -> String {
     if bytes < 10 << 20 { format!("{} KiB", bytes >> 10) } else { format!("{} MiB", bytes >> 20) }
@@ -163,6 +181,13 @@ mod tests {
     fn columns_stay_aligned_whatever_the_cells_contain() {
         let rows = [["NODE", "NOTE", "AGE"], ["nœud-1", "a\tb\nc", "1s"], ["", "\x1b[2J", ""]].map(|row| row.map(str::to_owned));
         assert_eq!(table(&rows), "NODE    NOTE   AGE\nnœud-1  a b c  1s\n         [2J\n");
+    }
+
+    #[test]
+    fn control_characters_are_escaped_and_json_keeps_its_meaning() {
+        let text = "a\x1b]0;b\x07\r\u{9b}2J\x7f\tü\n";
+        assert_eq!(printable(text), "a\\u001b]0;b\\u0007\\u000d\\u009b2J\\u007f\tü\n");
+        assert_eq!(serde_json::from_str::<String>(&printable(&serde_json::to_string(text).unwrap())).unwrap(), text);
     }
 
     #[test]

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use etcd_operator_backup::{
-    Backup, DiskRoom, Listed, Manifest, NoLimit, Order, Progress, Proven, Room as _, Store, counted, manifest_beside, prove,
-    take, timestamp, unpack, write_plain,
+    Backup, DiskRoom, Expected, LARGEST_SNAPSHOT, Listed, Manifest, Order, Progress, Proven, Reason, Room as _, Store, counted,
+    manifest_beside, prove_up_to, take, timestamp, unpack, write_plain,
 };
 use etcd_operator_etcd::client::{EtcdClient, Tls};
 use serde_json::{Value, json};
@@ -17,11 +17,13 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::cli::{block_on, fail};
 use crate::clock;
-use crate::output::{Format, Output, TransferBar, size, table};
+use crate::output::{Format, Output, TransferBar, errln, outln, size, table};
 use crate::telemetry::told_to_stop;
 
 /// Effectively no limit; the user can interrupt it.
 const SAVE_WITHIN: Duration = Duration::from_secs(86_400);
+/// What `get` leaves free: room for the next log segment of an etcd on the same disk.
+const LEFT_FREE: u64 = 128 << 20;
 /// How often the progress is shown.
 const SHOW_EVERY: Duration = Duration::from_millis(500);
 
@@ -53,17 +55,24 @@ enum What {
 struct Save {
     /// An existing directory to write to.
     dir: PathBuf,
-    /// Client URL of the member, preferably a healthy follower.
-    #[arg(long, value_name = "URL")]
-    endpoint: String,
+    /// Client URLs of members (comma-separated or repeated). The first that is healthy is used, so name followers first.
+    #[arg(
+        long,
+        visible_alias = "endpoints",
+        env = "ETCDCTL_ENDPOINTS",
+        required = true,
+        value_delimiter = ',',
+        value_name = "URL"
+    )]
+    endpoint: Vec<String>,
     /// CA certificate of etcd, in PEM format.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, env = "ETCDCTL_CACERT", value_name = "FILE")]
     cacert: PathBuf,
     /// Client certificate, in PEM format.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, env = "ETCDCTL_CERT", value_name = "FILE")]
     cert: PathBuf,
     /// Client key, in PEM format.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, env = "ETCDCTL_KEY", value_name = "FILE")]
     key: PathBuf,
     #[command(flatten)]
     format: Format,
@@ -79,7 +88,7 @@ struct List {
 
 #[derive(Args)]
 struct Verify {
-    /// Backups (`.db.zst`), plain snapshots (`.db`), or directories of backups.
+    /// Backups (`.db.zst`), snapshots (plain or gzipped), or directories of backups.
     #[arg(required = true, value_name = "PATH")]
     paths: Vec<PathBuf>,
     #[command(flatten)]
@@ -88,7 +97,7 @@ struct Verify {
 
 #[derive(Args)]
 struct Get {
-    /// The backup (`.db.zst`).
+    /// The backup (`.db.zst`), or a gzipped snapshot.
     backup: PathBuf,
     /// The file to create. It must not exist.
     #[arg(value_name = "FILE")]
@@ -97,7 +106,7 @@ struct Get {
 
 #[derive(Args)]
 struct Restore {
-    /// The backup (`.db.zst`), or a plain snapshot (`.db`).
+    /// The backup (`.db.zst`), or a snapshot (plain or gzipped).
     backup: PathBuf,
     /// The data directory to create. It must not exist, and its disk needs twice the size of the database.
     data_dir: PathBuf,
@@ -135,7 +144,6 @@ pub fn main(args: SnapshotArgs) -> ExitCode {
 async fn save(args: &Save) -> Result<(), String> {
     let read = |path: &Path| std::fs::read(path).map_err(|error| format!("{}: {error}", path.display()));
     let tls = Tls { ca: read(&args.cacert)?, cert: read(&args.cert)?, key: read(&args.key)? };
-    let client = EtcdClient::new(&args.endpoint, &tls).await.map_err(|error| error.to_string())?;
     let place = Store::directory(&args.dir).map_err(|error| error.to_string())?;
     let order = Order {
         backup: String::new(),
@@ -148,12 +156,31 @@ async fn save(args: &Save) -> Result<(), String> {
         operator_version: env!("CARGO_PKG_VERSION").to_owned(),
     };
     let room = DiskRoom::of(args.dir.clone(), 1);
-    let taken = with_bar("read from etcd", async |progress| {
-        take(&client, &place, &room, &order, timestamp(clock::now_ms()), progress).await
-    });
-    let backup = taken.await.map_err(|error| error.to_string())?;
-    print(args.format, &[row(&args.dir, &backup)]);
-    Ok(())
+    let mut failures = Vec::new();
+    for url in args.endpoint.iter().filter_map(|endpoint| endpoint_url(endpoint)) {
+        let taken = with_bar("read from etcd", async |progress| {
+            let client = EtcdClient::new(&url, &tls).await?;
+            take(&client, &place, &room, &order, timestamp(clock::now_ms()), progress).await
+        });
+        match taken.await {
+            Ok(backup) => {
+                failures.iter().for_each(|failure| errln!("skipped {failure}"));
+                print(args.format, &[row(&args.dir, &backup)]);
+                return Ok(());
+            }
+            Err(error) if matches!(error.reason(), Reason::SourceUnavailable | Reason::SourceCorrupt) => {
+                failures.push(format!("{url}: {error}"));
+            }
+            Err(error) => return Err(error.to_string()),
+        }
+    }
+    Err(if failures.is_empty() { "--endpoint names no member".into() } else { failures.join("\n") })
+}
+
+/// Like etcdctl, this takes `host:port` without a scheme, and ignores empty entries.
+fn endpoint_url(endpoint: &str) -> Option<String> {
+    let endpoint = Some(endpoint.trim().trim_end_matches('/')).filter(|endpoint| !endpoint.is_empty())?;
+    Some(if endpoint.contains("://") { endpoint.to_owned() } else { format!("https://{endpoint}") })
 }
 
 async fn list(args: &List) -> Result<(), String> {
@@ -161,10 +188,10 @@ async fn list(args: &List) -> Result<(), String> {
     let rows: Vec<Row> = listed.backups.iter().map(|backup| row(&args.dir, backup)).collect();
     print(args.format, &rows);
     for (name, error) in &listed.damaged {
-        eprintln!("{}: {error}", args.dir.join(name.data()).display());
+        errln!("{}: {error}", args.dir.join(name.data()).display());
     }
     for name in &listed.unfinished {
-        eprintln!("{}: no manifest; the backup is incomplete or in progress", args.dir.join(name.data()).display());
+        errln!("{}: no manifest; the backup is incomplete or in progress", args.dir.join(name.data()).display());
     }
     Ok(())
 }
@@ -180,12 +207,12 @@ async fn verify(args: &Verify) -> Result<bool, String> {
         if path.is_dir() {
             let listed = listed(path).await?;
             if listed.backups.is_empty() {
-                eprintln!("{}: no backups found", path.display());
+                errln!("{}: no backups found", path.display());
                 whole = false;
             }
             files.extend(listed.backups.iter().map(|backup| path.join(backup.name.data())));
             for (_, error) in listed.damaged {
-                eprintln!("{error}");
+                errln!("{error}");
                 whole = false;
             }
         } else {
@@ -197,7 +224,7 @@ async fn verify(args: &Verify) -> Result<bool, String> {
         match verified(&file).await {
             Ok((proven, manifest)) => rows.push(row_of(&file, &proven, manifest.as_ref())),
             Err(why) => {
-                eprintln!("{}: {why}", file.display());
+                errln!("{}: {why}", file.display());
                 whole = false;
             }
         }
@@ -217,11 +244,12 @@ async fn open(file: &Path) -> Result<(tokio::fs::File, u64), String> {
 /// Reads a file to its end, and compares it with the manifest beside it if there is one.
 async fn verified(file: &Path) -> Result<(Proven, Option<Manifest>), String> {
     let (stored, size) = open(file).await?;
+    let manifest = manifest_beside(file)?;
+    let limit = manifest.as_ref().map_or(LARGEST_SNAPSHOT, |manifest| manifest.db_bytes);
     let proven = with_bar("read", async |progress| {
-        prove(counted(stored, size, progress), &mut tokio::io::sink()).await.map_err(|error| error.to_string())
+        prove_up_to(limit, counted(stored, size, progress), &mut tokio::io::sink()).await.map_err(|error| error.to_string())
     });
     let proven = proven.await?;
-    let manifest = manifest_beside(file)?;
     if let Some(manifest) = &manifest
         && (&manifest.sha256, manifest.bytes, &manifest.db_sha256) != (&proven.sha256, proven.bytes, &proven.db_sha256)
     {
@@ -230,19 +258,20 @@ async fn verified(file: &Path) -> Result<(Proven, Option<Manifest>), String> {
     Ok((proven, manifest))
 }
 
-/// Of the database, by the manifest beside a backup.
-fn sha256(backup: &Path) -> Result<Option<String>, String> {
-    Ok(manifest_beside(backup)?.map(|manifest| manifest.db_sha256))
+/// The directory that holds a file.
+fn parent(path: &Path) -> &Path {
+    path.parent().filter(|dir| *dir != Path::new("")).unwrap_or(Path::new("."))
 }
 
 async fn get(args: &Get) -> Result<(), String> {
+    let room = DiskRoom { dir: parent(&args.out).to_owned(), percent: 0, bytes: LEFT_FREE };
     let (stored, length) = open(&args.backup).await?;
-    let (name, sha256) = (args.backup.display().to_string(), sha256(&args.backup)?);
+    let (name, expected) = (args.backup.display().to_string(), manifest_beside(&args.backup)?.map(Expected::from));
     let proven = with_bar("read", async |progress| {
-        write_plain(counted(stored, length, progress), &name, sha256.as_deref(), &args.out, &NoLimit).await
+        write_plain(counted(stored, length, progress), &name, expected, &args.out, &room).await
     });
     let proven = proven.await?;
-    println!("{}: {} bytes, SHA-256 of the database {}", args.out.display(), proven.db_bytes, proven.db_sha256);
+    outln!("{}: {} bytes, SHA-256 of the database {}", args.out.display(), proven.db_bytes, proven.db_sha256);
     Ok(())
 }
 
@@ -261,7 +290,7 @@ async fn restore(args: &Restore) -> Result<(), String> {
     if args.data_dir.exists() {
         return Err(format!("{shown} already exists; specify a new directory"));
     }
-    let dir = args.data_dir.parent().filter(|dir| *dir != Path::new("")).unwrap_or(Path::new("."));
+    let dir = parent(&args.data_dir);
     // Beside it, on the same disk; it goes whatever comes of this.
     let work =
         tempfile::Builder::new().prefix(".restore-").tempdir_in(dir).map_err(|error| format!("{}: {error}", dir.display()))?;
@@ -269,10 +298,9 @@ async fn restore(args: &Restore) -> Result<(), String> {
     let room = DiskRoom::of(dir.to_owned(), 1);
     let mut file = tokio::fs::File::create_new(&plain).await.map_err(|error| format!("{}: {error}", plain.display()))?;
     let (stored, length) = open(&args.backup).await?;
-    let (name, sha256) = (args.backup.display().to_string(), sha256(&args.backup)?);
-    let proven = with_bar("read", async |progress| {
-        unpack(counted(stored, length, progress), &name, sha256.as_deref(), &mut file, &room).await
-    });
+    let (name, expected) = (args.backup.display().to_string(), manifest_beside(&args.backup)?.map(Expected::from));
+    let proven =
+        with_bar("read", async |progress| unpack(counted(stored, length, progress), &name, expected, &mut file, &room).await);
     let proven = proven.await?;
     // etcdutl makes a second one.
     room.check(proven.db_bytes)?;
@@ -285,7 +313,7 @@ async fn restore(args: &Restore) -> Result<(), String> {
         return Err(format!("etcdutl snapshot restore: {}: {}", ended.status, String::from_utf8_lossy(&ended.stderr).trim_end()));
     }
     std::fs::rename(&made, &args.data_dir).map_err(|error| format!("{shown}: {error}"))?;
-    println!("{shown}: restored {} into a new cluster; SHA-256 of the database {}", size(proven.db_bytes), proven.db_sha256);
+    outln!("{shown}: restored {} into a new cluster; SHA-256 of the database {}", size(proven.db_bytes), proven.db_sha256);
     Ok(())
 }
 
@@ -320,7 +348,7 @@ fn print(format: Format, rows: &[Row]) {
                     "dbBytes": row.proven.db_bytes, "dbSha256": row.proven.db_sha256, "manifest": row.manifest,
                 })
             };
-            println!("{}", Value::Array(rows.iter().map(json).collect()));
+            outln!("{}", Value::Array(rows.iter().map(json).collect()));
         }
         Output::Table => {
             let mut cells = vec![["TAKEN", "REVISION", "ETCD", "CLUSTER ID", "SIZE", "DATABASE", "FILE"].map(str::to_owned)];

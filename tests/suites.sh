@@ -154,6 +154,7 @@ on_beds() {
     needs from_release tests/tools.sh release
     needs kubernetes_1_33 tests/tools.sh etcd-3.5
     for minor in 33 34 37; do needs "kubernetes_1_$minor" tests/tools.sh kubernetes "1.$minor"; done
+    needs inputs::metrics tests/tools.sh prometheus
     needs slow_members tests/packages.sh strace
     has_beds=1
     "$BED" prepare-lanes

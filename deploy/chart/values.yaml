@@ -9,7 +9,7 @@ image:
 imagePullSecrets: []
 
 ca:
-  # The Secret with the CA that boot etcd trusts (tls.crt, and tls.key in PKCS#8 form). Create it before you install the chart.
+  # The Secret with the CA that boot etcd trusts (tls.crt and tls.key). Create it before you install the chart.
   secretName: etcd-ca
 
 # Name of the self-hosted EtcdCluster.
@@ -53,6 +53,8 @@ monitoring:
     interval: 30s
     # Add 23792 if both controllers can run on the same node.
     ports: [23791]
+    # etcd's own metrics: the port of each EtcdCluster that sets spec.etcd.exposeMetrics, such as {kube-etcd: 2381}.
+    etcd: {}
   # Needs the Prometheus Operator's CRDs.
   rules:
     enabled: false

@@ -34,6 +34,11 @@ pub trait Host: Send + Sync {
     /// # Errors
     /// When the signal may not be sent.
     fn signal(&self, proc: &Path, pid: i32, endpoint: SocketAddr, signal: Signal) -> std::io::Result<Signalled>;
+    /// Checks that this process could be signalled.
+    ///
+    /// # Errors
+    /// When a signal would be denied.
+    fn may_signal(&self, pid: i32) -> std::io::Result<()>;
     /// Whether an address takes connections; if not, why.
     fn reach<'a>(&'a self, address: &'a str) -> BoxFuture<'a, Result<(), String>>;
     /// Whether an interface of the node has this address, so that a process could listen there.
@@ -54,6 +59,10 @@ impl Host for Linux {
 
     fn signal(&self, proc: &Path, pid: i32, endpoint: SocketAddr, signal: Signal) -> std::io::Result<Signalled> {
         find::signal(proc, pid, endpoint, signal)
+    }
+
+    fn may_signal(&self, pid: i32) -> std::io::Result<()> {
+        find::may_signal(pid)
     }
 
     fn reach<'a>(&'a self, address: &'a str) -> BoxFuture<'a, Result<(), String>> {

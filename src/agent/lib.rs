@@ -27,6 +27,7 @@ mod reconcile;
 pub mod restore;
 mod seat;
 pub mod sockets;
+mod static_pods;
 mod status;
 mod trial;
 mod validate;

@@ -24,8 +24,8 @@ use crate::files;
 use crate::memo::Memo;
 use crate::node::{AgentArgs, notes};
 use crate::problem::{Problem, Reason};
-use crate::trial;
 use crate::validate::allow_image;
+use crate::{static_pods, trial};
 
 /// Digest of the inputs that a manifest was rendered from.
 const INPUTS: &str = "etcd.database.coreos.com/inputs";
@@ -166,6 +166,11 @@ fn path(args: &AgentArgs, cluster: &str) -> PathBuf {
     args.static_pods().join(format!("etcd-{cluster}.yaml"))
 }
 
+/// Fails if another file defines the member's pod too.
+pub(crate) fn check_no_copy(args: &AgentArgs, cluster: &str) -> Result<(), Problem> {
+    static_pods::check_no_copy(&path(args, cluster), Some(&args.namespace), &format!("etcd-{cluster}"))
+}
+
 /// What the kubelet finds there, if it is one of ours.
 pub(crate) fn on_disk(args: &AgentArgs, cluster: &str) -> Result<Option<Copy>, Problem> {
     read_from(&path(args, cluster))
@@ -199,7 +204,7 @@ fn read_from(path: &Path) -> Result<Option<Copy>, Problem> {
 
 /// The inputs of a rendered manifest, out of it.
 fn read(text: String) -> Option<Copy> {
-    let rendered: RenderedPod = serde_yaml_ng::from_str(&text).ok()?;
+    let rendered = static_pods::decode(&text)?;
     let (mut labels, mut annotations) =
         (rendered.metadata.labels.unwrap_or_default(), rendered.metadata.annotations.unwrap_or_default());
     let digest = annotations.remove(INPUTS)?;
@@ -342,8 +347,7 @@ fn render(inputs: &Inputs<'_>, digest: &str, seed: &str, (class, priority): (&st
         }),
         status: None,
     };
-    serde_yaml_ng::to_string(&pod)
-        .map_err(|error| Problem::new(Reason::NodeFiles, format!("cannot encode the manifest: {error}")))
+    static_pods::encode(&pod)
 }
 
 fn container(inputs: &Inputs<'_>, digest: &str, command: Vec<String>, dir: &str, data: &str) -> Container {
@@ -488,7 +492,8 @@ mod tests {
 
         // Another renderer of the same inputs does not replace it.
         let copy = notes(&args.paths("kube-etcd")).join(COPY);
-        let older = first.replace("timeoutSeconds: 10", "timeoutSeconds: 9");
+        let older = first.replace(r#""timeoutSeconds": 10"#, r#""timeoutSeconds": 9"#);
+        assert_ne!(older, first);
         std::fs::write(&copy, &older).unwrap();
         std::fs::write(&file, &older).unwrap();
         assert!(!apply(&seat, None, Replace::Yes).unwrap());
@@ -583,10 +588,7 @@ mod tests {
         assert_eq!(next.pod, seat.pod);
         assert_ne!(next.digest, copy.digest, "it is rolled out");
         // One of an agent from before keepers said so.
-        let older: String = rendered().lines().filter(|line| !line.contains("env:")).collect::<Vec<_>>().join("\n");
-        let older = older.replace("    - name: KEEPER_POD\n", "");
-        let older: Vec<&str> = older.lines().filter(|line| !line.trim_start().starts_with("value: ")).collect();
-        assert!(!read(older.join("\n")).unwrap().says_so);
+        assert!(!read(rendered().replace(KEEPER_POD, "OTHER")).unwrap().says_so);
     }
 
     #[test]

@@ -18,6 +18,13 @@ pub(crate) fn data(dir: &Path, member: &str) -> Option<DataSize> {
     Some(DataSize { member: member.to_owned(), mib: i64::try_from(bytes >> 20).unwrap_or(i64::MAX) })
 }
 
+/// GiB in a cluster's data directory apart from the current member's: the archive, and what did not fit into it.
+pub(crate) fn leftover_gib(cluster: &Path, current: Option<&Path>) -> Option<i64> {
+    let entries = fs::read_dir(cluster).ok()?.flatten().map(|entry| entry.path());
+    let others = entries.filter(|path| Some(path.as_path()) != current && path.is_dir());
+    i64::try_from(others.map(|path| size(&path)).sum::<io::Result<u64>>().ok()? >> 30).ok()
+}
+
 /// Bytes in the files below a directory, whatever they are called: a snapshot is received as `member/snap/tmp…`. Lengths, not blocks: what
 /// etcd allots in advance (64 MB per WAL file) comes in few steps.
 fn size(dir: &Path) -> io::Result<u64> {
@@ -67,6 +74,16 @@ mod tests {
         assert_eq!(mib(&dir), 65);
         file(&dir.join("member/snap/tmp123456789"), 10 << 20);
         assert_eq!(mib(&dir), 74);
+    }
+
+    #[test]
+    fn leftovers_are_everything_but_the_current_member() {
+        let root = tempfile::tempdir().unwrap();
+        for (dir, gib) in [("cp1-3", 8), ("cp1-2", 2), ("archive/cp1-1", 32)] {
+            file(&root.path().join(dir).join("member/snap/db"), gib << 30);
+        }
+        assert_eq!(leftover_gib(root.path(), Some(&root.path().join("cp1-3"))), Some(34));
+        assert_eq!(leftover_gib(root.path(), None), Some(42));
     }
 
     #[test]

@@ -117,7 +117,7 @@ fn unique(prefix: &str) -> String {
 }
 
 fn fsync(args: &AgentArgs) -> Check {
-    let root = args.reach(&args.operator_root);
+    let root = args.reach(&args.data_root);
     let measure = || -> Result<Vec<Duration>, Problem> {
         files::make_dir(&root, 0o755)?;
         let path = root.join(unique(".preflight"));
@@ -238,7 +238,7 @@ mod tests {
         // How fast this machine's disk is, is not what is tested.
         assert!(status.checks.iter().filter(|check| check.name != "Disk").all(|check| check.ok), "{status:?}");
         assert_eq!(fs::read_dir(&args.static_pod_path).unwrap().count(), 0);
-        assert_eq!(fs::read_dir(&args.operator_root).unwrap().count(), 0);
+        assert_eq!(fs::read_dir(&args.data_root).unwrap().count(), 0, "the fsync test ran on etcd's disk");
     }
 
     #[test]

@@ -25,11 +25,13 @@ pub enum Reason {
     KeeperTooOld,
     /// A file or directory on the node could not be read or written.
     NodeFiles,
+    /// Another file in the static pod directory defines the same pod.
+    DuplicateManifest,
 }
 
 impl Reason {
     /// All of them, for the test that looks for their runbook sections.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::InvalidSpec,
         Self::DiskMissing,
         Self::DataDirNotOurs,
@@ -39,6 +41,7 @@ impl Reason {
         Self::NotRolledOut,
         Self::KeeperTooOld,
         Self::NodeFiles,
+        Self::DuplicateManifest,
     ];
 
     /// The word.
@@ -54,6 +57,7 @@ impl Reason {
             Self::NotRolledOut => "NotRolledOut",
             Self::KeeperTooOld => "KeeperTooOld",
             Self::NodeFiles => "NodeFiles",
+            Self::DuplicateManifest => "DuplicateManifest",
         }
     }
 }

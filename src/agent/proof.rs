@@ -13,7 +13,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use crate::files;
 use crate::manifest::{ETCD, directory, security};
 use crate::node::AgentArgs;
-use crate::problem::{Problem, Reason};
+use crate::problem::Problem;
 use crate::validate::allow_image;
 
 /// Label with the cluster's name; not the members' own, by which they are counted.
@@ -137,8 +137,7 @@ pub(crate) fn beside(
         }),
         status: None,
     };
-    serde_yaml_ng::to_string(&pod)
-        .map_err(|error| Problem::new(Reason::NodeFiles, format!("cannot encode the manifest of {name}: {error}")))
+    crate::static_pods::encode(&pod)
 }
 
 #[cfg(test)]

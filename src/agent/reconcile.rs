@@ -21,6 +21,7 @@ use crate::disk;
 use crate::drill::{self, Drills};
 use crate::host::Agent;
 use crate::jobs::Job;
+use crate::manifest;
 use crate::measure;
 use crate::node::AgentArgs;
 use crate::pki::{self, Servers};
@@ -152,6 +153,8 @@ impl Memory {
             pod: seen.pod,
             proof: seen.proof,
             data: seen.data,
+            duplicate_manifest: seen.duplicate_manifest.unwrap_or_default(),
+            leftover_gib: seen.leftover_gib.unwrap_or(before.leftover_gib),
             ..EtcdMemberStatus::default()
         };
         self.head(member, &mut status);
@@ -305,6 +308,9 @@ struct Seen {
     pod: Option<PodStatus>,
     proof: Option<ProofStatus>,
     data: Option<DataSize>,
+    duplicate_manifest: Option<String>,
+    /// `None` = not measured.
+    leftover_gib: Option<i64>,
     restore: Option<restore::Seen>,
     drill: Option<drill::Seen>,
     /// `None` = not looked for.
@@ -369,6 +375,10 @@ fn on_disk(agent: &Agent, member: &EtcdMember, boot_pki: &std::path::Path, look:
             Err(problem) => seen.problems.push(problem),
         },
     }
+    if look {
+        let current = spec.seat.as_ref().filter(|_| spec.role == Role::Member).map(|seat| paths.member(&seat.order.member_name));
+        seen.leftover_gib = measure::leftover_gib(&paths.data, current.as_deref());
+    }
     if let Some(seat) = spec.seat.as_ref().filter(|s| s.measure_data) {
         let name = &seat.order.member_name;
         seen.data = measure::data(&paths.member(name), name);
@@ -381,6 +391,10 @@ fn on_disk(agent: &Agent, member: &EtcdMember, boot_pki: &std::path::Path, look:
     seen.restore = noted(restore::look(args, member), &mut problems);
     seen.drill = noted(drill::look(args, member), &mut problems);
     seen.problems.append(&mut problems);
+    if spec.role == Role::Member {
+        // Not among the problems, which would keep this member from being healed.
+        seen.duplicate_manifest = manifest::check_no_copy(args, &spec.cluster_name).err().map(|problem| problem.to_string());
+    }
     seen
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use etcd_operator_api::EtcdCluster;
 use etcd_operator_api::member::{EtcdMember, RemoteBackup, RestoreOrder, RestoreReport, RestoreStep, Role};
-use etcd_operator_backup::{DiskRoom, Room as _, fetch, make_plain, manifest_beside, write_plain};
+use etcd_operator_backup::{DiskRoom, Expected, Room as _, fetch, make_plain, manifest_beside, write_plain};
 use etcd_operator_client::clock;
 use etcd_operator_etcd::db::Db;
 use etcd_operator_keeper::binary::boot_id;
@@ -166,7 +166,8 @@ impl Unpacking {
                 let unpacked = proven.with_extension("unpacked");
                 // Left by an agent that was killed.
                 files::remove_if_there(&unpacked).map_err(|error| format!("{}: {error}", unpacked.display()))?;
-                packed.unpack(&unpacked, args.backup_reserve).await?;
+                // A restore needs its room only briefly, and must not fail because backups have filled theirs.
+                packed.unpack(&unpacked, args.backup_reserve.min(DiskRoom::EVICTION_PERCENT)).await?;
                 let is_datastores = member.spec.seat.as_ref().is_some_and(|seat| seat::is_datastores(&seat.order.client_url));
                 let (db, namespace, cluster) = (unpacked.clone(), args.namespace.clone(), cluster.clone());
                 let state: State = files::read_json(&paths.state()).map_err(|problem| problem.message)?.unwrap_or_default();
@@ -308,8 +309,9 @@ impl Packed {
 
 async fn fetched(remote: &RemoteBackup, to: &Path, room: &DiskRoom) -> Result<(), String> {
     let ca = Some(remote.ca.as_bytes()).filter(|ca| !ca.is_empty());
-    let stored = fetch(&remote.url, ca).await.map_err(|error| error.to_string())?;
-    write_plain(stored, "the backup in the bucket", Some(&remote.db_sha256), to, room).await.map(drop)
+    let stored = fetch(&remote.url, ca, remote.address.parse().ok()).await.map_err(|error| error.to_string())?;
+    let expected = Expected { db_bytes: u64::try_from(remote.db_bytes).unwrap_or(0), db_sha256: remote.db_sha256.clone() };
+    write_plain(stored, "the backup in the bucket", Some(expected), to, room).await.map(drop)
 }
 
 #[cfg(test)]

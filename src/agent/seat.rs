@@ -5,8 +5,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use etcd_operator_api::member::{
-    EtcdMember, HandOverStatus, KeeperHandOverStep, KeeperStatus, OrderSpec, PodStatus, RestartSpec, Role, RunSpec, Seat,
-    Settings,
+    EtcdMember, HandOverStatus, KeeperHandOverStep, KeeperStatus, ORDER_REJECTED, OrderSpec, PodStatus, RestartSpec, Role,
+    RunSpec, Seat, Settings,
 };
 use etcd_operator_client::clock;
 use etcd_operator_etcd::ids::{ClusterId, MemberId};
@@ -283,6 +283,8 @@ fn order(lineage: i64, spec: &OrderSpec) -> Order {
             max_txn_ops: count(settings.max_txn_ops),
             snapshot_count: count(settings.snapshot_count),
             extra_args: settings.extra_args,
+            expose_metrics: settings.expose_metrics,
+            client_http: settings.client_http,
         },
         ask,
         permission: bootstrap.map(|id| Permission { id, kind: PermissionKind::Bootstrap }),
@@ -345,7 +347,7 @@ fn reason_and_message(state: &State) -> (String, String) {
     let reason = if is_started { String::new() } else { state.reason.clone() };
     // A postponed drain and a rejected order matter even while etcd runs.
     let own = (!is_started || state.message.starts_with(NOT_DRAINED)).then(|| state.message.clone());
-    let rejected = state.order_refused.as_ref().map(|why| format!("desired state rejected: {why}"));
+    let rejected = state.order_refused.as_ref().map(|why| format!("{ORDER_REJECTED}: {why}"));
     (reason, own.into_iter().chain(rejected).collect::<Vec<_>>().join("; "))
 }
 
@@ -359,6 +361,8 @@ fn settings(with: &EtcdSettings) -> Settings {
         max_txn_ops: small(with.max_txn_ops),
         snapshot_count: small(with.snapshot_count),
         extra_args: with.extra_args.clone(),
+        expose_metrics: with.expose_metrics,
+        client_http: with.client_http,
     }
 }
 

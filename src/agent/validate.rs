@@ -5,11 +5,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
-use etcd_operator_api::extra_args;
 use etcd_operator_api::member::{
     BackupOrder, BootSpec, Certificates, ENTRIES, EtcdMember, OrderSpec, Pod, PreflightSpec, RemoteBackup, Role, RollOut,
     RunSpec, Seat, Settings,
 };
+use etcd_operator_api::{extra_args, quantity};
 
 use crate::problem::{Problem, Reason};
 
@@ -18,7 +18,7 @@ const NAME: usize = 63;
 /// Longest ID or nonce.
 const ID: usize = 63;
 /// Longest annotation.
-const ANNOTATION: usize = 4096;
+const ANNOTATION: usize = 32 << 10;
 /// Client port of the cluster's own datastore (`controller/members.rs`).
 pub(crate) const DATASTORE_PORT: u16 = 2379;
 /// More members than any etcd has.
@@ -182,6 +182,8 @@ fn check_order(order: &OrderSpec, node: &str, generation: i64) -> Result<(), Pro
             max_txn_ops,
             snapshot_count,
             extra_args,
+            expose_metrics: _,
+            client_http: _,
         } = settings;
         let small = [heartbeat_ms, election_ms, max_request_bytes, max_txn_ops, snapshot_count];
         if *quota_backend_bytes < 0 || small.into_iter().any(|value| *value < 0) {
@@ -320,10 +322,12 @@ fn check_annotations(annotations: &BTreeMap<String, String>) -> Result<(), Probl
     count(field, annotations.len())?;
     for (key, value) in annotations {
         label_key(field, key)?;
-        if value.len() > ANNOTATION || value.chars().any(char::is_control) {
+        if value.len() > ANNOTATION || value.chars().any(|c| c.is_control() && !c.is_ascii_whitespace()) {
             return Err(bad(
                 field,
-                &format!("the value of {key:?} must have no control characters and at most {ANNOTATION} bytes"),
+                &format!(
+                    "the value of {key:?} must have at most {ANNOTATION} bytes, and no control characters but line breaks and tabs"
+                ),
             ));
         }
     }
@@ -338,10 +342,13 @@ fn label_key(field: &str, key: &str) -> Result<(), Problem> {
     };
     label_word(field, word)?;
     let Some(prefix) = prefix else { return Ok(()) };
-    if prefix.len() > 253 || !is_name(prefix) {
+    if prefix.len() > 253 || !prefix.split('.').all(is_name) {
         return Err(bad(field, &format!("{} is not a valid key", shown(key))));
     }
-    let reserved = ["etcd.database.coreos.com", "app.kubernetes.io", "kubernetes.io"].contains(&prefix)
+    if key == "app.kubernetes.io/name" {
+        return Err(bad(field, &format!("the key {key} is set by the operator")));
+    }
+    let reserved = ["etcd.database.coreos.com", "kubernetes.io"].contains(&prefix)
         || prefix.ends_with(".alpha.kubernetes.io")
         || prefix.ends_with(".beta.kubernetes.io");
     if reserved {
@@ -365,13 +372,7 @@ fn resources(field: &str, quantities: &BTreeMap<String, String>) -> Result<(), P
         if !["cpu", "memory"].contains(&resource.as_str()) {
             return Err(bad(field, "only cpu and memory can be set"));
         }
-        let number = quantity.trim_end_matches(|letter: char| letter.is_ascii_alphabetic());
-        let unit = quantity.strip_prefix(number).unwrap_or_default();
-        let digits = number.split_once('.').map_or_else(|| vec![number], |(whole, part)| vec![whole, part]);
-        let good = quantity.len() <= 24
-            && digits.iter().all(|digits| !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit()))
-            && ["", "m", "k", "M", "G", "T", "Ki", "Mi", "Gi", "Ti"].contains(&unit);
-        if !good {
+        if quantity::nano(quantity).is_none() {
             return Err(bad(field, &format!("{} of {resource} is not a quantity such as 250m or 512Mi", shown(quantity))));
         }
     }

@@ -66,8 +66,9 @@ fn flags_of_an_enemy_are_refused() {
 
 #[test]
 fn drills_and_restores_of_an_enemy_are_refused() {
-    let remote =
-        |url: &str, db_bytes| Some(RemoteBackup { url: url.into(), ca: String::new(), db_bytes, db_sha256: String::new() });
+    let remote = |url: &str, db_bytes| {
+        Some(RemoteBackup { url: url.into(), ca: String::new(), address: String::new(), db_bytes, db_sha256: String::new() })
+    };
     let drill = |id: &str, remote| Some(DrillOrder { id: id.into(), path: String::new(), remote });
     let restore = |remote| {
         Some(RestoreOrder {
@@ -168,7 +169,7 @@ fn images_outside_of_the_allowed_repositories_are_refused() {
 #[test]
 fn labels_and_annotations_of_an_enemy_are_refused() {
     for (key, value) in [
-        ("a", "x\ny"),
+        ("a", "x\u{1b}y"),
         ("a\n", "x"),
         ("a/b/c", "x"),
         ("", "x"),
@@ -182,14 +183,14 @@ fn labels_and_annotations_of_an_enemy_are_refused() {
             "{key:?}"
         );
     }
-    refused(|m| drop(seat(m).pod.annotations.insert("a".into(), "x".repeat(5000))));
+    refused(|m| drop(seat(m).pod.annotations.insert("a".into(), "x".repeat(40_000))));
     refused(|m| seat(m).pod.labels = (0..65).map(|n| (format!("k{n}"), "x".into())).collect());
 }
 
 #[test]
 fn quantities_are_quantities_of_cpu_and_memory() {
     for (key, value) in
-        [("cpu", "-1"), ("cpu", "1e9"), ("memory", "1 Gi"), ("memory", ""), ("memory", "Gi"), ("gpu", "1"), ("cpu", "1.")]
+        [("cpu", "-1"), ("cpu", "1K"), ("memory", "1 Gi"), ("memory", ""), ("memory", "Gi"), ("gpu", "1"), ("cpu", "1.2.3")]
     {
         refused(|m| drop(seat(m).pod.limits.insert(key.into(), value.into())));
     }

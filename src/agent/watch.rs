@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use etcd_operator_api::member::{EtcdMember, EtcdMemberStatus};
-use etcd_operator_client::{ApiServers, clock, watch_config};
+use etcd_operator_client::{ApiServers, clock, list, watch_config};
 use futures::StreamExt as _;
 use kube::runtime::watcher::{Event, watcher};
 use kube::{Api, ResourceExt as _};
@@ -48,11 +48,11 @@ pub(crate) async fn run(agent: Arc<Agent>, servers: ApiServers) {
     let mut pause = PAUSE.0;
     loop {
         let mut listed: Option<Vec<EtcdMember>> = None;
-        let mut events = std::pin::pin!(watcher(api.clone(), watch_config()));
+        let mut events = std::pin::pin!(watcher(list::guarded(&api), watch_config()));
         while let Some(event) = events.next().await {
             match event {
                 Ok(Event::Init) => listed = Some(Vec::new()),
-                Ok(Event::InitApply(member)) => listed.get_or_insert_default().push(member),
+                Ok(Event::InitApply(member)) => listed.get_or_insert_default().extend(member.0.inspect_err(list::log_skipped)),
                 Ok(Event::InitDone) => {
                     let all = listed.take().unwrap_or_default();
                     workers.retain(|name, _| all.iter().any(|member| member.name_any() == *name && mine(member, &agent)));
@@ -62,7 +62,14 @@ pub(crate) async fn run(agent: Arc<Agent>, servers: ApiServers) {
                     contact.send_replace(Contact::Yes);
                     pause = PAUSE.0;
                 }
-                Ok(Event::Apply(member)) => apply(&mut workers, &agent, &api, &contact, member),
+                Ok(Event::Apply(member)) => match member.0 {
+                    Ok(member) => apply(&mut workers, &agent, &api, &contact, member),
+                    // Its last readable spec is outdated, and must not be applied any longer.
+                    Err(invalid) => {
+                        list::log_skipped(&invalid);
+                        workers.remove(&invalid.metadata.name.unwrap_or_default());
+                    }
+                },
                 // Nothing is torn down because an object went: it may have been a mistake, and comes back.
                 Ok(Event::Delete(member)) => drop(workers.remove(&member.name_any())),
                 Err(error) => {

@@ -182,10 +182,10 @@ fn default_copies() -> i32 {
     2
 }
 
-/// What a path in a bucket may be.
-const IS_PATH: &str =
-    "self.matches('^[a-zA-Z0-9][a-zA-Z0-9._-]*(/[a-zA-Z0-9._-]+)*$') && self.size() <= 512 && !self.matches('(^|/)[.][.]?(/|$)')";
-/// What the URL of Azure's and Google's stores may be: an account may be part of its path.
+/// A path in a bucket, as the stores' own command lines take it: optionally with a scheme, and with a slash at its end.
+const IS_PATH: &str = "self.matches('^((s3|gs|abs)://)?[a-zA-Z0-9][a-zA-Z0-9._-]*(/[^/[:cntrl:]]+)*/?$') && self.size() <= 512 \
+                       && !self.matches('(^|/)[.][.]?(/|$)')";
+/// The URL of a store. It may have a path, such as an account of Azure.
 const IS_URL: &str = "self == '' || (self.matches('^https://[^?#@ ]+$') && self.size() <= 255)";
 
 /// A location in an S3-compatible store.
@@ -194,20 +194,32 @@ const IS_URL: &str = "self == '' || (self.matches('^https://[^?#@ ]+$') && self.
 pub struct S3Store {
     /// Location in the store. In an EtcdBackup it is `<bucket>/<prefix>`, which several EtcdBackups may share; in an EtcdRestore
     /// it also includes the file name.
-    #[x_kube(validation = Rule::new(IS_PATH).message("spec.s3.path: must be <bucket>/<prefix>, using letters, digits and ._-"))]
+    #[x_kube(validation = Rule::new(IS_PATH).message("spec.s3.path: must be <bucket>/<prefix>, without empty, . or .. segments"))]
     pub path: String,
-    /// HTTPS URL of the store. Defaults to Amazon S3.
+    /// HTTPS URL of the store. Its host may be a Service, as `<name>.<namespace>.svc`. Defaults to `endpoint_url` in the Secret,
+    /// or to Amazon S3.
     #[serde(default, skip_serializing_if = "String::is_empty")]
-    #[x_kube(validation = Rule::new("self == '' || (self.matches('^https://[^/?#@ ]+$') && self.size() <= 255)")
+    #[x_kube(validation = Rule::new(IS_URL)
         .message("spec.s3.endpoint: must be https://<host>[:<port>]; TLS is required because a backup contains every Secret of the cluster"))]
     pub endpoint: String,
     /// Region of the bucket. Defaults to the region in the Secret, or to `us-east-1`.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     #[x_kube(validation = Rule::new("self.matches('^[a-zA-Z0-9-]*$') && self.size() <= 64").message("spec.s3.region: must consist of letters, digits and '-'"))]
     pub region: String,
-    /// Addresses the bucket as `https://<endpoint>/<bucket>` instead of `https://<bucket>.<endpoint>`.
+    /// Addresses the bucket as `https://<endpoint>/<bucket>` instead of `https://<bucket>.<endpoint>`. That is done anyway if the
+    /// bucket's name has a dot, or the endpoint is an IP address or a Service.
     #[serde(default)]
     pub force_path_style: bool,
+    /// Server-side encryption to request for each object, for buckets whose policy demands it: `AES256`, `aws:kms` or
+    /// `aws:kms:dsse`. Defaults to the bucket's own setting.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    #[x_kube(validation = Rule::new("self in ['', 'AES256', 'aws:kms', 'aws:kms:dsse']")
+        .message("spec.s3.serverSideEncryption: must be AES256, aws:kms or aws:kms:dsse"))]
+    pub server_side_encryption: String,
+    /// ID, ARN or alias of the KMS key. It implies `serverSideEncryption: aws:kms`. Defaults to the key that Amazon manages.
+    #[serde(default, rename = "kmsKeyID", skip_serializing_if = "String::is_empty")]
+    #[x_kube(validation = Rule::new("self.matches('^[!-~]*$') && self.size() <= 2048").message("spec.s3.kmsKeyID: must be the ID, ARN or alias of a KMS key"))]
+    pub kms_key_id: String,
     /// Name of a Secret with the key `credentials` and optionally `config`, in the format of the AWS CLI files (profile
     /// `default`). If unset, the workload identity of the controller's pod is used. The controller may read the Secret
     /// `etcd-backup`; add any other name to its Role.
@@ -227,7 +239,7 @@ pub struct S3Store {
 pub struct AbsStore {
     /// Location in the store. In an EtcdBackup it is `<container>/<prefix>`, which several EtcdBackups may share; in an
     /// EtcdRestore it also includes the file name.
-    #[x_kube(validation = Rule::new(IS_PATH).message("spec.abs.path: must be <container>/<prefix>, using letters, digits and ._-"))]
+    #[x_kube(validation = Rule::new(IS_PATH).message("spec.abs.path: must be <container>/<prefix>, without empty, . or .. segments"))]
     pub path: String,
     /// Name of a Secret with the keys `storage-account` and `storage-key`. Without `storage-key`, the workload identity of the
     /// controller's pod is used. The controller may read the Secret `etcd-backup`; add any other name to its Role.
@@ -251,7 +263,7 @@ pub struct AbsStore {
 pub struct GcsStore {
     /// Location in the store. In an EtcdBackup it is `<bucket>/<prefix>`, which several EtcdBackups may share; in an EtcdRestore
     /// it also includes the file name.
-    #[x_kube(validation = Rule::new(IS_PATH).message("spec.gcs.path: must be <bucket>/<prefix>, using letters, digits and ._-"))]
+    #[x_kube(validation = Rule::new(IS_PATH).message("spec.gcs.path: must be <bucket>/<prefix>, without empty, . or .. segments"))]
     pub path: String,
     /// Name of a Secret with either `credentials.json` (a service account key) or `access-token`. An access token expires after
     /// an hour and cannot sign the URLs from which nodes download a backup to restore it. If unset, the workload identity of the
@@ -297,11 +309,17 @@ impl Bucket {
         }
     }
 
+    /// `<bucket>/<prefix>`, without a scheme or a slash at the end.
+    #[must_use]
+    pub fn path(&self) -> &str {
+        let (Self::S3(S3Store { path, .. }) | Self::Abs(AbsStore { path, .. }) | Self::Gcs(GcsStore { path, .. })) = self;
+        path.strip_prefix(self.scheme()).unwrap_or(path).trim_end_matches('/')
+    }
+
     /// As `status.newest` names it: `s3://<bucket>/<prefix>`.
     #[must_use]
     pub fn url(&self) -> String {
-        let (Self::S3(S3Store { path, .. }) | Self::Abs(AbsStore { path, .. }) | Self::Gcs(GcsStore { path, .. })) = self;
-        format!("{}{path}", self.scheme())
+        format!("{}{}", self.scheme(), self.path())
     }
 
     /// Another place in the same store, as [`Self::url`] names it.

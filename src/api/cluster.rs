@@ -6,12 +6,12 @@ use std::collections::BTreeMap;
 
 use kube::{CustomResource, KubeSchema};
 use schemars::JsonSchema;
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::condition::Condition;
-use crate::extra_args;
 use crate::restore::Restore;
+use crate::{extra_args, quantity};
 
 /// Desired state of the etcd cluster.
 #[derive(CustomResource, KubeSchema, Clone, Debug, PartialEq, Deserialize, Serialize)]
@@ -55,6 +55,8 @@ use crate::restore::Restore;
     .message("spec.firstPort: not allowed with spec.selfHosted, whose members listen on 2379 to 2383"))]
 #[x_kube(validation = Rule::new("!has(self.selfHosted) || !has(self.etcd) || !has(self.etcd.extraArgs) || !self.etcd.extraArgs.exists(k, k.startsWith('auto-compaction'))")
     .message("spec.etcd.extraArgs: auto-compaction is not allowed with spec.selfHosted, because the API servers compact their own data"))]
+#[x_kube(validation = Rule::new("!has(self.selfHosted) || !has(self.etcd) || !has(self.etcd.clientHTTP) || !self.etcd.clientHTTP")
+    .message("spec.etcd.clientHTTP: not allowed with spec.selfHosted, because etcd could no longer stop without failing API requests; for metrics set spec.etcd.exposeMetrics"))]
 #[x_kube(validation = Rule::new("!has(oldSelf.firstPort) || (has(self.firstPort) && self.firstPort == oldSelf.firstPort)")
     .message("spec.firstPort: cannot be changed; the members' URLs are derived from it"))]
 #[x_kube(validation = Rule::new("!has(oldSelf.TLS) || !has(oldSelf.TLS.ca) || (has(self.TLS) && has(self.TLS.ca) && self.TLS.ca == oldSelf.TLS.ca)")
@@ -71,7 +73,7 @@ pub struct EtcdClusterSpec {
         .message("spec.version: must be an etcd version such as 3.6.16"))]
     pub version: String,
     /// Repository of the etcd image, without a tag. The tag is `v` followed by `version`. Defaults to the controller's
-    /// `--default-repository`.
+    /// `--default-repository`; without that, to the repository that the members run, or else `registry.k8s.io/etcd`.
     #[serde(default)]
     #[x_kube(validation = Rule::new("self.matches('^[a-zA-Z0-9._:/-]*$') && self.size() <= 255")
         .message("spec.repository: must be an image repository without a tag, using letters, digits and ._:/-"))]
@@ -110,6 +112,14 @@ pub struct EtcdClusterSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "anything")]
     pub restore: Option<Value>,
+}
+
+impl Default for EtcdClusterSpec {
+    fn default() -> Self {
+        let (repository, paused, pod, etcd, self_hosted, first_port, tls, backup, restore) = Default::default();
+        let (size, version) = (default_size(), default_version());
+        Self { size, version, repository, paused, pod, etcd, self_hosted, first_port, tls, backup, restore }
+    }
 }
 
 /// Size of a cluster that names none.
@@ -180,11 +190,12 @@ pub struct PodPolicy {
 #[x_kube(validation = Rule::new("(has(self.electionTimeout) ? self.electionTimeout : 1000) >= 5 * (has(self.heartbeatInterval) ? self.heartbeatInterval : 100)")
     .message("spec.etcd.electionTimeout: must be at least five times heartbeatInterval (defaults: 1000 and 100 ms), as etcd requires"))]
 pub struct EtcdPolicy {
-    /// Database size limit in bytes (`--quota-backend-bytes`), from 1 GiB to 16 GiB. Must exceed the current database size.
-    /// Defaults to 8 GiB, the largest size that etcd recommends.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[x_kube(validation = Rule::new("self >= 1073741824 && self <= 17179869184")
-        .message("spec.etcd.quotaBackendBytes: must be 1073741824 (1 GiB) to 17179869184 (16 GiB)"))]
+    /// Database size limit (`--quota-backend-bytes`), in bytes or as a quantity, from 1Gi to 16Gi. Must exceed the current
+    /// database size. Defaults to 8Gi, the largest size that etcd recommends.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "quantity::deserialize_bytes")]
+    #[schemars(schema_with = "quantity::bytes_schema")]
+    #[x_kube(validation = Rule::new("type(self) == int ? self >= 1073741824 && self <= 17179869184 : self.size() <= 32 && isQuantity(self) && !quantity(self).isLessThan(quantity('1Gi')) && !quantity(self).isGreaterThan(quantity('16Gi'))")
+        .message("spec.etcd.quotaBackendBytes: must be 1Gi (1073741824) to 16Gi (17179869184)"))]
     pub quota_backend_bytes: Option<i64>,
     /// Heartbeat interval in milliseconds (`--heartbeat-interval`), from 10 to 5000. Set it to at least the round-trip time
     /// between members. Defaults to 100.
@@ -226,6 +237,14 @@ pub struct EtcdPolicy {
     #[x_kube(validation = Rule::new("!('cipher-suites' in self) || self['cipher-suites'].contains('TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256')")
         .message("spec.etcd.extraArgs: cipher-suites must include TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256; without it, HTTP/2 does not work with the members' keys and etcd does not start"))]
     pub extra_args: BTreeMap<String, String>,
+    /// Serves etcd's own `/metrics` and `/health` on the node's address too, over plain HTTP and without authentication, so that
+    /// Prometheus can scrape them. The port is 2381, or `firstPort` + 2. Defaults to false: loopback only.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expose_metrics: Option<bool>,
+    /// Serves HTTP (the JSON gateway, `/health`, `/metrics`) on the client port beside gRPC, with the same client certificates.
+    /// Allowed only without `selfHosted`. If unset, a new cluster serves HTTP and an existing one stays as it is.
+    #[serde(default, rename = "clientHTTP", skip_serializing_if = "Option::is_none")]
+    pub client_http: Option<bool>,
     /// When to defragment members.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub defragment: Option<Defragment>,
@@ -253,34 +272,13 @@ pub enum Defragment {
 pub struct Resources {
     /// Requests for `cpu` and `memory`. A resource with neither a request nor a limit gets a request of 100m (`cpu`) or 100Mi
     /// (`memory`).
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty", deserialize_with = "quantities")]
-    #[schemars(schema_with = "quantities_schema")]
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty", deserialize_with = "quantity::deserialize_map")]
+    #[schemars(schema_with = "quantity::map_schema")]
     pub requests: BTreeMap<String, String>,
     /// Limits for `cpu` and `memory`.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty", deserialize_with = "quantities")]
-    #[schemars(schema_with = "quantities_schema")]
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty", deserialize_with = "quantity::deserialize_map")]
+    #[schemars(schema_with = "quantity::map_schema")]
     pub limits: BTreeMap<String, String>,
-}
-
-/// Quantities as every pod takes them: `cpu: 2` is as good as `cpu: "2"`.
-fn quantities<'de, D: Deserializer<'de>>(deserializer: D) -> Result<BTreeMap<String, String>, D::Error> {
-    // Kubernetes' own type has 32 bits, and its API server takes 64: memory in bytes.
-    #[derive(Deserialize)]
-    #[serde(untagged)]
-    enum Quantity {
-        Number(i64),
-        Text(String),
-    }
-    let text = |quantity| match quantity {
-        Quantity::Number(number) => number.to_string(),
-        Quantity::Text(text) => text,
-    };
-    let quantities = BTreeMap::<String, Quantity>::deserialize(deserializer)?;
-    Ok(quantities.into_iter().map(|(resource, quantity)| (resource, text(quantity))).collect())
-}
-
-fn quantities_schema(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
-    schemars::json_schema!({ "type": "object", "additionalProperties": { "x-kubernetes-int-or-string": true } })
 }
 
 /// Settings of the pivot, which makes this etcd cluster the Kubernetes cluster's own datastore.
@@ -340,6 +338,12 @@ pub struct CaRef {
     /// Name of a Secret of type `kubernetes.io/tls`, in the same namespace, that holds the CA's certificate and key.
     pub secret_name: String,
 }
+
+/// The label of the nodes that run members by default.
+pub const CONTROL_PLANE_LABEL: &str = "node-role.kubernetes.io/control-plane";
+
+/// The etcd project's own image repository.
+pub const DEFAULT_REPOSITORY: &str = "registry.k8s.io/etcd";
 
 /// Name of the CA's Secret where `spec.TLS.ca` names none.
 pub const DEFAULT_CA_SECRET: &str = "etcd-ca";
@@ -411,7 +415,8 @@ pub struct EtcdClusterStatus {
     /// The `metadata.generation` from which this status was computed.
     #[serde(default)]
     pub observed_generation: i64,
-    /// Conditions of the cluster: Available, Progressing, Degraded, PivotComplete, Ready, KeepersCurrent and FieldIgnored.
+    /// Conditions of the cluster: Available, Progressing, Degraded, PivotComplete, Ready, KeepersCurrent, MembersReconciled and
+    /// FieldIgnored.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     pub conditions: Vec<Condition>,
@@ -599,12 +604,11 @@ impl EtcdClusterSpec {
     /// The labels that a node must have, with the old name of the control nodes' label translated.
     #[must_use]
     pub fn node_selector(&self) -> BTreeMap<String, String> {
-        const CONTROL: &str = "node-role.kubernetes.io/control-plane";
         let wanted = self.pod.as_ref().map(|p| p.node_selector.clone()).unwrap_or_default();
         if wanted.is_empty() {
-            return BTreeMap::from([(CONTROL.to_owned(), String::new())]);
+            return BTreeMap::from([(CONTROL_PLANE_LABEL.to_owned(), String::new())]);
         }
-        let translate = |key: String| if key == "node-role.kubernetes.io/master" { CONTROL.to_owned() } else { key };
+        let translate = |key: String| if key == "node-role.kubernetes.io/master" { CONTROL_PLANE_LABEL.to_owned() } else { key };
         wanted.into_iter().map(|(key, value)| (translate(key), value)).collect()
     }
 }

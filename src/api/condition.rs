@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Condition {
-    /// Type of the condition. An EtcdCluster has Available, Progressing, Degraded, PivotComplete, Ready, KeepersCurrent and
-    /// FieldIgnored; an EtcdBackup has Succeeded.
+    /// Type of the condition. An EtcdCluster has Available, Progressing, Degraded, PivotComplete, Ready, KeepersCurrent,
+    /// MembersReconciled and FieldIgnored; an EtcdBackup has Succeeded.
     #[serde(rename = "type")]
     pub type_: String,
     /// Status of the condition: True, False or Unknown.
@@ -48,6 +48,8 @@ pub enum Reason {
     AsWanted,
     /// Keepers that are not of the operator's version.
     KeepersOutdated,
+    /// An agent or a keeper cannot apply what it was given.
+    NodeProblem,
     /// Fields without effect.
     FieldIgnored,
     /// Not in the operator's namespace.
@@ -56,7 +58,7 @@ pub enum Reason {
 
 impl Reason {
     /// All of them.
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 13] = [
         Self::QuorumHealthy,
         Self::NoQuorum,
         Self::MembersUnready,
@@ -67,6 +69,7 @@ impl Reason {
         Self::AsExpected,
         Self::AsWanted,
         Self::KeepersOutdated,
+        Self::NodeProblem,
         Self::FieldIgnored,
         Self::WrongNamespace,
     ];
@@ -85,6 +88,7 @@ impl Reason {
             Self::AsExpected => "AsExpected",
             Self::AsWanted => "AsWanted",
             Self::KeepersOutdated => "KeepersOutdated",
+            Self::NodeProblem => "NodeProblem",
             Self::FieldIgnored => "FieldIgnored",
             Self::WrongNamespace => "WrongNamespace",
         }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 /// Each with the values that it may have, as a regular expression. All versions that the operator runs know them under this name, and none of their values keeps
 /// etcd from starting, costs data, or cuts off the API servers or the operator. (`cluster.rs` has the rules
-/// for those that depend on each other.) The cipher suites are those of TLS 1.2 that Go has and calls secure; more than 999999 hours would overflow in etcd.
+/// for those that depend on each other.) The cipher suites are all that etcd knows except RC4 and 3DES; more than 999999 hours would overflow in etcd.
 const ALLOWED: [(&str, &str); 7] = [
     ("auto-compaction-mode", "periodic|revision"),
     ("auto-compaction-retention", "[0-9]{1,6}[smh]?"),
@@ -14,9 +14,15 @@ const ALLOWED: [(&str, &str); 7] = [
     ("metrics", "basic|extensive"),
     ("tls-min-version", "TLS1[.][23]"),
 ];
-const CIPHER_SUITES: &str = "TLS_ECDHE_(ECDSA|RSA)_WITH_(AES_128_GCM_SHA256|AES_256_GCM_SHA384|CHACHA20_POLY1305_SHA256)(,TLS_ECDHE_(ECDSA|RSA)_WITH_(AES_128_GCM_SHA256|AES_256_GCM_SHA384|CHACHA20_POLY1305_SHA256)){0,5}";
-/// Of a value, bytes: all cipher suites.
-const MAX_BYTES: usize = 300;
+macro_rules! cipher_suite {
+    () => {
+        "TLS_((ECDHE_ECDSA|ECDHE_RSA|RSA)_WITH_AES_(128_GCM_SHA256|256_GCM_SHA384|128_CBC_SHA|256_CBC_SHA|128_CBC_SHA256)\
+         |ECDHE_(ECDSA|RSA)_WITH_CHACHA20_POLY1305(_SHA256)?|AES_128_GCM_SHA256|AES_256_GCM_SHA384|CHACHA20_POLY1305_SHA256)"
+    };
+}
+const CIPHER_SUITES: &str = concat!(cipher_suite!(), "(,", cipher_suite!(), ")*");
+/// The longest value, in bytes: a list of all cipher suites.
+const MAX_BYTES: usize = 1000;
 
 /// The rule for the API server, which knows the values.
 pub(crate) fn rule() -> String {

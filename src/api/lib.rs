@@ -6,6 +6,7 @@ pub mod cluster;
 pub mod condition;
 pub mod extra_args;
 pub mod member;
+pub mod quantity;
 pub mod restore;
 
 pub use backup::{EtcdBackup, EtcdBackupSpec, EtcdBackupStatus};

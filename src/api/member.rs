@@ -299,6 +299,12 @@ pub struct Settings {
     /// Additional etcd flags, from the EtcdCluster's `spec.etcd.extraArgs`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub extra_args: BTreeMap<String, String>,
+    /// Whether etcd's metrics are served on the node's address too.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub expose_metrics: bool,
+    /// Whether the client port serves HTTP beside gRPC.
+    #[serde(default, rename = "clientHTTP", skip_serializing_if = "std::ops::Not::not")]
+    pub client_http: bool,
 }
 
 /// Whether etcd should run.
@@ -414,6 +420,9 @@ pub struct EtcdMemberStatus {
     /// Human-readable explanation of `problem`, with the action to take.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub problem_message: String,
+    /// Names the files if the static pod directory has a second manifest of the member's pod. That blocks rollouts.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub duplicate_manifest: String,
     /// ID of the file system that holds the data directory (`f_fsid`), in hexadecimal.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub file_system: Option<String>,
@@ -456,6 +465,9 @@ pub struct EtcdMemberStatus {
     /// Size of the member's data. Reported only while `spec.seat.measureData` is true.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data: Option<DataSize>,
+    /// Size in GiB, rounded down, of the data that earlier members of this cluster left on the node. Unset below 1 GiB.
+    #[serde(default, rename = "leftoverGiB", skip_serializing_if = "is_zero")]
+    pub leftover_gib: i64,
     /// Whether the address in the member's URLs is missing from all of the node's interfaces, so that etcd cannot listen on it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub address_gone: bool,
@@ -578,6 +590,20 @@ pub struct KeeperStatus {
     /// Configuration with which etcd is running. Absent if etcd is not running or the keeper does not report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub runs_with: Option<Settings>,
+}
+
+/// What a keeper's message contains if it keeps running by an earlier order.
+pub const ORDER_REJECTED: &str = "desired state rejected";
+
+impl KeeperStatus {
+    /// Why the keeper does not do what it was told, if so.
+    #[must_use]
+    pub fn refusal(&self) -> Option<String> {
+        if self.phase == "Refused" {
+            return Some(format!("{}: {}", self.reason, self.message));
+        }
+        self.message.contains(ORDER_REJECTED).then(|| self.message.clone())
+    }
 }
 
 /// A hand-over from one keeper to another, while etcd runs on.
@@ -777,6 +803,9 @@ pub struct RemoteBackup {
     /// Certificates of the CAs that sign the store's certificate, in PEM format. Defaults to the public root CAs.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub ca: String,
+    /// IP address to connect to instead of resolving the URL's host. Set if that host is a Service.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub address: String,
     /// Size of the uncompressed snapshot in bytes.
     pub db_bytes: i64,
     /// SHA-256 (hexadecimal) of the database.

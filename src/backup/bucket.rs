@@ -10,17 +10,15 @@ use object_store::azure::MicrosoftAzureBuilder;
 use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::path::Path;
 use object_store::signer::Signer;
-use object_store::{BackoffConfig, Certificate, ClientOptions, ObjectStore, RetryConfig};
+use object_store::{BackoffConfig, ClientOptions, ObjectStore, RetryConfig};
 use reqwest::Url;
 
 use crate::error::{Error, store};
+use crate::http::Http;
 use crate::manifest::{Manifest, Name};
 use crate::store::Store;
 
-/// For a connection to be made.
-pub(crate) const CONNECT: Duration = Duration::from_secs(10);
-/// Longest silence within an answer; an upload's part of 8 MiB must have gone by then, too: 0.6 Mbit/s.
-pub(crate) const SILENT: Duration = Duration::from_secs(120);
+const GOOGLE_ENDPOINT: &str = "https://storage.googleapis.com";
 /// Tries of one request, within [`RETRY_FOR`].
 const RETRIES: usize = 4;
 const RETRY_FOR: Duration = Duration::from_secs(60);
@@ -44,11 +42,13 @@ pub struct Bucket {
     pub endpoint: String,
     /// CAs that sign its certificate, PEM; `None` = those that browsers trust.
     pub ca: Option<Vec<u8>>,
-    /// Whose it is, and what opens the door.
+    /// The address of the endpoint's host, if DNS does not know it.
+    pub address: Option<IpAddr>,
+    /// The kind of store, and the credentials.
     pub provider: Provider,
 }
 
-/// What the store speaks, and what opens the door.
+/// The kind of store, and the credentials.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Provider {
     /// S3: Amazon's, and many others.
@@ -59,6 +59,8 @@ pub enum Provider {
         path_style: bool,
         /// `None` = those of the environment (workload identity).
         credentials: Option<Credentials>,
+        /// Server-side encryption to request.
+        encryption: Encryption,
     },
     /// Azure's Blob Storage.
     Azure {
@@ -69,6 +71,15 @@ pub enum Provider {
     },
     /// Google's Cloud Storage; `None` = the service account of the environment (workload identity).
     Google(Option<GoogleKey>),
+}
+
+/// Server-side encryption in S3. Empty fields leave the choice to the bucket.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Encryption {
+    /// `AES256`, `aws:kms` or `aws:kms:dsse`.
+    pub algorithm: String,
+    /// The KMS key.
+    pub key_id: String,
 }
 
 /// Credentials of S3.
@@ -92,7 +103,7 @@ pub enum GoogleKey {
 }
 
 impl Provider {
-    /// Whether the environment opens the door.
+    /// Whether the credentials come from the environment.
     fn is_workload(&self) -> bool {
         matches!(self, Self::S3 { credentials: None, .. } | Self::Azure { key: None, .. } | Self::Google(None))
     }
@@ -168,7 +179,7 @@ impl Bucket {
             return Err(Error::Config(why.into()));
         }
         // The library signs for Google's own host, whatever the endpoint.
-        if matches!(self.provider, Provider::Google(_)) && !["", "https://storage.googleapis.com"].contains(&self.endpoint()) {
+        if matches!(self.provider, Provider::Google(_)) && !["", GOOGLE_ENDPOINT].contains(&self.endpoint()) {
             let why = format!(
                 "gcs.endpoint: nodes download a backup from a signed URL, which is supported only for storage.googleapis.com, \
                  not for {:?}; copy the backup and its manifest to a node",
@@ -212,67 +223,83 @@ impl Bucket {
                        or a newline";
             return Err(Error::Config(format!("{field}: {why}")));
         }
-        let client = self.client()?;
-        let retry = RetryConfig { max_retries: RETRIES, retry_timeout: RETRY_FOR, backoff: BackoffConfig::default() };
         let endpoint = Some(self.endpoint()).filter(|endpoint| !endpoint.is_empty()).map(|url| self.checked(url)).transpose()?;
+        // The service that gives a workload its credentials has a public certificate.
+        let http = Http::new(self.ca.as_deref(), self.provider.is_workload());
+        let http = http.map_err(|why| Error::Config(format!("{field}: {why}")))?.resolving(self.endpoint(), self.address);
+        let retry = RetryConfig { max_retries: RETRIES, retry_timeout: RETRY_FOR, backoff: BackoffConfig::default() };
+        // The client options are reset because Google's builder and the environment may allow plain HTTP.
         let objects = match &self.provider {
-            Provider::S3 { region, path_style, credentials } => {
-                let mut builder = match credentials {
-                    Some(Credentials { id, secret, token }) => {
-                        let builder = AmazonS3Builder::new().with_access_key_id(id).with_secret_access_key(&secret.0);
-                        match token {
-                            Some(token) => builder.with_token(&token.0),
-                            None => builder,
-                        }
-                    }
-                    None => AmazonS3Builder::from_env(),
-                };
-                if !region.is_empty() {
-                    builder = builder.with_region(region);
-                }
-                // An address has no names below it.
-                let path_style = *path_style
-                    || endpoint.as_deref().and_then(|url| Url::parse(url).ok()?.host_str().map(is_address)) == Some(true);
-                if let Some(endpoint) = &endpoint {
-                    let own = if path_style { endpoint.clone() } else { self.checked(&with_host(endpoint, &bucket))? };
-                    builder = builder.with_endpoint(own);
-                }
-                builder = builder.with_bucket_name(&bucket).with_virtual_hosted_style_request(!path_style);
-                // A bucket of Amazon's with object lock takes nothing without, and some stores of others nothing with it.
-                let is_amazons = |endpoint: &String| endpoint.contains(".amazonaws.com");
-                if endpoint.as_ref().is_none_or(is_amazons) {
-                    builder = builder.with_checksum_algorithm(Checksum::SHA256);
-                }
-                builder.with_client_options(client).with_retry(retry).build().map(both)
+            Provider::S3 { region, path_style, credentials, encryption } => {
+                let builder = s3_builder(region, credentials.as_ref(), encryption).map_err(store(field))?;
+                let builder = self.s3_location(builder, &bucket, endpoint, *path_style)?;
+                builder.with_client_options(ClientOptions::new()).with_http_connector(http).with_retry(retry).build().map(both)
             }
             Provider::Azure { account, key } => {
                 let mut builder = match key {
                     Some(key) => MicrosoftAzureBuilder::new().with_access_key(&key.0),
                     None => MicrosoftAzureBuilder::from_env(),
                 };
-                if let Some(endpoint) = &endpoint {
-                    builder = builder.with_endpoint(endpoint.clone());
+                if let Some(endpoint) = endpoint {
+                    builder = builder.with_endpoint(endpoint);
                 }
                 builder = builder.with_account(account).with_container_name(&bucket);
-                builder.with_client_options(client).with_retry(retry).build().map(both)
+                builder.with_client_options(ClientOptions::new()).with_http_connector(http).with_retry(retry).build().map(both)
             }
             Provider::Google(key) => {
-                let mut builder = match key {
-                    Some(GoogleKey::ServiceAccount(key)) => GoogleCloudStorageBuilder::new().with_service_account_key(&key.0),
-                    Some(GoogleKey::Token(token)) => GoogleCloudStorageBuilder::new().with_bearer_token(&token.0),
-                    None => GoogleCloudStorageBuilder::from_env(),
-                };
-                if let Some(endpoint) = &endpoint {
-                    builder = builder.with_base_url(endpoint);
-                }
-                builder.with_bucket_name(&bucket).with_client_options(client).with_retry(retry).build().map(both)
+                // Always set, because a service account key could name another one.
+                let builder = google_builder(key.as_ref())?.with_base_url(endpoint.as_deref().unwrap_or(GOOGLE_ENDPOINT));
+                builder
+                    .with_bucket_name(&bucket)
+                    .with_client_options(ClientOptions::new())
+                    .with_http_connector(http)
+                    .with_retry(retry)
+                    .build()
+                    .map(both)
             }
         };
-        // What is wrong with a key is told with words of it.
+        // The library's message would quote the key.
         if objects.is_err() && matches!(self.provider, Provider::Google(Some(GoogleKey::ServiceAccount(_)))) {
             return Err(Error::Config("gcs.gcpSecret: credentials.json is not a service account key".into()));
         }
         Ok((objects.map_err(store(field))?, prefix))
+    }
+
+    fn s3_location(
+        &self,
+        mut builder: AmazonS3Builder,
+        bucket: &str,
+        endpoint: Option<String>,
+        path_style: bool,
+    ) -> Result<AmazonS3Builder, Error> {
+        let url = endpoint.as_deref().and_then(|url| Url::parse(url).ok());
+        let host = url.as_ref().and_then(Url::host_str);
+        // Neither an address nor a Service has names below it, and a wildcard certificate covers only one label.
+        let has_no_name = self.address.is_some() || host.is_some_and(is_address) || bucket.contains('.');
+        // With a path in the endpoint, another host would not be the place that `location` names.
+        let path_style = path_style || has_no_name || url.as_ref().is_some_and(|url| url.path() != "/");
+        // Amazon requires a checksum for buckets with object lock, and some other stores reject it.
+        if host.is_none_or(|host| host.contains(".amazonaws.com")) {
+            builder = builder.with_checksum_algorithm(Checksum::SHA256);
+        }
+        if let Some(endpoint) = endpoint {
+            builder = builder.with_endpoint(if path_style { endpoint } else { self.checked(&with_host(&endpoint, bucket))? });
+        }
+        Ok(builder.with_bucket_name(bucket).with_virtual_hosted_style_request(!path_style))
+    }
+
+    /// The location as one URL: `<endpoint>/<path>`, or at a provider's own endpoint `s3://<path>`, `gs://<path>` or
+    /// `abs://<account>/<path>`.
+    #[must_use]
+    pub fn location(&self) -> String {
+        let path = &self.path;
+        match (self.checked(self.endpoint()), &self.provider) {
+            (Ok(endpoint), _) => format!("{endpoint}/{path}"),
+            (Err(_), _) if !self.endpoint.is_empty() => String::new(),
+            (Err(_), Provider::S3 { .. }) => format!("s3://{path}"),
+            (Err(_), Provider::Azure { account, .. }) => format!("abs://{account}/{path}"),
+            (Err(_), Provider::Google(_)) => format!("gs://{path}"),
+        }
     }
 
     /// As URLs are written: over what is none the library panics once it signs a request.
@@ -290,27 +317,54 @@ impl Bucket {
     fn endpoint(&self) -> &str {
         self.endpoint.trim_end_matches('/')
     }
+}
 
-    fn client(&self) -> Result<ClientOptions, Error> {
-        let field = self.provider.field();
-        let mut roots = match &self.ca {
-            Some(pem) => Certificate::from_pem_bundle(pem)
-                .map_err(|error| Error::Config(format!("{field}: the CA is not valid PEM: {error}")))?,
-            None => Vec::new(),
-        };
-        // Who gives credentials to a workload has a certificate of theirs.
-        if self.ca.is_none() || self.provider.is_workload() {
-            for root in webpki_root_certs::TLS_SERVER_ROOT_CERTS {
-                roots.push(Certificate::from_der(root).map_err(store(format!("{field}: CAs")))?);
-            }
+fn s3_builder(region: &str, credentials: Option<&Credentials>, encryption: &Encryption) -> object_store::Result<AmazonS3Builder> {
+    let mut builder = match credentials {
+        Some(Credentials { id, secret, .. }) => AmazonS3Builder::new().with_access_key_id(id).with_secret_access_key(&secret.0),
+        None => AmazonS3Builder::from_env(),
+    };
+    if let Some(token) = credentials.and_then(|credentials| credentials.token.as_ref()) {
+        builder = builder.with_token(&token.0);
+    }
+    if !region.is_empty() {
+        builder = builder.with_region(region);
+    }
+    if !encryption.key_id.is_empty() {
+        builder = builder.with_sse_kms_encryption(&encryption.key_id);
+    }
+    if !encryption.algorithm.is_empty() {
+        builder = builder.with_config("aws_server_side_encryption".parse()?, &encryption.algorithm);
+    }
+    // Not every store has DeleteObjects, and objects are deleted one at a time anyway.
+    Ok(builder.with_disable_bulk_delete(true))
+}
+
+fn google_builder(key: Option<&GoogleKey>) -> Result<GoogleCloudStorageBuilder, Error> {
+    match key {
+        Some(GoogleKey::ServiceAccount(key)) => {
+            check_google_type("gcs.gcpSecret: credentials.json", &key.0, &["service_account"])?;
+            Ok(GoogleCloudStorageBuilder::new().with_service_account_key(&key.0))
         }
-        // The image has no CAs of its own.
-        let mut client = ClientOptions::new().with_no_system_certificates(true);
-        for root in roots {
-            client = client.with_root_certificate(root);
+        Some(GoogleKey::Token(token)) => Ok(GoogleCloudStorageBuilder::new().with_bearer_token(&token.0)),
+        None => {
+            const VARIABLE: &str = "GOOGLE_APPLICATION_CREDENTIALS";
+            let file = std::env::var_os(VARIABLE).and_then(|path| std::fs::read_to_string(path).ok()).unwrap_or_default();
+            check_google_type(&format!("gcs: the file in {VARIABLE}"), &file, &["service_account", "authorized_user"])?;
+            Ok(GoogleCloudStorageBuilder::from_env())
         }
-        // No limit on a whole answer, which may be a backup of gigabytes.
-        Ok(client.with_connect_timeout(CONNECT).with_timeout_disabled().with_read_timeout(SILENT))
+    }
+}
+
+/// Refuses by name the credentials that the library does not know, such as `external_account`.
+fn check_google_type(place: &str, json: &str, supported: &[&str]) -> Result<(), Error> {
+    let json: serde_json::Value = serde_json::from_str(json).unwrap_or_default();
+    match json.get("type").and_then(serde_json::Value::as_str).filter(|kind| !supported.contains(kind)) {
+        None => Ok(()),
+        Some(kind) => Err(Error::Config(format!(
+            "{place} has the type {kind:?}, which is not supported; use a service account key, or the service account of the \
+             machine"
+        ))),
     }
 }
 
@@ -333,11 +387,16 @@ mod tests {
 
     fn s3() -> Provider {
         let credentials = Credentials { id: "id".into(), secret: Hidden("secret".into()), token: None };
-        Provider::S3 { region: String::new(), path_style: false, credentials: Some(credentials) }
+        Provider::S3 {
+            region: String::new(),
+            path_style: false,
+            credentials: Some(credentials),
+            encryption: Encryption::default(),
+        }
     }
 
     fn at(path: &str) -> Bucket {
-        Bucket { path: path.into(), endpoint: String::new(), ca: None, provider: s3() }
+        Bucket { path: path.into(), endpoint: String::new(), ca: None, address: None, provider: s3() }
     }
 
     #[test]
@@ -359,6 +418,57 @@ mod tests {
             let is_by_path = url.path() == "/b/d";
             assert!(is_by_path || url.host_str() == Some("b.xn--strge-ira.example"), "{url}");
         }
+    }
+
+    #[tokio::test]
+    async fn a_bucket_with_a_dot_or_below_a_path_is_not_part_of_the_host() {
+        let url = async |endpoint: &str, path: &str| {
+            let ((_, signer), _) = Bucket { endpoint: endpoint.into(), ..at(path) }.objects().unwrap();
+            let url = signer.signed_url(reqwest::Method::GET, &Path::from("d"), Duration::from_secs(9)).await.unwrap();
+            format!("{}{}", url.host_str().unwrap(), url.path())
+        };
+        assert_eq!(url("", "plain").await, "plain.s3.us-east-1.amazonaws.com/d");
+        assert_eq!(url("", "example.com").await, "s3.us-east-1.amazonaws.com/example.com/d");
+        assert_eq!(url("https://store.example/allowed", "other").await, "store.example/allowed/other/d");
+    }
+
+    /// No store that runs here lacks bulk deletes or demands encryption, so this looks at the requests.
+    #[tokio::test]
+    async fn objects_are_encrypted_as_asked_and_deleted_one_by_one() {
+        use object_store::ObjectStoreExt as _;
+        use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+        let _ = rustls::crypto::ring::default_provider().install_default();
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let request = async || {
+            let (mut socket, mut head) = (listener.accept().await.unwrap().0, Vec::new());
+            while !head.ends_with(b"\r\n\r\n") {
+                head.push(socket.read_u8().await.unwrap());
+            }
+            socket.write_all(b"HTTP/1.1 200 OK\r\netag: \"1\"\r\nconnection: close\r\ncontent-length: 0\r\n\r\n").await.unwrap();
+            String::from_utf8(head).unwrap()
+        };
+        let credentials = Credentials { id: "id".into(), secret: Hidden("secret".into()), token: None };
+        for (algorithm, key_id, headers) in [
+            ("AES256", "", &["x-amz-server-side-encryption: AES256"][..]),
+            ("", "alias/etcd", &["x-amz-server-side-encryption: aws:kms\r", "-aws-kms-key-id: alias/etcd"]),
+            ("aws:kms:dsse", "k", &["x-amz-server-side-encryption: aws:kms:dsse", "-aws-kms-key-id: k"]),
+        ] {
+            let builder = s3_builder("", Some(&credentials), &Encryption { algorithm: algorithm.into(), key_id: key_id.into() });
+            let builder = builder.unwrap().with_bucket_name("b").with_allow_http(true);
+            let objects = builder.with_endpoint(format!("http://{}", listener.local_addr().unwrap())).build().unwrap();
+            let path = Path::from("d");
+            let (_, put) = tokio::join!(objects.put(&path, Vec::new().into()), request());
+            assert!(headers.iter().all(|header| put.contains(header)), "{put}");
+            let (_, delete) = tokio::join!(objects.delete(&path), request());
+            assert!(delete.starts_with("DELETE /b/d "), "{delete}");
+        }
+    }
+
+    #[test]
+    fn workload_identity_federation_is_refused_by_name() {
+        let key = GoogleKey::ServiceAccount(Hidden(r#"{"type": "external_account", "audience": "x"}"#.into()));
+        let error = Bucket { provider: Provider::Google(Some(key)), ..at("b") }.store().map(drop).unwrap_err().to_string();
+        assert!(error.contains(r#"type "external_account", which is not supported"#), "{error}");
     }
 
     #[test]

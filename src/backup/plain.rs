@@ -5,8 +5,23 @@ use std::path::Path;
 use tokio::fs::{File, OpenOptions};
 use tokio::io::AsyncRead;
 
-use crate::stream::Meter;
-use crate::{Manifest, Name, Proven, Room, prove};
+use crate::stream::{LARGEST_SNAPSHOT, Meter};
+use crate::{Manifest, Name, Proven, Room, prove_up_to};
+
+/// What a manifest says about the snapshot in a backup.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Expected {
+    /// Its size. Unpacking stops there.
+    pub db_bytes: u64,
+    /// SHA-256 of the database, in hexadecimal.
+    pub db_sha256: String,
+}
+
+impl From<Manifest> for Expected {
+    fn from(manifest: Manifest) -> Self {
+        Self { db_bytes: manifest.db_bytes, db_sha256: manifest.db_sha256 }
+    }
+}
 
 /// The manifest of a stored backup; `None` where there is none, as beside a snapshot of etcdctl's.
 ///
@@ -27,23 +42,21 @@ pub fn manifest_beside(file: &Path) -> Result<Option<Manifest>, String> {
 /// When it is not whole, is not the one of its manifest, or cannot be read or written, for want of room, too.
 pub async fn make_plain(backup: &Path, out: &Path, room: &dyn Room) -> Result<Proven, String> {
     let stored = File::open(backup).await.map_err(|error| format!("{}: {error}", backup.display()))?;
-    let manifest = manifest_beside(backup)?;
-    let db_sha256 = manifest.map(|manifest| manifest.db_sha256);
-    write_plain(stored, &backup.display().to_string(), db_sha256.as_deref(), out, room).await
+    write_plain(stored, &backup.display().to_string(), manifest_beside(backup)?.map(Expected::from), out, room).await
 }
 
-/// The same of one that is being read, which a human calls `shown`, and whose database has this SHA-256 by its manifest.
+/// The same for a stream, which messages call `shown`.
 ///
 /// # Errors
 /// As there.
 pub async fn write_plain(
     stored: impl AsyncRead + Send + Unpin,
     shown: &str,
-    db_sha256: Option<&str>,
+    expected: Option<Expected>,
     out: &Path,
     room: &dyn Room,
 ) -> Result<Proven, String> {
-    named_once_whole(out, async |file| unpack(stored, shown, db_sha256, file, room).await).await
+    named_once_whole(out, async |file| unpack(stored, shown, expected, file, room).await).await
 }
 
 /// The same into a file that need not outlive this process: nothing waits for the disk.
@@ -53,12 +66,13 @@ pub async fn write_plain(
 pub async fn unpack(
     stored: impl AsyncRead + Send + Unpin,
     shown: &str,
-    db_sha256: Option<&str>,
+    expected: Option<Expected>,
     out: &mut File,
     room: &dyn Room,
 ) -> Result<Proven, String> {
-    let proven = prove(stored, &mut Meter::new(out, room)).await.map_err(|error| format!("{shown}: {error}"))?;
-    if db_sha256.is_some_and(|wanted| wanted != proven.db_sha256) {
+    let limit = expected.as_ref().map_or(LARGEST_SNAPSHOT, |expected| expected.db_bytes);
+    let proven = prove_up_to(limit, stored, &mut Meter::new(out, room)).await.map_err(|error| format!("{shown}: {error}"))?;
+    if expected.is_some_and(|expected| expected.db_sha256 != proven.db_sha256) {
         return Err(format!("{shown} is a valid snapshot, but does not match its manifest"));
     }
     Ok(proven)

@@ -33,8 +33,10 @@ pub struct DiskRoom {
 }
 
 impl DiskRoom {
-    /// Kubelets remove images where less than 15 % is free, and evict pods where less than 10 % is.
-    pub const PERCENT: u64 = 15;
+    /// By default the kubelet evicts pods when less than this is free (`imagefs.available`).
+    pub const EVICTION_PERCENT: u64 = 15;
+    /// Backups stay on the disk, so they stop well before that.
+    pub const PERCENT: u64 = 20;
 
     /// At least what etcd needs to go on for a while: a log segment is 64 MB, and a learner's snapshot is as large as the database.
     #[must_use]

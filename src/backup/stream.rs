@@ -4,22 +4,23 @@ use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 
-use async_compression::tokio::bufread::ZstdDecoder;
+use async_compression::tokio::bufread::{GzipDecoder, ZstdDecoder};
 use async_compression::zstd::DParameter;
 use etcd_operator_etcd::snapshot::{TrailingDigest, hex};
 use sha2::{Digest, Sha256};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader, ReadBuf};
 
 use crate::error::{Error, of_io};
+use crate::format::{self, GZIP, HEAD, ZSTD};
 use crate::room::Room;
 
 /// How often the room is looked at, bytes.
 const LOOK_EVERY: u64 = 16 << 20;
-/// A frame that wants more memory than 2²⁴ bytes is none of ours.
+/// A frame may ask for 2²⁴ bytes of memory. That covers the zstd command up to level 19.
 const WINDOW_LOG: u32 = 24;
 const BUFFER: usize = 256 << 10;
-/// What a zstd frame begins with.
-const MAGIC: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
+/// The limit for a snapshot whose size no manifest states: eight times the largest quota.
+pub const LARGEST_SNAPSHOT: u64 = 128 << 30;
 
 /// How far a backup is, for whoever waits for it.
 #[derive(Debug, Default)]
@@ -165,11 +166,6 @@ pub struct Proven {
     pub db_sha256: String,
 }
 
-/// Whether what begins so is compressed; a snapshot itself begins with a page of bbolt.
-fn compressed(beginning: &[u8]) -> bool {
-    beginning.starts_with(&MAGIC)
-}
-
 /// A stored snapshot that is read, decompressed.
 type Read<'a> = Box<dyn AsyncRead + Send + Unpin + 'a>;
 
@@ -180,9 +176,13 @@ type Read<'a> = Box<dyn AsyncRead + Send + Unpin + 'a>;
 async fn open<'a>(stored: impl AsyncRead + Send + Unpin + 'a) -> std::io::Result<Read<'a>> {
     let mut reader = BufReader::with_capacity(BUFFER, stored);
     let beginning = tokio::io::AsyncBufReadExt::fill_buf(&mut reader).await?;
-    Ok(if compressed(beginning) {
+    Ok(if beginning.starts_with(ZSTD) {
         let mut decoder = ZstdDecoder::with_params(reader, &[DParameter::window_log_max(WINDOW_LOG)]);
         // Else what follows a frame would not be read, nor found out.
+        decoder.multiple_members(true);
+        Box::new(decoder)
+    } else if beginning.starts_with(GZIP) {
+        let mut decoder = GzipDecoder::new(reader);
         decoder.multiple_members(true);
         Box::new(decoder)
     } else {
@@ -195,23 +195,42 @@ async fn open<'a>(stored: impl AsyncRead + Send + Unpin + 'a) -> std::io::Result
 /// # Errors
 /// `Damaged` when it is cut short or altered; what was written to `out` is then worthless. Else when it cannot be read or written.
 pub async fn prove(stored: impl AsyncRead + Send + Unpin, out: &mut (dyn AsyncWrite + Send + Unpin)) -> Result<Proven, Error> {
+    prove_up_to(LARGEST_SNAPSHOT, stored, out).await
+}
+
+/// The same, but stops as soon as the snapshot has more than `limit` bytes.
+///
+/// # Errors
+/// As [`prove`].
+pub async fn prove_up_to(
+    limit: u64,
+    stored: impl AsyncRead + Send + Unpin,
+    out: &mut (dyn AsyncWrite + Send + Unpin),
+) -> Result<Proven, Error> {
     let cannot_write = |error| Error::Room(format!("cannot write the data that was read: {error}"));
     let mut tee = Tee { inner: stored, hasher: Sha256::new(), bytes: 0 };
     let mut digest = TrailingDigest::new();
     let mut reader = open(&mut tee).await.map_err(broken)?;
     let mut buffer = vec![0_u8; BUFFER];
+    let (mut head, mut length) = (Vec::new(), 0_u64);
     loop {
         let read = reader.read(&mut buffer).await.map_err(broken)?;
         let part = buffer.get(..read).unwrap_or_default();
         if part.is_empty() {
             break;
         }
+        length += part.len() as u64;
+        if length > limit {
+            return Err(Error::Damaged(format!("unpacks to more than the expected {limit} bytes")));
+        }
+        head.extend(part.iter().take(HEAD - head.len()));
         digest.update(part);
         out.write_all(part).await.map_err(cannot_write)?;
     }
     drop(reader);
     out.flush().await.map_err(cannot_write)?;
-    let (db_bytes, db_sha256) = digest.finish().map_err(|why| Error::Damaged(format!("not a complete etcd snapshot: {why}")))?;
+    let explain = |why| format::explain(&head, length).unwrap_or_else(|| format!("not a complete etcd snapshot: {why}"));
+    let (db_bytes, db_sha256) = digest.finish().map_err(|why| Error::Damaged(explain(why)))?;
     Ok(Proven { bytes: tee.bytes, sha256: hex(&tee.hasher.finalize()), db_bytes, db_sha256 })
 }
 

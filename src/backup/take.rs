@@ -16,7 +16,7 @@ use crate::manifest::{FORMAT, Life, Manifest, Name};
 use crate::retain::{Keep, surplus};
 use crate::room::Room;
 use crate::store::{Backup, Store};
-use crate::stream::{Counted, Meter, Progress, Proven, prove};
+use crate::stream::{Counted, Meter, Progress, Proven, prove_up_to};
 
 /// zstd's own default: a database of Kubernetes objects becomes a fifth, some 300 MB/s on one core.
 const LEVEL: i32 = 3;
@@ -154,7 +154,7 @@ pub async fn take(
 /// Reads what was written again: it is what etcd sent.
 async fn proven(place: &Store, name: &Name, progress: &Progress, sent: &Snapshot) -> Result<Proven, Error> {
     progress.begin(sent.bytes);
-    let read = prove(place.read(name).await?, &mut Counted { inner: tokio::io::sink(), progress }).await?;
+    let read = prove_up_to(sent.bytes, place.read(name).await?, &mut Counted { inner: tokio::io::sink(), progress }).await?;
     if read.db_sha256 == sent.sha256 {
         return Ok(read);
     }

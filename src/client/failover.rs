@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt as _;
-use http::header::RETRY_AFTER;
+use http::header::{CONTENT_LENGTH, CONTENT_TYPE, RETRY_AFTER};
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, BodyStream, Full, StreamBody, combinators::UnsyncBoxBody};
 use kube::Client;
@@ -15,6 +15,7 @@ use tower::BoxError;
 
 use crate::REQUEST_TIMEOUT;
 use crate::clock;
+use crate::depth::DepthLimit;
 use crate::observer::{self, ApiCall, CallObserver};
 
 /// For what may come at any time.
@@ -126,12 +127,12 @@ impl Shared {
             let limit = limit(&request);
             let answer = async {
                 // A watch's answer begins within this time too; only its body lasts.
-                let response = server.client.send(request).await?;
+                let response = limit_depth(server.client.send(request).await?);
                 if is_watch {
                     return Ok(Answer::Watch(response));
                 }
                 let (parts, body) = response.into_parts();
-                Ok::<_, kube::Error>(Answer::Whole(parts, body.collect_bytes().await?))
+                Ok::<_, kube::Error>(Answer::Whole(parts, body.collect().await.map_err(kube::Error::Service)?.to_bytes()))
             };
             let outcome = tokio::select! {
                 outcome = clock::within(limit, answer) => outcome,
@@ -165,8 +166,19 @@ impl Shared {
 }
 
 enum Answer {
-    Watch(Response<Body>),
+    Watch(Response<AnyBody>),
     Whole(http::response::Parts, Bytes),
+}
+
+fn limit_depth(mut response: Response<Body>) -> Response<AnyBody> {
+    let is_json = response.headers().get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/json"));
+    if !is_json {
+        return response.map(|body| body.map_err(BoxError::from).boxed_unsync());
+    }
+    response.headers_mut().remove(CONTENT_LENGTH);
+    let mut limit = DepthLimit::default();
+    response
+        .map(|body| body.map_frame(move |frame| frame.map_data(|data| limit.apply(data))).map_err(BoxError::from).boxed_unsync())
 }
 
 /// The client on top.
@@ -207,14 +219,14 @@ fn retry_after<B>(response: &Response<B>, method: &Method) -> Option<Duration> {
 }
 
 /// A watch's body that ends with an error when its server was given up (a dead server sends no FIN).
-fn until_given_up(body: Body, mut choice: watch::Receiver<Choice>) -> AnyBody {
+fn until_given_up(body: AnyBody, mut choice: watch::Receiver<Choice>) -> AnyBody {
     let given_up = async move {
         if choice.changed().await.is_err() {
             // The sender is gone with the last client; the body may still be read to its end.
             std::future::pending::<()>().await;
         }
     };
-    let frames = BodyStream::new(body).map(|frame| frame.map_err(BoxError::from)).take_until(given_up);
+    let frames = BodyStream::new(body).take_until(given_up);
     StreamBody::new(frames).boxed_unsync()
 }
 

@@ -6,7 +6,10 @@
 //! kube's own retry layer is off: it would try a write 15 times inside one call, and hide an API that is down.
 
 pub mod clock;
+mod depth;
 mod failover;
+mod kubeconfig;
+pub mod list;
 mod observer;
 mod probe;
 
@@ -14,8 +17,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use hyper_util::client::proxy::matcher::Matcher;
-use kube::config::{KubeConfigOptions, Kubeconfig, KubeconfigError};
+use kube::config::{KubeConfigOptions, Kubeconfig};
 use kube::{Client, Config};
 
 use failover::{Server, Shared};
@@ -103,9 +105,9 @@ impl ApiServers {
     pub async fn of_kubectl(kubeconfig: Option<&Path>, context: Option<&str>) -> Result<Self, ClientError> {
         let path = kubeconfig.map_or_else(|| PathBuf::from("from $KUBECONFIG or ~/.kube/config"), Path::to_path_buf);
         let wrap = |source| ClientError::Kubeconfig { path: path.clone(), source };
-        let read = kubeconfig.map_or_else(Kubeconfig::read, Kubeconfig::read_from).map_err(wrap)?;
+        let read = kubeconfig.map_or_else(kubeconfig::read, Kubeconfig::read_from).map_err(wrap)?;
         let options = KubeConfigOptions { context: context.map(str::to_owned), ..KubeConfigOptions::default() };
-        let config = of_kubeconfig(read, &options).await.map_err(wrap)?;
+        let config = kubeconfig::config(read, &options).await.map_err(wrap)?;
         let namespace = config.default_namespace.clone();
         let servers = Self::of(vec![config], namespace)?;
         Ok(Self { client: failover::retrying_client(&servers.shared, &servers.namespace), ..servers })
@@ -188,7 +190,7 @@ impl std::fmt::Debug for ApiServers {
 /// The settings for every watch of ours: ends by itself after [`WATCH_SECONDS`].
 #[must_use]
 pub fn watch_config() -> kube::runtime::watcher::Config {
-    kube::runtime::watcher::Config::default().timeout(WATCH_SECONDS)
+    kube::runtime::watcher::Config::default().timeout(WATCH_SECONDS).page_size(list::PAGE)
 }
 
 async fn base_config(options: &ClientOptions) -> Result<Config, ClientError> {
@@ -196,34 +198,21 @@ async fn base_config(options: &ClientOptions) -> Result<Config, ClientError> {
         let wrap = |source| ClientError::Kubeconfig { path: path.clone(), source };
         // The variable may list several files, which count together.
         let is_variable = std::env::var_os("KUBECONFIG").is_some_and(|listed| listed == path.as_os_str());
-        let listed = if is_variable { Kubeconfig::from_env().map_err(wrap)? } else { None };
-        let kubeconfig = listed.map_or_else(|| Kubeconfig::read_from(path), Ok).map_err(wrap)?;
-        return of_kubeconfig(kubeconfig, &KubeConfigOptions::default()).await.map_err(wrap);
+        let kubeconfig = if is_variable { kubeconfig::read() } else { Kubeconfig::read_from(path) }.map_err(wrap)?;
+        return kubeconfig::config(kubeconfig, &KubeConfigOptions::default()).await.map_err(wrap);
     }
     // With a list of servers the environment's address is not needed; this variant only reads the service account's files.
     let of_pod = if options.api_servers.is_empty() { Config::incluster_env() } else { Config::incluster_dns() };
     match of_pod {
         Ok(config) => Ok(config),
         // No pod, but perhaps the machine of somebody who uses kubectl.
-        Err(none) => match Kubeconfig::read() {
-            Ok(kubeconfig) => of_kubeconfig(kubeconfig, &KubeConfigOptions::default())
+        Err(none) => match kubeconfig::read() {
+            Ok(kubeconfig) => kubeconfig::config(kubeconfig, &KubeConfigOptions::default())
                 .await
                 .map_err(|source| ClientError::Kubeconfig { path: "~/.kube/config".into(), source }),
             Err(_) => Err(none.into()),
         },
     }
-}
-
-/// kube takes `HTTPS_PROXY` for every server, and compares `NO_PROXY` with the proxy's own address: kubectl does not.
-async fn of_kubeconfig(kubeconfig: Kubeconfig, options: &KubeConfigOptions) -> Result<Config, KubeconfigError> {
-    let mut config = Config::from_custom_kubeconfig(kubeconfig, options).await?;
-    let is_by_environment = ["HTTPS_PROXY", "https_proxy"]
-        .iter()
-        .any(|name| std::env::var(name).ok().and_then(|url| url.parse().ok()) == config.proxy_url);
-    if is_by_environment && Matcher::from_env().intercept(&config.cluster_url).is_none() {
-        config.proxy_url = None;
-    }
-    Ok(config)
 }
 
 fn with_urls(base: &Config, urls: &[String]) -> Result<Vec<Config>, ClientError> {

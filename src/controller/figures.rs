@@ -10,8 +10,8 @@ use super::memory::Memory;
 use super::observe::View;
 use crate::pki;
 use crate::telemetry::metrics::{
-    ALARM, CERTIFICATE, CONDITION, Gauge, HOLD, HOLD_SINCE, MEMBER_DB, MEMBER_DB_IN_USE, MEMBER_DB_QUOTA, MEMBER_HEALTHY,
-    MEMBER_LAG, MEMBER_LEADER, SIZE_WANTED, Sample, TOLERANCE, seconds_of,
+    ALARM, CERTIFICATE, CONDITION, Gauge, HOLD, HOLD_SINCE, LEFTOVER, MEMBER_DB, MEMBER_DB_IN_USE, MEMBER_DB_QUOTA,
+    MEMBER_HEALTHY, MEMBER_LAG, MEMBER_LEADER, SIZE_WANTED, Sample, TOLERANCE, seconds_of,
 };
 
 /// The samples of a pass.
@@ -45,6 +45,7 @@ pub(super) fn of(view: &View, memory: &mut Memory, seen: &Observed, plan: &Plan,
         all.push(sample(&HOLD_SINCE, labels, seconds_of(*since)));
     }
     certificates(view, &mut all);
+    leftovers(view, &mut all);
     all
 }
 
@@ -89,5 +90,12 @@ fn certificates(view: &View, all: &mut Vec<Sample>) {
                 expiry as f64,
             ));
         }
+    }
+}
+
+fn leftovers(view: &View, all: &mut Vec<Sample>) {
+    for member in view.members.iter().filter(|m| m.spec.role != Role::Boot && !m.spec.node_gone) {
+        let gib = member.status.as_ref().and_then(|status| u32::try_from(status.leftover_gib).ok()).unwrap_or(0);
+        all.push(sample(&LEFTOVER, vec![("node", member.spec.node_name.clone())], f64::from(gib) * f64::from(1_u32 << 30)));
     }
 }

@@ -9,13 +9,12 @@ use etcd_operator_keeper::identity;
 use etcd_operator_plan::{self as plan, HoldReason, NodeName};
 use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt;
-use kube::api::ListParams;
 
 use super::act::{Outcome, seat_of};
 use super::members::{self, Ports};
 use super::memory::Memory;
 use super::observe::{View, is_fresh};
-use super::{Context, ControllerError, api_error, clients, readdress, retire, status, structure};
+use super::{Context, ControllerError, clients, readdress, retire, status, structure};
 
 /// The first ports that are given where the spec says none: every tenth, as long as none is one of the operator's own (23791, `cli.rs`).
 const FIRST_PORTS: std::ops::Range<u16> = 22_379..23_780;
@@ -287,8 +286,8 @@ pub(crate) async fn ensure(context: &Context, view: &View, memory: &mut Memory) 
     if new.first_port.is_none() && view.ca.is_ok() {
         // Of several clusters that are made at once each sees what the one before got.
         let _one_at_a_time = context.ports.lock().await;
-        let all = context.clusters().list(&ListParams::default()).await.map_err(api_error("listing EtcdClusters"))?;
-        new.first_port = free_ports(&view.cluster, &all.items).map(i32::from);
+        let all = crate::controller::list_readable(&context.clusters(), "listing EtcdClusters").await?;
+        new.first_port = free_ports(&view.cluster, &all).map(i32::from);
         return write(context, view, new).await;
     }
     write(context, view, new).await

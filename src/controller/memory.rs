@@ -6,11 +6,11 @@ use std::sync::Arc;
 use etcd_operator_etcd::client::Tls;
 use etcd_operator_etcd::dial::{Dial, Endpoint};
 use etcd_operator_plan::{Absences, Gate, NodeName, Observed, Progress, RemoteClient, Step};
-use k8s_openapi::api::core::v1::Node;
 
 use super::corrupt::Compared;
 use super::guards::{GuardImage, Guarded};
 use super::keepsake::Asked;
+use super::nodes::Listed;
 use super::space::Compacted;
 use crate::pki::Ca;
 
@@ -41,7 +41,7 @@ pub(crate) struct Memory {
     /// When no other EtcdCluster was seen to be the datastore's (ms).
     pub(crate) alone_ms: Option<u64>,
     /// When the Nodes were read (ms), after which generation of the EtcdCluster, and what they were.
-    pub(crate) nodes: Option<(u64, Option<i64>, Vec<Node>)>,
+    pub(crate) nodes: Option<Listed>,
     /// Lag of each member: when, and how much; the newest two samples.
     pub(crate) lags: HashMap<u64, Vec<(u64, u64)>>,
     /// Since when each member has answered without a break (ms).

@@ -22,10 +22,14 @@ mod measured;
 mod member_states;
 mod members;
 mod memory;
+mod nodes;
 mod observe;
+mod outline;
 mod pass;
+mod pod_spec;
 mod pods;
 mod preflight;
+mod problems;
 mod progress;
 mod readdress;
 mod recovered;
@@ -47,14 +51,16 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use etcd_operator_api::{EtcdCluster, EtcdMember, EtcdRestore};
-use etcd_operator_client::{ApiServers, ClientError, ClientOptions, watch_config};
+use etcd_operator_client::{ApiServers, ClientError, ClientOptions, list, watch_config};
 use etcd_operator_etcd::dial::{Dial, Grpc};
 use futures::StreamExt;
+use kube::core::DeserializeGuard;
 use kube::runtime::controller::Action;
 use kube::runtime::events::{Recorder, Reporter};
 use kube::runtime::reflector::ObjectRef;
 use kube::{Api, Client};
 
+use self::outline::Outline;
 use crate::clock;
 use crate::pki::PkiError;
 use crate::telemetry::metrics::Outcome;
@@ -66,6 +72,8 @@ pub(crate) use lease::NAME as LEASE;
 pub(crate) use members::CLUSTER_LABEL;
 pub use members::unique as unique_id;
 pub(crate) use observe::lists_member;
+#[doc(hidden)]
+pub use pod_spec::check as check_pod;
 pub use restores::Reason as RestoreReason;
 pub use restores::id_of as restore_id;
 
@@ -93,6 +101,8 @@ pub struct ControllerArgs {
     pub api: ClientOptions,
     /// Repository of etcd's image where `spec.repository` is empty.
     pub default_repository: String,
+    /// The object store locations that backups and restores may use; empty = any.
+    pub backup_locations: Vec<String>,
     /// Times of the Lease.
     pub lease: LeaseTimes,
     /// How long a learner that is behind may make no progress before it is evicted.
@@ -158,12 +168,22 @@ pub(crate) fn api_error(what: &'static str) -> impl FnOnce(kube::Error) -> Contr
     move |source| ControllerError::Api { what, source: Box::new(source) }
 }
 
+/// All objects of a kind in the namespace. One that cannot be read is logged and left out.
+pub(crate) async fn list_readable<K>(api: &Api<K>, what: &'static str) -> Result<Vec<K>, ControllerError>
+where
+    K: kube::Resource<DynamicType = (), Scope = k8s_openapi::NamespaceResourceScope>,
+    K: Clone + serde::de::DeserializeOwned + std::fmt::Debug,
+{
+    list::readable(api, &kube::api::ListParams::default(), list::log_skipped).await.map_err(api_error(what))
+}
+
 /// What all passes share.
 pub(crate) struct Context {
     pub(crate) client: Client,
     pub(crate) args: ControllerArgs,
     pub(crate) recorder: Recorder,
     pub(crate) lease: lease::Claim,
+    pub(crate) nodes: nodes::Nodes,
     /// Held while ports are chosen.
     pub(crate) ports: tokio::sync::Mutex<()>,
     /// Backups that this process takes.
@@ -253,6 +273,7 @@ pub async fn serve(args: ControllerArgs, client: Client, dial: Arc<dyn Dial>, to
         client: client.clone(),
         lease: lease.clone(),
         dial: Arc::new(measured::Measured { inner: dial, metrics: args.metrics.clone() }),
+        nodes: nodes::Nodes::new(client.clone()),
         ports: tokio::sync::Mutex::default(),
         remote: backups::Runs::default(),
         memories: Mutex::default(),
@@ -262,11 +283,11 @@ pub async fn serve(args: ControllerArgs, client: Client, dial: Arc<dyn Dial>, to
         args,
     });
 
-    let everywhere: Api<EtcdCluster> = Api::all(client.clone());
-    let members: Api<EtcdMember> = context.members();
-    let of_cluster = |m: EtcdMember| {
-        let namespace = m.metadata.namespace.unwrap_or_default();
-        Some(ObjectRef::<EtcdCluster>::new(&m.spec.cluster_name).within(&namespace))
+    let everywhere: Api<Outline> = Api::all(client.clone());
+    let members = list::guarded(&context.members());
+    let of_cluster = |member: DeserializeGuard<EtcdMember>| {
+        let member = member.0.ok()?;
+        Some(ObjectRef::<Outline>::new(&member.spec.cluster_name).within(&member.metadata.namespace?))
     };
     let controller = kube::runtime::Controller::new(everywhere, watch_config())
         .trigger_backoff(crate::retry::WatchBackoff::default())
@@ -296,16 +317,17 @@ async fn stop(context: &Context, told_to_stop: impl Future<Output = ()>) {
     let _ = clock::within(LAST_PASS, finished).await;
 }
 
-async fn reconcile(cluster: Arc<EtcdCluster>, context: Arc<Context>) -> Result<Action, ControllerError> {
+async fn reconcile(outline: Arc<Outline>, context: Arc<Context>) -> Result<Action, ControllerError> {
+    let cluster = &outline.0;
     let is_ours = cluster.metadata.namespace.as_deref() == Some(&context.args.namespace);
-    let is_datastore = is_ours && found::Kind::of(&cluster, &[]) == found::Kind::Datastore;
+    let is_datastore = is_ours && found::Kind::of(cluster, &[]) == found::Kind::Datastore;
     let _turn = if is_datastore { None } else { context.passes.acquire().await.ok() };
     if !context.lease.may_act() || context.is_stopping() {
         return Ok(Action::await_change());
     }
     let name = cluster.metadata.name.clone().unwrap_or_default();
     if !is_ours {
-        status::refuse_namespace(&context, &cluster).await?;
+        status::refuse_namespace(&context, cluster).await?;
         return Ok(Action::await_change());
     }
     let since = clock::instant();
@@ -345,8 +367,8 @@ fn is_conflict(error: &ControllerError) -> bool {
     matches!(error, ControllerError::Api { source, .. } if members::is_conflict(source))
 }
 
-fn after_error(cluster: Arc<EtcdCluster>, error: &ControllerError, _: Arc<Context>) -> Action {
-    let name = cluster.metadata.name.clone().unwrap_or_default();
+fn after_error(outline: Arc<Outline>, error: &ControllerError, _: Arc<Context>) -> Action {
+    let name = outline.0.metadata.name.clone().unwrap_or_default();
     if is_conflict(error) {
         tracing::debug!(cluster = %name, error = %error, "update conflict; reconciling again");
         return Action::requeue(AFTER_CONFLICT);

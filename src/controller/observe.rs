@@ -3,13 +3,13 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use etcd_operator_api::cluster::DEFAULT_CA_SECRET;
+use etcd_operator_api::cluster::{DEFAULT_CA_SECRET, DEFAULT_REPOSITORY};
 use etcd_operator_api::member::{EtcdMember, Role};
 use etcd_operator_api::{EtcdCluster, EtcdClusterStatus};
 use etcd_operator_etcd::client::{Member, MemberStatus};
 use etcd_operator_etcd::ids::{ClusterId, MemberId};
 use etcd_operator_plan as plan;
-use k8s_openapi::api::core::v1::{Namespace, Node, NodeStatus, Secret};
+use k8s_openapi::api::core::v1::{Namespace, Node, Secret};
 use kube::api::{Api, ListParams};
 use kube::{Resource, ResourceExt};
 
@@ -24,8 +24,6 @@ use super::{
 use crate::clock;
 use crate::pki::{self, Ca};
 
-/// How long a list of nodes is used, ms.
-const NODES_FRESH_MS: u64 = 2_000;
 /// Two samples of a lag are at least this far apart, ms.
 const SAMPLE_GAP_MS: u64 = 100;
 
@@ -39,13 +37,13 @@ pub(crate) struct View {
     pub(crate) kind: Kind,
     /// Its status (never absent here).
     pub(crate) status: EtcdClusterStatus,
-    /// All nodes.
+    /// The control-plane nodes, the eligible ones, and those of its EtcdMembers.
     pub(crate) all_nodes: Vec<Node>,
     /// Eligible nodes.
     pub(crate) nodes: Vec<Node>,
     /// The node on which boot runs, if it is one of the cluster's.
     pub(crate) boot_node: Option<String>,
-    /// Repository of etcd's image: the spec's, else the controller's default; may be empty.
+    /// Repository of etcd's image.
     pub(crate) repository: String,
     /// Its EtcdMembers.
     pub(crate) members: Vec<EtcdMember>,
@@ -160,6 +158,11 @@ pub(crate) fn ips(node: &Node) -> Vec<IpAddr> {
     ips
 }
 
+/// The address in boot etcd's endpoint.
+pub(crate) fn boot_ip(cluster: &EtcdCluster) -> Option<IpAddr> {
+    members::address(&cluster.spec.self_hosted.as_ref()?.boot_member_client_endpoint).rsplit_once(':')?.0.parse().ok()
+}
+
 /// Reads everything. `None` = the EtcdCluster is gone.
 pub(crate) async fn observe(context: &Context, name: &str, memory: &mut Memory) -> Result<Option<View>, ControllerError> {
     let Some(cluster) = context.clusters().get_opt(name).await.map_err(api_error("reading the EtcdCluster"))? else {
@@ -169,12 +172,9 @@ pub(crate) async fn observe(context: &Context, name: &str, memory: &mut Memory) 
     let list =
         context.members().list(&ListParams::default().labels(&selector)).await.map_err(api_error("listing EtcdMembers"))?;
     let now_ms = clock::now_ms();
-    let all_nodes = nodes(context, memory, cluster.metadata.generation, now_ms).await?;
+    let all_nodes = context.nodes.of(&cluster, &list.items, &mut memory.nodes).await?;
     let status = cluster.status.clone().unwrap_or_default();
-    let boot_ip = cluster.spec.self_hosted.as_ref().and_then(|s| {
-        members::address(&s.boot_member_client_endpoint).rsplit_once(':').and_then(|(ip, _)| ip.parse::<IpAddr>().ok())
-    });
-    let boot_node = boot_ip.and_then(|ip| all_nodes.iter().find(|n| ips(n).contains(&ip))).map(ResourceExt::name_any);
+    let boot_node = boot_ip(&cluster).and_then(|ip| all_nodes.iter().find(|n| ips(n).contains(&ip))).map(ResourceExt::name_any);
     let wanted_labels = cluster.spec.node_selector();
     let nodes = all_nodes
         .iter()
@@ -206,9 +206,8 @@ pub(crate) async fn observe(context: &Context, name: &str, memory: &mut Memory) 
     // Of the boot of a pivot before, after the loss of all machines: the one of now is on none of the nodes.
     let is_left_over =
         |m: &EtcdMember| m.spec.role == Role::Boot && boot_node.is_none() && m.spec.boot.as_ref().is_some_and(|b| !b.is_begun());
-    let members = list.items.into_iter().filter(|m| !is_left_over(m)).collect();
-    let own = &cluster.spec.repository;
-    let repository = if own.is_empty() { context.args.default_repository.clone() } else { own.clone() };
+    let members: Vec<EtcdMember> = list.items.into_iter().filter(|m| !is_left_over(m)).collect();
+    let repository = repository(&cluster, &members, &context.args.default_repository);
     let mut view = View {
         now_ms,
         cluster,
@@ -233,48 +232,12 @@ pub(crate) async fn observe(context: &Context, name: &str, memory: &mut Memory) 
     Ok(Some(view))
 }
 
-/// As kubectl does.
-const NODES_PER_PAGE: u32 = 500;
-
-/// Never older than the spec: whoever cordons a node and then scales means both.
-async fn nodes(
-    context: &Context,
-    memory: &mut Memory,
-    generation: Option<i64>,
-    now_ms: u64,
-) -> Result<Vec<Node>, ControllerError> {
-    if let Some((at, after, nodes)) = &memory.nodes
-        && *after == generation
-        && now_ms.saturating_sub(*at) < NODES_FRESH_MS
-    {
-        return Ok(nodes.clone());
-    }
-    memory.nodes = None;
-    let api: Api<Node> = Api::all(context.client.clone());
-    let mut nodes = Vec::new();
-    // In pages: all Nodes of a large cluster would take more memory at once than the controller has.
-    let mut params = ListParams::default().limit(NODES_PER_PAGE);
-    loop {
-        let mut page = api.list(&params).await.map_err(api_error("listing nodes"))?;
-        page.items.iter_mut().for_each(keep_what_is_read);
-        nodes.append(&mut page.items);
-        match page.metadata.continue_.filter(|token| !token.is_empty()) {
-            Some(token) => params = params.continue_token(&token),
-            None => break,
-        }
-    }
-    memory.nodes = Some((now_ms, generation, nodes.clone()));
-    Ok(nodes)
-}
-
-/// The rest is most of a Node, which is kept several times over.
-fn keep_what_is_read(node: &mut Node) {
-    (node.metadata.managed_fields, node.metadata.annotations) = (None, None);
-    if let Some(status) = &mut node.status {
-        let mut conditions = status.conditions.take();
-        conditions.iter_mut().for_each(|all| all.retain(|condition| condition.type_ == "Ready"));
-        *status = NodeStatus { addresses: status.addresses.take(), conditions, ..NodeStatus::default() };
-    }
+/// The spec's, the controller's setting, or else the one that the members run, so that a change of our default restarts none.
+fn repository(cluster: &EtcdCluster, members: &[EtcdMember], setting: &str) -> String {
+    let mut seated = members.iter().filter(|member| member.spec.role == Role::Member);
+    let of_members = seated.find_map(|member| Some(member.spec.seat.as_ref()?.pod.image.rsplit_once(":v")?.0));
+    let named = [cluster.spec.repository.as_str(), setting].into_iter().find(|repository| !repository.is_empty());
+    named.or(of_members).unwrap_or(DEFAULT_REPOSITORY).to_owned()
 }
 
 async fn pod_security(context: &Context) -> Result<Option<String>, ControllerError> {
@@ -327,8 +290,8 @@ async fn ca(
     let Some(secret) = found else {
         let whose = if *kind == Kind::Standalone { "the members'" } else { "boot etcd's" };
         return Ok(Err(format!(
-            "Secret {name} does not exist in {}; create it from the CA that signed {whose} certificates, with the key in PKCS#8 \
-             format: kubectl -n {} create secret tls {name} --cert=ca.crt --key=ca.key",
+            "Secret {name} does not exist in {}; create it from the CA that signed {whose} certificates: \
+             kubectl -n {} create secret tls {name} --cert=ca.crt --key=ca.key",
             context.args.namespace, context.args.namespace
         )));
     };
@@ -348,8 +311,8 @@ async fn ca(
         return Ok(Ok(ca.clone()));
     }
     let data = secret.data.unwrap_or_default();
-    let text = |key: &str| data.get(key).and_then(|v| String::from_utf8(v.0.clone()).ok()).unwrap_or_default();
-    let read = Ca::from_pem(&format!("Secret {name}"), &text("tls.crt"), &text("tls.key"))
+    let bytes = |key: &str| data.get(key).map(|value| value.0.as_slice()).unwrap_or_default();
+    let read = Ca::from_pem(&format!("Secret {name}"), bytes("tls.crt"), bytes("tls.key"))
         .and_then(|ca| ca.own_client("etcd-operator-controller", now_ms).map(|tls| (ca, tls)));
     Ok(match read {
         Ok((ca, tls)) => {
@@ -364,7 +327,7 @@ async fn ca(
 
 /// Whoever has a certificate of a CA may do anything in a cluster that trusts it: no new cluster shares that of another one, least of all the datastore's.
 async fn own_ca(context: &Context, cluster: &str, secret: &str, ca: Arc<Ca>) -> Result<Result<Arc<Ca>, String>, ControllerError> {
-    let all = context.members().list(&ListParams::default()).await.map_err(api_error("listing EtcdMembers"))?.items;
+    let all = crate::controller::list_readable(&context.members(), "listing EtcdMembers").await?;
     let has_it = |m: &&EtcdMember| m.spec.certificates.as_ref().is_some_and(|c| pki::same_key(&c.ca, ca.pem()));
     let other = all.iter().filter(|m| m.spec.cluster_name != cluster).find(has_it).map(|m| m.spec.cluster_name.clone());
     Ok(match other {
@@ -659,7 +622,7 @@ mod tests {
     fn ca(key: &KeyPair) -> Arc<Ca> {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
-        Arc::new(Ca::from_pem("etcd-ca", &params.self_signed(key).unwrap().pem(), &key.serialize_pem()).unwrap())
+        Arc::new(Ca::from_pem("etcd-ca", params.self_signed(key).unwrap().pem(), key.serialize_pem()).unwrap())
     }
 
     #[test]
@@ -683,6 +646,20 @@ mod tests {
         assert_eq!(of(None, &other), Ok(()), "before the pivot the wrong one may be put right");
         let put_right = same_ca(&cluster(Some("7")), &[waiting], "etcd-ca", ca(&other)).map(drop);
         assert_eq!(put_right, Ok(()), "and what was signed before with the wrong one runs nowhere");
+    }
+
+    #[test]
+    fn the_default_repository_is_only_for_clusters_without_members() {
+        let mut member = EtcdMember::new("c-cp1", members::blank("c", "cp1", Role::Member, 1));
+        let seat = json!({"image": "old.example:5000/etcd:v3.6.16", "probePort": 1, "order": {"sequence": 1, "run": "Run",
+            "memberName": "cp1-1", "peerURL": "", "clientURL": "", "metricsPort": 1, "clientHttpPort": 1}});
+        member.spec.seat = Some(serde_json::from_value(seat).unwrap());
+        let (mut cluster, members) = (EtcdCluster::new("c", Default::default()), [member]);
+        assert_eq!(repository(&cluster, &[], ""), "registry.k8s.io/etcd");
+        assert_eq!(repository(&cluster, &members, ""), "old.example:5000/etcd");
+        assert_eq!(repository(&cluster, &members, "set.example/etcd"), "set.example/etcd");
+        cluster.spec.repository = "own.example/etcd".into();
+        assert_eq!(repository(&cluster, &members, "set.example/etcd"), "own.example/etcd");
     }
 
     #[test]

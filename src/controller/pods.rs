@@ -10,7 +10,7 @@ use semver::Version;
 use super::memory::Memory;
 use super::observe::{View, is_fresh};
 use super::preflight::OLDEST_BOOT;
-use super::{Context, ControllerError, members, preflight};
+use super::{Context, ControllerError, members, pod_spec, problems};
 use crate::clock;
 
 /// What the IDs of roll-outs begin with; the time in them tells how old an order is.
@@ -252,10 +252,7 @@ pub(crate) fn refusal(view: &View) -> Option<String> {
     if view.seats().into_iter().all(|member| self::view(member, &wanted) == RunsWith::Current) {
         return None;
     }
-    if view.repository.is_empty() {
-        return Some(preflight::NO_REPOSITORY.into());
-    }
-    if let Some(why) = preflight::of_pod(&wanted) {
+    if let Some(why) = pod_spec::refusal(view).or_else(|| problems::duplicate_manifest(view)) {
         return Some(why);
     }
     // One that does not answer runs what its pod has.

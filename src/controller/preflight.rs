@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
-use etcd_operator_api::member::{ENTRIES, EtcdMember, Pod, PreflightSpec};
+use etcd_operator_api::member::{ENTRIES, EtcdMember, PreflightSpec};
 use etcd_operator_keeper::contract::QUOTA_BYTES;
 use etcd_operator_plan::{HoldReason, Preflight, Readiness};
 use k8s_openapi::api::core::v1::Node;
@@ -14,7 +14,7 @@ use super::api_server::EtcdClient;
 use super::members::Ports;
 use super::memory::Memory;
 use super::observe::{View, ips};
-use super::{Context, ControllerError, members, pods, settings};
+use super::{Context, ControllerError, members, pod_spec, pods, settings};
 
 /// The oldest boot etcd that is accepted: the first 3.5 from which etcd's own upgrade path to 3.6 is safe.
 pub(crate) const OLDEST_BOOT: Version = Version::new(3, 5, 26);
@@ -194,24 +194,7 @@ fn of_cluster(view: &View) -> Option<(HoldReason, String)> {
         );
         return Some((HoldReason::PreflightFailed, message));
     }
-    if view.repository.is_empty() {
-        return Some((HoldReason::InvalidSpec, NO_REPOSITORY.into()));
-    }
-    of_pod(&pods::wanted(view)).map(|why| (HoldReason::InvalidSpec, why))
-}
-
-/// What is said where nothing names etcd's image.
-pub(crate) const NO_REPOSITORY: &str =
-    "spec.repository is empty and the controller has no --default-repository; set it to the repository of the etcd image";
-
-/// What the agents would refuse once there are seats is said before: in the words of the EtcdCluster, and with nothing to be taken back.
-pub(crate) fn of_pod(pod: &Pod) -> Option<String> {
-    let problem = etcd_operator_agent::validate_pod(pod).err()?;
-    let fields = [("image", "repository"), ("labels", "pod.labels"), ("annotations", "pod.annotations")];
-    let resources = [("requests", "pod.resources.requests"), ("limits", "pod.resources.limits")];
-    let in_the_users_words =
-        |text: String, (ours, theirs): (&str, &str)| text.replace(&format!("spec.seat.{ours}"), &format!("spec.{theirs}"));
-    Some(fields.into_iter().chain(resources).fold(problem.message, in_the_users_words))
+    pod_spec::refusal(view).map(|why| (HoldReason::InvalidSpec, why))
 }
 
 fn of_boot(view: &View) -> Option<(HoldReason, String)> {

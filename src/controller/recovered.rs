@@ -276,7 +276,10 @@ async fn stands_on(context: &Context, view: &View, life: &Record) -> Result<bool
         return Ok(true);
     }
     let params = ListParams { limit: Some(1), ..ListParams::default() };
-    let list = context.members().list(&params).await.map_err(super::api_error("listing EtcdMembers"))?;
+    let list = etcd_operator_client::list::guarded(&context.members())
+        .list(&params)
+        .await
+        .map_err(super::api_error("listing EtcdMembers"))?;
     let revision = list.metadata.resource_version.and_then(|version| version.parse::<i64>().ok());
     Ok(is_of(revision, life.revision))
 }

@@ -11,11 +11,12 @@ use etcd_operator_api::cluster::{MemberRole, MemberState};
 use etcd_operator_api::member::{BackupReport, RestoreOrder, RestoreReport, RestoreStep};
 use etcd_operator_api::restore::Restore;
 use etcd_operator_api::{EtcdBackup, EtcdCluster, EtcdClusterStatus, EtcdMember, EtcdMemberSpec, EtcdRestore, EtcdRestoreStatus};
-use etcd_operator_client::watch_config;
+use etcd_operator_client::{list, watch_config};
 use etcd_operator_etcd::snapshot::hex;
 use etcd_operator_plan as plan;
 use futures::StreamExt as _;
-use kube::api::{ListParams, PostParams};
+use kube::api::PostParams;
+use kube::core::DeserializeGuard;
 use kube::runtime::controller::Action;
 use kube::{Api, ResourceExt as _};
 use sha2::{Digest as _, Sha256};
@@ -87,7 +88,7 @@ fn is_over(restore: &EtcdRestore) -> bool {
 
 /// Looks after all EtcdRestores of the operator's namespace; never ends.
 pub(crate) async fn serve(context: Arc<Context>) {
-    kube::runtime::Controller::new(context.restores(), watch_config())
+    kube::runtime::Controller::new(list::guarded(&context.restores()), watch_config())
         .trigger_backoff(crate::retry::WatchBackoff::default())
         .reconcile_all_on(context.lease.acquired())
         .run(reconcile, after_error, context)
@@ -95,7 +96,7 @@ pub(crate) async fn serve(context: Arc<Context>) {
         .await;
 }
 
-fn after_error(restore: Arc<EtcdRestore>, error: &ControllerError, _: Arc<Context>) -> Action {
+fn after_error(restore: Arc<DeserializeGuard<EtcdRestore>>, error: &ControllerError, _: Arc<Context>) -> Action {
     if is_conflict(error) {
         return Action::requeue(AFTER_CONFLICT);
     }
@@ -103,8 +104,8 @@ fn after_error(restore: Arc<EtcdRestore>, error: &ControllerError, _: Arc<Contex
     Action::requeue(AFTER_ERROR)
 }
 
-async fn reconcile(restore: Arc<EtcdRestore>, context: Arc<Context>) -> Result<Action, ControllerError> {
-    if !context.lease.is_held() || context.is_stopping() || is_over(&restore) {
+async fn reconcile(restore: Arc<DeserializeGuard<EtcdRestore>>, context: Arc<Context>) -> Result<Action, ControllerError> {
+    if !context.lease.is_held() || context.is_stopping() || restore.0.as_ref().is_ok_and(is_over) {
         return Ok(Action::await_change());
     }
     // What the cache holds may be from before our last write.
@@ -461,8 +462,8 @@ pub(crate) async fn ensure(context: &Context, view: &View) -> Result<usize, Cont
 /// What asked for a restore when the backup was taken asks no more: it would replace the data that was just brought back. Returns the IDs of those of
 /// this cluster.
 pub(crate) async fn of_before(context: &Context, cluster: &str, done: &[String]) -> Result<Vec<String>, ControllerError> {
-    let all = context.restores().list(&ListParams::default()).await.map_err(api_error("listing EtcdRestores"))?;
-    let not_done: Vec<EtcdRestore> = all.items.into_iter().filter(|restore| !done.contains(&id_of(restore))).collect();
+    let all = crate::controller::list_readable(&context.restores(), "listing EtcdRestores").await?;
+    let not_done: Vec<EtcdRestore> = all.into_iter().filter(|restore| !done.contains(&id_of(restore))).collect();
     for restore in not_done.iter().filter(|restore| !is_over(restore)) {
         let why =
             "this EtcdRestore was part of the backup from which the cluster was restored. Create another EtcdRestore to retry";

@@ -4,10 +4,12 @@
 use std::cmp::Reverse;
 
 use etcd_operator_api::EtcdCluster;
+use etcd_operator_client::list;
 use kube::api::ListParams;
 use kube::{Api, ResourceExt as _};
 
 use super::memory::Memory;
+use super::outline::Outline;
 use super::{Context, ControllerError, api_error};
 use crate::clock;
 
@@ -24,11 +26,11 @@ pub(crate) async fn of(context: &Context, own: &EtcdCluster, memory: &mut Memory
         return Ok(None);
     }
     // An operator that was moved finds its EtcdCluster in the namespace before.
-    let api: Api<EtcdCluster> = Api::all(context.client.clone());
-    let all = api.list(&ListParams::default()).await.map_err(api_error("listing EtcdClusters"))?.items;
-    // One that nobody serves says nothing in another namespace.
+    let api: Api<Outline> = Api::all(context.client.clone());
+    // One that serves nothing does not count in another namespace.
     let counts = |cluster: &EtcdCluster| cluster.namespace() == own.namespace() || progress(cluster) != [false; 3];
-    let all: Vec<EtcdCluster> = all.into_iter().filter(counts).collect();
+    let all = list::paged(&api, &ListParams::default(), |Outline(cluster)| Some(cluster).filter(counts)).await;
+    let all = all.map_err(api_error("listing EtcdClusters"))?;
     let found = first(&all).filter(|first| whole_name(first) != whole_name(own));
     memory.alone_ms = found.is_none().then_some(now_ms);
     Ok(found.map(|first| {

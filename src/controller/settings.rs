@@ -20,7 +20,19 @@ pub(crate) fn wanted(view: &View) -> Settings {
         max_txn_ops: etcd.max_txn_ops.unwrap_or_default(),
         snapshot_count: etcd.snapshot_count.unwrap_or_default(),
         extra_args: etcd.extra_args,
+        expose_metrics: etcd.expose_metrics.unwrap_or(false),
+        client_http: view.is_standalone() && etcd.client_http.unwrap_or_else(|| has_client_http(view)),
     })
+}
+
+/// A new cluster serves HTTP, and one that exists stays as its members are.
+fn has_client_http(view: &View) -> bool {
+    let seats = view.seats();
+    // An EtcdMember that was re-created knows it only from its keeper.
+    let settings =
+        |member: &&EtcdMember| [member.spec.seat.as_ref().and_then(|seat| seat.order.settings.clone()), running(member)];
+    seats.iter().flat_map(settings).flatten().any(|settings| settings.client_http)
+        || seats.is_empty() && view.status.cluster_id.is_none()
 }
 
 /// The quota is explicit in what the agents write: an order without settings is one with this.
@@ -224,6 +236,8 @@ mod tests {
             max_txn_ops: 0,
             snapshot_count: 0,
             extra_args: BTreeMap::new(),
+            expose_metrics: false,
+            client_http: false,
         }
     }
 
@@ -269,6 +283,21 @@ mod tests {
         assert_eq!(too_full(1000, 900), None);
         let why = too_full(1000, 901).unwrap();
         assert!(why.contains("901 bytes") && why.contains("raise the quota"), "{why}");
+    }
+
+    #[test]
+    fn only_a_new_standalone_cluster_gets_http_by_default() {
+        let mut view = crate::controller::structure::tests::view(Vec::new());
+        assert!(!wanted(&view).client_http, "the datastore");
+        view.kind = crate::controller::found::Kind::Standalone;
+        assert!(wanted(&view).client_http);
+        for has in [true, false] {
+            view.members = vec![member(Some(Settings { client_http: has, ..OLD }), None, "Running", None)];
+            view.cluster.spec.etcd = None;
+            assert_eq!(wanted(&view).client_http, has);
+            view.cluster.spec.etcd.get_or_insert_default().client_http = Some(!has);
+            assert_eq!(wanted(&view).client_http, !has);
+        }
     }
 
     #[test]

@@ -162,6 +162,7 @@ impl Etcds {
             holder: "a".into(),
             api: etcd_operator_client::ClientOptions::default(),
             default_repository: String::new(),
+            backup_locations: Vec::new(),
             lease: LeaseTimes::default(),
             learner_patience: PATIENCE,
             replace_after: PATIENCE,

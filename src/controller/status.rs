@@ -13,7 +13,7 @@ use super::etcd::is_distrust;
 use super::memory::Memory;
 use super::observe::View;
 use super::words::{step_words, unhealthy_voters, wait_words, why_removed};
-use super::{Context, ControllerError, api_error, hand_over, member_states, members, pass, rival};
+use super::{Context, ControllerError, api_error, hand_over, member_states, members, pass, problems, rival};
 use crate::clock;
 
 /// The status that belongs to what was seen and planned.
@@ -315,6 +315,9 @@ fn conditions(view: &View, seen: &Observed, plan: &Plan, status: &mut EtcdCluste
         },
         if ready { "" } else { message },
     );
+    let problems = problems::all(view);
+    let reason = if problems.is_empty() { Reason::AsExpected } else { Reason::NodeProblem };
+    set("MembersReconciled", Some(problems.is_empty()), reason.as_str(), &problems.join("; "));
     let ignored = view.cluster.spec.ignored_fields();
     if !ignored.is_empty() {
         let message =
@@ -513,6 +516,7 @@ pub(crate) async fn refuse_namespace(context: &Context, cluster: &EtcdCluster) -
     condition::set(&mut status.conditions, ready);
     let namespace = cluster.metadata.namespace.clone().unwrap_or_default();
     let api: kube::Api<EtcdCluster> = kube::Api::namespaced(context.client.clone(), &namespace);
+    // Only an outline, which is enough: the status subresource ignores the spec.
     let object = EtcdCluster { status: Some(status), ..cluster.clone() };
     api.replace_status(&cluster.name_any(), &PostParams::default(), &object)
         .await

@@ -12,6 +12,7 @@ use kube::ResourceExt;
 
 use super::memory::Memory;
 use super::observe::{View, ips, is_fresh};
+use super::pod_spec;
 use super::{Context, ControllerError, clients, found, losses, members, pass, pods, progress, readdress, settings, stopper};
 use crate::pki::{self, Ca, Names, Usage};
 
@@ -183,7 +184,7 @@ const PODS_TURN_MS: u64 = 120_000;
 /// manifest restarts etcd.
 async fn unstarted_pod(context: &Context, view: &View, memory: &Memory, member: &EtcdMember) -> Result<usize, ControllerError> {
     let Some(seat) = &member.spec.seat else { return Ok(0) };
-    if seat.order.run != RunSpec::Wait || view.repository.is_empty() {
+    if seat.order.run != RunSpec::Wait || pod_spec::refusal(view).is_some() {
         return Ok(0);
     }
     let by_the_spec = pods::by_the_spec(view);
@@ -341,6 +342,7 @@ fn certificates(view: &View, ca: &Ca, member: &EtcdMember) -> Result<Option<Cert
     // old one ends.
     if let Some(have) = &member.spec.certificates
         && have.ca == ca.pem()
+        && pki::names_issuer(&have.client, ca.pem())
         && good(Some(&have.client), Some(&csr.client), &[])
         && good(have.peer.as_ref(), csr.peer.as_ref(), &wanted)
         && good(have.server.as_ref(), csr.server.as_ref(), &wanted)

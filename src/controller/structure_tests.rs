@@ -17,7 +17,7 @@ pub(crate) fn ca() -> Ca {
     let key = KeyPair::generate().unwrap();
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
-    Ca::from_pem("etcd-ca", &params.self_signed(&key).unwrap().pem(), &key.serialize_pem()).unwrap()
+    Ca::from_pem("etcd-ca", params.self_signed(&key).unwrap().pem(), key.serialize_pem()).unwrap()
 }
 
 pub(crate) fn node(name: &str, ips: &[&str]) -> Node {

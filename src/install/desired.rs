@@ -17,7 +17,7 @@ use super::objects::{items, text};
 use super::paths::{Mount, NodePath};
 use super::settings::{self, ALLOWED_IMAGES, API_SERVERS, DEFAULT_REPOSITORY, STANDALONE, Settings};
 
-const DEFAULT_ETCD_REPOSITORY: &str = "registry.k8s.io/etcd";
+const DEFAULT_ETCD_REPOSITORY: &str = etcd_operator_api::cluster::DEFAULT_REPOSITORY;
 
 pub(super) struct Desired {
     pub(super) namespace: String,

@@ -11,7 +11,7 @@ use super::manifests::{AGENT, CONFIG_MAP, CONTROLLER, DEFAULT_NAMESPACE, GROUP, 
 use super::objects::{Id, get, list, text};
 use super::settings::Settings;
 
-pub(super) const CONTROL_PLANE_LABEL: &str = "node-role.kubernetes.io/control-plane";
+pub(super) use etcd_operator_api::cluster::CONTROL_PLANE_LABEL;
 
 #[derive(Debug, Default)]
 pub(super) struct Installed {

@@ -26,6 +26,7 @@ use etcd_operator_api::cluster::DEFAULT_CA_SECRET;
 use kube::Client;
 use serde_json::Value;
 
+use crate::output::errln;
 pub use args::InstallArgs;
 use args::{DryRun, Output};
 use ca::CaPair;
@@ -49,7 +50,7 @@ fn run(command: &str, work: impl Future<Output = Result<(), InstallError>>) -> E
     match runtime.block_on(work) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("etcd-operator {command}: {error}");
+            errln!("etcd-operator {command}: {error}");
             ExitCode::from(error.exit_code())
         }
     }
@@ -61,7 +62,7 @@ async fn install(args: &InstallArgs) -> Result<(), InstallError> {
         return render_offline(args, given_ca);
     }
     // With -o yaml, stdout carries nothing but the manifests.
-    let report = |line: String| if args.output.is_some() { eprintln!("{line}") } else { say(&line) };
+    let report = |line: String| if args.output.is_some() { errln!("{line}") } else { say(&line) };
 
     let servers = args.connection.connect().await?;
     let client = servers.client();
@@ -82,7 +83,7 @@ async fn install(args: &InstallArgs) -> Result<(), InstallError> {
     let manifests = manifests::render(&desired, &installed)?;
     let changes = objects::dry_run(&client, &manifests).await?;
     for warning in checks::warnings(&desired, &installed, &discovered.running) {
-        eprintln!("Warning: {warning}");
+        errln!("Warning: {warning}");
     }
     report(format!("Checks passed: Kubernetes {version}, {}", count(installed.nodes.len(), "control-plane node")));
     report(format!("API servers: {}", desired.api_servers().join(", ")));
@@ -139,7 +140,7 @@ fn print_yaml(manifests: &[Value]) -> Result<(), InstallError> {
     for object in manifests {
         let id = Id::of(object);
         if id.kind == "Secret" {
-            eprintln!("Warning: the output contains the CA's private key");
+            errln!("Warning: the output contains the CA's private key");
         }
         let text = serde_saphyr::to_string(object).map_err(|error| InstallError::Manifest(format!("{id}: {error}")))?;
         say(&format!("---\n{}", text.strip_suffix('\n').unwrap_or(&text)));
@@ -149,7 +150,7 @@ fn print_yaml(manifests: &[Value]) -> Result<(), InstallError> {
 
 /// Prints a line. A closed pipe (`| head`) must not abort an installation half way.
 fn say(line: &str) {
-    let _ = writeln!(std::io::stdout(), "{line}");
+    let _ = writeln!(std::io::stdout(), "{}", crate::output::printable(line));
 }
 
 fn count(number: usize, noun: &str) -> String {

@@ -14,6 +14,7 @@ use super::installed::CONTROL_PLANE_LABEL;
 use super::manifests::{self, AGENT, CONTROLLER, LEASE};
 use super::objects::{self, Id, items, text};
 use crate::clock;
+use crate::output::errln;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// After this long, the cause of the wait is printed once. Pods normally start sooner, even with an image to pull.
@@ -60,7 +61,7 @@ pub(super) async fn operator_running(client: &Client, namespace: &str, timeout: 
             if is_over {
                 return Err(InstallError::NotRunning { seconds: timeout.as_secs(), problems });
             }
-            problems.iter().for_each(|problem| eprintln!("Still waiting: {problem}"));
+            problems.iter().for_each(|problem| errln!("Still waiting: {problem}"));
             has_explained = true;
         }
         clock::sleep(POLL_INTERVAL).await;

@@ -120,6 +120,12 @@ pub struct EtcdSettings {
     /// Other flags, without the dashes, and their values. The agent lets through only such that cannot hurt.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub extra_args: BTreeMap<String, String>,
+    /// Whether the metrics port is open on the node's address too.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub expose_metrics: bool,
+    /// Whether the client port serves HTTP too.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub client_http: bool,
 }
 
 /// Something that is carried out once: the keeper notes the ID in its state when it is done.

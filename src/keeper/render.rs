@@ -1,12 +1,13 @@
 //! etcd's flags, rendered at each start: what is not baked in cannot go stale.
 
 use std::fmt;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 use etcd_operator_etcd::client::Members;
 use etcd_operator_etcd::ids::MemberId;
 
-use crate::contract::{MAX_LEARNERS, Order, Paths};
+use crate::contract::{EtcdSettings, MAX_LEARNERS, Order, Paths};
 use crate::order::address;
 
 /// etcd's version, from `etcd --version`.
@@ -96,8 +97,7 @@ pub fn flags(order: &Order, paths: &Paths, version: EtcdVersion, start: &Start<'
         format!("--initial-advertise-peer-urls={}", etcd.peer_url),
         format!("--listen-client-urls={}", listen_clients(&etcd.client_url)),
         format!("--advertise-client-urls={}", etcd.client_url),
-        format!("--listen-client-http-urls=https://127.0.0.1:{}", etcd.client_http_port),
-        format!("--listen-metrics-urls=http://127.0.0.1:{}", etcd.metrics_port),
+        format!("--listen-metrics-urls={}", listen_metrics(etcd)),
         "--client-cert-auth=true".to_owned(),
         flag("trusted-ca-file", pki("ca.crt")),
         flag("cert-file", pki("server.crt")),
@@ -110,6 +110,10 @@ pub fn flags(order: &Order, paths: &Paths, version: EtcdVersion, start: &Start<'
         "--logger=zap".to_owned(),
         "--log-outputs=stderr".to_owned(),
     ];
+    // Without this flag etcd serves HTTP on the client port.
+    if !etcd.client_http {
+        flags.push(format!("--listen-client-http-urls=https://127.0.0.1:{}", etcd.client_http_port));
+    }
     let check = match start {
         Start::Data(InitialCheck::On) => "true",
         Start::Data(InitialCheck::Off) | Start::Join(..) | Start::New(_) => "false",
@@ -167,6 +171,16 @@ fn listen_clients(client_url: &str) -> String {
         Some(address) if address.ip().is_unspecified() => client_url.to_owned(),
         Some(address) => format!("{client_url},https://127.0.0.1:{}", address.port()),
         None => client_url.to_owned(),
+    }
+}
+
+/// Loopback, where the keeper asks for readiness, and the node's address if that is wanted.
+fn listen_metrics(etcd: &EtcdSettings) -> String {
+    let loopback = SocketAddr::from((Ipv4Addr::LOCALHOST, etcd.metrics_port));
+    let own = address(&etcd.client_url).map(|client| SocketAddr::new(client.ip(), etcd.metrics_port));
+    match own.filter(|own| etcd.expose_metrics && *own != loopback) {
+        Some(own) => format!("http://{loopback},http://{own}"),
+        None => format!("http://{loopback}"),
     }
 }
 

@@ -5,14 +5,16 @@ use std::path::PathBuf;
 
 use clap::Args;
 use etcd_operator_api::EtcdCluster;
-use etcd_operator_client::{ApiServers, ClientError};
+use etcd_operator_client::{ApiServers, ClientError, list};
 use k8s_openapi::NamespaceResourceScope;
 use kube::api::ListParams;
+use kube::core::error_boundary::InvalidObject;
 use kube::{Api, Resource, ResourceExt};
 use serde::de::DeserializeOwned;
 
 use crate::controller::CLUSTER_LABEL;
 use crate::links::{self, KUBECTL_PLUGIN, QUORUM_LOST};
+use crate::output::errln;
 
 /// The default among several EtcdClusters: the Kubernetes datastore.
 const USUAL: &str = "kube-etcd";
@@ -90,8 +92,13 @@ impl Here {
     where
         K: Resource<DynamicType = (), Scope = NamespaceResourceScope> + Clone + DeserializeOwned + Debug,
     {
-        let listed = self.api::<K>().list(params).await;
-        listed.map(|list| list.items).map_err(|error| self.failure(&K::plural(&()), error))
+        let skipped = |object: &InvalidObject| {
+            let name = object.metadata.name.as_deref().unwrap_or_default();
+            errln!("Warning: skipping {} {name}, which this program cannot read: {}", K::kind(&()), object.error);
+        };
+        // Many small objects, such as Events, should not take many requests.
+        let params = params.clone().limit(500);
+        list::readable(&self.api(), &params, skipped).await.map_err(|error| self.failure(&K::plural(&()), error))
     }
 
     /// The selected EtcdCluster.

@@ -11,7 +11,7 @@ use super::api::{Failure, Here};
 use super::{Progress, Verdict, ago, follow, print, print_json, stamp};
 use crate::clock;
 use crate::links::BACKUP;
-use crate::output::{Format, Output, size, table};
+use crate::output::{Format, Output, errln, size, table};
 
 #[derive(Args)]
 pub(super) struct Take {
@@ -58,7 +58,7 @@ impl Take {
             Err(error) => Ok(Progress::UnderWay(here.failure("etcdbackups", error).to_string())),
         };
         let Some((verdict, backup)) = follow(self.timeout, look).await? else {
-            eprintln!("{name} is still in progress after {}s; follow it with `kubectl etcd backups`", self.timeout);
+            errln!("{name} is still in progress after {}s; follow it with `kubectl etcd backups`", self.timeout);
             return Ok(Verdict::UnderWay);
         };
         show(self.format, &[backup])?;

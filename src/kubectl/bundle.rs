@@ -16,6 +16,7 @@ use serde::Serialize;
 use super::api::{Failure, Here, of_cluster};
 use super::{Verdict, screen, status, tar};
 use crate::clock;
+use crate::output::{errln, outln};
 
 /// Of each log, from its end.
 const LINES: i64 = 20_000;
@@ -155,7 +156,7 @@ impl Archive {
 
     /// Notes what could not be read: the rest is worth having.
     fn lacks<T: Default>(&mut self, what: &str, why: &Failure) -> Result<T, Failure> {
-        eprintln!("skipped {what}: {why}");
+        errln!("skipped {what}: {why}");
         self.lacking.push_str(&format!("{what}: {why}\n"));
         Ok(T::default())
     }
@@ -173,7 +174,7 @@ impl Archive {
                 object.managed_fields_mut().clear();
                 object.annotations_mut().retain(|key, _| key.starts_with(OWN_ANNOTATIONS));
             }
-            serde_yaml_ng::to_string(&objects).map_err(|error| Failure::Local(error.to_string()))
+            serde_saphyr::to_string(&objects).map_err(|error| Failure::Local(error.to_string()))
         });
         self.add(name, text)
     }
@@ -188,7 +189,7 @@ impl Archive {
             self.add("left-out.txt", Ok(lacking))?;
         }
         self.write(&tar::end())?;
-        println!(
+        outln!(
             "Wrote {}. Review it before you share it: it contains node names, addresses and object names.",
             self.path.display()
         );

@@ -8,6 +8,7 @@ use super::api::{Failure, Here};
 use super::span;
 use crate::clock;
 use crate::controller::LEASE;
+use crate::output::errln;
 
 /// How often the Lease is looked at: it is renewed every 2 s.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -54,7 +55,7 @@ pub(super) async fn look(here: &Here) -> Result<Led, Failure> {
             return Ok(Led::No { since_ms: renewed_ms(&lease) });
         }
         if before.is_none() {
-            eprintln!("no controller has renewed its Lease recently; waiting up to {}s", good_for(&lease).as_secs());
+            errln!("no controller has renewed its Lease recently; waiting up to {}s", good_for(&lease).as_secs());
             before = Some(lease);
         }
         clock::sleep(LOOK_EVERY).await;

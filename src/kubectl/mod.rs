@@ -21,6 +21,7 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 
 use crate::clock;
+use crate::output::errln;
 use api::{Failure, Place};
 
 /// Flags and commands of `kubectl etcd`.
@@ -129,7 +130,7 @@ pub fn main(args: KubectlArgs) -> ExitCode {
     match runtime.block_on(run(args)) {
         Ok(verdict) => ExitCode::from(verdict.exit_code()),
         Err(failure) => {
-            eprintln!("kubectl etcd: {failure}");
+            errln!("kubectl etcd: {failure}");
             ExitCode::FAILURE
         }
     }
@@ -169,7 +170,7 @@ async fn follow<T>(timeout: u64, mut look: impl AsyncFnMut() -> Result<Progress<
             Progress::Over(end) => return Ok(Some(end)),
             Progress::UnderWay(text) if text == said => {}
             Progress::UnderWay(text) => {
-                eprintln!("{text}");
+                errln!("{text}");
                 said = text;
             }
         }
@@ -182,7 +183,7 @@ async fn follow<T>(timeout: u64, mut look: impl AsyncFnMut() -> Result<Progress<
 
 /// Prints to stdout. A closed pipe (`| head`) is not an error.
 fn print(text: &str) {
-    let _ = std::io::stdout().write_all(text.as_bytes());
+    let _ = std::io::stdout().write_all(crate::output::printable(text).as_bytes());
 }
 
 fn print_json(value: &impl Serialize) -> Result<(), Failure> {

@@ -184,7 +184,7 @@ impl Read {
         status.conditions.iter().filter(is_bad).filter(|condition| condition.message != said).map(notice).collect()
     }
 
-    /// What agents could not carry out.
+    /// What agents and keepers could not carry out.
     fn agents(&self) -> Vec<Notice> {
         let notice = |member: &EtcdMember| {
             let status = member.status.as_ref().filter(|status| !status.problem.is_empty() && !member.spec.node_gone)?;
@@ -194,7 +194,15 @@ impl Read {
                 message: status.problem_message.clone(),
             })
         };
-        self.members.iter().filter_map(notice).collect()
+        let of_keeper = |member: &EtcdMember| {
+            let message = member.status.as_ref()?.keeper.as_ref()?.refusal().filter(|_| !member.spec.node_gone)?;
+            Some(Notice { subject: format!("keeper on {}", member.spec.node_name), reason: String::new(), message })
+        };
+        let of_files = |member: &EtcdMember| {
+            let message = Some(member.status.as_ref()?.duplicate_manifest.clone()).filter(|message| !message.is_empty())?;
+            Some(Notice { subject: format!("agent on {}", member.spec.node_name), reason: String::new(), message })
+        };
+        self.members.iter().flat_map(|member| [notice(member), of_files(member), of_keeper(member)]).flatten().collect()
     }
 
     /// API servers that lack a member in their list, as far as agents see them.

@@ -12,6 +12,7 @@ use super::{Progress, Verdict, ago, follow, stamp};
 use crate::clock;
 use crate::controller::restore_id;
 use crate::links::RESTORE;
+use crate::output::errln;
 use crate::telemetry::told_to_stop;
 
 /// A restore raises the store's revision by a billion (`keeper/rebuild.rs`); nothing else does by half of that within a day.
@@ -78,12 +79,12 @@ impl Restore {
         let call_off = format!("kubectl -n {} delete etcdrestore {name}", here.namespace);
         let api = here.api::<EtcdRestore>();
         let made = api.create(&PostParams::default(), &EtcdRestore::new(&name, spec)).await.map_err(|error| {
-            eprintln!("if the EtcdRestore was created despite this error, cancel it with: {call_off}");
+            errln!("if the EtcdRestore was created despite this error, cancel it with: {call_off}");
             here.failure("etcdrestores", error)
         })?;
         let id = restore_id(&made);
         let began: u64 = made.resource_version().and_then(|version| version.parse().ok()).unwrap_or(0);
-        eprintln!("{name}: restoring {what}. Until the data is replaced, you can cancel with: {call_off}");
+        errln!("{name}: restoring {what}. Until the data is replaced, you can cancel with: {call_off}");
         let look = async || {
             let restore = api.get_opt(&name).await;
             // It is gone with what was written since the backup, where that is this API's own.
@@ -109,15 +110,15 @@ impl Restore {
         };
         match followed {
             Some(Ok(())) => {
-                eprintln!("{cluster} is restored. The other members rejoin automatically; see `kubectl etcd status`");
+                errln!("{cluster} is restored. The other members rejoin automatically; see `kubectl etcd status`");
                 Ok(Verdict::Well)
             }
             Some(Err(why)) => {
-                eprintln!("{why}");
+                errln!("{why}");
                 Ok(Verdict::Unwell)
             }
             None => {
-                eprintln!("{name} continues without this command. To cancel it: {call_off}");
+                errln!("{name} continues without this command. To cancel it: {call_off}");
                 Ok(Verdict::UnderWay)
             }
         }

@@ -14,7 +14,7 @@ use super::led::{Led, NOT_LED};
 use super::overview::{Overview, Read};
 use super::{Verdict, led, live, print, print_json, screen};
 use crate::clock;
-use crate::output::{Format, Output};
+use crate::output::{Format, Output, errln, printable};
 
 /// How often `--watch` refreshes.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
@@ -50,7 +50,7 @@ async fn again(here: &Here) -> bool {
         Err(failure) => format!("{failure}\n"),
     };
     let clear = if std::io::stdout().is_terminal() { "\x1b[H\x1b[2J" } else { "" };
-    let is_read = writeln!(std::io::stdout(), "{clear}{}\n{text}", clock::now_rfc3339()).is_ok();
+    let is_read = writeln!(std::io::stdout(), "{clear}{}\n{}", clock::now_rfc3339(), printable(&text)).is_ok();
     if is_read {
         clock::sleep(LOOK_EVERY).await;
     }
@@ -78,7 +78,7 @@ impl Members {
         let (cluster, led) = tokio::try_join!(here.cluster(), led::look(here))?;
         print_members(&cluster.status.unwrap_or_default().member_states, self.format)?;
         let Some(hindrance) = led.hindrance(clock::now_ms(), &here.namespace) else { return Ok(Verdict::Well) };
-        eprintln!("{NOT_LED}: {hindrance}");
+        errln!("{NOT_LED}: {hindrance}");
         Ok(Verdict::Unwell)
     }
 }

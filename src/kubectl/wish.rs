@@ -12,7 +12,7 @@ use serde_json::json;
 use super::api::{Failure, Here};
 use super::{Progress, Verdict, follow, led, status};
 use crate::clock;
-use crate::output::Format;
+use crate::output::{Format, errln};
 use crate::telemetry::told_to_stop;
 
 /// How long to retry removing the annotation, in seconds. etcd may be electing a leader.
@@ -46,18 +46,18 @@ impl MoveLeader {
             Ok(done.map_or_else(|failure| Progress::UnderWay(failure.to_string()), Progress::Over))
         });
         if taken_back.await?.is_none() {
-            eprintln!(
+            errln!(
                 "could not remove the annotation {LEADER} from EtcdCluster {name}; the operator keeps moving leadership to \
                  {node} until it is removed"
             );
         }
         match moved? {
             Some(()) => {
-                eprintln!("{node} is the leader");
+                errln!("{node} is the leader");
                 Ok(Verdict::Well)
             }
             None => {
-                eprintln!("{node} did not become the leader; the request was cancelled");
+                errln!("{node} did not become the leader; the request was cancelled");
                 Ok(Verdict::UnderWay)
             }
         }
@@ -95,14 +95,14 @@ impl Defrag {
         wish(here, &name, DEFRAGMENT, Some(&clock::rfc3339(asked_ms))).await?;
         let done = follow(self.timeout, async || Ok(seen(here, &name, |status| defragmented(status, asked_ms)).await)).await?;
         let Some(states) = done else {
-            eprintln!("the defragmentation is still in progress after {}s, and continues", self.timeout);
+            errln!("the defragmentation is still in progress after {}s, and continues", self.timeout);
             return Ok(Verdict::UnderWay);
         };
         // Else who joins later would be asked, too.
         wish(here, &name, DEFRAGMENT, None).await?;
         status::print_members(&states, self.format)?;
         let failed = failures(here, &name, asked_ms).await?;
-        failed.iter().for_each(|why| eprintln!("{why}"));
+        failed.iter().for_each(|why| errln!("{why}"));
         Ok(if failed.is_empty() { Verdict::Well } else { Verdict::Unwell })
     }
 }

@@ -132,7 +132,7 @@ pub fn main(args: PivotArgs) -> ExitCode {
     match runtime.block_on(run(args)) {
         Ok(end) => ExitCode::from(end.exit_code()),
         Err(error) => {
-            eprintln!("etcd-operator pivot: {error}");
+            crate::output::errln!("etcd-operator pivot: {error}");
             ExitCode::from(match error {
                 PivotError::Usage(_) => 2,
                 PivotError::Refused(_) => 6,

@@ -14,7 +14,7 @@ use super::outcome::End;
 use super::render::{self, Log};
 use super::{BootCommand, Output, PivotArgs, Verb, summary};
 use crate::clock::{self, Instant};
-use crate::output::{LiveText, Theme, one_line, table};
+use crate::output::{LiveText, Theme, one_line, outln, table};
 
 /// How often an unchanged JSON object or note is repeated.
 const REPEAT_AFTER: Duration = Duration::from_secs(15);
@@ -48,7 +48,7 @@ impl Progress {
         let sink = match args.output {
             Output::Json => Sink::Json,
             Output::Text => {
-                println!("{}", summary::heading(args));
+                outln!("{}", summary::heading(args));
                 LiveText::on_stdout()
                     .map_or_else(|| Sink::Log(Log::default()), |live| Sink::Terminal(live, Theme::from_environment()))
             }
@@ -99,7 +99,7 @@ impl Progress {
         } else if state.is_due(text) {
             match &state.sink {
                 Sink::Terminal(live, _) => live.print_above(&one_line(text)),
-                Sink::Log(_) | Sink::Json | Sink::Closed => println!("{}", render::log_line(state.started.elapsed(), text)),
+                Sink::Log(_) | Sink::Json | Sink::Closed => outln!("{}", render::log_line(state.started.elapsed(), text)),
             }
         }
     }
@@ -131,7 +131,7 @@ impl Progress {
             }
         } else if !checks.is_empty() {
             let header = ["NODE", "CHECK", "RESULT", "MESSAGE"].map(str::to_owned);
-            println!("{}", table(&[&[header], checks].concat()));
+            outln!("{}", table(&[&[header], checks].concat()));
         }
     }
 
@@ -139,8 +139,8 @@ impl Progress {
     pub(super) fn finish(&self, args: &PivotArgs, end: &End) {
         let state = self.state();
         match args.output {
-            Output::Text => println!("{}", summary::text(args, end, state.started.elapsed(), state.checklist.etcd_servers())),
-            Output::Json => println!("{}", summary::json(args, end)),
+            Output::Text => outln!("{}", summary::text(args, end, state.started.elapsed(), state.checklist.etcd_servers())),
+            Output::Json => outln!("{}", summary::json(args, end)),
         }
     }
 
@@ -156,7 +156,7 @@ impl State {
         match &mut self.sink {
             Sink::Terminal(live, _) if self.is_suspended => live.set(String::new()),
             Sink::Terminal(live, theme) => live.set(render::screen(&frame, *theme)),
-            Sink::Log(log) => log.changes(&frame).iter().for_each(|line| println!("{line}")),
+            Sink::Log(log) => log.changes(&frame).iter().for_each(|line| outln!("{line}")),
             Sink::Json | Sink::Closed => {}
         }
     }
@@ -166,7 +166,7 @@ impl State {
             if let Some(fields) = object.as_object_mut() {
                 fields.insert("seconds".into(), self.started.elapsed().as_secs_f32().into());
             }
-            println!("{object}");
+            outln!("{object}");
         }
     }
 

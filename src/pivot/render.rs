@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::checklist::{BOOT, Frame, Item, Mark, Member, Membership, Notice, NoticeKind};
 use super::stage::Stage;
-use crate::output::{Color, Theme, duration, one_line, table};
+use crate::output::{Color, Theme, duration, one_line, printable, table};
 
 /// A notice whose text keeps changing, as with a count in it, is logged at most this often.
 const NOTICE_REPEATS_AFTER: Duration = Duration::from_secs(30);
@@ -22,7 +22,7 @@ pub(super) fn screen(frame: &Frame, theme: Theme) -> String {
     let active = frame.items.iter().find(|item| item.mark == Mark::Active);
     if let Some(notice) = &frame.notice {
         let color = if notice.kind == NoticeKind::Slow { Color::Yellow } else { Color::Red };
-        lines.extend([String::new(), theme.paint(color, &one_line(&notice.text)), notice.advice.clone()]);
+        lines.extend([String::new(), theme.paint(color, &one_line(&notice.text)), printable(&notice.advice)]);
     } else if let Some(remark) = active.and_then(|item| item.stage.remark()) {
         lines.extend([String::new(), theme.paint(Color::Dim, &format!("This step {remark}."))]);
     } else if frame.items.iter().all(|item| item.mark == Mark::Pending) {

@@ -22,7 +22,7 @@ use super::report::missing_address;
 use super::{Here, Report, certificates, compare, read_reports};
 use crate::cli::fail;
 use crate::links::ALL_MACHINES_LOST;
-use crate::output::{Format, Output};
+use crate::output::{Format, Output, outln};
 
 /// How long the keeper may take to look at the order. It looks ten times a second; before that it may stop an etcd, which takes up to 30 s.
 const SEEN_WITHIN: Duration = Duration::from_secs(60);
@@ -192,7 +192,7 @@ impl FromSurvivor {
         if verdict.survivor.as_ref() != Some(&report.node) {
             return Err(format!("cannot recover from this node: {}", verdict.words()));
         }
-        println!("{}", verdict.words());
+        outln!("{}", verdict.words());
         if !verdict.complete && !self.may_lose_writes {
             return Err(
                 "acknowledged writes may be missing on this node; pass the other nodes' reports with --report, or accept \
@@ -221,12 +221,13 @@ impl FromSnapshot {
         let paths = self.here.paths();
         rest_is_gone(&paths, &report, &self.rest).await?;
         if let Some(own) = report.own() {
-            println!(
+            outln!(
                 "Note: this node has intact member data up to term {} and index {}; `recover from-survivor` may lose less",
-                own.last_term, own.last_index
+                own.last_term,
+                own.last_index
             );
         }
-        println!("{}: {}", self.snapshot, self.age()?);
+        outln!("{}: {}", self.snapshot, self.age()?);
         room(&paths, self.snapshot.length()?)?;
         let lineage = next_lineage(&report, &[]);
         let recovery = recovery("recover", lineage, Source::Snapshot, self.rest.recovered_node_is_lost);
@@ -266,7 +267,7 @@ impl FromSnapshot {
             Stored::Url(url) => {
                 let read = |ca: &PathBuf| std::fs::read(ca).map_err(|error| format!("{}: {error}", ca.display()));
                 let ca = self.url_ca.as_ref().map(read).transpose()?;
-                let stored = fetch(url, ca.as_deref()).await;
+                let stored = fetch(url, ca.as_deref(), None).await;
                 let stored =
                     stored.map_err(|error| format!("{error}; get a new presigned URL, or copy the backup to this node"))?;
                 write_plain(stored, &self.snapshot.to_string(), None, out, &room).await
@@ -280,14 +281,11 @@ impl Retire {
         let report = self.here.inspect().await?;
         no_quorum(&report)?;
         if report.is_retired {
-            println!("{} is already retired", report.node);
+            outln!("{} is already retired", report.node);
             return Ok(());
         }
         if report.removed {
-            println!(
-                "the member on {} was removed from the cluster and cannot run again; there is nothing to retire",
-                report.node
-            );
+            outln!("the member on {} was removed from the cluster and cannot run again; there is nothing to retire", report.node);
             return Ok(());
         }
         let recovery = recovery("retire", report.lineage.max(1) + 1, Source::Retire, false);
@@ -322,19 +320,19 @@ impl Status {
         };
         match (self.format.output, &state.recovery) {
             (Output::Json, recovery) => {
-                println!("{}", serde_json::json!({ "recovery": recovery, "phase": state.phase, "reason": state.reason }))
+                outln!("{}", serde_json::json!({ "recovery": recovery, "phase": state.phase, "reason": state.reason }))
             }
-            (Output::Table, None) => println!("no recovery has been requested on this node"),
+            (Output::Table, None) => outln!("no recovery has been requested on this node"),
             (Output::Table, Some(recovery)) => {
-                println!("{}", words(recovery));
+                outln!("{}", words(recovery));
                 if recovery.step == RecoveryStep::Done && is_recorded(&state, recovery.lineage) == Some(false) {
-                    println!("etcd is not serving the recovered data yet; do not start any other node until it is");
+                    outln!("etcd is not serving the recovered data yet; do not start any other node until it is");
                 }
-                println!("keeper: {:?} {}: {}", state.phase, state.reason, state.message);
+                outln!("keeper: {:?} {}: {}", state.phase, state.reason, state.message);
             }
         }
         if self.format.output == Output::Table {
-            println!("certificates: {}", certificates::words(&certificates::look(&paths.pki(), crate::clock::now_ms())));
+            outln!("certificates: {}", certificates::words(&certificates::look(&paths.pki(), crate::clock::now_ms())));
         }
         ExitCode::SUCCESS
     }
@@ -485,9 +483,9 @@ async fn begin(
         steps.push(format!("move the old data to {}", paths.archive().display()));
         steps.push(format!("start etcd at {}, in lineage {}", report.own_endpoint, recovery.lineage));
     }
-    println!("The keeper on {} {}:", report.node, if dry_run { "would (dry run)" } else { "will" });
+    outln!("The keeper on {} {}:", report.node, if dry_run { "would (dry run)" } else { "will" });
     for (n, step) in steps.iter().enumerate() {
-        println!("  {}. {step}", n + 1);
+        outln!("  {}. {step}", n + 1);
     }
     if dry_run {
         return Ok(());
@@ -514,9 +512,9 @@ async fn begin(
                 let _ = std::fs::remove_file(left);
             }
         }
-        println!("reading {} ...", from.snapshot);
+        outln!("reading {} ...", from.snapshot);
         let proven = from.read(paths, &place).await?;
-        println!("verified a snapshot of {} bytes", proven.db_bytes);
+        outln!("verified a snapshot of {} bytes", proven.db_bytes);
         if let Err(why) = from.is_right(paths, &place, proven.db_bytes, report).await {
             let _ = std::fs::remove_file(&place);
             return Err(why);
@@ -525,7 +523,7 @@ async fn begin(
     // Reading a backup may have taken longer than the keeper takes an order for one of today.
     let recovery = &Recovery { ordered_ms: crate::clock::now_ms(), ..recovery.clone() };
     write(&paths.recovery_order(), recovery).map_err(|error| format!("{}: {error}", paths.recovery_order().display()))?;
-    println!(
+    outln!(
         "requested as {}. The keeper starts after 10s without quorum and continues without this command; `recover resume` \
          follows it again",
         recovery.id
@@ -539,7 +537,7 @@ async fn stay(paths: &Paths, recovery: &Recovery) -> Result<(), String> {
     let done = follow(paths, recovery).await?;
     // It is done with: nothing reads it again.
     let _ = std::fs::remove_file(paths.recovery_order());
-    println!("{}", words(&done));
+    outln!("{}", words(&done));
     match (done.step, &recovery.from) {
         (RecoveryStep::Failed, _) => Err("nothing was changed; the old data is still in place".into()),
         (_, Source::Retire) => Ok(()),
@@ -556,7 +554,7 @@ async fn follow(paths: &Paths, recovery: &Recovery) -> Result<RecoveryState, Str
         match seen {
             Some(seen) if matches!(seen.step, RecoveryStep::Done | RecoveryStep::Failed) => return Ok(seen),
             Some(seen) if seen.message != said => {
-                println!("  {}s: {}", began.elapsed().as_secs(), seen.message);
+                outln!("  {}s: {}", began.elapsed().as_secs(), seen.message);
                 said = seen.message;
             }
             Some(_) => {}
@@ -569,7 +567,7 @@ async fn follow(paths: &Paths, recovery: &Recovery) -> Result<RecoveryState, Str
 
 /// Stays until the new cluster serves and says which one it follows: an old member that comes up before that finds nothing that keeps it from serving.
 async fn until_served(paths: &Paths, lineage: u64) -> Result<(), String> {
-    println!("etcd is starting on the new data; keep the other nodes off until it has recorded the recovery ...");
+    outln!("etcd is starting on the new data; keep the other nodes off until it has recorded the recovery ...");
     let began = Instant::now();
     while state(paths).and_then(|state| is_recorded(&state, lineage)) != Some(true) {
         if began.elapsed() > RECORDED_WITHIN {
@@ -581,8 +579,8 @@ async fn until_served(paths: &Paths, lineage: u64) -> Result<(), String> {
         }
         tokio::time::sleep(POLL).await;
     }
-    println!("etcd is serving after {}s", began.elapsed().as_secs());
-    println!(
+    outln!("etcd is serving after {}s", began.elapsed().as_secs());
+    outln!(
         "Next:\n  1. Restart the API server on this node, then the others: their caches hold data from before the \
          recovery.\n  2. Start the other nodes. The controller adds new members on them, up to the size of the EtcdCluster."
     );

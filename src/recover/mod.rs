@@ -15,7 +15,7 @@ use clap::{Args, Subcommand};
 use etcd_operator_keeper::contract::Paths;
 
 use crate::cli::{block_on, fail};
-use crate::output::{Format, Output, table};
+use crate::output::{Format, Output, outln, table};
 pub use certificates::Certificate;
 pub use compare::{Verdict, compare};
 pub use report::{Data, Report, inspect};
@@ -120,7 +120,7 @@ fn look(args: &Inspect) -> ExitCode {
         return block_on(async {
             let report = args.here.inspect().await?;
             match args.format.output {
-                Output::Json => println!("{}", serde_json::to_string_pretty(&report).map_err(|error| error.to_string())?),
+                Output::Json => outln!("{}", serde_json::to_string_pretty(&report).map_err(|error| error.to_string())?),
                 Output::Table => print_reports(std::slice::from_ref(&report)),
             }
             Ok::<_, String>(())
@@ -132,10 +132,10 @@ fn look(args: &Inspect) -> ExitCode {
     };
     let verdict = compare(&reports);
     match args.format.output {
-        Output::Json => println!("{}", serde_json::json!(verdict)),
+        Output::Json => outln!("{}", serde_json::json!(verdict)),
         Output::Table => {
             print_reports(&reports);
-            println!("\n{}", verdict.words());
+            outln!("\n{}", verdict.words());
         }
     }
     if verdict.survivor.is_some() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
@@ -182,11 +182,11 @@ fn print_reports(reports: &[Report]) {
     print!("{}", table(&rows));
     for report in reports {
         if report.data.is_empty() {
-            println!("{}: no data of {}/{}", report.node, report.namespace, report.cluster);
+            outln!("{}: no data of {}/{}", report.node, report.namespace, report.cluster);
         }
         let version = if report.etcd_version.is_empty() { "(unknown version)" } else { &report.etcd_version };
-        println!("{}: etcd {version}; keeper: {} {}: {}", report.node, report.phase, report.reason, report.message);
-        println!("{}: {}", report.node, report.quorum_words());
-        println!("{}: certificates: {}", report.node, certificates::words(&report.certificates));
+        outln!("{}: etcd {version}; keeper: {} {}: {}", report.node, report.phase, report.reason, report.message);
+        outln!("{}: {}", report.node, report.quorum_words());
+        outln!("{}: certificates: {}", report.node, certificates::words(&report.certificates));
     }
 }

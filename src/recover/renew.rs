@@ -13,13 +13,14 @@ use rcgen::{CertificateParams, KeyPair};
 use super::certificates::{CA, LEAVES, judge, time};
 use super::{Here, host_name, secret};
 use crate::clock;
+use crate::output::outln;
 use crate::pki::{self, Ca, Names, Usage};
 
 #[derive(Args)]
 pub(super) struct RenewCerts {
     #[command(flatten)]
     here: Here,
-    /// The CA's private key, in PKCS#8 PEM format. Default: read from the CA Secret in this node's etcd data.
+    /// The CA's private key, in PEM format. Default: read from the CA Secret in this node's etcd data.
     #[arg(long, value_name = "FILE")]
     ca_key: Option<PathBuf>,
     /// The CA's certificate. Default: the one the member trusts. If that has expired too, pass a new one with the same key to
@@ -55,7 +56,7 @@ impl RenewCerts {
         let (paths, node) = (self.here.paths(), self.here.node.clone().unwrap_or_else(host_name));
         let (order, others) = member(&paths)?;
         let now_ms = clock::now_ms();
-        println!("{node}: the time on this node is {}; make sure that is correct", clock::rfc3339(now_ms));
+        outln!("{node}: the time on this node is {}; make sure that is correct", clock::rfc3339(now_ms));
         let (ca, new_root) = self.authority(&paths, &order, now_ms)?;
         // All of them first: either everything can be signed, or nothing is touched.
         let leaves = LEAVES.into_iter().map(|(name, usage)| leaf(&paths.pki(), name, usage)).collect::<Result<Vec<_>, _>>()?;
@@ -67,17 +68,17 @@ impl RenewCerts {
             let forced = || self.force.then(|| "is still valid".to_owned());
             let Some(why) = why_anew(leaf, must_name, now_ms).or_else(forced) else {
                 let ends = pki::validity(&leaf.there).map(|valid| time(valid.end)).unwrap_or_default();
-                println!("  {}.crt: valid until {ends}, unchanged (use --force to renew it)", leaf.name);
+                outln!("  {}.crt: valid until {ends}, unchanged (use --force to renew it)", leaf.name);
                 continue;
             };
             let (ips, dns) = names(&leaf.there, &known);
             let names = if leaf.usage == Usage::Client { Names::default() } else { Names { ips: &ips, dns: &dns } };
             let signed = ca.sign(&leaf.request, &node, leaf.usage, names, now_ms).map_err(|error| error.to_string())?;
-            println!("  {}.crt {why}: {}", leaf.name, self.words(&signed));
+            outln!("  {}.crt {why}: {}", leaf.name, self.words(&signed));
             new.push((&leaf.file, signed));
         }
         if new_root.is_some() {
-            println!("  ca.crt has expired: --ca-cert replaces it, and etcd must be restarted");
+            outln!("  ca.crt has expired: --ca-cert replaces it, and etcd must be restarted");
         }
         if self.dry_run || (new.is_empty() && new_root.is_none()) {
             return Ok(());
@@ -89,11 +90,11 @@ impl RenewCerts {
             write_text(file, pem.as_bytes()).map_err(|error| format!("{}: {error}; run this again", file.display()))?;
         }
         if root {
-            println!("etcd reads its CA only at startup. Restart it on this node: crictl stop $(crictl ps -q --name '^etcd$')");
+            outln!("etcd reads its CA only at startup. Restart it on this node: crictl stop $(crictl ps -q --name '^etcd$')");
         } else {
-            println!("etcd and the keeper use the new certificates for new connections; no restart is needed");
+            outln!("etcd and the keeper use the new certificates for new connections; no restart is needed");
         }
-        println!(
+        outln!(
             "Next: run this on every other node with a member, then check for quorum with `recover inspect`. If the \
              Kubernetes API stays down, check the API servers' own certificates, starting with --etcd-certfile (kubeadm \
              certs renew all)"

@@ -25,6 +25,13 @@ use crate::controller::BackupFigures;
 pub type Labels<const N: usize> = [(&'static str, String); N];
 type Histograms<const N: usize> = Family<Labels<N>, Histogram, fn() -> Histogram>;
 
+/// The name of an EtcdCluster under two labels. Prometheus setups commonly use `cluster` for the Kubernetes cluster, so the rules
+/// and the dashboard use `etcd_cluster`.
+#[must_use]
+pub fn cluster_labels(name: &str) -> Labels<2> {
+    [("cluster", name.to_owned()), ("etcd_cluster", name.to_owned())]
+}
+
 /// 1 ms to 16 s, doubling: a call to etcd in a quiet cluster is at the lower end, a drain and removal at the upper.
 fn seconds() -> Histogram {
     Histogram::new((0..15_i32).map(|n| 0.001 * 2_f64.powi(n)))
@@ -74,6 +81,8 @@ gauges! {
     HOLD_SINCE = "hold_since_timestamp_seconds": "Time since which the operator has been blocked for this reason, as observed by this replica";
     /// Certificates.
     CERTIFICATE = "certificate_expiry_timestamp_seconds": "Expiry time of the certificate that the controller last signed for a node";
+    /// Leftovers.
+    LEFTOVER = "leftover_data_bytes": "Data that earlier members left on a node, rounded down to GiB";
     /// The last pass.
     LAST_PASS = "last_pass_timestamp_seconds": "Time at which the last successful reconcile of this EtcdCluster finished";
 }
@@ -83,7 +92,7 @@ gauges! {
 pub struct Sample {
     /// Which.
     pub gauge: &'static Gauge,
-    /// Its labels beside `cluster`.
+    /// Its labels beside [`cluster_labels`].
     pub labels: Vec<(&'static str, String)>,
     /// Its value.
     pub value: f64,
@@ -120,7 +129,7 @@ impl Collector for Gauges {
             let of_gauge = |(cluster, seen): (&String, &Seen)| {
                 let well = seen.well.map(|value| Sample { gauge: &LAST_PASS, labels: Vec::new(), value });
                 let samples = seen.samples.iter().cloned().chain(well).filter(|s| s.gauge == *gauge);
-                samples.map(|s| ([vec![("cluster", cluster.clone())], s.labels].concat(), s.value)).collect::<Vec<_>>()
+                samples.map(|s| ([cluster_labels(cluster).to_vec(), s.labels].concat(), s.value)).collect::<Vec<_>>()
             };
             let samples: Vec<_> = all.iter().flat_map(of_gauge).collect();
             if samples.is_empty() {
@@ -176,9 +185,9 @@ impl Outcome {
 #[derive(Clone, Debug)]
 pub struct Metrics {
     registry: Arc<Registry>,
-    passes: Family<Labels<2>, Counter>,
-    pass_seconds: Histograms<1>,
-    steps: Family<Labels<3>, Counter>,
+    passes: Family<Labels<3>, Counter>,
+    pass_seconds: Histograms<2>,
+    steps: Family<Labels<4>, Counter>,
     etcd_calls: Histograms<2>,
     api_calls: Histograms<3>,
     leading: prometheus_client::metrics::gauge::Gauge,
@@ -241,13 +250,15 @@ impl Metrics {
                 Outcome::Conflict | Outcome::Error => {}
             }
         }
-        self.passes.get_or_create(&[("cluster", cluster.to_owned()), ("outcome", outcome.as_str().to_owned())]).inc();
-        self.pass_seconds.get_or_create(&[("cluster", cluster.to_owned())]).observe(took.as_secs_f64());
+        let [old, new] = cluster_labels(cluster);
+        self.passes.get_or_create(&[old, new, ("outcome", outcome.as_str().to_owned())]).inc();
+        self.pass_seconds.get_or_create(&cluster_labels(cluster)).observe(took.as_secs_f64());
     }
 
     /// A step was tried.
     pub fn step(&self, cluster: &str, step: &str, outcome: &str) {
-        let labels = [("cluster", cluster.to_owned()), ("step", step.to_owned()), ("outcome", outcome.to_owned())];
+        let [old, new] = cluster_labels(cluster);
+        let labels = [old, new, ("step", step.to_owned()), ("outcome", outcome.to_owned())];
         self.steps.get_or_create(&labels).inc();
     }
 
@@ -305,7 +316,7 @@ mod tests {
         metrics.set_leading(true, true);
         metrics.set_cluster("kube-etcd", Some(vec![healthy("cp1-1"), healthy("cp2-1")]));
         metrics.set_cluster("kube-etcd", Some(vec![healthy("cp1-1")]));
-        let line = r#"etcd_operator_member_healthy{cluster="kube-etcd",member="cp1-1"} 1"#;
+        let line = r#"etcd_operator_member_healthy{cluster="kube-etcd",etcd_cluster="kube-etcd",member="cp1-1"} 1"#;
         let text = metrics.text().unwrap();
         assert!(text.contains(line) && text.contains("etcd_operator_leading 1"), "{text}");
         assert!(!text.contains("cp2-1"), "{text}");
@@ -314,7 +325,10 @@ mod tests {
         metrics.pass("kube-etcd", Outcome::Error, Duration::ZERO, 9_000);
         metrics.set_cluster("kube-etcd", Some(vec![healthy("cp1-1")]));
         let text = metrics.text().unwrap();
-        assert!(text.contains(r#"etcd_operator_last_pass_timestamp_seconds{cluster="kube-etcd"} 1"#), "{text}");
+        assert!(
+            text.contains(r#"etcd_operator_last_pass_timestamp_seconds{cluster="kube-etcd",etcd_cluster="kube-etcd"} 1"#),
+            "{text}"
+        );
         metrics.set_leading(false, false);
         assert!(!metrics.text().unwrap().contains("cp1-1"));
     }
@@ -329,9 +343,9 @@ mod tests {
         metrics.called(&call);
         let text = metrics.text().unwrap();
         for line in [
-            r#"etcd_operator_passes_total{cluster="c",outcome="holds"} 1"#,
-            r#"etcd_operator_pass_duration_seconds_count{cluster="c"} 1"#,
-            r#"etcd_operator_steps_total{cluster="c",step="Promote",outcome="done"} 1"#,
+            r#"etcd_operator_passes_total{cluster="c",etcd_cluster="c",outcome="holds"} 1"#,
+            r#"etcd_operator_pass_duration_seconds_count{cluster="c",etcd_cluster="c"} 1"#,
+            r#"etcd_operator_steps_total{cluster="c",etcd_cluster="c",step="Promote",outcome="done"} 1"#,
             r#"etcd_operator_etcd_call_duration_seconds_count{call="MemberList",code="ok"} 1"#,
             r#"etcd_operator_api_call_duration_seconds_count{verb="list",resource="nodes",code="200"} 1"#,
         ] {

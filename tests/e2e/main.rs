@@ -4,6 +4,7 @@ mod backup;
 mod bed;
 mod bench;
 mod healing;
+mod inputs;
 mod install;
 mod maintenance;
 mod pivot;

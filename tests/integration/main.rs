@@ -7,6 +7,7 @@ mod api;
 mod backup;
 mod docs;
 mod golden;
+mod inputs;
 mod install;
 mod keeper;
 mod ports;

@@ -21,6 +21,28 @@ spec:
           targetLabel: __address__
           replacement: "$1:{{ int . }}"
     {{- end }}
+{{- range $cluster, $port := .etcd }}
+---
+apiVersion: monitoring.coreos.com/v1
+kind: PodMonitor
+metadata:
+  name: etcd-members-{{ $cluster }}
+  namespace: {{ $.Release.Namespace | quote }}
+  labels: {{ toJson $.Values.monitoring.podMonitor.labels }}
+spec:
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: etcd
+      etcd.database.coreos.com/cluster: {{ $cluster | quote }}
+  podMetricsEndpoints:
+    - interval: {{ $.Values.monitoring.podMonitor.interval }}
+      relabelings:
+        - sourceLabels: [__meta_kubernetes_pod_host_ip]
+          targetLabel: __address__
+          replacement: "$1:{{ int $port }}"
+        - targetLabel: etcd_cluster
+          replacement: {{ $cluster | quote }}
+{{- end }}
 {{- end }}
 {{- end }}
 {{- with .Values.monitoring.rules }}

@@ -5,10 +5,11 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use k8s_openapi::api::core::v1::{Container, Pod};
-use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
+use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal, test_kill_process};
 
 use crate::manifest::CLUSTER;
 use crate::problem::Problem;
+use crate::static_pods;
 
 /// etcd's default (`server/etcdserver/api/membership`).
 const DEFAULT_MAX_LEARNERS: u16 = 1;
@@ -39,23 +40,7 @@ pub(crate) enum DataPlace {
 
 /// The static pod in `dir` whose etcd serves clients at `endpoint`; our own members are left out.
 pub(crate) fn pod(dir: &Path, endpoint: SocketAddr) -> Result<Option<BootPod>, Problem> {
-    let entries = match std::fs::read_dir(dir) {
-        Ok(entries) => entries,
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(Problem::file("read", dir, &error)),
-    };
-    let mut paths: Vec<_> = entries.flatten().map(|entry| entry.path()).collect();
-    // So that two candidates give the same answer each time.
-    paths.sort();
-    for path in paths {
-        // As the kubelet does: a name that begins with a dot is no pod.
-        let hidden = path.file_name().is_none_or(|name| name.to_string_lossy().starts_with('.'));
-        if hidden {
-            continue;
-        }
-        let Ok(text) = std::fs::read_to_string(&path) else { continue };
-        // JSON is YAML too.
-        let Ok(pod) = serde_yaml_ng::from_str::<Pod>(&text) else { continue };
+    for (path, pod) in static_pods::list(dir)? {
         if pod.metadata.labels.as_ref().is_some_and(|labels| labels.contains_key(CLUSTER)) {
             continue;
         }
@@ -74,6 +59,13 @@ pub(crate) fn pod(dir: &Path, endpoint: SocketAddr) -> Result<Option<BootPod>, P
         }
     }
     Ok(None)
+}
+
+/// Fails if boot's pod has a second manifest, from which the kubelet would start it again after the pivot.
+pub(crate) fn check_no_copy(boot: &BootPod) -> Result<(), Problem> {
+    let pod = std::fs::read_to_string(&boot.manifest).ok().and_then(|text| static_pods::decode(&text)).unwrap_or_default();
+    let Some(name) = &pod.metadata.name else { return Ok(()) };
+    static_pods::check_no_copy(&boot.manifest, pod.metadata.namespace.as_deref(), name)
 }
 
 fn ends_for_good(pod: &Pod, data: &DataPlace) -> Option<String> {
@@ -251,6 +243,14 @@ pub(crate) fn signal(proc: &Path, pid: i32, endpoint: SocketAddr, signal: Signal
     match pidfd_send_signal(&handle, signal) {
         Ok(()) => Ok(Signalled::Yes),
         Err(rustix::io::Errno::SRCH) => Ok(Signalled::Gone),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Sends signal 0, which checks the permission and does nothing else.
+pub(crate) fn may_signal(pid: i32) -> std::io::Result<()> {
+    match Pid::from_raw(pid).map_or(Ok(()), test_kill_process) {
+        Ok(()) | Err(rustix::io::Errno::SRCH) => Ok(()),
         Err(error) => Err(error.into()),
     }
 }

@@ -158,7 +158,23 @@ impl Boot {
 /// The check of boot's own before a pivot.
 pub(crate) fn check(place: &Place, spec: &BootSpec) -> Result<String, String> {
     let endpoint = validate::endpoint("spec.boot.clientEndpoint", &spec.client_endpoint).map_err(|problem| problem.message)?;
+    if let Some(pod) = find::pod(&place.static_pods, endpoint).map_err(|problem| problem.message)? {
+        find::check_no_copy(&pod).map_err(|problem| problem.message)?;
+        check_signal(place, endpoint)?;
+    }
     tombstone::could_lay(place, endpoint)
+}
+
+/// Boot etcd is stopped with a signal at the end of the pivot, which is too late to learn that it is denied.
+fn check_signal(place: &Place, endpoint: std::net::SocketAddr) -> Result<(), String> {
+    find::processes(&place.proc, endpoint).into_iter().try_for_each(|pid| {
+        place.agent.host.may_signal(pid).map_err(|error| {
+            format!(
+                "the agent may not signal boot etcd (PID {pid}): {error}. AppArmor and SELinux deny that if boot etcd's container \
+                 is privileged; run boot etcd unprivileged, or the agent with the AppArmor profile Unconfined"
+            )
+        })
+    })
 }
 
 /// Goes on with a drain that an earlier agent began: at once, without waiting for the API.

@@ -8,9 +8,8 @@ use etcd_operator_api::backup::{Copy, Drill};
 use etcd_operator_api::cluster::{EtcdClusterStatus, MemberRole};
 use etcd_operator_api::member::{DrillOrder, DrillReport, EtcdMember, EtcdMemberSpec, Role};
 use kube::ResourceExt as _;
-use kube::api::ListParams;
 
-use super::{AFTER_ERROR, ControllerError, LOOK, NEXT_STEP, Pass, WORDS, api_error, members, remote, until};
+use super::{AFTER_ERROR, ControllerError, LOOK, NEXT_STEP, Pass, WORDS, api_error, members, signed, until};
 use crate::clock;
 
 /// For a backup to be fetched, unpacked and restored.
@@ -143,14 +142,14 @@ impl Pass<'_> {
     async fn order_drill(&self, member: &EtcdMember, drill: &Drill) -> Result<Duration, ControllerError> {
         // Another EtcdBackup's is waited for, one at a time on a node; unless that one is gone.
         if let Some(other) = &member.spec.drill {
-            let all = self.api.list(&ListParams::default()).await.map_err(api_error("listing EtcdBackups"))?;
-            let drills = all.items.iter().filter_map(|backup| backup.status.as_ref()?.drill.as_ref());
+            let all = crate::controller::list_readable(&self.api, "listing EtcdBackups").await?;
+            let drills = all.iter().filter_map(|backup| backup.status.as_ref()?.drill.as_ref());
             if drills.into_iter().any(|open| open.id == other.id && open.succeeded.is_none()) {
                 return Ok(AFTER_ERROR);
             }
         }
         let remote = match self.backup.spec.bucket() {
-            Some(bucket) => match remote::signed(self.context, &bucket.at(&drill.path)).await {
+            Some(bucket) => match signed(self.context, &bucket.at(&drill.path)).await {
                 Ok(remote) => Some(remote),
                 Err((reason, why)) => {
                     tracing::warn!(backup = %self.backup.name_any(), reason, why, "cannot start the restore test yet");

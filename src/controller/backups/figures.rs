@@ -11,13 +11,13 @@ use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric as _};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::gauge::ConstGauge;
 
-use super::{past, schedule};
+use super::{Watched, past, schedule};
 use crate::clock;
-use crate::telemetry::metrics::seconds_of;
+use crate::telemetry::metrics::{cluster_labels, seconds_of};
 
 /// All EtcdBackups that this process watches.
 #[derive(Clone, Default)]
-pub struct Figures(Arc<OnceLock<Store<EtcdBackup>>>);
+pub struct Figures(Arc<OnceLock<Store<Watched>>>);
 
 impl fmt::Debug for Figures {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -27,7 +27,7 @@ impl fmt::Debug for Figures {
 
 impl Figures {
     /// From here on.
-    pub fn watch(&self, store: Store<EtcdBackup>) {
+    pub fn watch(&self, store: Store<Watched>) {
         let _ = self.0.set(store);
     }
 }
@@ -59,9 +59,10 @@ impl Collector for Figures {
         ];
         for (name, help, value) in gauges {
             let mut metric = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
-            for backup in &all {
+            for backup in all.iter().flat_map(|watched| &watched.0) {
                 if let Some(value) = value(backup) {
-                    let labels = [("backup", backup.name_any()), ("cluster", backup.spec.cluster_name.clone())];
+                    let labels =
+                        [vec![("backup", backup.name_any())], cluster_labels(&backup.spec.cluster_name).to_vec()].concat();
                     ConstGauge::new(value).encode(metric.encode_family(&labels)?)?;
                 }
             }

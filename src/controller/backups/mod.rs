@@ -7,6 +7,7 @@ mod drill;
 mod figures;
 mod remote;
 mod schedule;
+mod stores;
 mod whose;
 
 use std::sync::Arc;
@@ -17,9 +18,10 @@ use etcd_operator_api::cluster::MemberRole;
 use etcd_operator_api::condition::{self, Condition};
 use etcd_operator_api::member::{BackupOrder, EtcdMember, Role};
 use etcd_operator_api::{EtcdBackup, EtcdBackupStatus, EtcdCluster};
-use etcd_operator_client::watch_config;
+use etcd_operator_client::{list, watch_config};
 use futures::StreamExt as _;
 use kube::api::{ListParams, PostParams};
+use kube::core::DeserializeGuard;
 use kube::runtime::controller::Action;
 use kube::runtime::events::{Event, EventType};
 use kube::runtime::reflector::ObjectRef;
@@ -31,7 +33,8 @@ use super::{AFTER_CONFLICT, AFTER_ERROR, Context, ControllerError, api_error, is
 use crate::clock;
 
 pub use figures::Figures;
-pub(crate) use remote::{Runs, named, signed};
+pub(crate) use remote::Runs;
+pub(crate) use stores::{named, signed};
 
 /// Without another event an EtcdBackup is looked at again after so long at most: clocks are set, and objects change unseen.
 const LOOK: Duration = Duration::from_secs(300);
@@ -88,16 +91,19 @@ impl std::fmt::Display for Reason {
     }
 }
 
+/// An EtcdBackup that cannot be read fails only its own reconcile.
+type Watched = DeserializeGuard<EtcdBackup>;
+
 /// Looks after all EtcdBackups of the operator's namespace; never ends.
 pub(crate) async fn serve(context: Arc<Context>) {
     let backups: Api<EtcdBackup> = Api::namespaced(context.client.clone(), &context.args.namespace);
-    let members: Api<EtcdMember> = context.members();
-    let of_orders = |member: EtcdMember| {
-        let namespace = member.metadata.namespace.unwrap_or_default();
-        let orders = member.spec.backups.into_iter();
-        orders.map(move |order| ObjectRef::<EtcdBackup>::new(&order.name).within(&namespace)).collect::<Vec<_>>()
+    let members = list::guarded(&context.members());
+    let of_orders = |member: DeserializeGuard<EtcdMember>| {
+        let namespace = member.namespace().unwrap_or_default();
+        let orders = member.0.into_iter().flat_map(|member| member.spec.backups);
+        orders.map(move |order| ObjectRef::<Watched>::new(&order.name).within(&namespace)).collect::<Vec<_>>()
     };
-    let controller = kube::runtime::Controller::new(backups, watch_config());
+    let controller = kube::runtime::Controller::new(list::guarded(&backups), watch_config());
     context.args.metrics.backups.watch(controller.store());
     controller
         .trigger_backoff(crate::retry::WatchBackoff::default())
@@ -108,7 +114,7 @@ pub(crate) async fn serve(context: Arc<Context>) {
         .await;
 }
 
-async fn reconcile(backup: Arc<EtcdBackup>, context: Arc<Context>) -> Result<Action, ControllerError> {
+async fn reconcile(backup: Arc<Watched>, context: Arc<Context>) -> Result<Action, ControllerError> {
     // Not while etcd refuses writes either: nothing could be noted, and a snapshot that is read holds up what makes room.
     if !context.lease.is_held() || context.is_stopping() {
         return Ok(Action::await_change());
@@ -123,7 +129,7 @@ async fn reconcile(backup: Arc<EtcdBackup>, context: Arc<Context>) -> Result<Act
     Ok(Action::requeue(again.min(LOOK)))
 }
 
-fn after_error(backup: Arc<EtcdBackup>, error: &ControllerError, _: Arc<Context>) -> Action {
+fn after_error(backup: Arc<Watched>, error: &ControllerError, _: Arc<Context>) -> Action {
     if is_conflict(error) {
         return Action::requeue(AFTER_CONFLICT);
     }
@@ -158,6 +164,12 @@ impl Pass<'_> {
                 return Ok(LOOK);
             }
         };
+        if status.reason == Reason::ScheduleInvalid.to_string() {
+            let (reason, message, conditions) = Default::default();
+            let observed_generation = self.backup.metadata.generation;
+            self.write(&status, EtcdBackupStatus { reason, message, conditions, observed_generation, ..status.clone() }).await?;
+            return Ok(NEXT_STEP);
+        }
         match decide::begin(&past(&self.backup), &schedule, now_ms) {
             Begin::Now(due_ms) => {
                 let mut new = status.clone();
@@ -267,7 +279,7 @@ impl Pass<'_> {
         let Some((member, seat)) = member.and_then(|m| Some((m, m.spec.seat.as_ref()?))) else { return Ok(false) };
         let missing = || ("StoreMissing".to_owned(), "spec.storageType: requires the matching field: s3, abs or gcs".to_owned());
         let bucket = self.backup.spec.bucket().ok_or_else(missing)?;
-        let store = remote::store(self.context, &bucket).await?;
+        let store = stores::store(self.context, &bucket).await?;
         let (dial, tls) = {
             let memory = self.context.memory(&self.backup.spec.cluster_name);
             let memory = memory.lock().await;
@@ -331,12 +343,12 @@ impl Pass<'_> {
             timeout_seconds: timeout_s,
             cluster_uid: cluster.uid().unwrap_or_default(),
         };
-        let there = self.api.list(&ListParams::default()).await.map_err(api_error("listing EtcdBackups"))?;
+        let there = crate::controller::list_readable(&self.api, "listing EtcdBackups").await?;
         let is_open = |order: &BackupOrder| {
             if [keepsake::NAME, keepsake::REPLACED].contains(&order.name.as_str()) {
                 return true;
             }
-            let runs = there.items.iter().filter_map(|backup| Some((backup.name_any(), backup.status.as_ref()?.run.as_ref()?)));
+            let runs = there.iter().filter_map(|backup| Some((backup.name_any(), backup.status.as_ref()?.run.as_ref()?)));
             runs.into_iter().any(|(name, run)| (&name, &run.id) == (&order.name, &order.id))
         };
         let edit = |spec: &mut etcd_operator_api::EtcdMemberSpec| {

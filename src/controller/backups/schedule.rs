@@ -3,8 +3,8 @@
 use croner::Cron;
 use croner::parser::{CronParser, Seconds};
 use etcd_operator_api::backup::BackupPolicy;
-use jiff::Timestamp;
 use jiff::tz::TimeZone;
+use jiff::{SignedDuration, Timestamp};
 
 /// Clocks of two controllers may differ by so much, ms.
 pub(crate) const CLOCK_STEP_MS: u64 = 60_000;
@@ -41,8 +41,16 @@ pub(crate) fn parse(policy: Option<&BackupPolicy>) -> Result<Schedule, String> {
         let seconds = policy.backup_interval_in_second.and_then(|s| u64::try_from(s).ok()).unwrap_or(0);
         return Ok(if seconds == 0 { Schedule::Once } else { Schedule::Every(seconds.saturating_mul(1000)) });
     };
-    // To the minute, as in cron.
-    let cron = CronParser::builder().seconds(Seconds::Disallowed).build().parse(text).map_err(|error| {
+    if text.contains("TZ=") {
+        return Err(format!("spec.backupPolicy.schedule: {text:?} names a time zone; put that into spec.backupPolicy.timeZone"));
+    }
+    if let Some(interval) = text.trim().strip_prefix("@every ") {
+        let ms = interval.trim().parse::<SignedDuration>().ok().and_then(|interval| u64::try_from(interval.as_millis()).ok());
+        return ms.filter(|ms| *ms >= 60_000).map(Schedule::Every).ok_or_else(|| {
+            format!("spec.backupPolicy.schedule: {text:?} must have an interval of at least a minute, such as @every 1h30m")
+        });
+    }
+    let cron = CronParser::builder().seconds(Seconds::Disallowed).build().parse(&standard(text)).map_err(|error| {
         format!(
             "spec.backupPolicy.schedule: cannot parse {text:?} ({error}); use cron format (minute, hour, day of month, month, \
              day of week), such as \"0 3 * * *\", or @daily"
@@ -57,6 +65,27 @@ pub(crate) fn parse(policy: Option<&BackupPolicy>) -> Result<Schedule, String> {
     match schedule.next(0) {
         Some(_) => Ok(schedule),
         None => Err(format!("spec.backupPolicy.schedule: {text:?} never matches any date")),
+    }
+}
+
+/// Rewrites what a CronJob accepts beyond standard cron: `@midnight`, `?` in any field, and `N/step`.
+fn standard(schedule: &str) -> String {
+    const LARGEST: [u8; 5] = [59, 23, 31, 12, 6];
+    let field = |(field, largest): (&str, u8)| {
+        let item = |item: &str| match item.split_once('/') {
+            Some((first, step)) if first != "*" && !first.is_empty() && !first.contains('-') => {
+                format!("{first}-{largest}/{step}")
+            }
+            _ => item.to_owned(),
+        };
+        let items: Vec<String> = field.replace('?', "*").split(',').map(item).collect();
+        // Only a day field that is a plain star leaves the choice to the other one.
+        if items.iter().any(|item| item == "*" || item == "*/1") { "*".to_owned() } else { items.join(",") }
+    };
+    match schedule.split_whitespace().collect::<Vec<_>>().as_slice() {
+        ["@midnight"] => "@daily".to_owned(),
+        fields @ [_, _, _, _, _] => fields.iter().copied().zip(LARGEST).map(field).collect::<Vec<_>>().join(" "),
+        _ => schedule.to_owned(),
     }
 }
 
@@ -168,8 +197,30 @@ mod tests {
     }
 
     #[test]
+    fn a_schedule_means_what_it_means_in_a_cron_job() {
+        // A Friday.
+        let start = ms("2026-01-02T10:01:00Z");
+        for (schedule, next) in [
+            ("0/15 * * * *", "2026-01-02T10:15:00Z"),
+            ("5/20,2 ? ? ? ?", "2026-01-02T10:02:00Z"),
+            ("*/90 * * * *", "2026-01-02T11:00:00Z"),
+            (" @midnight", "2026-01-03T00:00:00Z"),
+            ("@every 1h30m", "2026-01-02T11:31:00Z"),
+            // The week ends on Saturday, so the step does not reach Sunday.
+            ("0 0 * * mon/2", "2026-01-05T00:00:00Z"),
+            ("0 0 */1 * 1", "2026-01-05T00:00:00Z"),
+            // With both day fields set, either may match.
+            ("0 0 */2 * 1", "2026-01-03T00:00:00Z"),
+            ("0 3 1 Feb/3 *", "2026-02-01T03:00:00Z"),
+        ] {
+            assert_eq!(cron(schedule, None).unwrap().due(start, Some(start), start), Due::At(ms(next)), "{schedule}");
+        }
+        assert!(cron("CRON_TZ=UTC 0 3 * * *", None).unwrap_err().ends_with("spec.backupPolicy.timeZone"));
+    }
+
+    #[test]
     fn what_cannot_be_read_names_the_field_and_an_example() {
-        for bad in ["", "every day", "61 * * * *", "* * * *", "* * * * * *", "0 0 30 2 *", "\u{0}"] {
+        for bad in ["", "every day", "61 * * * *", "* * * *", "* * * * * *", "0 0 30 2 *", "@every 5s", "/5 * * * *", "\u{0}"] {
             let why = cron(bad, None).unwrap_err();
             assert!(why.starts_with("spec.backupPolicy.schedule: "), "{why}");
         }

@@ -2,7 +2,7 @@
 
 use etcd_operator_api::EtcdCluster;
 use kube::ResourceExt as _;
-use kube::api::{ListParams, Patch, PatchParams};
+use kube::api::{Patch, PatchParams};
 use serde_json::json;
 
 use super::{ControllerError, Pass, Reason, api_error};
@@ -11,9 +11,9 @@ use crate::controller::members::address;
 impl Pass<'_> {
     /// Writes down whose endpoints these are, or says that they are nobody's.
     pub(super) async fn name_its_cluster(&self, now_ms: u64) -> Result<(), ControllerError> {
-        let clusters = self.context.clusters().list(&ListParams::default()).await.map_err(api_error("listing EtcdClusters"))?;
+        let clusters = crate::controller::list_readable(&self.context.clusters(), "listing EtcdClusters").await?;
         let endpoints = &self.backup.spec.etcd_endpoints;
-        if let Some(cluster) = clusters.items.iter().find(|cluster| serves_at(cluster, endpoints)) {
+        if let Some(cluster) = clusters.iter().find(|cluster| serves_at(cluster, endpoints)) {
             let patch = Patch::Merge(json!({"spec": {"clusterName": cluster.name_any()}}));
             let named = self.api.patch(&self.backup.name_any(), &PatchParams::default(), &patch).await;
             return named.map(drop).map_err(api_error("setting spec.clusterName of an EtcdBackup"));

@@ -59,6 +59,8 @@ impl Bed {
                 "ETCD_OPERATOR_API_SERVERS": API_URL,
                 "ETCD_OPERATOR_DEFAULT_REPOSITORY": ETCD_REPOSITORY,
                 "ETCD_OPERATOR_ALLOWED_IMAGES": ETCD_REPOSITORY,
+                // The nodes' disks are directories on a developer's, which may be rather full.
+                "ETCD_OPERATOR_BACKUP_RESERVE": "2",
             },
         });
         self.apply(&json!({ "apiVersion": "v1", "kind": "List", "items": [secret, settings] }))?;

@@ -41,6 +41,10 @@ impl Host for Node {
         self.door.at_once(name, || Linux.signal(proc, pid, endpoint, signal))
     }
 
+    fn may_signal(&self, pid: i32) -> std::io::Result<()> {
+        Linux.may_signal(pid)
+    }
+
     fn reach<'a>(&'a self, address: &'a str) -> BoxFuture<'a, Result<(), String>> {
         Linux.reach(address)
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::support::Stage;
 use crate::support::others::{NAMESPACE, host, kubectl, post, wait_ready};
-use crate::support::usage::{audited, counters, used};
+use crate::support::usage::{audited, counters, node_requests, used};
 use serde_json::json;
 
 const CLUSTERS: u32 = 50;
@@ -50,7 +50,13 @@ fn fifty_clusters_settle_and_rest() {
         writes() == before
     });
     let (before, calls, usage) = (written().len(), counters(&nodes), used(&nodes));
+    let of_nodes = || ["list", "watch"].map(|verb| node_requests(&nodes, verb));
+    let [lists, watches] = of_nodes();
     std::thread::sleep(AT_REST);
+    let [lists_now, watches_now] = of_nodes();
+    let (lists, watches) = (lists_now - lists, watches_now - watches);
+    println!("  Nodes: {lists} lists, and {watches} watches renewed (each lasts 200 s)");
+    assert!(lists == 0 && watches <= 1);
     let (now, uses) = (counters(&nodes), used(&nodes));
     let (looks, writes): (Vec<_>, Vec<_>) = written().split_off(before).into_iter().partition(is_look);
     assert_eq!(writes, Vec::<String>::new(), "written at rest");

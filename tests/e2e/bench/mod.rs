@@ -2,3 +2,4 @@
 
 mod fifty_clusters;
 mod manual_baseline;
+mod many_nodes;

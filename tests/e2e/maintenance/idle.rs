@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::support::usage::{audited, used};
+use crate::support::usage::{audited, node_requests, used};
 use crate::support::{Stage, assert_clean};
 
 const AT_REST: Duration = Duration::from_secs(300);
@@ -22,10 +22,12 @@ fn at_rest_it_writes_nothing() {
     });
     let (before, changes, usage) = (requests(), membership_lines(&stage), used(&nodes));
     assert!(before.len() > 20, "the audit log has only {} writes of the operator in a whole pivot", before.len());
+    let lists = node_requests(&nodes, "list");
     let verdict = stage.under_witness(Some(3), |_| {}, || std::thread::sleep(AT_REST));
     assert_clean(&verdict);
     let written: Vec<String> = requests().split_off(before.len()).into_iter().filter(|r| !r.contains("leases")).collect();
     assert_eq!(written, Vec::<String>::new(), "written at rest");
+    assert_eq!(node_requests(&nodes, "list"), lists, "Nodes were listed at rest");
     assert_eq!(membership_lines(&stage), changes, "membership changed at rest");
     println!("AT REST for {} s under {} writes/s: 0 writes of the operator but Leases", AT_REST.as_secs(), verdict.writes.rate);
     for (process, (rss, cpu)) in used(&nodes) {

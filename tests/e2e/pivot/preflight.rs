@@ -119,7 +119,9 @@ fn an_enemys_cluster_reaches_no_node() {
         ("/pod", json!({"annotations": {"note": "x".repeat(200_000)}}), "InvalidSpec", "spec.pod.annotations"),
         ("/pod", json!({"resources": {"limits": {"memory": "1Gi; reboot"}}}), "InvalidSpec", "spec.pod.resources.limits"),
         ("/pod", json!({"resources": {"limits": {"example.com/gpu": "1"}}}), "InvalidSpec", "spec.pod.resources.limits"),
+        ("/pod", json!({"resources": {"requests": {"cpu": "1000"}}}), "InvalidSpec", "allocatable"),
         ("/pod", json!({"nodeSelector": {"no-such": "label"}}), "NoControlNode", "no-such=label"),
+        ("/pod", json!({"nodeSelector": {"a b": "c,(d"}}), "NoControlNode", "a b=c"),
         ("/TLS", json!({"ca": {"secretName": "../../secrets/other"}}), "CaSecretUnusable", "other"),
     ] {
         held(&stage, with(good.clone(), pointer, value), reason, words);
@@ -128,7 +130,7 @@ fn an_enemys_cluster_reaches_no_node() {
     assert_eq!(stage.members(), ["boot"]);
 
     // A pod that the admission of the API server takes, and no kubelet can run: put right, the pivot goes on.
-    stage.bed.apply(&with(stage.etcd_cluster(3), "/spec/pod", json!({"resources": {"requests": {"cpu": "1000"}}}))).unwrap();
+    stage.bed.apply(&with(stage.etcd_cluster(3), "/spec/pod", stage.pod_that_does_not_fit())).unwrap();
     stage.until("members are prepared", Duration::from_secs(60), || stage.cluster()["status"]["reason"] == "MembersPrepared");
     let smaller = r#"{"spec":{"pod":{"resources":{"requests":{"cpu":"50m"}}}}}"#;
     stage.bed.kubectl(&["patch", "etcd", "kube-etcd", "-n", "kube-system", "--type=merge", "-p", smaller]).unwrap();

@@ -140,7 +140,13 @@ fn in_a_bucket(server: &Server, stage: &Stage, node: &Node, backup: &str) -> Str
         path: format!("{BUCKET}/{name}"),
         endpoint: server.endpoint(),
         ca: Some(server.ca.clone().into_bytes()),
-        provider: Provider::S3 { region: String::new(), path_style: true, credentials: Some(credentials) },
+        address: None,
+        provider: Provider::S3 {
+            region: String::new(),
+            path_style: true,
+            credentials: Some(credentials),
+            encryption: Default::default(),
+        },
     };
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let (_, url) = runtime.block_on(there.signed(Duration::from_secs(3600))).unwrap();

@@ -17,8 +17,7 @@ fn a_pod_that_was_forced_through_at_size_1_and_does_not_come_up_is_taken_back() 
         let patch = format!(r#"{{"spec":{spec}}}"#);
         kubectl(&stage, &["patch", "etcd", "kube-etcd", "-n", NAMESPACE, "--type=merge", "-p", &patch]);
     };
-    // More than any machine has: the kubelet refuses the pod.
-    patch(r#"{"pod":{"resources":{"requests":{"cpu":"512"}}}}"#);
+    stage.patch_spec(&serde_json::json!({"pod": stage.pod_that_does_not_fit()}));
     stage.until("it is held", LIMIT, || reason() == "ToleranceTooLow");
     kubectl(&stage, &["annotate", "etcd", "kube-etcd", "-n", NAMESPACE, "etcd.database.coreos.com/overrule=ToleranceTooLow"]);
     let answers = || stage.bed.kubectl(&["get", "--raw=/readyz", "--request-timeout=2s"]).is_ok();

@@ -97,13 +97,13 @@ fn another_version_rolls_out_one_member_at_a_time_and_a_bad_pod_is_taken_back() 
     patch(&stage, &format!(r#"{{"version":"{NEXT}"}}"#));
     stage.wait_for("Ready", LIMIT);
 
-    // What no node has: the kubelet refuses the pod, and the member gets back the one before.
+    // The kubelet refuses the pod, and the member gets back the one before.
     let after = etcds(&stage);
     let verdict = stage.under_witness(
         Some(3),
         |_| {},
         || {
-            patch(&stage, r#"{"pod":{"resources":{"requests":{"cpu":"512"}}}}"#);
+            stage.patch_spec(&serde_json::json!({"pod": stage.pod_that_does_not_fit()}));
             let message = held(&stage, "RollOutFailed");
             assert!(message.contains("failed to start"), "{message}");
             stage.until("three serve", LIMIT, || run(&stage, NEXT).len() == 3);

@@ -37,6 +37,12 @@ impl<'a> Client<'a> {
         Self { stage, files, endpoints: hosts.map(|host| format!("https://{host}:{port}")).collect() }
     }
 
+    fn http(&self, path: &str, body: &str) -> String {
+        let mut curl = Command::new("curl");
+        curl.args(["-sS", "--noproxy", "*", "--cacert", "ca.crt", "--cert", "tls.crt", "--key", "tls.key", "-d", body]);
+        crate::support::text_of(&curl.arg(format!("{}{path}", self.endpoints[0])).current_dir(&self.files).output().unwrap())
+    }
+
     fn run(&self, args: &[&str]) -> Result<String, String> {
         let file = |name: &str| self.files.join(name).display().to_string();
         let output = Command::new(self.stage.bed.layout.bin("etcdctl"))
@@ -153,6 +159,7 @@ fn lives_and_ends(stage: &Stage) {
     first.run(&["put", "who", "first"]).unwrap();
     second.run(&["put", "who", "second"]).unwrap();
     assert!(first.run(&["get", "who"]).unwrap().contains("first"));
+    assert!(first.http("/v3/kv/range", r#"{"key": "d2hv"}"#).contains(r#""value":"Zmlyc3Q=""#), "the JSON gateway");
     let stranger = Client { endpoints: second.endpoints.clone(), ..Client::of(stage, ETCD) };
     assert!(stranger.run(&["get", "who", "--command-timeout=3s"]).is_err(), "a stranger's certificate is taken");
     assert!(

@@ -222,6 +222,19 @@ impl Stage {
         done(&["rollout", "status", "-n", "kube-system", "--timeout=180s", "deployment/etcd-operator-controller"]);
     }
 
+    /// A merge patch of the EtcdCluster's spec.
+    pub fn patch_spec(&self, spec: &Value) {
+        let patch = json!({"spec": spec}).to_string();
+        self.bed.kubectl(&["patch", "etcd", "kube-etcd", "-n", "kube-system", "--type=merge", "-p", &patch]).unwrap();
+    }
+
+    /// A `spec.pod` that the controller accepts and a kubelet rejects: it requests all CPU, of which the agent has some.
+    #[must_use]
+    pub fn pod_that_does_not_fit(&self) -> Value {
+        let all = self.bed.kubectl(&["get", "node", "cp1", "-o", "jsonpath={.status.allocatable.cpu}"]).unwrap();
+        json!({"resources": {"requests": {"cpu": all.trim()}}})
+    }
+
     /// `kubectl scale`, and what comes of it: so many members, all healthy.
     pub fn scale(&self, size: usize, limit: Duration) {
         self.bed.kubectl(&["scale", "etcd/kube-etcd", "-n", "kube-system", &format!("--replicas={size}")]).unwrap();

@@ -62,8 +62,16 @@ pub fn counters(nodes: &[Node]) -> BTreeMap<String, f64> {
     sums
 }
 
+/// How many requests for Nodes with this verb the leading controller has made.
+#[must_use]
+pub fn node_requests(nodes: &[Node], verb: &str) -> u64 {
+    let (text, series) = (leader_metrics(nodes), format!("_count{{verb=\"{verb}\",resource=\"nodes\""));
+    text.lines().filter(|line| line.contains(&series)).map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap()).sum()
+}
+
 /// The body of an answer over plain HTTP.
-fn get(address: &str, path: &str) -> Option<String> {
+#[must_use]
+pub fn get(address: &str, path: &str) -> Option<String> {
     let mut stream = TcpStream::connect(address).ok()?;
     write!(stream, "GET {path} HTTP/1.0\r\nHost: {address}\r\n\r\n").ok()?;
     let mut text = String::new();

@@ -171,18 +171,18 @@ fn a_controller_shows_what_it_does(api: &Api) {
     };
     let mut first = controller("first");
     // The one whose pivot is over.
-    let held = r#"etcd_operator_hold{cluster="defaults",reason="CaSecretUnusable"} 1"#;
+    let held = r#"etcd_operator_hold{cluster="defaults",etcd_cluster="defaults",reason="CaSecretUnusable"} 1"#;
     let lines = [
         "etcd_operator_leading 1",
         held,
         // There is one datastore.
-        r#"etcd_operator_hold{cluster="kube-etcd",reason="InvalidSpec"} 1"#,
-        r#"etcd_operator_condition{cluster="kube-etcd",type="Ready"} 0"#,
+        r#"etcd_operator_hold{cluster="kube-etcd",etcd_cluster="kube-etcd",reason="InvalidSpec"} 1"#,
+        r#"etcd_operator_condition{cluster="kube-etcd",etcd_cluster="kube-etcd",type="Ready"} 0"#,
         // Counted when the pass is over.
-        r#"etcd_operator_passes_total{cluster="kube-etcd",outcome="holds"}"#,
+        r#"etcd_operator_passes_total{cluster="kube-etcd",etcd_cluster="kube-etcd",outcome="holds"}"#,
         r#"etcd_operator_api_call_duration_seconds_count{verb="watch",resource="etcdclusters",code="200"} 1"#,
         r#"etcd_operator_api_call_duration_seconds_count{verb="update",resource="etcdclusters/status",code="200"}"#,
-        "etcd_operator_size_wanted{cluster=\"kube-etcd\"} ",
+        "etcd_operator_size_wanted{cluster=\"kube-etcd\",etcd_cluster=\"kube-etcd\"} ",
     ];
     until("it leads and says why it holds", port, "/metrics", &lines);
     until("it is ready", port, "/readyz", &["200 OK"]);

@@ -45,6 +45,7 @@ with_each_store!(
     a_slow_link_holds_back_the_stream_and_not_the_backup,
     more_than_a_thousand_objects_are_listed,
     a_signed_url_opens_one_backup_for_a_while,
+    a_prefix_may_have_any_printable_character,
 );
 
 async fn up(speaks: Speaks) -> (Server, Bucket) {
@@ -52,12 +53,17 @@ async fn up(speaks: Speaks) -> (Server, Bucket) {
     let server = Server::that(speaks, "127.0.0.1");
     let credentials = Credentials { id: ID.into(), secret: Hidden(SECRET.into()), token: None };
     let provider = match speaks {
-        Speaks::S3 => Provider::S3 { region: String::new(), path_style: true, credentials: Some(credentials) },
+        Speaks::S3 => Provider::S3 {
+            region: String::new(),
+            path_style: true,
+            credentials: Some(credentials),
+            encryption: Default::default(),
+        },
         Speaks::Azure => Provider::Azure { account: ID.into(), key: Some(Hidden(AZURE_KEY.into())) },
         Speaks::Google => Provider::Google(Some(GoogleKey::ServiceAccount(Hidden(server.service_account())))),
     };
     let path = format!("{BUCKET}/some/where");
-    let bucket = Bucket { path, endpoint: server.endpoint(), ca: Some(server.ca.clone().into_bytes()), provider };
+    let bucket = Bucket { path, endpoint: server.endpoint(), ca: Some(server.ca.clone().into_bytes()), address: None, provider };
     make_container(&server, speaks).await;
     (server, bucket)
 }
@@ -120,12 +126,59 @@ async fn the_full_cycle(speaks: Speaks) {
     assert_eq!(error.reason(), Reason::Damaged, "{error}");
 }
 
-/// What opens no door.
+async fn a_prefix_may_have_any_printable_character(speaks: Speaks) {
+    let (_server, bucket) = up(speaks).await;
+    for prefix in ["etcd.2026-12-25_03:00:00", "env=prod/a b+c", "größe/100%/#1?"] {
+        let place = Bucket { path: format!("{BUCKET}/{prefix}"), ..bucket.clone() }.store().unwrap();
+        let taken = take(&Etcd::new(10), &place, &NoLimit, &order("run"), at(0), &Progress::default()).await.unwrap();
+        assert_eq!(names(&place.list().await.unwrap()), ["run"], "{prefix}");
+        place.remove(&taken.name).await.unwrap();
+        assert!(place.list().await.unwrap().backups.is_empty(), "{prefix}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_self_signed_store_is_trusted_for_its_own_name_while_its_certificate_is_valid() {
+    let (mut server, bucket) = up(Speaks::S3).await;
+    let key = rcgen::KeyPair::from_pem(&std::fs::read_to_string(server.path("tls.key")).unwrap()).unwrap();
+    // Marked as a CA, as `openssl req -x509` does.
+    let certificate = |name: &str, expires: i32| {
+        let mut params = rcgen::CertificateParams::new(vec![name.to_owned()]).unwrap();
+        (params.is_ca, params.not_after) =
+            (rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained), rcgen::date_time_ymd(expires, 1, 1));
+        params.self_signed(&key).unwrap().pem()
+    };
+    let name = "minio.store.svc";
+    let endpoint = server.endpoint().replace("127.0.0.1", name);
+    let (good, expired, other) = (certificate(name, 2100), certificate(name, 2020), certificate("other.example", 2100));
+    for (served, trusted, works) in
+        [(&expired, &expired, false), (&other, &other, false), (&good, &other, false), (&good, &good, true)]
+    {
+        std::fs::write(server.path("tls.crt"), served).unwrap();
+        server.stop();
+        server.start();
+        let ca = format!("\u{feff}Bag Attributes\n{trusted}").replace('\n', "\r\n").into_bytes();
+        let bucket = Bucket { endpoint: endpoint.clone(), address: "127.0.0.1".parse().ok(), ca: Some(ca), ..bucket.clone() };
+        let taken = take(&Etcd::new(10), &bucket.store().unwrap(), &NoLimit, &order("run"), at(0), &Progress::default()).await;
+        assert_eq!(taken.is_ok(), works, "{taken:?}");
+        let Ok(taken) = taken else { continue };
+        let file = Bucket { path: format!("{}/{}", bucket.path, taken.name.data()), ..bucket.clone() };
+        let (_, url) = file.signed(Duration::from_secs(60)).await.unwrap();
+        prove(fetch(&url, bucket.ca.as_deref(), bucket.address).await.unwrap(), &mut tokio::io::sink()).await.unwrap();
+    }
+}
+
+/// Credentials that the store does not accept.
 fn strangers(speaks: Speaks, server: &Server) -> [Provider; 2] {
     match speaks {
         Speaks::S3 => [(ID, "guess"), ("nobody", SECRET)].map(|(id, secret)| {
             let credentials = Credentials { id: id.into(), secret: Hidden(secret.into()), token: None };
-            Provider::S3 { region: String::new(), path_style: true, credentials: Some(credentials) }
+            Provider::S3 {
+                region: String::new(),
+                path_style: true,
+                credentials: Some(credentials),
+                encryption: Default::default(),
+            }
         }),
         Speaks::Azure => [(ID, "Z3Vlc3M="), ("nobody", AZURE_KEY)]
             .map(|(account, key)| Provider::Azure { account: account.into(), key: Some(Hidden(key.into())) }),
@@ -285,19 +338,20 @@ async fn a_signed_url_opens_one_backup_for_a_while(speaks: Speaks) {
     let ca = Some(server.ca.as_bytes());
     let dir = tempfile::tempdir().unwrap();
     let out = dir.path().join("plain.db");
-    write_plain(fetch(&url, ca).await.unwrap(), "it", Some(&manifest.db_sha256), &out, &NoLimit).await.unwrap();
+    write_plain(fetch(&url, ca, None).await.unwrap(), "it", Some(manifest.into()), &out, &NoLimit).await.unwrap();
     assert!(std::fs::read(&out).unwrap()[..etcd.db.len()] == etcd.db);
 
     // More than there is room for is not written, whatever was said of its size.
     let full = super::common::Full;
-    let why = write_plain(fetch(&url, ca).await.unwrap(), "it", None, &dir.path().join("full.db"), &full).await.unwrap_err();
+    let why =
+        write_plain(fetch(&url, ca, None).await.unwrap(), "it", None, &dir.path().join("full.db"), &full).await.unwrap_err();
     assert!(why.contains("full") && std::fs::read_dir(dir.path()).unwrap().count() == 1, "{why}");
 
     // Another one, another signature, another CA, and one that is over.
-    let denied = |url: String| async move { fetch(&url, ca).await.map(drop).unwrap_err() };
+    let denied = |url: String| async move { fetch(&url, ca, None).await.map(drop).unwrap_err() };
     let error = denied(url.replace(&taken.name.data(), &taken.name.manifest())).await;
     assert_eq!(error.reason(), Reason::StoreDenied, "{error}");
-    let error = fetch(&url, None).await.map(drop).unwrap_err();
+    let error = fetch(&url, None, None).await.map(drop).unwrap_err();
     assert_eq!(error.reason(), Reason::StoreUnavailable, "{error}");
     assert!(!error.to_string().contains("Signature") && !error.to_string().contains("sig="), "{error}");
     let (_, short) = of(&taken.name.data()).signed(Duration::from_secs(1)).await.unwrap();

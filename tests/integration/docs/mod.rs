@@ -39,7 +39,7 @@ fn all_metrics() -> String {
     let backup = serde_json::json!({"apiVersion": "etcd.database.coreos.com/v1beta2", "kind": "EtcdBackup",
         "metadata": {"name": "b"}, "spec": {"clusterName": "c"}, "status": {"lastSuccessDate": "2026-01-01T00:00:00Z",
             "drill": {"id": "d", "path": "", "node": "", "began": "", "succeeded": true, "lastSuccessDate": "2026-01-01T00:00:00Z"}}});
-    let (backups, mut writer) = kube::runtime::reflector::store::<etcd_operator_api::EtcdBackup>();
+    let (backups, mut writer) = kube::runtime::reflector::store::<kube::core::DeserializeGuard<etcd_operator_api::EtcdBackup>>();
     writer.apply_watcher_event(&kube::runtime::watcher::Event::Apply(serde_json::from_value(backup).unwrap()));
     metrics.backups.watch(backups);
     metrics.text().unwrap()

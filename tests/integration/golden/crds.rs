@@ -63,6 +63,10 @@ fn add_schema(facts: &mut Facts, path: &str, schema: &Value) {
             "x-kubernetes-validations" => {
                 items(value).iter().for_each(|rule| facts.constrain(path, &format!("rule {}", text(&rule["rule"]))));
             }
+            "x-kubernetes-int-or-string" => {
+                facts.add(format!("{path} {keyword} {value}"));
+                facts.add(format!(r#"{path} type "integer""#));
+            }
             "type" | "default" | "nullable" => facts.add(format!("{path} {keyword} {value}")),
             _ if keyword.starts_with("x-kubernetes-") => facts.add(format!("{path} {keyword} {value}")),
             // Every other keyword of OpenAPI restricts the values: format, minimum, maxLength, pattern and so on.

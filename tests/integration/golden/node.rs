@@ -42,7 +42,11 @@ fn paths_on_nodes() {
     facts.assert_compatible("paths");
 }
 
-/// The kubelet restarts etcd when its manifest changes.
+/// The kubelet restarts etcd when the pod in its manifest changes. The release wrote YAML, and today it is JSON.
+fn pod(manifest: &str) -> Value {
+    serde_yaml_ng::from_str(manifest).unwrap()
+}
+
 #[test]
 fn the_static_pod_manifest_is_unchanged() {
     let seat = json!({"image": "registry.example/etcd:v3.6.16", "probePort": 2383,
@@ -58,7 +62,7 @@ fn the_static_pod_manifest_is_unchanged() {
         if std::env::var_os("GOLDEN_RECORD").is_some() && !file.exists() {
             std::fs::write(&file, &rendered).unwrap();
         }
-        assert_eq!(rendered, read(&file), "{name}");
+        assert_eq!(pod(&rendered), pod(&read(&file)), "{name}");
     }
 }
 
@@ -66,7 +70,7 @@ fn the_static_pod_manifest_is_unchanged() {
 fn a_member_of_the_release_gets_the_manifest_that_it_has() {
     let fixture = |name: &str| read(&repository(&format!("tests/fixtures/format-1/{name}")));
     let member: Value = serde_json::from_str(&fixture("documents/etcdmembers.member.json")).unwrap();
-    assert_eq!(manifest(member["spec"]["seat"].clone(), &fixture("agent/pod-seed")), fixture("agent/manifest.yaml"));
+    assert_eq!(pod(&manifest(member["spec"]["seat"].clone(), &fixture("agent/pod-seed"))), pod(&fixture("agent/manifest.yaml")));
 }
 
 #[test]

@@ -70,7 +70,6 @@ fn a_ca_that_cannot_work_is_refused_with_the_way_out() {
         openssl ec -in ca.key -aes256 -passout pass:secret -out locked.key
         openssl pkcs12 -export -in ca.crt -inkey ca.key -passout pass:secret -out ca.p12
         openssl req -x509 -key ca.key -subj /CN=leaf -addext basicConstraints=CA:FALSE -out leaf.crt
-        openssl req -x509 -key ca.key -subj /DC=com/DC=example/CN=etcd-ca -out twice.crt
         openssl req -x509 -newkey rsa:1024 -nodes -subj /CN=weak -keyout weak.key -out weak.crt
         head -n 3 ca.crt > cut.crt";
     shell.run(files).ok();
@@ -88,7 +87,6 @@ fn a_ca_that_cannot_work_is_refused_with_the_way_out() {
         ("ca.key --ca-key ca.crt", "no certificate found"),
         ("ca.p12", "openssl pkcs12"),
         ("leaf.crt --ca-key ca.key", "CN=leaf is not a CA"),
-        ("twice.crt --ca-key ca.key", "repeats an attribute"),
         ("weak.crt --ca-key weak.key", "2048"),
         ("cut.crt --ca-key ca.key", "damaged"),
         ("expired.crt --ca-key ca.key", "expired on 2020-01-01"),

@@ -4,6 +4,6 @@ mod ca;
 mod chart;
 mod command;
 mod dist;
-mod harness;
+pub mod harness;
 mod uninstall;
 mod upgrade;

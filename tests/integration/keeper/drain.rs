@@ -44,6 +44,31 @@ fn a_voter_keeps_its_vote_while_it_drains_also_when_nobody_watches() {
 }
 
 #[test]
+fn a_member_that_serves_http_on_its_client_port_keeps_its_vote_while_it_drains() {
+    let bed = Bed::with_boot();
+    let mut node = bed.joined("cp1");
+    let suites = "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256,TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305,TLS_RSA_WITH_AES_128_CBC_SHA256,\
+                  TLS_AES_256_GCM_SHA384";
+    node.power_off();
+    node.change_order(|o| {
+        o.etcd.client_http = true;
+        o.etcd.extra_args.insert("cipher-suites".into(), suites.into());
+    });
+    node.start_keeper();
+    let mut curl = std::process::Command::new("curl");
+    curl.args(["-s", "--noproxy", "*", "--cacert", "ca.crt", "--cert", "client.crt", "--key", "client.key"]);
+    curl.arg(format!("{}/health", node.client())).current_dir(node.paths.pki());
+    let mut is_healthy = || String::from_utf8_lossy(&curl.output().unwrap().stdout).contains(r#""health":"true""#);
+    common::wait_for("an answer over HTTP", || node.log(), || is_healthy().then_some(()));
+
+    node.change_order(|o| o.drain = drain("drain-1"));
+    node.wait_phase(Phase::Draining, "Removing");
+    bed.remove(&bed.boot().client, &node.member_id());
+    let state = node.wait_phase(Phase::Stopped, "MemberRemoved");
+    assert_eq!(state.drain.unwrap().step, DrainStep::Gone, "{}", node.log());
+}
+
+#[test]
 fn a_drain_waits_until_the_others_can_do_without_this_member() {
     let mut bed = Bed::with_boot();
     let mut node = bed.joined("cp1");

@@ -172,9 +172,9 @@ fn what_nobody_would_take_is_not_signed() {
     bed.ca.expire(&node.paths.pki());
     let with = |cert: &Path| format!("--ca-cert={}", cert.display());
     refused(&other_key, &[&with(&other_cert)], "is not the CA that this node's member trusts");
-    refused(&other_key, &[&with(&ca_cert)], "its key does not match its certificate");
-    refused(&other_key, &[], "its key does not match its certificate");
-    refused(&file(&bed, "torn.key", "torn"), &[], "PKCS#8");
+    refused(&other_key, &[&with(&ca_cert)], "the key does not belong to the certificate");
+    refused(&other_key, &[], "the key does not belong to the certificate");
+    refused(&file(&bed, "torn.key", "torn"), &[], "the key cannot be used");
     refused(&bed.tmp.path().join("nowhere.key"), &[], "nowhere.key: No such file");
     refused(&ca_key, &[&with(&bed.tmp.path().join("nowhere.crt"))], "nowhere.crt: No such file");
     let leaf = node.paths.pki().join("peer.crt");

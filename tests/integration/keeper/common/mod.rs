@@ -321,6 +321,8 @@ impl Node {
                 client_url: format!("https://127.0.0.1:{}", port()),
                 metrics_port: port(),
                 client_http_port: port(),
+                expose_metrics: false,
+                client_http: false,
                 max_learners: 0,
                 quota_backend_bytes: 0,
                 heartbeat_ms: 0,

@@ -101,6 +101,10 @@ impl Host for Way {
         done.ok_or_else(|| std::io::Error::other("the agent is dead"))
     }
 
+    fn may_signal(&self, _: i32) -> std::io::Result<()> {
+        Ok(())
+    }
+
     fn reach<'a>(&'a self, address: &'a str) -> BoxFuture<'a, Result<(), String>> {
         Box::pin(async move {
             let look = async {

@@ -643,6 +643,7 @@ impl<'a> Stage<'a> {
                     holder: format!("controller-{name}"),
                     api: ClientOptions::default(),
                     default_repository: REPOSITORY.into(),
+                    backup_locations: Vec::new(),
                     lease: LeaseTimes::default(),
                     learner_patience: PATIENCE,
                     replace_after: REPLACE_AFTER,

@@ -1,5 +1,8 @@
 //! The CA of an etcd cluster, and what it signs. Only the controller holds it.
 
+mod issuer;
+mod read;
+
 use std::net::IpAddr;
 use std::ops::Range;
 use std::time::Duration;
@@ -7,10 +10,14 @@ use std::time::Duration;
 use etcd_operator_api::member::{Certificates, EtcdMember};
 use etcd_operator_etcd::client::Tls;
 use rcgen::{
-    CertificateParams, CertificateSigningRequestParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
-    KeyPair, KeyUsagePurpose, SanType,
+    CertificateParams, CertificateSigningRequestParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair,
+    KeyUsagePurpose, SanType,
 };
 use x509_parser::extensions::GeneralName;
+
+use self::issuer::Issuer;
+pub use self::read::CaError;
+pub(crate) use self::read::Parsed;
 
 /// How long a leaf certificate is valid. One year, as kubeadm's.
 const LEAF_VALIDITY: Duration = Duration::from_secs(365 * 24 * 3600);
@@ -64,23 +71,22 @@ pub struct Names<'a> {
 
 /// A usable CA.
 pub struct Ca {
-    issuer: Issuer<'static, KeyPair>,
+    issuer: Issuer,
     pem: String,
 }
 
 impl Ca {
-    /// Reads a CA from PEM.
+    /// Reads a CA in any usual form: PEM or DER, a bundle, a key in PKCS#8, PKCS#1 or SEC1.
     ///
     /// # Errors
-    /// When it is not a CA certificate, the key does not belong to it, or the key's form is not supported (PKCS#8 is).
-    pub fn from_pem(place: &str, cert: &str, key: &str) -> Result<Self, PkiError> {
-        let bad = |why: String| PkiError::Ca { place: place.to_owned(), why };
-        let key = KeyPair::from_pem(key).map_err(|e| {
-            bad(format!("its key: {e}; it must be PEM in PKCS#8 format (`openssl pkcs8 -topk8 -nocrypt` converts it)"))
-        })?;
-        check_pair(cert, &key).map_err(bad)?;
-        let issuer = Issuer::from_ca_cert_pem(cert, key).map_err(|e| bad(format!("its certificate: {e}")))?;
-        Ok(Self { issuer, pem: cert.to_owned() })
+    /// When there is no CA certificate that belongs to the key, or the key is encrypted or of an unsupported type.
+    pub fn from_pem(place: &str, cert: impl AsRef<[u8]>, key: impl AsRef<[u8]>) -> Result<Self, PkiError> {
+        let bad = |why: CaError| PkiError::Ca { place: place.to_owned(), why: why.to_string() };
+        let parsed = Parsed::new(cert.as_ref(), key.as_ref()).map_err(bad)?;
+        // Another text would have the certificates of a running cluster signed again.
+        let given = std::str::from_utf8(cert.as_ref()).ok().filter(|text| parsed.is_kept(text));
+        let pem = given.map_or(parsed.bundle, str::to_owned);
+        Ok(Self { issuer: Issuer::new(&parsed.der, parsed.key).ok_or_else(|| bad(CaError::NoCertificate))?, pem })
     }
 
     /// The CA's certificate.
@@ -95,9 +101,8 @@ impl Ca {
     /// When it cannot be read, or its signature is wrong.
     pub fn sign(&self, csr: &str, node: &str, usage: Usage, names: Names<'_>, now_ms: u64) -> Result<String, PkiError> {
         let bad = |e: rcgen::Error| PkiError::Csr { node: node.to_owned(), usage, why: e.to_string() };
-        let mut request = CertificateSigningRequestParams::from_pem(csr).map_err(bad)?;
-        request.params = leaf(node, usage, names, now_ms).map_err(bad)?;
-        Ok(request.signed_by(&self.issuer).map_err(bad)?.pem())
+        let request = CertificateSigningRequestParams::from_pem(csr).map_err(bad)?;
+        self.issuer.sign(leaf(node, usage, names, now_ms).map_err(bad)?, &request.public_key).map_err(bad)
     }
 
     /// A client certificate for this process; its key is never written anywhere.
@@ -116,10 +121,9 @@ impl Ca {
     pub fn client(&self, name: &str, now_ms: u64) -> Result<(String, String), PkiError> {
         let bad = |e: rcgen::Error| PkiError::Csr { node: name.to_owned(), usage: Usage::Client, why: e.to_string() };
         let key = KeyPair::generate().map_err(bad)?;
-        let cert = leaf(name, Usage::Client, Names::default(), now_ms)
-            .and_then(|leaf| leaf.signed_by(&key, &self.issuer))
-            .map_err(bad)?;
-        Ok((cert.pem(), key.serialize_pem()))
+        let cert =
+            leaf(name, Usage::Client, Names::default(), now_ms).and_then(|leaf| self.issuer.sign(leaf, &key)).map_err(bad)?;
+        Ok((cert, key.serialize_pem()))
     }
 
     /// A new CA: certificate and key, PEM.
@@ -168,19 +172,6 @@ fn leaf(name: &str, usage: Usage, names: Names<'_>, now_ms: u64) -> Result<Certi
         Usage::Peer | Usage::Server => vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth],
     };
     Ok(params)
-}
-
-/// Whether the key belongs to the certificate, and the certificate is a CA's.
-fn check_pair(cert: &str, key: &KeyPair) -> Result<(), String> {
-    let (_, pem) = x509_parser::pem::parse_x509_pem(cert.as_bytes()).map_err(|e| format!("its certificate: {e}"))?;
-    let x509 = pem.parse_x509().map_err(|e| format!("its certificate: {e}"))?;
-    if !x509.is_ca() {
-        return Err("its certificate is not a CA certificate".into());
-    }
-    if x509.public_key().subject_public_key.data.as_ref() != key.public_key_raw() {
-        return Err("its key does not match its certificate".into());
-    }
-    Ok(())
 }
 
 /// From when until when a certificate is valid, s since 1970; `None` = it cannot be read.
@@ -256,6 +247,15 @@ pub fn is_same(one: &str, other: &str) -> bool {
     same_key(one, other) && subject(one) == subject(other)
 }
 
+/// Whether a leaf names this CA as its issuer, byte for byte.
+#[must_use]
+pub fn names_issuer(cert: &str, ca: &str) -> bool {
+    let name = |pem: &str, of: fn(&x509_parser::certificate::X509Certificate<'_>) -> Vec<u8>| {
+        x509_parser::pem::parse_x509_pem(pem.as_bytes()).ok()?.1.parse_x509().ok().as_ref().map(of)
+    };
+    name(cert, |cert| cert.issuer().as_raw().to_vec()) == name(ca, |ca| ca.subject().as_raw().to_vec())
+}
+
 /// Whether a leaf was made for the key of this CSR.
 #[must_use]
 pub fn matches(cert: &str, csr: &str) -> bool {
@@ -316,7 +316,7 @@ mod tests {
     #[test]
     fn a_key_of_another_certificate_is_refused() {
         let ((cert, _), (_, other)) = (ca(), ca());
-        assert!(Ca::from_pem("etcd-ca", &cert, &other).err().unwrap().to_string().contains("does not match"));
+        assert!(Ca::from_pem("etcd-ca", &cert, &other).err().unwrap().to_string().contains("does not belong"));
         assert!(Ca::from_pem("etcd-ca", "nonsense", &other).is_err());
         assert!(Ca::from_pem("etcd-ca", &cert, "nonsense").is_err());
     }

@@ -1,0 +1,183 @@
+//! The Nodes that concern a cluster. The API server selects them by label, so the number of other Nodes does not matter.
+//!
+//! A cluster at rest reads them from a watch, which all clusters with the same selector share. Any other cluster lists them: a
+//! watch may lag, and a user who cordons a node and then scales means both.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use etcd_operator_api::cluster::CONTROL_PLANE_LABEL;
+use etcd_operator_api::member::Role;
+use etcd_operator_api::{EtcdCluster, EtcdMember};
+use etcd_operator_client::{list, watch_config};
+use futures::StreamExt as _;
+use k8s_openapi::api::core::v1::{Node, NodeStatus};
+use kube::api::ListParams;
+use kube::runtime::watcher::{Event, watcher};
+use kube::{Api, Client, ResourceExt as _};
+use tokio::task::JoinHandle;
+
+use super::observe::{boot_ip, ips};
+use super::{ControllerError, api_error};
+use crate::clock::{self, Instant};
+use crate::retry::WatchBackoff;
+
+/// How long a cluster that is not at rest uses one list.
+const LIST_LASTS: Duration = Duration::from_secs(2);
+/// A watch that no cluster has read for so long is stopped.
+const UNUSED: Duration = Duration::from_secs(300);
+
+type ByName = BTreeMap<String, Node>;
+
+/// The watches, by label selector.
+pub(crate) struct Nodes {
+    api: Api<Node>,
+    watches: Mutex<HashMap<String, Watch>>,
+}
+
+struct Watch {
+    /// `None` while the watch is not established.
+    nodes: Arc<Mutex<Option<ByName>>>,
+    read: Instant,
+    task: JoinHandle<()>,
+}
+
+impl Drop for Watch {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+/// What was listed for one generation of a cluster.
+pub(crate) struct Listed {
+    at: Instant,
+    generation: Option<i64>,
+    nodes: ByName,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Nodes {
+    pub(crate) fn new(client: Client) -> Self {
+        Self { api: Api::all(client), watches: Mutex::default() }
+    }
+
+    /// The control-plane Nodes, those that match the cluster's selector, and those of its EtcdMembers; sorted by name.
+    pub(crate) async fn of(
+        &self,
+        cluster: &EtcdCluster,
+        members: &[EtcdMember],
+        listed: &mut Option<Listed>,
+    ) -> Result<Vec<Node>, ControllerError> {
+        let watched: Vec<Option<ByName>> = selectors(cluster).iter().map(|selector| self.watched(selector)).collect();
+        let generation = cluster.metadata.generation;
+        let mut nodes = match watched.into_iter().collect::<Option<Vec<_>>>().filter(|_| is_at_rest(cluster)) {
+            Some(watched) => watched.into_iter().flatten().collect(),
+            None => match listed.as_ref().filter(|last| last.generation == generation && last.at.elapsed() < LIST_LASTS) {
+                Some(last) => last.nodes.clone(),
+                None => {
+                    let (at, nodes) = (clock::instant(), self.list(cluster).await?);
+                    listed.insert(Listed { at, generation, nodes }).nodes.clone()
+                }
+            },
+        };
+        // A Node that has lost its labels is not gone. EtcdMembers outlive their Nodes, so those without a member are left out.
+        for spec in members.iter().map(|member| &member.spec).filter(|spec| !(spec.node_gone && spec.role == Role::Candidate)) {
+            if !nodes.contains_key(&spec.node_name) {
+                let named = ListParams::default().fields(&format!("metadata.name={}", spec.node_name));
+                nodes.extend(self.find(&named, |node| node.name_any() == spec.node_name).await?);
+            }
+        }
+        Ok(nodes.into_values().collect())
+    }
+
+    async fn list(&self, cluster: &EtcdCluster) -> Result<ByName, ControllerError> {
+        let mut nodes = ByName::new();
+        for selector in selectors(cluster) {
+            nodes.extend(self.find(&ListParams::default().labels(&selector), |_| true).await?);
+        }
+        // Boot etcd may be on any Node. Once that is found it has an EtcdMember, so this ends with the preflight checks.
+        let is_checked = cluster.status.as_ref().and_then(|status| status.pivot.as_ref()?.preflight_id.as_ref()).is_some();
+        if let Some(boot) = boot_ip(cluster).filter(|boot| !is_checked && !nodes.values().any(|node| ips(node).contains(boot))) {
+            nodes.extend(self.find(&ListParams::default(), |node| ips(node).contains(&boot)).await?);
+        }
+        Ok(nodes)
+    }
+
+    async fn find(&self, params: &ListParams, is_wanted: impl Fn(&Node) -> bool) -> Result<Vec<(String, Node)>, ControllerError> {
+        match list::paged(&self.api, params, |node| is_wanted(&node).then(|| entry(node))).await {
+            // A selector that is not valid matches no Node.
+            Err(kube::Error::Api(status)) if status.code == 400 => Ok(Vec::new()),
+            listed => listed.map_err(api_error("listing Nodes")),
+        }
+    }
+
+    /// Starts the watch if there is none.
+    fn watched(&self, selector: &str) -> Option<ByName> {
+        let mut watches = lock(&self.watches);
+        let watch = watches.entry(selector.to_owned()).or_insert_with(|| {
+            let nodes = Arc::default();
+            let task = tokio::spawn(follow(self.api.clone(), selector.to_owned(), Arc::clone(&nodes)));
+            Watch { nodes, read: clock::instant(), task }
+        });
+        watch.read = clock::instant();
+        let nodes = lock(&watch.nodes).clone();
+        // The one just read stays: the liveness probe expects a watch on a resource that has had one.
+        watches.retain(|_, watch| watch.read.elapsed() < UNUSED);
+        nodes
+    }
+}
+
+fn is_at_rest(cluster: &EtcdCluster) -> bool {
+    cluster.status.as_ref().is_some_and(|status| {
+        let is_ready = status.conditions.iter().any(|condition| condition.type_ == "Ready" && condition.status == "True");
+        is_ready && Some(status.observed_generation) == cluster.metadata.generation
+    })
+}
+
+/// Boot etcd and the API servers may be on control-plane nodes that the cluster does not select.
+fn selectors(cluster: &EtcdCluster) -> Vec<String> {
+    let labels = cluster.spec.node_selector();
+    let own = labels.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(",");
+    let is_covered = labels.contains_key(CONTROL_PLANE_LABEL);
+    std::iter::once(CONTROL_PLANE_LABEL.to_owned()).chain((!is_covered).then_some(own)).collect()
+}
+
+async fn follow(api: Api<Node>, selector: String, shared: Arc<Mutex<Option<ByName>>>) {
+    let mut backoff = WatchBackoff::default();
+    loop {
+        let mut events = std::pin::pin!(watcher(api.clone(), watch_config().labels(&selector)));
+        let mut listed = ByName::new();
+        while let Some(Ok(event)) = events.next().await {
+            let mut nodes = lock(&shared);
+            match event {
+                Event::Init => (*nodes, listed) = (None, ByName::new()),
+                Event::InitApply(node) => listed.extend([entry(node)]),
+                Event::InitDone => *nodes = Some(std::mem::take(&mut listed)),
+                Event::Apply(node) => {
+                    if let Some(nodes) = nodes.as_mut() {
+                        nodes.extend([entry(node)]);
+                    }
+                }
+                Event::Delete(node) => nodes.iter_mut().for_each(|nodes| drop(nodes.remove(&node.name_any()))),
+            }
+        }
+        // A resumed watch gives no sign that it is current again, but a new one does.
+        *lock(&shared) = None;
+        tracing::debug!(selector, "the watch on Nodes failed; listing them until it is re-established");
+        clock::sleep(backoff.next().unwrap_or(LIST_LASTS)).await;
+    }
+}
+
+/// Keeps only what is read; the rest is most of a Node.
+fn entry(mut node: Node) -> (String, Node) {
+    (node.metadata.managed_fields, node.metadata.annotations) = (None, None);
+    node.status = node.status.map(|NodeStatus { addresses, allocatable, mut conditions, .. }| {
+        conditions.iter_mut().for_each(|all| all.retain(|condition| condition.type_ == "Ready"));
+        NodeStatus { addresses, allocatable, conditions, ..NodeStatus::default() }
+    });
+    (node.name_any(), node)
+}

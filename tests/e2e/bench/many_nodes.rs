@@ -1,0 +1,49 @@
+//! The controller in a Kubernetes cluster with 5,000 workers. They exist only as Node objects.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use crate::support::Stage;
+use crate::support::others::kubectl;
+use crate::support::usage::{node_requests, used};
+
+const WORKERS: u32 = 5000;
+const AT_REST: Duration = Duration::from_secs(120);
+
+/// About 12 KiB, most of it the 50 images that a kubelet reports.
+fn worker(number: u32) -> Value {
+    let labels: serde_json::Map<_, _> =
+        (0..20).map(|label| (format!("example.com/label-{label}"), json!("some-value"))).collect();
+    let image = |image: u32| {
+        let name = format!("registry.example/some-team/some-application-{image}");
+        json!({"names": [format!("{name}@sha256:{image:064}"), format!("{name}:v1.2.3")], "sizeBytes": 123_456_789})
+    };
+    json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": format!("worker-{number}"), "labels": labels},
+        "status": {"images": (0..50).map(image).collect::<Vec<_>>(), "capacity": {"cpu": "8", "memory": "32Gi", "pods": "110"}}})
+}
+
+#[test]
+fn five_thousand_workers_cost_the_controller_nothing() {
+    let stage = Stage::pivoted(3);
+    let nodes = stage.bed.options().all();
+    let report = |workers: u32| {
+        // A new process, so that its first list counts too.
+        stage.set("RUST_LOG", "info");
+        stage.until("a controller watches Nodes", Duration::from_secs(300), || node_requests(&nodes, "watch") > 0);
+        let before = node_requests(&nodes, "list");
+        std::thread::sleep(AT_REST);
+        let lists = node_requests(&nodes, "list") - before;
+        let controllers = used(&nodes).into_iter().filter(|(process, _)| process.starts_with("Controller"));
+        let resident = controllers.map(|(_, (resident, _))| resident).fold(0.0, f64::max);
+        println!("{workers} workers: controller {resident:.0} MiB resident, {lists} lists of Nodes in {} s", AT_REST.as_secs());
+        assert!(lists == 0 && resident < 32.0);
+    };
+    report(0);
+    let file = stage.bed.layout.path("workers.json");
+    for first in (0..WORKERS).step_by(250) {
+        std::fs::write(&file, (first..first + 250).map(|number| worker(number).to_string()).collect::<String>()).unwrap();
+        kubectl(&stage, &["create", "--validate=false", "-f", &file.to_string_lossy()]);
+    }
+    report(WORKERS);
+}

@@ -1,0 +1,81 @@
+//! A real Prometheus on another machine scrapes etcd's own metrics, as the chart's PodMonitor tells it to.
+
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use crate::support::others::{NAMESPACE, wait_ready};
+use crate::support::{Stage, text_of, usage};
+
+const LIMIT: Duration = Duration::from_secs(400);
+const ADDRESS: &str = "127.0.0.1:19090";
+
+struct Prometheus(Child);
+
+impl Drop for Prometheus {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+fn tool(stage: &Stage, name: &str) -> Command {
+    let found = Command::new(stage.bed.layout.checkout.join("tests/tools.sh")).arg(name).output().unwrap();
+    Command::new(format!("{}/{name}", String::from_utf8(found.stdout).unwrap().trim()))
+}
+
+fn pod_monitor(stage: &Stage) -> Value {
+    let values = "image.repository=operator,apiServers={https://192.0.2.1:6443},monitoring.podMonitor.enabled=true,\
+                  monitoring.podMonitor.etcd.kube-etcd=2381";
+    let mut helm = tool(stage, "helm");
+    helm.args(["template", "-n", NAMESPACE, "--set", values]).arg(stage.bed.layout.checkout.join("deploy/chart"));
+    let rendered = helm.output().unwrap();
+    let text = String::from_utf8_lossy(&rendered.stdout);
+    let document = text.split("\n---").find(|document| document.contains("name: etcd-members-kube-etcd"));
+    serde_yaml_ng::from_str(document.unwrap_or_else(|| panic!("{}", text_of(&rendered)))).unwrap()
+}
+
+/// The job that the Prometheus Operator makes of a PodMonitor.
+fn job(stage: &Stage, monitor: &Value) -> Value {
+    let spec = &monitor["spec"];
+    let keep = spec["selector"]["matchLabels"].as_object().unwrap().iter().map(|(key, value)| {
+        let label = format!("__meta_kubernetes_pod_label_{}", key.replace(['.', '/', '-'], "_"));
+        json!({"action": "keep", "source_labels": [label], "regex": value})
+    });
+    let own = spec["podMetricsEndpoints"][0]["relabelings"].as_array().unwrap().iter().map(|rule| {
+        json!({"source_labels": rule["sourceLabels"], "target_label": rule["targetLabel"], "replacement": rule["replacement"]})
+    });
+    let discovery =
+        json!({"role": "pod", "kubeconfig_file": stage.bed.layout.kubeconfig(), "namespaces": {"names": [NAMESPACE]}});
+    json!({"job_name": "etcd", "scrape_interval": "2s", "kubernetes_sd_configs": [discovery], "relabel_configs": keep.chain(own).collect::<Vec<_>>()})
+}
+
+/// The value of a query with one result.
+fn query(query: &str) -> Value {
+    let answer = usage::get(ADDRESS, &format!("/api/v1/query?query={query}")).unwrap_or_default();
+    serde_json::from_str::<Value>(&answer).unwrap_or_default()["data"]["result"][0]["value"][1].clone()
+}
+
+#[test]
+fn prometheus_scrapes_every_member_once_its_metrics_are_exposed() {
+    let stage = Stage::pivoted(3);
+    let dir = tempfile::tempdir().unwrap();
+    let config = json!({"scrape_configs": [job(&stage, &pod_monitor(&stage))]});
+    std::fs::write(dir.path().join("prometheus.yml"), config.to_string()).unwrap();
+    let mut server = tool(&stage, "prometheus");
+    server.args([
+        "--config.file=prometheus.yml",
+        "--storage.tsdb.path=data",
+        "--log.level=warn",
+        "--web.listen-address",
+        ADDRESS,
+    ]);
+    let _server = Prometheus(server.current_dir(dir.path()).stdin(Stdio::null()).spawn().unwrap());
+    stage.until("three targets are found", LIMIT, || query("count(up)") == "3");
+    assert_eq!(query("sum(up)"), "0", "the port is closed by default");
+
+    stage.patch_spec(&json!({"etcd": {"exposeMetrics": true}}));
+    wait_ready(&stage, "kube-etcd", 3, LIMIT);
+    stage.until("all are scraped", LIMIT, || query("sum(etcd_server_has_leader%7Betcd_cluster=%22kube-etcd%22%7D)") == "3");
+}

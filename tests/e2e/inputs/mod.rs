@@ -1,0 +1,5 @@
+//! Ordinary input on a running cluster.
+
+mod metrics;
+mod pods;
+mod stores;
