@@ -435,10 +435,10 @@ mod tests {
     /// A change of this text by a change of the renderer is fine for new members; the digest in it must stay, or every etcd restarts.
     #[test]
     fn the_manifest_is_this_text() {
-        let expected = include_str!("manifest_snapshot.yaml");
+        let expected = include_str!("manifest_snapshot.json");
         let rendered = rendered();
         if std::env::var_os("UPDATE_SNAPSHOTS").is_some() {
-            std::fs::write(concat!(env!("CARGO_MANIFEST_DIR"), "/manifest_snapshot.yaml"), &rendered).unwrap();
+            std::fs::write(concat!(env!("CARGO_MANIFEST_DIR"), "/manifest_snapshot.json"), &rendered).unwrap();
             return;
         }
         assert_eq!(rendered, expected, "run with UPDATE_SNAPSHOTS=1 if the change is meant");

@@ -78,11 +78,10 @@ fn add_command(facts: &mut Facts, path: &str, command: &Command) {
     for arg in command.get_arguments().filter(|arg| arg.get_id() != "help") {
         let longs = arg.get_long().into_iter().chain(arg.get_all_aliases().unwrap_or_default()).map(|long| format!("--{long}"));
         let names: Vec<_> = longs.chain(arg.get_index().map(|index| format!("<{index}>"))).collect();
-        for name in names {
-            add_argument(facts, &format!("{path} {name}"), arg);
-            if arg.is_required_set() {
-                facts.constrain(path, &format!("requires {name}"));
-            }
+        names.iter().for_each(|name| add_argument(facts, &format!("{path} {name}"), arg));
+        // An alias is not a further requirement.
+        if let Some(name) = names.first().filter(|_| arg.is_required_set()) {
+            facts.constrain(path, &format!("requires {name}"));
         }
     }
     for subcommand in command.get_subcommands().filter(|subcommand| subcommand.get_name() != "help") {

@@ -26,6 +26,7 @@ import (
 
 	"github.com/aws/aws-sdk-go-v2/aws"
 	v4 "github.com/aws/aws-sdk-go-v2/aws/signer/v4"
+	"github.com/aws/smithy-go/encoding/httpbinding"
 )
 
 // What Google gives to a service account.
@@ -60,7 +61,7 @@ func main() {
 		Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}},
 		Rewrite: func(r *httputil.ProxyRequest) {
 			// Google takes a name's slashes escaped, too.
-			r.Out.URL.RawPath = ""
+			r.Out.URL.RawPath = httpbinding.EscapePath(r.Out.URL.Path, false)
 			r.SetURL(target)
 			r.Out.Host = ""
 			r.Out.Header.Del("Authorization")
