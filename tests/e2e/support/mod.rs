@@ -357,7 +357,9 @@ impl Stage {
     pub fn explain(&self) -> String {
         let show = |args: &[&str]| self.bed.kubectl(args).unwrap_or_else(|e| e.to_string());
         format!(
-            "{}\n{}\n{}",
+            "{}\n{}\n{}\n{}",
+            // When the load balancer saw which API server as not ready.
+            std::fs::read_to_string(self.bed.layout.path("haproxy.log")).unwrap_or_default(),
             show(&["get", "etcd", "-n", "kube-system", "-o", "yaml"]),
             show(&["get", "etcdmembers", "-n", "kube-system", "-o", "yaml"]),
             show(&["logs", "-n", "kube-system", "-l", "app.kubernetes.io/name=etcd-operator", "--tail=40", "--prefix"])

@@ -41,7 +41,7 @@ fn a_failed_check_or_a_dry_run_changes_nothing() {
 }
 
 #[test]
-fn an_existing_ca_is_converted_or_renewed_but_never_replaced() {
+fn an_existing_ca_is_kept_or_renewed_but_never_replaced() {
     let cluster = Cluster::up();
     let stored = || pair(&cluster.get("kube-system", "secret/etcd-ca"));
     let read = |name: &str| std::fs::read_to_string(cluster.shell.path(name)).unwrap();
@@ -52,7 +52,7 @@ fn an_existing_ca_is_converted_or_renewed_but_never_replaced() {
     cluster.run(by_hand).ok();
     cluster.install(&format!("--image {IMAGE}")).ok();
     let (cert, key) = stored();
-    assert_eq!(cert, read("ca.crt"));
+    assert_eq!((&cert, &key), (&read("crlf.crt"), &read("sec1.key")));
     etcd_operator::pki::Ca::from_pem("the Secret", &cert, &key).map(drop).unwrap();
 
     let before = cluster.versions();
