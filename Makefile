@@ -19,7 +19,7 @@ export BED = $(BUILT)/bed
 EXHAUSTIVE = WORLD_ALL=1 PATH="$$(tests/tools.sh nextest):$$PATH" \
 	cargo nextest run --locked --workspace --cargo-profile exhaustive --profile exhaustive --test simulation --no-capture
 
-.PHONY: help demo bed pivot handover bed-down check test soak model crash-points bench bench-backup mutants fuzz crds docs dist build packages
+.PHONY: help demo bed pivot handover bed-down check test soak model model-relay crash-points bench bench-backup mutants fuzz crds docs dist build packages
 
 help: ## This list
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 14
@@ -57,6 +57,9 @@ soak: packages ## Every test and scenario once; FILTER=backup runs those whose n
 
 model: packages ## The whole model check: any two faults for up to 3 members, any one for 4 and 5; FILTER=
 	@$(EXHAUSTIVE) -E 'test(/^model::/) & test(/$(or $(FILTER),.)/)'
+
+model-relay: ## The model check of the relay's protocol, with any three faults; RELAY_FAULTS=
+	@RELAY_FAULTS=$(or $(RELAY_FAULTS),3) cargo test --locked --profile exhaustive -p etcd-operator-relay --lib model:: -- --nocapture
 
 crash-points: packages ## The simulated controller and agents crash at every one of their calls; FILTER=
 	@$(EXHAUSTIVE) -E 'test(/^operator::/) & test(/$(or $(FILTER),.)/)'
