@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::support::others::{NAMESPACE, wait_ready};
+use crate::support::others::{NAMESPACE, kubectl, wait_ready};
 use crate::support::{Stage, text_of, usage};
 
 const LIMIT: Duration = Duration::from_secs(400);
@@ -36,19 +36,33 @@ fn pod_monitor(stage: &Stage) -> Value {
     serde_yaml_ng::from_str(document.unwrap_or_else(|| panic!("{}", text_of(&rendered)))).unwrap()
 }
 
+/// What Prometheus's pod discovery would find. Debian builds it without that.
+fn targets(stage: &Stage) -> Vec<Value> {
+    let pods: Value = serde_json::from_str(&kubectl(stage, &["get", "pods", "-n", NAMESPACE, "-o", "json"])).unwrap();
+    let target = |pod: &Value| {
+        let mut labels = json!({"__meta_kubernetes_pod_host_ip": pod["status"]["hostIP"]});
+        for (key, value) in pod["metadata"]["labels"].as_object().into_iter().flatten() {
+            labels[meta_label(key)] = value.clone();
+        }
+        json!({"targets": [pod["metadata"]["name"]], "labels": labels})
+    };
+    pods["items"].as_array().unwrap().iter().filter(|pod| pod["status"]["hostIP"].is_string()).map(target).collect()
+}
+
+fn meta_label(key: &str) -> String {
+    format!("__meta_kubernetes_pod_label_{}", key.replace(['.', '/', '-'], "_"))
+}
+
 /// The job that the Prometheus Operator makes of a PodMonitor.
 fn job(stage: &Stage, monitor: &Value) -> Value {
     let spec = &monitor["spec"];
-    let keep = spec["selector"]["matchLabels"].as_object().unwrap().iter().map(|(key, value)| {
-        let label = format!("__meta_kubernetes_pod_label_{}", key.replace(['.', '/', '-'], "_"));
-        json!({"action": "keep", "source_labels": [label], "regex": value})
-    });
+    let selector = spec["selector"]["matchLabels"].as_object().unwrap();
+    let keep = selector.iter().map(|(key, value)| json!({"action": "keep", "source_labels": [meta_label(key)], "regex": value}));
     let own = spec["podMetricsEndpoints"][0]["relabelings"].as_array().unwrap().iter().map(|rule| {
         json!({"source_labels": rule["sourceLabels"], "target_label": rule["targetLabel"], "replacement": rule["replacement"]})
     });
-    let discovery =
-        json!({"role": "pod", "kubeconfig_file": stage.bed.layout.kubeconfig(), "namespaces": {"names": [NAMESPACE]}});
-    json!({"job_name": "etcd", "scrape_interval": "2s", "kubernetes_sd_configs": [discovery], "relabel_configs": keep.chain(own).collect::<Vec<_>>()})
+    let rules: Vec<_> = keep.chain(own).collect();
+    json!({"job_name": "etcd", "scrape_interval": "2s", "static_configs": targets(stage), "relabel_configs": rules})
 }
 
 /// The value of a query with one result.
@@ -60,6 +74,10 @@ fn query(query: &str) -> Value {
 #[test]
 fn prometheus_scrapes_every_member_once_its_metrics_are_exposed() {
     let stage = Stage::pivoted(3);
+    stage.until("the members' pods have a status", LIMIT, || {
+        let is_member = |target: &&Value| target["labels"][meta_label("app.kubernetes.io/name")] == "etcd";
+        targets(&stage).iter().filter(is_member).count() == 3
+    });
     let dir = tempfile::tempdir().unwrap();
     let config = json!({"scrape_configs": [job(&stage, &pod_monitor(&stage))]});
     std::fs::write(dir.path().join("prometheus.yml"), config.to_string()).unwrap();
@@ -72,7 +90,7 @@ fn prometheus_scrapes_every_member_once_its_metrics_are_exposed() {
         ADDRESS,
     ]);
     let _server = Prometheus(server.current_dir(dir.path()).stdin(Stdio::null()).spawn().unwrap());
-    stage.until("three targets are found", LIMIT, || query("count(up)") == "3");
+    stage.until("three targets are found", Duration::from_secs(90), || query("count(up)") == "3");
     assert_eq!(query("sum(up)"), "0", "the port is closed by default");
 
     stage.patch_spec(&json!({"etcd": {"exposeMetrics": true}}));
