@@ -159,8 +159,7 @@ on_beds() {
     has_beds=1
     "$BED" prepare-lanes
     export "$runner=tests/lane.sh"
-    sed -E "s/^(no-failed-write = . max-threads =) 1/\1 $(((lanes + 1) / 2))/" .config/nextest.toml > "$log/nextest.toml"
-    suite "$1" "$2" --config-file "$log/nextest.toml" --profile e2e "${@:3}"
+    suite "$1" "$2" --profile e2e "${@:3}"
     unset "$runner"
     "$BED" down
 }
