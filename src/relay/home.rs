@@ -10,7 +10,7 @@ use std::time::Duration;
 
 /// A member that leaves a probe unanswered for less is never suspected.
 const SILENCE: Duration = Duration::from_millis(300);
-/// How long the node's own member must have been fit before the relay returns to it.
+/// How long the preferred member must have been fit before the relay returns to it.
 const RETURN_AFTER: Duration = Duration::from_secs(10);
 
 /// The ID of an etcd member.
@@ -24,16 +24,20 @@ pub struct Probe {
     sent: Duration,
     /// The highest revision that any member had reported by then.
     floor: i64,
+    /// When the newest probe that the member had answered by then was sent.
+    follows: Option<Duration>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Voter {
     fit_since: Option<Duration>,
-    /// Since when it has owed an answer without giving any.
+    /// While it owes an answer: the time up to which it is known to have been alive.
     silent_since: Option<Duration>,
     last_sent: Duration,
-    /// When the two newest probes that it answered were sent, the older one first.
-    answered: [Option<Duration>; 2],
+    /// When the newest probe that it answered was sent.
+    answered: Option<Duration>,
+    /// Since this time it has made two round trips in a row. Answers that come at once, as after an election, count as one.
+    answered_twice: Option<Duration>,
     /// An answer to a probe from before this time does not make it fit again.
     failed: Option<Duration>,
 }
@@ -63,11 +67,12 @@ impl Router {
 
     /// A probe is being sent.
     pub fn probe(&mut self, member: MemberId, now: Duration) -> Probe {
-        if let Some(voter) = self.voters.get_mut(&member) {
+        let follows = self.voters.get_mut(&member).and_then(|voter| {
             voter.silent_since.get_or_insert(now);
             voter.last_sent = now;
-        }
-        Probe { member, sent: now, floor: self.revision }
+            voter.answered
+        });
+        Probe { member, sent: now, floor: self.revision, follows }
     }
 
     /// It was answered with this revision.
@@ -78,9 +83,9 @@ impl Router {
         let Some(voter) = self.voters.get_mut(&probe.member).filter(|voter| voter.failed < Some(probe.sent)) else { return };
         self.revision = self.revision.max(revision);
         voter.fit_since.get_or_insert(now);
-        voter.silent_since = (voter.last_sent > probe.sent).then_some(now);
-        let [older, newer] = voter.answered;
-        voter.answered = [older.max(newer.min(Some(probe.sent))), newer.max(Some(probe.sent))];
+        voter.answered = voter.answered.max(Some(probe.sent));
+        voter.answered_twice = voter.answered_twice.max(probe.follows);
+        voter.silent_since = voter.answered.filter(|newest| voter.last_sent > *newest);
     }
 
     /// Its connection failed, it sent GOAWAY, or it refused a call as a learner does.
@@ -92,7 +97,7 @@ impl Router {
 
     /// The home at this moment. Without one, requests are held.
     pub fn home(&mut self, now: Duration) -> Option<MemberId> {
-        let overtaken = self.voters.values().filter_map(|voter| voter.answered[0]).max();
+        let overtaken = self.voters.values().filter_map(|voter| voter.answered_twice).max();
         for voter in self.voters.values_mut() {
             if voter.silent_since.is_some_and(|since| now.saturating_sub(since) >= SILENCE && overtaken > Some(since)) {
                 voter.fit_since = None;
@@ -100,10 +105,9 @@ impl Router {
         }
         let fit_for = |id: &MemberId| Some(now.saturating_sub(self.voters.get(id)?.fit_since?));
         let is_fit = |id: &MemberId| fit_for(id).is_some();
-        let own = self.own.filter(is_fit);
-        let returning = own.filter(|own| fit_for(own) >= Some(RETURN_AFTER));
-        let any = || self.voters.keys().copied().filter(is_fit).max_by_key(|id| self.rank(*id));
-        self.home = returning.or(self.home.filter(is_fit)).or(own).or_else(any);
+        let best = self.voters.keys().copied().filter(is_fit).max_by_key(|id| (Some(*id) == self.own, self.rank(*id)));
+        let returning = best.filter(|best| fit_for(best) >= Some(RETURN_AFTER));
+        self.home = returning.or(self.home.filter(is_fit)).or(best);
         self.home
     }
 
@@ -156,7 +160,42 @@ mod tests {
     #[test]
     fn nothing_moves_during_an_election_in_which_no_member_answers() {
         let mut router = settled("cp1", Some(OWN));
-        assert!((1..100).all(|round_number| round(&mut router, round_number * 100, &[]) == Some(OWN)));
+        let mut waiting = Vec::new();
+        for at in (1..20).map(|round_number| ms(round_number * 100)) {
+            waiting.push(router.probe(VOTERS[1], at));
+            router.probe(OWN, at);
+            assert_eq!(router.home(at), Some(OWN));
+        }
+        // The new leader answers all that waited, a moment before the home does.
+        for probe in waiting {
+            router.answered(probe, 10, ms(2000));
+        }
+        assert_eq!(router.home(ms(2000)), Some(OWN));
+    }
+
+    #[test]
+    fn a_home_that_answers_seconds_after_the_others_is_left() {
+        let mut router = settled("cp1", Some(OWN));
+        let late = router.probe(OWN, ms(100));
+        for round_number in 2..30 {
+            round(&mut router, round_number * 100, &VOTERS[1..]);
+        }
+        router.answered(late, 10, ms(3000));
+        assert!(router.home(ms(3000)).is_some_and(|home| home != OWN));
+        assert!(router.voters[&OWN].fit_since.is_none(), "a late answer does not start the time until the return");
+    }
+
+    #[test]
+    fn answers_out_of_order_leave_nothing_owed() {
+        let mut router = settled("cp1", Some(OWN));
+        for probe in [100, 200].map(|at| router.probe(OWN, ms(at))).into_iter().rev() {
+            router.answered(probe, 10, ms(250));
+        }
+        for at in [300, 400, 500, 600].map(ms) {
+            let probe = router.probe(VOTERS[1], at);
+            router.answered(probe, 10, at);
+        }
+        assert_eq!(router.home(ms(600)), Some(OWN));
     }
 
     #[test]
@@ -184,5 +223,12 @@ mod tests {
     fn nodes_without_a_member_spread_over_the_voters() {
         let homes: BTreeSet<_> = (0..30).map(|node| settled(&format!("cp{node}"), None).home(ms(0))).collect();
         assert_eq!(homes, VOTERS.map(Some).into());
+
+        // Without a return, a roll-out would leave them all on the member that restarted first.
+        let mut router = settled("cp4", None);
+        let preferred = router.home(ms(0));
+        router.failed(preferred.unwrap(), ms(1));
+        let homes = [2, 100, 10_100].map(|at| round(&mut router, at, if at == 2 { &[] } else { &VOTERS }) == preferred);
+        assert_eq!(homes, [false, false, true]);
     }
 }

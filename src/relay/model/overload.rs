@@ -12,12 +12,12 @@ const HOME_STAYS: &str = "the home does not move";
 const FEW_ATTEMPTS: &str = "a write is voided only until its timeout has caught up";
 
 const VOTERS: [MemberId; 2] = [MemberId(1), MemberId(2)];
-/// The interval of probes once a request is late.
-const TICK: Duration = Duration::from_millis(100);
+/// The interval of probes. The number of states doubles with each probe in flight, so it is a long one.
+const TICK: Duration = Duration::from_millis(300);
 /// Long enough for a timeout of 1 s to expire three times.
-const TICKS: u32 = 70;
+const TICKS: u32 = 24;
 /// The least latency, in ticks; a member may take up to `JITTER` more for each call.
-const LATENCIES: [u32; 3] = [4, 9, 15];
+const LATENCIES: [u32; 3] = [2, 3, 4];
 const JITTER: u32 = 1;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,7 +52,7 @@ impl Overload {
         for (_, probe) in state.probes[voter].extract_if(.., |(sent, _)| tick - *sent >= due) {
             state.router.answered(probe, 1, now);
         }
-        let is_late = state.probes[voter].first().is_some_and(|(sent, _)| tick - sent >= 3);
+        let is_late = state.probes[voter].first().is_some_and(|(sent, _)| tick > *sent);
         if self.0 == Some(Mutant::AbsoluteProbeTimeout) && is_late {
             state.router.failed(VOTERS[voter], now);
         }

@@ -5,11 +5,11 @@ use stateright::{Model, Property};
 
 use super::etcd::{Etcd, Proposal, RELAYS, Transaction};
 use crate::slots::{Slot, Slots};
-use crate::write::{AttemptId, Call, Kind, Next, Outcome, Reply, Stored, Write};
+use crate::write::{AttemptId, Call, Kind, Next, Outcome, Receipt, Reply, Stored, Write};
 
 const AT_MOST_ONCE: &str = "a write is applied at most once, and a success has its revision";
 const FAILURE_IS_FINAL: &str = "a failed comparison is the client's own, and a failed write is never applied";
-const NO_NEEDLESS_ERROR: &str = "only a deadline, an alarm or tampering leaves a write unknown";
+const NO_NEEDLESS_ERROR: &str = "with a receipt, only a deadline, an alarm or tampering leaves a write unknown or starts it over";
 
 /// Client writes in one history.
 const WRITES: usize = 3;
@@ -48,6 +48,8 @@ struct Relay {
 struct Client {
     reply: Option<Reply>,
     has_expired: bool,
+    /// Whether a call without a receipt was sent for it.
+    was_bare: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -74,6 +76,8 @@ enum Fate {
     Delayed,
     /// It is applied and raises the NOSPACE alarm.
     FillsDatabase,
+    TooLarge,
+    Rejected,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -96,6 +100,11 @@ impl State {
         }
     }
 
+    fn is_bare_delete(&self, proposal: Proposal) -> bool {
+        let Proposal::Call { transaction, call: Call::Bare, .. } = proposal else { return false };
+        self.etcd.transactions[transaction].kind == Kind::Delete
+    }
+
     fn each_write(&self) -> impl Iterator<Item = (&Client, &Transaction)> {
         self.clients.iter().zip(&self.etcd.transactions)
     }
@@ -114,7 +123,7 @@ impl Writes {
             write = Write::bare();
         }
         state.relays[relay].write = Some((number, write));
-        state.clients.push(Client { reply: None, has_expired: false });
+        state.clients.push(Client { reply: None, has_expired: false, was_bare: false });
         state.etcd.transactions.push(Transaction { kind, compares, applied: Vec::new(), was_outdated: false });
         Some(())
     }
@@ -125,11 +134,18 @@ impl Writes {
         let outcome = match fate {
             Fate::Answered => message?,
             Fate::Refused => Outcome::NotApplied,
+            Fate::TooLarge => Outcome::TooLarge,
+            Fate::Rejected => {
+                state.had_alarm_or_tampering = true;
+                Outcome::Rejected
+            }
             Fate::AnswerLost => Outcome::Unknown,
             Fate::Delayed => {
                 state.delayed.push(proposal);
                 Outcome::Unknown
             }
+            // etcd checks the quota only for a transaction with a put.
+            Fate::FillsDatabase if state.is_bare_delete(proposal) => return None,
             Fate::FillsDatabase => {
                 (state.etcd.is_full, state.had_alarm_or_tampering) = (true, true);
                 Outcome::NoSpace
@@ -172,7 +188,7 @@ impl Writes {
     fn expire(&self, state: &mut State, relay: usize) -> Option<()> {
         let relay = &mut state.relays[relay];
         let (number, write) = relay.write.as_mut()?;
-        state.clients[*number] = Client { reply: Some(write.expire()?), has_expired: true };
+        state.clients[*number] = Client { reply: Some(write.expire()?), has_expired: true, ..state.clients[*number] };
         if let (true, Call::Settle(slot, _)) = (self.is(Mutant::SlotReusedUnsettled), write.call()) {
             relay.slots.release(slot);
             relay.write = None;
@@ -182,9 +198,14 @@ impl Writes {
 }
 
 fn deliver(state: &mut State, relay: usize, outcome: Outcome) -> Option<()> {
-    let relay = &mut state.relays[relay];
+    let (stored, relay) = (state.etcd.slots[relay], &mut state.relays[relay]);
     let (number, write) = relay.write.as_mut()?;
     let (call, step) = (write.call(), write.on(outcome));
+    state.clients[*number].was_bare |= call == Call::Bare;
+    if step.reply == Some(Reply::Unavailable) && matches!(outcome, Outcome::Found(_)) {
+        let is_done = matches!(stored.receipt, Some(Receipt::Done(id)) if id.0 >> 64 == *number as u128);
+        assert!(!is_done, "unavailable, although the receipt was read");
+    }
     let is_success = matches!(step.reply, Some(Reply::Succeeded(_)));
     if matches!(call, Call::Settle(..)) && (is_success || matches!(write.call(), Call::Attempt(..))) {
         state.settled_as_done = Some(is_success);
@@ -195,6 +216,8 @@ fn deliver(state: &mut State, relay: usize, outcome: Outcome) -> Option<()> {
     }
     if let Next::Finished(slot) = step.next {
         slot.into_iter().for_each(|slot| relay.slots.release(slot));
+        assert!(state.clients[*number].reply.is_some(), "finished without a reply");
+        assert_ne!(relay.slots, Slots::new(0), "the slot was lost");
         relay.write = None;
     }
     Some(())
@@ -239,7 +262,7 @@ impl Model for Writes {
             }
             if state.faults < self.faults {
                 actions.extend(
-                    [Fate::Refused, Fate::AnswerLost, Fate::Delayed, Fate::FillsDatabase]
+                    [Fate::Refused, Fate::AnswerLost, Fate::Delayed, Fate::FillsDatabase, Fate::TooLarge, Fate::Rejected]
                         .map(|fate| Action::Send { relay, fate }),
                 );
                 actions.extend([true, false].map(|deletes| Action::Tamper { relay, deletes }));
@@ -286,14 +309,16 @@ impl Model for Writes {
                 state.each_write().all(|(client, transaction)| match client.reply {
                     Some(Reply::CompareFailed) => transaction.was_outdated && transaction.applied.is_empty(),
                     Some(Reply::StartOver) => transaction.applied.is_empty(),
-                    // A bare delete passes on etcd's own ambiguous NOSPACE.
-                    Some(Reply::Error) => transaction.applied.is_empty() || transaction.kind == Kind::Delete,
+                    // A bare put passes on etcd's own ambiguous NOSPACE.
+                    Some(Reply::Error) => transaction.applied.is_empty() || (client.was_bare && transaction.kind == Kind::Put),
                     _ => true,
                 })
             }),
-            Property::always(NO_NEEDLESS_ERROR, |model: &Self, state: &State| {
-                let is_unknown = |client: &Client| client.reply == Some(Reply::Unavailable) && !client.has_expired;
-                state.had_alarm_or_tampering || model.is(Mutant::ByteComparison) || !state.clients.iter().any(is_unknown)
+            Property::always(NO_NEEDLESS_ERROR, |_, state: &State| {
+                let is_needless = |client: &Client| {
+                    matches!(client.reply, Some(Reply::Unavailable | Reply::StartOver)) && !client.has_expired && !client.was_bare
+                };
+                state.had_alarm_or_tampering || !state.clients.iter().any(is_needless)
             }),
             Property::sometimes("an attempt in doubt was applied", |_, state: &State| state.settled_as_done == Some(true)),
             Property::sometimes("an attempt in doubt is voided", |_, state: &State| state.settled_as_done == Some(false)),
