@@ -20,6 +20,8 @@ use crate::observer::{self, ApiCall, CallObserver};
 
 /// For what may come at any time.
 const NO_LIMIT: Duration = Duration::from_secs(365 * 86_400);
+/// For its metrics, the API server asks one of its etcd endpoints for the database's size, and dials one that is down for 20 s.
+const METRICS_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// How often a command repeats a request for which the server asked it to wait; kubectl's number.
 const RETRIES: u32 = 10;
@@ -51,8 +53,8 @@ pub(crate) struct Shared {
 /// Why a request got no answer. The text goes to logs and conditions.
 #[derive(Debug, thiserror::Error)]
 enum NoAnswer {
-    #[error("API server {url} did not respond within {} s", REQUEST_TIMEOUT.as_secs())]
-    Timeout { url: String },
+    #[error("API server {url} did not respond within {} s", limit.as_secs())]
+    Timeout { url: String, limit: Duration },
     #[error("failed over from API server {url} while the request was waiting; the next request goes to another server")]
     GivenUp { url: String },
 }
@@ -158,7 +160,7 @@ impl Shared {
                 }
                 None => {
                     self.kick.notify_one();
-                    return Err(NoAnswer::Timeout { url: server.url.clone() }.into());
+                    return Err(NoAnswer::Timeout { url: server.url.clone(), limit }.into());
                 }
             }
         }
@@ -241,7 +243,11 @@ fn is_watch(request: &Request<Body>) -> bool {
 fn limit(request: &Request<Body>) -> Duration {
     let uri = request.uri();
     let is_followed = uri.query().is_some_and(|query| query.split('&').any(|pair| pair == "follow=true"));
-    if uri.path().ends_with("/log") && is_followed { NO_LIMIT } else { REQUEST_TIMEOUT }
+    match uri.path() {
+        path if path.ends_with("/log") && is_followed => NO_LIMIT,
+        "/metrics" => METRICS_TIMEOUT,
+        _ => REQUEST_TIMEOUT,
+    }
 }
 
 fn copy(request: &Request<Body>) -> Option<Request<Body>> {

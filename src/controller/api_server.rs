@@ -3,10 +3,12 @@
 use kube::Client;
 
 use super::{ControllerError, api_error};
+use crate::clock;
 
 /// In this minor version the tracing interceptor replaces the one with which the etcd client retries.
 const TRACING_BREAKS_RETRIES: u32 = 33;
 const TRACING_GATE: &str = r#"kubernetes_feature_enabled{name="APIServerTracing""#;
+const GATE_VALID_MS: u64 = 120_000;
 
 /// The etcd client of the API server that the controller is connected to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,15 +20,19 @@ pub(crate) struct EtcdClient {
 }
 
 /// `None` if the server does not report a version; the checks are skipped then.
-pub(crate) async fn etcd_client(client: &Client) -> Result<Option<EtcdClient>, ControllerError> {
+///
+/// `off_ms` remembers when the gate was seen to be off, because before the pivot the metrics can take 20 s.
+pub(crate) async fn etcd_client(client: &Client, off_ms: &mut Option<u64>) -> Result<Option<EtcdClient>, ControllerError> {
     let version = match client.apiserver_version().await {
         Err(kube::Error::Api(status)) if matches!(status.code, 403 | 404) => return Ok(None),
         other => other.map_err(api_error("reading the API server's version"))?,
     };
     // Some distributions write "33+".
     let Ok(minor) = version.minor.trim_end_matches(|c: char| !c.is_ascii_digit()).parse() else { return Ok(None) };
-    let retries = minor != TRACING_BREAKS_RETRIES || !has_tracing(&metrics(client).await?);
-    Ok(Some(EtcdClient { minor, retries }))
+    if minor == TRACING_BREAKS_RETRIES && off_ms.is_none_or(|seen| clock::now_ms().saturating_sub(seen) > GATE_VALID_MS) {
+        *off_ms = (!has_tracing(&metrics(client).await?)).then(clock::now_ms);
+    }
+    Ok(Some(EtcdClient { minor, retries: minor != TRACING_BREAKS_RETRIES || off_ms.is_some() }))
 }
 
 async fn metrics(client: &Client) -> Result<String, ControllerError> {

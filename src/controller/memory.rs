@@ -40,6 +40,8 @@ pub(crate) struct Memory {
     pub(crate) clients: HashMap<String, Arc<dyn Endpoint>>,
     /// When no other EtcdCluster was seen to be the datastore's (ms).
     pub(crate) alone_ms: Option<u64>,
+    /// When the API server's feature gate `APIServerTracing` was seen to be off (ms).
+    pub(crate) tracing_off_ms: Option<u64>,
     /// When the Nodes were read (ms), after which generation of the EtcdCluster, and what they were.
     pub(crate) nodes: Option<Listed>,
     /// Lag of each member: when, and how much; the newest two samples.
@@ -136,6 +138,7 @@ impl Memory {
     pub(crate) fn new(dial: Arc<dyn Dial>, turn: u64) -> Self {
         Self {
             alone_ms: None,
+            tracing_off_ms: None,
             last_ms: 0,
             turn,
             dial,

@@ -168,12 +168,17 @@ pub(crate) async fn observe(context: &Context, name: &str, memory: &mut Memory) 
     let Some(cluster) = context.clusters().get_opt(name).await.map_err(api_error("reading the EtcdCluster"))? else {
         return Ok(None);
     };
+    let status = cluster.status.clone().unwrap_or_default();
+    let is_checked = status.pivot.as_ref().is_some_and(|p| p.preflight_id.is_some());
+    let is_to_check = cluster.spec.self_hosted.is_some() && !is_checked;
+    // This can take long, so it comes before what has to be fresh.
+    let etcd_client =
+        if is_to_check { api_server::etcd_client(&context.client, &mut memory.tracing_off_ms).await? } else { None };
     let selector = format!("{}={name}", members::CLUSTER_LABEL);
     let list =
         context.members().list(&ListParams::default().labels(&selector)).await.map_err(api_error("listing EtcdMembers"))?;
     let now_ms = clock::now_ms();
     let all_nodes = context.nodes.of(&cluster, &list.items, &mut memory.nodes).await?;
-    let status = cluster.status.clone().unwrap_or_default();
     let boot_node = boot_ip(&cluster).and_then(|ip| all_nodes.iter().find(|n| ips(n).contains(&ip))).map(ResourceExt::name_any);
     let wanted_labels = cluster.spec.node_selector();
     let nodes = all_nodes
@@ -198,10 +203,7 @@ pub(crate) async fn observe(context: &Context, name: &str, memory: &mut Memory) 
         Ok(ca) if is_new => own_ca(context, &cluster.name_any(), &secret, ca).await?,
         ca => ca,
     };
-    let is_checked = status.pivot.as_ref().is_some_and(|p| p.preflight_id.is_some());
-    let is_to_check = cluster.spec.self_hosted.is_some() && !is_checked;
     let pod_security = if is_to_check { pod_security(context).await? } else { None };
-    let etcd_client = if is_to_check { api_server::etcd_client(&context.client).await? } else { None };
 
     // Of the boot of a pivot before, after the loss of all machines: the one of now is on none of the nodes.
     let is_left_over =
