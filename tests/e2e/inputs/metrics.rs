@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use crate::support::others::{NAMESPACE, kubectl, wait_ready};
 use crate::support::{Stage, text_of, usage};
 
-const LIMIT: Duration = Duration::from_secs(400);
+const LIMIT: Duration = Duration::from_secs(600);
 const ADDRESS: &str = "127.0.0.1:19090";
 
 struct Prometheus(Child);

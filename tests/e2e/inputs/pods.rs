@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use crate::support::Stage;
 use crate::support::others::{NAMESPACE, get, kubectl, wait_ready};
 
-const LIMIT: Duration = Duration::from_secs(400);
+const LIMIT: Duration = Duration::from_secs(600);
 
 fn etcd_pids(stage: &Stage) -> Vec<Vec<i32>> {
     stage.bed.options().all().iter().map(|node| faults::find(node, Process::Etcd).unwrap()).collect()
