@@ -37,13 +37,15 @@ fn kubernetes_1_33_with_tracing_blocks_the_pivot_until_the_gate_is_off() {
     let node = stage.bed.options().boot().unwrap();
     let manifest = stage.bed.layout.disk(&node, "etc/kubernetes/manifests/boot-kube-apiserver.yaml");
     let original = std::fs::read_to_string(&manifest).unwrap();
+    let mut cluster = stage.etcd_cluster(3);
+    cluster["spec"]["version"] = stage.endpoint_status(&stage.boot_endpoint())["version"].clone();
 
     std::fs::write(&manifest, original.replace("APIServerTracing=false", "APIServerTracing=true")).unwrap();
     stage.until("the API server runs with tracing", LIMIT, || {
         let metrics = stage.bed.kubectl(&["get", "--raw=/metrics"]).unwrap_or_default();
         metrics.lines().any(|line| line.contains(r#"name="APIServerTracing""#) && line.ends_with(" 1"))
     });
-    stage.until("the API accepts the EtcdCluster", LIMIT, || stage.bed.apply(&stage.etcd_cluster(3)).is_ok());
+    stage.until("the API accepts the EtcdCluster", LIMIT, || stage.bed.apply(&cluster).is_ok());
     stage.until("the pivot is blocked", LIMIT, || stage.cluster()["status"]["reason"] == "ClientVersionMix");
     let message = stage.cluster()["status"]["message"].to_string();
     assert!(message.contains("--feature-gates=APIServerTracing=false"), "{message}");
