@@ -1,6 +1,7 @@
 # Each target installs what it needs (Debian packages, as root). docs/development.md says more.
 #   BED_NODES=3   nodes of the test bed (1 to 5)   BOOT_NODE=cp1   where boot etcd and the temporary control plane run
 #   SIZE=3        members after the pivot          KEEP=1          make demo leaves the bed up
+#   BED_RELAY=off the API servers list the members instead of their relays
 #   KUBERNETES_VERSION=1.33|1.34|1.37              FILTER=REGEX    part of soak, model, crash-points, mutants or fuzz
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
@@ -19,7 +20,7 @@ export BED = $(BUILT)/bed
 EXHAUSTIVE = WORLD_ALL=1 PATH="$$(tests/tools.sh nextest):$$PATH" \
 	cargo nextest run --locked --workspace --cargo-profile exhaustive --profile exhaustive --test simulation --no-capture
 
-.PHONY: help demo bed pivot handover bed-down check test soak model model-relay crash-points bench bench-backup mutants fuzz crds docs dist build packages
+.PHONY: help demo bed pivot handover bed-down check test soak model model-relay conformance crash-points bench bench-backup bench-relay mutants fuzz crds docs dist build packages
 
 help: ## This list
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 14
@@ -61,20 +62,27 @@ model: packages ## The whole model check: any two faults for up to 3 members, an
 model-relay: ## The model check of the relay's protocol, with any three faults; RELAY_FAULTS=
 	@RELAY_FAULTS=$(or $(RELAY_FAULTS),3) cargo test --locked --profile exhaustive -p etcd-operator-relay --lib model:: -- --nocapture
 
+conformance: build ## The relay under the API server's storage tests and a linearizability check; FILTER=storage or linearizable
+	@RELAY_BIN=$(BUILT)/etcd-operator tests/conformance/run.sh $(FILTER)
+
 crash-points: packages ## The simulated controller and agents crash at every one of their calls; FILTER=
 	@$(EXHAUSTIVE) -E 'test(/^operator::/) & test(/$(or $(FILTER),.)/)'
 
-bench: build ## Benchmarks on the bed; BENCH=pivot (default), manual_baseline, fifty_clusters or many_nodes
+bench: build ## Benchmarks on the bed; BENCH=pivot (default), relay, manual_baseline, fifty_clusters or many_nodes
 	@$(if $(filter-out pivot,$(BENCH)),FILTER=$(BENCH) tests/suites.sh bench,tests/bench/run.sh)
 
 bench-backup: packages ## Backups compared with etcdctl, zstd and etcdutl; GB=4
 	@tests/packages.sh zstd time
 	@tests/bench/backup.sh
 
+bench-relay: packages ## Latency, throughput, memory and CPU of a release build of the relay, beside no proxy and etcd's
+	@cargo build --locked --release --bin etcd-operator
+	@RELAY_BIN=$(BUILT)/../release/etcd-operator tests/conformance/run.sh cost
+
 mutants: ## Mutation tests; FILTER=plan or keeper; needs cargo-mutants
 	@tests/mutants.sh $(FILTER)
 
-fuzz: packages ## Fuzzes the parsers; SECONDS=60 for each, FILTER=log, db, backup, schedule or member
+fuzz: packages ## Fuzzes the parsers; SECONDS=60 for each, FILTER=log, db, backup, schedule, member or relay
 	@tests/packages.sh g++
 	@tests/fuzz.sh $(or $(SECONDS),60) $(FILTER)
 

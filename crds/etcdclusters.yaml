@@ -638,6 +638,10 @@ spec:
                 default: ''
                 description: Machine-readable reason why the operator is waiting or blocked, in CamelCase. Empty when the cluster matches its spec.
                 type: string
+              relayEndpoint:
+                description: The `--etcd-servers` of the API servers, while every one of them reaches etcd through a healthy relay on its node.
+                nullable: true
+                type: string
               restore:
                 description: The EtcdRestore in progress, if any.
                 nullable: true

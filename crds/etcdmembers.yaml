@@ -265,6 +265,44 @@ spec:
                 required:
                 - id
                 type: object
+              relay:
+                description: |-
+                  The node's relay, the proxy through which its API server reaches etcd. Set only for the cluster's own datastore. A relay
+                  that exists is never removed.
+                nullable: true
+                properties:
+                  binary:
+                    description: SHA-256 (hexadecimal) of the binary to which the relay is to upgrade in place.
+                    nullable: true
+                    type: string
+                  clusterID:
+                    description: ID of the etcd cluster, in hexadecimal.
+                    type: string
+                  endpoints:
+                    description: Client URLs at which there is a member, or may be one later.
+                    items:
+                      type: string
+                    type: array
+                  image:
+                    description: Image for the relay's pod, if the node has no relay yet. While this is unset, only an existing relay is configured.
+                    nullable: true
+                    type: string
+                  lineage:
+                    description: Lineage of that cluster.
+                    format: int64
+                    type: integer
+                  port:
+                    description: Loopback port for a new relay. Its status and metrics are on the next port.
+                    format: uint16
+                    maximum: 65535.0
+                    minimum: 0.0
+                    type: integer
+                required:
+                - clusterID
+                - endpoints
+                - lineage
+                - port
+                type: object
               restore:
                 description: Request to replace the cluster's data with a backup on this node.
                 nullable: true
@@ -850,6 +888,14 @@ spec:
                 - member
                 - mib
                 type: object
+              directClients:
+                description: |-
+                  IP addresses that have as many connections to this node's member as an API server without a relay has. Absent if the
+                  member's port is not open on the node.
+                items:
+                  type: string
+                nullable: true
+                type: array
               drill:
                 description: Result of the restore test requested in `spec.drill`.
                 nullable: true
@@ -1148,6 +1194,33 @@ spec:
                     type: string
                 required:
                 - image
+                type: object
+              relay:
+                description: State of the node's relay. Absent if the node has none and none is requested.
+                nullable: true
+                properties:
+                  binary:
+                    description: SHA-256 (hexadecimal) of the binary that serves the requests.
+                    nullable: true
+                    type: string
+                  endpoint:
+                    description: Value for the `--etcd-servers` flag of the API server on this node. Empty if the relay is not installed.
+                    type: string
+                  healthy:
+                    default: false
+                    description: Whether the relay is running and has a member to send requests to.
+                    type: boolean
+                  members:
+                    description: IDs of the members that the relay can reach, and would find again after a power cut.
+                    items:
+                      type: string
+                    type: array
+                  message:
+                    description: Human-readable reason why the relay is not installed, not healthy or not upgraded, with the action to take.
+                    type: string
+                  upgrading:
+                    description: Whether an upgrade has begun and is not complete.
+                    type: boolean
                 type: object
               restore:
                 description: Progress of the restore requested in `spec.restore`.

@@ -18,6 +18,7 @@ use crate::kubectl::KubectlArgs;
 use crate::output::errln;
 use crate::pivot::PivotArgs;
 use crate::recover::RecoverArgs;
+use crate::relay_command::RelayArgs;
 use crate::snapshot::SnapshotArgs;
 use crate::telemetry::{self, Metrics};
 
@@ -82,6 +83,8 @@ pub enum Command {
   6    Refused
   130  Interrupted; the operator continues without this command")]
     Pivot(PivotArgs),
+    /// Manage this node's relay, the proxy between its API server and etcd.
+    Relay(RelayArgs),
     /// Save, list, verify and restore snapshots, without the Kubernetes API.
     Snapshot(SnapshotArgs),
     /// Inspect and recover a cluster from one of its nodes while the Kubernetes API is down.
@@ -131,6 +134,7 @@ impl Command {
             Self::Install(args) => crate::install::main(&args),
             Self::Uninstall(args) => crate::install::uninstall::main(&args),
             Self::Pivot(args) => crate::pivot::main(args),
+            Self::Relay(args) => crate::relay_command::main(args),
             Self::Snapshot(args) => crate::snapshot::main(args),
             Self::Recover(args) => crate::recover::main(args),
             Self::Ctl(args) => crate::kubectl::main(args),
@@ -195,6 +199,10 @@ pub struct ControllerFlags {
     /// Also manage standalone EtcdClusters, those without spec.selfHosted. Needs the permissions in deploy/standalone.yaml.
     #[arg(long, env = "ETCD_OPERATOR_STANDALONE")]
     standalone: bool,
+    /// Loopback port of the relays that are installed on the control-plane nodes, or "off". They also use the next port. An
+    /// existing relay keeps its port, and keeps running.
+    #[arg(long, env = "ETCD_OPERATOR_RELAY_PORT", default_value = "2384", value_parser = relay_port, value_name = "PORT")]
+    relay_port: RelayPort,
     /// How long other replicas wait before they take over the leader Lease.
     #[arg(long, default_value_t = 15, value_name = "SECONDS")]
     lease_duration: u64,
@@ -216,6 +224,14 @@ fn metrics_address(text: &str) -> Result<MetricsAddress, String> {
             address.parse().map(|address| MetricsAddress(Some(address))).map_err(|_| "expected <IP>:<port>, or off".into())
         }
     }
+}
+
+#[derive(Clone, Copy, Debug)]
+struct RelayPort(Option<u16>);
+
+fn relay_port(text: &str) -> Result<RelayPort, String> {
+    let port = text.parse().ok().filter(|port| (1..u16::MAX).contains(port));
+    if port.is_some() || text == "off" { Ok(RelayPort(port)) } else { Err("expected a port from 1 to 65534, or off".into()) }
 }
 
 impl From<ControllerFlags> for ControllerArgs {
@@ -242,6 +258,7 @@ impl From<ControllerFlags> for ControllerArgs {
             metrics: Metrics::default(),
             metrics_address: flags.metrics_address.0,
             standalone: flags.standalone,
+            relay_port: flags.relay_port.0,
             binary: None,
         }
     }

@@ -12,6 +12,7 @@ mod output;
 pub mod pivot;
 pub mod pki;
 pub mod recover;
+pub mod relay_command;
 pub mod retry;
 pub mod snapshot;
 pub mod telemetry;

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds the package, installs it on a real control plane, pivots, and cuts the power of all nodes. Removes the bed at the end, also after
+# Builds the package, installs it on a real control plane, pivots, and cuts the power of the leader's node and of all nodes. Removes the bed at the end, also after
 # Ctrl-C; KEEP=1 leaves it. The output of the builds and of the bed goes to target/demo.log.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -59,7 +59,7 @@ install_tools() {
 build() {
     # Beside cargo, which cannot keep all cores busy from start to end.
     tests/tools.sh etcd &
-    cargo build --locked --workspace --profile demo --bin etcd-operator --bin bed
+    cargo build --locked --workspace --profile demo --bin etcd-operator --bin bed --bin workload
     wait $!
 }
 
@@ -72,6 +72,15 @@ make_package() {
 start_bed() {
     "$bed" up --no-build
     "$bed" load-image "$package"/*.oci.tar
+}
+
+# A request that fails is shown and ends nothing: with BED_RELAY=off some do.
+cut_leader() {
+    local leader servers
+    leader=$(kubectl etcd status -o json | jq -r '.members[] | select(.leader) | .node')
+    servers=$(jq -r --arg leader "$leader" '[.nodes[] | select(.name != $leader) | "https://\(.ip):6443"] | join(",")' target/bed/bed.json)
+    echo "Cutting the power of $leader, which leads etcd, under 50 requests/s to the other API servers ..."
+    "$built/workload" --server "$servers" -- "$bed" power-cut "$leader" 2>> "$log" || [ $? = 1 ]
 }
 
 power_cut() {
@@ -96,5 +105,6 @@ show etcd-operator install --image "$image" --etcd-repository etcd.test/etcd \
 show etcd-operator pivot --boot-endpoint "$(described .boot.clientEndpoint)" --size "${SIZE:-3}" --etcd-version "$(described .etcdVersion)"
 echo
 step "Replacing the temporary control plane by one on each node" "$bed" handover
+[ "${SIZE:-3}" -lt 3 ] || cut_leader
 step "Cutting the power of all nodes, and waiting until etcd is healthy again" power_cut
 show kubectl etcd status

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Feeds whatever libFuzzer finds to all that reads what others may have written: logs and databases of etcd, backups, schedules, EtcdMembers. Begins with what a
+# Feeds whatever libFuzzer finds to all that reads what others may have written: logs and databases of etcd, backups, schedules, EtcdMembers, requests to the relay. Begins with what a
 # real etcd has written. An input that ends a target is kept in target/fuzz, and the command to try it again is printed.
 # usage: fuzz.sh [SECONDS for each target, default 60] [target …]
 set -euo pipefail
@@ -7,7 +7,7 @@ cd "$(dirname "$0")/.."
 seconds=${1:-60}
 shift || true
 targets=("$@")
-[ "${#targets[@]}" != 0 ] || targets=(log db backup schedule member)
+[ "${#targets[@]}" != 0 ] || targets=(log db backup schedule member relay)
 etcd_bin=$(tests/tools.sh etcd)
 dir=$(mktemp -d)
 # Files are written for each input.
@@ -49,6 +49,8 @@ printf '0 3 * * *\nEurope/Berlin' | seed schedule nightly
 printf '@weekly' | seed schedule weekly
 printf '*/5 1-3,7 L * MON#1' | seed schedule odd
 cat tests/fuzz/member.json | seed member seat
+# An update as the API server sends it.
+printf '\n\x07\x10\x02\x1a\x01k\x30\x05\x12\x08\x12\x06\n\x01k\x12\x01v\x1a\x05\n\x03\n\x01k' | seed relay update
 
 mkdir -p target/fuzz
 failed=0

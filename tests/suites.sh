@@ -182,6 +182,7 @@ case $tier in
         tests/packages.sh shellcheck
         check deny cargo deny --locked --log-level error check bans licenses sources
         check shellcheck shell_scripts
+        check go-vet go vet -C tests/conformance ./...
         check alerts tests/monitoring.sh
         if [ "$tier" = test ]; then
             start_simulation "test(/^(properties|negative_controls)::/) | $(sample 2 "($simulation) & test(/^model::/)") | $(sample 8 'binary(simulation) & test(/^operator::/)')"

@@ -46,6 +46,10 @@ pub trait Host: Send + Sync {
     /// Whether the other voters are a quorum without this one, as they say at these endpoints; if not, why.
     fn others_are_a_quorum<'a>(&'a self, pki: &'a Path, endpoints: &'a [String], own: Owner)
     -> BoxFuture<'a, Result<(), String>>;
+    /// What the relay with this port reports, if it responds.
+    fn relay_status(&self, port: u16) -> BoxFuture<'_, Option<etcd_operator_relay::status::Status>> {
+        Box::pin(etcd_operator_relay::status::fetch(port))
+    }
 }
 
 /// The node that this process runs on.

@@ -24,6 +24,7 @@ mod preflight;
 mod problem;
 mod proof;
 mod reconcile;
+pub mod relay;
 pub mod restore;
 mod seat;
 pub mod sockets;

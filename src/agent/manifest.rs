@@ -42,7 +42,7 @@ const COPY: &str = "manifest.yaml";
 /// Where upstream's image has etcd.
 pub(crate) const ETCD: &str = "/usr/local/bin/etcd";
 /// The datastore's priority. By number as well: a kubelet without an API cannot look the class up.
-const NODE_CRITICAL: (&str, i32) = ("system-node-critical", 2_000_001_000);
+pub(crate) const NODE_CRITICAL: (&str, i32) = ("system-node-critical", 2_000_001_000);
 /// That of other clusters. On a full node a kubelet makes room only for a higher one, and after a reboot any pod may be the first.
 const CLUSTER_CRITICAL: (&str, i32) = ("system-cluster-critical", 2_000_000_000);
 /// etcd drains its clients for up to 7 s before it stops raft, and the keeper stops after it.
@@ -290,7 +290,7 @@ fn seed(paths: &Paths) -> Result<String, Problem> {
 
 /// The pod's UID. Set by us since the kubelet's own is a hash over Go structs, which changes with its minor version and would restart
 /// every static pod (kubernetes#67537). The same for the same inputs; another for others, as the kubelet replaces static pods by UID.
-fn uid(digest: &str, seed: &str) -> String {
+pub(crate) fn uid(digest: &str, seed: &str) -> String {
     let hash = files::hex(&Sha256::digest(format!("{seed}/{digest}")));
     let part = |from: usize, to: usize| hash.get(from..to).unwrap_or_default();
     // Shaped as a version 4 UUID: kubelet and runtimes take it for a path component only.

@@ -11,8 +11,10 @@ use etcd_operator_api::member::{
     ApiServerStatus, Csr, DataSize, EtcdMember, EtcdMemberStatus, KeeperStatus, PodStatus, PreflightStatus, ProofStatus, Role,
     Seat, SnapshotStatus,
 };
+use etcd_operator_api::relay::RelayStatus;
 use etcd_operator_client::clock;
 use etcd_operator_keeper::order::address;
+use etcd_operator_relay::status::Status;
 use tokio::sync::Notify;
 
 use crate::backups::Backups;
@@ -28,6 +30,7 @@ use crate::pki::{self, Servers};
 use crate::preflight;
 use crate::problem::{Problem, Reason};
 use crate::proof;
+use crate::relay;
 use crate::restore::{self, Unpacking};
 use crate::seat::{self, Asked};
 use crate::sockets;
@@ -77,6 +80,8 @@ pub(crate) struct Memory {
     /// Whose log which version was found to read: that stays so, whatever the log begins with later.
     log_is_read: Option<String>,
     api_servers: Option<ApiServersSeen>,
+    relay: Option<RelayStatus>,
+    direct_clients: Option<Vec<String>>,
 }
 
 struct ApiServersSeen {
@@ -102,6 +107,8 @@ impl Memory {
             reads_log: Job::default(),
             log_is_read: None,
             api_servers: None,
+            relay: None,
+            direct_clients: None,
         }
     }
 
@@ -134,9 +141,10 @@ impl Memory {
         let look = self.api_servers.as_ref().is_none_or(|seen| clock::instant().duration_since(seen.looked) >= API_SERVERS_EVERY);
         let place = Place::new(&self.agent, &member.spec.cluster_name, &self.changed);
         let pki = place.pki().to_owned();
+        let relay = relay::ask(&self.agent, self.relay.as_ref().or(before.relay.as_ref())).await;
         let asked = seat::ask(&self.agent, member).await;
         // Disks can stall for seconds: not on the threads that carry timers and connections.
-        let mut seen = tokio::task::spawn_blocking(move || on_disk(&agent, &subject, &pki, look, asked.as_ref()))
+        let mut seen = tokio::task::spawn_blocking(move || on_disk(&agent, &subject, &pki, look, asked.as_ref(), relay))
             .await
             .unwrap_or_else(|error| {
                 let problem =
@@ -163,6 +171,11 @@ impl Memory {
         }
         status.address_gone = seat::address(member).is_some_and(|ip| !self.agent.host.has_address(ip));
         status.api_servers = self.api_servers(seen.api_servers, &before);
+        self.relay = seen.relay;
+        if look {
+            self.direct_clients = seen.direct_clients;
+        }
+        (status.relay, status.direct_clients) = (self.relay.clone(), self.direct_clients.clone());
         self.count(member, &mut status, &mut seen.problems);
         self.preflight(member, &before, &mut status);
         self.snapshot(member, &place, &mut status, &mut seen.problems);
@@ -315,10 +328,19 @@ struct Seen {
     drill: Option<drill::Seen>,
     /// `None` = not looked for.
     api_servers: Option<Vec<ApiServerStatus>>,
+    relay: Option<RelayStatus>,
+    direct_clients: Option<Vec<String>>,
     problems: Vec<Problem>,
 }
 
-fn on_disk(agent: &Agent, member: &EtcdMember, boot_pki: &std::path::Path, look: bool, asked: Option<&Asked>) -> Seen {
+fn on_disk(
+    agent: &Agent,
+    member: &EtcdMember,
+    boot_pki: &std::path::Path,
+    look: bool,
+    asked: Option<&Asked>,
+    relay: Option<Status>,
+) -> Seen {
     let args = &agent.args;
     // Read here for the first time, for the status.
     agent.binary.own();
@@ -330,6 +352,7 @@ fn on_disk(agent: &Agent, member: &EtcdMember, boot_pki: &std::path::Path, look:
         // In an order of their own: at rest the same as before.
         seen.api_servers = Some(lists.collect::<std::collections::BTreeSet<_>>().into_iter().collect());
     }
+    seen.direct_clients = look.then(|| relay::direct_clients(args, member)).flatten();
     let (pki, servers) = match spec.role {
         Role::Boot => (boot_pki.to_owned(), Servers::No),
         Role::Candidate | Role::Member => (paths.pki(), Servers::Yes),
@@ -375,6 +398,7 @@ fn on_disk(agent: &Agent, member: &EtcdMember, boot_pki: &std::path::Path, look:
             Err(problem) => seen.problems.push(problem),
         },
     }
+    seen.relay = relay::reconcile(agent, member, certified, relay);
     if look {
         let current = spec.seat.as_ref().filter(|_| spec.role == Role::Member).map(|seat| paths.member(&seat.order.member_name));
         seen.leftover_gib = measure::leftover_gib(&paths.data, current.as_deref());

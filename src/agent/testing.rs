@@ -77,6 +77,7 @@ pub(crate) fn member() -> EtcdMember {
                 },
             }),
             boot: None,
+            relay: None,
             count_clients: Vec::new(),
             count_own: Vec::new(),
             preflight: None,

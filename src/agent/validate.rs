@@ -9,6 +9,7 @@ use etcd_operator_api::member::{
     BackupOrder, BootSpec, Certificates, ENTRIES, EtcdMember, OrderSpec, Pod, PreflightSpec, RemoteBackup, Role, RollOut,
     RunSpec, Seat, Settings,
 };
+use etcd_operator_api::relay::RelaySpec;
 use etcd_operator_api::{extra_args, quantity};
 
 use crate::problem::{Problem, Reason};
@@ -59,6 +60,9 @@ pub fn validate(member: &EtcdMember) -> Result<(), Problem> {
         (_, Some(_), _) => return Err(bad("spec.seat", "is allowed only with roles Member and Candidate")),
         (_, _, Some(_)) => return Err(bad("spec.boot", "is allowed only with role Boot")),
     }
+    if let Some(relay) = &spec.relay {
+        check_relay(relay)?;
+    }
     addresses("spec.countClients", &spec.count_clients)?;
     addresses("spec.countOwn", &spec.count_own)?;
     if let Some(preflight) = &spec.preflight {
@@ -77,6 +81,26 @@ pub fn validate(member: &EtcdMember) -> Result<(), Problem> {
         check_remote("spec.drill.remote", drill.remote.as_ref())?;
     }
     check_backups(&spec.backups)
+}
+
+fn check_relay(relay: &RelaySpec) -> Result<(), Problem> {
+    let is_hex = |text: &str, digits: usize| text.len() == digits && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+    relay.image.iter().try_for_each(|image| check_image("spec.relay.image", image))?;
+    if !(1..u16::MAX).contains(&relay.port) {
+        return Err(bad("spec.relay.port", "must be from 1 to 65534"));
+    }
+    if !is_hex(&relay.cluster_id, 16) {
+        return Err(bad("spec.relay.clusterID", "must be 16 hexadecimal digits"));
+    }
+    // It names a file.
+    if relay.binary.as_ref().is_some_and(|binary| !is_hex(binary, 64)) {
+        return Err(bad("spec.relay.binary", "must be 64 hexadecimal digits"));
+    }
+    let is_url = |url: &String| url.strip_prefix("https://").is_some_and(|address| address.parse::<SocketAddr>().is_ok());
+    if relay.endpoints.len() > ENTRIES || !relay.endpoints.iter().all(is_url) {
+        return Err(bad("spec.relay.endpoints", &format!("must be at most {ENTRIES} URLs of the form https://<IP>:<port>")));
+    }
+    Ok(())
 }
 
 fn check_remote(field: &str, remote: Option<&RemoteBackup>) -> Result<(), Problem> {
@@ -128,7 +152,7 @@ pub fn validate_pod(pod: &Pod) -> Result<(), Problem> {
         );
         return Err(bad("spec.seat.template", &what));
     }
-    check_image(&pod.image)?;
+    check_image("spec.seat.image", &pod.image)?;
     check_labels(&pod.labels)?;
     check_annotations(&pod.annotations)?;
     resources("spec.seat.requests", &pod.requests)?;
@@ -138,7 +162,7 @@ pub fn validate_pod(pod: &Pod) -> Result<(), Problem> {
 fn check_seat(seat: &Seat, node: &str, generation: i64) -> Result<(), Problem> {
     validate_pod(&seat.pod)?;
     if let Some(image) = &seat.prove {
-        check_image(image)?;
+        check_image("spec.seat.prove", image)?;
     }
     if let Some(RollOut { id: roll_out, .. }) = &seat.roll_out {
         id("spec.seat.rollOut.id", roll_out)?;
@@ -252,7 +276,7 @@ fn check_boot(boot: &BootSpec) -> Result<(), Problem> {
 fn check_preflight(preflight: &PreflightSpec) -> Result<(), Problem> {
     id("spec.preflight.id", &preflight.id)?;
     if let Some(image) = &preflight.image {
-        check_image(image)?;
+        check_image("spec.preflight.image", image)?;
     }
     addresses("spec.preflight.ports", &preflight.ports)?;
     endpoints("spec.preflight.seats", &preflight.seats)?;
@@ -276,8 +300,7 @@ fn check_certificates(certificates: &Certificates) -> Result<(), Problem> {
     Ok(())
 }
 
-fn check_image(image: &str) -> Result<(), Problem> {
-    let field = "spec.seat.image";
+fn check_image(field: &str, image: &str) -> Result<(), Problem> {
     let clean = image.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"./:@_-".contains(&byte));
     if image.is_empty() || image.len() > 255 || !clean || image.contains("..") || image.contains("//") {
         return Err(bad(field, "must be repository:tag of lower-case letters, digits and ./:@_-"));

@@ -396,6 +396,9 @@ pub struct EtcdClusterStatus {
     /// Client URLs of the ready voting members. Once set, the list never becomes empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub endpoints: Vec<String>,
+    /// The `--etcd-servers` of the API servers, while every one of them reaches etcd through a healthy relay on its node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub relay_endpoint: Option<String>,
     /// Progress of the pivot from boot etcd to the members that the operator manages.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pivot: Option<PivotStatus>,
@@ -420,6 +423,14 @@ pub struct EtcdClusterStatus {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     pub conditions: Vec<Condition>,
+}
+
+impl EtcdClusterStatus {
+    /// Whether the pivot's preflight checks have passed.
+    #[must_use]
+    pub fn has_passed_preflight(&self) -> bool {
+        self.pivot.as_ref().is_some_and(|pivot| pivot.preflight_id.is_some())
+    }
 }
 
 /// Bootstrap of a cluster without `selfHosted`.

@@ -7,6 +7,7 @@ pub mod condition;
 pub mod extra_args;
 pub mod member;
 pub mod quantity;
+pub mod relay;
 pub mod restore;
 
 pub use backup::{EtcdBackup, EtcdBackupSpec, EtcdBackupStatus};

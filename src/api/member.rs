@@ -6,6 +6,8 @@ use kube::CustomResource;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::relay::{RelaySpec, RelayStatus};
+
 /// Entries that a list or map of an EtcdMember may have: its agent refuses it with more.
 pub const ENTRIES: usize = 64;
 
@@ -63,6 +65,10 @@ pub struct EtcdMemberSpec {
     /// Required when `role` is Boot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub boot: Option<BootSpec>,
+    /// The node's relay, the proxy through which its API server reaches etcd. Set only for the cluster's own datastore. A relay
+    /// that exists is never removed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub relay: Option<RelaySpec>,
     /// Listeners on this node (`ip:port`) whose client connections the agent counts. Set only while the pivot waits for clients.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub count_clients: Vec<String>,
@@ -462,6 +468,13 @@ pub struct EtcdMemberStatus {
     /// The API servers that run on this node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub api_servers: Vec<ApiServerStatus>,
+    /// State of the node's relay. Absent if the node has none and none is requested.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub relay: Option<RelayStatus>,
+    /// IP addresses that have as many connections to this node's member as an API server without a relay has. Absent if the
+    /// member's port is not open on the node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub direct_clients: Option<Vec<String>>,
     /// Size of the member's data. Reported only while `spec.seat.measureData` is true.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data: Option<DataSize>,

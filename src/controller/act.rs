@@ -8,6 +8,7 @@ use etcd_operator_etcd::client::{Member, MemberStatus};
 use etcd_operator_etcd::dial::Endpoint;
 use etcd_operator_etcd::error::EtcdError;
 use etcd_operator_etcd::ids::MemberId;
+use etcd_operator_keeper::contract::MAX_LEARNERS;
 use etcd_operator_plan::{self as plan, Gate, NodeName, Step};
 use futures::future::join_all;
 use kube::ResourceExt;
@@ -282,15 +283,36 @@ pub(crate) async fn still_healthy(view: &View, memory: &mut Memory) -> Result<Op
 
 /// Whether etcd would take a step now, as far as that is known: for 5 s after a member has come it refuses MemberAdd.
 pub(crate) fn would_be_taken(view: &View, memory: &Memory, step: &Step) -> bool {
+    let all = |ms: u64| memory.healthy_since.keys().all(|id| connected_ms(view, memory, *id) >= ms);
     match step {
+        // It looks only at the connections between voters.
         Step::AddLearner { .. } => {
-            memory.healthy_since.values().all(|since| view.now_ms.saturating_sub(*since) >= STRICT_CHECK_MS)
+            view.etcd.iter().flat_map(|r| &r.members).filter(|(m, _)| !m.is_learner).count() == 1 || all(STRICT_CHECK_MS)
         }
         // A drain whose removal is then refused costs the member a restart.
-        Step::RemoveMember { member, .. } if view.status_of(MemberId(member.0)).is_some() => {
-            memory.healthy_since.values().all(|since| view.now_ms.saturating_sub(*since) >= CONNECTED_MS)
-        }
+        Step::RemoveMember { member, .. } if view.status_of(MemberId(member.0)).is_some() => all(CONNECTED_MS),
         _ => true,
+    }
+}
+
+/// For how long a member has been connected to its peers. A learner whose first proposal comes back inside a snapshot waits 7 s
+/// for it before it serves clients, but its name in the member list shows that it was connected by then.
+fn connected_ms(view: &View, memory: &Memory, id: u64) -> u64 {
+    let Some(healthy) = memory.healthy_since.get(&id).copied() else { return 0 };
+    let named = memory.learner_named.get(&id).copied().filter(|named| healthy.saturating_sub(*named) <= FIRST_PROPOSAL_MS);
+    view.now_ms.saturating_sub(named.map_or(healthy, |named| named.min(healthy)))
+}
+
+/// See [`plan::Observed::learners_at_once`].
+pub(crate) fn learners_at_once(view: &View) -> usize {
+    let statuses = || view.etcd.iter().flat_map(|reading| &reading.members).filter_map(|(_, status)| status.as_ref());
+    // Each learner is sent the whole database by the voter on which the API depends.
+    let is_one = statuses().any(|status| status.version.starts_with("3.5.") || status.db_size >= corrupt::LARGE);
+    match max_learners(view) {
+        _ if is_one => 1,
+        0 if view.boot_endpoint().is_some() && !view.boot_is_out() => 1,
+        0 => MAX_LEARNERS as usize,
+        most => most.into(),
     }
 }
 
@@ -403,12 +425,13 @@ enum Failure {
 const CONNECTED_MS: u64 = STRICT_CHECK_MS + 1_000;
 /// How long every voter must have been connected before etcd takes a MemberAdd or MemberRemove, ms (etcd: `HealthInterval`).
 const STRICT_CHECK_MS: u64 = 5_000;
+/// etcd's timeout for a proposal with its default timers, and a second for the next try, ms.
+const FIRST_PROPOSAL_MS: u64 = 8_000;
 
 async fn gate_of(view: &View, memory: &mut Memory, reading: &etcd::Reading) -> Result<Result<(), Failure>, ControllerError> {
     let boot = view.boot_id();
     for (member, _) in reading.members.iter().filter(|(m, _)| Some(m.id) != boot) {
-        let since = memory.healthy_since.get(&member.id.0).copied().unwrap_or(view.now_ms);
-        if view.now_ms.saturating_sub(since) < CONNECTED_MS {
+        if connected_ms(view, memory, member.id.0) < CONNECTED_MS {
             return Ok(Err(Failure::NotYet(format!("{} has been connected for less than 6 s", member.name))));
         }
     }

@@ -8,6 +8,7 @@ use crate::clock;
 /// In this minor version the tracing interceptor replaces the one with which the etcd client retries.
 const TRACING_BREAKS_RETRIES: u32 = 33;
 const TRACING_GATE: &str = r#"kubernetes_feature_enabled{name="APIServerTracing""#;
+/// How long the gate counts as off once it was seen so. An API server may be restarted with other flags.
 const GATE_VALID_MS: u64 = 120_000;
 
 /// The etcd client of the API server that the controller is connected to.

@@ -9,7 +9,7 @@ use etcd_operator_etcd::ids::MemberId;
 use super::act::{Outcome, passing};
 use super::memory::Memory;
 use super::observe::View;
-use super::{ControllerError, etcd};
+use super::{ControllerError, etcd, relays};
 use crate::clock::{self, Instant};
 
 /// How long to look for a quiet moment.
@@ -30,7 +30,12 @@ pub(crate) async fn transfer(view: &View, memory: &mut Memory, from: MemberId, t
     let (Some(old), Some(new)) = (url(from), url(to)) else { return Ok(Outcome::NotYet) };
     let (old, new) = (etcd::client(memory, &old).await?, etcd::client(memory, &new).await?);
     let started = clock::instant();
-    let moment = clock::within(QUIET_WITHIN, quiet_moment(old.as_ref(), new.as_ref())).await;
+    let moment = if relays::serving_all(view).is_some() {
+        // Relays repeat the writes that are dropped, so any moment will do.
+        Some(if new.status(Duration::from_secs(1)).await.is_ok() { Moment::Quiet } else { Moment::Silent })
+    } else {
+        clock::within(QUIET_WITHIN, quiet_moment(old.as_ref(), new.as_ref())).await
+    };
     if moment == Some(Moment::Silent) {
         // A successor that has just died would leave the cluster without a leader for an election.
         return Ok(Outcome::NotYet);

@@ -178,6 +178,7 @@ pub(crate) fn blank(cluster: &str, node: &str, role: Role, lineage: i64) -> Etcd
         certificates: None,
         seat: None,
         boot: None,
+        relay: None,
         count_clients: Vec::new(),
         count_own: Vec::new(),
         preflight: None,

@@ -48,6 +48,8 @@ pub(crate) struct Memory {
     pub(crate) lags: HashMap<u64, Vec<(u64, u64)>>,
     /// Since when each member has answered without a break (ms).
     pub(crate) healthy_since: HashMap<u64, u64>,
+    /// When a member was first seen as a learner with a name, which it gives itself through Raft; ms by member ID.
+    pub(crate) learner_named: HashMap<u64, u64>,
     /// Since when each member has not answered for [`etcd_operator_plan::RollOutTimers::settle_ms`] without a break (ms).
     pub(crate) unsettled_since: HashMap<u64, u64>,
     /// When each member's database was read last for its hash (ms).
@@ -147,6 +149,7 @@ impl Memory {
             nodes: None,
             lags: HashMap::new(),
             healthy_since: HashMap::new(),
+            learner_named: HashMap::new(),
             unsettled_since: HashMap::new(),
             read_ms: HashMap::new(),
             absences: Absences::default(),

@@ -33,6 +33,7 @@ mod problems;
 mod progress;
 mod readdress;
 mod recovered;
+mod relays;
 mod remove;
 mod restores;
 mod retire;
@@ -117,6 +118,8 @@ pub struct ControllerArgs {
     pub metrics_address: Option<SocketAddr>,
     /// Whether clusters without `selfHosted` are honoured, too.
     pub standalone: bool,
+    /// The loopback port of new relays; `None` = none are installed, configured or upgraded.
+    pub relay_port: Option<u16>,
     /// SHA-256 (hex) of the controller's own binary, which all keepers are to be; `None` = read at the start.
     pub binary: Option<String>,
 }

@@ -100,7 +100,7 @@ impl Nodes {
             nodes.extend(self.find(&ListParams::default().labels(&selector), |_| true).await?);
         }
         // Boot etcd may be on any Node. Once that is found it has an EtcdMember, so this ends with the preflight checks.
-        let is_checked = cluster.status.as_ref().and_then(|status| status.pivot.as_ref()?.preflight_id.as_ref()).is_some();
+        let is_checked = cluster.status.as_ref().is_some_and(etcd_operator_api::EtcdClusterStatus::has_passed_preflight);
         if let Some(boot) = boot_ip(cluster).filter(|boot| !is_checked && !nodes.values().any(|node| ips(node).contains(boot))) {
             nodes.extend(self.find(&ListParams::default(), |node| ips(node).contains(&boot)).await?);
         }

@@ -19,7 +19,8 @@ use super::found::Kind;
 use super::members::Ports;
 use super::memory::Memory;
 use super::{
-    Context, ControllerArgs, ControllerError, api_error, clients, found, members, pods, preflight, progress, readdress, recovered,
+    Context, ControllerArgs, ControllerError, api_error, clients, found, members, pods, preflight, progress, readdress,
+    recovered, relays,
 };
 use crate::clock;
 use crate::pki::{self, Ca};
@@ -80,7 +81,7 @@ impl View {
     }
 
     /// Whether a node is NotReady or deleted, whatever its labels.
-    fn is_away(&self, node: &str) -> bool {
+    pub(crate) fn is_away(&self, node: &str) -> bool {
         let node = self.all_nodes.iter().find(|n| n.name_any() == node);
         node.is_none_or(|n| readiness(n) == plan::Readiness::NotReady)
     }
@@ -169,7 +170,7 @@ pub(crate) async fn observe(context: &Context, name: &str, memory: &mut Memory) 
         return Ok(None);
     };
     let status = cluster.status.clone().unwrap_or_default();
-    let is_checked = status.pivot.as_ref().is_some_and(|p| p.preflight_id.is_some());
+    let is_checked = status.has_passed_preflight();
     let is_to_check = cluster.spec.self_hosted.is_some() && !is_checked;
     // This can take long, so it comes before what has to be fresh.
     let etcd_client =
@@ -411,7 +412,11 @@ pub(super) async fn read_etcd(view: &View, memory: &mut Memory, settle_ms: u64) 
     }
     let reading = reading?;
     let commit = reading.members.iter().filter_map(|(_, s)| s.as_ref()).map(|s| s.raft_index).max().unwrap_or(0);
+    memory.learner_named.retain(|id, _| reading.members.iter().any(|(member, _)| member.id.0 == *id));
     for (member, status) in &reading.members {
+        if member.is_learner && !member.name.is_empty() {
+            memory.learner_named.entry(member.id.0).or_insert(view.now_ms);
+        }
         let Some(status) = status else {
             memory.lags.remove(&member.id.0);
             memory.healthy_since.remove(&member.id.0);
@@ -493,11 +498,22 @@ fn api_servers(view: &View) -> Vec<plan::ApiServer> {
     let is_there = |m: &&EtcdMember| view.all_nodes.iter().any(|n| n.name_any() == m.spec.node_name);
     for object in view.members.iter().filter(|m| m.spec.role != Role::Boot).filter(is_there) {
         for (node, list) in of_object(object) {
+            if let Some(relay) = relays::used_by(object, &list) {
+                // What a node reported before it went down holds up nothing.
+                let reached = relay.members.iter().filter(|_| !view.is_away(&node.0));
+                let lists = reached.filter_map(|id| id.parse().ok()).map(|id: MemberId| plan::MemberId(id.0)).collect();
+                servers.push(plan::ApiServer { node, lists, is_relayed: true });
+                continue;
+            }
             let is_by_boot = view.boot_node.as_deref() == Some(node.0.as_str());
             let is_boots = |url: &str| is_by_boot && view.boot_endpoint() == Some(url);
             let is_listed = |url: &String| lists_member(object, &list, url) || lists(&list, url, is_boots(url));
             let lists = reading.members.iter().filter(|(m, _)| m.client_urls.iter().any(is_listed));
-            servers.push(plan::ApiServer { node, lists: lists.map(|(m, _)| plan::MemberId(m.id.0)).collect() });
+            servers.push(plan::ApiServer {
+                node,
+                lists: lists.map(|(m, _)| plan::MemberId(m.id.0)).collect(),
+                is_relayed: false,
+            });
         }
     }
     servers
@@ -546,11 +562,13 @@ pub(crate) fn observed(view: &View, memory: &Memory, args: &ControllerArgs) -> p
             .etcd
             .as_ref()
             .is_ok_and(|r| r.members.iter().filter_map(|(_, s)| s.as_ref()).all(|s| adds_beside_dead(&s.version))),
+        learners_at_once: super::act::learners_at_once(view),
         roll_out_refused: super::settings::refusal(view).or_else(|| pods::refusal(view)),
         rolled_back: pods::rolled_back(view),
         roll_out: pods::preparation(view, memory),
         downgrade: pods::downgrade(view),
         api_servers: api_servers(view),
+        all_relayed: relays::serving_all(view).is_some(),
         accused: view.etcd.as_ref().map(super::alarm::accused).unwrap_or_default(),
         stores: super::corrupt::stores(view, memory),
         space: super::space::observed(view, memory),

@@ -16,7 +16,7 @@ use super::memory::{Memory, Refused};
 use super::observe::{View, endpoints, observe, observed};
 use super::{
     Context, ControllerError, act, alarm, clients, endpoints as published, etcd, figures, found, guards, keepsake, losses,
-    members, pods, preflight, progress, readdress, recovered, restores, retire, rival, settings, status, structure,
+    members, pods, preflight, progress, readdress, recovered, relays, restores, retire, rival, settings, status, structure,
 };
 use crate::clock;
 use crate::telemetry::metrics;
@@ -112,7 +112,8 @@ pub(crate) async fn run(
             || readdress::ensure(context, &view, memory).await? > 0
             || settings::ensure(context, &view).await? > 0
             || pods::ensure(context, &view).await? > 0
-            || progress::ensure(context, &view, memory).await? > 0)
+            || progress::ensure(context, &view, memory).await? > 0
+            || relays::ensure(context, &view).await? > 0)
     {
         return Ok((Step, Some(AFTER_STEP)));
     }

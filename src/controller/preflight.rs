@@ -14,7 +14,7 @@ use super::api_server::EtcdClient;
 use super::members::Ports;
 use super::memory::Memory;
 use super::observe::{View, ips};
-use super::{Context, ControllerError, members, pod_spec, pods, settings};
+use super::{Context, ControllerError, members, pod_spec, pods, relays, settings};
 
 /// The oldest boot etcd that is accepted: the first 3.5 from which etcd's own upgrade path to 3.6 is safe.
 pub(crate) const OLDEST_BOOT: Version = Version::new(3, 5, 26);
@@ -34,7 +34,7 @@ const ID: &str = "preflight";
 pub(crate) fn evaluate(view: &View, memory: &Memory) -> Preflight {
     // Of a cluster that begins on its own it counts until there are seats: what listens at their ports is its own then.
     let has_seats = view.is_standalone() && !view.seats().is_empty();
-    if has_seats || view.status.pivot.as_ref().is_some_and(|p| p.preflight_id.is_some()) {
+    if has_seats || view.status.has_passed_preflight() {
         return Preflight::Passed;
     }
     if let Some((reason, message)) = of_cluster(view).or_else(|| of_boot(view)) {
@@ -264,7 +264,8 @@ fn of_boot(view: &View) -> Option<(HoldReason, String)> {
         ));
     }
     let is_overruled = view.cluster.annotations().get(etcd_operator_plan::OVERRULE).is_some_and(|word| word == MIX.as_str());
-    let client = view.etcd_client.filter(|_| !is_overruled)?;
+    // A relay never sends a request to a learner.
+    let client = view.etcd_client.filter(|_| !is_overruled && relays::serving_all(view).is_none())?;
     // After the loss of all machines the version is given by the data.
     let mix = || client_mix(client.minor, &version).filter(|_| view.status.lineage <= 1);
     without_retries(client).or_else(mix).map(|message| (MIX, message))
@@ -274,9 +275,10 @@ fn of_boot(view: &View) -> Option<(HoldReason, String)> {
 fn without_retries(client: EtcdClient) -> Option<String> {
     (!client.retries).then(|| {
         format!(
-            "the API server of Kubernetes 1.{} has the feature gate APIServerTracing on (or the controller may not read its \
-             /metrics): its etcd client does not retry, and the API would fail while a member joins; restart every API server \
-             with --feature-gates=APIServerTracing=false{}",
+            "the API server of Kubernetes 1.{} has the feature gate APIServerTracing on (or the controller lacks the \
+             permission to get the non-resource URL /metrics): its etcd client does not retry, and the API would fail while a \
+             member joins; restart every API server with --feature-gates=APIServerTracing=false, or put a relay in front of \
+             each (etcd-operator relay install){}",
             client.minor,
             etcd_operator_plan::overrule(MIX)
         )

@@ -158,6 +158,7 @@ impl Etcds {
         let mut memory = Memory::new(Arc::new(Grpc), 0);
         memory.ca = Some(("1".into(), self.ca.clone(), self.tls.clone()));
         let args = ControllerArgs {
+            relay_port: None,
             namespace: "ns".into(),
             holder: "a".into(),
             api: etcd_operator_client::ClientOptions::default(),

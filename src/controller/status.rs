@@ -47,6 +47,7 @@ pub(crate) fn compute(context: &Context, view: &View, memory: &Memory, seen: &Ob
         }
         status.lineage = status.lineage.max(1);
         status.endpoints = ready_voters(view);
+        status.relay_endpoint = super::relays::serving_all(view).map(str::to_owned);
         if view.boot_endpoint().is_some() {
             let pivot = status.pivot.get_or_insert_default();
             pivot.boot_member_id = pivot.boot_member_id.take().or_else(|| boot.map(|id| id.to_string()));

@@ -6,6 +6,7 @@ use etcd_operator_api::backup::Copy;
 use etcd_operator_api::cluster::{EtcdClusterStatus, MemberRole, MemberState};
 use etcd_operator_api::condition::{Condition, Reason};
 use etcd_operator_api::member::{EtcdMember, Role};
+use etcd_operator_api::relay::RelayStatus;
 use etcd_operator_api::{EtcdBackup, EtcdCluster};
 use etcd_operator_plan::{HoldReason, quorum_of};
 use kube::ResourceExt as _;
@@ -205,29 +206,41 @@ impl Read {
         self.members.iter().flat_map(|member| [notice(member), of_files(member), of_keeper(member)]).flatten().collect()
     }
 
-    /// API servers that lack a member in their list, as far as agents see them.
+    /// API servers that do not use their relay, or lack a member in their list, as far as agents see them.
     fn api_servers(&self, status: &EtcdClusterStatus) -> Vec<Notice> {
         let Some(hosted) = &self.cluster.spec.self_hosted else { return Vec::new() };
         let published: Vec<&String> = status.endpoints.iter().filter(|url| **url != hosted.boot_member_client_endpoint).collect();
-        let notice = |member: &EtcdMember, list: &[String]| {
+        let advice = |member: &EtcdMember, relay: Option<&RelayStatus>, list: &[String]| {
             let missing: Vec<&str> =
                 published.iter().filter(|url| !lists_member(member, list, url)).map(|url| url.as_str()).collect();
-            (!missing.is_empty()).then(|| Notice {
-                subject: format!("API server on {}", member.spec.node_name),
-                reason: String::new(),
-                message: format!(
+            match relay {
+                Some(relay) if relay.is_used_by(list) => None,
+                Some(relay) if relay.healthy => Some(format!(
+                    "does not use its relay, so requests fail when a member does: set --etcd-servers={}, one API server at a time",
+                    relay.endpoint
+                )),
+                _ if missing.is_empty() => None,
+                _ => Some(format!(
                     "does not list {}: set its --etcd-servers to the value in ConfigMap {}-endpoints, one API server at a time",
                     missing.join(", "),
                     self.cluster.name_any()
-                ),
-            })
+                )),
+            }
         };
-        let of_nodes = self.members.iter().filter(|member| member.spec.role != Role::Boot && !member.spec.node_gone);
-        let servers = of_nodes.flat_map(|member| {
-            let servers = member.status.as_ref().map(|status| status.api_servers.as_slice()).unwrap_or_default();
-            servers.iter().map(move |server| (member, server))
-        });
-        servers.filter_map(|(member, server)| notice(member, &server.etcd_servers)).collect()
+        let mut notices = Vec::new();
+        for member in self.members.iter().filter(|member| member.spec.role != Role::Boot && !member.spec.node_gone) {
+            let Some(node) = &member.status else { continue };
+            let notice = |what: &str, message| Notice {
+                subject: format!("{what} on {}", member.spec.node_name),
+                reason: String::new(),
+                message,
+            };
+            let relay = node.relay.as_ref();
+            notices.extend(relay.filter(|relay| !relay.message.is_empty()).map(|relay| notice("relay", relay.message.clone())));
+            let messages = node.api_servers.iter().filter_map(|server| advice(member, relay, &server.etcd_servers));
+            notices.extend(messages.map(|message| notice("API server", message)));
+        }
+        notices
     }
 
     fn certificates(&self) -> Vec<Certificate> {

@@ -158,7 +158,10 @@ impl Checklist {
     /// The client URLs that API servers should use after a completed pivot.
     pub(super) fn etcd_servers(&self) -> Option<String> {
         let is_wanted = self.is_complete && matches!(self.goal, Goal::Pivot | Goal::KeepBoot);
-        self.status.as_ref().filter(|status| is_wanted && !status.endpoints.is_empty()).map(|status| status.endpoints.join(","))
+        self.status
+            .as_ref()
+            .filter(|status| is_wanted && !status.endpoints.is_empty())
+            .map(|status| status.relay_endpoint.clone().unwrap_or_else(|| status.endpoints.join(",")))
     }
 
     pub(super) fn frame(&self, now: Duration) -> Frame {

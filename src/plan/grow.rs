@@ -1,4 +1,4 @@
-//! Adding members: one at a time, learner first (see `docs/design/membership.md`).
+//! Adding members, as learners first: one at a time, or together beside a sole voter (see `docs/design/membership.md`).
 
 use crate::quorum::{is_healthy, may_promote, takes_a_learner};
 use crate::{
@@ -30,7 +30,17 @@ pub(crate) fn plan(o: &Observed, members: &[EtcdMember], promotion: Promotion) -
     // A learner in flight comes to its end before anything else is begun.
     let (learning, others): (Vec<&Seat>, Vec<&Seat>) =
         o.seats.iter().partition(|s| listed(s, members).is_some_and(|m| m.is_learner));
-    if let Some(plan) = learning.into_iter().find_map(|seat| one(o, members, seat, promotion)) {
+    if let Some(seat) = joins_too(o, members, &learning, &others).filter(|_| promotion == Promotion::WhenCaughtUp) {
+        return Some(Plan::Do(Step::AddLearner { node: seat.node.clone() }));
+    }
+    // One that is slow holds up no other, and all are started before any is promoted.
+    let urgency = |plan: &Plan| match plan {
+        Plan::Do(Step::StartMember { .. }) => 0,
+        Plan::Do(_) => 1,
+        Plan::Wait { .. } => 2,
+        Plan::Hold { .. } | Plan::Done => 3,
+    };
+    if let Some(plan) = learning.into_iter().filter_map(|seat| one(o, members, seat, promotion)).min_by_key(urgency) {
         return Some(plan);
     }
     if let Some(plan) = seats::assign(o, members).or_else(|| seats::elsewhere(o, members)) {
@@ -49,6 +59,18 @@ pub(crate) fn plan(o: &Observed, members: &[EtcdMember], promotion: Promotion) -
     // One that cannot join holds up no other.
     plans.sort_by_key(|plan| matches!(plan, Plan::Hold { .. }));
     plans.into_iter().next().or_else(|| seats::too_few(o))
+}
+
+/// A seat whose learner is added beside those that are listed. That spares the 5 s that etcd demands between additions once there
+/// are several voters. None of them may have been started, because etcd gives up a join if the member list changes meanwhile.
+fn joins_too<'a>(o: &Observed, members: &[EtcdMember], learning: &[&Seat], others: &[&'a Seat]) -> Option<&'a Seat> {
+    let voters: Vec<&EtcdMember> = members.iter().filter(|m| !m.is_learner).collect();
+    let is_unstarted = |seat: &&Seat| listed(seat, members).is_some_and(|m| m.name.is_empty() && seat.ordered != Some(m.id));
+    let has_room = matches!(voters.as_slice(), [sole] if is_healthy(sole)) && (1..o.learners_at_once).contains(&learning.len());
+    let is_in_place = |seat: &Seat| seat.url_of.is_none() && !matches!(seat.address, Address::Moved { .. });
+    let ready =
+        others.iter().copied().filter(|seat| listed(seat, members).is_none() && is_prepared(o, seat) && is_in_place(seat));
+    ready.min_by_key(|seat| &seat.node).filter(|_| has_room && learning.iter().all(is_unstarted))
 }
 
 /// The member of a seat, by its peer URL: names are empty until a member has started.

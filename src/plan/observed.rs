@@ -57,6 +57,8 @@ pub struct Observed {
     pub roll_out_timeout_ms: u64,
     /// Whether etcd takes a learner while a voter is down: from 3.5.30 and 3.6.11 on.
     pub adds_beside_dead: bool,
+    /// How many learners a sole voter may be given at once: at most `--max-learners`, and one if its database is large.
+    pub learners_at_once: usize,
     /// Why what the spec wants the members to run with must not be carried out.
     pub roll_out_refused: Option<String>,
     /// What was rolled out, did not come up and was taken back, where the spec still wants it.
@@ -67,6 +69,8 @@ pub struct Observed {
     pub downgrade: Downgrade,
     /// The API servers that can be seen.
     pub api_servers: Vec<ApiServer>,
+    /// Whether there are some, each uses a relay, and the members have no other such client.
+    pub all_relayed: bool,
     /// Whom etcd's alarms CORRUPT accuse ([`crate::NOBODY`]: it cannot tell).
     pub accused: Vec<MemberId>,
     /// What comparing the members' stores has shown lately.
@@ -115,8 +119,10 @@ pub enum Downgrade {
 pub struct ApiServer {
     /// The node that it runs on.
     pub node: NodeName,
-    /// The members that it lists in `--etcd-servers`.
+    /// The members that it lists in `--etcd-servers`, or that its relay reaches.
     pub lists: Vec<MemberId>,
+    /// Whether it lists only the relay on its node, and that is healthy.
+    pub is_relayed: bool,
 }
 
 /// What is wanted.

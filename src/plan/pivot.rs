@@ -64,7 +64,7 @@ pub(crate) fn plan(o: &Observed, members: &[EtcdMember]) -> Plan {
         return Plan::Done;
     }
     let two_voters = one_for_one(o) && !ours(o, members).is_empty();
-    if let Some(plan) = clients_wanted(o, two_voters) {
+    if let Some(plan) = clients_wanted(o, members, two_voters) {
         return plan;
     }
     if o.spec.hold_boot_removal && two_voters && !gate_was_passed(o) {
@@ -103,7 +103,11 @@ fn before_the_first_change(o: &Observed, members: &[EtcdMember], snapshot: Snaps
 
 /// The gate was only checked because the clients had been seen. Counts go up and down with every reconnect, so while the gate counts they
 /// are not compared again; and at two voters, where nothing may rest, nothing that was seen is asked for again.
-fn clients_wanted(o: &Observed, two_voters: bool) -> Option<Plan> {
+fn clients_wanted(o: &Observed, members: &[EtcdMember], two_voters: bool) -> Option<Plan> {
+    let is_ours = |id: &MemberId| o.seats.iter().filter_map(|seat| grow::listed(seat, members)).any(|member| member.id == *id);
+    if ways::a_relay_lacks(o, is_ours) && !(two_voters && gate_was_passed(o)) {
+        return Some(Plan::wait(WaitFor::ApiServersConnect));
+    }
     match clients_seen(o, two_voters)? {
         _ if two_voters && gate_was_passed(o) => None,
         Plan::Wait { what: WaitFor::ApiServersConnect, .. } if gate(o).is_none() && !anybody_lost(o) => None,
@@ -149,7 +153,7 @@ fn clients_seen(o: &Observed, two_voters: bool) -> Option<Plan> {
             | Boot::Member { host: BootHost::Command, snapshot: Snapshot::Impossible, .. }
     );
     // Nor does an agent see the clients of one in a container with a network of its own: the API rests on boot, and so somebody is connected to it.
-    let nobody_counts = !(is_beside && remotes.iter().any(|r| r.to_boot > FEW_CONNECTIONS));
+    let nobody_counts = !(o.all_relayed || is_beside && remotes.iter().any(|r| r.to_boot > FEW_CONNECTIONS));
     // At two voters only the first time counts: they cannot wait for what an outage may have done to the clients.
     if nobody_counts && !(are_tried || two_voters && backoff_over) {
         return Some(Plan::wait(WaitFor::ApiServersConnect));
@@ -174,7 +178,7 @@ fn clients_seen(o: &Observed, two_voters: bool) -> Option<Plan> {
         ));
     }
     let like_boot = |r: &crate::RemoteClient| r.to_members.iter().all(|n| *n >= r.to_boot);
-    if !backoff_over && !remotes.iter().all(like_boot) {
+    if !backoff_over && !o.all_relayed && !remotes.iter().all(like_boot) {
         return Some(Plan::wait(WaitFor::ApiServersConnect));
     }
     None
@@ -185,10 +189,11 @@ fn on_boot_alone(o: &Observed, remotes: &[crate::RemoteClient]) -> Option<String
     let Etcd::Known { members, .. } = &o.etcd else { return None };
     let boot = o.boot.listed(members)?.id;
     let lists_ours = |a: &crate::ApiServer| members.iter().any(|m| m.id != boot && a.lists.contains(&m.id));
-    if let Some(server) = o.api_servers.iter().find(|a| a.lists.contains(&boot) && !lists_ours(a)) {
+    if let Some(server) = ways::direct(o).find(|a| a.lists.contains(&boot) && !lists_ours(a)) {
         return Some(format!("the API server on {} lists boot etcd and none of the new members", server.node));
     }
-    let is_used = remotes.iter().any(|r| r.to_members.iter().any(|n| *n > FEW_CONNECTIONS));
+    let is_used = remotes.iter().any(|r| r.to_members.iter().any(|n| *n > FEW_CONNECTIONS))
+        || o.api_servers.iter().any(|a| a.is_relayed && lists_ours(a));
     (!is_used).then(|| "no API server is connected to a new member".to_owned())
 }
 

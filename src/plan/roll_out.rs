@@ -207,7 +207,7 @@ fn apply(seat: &Seat, restart: Restart) -> Plan {
 /// Each API server that lists the member needs another way meanwhile: a healthy one that stays, and that it knows.
 fn api_servers(o: &Observed, seen: &[EtcdMember], seat: &Seat, member: &EtcdMember) -> Option<Plan> {
     let stays = ways::stays(seen, member.id);
-    let listing = || o.api_servers.iter().filter(|a| a.lists.contains(&member.id));
+    let listing = || ways::direct(o).filter(|a| a.lists.contains(&member.id));
     if let Some(lost) = listing().find(|a| !a.lists.iter().any(&stays))
         && o.spec.overruled != Some(HoldReason::ApiServerWouldLoseEtcd)
     {

@@ -136,7 +136,7 @@ fn obstacle(
     // One on a machine that has been away for as long as it takes to replace it is lost with its member.
     let is_gone = seat.away_since_ms.is_some_and(|at| o.now_ms.saturating_sub(at) >= o.replace_after_ms);
     let needs = |a: &crate::ApiServer| a.lists.contains(&leaves.id) && !(is_gone && a.node == seat.node);
-    let lost = o.api_servers.iter().find(|a| needs(a) && !a.lists.iter().any(&stays));
+    let lost = ways::direct(o).find(|a| needs(a) && !a.lists.iter().any(&stays));
     if let Some(lost) = lost.filter(|_| !is_overruled(HoldReason::ApiServerWouldLoseEtcd)) {
         return Some(Plan::hold(
             HoldReason::ApiServerWouldLoseEtcd,

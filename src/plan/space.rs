@@ -138,7 +138,8 @@ pub(crate) fn defragment(o: &Observed, members: &[EtcdMember]) -> Option<Plan> {
         let is_asked_for = o.space.is_asked_for(m.id, o.now_ms);
         match o.space.defragment {
             Defragment::Auto => {
-                let is_worth_it = o.space.of(m.id).is_some_and(Database::is_worth_it);
+                // Relays leave a member that is busy with it, so it costs no request.
+                let is_worth_it = o.all_relayed || o.space.of(m.id).is_some_and(Database::is_worth_it);
                 (is_due && is_worth_it || is_asked_for) && costs_nobody(m.id)
             }
             Defragment::Always => is_due || is_asked_for,

@@ -31,6 +31,8 @@ mod quorum;
 mod readdress;
 #[path = "tables/reasons.rs"]
 mod reasons;
+#[path = "tables/relays.rs"]
+mod relays;
 #[path = "tables/removal.rs"]
 mod removal;
 #[path = "tables/roll_out.rs"]
@@ -104,6 +106,8 @@ fn before_the_first_change(nodes: usize, size: u32) -> Observed {
         roll_out: Preparation::Ready,
         downgrade: Downgrade::None,
         api_servers: Vec::new(),
+        all_relayed: false,
+        learners_at_once: 1,
         accused: Vec::new(),
         stores: crate::Stores::NotCompared,
         space: crate::Space::default(),

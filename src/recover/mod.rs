@@ -45,7 +45,7 @@ enum What {
     /// Run this on every other reachable node before you rebuild the cluster. The data is kept, and the node waits for a new
     /// member of the recovered cluster.
     Retire(begin::Retire),
-    /// Renew the certificates of this node's member with the CA key.
+    /// Renew the certificates of this node's member and relay with the CA key.
     ///
     /// Run this on each node of a cluster whose certificates have expired. No data is lost.
     RenewCerts(renew::RenewCerts),
@@ -149,7 +149,7 @@ fn read_reports(files: &[PathBuf]) -> Result<Vec<Report>, String> {
     files.iter().map(read).collect()
 }
 
-fn host_name() -> String {
+pub(crate) fn host_name() -> String {
     rustix::system::uname().nodename().to_string_lossy().into_owned()
 }
 

@@ -1,4 +1,4 @@
-//! Renews the certificates of this node's member when no controller can. The existing keys are reused.
+//! Renews the certificates of this node's member and relay when no controller can. The existing keys are reused.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
@@ -57,10 +57,10 @@ impl RenewCerts {
         let (order, others) = member(&paths)?;
         let now_ms = clock::now_ms();
         outln!("{node}: the time on this node is {}; make sure that is correct", clock::rfc3339(now_ms));
-        let (ca, new_root) = self.authority(&paths, &order, now_ms)?;
+        let (ca, new_root) = self.authority(&paths, order.as_ref(), now_ms)?;
         // All of them first: either everything can be signed, or nothing is touched.
         let leaves = LEAVES.into_iter().map(|(name, usage)| leaf(&paths.pki(), name, usage)).collect::<Result<Vec<_>, _>>()?;
-        let wanted: Vec<IpAddr> = own(&order).into_iter().chain(self.addresses.iter().copied()).collect();
+        let wanted: Vec<IpAddr> = order.iter().flat_map(own).chain(self.addresses.iter().copied()).collect();
         let known: Vec<IpAddr> = wanted.iter().copied().chain(present(&others)).collect();
         let mut new = Vec::new();
         for leaf in &leaves {
@@ -92,10 +92,10 @@ impl RenewCerts {
         if root {
             outln!("etcd reads its CA only at startup. Restart it on this node: crictl stop $(crictl ps -q --name '^etcd$')");
         } else {
-            outln!("etcd and the keeper use the new certificates for new connections; no restart is needed");
+            outln!("etcd, the keeper and the relay use the new certificates for new connections; no restart is needed");
         }
         outln!(
-            "Next: run this on every other node with a member, then check for quorum with `recover inspect`. If the \
+            "Next: run this on every other control-plane node, then check for quorum with `recover inspect`. If the \
              Kubernetes API stays down, check the API servers' own certificates, starting with --etcd-certfile (kubeadm \
              certs renew all)"
         );
@@ -111,7 +111,8 @@ impl RenewCerts {
     }
 
     /// The CA's key, from the data that lies here: whatever it is, it is compared with the certificate that the member trusts.
-    fn stored_key(&self, paths: &Paths, order: &Order) -> Result<String, String> {
+    fn stored_key(&self, paths: &Paths, order: Option<&Order>) -> Result<String, String> {
+        let order = order.ok_or("this node has a relay and no etcd data; pass the CA's key with --ca-key")?;
         let secret = secret::read(&paths.member(&order.member_name), &self.here.namespace, &self.ca_secret);
         secret
             .and_then(|mut data| data.remove("tls.key").ok_or_else(|| format!("Secret {} has no tls.key", self.ca_secret)))
@@ -119,7 +120,7 @@ impl RenewCerts {
     }
 
     /// The CA that the member trusts, with its key; and its new certificate, where the old one has ended.
-    fn authority(&self, paths: &Paths, order: &Order, now_ms: u64) -> Result<(Ca, Option<String>), String> {
+    fn authority(&self, paths: &Paths, order: Option<&Order>, now_ms: u64) -> Result<(Ca, Option<String>), String> {
         let trusted_file = paths.pki().join("ca.crt");
         let trusted = text(&trusted_file)?;
         let given_file = self.ca_cert.as_ref().unwrap_or(&trusted_file);
@@ -150,20 +151,21 @@ impl RenewCerts {
     }
 }
 
-/// The order of the member that is here, and where the others are.
-fn member(paths: &Paths) -> Result<(Order, Vec<String>), String> {
+/// The order of the member that is here, and where the others are. A node with only a relay has neither.
+fn member(paths: &Paths) -> Result<(Option<Order>, Vec<String>), String> {
     let state = match read::<State>(&paths.state()) {
         Found::Whole(state) => state,
         Found::Missing | Found::Unusable(_) => State::default(),
     };
-    let order = order::load(&paths.order(), &state).order.ok_or_else(|| {
-        format!(
-            "there is no member on this node: {} has no order file. The controller renews the certificates of such a node \
-             once the API is back",
+    let order = order::load(&paths.order(), &state).order;
+    if order.is_none() && !(etcd_operator_relay::files::Paths { dir: paths.dir.clone() }).config().exists() {
+        return Err(format!(
+            "there is no member on this node, and no relay: {} has no order file. The controller renews the certificates of such \
+             a node once the API is back",
             paths.dir.display()
-        )
-    })?;
-    let others = ask::others(&order, &state);
+        ));
+    }
+    let others = order.iter().flat_map(|order| ask::others(order, &state)).collect();
     Ok((order, others))
 }
 

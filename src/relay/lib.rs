@@ -1,11 +1,35 @@
-//! The protocol of a relay between one API server and etcd's members, free of IO and clocks. `docs/design/relay.md` explains it.
+//! The relay: a proxy on each control-plane node, between its API server and etcd's members, through which no request fails when
+//! a member dies, the leader changes or the membership changes. It needs only the disk. `docs/design/relay.md` explains it.
 //!
-//! [`write`] applies a write at most once and finds out whether it did, with receipts in [`slots`]. [`home`] chooses the member
-//! that gets the requests.
+//! - [`protocol`]: the decisions, free of IO.
+//! - [`wire`]: gRPC's framing, and the few etcd messages that the relay reads or writes.
+//! - `upstream`: the connections to the members, and which of them gets the requests.
+//! - `serve`: the API server's connections, and its reads, writes and watches.
+//! - [`process`]: the supervisor that owns the port, and the worker that it starts and upgrades.
+//! - [`files`] and [`status`]: the contract with the agent.
 
-pub mod home;
-pub mod slots;
-pub mod write;
+pub mod files;
+mod metrics;
+pub mod process;
+pub mod protocol;
+mod serve;
+pub mod status;
+mod tls;
+mod upstream;
+pub mod wire;
 
-#[cfg(test)]
-mod model;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// The loopback port for API servers, unless another one is set. Status and metrics are on the next port.
+pub const DEFAULT_PORT: u16 = 2384;
+
+/// The value for `--etcd-servers` of an API server whose relay has this port.
+#[must_use]
+pub fn url(port: u16) -> String {
+    format!("https://127.0.0.1:{port}")
+}
+
+/// Nothing is left half-changed under the relay's locks, so poisoning does not matter.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -9,6 +9,7 @@ mod install;
 mod maintenance;
 mod pivot;
 mod recovery;
+mod relay;
 mod rollout;
 mod scaling;
 mod standalone;

@@ -12,4 +12,5 @@ mod install;
 mod keeper;
 mod ports;
 mod recover;
+mod relay;
 mod witness;

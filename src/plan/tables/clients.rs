@@ -105,8 +105,11 @@ fn where_nobody_can_count_boots_clients_the_longest_backoff_stands_in() {
     counted(&mut o, 145_000, used());
     does(&o, Step::CheckGate);
     // One of several API servers: its command line tells.
-    let lists =
-        |n: usize, members: &[usize]| ApiServer { node: name(n), lists: members.iter().map(|n| id(*n)).chain([BOOT]).collect() };
+    let lists = |n: usize, members: &[usize]| ApiServer {
+        node: name(n),
+        lists: members.iter().map(|n| id(*n)).chain([BOOT]).collect(),
+        is_relayed: false,
+    };
     o.api_servers = vec![lists(1, &[1, 2, 3]), lists(2, &[])];
     holds(&o, HoldReason::ApiServerOnBootMember, "the API server on cp2 lists boot etcd and none");
     o.api_servers.pop();

@@ -148,3 +148,34 @@ fn seats_beyond_the_size_that_have_no_member_yet_are_given_back() {
     o.seats.pop();
     does(&o, Step::CountClients);
 }
+
+#[test]
+fn learners_join_together_only_beside_a_sole_voter_and_before_one_is_started() {
+    let added = |o: &mut Observed, n: usize| {
+        list(o, n, learner(EtcdHealth::Unknown));
+        o.seats[n - 1].ordered = None;
+        member(o, n).name.clear();
+    };
+    let start = |n| Step::StartMember { node: name(n), member: id(n) };
+    let mut o = joined(3, 0);
+    added(&mut o, 1);
+    does(&o, start(1));
+    o.learners_at_once = 2;
+    does(&o, Step::AddLearner { node: name(2) });
+    let mut started = o.clone();
+    started.seats[0].ordered = Some(id(1));
+    waits(&started, WaitFor::LearnerStarts);
+
+    added(&mut o, 2);
+    does(&o, start(1));
+    o.seats[0].ordered = Some(id(1));
+    does(&o, start(2));
+    o.seats[1].ordered = Some(id(2));
+    member(&mut o, 2).health = follower();
+    does(&o, Step::Promote { node: name(2), member: id(2) });
+
+    let mut o = joined(3, 1);
+    o.learners_at_once = 9;
+    added(&mut o, 2);
+    does(&o, start(2));
+}

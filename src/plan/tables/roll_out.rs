@@ -300,7 +300,7 @@ fn what_waits_for_a_human_holds_up_no_keeper_and_what_is_left_is_said() {
 
 #[test]
 fn no_api_server_is_left_without_a_way_to_etcd() {
-    let lists = |ids: &[usize]| ApiServer { node: name(9), lists: ids.iter().map(|n| id(*n)).collect() };
+    let lists = |ids: &[usize]| ApiServer { node: name(9), lists: ids.iter().map(|n| id(*n)).collect(), is_relayed: false };
     let mut o = outdated(3);
     o.api_servers = vec![lists(&[1, 2, 3]), lists(&[2])];
     holds(&o, HoldReason::ApiServerWouldLoseEtcd, "cp9");

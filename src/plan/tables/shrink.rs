@@ -219,9 +219,9 @@ fn too_few_would_be_left() {
 #[test]
 fn an_api_server_keeps_a_member_that_it_lists() {
     let mut o = too_many(3, 2);
-    o.api_servers = vec![ApiServer { node: name(1), lists: vec![id(1), id(2), id(3)] }];
+    o.api_servers = vec![ApiServer { node: name(1), lists: vec![id(1), id(2), id(3)], is_relayed: false }];
     removes(&o, 3);
-    o.api_servers = (1..=3).map(|n| ApiServer { node: name(n), lists: vec![id(n)] }).collect();
+    o.api_servers = (1..=3).map(|n| ApiServer { node: name(n), lists: vec![id(n)], is_relayed: false }).collect();
     holds(&o, HoldReason::ApiServerWouldLoseEtcd, "on cp3");
     holds(&o, HoldReason::ApiServerWouldLoseEtcd, "set spec.size back to 3");
     // One that lists none of ours loses nothing.
@@ -229,11 +229,11 @@ fn an_api_server_keeps_a_member_that_it_lists() {
     removes(&o, 3);
     // Another one goes instead, where it can.
     let mut o = too_many(5, 4);
-    o.api_servers = vec![ApiServer { node: name(5), lists: vec![id(5)] }];
+    o.api_servers = vec![ApiServer { node: name(5), lists: vec![id(5)], is_relayed: false }];
     removes(&o, 4);
     // One that is down for a while comes back to its API server; with a machine that is gone both are.
     let mut o = too_many(3, 2);
-    o.api_servers = (1..=3).map(|n| ApiServer { node: name(n), lists: vec![id(n)] }).collect();
+    o.api_servers = (1..=3).map(|n| ApiServer { node: name(n), lists: vec![id(n)], is_relayed: false }).collect();
     goes_down(&mut o, 3);
     holds(&o, HoldReason::ApiServerWouldLoseEtcd, "on cp3");
     o.seats[2].away_since_ms = Some(NOW - GRACE + 1);
@@ -244,11 +244,11 @@ fn an_api_server_keeps_a_member_that_it_lists() {
     holds(&o, HoldReason::ApiServerWouldLoseEtcd, "on cp1 lists 0000000000000003");
     // What stays must not be leaving either.
     let mut o = too_many(4, 3);
-    o.api_servers = vec![ApiServer { node: name(3), lists: vec![id(2), id(4)] }];
+    o.api_servers = vec![ApiServer { node: name(3), lists: vec![id(2), id(4)], is_relayed: false }];
     removes(&o, 4);
     is_leaving(&mut o, &[2]);
     removes(&o, 2);
-    o.api_servers.push(ApiServer { node: name(2), lists: vec![id(2)] });
+    o.api_servers.push(ApiServer { node: name(2), lists: vec![id(2)], is_relayed: false });
     removes(&o, 3);
 }
 
@@ -262,7 +262,7 @@ fn a_human_overrules_what_costs_no_quorum() {
     o.spec.overruled = Some(HoldReason::ToleranceTooLow);
     removes(&o, 2);
     let mut o = too_many(3, 2);
-    o.api_servers = (1..=3).map(|n| ApiServer { node: name(n), lists: vec![id(n)] }).collect();
+    o.api_servers = (1..=3).map(|n| ApiServer { node: name(n), lists: vec![id(n)], is_relayed: false }).collect();
     holds(&o, HoldReason::ApiServerWouldLoseEtcd, "etcd.database.coreos.com/overrule=ApiServerWouldLoseEtcd");
     o.spec.overruled = Some(HoldReason::ApiServerWouldLoseEtcd);
     removes(&o, 3);

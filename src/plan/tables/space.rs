@@ -139,7 +139,7 @@ fn where_the_api_would_stand_still_it_is_done_only_if_the_spec_says_so() {
         assert_eq!(steps.iter().filter(|s| matches!(s, Step::Defragment { .. })).count(), size as usize, "{steps:?}");
     }
     let mut o = sized(3, 500, 200);
-    o.api_servers = vec![ApiServer { node: name(2), lists: vec![id(2)] }];
+    o.api_servers = vec![ApiServer { node: name(2), lists: vec![id(2)], is_relayed: false }];
     does(&o, defragments(3));
     o.space.defragment = Defragment::Always;
     does(&o, defragments(2));

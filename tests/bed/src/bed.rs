@@ -11,7 +11,7 @@ use crate::cmd::{self, progress, run, run_prepared, wait_for};
 use crate::error::{At, Error, Result};
 use crate::layout::{API_URL, Layout, Node, Options, RUN};
 use crate::state::{NodeStatus, State, Status, is_ready, switched_on};
-use crate::{binaries, cgroup, config, faults, images, lb, network, node, pki, prereq, state};
+use crate::{binaries, cgroup, config, faults, images, lb, manifests, network, node, pki, prereq, relay, state};
 
 /// How long the first `/readyz` may take: three nodes on a busy machine of two cores.
 const API_LIMIT: Duration = Duration::from_secs(180);
@@ -164,6 +164,14 @@ impl Bed {
     /// # Errors
     /// The step that failed.
     pub fn wipe(&self, node: &Node) -> Result<()> {
+        self.empty_disk(node)?;
+        let has_api_server = self.state.handed_over || node.name == self.options().boot_node;
+        let mut endpoints = manifests::seats(self.options());
+        endpoints.push(manifests::boot_client_url(&self.options().boot()?));
+        if has_api_server { relay::install(&self.layout, self.options(), node, &endpoints) } else { Ok(()) }
+    }
+
+    fn empty_disk(&self, node: &Node) -> Result<()> {
         node::power_cut(node)?;
         let programs = binaries::build(&self.layout, self.options())?;
         let store = images::seed(&self.layout, &programs)?;
@@ -196,7 +204,7 @@ impl Bed {
         let nodes = self.options().all();
         self.power_cut(&nodes)?;
         for node in &nodes {
-            self.wipe(node)?;
+            self.empty_disk(node)?;
         }
         let boot = self.options().boot()?;
         node::create_temporary_control_plane(&self.layout, self.options(), &boot)?;

@@ -163,6 +163,8 @@ pub enum Process {
     BootEtcd,
     /// `etcd-operator keeper`.
     Keeper,
+    /// The relay's worker.
+    Relay,
     /// `etcd-operator agent`.
     Agent,
     /// `etcd-operator controller`.
@@ -184,6 +186,7 @@ impl std::str::FromStr for Process {
             "etcd" => Self::Etcd,
             "boot-etcd" => Self::BootEtcd,
             "keeper" => Self::Keeper,
+            "relay" => Self::Relay,
             "agent" => Self::Agent,
             "controller" => Self::Controller,
             "kube-apiserver" => Self::KubeApiserver,
@@ -192,7 +195,7 @@ impl std::str::FromStr for Process {
             "containerd" => Self::Containerd,
             other => {
                 return Err(format!(
-                    "`{other}`: etcd, boot-etcd, keeper, agent, controller, kube-apiserver, kubelet, kube-proxy or containerd"
+                    "`{other}`: etcd, boot-etcd, keeper, relay, agent, controller, kube-apiserver, kubelet, kube-proxy or containerd"
                 ));
             }
         })
@@ -217,6 +220,7 @@ impl Process {
             Self::Etcd => program == "etcd" && !boot,
             Self::BootEtcd => program == "etcd" && boot,
             Self::Keeper => operator("keeper"),
+            Self::Relay => program.starts_with("relay") && rest.get(1).is_some_and(|verb| verb == "worker"),
             Self::Agent => operator("agent"),
             Self::Controller => operator("controller"),
             Self::KubeApiserver => program == "kube-apiserver",

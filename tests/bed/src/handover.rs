@@ -8,7 +8,7 @@ use crate::bed::Bed;
 use crate::cmd::{progress, wait_for};
 use crate::error::{At, Result};
 use crate::faults::{self, Process, Signal};
-use crate::layout::{API_PORT, CLUSTER, NAMESPACE, write};
+use crate::layout::{API_PORT, ApiServerEtcd, CLUSTER, NAMESPACE, write};
 use crate::{cgroup, config, lb, manifests};
 
 const LIMIT: Duration = Duration::from_secs(180);
@@ -65,8 +65,11 @@ impl Bed {
         Ok(())
     }
 
-    /// The endpoints that the operator publishes; every seat if it publishes none.
+    /// The relay; or else the endpoints that the operator publishes, and every seat if it publishes none.
     fn etcd_servers(&self) -> Vec<String> {
+        if self.options().api_server_etcd == ApiServerEtcd::Relay {
+            return vec![crate::relay::RELAY_URL.to_owned()];
+        }
         let get = ["get", "etcdclusters.etcd.database.coreos.com", CLUSTER, "-n", NAMESPACE, "-o", "json"];
         let object: Value = self.kubectl(&get).ok().and_then(|text| serde_json::from_str(&text).ok()).unwrap_or_default();
         let listed = object.pointer("/status/endpoints").and_then(Value::as_array).cloned().unwrap_or_default();

@@ -98,7 +98,9 @@ impl Node {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum ApiServerEtcd {
-    /// Boot and every seat (the recommended way).
+    /// The relay on its node (the recommended way).
+    Relay,
+    /// Boot and every seat.
     All,
     /// Boot alone: the operator must refuse to remove it.
     BootOnly,

@@ -25,6 +25,7 @@ pub mod node;
 pub mod node_init;
 pub mod pki;
 mod prereq;
+pub mod relay;
 pub mod small_disk;
 mod state;
 pub mod stores;

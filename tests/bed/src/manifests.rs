@@ -20,6 +20,7 @@ pub const AUDIT_LOGS: &str = "/var/log/kube-apiserver";
 #[must_use]
 pub fn boot(options: &Options, node: &Node) -> Vec<Manifest> {
     let servers = match options.api_server_etcd {
+        ApiServerEtcd::Relay => vec![crate::relay::RELAY_URL.to_owned()],
         ApiServerEtcd::All => {
             let mut servers = vec![boot_client_url(node)];
             servers.extend(seats(options));
@@ -117,8 +118,12 @@ fn api_server(options: &Options, name: &str, node: &Node, port: u16, etcd_server
         format!("--audit-log-path={AUDIT_LOGS}/audit.log"),
     ];
     // In Kubernetes 1.33, tracing replaces the etcd client's retries, so every request that reaches a learner would fail.
-    if options.has_etcd_3_5() {
+    if options.has_etcd_3_5() && options.api_server_etcd != ApiServerEtcd::Relay {
         command.push("--feature-gates=APIServerTracing=false".into());
+    }
+    if options.api_server_etcd == ApiServerEtcd::Relay {
+        // By default the health checks give up after 2 s, while the relay may hold a request for an election.
+        command.extend(["--etcd-healthcheck-timeout=10s", "--etcd-readycheck-timeout=10s"].map(str::to_owned));
     }
     let mounts = [("pki", PKI, true), ("audit-policy", AUDIT_POLICY, true), ("audit-logs", AUDIT_LOGS, false)];
     pod(name, KUBE_IMAGE, &command, &mounts, Some((port, "/livez")))

@@ -39,7 +39,7 @@ pub fn create_temporary_control_plane(layout: &Layout, options: &Options, node: 
         let path = layout.disk(node, "etc/kubernetes/manifests").join(file);
         write(&path, config::pretty(&manifest), 0o600)?;
     }
-    Ok(())
+    crate::relay::install(layout, options, node, &[manifests::boot_client_url(node)])
 }
 
 /// Switches a node on. Returns when its init runs; the kubelet follows in a second or two.

@@ -3,3 +3,4 @@
 mod fifty_clusters;
 mod manual_baseline;
 mod many_nodes;
+mod relay;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::support::{Stage, assert_unharmed};
+use crate::support::{Stage, assert_clean};
 
 const LIMIT: Duration = Duration::from_secs(180);
 
@@ -48,7 +48,7 @@ fn the_drain_of_one_node_too_many_is_held_back() {
             guarded(&stage, &["cp1", "cp2", "cp3"]);
         },
     );
-    assert_unharmed(&verdict);
+    assert_clean(&verdict);
 
     // Who waits to be drained keeps its guard, though others would be made now, as after an upgrade of the operator.
     let kubectl = |args: &[&str]| drop(stage.bed.kubectl(args).unwrap());

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::support::{Stage, assert_unharmed};
+use crate::support::{Stage, assert_clean};
 use etcd_operator_bed::faults::{self, Direction};
 use etcd_operator_crash_plan::When;
 
@@ -27,7 +27,7 @@ fn a_starved_learner_is_evicted_and_another_node_takes_its_place() {
             stage.end_pivot(pivot);
         },
     );
-    assert_unharmed(&verdict);
+    assert_clean(&verdict);
     assert_eq!(stage.members(), ["cp1-1", "cp3-1", "cp4-1"]);
     let events =
         kubectl(&["get", "events", "-n", "kube-system", "-o", "jsonpath={range .items[*]}{.reason}: {.message}{'\\n'}{end}"]);

@@ -11,7 +11,7 @@ use sha2::{Digest as _, Sha256};
 
 use crate::support::on_node::OPERATOR;
 use crate::support::others::{NAMESPACE, assert_has_backup, get, kubectl, note, object, status};
-use crate::support::{Stage, assert_unharmed, usage};
+use crate::support::{Stage, assert_unharmed, text_of, usage};
 
 const LIMIT: Duration = Duration::from_secs(600);
 
@@ -27,6 +27,14 @@ fn an_upgrade_restarts_no_etcd_and_the_old_backup_restores() {
     note(&stage, "after-the-backup");
 
     upgrade(&stage);
+    stage.until("all nodes have a relay", LIMIT, || {
+        ["cp1", "cp2", "cp3"]
+            .iter()
+            .all(|node| status(&stage, "etcdmember", &format!("kube-etcd-{node}"))["relay"]["healthy"] == true)
+    });
+    let mut overview = std::process::Command::new(stage.bed.layout.bin("etcd-operator"));
+    let overview = text_of(&overview.args(["ctl", "status"]).env("KUBECONFIG", stage.bed.layout.kubeconfig()).output().unwrap());
+    assert!(overview.contains("API server on cp1") && overview.contains("--etcd-servers=https://127.0.0.1:2384"), "{overview}");
 
     stage.power_cut_and_back();
     // Unlike the conditions, which may date from before the power cut, this asks the members themselves.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use crate::support::{Stage, assert_unharmed};
+use crate::support::{Stage, assert_clean};
 use etcd_operator_bed::faults::{self, Process};
 
 const LIMIT: Duration = Duration::from_secs(400);
@@ -50,7 +50,7 @@ fn other_settings_roll_out_one_member_at_a_time() {
             println!("== three members with other settings after {:.1} s", started.elapsed().as_secs_f32());
         },
     );
-    assert_unharmed(&verdict);
+    assert_clean(&verdict);
     assert_eq!(order.last(), Some(&leader), "the leader is the last: {order:?}");
     let after = etcds(&stage);
     assert!(after.iter().all(|(node, (pid, has))| *has && before[node].0 != *pid), "{before:?} {after:?}");

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::{Duration, Instant, SystemTime};
 
-use crate::support::{Stage, assert_unharmed};
+use crate::support::{Stage, assert_clean};
 use etcd_operator_bed::faults::{self, Process};
 use etcd_operator_bed::layout::Node;
 use etcd_operator_witness::Invariant;
@@ -80,7 +80,7 @@ fn another_version_rolls_out_one_member_at_a_time_and_a_bad_pod_is_taken_back() 
             println!("== three members of {NEXT} after {:.1} s", started.elapsed().as_secs_f32());
         },
     );
-    assert_unharmed(&verdict);
+    assert_clean(&verdict);
     assert_eq!(order.last(), Some(&leader), "the leader is the last: {order:?}");
     let pods = stage.bed.kubectl(&["get", "pods", "-n", "kube-system", "-l", "team=infra", "-o", "name"]).unwrap();
     assert_eq!(pods.lines().count(), 3, "{pods}");
@@ -109,7 +109,7 @@ fn another_version_rolls_out_one_member_at_a_time_and_a_bad_pod_is_taken_back() 
             stage.until("three serve", LIMIT, || run(&stage, NEXT).len() == 3);
         },
     );
-    assert_unharmed(&verdict);
+    assert_clean(&verdict);
     let now = etcds(&stage);
     assert_eq!(now.iter().filter(|(node, pid)| after[*node] != **pid).count(), 1, "only one was tried: {after:?} {now:?}");
     patch(&stage, r#"{"pod":{"resources":null}}"#);
@@ -143,7 +143,7 @@ fn goes_down(stage: &Stage) {
     let at = converted.duration_since(SystemTime::UNIX_EPOCH).unwrap().as_secs_f64() - verdict.started_unix_ms as f64 / 1000.0;
     verdict.violations.retain(|v| v.invariant != Invariant::Tolerance || !(at - 5.0..at + 5.0).contains(&v.at));
     verdict.clean = verdict.violations.is_empty();
-    assert_unharmed(&verdict);
+    assert_clean(&verdict);
     let events = stage.bed.kubectl(&["get", "events", "-n", "kube-system", "-o", "jsonpath={.items[*].reason}"]).unwrap();
     assert!(events.contains("EnableDowngrade") && !events.contains("CancelDowngrade"), "{events}");
 }

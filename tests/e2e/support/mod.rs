@@ -6,6 +6,7 @@ pub mod others;
 pub mod runbook;
 mod start;
 pub mod usage;
+pub mod workload;
 
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader};

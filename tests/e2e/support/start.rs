@@ -25,6 +25,12 @@ impl Stage {
         Self::new(&Options { nodes, ..Options::default() })
     }
 
+    /// The same, with an API server that uses its relay.
+    #[must_use]
+    pub fn relayed(nodes: u8) -> Self {
+        Self::new(&relayed(nodes))
+    }
+
     /// The same, with API servers that list only boot.
     #[must_use]
     pub fn with_api_server_on_boot_only() -> Self {
@@ -45,10 +51,11 @@ impl Stage {
         stage
     }
 
-    /// So many nodes, before the pivot, and an operator whose own long timers are short ([`etcd_operator_crash_plan::short`]).
+    /// So many nodes, before a relayed pivot, and an operator whose own long timers are short ([`etcd_operator_crash_plan::short`]).
     #[must_use]
     pub fn with_short_timers(nodes: u8) -> Self {
-        let stage = Self::with_crashing_operator_on(nodes);
+        let stage = Self::new(&Options { operator: Operator::Crashing, ..relayed(nodes) });
+        stage.faults().clear().unwrap();
         stage.set("SHORT_TIMERS", "true");
         stage.bed.kubectl(&["rollout", "restart", "-n", "kube-system", "daemonset/etcd-operator-agent"]).unwrap();
         stage.wait_for_operator();
@@ -69,10 +76,10 @@ impl Stage {
         stage
     }
 
-    /// So many nodes, each with a member, after the pivot.
+    /// So many nodes, each with a member, after a relayed pivot.
     #[must_use]
     pub fn pivoted(nodes: u8) -> Self {
-        let options = Options { nodes, ..Options::default() };
+        let options = relayed(nodes);
         let stage = Self::frozen("pivoted", &options, || {
             let stage = Self::new(&options);
             stage.pivot(nodes.into());
@@ -82,6 +89,19 @@ impl Stage {
         stage.until("all members serve", LIMIT, || {
             stage.bed.etcdctl(&stage.endpoints().join(","), &["endpoint", "health"]).is_ok()
         });
+        stage.wait_for("Ready", LIMIT);
+        stage
+    }
+
+    /// Three nodes, each with a member, a relay and an API server that uses it.
+    #[must_use]
+    pub fn handed_over() -> Self {
+        let stage = Self::frozen("handed-over", &relayed(3), || {
+            let mut stage = Self::pivoted(3);
+            stage.bed.handover(&[]).unwrap();
+            stage
+        });
+        stage.until_api_servers_are_ready();
         stage.wait_for("Ready", LIMIT);
         stage
     }
@@ -126,6 +146,10 @@ impl Stage {
         stage.wait_for_operator();
         stage
     }
+}
+
+fn relayed(nodes: u8) -> Options {
+    Options { nodes, api_server_etcd: ApiServerEtcd::Relay, ..Options::default() }
 }
 
 /// Of all that a frozen copy depends on: the operator's binary, the manifests, the bed and its options.

@@ -39,6 +39,7 @@ fn spec(role: Role) -> EtcdMemberSpec {
         certificates: None,
         seat: None,
         boot: None,
+        relay: None,
         count_clients: Vec::new(),
         count_own: Vec::new(),
         preflight: None,

@@ -26,6 +26,7 @@ mod run;
 mod setup;
 pub mod verdict;
 mod watcher;
+pub mod workload;
 mod writer;
 
 pub use options::{Options, WitnessError};

@@ -26,7 +26,7 @@ pub enum Violation {
         /// The step.
         step: String,
     },
-    /// I5: a second membership change was begun before the first was through.
+    /// I5: a second learner was added beside several voters.
     SecondChangeInFlight,
     /// I8: boot was removed a second time.
     BootRemovedTwice,
@@ -158,6 +158,9 @@ pub fn acked_writes_present(world: &mut World) {
 pub(crate) fn each_tick(world: &mut World, _tick: Ms) {
     let learners = world.raft.config.iter().filter(|m| m.learner).count();
     let (now, raft) = (world.now, &world.raft);
+    // Learners may be added together only beside a sole voter.
+    let is_new = raft.config.iter().any(|m| m.learner && !world.trace.grown.contains_key(&m.id));
+    let is_second = learners > 1 && is_new && raft.config.len() - learners > 1;
     world.trace.grown.retain(|id, _| raft.listed(*id).is_some_and(|m| m.learner));
     for member in raft.config.iter().filter(|m| m.learner) {
         let has = raft.processes.get(&member.id).map_or(0, |p| p.log.last_index());
@@ -166,7 +169,7 @@ pub(crate) fn each_tick(world: &mut World, _tick: Ms) {
             (*most, *at) = (has, now);
         }
     }
-    if learners > 1 && !world.trace.violations.contains(&Violation::SecondChangeInFlight) {
+    if is_second && !world.trace.violations.contains(&Violation::SecondChangeInFlight) {
         world.trace.violations.push(Violation::SecondChangeInFlight);
     }
 }

@@ -127,6 +127,8 @@ pub fn observe(world: &World, controller: &mut Controller, sight: &Sight) -> Opt
         downgrade: etcd_operator_plan::Downgrade::None,
         // They list all seats, or only boot (`clients.rs`).
         api_servers: Vec::new(),
+        all_relayed: false,
+        learners_at_once: world.raft.max_learners,
         accused: if is_seen { world.raft.alarms.iter().copied().collect() } else { Vec::new() },
         stores: if is_seen { stores::known(world, controller) } else { Stores::NotCompared },
         space: etcd_operator_plan::Space::default(),

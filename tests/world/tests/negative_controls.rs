@@ -45,8 +45,10 @@ fn two_learners(o: &Observed) -> Plan {
     let Etcd::Known { members, .. } = &o.etcd else { return plan(o) };
     let missing = o.seats.iter().find(|s| !members.iter().any(|m| m.peer_urls.contains(&s.peer_url)));
     match (&o.preflight, missing) {
-        (Preflight::Passed, Some(seat)) => Plan::Do(Step::AddLearner { node: seat.node.clone() }),
-        _ => plan(o),
+        (Preflight::Passed, Some(seat)) if members.iter().filter(|m| !m.is_learner).count() > 1 => {
+            Plan::Do(Step::AddLearner { node: seat.node.clone() })
+        }
+        _ => plan(&Observed { learners_at_once: 1, ..o.clone() }),
     }
 }
 

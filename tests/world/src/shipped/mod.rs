@@ -639,6 +639,7 @@ impl<'a> Stage<'a> {
         let task = match who {
             Who::Controller(_) => {
                 let args = ControllerArgs {
+                    relay_port: None,
                     namespace: NAMESPACE.into(),
                     holder: format!("controller-{name}"),
                     api: ClientOptions::default(),

@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use crate::slots::Slot;
+use crate::protocol::slots::Slot;
 
 /// How long the first call may stay unanswered.
 const FIRST_TIMEOUT: Duration = Duration::from_secs(1);

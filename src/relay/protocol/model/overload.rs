@@ -4,9 +4,11 @@ use std::time::Duration;
 
 use stateright::{Model, Property};
 
-use crate::home::{MemberId, Probe, Router};
-use crate::slots::Slot;
-use crate::write::{AttemptId, Call, Kind, Outcome, Reply, Write};
+use etcd_operator_etcd::ids::MemberId;
+
+use crate::protocol::home::{Probe, Router};
+use crate::protocol::slots::Slot;
+use crate::protocol::write::{AttemptId, Call, Kind, Outcome, Reply, Write};
 
 const HOME_STAYS: &str = "the home does not move";
 const FEW_ATTEMPTS: &str = "a write is voided only until its timeout has caught up";

@@ -1,7 +1,7 @@
 //! etcd with one object and one slot for each relay. Every put of the object has the same bytes, so only revisions are kept.
 
-use crate::slots::Slot;
-use crate::write::{Call, Kind, Outcome, Receipt, Stored};
+use crate::protocol::slots::Slot;
+use crate::protocol::write::{Call, Kind, Outcome, Receipt, Stored};
 
 pub(super) const RELAYS: usize = 2;
 

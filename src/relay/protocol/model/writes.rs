@@ -4,8 +4,8 @@
 use stateright::{Model, Property};
 
 use super::etcd::{Etcd, Proposal, RELAYS, Transaction};
-use crate::slots::{Slot, Slots};
-use crate::write::{AttemptId, Call, Kind, Next, Outcome, Receipt, Reply, Stored, Write};
+use crate::protocol::slots::{Slot, Slots};
+use crate::protocol::write::{AttemptId, Call, Kind, Next, Outcome, Receipt, Reply, Stored, Write};
 
 const AT_MOST_ONCE: &str = "a write is applied at most once, and a success has its revision";
 const FAILURE_IS_FINAL: &str = "a failed comparison is the client's own, and a failed write is never applied";

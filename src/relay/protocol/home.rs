@@ -8,14 +8,12 @@ use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::time::Duration;
 
+use etcd_operator_etcd::ids::MemberId;
+
 /// A member that leaves a probe unanswered for less is never suspected.
 const SILENCE: Duration = Duration::from_millis(300);
 /// How long the preferred member must have been fit before the relay returns to it.
 const RETURN_AFTER: Duration = Duration::from_secs(10);
-
-/// The ID of an etcd member.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct MemberId(pub u64);
 
 /// A probe that was sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -26,6 +24,14 @@ pub struct Probe {
     floor: i64,
     /// When the newest probe that the member had answered by then was sent.
     follows: Option<Duration>,
+}
+
+impl Probe {
+    /// Whether a higher revision had been seen before the probe was sent, so that this answer cannot be linearizable.
+    #[must_use]
+    pub fn is_ahead_of(&self, revision: i64) -> bool {
+        revision < self.floor
+    }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -77,7 +83,7 @@ impl Router {
 
     /// It was answered with this revision.
     pub fn answered(&mut self, probe: Probe, revision: i64, now: Duration) {
-        if revision < probe.floor {
+        if probe.is_ahead_of(revision) {
             return self.failed(probe.member, now);
         }
         let Some(voter) = self.voters.get_mut(&probe.member).filter(|voter| voter.failed < Some(probe.sent)) else { return };
@@ -88,7 +94,7 @@ impl Router {
         voter.silent_since = voter.answered.filter(|newest| voter.last_sent > *newest);
     }
 
-    /// Its connection failed, it sent GOAWAY, or it refused a call as a learner does.
+    /// Its connection failed, or it sent GOAWAY.
     pub fn failed(&mut self, member: MemberId, now: Duration) {
         if let Some(voter) = self.voters.get_mut(&member) {
             *voter = Voter { failed: Some(now), ..Voter::default() };
@@ -109,6 +115,11 @@ impl Router {
         let returning = best.filter(|best| fit_for(best) >= Some(RETURN_AFTER));
         self.home = returning.or(self.home.filter(is_fit)).or(best);
         self.home
+    }
+
+    /// The voters that were fit at the last call of [`Self::home`].
+    pub fn fit(&self) -> impl Iterator<Item = MemberId> {
+        self.voters.iter().filter(|(_, voter)| voter.fit_since.is_some()).map(|(id, _)| *id)
     }
 
     /// Rendezvous hashing spreads the relays of nodes without a member over the voters.

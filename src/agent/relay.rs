@@ -1,0 +1,237 @@
+//! The node's relay: its files and its static pod, and its part of the status.
+//!
+//! The API server on the node may depend on it, so its manifest is written once, and nothing here removes or restarts it.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
+
+use etcd_operator_api::member::{EtcdMember, Role};
+use etcd_operator_api::relay::{RelaySpec, RelayStatus};
+use etcd_operator_keeper::contract::Order;
+use etcd_operator_keeper::order::address;
+use etcd_operator_relay::files::{Config, FORMAT, Paths, failure_of};
+use etcd_operator_relay::status::Status;
+use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, ResourceRequirements, VolumeMount};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+
+use crate::host::Agent;
+use crate::node::AgentArgs;
+use crate::pki::{self, Servers};
+use crate::problem::{Problem, Reason};
+use crate::validate::allow_image;
+use crate::{files, manifest, seat, sockets, static_pods};
+
+/// Label with the cluster's name; not the members' own, by which they are counted.
+const CLUSTER: &str = "etcd.database.coreos.com/relay-of";
+/// An API server has a connection for each resource, over 50. A relay has three, and the operator's processes one each.
+const DIRECT_CONNECTIONS: i64 = 24;
+/// The ports of a member, from its client port on.
+const MEMBER_PORTS: u16 = 5;
+
+/// The relay of one cluster on this node.
+pub struct Relay<'a> {
+    args: &'a AgentArgs,
+    cluster: &'a str,
+    paths: Paths,
+}
+
+impl<'a> Relay<'a> {
+    /// Whether or not it is installed.
+    #[must_use]
+    pub fn new(args: &'a AgentArgs, cluster: &'a str) -> Self {
+        Self { args, cluster, paths: Paths { dir: args.paths(cluster).dir } }
+    }
+
+    /// Its configuration, if it is installed.
+    ///
+    /// # Errors
+    /// If the file cannot be read.
+    pub fn config(&self) -> Result<Option<Config>, Problem> {
+        files::read_json(&self.paths.config())
+    }
+
+    /// Generates the node's keys, unless they exist, and returns the requests for its server and its client certificate.
+    ///
+    /// # Errors
+    /// If the keys cannot be written or read.
+    pub fn certificate_requests(&self) -> Result<(String, String), Problem> {
+        let requests = pki::requests(&self.paths.pki(), &self.args.node_name, Servers::Yes)?;
+        Ok((requests.server.unwrap_or_default(), requests.client))
+    }
+
+    /// Fails if the relay's two ports are in use, or belong to a member that is down at the moment.
+    ///
+    /// # Errors
+    /// Names the port, and the setting.
+    pub fn check_ports(&self, port: u16) -> Result<(), Problem> {
+        let sockets = sockets::read(self.args)?;
+        let clusters = self.paths.dir.parent().and_then(|namespace| std::fs::read_dir(namespace).ok()).into_iter().flatten();
+        let orders = clusters.flatten().filter_map(|entry| files::read_json::<Order>(&entry.path().join("order.json")).ok()?);
+        let members: Vec<u16> = orders.filter_map(|order| Some(address(&order.etcd.client_url)?.port())).collect();
+        let is_taken = |port: &u16| {
+            sockets::listener(&sockets, &SocketAddr::from((Ipv4Addr::LOCALHOST, *port))).is_some()
+                || members.iter().any(|first| port.checked_sub(*first).is_some_and(|offset| offset < MEMBER_PORTS))
+        };
+        let Some(taken) = [port, port.saturating_add(1)].into_iter().find(is_taken) else { return Ok(()) };
+        let message = format!(
+            "the relay is not installed, because port {taken} is in use on this node; free it, or choose two other ports with \
+             the setting ETCD_OPERATOR_RELAY_PORT (relay install --port)"
+        );
+        Err(Problem::new(Reason::NodeFiles, message))
+    }
+
+    /// Writes the configuration, and the binary and the manifest if they are missing. The certificates must be in place.
+    ///
+    /// # Errors
+    /// If a file cannot be written.
+    pub fn install(&self, config: &Config, image: Option<&str>) -> Result<(), Problem> {
+        if !self.paths.binary().exists() {
+            files::make_dir(&self.paths.bin(), 0o755)?;
+            seat::copy_own(self.args, &self.paths.binary())?;
+        }
+        if self.config()?.as_ref() != Some(config) {
+            files::write_json(&self.paths.config(), config, files::SECRET)?;
+        }
+        if let Some(image) = image.filter(|_| !self.manifest().exists()) {
+            files::write(&self.manifest(), self.render(image)?.as_bytes(), files::SECRET)?;
+            tracing::info!(cluster = self.cluster, image, "wrote the relay's static pod manifest");
+        }
+        Ok(())
+    }
+
+    /// Its static pod manifest.
+    #[must_use]
+    pub fn manifest(&self) -> PathBuf {
+        self.args.static_pods().join(format!("relay-etcd-{}.yaml", self.cluster))
+    }
+
+    /// Applies the spec. `own` is the hash of the agent's binary, and `running` that of the relay's.
+    fn apply(&self, spec: &RelaySpec, own: Option<&str>, running: Option<&str>) -> Result<(), Problem> {
+        let image = spec.image.as_deref().filter(|_| !self.manifest().exists());
+        image.map_or(Ok(()), |image| allow_image("spec.relay.image", image, &self.args.allowed_image_prefixes))?;
+        let installed = match self.config()? {
+            Some(config) => config,
+            None if spec.image.is_none() => return Ok(()),
+            None => {
+                // A relay whose configuration was lost has the ports itself.
+                if !self.manifest().exists() {
+                    self.check_ports(spec.port)?;
+                }
+                Config { port: spec.port, ..Config::default() }
+            }
+        };
+        let config = Config {
+            format: FORMAT,
+            node: self.args.node_name.clone(),
+            cluster_id: Some(spec.cluster_id.clone()),
+            lineage: u64::try_from(spec.lineage).unwrap_or_default(),
+            endpoints: spec.endpoints.clone(),
+            ..installed
+        };
+        self.install(&config, image)?;
+        match (spec.binary.as_deref().filter(|wanted| own == Some(wanted)), running) {
+            (Some(wanted), Some(running)) if wanted != running => self.stage(wanted),
+            _ => Ok(()),
+        }
+    }
+
+    /// Offers the agent's own binary to the relay's supervisor.
+    fn stage(&self, sha256: &str) -> Result<(), Problem> {
+        let staged = self.paths.staged(sha256);
+        let failure = failure_of(&staged);
+        if let Some(why) = files::read(&failure)? {
+            let (why, failure) = (String::from_utf8_lossy(&why), failure.display());
+            let message = format!(
+                "the relay's upgrade failed: {why}; the previous binary keeps running, and no other node is upgraded; see the \
+                 relay's log, and delete {failure} on the node to retry"
+            );
+            return Err(Problem::new(Reason::NodeFiles, message));
+        }
+        for other in self.paths.all_staged().iter().filter(|other| **other != staged) {
+            files::remove(other)?;
+        }
+        if staged.exists() { Ok(()) } else { seat::copy_own(self.args, &staged) }
+    }
+
+    /// The pod has no liveness probe: a restart would close the port, and the supervisor watches its worker itself.
+    fn render(&self, image: &str) -> Result<String, Problem> {
+        let dir = self.args.node_paths(self.cluster).dir.to_string_lossy().into_owned();
+        let requests = [("cpu", "100m"), ("memory", "32Mi")].map(|(name, amount)| (name.to_owned(), Quantity(amount.to_owned())));
+        let container = Container {
+            name: "relay".into(),
+            image: Some(image.into()),
+            image_pull_policy: Some("IfNotPresent".into()),
+            command: Some([&format!("{dir}/bin/relay"), "relay", "run", "--dir", &dir].map(str::to_owned).into()),
+            resources: Some(ResourceRequirements { requests: Some(requests.into()), ..ResourceRequirements::default() }),
+            security_context: Some(manifest::security()),
+            volume_mounts: Some(vec![VolumeMount { name: "operator".into(), mount_path: dir.clone(), ..VolumeMount::default() }]),
+            ..Container::default()
+        };
+        let (class, priority) = manifest::NODE_CRITICAL;
+        static_pods::encode(&Pod {
+            metadata: ObjectMeta {
+                name: Some(format!("relay-etcd-{}", self.cluster)),
+                namespace: Some(self.args.namespace.clone()),
+                uid: Some(manifest::uid(&format!("relay {image} {dir}"), &self.args.node_name)),
+                labels: Some([(CLUSTER.to_owned(), self.cluster.to_owned())].into()),
+                ..ObjectMeta::default()
+            },
+            spec: Some(PodSpec {
+                host_network: Some(true),
+                dns_policy: Some("Default".into()),
+                enable_service_links: Some(false),
+                automount_service_account_token: Some(false),
+                priority_class_name: Some(class.into()),
+                priority: Some(priority),
+                containers: vec![container],
+                volumes: Some(vec![manifest::directory("operator", &dir)]),
+                ..PodSpec::default()
+            }),
+            status: None,
+        })
+    }
+}
+
+/// Asks the relay that the last pass found, if it found one.
+pub(crate) async fn ask(agent: &Agent, last: Option<&RelayStatus>) -> Option<Status> {
+    agent.host.relay_status(address(&last?.endpoint)?.port()).await
+}
+
+/// Applies the relay's spec, and returns its status. A problem stays out of `status.problem`, which would block healing.
+pub(crate) fn reconcile(agent: &Agent, member: &EtcdMember, is_certified: bool, reported: Option<Status>) -> Option<RelayStatus> {
+    let relay = Relay::new(&agent.args, &member.spec.cluster_name);
+    let running = reported.as_ref().and_then(|status| status.binary.as_deref());
+    let spec = member.spec.relay.as_ref().filter(|_| is_certified);
+    let problem = spec.and_then(|spec| relay.apply(spec, agent.binary.own(), running).err()).map(|problem| problem.message);
+    let Some(config) = relay.config().ok().flatten() else {
+        return problem.map(|message| RelayStatus { message, ..RelayStatus::default() });
+    };
+    let health = match &reported {
+        None => Some(format!("the relay does not respond; check the pod relay-etcd-{}-{}", relay.cluster, member.spec.node_name)),
+        Some(Status { home: None, message, .. }) => Some(format!("the relay has no member to send requests to: {message}")),
+        Some(_) => None,
+    };
+    let Status { binary, members, .. } = reported.unwrap_or_default();
+    Some(RelayStatus {
+        endpoint: etcd_operator_relay::url(config.port),
+        healthy: health.is_none(),
+        members,
+        binary,
+        upgrading: !relay.paths.all_staged().is_empty(),
+        message: problem.or(health).unwrap_or_default(),
+    })
+}
+
+/// The addresses that are connected to this node's member as an API server without a relay is. `None` if its port is not open here.
+pub(crate) fn direct_clients(args: &AgentArgs, member: &EtcdMember) -> Option<Vec<String>> {
+    let url = match member.spec.role {
+        Role::Boot => &member.spec.boot.as_ref()?.client_endpoint,
+        Role::Member => member.spec.seat.as_ref().map(|seat| &seat.order.client_url).filter(|url| seat::is_datastores(url))?,
+        Role::Candidate => return None,
+    };
+    let (listener, sockets) = (address(url)?, sockets::read(args).ok()?);
+    sockets::listener(&sockets, &listener)?;
+    let remotes = sockets::clients(&sockets, &[listener]).into_iter().flat_map(|count| count.remotes);
+    Some(remotes.filter(|(_, connections)| *connections >= DIRECT_CONNECTIONS).map(|(ip, _)| ip).collect())
+}

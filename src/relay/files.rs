@@ -1,0 +1,127 @@
+//! The relay's files on a node, in the cluster's directory `/var/lib/etcd-operator/NAMESPACE/CLUSTER`.
+
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+
+/// The format of [`Config`] and [`State`].
+pub const FORMAT: u32 = 1;
+/// The name of a staged binary is this and its SHA-256.
+const STAGED: &str = "relay-";
+
+/// Where the files are.
+#[derive(Clone, Debug)]
+pub struct Paths {
+    /// The cluster's directory.
+    pub dir: PathBuf,
+}
+
+impl Paths {
+    /// The [`Config`].
+    #[must_use]
+    pub fn config(&self) -> PathBuf {
+        self.dir.join("relay.json")
+    }
+
+    /// The [`State`].
+    #[must_use]
+    pub fn state(&self) -> PathBuf {
+        self.dir.join("relay-state.json")
+    }
+
+    /// The node's certificates, which its member uses too.
+    #[must_use]
+    pub fn pki(&self) -> PathBuf {
+        self.dir.join("pki")
+    }
+
+    /// The directory of the binaries.
+    #[must_use]
+    pub fn bin(&self) -> PathBuf {
+        self.dir.join("bin")
+    }
+
+    /// The binary that the pod starts. Only the first one is the agent's to write.
+    #[must_use]
+    pub fn binary(&self) -> PathBuf {
+        self.bin().join("relay")
+    }
+
+    /// Where the agent puts the binary with this SHA-256, to which the relay then upgrades.
+    #[must_use]
+    pub fn staged(&self, sha256: &str) -> PathBuf {
+        self.bin().join(format!("{STAGED}{sha256}"))
+    }
+
+    /// The binaries that are staged.
+    #[must_use]
+    pub fn all_staged(&self) -> Vec<PathBuf> {
+        let entries = std::fs::read_dir(self.bin()).into_iter().flatten().flatten();
+        let is_staged = |name: &str| name.starts_with(STAGED) && !name.contains('.');
+        entries.filter(|entry| entry.file_name().to_str().is_some_and(is_staged)).map(|entry| entry.path()).collect()
+    }
+}
+
+/// The file that says why the upgrade to a staged binary failed. While it exists, that binary is not staged again.
+#[must_use]
+pub fn failure_of(staged: &Path) -> PathBuf {
+    staged.with_extension("failed")
+}
+
+/// `relay.json`, written by `etcd-operator relay install` and by the agent.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Config {
+    /// See [`FORMAT`].
+    pub format: u32,
+    /// The node's name. No two relays of a cluster may have the same, because it is part of their keys in etcd.
+    pub node: String,
+    /// The loopback port for API servers. It is read when the pod starts.
+    pub port: u16,
+    /// Changes with each `relay install --reset`, which makes the relay forget its [`State`].
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub installation: String,
+    /// The cluster's ID, in hex. Without one, the first cluster that answers is pinned.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster_id: Option<String>,
+    /// The cluster's lineage. A higher one replaces the pinned cluster, once that has stopped answering.
+    #[serde(default)]
+    pub lineage: u64,
+    /// Client URLs at which there is a member, or may be one later.
+    pub endpoints: Vec<String>,
+}
+
+/// `relay-state.json`: what the relay has learned and needs after a power cut.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct State {
+    /// See [`FORMAT`].
+    pub format: u32,
+    /// The [`Config::installation`] to which this belongs.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub installation: String,
+    /// The pinned cluster ID, in hex: no request goes to another cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster_id: Option<String>,
+    /// The lineage of that cluster.
+    #[serde(default)]
+    pub lineage: u64,
+    /// The client URLs in the last member list.
+    #[serde(default)]
+    pub endpoints: Vec<String>,
+}
+
+impl State {
+    /// The state as this configuration leaves it. It never replaces a pinned cluster of the same installation, because an
+    /// EtcdMember may come from a backup.
+    #[must_use]
+    pub fn under(&self, config: &Config) -> Self {
+        let is_kept = self.format == FORMAT && self.installation == config.installation;
+        let fresh = Self { format: FORMAT, installation: config.installation.clone(), ..Self::default() };
+        let state = if is_kept { self.clone() } else { fresh };
+        if config.cluster_id.is_some() && (state.cluster_id.is_none() || state.cluster_id == config.cluster_id) {
+            return Self { cluster_id: config.cluster_id.clone(), lineage: config.lineage.max(state.lineage), ..state };
+        }
+        state
+    }
+}

@@ -1,0 +1,73 @@
+//! The relay's two processes. The supervisor owns the listening socket and gives it to a worker as its standard input, so
+//! connections queue instead of being refused while a worker is replaced, and gRPC's reconnect backoff never starts.
+//!
+//! A supervisor runs until its pod restarts, and starts the workers of later releases. Their contract therefore never changes:
+//! the command line `relay worker --dir DIR --slots a|b [--standby]`, the socket, a byte on standard output every
+//! second from the moment that the worker accepts connections, and SIGTERM to make it finish its calls and exit.
+
+mod http;
+mod supervisor;
+mod worker;
+
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
+
+use etcd_operator_keeper::files::{self, Found};
+pub use supervisor::supervise;
+use tokio::net::{TcpListener, TcpSocket};
+pub use worker::{WorkerArgs, work};
+
+use crate::files::{Config, FORMAT, Paths};
+use crate::tls::TlsError;
+use crate::upstream::Restart;
+
+/// An API server opens a connection for each resource, all at once.
+const BACKLOG: u32 = 4096;
+
+/// Why a process of the relay exits.
+#[derive(Debug, thiserror::Error)]
+pub enum RelayError {
+    /// The port is taken.
+    #[error("cannot listen on 127.0.0.1:{0}: {1}")]
+    Listen(u16, #[source] io::Error),
+    /// `relay.json` is missing or unusable.
+    #[error("{} {why}; run `etcd-operator relay install`, or wait for the agent to write it", path.display())]
+    Config {
+        /// The file.
+        path: PathBuf,
+        /// What is wrong with it.
+        why: String,
+    },
+    /// The certificates are missing or unusable.
+    #[error(transparent)]
+    Tls(#[from] TlsError),
+    /// A new binary cannot serve a client.
+    #[error("a call through this worker failed: {0}")]
+    SelfCheck(String),
+    /// The supervisor is to start a new worker.
+    #[error("starting over: {0}; restart the API server, whose caches are outdated")]
+    Restart(#[from] Restart),
+    /// Signals, or the inherited socket.
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
+/// With `is_shared`, the old and the new worker can both listen during an upgrade.
+fn listen(port: u16, is_shared: bool) -> io::Result<TcpListener> {
+    let socket = TcpSocket::new_v4()?;
+    socket.set_reuseaddr(true)?;
+    socket.set_reuseport(is_shared)?;
+    socket.bind(SocketAddr::from((Ipv4Addr::LOCALHOST, port)))?;
+    socket.listen(BACKLOG)
+}
+
+fn read_config(paths: &Paths) -> Result<Config, RelayError> {
+    let why = match files::read::<Config>(&paths.config()) {
+        Found::Whole(config) if config.format == FORMAT => return Ok(config),
+        Found::Whole(config) => format!("has format {}, and this release reads {FORMAT}", config.format),
+        Found::Missing => "does not exist".to_owned(),
+        Found::Unusable(why) => why,
+    };
+    Err(RelayError::Config { path: paths.config(), why })
+}

@@ -1,0 +1,170 @@
+//! The worker: serves the connections of the inherited socket, and follows its files on the disk.
+
+use std::io::{self, Write as _};
+use std::os::fd::AsFd as _;
+use std::sync::Arc;
+use std::time::Duration;
+
+use etcd_operator_keeper::files::{self, Found};
+use tokio::net::TcpListener;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::task::{JoinSet, spawn_blocking};
+use tokio::time::{sleep, timeout};
+
+use super::{RelayError, http, read_config};
+use crate::files::{Paths, State};
+use crate::serve::Server;
+use crate::tls::Pem;
+use crate::upstream::Upstream;
+use crate::upstream::link::Link;
+use crate::wire::txn::SlotKeys;
+
+const HEARTBEAT: Duration = Duration::from_secs(1);
+const READ_FILES: Duration = Duration::from_secs(1);
+/// The API server's longest deadline for a request.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
+/// An outage of etcd can begin during one.
+const SELF_CHECKS: u32 = 3;
+/// After a failed accept, as when the process is out of file descriptors.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// What a worker is started with.
+#[derive(Clone, Debug)]
+pub struct WorkerArgs {
+    /// The relay's files.
+    pub paths: Paths,
+    /// Its set of slots.
+    pub slots: String,
+    /// Whether another worker is serving, so that this one accepts connections only once it has served a call of its own.
+    pub is_standby: bool,
+}
+
+/// Serves until SIGTERM, and then until the clients have left.
+///
+/// # Errors
+/// If its files are unusable at the start, or it has to start over.
+pub async fn work(args: WorkerArgs) -> Result<(), RelayError> {
+    let mut terminate = signal(SignalKind::terminate())?;
+    let (config, pem) = (read_config(&args.paths)?, Pem::read(&args.paths.pki())?);
+    let state = match files::read::<State>(&args.paths.state()) {
+        Found::Whole(state) => state,
+        Found::Missing | Found::Unusable(_) => State::default(),
+    };
+    let slots = SlotKeys::new(&config.node, &args.slots);
+    let upstream = Arc::new(Upstream::new(config, &state, pem.parse()?));
+    let server = Arc::new(Server::new(Arc::clone(&upstream), slots));
+    let socket = std::net::TcpListener::from(io::stdin().as_fd().try_clone_to_owned()?);
+    socket.set_nonblocking(true)?;
+    let listener = TcpListener::from_std(socket)?;
+    let port = listener.local_addr()?.port();
+
+    let serve = async {
+        if args.is_standby {
+            self_check(&server, &upstream).await?;
+        }
+        let mut connections = JoinSet::new();
+        let serving = async {
+            tracing::info!(port, slots = args.slots, "accepting connections");
+            let status = http::serve(Arc::clone(&upstream), port.saturating_add(1));
+            tokio::select! {
+                () = accept(&listener, &server, &mut connections) => {}
+                () = status => {}
+                () = heartbeat() => {}
+            }
+        };
+        tokio::select! {
+            () = serving => {}
+            () = follow_files(&args.paths, &upstream, pem) => {}
+            _ = terminate.recv() => {}
+        }
+        tracing::info!("finishing the calls in flight");
+        server.draining.cancel();
+        let _ = timeout(DRAIN_TIMEOUT, connections.join_all()).await;
+        Ok(())
+    };
+    tokio::select! {
+        served = serve => served,
+        restart = upstream.run() => Err(restart.into()),
+    }
+}
+
+/// Makes calls through this worker on a port of its own, so that a binary that cannot serve never replaces one that can.
+async fn self_check(server: &Arc<Server>, upstream: &Upstream) -> Result<(), RelayError> {
+    let (listener, mut connections) = (super::listen(0, false)?, JoinSet::new());
+    let url = crate::url(listener.local_addr()?.port());
+    let check = async {
+        let mut failure = String::new();
+        for _ in 0..SELF_CHECKS {
+            upstream.home().await;
+            let connector = upstream.tls.borrow().connector.clone();
+            match Link::dial(&url, &connector).await {
+                Ok(_) => return Ok(()),
+                Err(error) => failure = error.to_string(),
+            }
+        }
+        Err(RelayError::SelfCheck(failure))
+    };
+    let result = tokio::select! {
+        result = check => result,
+        () = accept(&listener, server, &mut connections) => Ok(()),
+    };
+    // They end by themselves, and are then no longer counted.
+    connections.detach_all();
+    result
+}
+
+async fn accept(listener: &TcpListener, server: &Arc<Server>, connections: &mut JoinSet<()>) {
+    loop {
+        match listener.accept().await {
+            Ok((tcp, _)) => drop(connections.spawn(Arc::clone(server).connection(tcp))),
+            Err(error) => {
+                tracing::error!(%error, "cannot accept a connection");
+                sleep(ACCEPT_PAUSE).await;
+            }
+        }
+        while connections.try_join_next().is_some() {}
+    }
+}
+
+/// Returns when the supervisor is gone.
+async fn heartbeat() {
+    while io::stdout().write_all(b"\n").is_ok() {
+        sleep(HEARTBEAT).await;
+    }
+}
+
+/// Takes up a new configuration and renewed certificates, and saves the state. A disk that stalls or fails stops no request.
+async fn follow_files(paths: &Paths, upstream: &Arc<Upstream>, mut pem: Pem) {
+    let mut logged = None;
+    loop {
+        sleep(READ_FILES).await;
+        let (paths, upstream, mut known) = (paths.clone(), Arc::clone(upstream), pem.clone());
+        let Ok((known, result)) = spawn_blocking(move || {
+            let result = sync(&paths, &upstream, &mut known);
+            (known, result)
+        })
+        .await
+        else {
+            continue;
+        };
+        pem = known;
+        let error = result.err().map(|error| error.to_string());
+        if error.is_some() && error != logged {
+            tracing::error!(error, "continuing with what is in memory");
+        }
+        logged = error;
+    }
+}
+
+/// Each step is tried even if another fails.
+fn sync(paths: &Paths, upstream: &Upstream, known: &mut Pem) -> Result<(), RelayError> {
+    let configured = read_config(paths).map(|config| upstream.configure(config));
+    let saved = upstream.unsaved().map_or(Ok(()), |state| files::write(&paths.state(), &state).map(|()| upstream.saved(state)));
+    let pem = Pem::read(&paths.pki())?;
+    if pem != *known {
+        upstream.tls.send_replace(pem.parse()?);
+        tracing::info!("using new certificates");
+        *known = pem;
+    }
+    configured.and(saved.map_err(RelayError::Io))
+}

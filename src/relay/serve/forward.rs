@@ -1,0 +1,121 @@
+//! Calls that are passed on unchanged: reads, idempotent writes, and writes that cannot have a receipt.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::{Instant, sleep};
+use tonic::Status;
+
+use super::stream::{Responder, Retry, Stop};
+use super::{Backoff, outcome_unknown, wait};
+use crate::protocol::write::Outcome;
+use crate::upstream::Upstream;
+use crate::upstream::link::{Failure, Head, Incoming, Lane, Link};
+use crate::wire::errors;
+
+/// "Too many requests" is passed on after this time, so that the client learns of the overload.
+const OVERLOAD_HIDDEN: Duration = Duration::from_secs(1);
+/// A member that is stopping is unfit, but finishes its responses.
+const STALLED_AFTER: Duration = Duration::from_millis(300);
+const FIRST_TIMEOUT: Duration = Duration::from_secs(1);
+const LONGEST_TIMEOUT: Duration = Duration::from_secs(32);
+
+/// Sends a request, and streams the response. It is sent again if that is safe and nothing has gone to the client.
+pub(super) async fn stream(
+    upstream: &Upstream,
+    lane: Lane,
+    head: &Head,
+    request: Bytes,
+    mut responder: Responder,
+    retry: Retry,
+    limit: Option<Duration>,
+) {
+    let (link, mut incoming, first) = match wait(&mut responder, limit, begin(upstream, lane, head, request, retry)).await {
+        Ok(begun) => begun,
+        Err(status) => return responder.finish(&status, retry),
+    };
+    responder.send(first);
+    let stop = loop {
+        let stalls = async {
+            upstream.unfit(&link).await;
+            sleep(STALLED_AFTER).await;
+        };
+        tokio::select! {
+            biased;
+            passed = responder.pass(&mut incoming) => if let Err(stop) = passed { break stop },
+            () = stalls => break Stop::Failed(Failure::Lost),
+        }
+    };
+    let status = match (stop, retry) {
+        (Stop::Complete, _) => Status::ok(""),
+        (Stop::ClientGone, _) => return,
+        (Stop::Failed(_), Retry::Safe) => Status::unavailable("relay: the member failed during its response"),
+        (Stop::Failed(_), Retry::Unsafe) => outcome_unknown(),
+    };
+    responder.finish(&status, retry);
+}
+
+/// Tries until the first bytes of a response are there.
+async fn begin(
+    upstream: &Upstream,
+    lane: Lane,
+    head: &Head,
+    request: Bytes,
+    retry: Retry,
+) -> Result<(Arc<Link>, Incoming, Bytes), Status> {
+    let (mut backoff, started, mut grace) = (Backoff::new(), Instant::now(), Duration::ZERO);
+    loop {
+        let link = upstream.home().await;
+        let first = async {
+            let mut incoming = link.send(lane, head, request.clone()).await?;
+            let first = incoming.next().await?.ok_or(Failure::Lost)?;
+            Ok((incoming, first))
+        };
+        let is_left = async {
+            upstream.unfit(&link).await;
+            sleep(grace).await;
+        };
+        // A read never runs twice for mere slowness, and a bare write gains nothing from being given up.
+        let result = tokio::select! {
+            biased;
+            result = upstream.timed(first) => result,
+            () = is_left, if retry == Retry::Safe => Err(Failure::Lost),
+        };
+        // A large list can itself make each member look unfit in turn.
+        if lane == Lane::Lists && !link.closed.is_cancelled() && !upstream.is_fit(&link) {
+            grace = (grace * 2).max(FIRST_TIMEOUT);
+        }
+        match (result, retry) {
+            (Ok((incoming, first)), _) => return Ok((link, incoming, first)),
+            (Err(failure), Retry::Safe) => failure.permanent().map_or(Ok(()), Err)?,
+            (Err(failure), Retry::Unsafe) => match (outcome(&failure, started), failure) {
+                (Outcome::NotApplied, _) => {}
+                (outcome, Failure::Etcd(status)) if outcome != Outcome::Unknown => return Err(status),
+                _ => return Err(outcome_unknown()),
+            },
+        }
+        backoff.pause().await;
+    }
+}
+
+/// What a failure proves about a client's write that began at `started`.
+pub(super) fn outcome(failure: &Failure, started: Instant) -> Outcome {
+    match failure {
+        Failure::Etcd(status) if errors::is_overload(status) && started.elapsed() >= OVERLOAD_HIDDEN => Outcome::Rejected,
+        failure => failure.outcome(),
+    }
+}
+
+/// Repeats a write until it has a response or a permanent error.
+pub(super) async fn idempotent(upstream: &Upstream, head: &Head, request: Bytes) -> Result<Bytes, Status> {
+    let (mut backoff, mut limit) = (Backoff::new(), FIRST_TIMEOUT);
+    loop {
+        match upstream.propose(&upstream.home().await, head, request.clone(), limit).await {
+            Ok(response) => return Ok(response),
+            Err(Failure::Lost) => limit = (limit * 2).min(LONGEST_TIMEOUT),
+            Err(failure) => failure.permanent().map_or(Ok(()), Err)?,
+        }
+        backoff.pause().await;
+    }
+}

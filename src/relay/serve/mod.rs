@@ -1,0 +1,230 @@
+//! The relay's side towards the API server: its connections, and which handler gets a call.
+
+mod forward;
+mod pool;
+mod stream;
+mod watch;
+mod write;
+
+use std::hash::{BuildHasher as _, RandomState};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use h2::RecvStream;
+use h2::server::SendResponse;
+use tokio::net::TcpStream;
+use tokio::sync::Semaphore;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+use tonic::Status;
+
+use self::pool::Pool;
+use self::stream::{REQUEST_BUDGET, Request, Requests, Responder, Retry};
+use crate::upstream::Upstream;
+use crate::upstream::link::{CONNECTION_WINDOW, Head, Lane};
+use crate::wire::messages::{LeaseGrant, Range};
+use crate::wire::txn::{Guardable, SlotKeys};
+use crate::wire::{frame, method};
+
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(20);
+/// Each list may hold 1 MiB.
+const MOST_LISTS: usize = 64;
+/// A worker that stops spreads its GOAWAYs over this time, so that the clients do not all reconnect at once.
+const DRAIN_SPREAD_MS: u64 = 2000;
+/// A watch that ends sooner after the GOAWAY might resume on the same connection.
+const WATCHES_END_AFTER: Duration = Duration::from_millis(100);
+/// How long a write is held if its client set no deadline.
+const DEFAULT_DEADLINE: Duration = Duration::from_secs(30);
+
+/// What the calls of all connections share.
+pub(crate) struct Server {
+    upstream: Arc<Upstream>,
+    slots: Pool,
+    budget: Arc<Semaphore>,
+    lists: Semaphore,
+    /// Cancelled when the worker is to stop.
+    pub(crate) draining: CancellationToken,
+}
+
+/// How a call with one request is served.
+enum Handler {
+    Read(Lane),
+    /// A write that does no harm if it is applied twice.
+    Idempotent,
+    Guarded(Guardable),
+    Bare,
+}
+
+impl Handler {
+    /// `None` for what an API server does not call. Much of that is meant for one particular member.
+    fn of(path: &str, request: &Bytes) -> Option<Self> {
+        let is_list = || frame::decode::<Range>(request).is_none_or(|range| !range.range_end.is_empty());
+        let names_no_id = || frame::decode::<LeaseGrant>(request).is_some_and(|grant| grant.id == 0);
+        Some(match path.strip_prefix("/etcdserverpb.")? {
+            "KV/Range" => Self::Read(if is_list() { Lane::Lists } else { Lane::Calls }),
+            "KV/Txn" => Guardable::parse(request).map_or(Self::Bare, Self::Guarded),
+            "KV/Compact" => Self::Idempotent,
+            // A lease that nobody learns of expires.
+            "Lease/LeaseGrant" if names_no_id() => Self::Idempotent,
+            "KV/Put" | "KV/DeleteRange" | "Lease/LeaseGrant" | "Lease/LeaseRevoke" | "Maintenance/Alarm" => Self::Bare,
+            "Maintenance/Status" | "Cluster/MemberList" | "Lease/LeaseTimeToLive" | "Lease/LeaseLeases" => {
+                Self::Read(Lane::Calls)
+            }
+            _ => return None,
+        })
+    }
+}
+
+impl Server {
+    pub(crate) fn new(upstream: Arc<Upstream>, slots: SlotKeys) -> Self {
+        Self {
+            upstream,
+            slots: Pool::new(slots),
+            budget: Arc::new(Semaphore::new(REQUEST_BUDGET)),
+            lists: Semaphore::new(MOST_LISTS),
+            draining: CancellationToken::new(),
+        }
+    }
+
+    /// Serves one connection until it is closed.
+    pub(crate) async fn connection(self: Arc<Self>, tcp: TcpStream) {
+        let _ = tcp.set_nodelay(true);
+        let acceptor = self.upstream.tls.borrow().acceptor.clone();
+        let tls = match timeout(HANDSHAKE_TIMEOUT, acceptor.accept(tcp)).await {
+            Ok(Ok(tls)) => tls,
+            Ok(Err(error)) if error.kind() == std::io::ErrorKind::InvalidData => {
+                return tracing::warn!(%error, "a TLS handshake failed; clients need a certificate that etcd's CA has signed");
+            }
+            Ok(Err(_)) | Err(_) => return,
+        };
+        // The client is authenticated, so h2's limits against floods would only close the connections of a busy API server.
+        let handshake = h2::server::Builder::new()
+            .initial_connection_window_size(CONNECTION_WINDOW)
+            .max_pending_accept_reset_streams(usize::MAX)
+            .max_local_error_reset_streams(None)
+            .handshake(tls);
+        let Ok(Ok(mut connection)) = timeout(HANDSHAKE_TIMEOUT, handshake).await else { return };
+        self.upstream.metrics.connections.inc();
+        let closing = CancellationToken::new();
+        let mut turn = std::pin::pin!(async {
+            self.draining.cancelled().await;
+            sleep(Duration::from_millis(RandomState::new().hash_one(()) % DRAIN_SPREAD_MS)).await;
+        });
+        loop {
+            tokio::select! {
+                accepted = connection.accept() => {
+                    let Some(Ok((request, respond))) = accepted else { break };
+                    tokio::spawn(Arc::clone(&self).call(request, respond, closing.clone()));
+                }
+                () = &mut turn, if !closing.is_cancelled() => {
+                    connection.graceful_shutdown();
+                    closing.cancel();
+                }
+            }
+        }
+        self.upstream.metrics.connections.dec();
+    }
+
+    async fn call(self: Arc<Self>, request: http::Request<RecvStream>, respond: SendResponse<Bytes>, closing: CancellationToken) {
+        let (http::request::Parts { uri, mut headers, .. }, body) = request.into_parts();
+        let Some(method) = uri.into_parts().path_and_query else { return };
+        // With `hasleader`, etcd would end a watch for good during an election. The client enforces its own deadline.
+        let [wants_leader, has_deadline] = ["hasleader", "grpc-timeout"].map(|name| headers.remove(name).is_some());
+        let head = Head { method, headers };
+        let (mut requests, mut responder) = (Requests::new(body, Arc::clone(&self.budget)), Responder::new(respond));
+        if head.method == method::WATCH {
+            self.upstream.metrics.requests.inc("watch");
+            let closes = async {
+                closing.cancelled().await;
+                sleep(WATCHES_END_AFTER).await;
+            };
+            return watch::serve(&self.upstream, &head, requests, responder, wants_leader, closes).await;
+        }
+        let request = tokio::select! {
+            biased;
+            request = requests.next() => request.and_then(|request| request.ok_or_else(|| Status::internal("relay: no request"))),
+            () = responder.gone() => return,
+        };
+        match request {
+            Ok(request) => self.unary(head, request, responder, (!has_deadline).then_some(DEFAULT_DEADLINE)).await,
+            Err(status) => responder.finish(&status, Retry::Unsafe),
+        }
+    }
+
+    async fn unary(self: Arc<Self>, head: Head, request: Request, mut responder: Responder, write_limit: Option<Duration>) {
+        let (upstream, requests) = (&self.upstream, &self.upstream.metrics.requests);
+        let frame = request.frame.clone();
+        let response = match Handler::of(head.method.path(), &frame) {
+            Some(Handler::Read(Lane::Lists)) => {
+                requests.inc("list");
+                let _turn = tokio::select! {
+                    turn = self.lists.acquire() => turn,
+                    () = responder.gone() => return,
+                };
+                return forward::stream(upstream, Lane::Lists, &head, frame, responder, Retry::Safe, None).await;
+            }
+            Some(Handler::Read(lane)) => {
+                requests.inc("read");
+                return forward::stream(upstream, lane, &head, frame, responder, Retry::Safe, None).await;
+            }
+            Some(Handler::Bare) => {
+                requests.inc("write");
+                upstream.metrics.bare_writes.inc("shape");
+                return forward::stream(upstream, Lane::Calls, &head, frame, responder, Retry::Unsafe, write_limit).await;
+            }
+            Some(Handler::Idempotent) => {
+                requests.inc("write");
+                wait(&mut responder, write_limit, forward::idempotent(upstream, &head, frame)).await
+            }
+            Some(Handler::Guarded(guardable)) => {
+                requests.inc("write");
+                drop(frame);
+                wait(&mut responder, write_limit, write::apply(Arc::clone(&self), head, request, guardable)).await
+            }
+            None => {
+                requests.inc("unsupported");
+                // For RangeStream, this makes the API server fall back to Range.
+                Err(Status::unimplemented(format!("relay: {} is not relayed; connect to a member", head.method)))
+            }
+        };
+        let status = response.map(|frame| responder.send(frame)).err().unwrap_or_else(|| Status::ok(""));
+        responder.finish(&status, Retry::Unsafe);
+    }
+}
+
+/// Awaits a result for as long as the client does.
+async fn wait<T>(
+    responder: &mut Responder,
+    limit: Option<Duration>,
+    result: impl Future<Output = Result<T, Status>>,
+) -> Result<T, Status> {
+    tokio::select! {
+        biased;
+        result = result => result,
+        () = responder.gone() => Err(Status::cancelled("the client is gone")),
+        () = sleep(limit.unwrap_or_default()), if limit.is_some() => Err(outcome_unknown()),
+    }
+}
+
+/// etcd's client repeats a write after some texts, so this one is the relay's own.
+fn outcome_unknown() -> Status {
+    Status::unavailable("relay: etcd has not confirmed the write, which may or may not be applied")
+}
+
+/// The pauses between the tries of one call.
+struct Backoff(Duration);
+
+impl Backoff {
+    const FIRST: Duration = Duration::from_millis(5);
+    const LONGEST: Duration = Duration::from_millis(500);
+
+    fn new() -> Self {
+        Self(Self::FIRST)
+    }
+
+    async fn pause(&mut self) {
+        sleep(self.0).await;
+        self.0 = (self.0 * 2).min(Self::LONGEST);
+    }
+}

@@ -1,0 +1,159 @@
+//! A client's stream: its request messages and its response.
+
+use std::future::poll_fn;
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+use h2::server::SendResponse;
+use h2::{Reason, RecvStream, SendStream};
+use http::{HeaderMap, HeaderValue, header};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tonic::Status;
+
+use crate::upstream::link::{Failure, Incoming};
+use crate::wire::frame::{self, Boundaries};
+
+/// The bytes of all requests that the relay holds. Beyond it, bodies are not read.
+pub(super) const REQUEST_BUDGET: usize = 64 << 20;
+
+/// One request message.
+pub(super) struct Request {
+    pub(super) frame: Bytes,
+    _budget: OwnedSemaphorePermit,
+}
+
+/// Reads the messages of a request.
+pub(super) struct Requests {
+    body: RecvStream,
+    buffer: BytesMut,
+    budget: Arc<Semaphore>,
+    permit: Option<OwnedSemaphorePermit>,
+}
+
+impl Requests {
+    pub(super) fn new(body: RecvStream, budget: Arc<Semaphore>) -> Self {
+        Self { body, buffer: BytesMut::new(), budget, permit: None }
+    }
+
+    /// The next message, or `None` at the end of the request. Cancel safe.
+    pub(super) async fn next(&mut self) -> Result<Option<Request>, Status> {
+        loop {
+            if let Some(size) = frame::size(&self.buffer) {
+                let permit = match self.permit.take() {
+                    Some(permit) => permit,
+                    None => self.reserve(size).await?,
+                };
+                if self.buffer.len() >= size {
+                    let frame = self.buffer.split_to(size).freeze();
+                    // Or a watch would keep the memory of its largest message.
+                    self.buffer = BytesMut::from(&*self.buffer);
+                    return Ok(Some(Request { frame, _budget: permit }));
+                }
+                self.permit = Some(permit);
+            }
+            let Some(chunk) = self.body.data().await.transpose().map_err(|_| Status::cancelled("the client is gone"))? else {
+                return Ok(None);
+            };
+            // This fails only if the stream is gone, which the next read reports.
+            let _ = self.body.flow_control().release_capacity(chunk.len());
+            self.buffer.extend_from_slice(&chunk);
+        }
+    }
+
+    async fn reserve(&mut self, size: usize) -> Result<OwnedSemaphorePermit, Status> {
+        let too_large = || Status::resource_exhausted(format!("relay: a request of {size} bytes is too large"));
+        let count = u32::try_from(size).ok().filter(|_| size <= REQUEST_BUDGET).ok_or_else(too_large)?;
+        let permit = Arc::clone(&self.budget).acquire_many_owned(count).await.map_err(|_| too_large())?;
+        self.buffer.reserve(size.saturating_sub(self.buffer.len()));
+        Ok(permit)
+    }
+}
+
+/// Why a response was not passed on further.
+pub(super) enum Stop {
+    /// etcd ended it with status OK.
+    Complete,
+    Failed(Failure),
+    ClientGone,
+}
+
+/// Writes the response.
+pub(super) struct Responder {
+    respond: SendResponse<Bytes>,
+    body: Option<SendStream<Bytes>>,
+    pub(super) sent: Boundaries,
+}
+
+impl Responder {
+    pub(super) fn new(respond: SendResponse<Bytes>) -> Self {
+        Self { respond, body: None, sent: Boundaries::default() }
+    }
+
+    /// Resolves when the client has cancelled the call, as it does at its deadline, or has lost its connection.
+    pub(super) async fn gone(&mut self) {
+        let _ = match &mut self.body {
+            Some(body) => poll_fn(|context| body.poll_reset(context)).await,
+            None => poll_fn(|context| self.respond.poll_reset(context)).await,
+        };
+    }
+
+    /// Sends bytes of the response without waiting for the client to take them.
+    pub(super) fn send(&mut self, chunk: Bytes) {
+        if self.body.is_none() {
+            self.body = self.respond.send_response(head(), false).ok();
+        }
+        self.sent.advance(&chunk);
+        if let Some(body) = &mut self.body {
+            // This fails only if the client is gone, which `gone` reports.
+            let _ = body.send_data(chunk, false);
+        }
+    }
+
+    /// Passes on the next bytes from etcd, once the client has taken the previous ones. Cancel safe.
+    pub(super) async fn pass(&mut self, incoming: &mut Incoming) -> Result<(), Stop> {
+        if let Some(body) = &mut self.body {
+            body.reserve_capacity(1);
+            while body.capacity() == 0 {
+                poll_fn(|context| body.poll_capacity(context)).await.and_then(Result::ok).ok_or(Stop::ClientGone)?;
+            }
+        }
+        let chunk = tokio::select! {
+            biased;
+            chunk = incoming.next() => chunk.map_err(Stop::Failed)?.ok_or(Stop::Complete)?,
+            () = self.gone() => return Err(Stop::ClientGone),
+        };
+        self.send(chunk);
+        Ok(())
+    }
+
+    /// Ends the call. Trailers inside a message would become the error Internal, so the stream is reset instead.
+    pub(super) fn finish(mut self, status: &Status, retry: Retry) {
+        let mut trailers = HeaderMap::new();
+        let _ = status.add_header(&mut trailers);
+        match &mut self.body {
+            Some(body) if self.sent.is_inside_message() => body.send_reset(match retry {
+                Retry::Safe => Reason::REFUSED_STREAM,
+                Retry::Unsafe => Reason::INTERNAL_ERROR,
+            }),
+            Some(body) => drop(body.send_trailers(trailers)),
+            None => {
+                let mut response = head();
+                response.headers_mut().extend(trailers);
+                drop(self.respond.send_response(response, true));
+            }
+        }
+    }
+}
+
+/// Whether the client may send the request again. gRPC does so by itself after REFUSED_STREAM.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Retry {
+    Safe,
+    Unsafe,
+}
+
+fn head() -> http::Response<()> {
+    let mut response = http::Response::new(());
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+    response
+}

@@ -1,0 +1,162 @@
+//! The task for one endpoint: it dials, probes and lists the members, and dials again when the link closes.
+//!
+//! Each loop has at most one call open, so a slow member gets fewer of them.
+
+use std::io::ErrorKind;
+use std::sync::Arc;
+use std::time::Duration;
+
+use etcd_operator_keeper::lineage::{self, Record};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::Upstream;
+use super::link::{DialError, Link};
+use crate::lock;
+use crate::wire::messages::{MemberListRequest, MemberListResponse, Range, RangeResponse, StatusResponse};
+use crate::wire::{frame, method};
+
+/// The interval of probes, lists and dials while requests are late or held.
+const FAST: Duration = Duration::from_millis(100);
+const SLOW: Duration = Duration::from_secs(1);
+const PROBE_HOME: Duration = Duration::from_millis(250);
+const LIST_MEMBERS: Duration = Duration::from_secs(2);
+/// Other members list only when the home has not.
+const LIST_ELSEWHERE_AFTER: Duration = Duration::from_millis(400);
+const POLL_TERM: Duration = Duration::from_millis(20);
+/// Longer than etcd's own limit for a read, 7 s with its default timers.
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// It need not exist.
+const PROBED_KEY: &str = "etcd-operator/relay";
+
+/// Takes the endpoint out of the view when its task is aborted.
+struct Entry(Arc<Upstream>, String);
+
+impl Drop for Entry {
+    fn drop(&mut self) {
+        self.0.update(|view| view.set_endpoint(&self.1, None));
+    }
+}
+
+pub(super) async fn keep(upstream: Arc<Upstream>, url: String) {
+    let Entry(upstream, url) = &Entry(upstream, url);
+    let mut logged = String::new();
+    loop {
+        let connector = upstream.tls.borrow().connector.clone();
+        let (why, is_cheap) = match Link::dial(url, &connector).await {
+            Ok(link) => {
+                tracing::info!(url, member = %link.member, cluster = %link.cluster, "connected");
+                logged.clear();
+                observe(upstream, &Arc::new(link)).await;
+                ("the connection was closed".to_owned(), true)
+            }
+            Err(error) => (error.to_string(), is_before_tls(&error)),
+        };
+        upstream.update(|view| view.set_endpoint(url, Some(Err(why.clone()))));
+        if why != logged {
+            tracing::info!(url, why, "not connected");
+            logged = why;
+        }
+        sleep(FAST).await;
+        let is_urgent = upstream.until(|route| (is_cheap && route.home.is_none()).then_some(()));
+        let _ = timeout(SLOW - FAST, is_urgent).await;
+    }
+}
+
+/// A rejected certificate costs both sides a handshake and a line in etcd's log, so it is not tried often.
+fn is_before_tls(error: &DialError) -> bool {
+    !matches!(error, DialError::Io(error) if error.kind() == ErrorKind::InvalidData) && !matches!(error, DialError::Http2(_))
+}
+
+/// Returns when the link has closed.
+async fn observe(upstream: &Upstream, link: &Arc<Link>) {
+    let is_ours = upstream.update(|view| {
+        view.set_endpoint(&link.url, Some(Ok(Arc::clone(link))));
+        view.is_ours(link)
+    });
+    tokio::select! {
+        () = link.closed.cancelled() => {}
+        () = probe(upstream, link), if is_ours => {}
+        () = list_members(upstream, link), if is_ours => {}
+        () = poll_term(upstream, link), if is_ours => {}
+        () = read_lineage(upstream, link), if !is_ours => {}
+    }
+}
+
+async fn ask<M: prost::Message + Default>(link: &Link, method: &'static str, request: &impl prost::Message) -> Option<M> {
+    timeout(CALL_TIMEOUT, link.ask(method, frame::encode(request))).await.ok().flatten()
+}
+
+async fn get(link: &Link, key: &'static str) -> Option<RangeResponse> {
+    ask(link, method::RANGE, &Range { key: key.into(), ..Range::default() }).await
+}
+
+fn is_home(upstream: &Upstream, link: &Arc<Link>) -> bool {
+    upstream.route.borrow().home.as_ref() == Some(link)
+}
+
+/// A linearizable read shows that a member is a voter, has a quorum and applies its log. Status shows none of that.
+async fn probe(upstream: &Upstream, link: &Arc<Link>) {
+    loop {
+        if !lock(&upstream.view).is_voter(link) {
+            sleep(POLL_TERM).await;
+            continue;
+        }
+        let probe = lock(&upstream.view).probe(link);
+        let is_home = is_home(upstream, link);
+        let response = if is_home { upstream.timed(get(link, PROBED_KEY)).await } else { get(link, PROBED_KEY).await };
+        let Some(header) = response.and_then(|response| response.header) else {
+            // An election ends the reads that wait, and the next one is answered.
+            sleep(POLL_TERM).await;
+            continue;
+        };
+        upstream.update(|view| view.answered(probe, header));
+        sleep(FAST).await;
+        let is_used = upstream.metrics.connections.get() > 0;
+        let _ = timeout(if is_home && is_used { PROBE_HOME } else { SLOW } - FAST, upstream.hurry()).await;
+    }
+}
+
+async fn list_members(upstream: &Upstream, link: &Arc<Link>) {
+    loop {
+        let due = {
+            let view = lock(&upstream.view);
+            let interval = if view.has_newcomer() { FAST } else { LIST_MEMBERS };
+            match &upstream.route.borrow().home {
+                Some(home) if home == link => view.listed.map(|listed| listed + interval),
+                Some(_) => view.listed.map(|listed| listed + interval + LIST_ELSEWHERE_AFTER),
+                None => None,
+            }
+        };
+        let sent = Instant::now();
+        if due.is_none_or(|due| due <= sent)
+            && let Some(MemberListResponse { members }) =
+                ask(link, method::MEMBER_LIST, &MemberListRequest { linearizable: true }).await
+        {
+            upstream.update(|view| view.set_members(members, sent));
+        }
+        sleep(FAST).await;
+    }
+}
+
+/// A new term ends the wait of writes whose proposals went to the old leader.
+async fn poll_term(upstream: &Upstream, link: &Arc<Link>) {
+    loop {
+        upstream.until(|route| (route.home.as_ref() == Some(link)).then_some(())).await;
+        upstream.hurry().await;
+        if let Some(StatusResponse { header: Some(header) }) = ask(link, method::STATUS, &()).await {
+            upstream.update(|view| view.saw_term(header.raft_term));
+        }
+        sleep(POLL_TERM).await;
+    }
+}
+
+/// Another cluster may be the pinned one's successor.
+async fn read_lineage(upstream: &Upstream, link: &Link) {
+    loop {
+        if let Some(response) = get(link, lineage::KEY).await {
+            let record = response.kvs.first().and_then(|found| Record::of(link.cluster, &found.value));
+            upstream.update(|view| view.saw_other(link.cluster, record));
+        }
+        sleep(SLOW / 2).await;
+    }
+}

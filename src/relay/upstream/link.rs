@@ -1,0 +1,290 @@
+//! The connections to one endpoint, and calls on them.
+
+use std::io;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use etcd_operator_etcd::ids::{ClusterId, MemberId};
+use h2::client::{ResponseFuture, SendRequest};
+use h2::{Reason, RecvStream, SendStream};
+use http::uri::{Authority, PathAndQuery, Scheme};
+use http::{HeaderMap, HeaderValue, Uri, header};
+use rustix::net::sockopt;
+use rustls::pki_types::ServerName;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use tokio_rustls::TlsConnector;
+use tokio_util::sync::CancellationToken;
+use tonic::{Code, Status};
+
+use crate::protocol::write::Outcome;
+use crate::wire::messages::StatusResponse;
+use crate::wire::{errors, frame, method};
+
+/// A lost SYN is repeated after 1 s; a new dial is as good.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Without a quorum, etcd accepts connections and serves nothing on them.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long sent data may stay unacknowledged. etcd answers frequent HTTP/2 PINGs with GOAWAY, so none are sent.
+const TCP_TIMEOUT: Duration = Duration::from_secs(10);
+/// More than the windows of all streams together, or one stalled reader would block the others.
+pub(crate) const CONNECTION_WINDOW: u32 = 1 << 30;
+
+/// Each kind of traffic has a connection of its own, so that writes and watches never wait behind a list.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Lane {
+    Calls,
+    Lists,
+    Watches,
+}
+
+impl Lane {
+    /// How much of one response the relay may have received and not passed on.
+    fn window(self) -> u32 {
+        if self == Self::Lists { 1 << 20 } else { 64 << 10 }
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum DialError {
+    #[error("not a URL of the form https://HOST:PORT")]
+    Url,
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error(transparent)]
+    Http2(#[from] h2::Error),
+    #[error("no response")]
+    Timeout(#[from] tokio::time::error::Elapsed),
+    #[error(transparent)]
+    Call(#[from] Failure),
+    #[error("more than one member answers there")]
+    Ambiguous,
+}
+
+/// Why a call has no response.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Failure {
+    /// etcd has not seen the request.
+    #[error("the connection is closed")]
+    NotSent,
+    /// The connection broke, the response made no sense, or the relay stopped waiting.
+    #[error("the call was interrupted")]
+    Lost,
+    #[error("{}", .0.message())]
+    Etcd(Status),
+}
+
+impl Failure {
+    /// What it proves about a write.
+    pub(crate) fn outcome(&self) -> Outcome {
+        match self {
+            Self::NotSent => Outcome::NotApplied,
+            Self::Lost => Outcome::Unknown,
+            Self::Etcd(status) => errors::outcome(status),
+        }
+    }
+
+    /// etcd's error, if another try would end with it too.
+    pub(crate) fn permanent(self) -> Option<Status> {
+        match self {
+            Self::Etcd(status) if !errors::is_transient(&status) => Some(status),
+            Self::Etcd(_) | Self::NotSent | Self::Lost => None,
+        }
+    }
+}
+
+impl From<h2::Error> for Failure {
+    fn from(error: h2::Error) -> Self {
+        let is_refused = error.is_reset() && error.is_remote() && error.reason() == Some(Reason::REFUSED_STREAM);
+        if is_refused { Self::NotSent } else { Self::Lost }
+    }
+}
+
+/// A method, and the metadata to send with it.
+#[derive(Clone, Debug)]
+pub(crate) struct Head {
+    pub(crate) method: PathAndQuery,
+    pub(crate) headers: HeaderMap,
+}
+
+impl Head {
+    /// For a call of the relay's own.
+    pub(crate) fn own(method: &'static str) -> Self {
+        let headers = [(header::CONTENT_TYPE, "application/grpc"), (header::TE, "trailers")];
+        let headers = headers.into_iter().map(|(name, value)| (name, HeaderValue::from_static(value))).collect();
+        Self { method: PathAndQuery::from_static(method), headers }
+    }
+}
+
+/// One connection for each [`Lane`], all known to reach the same member. If one fails, the link is closed.
+#[derive(Debug)]
+pub(crate) struct Link {
+    pub(crate) url: String,
+    pub(crate) cluster: ClusterId,
+    pub(crate) member: MemberId,
+    /// A closed link takes no new calls. Those in flight may still finish, as after a GOAWAY.
+    pub(crate) closed: CancellationToken,
+    calls: Connection,
+    lists: Connection,
+    watches: Connection,
+}
+
+impl PartialEq for Link {
+    fn eq(&self, other: &Self) -> bool {
+        std::ptr::eq(self, other)
+    }
+}
+
+impl Link {
+    pub(crate) async fn dial(url: &str, tls: &TlsConnector) -> Result<Self, DialError> {
+        let uri = url.parse::<Uri>().ok().filter(|uri| uri.scheme() == Some(&Scheme::HTTPS));
+        let authority = uri.as_ref().and_then(Uri::authority).ok_or(DialError::Url)?;
+        let closed = CancellationToken::new();
+        let dial = |lane| Connection::dial(authority, tls, lane, &closed);
+        let (calls, ids) = dial(Lane::Calls).await?;
+        let ((lists, of_lists), (watches, of_watches)) = tokio::try_join!(dial(Lane::Lists), dial(Lane::Watches))?;
+        if of_lists != ids || of_watches != ids {
+            return Err(DialError::Ambiguous);
+        }
+        Ok(Self { url: url.to_owned(), cluster: ids.0, member: ids.1, closed, calls, lists, watches })
+    }
+
+    /// Opens a stream.
+    pub(crate) async fn open(&self, lane: Lane, head: &Head) -> Result<(SendStream<Bytes>, Incoming), Failure> {
+        match lane {
+            Lane::Calls => self.calls.open(head).await,
+            Lane::Lists => self.lists.open(head).await,
+            Lane::Watches => self.watches.open(head).await,
+        }
+    }
+
+    /// Sends a request of one frame.
+    pub(crate) async fn send(&self, lane: Lane, head: &Head, request: Bytes) -> Result<Incoming, Failure> {
+        send(self.open(lane, head).await?, request)
+    }
+
+    /// A call whose response is small.
+    pub(crate) async fn call(&self, head: &Head, request: Bytes) -> Result<Bytes, Failure> {
+        self.send(Lane::Calls, head, request).await?.collect().await
+    }
+
+    /// The same for a call of the relay's own.
+    pub(super) async fn ask<M: prost::Message + Default>(&self, method: &'static str, request: Bytes) -> Option<M> {
+        frame::decode(&self.call(&Head::own(method), request).await.ok()?)
+    }
+}
+
+fn send((mut stream, incoming): (SendStream<Bytes>, Incoming), request: Bytes) -> Result<Incoming, Failure> {
+    // If the stream has ended already, the response says why.
+    let _ = stream.send_data(request, true);
+    Ok(incoming)
+}
+
+#[derive(Debug)]
+struct Connection {
+    authority: Authority,
+    sender: SendRequest<Bytes>,
+    closed: CancellationToken,
+}
+
+impl Connection {
+    /// Connects, and asks who is there before any request is sent.
+    async fn dial(
+        authority: &Authority,
+        tls: &TlsConnector,
+        lane: Lane,
+        closed: &CancellationToken,
+    ) -> Result<(Self, (ClusterId, MemberId)), DialError> {
+        let host = authority.host().trim_matches(['[', ']']);
+        let name = ServerName::try_from(host.to_owned()).map_err(|_| DialError::Url)?;
+        let tcp = timeout(CONNECT_TIMEOUT, TcpStream::connect((host, authority.port_u16().ok_or(DialError::Url)?))).await??;
+        tune(&tcp)?;
+        let handshake = async {
+            let (sender, driver) = h2::client::Builder::new()
+                .initial_window_size(lane.window())
+                .initial_connection_window_size(CONNECTION_WINDOW)
+                .max_local_error_reset_streams(None)
+                .handshake(tls.connect(name, tcp).await?)
+                .await?;
+            let guard = closed.clone().drop_guard();
+            tokio::spawn(async move { (driver.await, guard).0 });
+            let connection = Self { authority: authority.clone(), sender, closed: closed.clone() };
+            let response = send(connection.open(&Head::own(method::STATUS)).await?, frame::encode(&()))?.collect().await?;
+            let header = frame::decode::<StatusResponse>(&response).and_then(|status| status.header).ok_or(Failure::Lost)?;
+            Ok((connection, (ClusterId(header.cluster_id), MemberId(header.member_id))))
+        };
+        timeout(HANDSHAKE_TIMEOUT, handshake).await?
+    }
+
+    async fn open(&self, head: &Head) -> Result<(SendStream<Bytes>, Incoming), Failure> {
+        let uri = Uri::builder().scheme(Scheme::HTTPS).authority(self.authority.clone()).path_and_query(head.method.clone());
+        let mut request = http::Request::new(());
+        *request.method_mut() = http::Method::POST;
+        *request.uri_mut() = uri.build().map_err(|_| Failure::NotSent)?;
+        *request.headers_mut() = head.headers.clone();
+        match self.sender.clone().ready().await.and_then(|mut sender| sender.send_request(request, false)) {
+            Ok((response, stream)) => Ok((stream, Incoming { response, body: None, unreleased: 0 })),
+            // This is how a GOAWAY shows.
+            Err(_) => {
+                self.closed.cancel();
+                Err(Failure::NotSent)
+            }
+        }
+    }
+}
+
+fn tune(tcp: &TcpStream) -> io::Result<()> {
+    tcp.set_nodelay(true)?;
+    sockopt::set_tcp_user_timeout(tcp, u32::try_from(TCP_TIMEOUT.as_millis()).unwrap_or(u32::MAX))?;
+    sockopt::set_socket_keepalive(tcp, true)?;
+    sockopt::set_tcp_keepidle(tcp, TCP_TIMEOUT)?;
+    Ok(sockopt::set_tcp_keepintvl(tcp, TCP_TIMEOUT)?)
+}
+
+/// The response of a call. Dropping it cancels the call.
+pub(crate) struct Incoming {
+    response: ResponseFuture,
+    body: Option<RecvStream>,
+    unreleased: usize,
+}
+
+impl Incoming {
+    /// The next bytes, or `None` once the call has ended with status OK. etcd may send more only as this is called, which bounds
+    /// the relay's memory. Cancel safe.
+    pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, Failure> {
+        let body = match &mut self.body {
+            Some(body) => body,
+            None => {
+                let (head, body) = (&mut self.response).await?.into_parts();
+                if head.headers.contains_key("grpc-status") {
+                    return end(&head.headers);
+                }
+                self.body.insert(body)
+            }
+        };
+        body.flow_control().release_capacity(std::mem::take(&mut self.unreleased))?;
+        match body.data().await.transpose()? {
+            Some(chunk) => {
+                self.unreleased = chunk.len();
+                Ok(Some(chunk))
+            }
+            None => end(&body.trailers().await?.ok_or(Failure::Lost)?),
+        }
+    }
+
+    /// The whole response. It counts only if the call also ends with status OK.
+    async fn collect(mut self) -> Result<Bytes, Failure> {
+        let mut whole = BytesMut::new();
+        while let Some(chunk) = self.next().await? {
+            whole.extend_from_slice(&chunk);
+        }
+        Ok(whole.freeze())
+    }
+}
+
+fn end(trailers: &HeaderMap) -> Result<Option<Bytes>, Failure> {
+    match Status::from_header_map(trailers).ok_or(Failure::Lost)? {
+        status if status.code() == Code::Ok => Ok(None),
+        status => Err(Failure::Etcd(Status::new(status.code(), status.message()))),
+    }
+}

@@ -1,0 +1,201 @@
+//! The relay's side towards etcd: a link to every endpoint, and the route that says which link gets the requests.
+
+mod endpoint;
+pub(crate) mod link;
+mod view;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+use tokio_util::task::AbortOnDropHandle;
+
+use self::link::{Failure, Head, Link};
+pub(crate) use self::view::Restart;
+use self::view::{Route, View};
+use crate::files::{Config, State};
+use crate::lock;
+use crate::metrics::Metrics;
+use crate::status::Status;
+use crate::tls::Tls;
+
+/// A call that takes longer makes the relay probe all voters more often and ask for the term.
+const LATE_AFTER: Duration = Duration::from_millis(25);
+/// How often the route is computed when nothing happens.
+const TICK: Duration = Duration::from_millis(250);
+
+pub(crate) struct Upstream {
+    pub(crate) metrics: Metrics,
+    pub(crate) tls: watch::Sender<Tls>,
+    view: Mutex<View>,
+    route: watch::Sender<Route>,
+    /// The number of calls that are late.
+    late: watch::Sender<usize>,
+}
+
+impl Upstream {
+    pub(crate) fn new(config: Config, state: &State, tls: Tls) -> Self {
+        Self {
+            metrics: Metrics::new(),
+            tls: watch::Sender::new(tls),
+            view: Mutex::new(View::new(config, state)),
+            route: watch::Sender::new(Route::default()),
+            late: watch::Sender::new(0),
+        }
+    }
+
+    /// Keeps a link to every endpoint, until the worker has to start over.
+    pub(crate) async fn run(self: &Arc<Self>) -> Restart {
+        let mut tasks = BTreeMap::new();
+        loop {
+            let (urls, restart) = self.update(|view| (view.urls(), view.restart()));
+            if let Some(restart) = restart {
+                return restart;
+            }
+            tasks.retain(|url, _| urls.contains(url));
+            for url in urls {
+                let keep = |url: &String| AbortOnDropHandle::new(tokio::spawn(endpoint::keep(Arc::clone(self), url.clone())));
+                tasks.entry(url).or_insert_with_key(keep);
+            }
+            sleep(TICK).await;
+        }
+    }
+
+    /// Changes the view, and publishes the route that follows from it.
+    fn update<T>(&self, change: impl FnOnce(&mut View) -> T) -> T {
+        let mut view = lock(&self.view);
+        let result = change(&mut view);
+        let new = view.route();
+        self.route.send_if_modified(|route| {
+            if route.home != new.home {
+                let (member, url) = new.home.as_ref().map(|home| (home.member.to_string(), home.url.as_str())).unzip();
+                tracing::info!(
+                    member,
+                    url,
+                    "{}",
+                    if url.is_some() { "sending requests to a member" } else { "holding requests" }
+                );
+                self.metrics.home_changes.inc_by(u64::from(url.is_some()));
+            }
+            self.metrics.fit_voters.set(i64::try_from(new.fit.len()).unwrap_or(i64::MAX));
+            *route != new && {
+                *route = new;
+                true
+            }
+        });
+        result
+    }
+
+    /// `relay.json` was read again.
+    pub(crate) fn configure(&self, config: Config) {
+        self.update(|view| view.configure(config));
+    }
+
+    /// The state, if the disk does not have it yet.
+    pub(crate) fn unsaved(&self) -> Option<State> {
+        lock(&self.view).unsaved()
+    }
+
+    pub(crate) fn saved(&self, state: State) {
+        self.update(|view| view.saved = state);
+    }
+
+    pub(crate) fn status(&self) -> Status {
+        lock(&self.view).status(&self.route.borrow())
+    }
+
+    /// Waits until the route has what `find` looks for.
+    async fn until<T>(&self, find: impl Fn(&Route) -> Option<T>) -> T {
+        let mut route = self.route.subscribe();
+        loop {
+            if let Some(found) = find(&route.borrow_and_update()) {
+                return found;
+            }
+            // The sender is a field of `self`.
+            let _ = route.changed().await;
+        }
+    }
+
+    /// Holds the caller until the route has an open link.
+    async fn hold(&self, link_of: impl Fn(&Route) -> &Option<Arc<Link>>) -> Arc<Link> {
+        let open = |route: &Route| link_of(route).clone().filter(|link| !link.closed.is_cancelled());
+        if let Some(link) = open(&self.route.borrow()) {
+            return link;
+        }
+        let since = Instant::now();
+        let link = self.until(open).await;
+        self.metrics.held_seconds.inc_by(since.elapsed().as_secs_f64());
+        link
+    }
+
+    /// The link for reads and writes.
+    pub(crate) async fn home(&self) -> Arc<Link> {
+        self.hold(|route| &route.home).await
+    }
+
+    /// The link for watches.
+    pub(crate) async fn home_of_watches(&self) -> Arc<Link> {
+        self.hold(|route| &route.watches).await
+    }
+
+    /// Resolves when watches are to leave this link.
+    pub(crate) async fn watches_leave(&self, link: &Arc<Link>) {
+        self.until(|route| (route.watches.as_ref() != Some(link)).then_some(())).await;
+    }
+
+    /// Resolves when no voter has answered for so long that silent watches would be misleading.
+    pub(crate) async fn cut_off(&self) {
+        self.until(|route| route.is_cut_off.then_some(())).await;
+    }
+
+    pub(crate) fn is_fit(&self, link: &Arc<Link>) -> bool {
+        self.route.borrow().fit.contains(link)
+    }
+
+    /// Resolves when the member behind this link is no longer fit.
+    pub(crate) async fn unfit(&self, link: &Arc<Link>) {
+        self.until(|route| (!route.fit.contains(link)).then_some(())).await;
+    }
+
+    /// Awaits a call, and counts it as late while it is.
+    pub(crate) async fn timed<T>(&self, call: impl Future<Output = T>) -> T {
+        struct Late<'a>(&'a watch::Sender<usize>);
+        impl Drop for Late<'_> {
+            fn drop(&mut self) {
+                self.0.send_if_modified(|count| {
+                    *count -= 1;
+                    false
+                });
+            }
+        }
+        let mut call = std::pin::pin!(call);
+        if let Ok(result) = tokio::time::timeout(LATE_AFTER, &mut call).await {
+            return result;
+        }
+        self.late.send_if_modified(|count| {
+            *count += 1;
+            *count == 1
+        });
+        let _late = Late(&self.late);
+        call.await
+    }
+
+    /// Resolves while a call is late.
+    async fn hurry(&self) {
+        let _ = self.late.subscribe().wait_for(|count| *count > 0).await;
+    }
+
+    /// A call that Raft may drop without a word. It is given up when the member becomes unfit, the term rises or time runs out.
+    pub(crate) async fn propose(&self, link: &Arc<Link>, head: &Head, request: Bytes, limit: Duration) -> Result<Bytes, Failure> {
+        let term = self.route.borrow().term;
+        let is_doubtful = |route: &Route| (route.term > term || !route.fit.contains(link)).then_some(());
+        tokio::select! {
+            biased;
+            response = self.timed(link.call(head, request)) => response,
+            _ = tokio::time::timeout(limit, self.until(is_doubtful)) => Err(Failure::Lost),
+        }
+    }
+}

@@ -1,0 +1,254 @@
+//! What the relay knows about the cluster, and the route that follows from it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use etcd_operator_etcd::ids::{ClusterId, MemberId};
+use etcd_operator_keeper::lineage::Record;
+use tokio::time::Instant;
+
+use super::link::Link;
+use crate::files::{Config, State};
+use crate::protocol::home::{Probe, Router};
+use crate::status::Status;
+use crate::wire::messages::{Header, Member};
+
+/// Without an answer from any voter for this long, the relay is cut off or the cluster has lost its quorum.
+const CUT_OFF_AFTER: Duration = Duration::from_secs(10);
+/// With one or two voters, a restart is an outage of all.
+const SMALL_CUT_OFF_AFTER: Duration = Duration::from_secs(30);
+/// A list waits 3 s for the API server's watch cache, so the watches must follow the home sooner.
+const WATCHES_FOLLOW_AFTER: Duration = Duration::from_secs(1);
+/// Watches that resume from an old revision stall a member, which can then look unfit in turn.
+const WATCHES_STAY: Duration = Duration::from_secs(10);
+
+/// Where calls go.
+#[derive(Debug, Default, PartialEq)]
+pub(super) struct Route {
+    pub(super) home: Option<Arc<Link>>,
+    pub(super) watches: Option<Arc<Link>>,
+    pub(super) fit: Vec<Arc<Link>>,
+    pub(super) term: u64,
+    pub(super) is_cut_off: bool,
+}
+
+/// Why the worker starts over. That fails the held writes, closes all connections and claims the slots again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Restart {
+    #[error("the cluster was recovered, restored or installed again")]
+    OtherCluster,
+    #[error("the cluster's revision went back, so its data was replaced")]
+    RevisionWentBack,
+}
+
+/// What is known about an endpoint.
+pub(super) type Dialed = Result<Arc<Link>, String>;
+
+pub(super) struct View {
+    config: Config,
+    state: State,
+    /// The state that is on the disk.
+    pub(super) saved: State,
+    /// The cluster that this worker serves, which never changes once it is set.
+    cluster: Option<ClusterId>,
+    restart: Option<Restart>,
+    endpoints: BTreeMap<String, Dialed>,
+    members: Vec<Member>,
+    /// When the call that returned `members` was sent.
+    pub(super) listed: Option<Instant>,
+    router: Router,
+    started: Instant,
+    answered: Instant,
+    term: u64,
+    watches: Watches,
+}
+
+#[derive(Default)]
+struct Watches {
+    link: Option<Arc<Link>>,
+    apart_since: Option<Instant>,
+    /// When they last left a member that was unfit.
+    moved: Option<Instant>,
+}
+
+impl Watches {
+    fn follow(&mut self, home: Option<&Arc<Link>>, fit: &[Arc<Link>], is_usable: impl Fn(&Arc<Link>) -> bool) {
+        let now = Instant::now();
+        if !self.link.as_ref().is_some_and(is_usable) {
+            self.link = home.cloned();
+        }
+        self.apart_since = home.filter(|home| self.link.as_ref() != Some(home)).map(|_| self.apart_since.unwrap_or(now));
+        let may_move = self.moved.is_none_or(|moved| now - moved >= WATCHES_STAY);
+        if may_move && self.apart_since.is_some_and(|since| now - since >= WATCHES_FOLLOW_AFTER) {
+            let is_voluntary = self.link.as_ref().is_some_and(|link| fit.contains(link));
+            *self = Self { link: home.cloned(), apart_since: None, moved: (!is_voluntary).then_some(now) };
+        }
+    }
+}
+
+impl View {
+    pub(super) fn new(config: Config, saved: &State) -> Self {
+        let (state, now) = (saved.under(&config), Instant::now());
+        Self {
+            cluster: pinned(&state),
+            router: Router::new(&config.node),
+            config,
+            state,
+            saved: saved.clone(),
+            restart: None,
+            endpoints: BTreeMap::new(),
+            members: Vec::new(),
+            listed: None,
+            started: now,
+            answered: now,
+            term: 0,
+            watches: Watches::default(),
+        }
+    }
+
+    pub(super) fn configure(&mut self, config: Config) {
+        let state = self.state.under(&config);
+        if config.installation != self.config.installation {
+            self.restart = Some(Restart::OtherCluster);
+        }
+        self.cluster = self.cluster.or(pinned(&state));
+        (self.config, self.state) = (config, state);
+    }
+
+    pub(super) fn urls(&self) -> BTreeSet<String> {
+        self.config.endpoints.iter().chain(&self.state.endpoints).cloned().collect()
+    }
+
+    pub(super) fn unsaved(&self) -> Option<State> {
+        (self.state != self.saved).then(|| self.state.clone())
+    }
+
+    /// A successor is followed only once it is pinned on the disk.
+    pub(super) fn restart(&self) -> Option<Restart> {
+        let is_superseded = self.state == self.saved && pinned(&self.state) != self.cluster;
+        self.restart.or(is_superseded.then_some(Restart::OtherCluster))
+    }
+
+    /// An endpoint was dialed, lost its link, or is no longer of interest.
+    pub(super) fn set_endpoint(&mut self, url: &str, dialed: Option<Dialed>) {
+        if let (None, Some(Ok(link))) = (self.cluster, &dialed) {
+            self.cluster = Some(link.cluster);
+            self.state.cluster_id = Some(link.cluster.to_string());
+        }
+        let before = match dialed {
+            Some(dialed) => self.endpoints.insert(url.to_owned(), dialed),
+            None => self.endpoints.remove(url),
+        };
+        if let Some(lost) = before.and_then(Result::ok).filter(|link| self.is_ours(link)) {
+            self.router.failed(lost.member, self.started.elapsed());
+        }
+    }
+
+    pub(super) fn is_ours(&self, link: &Link) -> bool {
+        self.cluster == Some(link.cluster)
+    }
+
+    pub(super) fn is_voter(&self, link: &Link) -> bool {
+        self.is_ours(link) && self.members.iter().any(|member| member.id == link.member.0 && !member.is_learner)
+    }
+
+    /// Whether a member answers that is not known as a voter, and may become one at any moment.
+    pub(super) fn has_newcomer(&self) -> bool {
+        self.links().any(|link| self.is_ours(link) && !self.is_voter(link))
+    }
+
+    fn links(&self) -> impl Iterator<Item = &Arc<Link>> {
+        self.endpoints.values().flatten()
+    }
+
+    /// A linearizable member list, for which the call was sent at `sent`.
+    pub(super) fn set_members(&mut self, members: Vec<Member>, sent: Instant) {
+        if self.listed > Some(sent) {
+            return;
+        }
+        let voters = || members.iter().filter(|member| !member.is_learner);
+        let own = voters().find(|member| is_on(&member.name, &self.config.node)).map(|member| MemberId(member.id));
+        self.router.set_voters(&voters().map(|member| MemberId(member.id)).collect::<Vec<_>>(), own);
+        let urls: BTreeSet<&String> = members.iter().flat_map(|member| &member.client_urls).collect();
+        self.state.endpoints = urls.into_iter().cloned().collect();
+        (self.members, self.listed) = (members, Some(sent));
+    }
+
+    pub(super) fn probe(&mut self, link: &Link) -> Probe {
+        self.router.probe(link.member, self.started.elapsed())
+    }
+
+    pub(super) fn answered(&mut self, probe: Probe, header: Header) {
+        self.router.answered(probe, header.revision, self.started.elapsed());
+        self.saw_term(header.raft_term);
+        if !probe.is_ahead_of(header.revision) {
+            self.answered = Instant::now();
+        } else if self.is_silent() {
+            self.restart = Some(Restart::RevisionWentBack);
+        }
+    }
+
+    pub(super) fn saw_term(&mut self, term: u64) {
+        self.term = self.term.max(term);
+    }
+
+    /// Whether no voter has answered a probe for some time.
+    pub(super) fn is_silent(&self) -> bool {
+        self.answered.elapsed() >= CUT_OFF_AFTER
+    }
+
+    /// Another cluster answers, with this lineage record. It is pinned if the record or the agent says that it is the successor,
+    /// and the pinned one is silent: a recovery by mistake must not pull the relay off a living quorum.
+    pub(super) fn saw_other(&mut self, cluster: ClusterId, record: Option<Record>) {
+        let id = Some(cluster.to_string());
+        let by_record = record.filter(|record| pinned(&self.state).is_some_and(|pinned| record.ends(pinned)));
+        let by_agent = Some(self.config.lineage).filter(|lineage| self.config.cluster_id == id && *lineage > self.state.lineage);
+        if let Some(lineage) = by_record.map(|record| record.lineage).or(by_agent).filter(|_| self.is_silent()) {
+            (self.state.cluster_id, self.state.lineage) = (id, lineage);
+        }
+    }
+
+    pub(super) fn route(&mut self) -> Route {
+        let home = self.router.home(self.started.elapsed());
+        let is_fit = |link: &&Arc<Link>| self.is_ours(link) && self.router.fit().any(|member| member == link.member);
+        let fit: Vec<Arc<Link>> = self.links().filter(is_fit).cloned().collect();
+        let home = fit.iter().find(|link| Some(link.member) == home).cloned();
+        let mut watches = std::mem::take(&mut self.watches);
+        watches.follow(home.as_ref(), &fit, |link| self.is_voter(link) && self.links().any(|open| open == link));
+        self.watches = watches;
+        let is_small = self.members.iter().filter(|member| !member.is_learner).count() <= 2;
+        let is_cut_off = self.answered.elapsed() >= if is_small { SMALL_CUT_OFF_AFTER } else { CUT_OFF_AFTER };
+        Route { home, watches: self.watches.link.clone(), fit, term: self.term, is_cut_off }
+    }
+
+    pub(super) fn status(&self, route: &Route) -> Status {
+        let is_on_disk = |link: &Link| self.config.endpoints.contains(&link.url) || self.saved.endpoints.contains(&link.url);
+        let is_learner = |link: &Link| self.members.iter().any(|member| member.id == link.member.0 && member.is_learner);
+        let reachable = self.links().filter(|link| route.fit.contains(link) || self.is_ours(link) && is_learner(link));
+        let members: BTreeSet<MemberId> = reachable.filter(|link| is_on_disk(link)).map(|link| link.member).collect();
+        let home = route.home.as_ref().filter(|_| !self.is_silent()).map(|home| home.member.to_string());
+        let describe = |(url, dialed): (&String, &Dialed)| match dialed {
+            Ok(link) if self.is_ours(link) => format!("{url}: not a voter with a quorum"),
+            Ok(link) => format!("{url}: belongs to another cluster, {}", link.cluster),
+            Err(why) => format!("{url}: {why}"),
+        };
+        let causes: Vec<String> = self.endpoints.iter().filter(|_| home.is_none()).map(describe).collect();
+        Status {
+            binary: None,
+            cluster_id: self.cluster.map(|id| id.to_string()),
+            home,
+            members: members.iter().map(ToString::to_string).collect(),
+            message: causes.join("; "),
+        }
+    }
+}
+
+fn pinned(state: &State) -> Option<ClusterId> {
+    state.cluster_id.as_ref()?.parse().ok()
+}
+
+/// The operator names a member `<node>-<generation>`.
+fn is_on(member: &str, node: &str) -> bool {
+    member.rsplit_once('-').is_some_and(|(name, generation)| name == node && generation.parse::<u64>().is_ok())
+}

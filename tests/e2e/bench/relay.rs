@@ -1,0 +1,42 @@
+//! The same faults with three ways of wiring the API servers to etcd, in one run.
+
+use std::time::Duration;
+
+use etcd_operator_bed::manifests::seats;
+use etcd_operator_bed::relay::RELAY_URL;
+
+use crate::support::Stage;
+use crate::support::workload::{Fault, RATE};
+
+/// Enough to fill two cores.
+const OVERLOAD: u32 = 400;
+
+#[test]
+fn failed_requests_and_waits_by_wiring() {
+    let faults = [
+        (Fault::None, RATE),
+        (Fault::LeaderMoves(100), RATE),
+        (Fault::LeaderFreezes, RATE),
+        (Fault::FollowerDies, RATE),
+        (Fault::LeaderDies, RATE),
+        (Fault::LeaderMoves(30), OVERLOAD),
+    ];
+    let mut lines = Vec::new();
+    for wiring in ["relay", "all members", "own member"] {
+        let mut stage = Stage::pivoted(3);
+        let servers = match wiring {
+            "relay" => vec![RELAY_URL.to_owned()],
+            "all members" => seats(stage.bed.options()),
+            _ => vec!["https://127.0.0.1:2379".to_owned()],
+        };
+        stage.bed.handover(&servers).unwrap();
+        for (fault, rate) in faults {
+            // For the processes that have just started to come to rest.
+            std::thread::sleep(Duration::from_secs(10));
+            let report = stage.suffer(fault, rate).to_string();
+            lines.push(format!("{:16} {rate:3}/s {wiring:12} {}", format!("{fault:?}"), report.lines().next().unwrap()));
+        }
+    }
+    lines.sort();
+    println!("{}", lines.join("\n"));
+}

@@ -1,0 +1,102 @@
+//! What the operator does on purpose.
+
+use std::time::{Duration, Instant};
+
+use etcd_operator_bed::faults::{self, Process, Signal};
+use etcd_operator_bed::relay::RELAY_URL;
+use serde_json::{Value, json};
+
+use crate::support::others::{NAMESPACE, get, kubectl};
+use crate::support::workload::{RATE, assert_unnoticed};
+use crate::support::{Stage, assert_clean, ballast};
+
+const LIMIT: Duration = Duration::from_secs(300);
+
+fn relays(stage: &Stage) -> Vec<Value> {
+    let of = |node: &str| get(stage, "etcdmember", &format!("kube-etcd-{node}"))["status"]["relay"].clone();
+    stage.bed.options().all().iter().map(|node| of(&node.name)).collect()
+}
+
+#[test]
+fn a_relayed_pivot_fails_no_write_and_every_node_has_a_relay_after_a_power_cut() {
+    let stage = Stage::relayed(3);
+    assert_clean(&stage.under_witness(Some(3), |_| {}, || stage.pivot(3)));
+    assert_eq!(stage.members(), ["cp1-1", "cp2-1", "cp3-1"]);
+    assert_eq!(stage.cluster()["status"]["relayEndpoint"], RELAY_URL);
+    stage.until("all relays are healthy", LIMIT, || relays(&stage).iter().all(|relay| relay["healthy"] == true));
+
+    // The boot node's relay must find the members without boot etcd, its own member and an agent.
+    let nodes = stage.bed.options().all();
+    stage.bed.power_cut(&nodes).unwrap();
+    std::fs::remove_file(stage.bed.layout.disk(&nodes[0], "etc/kubernetes/manifests/etcd-kube-etcd.yaml")).unwrap();
+    stage.bed.start(&nodes).unwrap();
+    stage.bed.wait_api().unwrap();
+    let _ = stage.agreed_cluster();
+}
+
+#[test]
+fn no_request_fails_in_a_pivot_to_one_a_restart_of_that_member_and_scaling_to_five_and_back() {
+    let stage = Stage::relayed(5);
+    assert_unnoticed("pivot", &stage.under_workload(None, RATE, || stage.pivot(1)));
+    let node = stage.bed.options().node("cp1").unwrap();
+    for signal in [Signal::Terminate, Signal::Kill] {
+        let report = stage.under_workload(None, RATE, || {
+            faults::signal(&node, Process::Etcd, signal).unwrap();
+            stage.bed.wait_api().unwrap();
+        });
+        assert_unnoticed(&format!("the only member restarts ({signal:?})"), &report);
+    }
+    let report = stage.under_workload(None, RATE, || {
+        let started = Instant::now();
+        for size in [3, 5, 3, 1] {
+            stage.scale(size, LIMIT);
+            println!("== {size} members after {:.1} s", started.elapsed().as_secs_f32());
+        }
+    });
+    assert_unnoticed("scaling 1, 3, 5, 3, 1", &report);
+}
+
+#[test]
+fn no_request_fails_in_a_rollout_and_an_upgrade_of_the_relays() {
+    let stage = Stage::handed_over();
+    let nodes = stage.bed.options().all();
+    let pids = |process| nodes.iter().map(|node| faults::find(node, process).unwrap()).collect::<Vec<_>>();
+    let all_differ = |before: &[Vec<i32>], now: Vec<Vec<i32>>| before.iter().zip(now).all(|(a, b)| b.len() == 1 && *a != b);
+    let (etcds, workers, api_servers) = (pids(Process::Etcd), pids(Process::Relay), pids(Process::KubeApiserver));
+    let report = stage.under_workload(None, RATE, || {
+        stage.patch_spec(&json!({"etcd": {"extraArgs": {"metrics": "extensive"}}}));
+        stage.until("all members are restarted", LIMIT, || all_differ(&etcds, pids(Process::Etcd)));
+    });
+    assert_unnoticed("rollout", &report);
+
+    stage.bed.load_another_build().unwrap();
+    let old = relays(&stage)[0]["binary"].clone();
+    let report = stage.under_workload(None, RATE, || {
+        kubectl(
+            &stage,
+            &["rollout", "restart", "-n", NAMESPACE, "deployment/etcd-operator-controller", "daemonset/etcd-operator-agent"],
+        );
+        stage.until("all relays are upgraded", LIMIT * 2, || {
+            std::thread::sleep(Duration::from_secs(2));
+            let relays = relays(&stage);
+            assert!(relays.iter().filter(|relay| relay["upgrading"] == true).count() <= 1, "{relays:#?}");
+            relays.iter().all(|relay| relay["binary"].is_string() && relay["binary"] != old)
+        });
+    });
+    assert_unnoticed("upgrade of the relays", &report);
+    assert!(all_differ(&workers, pids(Process::Relay)));
+    assert_eq!(pids(Process::KubeApiserver), api_servers);
+}
+
+#[test]
+fn no_request_fails_while_a_gigabyte_is_defragmented() {
+    let stage = Stage::handed_over();
+    ballast::fill(&stage, &format!("https://{}:2379", stage.bed.options().all()[0].ip()), 1_000);
+    let report = stage.under_workload(None, RATE, || {
+        let mut defrag = std::process::Command::new(stage.bed.layout.bin("etcd-operator"));
+        defrag.args(["ctl", "defrag"]).env("KUBECONFIG", stage.bed.layout.kubeconfig());
+        assert!(ballast::flushed(&stage, || defrag.status().unwrap()).success());
+    });
+    assert_unnoticed("defragmenting 1 GB", &report);
+    assert!(stage.etcd_logs().iter().all(|log| log.contains("finished defragmenting")));
+}

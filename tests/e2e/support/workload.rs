@@ -1,0 +1,117 @@
+//! Requests to the API servers themselves while a fault happens, and the faults that the relay's scenarios and benchmark share.
+
+use std::thread::sleep;
+use std::time::Duration;
+
+use etcd_operator_bed::cgroup;
+use etcd_operator_bed::faults::{self, Process, Signal};
+use etcd_operator_bed::layout::Node;
+use etcd_operator_witness::workload::{Report, Workload};
+
+use super::Stage;
+
+const LIMIT: Duration = Duration::from_secs(180);
+/// Requests per second, to all API servers together.
+pub const RATE: u32 = 50;
+
+/// Something that happens to a cluster of three, each with an API server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fault {
+    /// Nothing does.
+    None,
+    /// A follower's machine loses its power.
+    FollowerDies,
+    /// The leader's machine loses its power.
+    LeaderDies,
+    /// The leader's etcd stands still for 8 s.
+    LeaderFreezes,
+    /// etcdctl moves the leadership so many times.
+    LeaderMoves(u32),
+}
+
+impl Stage {
+    /// Runs `act` under a workload on the API servers of all nodes but `spared`.
+    pub fn under_workload(&self, spared: Option<&Node>, rate: u32, act: impl FnOnce()) -> Report {
+        let mut servers = self.bed.state.api_servers().unwrap();
+        servers.retain(|url| spared.is_none_or(|node| !url.contains(&format!("//{}:", node.ip()))));
+        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+        self.bed.settle_disk().unwrap();
+        cgroup::set_lane_weight(cgroup::URGENT).unwrap();
+        let workload = runtime.block_on(Workload::start(&self.bed.layout.kubeconfig(), &servers, rate)).unwrap();
+        sleep(Duration::from_secs(2));
+        act();
+        sleep(Duration::from_secs(5));
+        let report = runtime.block_on(workload.stop());
+        cgroup::set_lane_weight(1).unwrap();
+        report
+    }
+
+    /// Injects the fault under a workload, and afterwards brings the cluster back to health.
+    pub fn suffer(&self, fault: Fault, rate: u32) -> Report {
+        let (nodes, leader) = (self.bed.options().all(), self.leader());
+        let victim = nodes.iter().find(|node| (node.name == leader) != (fault == Fault::FollowerDies)).unwrap();
+        let dies = matches!(fault, Fault::FollowerDies | Fault::LeaderDies);
+        let report = self.under_workload(dies.then_some(victim), rate, || match fault {
+            Fault::None => sleep(Duration::from_secs(10)),
+            Fault::FollowerDies | Fault::LeaderDies => {
+                self.bed.power_cut(std::slice::from_ref(victim)).unwrap();
+                sleep(Duration::from_secs(5));
+            }
+            Fault::LeaderFreezes => {
+                faults::signal(victim, Process::Etcd, Signal::Pause).unwrap();
+                sleep(Duration::from_secs(8));
+                faults::signal(victim, Process::Etcd, Signal::Resume).unwrap();
+            }
+            Fault::LeaderMoves(count) => self.move_leader(&leader, count),
+        });
+        println!("== {fault:?}: {report}");
+        if dies {
+            self.bed.start(std::slice::from_ref(victim)).unwrap();
+            self.until_api_servers_are_ready();
+        }
+        report
+    }
+
+    fn move_leader(&self, leader: &str, count: u32) {
+        let first = self.bed.options().all().iter().position(|node| node.name == leader).unwrap();
+        let id = |url: &String| format!("{:x}", self.endpoint_status(url)["header"]["member_id"].as_u64().unwrap());
+        let members: Vec<(String, String)> = self.endpoints().into_iter().map(|url| (id(&url), url)).collect();
+        let turns = members.iter().cycle().skip(first);
+        for ((_, from), (to, url)) in turns.clone().zip(turns.skip(1)).take(count as usize) {
+            if self.bed.etcdctl(from, &["move-leader", to]).is_err() {
+                self.let_lead(url);
+            }
+            sleep(Duration::from_millis(200));
+        }
+    }
+
+    /// Waits until every API server and every member serves.
+    pub fn until_api_servers_are_ready(&self) {
+        for server in self.bed.state.api_servers().unwrap() {
+            let ready = ["get", "--raw=/readyz", "--request-timeout=3s", "--server", &server];
+            self.until(&format!("{server} is ready"), LIMIT, || self.bed.kubectl(&ready).is_ok());
+        }
+        self.until("all members serve", LIMIT, || self.bed.etcdctl(&self.endpoints().join(","), &["endpoint", "health"]).is_ok());
+    }
+
+    /// The sum of a series of the relays on the nodes, named without the prefix of their metrics.
+    #[must_use]
+    pub fn relay_metric(&self, series: &str) -> f64 {
+        let of_node = |node: &Node| {
+            let mut curl = std::process::Command::new("ip");
+            let output = curl
+                .args(["netns", "exec", &node.netns(), "curl", "-s", "--noproxy", "*", "http://127.0.0.1:2385/metrics"])
+                .output()
+                .unwrap();
+            let name = format!("etcd_operator_relay_{series} ");
+            String::from_utf8_lossy(&output.stdout).lines().find_map(|line| line.strip_prefix(&name)?.parse::<f64>().ok())
+        };
+        self.bed.options().all().iter().map(|node| of_node(node).unwrap_or_else(|| panic!("no {series} on {}", node.name))).sum()
+    }
+}
+
+/// No request failed, none was applied twice or lost, no watch event is missing, and no cache listed again.
+pub fn assert_unnoticed(what: &str, report: &Report) {
+    println!("== {what}: {report}");
+    assert!(report.is_clean(), "{what}: {report}");
+}

@@ -1,0 +1,230 @@
+//! Real etcd members on loopback, each behind a proxy that can lose its answers, and relays in front of them.
+
+use std::fs::File;
+use std::io::{Read as _, Write as _};
+use std::net::{Shutdown, TcpListener, TcpStream};
+use std::path::PathBuf;
+use std::process::{Child, Command, Output, Stdio};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+
+use etcd_client::{Certificate, Client, Compare, CompareOp, ConnectOptions, Identity, TlsOptions, Txn, TxnOp};
+use etcd_operator_relay::files::Paths;
+use rustix::process::Signal;
+
+use crate::keeper::common::{Bed, etcd_bin, kill, plain_flags, port, wait_for};
+
+pub struct Member {
+    process: Child,
+    command: Command,
+    /// The port on which etcd listens.
+    pub direct: String,
+    /// The URL that it advertises, which is its proxy's.
+    pub url: String,
+    /// While set, requests reach etcd, and the connections that would carry its answers break.
+    pub loses_answers: Arc<AtomicBool>,
+}
+
+impl Member {
+    pub fn signal(&self, signal: Signal) {
+        kill(self.process.id(), signal);
+    }
+
+    pub fn stop(&mut self, signal: Signal) {
+        self.signal(signal);
+        self.process.wait().unwrap();
+    }
+
+    pub fn start(&mut self) {
+        self.process = self.command.spawn().unwrap();
+    }
+}
+
+impl Drop for Member {
+    fn drop(&mut self) {
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+}
+
+/// Starts a cluster whose members are named as on the nodes `n0`, `n1` and so on.
+pub fn cluster(bed: &Bed, size: usize, flags: &[&str]) -> Vec<Member> {
+    let _ = rustls::crypto::ring::default_provider().install_default();
+    let url = |port: u16| format!("https://127.0.0.1:{port}");
+    let peers: Vec<String> = (0..size).map(|_| url(port())).collect();
+    let initial: Vec<String> = peers.iter().enumerate().map(|(node, peer)| format!("n{node}-1={peer}")).collect();
+    let start = |(node, peer): (usize, &String)| {
+        let (listens, advertised, loses_answers) = (port(), port(), Arc::default());
+        let dir = bed.tmp.path().join(format!("etcd-{listens}"));
+        bed.ca.write(&dir, &["127.0.0.1".parse().unwrap()]);
+        proxy(advertised, listens, Arc::clone(&loses_answers));
+        let mut command = Command::new(etcd_bin("etcd"));
+        command.args(plain_flags(&format!("n{node}-1"), &dir.join("data"), &dir, &url(listens), peer));
+        command.arg(format!("--advertise-client-urls={}", url(advertised)));
+        command.arg(format!("--initial-cluster={}", initial.join(","))).args(flags);
+        command.stdout(Stdio::null()).stderr(File::create(dir.join("log")).unwrap());
+        Member { process: command.spawn().unwrap(), command, direct: url(listens), url: url(advertised), loses_answers }
+    };
+    let members: Vec<Member> = peers.iter().enumerate().map(start).collect();
+    members.iter().for_each(|member| drop(bed.etcdctl(&member.direct, &["get", "any"])));
+    members
+}
+
+fn proxy(from: u16, to: u16, loses_answers: Arc<AtomicBool>) {
+    let copy = |mut from: TcpStream, mut to: TcpStream, breaks: Arc<AtomicBool>| {
+        thread::spawn(move || {
+            let mut buffer = vec![0; 1 << 16];
+            to.set_nodelay(true).unwrap();
+            while let Ok(count @ 1..) = from.read(&mut buffer) {
+                if breaks.load(Ordering::Relaxed) || to.write_all(&buffer[..count]).is_err() {
+                    break;
+                }
+            }
+            let _ = (from.shutdown(Shutdown::Both), to.shutdown(Shutdown::Both));
+        });
+    };
+    let listener = TcpListener::bind(("127.0.0.1", from)).unwrap();
+    thread::spawn(move || {
+        for client in listener.incoming().flatten() {
+            let Ok(etcd) = TcpStream::connect(("127.0.0.1", to)) else { continue };
+            copy(client.try_clone().unwrap(), etcd.try_clone().unwrap(), Arc::default());
+            copy(etcd, client, Arc::clone(&loses_answers));
+        }
+    });
+}
+
+/// The index of the member that leads.
+pub fn leader(bed: &Bed, members: &[Member]) -> usize {
+    let leads = |member: &Member| {
+        let status = &bed.etcdctl(&member.direct, &["endpoint", "status"])[0]["Status"];
+        status["leader"] == status["header"]["member_id"]
+    };
+    wait_for("a leader", String::new, || members.iter().position(leads))
+}
+
+pub fn move_leader(bed: &Bed, members: &[Member]) {
+    let from = leader(bed, members);
+    let to =
+        &bed.etcdctl(&members[(from + 1) % members.len()].direct, &["endpoint", "status"])[0]["Status"]["header"]["member_id"];
+    let _ = bed.try_etcdctl(&members[from].direct, &["move-leader", &format!("{:x}", to.as_u64().unwrap())]);
+}
+
+/// A relay as `relay install` leaves it, run as its pod would.
+pub struct Relay {
+    root: PathBuf,
+    pub paths: Paths,
+    pub port: u16,
+    supervisor: Option<Child>,
+}
+
+impl Relay {
+    pub fn new(bed: &Bed, node: &str) -> Self {
+        let root = bed.tmp.path().join(node);
+        std::fs::create_dir_all(root.join("manifests")).unwrap();
+        std::fs::write(root.join("ca.pem"), format!("{}{}", bed.ca.certificate, bed.ca.key)).unwrap();
+        let paths = Paths { dir: root.join("operator/kube-system/kube-etcd") };
+        Self { root, paths, port: crate::ports::reserve(2), supervisor: None }
+    }
+
+    /// Installs and starts one that knows this endpoint.
+    pub fn started(bed: &Bed, node: &str, endpoint: &str) -> Self {
+        let mut relay = Self::new(bed, node);
+        let installed = relay.install(endpoint, &[]);
+        assert!(installed.status.success(), "{installed:?}");
+        relay.start();
+        relay
+    }
+
+    pub fn install(&self, endpoint: &str, more: &[&str]) -> Output {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_etcd-operator"));
+        command.args(["relay", "install", "--image=etcd.test/etcd:v3", "--boot-endpoint", endpoint]).args(more);
+        command.arg(format!("--port={}", self.port)).arg("--node").arg(self.root.file_name().unwrap());
+        for (flag, name) in [("--ca-cert", "ca.pem"), ("--static-pod-path", "manifests"), ("--operator-root", "operator")] {
+            command.arg(flag).arg(self.root.join(name));
+        }
+        command.output().unwrap()
+    }
+
+    pub fn start(&mut self) {
+        let log = File::options().create(true).append(true).open(self.root.join("log")).unwrap();
+        let mut command = Command::new(self.paths.binary());
+        self.supervisor =
+            Some(command.args(["relay", "run", "--trial=2", "--dir"]).arg(&self.paths.dir).stderr(log).spawn().unwrap());
+        self.until("it reports", |relay| !relay.get("/status").is_empty());
+    }
+
+    /// As a power cut would.
+    pub fn kill(&mut self) {
+        let workers = self.workers();
+        if let Some(mut supervisor) = self.supervisor.take() {
+            let _ = (supervisor.kill(), supervisor.wait());
+        }
+        workers.into_iter().for_each(|pid| kill(pid, Signal::KILL));
+    }
+
+    pub fn workers(&self) -> Vec<u32> {
+        let children = self.supervisor.as_ref().map(|supervisor| format!("/proc/{0}/task/{0}/children", supervisor.id()));
+        let children = children.and_then(|path| std::fs::read_to_string(path).ok()).unwrap_or_default();
+        children.split_whitespace().map(|pid| pid.parse().unwrap()).collect()
+    }
+
+    pub fn url(&self) -> String {
+        etcd_operator_relay::url(self.port)
+    }
+
+    /// The body of a page on its status port; empty if there is no answer.
+    pub fn get(&self, path: &str) -> String {
+        let mut response = String::new();
+        if let Ok(mut stream) = TcpStream::connect(("127.0.0.1", self.port + 1)) {
+            let _ = (write!(stream, "GET {path} HTTP/1.0\r\n\r\n"), stream.read_to_string(&mut response));
+        }
+        response.split_once("\r\n\r\n").unwrap_or_default().1.to_owned()
+    }
+
+    pub fn status(&self) -> etcd_operator_relay::status::Status {
+        serde_json::from_str(&self.get("/status")).unwrap_or_default()
+    }
+
+    /// The value of a series, named without the prefix of all metrics.
+    pub fn metric(&self, series: &str) -> f64 {
+        let (metrics, name) = (self.get("/metrics"), format!("etcd_operator_relay_{series} "));
+        metrics.lines().find_map(|line| line.strip_prefix(&name)?.parse().ok()).unwrap_or_else(|| panic!("no {name}in {metrics}"))
+    }
+
+    pub fn log(&self) -> String {
+        std::fs::read_to_string(self.root.join("log")).unwrap_or_default()
+    }
+
+    pub fn until(&self, what: &str, holds: impl Fn(&Self) -> bool) {
+        wait_for(what, || self.log(), || holds(self).then_some(()));
+    }
+}
+
+impl Drop for Relay {
+    fn drop(&mut self) {
+        if thread::panicking() {
+            eprintln!("{}{}", self.log(), self.get("/metrics"));
+        }
+        self.kill();
+    }
+}
+
+/// A client that never retries, with a certificate of this bed's CA.
+pub async fn client(bed: &Bed, url: &str) -> Client {
+    let pki = tempfile::tempdir().unwrap();
+    bed.ca.write(pki.path(), &[]);
+    let read = |name: &str| std::fs::read(pki.path().join(name)).unwrap();
+    let tls = TlsOptions::new().ca_certificate(Certificate::from_pem(read("ca.crt")));
+    let tls = tls.identity(Identity::from_pem(read("client.crt"), read("client.key")));
+    Client::connect([url], Some(ConnectOptions::new().with_tls(tls))).await.unwrap()
+}
+
+/// A write as the API server sends it.
+pub fn if_unchanged(key: &str, revision: i64, write: TxnOp) -> Txn {
+    Txn::new().when([Compare::mod_revision(key, CompareOp::Equal, revision)]).and_then([write]).or_else([TxnOp::get(key, None)])
+}
+
+pub fn create(key: &str, value: impl Into<Vec<u8>>) -> Txn {
+    if_unchanged(key, 0, TxnOp::put(key, value, None))
+}

@@ -1,0 +1,158 @@
+//! Installation, certificates, upgrades, crashes, and which cluster a relay serves.
+
+use std::fs;
+use std::io::Write as _;
+use std::os::unix::fs::PermissionsExt as _;
+use std::process::Command;
+
+use etcd_operator_keeper::binary::sha256;
+use etcd_operator_keeper::files;
+use etcd_operator_keeper::lineage::{KEY, Record};
+use etcd_operator_relay::files::{Config, failure_of};
+use rustix::process::Signal;
+
+use super::harness::{Member, Relay, client, cluster, create};
+use crate::keeper::common::{Bed, etcd_bin, kill};
+
+fn change_config(relay: &Relay, change: impl FnOnce(&mut Config)) {
+    let mut config = serde_json::from_slice(&fs::read(relay.paths.config()).unwrap()).unwrap();
+    change(&mut config);
+    files::write(&relay.paths.config(), &config).unwrap();
+}
+
+fn cluster_id(bed: &Bed, member: &Member) -> String {
+    format!("{:016x}", bed.etcdctl(&member.direct, &["member", "list"])["header"]["cluster_id"].as_u64().unwrap())
+}
+
+#[test]
+fn install_refuses_a_taken_port_and_another_ca_and_changes_nothing_when_it_is_run_again() {
+    let bed = Bed::new();
+    let relay = Relay::new(&bed, "n0");
+    let stderr = |output: std::process::Output| (output.status.code(), String::from_utf8(output.stderr).unwrap());
+    let taken = std::net::TcpListener::bind(("127.0.0.1", relay.port + 1)).unwrap();
+    let (code, message) = stderr(relay.install("https://127.0.0.1:1", &[]));
+    assert!(code == Some(1) && message.contains(&format!("port {} is in use", relay.port + 1)), "{message}");
+    assert!(!relay.paths.dir.exists());
+    drop(taken);
+    assert_eq!(stderr(relay.install("http://boot:1", &[])).0, Some(2));
+
+    let installed = relay.install("https://127.0.0.1:1", &[]);
+    assert!(String::from_utf8(installed.stdout).unwrap().contains(&format!("--etcd-servers={}", relay.url())));
+    let stored = || [relay.paths.config(), relay.paths.pki().join("server.crt")].map(|path| fs::read(path).unwrap());
+    let before = stored();
+    assert!(relay.install("https://127.0.0.1:2", &[]).status.success());
+    assert_eq!(stored(), before);
+
+    let other = Bed::new();
+    fs::write(bed.tmp.path().join("n0/ca.pem"), format!("{}{}", other.ca.certificate, other.ca.key)).unwrap();
+    assert!(stderr(relay.install("https://127.0.0.1:1", &["--reset"])).1.contains("another CA"));
+    assert_eq!(stored(), before);
+}
+
+#[test]
+fn a_client_needs_a_certificate_of_the_ca_and_expired_ones_are_renewed_offline_without_a_restart() {
+    let bed = Bed::new();
+    let members = cluster(&bed, 1, &[]);
+    let mut relay = Relay::started(&bed, "no-member", &members[0].url);
+    bed.etcdctl(&relay.url(), &["get", "any"]);
+    let foreign = bed.tmp.path().join("foreign");
+    Bed::new().ca.write(&foreign, &[]);
+    for identity in [vec![], vec![("--cert", "client.crt"), ("--key", "client.key")]] {
+        let mut command = Command::new(etcd_bin("etcdctl"));
+        command.args(["get", "any", "--command-timeout=1s", "--endpoints", &relay.url()]);
+        command.arg("--cacert").arg(relay.paths.pki().join("ca.crt"));
+        identity.into_iter().for_each(|(flag, name)| _ = command.arg(flag).arg(foreign.join(name)));
+        assert!(!command.output().unwrap().status.success());
+    }
+    assert_eq!(relay.metric(r#"requests_total{kind="read"}"#), 1.0);
+
+    relay.kill();
+    bed.ca.expire(&relay.paths.pki());
+    relay.start();
+    assert!(bed.try_etcdctl(&relay.url(), &["get", "any"]).is_err());
+    let (workers, node) = (relay.workers(), bed.tmp.path().join("no-member"));
+    let mut renew = Command::new(env!("CARGO_BIN_EXE_etcd-operator"));
+    renew.args(["recover", "renew-certs", "--ca-key"]).arg(node.join("ca.pem")).arg("--operator-root").arg(node.join("operator"));
+    let renewed = renew.output().unwrap();
+    assert!(renewed.status.success(), "{renewed:?}");
+    bed.etcdctl(&relay.url(), &["get", "any"]);
+    assert_eq!(relay.workers(), workers);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cold_start_finds_the_members_from_the_disk_and_a_crashed_worker_is_replaced() {
+    let bed = Bed::new();
+    let mut members = cluster(&bed, 3, &[]);
+    let mut relay = Relay::started(&bed, "n0", &members[0].url);
+    relay.until("all members are on its disk", |relay| relay.status().members.len() == 3);
+    assert!(client(&bed, &relay.url()).await.txn(create("/first", "x")).await.unwrap().succeeded());
+    relay.kill();
+    members[0].stop(Signal::KILL);
+    relay.start();
+    // Its slots hold the predecessor's receipts.
+    assert!(client(&bed, &relay.url()).await.txn(create("/second", "x")).await.unwrap().succeeded());
+
+    kill(relay.workers()[0], Signal::KILL);
+    assert!(std::net::TcpStream::connect(("127.0.0.1", relay.port)).is_ok(), "the port stays open");
+    assert!(client(&bed, &relay.url()).await.txn(create("/third", "x")).await.unwrap().succeeded());
+}
+
+#[test]
+fn a_staged_binary_becomes_the_cold_starts_only_after_its_trial() {
+    let bed = Bed::new();
+    let members = cluster(&bed, 1, &[]);
+    let relay = Relay::started(&bed, "n0", &members[0].url);
+    let (first, workers) = (sha256(&relay.paths.binary()).unwrap(), relay.workers());
+    let stage = |name: &str, content: &[u8]| {
+        let (temporary, staged) = (relay.paths.bin().join(".new"), relay.paths.staged(name));
+        fs::File::create(&temporary).unwrap().write_all(content).unwrap();
+        fs::set_permissions(&temporary, fs::Permissions::from_mode(0o755)).unwrap();
+        fs::rename(temporary, &staged).unwrap();
+        relay.until("the upgrade ends", |_| !staged.exists());
+        fs::read_to_string(failure_of(&staged)).ok()
+    };
+    assert!(stage("torn", b"\x7fELF").is_some());
+    assert!(stage("exits", b"#!/bin/sh\nexit 3").unwrap().contains("exit status: 3"));
+    assert_eq!(relay.workers(), workers, "the old worker has served throughout");
+    assert!(stage("dies-on-trial", b"#!/bin/sh\necho\nexit 4").unwrap().contains("exit status: 4"));
+    bed.etcdctl(&relay.url(), &["get", "any"]);
+    assert_eq!(sha256(&relay.paths.binary()).unwrap(), first);
+
+    assert_eq!(stage("good", &[fs::read(relay.paths.binary()).unwrap(), b"new".to_vec()].concat()), None);
+    let second = sha256(&relay.paths.binary()).unwrap();
+    assert_ne!(second, first);
+    relay.until("the new binary serves alone", |relay| {
+        relay.status().binary == Some(second.clone()) && relay.workers().len() == 1
+    });
+    bed.etcdctl(&relay.url(), &["get", "any"]);
+}
+
+#[test]
+fn another_cluster_is_followed_only_as_the_successor_of_a_silent_one() {
+    let bed = Bed::new();
+    let (mut old, new) = (cluster(&bed, 1, &[]), cluster(&bed, 1, &[]));
+    let (old_id, new_id) = (cluster_id(&bed, &old[0]), cluster_id(&bed, &new[0]));
+    let [by_record, by_agent, stale] = ["by-record", "by-agent", "stale"].map(|node| Relay::started(&bed, node, &old[0].url));
+    for (relay, id, lineage) in [(&by_record, &old_id, 1), (&by_agent, &new_id, 2), (&stale, &"00000000000000aa".to_owned(), 9)] {
+        relay.until("it serves", |relay| relay.status().home.is_some());
+        change_config(relay, |config| {
+            config.endpoints.push(new[0].url.clone());
+            (config.cluster_id, config.lineage) = (Some(id.clone()), lineage);
+        });
+        relay.until("it has seen the other cluster", |relay| relay.log().contains(&new_id));
+    }
+    let serves = |relay: &Relay, id: &str| relay.status().home.is_some() && relay.status().cluster_id.as_deref() == Some(id);
+    std::thread::sleep(std::time::Duration::from_secs(3));
+    assert!([&by_record, &by_agent, &stale].iter().all(|relay| serves(relay, &old_id)));
+
+    old[0].stop(Signal::KILL);
+    by_agent.until("it follows the agent", |relay| serves(relay, &new_id));
+    for relay in [&by_record, &stale] {
+        assert!(relay.status().message.contains(&format!("another cluster, {new_id}")));
+        assert!(bed.try_etcdctl(&relay.url(), &["put", "misdirected", "x"]).is_err());
+    }
+    let record = Record { lineage: 2, cluster_id: new_id.clone(), supersedes: vec![old_id], ..Record::default() };
+    bed.etcdctl(&new[0].direct, &["put", KEY, &serde_json::to_string(&record).unwrap()]);
+    by_record.until("it follows the record", |relay| serves(relay, &new_id));
+    assert!(bed.etcdctl(&by_record.url(), &["get", "misdirected"])["kvs"].is_null());
+}

@@ -1,0 +1,171 @@
+//! No write fails or is applied twice, whatever happens to the members.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::sleep;
+use std::time::Duration;
+
+use etcd_client::{Client, TxnOp, TxnOpResponse, WatchOptions};
+use rustix::process::Signal;
+use tokio::task::{JoinSet, block_in_place};
+
+use super::harness::{Relay, client, cluster, create, if_unchanged, leader, move_leader};
+use crate::keeper::common::Bed;
+
+const KEY: &str = "/registry/contended";
+const APPLIED: &str = r#"attempts_in_doubt_total{outcome="applied"}"#;
+const VOIDED: &str = r#"attempts_in_doubt_total{outcome="voided"}"#;
+
+/// Creates, updates and deletes one key with identical bytes. Returns the revisions of its successes.
+async fn contend(mut client: Client, stop: Arc<AtomicBool>) -> Vec<i64> {
+    let (mut known, mut successes) = (0, Vec::new());
+    while !stop.load(Ordering::Relaxed) {
+        let deletes = known != 0 && successes.len() % 3 == 2;
+        let write = if deletes { TxnOp::delete(KEY, None) } else { TxnOp::put(KEY, "same", None) };
+        let response = client.txn(if_unchanged(KEY, known, write)).await.unwrap();
+        let revision = response.header().unwrap().revision();
+        known = match (response.succeeded(), response.op_responses().as_slice()) {
+            (true, [TxnOpResponse::Put(_)]) if !deletes => revision,
+            (true, [TxnOpResponse::Delete(deleted)]) if deletes && deleted.deleted() == 1 => 0,
+            (false, [TxnOpResponse::Get(found)]) => {
+                let found = found.kvs().first().map_or(0, |kv| kv.mod_revision());
+                assert_ne!(found, known, "the client's comparison held, and it was told otherwise");
+                found
+            }
+            other => panic!("not the response to this transaction: {other:?}"),
+        };
+        successes.extend(response.succeeded().then_some(revision));
+        client.get(KEY, None).await.unwrap();
+    }
+    successes
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_write_is_applied_once_through_leader_moves_freezes_crashes_and_lost_answers() {
+    let bed = Bed::new();
+    let mut members = cluster(&bed, 3, &[]);
+    let relays = ["n0", "n1", "no-member"].map(|node| Relay::started(&bed, node, &members[2].url));
+    let (stop, mut writers) = (Arc::new(AtomicBool::new(false)), JoinSet::new());
+    for relay in &relays {
+        relay.until("it reaches all members", |relay| relay.status().members.len() == 3);
+        writers.spawn(contend(client(&bed, &relay.url()).await, Arc::clone(&stop)));
+    }
+    let total = |series: &str| relays.iter().map(|relay| relay.metric(series)).sum::<f64>();
+    let all_reached = || relays.iter().for_each(|relay| relay.until("all are back", |relay| relay.status().members.len() == 3));
+    block_in_place(|| {
+        (0..10).for_each(|_| move_leader(&bed, &members));
+        // The proposals that wait in a frozen leader are forwarded when it wakes.
+        let frozen = &members[leader(&bed, &members)];
+        frozen.signal(Signal::STOP);
+        sleep(Duration::from_secs(4));
+        frozen.signal(Signal::CONT);
+        for signal in [Signal::KILL, Signal::TERM] {
+            all_reached();
+            let leader = leader(&bed, &members);
+            members[leader].stop(signal);
+            members[leader].start();
+        }
+        // A run without both outcomes has proved nothing.
+        for round in 0.. {
+            assert!(round < 100, "{} applied, {} voided", total(APPLIED), total(VOIDED));
+            all_reached();
+            members.iter().for_each(|member| member.loses_answers.store(true, Ordering::Relaxed));
+            sleep(Duration::from_millis(50));
+            members.iter().for_each(|member| member.loses_answers.store(false, Ordering::Relaxed));
+            sleep(Duration::from_millis(300));
+            if total(APPLIED) >= 3.0 && total(VOIDED) >= 3.0 {
+                break;
+            }
+        }
+    });
+    stop.store(true, Ordering::Relaxed);
+    let mut acknowledged = writers.join_all().await.concat();
+    acknowledged.sort_unstable();
+
+    let mut direct = client(&bed, &members[0].direct).await;
+    let end = direct.put(KEY, "end", None).await.unwrap().header().unwrap().revision();
+    let mut history = direct.watch(KEY, Some(WatchOptions::new().with_start_revision(1))).await.unwrap();
+    let mut applied = BTreeSet::new();
+    while !applied.remove(&end) {
+        applied.extend(history.message().await.unwrap().unwrap().events().iter().map(|event| event.kv().unwrap().mod_revision()));
+    }
+    assert!(acknowledged.len() > 30);
+    assert_eq!(acknowledged, Vec::from_iter(applied));
+    assert_eq!(total(r#"bare_writes_total{reason="shape"}"#), 0.0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_full_database_can_be_emptied_through_the_relay_also_after_its_cold_start() {
+    let bed = Bed::new();
+    let members = cluster(&bed, 1, &["--quota-backend-bytes=4194304"]);
+    let mut relay = Relay::started(&bed, "n0", &members[0].url);
+    let mut etcd = client(&bed, &relay.url()).await;
+    let mut revisions = Vec::new();
+    let full = loop {
+        match etcd.txn(create(&format!("/{}", revisions.len()), vec![0; 100_000])).await {
+            Ok(response) => revisions.push(response.header().unwrap().revision()),
+            Err(error) => break error.to_string(),
+        }
+    };
+    assert!(full.contains("etcdserver: mvcc: database space exceeded"), "{full}");
+
+    // More than there are slots.
+    for _ in 0..1500 {
+        assert_eq!(etcd.txn(create("/refused", "x")).await.unwrap_err().to_string(), full);
+    }
+    assert!(etcd.txn(if_unchanged("/0", revisions[0], TxnOp::delete("/0", None))).await.unwrap().succeeded());
+    assert_eq!(relay.metric(r#"bare_writes_total{reason="receipt_refused"}"#), 1.0);
+
+    relay.kill();
+    relay.start();
+    let mut etcd = client(&bed, &relay.url()).await;
+    assert_eq!(etcd.txn(create("/refused", "x")).await.unwrap_err().to_string(), full);
+    assert!(etcd.txn(if_unchanged("/1", revisions[1], TxnOp::delete("/1", None))).await.unwrap().succeeded());
+    assert_eq!(etcd.get("/1", None).await.unwrap().count(), 0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn what_cannot_have_a_receipt_is_sent_bare_and_etcds_errors_pass() {
+    let bed = Bed::new();
+    let members = cluster(&bed, 1, &["--max-request-bytes=10000"]);
+    let relay = Relay::started(&bed, "n0", &members[0].url);
+    let mut etcd = client(&bed, &relay.url()).await;
+    assert!(etcd.txn(create("/k", vec![0; 9930])).await.unwrap().succeeded(), "it fits only without a receipt");
+    assert_eq!(relay.metric(r#"bare_writes_total{reason="receipt_refused"}"#), 1.0);
+    etcd.put("/plain", "x", None).await.unwrap();
+    assert_eq!(relay.metric(r#"bare_writes_total{reason="shape"}"#), 1.0);
+
+    let lease = etcd.lease_grant(60, None).await.unwrap().id();
+    let leased = |key, id| if_unchanged(key, 0, TxnOp::put(key, "x", Some(etcd_client::PutOptions::new().with_lease(id))));
+    assert!(etcd.txn(leased("/leased", lease)).await.unwrap().succeeded());
+    for (error, text) in [
+        (etcd.txn(leased("/other", lease + 1)).await.unwrap_err(), "requested lease not found"),
+        (etcd.txn(create("/large", vec![0; 20_000])).await.unwrap_err(), "request is too large"),
+        (etcd.compact(1000, None).await.unwrap_err(), "future revision"),
+        (etcd.defragment().await.unwrap_err(), "connect to a member"),
+    ] {
+        assert!(error.to_string().contains(text), "{error}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn requests_are_held_while_the_only_member_is_down_and_one_that_was_given_up_is_not_sent() {
+    let bed = Bed::new();
+    let mut members = cluster(&bed, 1, &[]);
+    let relay = Relay::started(&bed, "n0", &members[0].url);
+    let mut etcd = client(&bed, &relay.url()).await;
+    etcd.txn(create("/before", "x")).await.unwrap();
+    members[0].stop(Signal::KILL);
+    relay.until("it holds requests", |relay| relay.status().home.is_none());
+    assert!(relay.get("/readyz").contains(&members[0].url));
+
+    assert!(tokio::time::timeout(Duration::from_millis(300), etcd.txn(create("/given-up", "x"))).await.is_err());
+    let (mut writer, mut reader) = (etcd.clone(), etcd.clone());
+    let held = tokio::spawn(async move { tokio::join!(writer.txn(create("/held", "x")), reader.get("/before", None)) });
+    members[0].start();
+    let (written, read) = held.await.unwrap();
+    assert!(written.unwrap().succeeded() && read.unwrap().count() == 1);
+    assert_eq!(etcd.get("/given-up", None).await.unwrap().count(), 0);
+    assert!(relay.metric("held_seconds_total") > 0.0);
+}

@@ -1,0 +1,50 @@
+//! Sends requests to API servers while a command runs, and prints what failed.
+
+use std::path::PathBuf;
+use std::process::{Command, ExitCode};
+use std::time::Duration;
+
+use clap::Parser;
+use etcd_operator_witness::workload::Workload;
+
+/// Sends creates, appends, deletes and reads to API servers while a command runs. Exit code: 0 clean, 1 not, 2 it could not run.
+#[derive(Parser)]
+struct Arguments {
+    /// Kubeconfig of an admin
+    #[arg(long, default_value = "target/bed/admin.kubeconfig")]
+    kubeconfig: PathBuf,
+    /// URLs of the API servers
+    #[arg(long = "server", required = true, value_delimiter = ',')]
+    servers: Vec<String>,
+    /// Requests per second, to all servers together
+    #[arg(long, default_value_t = 50)]
+    rate: u32,
+    /// Seconds to go on after the command has ended
+    #[arg(long, default_value_t = 10)]
+    after: u64,
+    /// The command
+    #[arg(last = true, required = true)]
+    command: Vec<String>,
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> ExitCode {
+    let Arguments { kubeconfig, servers, rate, after, command } = Arguments::parse();
+    let workload = match Workload::start(&kubeconfig, &servers, rate).await {
+        Ok(workload) => workload,
+        Err(error) => {
+            eprintln!("workload: {error}");
+            return ExitCode::from(2);
+        }
+    };
+    let ran = tokio::task::spawn_blocking(move || {
+        std::thread::sleep(Duration::from_secs(2));
+        let status = command.split_first().and_then(|(program, arguments)| Command::new(program).args(arguments).status().ok());
+        std::thread::sleep(Duration::from_secs(after));
+        status.is_some_and(|status| status.success())
+    });
+    let has_succeeded = ran.await.unwrap_or(false);
+    let report = workload.stop().await;
+    println!("{report}");
+    if has_succeeded { ExitCode::from(u8::from(!report.is_clean())) } else { ExitCode::from(2) }
+}

@@ -1,0 +1,287 @@
+//! Requests that are not idempotent, sent to API servers directly: open loop, and never retried.
+//!
+//! Creates use `generateName` and appends repeat one value, so a write that is applied twice shows in the final count. Each server
+//! has its own PodTemplates, which nothing in a cluster acts on, and one watch of them.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::fmt;
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, SystemTime};
+
+use http_body_util::BodyExt as _;
+use hyper::Method;
+use serde_json::{Value, json};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use crate::WitnessError;
+use crate::http::{Api, HttpError, Pool};
+use crate::kubeconfig::Access;
+
+const COLLECTION: &str = "/api/v1/namespaces/default/podtemplates";
+/// Appends are spread over so many objects, because those that wait together conflict with each other.
+const APPENDED: usize = 16;
+const APPEND: &str = r#"[{"op":"add","path":"/template/spec/containers/0/args/-","value":"x"}]"#;
+/// The API server's own limit for a write is 34 s.
+const DEADLINE: Duration = Duration::from_secs(40);
+const INITIALIZATIONS: &str = "apiserver_watch_cache_initializations_total";
+
+/// What the clients saw.
+#[derive(Debug, Default)]
+pub struct Report {
+    /// How long each request took from when it was due, in ascending order.
+    pub waits: Vec<Duration>,
+    /// The requests that failed.
+    pub failures: Vec<String>,
+    /// Writes that were lost or applied twice, lost watch events, and caches that listed again.
+    pub discrepancies: Vec<String>,
+}
+
+impl Report {
+    /// Whether there were requests, and nothing went wrong.
+    #[must_use]
+    pub fn is_clean(&self) -> bool {
+        !self.waits.is_empty() && self.failures.is_empty() && self.discrepancies.is_empty()
+    }
+}
+
+impl fmt::Display for Report {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let [median, longest] =
+            [self.waits.get(self.waits.len() / 2), self.waits.last()].map(|wait| wait.copied().unwrap_or_default());
+        let (failed, sent) = (self.failures.len(), self.waits.len());
+        write!(
+            f,
+            "{failed} of {sent} requests failed; median {:.1} ms, longest {:.2} s",
+            median.as_secs_f64() * 1e3,
+            longest.as_secs_f64()
+        )?;
+        self.failures.iter().take(5).chain(self.discrepancies.iter().take(10)).try_for_each(|line| write!(f, "\n  {line}"))
+    }
+}
+
+/// A workload that is running.
+pub struct Workload {
+    stop: watch::Sender<bool>,
+    clients: JoinSet<Report>,
+}
+
+impl Workload {
+    /// Starts `rate` requests per second, shared among the servers.
+    ///
+    /// # Errors
+    /// If the kubeconfig is unusable, or a server does not accept the first objects.
+    pub async fn start(kubeconfig: &Path, servers: &[String], rate: u32) -> Result<Self, WitnessError> {
+        let (stop, mut clients) = (watch::Sender::new(false), JoinSet::new());
+        let interval = Duration::from_secs(servers.len() as u64) / rate.max(1);
+        for server in servers {
+            let unusable = |reason: String| WitnessError::Setup { server: server.clone(), reason };
+            let api = Api::new(&Access { server: server.clone(), ..Access::read(kubeconfig)? }).map_err(unusable)?;
+            let client = Client::prepare(Arc::new(api)).await.map_err(|error| unusable(error.to_string()))?;
+            clients.spawn(Arc::new(client).run(interval, stop.subscribe()));
+        }
+        Ok(Self { stop, clients })
+    }
+
+    /// Waits for the requests in flight, and compares what is stored with what was acknowledged.
+    pub async fn stop(self) -> Report {
+        self.stop.send_replace(true);
+        let mut all = Report::default();
+        for report in self.clients.join_all().await {
+            all.waits.extend(report.waits);
+            all.failures.extend(report.failures);
+            all.discrepancies.extend(report.discrepancies);
+        }
+        all.waits.sort();
+        all
+    }
+}
+
+/// What one server has acknowledged.
+#[derive(Default)]
+struct Ledger {
+    /// The objects that must exist, and their number of appends.
+    objects: BTreeMap<String, usize>,
+    deletable: VecDeque<String>,
+    /// The resource versions in the responses to writes, and in the watch events.
+    written: BTreeSet<String>,
+    watched: BTreeSet<String>,
+    report: Report,
+}
+
+struct Client {
+    api: Arc<Api>,
+    pool: Pool,
+    label: String,
+    appended: Vec<String>,
+    version: String,
+    initializations: BTreeMap<String, String>,
+    ledger: Mutex<Ledger>,
+}
+
+fn text(object: &Value, pointer: &str) -> String {
+    object.pointer(pointer).and_then(Value::as_str).unwrap_or_default().to_owned()
+}
+
+impl Client {
+    async fn prepare(api: Arc<Api>) -> Result<Self, HttpError> {
+        let label = format!("w{}", SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos());
+        let pool = Pool::new(Arc::clone(&api), 2);
+        let (appended, version, initializations, ledger) = Default::default();
+        let mut client = Self { api, pool, label, appended, version, initializations, ledger };
+        for _ in 0..APPENDED {
+            let created = client.create().await?;
+            client.appended.push(text(&created, "/metadata/name"));
+            client.version = text(&created, "/metadata/resourceVersion");
+        }
+        client.ledger().objects = client.appended.iter().map(|name| (name.clone(), 0)).collect();
+        client.initializations = client.initializations().await?;
+        Ok(client)
+    }
+
+    fn ledger(&self) -> MutexGuard<'_, Ledger> {
+        self.ledger.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    async fn call(&self, method: Method, path: &str, body: Option<(&'static str, Vec<u8>)>) -> Result<Value, HttpError> {
+        let response = self.pool.call_within(DEADLINE, method, &format!("{COLLECTION}{path}"), body).await?;
+        serde_json::from_slice(&response).map_err(|error| HttpError::Transport(error.to_string()))
+    }
+
+    async fn create(&self) -> Result<Value, HttpError> {
+        let object = json!({
+            "metadata": {"generateName": "workload-", "labels": {"workload": self.label}},
+            "template": {"spec": {"containers": [{"name": "none", "image": "none", "args": ["first"]}]}},
+        });
+        self.call(Method::POST, "", Some(("application/json", object.to_string().into_bytes()))).await
+    }
+
+    /// The counters of the watch caches, by series.
+    async fn initializations(&self) -> Result<BTreeMap<String, String>, HttpError> {
+        let metrics = self.pool.call_within(DEADLINE, Method::GET, "/metrics", None).await?;
+        let metrics = String::from_utf8_lossy(&metrics);
+        let series = metrics.lines().filter(|line| line.starts_with(INITIALIZATIONS)).filter_map(|line| line.rsplit_once(' '));
+        let series: BTreeMap<_, _> = series.map(|(name, count)| (name.to_owned(), count.to_owned())).collect();
+        if series.is_empty() { Err(HttpError::Transport(format!("there is no metric {INITIALIZATIONS}"))) } else { Ok(series) }
+    }
+
+    async fn run(self: Arc<Self>, interval: Duration, mut stop: watch::Receiver<bool>) -> Report {
+        let requests = async {
+            let (mut due, mut flights) = (Instant::now(), JoinSet::new());
+            for number in 0.. {
+                tokio::select! {
+                    () = sleep_until(due) => flights.spawn(Arc::clone(&self).timed(number, due)),
+                    _ = stop.changed() => break,
+                };
+                due += interval;
+            }
+            flights.join_all().await;
+            let limit = Instant::now() + DEADLINE;
+            while self.missing_events() > 0 && Instant::now() < limit {
+                sleep(interval).await;
+            }
+        };
+        let watch = async {
+            let why = self.watch().await.err().map_or_else(|| "the server ended it".to_owned(), |error| error.to_string());
+            self.ledger().report.discrepancies.push(format!("{}: the watch ended: {why}", self.api.authority()));
+            std::future::pending().await
+        };
+        tokio::select! {
+            () = requests => {}
+            () = watch => {}
+        }
+        let found = self.compare().await.unwrap_or_else(|error| vec![format!("the final read failed: {error}")]);
+        let _ = self.call(Method::DELETE, &format!("?labelSelector=workload%3D{}", self.label), None).await;
+        let mut report = std::mem::take(&mut self.ledger().report);
+        report.discrepancies.extend(found.iter().map(|line| format!("{}: {line}", self.api.authority())));
+        report
+    }
+
+    async fn timed(self: Arc<Self>, number: usize, due: Instant) {
+        let result = self.request(number).await;
+        let report = &mut self.ledger().report;
+        report.waits.push(due.elapsed());
+        report.failures.extend(result.err().map(|error| format!("{}: request {number}: {error}", self.api.authority())));
+    }
+
+    /// In turn a create, an append, a delete, and a read of an object or a list.
+    async fn request(&self, number: usize) -> Result<(), HttpError> {
+        let appended = self.appended.get(number / 4 % APPENDED).cloned().unwrap_or_default();
+        let deleted = if number % 4 == 2 { self.ledger().deletable.pop_front() } else { None };
+        let written = match (number % 8, deleted) {
+            (0 | 4, _) => {
+                let created = self.create().await?;
+                let (name, mut ledger) = (text(&created, "/metadata/name"), self.ledger());
+                ledger.objects.insert(name.clone(), 0);
+                ledger.deletable.push_back(name);
+                created
+            }
+            (1 | 5, _) => {
+                let patch = ("application/json-patch+json", APPEND.into());
+                let patched = self.call(Method::PATCH, &format!("/{appended}"), Some(patch)).await?;
+                *self.ledger().objects.entry(appended).or_default() += 1;
+                patched
+            }
+            (_, Some(name)) => {
+                let deleted = self.call(Method::DELETE, &format!("/{name}"), None).await?;
+                self.ledger().objects.remove(&name);
+                deleted
+            }
+            // A consistent list from the cache, which needs the watch to make progress.
+            (7, _) => {
+                return self
+                    .call(Method::GET, &format!("?fieldSelector=metadata.name%3D{appended}&labelSelector=workload"), None)
+                    .await
+                    .map(drop);
+            }
+            _ => return self.call(Method::GET, &format!("/{appended}"), None).await.map(drop),
+        };
+        self.ledger().written.insert(text(&written, "/metadata/resourceVersion"));
+        Ok(())
+    }
+
+    async fn watch(&self) -> Result<(), HttpError> {
+        let path = format!("{COLLECTION}?watch=1&labelSelector=workload%3D{}&resourceVersion={}", self.label, self.version);
+        let (mut body, mut buffer) = (self.api.stream(&path).await?.into_body(), Vec::new());
+        while let Some(frame) = body.frame().await {
+            buffer.extend(frame.map_err(|error| HttpError::Transport(error.to_string()))?.into_data().unwrap_or_default());
+            while let Some(end) = buffer.iter().position(|byte| *byte == b'\n') {
+                let event: Value = serde_json::from_slice(buffer.drain(..=end).as_slice()).unwrap_or_default();
+                self.ledger().watched.insert(text(&event, "/object/metadata/resourceVersion"));
+            }
+        }
+        Ok(())
+    }
+
+    /// An event carries the resource version of its write, so this also shows a response with a wrong one.
+    fn missing_events(&self) -> usize {
+        let ledger = self.ledger();
+        ledger.written.difference(&ledger.watched).count()
+    }
+
+    async fn compare(&self) -> Result<Vec<String>, HttpError> {
+        let list = self.call(Method::GET, &format!("?labelSelector=workload%3D{}", self.label), None).await?;
+        let initializations = self.initializations().await?;
+        let appends = |object: &Value| Some(object.pointer("/template/spec/containers/0/args")?.as_array()?.len() - 1);
+        let items = list.get("items").and_then(Value::as_array).into_iter().flatten();
+        let stored: BTreeMap<String, usize> =
+            items.filter_map(|object| Some((text(object, "/metadata/name"), appends(object)?))).collect();
+        let missing = self.missing_events();
+        let mut found: Vec<String> = (missing > 0).then(|| format!("{missing} writes had no watch event")).into_iter().collect();
+        let ledger = self.ledger();
+        // A write that failed may have been applied, so the counts then prove nothing.
+        let names = stored.keys().chain(ledger.objects.keys()).filter(|_| ledger.report.failures.is_empty());
+        for name in names.collect::<BTreeSet<_>>().into_iter().filter(|name| stored.get(*name) != ledger.objects.get(*name)) {
+            found.push(format!(
+                "{name}: {:?} appends are stored, and {:?} were acknowledged",
+                stored.get(name),
+                ledger.objects.get(name)
+            ));
+        }
+        let relisted = self.initializations.iter().filter(|(series, count)| initializations.get(*series) != Some(count)).count();
+        found.extend((relisted > 0).then(|| format!("{relisted} watch caches listed again")));
+        Ok(found)
+    }
+}
