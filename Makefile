@@ -9,7 +9,8 @@ SHELL := /bin/bash
 BED_NODES ?= 3
 BOOT_NODE ?= cp1
 SIZE ?= $(BED_NODES)
-export BED_NODES BOOT_NODE SIZE
+API_SERVER_ETCD = $(if $(filter off,$(BED_RELAY)),all,relay)
+export BED_NODES BOOT_NODE SIZE API_SERVER_ETCD
 
 # The caches are outside of the checkout, so that a fresh clone finds what an earlier one built.
 export BED_CACHE ?= $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/etcd-operator-bed
@@ -32,11 +33,11 @@ packages:
 build: packages
 	@cargo build --locked --workspace --bin etcd-operator --bin bed --bin witness
 
-demo: ## Installs the package on a real control plane, pivots, and cuts the power of all nodes (KEEP=1 leaves the bed up)
+demo: ## Installs the package on a real control plane, pivots, and cuts the power of nodes (KEEP=1 leaves the bed up)
 	@tests/demo.sh
 
 bed: build ## A control plane on one boot etcd, with the operator installed, just before the pivot
-	@$(BED) up && $(BED) install
+	@$(BED) up --api-server-etcd $(API_SERVER_ETCD) && $(BED) install
 
 pivot: ## Runs the pivot on that bed
 	@tests/pivot.sh

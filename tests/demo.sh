@@ -70,7 +70,7 @@ make_package() {
 }
 
 start_bed() {
-    "$bed" up --no-build
+    "$bed" up --no-build --api-server-etcd "${API_SERVER_ETCD:?}"
     "$bed" load-image "$package"/*.oci.tar
 }
 

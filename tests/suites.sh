@@ -29,7 +29,7 @@ benchmarks='binary(e2e) & test(/^bench::/)'
 # These look at the whole machine, so they run outside of the lanes.
 bed_itself='binary(e2e) & test(/^bed::(faults|lanes|power_cut)::/)'
 scenarios="binary(e2e) - ($benchmarks) - ($bed_itself)"
-always='test(/^install::|^pivot::three_members::a_pivot_to_three|^pivot::preflight::(what_cannot|an_enemys)/)'
+always='test(/^install::|^pivot::three_members::a_pivot_to_three|^pivot::preflight::(what_cannot|an_enemys)|^relay::operations::a_relayed_pivot/)'
 command -v micromamba > /dev/null || scenarios+=' - test(/kubernetes_1_3[34]/)'
 
 log=$(mktemp -d)

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # The operator's pivot beside the same by hand: alternating, on the same frozen bed, API server of the same age; median of RUNS=3.
-# By hand with and without the wait for the clients. Prints a table, and JSON into target/bed/bench.json.
+# By hand with and without the wait for the clients; the operator with a relay, also with boot's default --max-learners, and without.
+# Prints a table, and JSON into target/bed/bench.json.
 # usage: run.sh (by `make bench`)
 set -euo pipefail
 cd "$(dirname "$0")/../.."
@@ -16,7 +17,7 @@ trap 'exit 130' INT TERM
 now() { date +%s%3N; }
 fresh() {
     "$bed" down > /dev/null 2>&1 || true
-    "$bed" thaw bench > "$log/thaw" 2>&1 || { cat "$log/thaw" >&2; exit 1; }
+    "$bed" thaw "${frozen:-bench}" > "$log/thaw" 2>&1 || { cat "$log/thaw" >&2; exit 1; }
     export KUBECONFIG=$PWD/target/bed/admin.kubeconfig
     for what in daemonset/etcd-operator-agent deployment/etcd-operator-controller; do
         target/bed/bin/kubectl -n kube-system rollout status --timeout=180s "$what" > /dev/null
@@ -42,7 +43,13 @@ rss() { # process: largest resident set on any node, in KiB
     echo "$most"
 }
 
-echo "making the bed that all runs start from"
+echo "making the beds that all runs start from"
+"$bed" up --api-server-etcd relay
+"$bed" install
+"$bed" freeze bench-relay
+sed -i 's/--max-learners=[0-9]*/--max-learners=1/' target/bed/nodes/*/etc/kubernetes/manifests/boot-etcd.yaml
+"$bed" freeze bench-one-learner
+"$bed" down
 "$bed" up
 "$bed" install
 "$bed" freeze bench
@@ -50,11 +57,14 @@ for run in $(seq "$runs"); do
     echo "run $run of $runs"
     measure by-hand-waiting env CAREFUL=1 WAIT_CLIENTS=1 SIZE="$size" tests/bench/by-hand.sh "$json"
     measure by-hand env CAREFUL=1 SIZE="$size" tests/bench/by-hand.sh "$json"
-    measure operator env SIZE="$size" tests/pivot.sh
+    measure direct env SIZE="$size" tests/pivot.sh
+    frozen=bench-one-learner measure one-learner env SIZE="$size" tests/pivot.sh
+    frozen=bench-relay measure operator env SIZE="$size" tests/pivot.sh
 done
 controller=$(rss controller) agent=$(rss agent) keeper=$(rss keeper)
 a=$(median "$log/operator.ms") b=$(median "$log/by-hand-waiting.ms") c=$(median "$log/by-hand.ms")
 jq -n --argjson o "$a" --argjson w "$b" --argjson h "$c" --argjson rc "$controller" --argjson ra "$agent" --argjson rk "$keeper" \
     '{operatorMs: $o, byHandWaitingMs: $w, byHandMs: $h, ratioToByHandWaiting: ($o / $w), rssKiB: {controller: $rc, agent: $ra, keeper: $rk}}' | tee target/bed/bench.json
-printf '\n%-36s %8s ms\n' "the operator (waits for clients)" "$a" "by hand, waiting for clients" "$b" "by hand, not waiting" "$c"
+printf '\n%-36s %8s ms\n' "the operator" "$a" "the operator, --max-learners=1" "$(median "$log/one-learner.ms")" \
+    "the operator without a relay" "$(median "$log/direct.ms")" "by hand, waiting for clients" "$b" "by hand, not waiting" "$c"
 printf 'ratio to by hand, waiting: %s\n' "$(jq '.ratioToByHandWaiting * 100 | round / 100' target/bed/bench.json)"

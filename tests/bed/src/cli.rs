@@ -139,12 +139,9 @@ struct Up {
     /// The node with boot etcd and the temporary control plane
     #[arg(long, env = "BOOT_NODE", default_value = "cp1")]
     boot_node: String,
-    /// What the temporary API server lists in --etcd-servers [default: relay, or all with BED_RELAY=off]
-    #[arg(long, value_enum)]
-    api_server_etcd: Option<EtcdList>,
-    /// Whether the API servers use relays
-    #[arg(long, env = "BED_RELAY", default_value = "on", value_parser = ["on", "off"])]
-    relay: String,
+    /// What the temporary API server lists in --etcd-servers
+    #[arg(long, value_enum, default_value = "all")]
+    api_server_etcd: EtcdList,
     /// 1.33, 1.34 or 1.37 [default: 1.34 if micromamba is on the PATH, else 1.37]
     #[arg(long, env = "KUBERNETES_VERSION")]
     kubernetes_version: Option<String>,
@@ -193,12 +190,11 @@ pub fn run(arguments: &Arguments) -> Result<ExitCode> {
     let done = match &arguments.verb {
         Verb::Up(up) => {
             cmd::catch_signals()?;
-            let api_server_etcd =
-                match up.api_server_etcd.unwrap_or(if up.relay == "on" { EtcdList::Relay } else { EtcdList::All }) {
-                    EtcdList::Relay => ApiServerEtcd::Relay,
-                    EtcdList::All => ApiServerEtcd::All,
-                    EtcdList::BootOnly => ApiServerEtcd::BootOnly,
-                };
+            let api_server_etcd = match up.api_server_etcd {
+                EtcdList::Relay => ApiServerEtcd::Relay,
+                EtcdList::All => ApiServerEtcd::All,
+                EtcdList::BootOnly => ApiServerEtcd::BootOnly,
+            };
             let kubernetes = up.kubernetes_version.clone().unwrap_or_default();
             let options =
                 Options { nodes: up.nodes, boot_node: up.boot_node.clone(), api_server_etcd, kubernetes, ..Options::default() };

@@ -24,6 +24,14 @@ enum Who {
 }
 
 impl Who {
+    /// The relay comes with the operator.
+    fn stage(self, nodes: u8) -> Stage {
+        match self {
+            Who::Human => Stage::on(nodes),
+            Who::Operator => Stage::relayed(nodes),
+        }
+    }
+
     fn pivot(self, stage: &Stage, size: u32) {
         match self {
             Who::Human => stage.by_hand(size, &CAREFUL),
@@ -81,7 +89,7 @@ fn say(who: Who, what: &str, took: Duration, verdict: &Verdict) {
 #[test]
 fn a_thousand_writes_a_second_while_it_scales_lose_no_more_than_by_hand() {
     let [by_hand, operator] = [Who::Human, Who::Operator].map(|who| {
-        let stage = Stage::on(5);
+        let stage = who.stage(5);
         who.pivot(&stage, 1);
         let mut took = Duration::ZERO;
         // The first member stays.
@@ -110,7 +118,7 @@ fn a_thousand_writes_a_second_while_it_scales_lose_no_more_than_by_hand() {
 #[test]
 fn wiped_disks_of_a_gigabyte_are_filled_again_like_by_hand() {
     let [by_hand, operator] = [Who::Human, Who::Operator].map(|who| {
-        let stage = Stage::on(3);
+        let stage = who.stage(3);
         who.pivot(&stage, 3);
         let first = format!("https://{}:2379", stage.bed.options().all()[0].ip());
         ballast::fill(&stage, &first, 1_000);

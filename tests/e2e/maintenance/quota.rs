@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use crate::support::runbook::Runbook;
-use crate::support::{Stage, assert_unharmed};
+use crate::support::{Stage, assert_clean};
 use etcd_operator_bed::layout::Node;
 use serde_json::{Value, json};
 
@@ -52,7 +52,7 @@ fn create(stage: &Stage, number: usize) -> Result<(), String> {
 }
 
 fn with_small_quota() -> Stage {
-    let stage = Stage::on(3);
+    let stage = Stage::relayed(3);
     let mut cluster = stage.etcd_cluster(3);
     cluster["spec"]["etcd"] = json!({"quotaBackendBytes": QUOTA});
     stage.bed.apply(&cluster).unwrap();
@@ -87,7 +87,7 @@ fn databases_shrink_under_load_and_a_full_one_takes_writes_again_by_itself() {
             stage.until("each database is defragmented", LIMIT, || are_small(&stage));
         },
     );
-    assert_unharmed(&verdict);
+    assert_clean(&verdict);
     println!("longest gap between two writes: {:.0} ms", verdict.writes.longest_gap_ms);
     stage.wait_for("Ready", LIMIT);
     let states = stage.cluster()["status"]["memberStates"].clone();

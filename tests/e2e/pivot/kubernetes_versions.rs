@@ -2,21 +2,26 @@
 
 use std::time::Duration;
 
-use etcd_operator_bed::Options;
+use etcd_operator_bed::{ApiServerEtcd, Options};
 use serde_json::Value;
 
-use crate::support::{Stage, assert_unharmed};
+use crate::support::{Stage, assert_clean, assert_unharmed};
 
-fn on(kubernetes: &str) -> Stage {
-    Stage::new(&Options { kubernetes: kubernetes.into(), ..Options::default() })
+fn on(kubernetes: &str, api_server_etcd: ApiServerEtcd) -> Stage {
+    Stage::new(&Options { kubernetes: kubernetes.into(), api_server_etcd, ..Options::default() })
 }
 
-fn pivots(kubernetes: &str, etcd: &str) {
-    let stage = on(kubernetes);
+fn pivots(kubernetes: &str, etcd: &str, wiring: ApiServerEtcd) {
+    let stage = on(kubernetes, wiring);
     let version: Value = serde_json::from_str(&stage.bed.kubectl(&["get", "--raw=/version"]).unwrap()).unwrap();
     assert!(version["gitVersion"].as_str().unwrap().starts_with(&format!("v{kubernetes}.")), "{version}");
 
-    assert_unharmed(&stage.under_witness(Some(3), |_| {}, || stage.pivot(3)));
+    let verdict = stage.under_witness(Some(3), |_| {}, || stage.pivot(3));
+    if wiring == ApiServerEtcd::Relay {
+        assert_clean(&verdict)
+    } else {
+        assert_unharmed(&verdict)
+    }
     stage.wait_for("Ready", Duration::from_secs(120));
     let running = stage.cluster()["status"]["currentVersion"].clone();
     assert!(running.as_str().unwrap().starts_with(etcd), "{running}");
@@ -27,13 +32,19 @@ fn pivots(kubernetes: &str, etcd: &str) {
 
 #[test]
 fn kubernetes_1_33_pivots_with_etcd_3_5() {
-    pivots("1.33", "3.5.");
+    pivots("1.33", "3.5.", ApiServerEtcd::All);
+}
+
+/// The bed leaves the gate APIServerTracing on where there is a relay.
+#[test]
+fn kubernetes_1_33_with_tracing_pivots_through_a_relay() {
+    pivots("1.33", "3.5.", ApiServerEtcd::Relay);
 }
 
 #[test]
 fn kubernetes_1_33_with_tracing_blocks_the_pivot_until_the_gate_is_off() {
     const LIMIT: Duration = Duration::from_secs(180);
-    let stage = on("1.33");
+    let stage = on("1.33", ApiServerEtcd::All);
     let node = stage.bed.options().boot().unwrap();
     let manifest = stage.bed.layout.disk(&node, "etc/kubernetes/manifests/boot-kube-apiserver.yaml");
     let original = std::fs::read_to_string(&manifest).unwrap();
@@ -58,10 +69,11 @@ fn kubernetes_1_33_with_tracing_blocks_the_pivot_until_the_gate_is_off() {
 
 #[test]
 fn kubernetes_1_34_pivots_with_etcd_3_6() {
-    pivots("1.34", "3.6.");
+    pivots("1.34", "3.6.", ApiServerEtcd::All);
 }
 
 #[test]
 fn kubernetes_1_37_pivots_with_etcd_3_6() {
-    pivots("1.37", "3.6.");
+    pivots("1.37", "3.6.", ApiServerEtcd::All);
+    pivots("1.37", "3.6.", ApiServerEtcd::Relay);
 }

@@ -8,7 +8,7 @@ use std::process::Command;
 use etcd_operator_keeper::binary::sha256;
 use etcd_operator_keeper::files;
 use etcd_operator_keeper::lineage::{KEY, Record};
-use etcd_operator_relay::files::{Config, failure_of};
+use etcd_operator_relay::files::{Config, State, failure_of};
 use rustix::process::Signal;
 
 use super::harness::{Member, Relay, client, cluster, create};
@@ -155,4 +155,14 @@ fn another_cluster_is_followed_only_as_the_successor_of_a_silent_one() {
     bed.etcdctl(&new[0].direct, &["put", KEY, &serde_json::to_string(&record).unwrap()]);
     by_record.until("it follows the record", |relay| serves(relay, &new_id));
     assert!(bed.etcdctl(&by_record.url(), &["get", "misdirected"])["kvs"].is_null());
+}
+
+#[test]
+fn files_of_format_1_open_whole() {
+    fn assert_whole<T: serde::Serialize + serde::de::DeserializeOwned>(text: &str) {
+        let written = serde_json::to_value(serde_json::from_str::<T>(text).unwrap()).unwrap();
+        assert_eq!(written, serde_json::from_str::<serde_json::Value>(text).unwrap());
+    }
+    assert_whole::<Config>(include_str!("../../fixtures/relay-1/relay.json"));
+    assert_whole::<State>(include_str!("../../fixtures/relay-1/relay-state.json"));
 }

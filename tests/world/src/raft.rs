@@ -363,8 +363,7 @@ impl Raft {
         };
         // The learner is counted as a voter that is down (`mayAddMember`, from 3.5.30 and 3.6.11 on).
         let (voters, up) = self.voters().fold((0, 0), |(n, up), id| (n + 1, up + usize::from(connected(id))));
-        let enough = voters == 1 || up >= quorum_of(voters + 1);
-        if now.saturating_sub(self.changed_at) < STRICT_CHECK_MS || !enough {
+        if voters > 1 && (now.saturating_sub(self.changed_at) < STRICT_CHECK_MS || up < quorum_of(voters + 1)) {
             return Err(Refusal::Unhealthy);
         }
         if self.config.iter().filter(|m| m.learner).count() >= self.max_learners {

@@ -91,7 +91,7 @@ fn removing_boot_without_the_gate_is_flagged() {
 fn removing_boot_before_all_seats_vote_is_flagged() {
     fn hasty(o: &Observed) -> Plan {
         match plan(o) {
-            Plan::Do(Step::AddLearner { .. }) if o.seats.len() == 3 && voters(o) == 3 => remove_boot(),
+            Plan::Do(Step::Promote { .. }) if o.seats.len() == 3 && voters(o) == 3 => remove_boot(),
             other => other,
         }
     }
