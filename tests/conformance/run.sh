@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
 # Tests the relay with the API server's own etcd client and storage tests, or measures its cost.
+# RESULTS=FILE keeps the output of the storage tests.
 # usage: RELAY_BIN=etcd-operator run.sh [linearizable|storage|cost]...   Default: the first two.
 set -euo pipefail
 cd "$(dirname "$0")"
@@ -36,11 +37,13 @@ storage() {
 
 # A test that fails must be in exceptions.txt, and every test must have finished.
 judge() {
-    tests() { jq -r --arg action "$1" 'select(.Action == $action and .Test and (.Test | contains("/") | not)) | "\(.Package | sub(".*/"; "")).\(.Test)"' "$scratch/results" | sort -u; }
+    tests() { jq -r --arg action "$1" 'select(.Action == $action and .Test) | "\(.Package | sub(".*/"; "")).\(.Test)"' "$scratch/results" | sort -u; }
+    # A test also fails when one of its subtests does.
+    causes() { tests fail | jq -Rrn '[inputs] as $all | $all[] | . as $test | select(all($all[]; startswith($test + "/") | not))'; }
     local unexpected unfinished
-    unexpected=$(comm -23 <(tests fail) <(grep -o '^[^# ]*' exceptions.txt | sort -u))
+    unexpected=$(causes | grep -vFf <(grep '^[^#]' exceptions.txt) || true)
     unfinished=$(comm -23 <(tests run) <({ tests pass; tests fail; tests skip; } | sort -u))
-    echo "storage tests: $(tests pass | wc -l) passed, $(tests fail | wc -l) failed"
+    echo "storage tests: $(tests pass | wc -l) passed, $(causes | wc -l) failed"
     for package in etcd3 cacher; do grep -q "^$package\." <(tests pass) || unfinished+=" all of $package"; done
     [ -z "$unexpected$unfinished" ] || { printf 'failed, and not in exceptions.txt:\n%s\nnot finished:\n%s\n' "$unexpected" "$unfinished" >&2; exit 1; }
 }

@@ -18,8 +18,8 @@ use crate::wire::messages::{Header, Member};
 const CUT_OFF_AFTER: Duration = Duration::from_secs(10);
 /// With one or two voters, a restart is an outage of all.
 const SMALL_CUT_OFF_AFTER: Duration = Duration::from_secs(30);
-/// A list waits 3 s for the API server's watch cache, so the watches must follow the home sooner.
-const WATCHES_FOLLOW_AFTER: Duration = Duration::from_secs(1);
+/// Lists wait for the API server's watch cache, so the watches follow the home soon.
+const WATCHES_FOLLOW_AFTER: Duration = Duration::from_millis(400);
 /// Watches that resume from an old revision stall a member, which can then look unfit in turn.
 const WATCHES_STAY: Duration = Duration::from_secs(10);
 

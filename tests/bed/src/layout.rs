@@ -146,6 +146,9 @@ pub struct Options {
     pub boot_node: String,
     /// What the temporary API server lists.
     pub api_server_etcd: ApiServerEtcd,
+    /// Whether boot etcd has etcd's default of one learner at a time, with which a pivot takes longer.
+    #[serde(default)]
+    pub one_learner: bool,
     /// Which operator it runs.
     #[serde(default)]
     pub operator: Operator,
@@ -163,6 +166,7 @@ impl Default for Options {
             nodes: 3,
             boot_node: "cp1".into(),
             api_server_etcd: ApiServerEtcd::All,
+            one_learner: false,
             operator: Operator::Shipped,
             kubernetes: std::env::var("KUBERNETES_VERSION").unwrap_or_default(),
             addresses: BTreeMap::new(),

@@ -80,7 +80,7 @@ fn boot_etcd(options: &Options, node: &Node) -> Value {
         "--peer-client-cert-auth=true".into(),
     ];
     // etcd 3.5 has no such flag and allows one learner.
-    if !options.has_etcd_3_5() {
+    if !options.has_etcd_3_5() && !options.one_learner {
         command.push(format!("--max-learners={MAX_LEARNERS}"));
     }
     let mounts = [("pki", "/etc/kubernetes/pki/etcd", true), ("data", "/var/lib/etcd-boot", false)];

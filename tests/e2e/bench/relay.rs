@@ -32,7 +32,7 @@ fn failed_requests_and_waits_by_wiring() {
         stage.bed.handover(&servers).unwrap();
         for (fault, rate) in faults {
             // For the processes that have just started to come to rest.
-            std::thread::sleep(Duration::from_secs(10));
+            std::thread::sleep(Duration::from_secs(5));
             let report = stage.suffer(fault, rate).to_string();
             lines.push(format!("{:16} {rate:3}/s {wiring:12} {}", format!("{fault:?}"), report.lines().next().unwrap()));
         }

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use crate::support::{Stage, assert_unharmed};
+use etcd_operator_bed::Options;
 use etcd_operator_bed::faults::{self, Process};
 use serde_json::Value;
 
@@ -11,7 +12,7 @@ const LIMIT: Duration = Duration::from_secs(300);
 
 #[test]
 fn the_operator_is_upgraded_in_the_middle_of_a_pivot() {
-    let stage = Stage::with_boot_on("cp1");
+    let stage = Stage::new(&Options { one_learner: true, ..Options::default() });
     let nodes = stage.bed.options().all();
     let kubectl = |args: &[&str]| stage.bed.kubectl(args).unwrap();
     let restart = |what: &str| {

@@ -15,15 +15,12 @@ fn a_starved_learner_is_evicted_and_another_node_takes_its_place() {
         Some(3),
         |_| {},
         || {
-            let first = stage.hold_next(When::After, "MemberPromote");
+            let held = stage.hold_next(When::Before, "MemberAdd");
             let pivot = stage.begin_pivot(3);
-            stage.until_held(first, "cp1's member is promoted");
-            let second = stage.hold_next(When::Before, "MemberAdd");
-            stage.faults().let_go(first).unwrap();
-            stage.until_held(second, "cp2's is about to be added");
+            stage.until_held(held, "the learners are about to be added");
             // Its agent goes on by the load balancer; boot and the first member are out of reach.
             faults::partition(stage.bed.options(), "cp2", "cp1", Direction::Both).unwrap();
-            stage.faults().let_go(second).unwrap();
+            stage.faults().let_go(held).unwrap();
             stage.end_pivot(pivot);
         },
     );
