@@ -299,7 +299,7 @@ pub(crate) fn would_be_taken(view: &View, memory: &Memory, step: &Step) -> bool 
 /// for it before it serves clients, but its name in the member list shows that it was connected by then.
 fn connected_ms(view: &View, memory: &Memory, id: u64) -> u64 {
     let Some(healthy) = memory.healthy_since.get(&id).copied() else { return 0 };
-    let named = memory.learner_named.get(&id).copied().filter(|named| healthy.saturating_sub(*named) <= FIRST_PROPOSAL_MS);
+    let named = memory.learner_named.get(&id).copied().filter(|named| healthy.saturating_sub(*named) <= etcd::FIRST_PROPOSAL_MS);
     view.now_ms.saturating_sub(named.map_or(healthy, |named| named.min(healthy)))
 }
 
@@ -425,8 +425,6 @@ enum Failure {
 const CONNECTED_MS: u64 = STRICT_CHECK_MS + 1_000;
 /// How long every voter must have been connected before etcd takes a MemberAdd or MemberRemove, ms (etcd: `HealthInterval`).
 const STRICT_CHECK_MS: u64 = 5_000;
-/// etcd's timeout for a proposal with its default timers, and a second for the next try, ms.
-const FIRST_PROPOSAL_MS: u64 = 8_000;
 
 async fn gate_of(view: &View, memory: &mut Memory, reading: &etcd::Reading) -> Result<Result<(), Failure>, ControllerError> {
     let boot = view.boot_id();

@@ -16,6 +16,10 @@ use super::memory::Memory;
 
 /// How long one round's reads may take.
 pub(crate) const READ_LIMIT: Duration = Duration::from_secs(2);
+/// The same for a learner that is starting. It accepts connections long before it answers, and would hold up every round.
+const STARTING_LIMIT: Duration = Duration::from_millis(200);
+/// How long a new learner may wait for its first proposal: etcd's timeout with its default timers, and a second for the next try, ms.
+pub(crate) const FIRST_PROPOSAL_MS: u64 = 8_000;
 
 /// One round's reading.
 #[derive(Clone, Debug)]
@@ -59,9 +63,10 @@ pub(crate) async fn read(memory: &mut Memory, endpoints: &[String], wanted: Opti
             Some(url) => client(memory, url).await.ok(),
             None => None,
         };
+        let limit = if is_starting(memory, &member) { STARTING_LIMIT } else { READ_LIMIT };
         asked.push(async move {
             let status = match client {
-                Some(client) => client.status(READ_LIMIT).await.ok(),
+                Some(client) => client.status(limit).await.ok(),
                 None => None,
             };
             let ours = status.filter(|s| s.cluster_id == cluster_id && s.member_id == member.id);
@@ -69,6 +74,13 @@ pub(crate) async fn read(memory: &mut Memory, endpoints: &[String], wanted: Opti
         });
     }
     Ok(Reading { cluster_id, members: join_all(asked).await })
+}
+
+fn is_starting(memory: &Memory, member: &Member) -> bool {
+    let is_recent = |named: &u64| crate::clock::now_ms().saturating_sub(*named) < FIRST_PROPOSAL_MS;
+    member.is_learner
+        && !memory.healthy_since.contains_key(&member.id.0)
+        && memory.learner_named.get(&member.id.0).is_none_or(is_recent)
 }
 
 /// The first linearizable member list of the right cluster; or why there is none.
