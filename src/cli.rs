@@ -409,10 +409,13 @@ impl CrdsFlags {
 
 /// Runs an async command and reports its error.
 pub fn block_on<E: std::fmt::Display>(part: impl Future<Output = Result<(), E>>) -> ExitCode {
-    let runtime = match tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build() {
-        Ok(runtime) => runtime,
-        Err(error) => return fail(&format!("cannot start: {error}")),
-    };
+    // Without optimization, as in the demo, a reconcile needs more than tokio's 2 MiB. Only pages that are used take memory.
+    const STACK: usize = 8 << 20;
+    let runtime =
+        match tokio::runtime::Builder::new_multi_thread().worker_threads(2).thread_stack_size(STACK).enable_all().build() {
+            Ok(runtime) => runtime,
+            Err(error) => return fail(&format!("cannot start: {error}")),
+        };
     match runtime.block_on(part) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => fail(&error.to_string()),

@@ -48,7 +48,7 @@ func BenchmarkWrites(b *testing.B) {
 	proxy := fmt.Sprintf("127.0.0.1:%d", relaytest.FreePort(b))
 	relay := relaytest.Start(b, "n0", urls[:1])
 	file := relaytest.File
-	relaytest.Run(b, etcd, "grpc-proxy", "start", "--endpoints", urls[0], "--listen-addr", proxy, "--data-dir", b.TempDir(),
+	relaytest.Run(b, etcd, "grpc-proxy", "start", "--endpoints", urls[0], "--listen-addr", proxy, "--advertise-client-url", proxy, "--data-dir", b.TempDir(),
 		"--cacert", file("ca.crt"), "--cert", file("client.crt"), "--key", file("client.key"),
 		"--trusted-ca-file", file("ca.crt"), "--cert-file", file("server.crt"), "--key-file", file("server.key"))
 	ways := [][2]string{{"direct", urls[0]}, {"relay", relay.URL}, {"grpc-proxy", "https://" + proxy}}
@@ -57,6 +57,9 @@ func BenchmarkWrites(b *testing.B) {
 		for _, way := range ways {
 			client := connect(b, way[1])
 			latencies[way[0]] = append(latencies[way[0]], updates(b, client, time.Now().Add(2*time.Second))...)
+			if b.Failed() {
+				b.Fatal("no write through", way[0])
+			}
 			var count atomic.Int64
 			var writers sync.WaitGroup
 			until := time.Now().Add(2 * time.Second)

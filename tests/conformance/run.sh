@@ -11,7 +11,8 @@ trap 'rm -rf "$scratch"' EXIT
 trap 'exit 130' INT TERM
 export RELAY_BIN=${RELAY_BIN:?run this through make} RELAY_PKI=$scratch/pki ETCD_BIN CGO_ENABLED=0
 
-certificate() { openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj "/CN=$1" -keyout "$RELAY_PKI/$1.key" -out "$RELAY_PKI/$1.crt" "${@:2}" 2> /dev/null; }
+# etcd's gRPC proxy refuses a client certificate with a common name.
+certificate() { openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj "/O=$1" -keyout "$RELAY_PKI/$1.key" -out "$RELAY_PKI/$1.crt" "${@:2}" 2> /dev/null; }
 mkdir "$RELAY_PKI"
 certificate ca
 for name in server client; do
@@ -53,7 +54,7 @@ for part in "$@"; do
     case $part in
         linearizable) go test -trimpath -gcflags=all=-dwarf=false -count=1 -v . ;;
         storage) storage ;;
-        cost) go test -trimpath -gcflags=all=-dwarf=false -run '^$' -bench . -benchtime 1x . ;;
+        cost) go test -trimpath -gcflags=all=-dwarf=false -run '^$' -bench "${BENCH:-.}" -benchtime 1x . ;;
         *) echo "unknown part $part: use linearizable, storage or cost" >&2; exit 2 ;;
     esac
 done
