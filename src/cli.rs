@@ -201,7 +201,7 @@ pub struct ControllerFlags {
     standalone: bool,
     /// Loopback port of the relays that are installed on the control-plane nodes, or "off". They also use the next port. An
     /// existing relay keeps its port, and keeps running.
-    #[arg(long, env = "ETCD_OPERATOR_RELAY_PORT", default_value = "2384", value_parser = relay_port, value_name = "PORT")]
+    #[arg(long, env = "ETCD_OPERATOR_RELAY_PORT", default_value_t = RelayPort(Some(etcd_operator_relay::DEFAULT_PORT)), value_parser = relay_port, value_name = "PORT")]
     relay_port: RelayPort,
     /// How long other replicas wait before they take over the leader Lease.
     #[arg(long, default_value_t = 15, value_name = "SECONDS")]
@@ -228,6 +228,12 @@ fn metrics_address(text: &str) -> Result<MetricsAddress, String> {
 
 #[derive(Clone, Copy, Debug)]
 struct RelayPort(Option<u16>);
+
+impl std::fmt::Display for RelayPort {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.0.map_or_else(|| "off".to_owned(), |port| port.to_string()))
+    }
+}
 
 fn relay_port(text: &str) -> Result<RelayPort, String> {
     let port = text.parse().ok().filter(|port| (1..u16::MAX).contains(port));

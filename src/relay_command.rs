@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use etcd_operator_agent::relay::Relay;
-use etcd_operator_agent::{AgentArgs, Problem};
+use etcd_operator_agent::{AgentArgs, Problem, is_name};
 use etcd_operator_keeper::files::write_text;
 use etcd_operator_keeper::order::address;
 use etcd_operator_relay::files::{Config, FORMAT, Paths};
@@ -102,9 +102,7 @@ fn endpoint(text: &str) -> Result<String, &'static str> {
 }
 
 fn name(text: &str) -> Result<String, &'static str> {
-    let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || matches!(c, '-' | '.');
-    let is_valid = text.starts_with(|c: char| c.is_ascii_alphanumeric()) && text.chars().all(is_allowed);
-    if is_valid { Ok(text.to_owned()) } else { Err("expected lower-case letters, digits, '-' and '.'") }
+    if is_name(text) { Ok(text.to_owned()) } else { Err("expected lower-case letters, digits, '-' and '.'") }
 }
 
 fn absolute(text: &str) -> Result<PathBuf, &'static str> {
@@ -143,7 +141,8 @@ impl Install {
         std::fs::read_dir(args.static_pods())
             .map_err(|error| InstallError::File("--static-pod-path", args.static_pods(), error))?;
         let installed = relay.config()?;
-        if installed.is_none() && self.host_root.is_none() {
+        let lost = relay.lost_config()?;
+        if installed.is_none() && lost.is_none() && self.host_root.is_none() {
             relay.check_ports(self.port)?;
         }
         sign(&relay, &ca, &args.paths(&self.cluster).pki(), &args.node_name)?;
@@ -151,7 +150,7 @@ impl Install {
         let config = match installed {
             Some(config) if !self.reset => config,
             before => {
-                let port = before.map_or(self.port, |config| config.port);
+                let port = before.or(lost).map_or(self.port, |config| config.port);
                 let (node, installation) = (args.node_name.clone(), controller::unique_id("install"));
                 Config { format: FORMAT, node, port, installation, endpoints: self.boot_endpoint, ..Config::default() }
             }
@@ -167,7 +166,7 @@ impl Install {
     }
 
     fn ca(&self) -> Result<Ca, InstallError> {
-        let read = |flag, path: &Path| std::fs::read(path).map_err(|error| InstallError::File(flag, path.to_owned(), error));
+        let read = |flag, path: &Path| pki::read_file(path).map_err(|error| InstallError::File(flag, path.to_owned(), error));
         let cert = read("--ca-cert", &self.ca_cert)?;
         let key = self.ca_key.as_deref().map(|path| read("--ca-key", path)).transpose()?;
         Ok(Ca::from_pem("--ca-cert and --ca-key", &cert, key.as_ref().unwrap_or(&cert))?)

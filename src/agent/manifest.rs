@@ -297,7 +297,7 @@ pub(crate) fn uid(digest: &str, seed: &str) -> String {
     format!("{}-{}-4{}-a{}-{}", part(0, 8), part(8, 12), part(13, 16), part(17, 20), part(20, 32))
 }
 
-fn render(inputs: &Inputs<'_>, digest: &str, seed: &str, (class, priority): (&str, i32)) -> Result<String, Problem> {
+fn render(inputs: &Inputs<'_>, digest: &str, seed: &str, priority: (&str, i32)) -> Result<String, Problem> {
     let mut labels = inputs.labels.clone();
     labels.insert(NAME.into(), "etcd".into());
     labels.insert(CLUSTER.into(), inputs.cluster.into());
@@ -333,17 +333,11 @@ fn render(inputs: &Inputs<'_>, digest: &str, seed: &str, (class, priority): (&st
             ..ObjectMeta::default()
         },
         spec: Some(PodSpec {
-            host_network: Some(true),
-            dns_policy: Some("Default".into()),
-            enable_service_links: Some(false),
-            automount_service_account_token: Some(false),
-            priority_class_name: Some(class.into()),
-            priority: Some(priority),
             restart_policy: Some("Always".into()),
             termination_grace_period_seconds: Some(GRACE_SECONDS),
             containers: vec![container(inputs, digest, command.to_vec(), &dir, &data)],
             volumes: Some(vec![directory(OPERATOR, &dir), directory("data", &data)]),
-            ..PodSpec::default()
+            ..static_pods::host_pod(priority)
         }),
         status: None,
     };

@@ -5,11 +5,11 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
-use etcd_operator_api::member::{EtcdMember, Role};
+use etcd_operator_api::member::{EtcdMember, MEMBER_PORTS, Role};
 use etcd_operator_api::relay::{RelaySpec, RelayStatus};
 use etcd_operator_keeper::contract::Order;
 use etcd_operator_keeper::order::address;
-use etcd_operator_relay::files::{Config, FORMAT, Paths, failure_of};
+use etcd_operator_relay::files::{Config, FORMAT, Paths, State, failure_of};
 use etcd_operator_relay::status::Status;
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, ResourceRequirements, VolumeMount};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
@@ -24,10 +24,10 @@ use crate::{files, manifest, seat, sockets, static_pods};
 
 /// Label with the cluster's name; not the members' own, by which they are counted.
 const CLUSTER: &str = "etcd.database.coreos.com/relay-of";
+/// Annotation with the relay's port, so that the port survives the loss of the operator's directory.
+const PORT: &str = "etcd.database.coreos.com/relay-port";
 /// An API server has a connection for each resource, over 50. A relay has three, and the operator's processes one each.
 const DIRECT_CONNECTIONS: i64 = 24;
-/// The ports of a member, from its client port on.
-const MEMBER_PORTS: u16 = 5;
 
 /// The relay of one cluster on this node.
 pub struct Relay<'a> {
@@ -49,6 +49,17 @@ impl<'a> Relay<'a> {
     /// If the file cannot be read.
     pub fn config(&self) -> Result<Option<Config>, Problem> {
         files::read_json(&self.paths.config())
+    }
+
+    /// What a relay whose `relay.json` is lost must keep: the port that its API server uses, and its installation.
+    ///
+    /// # Errors
+    /// If a file cannot be read.
+    pub fn lost_config(&self) -> Result<Option<Config>, Problem> {
+        let pod = files::read(&self.manifest())?.and_then(|text| static_pods::decode(&String::from_utf8_lossy(&text)));
+        let Some(port) = pod.and_then(|pod| pod.metadata.annotations?.get(PORT)?.parse().ok()) else { return Ok(None) };
+        let State { installation, .. } = files::read_json(&self.paths.state())?.unwrap_or_default();
+        Ok(Some(Config { port, installation, ..Config::default() }))
     }
 
     /// Generates the node's keys, unless they exist, and returns the requests for its server and its client certificate.
@@ -94,7 +105,7 @@ impl<'a> Relay<'a> {
             files::write_json(&self.paths.config(), config, files::SECRET)?;
         }
         if let Some(image) = image.filter(|_| !self.manifest().exists()) {
-            files::write(&self.manifest(), self.render(image)?.as_bytes(), files::SECRET)?;
+            files::write(&self.manifest(), self.render(image, config.port)?.as_bytes(), files::SECRET)?;
             tracing::info!(cluster = self.cluster, image, "wrote the relay's static pod manifest");
         }
         Ok(())
@@ -110,11 +121,11 @@ impl<'a> Relay<'a> {
     fn apply(&self, spec: &RelaySpec, own: Option<&str>, running: Option<&str>) -> Result<(), Problem> {
         let image = spec.image.as_deref().filter(|_| !self.manifest().exists());
         image.map_or(Ok(()), |image| allow_image("spec.relay.image", image, &self.args.allowed_image_prefixes))?;
-        let installed = match self.config()? {
+        let installed = match self.config()?.map_or_else(|| self.lost_config(), |config| Ok(Some(config)))? {
             Some(config) => config,
             None if spec.image.is_none() => return Ok(()),
             None => {
-                // A relay whose configuration was lost has the ports itself.
+                // A relay that is running occupies the ports itself.
                 if !self.manifest().exists() {
                     self.check_ports(spec.port)?;
                 }
@@ -155,7 +166,7 @@ impl<'a> Relay<'a> {
     }
 
     /// The pod has no liveness probe: a restart would close the port, and the supervisor watches its worker itself.
-    fn render(&self, image: &str) -> Result<String, Problem> {
+    fn render(&self, image: &str, port: u16) -> Result<String, Problem> {
         let dir = self.args.node_paths(self.cluster).dir.to_string_lossy().into_owned();
         let requests = [("cpu", "100m"), ("memory", "32Mi")].map(|(name, amount)| (name.to_owned(), Quantity(amount.to_owned())));
         let container = Container {
@@ -168,25 +179,19 @@ impl<'a> Relay<'a> {
             volume_mounts: Some(vec![VolumeMount { name: "operator".into(), mount_path: dir.clone(), ..VolumeMount::default() }]),
             ..Container::default()
         };
-        let (class, priority) = manifest::NODE_CRITICAL;
         static_pods::encode(&Pod {
             metadata: ObjectMeta {
                 name: Some(format!("relay-etcd-{}", self.cluster)),
                 namespace: Some(self.args.namespace.clone()),
                 uid: Some(manifest::uid(&format!("relay {image} {dir}"), &self.args.node_name)),
                 labels: Some([(CLUSTER.to_owned(), self.cluster.to_owned())].into()),
+                annotations: Some([(PORT.to_owned(), port.to_string())].into()),
                 ..ObjectMeta::default()
             },
             spec: Some(PodSpec {
-                host_network: Some(true),
-                dns_policy: Some("Default".into()),
-                enable_service_links: Some(false),
-                automount_service_account_token: Some(false),
-                priority_class_name: Some(class.into()),
-                priority: Some(priority),
                 containers: vec![container],
                 volumes: Some(vec![manifest::directory("operator", &dir)]),
-                ..PodSpec::default()
+                ..static_pods::host_pod(manifest::NODE_CRITICAL)
             }),
             status: None,
         })
@@ -234,4 +239,54 @@ pub(crate) fn direct_clients(args: &AgentArgs, member: &EtcdMember) -> Option<Ve
     sockets::listener(&sockets, &listener)?;
     let remotes = sockets::clients(&sockets, &[listener]).into_iter().flat_map(|count| count.remotes);
     Some(remotes.filter(|(_, connections)| *connections >= DIRECT_CONNECTIONS).map(|(ip, _)| ip).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing;
+
+    fn spec() -> RelaySpec {
+        let image = Some("registry.example/etcd:v3.6.16".into());
+        RelaySpec { image, port: 2384, cluster_id: "cdf818194e3a8c32".into(), ..RelaySpec::default() }
+    }
+
+    fn installed(args: &AgentArgs) -> Relay<'_> {
+        let relay = Relay::new(args, "kube-etcd");
+        let config = Config { port: 4000, installation: "install-1".into(), ..Config::default() };
+        relay.install(&config, spec().image.as_deref()).unwrap();
+        relay
+    }
+
+    #[test]
+    fn a_relay_keeps_its_port_and_installation_when_its_configuration_is_torn() {
+        let root = tempfile::tempdir().unwrap();
+        let args = testing::node(root.path());
+        let relay = installed(&args);
+        let state = State { format: FORMAT, installation: "install-1".into(), ..State::default() };
+        files::write_json(&relay.paths.state(), &state, files::SECRET).unwrap();
+        std::fs::write(relay.paths.config(), "{").unwrap();
+        relay.apply(&spec(), None, None).unwrap();
+        let config = relay.config().unwrap().unwrap();
+        assert_eq!((config.port, config.installation.as_str()), (4000, "install-1"));
+
+        std::fs::remove_dir_all(&relay.paths.dir).unwrap();
+        relay.apply(&spec(), None, None).unwrap();
+        assert_eq!(relay.config().unwrap().unwrap().port, 4000);
+    }
+
+    #[test]
+    fn a_binary_whose_upgrade_failed_is_not_staged_again_and_the_message_says_how_to_retry() {
+        let root = tempfile::tempdir().unwrap();
+        let args = testing::node(root.path());
+        let (relay, spec) = (installed(&args), RelaySpec { binary: Some("new".into()), ..spec() });
+        let staged = relay.paths.staged("new");
+        std::fs::write(failure_of(&staged), "it stopped responding").unwrap();
+        let message = relay.apply(&spec, Some("new"), Some("old")).unwrap_err().message;
+        assert!(message.contains("it stopped responding") && message.contains("relay-new.failed"), "{message}");
+        assert!(!staged.exists());
+        std::fs::remove_file(failure_of(&staged)).unwrap();
+        relay.apply(&spec, Some("new"), Some("old")).unwrap();
+        assert!(staged.exists());
+    }
 }

@@ -2,12 +2,25 @@
 
 use std::path::{Path, PathBuf};
 
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Pod, PodSpec};
 
 use crate::problem::{Problem, Reason};
 
 /// The kubelet reads no more of a manifest.
 const LARGEST: u64 = 10 << 20;
+
+/// The settings of a pod that has to start without the API, cluster DNS or a network add-on.
+pub(crate) fn host_pod((class, priority): (&str, i32)) -> PodSpec {
+    PodSpec {
+        host_network: Some(true),
+        dns_policy: Some("Default".into()),
+        enable_service_links: Some(false),
+        automount_service_account_token: Some(false),
+        priority_class_name: Some(class.into()),
+        priority: Some(priority),
+        ..PodSpec::default()
+    }
+}
 
 /// A manifest is JSON, whatever its file is called. The kubelet reads YAML 1.1, in which a label such as `yes` or `1_000` is not a
 /// string, and it stops the pod of a file that it cannot decode.

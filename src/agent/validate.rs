@@ -444,7 +444,9 @@ fn name(field: &str, value: &str) -> Result<(), Problem> {
     ))
 }
 
-fn is_name(value: &str) -> bool {
+/// Whether this is valid as the name of a Kubernetes object, apart from its length.
+#[must_use]
+pub fn is_name(value: &str) -> bool {
     let plain = |byte: &u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
     let bytes = value.as_bytes();
     bytes.first().is_some_and(plain)

@@ -115,6 +115,21 @@ fn orders_of_backups_of_an_enemy_are_refused() {
 }
 
 #[test]
+fn a_bad_relay_is_refused_by_the_name_of_its_field() {
+    let good = RelaySpec { port: 2384, cluster_id: "cdf818194e3a8c32".into(), ..RelaySpec::default() };
+    for (field, relay) in [
+        ("image", RelaySpec { image: Some("a b".into()), ..good.clone() }),
+        ("port", RelaySpec { port: u16::MAX, ..good.clone() }),
+        ("clusterID", RelaySpec { cluster_id: "cdf8".into(), ..good.clone() }),
+        ("binary", RelaySpec { binary: Some("../relay".into()), ..good.clone() }),
+        ("endpoints", RelaySpec { endpoints: vec!["http://192.0.2.1:2379".into()], ..good.clone() }),
+    ] {
+        let message = refused(|m| m.spec.relay = Some(relay));
+        assert!(message.starts_with(&format!("spec.relay.{field}")), "{message}");
+    }
+}
+
+#[test]
 fn urls_are_https_by_ip_only() {
     for evil in [
         "http://192.0.2.1:2379",

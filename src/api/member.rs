@@ -8,6 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::relay::{RelaySpec, RelayStatus};
 
+/// How many consecutive ports a member uses, starting with its client port.
+pub const MEMBER_PORTS: u16 = 5;
+
 /// Entries that a list or map of an EtcdMember may have: its agent refuses it with more.
 pub const ENTRIES: usize = 64;
 

@@ -24,7 +24,7 @@ pub(crate) struct Ports {
 
 impl Ports {
     /// So many there are.
-    pub(crate) const COUNT: u16 = 5;
+    pub(crate) const COUNT: u16 = etcd_operator_api::member::MEMBER_PORTS;
     /// The highest first one.
     pub(crate) const LAST: u16 = u16::MAX - Self::COUNT + 1;
     /// Of the cluster's own datastore: 2379 and 2380 are etcd's own; 2381 is where kubeadm has its metrics.

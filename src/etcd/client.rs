@@ -13,7 +13,7 @@ use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity
 use crate::db::Keys;
 use crate::error::{ErrorKind, EtcdError, classify};
 use crate::ids::{ClusterId, MemberId};
-use crate::stub;
+use crate::rpc;
 
 /// How long a call may take unless said otherwise. etcd gives up on a proposal after 7 s (5 s + two elections); a caller that
 /// waits longer learns nothing more.
@@ -219,7 +219,7 @@ impl EtcdClient {
     /// # Errors
     /// When there is no quorum, no connection or no answer in `limit`.
     pub async fn member_list(&self, limit: Duration) -> Result<Members, EtcdError> {
-        let response = self.call("MemberList", limit, stub::member_list(self.channel.clone())).await?;
+        let response = self.call("MemberList", limit, rpc::member_list(self.channel.clone())).await?;
         let header = response.header.unwrap_or_default();
         Ok(Members {
             cluster_id: ClusterId(header.cluster_id),

@@ -6,6 +6,6 @@ pub mod dial;
 pub mod error;
 pub mod ids;
 pub mod peer;
+pub mod rpc;
 pub mod snapshot;
-mod stub;
 pub mod wal;

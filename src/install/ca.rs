@@ -1,6 +1,5 @@
 //! The CA's Secret: from the files that the user names, and what may be written over an existing one.
 
-use std::io::Read as _;
 use std::path::Path;
 
 use k8s_openapi::api::core::v1::Secret;
@@ -9,9 +8,6 @@ use serde_json::Value;
 use super::error::InstallError;
 use crate::clock;
 use crate::pki::{self, CaError, Parsed};
-
-/// Far more than any CA file; it keeps a wrong path such as a device from filling the memory.
-const LARGEST_FILE: u64 = 1 << 20;
 
 /// The content of the CA's Secret.
 #[derive(Clone, PartialEq, Eq)]
@@ -86,9 +82,5 @@ pub(super) fn to_write(given: Option<CaPair>, secret: Option<&Value>) -> Result<
 }
 
 fn read_file(flag: &str, path: &Path) -> Result<Vec<u8>, InstallError> {
-    let mut bytes = Vec::new();
-    std::fs::File::open(path)
-        .and_then(|file| file.take(LARGEST_FILE).read_to_end(&mut bytes))
-        .map_err(|error| InstallError::Usage(format!("{flag} {}: {error}", path.display())))?;
-    Ok(bytes)
+    pki::read_file(path).map_err(|error| InstallError::Usage(format!("{flag} {}: {error}", path.display())))
 }

@@ -271,6 +271,14 @@ pub fn matches(cert: &str, csr: &str) -> bool {
     key_of_cert.is_some() && key_of_cert == key_of_csr
 }
 
+/// Reads a certificate or key file. The limit keeps a wrong path, such as a device, from filling the memory.
+pub(crate) fn read_file(path: &std::path::Path) -> std::io::Result<Vec<u8>> {
+    use std::io::Read as _;
+    let mut bytes = Vec::new();
+    std::fs::File::open(path)?.take(1 << 20).read_to_end(&mut bytes)?;
+    Ok(bytes)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -29,7 +29,7 @@ const BACKLOG: u32 = 4096;
 #[derive(Debug, thiserror::Error)]
 pub enum RelayError {
     /// The port is taken.
-    #[error("cannot listen on 127.0.0.1:{0}: {1}")]
+    #[error("cannot listen on 127.0.0.1:{0}: {1}; stop the process that uses this port")]
     Listen(u16, #[source] io::Error),
     /// `relay.json` is missing or unusable.
     #[error("{} {why}; run `etcd-operator relay install`, or wait for the agent to write it", path.display())]
@@ -43,7 +43,7 @@ pub enum RelayError {
     #[error(transparent)]
     Tls(#[from] TlsError),
     /// A new binary cannot serve a client.
-    #[error("a call through this worker failed: {0}")]
+    #[error("a call through this worker failed: {0}; check the node's certificates with `etcd-operator recover inspect`")]
     SelfCheck(String),
     /// The supervisor is to start a new worker.
     #[error("starting over: {0}; restart the API server, whose caches are outdated")]

@@ -23,7 +23,7 @@ const HEARTBEAT: Duration = Duration::from_secs(1);
 const READ_FILES: Duration = Duration::from_secs(1);
 /// The API server's longest deadline for a request.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
-/// An outage of etcd can begin during one.
+/// A self-check is repeated, because an outage of etcd can begin during one.
 const SELF_CHECKS: u32 = 3;
 /// After a failed accept, as when the process is out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);

@@ -32,7 +32,7 @@ struct Client {
     guardable: Guardable,
     sender: oneshot::Sender<Response>,
     /// What etcd answered to the last attempt or bare call, without the receipt.
-    last: Option<Response>,
+    last: Option<Result<TxnResponse, Status>>,
 }
 
 struct Driver {
@@ -135,9 +135,10 @@ impl Driver {
     fn reply(&mut self, reply: Reply) {
         let Some(client) = self.client.take_if(|_| reply != Reply::StartOver) else { return };
         let response = match (reply, client.last) {
-            (Reply::Succeeded(_), Some(Ok(response))) if is_success(&response) => Ok(response),
+            (Reply::Succeeded(_), Some(Ok(txn))) if txn.succeeded => Ok(frame::encode(&txn)),
             (Reply::Succeeded(revision), _) => Ok(client.guardable.success(Header { revision, ..self.header })),
-            (Reply::CompareFailed, Some(response @ Ok(_))) | (Reply::Error, Some(response @ Err(_))) => response,
+            (Reply::CompareFailed, Some(Ok(txn))) => Ok(frame::encode(&txn)),
+            (Reply::Error, Some(Err(status))) => Err(status),
             _ => Err(outcome_unknown()),
         };
         // The client may have gone just now.
@@ -163,16 +164,12 @@ impl Driver {
 }
 
 /// The outcome of an attempt or a bare call, and the response for the client.
-fn interpret(call: Call, response: &Bytes) -> Option<(Outcome, Bytes)> {
+fn interpret(call: Call, response: &Bytes) -> Option<(Outcome, TxnResponse)> {
     let mut txn: TxnResponse = frame::decode(response)?;
     let outcome = match call {
         Call::Bare if txn.succeeded => Outcome::Succeeded(txn.header?.revision),
         Call::Bare => Outcome::Found(Stored::default()),
         _ => txn::take_outcome(&mut txn)?,
     };
-    Some((outcome, frame::encode(&txn)))
-}
-
-fn is_success(response: &Bytes) -> bool {
-    frame::decode(response).is_some_and(|txn: TxnResponse| txn.succeeded)
+    Some((outcome, txn))
 }

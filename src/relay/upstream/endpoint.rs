@@ -25,7 +25,7 @@ const LIST_ELSEWHERE_AFTER: Duration = Duration::from_millis(400);
 const POLL_TERM: Duration = Duration::from_millis(20);
 /// Longer than etcd's own limit for a read, 7 s with its default timers.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// It need not exist.
+/// The key that a probe reads. It need not exist.
 const PROBED_KEY: &str = "etcd-operator/relay";
 
 /// Takes the endpoint out of the view when its task is aborted.
@@ -49,7 +49,7 @@ pub(super) async fn keep(upstream: Arc<Upstream>, url: String) {
                 observe(upstream, &Arc::new(link)).await;
                 ("the connection was closed".to_owned(), true)
             }
-            Err(error) => (error.to_string(), is_before_tls(&error)),
+            Err(error) => (error.to_string(), !is_rejection(&error)),
         };
         upstream.update(|view| view.set_endpoint(url, Some(Err(why.clone()))));
         if why != logged {
@@ -63,8 +63,8 @@ pub(super) async fn keep(upstream: Arc<Upstream>, url: String) {
 }
 
 /// A rejected certificate costs both sides a handshake and a line in etcd's log, so it is not tried often.
-fn is_before_tls(error: &DialError) -> bool {
-    !matches!(error, DialError::Io(error) if error.kind() == ErrorKind::InvalidData) && !matches!(error, DialError::Http2(_))
+fn is_rejection(error: &DialError) -> bool {
+    matches!(error, DialError::Io(error) if error.kind() == ErrorKind::InvalidData) || matches!(error, DialError::Http2(_))
 }
 
 /// Returns when the link has closed.
@@ -129,7 +129,7 @@ async fn list_members(upstream: &Upstream, link: &Arc<Link>) {
         };
         let sent = Instant::now();
         if due.is_none_or(|due| due <= sent)
-            && let Some(MemberListResponse { members }) =
+            && let Some(MemberListResponse { members, .. }) =
                 ask(link, method::MEMBER_LIST, &MemberListRequest { linearizable: true }).await
         {
             upstream.update(|view| view.set_members(members, sent));

@@ -3,19 +3,8 @@
 #![allow(missing_docs, reason = "the fields are those of etcd's API")]
 
 use bytes::Bytes;
+pub use etcd_operator_etcd::rpc::{Header, Member, MemberListRequest, MemberListResponse};
 use prost::{Message, Oneof};
-
-#[derive(Clone, Copy, PartialEq, Eq, Message)]
-pub struct Header {
-    #[prost(uint64, tag = "1")]
-    pub cluster_id: u64,
-    #[prost(uint64, tag = "2")]
-    pub member_id: u64,
-    #[prost(int64, tag = "3")]
-    pub revision: i64,
-    #[prost(uint64, tag = "4")]
-    pub raft_term: u64,
-}
 
 /// A RangeRequest.
 #[derive(Clone, PartialEq, Message)]
@@ -178,28 +167,4 @@ pub struct WatchCreate {
 pub struct StatusResponse {
     #[prost(message, optional, tag = "1")]
     pub header: Option<Header>,
-}
-
-#[derive(Clone, Copy, PartialEq, Message)]
-pub struct MemberListRequest {
-    #[prost(bool, tag = "1")]
-    pub linearizable: bool,
-}
-
-#[derive(Clone, PartialEq, Message)]
-pub struct MemberListResponse {
-    #[prost(message, repeated, tag = "2")]
-    pub members: Vec<Member>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-pub struct Member {
-    #[prost(uint64, tag = "1")]
-    pub id: u64,
-    #[prost(string, tag = "2")]
-    pub name: String,
-    #[prost(string, repeated, tag = "4")]
-    pub client_urls: Vec<String>,
-    #[prost(bool, tag = "5")]
-    pub is_learner: bool,
 }

@@ -72,8 +72,10 @@ fn a_client_needs_a_certificate_of_the_ca_and_expired_ones_are_renewed_offline_w
     assert!(bed.try_etcdctl(&relay.url(), &["get", "any"]).is_err());
     let (workers, node) = (relay.workers(), bed.tmp.path().join("no-member"));
     let mut renew = Command::new(env!("CARGO_BIN_EXE_etcd-operator"));
-    renew.args(["recover", "renew-certs", "--ca-key"]).arg(node.join("ca.pem")).arg("--operator-root").arg(node.join("operator"));
-    let renewed = renew.output().unwrap();
+    renew.args(["recover", "renew-certs", "--operator-root"]).arg(node.join("operator"));
+    let refusal = String::from_utf8(renew.output().unwrap().stderr).unwrap();
+    assert!(refusal.contains("a relay and no etcd data") && refusal.contains("--ca-key"), "{refusal}");
+    let renewed = renew.arg("--ca-key").arg(node.join("ca.pem")).output().unwrap();
     assert!(renewed.status.success(), "{renewed:?}");
     bed.etcdctl(&relay.url(), &["get", "any"]);
     assert_eq!(relay.workers(), workers);
@@ -95,6 +97,36 @@ async fn a_cold_start_finds_the_members_from_the_disk_and_a_crashed_worker_is_re
     kill(relay.workers()[0], Signal::KILL);
     assert!(std::net::TcpStream::connect(("127.0.0.1", relay.port)).is_ok(), "the port stays open");
     assert!(client(&bed, &relay.url()).await.txn(create("/third", "x")).await.unwrap().succeeded());
+}
+
+#[test]
+fn a_worker_that_hangs_is_replaced() {
+    let bed = Bed::new();
+    let members = cluster(&bed, 1, &[]);
+    let relay = Relay::started(&bed, "n0", &members[0].url);
+    let frozen = relay.workers();
+    kill(frozen[0], Signal::STOP);
+    relay.until("another worker runs", |relay| relay.workers().len() == 1 && relay.workers() != frozen);
+    assert!(relay.log().contains("it stopped responding"));
+    bed.etcdctl(&relay.url(), &["get", "any"]);
+}
+
+#[test]
+fn a_new_binary_that_cannot_serve_a_client_does_not_replace_the_worker() {
+    let bed = Bed::new();
+    let members = cluster(&bed, 1, &[]);
+    let relay = Relay::started(&bed, "n0", &members[0].url);
+    let (workers, staged) = (relay.workers(), relay.paths.staged("same"));
+    // With a server certificate of another CA, a worker reaches etcd and no client accepts it.
+    let foreign = bed.tmp.path().join("foreign");
+    Bed::new().ca.write(&foreign, &[]);
+    for name in ["server.crt", "server.key"] {
+        fs::copy(foreign.join(name), relay.paths.pki().join(name)).unwrap();
+    }
+    fs::hard_link(relay.paths.binary(), &staged).unwrap();
+    relay.until("the upgrade fails", |_| failure_of(&staged).exists());
+    assert!(relay.log().contains("a call through this worker failed"));
+    assert!(relay.workers().contains(&workers[0]));
 }
 
 #[test]
@@ -155,6 +187,24 @@ fn another_cluster_is_followed_only_as_the_successor_of_a_silent_one() {
     bed.etcdctl(&new[0].direct, &["put", KEY, &serde_json::to_string(&record).unwrap()]);
     by_record.until("it follows the record", |relay| serves(relay, &new_id));
     assert!(bed.etcdctl(&by_record.url(), &["get", "misdirected"])["kvs"].is_null());
+}
+
+#[test]
+fn a_relay_starts_over_when_its_clusters_data_is_replaced_by_an_older_copy() {
+    let bed = Bed::new();
+    let mut member = cluster(&bed, 1, &[]).remove(0);
+    let dir = bed.tmp.path().join(format!("etcd-{}", member.direct.rsplit(':').next().unwrap()));
+    member.stop(Signal::TERM);
+    assert!(Command::new("cp").args(["-a", "data", "older"]).current_dir(&dir).status().unwrap().success());
+    member.start();
+    let relay = Relay::started(&bed, "n0", &member.url);
+    (0..5).for_each(|_| drop(bed.etcdctl(&relay.url(), &["put", "newer", "x"])));
+    member.stop(Signal::TERM);
+    fs::remove_dir_all(dir.join("data")).unwrap();
+    fs::rename(dir.join("older"), dir.join("data")).unwrap();
+    member.start();
+    relay.until("it starts over", |relay| relay.log().contains("revision went back"));
+    assert!(bed.etcdctl(&relay.url(), &["get", "newer"])["kvs"].is_null());
 }
 
 #[test]

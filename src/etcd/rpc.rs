@@ -1,15 +1,17 @@
 //! `etcdserverpb.Cluster/MemberList` with `linearizable`, which etcd-client leaves out. Field numbers from etcd's `rpc.proto`.
 
+#![allow(missing_docs, reason = "the fields are those of etcd's API")]
+
 use tonic::transport::Channel;
 
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-pub(crate) struct MemberListRequest {
+pub struct MemberListRequest {
     #[prost(bool, tag = "1")]
-    linearizable: bool,
+    pub linearizable: bool,
 }
 
-#[derive(Clone, PartialEq, Eq, prost::Message)]
-pub(crate) struct ResponseHeader {
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub struct Header {
     #[prost(uint64, tag = "1")]
     pub cluster_id: u64,
     #[prost(uint64, tag = "2")]
@@ -21,7 +23,7 @@ pub(crate) struct ResponseHeader {
 }
 
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-pub(crate) struct MemberMessage {
+pub struct Member {
     #[prost(uint64, tag = "1")]
     pub id: u64,
     #[prost(string, tag = "2")]
@@ -35,11 +37,11 @@ pub(crate) struct MemberMessage {
 }
 
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-pub(crate) struct MemberListResponse {
+pub struct MemberListResponse {
     #[prost(message, optional, tag = "1")]
-    pub header: Option<ResponseHeader>,
+    pub header: Option<Header>,
     #[prost(message, repeated, tag = "2")]
-    pub members: Vec<MemberMessage>,
+    pub members: Vec<Member>,
 }
 
 pub(crate) async fn member_list(channel: Channel) -> Result<MemberListResponse, tonic::Status> {
