@@ -441,5 +441,4 @@ fn explain(status: &mut EtcdMemberStatus, problems: &[Problem]) {
 }
 
 #[cfg(test)]
-#[path = "reconcile_tests.rs"]
 mod tests;

@@ -496,5 +496,4 @@ fn bad(field: &str, why: &str) -> Problem {
 }
 
 #[cfg(test)]
-#[path = "validate_tests.rs"]
 mod tests;

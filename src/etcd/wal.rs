@@ -523,5 +523,4 @@ struct SnapshotMark {
 }
 
 #[cfg(test)]
-#[path = "wal_tests.rs"]
 mod tests;

@@ -144,5 +144,4 @@ pub fn address(url: &str) -> Option<SocketAddr> {
 }
 
 #[cfg(test)]
-#[path = "order_tests.rs"]
 pub(crate) mod tests;

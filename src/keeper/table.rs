@@ -496,5 +496,4 @@ impl fmt::Display for Reason {
 }
 
 #[cfg(test)]
-#[path = "table_tests.rs"]
 mod tests;

@@ -136,5 +136,4 @@ fn role(member: &MemberState) -> String {
 }
 
 #[cfg(test)]
-#[path = "screen_tests.rs"]
 mod tests;

@@ -355,5 +355,4 @@ pub(super) fn is_to_be_killed(cluster: &EtcdCluster) -> bool {
 }
 
 #[cfg(test)]
-#[path = "boot_command_tests.rs"]
 mod tests;

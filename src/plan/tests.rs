@@ -1,57 +1,31 @@
 //! Tables: what the planner answers in each situation. They stand in `tables/`, as Cargo takes a folder `tests` for its own.
 #![allow(clippy::indexing_slicing, clippy::panic, clippy::expect_used, reason = "a table that is wrong in itself ends its test")]
 
-#[path = "tables/abort.rs"]
 mod abort;
-#[path = "tables/clients.rs"]
 mod clients;
-#[path = "tables/corrupt.rs"]
 mod corrupt;
-#[path = "tables/eviction.rs"]
 mod eviction;
-#[path = "tables/found.rs"]
 mod found;
-#[path = "tables/hand_over.rs"]
 mod hand_over;
-#[path = "tables/heal.rs"]
 mod heal;
-#[path = "tables/joining.rs"]
 mod joining;
-#[path = "tables/keepers.rs"]
 mod keepers;
-#[path = "tables/lead.rs"]
 mod lead;
-#[path = "tables/looking.rs"]
 mod looking;
-#[path = "tables/order.rs"]
 mod order;
-#[path = "tables/quorum.rs"]
 mod quorum;
-#[path = "tables/readdress.rs"]
 mod readdress;
-#[path = "tables/reasons.rs"]
 mod reasons;
-#[path = "tables/relays.rs"]
 mod relays;
-#[path = "tables/removal.rs"]
 mod removal;
-#[path = "tables/roll_out.rs"]
 mod roll_out;
-#[path = "tables/shrink.rs"]
 mod shrink;
-#[path = "tables/size.rs"]
 mod size;
-#[path = "tables/space.rs"]
 mod space;
-#[path = "tables/start.rs"]
 mod start;
-#[path = "tables/steady.rs"]
 mod steady;
-#[path = "tables/steps.rs"]
 mod steps;
-#[path = "tables/two_voters.rs"]
 mod two_voters;
-#[path = "tables/wording.rs"]
 mod wording;
 
 use crate::{

@@ -288,5 +288,4 @@ impl Others {
 }
 
 #[cfg(test)]
-#[path = "drain_tests.rs"]
 mod tests;

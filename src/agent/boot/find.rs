@@ -256,5 +256,4 @@ pub(crate) fn may_signal(pid: i32) -> std::io::Result<()> {
 }
 
 #[cfg(test)]
-#[path = "find_tests.rs"]
 mod tests;

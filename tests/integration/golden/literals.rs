@@ -57,7 +57,7 @@ fn production_code(dir: &str) -> String {
     let root = repository(dir);
     for file in files_below(&root) {
         let name = file.strip_prefix(&root).unwrap().to_str().unwrap();
-        if !name.ends_with(".rs") || ["tests.rs", "testing.rs", "tests/", "tables/"].iter().any(|test| name.contains(test)) {
+        if !name.ends_with(".rs") || ["tests.rs", "testing.rs", "tests/"].iter().any(|test| name.contains(test)) {
             continue;
         }
         let text = read(&file);
