@@ -8,10 +8,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use etcd_operator_api::member::{BackupOrder, BackupReport, BackupTaken, EtcdMember, Role};
-use etcd_operator_backup::{self as backup, Backup, DiskRoom, Error, Keep, Order, Store, Whose};
+use etcd_operator_backup::{self as backup, DiskRoom, Error, Keep, Order, Store, Whose};
 use etcd_operator_client::clock;
 use etcd_operator_etcd::client::Tls;
-use etcd_operator_etcd::ids::ClusterId;
+use etcd_operator_types::ClusterId;
 use tokio::sync::Notify;
 
 use crate::files;
@@ -140,25 +140,6 @@ impl Work {
         }
         let taken = taken.map_err(failed)?;
         let kept = backup::clear(&place, whose, keep, Some(&taken.name), now()).await;
-        Ok(report(self.on_node.join(taken.name.data()).to_string_lossy().into_owned(), &taken, kept))
-    }
-}
-
-/// What a status says of a backup, and of those before it.
-#[must_use]
-pub fn report(path: String, backup: &Backup, kept: Result<usize, Error>) -> BackupTaken {
-    let manifest = &backup.manifest;
-    let count = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
-    BackupTaken {
-        path,
-        time: manifest.taken.to_string(),
-        etcd_version: manifest.etcd_version.clone(),
-        cluster_id: manifest.cluster_id.clone(),
-        revision: manifest.revision,
-        bytes: count(manifest.bytes),
-        db_bytes: count(manifest.db_bytes),
-        sha256: manifest.sha256.clone(),
-        kept: kept.as_ref().ok().map(|kept| i64::try_from(*kept).unwrap_or(i64::MAX)),
-        not_cleared: kept.err().map(|error| error.to_string()).unwrap_or_default(),
+        Ok(backup::report(self.on_node.join(taken.name.data()).to_string_lossy().into_owned(), &taken, kept))
     }
 }

@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, OnceLock, PoisonError};
 
-use etcd_operator_keeper::binary::sha256;
-use etcd_operator_keeper::order::{Stamp, stamp};
+use etcd_operator_node::binary::sha256;
+use etcd_operator_node::order::{Stamp, stamp};
 
 /// The agent's own binary, read once, and the last other one that was looked at, read again when it has changed.
 pub(crate) struct Binary {

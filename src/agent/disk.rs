@@ -6,7 +6,7 @@
 
 use std::fs;
 
-use etcd_operator_keeper::contract::Paths;
+use etcd_operator_node::contract::Paths;
 use serde::{Deserialize, Serialize};
 
 use crate::files;

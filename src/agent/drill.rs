@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use etcd_operator_api::member::{DrillOrder, DrillReport, EtcdMember, Role};
-use etcd_operator_keeper::contract::Drilled;
+use etcd_operator_node::contract::Drilled;
 use tokio::sync::Notify;
 
 use crate::files;

@@ -1,11 +1,12 @@
 //! Files that survive a power cut: either the old content or the new, never half of it.
 
-use std::fs::{self, DirBuilder, File, OpenOptions};
-use std::io::{self, Read as _, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _};
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, Read as _};
+use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 pub(crate) use etcd_operator_etcd::snapshot::hex;
+pub(crate) use etcd_operator_node::files::{remove_if_there, sync_parent, temporary};
 
 use crate::problem::Problem;
 
@@ -16,38 +17,14 @@ pub(crate) const PUBLIC: u32 = 0o644;
 /// Programs.
 pub(crate) const PROGRAM: u32 = 0o755;
 
-/// Where a file is written before it gets its name. Begins with a dot: the kubelet takes every other name in its static pod directory
-/// for a pod. In the same directory, so that the rename stays on one mount.
-pub(crate) fn temporary(path: &Path) -> PathBuf {
-    let name = path.file_name().unwrap_or_default().to_string_lossy();
-    path.with_file_name(format!(".{name}.tmp"))
-}
-
 /// Writes a file: dot-temp, fsync, rename, fsync of the directory.
 pub(crate) fn write(path: &Path, content: &[u8], mode: u32) -> Result<(), Problem> {
     write_from(path, content, mode)
 }
 
 /// The same from a reader, for what does not fit in memory.
-pub(crate) fn write_from(path: &Path, mut content: impl io::Read, mode: u32) -> Result<(), Problem> {
-    let temporary = temporary(path);
-    let mut step = || -> io::Result<()> {
-        // A leftover of a crash may have another mode.
-        remove_if_there(&temporary)?;
-        let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&temporary)?;
-        io::copy(&mut content, &mut file)?;
-        file.flush()?;
-        // The umask must not decide.
-        file.set_permissions(fs::Permissions::from_mode(mode))?;
-        file.sync_all()?;
-        fs::rename(&temporary, path)?;
-        sync_parent(path)
-    };
-    step().map_err(|error| {
-        // Best effort: a leftover begins with a dot and is overwritten the next time.
-        let _ = fs::remove_file(&temporary);
-        Problem::file("write", path, &error)
-    })
+pub(crate) fn write_from(path: &Path, content: impl io::Read, mode: u32) -> Result<(), Problem> {
+    etcd_operator_node::files::write_from(path, content, mode).map_err(|error| Problem::file("write", path, &error))
 }
 
 /// Removes a file. Returns whether there was one.
@@ -125,23 +102,6 @@ pub(crate) fn move_file(from: &Path, to: &Path) -> Result<(), Problem> {
         Err(error) => return Err(Problem::file("move", from, &error)),
     }
     sync_parent(from).and_then(|()| sync_parent(to)).map_err(|error| Problem::file("sync directory of", from, &error))
-}
-
-/// Makes renames and creations in the file's directory durable.
-pub(crate) fn sync_parent(path: &Path) -> io::Result<()> {
-    match path.parent() {
-        Some(parent) => File::open(parent)?.sync_all(),
-        None => Ok(()),
-    }
-}
-
-/// The same, with the error as it is.
-pub(crate) fn remove_if_there(path: &Path) -> io::Result<bool> {
-    match fs::remove_file(path) {
-        Ok(()) => Ok(true),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-        Err(error) => Err(error),
-    }
 }
 
 /// `f_fsid` of the file system that holds `path`, hex; of its nearest parent if `path` does not exist.

@@ -1,7 +1,6 @@
 //! What the agent does outside of files and the Kubernetes API, and the work it has under way.
 
-use std::io::ErrorKind;
-use std::net::{IpAddr, SocketAddr, TcpListener};
+use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -9,7 +8,7 @@ use std::time::Duration;
 use etcd_operator_client::clock;
 use etcd_operator_etcd::dial::{Dial, Grpc};
 use etcd_operator_etcd::wal::Owner;
-use etcd_operator_keeper::ask::{self, Without};
+use etcd_operator_node::ask::{self, Without};
 use futures::future::BoxFuture;
 use rustix::process::Signal;
 use tokio::task::{AbortHandle, JoinSet};
@@ -80,8 +79,7 @@ impl Host for Linux {
     }
 
     fn has_address(&self, ip: IpAddr) -> bool {
-        // Any other error says nothing about the address.
-        !matches!(TcpListener::bind(SocketAddr::new(ip, 0)), Err(error) if error.kind() == ErrorKind::AddrNotAvailable)
+        etcd_operator_node::host::has_address(ip)
     }
 
     fn others_are_a_quorum<'a>(

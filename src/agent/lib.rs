@@ -37,11 +37,9 @@ mod watch;
 #[cfg(test)]
 mod testing;
 
-pub use backups::report as backup_report;
 pub use node::AgentArgs;
 pub use problem::{Problem, Reason};
-pub use seat::is_datastores;
-pub use validate::{is_name, validate, validate_pod};
+pub use validate::validate;
 
 /// The files that the agent keeps on a node. Public only for the golden tests, which pin their formats.
 #[doc(hidden)]

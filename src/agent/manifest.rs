@@ -9,7 +9,8 @@ use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
 use etcd_operator_api::member::{Pod, PodStatus, RunSpec, Seat, is_zero};
-use etcd_operator_keeper::contract::{KEEPER_POD, Paths};
+use etcd_operator_node::contract::{KEEPER_POD, Paths};
+use etcd_operator_node::order::is_datastores;
 use k8s_openapi::api::core::v1::{
     Capabilities, Container, EnvVar, HTTPGetAction, HostPathVolumeSource, Pod as RenderedPod, PodSpec, Probe,
     ResourceRequirements, SeccompProfile, SecurityContext, Volume, VolumeMount,
@@ -132,7 +133,7 @@ pub fn apply(args: &AgentArgs, cluster: &str, seat: &Seat, running: Option<&str>
             None => {
                 // What runs stays, whatever is allowed by now: its certificates and orders are more than its image.
                 allow_image("spec.seat.image", &seat.pod.image, &args.allowed_image_prefixes)?;
-                let priority = if crate::seat::is_datastores(&seat.order.client_url) { NODE_CRITICAL } else { CLUSTER_CRITICAL };
+                let priority = if is_datastores(&seat.order.client_url) { NODE_CRITICAL } else { CLUSTER_CRITICAL };
                 render(&inputs, &digest, &seed(&here)?, priority)?
             }
         };

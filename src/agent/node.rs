@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use etcd_operator_keeper::contract::Paths;
+use etcd_operator_node::contract::Paths;
 
 /// What `etcd-operator agent` is started with.
 #[derive(Clone, Debug)]
@@ -52,7 +52,7 @@ impl Default for AgentArgs {
             controller_uid: 23790,
             allowed_image_prefixes: Vec::new(),
             backup_reserve: etcd_operator_backup::DiskRoom::PERCENT,
-            roll_out_timeout: std::time::Duration::from_millis(etcd_operator_plan::RollOutTimers::default().timeout_ms),
+            roll_out_timeout: etcd_operator_types::ROLL_OUT_TIMEOUT,
             proc: "/proc".into(),
             keeper_binary: "/proc/self/exe".into(),
         }

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 
 use etcd_operator_api::member::ProofStatus;
 use etcd_operator_etcd::wal;
-use etcd_operator_keeper::contract::Proof;
-use etcd_operator_keeper::render::EtcdVersion;
+use etcd_operator_node::contract::Proof;
+use etcd_operator_node::render::EtcdVersion;
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, VolumeMount};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 

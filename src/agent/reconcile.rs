@@ -13,8 +13,8 @@ use etcd_operator_api::member::{
 };
 use etcd_operator_api::relay::RelayStatus;
 use etcd_operator_client::clock;
-use etcd_operator_keeper::order::address;
 use etcd_operator_relay::status::Status;
+use etcd_operator_types::url::strict_address;
 use tokio::sync::Notify;
 
 use crate::backups::Backups;
@@ -55,7 +55,7 @@ fn is_deleted(directory: &Path) -> bool {
 /// A keeper that was killed with its etcd still says that this runs: with a pod that has too little memory, again and again. Then the pod before is put back.
 fn as_it_is(args: &AgentArgs, seat: Option<&Seat>, keeper: KeeperStatus) -> KeeperStatus {
     let tried = seat.filter(|seat| seat.roll_out.is_some() && keeper.phase == "Running");
-    match tried.and_then(|seat| address(&seat.order.client_url)) {
+    match tried.and_then(|seat| strict_address(&seat.order.client_url)) {
         Some(own) if find::is_none(&args.proc, own) => {
             KeeperStatus { phase: "Waiting".into(), reason: "EtcdExited".into(), ..keeper }
         }

@@ -7,10 +7,11 @@ use std::path::PathBuf;
 
 use etcd_operator_api::member::{EtcdMember, MEMBER_PORTS, Role};
 use etcd_operator_api::relay::{RelaySpec, RelayStatus};
-use etcd_operator_keeper::contract::Order;
-use etcd_operator_keeper::order::address;
+use etcd_operator_node::contract::Order;
+use etcd_operator_node::order::is_datastores;
 use etcd_operator_relay::files::{Config, FORMAT, Paths, State, failure_of};
 use etcd_operator_relay::status::Status;
+use etcd_operator_types::url::strict_address;
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, ResourceRequirements, VolumeMount};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -79,7 +80,7 @@ impl<'a> Relay<'a> {
         let sockets = sockets::read(self.args)?;
         let clusters = self.paths.dir.parent().and_then(|namespace| std::fs::read_dir(namespace).ok()).into_iter().flatten();
         let orders = clusters.flatten().filter_map(|entry| files::read_json::<Order>(&entry.path().join("order.json")).ok()?);
-        let members: Vec<u16> = orders.filter_map(|order| Some(address(&order.etcd.client_url)?.port())).collect();
+        let members: Vec<u16> = orders.filter_map(|order| Some(strict_address(&order.etcd.client_url)?.port())).collect();
         let is_taken = |port: &u16| {
             sockets::listener(&sockets, &SocketAddr::from((Ipv4Addr::LOCALHOST, *port))).is_some()
                 || members.iter().any(|first| port.checked_sub(*first).is_some_and(|offset| offset < MEMBER_PORTS))
@@ -200,7 +201,7 @@ impl<'a> Relay<'a> {
 
 /// Asks the relay that the last pass found, if it found one.
 pub(crate) async fn ask(agent: &Agent, last: Option<&RelayStatus>) -> Option<Status> {
-    agent.host.relay_status(address(&last?.endpoint)?.port()).await
+    agent.host.relay_status(strict_address(&last?.endpoint)?.port()).await
 }
 
 /// Applies the relay's spec, and returns its status. A problem stays out of `status.problem`, which would block healing.
@@ -232,10 +233,10 @@ pub(crate) fn reconcile(agent: &Agent, member: &EtcdMember, is_certified: bool, 
 pub(crate) fn direct_clients(args: &AgentArgs, member: &EtcdMember) -> Option<Vec<String>> {
     let url = match member.spec.role {
         Role::Boot => &member.spec.boot.as_ref()?.client_endpoint,
-        Role::Member => member.spec.seat.as_ref().map(|seat| &seat.order.client_url).filter(|url| seat::is_datastores(url))?,
+        Role::Member => member.spec.seat.as_ref().map(|seat| &seat.order.client_url).filter(|url| is_datastores(url))?,
         Role::Candidate => return None,
     };
-    let (listener, sockets) = (address(url)?, sockets::read(args).ok()?);
+    let (listener, sockets) = (strict_address(url)?, sockets::read(args).ok()?);
     sockets::listener(&sockets, &listener)?;
     let remotes = sockets::clients(&sockets, &[listener]).into_iter().flat_map(|count| count.remotes);
     Some(remotes.filter(|(_, connections)| *connections >= DIRECT_CONNECTIONS).map(|(ip, _)| ip).collect())

@@ -6,15 +6,16 @@ use std::time::Duration;
 
 use etcd_operator_api::EtcdCluster;
 use etcd_operator_api::member::{EtcdMember, RemoteBackup, RestoreOrder, RestoreReport, RestoreStep, Role};
+use etcd_operator_api::restore::{ANOTHER_CLUSTER, PREFIX};
 use etcd_operator_backup::{DiskRoom, Expected, Room as _, fetch, make_plain, manifest_beside, write_plain};
 use etcd_operator_client::clock;
 use etcd_operator_etcd::db::Db;
-use etcd_operator_keeper::binary::boot_id;
-use etcd_operator_keeper::contract::{FORMAT, Paths, Recovery, RecoveryState, RecoveryStep, Source, State};
-use etcd_operator_keeper::recover::known_lineage;
-use etcd_operator_keeper::render::EtcdVersion;
-use etcd_operator_keeper::{ARCHIVE_LIMIT, disk};
-use etcd_operator_plan::OVERRULE;
+use etcd_operator_node::binary::boot_id;
+use etcd_operator_node::contract::{FORMAT, Paths, Recovery, RecoveryState, RecoveryStep, Source, State};
+use etcd_operator_node::order::is_datastores;
+use etcd_operator_node::recover::{known_lineage, starts_with};
+use etcd_operator_node::{ARCHIVE_LIMIT, disk};
+use etcd_operator_types::names::OVERRULE;
 use kube::Resource as _;
 use tokio::sync::Notify;
 
@@ -31,12 +32,6 @@ const TRIES: u32 = 3;
 const PAUSE: Duration = Duration::from_secs(5);
 /// Room for the unpacked snapshot and for the data that is made of it.
 const COPIES: u64 = 2;
-
-/// Value of the annotation [`OVERRULE`] of an EtcdRestore where the backup may be of another Kubernetes cluster.
-pub const ANOTHER_CLUSTER: &str = "AnotherCluster";
-
-/// What the IDs of restores begin with.
-pub const PREFIX: &str = "restore-";
 
 /// What the disk says of a restore.
 pub(crate) enum Seen {
@@ -168,7 +163,7 @@ impl Unpacking {
                 files::remove_if_there(&unpacked).map_err(|error| format!("{}: {error}", unpacked.display()))?;
                 // A restore needs its room only briefly, and must not fail because backups have filled theirs.
                 packed.unpack(&unpacked, args.backup_reserve.min(DiskRoom::EVICTION_PERCENT)).await?;
-                let is_datastores = member.spec.seat.as_ref().is_some_and(|seat| seat::is_datastores(&seat.order.client_url));
+                let is_datastores = member.spec.seat.as_ref().is_some_and(|seat| is_datastores(&seat.order.client_url));
                 let (db, namespace, cluster) = (unpacked.clone(), args.namespace.clone(), cluster.clone());
                 let state: State = files::read_json(&paths.state()).map_err(|problem| problem.message)?.unwrap_or_default();
                 let is_right = move || {
@@ -184,23 +179,6 @@ impl Unpacking {
             }
         });
         failed.map(|why| report(order, RestoreStep::Failed, &why))
-    }
-}
-
-/// Whether an etcd of this version starts on an unpacked backup: on the data of a later minor version it would end at once, again and again.
-///
-/// # Errors
-/// When it would not, or this is no database.
-pub fn starts_with(etcd: &str, db: &Path) -> Result<(), String> {
-    let of = Db::open(db).and_then(|mut db| db.version()).map_err(|why| format!("the backup's database {why}"))?;
-    let runs = EtcdVersion::of_state(etcd).map(|version| (version.major, version.minor));
-    match of.zip(runs) {
-        Some((of, runs)) if of > runs => Err(format!(
-            "the backup is from etcd {}.{}, but the members run {etcd}, which cannot start on it; set spec.version of the \
-             EtcdCluster to {}.{}.x first, or use an older backup",
-            of.0, of.1, of.0, of.1
-        )),
-        _ => Ok(()),
     }
 }
 

@@ -9,15 +9,14 @@ use etcd_operator_api::member::{
     RunSpec, Seat, Settings,
 };
 use etcd_operator_client::clock;
-use etcd_operator_etcd::ids::{ClusterId, MemberId};
 use etcd_operator_etcd::wal::Owner;
-use etcd_operator_keeper::ask;
-use etcd_operator_keeper::contract::{
+use etcd_operator_node::ask;
+use etcd_operator_node::contract::{
     DrainStep, EtcdSettings, FORMAT, HandOver, HandOverStep, NOT_DRAINED, OneShot, Order, Paths, Permission, PermissionKind,
-    Phase, QUOTA_BYTES, Restart, Run, State, Unless,
+    QUOTA_BYTES, Restart, Run, State, Unless,
 };
-use etcd_operator_keeper::order::address as keeper_address;
-use etcd_operator_keeper::table::Reason as KeeperReason;
+use etcd_operator_node::order::is_datastores;
+use etcd_operator_types::{ClusterId, KeeperPhase, KeeperReason, MemberId};
 
 use crate::binary::Binary;
 use crate::files;
@@ -27,7 +26,6 @@ use crate::node::AgentArgs;
 use crate::problem::{Problem, Reason};
 use crate::proof;
 use crate::trial;
-use crate::validate::DATASTORE_PORT;
 
 /// Carries the seat out. Certificates must be in place. `asked` is what the other members said when they were asked for [`wants_replacement`].
 pub(crate) fn apply(
@@ -68,7 +66,7 @@ pub(crate) fn has_member(args: &AgentArgs, cluster: &str) -> bool {
 }
 
 fn runs(state: &State) -> bool {
-    matches!(state.phase, Phase::Running | Phase::Draining)
+    matches!(state.phase, KeeperPhase::Running | KeeperPhase::Draining)
 }
 
 /// How long it holds that the other voters are a quorum.
@@ -115,7 +113,7 @@ const OTHERS_DATA: &str = "OthersDataStays";
 /// Where the member of a seat is to listen.
 pub(crate) fn address(member: &EtcdMember) -> Option<std::net::IpAddr> {
     let seat = member.spec.seat.as_ref().filter(|_| member.spec.role == Role::Member)?;
-    etcd_operator_keeper::order::address(&seat.order.peer_url).map(|address| address.ip())
+    etcd_operator_types::url::strict_address(&seat.order.peer_url).map(|address| address.ip())
 }
 
 /// The seat was given back: its order is to stop, and once no etcd runs any more and the data lies in the archive the pod goes, too. The state
@@ -140,7 +138,7 @@ pub(crate) fn give_back(args: &AgentArgs, member: &EtcdMember, seat: &Seat) -> R
         None => true,
     };
     proof::apply(args, &member.spec.cluster_name, None)?;
-    let is_over = state.is_none_or(|state| state.phase == Phase::Stopped && is_archived(&state));
+    let is_over = state.is_none_or(|state| state.phase == KeeperPhase::Stopped && is_archived(&state));
     if is_over && manifest::remove(args, &member.spec.cluster_name)? {
         tracing::info!(cluster = %member.spec.cluster_name, "removed the static pod manifest: the node no longer has a member");
     }
@@ -181,12 +179,6 @@ fn offer_keeper(args: &AgentArgs, binary: &Binary, paths: &Paths, seat: &Seat) -
 /// `--quota-backend-bytes` of a member with these settings.
 pub(crate) fn quota(settings: &Settings) -> u64 {
     u64::try_from(settings.quota_backend_bytes).ok().filter(|quota| *quota > 0).unwrap_or(QUOTA_BYTES)
-}
-
-/// Whether a member with this client URL is of the datastore of the API that is asked here.
-#[must_use]
-pub fn is_datastores(client_url: &str) -> bool {
-    keeper_address(client_url).is_some_and(|address| address.port() == DATASTORE_PORT)
 }
 
 pub(crate) fn write_order(paths: &Paths, lineage: i64, seat: &Seat) -> Result<(), Problem> {
@@ -315,7 +307,7 @@ pub(crate) fn keeper_status(paths: &Paths) -> Result<Option<KeeperStatus>, Probl
         KeeperStatus {
             version: state.keeper_version,
             etcd_version: state.etcd_version,
-            phase: phase(state.phase).into(),
+            phase: state.phase.to_string(),
             reason,
             message,
             order_lineage: count(state.order_lineage),
@@ -343,7 +335,7 @@ pub(crate) fn keeper_status(paths: &Paths) -> Result<Option<KeeperStatus>, Probl
 /// (`Joining`, for ever), so it is left out there.
 fn reason_and_message(state: &State) -> (String, String) {
     let is_started =
-        state.phase == Phase::Running && KeeperReason::OF_A_START.iter().any(|start| start.to_string() == state.reason);
+        state.phase == KeeperPhase::Running && KeeperReason::OF_A_START.iter().any(|start| start.to_string() == state.reason);
     let reason = if is_started { String::new() } else { state.reason.clone() };
     // A postponed drain and a rejected order matter even while etcd runs.
     let own = (!is_started || state.message.starts_with(NOT_DRAINED)).then(|| state.message.clone());
@@ -375,17 +367,6 @@ fn hand_over(seen: HandOver) -> HandOverStatus {
         HandOverStep::Refused => KeeperHandOverStep::Refused,
     };
     HandOverStatus { to, step, message }
-}
-
-fn phase(phase: Phase) -> &'static str {
-    match phase {
-        Phase::Deciding => "Deciding",
-        Phase::Waiting => "Waiting",
-        Phase::Running => "Running",
-        Phase::Stopped => "Stopped",
-        Phase::Refused => "Refused",
-        Phase::Draining => "Draining",
-    }
 }
 
 #[cfg(test)]
@@ -427,7 +408,7 @@ mod tests {
         apply(&args, &binary, &member, &seat, None).unwrap();
         let pod = || std::fs::read_to_string(args.static_pods().join(format!("etcd-{}.yaml", member.spec.cluster_name))).unwrap();
         let before = pod();
-        files::write_json(&paths.state(), &State { phase: Phase::Running, ..State::default() }, files::SECRET).unwrap();
+        files::write_json(&paths.state(), &State { phase: KeeperPhase::Running, ..State::default() }, files::SECRET).unwrap();
         seat.pod.labels.insert("new".into(), "yes".into());
         seat.roll_out =
             Some(etcd_operator_api::member::RollOut { id: "pod-1-x".into(), overruled: false, before: None, stays: false });
@@ -455,7 +436,7 @@ mod tests {
         (seat.order.run, seat.order.sequence) = (RunSpec::Stop, seat.order.sequence + 1);
         member.spec.seat = Some(seat.clone());
         crate::validate::validate(&member).unwrap();
-        for (phase, stays) in [(Phase::Running, true), (Phase::Draining, true), (Phase::Stopped, false)] {
+        for (phase, stays) in [(KeeperPhase::Running, true), (KeeperPhase::Draining, true), (KeeperPhase::Stopped, false)] {
             files::write_json(&paths.state(), &State { phase, ..State::default() }, files::SECRET).unwrap();
             give_back(&args, &member, &seat).unwrap();
             assert_eq!(pod.exists(), stays, "{phase:?}");
@@ -549,7 +530,7 @@ mod tests {
         std::fs::create_dir_all(&args.static_pod_path).unwrap();
         let paths = args.paths("kube-etcd");
         std::fs::create_dir_all(&paths.dir).unwrap();
-        let ran = State { ran_here: vec!["a".into(), "b".into()], phase: Phase::Waiting, ..State::default() };
+        let ran = State { ran_here: vec!["a".into(), "b".into()], phase: KeeperPhase::Waiting, ..State::default() };
         files::write_json(&paths.state(), &ran, files::SECRET).unwrap();
         assert!(!has_member(&args, "kube-etcd"), "no kubelet starts it");
         manifest::apply(&args, "kube-etcd", &testing::member().spec.seat.unwrap(), None, Replace::Idle).unwrap();
@@ -605,7 +586,7 @@ mod tests {
         std::fs::create_dir_all(&paths.dir).unwrap();
         assert_eq!(keeper_status(&paths).unwrap(), None);
         let state = State {
-            phase: Phase::Running,
+            phase: KeeperPhase::Running,
             reason: "Started".into(),
             message: "m".into(),
             order_refused: Some("torn".into()),
@@ -640,12 +621,12 @@ mod tests {
             [status.reason, status.message]
         };
         for start in ["Joining", "Listed", "ColdStart", "Bootstrapping", "TakenOver"] {
-            assert_eq!(reported(Phase::Running, start, "started", None), ["", ""], "{start}");
+            assert_eq!(reported(KeeperPhase::Running, start, "started", None), ["", ""], "{start}");
         }
         let postponed = "not drained yet: no quorum";
-        assert_eq!(reported(Phase::Running, "Joining", postponed, None), ["", postponed]);
-        assert_eq!(reported(Phase::Running, "Joining", "started", Some("torn")), ["", "desired state rejected: torn"]);
-        assert_eq!(reported(Phase::Running, "SettingsChanged", "stopping", None), ["SettingsChanged", "stopping"]);
-        assert_eq!(reported(Phase::Refused, "DataLost", "gone", None), ["DataLost", "gone"]);
+        assert_eq!(reported(KeeperPhase::Running, "Joining", postponed, None), ["", postponed]);
+        assert_eq!(reported(KeeperPhase::Running, "Joining", "started", Some("torn")), ["", "desired state rejected: torn"]);
+        assert_eq!(reported(KeeperPhase::Running, "SettingsChanged", "stopping", None), ["SettingsChanged", "stopping"]);
+        assert_eq!(reported(KeeperPhase::Refused, "DataLost", "gone", None), ["DataLost", "gone"]);
     }
 }

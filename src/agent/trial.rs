@@ -9,8 +9,8 @@ use std::time::Duration;
 use etcd_operator_api::member::Seat;
 use etcd_operator_client::clock::{self, Instant};
 use etcd_operator_etcd::client::Tls;
-use etcd_operator_keeper::contract::{Order, Paths, State};
-use etcd_operator_keeper::order::address;
+use etcd_operator_node::contract::{Order, Paths, State};
+use etcd_operator_types::url::strict_address;
 use serde::{Deserialize, Serialize};
 
 use crate::boot::find;
@@ -122,7 +122,7 @@ async fn look(agent: &Agent, cluster: &str, seen: &mut Option<Seen>) -> Result<(
             _ => seen.insert(Seen { id: trial.id.clone(), since: now, etcd: None }),
         };
         let url = files::read_json::<Order>(&paths.order())?.map(|order| order.etcd.client_url).unwrap_or_default();
-        let pid = address(&url).and_then(|own| find::etcds(&agent.args.proc, own).first().copied());
+        let pid = strict_address(&url).and_then(|own| find::etcds(&agent.args.proc, own).first().copied());
         seen.etcd = pid.map(|pid| seen.etcd.filter(|(known, _)| *known == pid).unwrap_or((pid, now)));
         if seen.etcd.is_some_and(|(_, since)| now - since >= RUNS_FOR) {
             seen.since = now;

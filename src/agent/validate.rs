@@ -2,26 +2,22 @@
 //! EtcdMembers, and each field ends in a path, an argument or a manifest that root acts on. So everything is checked here once more,
 //! before anything is written to the node.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
+use etcd_operator_api::extra_args;
 use etcd_operator_api::member::{
-    BackupOrder, BootSpec, Certificates, ENTRIES, EtcdMember, OrderSpec, Pod, PreflightSpec, RemoteBackup, Role, RollOut,
-    RunSpec, Seat, Settings,
+    BackupOrder, BootSpec, Certificates, ENTRIES, EtcdMember, OrderSpec, PreflightSpec, RemoteBackup, Role, RollOut, RunSpec,
+    Seat, Settings,
 };
 use etcd_operator_api::relay::RelaySpec;
-use etcd_operator_api::{extra_args, quantity};
+use etcd_operator_api::validate::{InvalidField, NAME, check_image, count, is_name, shown, validate_pod};
+use etcd_operator_node::order::DATASTORE_PORT;
 
 use crate::problem::{Problem, Reason};
 
-/// Longest name: a label's value must hold it.
-const NAME: usize = 63;
 /// Longest ID or nonce.
 const ID: usize = 63;
-/// Longest annotation.
-const ANNOTATION: usize = 32 << 10;
-/// Client port of the cluster's own datastore (`controller/members.rs`).
-pub(crate) const DATASTORE_PORT: u16 = 2379;
 /// More members than any etcd has.
 const MAX_MEMBERS: u16 = 64;
 /// Longest PEM of one kind.
@@ -136,27 +132,6 @@ fn check_backups(orders: &[BackupOrder]) -> Result<(), Problem> {
         }
     }
     Ok(())
-}
-
-/// Checks what a pod is made of, apart from whose image it is: that each agent has to know for itself ([`allow_image`]).
-///
-/// # Errors
-/// `InvalidSpec`, naming the field and what is expected.
-pub fn validate_pod(pod: &Pod) -> Result<(), Problem> {
-    if pod.template > Pod::TEMPLATE {
-        let what = format!(
-            "is {}, but this agent supports templates up to {}: it is older than the controller; make sure that its DaemonSet \
-             rolls out",
-            pod.template,
-            Pod::TEMPLATE
-        );
-        return Err(bad("spec.seat.template", &what));
-    }
-    check_image("spec.seat.image", &pod.image)?;
-    check_labels(&pod.labels)?;
-    check_annotations(&pod.annotations)?;
-    resources("spec.seat.requests", &pod.requests)?;
-    resources("spec.seat.limits", &pod.limits)
 }
 
 fn check_seat(seat: &Seat, node: &str, generation: i64) -> Result<(), Problem> {
@@ -300,14 +275,6 @@ fn check_certificates(certificates: &Certificates) -> Result<(), Problem> {
     Ok(())
 }
 
-fn check_image(field: &str, image: &str) -> Result<(), Problem> {
-    let clean = image.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"./:@_-".contains(&byte));
-    if image.is_empty() || image.len() > 255 || !clean || image.contains("..") || image.contains("//") {
-        return Err(bad(field, "must be repository:tag of lower-case letters, digits and ./:@_-"));
-    }
-    Ok(())
-}
-
 /// Whether this agent allows an image.
 pub(crate) fn allow_image(field: &str, image: &str, allowed: &[String]) -> Result<(), Problem> {
     let permitted = allowed.iter().any(|prefix| match image.strip_prefix(prefix.as_str()) {
@@ -326,80 +293,6 @@ pub(crate) fn allow_image(field: &str, image: &str, allowed: &[String]) -> Resul
             allowed.join(", ")
         ),
     ))
-}
-
-fn check_labels(labels: &BTreeMap<String, String>) -> Result<(), Problem> {
-    let field = "spec.seat.labels";
-    count(field, labels.len())?;
-    for (key, value) in labels {
-        label_key(field, key)?;
-        if !value.is_empty() {
-            label_word(field, value)?;
-        }
-    }
-    Ok(())
-}
-
-fn check_annotations(annotations: &BTreeMap<String, String>) -> Result<(), Problem> {
-    let field = "spec.seat.annotations";
-    count(field, annotations.len())?;
-    for (key, value) in annotations {
-        label_key(field, key)?;
-        if value.len() > ANNOTATION || value.chars().any(|c| c.is_control() && !c.is_ascii_whitespace()) {
-            return Err(bad(
-                field,
-                &format!(
-                    "the value of {key:?} must have at most {ANNOTATION} bytes, and no control characters but line breaks and tabs"
-                ),
-            ));
-        }
-    }
-    Ok(())
-}
-
-/// Keys as Kubernetes allows them; the prefixes that mean something to the kubelet or to us are refused.
-fn label_key(field: &str, key: &str) -> Result<(), Problem> {
-    let (prefix, word) = match key.split_once('/') {
-        Some((prefix, word)) => (Some(prefix), word),
-        None => (None, key),
-    };
-    label_word(field, word)?;
-    let Some(prefix) = prefix else { return Ok(()) };
-    if prefix.len() > 253 || !prefix.split('.').all(is_name) {
-        return Err(bad(field, &format!("{} is not a valid key", shown(key))));
-    }
-    if key == "app.kubernetes.io/name" {
-        return Err(bad(field, &format!("the key {key} is set by the operator")));
-    }
-    let reserved = ["etcd.database.coreos.com", "kubernetes.io"].contains(&prefix)
-        || prefix.ends_with(".alpha.kubernetes.io")
-        || prefix.ends_with(".beta.kubernetes.io");
-    if reserved {
-        return Err(bad(field, &format!("keys with the prefix {prefix}/ are reserved for the operator and the kubelet")));
-    }
-    Ok(())
-}
-
-fn label_word(field: &str, word: &str) -> Result<(), Problem> {
-    let inner = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
-    let ends = |byte: Option<u8>| byte.is_some_and(|byte| byte.is_ascii_alphanumeric());
-    let bytes = word.as_bytes();
-    if word.len() <= NAME && word.bytes().all(inner) && ends(bytes.first().copied()) && ends(bytes.last().copied()) {
-        return Ok(());
-    }
-    Err(bad(field, &format!("{} is not valid: use at most {NAME} letters and digits, with -_. between them", shown(word))))
-}
-
-fn resources(field: &str, quantities: &BTreeMap<String, String>) -> Result<(), Problem> {
-    for (resource, quantity) in quantities {
-        if !["cpu", "memory"].contains(&resource.as_str()) {
-            return Err(bad(field, "only cpu and memory can be set"));
-        }
-        if quantity::nano(quantity).is_none() {
-            return Err(bad(field, &format!("{} of {resource} is not a quantity such as 250m or 512Mi", shown(quantity))));
-        }
-    }
-    Ok(())
 }
 
 fn addresses(field: &str, list: &[String]) -> Result<(), Problem> {
@@ -444,17 +337,6 @@ fn name(field: &str, value: &str) -> Result<(), Problem> {
     ))
 }
 
-/// Whether this is valid as the name of a Kubernetes object, apart from its length.
-#[must_use]
-pub fn is_name(value: &str) -> bool {
-    let plain = |byte: &u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
-    let bytes = value.as_bytes();
-    bytes.first().is_some_and(plain)
-        && bytes.last().is_some_and(plain)
-        && bytes.iter().all(|byte| plain(byte) || b"-.".contains(byte))
-        && !value.contains("..")
-}
-
 /// IDs become parts of file names.
 fn id(field: &str, value: &str) -> Result<(), Problem> {
     let clean = value.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
@@ -475,24 +357,14 @@ fn is_hex(value: &str) -> bool {
     value.bytes().all(|byte| byte.is_ascii_digit() || (b'a'..=b'f').contains(&byte))
 }
 
-fn count(field: &str, entries: usize) -> Result<(), Problem> {
-    if entries <= ENTRIES { Ok(()) } else { Err(bad(field, &format!("has {entries} entries, at most {ENTRIES} are allowed"))) }
-}
-
-/// An enemy's string, safe to print: escaped and cut.
-fn shown(value: &str) -> String {
-    let text: String = value.chars().take(80).collect();
-    if value.chars().count() > 80 { format!("{text:?}...") } else { format!("{text:?}") }
-}
-
 fn bad(field: &str, why: &str) -> Problem {
-    Problem::new(
-        Reason::InvalidSpec,
-        format!(
-            "{field}: {why}; nothing was written to the node; correct the EtcdMember, or the EtcdCluster from which it is \
-             derived"
-        ),
-    )
+    InvalidField::new(field, why).into()
+}
+
+impl From<InvalidField> for Problem {
+    fn from(invalid: InvalidField) -> Self {
+        Self::new(Reason::InvalidSpec, invalid.to_string())
+    }
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ pub mod member;
 pub mod quantity;
 pub mod relay;
 pub mod restore;
+pub mod validate;
 
 pub use backup::{EtcdBackup, EtcdBackupSpec, EtcdBackupStatus};
 pub use cluster::{EtcdCluster, EtcdClusterSpec, EtcdClusterStatus};

@@ -914,3 +914,27 @@ pub struct Check {
     /// What the check observed and, if it failed, the action to take.
     pub message: String,
 }
+
+impl EtcdMember {
+    /// Whether an API server on this node, with these `--etcd-servers`, lists a member's client URL. Loopback is the member of its own node.
+    #[must_use]
+    pub fn lists_member(&self, etcd_servers: &[String], url: &str) -> bool {
+        let seat = self.spec.seat.as_ref().filter(|_| self.spec.role == Role::Member);
+        if seat.is_some_and(|seat| seat.order.client_url == url) {
+            lists_url(etcd_servers, url)
+        } else {
+            etcd_servers.iter().any(|listed| listed == url)
+        }
+    }
+}
+
+/// Whether these `--etcd-servers` list the client URL of an etcd on the API server's own node, as it is or by loopback.
+#[must_use]
+pub fn lists_url(etcd_servers: &[String], url: &str) -> bool {
+    let port = url.rsplit_once(':').map(|(_, port)| port);
+    let is_loopback = |listed: &str| {
+        let address = listed.trim_start_matches("https://").trim_start_matches("http://").trim_end_matches('/');
+        address.rsplit_once(':').is_some_and(|(host, p)| Some(p) == port && ["127.0.0.1", "[::1]", "localhost"].contains(&host))
+    };
+    etcd_servers.iter().any(|listed| listed == url || is_loopback(listed))
+}

@@ -7,6 +7,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::backup::{AbsStore, Bucket, GcsStore, S3Store, StorageType};
 
+/// Value of the annotation [`etcd_operator_types::names::OVERRULE`] of an EtcdRestore where the backup may be of another Kubernetes cluster.
+pub const ANOTHER_CLUSTER: &str = "AnotherCluster";
+
+/// What the IDs of restores begin with.
+pub const PREFIX: &str = "restore-";
+
 /// Specification of the restore: the target cluster and the backup to restore. Immutable.
 #[derive(CustomResource, KubeSchema, Clone, Debug, PartialEq, Deserialize, Serialize)]
 #[kube(

@@ -6,7 +6,7 @@ use async_compression::Level;
 use async_compression::tokio::write::ZstdEncoder;
 use etcd_operator_etcd::client::{MemberStatus, Snapshot};
 use etcd_operator_etcd::dial::Endpoint;
-use etcd_operator_etcd::ids::ClusterId;
+use etcd_operator_types::ClusterId;
 use jiff::Timestamp;
 use tokio::io::AsyncWriteExt as _;
 use tokio::time::{Instant, timeout, timeout_at};

@@ -4,6 +4,7 @@ use std::future::Future;
 use std::sync::OnceLock;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use etcd_operator_types::Timestamp;
 pub use tokio::time::Instant;
 
 /// When a simulated story began, on the monotonic clock.
@@ -24,6 +25,12 @@ pub fn now_ms() -> u64 {
         None => SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default(),
     };
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// The time on the wall clock.
+#[must_use]
+pub fn now() -> Timestamp {
+    Timestamp::from_millis(now_ms())
 }
 
 /// A monotonic instant.

@@ -12,6 +12,8 @@ mod kubeconfig;
 pub mod list;
 mod observer;
 mod probe;
+pub mod process;
+pub mod retry;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -234,6 +236,14 @@ fn with_urls(base: &Config, urls: &[String]) -> Result<Vec<Config>, ClientError>
             Ok(config)
         })
         .collect()
+}
+
+/// A short unique ID: the process's random seed and the clock; unique among the few that a cluster ever sees.
+#[must_use]
+pub fn unique_id(prefix: &str) -> String {
+    use std::hash::{BuildHasher, RandomState};
+    let random = RandomState::new().hash_one(clock::now_ms());
+    format!("{prefix}-{random:016x}")
 }
 
 #[cfg(test)]

@@ -7,9 +7,9 @@ use etcd_operator_api::member::{EtcdMember, OrderSpec, Role, RunSpec, Seat};
 use etcd_operator_etcd::client::{Member, MemberStatus};
 use etcd_operator_etcd::dial::Endpoint;
 use etcd_operator_etcd::error::EtcdError;
-use etcd_operator_etcd::ids::MemberId;
-use etcd_operator_keeper::contract::MAX_LEARNERS;
+use etcd_operator_node::contract::MAX_LEARNERS;
 use etcd_operator_plan::{self as plan, Gate, NodeName, Step};
+use etcd_operator_types::MemberId;
 use futures::future::join_all;
 use kube::ResourceExt;
 

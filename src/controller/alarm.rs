@@ -6,15 +6,15 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use etcd_operator_etcd::client::MemberStatus;
-use etcd_operator_etcd::ids::MemberId;
 use etcd_operator_plan::{self as plan, Observed, Plan, Step};
+use etcd_operator_types::MemberId;
 
 use super::act::Outcome;
 use super::etcd::Reading;
 use super::memory::Memory;
 use super::observe::{View, observed};
 use super::{Context, ControllerError, figures, pass, status};
-use crate::telemetry::metrics;
+use crate::metrics;
 
 /// What etcd, and the API with its words, answers to a write (`rpctypes.ErrCorrupt`, `rpctypes.ErrNoSpace`).
 const REFUSALS: [&str; 2] = ["etcdserver: corrupt cluster", "etcdserver: mvcc: database space exceeded"];

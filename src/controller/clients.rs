@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 
+use etcd_operator_pki::{self as pki, Ca};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{Secret, Service, ServicePort, ServiceSpec};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointPort, EndpointSlice};
@@ -17,7 +18,6 @@ use super::endpoints::ready_voters;
 use super::memory::Memory;
 use super::observe::View;
 use super::{Context, ControllerError, api_error, members, readdress};
-use crate::pki::{self, Ca};
 
 /// How often they are applied anew, ms.
 const LOOK_MS: u64 = 300_000;

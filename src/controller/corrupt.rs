@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use etcd_operator_etcd::client::{HashKv, Member, MemberStatus};
-use etcd_operator_etcd::ids::MemberId;
 use etcd_operator_plan::{self as plan, Stores};
+use etcd_operator_types::MemberId;
 
 use super::etcd::{self, Reading};
 use super::memory::Memory;

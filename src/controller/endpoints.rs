@@ -64,11 +64,11 @@ pub(crate) async fn publish(context: &Context, view: &View, memory: &mut Memory)
 #[cfg(test)]
 mod tests {
     use etcd_operator_etcd::client::Member;
-    use etcd_operator_etcd::ids::{ClusterId, MemberId};
+    use etcd_operator_types::{ClusterId, MemberId};
 
     use super::*;
-    use crate::controller::etcd::Reading;
-    use crate::controller::structure::tests::{answer, view};
+    use crate::etcd::Reading;
+    use crate::structure::tests::{answer, view};
 
     #[test]
     fn those_that_vote_and_answer_are_published_and_the_last_ones_where_none_does() {

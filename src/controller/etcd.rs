@@ -6,7 +6,7 @@ use std::time::Duration;
 use etcd_operator_etcd::client::{Member, MemberStatus, Members};
 use etcd_operator_etcd::dial::Endpoint;
 use etcd_operator_etcd::error::EtcdError;
-use etcd_operator_etcd::ids::ClusterId;
+use etcd_operator_types::ClusterId;
 use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;

@@ -3,13 +3,13 @@
 use etcd_operator_api::EtcdClusterStatus;
 use etcd_operator_api::member::{EtcdMember, Role};
 use etcd_operator_etcd::client::MemberStatus;
+use etcd_operator_pki as pki;
 use etcd_operator_plan::{Etcd, Observed, Plan, Tolerance};
 use kube::ResourceExt;
 
 use super::memory::Memory;
 use super::observe::View;
-use crate::pki;
-use crate::telemetry::metrics::{
+use crate::metrics::{
     ALARM, CERTIFICATE, CONDITION, Gauge, HOLD, HOLD_SINCE, LEFTOVER, MEMBER_DB, MEMBER_DB_IN_USE, MEMBER_DB_QUOTA,
     MEMBER_HEALTHY, MEMBER_LAG, MEMBER_LEADER, SIZE_WANTED, Sample, TOLERANCE, seconds_of,
 };

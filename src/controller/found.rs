@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use etcd_operator_api::cluster::Founding;
 use etcd_operator_api::member::{EtcdMember, OrderSpec, Role, RunSpec};
 use etcd_operator_api::{EtcdCluster, EtcdClusterStatus};
-use etcd_operator_keeper::identity;
+use etcd_operator_node::identity;
 use etcd_operator_plan::{self as plan, HoldReason, NodeName};
 use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt;
@@ -286,7 +286,7 @@ pub(crate) async fn ensure(context: &Context, view: &View, memory: &mut Memory) 
     if new.first_port.is_none() && view.ca.is_ok() {
         // Of several clusters that are made at once each sees what the one before got.
         let _one_at_a_time = context.ports.lock().await;
-        let all = crate::controller::list_readable(&context.clusters(), "listing EtcdClusters").await?;
+        let all = crate::list_readable(&context.clusters(), "listing EtcdClusters").await?;
         new.first_port = free_ports(&view.cluster, &all).map(i32::from);
         return write(context, view, new).await;
     }
@@ -466,8 +466,8 @@ mod tests {
 
     #[test]
     fn a_beginning_that_must_not_be_says_why_and_what_to_do() {
-        use crate::controller::structure::tests as structure_tests;
-        let memory = Memory::new(std::sync::Arc::new(crate::controller::Grpc), 0);
+        use crate::structure::tests as structure_tests;
+        let memory = Memory::new(std::sync::Arc::new(crate::Grpc), 0);
         let view = |edit: fn(&mut View)| {
             let mut view = structure_tests::view(Vec::new());
             view.cluster = cluster("c", serde_json::json!({}), None);

@@ -5,8 +5,8 @@
 use etcd_operator_api::member::{BackupOrder, BackupReport};
 use etcd_operator_api::{EtcdMember, EtcdMemberSpec};
 use etcd_operator_etcd::client::MemberStatus;
-use etcd_operator_etcd::ids::MemberId;
 use etcd_operator_plan::Step;
+use etcd_operator_types::MemberId;
 
 use super::memory::Memory;
 use super::observe::View;

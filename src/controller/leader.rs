@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use etcd_operator_etcd::dial::Endpoint;
-use etcd_operator_etcd::ids::MemberId;
+use etcd_operator_types::MemberId;
 
 use super::act::{Outcome, passing};
 use super::memory::Memory;

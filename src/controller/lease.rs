@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use etcd_operator_types::names::LEASE;
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use kube::Client;
@@ -12,11 +13,7 @@ use kube::api::{Api, ObjectMeta, PostParams};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use crate::clock;
-use crate::telemetry::Metrics;
-
-/// Name of the Lease.
-pub(crate) const NAME: &str = "etcd-operator";
+use crate::{Metrics, clock};
 
 /// Times of the Lease. Defaults are client-go's: 15 s, 10 s, 2 s.
 #[derive(Clone, Copy, Debug)]
@@ -171,8 +168,10 @@ impl Keeper {
                     set(held, Held::No);
                     say("another replica is the leader".into());
                 }
-                Some(Err(error)) => say(format!("cannot read or write the Lease {NAME}, so this replica is idle: {error}")),
-                None => say(format!("the API server does not respond to requests for the Lease {NAME}, so this replica is idle")),
+                Some(Err(error)) => say(format!("cannot read or write the Lease {LEASE}, so this replica is idle: {error}")),
+                None => {
+                    say(format!("the API server does not respond to requests for the Lease {LEASE}, so this replica is idle"))
+                }
             }
             if renewed.elapsed() >= self.times.renew_deadline {
                 set(held, if is_refused { Held::Refused } else { Held::No });
@@ -192,9 +191,9 @@ impl Keeper {
 
     /// Renews or takes it. True = we hold it.
     async fn try_once(&mut self) -> Result<bool, kube::Error> {
-        let Some(lease) = self.api.get_opt(NAME).await? else {
+        let Some(lease) = self.api.get_opt(LEASE).await? else {
             let lease =
-                Lease { metadata: ObjectMeta { name: Some(NAME.into()), ..ObjectMeta::default() }, spec: Some(self.spec(None)) };
+                Lease { metadata: ObjectMeta { name: Some(LEASE.into()), ..ObjectMeta::default() }, spec: Some(self.spec(None)) };
             self.api.create(&PostParams::default(), &lease).await?;
             return Ok(true);
         };
@@ -205,7 +204,7 @@ impl Keeper {
             return Ok(false);
         }
         let renewed = Lease { spec: Some(self.spec(ours.then_some(&spec))), ..lease };
-        match self.api.replace(NAME, &PostParams::default(), &renewed).await {
+        match self.api.replace(LEASE, &PostParams::default(), &renewed).await {
             Ok(_) => Ok(true),
             Err(kube::Error::Api(status)) if status.code == 409 => Ok(false),
             Err(error) => Err(error),
@@ -237,11 +236,11 @@ impl Keeper {
     }
 
     async fn give_back(&self) -> Result<(), kube::Error> {
-        let mut lease = self.api.get(NAME).await?;
+        let mut lease = self.api.get(LEASE).await?;
         let spec = lease.spec.get_or_insert_default();
         if spec.holder_identity.as_deref() == Some(&self.holder) {
             spec.holder_identity = Some(String::new());
-            self.api.replace(NAME, &PostParams::default(), &lease).await?;
+            self.api.replace(LEASE, &PostParams::default(), &lease).await?;
         }
         Ok(())
     }

@@ -3,8 +3,8 @@
 
 use etcd_operator_api::member::EtcdMember;
 use etcd_operator_etcd::client::MemberStatus;
-use etcd_operator_etcd::ids::MemberId;
 use etcd_operator_plan::{DATA_IS_CORRUPT, DATA_IS_GONE};
+use etcd_operator_types::MemberId;
 
 use super::memory::Memory;
 use super::observe::{View, is_fresh};

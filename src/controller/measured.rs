@@ -7,11 +7,10 @@ use std::time::Duration;
 use etcd_operator_etcd::client::{HashKv, HeldWatch, MemberStatus, Members, Snapshot, Tls};
 use etcd_operator_etcd::dial::{Answer, Dial, Endpoint, Out};
 use etcd_operator_etcd::error::EtcdError;
-use etcd_operator_etcd::ids::{ClusterId, MemberId};
+use etcd_operator_types::{ClusterId, MemberId};
 use futures::future::BoxFuture;
 
-use crate::clock;
-use crate::telemetry::Metrics;
+use crate::{Metrics, clock};
 
 /// A [`Dial`] whose calls are counted.
 pub(super) struct Measured {

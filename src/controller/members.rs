@@ -9,8 +9,9 @@ use kube::api::{ObjectMeta, PostParams};
 
 use super::{Context, ControllerError, api_error};
 
-/// Label on EtcdMembers and pods that names the cluster.
-pub(crate) const CLUSTER_LABEL: &str = "etcd.database.coreos.com/cluster";
+pub(crate) use etcd_operator_client::unique_id as unique;
+pub(crate) use etcd_operator_types::names::CLUSTER_LABEL;
+
 /// Ports of a member on its node, one after the other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Ports {
@@ -189,14 +190,6 @@ pub(crate) fn blank(cluster: &str, node: &str, role: Role, lineage: i64) -> Etcd
         evictions: 0,
         node_gone: false,
     }
-}
-
-/// A short unique ID: the process's random seed and the clock; unique among the few that a cluster ever sees.
-#[must_use]
-pub fn unique(prefix: &str) -> String {
-    use std::hash::{BuildHasher, RandomState};
-    let random = RandomState::new().hash_one(crate::clock::now_ms());
-    format!("{prefix}-{random:016x}")
 }
 
 /// Whether a backup that was ordered has neither been taken nor given up.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use etcd_operator_etcd::client::Tls;
 use etcd_operator_etcd::dial::{Dial, Endpoint};
+use etcd_operator_pki::Ca;
 use etcd_operator_plan::{Absences, Gate, NodeName, Observed, Progress, RemoteClient, Step};
 
 use super::corrupt::Compared;
@@ -12,7 +13,6 @@ use super::guards::{GuardImage, Guarded};
 use super::keepsake::Asked;
 use super::nodes::Listed;
 use super::space::Compacted;
-use crate::pki::Ca;
 
 /// How long a member that was told to stop in vain is left alone, ms.
 const DRAINED_AGAIN_MS: u64 = 300_000;

@@ -10,6 +10,7 @@ use std::time::Duration;
 use etcd_operator_api::cluster::CONTROL_PLANE_LABEL;
 use etcd_operator_api::member::Role;
 use etcd_operator_api::{EtcdCluster, EtcdMember};
+use etcd_operator_client::retry::WatchBackoff;
 use etcd_operator_client::{list, watch_config};
 use futures::StreamExt as _;
 use k8s_openapi::api::core::v1::{Node, NodeStatus};
@@ -21,7 +22,6 @@ use tokio::task::JoinHandle;
 use super::observe::{boot_ip, ips};
 use super::{ControllerError, api_error};
 use crate::clock::{self, Instant};
-use crate::retry::WatchBackoff;
 
 /// How long a cluster that is not at rest uses one list.
 const LIST_LASTS: Duration = Duration::from_secs(2);

@@ -4,11 +4,12 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use etcd_operator_api::cluster::{DEFAULT_CA_SECRET, DEFAULT_REPOSITORY};
-use etcd_operator_api::member::{EtcdMember, Role};
+use etcd_operator_api::member::{EtcdMember, Role, lists_url};
 use etcd_operator_api::{EtcdCluster, EtcdClusterStatus};
 use etcd_operator_etcd::client::{Member, MemberStatus};
-use etcd_operator_etcd::ids::{ClusterId, MemberId};
+use etcd_operator_pki::{self as pki, Ca};
 use etcd_operator_plan as plan;
+use etcd_operator_types::{ClusterId, MemberId};
 use k8s_openapi::api::core::v1::{Namespace, Node, Secret};
 use kube::api::{Api, ListParams};
 use kube::{Resource, ResourceExt};
@@ -23,7 +24,6 @@ use super::{
     recovered, relays,
 };
 use crate::clock;
-use crate::pki::{self, Ca};
 
 /// Two samples of a lag are at least this far apart, ms.
 const SAMPLE_GAP_MS: u64 = 100;
@@ -330,7 +330,7 @@ async fn ca(
 
 /// Whoever has a certificate of a CA may do anything in a cluster that trusts it: no new cluster shares that of another one, least of all the datastore's.
 async fn own_ca(context: &Context, cluster: &str, secret: &str, ca: Arc<Ca>) -> Result<Result<Arc<Ca>, String>, ControllerError> {
-    let all = crate::controller::list_readable(&context.members(), "listing EtcdMembers").await?;
+    let all = crate::list_readable(&context.members(), "listing EtcdMembers").await?;
     let has_it = |m: &&EtcdMember| m.spec.certificates.as_ref().is_some_and(|c| pki::same_key(&c.ca, ca.pem()));
     let other = all.iter().filter(|m| m.spec.cluster_name != cluster).find(has_it).map(|m| m.spec.cluster_name.clone());
     Ok(match other {
@@ -470,21 +470,6 @@ fn adds_beside_dead(version: &str) -> bool {
     }
 }
 
-/// Whether an API server on this node, with these `--etcd-servers`, lists a member's client URL. Loopback is the member of its own node.
-pub(crate) fn lists_member(object: &EtcdMember, etcd_servers: &[String], url: &str) -> bool {
-    let seat = object.spec.seat.as_ref().filter(|_| object.spec.role == Role::Member);
-    lists(etcd_servers, url, seat.is_some_and(|seat| seat.order.client_url == url))
-}
-
-fn lists(etcd_servers: &[String], url: &str, is_own: bool) -> bool {
-    let port = url.rsplit_once(':').map(|(_, port)| port);
-    let is_loopback = |listed: &str| {
-        let address = members::address(listed);
-        address.rsplit_once(':').is_some_and(|(host, p)| Some(p) == port && ["127.0.0.1", "[::1]", "localhost"].contains(&host))
-    };
-    etcd_servers.iter().any(|listed| listed == url || (is_own && is_loopback(listed)))
-}
-
 /// The API servers that the agents see, by the members that they list.
 fn api_servers(view: &View) -> Vec<plan::ApiServer> {
     let Ok(reading) = &view.etcd else { return Vec::new() };
@@ -507,7 +492,7 @@ fn api_servers(view: &View) -> Vec<plan::ApiServer> {
             }
             let is_by_boot = view.boot_node.as_deref() == Some(node.0.as_str());
             let is_boots = |url: &str| is_by_boot && view.boot_endpoint() == Some(url);
-            let is_listed = |url: &String| lists_member(object, &list, url) || lists(&list, url, is_boots(url));
+            let is_listed = |url: &String| object.lists_member(&list, url) || (is_boots(url) && lists_url(&list, url));
             let lists = reading.members.iter().filter(|(m, _)| m.client_urls.iter().any(is_listed));
             servers.push(plan::ApiServer {
                 node,
@@ -535,8 +520,12 @@ pub(crate) fn observed(view: &View, memory: &Memory, args: &ControllerArgs) -> p
             skip_boot_removal: hosted.skip_boot_member_removal,
             abort: hosted.abort,
             preflight_only: hosted.preflight_only,
-            overruled: view.cluster.annotations().get(plan::OVERRULE).and_then(|word| plan::HoldReason::named(word)),
-            leads: view.cluster.annotations().get(plan::LEADER).cloned().map(plan::NodeName),
+            overruled: view
+                .cluster
+                .annotations()
+                .get(etcd_operator_types::names::OVERRULE)
+                .and_then(|word| word.parse::<plan::HoldReason>().ok()),
+            leads: view.cluster.annotations().get(etcd_operator_types::names::LEADER).cloned().map(plan::NodeName),
         },
         nodes: view.nodes.iter().map(|n| node(view, n)).collect(),
         seats: view.seats().into_iter().map(|m| super::structure::seat(view, memory, m, args.binary.as_deref())).collect(),
@@ -684,8 +673,8 @@ mod tests {
 
     #[test]
     fn boot_may_be_listed_by_loopback_beside_it() {
-        let cp1 = crate::controller::structure::tests::node("cp1", &["10.0.0.9"]);
-        let mut view = crate::controller::structure::tests::view(vec![cp1.clone()]);
+        let cp1 = crate::structure::tests::node("cp1", &["10.0.0.9"]);
+        let mut view = crate::structure::tests::view(vec![cp1.clone()]);
         assert!(node(&view, &cp1).is_taken, "nobody there would hear of a seat");
         let mut object = EtcdMember::new("c-cp1", members::blank("c", "cp1", Role::Candidate, 1));
         object.status =
@@ -694,7 +683,7 @@ mod tests {
         assert!(!node(&view, &cp1).is_taken);
         let client_urls = vec!["https://10.0.0.9:12379".to_owned()];
         let boot = Member { id: MemberId(7), name: "boot".into(), peer_urls: Vec::new(), client_urls, is_learner: false };
-        view.etcd = Ok(Reading { cluster_id: etcd_operator_etcd::ids::ClusterId(1), members: vec![(boot, None)] });
+        view.etcd = Ok(Reading { cluster_id: etcd_operator_types::ClusterId(1), members: vec![(boot, None)] });
         assert_eq!(api_servers(&view)[0].lists, [], "boot may be elsewhere");
         view.boot_node = Some("cp1".into());
         assert_eq!(api_servers(&view)[0].lists, [plan::MemberId(7)]);

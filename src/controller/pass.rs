@@ -18,8 +18,7 @@ use super::{
     Context, ControllerError, act, alarm, clients, endpoints as published, etcd, figures, found, guards, keepsake, losses,
     members, pods, preflight, progress, readdress, recovered, relays, restores, retire, rival, settings, status, structure,
 };
-use crate::clock;
-use crate::telemetry::metrics;
+use crate::{clock, metrics};
 
 /// How long other controllers keep away from a step that was announced: longer than any step takes (`remove.rs`: 10 s + 5 s).
 const INTENT_LASTS_MS: u64 = 30_000;

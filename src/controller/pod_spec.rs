@@ -33,7 +33,7 @@ pub(crate) fn refusal(view: &View) -> Option<String> {
 /// # Errors
 /// The field of the EtcdCluster, and the way out.
 pub fn check(pod: &Pod) -> Result<(), String> {
-    etcd_operator_agent::validate_pod(pod).map_err(|problem| with_cluster_fields(problem.message))?;
+    etcd_operator_api::validate::validate_pod(pod).map_err(|invalid| with_cluster_fields(invalid.to_string()))?;
     let bytes: usize = pod.annotations.iter().map(|(key, value)| key.len() + value.len()).sum();
     if bytes > ANNOTATION_BYTES {
         return Err(format!("spec.pod.annotations: must have at most {ANNOTATION_BYTES} bytes in all, not {bytes}"));
@@ -98,7 +98,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::controller::structure::tests::{node, view};
+    use crate::structure::tests::{node, view};
 
     fn refused(pod: Value) -> Option<String> {
         let mut node = node("cp1", &["10.0.0.1"]);

@@ -3,8 +3,8 @@
 use etcd_operator_api::cluster::Resources;
 use etcd_operator_api::member::{EtcdMember, Pod, PodStatus, RollOut, RunSpec, Seat};
 use etcd_operator_etcd::client::MemberStatus;
-use etcd_operator_etcd::ids::MemberId;
 use etcd_operator_plan::{Downgrade, NodeName, Preparation, RollOutTimers, RunsWith};
+use etcd_operator_types::MemberId;
 use semver::Version;
 
 use super::memory::Memory;

@@ -1,7 +1,7 @@
 use etcd_operator_api::member::{EtcdMemberStatus, Role};
 
 use super::*;
-use crate::controller::structure::tests::answer;
+use crate::structure::tests::answer;
 
 fn pod(version: &str) -> Pod {
     Pod { image: format!("registry.example/etcd:v{version}"), ..Pod::default() }
@@ -210,7 +210,7 @@ fn an_order_that_is_done_with_goes_and_one_to_go_back_stays() {
 
 /// One cluster whose only member is the given one; it answers.
 fn view_of(member: EtcdMember) -> View {
-    let mut view = crate::controller::structure::tests::view(Vec::new());
+    let mut view = crate::structure::tests::view(Vec::new());
     let id = MemberId(7);
     let listed = etcd_operator_etcd::client::Member {
         id,
@@ -219,8 +219,8 @@ fn view_of(member: EtcdMember) -> View {
         client_urls: Vec::new(),
         is_learner: false,
     };
-    let cluster_id = etcd_operator_etcd::ids::ClusterId(1);
-    view.etcd = Ok(crate::controller::etcd::Reading { cluster_id, members: vec![(listed, Some(answer()))] });
+    let cluster_id = etcd_operator_types::ClusterId(1);
+    view.etcd = Ok(crate::etcd::Reading { cluster_id, members: vec![(listed, Some(answer()))] });
     view.repository = "mirror.example/etcd".into();
     view.members = vec![member];
     view.members[0].spec.seat.as_mut().unwrap().order.member_id = Some(id.to_string());

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
 use etcd_operator_api::member::{ENTRIES, EtcdMember, PreflightSpec};
-use etcd_operator_keeper::contract::QUOTA_BYTES;
+use etcd_operator_node::contract::QUOTA_BYTES;
 use etcd_operator_plan::{HoldReason, Preflight, Readiness};
 use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt;
@@ -263,7 +263,8 @@ fn of_boot(view: &View) -> Option<(HoldReason, String)> {
             ),
         ));
     }
-    let is_overruled = view.cluster.annotations().get(etcd_operator_plan::OVERRULE).is_some_and(|word| word == MIX.as_str());
+    let is_overruled =
+        view.cluster.annotations().get(etcd_operator_types::names::OVERRULE).is_some_and(|word| *word == MIX.to_string());
     // A relay never sends a request to a learner.
     let client = view.etcd_client.filter(|_| !is_overruled && relays::serving_all(view).is_none())?;
     // After the loss of all machines the version is given by the data.
@@ -376,7 +377,7 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::controller::structure::tests::{ca, node, view};
+    use crate::structure::tests::{ca, node, view};
 
     #[test]
     fn nodes_that_can_take_no_member_are_named_with_what_they_lack() {

@@ -33,8 +33,8 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::controller::members;
-    use crate::controller::structure::tests::view;
+    use crate::members;
+    use crate::structure::tests::view;
 
     #[test]
     fn refusals_of_agents_and_keepers_are_named_with_their_node() {

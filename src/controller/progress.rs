@@ -5,8 +5,8 @@ use std::hash::Hash;
 use std::time::Duration;
 
 use etcd_operator_api::member::EtcdMember;
-use etcd_operator_etcd::ids::MemberId;
 use etcd_operator_plan::{self as plan, NodeName, Observed, Progress, Sample, Seat};
+use etcd_operator_types::MemberId;
 use kube::ResourceExt;
 
 use super::act::{self, Outcome};
@@ -212,11 +212,12 @@ pub(crate) fn stands_still(seen: &Observed, seat: &Seat) -> String {
 
 #[cfg(test)]
 mod tests {
-    use etcd_operator_keeper::table::Reason;
+    use etcd_operator_types::KeeperReason;
+    use strum::VariantArray as _;
 
     #[test]
     fn the_words_for_data_that_is_gone_are_the_keepers() {
-        let words: Vec<String> = Reason::ALL.iter().map(ToString::to_string).collect();
+        let words: Vec<String> = KeeperReason::VARIANTS.iter().map(ToString::to_string).collect();
         for word in etcd_operator_plan::DATA_IS_GONE.into_iter().chain([etcd_operator_plan::DATA_IS_CORRUPT]) {
             assert!(words.contains(&word.to_owned()), "{word}");
         }

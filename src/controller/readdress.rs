@@ -4,8 +4,8 @@ use std::net::{IpAddr, SocketAddr};
 
 use etcd_operator_api::member::{EtcdMember, OrderSpec, RestartSpec};
 use etcd_operator_etcd::client::MemberStatus;
-use etcd_operator_etcd::ids::MemberId;
 use etcd_operator_plan::{self as plan, Address, NodeName};
+use etcd_operator_types::MemberId;
 use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt;
 

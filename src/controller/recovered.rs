@@ -1,18 +1,18 @@
 //! After a recovery on a node, without an API and so without a controller: the cluster lives on under another ID, and what the API says is of its life before,
-//! as it stood in the store that was recovered. The new life is taken over from the record in etcd itself ([`etcd_operator_keeper::lineage`]); then the
+//! as it stood in the store that was recovered. The new life is taken over from the record in etcd itself ([`etcd_operator_node::lineage`]); then the
 //! recovered member gets its EtcdMember back, and every other seat is void, so that its node gets a new member.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use etcd_operator_agent::restore::PREFIX;
 use etcd_operator_api::cluster::Intent;
 use etcd_operator_api::member::{BootSpec, Role};
+use etcd_operator_api::restore::PREFIX;
 use etcd_operator_api::{EtcdCluster, EtcdClusterStatus, EtcdMember};
 use etcd_operator_etcd::client::{Member, MemberStatus};
 use etcd_operator_etcd::dial::Endpoint;
-use etcd_operator_etcd::ids::ClusterId;
-use etcd_operator_keeper::lineage::{KEY, Record};
+use etcd_operator_node::lineage::{KEY, Record};
+use etcd_operator_types::ClusterId;
 use futures::future::join_all;
 use kube::api::ListParams;
 use kube::{Resource, ResourceExt};

@@ -12,8 +12,8 @@ use etcd_operator_api::member::BootDrain;
 use etcd_operator_etcd::client::MemberStatus;
 use etcd_operator_etcd::dial::{Dial, Endpoint};
 use etcd_operator_etcd::error::ErrorKind;
-use etcd_operator_etcd::ids::MemberId;
 use etcd_operator_plan::{NodeName, Removal};
+use etcd_operator_types::MemberId;
 
 use super::act::Outcome;
 use super::memory::Memory;

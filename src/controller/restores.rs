@@ -6,14 +6,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use etcd_operator_agent::restore::{ANOTHER_CLUSTER, PREFIX};
 use etcd_operator_api::cluster::{MemberRole, MemberState};
 use etcd_operator_api::member::{BackupReport, RestoreOrder, RestoreReport, RestoreStep};
-use etcd_operator_api::restore::Restore;
+use etcd_operator_api::restore::{ANOTHER_CLUSTER, PREFIX, Restore};
 use etcd_operator_api::{EtcdBackup, EtcdCluster, EtcdClusterStatus, EtcdMember, EtcdMemberSpec, EtcdRestore, EtcdRestoreStatus};
 use etcd_operator_client::{list, watch_config};
 use etcd_operator_etcd::snapshot::hex;
-use etcd_operator_plan as plan;
 use futures::StreamExt as _;
 use kube::api::PostParams;
 use kube::core::DeserializeGuard;
@@ -89,7 +87,7 @@ fn is_over(restore: &EtcdRestore) -> bool {
 /// Looks after all EtcdRestores of the operator's namespace; never ends.
 pub(crate) async fn serve(context: Arc<Context>) {
     kube::runtime::Controller::new(list::guarded(&context.restores()), watch_config())
-        .trigger_backoff(crate::retry::WatchBackoff::default())
+        .trigger_backoff(etcd_operator_client::retry::WatchBackoff::default())
         .reconcile_all_on(context.lease.acquired())
         .run(reconcile, after_error, context)
         .for_each(|_| std::future::ready(()))
@@ -387,7 +385,7 @@ async fn go_on(
 }
 
 fn may_be_of_another(restore: &EtcdRestore) -> bool {
-    restore.annotations().get(plan::OVERRULE).is_some_and(|overruled| overruled == ANOTHER_CLUSTER)
+    restore.annotations().get(etcd_operator_types::names::OVERRULE).is_some_and(|overruled| overruled == ANOTHER_CLUSTER)
 }
 
 /// What the record of the restored store is to know: of what was given up since the backup nothing else tells there.
@@ -462,7 +460,7 @@ pub(crate) async fn ensure(context: &Context, view: &View) -> Result<usize, Cont
 /// What asked for a restore when the backup was taken asks no more: it would replace the data that was just brought back. Returns the IDs of those of
 /// this cluster.
 pub(crate) async fn of_before(context: &Context, cluster: &str, done: &[String]) -> Result<Vec<String>, ControllerError> {
-    let all = crate::controller::list_readable(&context.restores(), "listing EtcdRestores").await?;
+    let all = crate::list_readable(&context.restores(), "listing EtcdRestores").await?;
     let not_done: Vec<EtcdRestore> = all.into_iter().filter(|restore| !done.contains(&id_of(restore))).collect();
     for restore in not_done.iter().filter(|restore| !is_over(restore)) {
         let why =

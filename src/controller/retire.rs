@@ -14,8 +14,7 @@ use super::found::Kind;
 use super::memory::Memory;
 use super::observe::{View, is_fresh};
 use super::{Context, ControllerError, api_error, clients, found, guards, members, status};
-use crate::clock;
-use crate::telemetry::metrics;
+use crate::{clock, metrics};
 
 /// Keeps the object until its members' data is in the archives.
 pub(crate) const FINALIZER: &str = "etcd.database.coreos.com/archive";

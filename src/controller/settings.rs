@@ -1,9 +1,9 @@
 //! etcd's settings: what the spec wants, what a seat's order has, what its etcd runs with.
 
 use etcd_operator_api::member::{EtcdMember, RestartSpec, Settings};
-use etcd_operator_etcd::ids::MemberId;
-use etcd_operator_keeper::contract::QUOTA_BYTES;
+use etcd_operator_node::contract::QUOTA_BYTES;
 use etcd_operator_plan::{self as plan, KeeperBinary, NodeName, RunsWith};
+use etcd_operator_types::MemberId;
 
 use super::act::Outcome;
 use super::observe::View;
@@ -287,9 +287,9 @@ mod tests {
 
     #[test]
     fn only_a_new_standalone_cluster_gets_http_by_default() {
-        let mut view = crate::controller::structure::tests::view(Vec::new());
+        let mut view = crate::structure::tests::view(Vec::new());
         assert!(!wanted(&view).client_http, "the datastore");
-        view.kind = crate::controller::found::Kind::Standalone;
+        view.kind = crate::found::Kind::Standalone;
         assert!(wanted(&view).client_http);
         for has in [true, false] {
             view.members = vec![member(Some(Settings { client_http: has, ..OLD }), None, "Running", None)];
@@ -302,9 +302,8 @@ mod tests {
 
     #[test]
     fn a_full_database_refuses_only_a_lower_quota() {
-        let mut view = crate::controller::structure::tests::view(Vec::new());
-        let status =
-            etcd_operator_etcd::client::MemberStatus { db_size: 15 << 29, ..crate::controller::structure::tests::answer() };
+        let mut view = crate::structure::tests::view(Vec::new());
+        let status = etcd_operator_etcd::client::MemberStatus { db_size: 15 << 29, ..crate::structure::tests::answer() };
         let listed = etcd_operator_etcd::client::Member {
             id: MemberId(7),
             name: "cp1-1".into(),
@@ -312,8 +311,8 @@ mod tests {
             client_urls: Vec::new(),
             is_learner: false,
         };
-        let cluster_id = etcd_operator_etcd::ids::ClusterId(1);
-        view.etcd = Ok(crate::controller::etcd::Reading { cluster_id, members: vec![(listed, Some(status))] });
+        let cluster_id = etcd_operator_types::ClusterId(1);
+        view.etcd = Ok(crate::etcd::Reading { cluster_id, members: vec![(listed, Some(status))] });
         let mut of = |runs_with: Option<i64>| {
             let runs_with = runs_with.map(|quota_backend_bytes| Settings { quota_backend_bytes, ..OLD });
             let mut member = member(Some(OLD), None, "Running", runs_with);

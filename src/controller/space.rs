@@ -5,8 +5,8 @@ use std::time::Duration;
 use etcd_operator_api::cluster::Defragment;
 use etcd_operator_etcd::client::{Member, MemberStatus};
 use etcd_operator_etcd::error::ErrorKind;
-use etcd_operator_etcd::ids::MemberId;
 use etcd_operator_plan::{self as plan, Database, Space};
+use etcd_operator_types::MemberId;
 use futures::future::join_all;
 use kube::ResourceExt as _;
 
@@ -40,7 +40,8 @@ pub(crate) fn observed(view: &View, memory: &Memory) -> Space {
         Defragment::Always => plan::Defragment::Always,
         Defragment::Never => plan::Defragment::Never,
     };
-    let asked_ms = view.cluster.annotations().get(plan::DEFRAGMENT).and_then(|time| clock::parse_rfc3339(time));
+    let asked_ms =
+        view.cluster.annotations().get(etcd_operator_types::names::DEFRAGMENT).and_then(|time| clock::parse_rfc3339(time));
     let Ok(reading) = &view.etcd else { return Space { defragment, asked_ms, ..Space::default() } };
     let bytes = |size: i64| u64::try_from(size).unwrap_or(0);
     let answering = || reading.members.iter().filter_map(|(m, s)| Some((m, s.as_ref()?)));

@@ -9,16 +9,14 @@ use std::time::Instant;
 use etcd_operator_api::EtcdCluster;
 use etcd_operator_etcd::client::{EtcdClient, Tls};
 use etcd_operator_etcd::dial::Grpc;
+use etcd_operator_pki::{Ca, Names, Usage};
 use etcd_operator_plan::{HoldReason, Plan, RollOutTimers, Step};
 use serde_json::json;
 
 use super::*;
-use crate::controller::corrupt;
-use crate::controller::found::Kind;
-use crate::controller::observe::{observed as seen, read_etcd};
-use crate::controller::{ControllerArgs, LeaseTimes, leader};
-use crate::pki::{Ca, Names, Usage};
-use crate::telemetry::Metrics;
+use crate::found::Kind;
+use crate::observe::{observed as seen, read_etcd};
+use crate::{ControllerArgs, LeaseTimes, Metrics, corrupt, leader};
 
 const PATIENCE: Duration = Duration::from_secs(120);
 const CALL: Duration = Duration::from_secs(10);
@@ -48,7 +46,7 @@ impl Drop for Etcds {
 
 /// The folder with an etcd of this version: `etcd`, `etcd-3.5`, `etcd-3.7`.
 fn built(what: &str) -> PathBuf {
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/bed/go/build.sh");
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/bed/go/build.sh");
     let built = Command::new(script).arg(what).stderr(Stdio::inherit()).output().unwrap();
     assert!(built.status.success(), "{what} was not built");
     PathBuf::from(String::from_utf8_lossy(&built.stdout).trim())

@@ -239,7 +239,7 @@ fn phase(view: &View, seen: &Observed, plan: &Plan, status: &EtcdClusterStatus) 
     if has_voter || view.status.phase == "Running" {
         return "Running";
     }
-    let unreachable = [HoldReason::EtcdUnreachable, HoldReason::BootUnreachable].iter().any(|r| r.as_str() == status.reason);
+    let unreachable = [HoldReason::EtcdUnreachable, HoldReason::BootUnreachable].iter().any(|r| r.to_string() == status.reason);
     match plan {
         Plan::Hold { .. } if !unreachable => "Failed",
         Plan::Hold { .. } | Plan::Do(_) | Plan::Wait { .. } | Plan::Done => "Creating",
@@ -297,7 +297,7 @@ fn conditions(view: &View, seen: &Observed, plan: &Plan, status: &mut EtcdCluste
     if view.boot_endpoint().is_some() {
         let why = match (complete, &pivot.boot_removed) {
             (true, _) => Reason::BootRemoved.as_str(),
-            (false, Some(_)) => WaitFor::BootTombstone.as_str(),
+            (false, Some(_)) => WaitFor::BootTombstone.into(),
             (false, None) => Reason::BootIsMember.as_str(),
         };
         set("PivotComplete", Some(complete), why, if complete { "" } else { message });

@@ -6,15 +6,15 @@ use std::net::{IpAddr, SocketAddr};
 use etcd_operator_api::member::{
     BootDrainStep, BootSpec, BootStatus, Certificates, EtcdMember, EtcdMemberSpec, OrderSpec, Pod, Role, RunSpec, Seat,
 };
-use etcd_operator_etcd::ids::MemberId;
+use etcd_operator_pki::{self as pki, Ca, Names, Usage};
 use etcd_operator_plan as plan;
+use etcd_operator_types::MemberId;
 use kube::ResourceExt;
 
 use super::memory::Memory;
 use super::observe::{View, ips, is_fresh};
 use super::pod_spec;
 use super::{Context, ControllerError, clients, found, losses, members, pass, pods, progress, readdress, settings, stopper};
-use crate::pki::{self, Ca, Names, Usage};
 
 /// An agent's word for an order that is older than the one on its node (`agent/problem.rs`).
 pub(crate) const ORDER_OLDER: &str = "OrderOlder";
@@ -414,7 +414,7 @@ fn both(settings: plan::RunsWith, pod: plan::RunsWith) -> plan::RunsWith {
 
 /// As this controller has seen it, in this turn of leading. What one before it wrote down says nothing of an outage in between, in which nobody could look.
 fn up_since_ms(view: &View, memory: &Memory, id: u64) -> Option<u64> {
-    view.status_of(etcd_operator_etcd::ids::MemberId(id)).filter(|s| s.is_healthy())?;
+    view.status_of(etcd_operator_types::MemberId(id)).filter(|s| s.is_healthy())?;
     memory.healthy_since.get(&id).copied()
 }
 

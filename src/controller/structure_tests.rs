@@ -3,15 +3,15 @@
 use etcd_operator_api::EtcdClusterStatus;
 use etcd_operator_api::member::{Csr, EtcdMemberStatus, KeeperStatus};
 use etcd_operator_etcd::client::{Member, MemberStatus};
-use etcd_operator_etcd::ids::ClusterId;
+use etcd_operator_types::ClusterId;
 use k8s_openapi::api::core::v1::Node;
 use rcgen::{CertificateParams, IsCa, KeyPair};
 use serde_json::json;
 
 use super::*;
 use crate::clock;
-use crate::controller::etcd::Reading;
-use crate::controller::found::Kind;
+use crate::etcd::Reading;
+use crate::found::Kind;
 
 pub(crate) fn ca() -> Ca {
     let key = KeyPair::generate().unwrap();

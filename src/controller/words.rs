@@ -238,7 +238,7 @@ pub(super) fn unhealthy_voters(view: &View, seen: &Observed) -> Vec<String> {
     let plan::Etcd::Known { members, .. } = &seen.etcd else { return Vec::new() };
     let words = |m: &plan::EtcdMember| {
         let name = if m.name.is_empty() { m.id.to_string() } else { m.name.clone() };
-        let errors = view.status_of(etcd_operator_etcd::ids::MemberId(m.id.0)).map(|s| s.errors.join(", "));
+        let errors = view.status_of(etcd_operator_types::MemberId(m.id.0)).map(|s| s.errors.join(", "));
         match (m.health, errors) {
             // Alarms of another member, or NOSPACE: it votes, but somebody has to look.
             (_, Some(errors)) if !errors.is_empty() => Some(format!("{name} reports: {errors}")),

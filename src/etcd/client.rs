@@ -7,12 +7,12 @@ use etcd_client::{
     AlarmAction, AlarmOptions, AlarmType, Channel as AnyChannel, Client, CompactionOptions, DowngradeInfo, DowngradeOptions,
     GetOptions, MemberAddOptions, WatchOptions,
 };
+use etcd_operator_types::{ClusterId, MemberId};
 use tokio::io::AsyncWriteExt;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 
 use crate::db::Keys;
 use crate::error::{ErrorKind, EtcdError, classify};
-use crate::ids::{ClusterId, MemberId};
 use crate::rpc;
 
 /// How long a call may take unless said otherwise. etcd gives up on a proposal after 7 s (5 s + two elections); a caller that

@@ -4,11 +4,11 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use etcd_operator_types::{ClusterId, MemberId};
 use futures::future::BoxFuture;
 
 use crate::client::{EtcdClient, HashKv, HeldWatch, MemberStatus, Members, Snapshot, Tls};
 use crate::error::EtcdError;
-use crate::ids::{ClusterId, MemberId};
 use crate::peer;
 
 /// Where a snapshot goes.

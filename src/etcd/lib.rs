@@ -4,7 +4,6 @@ pub mod client;
 pub mod db;
 pub mod dial;
 pub mod error;
-pub mod ids;
 pub mod peer;
 pub mod rpc;
 pub mod snapshot;

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use etcd_operator_types::ClusterId;
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::Bytes;
 use hyper_util::rt::TokioIo;
@@ -14,7 +15,6 @@ use tokio_rustls::TlsConnector;
 
 use crate::client::{HashKv, Tls};
 use crate::error::{ErrorKind, EtcdError};
-use crate::ids::ClusterId;
 
 /// Hashing takes about 0.9 s per GB.
 const LIMIT: Duration = Duration::from_secs(60);

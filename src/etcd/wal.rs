@@ -14,9 +14,8 @@ use std::fs::File;
 use std::io::{self, BufReader, Read};
 use std::path::{Path, PathBuf};
 
+use etcd_operator_types::{ClusterId, MemberId};
 use prost::Message;
-
-use crate::ids::{ClusterId, MemberId};
 
 /// Largest record we read: far above etcd's request limit (1.5 MiB by default), so that a torn length cannot exhaust memory.
 const MAX_RECORD: u64 = 256 << 20;

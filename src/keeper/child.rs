@@ -7,11 +7,11 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use etcd_operator_node::render::EtcdVersion;
 use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, kill_process, wait};
 use tokio::signal::unix::{Signal as Signals, SignalKind, signal};
 
 use crate::clock::now;
-use crate::render::EtcdVersion;
 
 /// How long `etcd --version` may take: the image may have to come from a slow disk.
 const VERSION_LIMIT: Duration = Duration::from_secs(20);

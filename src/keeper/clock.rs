@@ -1,6 +1,8 @@
 //! The only place where time passes.
 
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
+
+pub use etcd_operator_node::clock::{sleep, unix_millis};
 
 /// How long things take. The defaults are the product's; tests shorten what they must wait for.
 #[derive(Clone, Debug)]
@@ -63,17 +65,6 @@ impl Default for Timing {
 #[must_use]
 pub fn now() -> Instant {
     Instant::now()
-}
-
-/// Sleeps without blocking the thread.
-pub async fn sleep(time: Duration) {
-    tokio::time::sleep(time).await;
-}
-
-/// Milliseconds since 1970; 0 = not known.
-#[must_use]
-pub fn unix_millis() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).ok().and_then(|time| u64::try_from(time.as_millis()).ok()).unwrap_or_default()
 }
 
 /// Stands still for a moment: where nothing else can be done.

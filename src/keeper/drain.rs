@@ -8,15 +8,15 @@
 use std::time::Duration;
 
 use etcd_operator_etcd::client::{EtcdClient, HeldWatch, Tls};
+use etcd_operator_node::ask::{Poll, Whose, others, settle};
+use etcd_operator_node::contract::{DrainState, DrainStep};
+use etcd_operator_node::files::note;
+use etcd_operator_types::{KeeperPhase, KeeperReason};
 
-use crate::ask::{Poll, Whose, others, settle};
 use crate::child::{Event, reap_orphans};
 use crate::clock::now;
-use crate::contract::{DrainState, DrainStep, Phase};
-use crate::files::note;
 use crate::running::{Running, Told};
 use crate::supervise::{Keeper, Next};
-use crate::table::Reason;
 
 /// How long the stream may take that holds the drain open: the removal does not depend on it.
 const HOLD_LIMIT: Duration = Duration::from_millis(500);
@@ -56,7 +56,7 @@ impl Keeper {
         self.store.state.drain = Some(DrainState { id: id.to_owned(), step: DrainStep::Signalled });
         // On disk before the signal, if at all possible: a keeper that dies in between then knows what was under way. If not, the one
         // thing that is lost is this knowledge; the start table would still decide rightly.
-        self.publish(Phase::Draining, Reason::Removing, &format!("drain {id}"));
+        self.publish(KeeperPhase::Draining, KeeperReason::Removing, &format!("drain {id}"));
         running.etcd.terminate();
         let signalled = now();
         let order = self.order.clone().unwrap_or_else(|| running.order.clone());

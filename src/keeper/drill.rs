@@ -10,11 +10,11 @@ use std::time::Duration;
 
 use etcd_operator_etcd::client::{EtcdClient, Tls};
 use etcd_operator_etcd::db::{Db, Keys};
+use etcd_operator_node::contract::{Drilled, Paths, Restored};
+use etcd_operator_node::files;
 
 use crate::child::{Event, Events};
 use crate::clock::now;
-use crate::contract::{Drilled, Paths, Restored};
-use crate::files;
 use crate::ready;
 use crate::rebuild::{Cut, at, said, spawn, until_end, until_ready, with_tls};
 

@@ -14,16 +14,16 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use etcd_operator_node::binary::boot_id;
+use etcd_operator_node::contract::{HandOver, HandOverStep, HandedEtcd};
+use etcd_operator_node::files::sync_dir;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::AsyncReadExt;
 use tokio::net::unix::pipe::Receiver;
 use tokio::task::JoinHandle;
 
-use crate::binary::boot_id;
 use crate::child::{Ended, Event, reap_all};
 use crate::clock::now;
-use crate::contract::{HandOver, HandOverStep, HandedEtcd};
-use crate::files::sync_dir;
 use crate::first_start::FirstStart;
 use crate::running::Running;
 use crate::supervise::Keeper;

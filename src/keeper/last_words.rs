@@ -6,7 +6,7 @@ use std::io;
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::PathBuf;
 
-use crate::contract::Paths;
+use etcd_operator_node::contract::Paths;
 
 /// What the file may have before it is emptied, in bytes: all of it was passed on.
 const MOST: u64 = 1 << 20;

@@ -4,11 +4,10 @@
 use std::fs;
 
 use etcd_operator_etcd::client::Members;
-use etcd_operator_etcd::ids::ClusterId;
 use etcd_operator_etcd::wal::{self, DataDir};
-
-use crate::contract::Paths;
-use crate::disk;
+use etcd_operator_node::contract::Paths;
+use etcd_operator_node::disk;
+use etcd_operator_types::ClusterId;
 
 /// Moves into the archive what belongs to a member that this very cluster does not list any more, or to a life of it that is over, as
 /// this node was told. Everything else stays where it is: another cluster's data, damaged data, what cannot be moved. Nothing depends on it.

@@ -7,32 +7,24 @@
 //! - [`hand_over`] and [`take_over`]: another keeper in the place of this one, while etcd runs on.
 //! - [`prove`]: the proof of an image, in a pod of its own. [`drill`]: that of a backup.
 //! - [`recover`] and [`rebuild`]: a recovery that a human orders on the node. [`lineage`]: how members of the life before learn of it.
-//! - [`contract`]: the files it shares with the agent and the recovery command.
+//! - [`etcd_operator_node::contract`]: the files it shares with the agent and the recovery command.
 
-pub mod ask;
-pub mod binary;
 pub mod child;
 pub mod clock;
-pub mod contract;
-pub mod disk;
 mod drain;
 mod drill;
-pub mod files;
 pub mod first_start;
 mod hand_over;
-pub mod identity;
 mod last_words;
 mod left_behind;
 pub mod lineage;
 pub mod look;
 mod mark;
-pub mod order;
 pub mod probe;
 mod prove;
 mod ready;
 mod rebuild;
-pub mod recover;
-pub mod render;
+mod recover;
 mod running;
 mod start;
 pub mod supervise;
@@ -45,11 +37,9 @@ use std::process::ExitCode;
 use child::Events;
 use clock::Timing;
 pub use drill::DrillArgs;
+use etcd_operator_node::{contract, files, order};
 pub use mark::Mark;
 pub use prove::ProveArgs;
-
-/// Bound of the archive unless set otherwise: some full-size databases (etcd's quota is 2 to 8 GiB).
-pub const ARCHIVE_LIMIT: u64 = 32 << 30;
 
 /// What the keeper is told on its command line.
 #[derive(Clone, Debug)]
@@ -62,7 +52,7 @@ pub struct KeeperArgs {
     pub etcd: PathBuf,
     /// Loopback port of the pod's probes.
     pub probe_port: u16,
-    /// Bytes that the archive may hold, see [`ARCHIVE_LIMIT`].
+    /// Bytes that the archive may hold, see [`etcd_operator_node::ARCHIVE_LIMIT`].
     pub archive_limit: u64,
     /// How long things take.
     pub timing: Timing,

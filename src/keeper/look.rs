@@ -4,17 +4,18 @@ use std::io;
 
 use etcd_operator_etcd::client::Members;
 use etcd_operator_etcd::wal::{self, DataDir, Owner, WalError};
+use etcd_operator_node::ask::{self, Answer, Whose};
+use etcd_operator_node::contract::{Held, Order, Paths, PermissionKind, Run, State};
+use etcd_operator_node::disk::FileSystem;
+use etcd_operator_node::identity;
+use etcd_operator_node::lineage::Record;
+use etcd_operator_types::KeeperReason;
 
-use crate::ask::{self, Answer, Whose};
 use crate::clock::Timing;
-use crate::contract::{Held, Order, Paths, PermissionKind, Run, State};
-use crate::disk::FileSystem;
-use crate::identity;
-use crate::lineage::{self, Record};
+use crate::lineage;
 use crate::mark::{self, Read};
 use crate::table::{
-    ArchiveFact, DataFact, Decision, Disk, Facts, History, IdentityFact, LogFact, OrderFact, PeersFact, PermissionFact, Reason,
-    decide,
+    ArchiveFact, DataFact, Decision, Disk, Facts, History, IdentityFact, LogFact, OrderFact, PeersFact, PermissionFact, decide,
 };
 
 /// What was seen, and what follows from it.
@@ -78,7 +79,7 @@ pub async fn look(paths: &Paths, state: &State, order: Option<&Order>, suspect: 
         Ok(data) => facts.data = data,
         Err(error) => {
             // A disk that cannot be read says nothing about the data on it.
-            look.decision = Decision::Wait(Reason::DiskUnreadable);
+            look.decision = Decision::Wait(KeeperReason::DiskUnreadable);
             look.detail = error.to_string();
             return look;
         }
@@ -100,7 +101,7 @@ pub async fn look(paths: &Paths, state: &State, order: Option<&Order>, suspect: 
         match log(paths, state, order, owner, reason, timing, &mut seen).await {
             Ok((log, held)) => (facts.log, look.held) = (log, held),
             Err(error) => {
-                look.decision = Decision::Wait(Reason::DiskUnreadable);
+                look.decision = Decision::Wait(KeeperReason::DiskUnreadable);
                 (look.detail, look.facts) = (error.to_string(), facts);
                 return look;
             }
@@ -192,7 +193,7 @@ async fn log(
     state: &State,
     order: &Order,
     owner: Owner,
-    reason: Reason,
+    reason: KeeperReason,
     timing: &Timing,
     seen: &mut Vec<String>,
 ) -> Result<(LogFact, Option<Held>), WalError> {
@@ -207,11 +208,11 @@ async fn log(
     urls.dedup();
     let mark = async {
         match reason {
-            Reason::Listed => mark::read(&pki, &others, owner, &urls, timing.ask).await,
+            KeeperReason::Listed => mark::read(&pki, &others, owner, &urls, timing.ask).await,
             _ => Read::Index(held),
         }
     };
-    if reason != Reason::Listed && held.is_none() {
+    if reason != KeeperReason::Listed && held.is_none() {
         return Ok((LogFact::Whole, None));
     }
     // Beside the question, and off the thread that everything else waits for.

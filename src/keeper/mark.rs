@@ -11,9 +11,8 @@ use std::time::Duration;
 use etcd_operator_etcd::client::{EtcdClient, Tls};
 use etcd_operator_etcd::error::{ErrorKind, EtcdError};
 use etcd_operator_etcd::wal::Owner;
+use etcd_operator_node::ask;
 use serde::{Deserialize, Serialize};
-
-use crate::ask;
 
 /// Where the marks lie, beside the API server's `/registry`.
 const PREFIX: &str = "etcd-operator/marks/";
@@ -129,7 +128,7 @@ pub(crate) async fn leave(
 
 #[cfg(test)]
 mod tests {
-    use etcd_operator_etcd::ids::{ClusterId, MemberId};
+    use etcd_operator_types::{ClusterId, MemberId};
 
     use super::*;
 

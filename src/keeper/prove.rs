@@ -5,10 +5,11 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use etcd_operator_node::contract::{Paths, Proof};
+use etcd_operator_node::files;
+
 use crate::child::{Event, Events, version};
 use crate::clock::now;
-use crate::contract::{Paths, Proof};
-use crate::files;
 
 /// Pause before it is tried again after a failure.
 const AGAIN: Duration = Duration::from_secs(10);

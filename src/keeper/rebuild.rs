@@ -12,14 +12,14 @@ use std::time::Duration;
 
 use etcd_operator_etcd::db::Db;
 use etcd_operator_etcd::wal::{self, DataDir, Owner};
+use etcd_operator_node::contract::{Order, Recovery, RecoveryStep, Source};
+use etcd_operator_node::disk;
+use etcd_operator_types::url::strict_address;
 use tokio::task::JoinHandle;
 
 use crate::child::{Ended, Etcd, Event, Events, reap_all, reap_orphans};
 use crate::clock::now;
-use crate::contract::{Order, Recovery, RecoveryStep, Source};
-use crate::disk;
 use crate::last_words::last_words;
-use crate::order::address;
 use crate::ready;
 use crate::supervise::Keeper;
 
@@ -35,7 +35,7 @@ const POLL: Duration = Duration::from_millis(100);
 /// How much of a tool's last line a message gets, in characters.
 const SHORT: usize = 300;
 
-/// What is made in [`crate::contract::Paths::recovery`].
+/// What is made in [`etcd_operator_node::contract::Paths::recovery`].
 pub(crate) const MADE_ON_THE_WAY: [&str; 4] = [COPY, DATA, "etcd.log", "etcdutl.log"];
 /// The copy of a survivor's data.
 const COPY: &str = "copy";
@@ -58,7 +58,7 @@ impl From<String> for Cut {
 }
 
 impl Keeper {
-    /// Makes the data of the new cluster's only member in [`crate::contract::Paths::recovery`]. What was begun before is thrown away.
+    /// Makes the data of the new cluster's only member in [`etcd_operator_node::contract::Paths::recovery`]. What was begun before is thrown away.
     pub(crate) async fn rebuild(&mut self, recovery: &Recovery, order: &Order, owner: Owner) -> Result<(), Cut> {
         let work = self.paths.recovery();
         let (copy, data) = (work.join(COPY), work.join(DATA));
@@ -239,7 +239,7 @@ fn above(old: &Path, new: &Path) -> u64 {
 /// Its flags: of the order's, those that the copy needs to be read.
 fn alone(order: &Order, pki: &Path, copy: &Path) -> Result<Vec<String>, Cut> {
     let port = |url: &str| {
-        address(url).map(|address| address.port()).ok_or_else(|| Cut::Failed(format!("{url} is not https://IP:PORT")))
+        strict_address(url).map(|address| address.port()).ok_or_else(|| Cut::Failed(format!("{url} is not https://IP:PORT")))
     };
     // Nobody of the cluster asks there.
     let peer = format!("https://127.0.0.1:{}", port(&order.etcd.peer_url)?);

@@ -2,23 +2,24 @@
 //! cluster ID, a higher lineage. The old data stays where it is until the new is whole, then goes into the archive. A power cut in between changes nothing:
 //! the file of the human is still there, and the state says how far it was.
 //!
-//! [`contract::Recovery`]: crate::contract::Recovery
+//! [`contract::Recovery`]: etcd_operator_node::contract::Recovery
 
 use std::time::Duration;
 
 use etcd_operator_etcd::wal::{self, DataDir, Owner};
+use etcd_operator_node::binary::boot_id;
+use etcd_operator_node::contract::{Began, FORMAT, Identity, Order, Recovery, RecoveryState, RecoveryStep, Run, Source, State};
+use etcd_operator_node::files::{Found, note, read, sync_dir};
+use etcd_operator_node::recover::{BEFORE_FIRST, known_lineage, retired};
+use etcd_operator_node::{disk, identity};
+use etcd_operator_types::{KeeperPhase, KeeperReason};
 
-use crate::binary::boot_id;
 use crate::clock::{now, unix_millis};
-use crate::contract::{Began, FORMAT, Identity, Order, Phase, Recovery, RecoveryState, RecoveryStep, Run, Source, State};
-use crate::disk;
-use crate::files::{Found, note, read, sync_dir};
-use crate::identity;
 use crate::look::Look;
 use crate::rebuild::{Cut, DATA, MADE_ON_THE_WAY};
 use crate::running::Running;
 use crate::supervise::{Keeper, Next};
-use crate::table::{Decision, IdentityFact, PeersFact, Reason};
+use crate::table::{Decision, IdentityFact, PeersFact};
 
 /// How old an order may be when it is begun.
 const BEGUN_WITHIN_MS: u64 = 600_000;
@@ -26,8 +27,6 @@ const BEGUN_WITHIN_MS: u64 = 600_000;
 const ASK_AGAIN: Duration = Duration::from_millis(500);
 /// Sequence of the order that a recovered node gives itself: the controller's follow it.
 const FIRST_SEQUENCE: u64 = 1;
-/// That of a node that waits: any order of the controller's is newer.
-const BEFORE_FIRST: u64 = 0;
 
 impl Keeper {
     /// What a human has ordered, and is not done with.
@@ -48,9 +47,9 @@ impl Keeper {
 
     /// Carries it out, or goes on with it.
     pub(crate) async fn recover(&mut self, recovery: &Recovery, order: Option<&Order>, look: &Look) -> Next {
-        if look.decision == Decision::Wait(Reason::DiskUnreadable) {
+        if look.decision == Decision::Wait(KeeperReason::DiskUnreadable) {
             // Nobody knows yet what lies here, nor who answers.
-            self.publish(Phase::Waiting, Reason::DiskUnreadable, &look.detail);
+            self.publish(KeeperPhase::Waiting, KeeperReason::DiskUnreadable, &look.detail);
             return Next::Idle(self.args.timing.decide_again);
         }
         let began = self.began(recovery);
@@ -80,7 +79,7 @@ impl Keeper {
         }
         // Also where it goes on after a power cut, in which all of them start.
         if !is_between && !recovery.while_it_serves && !self.is_quiet(recovery) {
-            self.publish(Phase::Waiting, Reason::Recovering, "no quorum responds; waiting a little longer for one");
+            self.publish(KeeperPhase::Waiting, KeeperReason::Recovering, "no quorum responds; waiting a little longer for one");
             return Next::Idle(ASK_AGAIN);
         }
         if recovery.from == Source::Retire {
@@ -88,7 +87,7 @@ impl Keeper {
         }
         if began != Some(RecoveryStep::Switching) {
             self.note_recovery(recovery, RecoveryStep::Building, "");
-            self.publish(Phase::Waiting, Reason::Recovering, "");
+            self.publish(KeeperPhase::Waiting, KeeperReason::Recovering, "");
             match self.rebuild(recovery, &order, owner).await {
                 Ok(()) => {}
                 Err(Cut::Terminated) => return Next::Exit(self.terminated()),
@@ -270,7 +269,7 @@ impl Keeper {
         if let Some(recovery) = &mut self.store.state.recovery {
             why.clone_into(&mut recovery.message);
         }
-        self.publish(Phase::Waiting, Reason::Recovering, why);
+        self.publish(KeeperPhase::Waiting, KeeperReason::Recovering, why);
         Next::Idle(self.args.timing.decide_again)
     }
 
@@ -364,21 +363,6 @@ impl Keeper {
             }
         }
     }
-}
-
-/// The highest life that a node was of, or, for one that is begun there, has heard of.
-#[must_use]
-pub fn known_lineage(state: &State, from: &Source) -> u64 {
-    let own = state.identity.as_ref().map_or(0, |own| own.lineage);
-    let heard_of = state.ended_by.as_ref().filter(|_| *from != Source::Retire);
-    state.order_lineage.max(own).max(heard_of.map_or(0, |record| record.lineage))
-}
-
-/// Whose data lies on a node that was retired, until an order of the new life comes.
-#[must_use]
-pub fn retired(state: &State) -> Option<&Identity> {
-    let is_open = state.last_order.as_ref().is_some_and(|order| order.sequence == BEFORE_FIRST);
-    state.retired.as_ref().filter(|_| is_open)
 }
 
 /// Remembers that this node's life is over, and, where another is begun here, the one that it has heard of; those before that were noted when it was.

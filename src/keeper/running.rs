@@ -5,24 +5,23 @@ use std::time::{Duration, Instant};
 use etcd_operator_etcd::client::Members;
 use etcd_operator_etcd::error::EtcdError;
 use etcd_operator_etcd::wal::Owner;
+use etcd_operator_node::ask::{self, Answer, Whose, Without};
+use etcd_operator_node::contract::{Began, EtcdSettings, NOT_DRAINED, Order, Recovery, Restart, Run, Unless};
+use etcd_operator_node::lineage::Record;
+use etcd_operator_node::render::{InitialCheck, Start, flags};
+use etcd_operator_node::{disk, identity};
+use etcd_operator_types::{KeeperPhase, KeeperReason};
 use tokio::task::JoinHandle;
 
-use crate::ask::{self, Answer, Whose, Without};
 use crate::child::{Ended, Etcd, Event, reap_orphans};
 use crate::clock::{now, unix_millis};
-use crate::contract::{Began, EtcdSettings, NOT_DRAINED, Order, Phase, Recovery, Restart, Run, Unless};
-use crate::disk;
 use crate::first_start::{FirstStart, Verdict};
 use crate::hand_over::Meanwhile;
-use crate::identity;
 use crate::last_words::{Output, data_fault, last_words};
-use crate::lineage::{self, Life, Record};
-use crate::mark;
+use crate::lineage::{self, Life};
 use crate::probe::Readiness;
-use crate::ready;
-use crate::render::{InitialCheck, Start, flags};
 use crate::supervise::{Keeper, Next};
-use crate::table::Reason;
+use crate::{mark, ready};
 
 /// How long etcd must have run for its end not to count as a failure to start.
 const RAN_WELL: Duration = Duration::from_secs(60);
@@ -51,7 +50,7 @@ pub(crate) struct Running {
 #[derive(Debug, PartialEq, Eq)]
 enum Wanted {
     Keep,
-    Stop(Reason),
+    Stop(KeeperReason),
     Drain(String),
 }
 
@@ -125,7 +124,7 @@ impl Keeper {
                         let is_served = |recovery: &&Recovery| recovery.while_it_serves && is_alone(&answer, running.owner);
                         if let Some(recovery) = recovery.as_ref().filter(is_served) {
                             if self.restores_alone(recovery) {
-                                return self.stop(&running.etcd, Reason::Recovering).await;
+                                return self.stop(&running.etcd, KeeperReason::Recovering).await;
                             }
                         } else if let Some(recovery) = &recovery {
                             let others = format!("{} members are listed", answer.members.len());
@@ -133,7 +132,7 @@ impl Keeper {
                             self.not_recovered(recovery, why);
                         }
                     }
-                    Some(Answer::Nothing(_)) if is_quiet => return self.stop(&running.etcd, Reason::Recovering).await,
+                    Some(Answer::Nothing(_)) if is_quiet => return self.stop(&running.etcd, KeeperReason::Recovering).await,
                     Some(Answer::Nothing(_)) | None => {}
                 }
             } else {
@@ -169,7 +168,7 @@ impl Keeper {
                 match restarts.poll(|| self.ask_for_restart(&running, restart.unless)).await {
                     // Nor does one that lay about while something else was done here.
                     Some((_, at)) if at.elapsed() > ANSWER_HOLDS => restarts.begin_anew(),
-                    Some((Ok(()), _)) => return self.stop(&running.etcd, Reason::SettingsChanged).await,
+                    Some((Ok(()), _)) => return self.stop(&running.etcd, KeeperReason::SettingsChanged).await,
                     Some((Err(why), _)) => tracing::warn!(why, "postponing the restart of etcd with new settings"),
                     None => {}
                 }
@@ -194,7 +193,7 @@ impl Keeper {
                     self.save("member endpoints");
                     if !answer.members.iter().any(|m| m.id == running.owner.member) {
                         tracing::warn!("the cluster no longer lists this member, but its etcd is still running");
-                        return self.stop(&running.etcd, Reason::MemberRemoved).await;
+                        return self.stop(&running.etcd, KeeperReason::MemberRemoved).await;
                     }
                 }
                 Some(Answer::Nothing(_)) => {
@@ -237,8 +236,8 @@ impl Keeper {
         }
         match order.run {
             Run::Run => {}
-            Run::Wait => return Wanted::Stop(Reason::OrderedToWait),
-            Run::Stop => return Wanted::Stop(Reason::OrderedToStop),
+            Run::Wait => return Wanted::Stop(KeeperReason::OrderedToWait),
+            Run::Stop => return Wanted::Stop(KeeperReason::OrderedToStop),
         }
         if let Some(owner) = identity::newest(order, &self.store.state).filter(|owner| *owner != running.owner) {
             // A new member comes with a new name. An order that contradicts the data must not end a healthy etcd.
@@ -329,7 +328,7 @@ impl Keeper {
     async fn superseded(&mut self, etcd: &Etcd, record: &Record) -> Next {
         tracing::warn!(lineage = record.lineage, cluster = record.cluster_id, "the cluster was recovered on another node");
         self.ended_by(record);
-        self.stop(etcd, Reason::Superseded).await
+        self.stop(etcd, KeeperReason::Superseded).await
     }
 
     /// The keeper was told to end: etcd goes first.
@@ -342,8 +341,8 @@ impl Keeper {
     }
 
     /// Ends etcd and decides again.
-    async fn stop(&mut self, etcd: &Etcd, reason: Reason) -> Next {
-        self.publish(Phase::Running, reason, "stopping etcd");
+    async fn stop(&mut self, etcd: &Etcd, reason: KeeperReason) -> Next {
+        self.publish(KeeperPhase::Running, reason, "stopping etcd");
         etcd.terminate();
         let told = self.wait_for_end(etcd, Some(now() + self.args.timing.stop)).await;
         self.store.state.etcd_pid = None;
@@ -401,8 +400,10 @@ impl Keeper {
         };
         tracing::error!(%ended, ran_ms = ran.as_millis(), pause_ms = pause.as_millis(), "etcd exited unexpectedly");
         match fault.filter(|_| is_fault && !is_forgotten) {
-            Some(fault) => self.publish(Phase::Refused, Reason::DataCorrupt, &format!("{fault}{words}")),
-            None => self.publish(Phase::Waiting, Reason::EtcdExited, &format!("{ended} after {} s{words}", ran.as_secs())),
+            Some(fault) => self.publish(KeeperPhase::Refused, KeeperReason::DataCorrupt, &format!("{fault}{words}")),
+            None => {
+                self.publish(KeeperPhase::Waiting, KeeperReason::EtcdExited, &format!("{ended} after {} s{words}", ran.as_secs()))
+            }
         }
         Next::Decide
     }

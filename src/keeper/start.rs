@@ -5,26 +5,27 @@ use std::path::Path;
 
 use etcd_operator_etcd::client::Members;
 use etcd_operator_etcd::wal::Owner;
+use etcd_operator_node::contract::{DrainStep, Identity, Order};
+use etcd_operator_node::disk::{self, ArchiveError};
+use etcd_operator_node::files::note;
+use etcd_operator_node::identity;
+use etcd_operator_node::render::{InitialCheck, Start, flags};
+use etcd_operator_types::{KeeperPhase, KeeperReason};
 
 use crate::child::Etcd;
-use crate::contract::{DrainStep, Identity, Order, Phase};
-use crate::disk::{self, ArchiveError};
-use crate::files::note;
 use crate::first_start::FirstStart;
-use crate::identity;
 use crate::last_words::Output;
 use crate::left_behind;
 use crate::look::Look;
-use crate::render::{InitialCheck, Start, flags};
 use crate::running::Running;
 use crate::supervise::{Keeper, Next};
-use crate::table::{Decision, Reason};
+use crate::table::Decision;
 
 /// What etcd and the keeper's own client need.
 const CERTIFICATES: [&str; 7] = ["ca.crt", "peer.crt", "peer.key", "server.crt", "server.key", "client.crt", "client.key"];
 
 /// Why etcd is not started after all.
-struct Obstacle(Reason, String);
+struct Obstacle(KeeperReason, String);
 
 impl Keeper {
     /// Starts etcd as decided and stays with it until it has ended.
@@ -32,21 +33,21 @@ impl Keeper {
         match self.try_start(order, look) {
             Ok(running) => self.supervise_etcd(running).await,
             Err(Obstacle(reason, why)) => {
-                self.publish(Phase::Waiting, reason, &why);
+                self.publish(KeeperPhase::Waiting, reason, &why);
                 Next::Idle(self.args.timing.decide_again)
             }
         }
     }
 
     fn try_start(&mut self, order: &Order, look: &Look) -> Result<Running, Obstacle> {
-        let version = self.version.ok_or_else(|| Obstacle(Reason::EtcdNotRunnable, String::new()))?;
+        let version = self.version.ok_or_else(|| Obstacle(KeeperReason::EtcdNotRunnable, String::new()))?;
         self.check_certificates()?;
         let data_dir = self.paths.member(&order.member_name);
         check_locks(&data_dir)?;
         let database = std::fs::metadata(data_dir.join("member/snap/db")).map_or(0, |found| found.len());
         let (owner, start) = plan(order, look, database <= COMPARED_UP_TO)?;
         let flags_now =
-            flags(order, &self.paths, version, &start).map_err(|why| Obstacle(Reason::PeerUrlDiffers, why.to_string()))?;
+            flags(order, &self.paths, version, &start).map_err(|why| Obstacle(KeeperReason::PeerUrlDiffers, why.to_string()))?;
         // Compared with later orders to see whether etcd must be restarted.
         let flags_of_data = flags(order, &self.paths, version, &Start::Data(InitialCheck::Off)).unwrap_or_default();
         // Before anything of this start is written down, as it may take a moment.
@@ -60,19 +61,19 @@ impl Keeper {
         tracing::info!(reason = ?look.decision.reason(), member = %owner.member, flags = ?flags_now, "starting etcd");
         let (output, file) = self.output();
         let etcd = Etcd::spawn(&self.args.etcd, &flags_now, file)
-            .map_err(|error| Obstacle(Reason::EtcdNotRunnable, format!("{}: {error}", self.args.etcd.display())))?;
+            .map_err(|error| Obstacle(KeeperReason::EtcdNotRunnable, format!("{}: {error}", self.args.etcd.display())))?;
         let state = &mut self.store.state;
         state.etcd_pid = Some(etcd.pid());
         state.runs_with = Some(order.etcd.clone());
         // A quorum that answers now ends no search that is open: it may be one of old members.
-        state.unheard |= look.decision.reason() == Reason::ColdStart;
+        state.unheard |= look.decision.reason() == KeeperReason::ColdStart;
         // It reaches as far as it should: the right disk is back.
         state.held = None;
         state.etcd_starts = state.etcd_starts.saturating_add(1);
         self.restarted(order);
         // A drain that was open when the keeper ended: the table has decided, and it is over.
         self.close_drain(DrainStep::StartedAgain);
-        self.publish(Phase::Running, look.decision.reason(), "");
+        self.publish(KeeperPhase::Running, look.decision.reason(), "");
         Ok(Running { etcd, order: order.clone(), owner, flags: flags_of_data, first, output, was_ready: false })
     }
 
@@ -93,7 +94,7 @@ impl Keeper {
         if missing.is_empty() {
             return Ok(());
         }
-        Err(Obstacle(Reason::CertificatesMissing, format!("{} in {}", missing.join(", "), self.paths.pki().display())))
+        Err(Obstacle(KeeperReason::CertificatesMissing, format!("{} in {}", missing.join(", "), self.paths.pki().display())))
     }
 
     /// Everything that must survive a power cut in the instant in which etcd starts.
@@ -118,7 +119,7 @@ impl Keeper {
         match self.store.save() {
             Err(error) if essential => {
                 self.store.state = before;
-                Err(Obstacle(Reason::StateUnwritable, format!("{}: {error}", self.paths.state().display())))
+                Err(Obstacle(KeeperReason::StateUnwritable, format!("{}: {error}", self.paths.state().display())))
             }
             // A member that ran here before starts also when the state's disk is full: nothing new must be remembered.
             Err(error) => {
@@ -153,7 +154,7 @@ impl Keeper {
         let mut endpoints: Vec<String> = members.members.iter().flat_map(|m| m.client_urls.iter().cloned()).collect();
         endpoints.sort();
         endpoints.dedup();
-        endpoints.retain(|url| crate::order::address(url).is_some());
+        endpoints.retain(|url| etcd_operator_types::url::strict_address(url).is_some());
         if !endpoints.is_empty() {
             self.store.state.known_endpoints = endpoints;
         }
@@ -165,10 +166,10 @@ impl Keeper {
 const COMPARED_UP_TO: u64 = 256 << 20;
 
 fn plan<'a>(order: &'a Order, look: &'a Look, is_small: bool) -> Result<(Owner, Start<'a>), Obstacle> {
-    let unknown = || Obstacle(Reason::NotAddedYet, "no member ID yet".to_owned());
+    let unknown = || Obstacle(KeeperReason::NotAddedYet, "no member ID yet".to_owned());
     match look.decision {
         Decision::Start(reason) => {
-            let check = if reason == Reason::Listed && is_small { InitialCheck::On } else { InitialCheck::Off };
+            let check = if reason == KeeperReason::Listed && is_small { InitialCheck::On } else { InitialCheck::Off };
             Ok((look.identity.ok_or_else(unknown)?, Start::Data(check)))
         }
         Decision::Join(_) => {
@@ -192,7 +193,7 @@ fn plan<'a>(order: &'a Order, look: &'a Look, is_small: bool) -> Result<(Owner, 
 fn check_locks(data_dir: &Path) -> Result<(), Obstacle> {
     match disk::lock(data_dir) {
         Ok(_released_at_once) => Ok(()),
-        Err(error @ ArchiveError::InUse(_)) => Err(Obstacle(Reason::DataInUse, error.to_string())),
-        Err(error) => Err(Obstacle(Reason::DiskUnreadable, error.to_string())),
+        Err(error @ ArchiveError::InUse(_)) => Err(Obstacle(KeeperReason::DataInUse, error.to_string())),
+        Err(error) => Err(Obstacle(KeeperReason::DiskUnreadable, error.to_string())),
     }
 }

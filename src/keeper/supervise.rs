@@ -5,22 +5,24 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use etcd_operator_node::binary::{Hashed, OWN};
+use etcd_operator_node::contract::{KEEPER_POD, Order, Paths};
+use etcd_operator_node::disk::{self, ArchiveError};
+use etcd_operator_node::files::{StateAtStart, Store, note};
+use etcd_operator_node::identity;
+use etcd_operator_node::lineage::Record;
+use etcd_operator_node::order::{self, Stamp};
+use etcd_operator_node::render::{EtcdVersion, OLDEST};
+use etcd_operator_types::{KeeperPhase, KeeperReason};
+
 use crate::KeeperArgs;
-use crate::binary::{Hashed, OWN};
 use crate::child::{Event, Events, reap_orphans, version};
 use crate::clock::now;
-use crate::contract::{KEEPER_POD, Order, Paths, Phase};
-use crate::disk::{self, ArchiveError};
-use crate::files::{StateAtStart, Store, note};
 use crate::hand_over::{Meanwhile, Pauses};
-use crate::identity;
-use crate::lineage::Record;
 use crate::look::{Look, look};
-use crate::order::{self, Stamp};
 use crate::probe::Health;
-use crate::render::{EtcdVersion, OLDEST};
 use crate::running::Running;
-use crate::table::{Decision, Disk, Reason};
+use crate::table::{Decision, Disk};
 use crate::take_over::{Arrival, Standing};
 
 /// The keeper of one member.
@@ -46,7 +48,7 @@ pub struct Keeper {
     /// Since when no quorum has answered while a recovery, by its ID, was ordered.
     pub(crate) quiet: Option<(String, Instant)>,
     order_stamp: Stamp,
-    said: Option<(Phase, Reason)>,
+    said: Option<(KeeperPhase, KeeperReason)>,
 }
 
 /// What comes after a step.
@@ -117,11 +119,11 @@ impl Backoff {
     }
     /// Whether data that etcd does not run on is left alone: beside a quorum, and while that elects a leader. Where there is none for long it is tried all
     /// the same: it may be all that is left.
-    fn refuses(&mut self, reason: Reason) -> bool {
+    fn refuses(&mut self, reason: KeeperReason) -> bool {
         if self.refused_until.is_none_or(|until| now() >= until) {
             return false;
         }
-        if reason == Reason::Listed {
+        if reason == KeeperReason::Listed {
             self.unanswered = None;
             return true;
         }
@@ -171,7 +173,7 @@ impl Keeper {
         match arrival.adopted {
             Some(adopted) => keeper.adopted = Some(keeper.go_on(adopted)),
             // Whoever reads the state must not take the last keeper's words for this one's.
-            None => keeper.publish(Phase::Deciding, Reason::KeeperStarted, ""),
+            None => keeper.publish(KeeperPhase::Deciding, KeeperReason::KeeperStarted, ""),
         }
         Ok(keeper)
     }
@@ -222,7 +224,7 @@ impl Keeper {
 
     pub(crate) fn terminated(&mut self) -> ExitCode {
         self.leave_unproven();
-        self.publish(Phase::Stopped, Reason::Terminated, "");
+        self.publish(KeeperPhase::Stopped, KeeperReason::Terminated, "");
         ExitCode::SUCCESS
     }
 
@@ -240,7 +242,7 @@ impl Keeper {
                 self.store.state.etcd_version = Some(version.to_string());
             }
             Err(why) => {
-                self.publish(Phase::Waiting, Reason::EtcdNotRunnable, &why);
+                self.publish(KeeperPhase::Waiting, KeeperReason::EtcdNotRunnable, &why);
                 return Next::Idle(self.args.timing.decide_again);
             }
         }
@@ -269,7 +271,7 @@ impl Keeper {
             (Decision::Archive(reason), Some(order)) => self.archive(&order, &look, reason),
             (Decision::RecordRemoval(_), Some(_)) => self.record_removal(&look),
             (Decision::Wait(reason), _) => {
-                self.publish(Phase::Waiting, reason, &look.detail);
+                self.publish(KeeperPhase::Waiting, reason, &look.detail);
                 again
             }
             (Decision::Refuse(reason), _) => {
@@ -277,14 +279,14 @@ impl Keeper {
                 if look.held.is_some() {
                     self.store.state.held.clone_from(&look.held);
                 }
-                self.publish(Phase::Refused, reason, &look.detail);
+                self.publish(KeeperPhase::Refused, reason, &look.detail);
                 again
             }
             (Decision::Stop(reason), _) => {
-                if reason == Reason::MemberRemoved {
+                if reason == KeeperReason::MemberRemoved {
                     self.nothing_left_to_drain();
                 }
-                self.publish(Phase::Stopped, reason, &look.detail);
+                self.publish(KeeperPhase::Stopped, reason, &look.detail);
                 again
             }
             (Decision::AwaitDisk(reason), _) => self.await_disk(reason, &look.detail).await,
@@ -297,7 +299,7 @@ impl Keeper {
                 | Decision::RecordRemoval(reason),
                 None,
             ) => {
-                self.publish(Phase::Waiting, reason, "there is no desired state");
+                self.publish(KeeperPhase::Waiting, reason, "there is no desired state");
                 again
             }
         }
@@ -322,28 +324,28 @@ impl Keeper {
         Next::Decide
     }
 
-    fn archive(&mut self, order: &Order, look: &Look, reason: Reason) -> Next {
-        self.publish(Phase::Stopped, reason, &look.detail);
+    fn archive(&mut self, order: &Order, look: &Look, reason: KeeperReason) -> Next {
+        self.publish(KeeperPhase::Stopped, reason, &look.detail);
         let (reason, why) = match disk::archive(&self.paths, &order.member_name, self.args.archive_limit) {
             Ok(to) => {
                 tracing::warn!(to = %to.display(), ?reason, "archived the data");
-                if let (Reason::ArchivingRemoved | Reason::Retiring, Some(archive)) = (reason, &order.archive) {
+                if let (KeeperReason::ArchivingRemoved | KeeperReason::Retiring, Some(archive)) = (reason, &order.archive) {
                     note(&mut self.store.state.consumed, &archive.id);
                 }
                 self.save("data archived");
                 return Next::Decide;
             }
-            Err(error @ ArchiveError::Full { .. }) => (Reason::ArchiveFull, error.to_string()),
-            Err(error @ ArchiveError::InUse(_)) => (Reason::DataInUse, error.to_string()),
-            Err(error @ ArchiveError::Io { .. }) => (Reason::ArchiveFailed, error.to_string()),
+            Err(error @ ArchiveError::Full { .. }) => (KeeperReason::ArchiveFull, error.to_string()),
+            Err(error @ ArchiveError::InUse(_)) => (KeeperReason::DataInUse, error.to_string()),
+            Err(error @ ArchiveError::Io { .. }) => (KeeperReason::ArchiveFailed, error.to_string()),
         };
-        self.publish(Phase::Refused, reason, &why);
+        self.publish(KeeperPhase::Refused, reason, &why);
         Next::Idle(self.args.timing.decide_again)
     }
 
     /// The one wait that ends the container: a mount that comes later is not seen through the bind mount that the container has.
-    async fn await_disk(&mut self, reason: Reason, detail: &str) -> Next {
-        self.publish(Phase::Waiting, reason, detail);
+    async fn await_disk(&mut self, reason: KeeperReason, detail: &str) -> Next {
+        self.publish(KeeperPhase::Waiting, reason, detail);
         let until = now() + self.args.timing.disk_wait;
         loop {
             match self.events.next(until.min(now() + self.args.timing.decide_again)).await {
@@ -425,7 +427,7 @@ impl Keeper {
     }
 
     /// Notes what the keeper does: for the state file, the probe and the log.
-    pub(crate) fn publish(&mut self, phase: Phase, reason: Reason, detail: &str) {
+    pub(crate) fn publish(&mut self, phase: KeeperPhase, reason: KeeperReason, detail: &str) {
         let message = match detail {
             "" => reason.message().to_owned(),
             detail => format!("{} ({detail})", reason.message()),

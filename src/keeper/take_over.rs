@@ -13,18 +13,18 @@ use std::path::Path;
 use std::time::Duration;
 
 use etcd_operator_etcd::wal::Owner;
+use etcd_operator_node::binary::{OWN, boot_id, sha256};
+use etcd_operator_node::contract::{HandOverStep, HandedEtcd, Order, Paths, State};
+use etcd_operator_node::files::{StateAtStart, Store, sync_dir};
+use etcd_operator_node::render::{EtcdVersion, InitialCheck, Start, flags};
+use etcd_operator_types::{KeeperPhase, KeeperReason};
 
-use crate::binary::{OWN, boot_id, sha256};
 use crate::child::Etcd;
 use crate::clock::now;
-use crate::contract::{HandOverStep, HandedEtcd, Order, Paths, Phase, State};
-use crate::files::{StateAtStart, Store, sync_dir};
 use crate::hand_over::exec;
 use crate::last_words::Output;
-use crate::render::{EtcdVersion, InitialCheck, Start, flags};
 use crate::running::Running;
 use crate::supervise::Keeper;
-use crate::table::Reason;
 use crate::{KeeperArgs, probe};
 
 /// What was found at the start of this process.
@@ -176,8 +176,8 @@ fn adopt(args: &KeeperArgs, paths: &Paths, state: &State, handed: &HandedEtcd) -
     let version = state.etcd_version.as_deref().and_then(EtcdVersion::of_state).ok_or("the state file has no etcd version")?;
     let id = |id: &str| u64::from_str_radix(id, 16).map_err(|error| format!("ID {id}: {error}"));
     let owner = Owner {
-        cluster: etcd_operator_etcd::ids::ClusterId(id(&handed.cluster_id)?),
-        member: etcd_operator_etcd::ids::MemberId(id(&handed.member_id)?),
+        cluster: etcd_operator_types::ClusterId(id(&handed.cluster_id)?),
+        member: etcd_operator_types::MemberId(id(&handed.member_id)?),
     };
     // As this keeper renders them: that another version renders the same order in another way is no reason to restart etcd.
     let flags = flags(&order, paths, version, &Start::Data(InitialCheck::Off)).unwrap_or_default();
@@ -192,7 +192,7 @@ impl Keeper {
         // One from before this was noted has it as its order has it: other settings would have restarted etcd.
         self.store.state.runs_with.get_or_insert_with(|| running.order.etcd.clone());
         self.store.state.etcd_pid = Some(running.etcd.pid());
-        self.publish(Phase::Running, Reason::TakenOver, "");
+        self.publish(KeeperPhase::Running, KeeperReason::TakenOver, "");
         running
     }
 
@@ -248,8 +248,9 @@ fn keep(paths: &Paths) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
+    use etcd_operator_node::contract::HandOver;
+
     use super::*;
-    use crate::contract::HandOver;
 
     fn closed(step: HandOverStep, own: &str, boot: &str) -> Option<(HandOverStep, String)> {
         let open = HandOver { to: "new".into(), step, message: String::new(), etcd: None, boot_id: "b1".into() };

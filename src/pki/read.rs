@@ -44,16 +44,20 @@ pub enum CaError {
 }
 
 /// A CA in the one form.
-pub(crate) struct Parsed {
+pub struct Parsed {
     /// The signing certificate, followed by the other CAs of the bundle.
-    pub(crate) bundle: String,
+    pub bundle: String,
     /// The signing certificate in DER.
     pub(super) der: Vec<u8>,
     pub(super) key: KeyPair,
 }
 
 impl Parsed {
-    pub(crate) fn new(cert: &[u8], key: &[u8]) -> Result<Self, CaError> {
+    /// Reads the certificates and the key.
+    ///
+    /// # Errors
+    /// When they are not a usable CA.
+    pub fn new(cert: &[u8], key: &[u8]) -> Result<Self, CaError> {
         let certificates = certificates(cert)?;
         let mut keys = keys(key)?;
         let parsed: Vec<_> = certificates.iter().filter_map(|der| Some((der, parse_x509_certificate(der).ok()?.1))).collect();
@@ -80,12 +84,12 @@ impl Parsed {
     }
 
     /// The key in PKCS#8 form.
-    pub(crate) fn key_pem(&self) -> String {
+    pub fn key_pem(&self) -> String {
         encode("PRIVATE KEY", self.key.serialized_der())
     }
 
     /// Whether the agents take `text` as it is, with the same signing certificate first.
-    pub(crate) fn is_kept(&self, text: &str) -> bool {
+    pub fn is_kept(&self, text: &str) -> bool {
         text.len() <= LARGEST_BUNDLE
             && text.trim_start().starts_with("-----BEGIN CERTIFICATE-----")
             && text.chars().all(|c| c == '\n' || (' '..='~').contains(&c))

@@ -3,8 +3,8 @@
 //! ID of a member, and taken only where comparing the stores has shown a quorum of equal ones, and another one there, and etcd accuses nobody else.
 //! From the disarming on the API is back, and the seat of the member that went is filled anew as any other (`seats.rs`, `grow.rs`).
 
-use crate::quorum::{is_healthy, may_remove, quorum_of};
-use crate::{EtcdHealth, EtcdMember, HoldReason, MemberId, Observed, Plan, Step, grow};
+use crate::quorum::{is_healthy, may_remove};
+use crate::{EtcdHealth, EtcdMember, HoldReason, MemberId, Observed, Plan, Step, grow, quorum_of};
 
 /// Whom etcd accuses where it cannot tell whose store is wrong: always before 3.6, and from then on where a member was slow to tell its hash
 /// (`server/etcdserver/corrupt.go`).

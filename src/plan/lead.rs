@@ -2,9 +2,6 @@
 
 use crate::{EtcdMember, Observed, Plan, Step, WaitFor, grow, pivot};
 
-/// Annotation of an EtcdCluster: the node whose member is to lead.
-pub const LEADER: &str = "etcd.database.coreos.com/leader";
-
 /// Hands the leadership to the member of the node that is named. One that does not vote, or whose node is about to go, is not waited for.
 pub(crate) fn plan(o: &Observed, members: &[EtcdMember]) -> Option<Plan> {
     let seat = o.seats.iter().find(|seat| Some(&seat.node) == o.spec.leads.as_ref() && !seat.is_leaving)?;

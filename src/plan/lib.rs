@@ -28,20 +28,20 @@ mod ways;
 
 pub use absence::{Absences, SeatSeen};
 pub use corrupt::{NOBODY, Stores};
+pub use etcd_operator_types::{ClusterId, HoldReason, MemberId, NodeName, WaitFor, quorum_of};
 pub use evict::{DATA_IS_CORRUPT, DATA_IS_GONE, wait_ms};
 pub use grow::CAUGHT_UP_ENTRIES;
-pub use lead::LEADER;
 pub use observed::{
-    Address, AgentView, ApiServer, Boot, BootDrain, BootHost, ClientCounts, ClusterId, Downgrade, Etcd, EtcdHealth, EtcdMember,
-    Founding, Gate, KeeperBinary, KeeperView, MemberId, Node, NodeName, Observed, Preflight, Preparation, Readiness,
-    RemoteClient, RunsWith, Seat, Snapshot, Spec, Tombstone,
+    Address, AgentView, ApiServer, Boot, BootDrain, BootHost, ClientCounts, Downgrade, Etcd, EtcdHealth, EtcdMember, Founding,
+    Gate, KeeperBinary, KeeperView, Node, Observed, Preflight, Preparation, Readiness, RemoteClient, RunsWith, Seat, Snapshot,
+    Spec, Tombstone,
 };
-pub use outcome::{HoldReason, Plan, Removal, Restart, Step, WaitFor};
+pub use outcome::{Plan, Removal, Restart, Step};
 pub use progress::{Progress, Sample};
-pub use quorum::{Tolerance, quorum_of};
+pub use quorum::Tolerance;
 pub use roll_out::RollOutTimers;
-pub use shrink::{OVERRULE, overrule};
-pub use space::{DEFRAGMENT, Database, Defragment, Space};
+pub use shrink::overrule;
+pub use space::{Database, Defragment, Space};
 
 /// The one next step. Priority: safety of what is in flight, then the pivot, then shrinking, then growing.
 #[must_use]

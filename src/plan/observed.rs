@@ -1,30 +1,6 @@
 //! What the planner is told. Each value was read in this round, or is `Unknown`.
 
-use std::fmt;
-
-/// ID of an etcd member.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct MemberId(pub u64);
-
-impl fmt::Display for MemberId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:016x}", self.0)
-    }
-}
-
-/// ID of an etcd cluster.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct ClusterId(pub u64);
-
-/// Name of a Kubernetes node.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct NodeName(pub String);
-
-impl fmt::Display for NodeName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
+use crate::{ClusterId, MemberId, NodeName};
 
 /// Everything that one round of observation saw.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

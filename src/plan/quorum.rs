@@ -1,12 +1,6 @@
 //! Quorum arithmetic: which membership steps are allowed (see `docs/design/membership.md`).
 
-use crate::{EtcdHealth, EtcdMember, MemberId, Observed};
-
-/// Votes needed among `voters`.
-#[must_use]
-pub fn quorum_of(voters: usize) -> usize {
-    voters / 2 + 1
-}
+use crate::{EtcdHealth, EtcdMember, MemberId, Observed, quorum_of};
 
 /// How many more voters may fail: healthy voters − quorum. Negative = no quorum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -21,7 +21,7 @@ pub struct RollOutTimers {
 
 impl Default for RollOutTimers {
     fn default() -> Self {
-        Self { settle_ms: 60_000, timeout_ms: 300_000 }
+        Self { settle_ms: 60_000, timeout_ms: etcd_operator_types::ROLL_OUT_TIMEOUT.as_secs() * 1_000 }
     }
 }
 

@@ -2,13 +2,13 @@
 
 use std::cmp::Reverse;
 
+use etcd_operator_types::names::OVERRULE;
+
 use crate::quorum::{is_healthy, leaves_a_quorum, may_remove, voluntary};
 use crate::{
     EtcdMember, FAST_LOOK_MS, HoldReason, NodeName, Observed, Plan, SLOW_LOOK_MS, Seat, Step, WaitFor, grow, heal, ways,
 };
 
-/// The annotation of an EtcdCluster that overrules a reason to hold a scaling in.
-pub const OVERRULE: &str = "etcd.database.coreos.com/overrule";
 /// A voter that has been unhealthy for less than this is looked at again before anything is decided, ms: a missed answer is no death, and who
 /// is taken for dead leaves without a drain.
 const DOWN_MS: u64 = 10_000;

@@ -25,9 +25,6 @@ const FULL_PERCENT: u64 = 95;
 /// The longest that a defragmentation may take, ms: 16 GiB, the highest quota, at 30 MB/s. Who has been silent for longer is not at it.
 const LONGEST_MS: u64 = 600_000;
 
-/// Annotation of an EtcdCluster: a time, RFC 3339. Each member that was defragmented last before it is defragmented once, however large it is.
-pub const DEFRAGMENT: &str = "etcd.database.coreos.com/defragment";
-
 /// Whether members are defragmented while all is well (`spec.etcd.defragment`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Defragment {

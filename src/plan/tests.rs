@@ -1,4 +1,4 @@
-//! Tables: what the planner answers in each situation. They stand in `tables/`, as Cargo takes a folder `tests` for its own.
+//! Tables: what the planner answers in each situation.
 #![allow(clippy::indexing_slicing, clippy::panic, clippy::expect_used, reason = "a table that is wrong in itself ends its test")]
 
 mod abort;

@@ -14,7 +14,7 @@ use etcd_operator_api::member::{BootDrain, BootDrainStep};
 use etcd_operator_client::clock;
 use etcd_operator_etcd::client::Tls;
 use etcd_operator_etcd::dial::Endpoint;
-use etcd_operator_etcd::ids::{ClusterId, MemberId};
+use etcd_operator_types::{ClusterId, MemberId};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use rustix::process::Signal;

@@ -1,6 +1,6 @@
-use super::*;
-use etcd_operator_api::member::{DrillOrder, RestoreOrder};
+use etcd_operator_api::member::{DrillOrder, Pod, RestoreOrder};
 
+use super::*;
 use crate::testing;
 
 fn args() -> crate::AgentArgs {

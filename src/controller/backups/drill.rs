@@ -142,7 +142,7 @@ impl Pass<'_> {
     async fn order_drill(&self, member: &EtcdMember, drill: &Drill) -> Result<Duration, ControllerError> {
         // Another EtcdBackup's is waited for, one at a time on a node; unless that one is gone.
         if let Some(other) = &member.spec.drill {
-            let all = crate::controller::list_readable(&self.api, "listing EtcdBackups").await?;
+            let all = crate::list_readable(&self.api, "listing EtcdBackups").await?;
             let drills = all.iter().filter_map(|backup| backup.status.as_ref()?.drill.as_ref());
             if drills.into_iter().any(|open| open.id == other.id && open.succeeded.is_none()) {
                 return Ok(AFTER_ERROR);

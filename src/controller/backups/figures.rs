@@ -13,7 +13,7 @@ use prometheus_client::metrics::gauge::ConstGauge;
 
 use super::{Watched, past, schedule};
 use crate::clock;
-use crate::telemetry::metrics::{cluster_labels, seconds_of};
+use crate::metrics::{cluster_labels, seconds_of};
 
 /// All EtcdBackups that this process watches.
 #[derive(Clone, Default)]

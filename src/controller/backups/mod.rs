@@ -106,7 +106,7 @@ pub(crate) async fn serve(context: Arc<Context>) {
     let controller = kube::runtime::Controller::new(list::guarded(&backups), watch_config());
     context.args.metrics.backups.watch(controller.store());
     controller
-        .trigger_backoff(crate::retry::WatchBackoff::default())
+        .trigger_backoff(etcd_operator_client::retry::WatchBackoff::default())
         .watches(members, watch_config(), of_orders)
         .reconcile_all_on(context.lease.acquired())
         .run(reconcile, after_error, context)
@@ -343,7 +343,7 @@ impl Pass<'_> {
             timeout_seconds: timeout_s,
             cluster_uid: cluster.uid().unwrap_or_default(),
         };
-        let there = crate::controller::list_readable(&self.api, "listing EtcdBackups").await?;
+        let there = crate::list_readable(&self.api, "listing EtcdBackups").await?;
         let is_open = |order: &BackupOrder| {
             if [keepsake::NAME, keepsake::REPLACED].contains(&order.name.as_str()) {
                 return true;

@@ -15,7 +15,7 @@ use tokio::task::JoinSet;
 
 use super::stores::of_store;
 use crate::clock;
-use crate::controller::lease::Claim;
+use crate::lease::Claim;
 
 /// Why a run ended without a backup: reason and message.
 pub(crate) type Failure = (String, String);
@@ -155,7 +155,7 @@ impl Work {
         let life = taken.manifest.life();
         let whose = Whose { backup: &self.order.backup, life: Some(&life) };
         let kept = backup::clear(&self.store, whose, self.keep, Some(&taken.name), now()).await;
-        Ok(etcd_operator_agent::backup_report(format!("{}/{}", self.shown, taken.name.data()), &taken, kept))
+        Ok(etcd_operator_backup::report(format!("{}/{}", self.shown, taken.name.data()), &taken, kept))
     }
 }
 

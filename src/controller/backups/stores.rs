@@ -11,7 +11,7 @@ use k8s_openapi::api::core::v1::{Secret, Service};
 use kube::{Api, ResourceExt as _};
 
 use super::remote::Failure;
-use crate::controller::Context;
+use crate::Context;
 
 /// The store of an EtcdBackup.
 pub(crate) async fn store(context: &Context, bucket: &Bucket) -> Result<Store, Failure> {

@@ -6,12 +6,12 @@ use kube::api::{Patch, PatchParams};
 use serde_json::json;
 
 use super::{ControllerError, Pass, Reason, api_error};
-use crate::controller::members::address;
+use crate::members::address;
 
 impl Pass<'_> {
     /// Writes down whose endpoints these are, or says that they are nobody's.
     pub(super) async fn name_its_cluster(&self, now_ms: u64) -> Result<(), ControllerError> {
-        let clusters = crate::controller::list_readable(&self.context.clusters(), "listing EtcdClusters").await?;
+        let clusters = crate::list_readable(&self.context.clusters(), "listing EtcdClusters").await?;
         let endpoints = &self.backup.spec.etcd_endpoints;
         if let Some(cluster) = clusters.iter().find(|cluster| serves_at(cluster, endpoints)) {
             let patch = Patch::Merge(json!({"spec": {"clusterName": cluster.name_any()}}));

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::io::Read as _;
 use std::path::Path;
 
+use etcd_operator_types::MemberId;
 use prost::Message;
 
 use super::{CRC, ENTRY, HARD_STATE, HardState, METADATA, Next, Record, Request, SNAPSHOT, Segment, WalError, crc32c, list};
-use crate::ids::MemberId;
 
 /// What a log says.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

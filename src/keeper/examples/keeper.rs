@@ -6,7 +6,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use etcd_operator_keeper::clock::Timing;
-use etcd_operator_keeper::{ARCHIVE_LIMIT, DrillArgs, KeeperArgs, drill, run, self_check};
+use etcd_operator_keeper::{DrillArgs, KeeperArgs, drill, run, self_check};
+use etcd_operator_node::ARCHIVE_LIMIT;
 
 fn main() -> ExitCode {
     tracing_subscriber::fmt().json().with_writer(std::io::stderr).with_max_level(tracing::Level::DEBUG).init();

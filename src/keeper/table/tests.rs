@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use strum::VariantArray as _;
+
 use super::*;
 
 const BASE: Facts = Facts {
@@ -35,66 +37,66 @@ fn each_row_of_the_table() {
     use DataFact::{Damaged, Empty, Foreign, Mine};
     use PeersFact::{NoAnswer, NotListed, Started, Unstarted};
     let rows = [
-        (NoAnswer, Mine, History::RanHere, Decision::Start(Reason::ColdStart)),
-        (NoAnswer, Mine, History::Lost, Decision::Start(Reason::ColdStart)),
-        (NoAnswer, Empty, History::NeverRan, Decision::Wait(Reason::EmptyAndNoAnswer)),
-        (NoAnswer, Empty, History::RanHere, Decision::Wait(Reason::EmptyAndNoAnswer)),
-        (NoAnswer, Foreign, History::NeverRan, Decision::Wait(Reason::ForeignData)),
-        (NoAnswer, Damaged, History::RanHere, Decision::Wait(Reason::DamagedData)),
-        (Unstarted, Empty, History::NeverRan, Decision::Join(Reason::Joining)),
-        (Unstarted, Empty, History::RanHere, Decision::Refuse(Reason::DataLost)),
-        (Unstarted, Empty, History::Lost, Decision::Refuse(Reason::StateLost)),
-        (Unstarted, Mine, History::RanHere, Decision::Start(Reason::Listed)),
-        (Started, Mine, History::RanHere, Decision::Start(Reason::Listed)),
-        (Started, Mine, History::Lost, Decision::Start(Reason::Listed)),
-        (Started, Empty, History::NeverRan, Decision::Refuse(Reason::DataLost)),
-        (Started, Empty, History::RanHere, Decision::Refuse(Reason::DataLost)),
-        (Unstarted, Damaged, History::RanHere, Decision::Refuse(Reason::DataLost)),
-        (Started, Damaged, History::RanHere, Decision::Refuse(Reason::DataLost)),
-        (Unstarted, Foreign, History::NeverRan, Decision::Archive(Reason::ArchivingForeign)),
-        (Started, Foreign, History::RanHere, Decision::Archive(Reason::ArchivingForeign)),
-        (NotListed, Mine, History::RanHere, Decision::RecordRemoval(Reason::MemberRemoved)),
-        (NotListed, Foreign, History::NeverRan, Decision::Wait(Reason::ForeignData)),
-        (NotListed, Damaged, History::RanHere, Decision::Wait(Reason::DamagedData)),
-        (NotListed, Empty, History::NeverRan, Decision::Wait(Reason::NotAddedYet)),
+        (NoAnswer, Mine, History::RanHere, Decision::Start(KeeperReason::ColdStart)),
+        (NoAnswer, Mine, History::Lost, Decision::Start(KeeperReason::ColdStart)),
+        (NoAnswer, Empty, History::NeverRan, Decision::Wait(KeeperReason::EmptyAndNoAnswer)),
+        (NoAnswer, Empty, History::RanHere, Decision::Wait(KeeperReason::EmptyAndNoAnswer)),
+        (NoAnswer, Foreign, History::NeverRan, Decision::Wait(KeeperReason::ForeignData)),
+        (NoAnswer, Damaged, History::RanHere, Decision::Wait(KeeperReason::DamagedData)),
+        (Unstarted, Empty, History::NeverRan, Decision::Join(KeeperReason::Joining)),
+        (Unstarted, Empty, History::RanHere, Decision::Refuse(KeeperReason::DataLost)),
+        (Unstarted, Empty, History::Lost, Decision::Refuse(KeeperReason::StateLost)),
+        (Unstarted, Mine, History::RanHere, Decision::Start(KeeperReason::Listed)),
+        (Started, Mine, History::RanHere, Decision::Start(KeeperReason::Listed)),
+        (Started, Mine, History::Lost, Decision::Start(KeeperReason::Listed)),
+        (Started, Empty, History::NeverRan, Decision::Refuse(KeeperReason::DataLost)),
+        (Started, Empty, History::RanHere, Decision::Refuse(KeeperReason::DataLost)),
+        (Unstarted, Damaged, History::RanHere, Decision::Refuse(KeeperReason::DataLost)),
+        (Started, Damaged, History::RanHere, Decision::Refuse(KeeperReason::DataLost)),
+        (Unstarted, Foreign, History::NeverRan, Decision::Archive(KeeperReason::ArchivingForeign)),
+        (Started, Foreign, History::RanHere, Decision::Archive(KeeperReason::ArchivingForeign)),
+        (NotListed, Mine, History::RanHere, Decision::RecordRemoval(KeeperReason::MemberRemoved)),
+        (NotListed, Foreign, History::NeverRan, Decision::Wait(KeeperReason::ForeignData)),
+        (NotListed, Damaged, History::RanHere, Decision::Wait(KeeperReason::DamagedData)),
+        (NotListed, Empty, History::NeverRan, Decision::Wait(KeeperReason::NotAddedYet)),
     ];
     for (peers, data, history, expected) in rows {
         assert_eq!(decide(&Facts { peers, data, history, ..BASE }), expected, "{peers:?} {data:?} {history:?}");
     }
     for peers in [Unstarted, Started] {
         let mine = Facts { peers, data: Mine, history: History::RanHere, ..BASE };
-        assert_eq!(decide(&Facts { log: LogFact::Behind, ..mine }), Decision::Refuse(Reason::LogBehind));
-        assert_eq!(decide(&Facts { log: LogFact::Unread, ..mine }), Decision::Wait(Reason::MarkUnread));
+        assert_eq!(decide(&Facts { log: LogFact::Behind, ..mine }), Decision::Refuse(KeeperReason::LogBehind));
+        assert_eq!(decide(&Facts { log: LogFact::Unread, ..mine }), Decision::Wait(KeeperReason::MarkUnread));
     }
     // Found behind before, while the others answered.
     let alone = Facts { peers: NoAnswer, data: Mine, history: History::RanHere, log: LogFact::Behind, ..BASE };
-    assert_eq!(decide(&alone), Decision::Refuse(Reason::LogBehind));
+    assert_eq!(decide(&alone), Decision::Refuse(KeeperReason::LogBehind));
     let permitted = Facts { identity: IdentityFact::Unknown, permission: PermissionFact::Bootstrap, ..BASE };
-    assert_eq!(decide(&permitted), Decision::Bootstrap(Reason::Bootstrapping));
-    assert_eq!(decide(&Facts { permission: PermissionFact::Absent, ..permitted }), Decision::Wait(Reason::NotAddedYet));
+    assert_eq!(decide(&permitted), Decision::Bootstrap(KeeperReason::Bootstrapping));
+    assert_eq!(decide(&Facts { permission: PermissionFact::Absent, ..permitted }), Decision::Wait(KeeperReason::NotAddedYet));
     for order in [OrderFact::Absent, OrderFact::Wait] {
         for data in DataFact::ALL {
             let decision = decide(&Facts { order, data: *data, ..BASE });
-            assert!(matches!(decision, Decision::Wait(Reason::NoOrder | Reason::OrderedToWait)), "{decision:?}");
+            assert!(matches!(decision, Decision::Wait(KeeperReason::NoOrder | KeeperReason::OrderedToWait)), "{decision:?}");
         }
     }
-    assert_eq!(decide(&Facts { order: OrderFact::Stop, data: Mine, ..BASE }), Decision::Stop(Reason::OrderedToStop));
+    assert_eq!(decide(&Facts { order: OrderFact::Stop, data: Mine, ..BASE }), Decision::Stop(KeeperReason::OrderedToStop));
     let removed = Facts { identity: IdentityFact::Removed, data: Mine, ..BASE };
-    assert_eq!(decide(&removed), Decision::Stop(Reason::MemberRemoved));
-    assert_eq!(decide(&Facts { archive: ArchiveFact::Ordered, ..removed }), Decision::Archive(Reason::ArchivingRemoved));
+    assert_eq!(decide(&removed), Decision::Stop(KeeperReason::MemberRemoved));
+    assert_eq!(decide(&Facts { archive: ArchiveFact::Ordered, ..removed }), Decision::Archive(KeeperReason::ArchivingRemoved));
     let retired = Facts { order: OrderFact::Stop, data: Mine, archive: ArchiveFact::AlsoUnremoved, ..BASE };
-    assert_eq!(decide(&retired), Decision::Archive(Reason::Retiring));
+    assert_eq!(decide(&retired), Decision::Archive(KeeperReason::Retiring));
     for data in [Foreign, Damaged] {
-        assert_eq!(decide(&Facts { data, ..retired }), Decision::Stop(Reason::OthersDataStays));
+        assert_eq!(decide(&Facts { data, ..retired }), Decision::Stop(KeeperReason::OthersDataStays));
     }
-    assert_eq!(decide(&Facts { data: Empty, ..retired }), Decision::Stop(Reason::OrderedToStop));
+    assert_eq!(decide(&Facts { data: Empty, ..retired }), Decision::Stop(KeeperReason::OrderedToStop));
 }
 
 #[test]
 fn a_missing_disk_is_awaited_whatever_else_is_known() {
     // The facts of a directory that is not on its disk are those of another one.
     for facts in all().filter(|f| f.disk == Disk::Missing) {
-        assert_eq!(decide(&facts), Decision::AwaitDisk(Reason::DiskMissing), "{facts:?}");
+        assert_eq!(decide(&facts), Decision::AwaitDisk(KeeperReason::DiskMissing), "{facts:?}");
     }
 }
 
@@ -102,7 +104,11 @@ fn a_missing_disk_is_awaited_whatever_else_is_known() {
 fn a_removed_member_is_over_whatever_is_ordered_and_only_its_own_data_is_archived() {
     for facts in all().filter(|f| f.disk == Disk::Right && f.identity == IdentityFact::Removed) {
         let archived = facts.data == DataFact::Mine && facts.archive != ArchiveFact::NotOrdered;
-        let expected = if archived { Decision::Archive(Reason::ArchivingRemoved) } else { Decision::Stop(Reason::MemberRemoved) };
+        let expected = if archived {
+            Decision::Archive(KeeperReason::ArchivingRemoved)
+        } else {
+            Decision::Stop(KeeperReason::MemberRemoved)
+        };
         assert_eq!(decide(&facts), expected, "{facts:?}");
     }
 }
@@ -113,7 +119,7 @@ fn a_member_of_a_life_that_is_over_does_nothing_whatever_lies_here() {
         let decision = decide(&facts);
         assert!(!matches!(decision, Decision::Start(_) | Decision::Join(_) | Decision::Bootstrap(_)), "{facts:?}");
         if facts.disk == Disk::Right && facts.identity == IdentityFact::Known && facts.order == OrderFact::Run {
-            assert_eq!(decision, Decision::Wait(Reason::Superseded), "{facts:?}");
+            assert_eq!(decision, Decision::Wait(KeeperReason::Superseded), "{facts:?}");
         }
     }
 }
@@ -121,7 +127,7 @@ fn a_member_of_a_life_that_is_over_does_nothing_whatever_lies_here() {
 #[test]
 fn without_an_order_a_node_waits_for_one() {
     for facts in all().filter(|f| f.disk == Disk::Right && f.identity != IdentityFact::Removed && f.order == OrderFact::Absent) {
-        assert_eq!(decide(&facts), Decision::Wait(Reason::NoOrder), "{facts:?}");
+        assert_eq!(decide(&facts), Decision::Wait(KeeperReason::NoOrder), "{facts:?}");
     }
 }
 
@@ -131,7 +137,7 @@ fn a_removal_is_written_down_also_where_the_order_says_to_wait_or_to_stop() {
     for order in [OrderFact::Wait, OrderFact::Run, OrderFact::Stop] {
         for history in History::ALL {
             let facts = Facts { order, history: *history, data: DataFact::Mine, peers: PeersFact::NotListed, ..BASE };
-            assert_eq!(decide(&facts), Decision::RecordRemoval(Reason::MemberRemoved), "{facts:?}");
+            assert_eq!(decide(&facts), Decision::RecordRemoval(KeeperReason::MemberRemoved), "{facts:?}");
         }
     }
 }
@@ -141,14 +147,14 @@ fn an_order_to_wait_or_to_stop_is_obeyed_whatever_lies_here() {
     let gone = |f: &Facts| f.identity == IdentityFact::Known && f.data == DataFact::Mine && f.peers == PeersFact::NotListed;
     for facts in all().filter(|f| f.disk == Disk::Right && f.identity != IdentityFact::Removed && !gone(f)) {
         match facts.order {
-            OrderFact::Wait => assert_eq!(decide(&facts), Decision::Wait(Reason::OrderedToWait), "{facts:?}"),
+            OrderFact::Wait => assert_eq!(decide(&facts), Decision::Wait(KeeperReason::OrderedToWait), "{facts:?}"),
             OrderFact::Stop => {
                 let retires = facts.archive == ArchiveFact::AlsoUnremoved;
                 let expected = match (facts.identity, facts.data) {
-                    _ if !retires => Decision::Stop(Reason::OrderedToStop),
-                    (IdentityFact::Known, DataFact::Mine) => Decision::Archive(Reason::Retiring),
-                    (_, DataFact::Empty) => Decision::Stop(Reason::OrderedToStop),
-                    _ => Decision::Stop(Reason::OthersDataStays),
+                    _ if !retires => Decision::Stop(KeeperReason::OrderedToStop),
+                    (IdentityFact::Known, DataFact::Mine) => Decision::Archive(KeeperReason::Retiring),
+                    (_, DataFact::Empty) => Decision::Stop(KeeperReason::OrderedToStop),
+                    _ => Decision::Stop(KeeperReason::OthersDataStays),
                 };
                 assert_eq!(decide(&facts), expected, "{facts:?}");
             }
@@ -161,12 +167,12 @@ fn an_order_to_wait_or_to_stop_is_obeyed_whatever_lies_here() {
 fn a_node_that_was_not_added_touches_no_data_and_founds_no_cluster_beside_one_that_answers() {
     for facts in all().filter(|f| f.disk == Disk::Right && f.identity == IdentityFact::Unknown && f.order == OrderFact::Run) {
         let expected = match facts.data {
-            DataFact::Foreign | DataFact::Mine => Decision::Wait(Reason::ForeignData),
-            DataFact::Damaged => Decision::Wait(Reason::DamagedData),
+            DataFact::Foreign | DataFact::Mine => Decision::Wait(KeeperReason::ForeignData),
+            DataFact::Damaged => Decision::Wait(KeeperReason::DamagedData),
             DataFact::Empty if (facts.permission, facts.peers) == (PermissionFact::Bootstrap, PeersFact::NoAnswer) => {
-                Decision::Bootstrap(Reason::Bootstrapping)
+                Decision::Bootstrap(KeeperReason::Bootstrapping)
             }
-            DataFact::Empty => Decision::Wait(Reason::NotAddedYet),
+            DataFact::Empty => Decision::Wait(KeeperReason::NotAddedYet),
         };
         assert_eq!(decide(&facts), expected, "{facts:?}");
     }
@@ -234,17 +240,17 @@ fn catastrophe(facts: &Facts, decision: Decision) -> Option<&'static str> {
         Decision::Bootstrap(_) if facts.peers != PeersFact::NoAnswer || facts.identity != IdentityFact::Unknown => {
             Some("a second cluster beside a living one")
         }
-        Decision::Archive(Reason::ArchivingForeign) if facts.data != DataFact::Foreign || !listed => {
+        Decision::Archive(KeeperReason::ArchivingForeign) if facts.data != DataFact::Foreign || !listed => {
             Some("archived what is not foreign, or without being asked for by the cluster")
         }
-        Decision::Archive(Reason::ArchivingRemoved)
+        Decision::Archive(KeeperReason::ArchivingRemoved)
             if facts.identity != IdentityFact::Removed
                 || facts.data != DataFact::Mine
                 || facts.archive == ArchiveFact::NotOrdered =>
         {
             Some("archived a member's data without an order, or while it is a member")
         }
-        Decision::Archive(Reason::Retiring)
+        Decision::Archive(KeeperReason::Retiring)
             if facts.order != OrderFact::Stop
                 || facts.archive != ArchiveFact::AlsoUnremoved
                 || (facts.identity, facts.data) != (IdentityFact::Known, DataFact::Mine) =>
@@ -278,16 +284,16 @@ fn no_facts_lead_to_a_catastrophe() {
 #[test]
 fn the_check_for_catastrophes_sees_them() {
     let cases = [
-        (BASE, Decision::Join(Reason::Joining)),
-        (BASE, Decision::Start(Reason::ColdStart)),
-        (BASE, Decision::Bootstrap(Reason::Bootstrapping)),
-        (Facts { data: DataFact::Foreign, ..BASE }, Decision::Archive(Reason::ArchivingForeign)),
-        (Facts { data: DataFact::Mine, identity: IdentityFact::Removed, ..BASE }, Decision::Start(Reason::Listed)),
+        (BASE, Decision::Join(KeeperReason::Joining)),
+        (BASE, Decision::Start(KeeperReason::ColdStart)),
+        (BASE, Decision::Bootstrap(KeeperReason::Bootstrapping)),
+        (Facts { data: DataFact::Foreign, ..BASE }, Decision::Archive(KeeperReason::ArchivingForeign)),
+        (Facts { data: DataFact::Mine, identity: IdentityFact::Removed, ..BASE }, Decision::Start(KeeperReason::Listed)),
         (
             Facts { peers: PeersFact::Started, data: DataFact::Mine, log: LogFact::Behind, ..BASE },
-            Decision::Start(Reason::Listed),
+            Decision::Start(KeeperReason::Listed),
         ),
-        (Facts { peers: PeersFact::Unstarted, history: History::RanHere, ..BASE }, Decision::Join(Reason::Joining)),
+        (Facts { peers: PeersFact::Unstarted, history: History::RanHere, ..BASE }, Decision::Join(KeeperReason::Joining)),
     ];
     for (facts, decision) in cases {
         assert!(catastrophe(&facts, decision).is_some(), "{facts:?} {decision:?}");
@@ -311,10 +317,10 @@ fn a_member_with_its_data_starts_unless_the_cluster_says_that_it_is_gone_or_was_
 
 #[test]
 fn each_reason_has_its_own_word_and_message() {
-    let words: BTreeSet<String> = Reason::ALL.iter().map(ToString::to_string).collect();
-    let messages: BTreeSet<&str> = Reason::ALL.iter().map(|r| r.message()).collect();
-    assert_eq!((words.len(), messages.len()), (Reason::ALL.len(), Reason::ALL.len()));
+    let words: BTreeSet<String> = KeeperReason::VARIANTS.iter().map(ToString::to_string).collect();
+    let messages: BTreeSet<&str> = KeeperReason::VARIANTS.iter().map(|r| r.message()).collect();
+    assert_eq!((words.len(), messages.len()), (KeeperReason::VARIANTS.len(), KeeperReason::VARIANTS.len()));
     for facts in all() {
-        assert!(Reason::ALL.contains(&decide(&facts).reason()));
+        assert!(KeeperReason::VARIANTS.contains(&decide(&facts).reason()));
     }
 }

@@ -1,7 +1,8 @@
 //! The arithmetic under every membership step: votes, tolerance, and what may be promoted or removed.
 
 use super::*;
-use crate::quorum::{Tolerance, may_promote, may_remove, quorum_of};
+use crate::quorum::{Tolerance, may_promote, may_remove};
+use crate::quorum_of;
 
 /// `healthy` voters with the IDs from 1, then `down` voters.
 fn voters(healthy: usize, down: usize) -> Vec<EtcdMember> {

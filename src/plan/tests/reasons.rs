@@ -1,5 +1,7 @@
 //! Every word of the status has a situation behind it: here, or in the shell that the list names.
 
+use strum::VariantArray as _;
+
 use super::*;
 
 /// What only the shell says: before there is anything to plan with, or in a preflight that it puts together.
@@ -31,11 +33,11 @@ fn every_reason_is_tested_here_or_left_to_the_shell() {
         include_str!("space.rs"),
     ];
     let tested = |word: String| tests.iter().any(|t| t.contains(&word));
-    for reason in HoldReason::ALL {
+    for reason in HoldReason::VARIANTS {
         let here = tested(format!("HoldReason::{reason},")) || tested(format!("HoldReason::{reason}]"));
         assert!(here || SHELL_REASONS.contains(reason), "no test holds for {reason}");
     }
-    for what in WaitFor::ALL {
+    for what in WaitFor::VARIANTS {
         let here = tested(format!("WaitFor::{what})")) || tested(format!("WaitFor::{what},"));
         assert_ne!(here, SHELL_WAITS.contains(what), "{what}: tested and left to the shell, or neither");
     }

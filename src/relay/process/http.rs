@@ -8,7 +8,7 @@ use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::IntoResponse;
 use axum::routing::get;
-use etcd_operator_keeper::binary;
+use etcd_operator_node::binary;
 
 use crate::status::Status;
 use crate::upstream::Upstream;

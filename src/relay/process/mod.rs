@@ -13,7 +13,7 @@ use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
-use etcd_operator_keeper::files::{self, Found};
+use etcd_operator_node::files::{self, Found};
 pub use supervisor::supervise;
 use tokio::net::{TcpListener, TcpSocket};
 pub use worker::{WorkerArgs, work};

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::time::Duration;
 
-use etcd_operator_etcd::ids::MemberId;
+use etcd_operator_types::MemberId;
 
 /// A member that leaves a probe unanswered for less is never suspected.
 const SILENCE: Duration = Duration::from_millis(300);

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use etcd_operator_etcd::ids::{ClusterId, MemberId};
-use etcd_operator_keeper::lineage::Record;
+use etcd_operator_node::lineage::Record;
+use etcd_operator_types::{ClusterId, MemberId};
 use tokio::time::Instant;
 
 use super::link::Link;

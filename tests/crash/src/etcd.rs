@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use etcd_operator_etcd::client::{HashKv, HeldWatch, MemberStatus, Members, Snapshot, Tls};
 use etcd_operator_etcd::dial::{Answer, Dial, Endpoint, Grpc, Out};
-use etcd_operator_etcd::ids::{ClusterId, MemberId};
+use etcd_operator_types::{ClusterId, MemberId};
 use futures::future::BoxFuture;
 
 use crate::door::Door;

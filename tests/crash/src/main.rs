@@ -5,10 +5,9 @@ use std::sync::Arc;
 
 use clap::Parser;
 use etcd_operator::cli::{self, Cli, Command};
-use etcd_operator::controller::{self, ControllerArgs, ControllerError};
-use etcd_operator::telemetry;
 use etcd_operator_agent::{AgentArgs, AgentError};
-use etcd_operator_client::{ApiServers, ClientOptions};
+use etcd_operator_client::{ApiServers, ClientOptions, process};
+use etcd_operator_controller::{self as controller, ControllerArgs, ControllerError};
 use etcd_operator_crash::door::Door;
 use etcd_operator_crash::plan::{Role, Shared, short};
 use etcd_operator_crash::{api, etcd, host};
@@ -20,11 +19,11 @@ fn main() -> ExitCode {
     let _ = rustls::crypto::ring::default_provider().install_default();
     match Cli::parse().command {
         Command::Controller(flags) => {
-            telemetry::start();
+            process::start_logging();
             cli::block_on(run_controller(flags.into()))
         }
         Command::Agent(flags) => {
-            telemetry::start();
+            process::start_logging();
             cli::block_on(run_agent(flags.into()))
         }
         other => other.run(),
@@ -46,7 +45,7 @@ async fn run_controller(mut args: ControllerArgs) -> Result<(), ControllerError>
     let servers = ApiServers::connect(&args.api).await?;
     let door = Door::new(Role::Controller, Shared::at(SHARED));
     let client = api::client(servers.client(), door.clone());
-    controller::serve(args, client, Arc::new(etcd::Doors(door)), telemetry::told_to_stop()).await;
+    controller::serve(args, client, Arc::new(etcd::Doors(door)), process::told_to_stop()).await;
     Ok(())
 }
 
@@ -62,7 +61,7 @@ async fn run_agent(mut args: AgentArgs) -> Result<(), AgentError> {
     let behind = ApiServers::one(&servers.current(), client, servers.namespace());
     tokio::select! {
         () = etcd_operator_agent::serve(args, behind, Arc::new(host::Node::new(door))) => {}
-        () = telemetry::told_to_stop() => {}
+        () = process::told_to_stop() => {}
     }
     Ok(())
 }

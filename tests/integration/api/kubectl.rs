@@ -208,7 +208,7 @@ fn a_restore_is_followed_until_its_object_is_gone_with_the_data(admin: &Admin) {
     assert_eq!((&spec["etcdCluster"]["name"], &spec["node"]["backupName"]), (&json!("c"), &json!("now")));
     admin.set(&["etcdrestore", &name], &json!({"phase": "Running", "reason": "Restoring", "message": "the data is replaced"}));
     std::thread::sleep(std::time::Duration::from_secs(2));
-    let id = etcd_operator::controller::restore_id(&serde_json::from_str(&object).unwrap());
+    let id = etcd_operator_controller::restore_id(&serde_json::from_str(&object).unwrap());
     admin.set(&["etcd", "c"], &json!({"restored": [id]}));
     admin.api.ok(&["delete", "etcdrestore", &name, "-n", NAMESPACE], None);
     let (code, out, error) = said(command.wait_with_output().unwrap());

@@ -7,7 +7,7 @@ use etcd_operator_backup::{Life, Listed, Order, Room};
 use etcd_operator_etcd::client::{HashKv, HeldWatch, MemberStatus, Members, Snapshot};
 use etcd_operator_etcd::dial::{Answer, Endpoint, Out};
 use etcd_operator_etcd::error::EtcdError;
-use etcd_operator_etcd::ids::{ClusterId, MemberId};
+use etcd_operator_types::{ClusterId, MemberId};
 use jiff::Timestamp;
 use sha2::{Digest as _, Sha256};
 use tokio::io::AsyncWriteExt as _;

@@ -4,13 +4,14 @@ use std::path::Path;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use super::common::{Etcd, at, names, order, own};
 use etcd_operator_backup::{
     DiskRoom, Error, Keep, Life, Name, NoLimit, Order, Progress, Reason, Room, Store, Whose, clear, prove, take,
 };
 use etcd_operator_etcd::client::MemberStatus;
-use etcd_operator_etcd::ids::ClusterId;
+use etcd_operator_types::ClusterId;
 use sha2::{Digest as _, Sha256};
+
+use super::common::{Etcd, at, names, order, own};
 
 fn files(dir: &Path) -> Vec<String> {
     let mut files: Vec<String> =

@@ -26,8 +26,8 @@ fn metrics_in(text: &str) -> BTreeSet<String> {
 
 /// What `/metrics` serves once every metric has a value.
 fn all_metrics() -> String {
-    use etcd_operator::telemetry::metrics::{GAUGES, Metrics, Outcome, Sample};
     use etcd_operator_client::{ApiCall, CallObserver};
+    use etcd_operator_controller::metrics::{GAUGES, Metrics, Outcome, Sample};
     let metrics = Metrics::default();
     let sample = |gauge: &&'static _| Sample { gauge, labels: Vec::new(), value: 1.0 };
     metrics.set_cluster("c", Some(GAUGES.iter().map(sample).collect()));

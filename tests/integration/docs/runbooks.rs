@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use etcd_operator_plan::{HoldReason, WaitFor};
+use etcd_operator_types::{HoldReason, WaitFor};
+use strum::VariantArray as _;
 
 use super::{read, rules};
 
@@ -21,7 +22,7 @@ const LITERALS: [(&str, &[&str]); 4] = [
         ],
     ),
     ("src/controller/backups/drill.rs", &["DrillFailed", "DrillSucceeded"]),
-    ("src/kubectl/backup.rs", &["UnderWay"]),
+    ("src/cli/kubectl/backup.rs", &["UnderWay"]),
     // The steps that are reported as Events.
     (
         "src/plan/outcome.rs",
@@ -48,12 +49,12 @@ const LITERALS: [(&str, &[&str]); 4] = [
 
 #[test]
 fn each_reason_has_one_runbook_entry() {
-    let mut reasons: BTreeSet<String> = HoldReason::ALL.iter().map(|r| r.as_str().to_owned()).collect();
-    reasons.extend(WaitFor::ALL.iter().map(|r| r.as_str().to_owned()));
-    reasons.extend(etcd_operator_keeper::table::Reason::ALL.iter().map(ToString::to_string));
+    let mut reasons: BTreeSet<String> = HoldReason::VARIANTS.iter().map(ToString::to_string).collect();
+    reasons.extend(WaitFor::VARIANTS.iter().map(ToString::to_string));
+    reasons.extend(etcd_operator_types::KeeperReason::VARIANTS.iter().map(ToString::to_string));
     reasons.extend(etcd_operator_agent::Reason::ALL.iter().map(|r| r.word().to_owned()));
-    reasons.extend(etcd_operator::controller::BackupReason::ALL.iter().map(ToString::to_string));
-    reasons.extend(etcd_operator::controller::RestoreReason::ALL.iter().map(ToString::to_string));
+    reasons.extend(etcd_operator_controller::BackupReason::ALL.iter().map(ToString::to_string));
+    reasons.extend(etcd_operator_controller::RestoreReason::ALL.iter().map(ToString::to_string));
     reasons.extend(etcd_operator_backup::Reason::ALL.iter().map(|r| r.word().to_owned()));
     reasons.extend(etcd_operator_api::condition::Reason::ALL.iter().map(|r| r.as_str().to_owned()));
     for (file, names) in LITERALS {

@@ -1,7 +1,7 @@
 //! Stored formats: each document is read with today's types, written back, and must have lost nothing.
 
 use etcd_operator_agent::stored;
-use etcd_operator_keeper::contract;
+use etcd_operator_node::contract;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -39,7 +39,7 @@ fn losses(name: &str, format: &str, json: &str) -> Vec<String> {
         "recover" => round_trip::<contract::Recovery>(json),
         "proof" => round_trip::<contract::Proof>(json),
         "drill-report" => round_trip::<contract::Drilled>(json),
-        "lineage" => round_trip::<etcd_operator_keeper::lineage::Record>(json),
+        "lineage" => round_trip::<etcd_operator_node::lineage::Record>(json),
         "mark" => round_trip::<etcd_operator_keeper::Mark>(json),
         "disk" => round_trip::<stored::DiskRecord>(json),
         "trial" => round_trip::<stored::Trial>(json),

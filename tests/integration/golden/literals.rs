@@ -3,6 +3,9 @@
 //! Renaming a Rust item cannot change them, so it is enough to find each literal in the code that writes it. This does not notice a
 //! change to one of several occurrences. Once a kind becomes an enum, add its values to the facts from that enum instead.
 
+use etcd_operator_types::KeeperPhase;
+use strum::VariantArray as _;
+
 use super::facts::{Facts, released};
 use super::{files_below, read, repository};
 
@@ -19,7 +22,6 @@ const KINDS: &[(&str, &str, &str)] = &[
     ("field-manager", "src", r#""{}""#),
     ("finalizer", "src", r#""{}""#),
     ("keeper-drain-step", "src/agent", r#"=> "{}""#),
-    ("keeper-phase", "src/agent", r#"=> "{}""#),
     ("metric-gauge-label", "src/controller", r#"("{}", "#),
     ("metric-label-alarm", "src/controller", r#""{}""#),
     ("metric-label-call", "src/controller", r#""{}", self.inner"#),
@@ -30,11 +32,11 @@ const KINDS: &[(&str, &str, &str)] = &[
     ("node-file", "src/agent", r#""{}""#),
     ("object-name", "src", r#""{}""#),
     ("pivot-phase", "src/controller", r#""{}""#),
-    ("plugin-reason", "src/kubectl", r#""{}""#),
+    ("plugin-reason", "src/cli/kubectl", r#""{}""#),
     ("preflight-check", "src/agent", r#""{}""#),
     ("request-id-prefix", "src", r#""{}""#),
     ("restore-phase", "src/controller", r#""{}""#),
-    ("restore-refusal", "src/agent", r#""{}""#),
+    ("restore-refusal", "src/api", r#""{}""#),
 ];
 
 #[test]
@@ -48,6 +50,7 @@ fn names_in_string_literals() {
             facts.add(format!("{kind} {name}"));
         }
     }
+    KeeperPhase::VARIANTS.iter().for_each(|phase| facts.add(format!("keeper-phase {phase}")));
     facts.assert_compatible("literals");
 }
 
@@ -62,7 +65,7 @@ fn production_code(dir: &str) -> String {
         }
         let text = read(&file);
         let lines = text.lines().take_while(|line| !line.ends_with("mod tests {"));
-        code.extend(lines.filter(|line| !line.trim_start().starts_with("//")).flat_map(|line| [line, "\n"]));
+        code.extend(lines.filter(|line| !line.trim_start().starts_with("//")).flat_map(|line| [line.trim(), " "]));
     }
     let emptied = code.split('{').map(|part| {
         let rest = part.trim_start_matches(|c: char| c.is_ascii_alphanumeric() || c == '_');

@@ -7,8 +7,8 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-use etcd_operator::telemetry::metrics::{GAUGES, Metrics, Outcome, Sample};
 use etcd_operator_client::{ApiCall, CallObserver as _};
+use etcd_operator_controller::metrics::{GAUGES, Metrics, Outcome, Sample};
 use kube::runtime::{reflector, watcher};
 use serde_json::json;
 

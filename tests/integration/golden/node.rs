@@ -5,9 +5,9 @@ use std::path::Path;
 use etcd_operator_agent::AgentArgs;
 use etcd_operator_agent::stored::{Replace, write_manifest};
 use etcd_operator_etcd::client::{Member, Members};
-use etcd_operator_etcd::ids::{ClusterId, MemberId};
-use etcd_operator_keeper::contract::Paths;
-use etcd_operator_keeper::render::{EtcdVersion, InitialCheck, Start, flags};
+use etcd_operator_node::contract::Paths;
+use etcd_operator_node::render::{EtcdVersion, InitialCheck, Start, flags};
+use etcd_operator_types::{ClusterId, MemberId};
 use serde_json::{Value, json};
 
 use super::facts::Facts;

@@ -1,19 +1,21 @@
 //! Reasons, steps and decisions whose wire names derive from Rust enums.
 
-use etcd_operator::controller::{BackupReason, RestoreReason};
 use etcd_operator_api::boot_command::CommandStep;
-use etcd_operator_keeper::table::{Decision, Reason as KeeperReason};
-use etcd_operator_plan::{HoldReason, MemberId, NodeName, Removal, Restart, Step, WaitFor};
+use etcd_operator_controller::{BackupReason, RestoreReason};
+use etcd_operator_keeper::table::Decision;
+use etcd_operator_plan::{Removal, Restart, Step};
+use etcd_operator_types::{HoldReason, KeeperReason, MemberId, NodeName, WaitFor};
+use strum::VariantArray as _;
 
 use super::facts::Facts;
 
 #[test]
 fn reasons() {
     let mut facts = Facts::default();
-    HoldReason::ALL.iter().for_each(|reason| facts.add(format!("cluster-blocked {reason}")));
-    WaitFor::ALL.iter().for_each(|reason| facts.add(format!("cluster-waiting {reason}")));
+    HoldReason::VARIANTS.iter().for_each(|reason| facts.add(format!("cluster-blocked {reason}")));
+    WaitFor::VARIANTS.iter().for_each(|reason| facts.add(format!("cluster-waiting {reason}")));
     etcd_operator_api::condition::Reason::ALL.iter().for_each(|reason| facts.add(format!("condition {}", reason.as_str())));
-    KeeperReason::ALL.iter().for_each(|reason| facts.add(format!("keeper {reason}")));
+    KeeperReason::VARIANTS.iter().for_each(|reason| facts.add(format!("keeper {reason}")));
     etcd_operator_agent::Reason::ALL.iter().for_each(|reason| facts.add(format!("agent {}", reason.word())));
     BackupReason::ALL.iter().for_each(|reason| facts.add(format!("backup {reason}")));
     etcd_operator_backup::Reason::ALL.iter().for_each(|reason| facts.add(format!("backup {}", reason.word())));
@@ -33,7 +35,7 @@ fn reasons() {
     ] {
         facts.add(format!("self-check-decision {:?}", decision(KeeperReason::Listed)));
     }
-    KeeperReason::ALL.iter().for_each(|&reason| facts.add(format!("self-check-decision {:?}", Decision::Wait(reason))));
+    KeeperReason::VARIANTS.iter().for_each(|&reason| facts.add(format!("self-check-decision {:?}", Decision::Wait(reason))));
     facts.assert_compatible("reasons");
 }
 

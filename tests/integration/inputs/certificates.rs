@@ -1,6 +1,6 @@
 //! A CA as other tools make it. OpenSSL judges the certificates that we sign with it.
 
-use etcd_operator::pki::Ca;
+use etcd_operator_pki::Ca;
 
 use crate::install::harness::Shell;
 

@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use etcd_operator::controller::check_pod;
 use etcd_operator_agent::AgentArgs;
 use etcd_operator_agent::stored::{Replace, write_manifest};
 use etcd_operator_api::member::{Pod, Seat};
+use etcd_operator_controller::check_pod;
 use proptest::collection::btree_map;
 use proptest::prelude::*;
 use proptest::strategy::ValueTree as _;

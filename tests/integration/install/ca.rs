@@ -54,7 +54,7 @@ fn every_usual_form_becomes_the_one_that_the_controller_reads() {
         ] {
             let (cert, key) = pair(&objects(&render(&shell, &format!("--ca-cert {flags}")).ok())["Secret etcd-ca"]);
             assert_eq!(cert, expected, "{generate}: {flags}");
-            etcd_operator::pki::Ca::from_pem("the Secret", &cert, &key).map(drop).unwrap();
+            etcd_operator_pki::Ca::from_pem("the Secret", &cert, &key).map(drop).unwrap();
             assert_eq!(shell.run(&format!("openssl pkey -pubout <<< '{key}'")).ok(), public_key, "{generate}: {flags}");
         }
     }

@@ -53,7 +53,7 @@ fn an_existing_ca_is_kept_or_renewed_but_never_replaced() {
     cluster.install(&format!("--image {IMAGE}")).ok();
     let (cert, key) = stored();
     assert_eq!((&cert, &key), (&read("crlf.crt"), &read("sec1.key")));
-    etcd_operator::pki::Ca::from_pem("the Secret", &cert, &key).map(drop).unwrap();
+    etcd_operator_pki::Ca::from_pem("the Secret", &cert, &key).map(drop).unwrap();
 
     let before = cluster.versions();
     cluster.shell.make_ca("other");

@@ -2,8 +2,10 @@
 
 use std::fs;
 
+use etcd_operator_node::contract::{Restart, Unless};
+use etcd_operator_types::KeeperPhase;
+
 use super::common::{Bed, Node, copy_dir, wait_for};
-use etcd_operator_keeper::contract::{Phase, Restart, Unless};
 
 fn voter(bed: &Bed, name: &str) -> Node {
     bed.marking_voter(name, &["127.0.0.1", "127.0.0.2"])
@@ -27,7 +29,7 @@ fn moves(bed: &Bed, node: &mut Node) {
 /// It is where it is looked for now, as the member that it was, and has what the others have.
 fn is_there(bed: &Bed, node: &Node, id: &str) {
     node.wait_state("its etcd at the new address", |s| {
-        s.runs_with.as_ref() == Some(&node.order.etcd) && s.phase == Phase::Running
+        s.runs_with.as_ref() == Some(&node.order.etcd) && s.phase == KeeperPhase::Running
     });
     node.wait_ready();
     assert_eq!(node.member_id(), id);
@@ -82,7 +84,7 @@ fn a_member_that_was_down_runs_on_at_the_new_address_and_its_old_mark_still_coun
     copy_dir(&image, &node.data_dir());
     moves(&bed, &mut node);
     node.start_keeper();
-    node.wait_phase(Phase::Refused, "LogBehind");
+    node.wait_phase(KeeperPhase::Refused, "LogBehind");
     node.power_off();
 
     fs::remove_dir_all(node.data_dir()).unwrap();

@@ -7,11 +7,11 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::common::{self, Bed, Node, etcd_bin, other_etcd, wait_for};
 use etcd_operator_etcd::client::{EtcdClient, MemberStatus, Tls};
-use etcd_operator_etcd::ids::MemberId;
-use etcd_operator_keeper::contract::Phase;
+use etcd_operator_types::{KeeperPhase, MemberId};
 use rustix::process::Signal;
+
+use super::common::{self, Bed, Node, etcd_bin, other_etcd, wait_for};
 
 /// As etcd writes it.
 const NOBODY: MemberId = MemberId(0);
@@ -65,9 +65,9 @@ fn a_member_whose_store_differs_from_its_peers_refuses_and_runs_once_they_agree_
     nodes[2].power_off();
     overwrite(&db(&nodes[2]), VALUE, &other());
     nodes[2].start_keeper();
-    let state = nodes[2].wait_phase(Phase::Refused, "DataCorrupt");
+    let state = nodes[2].wait_phase(KeeperPhase::Refused, "DataCorrupt");
     assert!(state.message.contains("found data inconsistency with peers"), "{}", state.message);
-    nodes[2].stays(Phase::Refused, "DataCorrupt");
+    nodes[2].stays(KeeperPhase::Refused, "DataCorrupt");
     // What it said is in the log, where it would be otherwise.
     assert!(nodes[2].log().contains("found different hash values from remote peer"));
     assert!(!nodes[2].paths.etcd_log().exists());
@@ -80,7 +80,7 @@ fn a_member_whose_store_differs_from_its_peers_refuses_and_runs_once_they_agree_
 /// Its etcd ends over its data, for this reason; then the power is off again.
 fn is_refused(node: &mut Node, why: &str) {
     node.start_keeper();
-    let state = node.wait_phase(Phase::Refused, "DataCorrupt");
+    let state = node.wait_phase(KeeperPhase::Refused, "DataCorrupt");
     assert!(state.message.contains(why), "{}", state.message);
     node.power_off();
 }
@@ -96,7 +96,7 @@ fn a_database_that_cannot_be_read_and_a_log_with_a_wrong_checksum_are_told_from_
     let metrics = wait_for("the port", String::new, || TcpListener::bind(("127.0.0.1", port)).ok());
     node.start_keeper();
     let state = node.wait_state("its words", |s| s.reason == "EtcdExited" && s.message.contains("address already in use"));
-    assert_eq!(state.phase, Phase::Waiting);
+    assert_eq!(state.phase, KeeperPhase::Waiting);
     drop(metrics);
     node.wait_ready();
     node.power_off();
@@ -226,7 +226,7 @@ fn raises_its_alarm_and_takes_what_the_controller_does(etcd: &Path) {
         // Once more is no error.
         clients[0].disarm_corrupt(accused).await.unwrap();
     });
-    nodes[1].wait_phase(Phase::Stopped, "MemberRemoved");
+    nodes[1].wait_phase(KeeperPhase::Stopped, "MemberRemoved");
 }
 
 #[test]

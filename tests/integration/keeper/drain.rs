@@ -2,8 +2,10 @@
 
 use std::time::{Duration, Instant};
 
+use etcd_operator_node::contract::{DrainStep, OneShot};
+use etcd_operator_types::KeeperPhase;
+
 use super::common::{self, Bed, is_etcd};
-use etcd_operator_keeper::contract::{DrainStep, OneShot, Phase};
 
 fn drain(id: &str) -> Option<OneShot> {
     Some(OneShot { id: id.into() })
@@ -17,17 +19,17 @@ fn a_member_that_is_removed_while_it_drains_is_killed_at_once() {
     // A watch keeps the drain, and with it the member's vote, alive.
     let watch = bed.watch(&node.client());
     node.change_order(|o| o.drain = drain("drain-1"));
-    node.wait_phase(Phase::Draining, "Removing");
+    node.wait_phase(KeeperPhase::Draining, "Removing");
     bed.remove(&bed.boot().client, &node.member_id());
     let removed = Instant::now();
-    let state = node.wait_phase(Phase::Stopped, "MemberRemoved");
+    let state = node.wait_phase(KeeperPhase::Stopped, "MemberRemoved");
     let took = removed.elapsed();
     eprintln!("gone {took:?} after the removal");
     assert!(took < Duration::from_secs(3), "{took:?}");
     assert!(!is_etcd(etcd, &node.paths.data));
     assert_eq!(state.drain.unwrap().step, DrainStep::Gone, "{}", node.log());
     assert!(state.removed.contains(&node.member_id()) && state.consumed.contains(&"drain-1".to_owned()));
-    node.stays(Phase::Stopped, "MemberRemoved");
+    node.stays(KeeperPhase::Stopped, "MemberRemoved");
     drop(watch);
 }
 
@@ -36,10 +38,10 @@ fn a_voter_keeps_its_vote_while_it_drains_also_when_nobody_watches() {
     let bed = Bed::with_boot();
     let mut node = bed.joined("cp1");
     node.change_order(|o| o.drain = drain("drain-1"));
-    node.wait_phase(Phase::Draining, "Removing");
+    node.wait_phase(KeeperPhase::Draining, "Removing");
     // Of two voters: without this one's vote nothing could be removed, and the drain would end in a start.
     bed.remove(&bed.boot().client, &node.member_id());
-    let state = node.wait_phase(Phase::Stopped, "MemberRemoved");
+    let state = node.wait_phase(KeeperPhase::Stopped, "MemberRemoved");
     assert_eq!(state.drain.unwrap().step, DrainStep::Gone, "{}", node.log());
 }
 
@@ -62,9 +64,9 @@ fn a_member_that_serves_http_on_its_client_port_keeps_its_vote_while_it_drains()
     common::wait_for("an answer over HTTP", || node.log(), || is_healthy().then_some(()));
 
     node.change_order(|o| o.drain = drain("drain-1"));
-    node.wait_phase(Phase::Draining, "Removing");
+    node.wait_phase(KeeperPhase::Draining, "Removing");
     bed.remove(&bed.boot().client, &node.member_id());
-    let state = node.wait_phase(Phase::Stopped, "MemberRemoved");
+    let state = node.wait_phase(KeeperPhase::Stopped, "MemberRemoved");
     assert_eq!(state.drain.unwrap().step, DrainStep::Gone, "{}", node.log());
 }
 
@@ -80,11 +82,11 @@ fn a_drain_waits_until_the_others_can_do_without_this_member() {
     common::wait_for("the refusal", || node.log(), || node.log().contains("postponing the drain of etcd").then_some(()));
     std::thread::sleep(Duration::from_secs(3));
     assert!(is_etcd(etcd, &node.paths.data), "{}", node.log());
-    assert_eq!(node.state().phase, Phase::Running);
+    assert_eq!(node.state().phase, KeeperPhase::Running);
     other.start_keeper();
-    node.wait_phase(Phase::Draining, "Removing");
+    node.wait_phase(KeeperPhase::Draining, "Removing");
     bed.remove(&bed.boot().client, &node.member_id());
-    node.wait_phase(Phase::Stopped, "MemberRemoved");
+    node.wait_phase(KeeperPhase::Stopped, "MemberRemoved");
     bed.boot.as_mut().unwrap().end();
 }
 
@@ -98,12 +100,12 @@ fn a_drain_that_is_found_after_a_power_cut_needs_a_quorum_with_this_member_count
     // Of two voters the other one is well; but whoever ordered it may not be there to remove this one.
     node.wait_state("the refusal", |s| s.message.contains("not drained yet: 1 of the 1 other voters"));
     std::thread::sleep(Duration::from_secs(3));
-    assert_eq!(node.state().phase, Phase::Running);
+    assert_eq!(node.state().phase, KeeperPhase::Running);
     // Ordered anew.
     node.change_order(|o| o.drain = drain("drain-2"));
-    node.wait_phase(Phase::Draining, "Removing");
+    node.wait_phase(KeeperPhase::Draining, "Removing");
     bed.remove(&bed.boot().client, &node.member_id());
-    node.wait_phase(Phase::Stopped, "MemberRemoved");
+    node.wait_phase(KeeperPhase::Stopped, "MemberRemoved");
 }
 
 #[test]
@@ -113,22 +115,22 @@ fn a_member_that_is_not_removed_is_started_again_and_not_drained_twice() {
     let etcd = node.etcd_pid();
     node.change_order(|o| o.drain = drain("drain-1"));
     let start = Instant::now();
-    node.wait_phase(Phase::Draining, "Removing");
-    let state = node.wait_state("its return", |s| s.phase == Phase::Running);
+    node.wait_phase(KeeperPhase::Draining, "Removing");
+    let state = node.wait_state("its return", |s| s.phase == KeeperPhase::Running);
     assert!(start.elapsed() > Duration::from_secs(9), "{:?}", start.elapsed());
     assert_eq!(state.drain.unwrap().step, DrainStep::StartedAgain);
     assert!(state.consumed.contains(&"drain-1".to_owned()) && state.etcd_pid != Some(etcd));
     // The same order again, by a new keeper: it was carried out.
     node.power_off();
     node.start_keeper();
-    let state = node.wait_state("its return", |s| s.phase == Phase::Running);
+    let state = node.wait_state("its return", |s| s.phase == KeeperPhase::Running);
     std::thread::sleep(Duration::from_secs(1));
     assert_eq!(node.state().etcd_pid, state.etcd_pid);
     // Another one is another matter.
     node.change_order(|o| o.drain = drain("drain-2"));
-    node.wait_phase(Phase::Draining, "Removing");
+    node.wait_phase(KeeperPhase::Draining, "Removing");
     bed.remove(&bed.boot().client, &node.member_id());
-    node.wait_phase(Phase::Stopped, "MemberRemoved");
+    node.wait_phase(KeeperPhase::Stopped, "MemberRemoved");
 }
 
 #[test]
@@ -136,9 +138,9 @@ fn no_answer_from_the_others_is_no_removal() {
     let mut bed = Bed::with_boot();
     let mut node = bed.learner("cp1");
     node.change_order(|o| o.drain = drain("drain-1"));
-    node.wait_phase(Phase::Draining, "Removing");
+    node.wait_phase(KeeperPhase::Draining, "Removing");
     bed.boot.as_mut().unwrap().end();
-    let state = node.wait_phase(Phase::Running, "ColdStart");
+    let state = node.wait_phase(KeeperPhase::Running, "ColdStart");
     assert_eq!(state.drain.unwrap().step, DrainStep::StartedAgain);
     assert!(state.removed.is_empty());
 }
@@ -148,18 +150,18 @@ fn a_keeper_that_finds_a_drain_open_decides_by_the_table() {
     let bed = Bed::with_boot();
     let mut node = bed.learner("cp1");
     node.change_order(|o| o.drain = drain("drain-1"));
-    node.wait_phase(Phase::Draining, "Removing");
+    node.wait_phase(KeeperPhase::Draining, "Removing");
     node.power_off();
     node.start_keeper();
-    let state = node.wait_phase(Phase::Running, "Listed");
+    let state = node.wait_phase(KeeperPhase::Running, "Listed");
     assert_eq!(state.drain.unwrap().step, DrainStep::StartedAgain);
 
     node.change_order(|o| o.drain = drain("drain-2"));
-    node.wait_phase(Phase::Draining, "Removing");
+    node.wait_phase(KeeperPhase::Draining, "Removing");
     node.power_off();
     bed.remove(&bed.boot().client, &node.member_id());
     node.start_keeper();
-    let state = node.wait_phase(Phase::Stopped, "MemberRemoved");
+    let state = node.wait_phase(KeeperPhase::Stopped, "MemberRemoved");
     assert_eq!((state.drain.unwrap().step, state.etcd_starts), (DrainStep::Gone, 0));
     assert!(state.consumed.contains(&"drain-2".to_owned()));
 }

@@ -3,10 +3,11 @@
 use std::fs;
 use std::process::Command;
 
-use super::common::{Bed, Node, etcd_bin, kill, wait_for};
-use etcd_operator_keeper::contract::{Drilled, Restored};
+use etcd_operator_node::contract::{Drilled, Restored};
 use rustix::process::Signal;
 use sha2::{Digest as _, Sha256};
+
+use super::common::{Bed, Node, etcd_bin, kill, wait_for};
 
 /// What comes of a drill; its process ends when it is told to, and leaves nothing but that.
 fn drilled(node: &Node, id: &str) -> Result<Restored, String> {

@@ -4,10 +4,12 @@ use std::fs;
 use std::process::Command;
 use std::time::Duration;
 
-use super::common::{self, Bed, Plain, is_etcd, kill, port, wait_for};
-use etcd_operator_keeper::ask::{Answer, Whose, ask};
-use etcd_operator_keeper::contract::{Phase, Restart, Run, State, Unless};
+use etcd_operator_node::ask::{Answer, Whose, ask};
+use etcd_operator_node::contract::{Restart, Run, State, Unless};
+use etcd_operator_types::KeeperPhase;
 use rustix::process::Signal;
+
+use super::common::{self, Bed, Plain, is_etcd, kill, port, wait_for};
 
 #[test]
 fn a_killed_etcd_is_decided_upon_and_started_again() {
@@ -15,7 +17,7 @@ fn a_killed_etcd_is_decided_upon_and_started_again() {
     let node = bed.joined("cp1");
     let etcd = node.etcd_pid();
     kill(etcd, Signal::KILL);
-    node.wait_state("another etcd", |s| s.phase == Phase::Running && s.etcd_pid.is_some_and(|pid| pid != etcd));
+    node.wait_state("another etcd", |s| s.phase == KeeperPhase::Running && s.etcd_pid.is_some_and(|pid| pid != etcd));
     node.wait_ready();
     assert_eq!(bed.members(&node.client()).len(), 2);
     assert!(node.log().contains("signal 9"));
@@ -28,8 +30,8 @@ fn data_wiped_under_a_running_etcd_never_joins_again() {
     let etcd = node.etcd_pid();
     fs::remove_dir_all(node.data_dir()).unwrap();
     kill(etcd, Signal::KILL);
-    node.wait_phase(Phase::Refused, "DataLost");
-    node.stays(Phase::Refused, "DataLost");
+    node.wait_phase(KeeperPhase::Refused, "DataLost");
+    node.stays(KeeperPhase::Refused, "DataLost");
     assert_eq!((node.probe("/livez"), node.probe("/readyz")), (Some(200), Some(503)));
 }
 
@@ -45,12 +47,12 @@ fn a_missing_disk_is_waited_for_and_then_the_container_ends() {
     fs::rename(&mounted, &aside).unwrap();
     fs::create_dir(&mounted).unwrap();
     node.start_keeper();
-    node.wait_phase(Phase::Waiting, "DiskMissing");
+    node.wait_phase(KeeperPhase::Waiting, "DiskMissing");
     assert_eq!(node.wait_keeper().code(), Some(1));
     // Mounted late, while it waits.
     node.set_env("KEEPER_DISK_WAIT_MS", "60000");
     node.start_keeper();
-    node.wait_phase(Phase::Waiting, "DiskMissing");
+    node.wait_phase(KeeperPhase::Waiting, "DiskMissing");
     fs::remove_dir(&mounted).unwrap();
     fs::rename(&aside, &mounted).unwrap();
     node.wait_ready();
@@ -59,9 +61,9 @@ fn a_missing_disk_is_waited_for_and_then_the_container_ends() {
     let mut state: State = node.state();
     assert!(state.file_system.as_ref().unwrap().ends_with(" cp1"));
     state.file_system = Some("0000000000000bad other".into());
-    etcd_operator_keeper::files::write(&node.paths.state(), &state).unwrap();
+    etcd_operator_node::files::write(&node.paths.state(), &state).unwrap();
     node.start_keeper();
-    node.wait_phase(Phase::Waiting, "DiskMissing");
+    node.wait_phase(KeeperPhase::Waiting, "DiskMissing");
     assert!(node.stop_keeper().success());
 }
 
@@ -86,12 +88,12 @@ fn a_boot_etcd_that_begins_anew_takes_no_member_out() {
     for _ in 0..2 {
         node.power_off();
         node.start_keeper();
-        node.wait_phase(Phase::Running, "ColdStart");
+        node.wait_phase(KeeperPhase::Running, "ColdStart");
         node.wait_ready();
         // It asks every half second.
         let etcd = node.etcd_pid();
         std::thread::sleep(Duration::from_secs(4));
-        assert_eq!((node.state().phase, node.etcd_pid()), (Phase::Running, etcd), "{}", node.log());
+        assert_eq!((node.state().phase, node.etcd_pid()), (KeeperPhase::Running, etcd), "{}", node.log());
     }
     // It grows: its list is as long as any cluster's. But this node's own etcd says that it is a member.
     bed.etcdctl(&bed.boot().client, &["member", "add", "other", "--learner", "--peer-urls=https://127.0.0.1:1"]);
@@ -133,9 +135,9 @@ fn there_is_never_a_second_etcd_on_the_data() {
     keeper.kill().unwrap();
     keeper.wait().unwrap();
     node.start_keeper();
-    node.wait_phase(Phase::Waiting, "DataInUse");
+    node.wait_phase(KeeperPhase::Waiting, "DataInUse");
     kill(etcd, Signal::KILL);
-    let state = node.wait_phase(Phase::Running, "ColdStart");
+    let state = node.wait_phase(KeeperPhase::Running, "ColdStart");
     assert_eq!(state.etcd_starts, 1);
     node.wait_ready();
 }
@@ -151,16 +153,16 @@ fn a_torn_missing_or_older_order_leaves_etcd_alone_and_is_reported() {
     node.wait_state("the missing order", |s| s.order_refused.as_ref().is_some_and(|why| why.contains("missing")));
     let mut older = node.order.clone();
     (older.sequence, older.run) = (0, Run::Stop);
-    etcd_operator_keeper::files::write(&node.paths.order(), &older).unwrap();
+    etcd_operator_node::files::write(&node.paths.order(), &older).unwrap();
     node.wait_state("the older order", |s| s.order_refused.as_ref().is_some_and(|why| why.contains("sequence 0")));
     assert_eq!(node.etcd_pid(), etcd);
     // A cold start with a torn order: the copy counts.
     fs::write(node.paths.order(), b"{").unwrap();
     node.power_off();
     node.start_keeper();
-    node.wait_phase(Phase::Running, "ColdStart");
+    node.wait_phase(KeeperPhase::Running, "ColdStart");
     node.change_order(|o| o.run = Run::Stop);
-    let state = node.wait_phase(Phase::Stopped, "OrderedToStop");
+    let state = node.wait_phase(KeeperPhase::Stopped, "OrderedToStop");
     assert_eq!((state.order_refused, state.etcd_pid), (None, None));
     node.change_order(|o| o.run = Run::Run);
     node.wait_ready();
@@ -188,7 +190,7 @@ fn other_settings_restart_etcd_only_by_an_order_of_its_own() {
     common::wait_for("the refusal", || node.log(), || node.log().contains("postponing the restart of etcd").then_some(()));
     assert_eq!(node.etcd_pid(), etcd);
     node.change_order(|o| o.restart = restart("r1"));
-    let state = node.wait_state("another etcd", |s| s.phase == Phase::Running && s.etcd_pid.is_some_and(|pid| pid != etcd));
+    let state = node.wait_state("another etcd", |s| s.phase == KeeperPhase::Running && s.etcd_pid.is_some_and(|pid| pid != etcd));
     let flags = fs::read_to_string(format!("/proc/{}/cmdline", state.etcd_pid.unwrap())).unwrap();
     assert!(flags.contains("--quota-backend-bytes=4294967296"), "{flags}");
     let consumed = |id: &str| node.wait_state("the restart is done with", |s| s.consumed.contains(&format!("restart-{id}")));
@@ -240,7 +242,7 @@ fn missing_certificates_are_named_and_waited_for() {
     let key = node.paths.pki().join("server.key");
     fs::rename(&key, node.paths.pki().join("aside")).unwrap();
     node.start_keeper();
-    let state = node.wait_phase(Phase::Waiting, "CertificatesMissing");
+    let state = node.wait_phase(KeeperPhase::Waiting, "CertificatesMissing");
     assert!(state.message.contains("server.key"), "{}", state.message);
     fs::rename(node.paths.pki().join("aside"), &key).unwrap();
     node.wait_ready();
@@ -256,7 +258,7 @@ fn an_image_without_a_working_etcd_is_said_so() {
     let mut command = Command::new(given.get_program());
     command.arg(&arguments[0]).arg(&arguments[1]).arg("/bin/false").arg(&arguments[3]).stderr(std::process::Stdio::null());
     node.keeper = Some(command.spawn().unwrap());
-    node.wait_phase(Phase::Waiting, "EtcdNotRunnable");
+    node.wait_phase(KeeperPhase::Waiting, "EtcdNotRunnable");
 }
 
 #[test]
@@ -282,7 +284,7 @@ fn sigterm_ends_etcd_first_and_then_the_keeper() {
     assert!(node.stop_keeper().success());
     assert!(!is_etcd(etcd, &node.paths.data));
     let state = node.state();
-    assert_eq!((state.phase, state.reason.as_str(), state.etcd_pid), (Phase::Stopped, "Terminated", None));
+    assert_eq!((state.phase, state.reason.as_str(), state.etcd_pid), (KeeperPhase::Stopped, "Terminated", None));
     // Nothing stands in the way of the next start.
     node.start_keeper();
     node.wait_ready();
@@ -295,7 +297,7 @@ fn a_first_start_waits_until_it_can_be_written_down() {
     let mut node = bed.node("cp1");
     node.write_order();
     node.start_keeper();
-    node.wait_phase(Phase::Waiting, "NotAddedYet");
+    node.wait_phase(KeeperPhase::Waiting, "NotAddedYet");
     // The state can be read but not written.
     let in_the_way = node.paths.dir.join(".state.json.tmp");
     fs::create_dir(&in_the_way).unwrap();
@@ -304,6 +306,6 @@ fn a_first_start_waits_until_it_can_be_written_down() {
     common::wait_for("the refusal", || node.log(), || node.log().contains("StateUnwritable").then_some(()));
     assert!(!node.data_dir().exists());
     fs::remove_dir(&in_the_way).unwrap();
-    let state = node.wait_phase(Phase::Running, "Joining");
+    let state = node.wait_phase(KeeperPhase::Running, "Joining");
     assert_eq!(state.ran_here, [id]);
 }

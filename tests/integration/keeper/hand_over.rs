@@ -6,10 +6,12 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use super::common::{Bed, Node, is_etcd, keeper_bin, kill, wait_for};
-use etcd_operator_keeper::binary::sha256;
-use etcd_operator_keeper::contract::{HandOverStep, Phase, Run, State};
+use etcd_operator_node::binary::sha256;
+use etcd_operator_node::contract::{HandOverStep, Run, State};
+use etcd_operator_types::KeeperPhase;
 use rustix::process::Signal;
+
+use super::common::{Bed, Node, is_etcd, keeper_bin, kill, wait_for};
 
 /// How long a new keeper has to prove itself here.
 const PROVE_MS: u64 = 4_000;
@@ -86,7 +88,7 @@ fn is_refused(node: &Node, etcd: u32, old: &str, why: &str) {
     std::thread::sleep(Duration::from_secs(1));
     let state = node.state();
     assert_eq!(checks(), before, "not tried again");
-    assert_eq!((state.phase, state.etcd_pid, step(&state)), (Phase::Running, Some(etcd), Some(HandOverStep::Refused)));
+    assert_eq!((state.phase, state.etcd_pid, step(&state)), (KeeperPhase::Running, Some(etcd), Some(HandOverStep::Refused)));
     // It reads itself beside all else, which takes seconds where much else runs.
     node.wait_state("the keeper of before", |s| s.keeper_binary.as_deref() == Some(old));
     assert_eq!(sha256(&node.paths.keeper()).unwrap(), old);
@@ -105,7 +107,7 @@ fn another_keeper_takes_over_and_etcd_runs_on() {
     assert_ne!(old, new);
     order(&mut node, &new);
     let state = node.wait_state("the new keeper", |s| s.keeper_binary.as_ref() == Some(&new));
-    assert_eq!((state.phase, state.reason.as_str(), state.etcd_pid), (Phase::Running, "TakenOver", Some(etcd)));
+    assert_eq!((state.phase, state.reason.as_str(), state.etcd_pid), (KeeperPhase::Running, "TakenOver", Some(etcd)));
     bed.etcdctl(&node.client(), &["put", "a", "b"]);
 
     let state = wait_step(&node, HandOverStep::Done);
@@ -120,10 +122,10 @@ fn another_keeper_takes_over_and_etcd_runs_on() {
 
     // It keeps what the old one kept: sees etcd's end, starts it again, follows orders, ends it first.
     kill(etcd, Signal::KILL);
-    let state = node.wait_state("another etcd", |s| s.phase == Phase::Running && s.etcd_pid.is_some_and(|pid| pid != etcd));
+    let state = node.wait_state("another etcd", |s| s.phase == KeeperPhase::Running && s.etcd_pid.is_some_and(|pid| pid != etcd));
     assert_eq!(state.etcd_starts, 1);
     node.change_order(|o| o.run = Run::Stop);
-    node.wait_phase(Phase::Stopped, "OrderedToStop");
+    node.wait_phase(KeeperPhase::Stopped, "OrderedToStop");
     node.change_order(|o| o.run = Run::Run);
     node.wait_ready();
     assert!(node.stop_keeper().success());
@@ -184,7 +186,7 @@ fn a_self_check_has_its_time_and_what_happens_meanwhile_comes_first() {
     wait_for("the self-check", || node.log(), || node.log().contains("running the new keeper's self-check").then_some(()));
     let killed = Instant::now();
     kill(etcd, Signal::KILL);
-    let state = node.wait_state("another etcd", |s| s.phase == Phase::Running && s.etcd_pid.is_some_and(|pid| pid != etcd));
+    let state = node.wait_state("another etcd", |s| s.phase == KeeperPhase::Running && s.etcd_pid.is_some_and(|pid| pid != etcd));
     // The pause after an etcd that ended by itself is 1 s.
     assert!(killed.elapsed() < Duration::from_millis(3_500), "{:?}\n{}", killed.elapsed(), node.log());
     let etcd = state.etcd_pid.unwrap();
@@ -223,7 +225,7 @@ fn a_keeper_that_dies_as_soon_as_it_runs_is_not_tried_again() {
     kill(etcd, Signal::KILL);
     wait_for("etcd's end", String::new, || (!is_etcd(etcd, &node.paths.data)).then_some(()));
     node.start_keeper();
-    node.wait_phase(Phase::Running, "ColdStart");
+    node.wait_phase(KeeperPhase::Running, "ColdStart");
     node.wait_ready();
     is_refused(&node, node.etcd_pid(), &old, "it exited during its probation");
 }
@@ -248,7 +250,7 @@ fn a_keeper_that_cannot_take_over_goes_back_in_place() {
     assert!(node.log().contains("rolling back to bin/keeper"));
     // Which has adopted it as well.
     kill(etcd, Signal::KILL);
-    node.wait_state("another etcd", |s| s.phase == Phase::Running && s.etcd_pid.is_some_and(|pid| pid != etcd));
+    node.wait_state("another etcd", |s| s.phase == KeeperPhase::Running && s.etcd_pid.is_some_and(|pid| pid != etcd));
     node.wait_ready();
 }
 
@@ -272,10 +274,10 @@ fn a_power_cut_before_the_proof_meets_the_old_keeper() {
     let mut state = node.state();
     assert_eq!(step(&state), Some(HandOverStep::Proving));
     state.hand_over.as_mut().unwrap().boot_id = "of an earlier boot".into();
-    etcd_operator_keeper::files::write(&node.paths.state(), &state).unwrap();
+    etcd_operator_node::files::write(&node.paths.state(), &state).unwrap();
     assert_eq!(sha256(&node.paths.keeper()).unwrap(), old);
     node.start_keeper();
-    node.wait_phase(Phase::Running, "ColdStart");
+    node.wait_phase(KeeperPhase::Running, "ColdStart");
     node.wait_ready();
     let etcd = node.etcd_pid();
     // So it takes over once more.
@@ -284,7 +286,7 @@ fn a_power_cut_before_the_proof_meets_the_old_keeper() {
     // Only the container died.
     node.power_off();
     node.start_keeper();
-    node.wait_phase(Phase::Running, "ColdStart");
+    node.wait_phase(KeeperPhase::Running, "ColdStart");
     is_refused(&node, node.etcd_pid(), &old, "it exited during its probation");
 }
 
@@ -323,7 +325,7 @@ fn an_etcd_that_dies_during_the_hand_over_is_started_again() {
     fs::write(&script, format!("kill -9 {etcd}; while ! grep -q ') Z ' /proc/{etcd}/stat; do :; done")).unwrap();
     let new = offer(&node, "another build");
     order(&mut node, &new);
-    let state = node.wait_state("another etcd", |s| s.phase == Phase::Running && s.etcd_pid.is_some_and(|pid| pid != etcd));
+    let state = node.wait_state("another etcd", |s| s.phase == KeeperPhase::Running && s.etcd_pid.is_some_and(|pid| pid != etcd));
     assert_eq!((state.keeper_binary.as_ref(), state.etcd_starts), (Some(&new), 1));
     assert!(node.log().contains("signal 9"), "it was adopted, and reaped");
     node.wait_ready();
@@ -338,12 +340,12 @@ fn a_keeper_that_waits_hands_over_as_well() {
     node.order.run = Run::Wait;
     node.write_order();
     node.start_keeper();
-    node.wait_phase(Phase::Waiting, "OrderedToWait");
+    node.wait_phase(KeeperPhase::Waiting, "OrderedToWait");
     let keeper = node.keeper_pid();
     let new = offer(&node, "another build");
     order(&mut node, &new);
     let state = wait_step(&node, HandOverStep::Done);
-    assert_eq!((state.phase, state.keeper_binary.as_ref(), node.keeper_pid()), (Phase::Waiting, Some(&new), keeper));
+    assert_eq!((state.phase, state.keeper_binary.as_ref(), node.keeper_pid()), (KeeperPhase::Waiting, Some(&new), keeper));
     assert_eq!(sha256(&node.paths.keeper()).unwrap(), new);
     assert!(node.stop_keeper().success());
 }

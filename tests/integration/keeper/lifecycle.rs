@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use super::common::{self, Bed};
 use etcd_operator_etcd::client::{EtcdClient, Tls};
-use etcd_operator_etcd::ids::ClusterId;
 use etcd_operator_etcd::peer;
-use etcd_operator_keeper::contract::{OneShot, Phase, Run};
+use etcd_operator_node::contract::{OneShot, Run};
+use etcd_operator_types::{ClusterId, KeeperPhase};
+
+use super::common::{self, Bed};
 
 #[test]
 fn a_new_cluster_is_started_once_by_permission_with_the_ids_foretold() {
@@ -21,7 +22,7 @@ fn a_new_cluster_is_started_once_by_permission_with_the_ids_foretold() {
     bed.etcdctl(&node.client(), &["put", "k", "v"]);
     node.power_off();
     node.start_keeper();
-    node.wait_phase(Phase::Running, "ColdStart");
+    node.wait_phase(KeeperPhase::Running, "ColdStart");
     node.wait_ready();
     assert_eq!(bed.etcdctl(&node.client(), &["get", "k"])["kvs"][0]["value"], "dg==");
 }
@@ -61,15 +62,15 @@ fn a_member_joins_restarts_and_is_drained() {
     node.order.run = Run::Wait;
     node.write_order();
     node.start_keeper();
-    node.wait_phase(Phase::Waiting, "OrderedToWait");
+    node.wait_phase(KeeperPhase::Waiting, "OrderedToWait");
     node.change_order(|o| o.run = Run::Run);
-    node.wait_phase(Phase::Waiting, "NotAddedYet");
+    node.wait_phase(KeeperPhase::Waiting, "NotAddedYet");
     assert_eq!((node.probe("/livez"), node.probe("/readyz")), (Some(200), Some(503)));
 
     let id = bed.add_learner(&boot, &node.order.etcd.peer_url);
     let cluster = bed.cluster_id();
     node.change_order(|o| (o.member_id, o.cluster_id) = (Some(id.clone()), Some(cluster)));
-    let state = node.wait_phase(Phase::Running, "Joining");
+    let state = node.wait_phase(KeeperPhase::Running, "Joining");
     assert_eq!(state.ran_here, std::slice::from_ref(&id));
     bed.promote(&boot, &id);
     node.wait_ready();
@@ -86,9 +87,9 @@ fn a_member_joins_restarts_and_is_drained() {
     let etcd = node.etcd_pid();
     let watch = bed.watch(&node.client());
     node.change_order(|o| o.drain = Some(OneShot { id: "drain-1".into() }));
-    node.wait_phase(Phase::Draining, "Removing");
+    node.wait_phase(KeeperPhase::Draining, "Removing");
     bed.remove(&boot, &id);
-    let state = node.wait_phase(Phase::Stopped, "MemberRemoved");
+    let state = node.wait_phase(KeeperPhase::Stopped, "MemberRemoved");
     assert!(state.removed.contains(&id) && state.consumed.contains(&"drain-1".to_owned()));
     assert!(!common::is_etcd(etcd, &node.paths.data));
     drop(watch);

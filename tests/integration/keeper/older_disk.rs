@@ -2,9 +2,11 @@
 
 use std::fs;
 
+use etcd_operator_node::contract::{RecoveryStep, Source};
+use etcd_operator_types::KeeperPhase;
+
 use super::common::{Bed, Node, copy_dir, wait_for};
 use super::recover::{order, recovery, wait_step};
-use etcd_operator_keeper::contract::{Phase, RecoveryStep, Source};
 
 /// A voter beside two others, so that they answer while it is down; it leaves its marks often.
 fn voter(bed: &Bed, name: &str) -> Node {
@@ -23,7 +25,7 @@ fn comes_back_alone(bed: &mut Bed, other: &mut Node, node: &mut Node) {
     other.power_off();
     node.power_off();
     node.start_keeper();
-    node.wait_phase(Phase::Running, "ColdStart");
+    node.wait_phase(KeeperPhase::Running, "ColdStart");
 }
 
 /// The mark that a node has left.
@@ -77,7 +79,7 @@ fn a_voter_whose_disk_was_rolled_back_or_whose_log_was_cut_short_is_refused() {
     copy_dir(&node.data_dir(), &image);
     // As it is it starts, of course.
     node.start_keeper();
-    node.wait_phase(Phase::Running, "Listed");
+    node.wait_phase(KeeperPhase::Running, "Listed");
     node.wait_ready();
     write_on(&bed, &node);
     node.power_off();
@@ -86,16 +88,16 @@ fn a_voter_whose_disk_was_rolled_back_or_whose_log_was_cut_short_is_refused() {
 
     copy_dir(&image, &node.data_dir());
     node.start_keeper();
-    let state = node.wait_phase(Phase::Refused, "LogBehind");
+    let state = node.wait_phase(KeeperPhase::Refused, "LogBehind");
     assert!(state.message.contains("the log ends at"), "{}", state.message);
-    node.stays(Phase::Refused, "LogBehind");
+    node.stays(KeeperPhase::Refused, "LogBehind");
     node.power_off();
 
     // Nor where nobody answers any more: with one other it would be a quorum that has forgotten.
     other.power_off();
     node.start_keeper();
-    node.wait_phase(Phase::Refused, "LogBehind");
-    node.stays(Phase::Refused, "LogBehind");
+    node.wait_phase(KeeperPhase::Refused, "LogBehind");
+    node.stays(KeeperPhase::Refused, "LogBehind");
     node.power_off();
     other.start_keeper();
     other.wait_ready();
@@ -108,13 +110,13 @@ fn a_voter_whose_disk_was_rolled_back_or_whose_log_was_cut_short_is_refused() {
     let end = bytes.iter().rposition(|b| *b != 0).unwrap();
     fs::write(wal(&node), &bytes[..end / 2]).unwrap();
     node.start_keeper();
-    node.wait_phase(Phase::Refused, "LogBehind");
+    node.wait_phase(KeeperPhase::Refused, "LogBehind");
     node.power_off();
 
     // The right disk again, and then whoever answers.
     mount(&node, &newest);
     node.start_keeper();
-    node.wait_phase(Phase::Running, "Listed");
+    node.wait_phase(KeeperPhase::Running, "Listed");
     node.wait_ready();
     assert_eq!(node.state().held, None);
     comes_back_alone(&mut bed, &mut other, &mut node);
@@ -135,7 +137,7 @@ fn a_disk_that_was_set_back_is_known_as_such_after_its_node_was_retired() {
     node.power_off();
     mount(&node, &image);
     node.start_keeper();
-    node.wait_phase(Phase::Refused, "LogBehind");
+    node.wait_phase(KeeperPhase::Refused, "LogBehind");
     bed.boot.as_mut().unwrap().end();
     other.power_off();
     order(&node, &recovery("retire", Source::Retire));
@@ -162,6 +164,6 @@ fn a_mark_of_another_member_or_one_that_no_keeper_wrote_says_nothing() {
         node.power_off();
         bed.etcdctl(&bed.boot().client, &["put", &key, "--", value]);
         node.start_keeper();
-        node.wait_phase(Phase::Running, "Listed");
+        node.wait_phase(KeeperPhase::Running, "Listed");
     }
 }

@@ -5,13 +5,15 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use super::common::{Bed, Node, copy_dir, etcd_bin, other_etcd, plain_flags, port, wait_for, wait_long};
 use etcd_operator_etcd::client::{EtcdClient, Tls};
 use etcd_operator_etcd::wal::{self, DataDir, Reach};
-use etcd_operator_keeper::binary::boot_id;
-use etcd_operator_keeper::contract::{FORMAT, OneShot, Phase, Recovery, RecoveryState, RecoveryStep, Run, Source, State};
-use etcd_operator_keeper::lineage::{KEY, Record};
+use etcd_operator_node::binary::boot_id;
+use etcd_operator_node::contract::{FORMAT, OneShot, Recovery, RecoveryState, RecoveryStep, Run, Source, State};
+use etcd_operator_node::lineage::{KEY, Record};
+use etcd_operator_types::KeeperPhase;
 use serde_json::json;
+
+use super::common::{Bed, Node, copy_dir, etcd_bin, other_etcd, plain_flags, port, wait_for, wait_long};
 
 pub(crate) fn recovery(id: &str, from: Source) -> Recovery {
     let ordered_ms = etcd_operator_keeper::clock::unix_millis();
@@ -30,7 +32,7 @@ pub(crate) fn recovery(id: &str, from: Source) -> Recovery {
 
 /// As the command does.
 pub(crate) fn order(node: &Node, recovery: &Recovery) {
-    etcd_operator_keeper::files::write(&node.paths.recovery_order(), recovery).unwrap();
+    etcd_operator_node::files::write(&node.paths.recovery_order(), recovery).unwrap();
 }
 
 pub(crate) fn wait_step(node: &Node, id: &str, step: RecoveryStep) -> State {
@@ -127,7 +129,7 @@ fn recovers_from_its_own_disk(etcd: &Path) {
     let before = wal::owner(&node.data_dir().join("member/wal")).unwrap();
     let from = survivor(&node);
     node.start_keeper();
-    node.wait_phase(Phase::Running, "ColdStart");
+    node.wait_phase(KeeperPhase::Running, "ColdStart");
     order(&node, &recovery("survive", from));
     let state = wait_step(&node, "survive", RecoveryStep::Done);
     node.wait_ready();
@@ -156,19 +158,19 @@ fn recovers_from_its_own_disk(etcd: &Path) {
     let mut others = others;
     for other in &mut others {
         other.start_keeper();
-        other.wait_phase(Phase::Waiting, "Superseded");
+        other.wait_phase(KeeperPhase::Waiting, "Superseded");
     }
     for other in &others {
-        other.stays(Phase::Waiting, "Superseded");
+        other.stays(KeeperPhase::Waiting, "Superseded");
     }
     // Nor where that is out of reach: they would be a quorum of the old.
     node.power_off();
     for other in &mut others {
         other.stop_keeper();
         other.start_keeper();
-        other.wait_phase(Phase::Waiting, "Superseded");
+        other.wait_phase(KeeperPhase::Waiting, "Superseded");
     }
-    others[0].stays(Phase::Waiting, "Superseded");
+    others[0].stays(KeeperPhase::Waiting, "Superseded");
     // What was ordered on another day, or under another kernel, is not begun.
     let now = recovery("late", survivor(&others[0]));
     for (id, late) in [
@@ -191,9 +193,9 @@ fn recovers_from_its_own_disk(etcd: &Path) {
     other.order.lineage = 2;
     other.order.member_name = format!("{}-2", other.name);
     (other.order.cluster_id, other.order.member_id) = (None, None);
-    other.change_order(|order| order.run = etcd_operator_keeper::contract::Run::Wait);
-    other.wait_phase(Phase::Waiting, "OrderedToWait");
-    other.order.run = etcd_operator_keeper::contract::Run::Run;
+    other.change_order(|order| order.run = etcd_operator_node::contract::Run::Wait);
+    other.wait_phase(KeeperPhase::Waiting, "OrderedToWait");
+    other.order.run = etcd_operator_node::contract::Run::Run;
     other.join(&bed, &node.client());
     bed.promote(&node.client(), &other.member_id());
     other.wait_ready();
@@ -260,7 +262,7 @@ fn a_snapshot_begins_a_new_life_where_all_data_is_gone() {
     }
     for node in &mut nodes {
         node.start_keeper();
-        node.wait_phase(Phase::Waiting, "EmptyAndNoAnswer");
+        node.wait_phase(KeeperPhase::Waiting, "EmptyAndNoAnswer");
     }
     // One that is cut short is found out before anything else happens.
     let node = &nodes[0];
@@ -270,7 +272,7 @@ fn a_snapshot_begins_a_new_life_where_all_data_is_gone() {
     order(node, &recovery("torn", Source::Snapshot));
     let state = wait_step(node, "torn", RecoveryStep::Failed);
     assert!(state.recovery.unwrap().message.contains("etcdutl"));
-    node.wait_phase(Phase::Waiting, "EmptyAndNoAnswer");
+    node.wait_phase(KeeperPhase::Waiting, "EmptyAndNoAnswer");
     // Nor is anything taken from where there is nothing.
     order(node, &recovery("none", Source::Survivor { member: node.member_id(), last_term: 1, last_index: 1 }));
     let state = wait_step(node, "none", RecoveryStep::Failed);
@@ -305,7 +307,7 @@ fn a_snapshot_on_an_empty_disk_is_given_up_where_the_old_quorum_comes_back() {
     let mut state = node.state();
     let (id, step) = ("back".to_owned(), RecoveryStep::Switching);
     state.recovery = Some(RecoveryState { id, lineage: 2, step, message: String::new(), moved: false });
-    etcd_operator_keeper::files::write(&node.paths.state(), &state).unwrap();
+    etcd_operator_node::files::write(&node.paths.state(), &state).unwrap();
     order(node, &recovery("back", Source::Snapshot));
     node.start_keeper();
     let state = wait_step(node, "back", RecoveryStep::Failed);
@@ -397,7 +399,7 @@ fn a_node_that_was_retired_for_nothing_gets_a_new_member_in_the_cluster_that_liv
     wait_step(&nodes[0], "retire", RecoveryStep::Done);
     nodes[1..].iter_mut().for_each(Node::start_keeper);
     nodes[1..].iter().for_each(Node::wait_ready);
-    nodes[0].stays(Phase::Waiting, "OrderedToWait");
+    nodes[0].stays(KeeperPhase::Waiting, "OrderedToWait");
     // What the controller makes of it: the old member goes, its node's orders are of the life that it knows.
     bed.remove(&nodes[1].client(), &nodes[0].member_id());
     let known = nodes[0].state().order_lineage;
@@ -422,16 +424,16 @@ fn a_node_that_is_retired_never_serves_its_old_data_again() {
     let bed = Bed::new();
     let (_, mut others) = last_of_three(&bed, &etcd_bin("etcd"));
     others[0].start_keeper();
-    others[0].wait_phase(Phase::Running, "ColdStart");
+    others[0].wait_phase(KeeperPhase::Running, "ColdStart");
     order(&others[0], &recovery("retire", Source::Retire));
     wait_step(&others[0], "retire", RecoveryStep::Done);
-    others[0].wait_phase(Phase::Waiting, "OrderedToWait");
+    others[0].wait_phase(KeeperPhase::Waiting, "OrderedToWait");
     // With the other one it would be a quorum.
     others[1].start_keeper();
     others[0].stop_keeper();
     others[0].start_keeper();
-    others[0].wait_phase(Phase::Waiting, "OrderedToWait");
-    others[0].stays(Phase::Waiting, "OrderedToWait");
+    others[0].wait_phase(KeeperPhase::Waiting, "OrderedToWait");
+    others[0].stays(KeeperPhase::Waiting, "OrderedToWait");
     assert!(others[0].data_dir().join("member/wal").is_dir());
     // Once is enough, and what lies there is not lost: it can still be the one to begin from.
     let lineage = |recovery: Recovery| Recovery { lineage: 3, ..recovery };
@@ -452,7 +454,7 @@ fn a_node_that_is_retired_never_serves_its_old_data_again() {
     // The one that was recovered is lost again, and the other one has heard of it.
     let from = survivor(&others[1]);
     others[1].start_keeper();
-    others[1].wait_phase(Phase::Waiting, "Superseded");
+    others[1].wait_phase(KeeperPhase::Waiting, "Superseded");
     let again = |id: &str, other_is_lost| Recovery { lineage: 4, other_is_lost, ..recovery(id, from.clone()) };
     order(&others[1], &again("beside", true));
     let state = wait_step(&others[1], "beside", RecoveryStep::Failed);
@@ -500,12 +502,12 @@ fn an_old_member_that_runs_alone_ends_once_it_hears_of_the_new_life() {
     let (mut node, mut others) = last_of_three(&bed, &etcd_bin("etcd"));
     // Started while the recovered one cannot be asked yet.
     others[0].start_keeper();
-    others[0].wait_phase(Phase::Running, "ColdStart");
+    others[0].wait_phase(KeeperPhase::Running, "ColdStart");
     let from = survivor(&node);
     order(&node, &recovery("survive", from));
     node.start_keeper();
     wait_step(&node, "survive", RecoveryStep::Done);
-    others[0].wait_phase(Phase::Waiting, "Superseded");
+    others[0].wait_phase(KeeperPhase::Waiting, "Superseded");
     assert_eq!(others[0].state().etcd_pid, None);
 }
 
@@ -525,7 +527,7 @@ fn a_quorum_of_old_members_ends_once_the_recovered_one_answers() {
     let (mut node, mut others) = last_of_three(&bed, &etcd_bin("etcd"));
     old_quorum(&mut node, &mut others);
     node.start_keeper();
-    others.iter().for_each(|other| drop(other.wait_phase(Phase::Waiting, "Superseded")));
+    others.iter().for_each(|other| drop(other.wait_phase(KeeperPhase::Waiting, "Superseded")));
 }
 
 #[test]
@@ -541,7 +543,7 @@ fn old_members_that_restart_beside_their_quorum_still_look_for_the_recovered_one
         other.wait_ready();
     }
     node.start_keeper();
-    others.iter().for_each(|other| drop(other.wait_phase(Phase::Waiting, "Superseded")));
+    others.iter().for_each(|other| drop(other.wait_phase(KeeperPhase::Waiting, "Superseded")));
 }
 
 #[test]
@@ -642,7 +644,7 @@ fn a_power_cut_between_the_old_data_and_the_new_goes_on_to_the_new() {
     let mut state: State = serde_json::from_slice(&before).unwrap();
     let begun = json!({"id": "earlier", "lineage": 2, "step": "Building", "message": ""});
     state.recovery = Some(serde_json::from_value(begun).unwrap());
-    etcd_operator_keeper::files::write(&node.paths.state(), &state).unwrap();
+    etcd_operator_node::files::write(&node.paths.state(), &state).unwrap();
     order(&node, &Recovery { boot_id: "x".into(), ..recovery("earlier", from.clone()) });
     node.start_keeper();
     wait_step(&node, "earlier", RecoveryStep::Failed);
@@ -658,7 +660,7 @@ fn a_power_cut_between_the_old_data_and_the_new_goes_on_to_the_new() {
     let done = node.state().recovery.unwrap();
     state.recovery = Some(RecoveryState { step: RecoveryStep::Switching, moved: true, ..done });
     for in_place in [true, false] {
-        etcd_operator_keeper::files::write(&node.paths.state(), &state).unwrap();
+        etcd_operator_node::files::write(&node.paths.state(), &state).unwrap();
         if !in_place {
             fs::create_dir_all(node.paths.recovery()).unwrap();
             fs::rename(node.data_dir(), node.paths.recovery().join("data")).unwrap();
@@ -671,12 +673,12 @@ fn a_power_cut_between_the_old_data_and_the_new_goes_on_to_the_new() {
         node.power_off();
     }
     // What lies there is neither: nothing is begun on it, and nothing is lost.
-    etcd_operator_keeper::files::write(&node.paths.state(), &state).unwrap();
+    etcd_operator_node::files::write(&node.paths.state(), &state).unwrap();
     let aside = bed.tmp.path().join("aside");
     fs::rename(node.data_dir(), &aside).unwrap();
     node.start_keeper();
-    node.wait_phase(Phase::Waiting, "Recovering");
-    node.stays(Phase::Waiting, "Recovering");
+    node.wait_phase(KeeperPhase::Waiting, "Recovering");
+    node.stays(KeeperPhase::Waiting, "Recovering");
     // Found again, it goes on.
     fs::rename(&aside, node.data_dir()).unwrap();
     wait_step(&node, "switch", RecoveryStep::Done);

@@ -2,15 +2,17 @@
 
 use std::fs;
 
+use etcd_operator_node::contract::{OneShot, Permission, PermissionKind};
+use etcd_operator_types::KeeperPhase;
+
 use super::common::{self, Bed, Plain, copy_dir};
-use etcd_operator_keeper::contract::{OneShot, Permission, PermissionKind, Phase};
 
 /// An order for a member that boot's cluster lists; nothing runs yet.
 fn ordered(bed: &Bed, name: &str) -> common::Node {
     let mut node = bed.node(name);
     node.write_order();
     node.start_keeper();
-    node.wait_phase(Phase::Waiting, "NotAddedYet");
+    node.wait_phase(KeeperPhase::Waiting, "NotAddedYet");
     node.power_off();
     let id = bed.add_learner(&bed.boot().client, &node.order.etcd.peer_url);
     let cluster = bed.cluster_id();
@@ -30,20 +32,20 @@ fn nobody_answers_and_the_data_is_empty_foreign_or_damaged_so_it_waits() {
     boot.end();
     let foreign = boot.data.clone();
     node.start_keeper();
-    node.wait_phase(Phase::Waiting, "EmptyAndNoAnswer");
-    node.stays(Phase::Waiting, "EmptyAndNoAnswer");
+    node.wait_phase(KeeperPhase::Waiting, "EmptyAndNoAnswer");
+    node.stays(KeeperPhase::Waiting, "EmptyAndNoAnswer");
     node.power_off();
 
     copy_dir(&foreign, &node.data_dir());
     node.start_keeper();
-    let state = node.wait_phase(Phase::Waiting, "ForeignData");
+    let state = node.wait_phase(KeeperPhase::Waiting, "ForeignData");
     assert!(state.message.contains(node.order.cluster_id.as_ref().unwrap()), "names the owner: {}", state.message);
     node.power_off();
 
     fs::remove_file(segment(&node.data_dir())).unwrap();
     node.start_keeper();
-    node.wait_phase(Phase::Waiting, "DamagedData");
-    node.stays(Phase::Waiting, "DamagedData");
+    node.wait_phase(KeeperPhase::Waiting, "DamagedData");
+    node.stays(KeeperPhase::Waiting, "DamagedData");
     assert_eq!(node.archived(), Vec::<std::path::PathBuf>::new());
 }
 
@@ -54,18 +56,18 @@ fn a_listed_member_that_ran_here_and_lost_its_data_never_comes_back() {
     node.power_off();
     fs::remove_dir_all(node.data_dir()).unwrap();
     node.start_keeper();
-    node.wait_phase(Phase::Refused, "DataLost");
-    node.stays(Phase::Refused, "DataLost");
+    node.wait_phase(KeeperPhase::Refused, "DataLost");
+    node.stays(KeeperPhase::Refused, "DataLost");
     node.power_off();
     // The state lost as well: the list knows its name, so it ran somewhere.
     fs::remove_file(node.paths.state()).unwrap();
     node.start_keeper();
-    node.wait_phase(Phase::Refused, "DataLost");
+    node.wait_phase(KeeperPhase::Refused, "DataLost");
     assert_eq!(node.state().etcd_starts, 0);
     // The controller replaces it: another generation joins.
     bed.remove(&bed.boot().client, &node.member_id());
     node.change_order(|o| (o.member_id, o.member_name) = (None, "cp1-2".into()));
-    node.wait_phase(Phase::Waiting, "NotAddedYet");
+    node.wait_phase(KeeperPhase::Waiting, "NotAddedYet");
     node.join(&bed, &bed.boot().client);
 }
 
@@ -78,9 +80,9 @@ fn a_listed_member_with_a_damaged_log_is_refused() {
     bytes[30] ^= 1;
     fs::write(segment(&node.data_dir()), bytes).unwrap();
     node.start_keeper();
-    let state = node.wait_phase(Phase::Refused, "DataLost");
+    let state = node.wait_phase(KeeperPhase::Refused, "DataLost");
     assert!(state.message.contains("the WAL cannot be read"), "{}", state.message);
-    node.stays(Phase::Refused, "DataLost");
+    node.stays(KeeperPhase::Refused, "DataLost");
 }
 
 #[test]
@@ -89,13 +91,13 @@ fn a_listed_member_without_a_state_may_have_run_here_and_never_joins() {
     let mut node = ordered(&bed, "cp1");
     fs::remove_file(node.paths.state()).unwrap();
     node.start_keeper();
-    node.wait_phase(Phase::Refused, "StateLost");
-    node.stays(Phase::Refused, "StateLost");
+    node.wait_phase(KeeperPhase::Refused, "StateLost");
+    node.stays(KeeperPhase::Refused, "StateLost");
     // Nor after another restart, when there is a state again.
     node.power_off();
     node.start_keeper();
-    node.wait_phase(Phase::Refused, "DataLost");
-    node.stays(Phase::Refused, "DataLost");
+    node.wait_phase(KeeperPhase::Refused, "DataLost");
+    node.stays(KeeperPhase::Refused, "DataLost");
 }
 
 #[test]
@@ -105,7 +107,7 @@ fn another_members_data_is_archived_when_the_cluster_waits_for_this_member() {
     let mut node = ordered(&bed, "cp1");
     copy_dir(&other.boot().data, &node.data_dir());
     node.start_keeper();
-    node.wait_phase(Phase::Running, "Joining");
+    node.wait_phase(KeeperPhase::Running, "Joining");
     let archived = node.archived();
     assert_eq!(archived.len(), 1);
     assert!(segment(&archived[0]).is_file());
@@ -118,22 +120,22 @@ fn a_removed_member_never_runs_again_and_is_archived_on_order_only() {
     node.power_off();
     bed.remove(&bed.boot().client, &node.member_id());
     node.start_keeper();
-    let state = node.wait_phase(Phase::Stopped, "MemberRemoved");
+    let state = node.wait_phase(KeeperPhase::Stopped, "MemberRemoved");
     assert_eq!((state.removed, state.etcd_starts), (vec![node.member_id()], 0));
     node.power_off();
     // Nobody answers any more: a cold start must not bring it back, with or without an order.
     bed.boot.as_mut().unwrap().end();
     node.start_keeper();
-    node.wait_phase(Phase::Stopped, "MemberRemoved");
+    node.wait_phase(KeeperPhase::Stopped, "MemberRemoved");
     fs::remove_file(node.paths.order()).unwrap();
     node.wait_state("the missing order", |s| s.order_refused.is_some() && s.reason == "MemberRemoved");
-    node.stays(Phase::Stopped, "MemberRemoved");
+    node.stays(KeeperPhase::Stopped, "MemberRemoved");
     assert_eq!(node.archived().len(), 0);
     node.change_order(|o| o.archive = Some(OneShot { id: "archive-1".into() }));
     node.wait_state("the archive", |s| s.consumed.contains(&"archive-1".to_owned()));
     assert!(!node.data_dir().exists() && segment(&node.archived()[0]).is_file());
-    node.wait_phase(Phase::Stopped, "MemberRemoved");
-    node.stays(Phase::Stopped, "MemberRemoved");
+    node.wait_phase(KeeperPhase::Stopped, "MemberRemoved");
+    node.stays(KeeperPhase::Stopped, "MemberRemoved");
 }
 
 #[test]
@@ -158,7 +160,7 @@ fn what_a_removed_member_left_is_archived_when_the_next_one_joins_and_nothing_el
     let id = bed.add_learner(&bed.boot().client, &node.order.etcd.peer_url);
     node.change_order(|o| (o.member_id, o.member_name) = (Some(id), "cp1-2".into()));
     node.start_keeper();
-    node.wait_phase(Phase::Running, "Joining");
+    node.wait_phase(KeeperPhase::Running, "Joining");
     let archived = node.archived();
     assert!(matches!(&archived[..], [one] if one.file_name().unwrap().to_str().unwrap().starts_with("cp1-1-")), "{archived:?}");
     assert!(segment(&archived[0]).is_file() && !old.exists());
@@ -175,8 +177,8 @@ fn a_listed_member_that_ran_here_and_finds_anothers_data_archives_it_and_is_refu
     fs::remove_dir_all(node.data_dir()).unwrap();
     copy_dir(&bed.boot().data, &node.data_dir());
     node.start_keeper();
-    node.wait_phase(Phase::Refused, "DataLost");
-    node.stays(Phase::Refused, "DataLost");
+    node.wait_phase(KeeperPhase::Refused, "DataLost");
+    node.stays(KeeperPhase::Refused, "DataLost");
     assert_eq!(node.archived().len(), 1);
 }
 
@@ -185,16 +187,16 @@ fn an_unlisted_member_waits_whatever_lies_there() {
     let bed = Bed::with_boot();
     let mut node = bed.learner("cp1");
     bed.remove(&bed.boot().client, &node.member_id());
-    node.wait_phase(Phase::Stopped, "MemberRemoved");
+    node.wait_phase(KeeperPhase::Stopped, "MemberRemoved");
     node.power_off();
     // Planned under a known ID that the cluster does not list.
     node.change_order(|o| (o.member_id, o.member_name) = (Some("00000000000000aa".into()), "cp1-2".into()));
     node.start_keeper();
-    node.wait_phase(Phase::Waiting, "NotAddedYet");
+    node.wait_phase(KeeperPhase::Waiting, "NotAddedYet");
     copy_dir(&bed.boot().data, &node.data_dir());
-    node.wait_phase(Phase::Waiting, "ForeignData");
+    node.wait_phase(KeeperPhase::Waiting, "ForeignData");
     fs::remove_dir_all(node.data_dir().join("member/wal")).unwrap();
-    node.wait_phase(Phase::Waiting, "DamagedData");
+    node.wait_phase(KeeperPhase::Waiting, "DamagedData");
     assert_eq!(node.archived().len(), 0);
 }
 
@@ -203,17 +205,17 @@ fn data_that_no_cluster_asks_for_is_left_alone() {
     let bed = Bed::with_boot();
     let mut node = bed.learner("cp1");
     bed.remove(&bed.boot().client, &node.member_id());
-    node.wait_phase(Phase::Stopped, "MemberRemoved");
+    node.wait_phase(KeeperPhase::Stopped, "MemberRemoved");
     node.power_off();
     // A new member was planned but not added, and the data of the removed one lies in its place.
     let old = node.data_dir();
     node.change_order(|o| (o.member_id, o.member_name) = (None, "cp1-2".into()));
     fs::rename(old, node.data_dir()).unwrap();
     node.start_keeper();
-    node.wait_phase(Phase::Waiting, "ForeignData");
+    node.wait_phase(KeeperPhase::Waiting, "ForeignData");
     fs::remove_dir_all(node.data_dir().join("member/wal")).unwrap();
-    node.wait_phase(Phase::Waiting, "DamagedData");
-    node.stays(Phase::Waiting, "DamagedData");
+    node.wait_phase(KeeperPhase::Waiting, "DamagedData");
+    node.stays(KeeperPhase::Waiting, "DamagedData");
     assert_eq!(node.archived().len(), 0);
 }
 
@@ -231,8 +233,8 @@ fn a_permission_is_used_once() {
     node.power_off();
     fs::remove_dir_all(node.data_dir()).unwrap();
     node.start_keeper();
-    node.wait_phase(Phase::Waiting, "EmptyAndNoAnswer");
-    node.stays(Phase::Waiting, "EmptyAndNoAnswer");
+    node.wait_phase(KeeperPhase::Waiting, "EmptyAndNoAnswer");
+    node.stays(KeeperPhase::Waiting, "EmptyAndNoAnswer");
 }
 
 #[test]
@@ -243,8 +245,8 @@ fn a_permission_that_is_older_than_the_state_permits_nothing() {
     node.order.permission = Some(bootstrap("boot-cp1"));
     node.write_order();
     node.start_keeper();
-    node.wait_phase(Phase::Waiting, "NotAddedYet");
-    node.stays(Phase::Waiting, "NotAddedYet");
+    node.wait_phase(KeeperPhase::Waiting, "NotAddedYet");
+    node.stays(KeeperPhase::Waiting, "NotAddedYet");
     assert!(node.state().consumed.contains(&"boot-cp1".to_owned()));
 }
 
@@ -266,7 +268,7 @@ fn a_beginning_that_came_to_nothing_before_there_was_a_log_is_made_again() {
     node.etcd = script;
     node.write_order();
     node.start_keeper();
-    node.wait_phase(Phase::Waiting, "NotAddedYet");
+    node.wait_phase(KeeperPhase::Waiting, "NotAddedYet");
     node.change_order(|o| o.permission = Some(bootstrap("boot-cp1")));
     node.wait_ready();
     assert!(once.exists() && node.log().contains("exited during its first start"), "{}", node.log());
@@ -279,8 +281,8 @@ fn without_an_order_nothing_starts_whatever_lies_there() {
     let mut node = bed.node("cp1");
     copy_dir(&bed.boot().data, &node.data_dir());
     node.start_keeper();
-    node.wait_phase(Phase::Waiting, "NoOrder");
-    node.stays(Phase::Waiting, "NoOrder");
+    node.wait_phase(KeeperPhase::Waiting, "NoOrder");
+    node.stays(KeeperPhase::Waiting, "NoOrder");
 }
 
 #[test]
@@ -292,9 +294,9 @@ fn another_clusters_answer_is_no_answer() {
     let other = Plain::start(&bed, "other");
     node.change_order(|o| o.ask.push(other.client.clone()));
     node.start_keeper();
-    let state = node.wait_phase(Phase::Waiting, "EmptyAndNoAnswer");
+    let state = node.wait_phase(KeeperPhase::Waiting, "EmptyAndNoAnswer");
     assert!(state.message.contains("belongs to cluster"), "{}", state.message);
-    node.stays(Phase::Waiting, "EmptyAndNoAnswer");
+    node.stays(KeeperPhase::Waiting, "EmptyAndNoAnswer");
 }
 
 #[test]
@@ -311,10 +313,10 @@ fn a_join_that_etcd_gave_up_before_it_took_part_is_tried_again_under_the_same_id
         fs::copy(strange.join(file), pki.join(file)).unwrap();
     }
     node.start_keeper();
-    node.wait_phase(Phase::Waiting, "EtcdExited");
+    node.wait_phase(KeeperPhase::Waiting, "EtcdExited");
     fs::write(pki.join("peer.crt"), good_crt).unwrap();
     fs::write(pki.join("peer.key"), good_key).unwrap();
-    let state = node.wait_state("a join that lasts", |s| s.phase == Phase::Running && s.etcd_starts > 1);
+    let state = node.wait_state("a join that lasts", |s| s.phase == KeeperPhase::Running && s.etcd_starts > 1);
     assert_eq!(state.ran_here, [node.member_id()]);
     let id = node.member_id();
     bed.promote(&bed.boot().client, &id);
@@ -328,10 +330,10 @@ fn a_peer_url_that_the_cluster_does_not_list_is_said_before_etcd_starts() {
     let listed = node.order.etcd.peer_url.clone();
     node.change_order(|o| o.etcd.peer_url = "https://127.0.0.1:9".into());
     node.start_keeper();
-    let state = node.wait_phase(Phase::Waiting, "PeerUrlDiffers");
+    let state = node.wait_phase(KeeperPhase::Waiting, "PeerUrlDiffers");
     assert!(state.message.contains(&listed) && state.ran_here.is_empty(), "{}", state.message);
     node.change_order(|o| o.etcd.peer_url = listed);
-    node.wait_phase(Phase::Running, "Joining");
+    node.wait_phase(KeeperPhase::Running, "Joining");
 }
 
 #[test]
@@ -342,7 +344,7 @@ fn several_learners_join_at_once() {
     for node in &mut nodes {
         node.write_order();
         node.start_keeper();
-        node.wait_phase(Phase::Waiting, "NotAddedYet");
+        node.wait_phase(KeeperPhase::Waiting, "NotAddedYet");
     }
     let cluster = bed.cluster_id();
     // Added one by one and ordered to run at once, so that the list changes while the first ones join.

@@ -3,17 +3,18 @@
 use std::path::Path;
 use std::time::Duration;
 
-use super::common::{Bed, Node, etcd_bin, other_etcd, wait_for};
 use etcd_operator_etcd::client::{EtcdClient, Tls};
 use etcd_operator_etcd::wal;
-use etcd_operator_keeper::contract::Phase;
+use etcd_operator_types::KeeperPhase;
+
+use super::common::{Bed, Node, etcd_bin, other_etcd, wait_for};
 
 /// Another image: the pod ends, and begins anew with it.
 fn restart_with(node: &mut Node, etcd: &Path) {
     node.stop_keeper();
     node.etcd = etcd.to_owned();
     node.start_keeper();
-    node.wait_phase(Phase::Running, "Listed");
+    node.wait_phase(KeeperPhase::Running, "Listed");
     node.wait_ready();
 }
 
@@ -183,5 +184,5 @@ fn three_members_go_from_3_5_to_3_6_to_3_7_and_back_while_the_cluster_has_not_go
     nodes[1].stop_keeper();
     nodes[1].etcd = old;
     nodes[1].start_keeper();
-    nodes[1].wait_phase(Phase::Waiting, "EtcdExited");
+    nodes[1].wait_phase(KeeperPhase::Waiting, "EtcdExited");
 }

@@ -7,11 +7,13 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use etcd_operator_agent::restore::has_cluster;
+use etcd_operator_node::ARCHIVE_LIMIT;
+use etcd_operator_node::recover::starts_with;
+use etcd_operator_pki::{is_due, names};
+use etcd_operator_types::KeeperPhase;
+
 use crate::keeper::common::{Bed, Node, Plain, etcd_bin, pki, port, wait_for};
-use etcd_operator::pki::{is_due, names};
-use etcd_operator_agent::restore::{has_cluster, starts_with};
-use etcd_operator_keeper::ARCHIVE_LIMIT;
-use etcd_operator_keeper::contract::Phase;
 
 /// `recover …` on a node; what it printed, and whether it succeeded.
 fn recover(node: &Node, args: &[&str]) -> Result<String, String> {
@@ -70,7 +72,7 @@ fn members_whose_certificates_have_all_ended_come_back_with_their_data() {
         node.start_keeper();
     }
     for node in &nodes {
-        node.wait_phase(Phase::Running, "ColdStart");
+        node.wait_phase(KeeperPhase::Running, "ColdStart");
         wait_for("a peer that is turned away", || node.log(), || node.log().contains("certificate has expired").then_some(()));
         assert_eq!(node.probe("/readyz"), Some(503));
     }
@@ -210,7 +212,7 @@ fn a_recovery_looks_first_whether_it_can_end_well_and_last_whether_it_is_alone()
 
     nodes[0].wait_state("the others' endpoints", |state| state.known_endpoints.len() == 3);
     bed.remove(&nodes[0].client(), &nodes[2].member_id());
-    nodes[2].wait_phase(Phase::Stopped, "MemberRemoved");
+    nodes[2].wait_phase(KeeperPhase::Stopped, "MemberRemoved");
     nodes[1].power_off();
     assert!(recover(&nodes[2], &["retire"]).unwrap().contains("there is nothing to retire"));
 

@@ -5,9 +5,9 @@ use std::io::Write as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::process::Command;
 
-use etcd_operator_keeper::binary::sha256;
-use etcd_operator_keeper::files;
-use etcd_operator_keeper::lineage::{KEY, Record};
+use etcd_operator_node::binary::sha256;
+use etcd_operator_node::files;
+use etcd_operator_node::lineage::{KEY, Record};
 use etcd_operator_relay::files::{Config, State, failure_of};
 use rustix::process::Signal;
 

@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
+use etcd_operator_types::MemberId;
 use stateright::{Model, Property};
-
-use etcd_operator_etcd::ids::MemberId;
 
 use crate::protocol::home::{Probe, Router};
 use crate::protocol::slots::Slot;

@@ -12,7 +12,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-use etcd_operator_keeper::contract::{EtcdSettings, FORMAT, Order, Paths, Permission, PermissionKind, Phase, Run, State};
+use etcd_operator_node::contract::{EtcdSettings, FORMAT, Order, Paths, Permission, PermissionKind, Run, State};
+use etcd_operator_types::KeeperPhase;
 pub use plain::{Plain, plain_flags};
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -207,7 +208,7 @@ impl Bed {
         node.write_order();
         node.start_keeper();
         // As the controller, which permits nothing before it has seen a state.
-        node.wait_phase(Phase::Waiting, "NotAddedYet");
+        node.wait_phase(KeeperPhase::Waiting, "NotAddedYet");
         node.change_order(|o| o.permission = Some(Permission { id: format!("boot-{name}"), kind: PermissionKind::Bootstrap }));
         node.wait_ready();
         let identity = node.state().identity.unwrap();
@@ -370,7 +371,7 @@ impl Node {
 
     /// As the agent does: beside it, then renamed.
     pub fn write_order(&self) {
-        etcd_operator_keeper::files::write(&self.paths.order(), &self.order).unwrap();
+        etcd_operator_node::files::write(&self.paths.order(), &self.order).unwrap();
     }
 
     /// Changes the order and writes it with the next sequence.
@@ -390,13 +391,13 @@ impl Node {
     pub fn start_keeper(&mut self) {
         assert!(self.keeper.is_none(), "one keeper at a time");
         let log = fs::OpenOptions::new().create(true).append(true).open(&self.log).unwrap();
-        let before = etcd_operator_keeper::order::stamp(&self.paths.state());
+        let before = etcd_operator_node::order::stamp(&self.paths.state());
         self.keeper = Some(self.command().stdout(log.try_clone().unwrap()).stderr(log).stdin(Stdio::null()).spawn().unwrap());
         // From here on the state is this keeper's, not the last one's.
         wait_for(
             "its first state",
             || self.log(),
-            || (etcd_operator_keeper::order::stamp(&self.paths.state()) != before).then_some(()),
+            || (etcd_operator_node::order::stamp(&self.paths.state()) != before).then_some(()),
         );
     }
 
@@ -425,7 +426,7 @@ impl Node {
         wait_for(what, context, || self.try_state().filter(|s| wanted(s)))
     }
 
-    pub fn wait_phase(&self, phase: Phase, reason: &str) -> State {
+    pub fn wait_phase(&self, phase: KeeperPhase, reason: &str) -> State {
         self.wait_state(&format!("{phase:?} {reason}"), |s| s.phase == phase && s.reason == reason)
     }
 
@@ -457,7 +458,7 @@ impl Node {
             order.cluster_id = Some(format!("{cluster:016x}"));
             order.ask = vec![through.to_owned()];
         });
-        self.wait_phase(Phase::Running, "Joining");
+        self.wait_phase(KeeperPhase::Running, "Joining");
         wait_for(
             "its name in the list",
             || self.log(),
@@ -524,7 +525,7 @@ impl Node {
     }
 
     /// Must stay so for a while: several rounds of deciding.
-    pub fn stays(&self, phase: Phase, reason: &str) {
+    pub fn stays(&self, phase: KeeperPhase, reason: &str) {
         let start = Instant::now();
         while start.elapsed() < Duration::from_secs(5) {
             let state = self.state();

@@ -4,8 +4,8 @@
 use std::fs;
 use std::path::Path;
 
-use etcd_operator_keeper::binary::sha256;
-use etcd_operator_keeper::contract::{HandOver, HandOverStep, Order, Paths};
+use etcd_operator_node::binary::sha256;
+use etcd_operator_node::contract::{HandOver, HandOverStep, Order, Paths};
 
 use crate::Ms;
 

@@ -6,12 +6,11 @@ use std::os::unix::fs::{MetadataExt as _, symlink};
 use std::path::{Path, PathBuf};
 
 use etcd_operator_agent::AgentArgs;
-use etcd_operator_keeper::contract::{
-    DrainState, DrainStep, EtcdSettings, FORMAT, KEEPER_POD, Order, Paths, Phase, Proof, Run, State,
-};
-use etcd_operator_keeper::identity;
-use etcd_operator_keeper::order::objection;
+use etcd_operator_node::contract::{DrainState, DrainStep, EtcdSettings, FORMAT, KEEPER_POD, Order, Paths, Proof, Run, State};
+use etcd_operator_node::identity;
+use etcd_operator_node::order::objection;
 use etcd_operator_plan::{DATA_IS_CORRUPT, MemberId};
+use etcd_operator_types::KeeperPhase;
 use k8s_openapi::api::core::v1::Pod;
 
 use super::binary::{Binary, hash};
@@ -559,14 +558,14 @@ fn state(process: &KeeperProcess, world: &World, node: usize, order: &Order) -> 
     let life = keeper.data.and_then(|d| world.raft.processes.get(&d)).map(|p| p.life);
     let is_removed = keeper.data.is_some_and(|d| keeper.removed.contains(&d));
     let (phase, reason) = match (order.run, life) {
-        (_, Some(Life::Draining { .. })) => (Phase::Draining, "Draining"),
-        _ if is_removed => (Phase::Stopped, "ArchivingRemoved"),
-        (Run::Stop, _) if keeper.data.is_none() && !keeper.removed.is_empty() => (Phase::Stopped, "MemberRemoved"),
-        (Run::Stop, _) => (Phase::Stopped, "OrderedToStop"),
-        (_, Some(Life::Up { .. })) => (Phase::Running, "Started"),
-        _ if keeper.data.is_some_and(|data| nodes::is_refused(world, data)) => (Phase::Refused, DATA_IS_CORRUPT),
-        _ if nodes::is_lost(world, node) => (Phase::Refused, "DataLost"),
-        _ => (Phase::Waiting, "WaitToBeAdded"),
+        (_, Some(Life::Draining { .. })) => (KeeperPhase::Draining, "Draining"),
+        _ if is_removed => (KeeperPhase::Stopped, "ArchivingRemoved"),
+        (Run::Stop, _) if keeper.data.is_none() && !keeper.removed.is_empty() => (KeeperPhase::Stopped, "MemberRemoved"),
+        (Run::Stop, _) => (KeeperPhase::Stopped, "OrderedToStop"),
+        (_, Some(Life::Up { .. })) => (KeeperPhase::Running, "Started"),
+        _ if keeper.data.is_some_and(|data| nodes::is_refused(world, data)) => (KeeperPhase::Refused, DATA_IS_CORRUPT),
+        _ if nodes::is_lost(world, node) => (KeeperPhase::Refused, "DataLost"),
+        _ => (KeeperPhase::Waiting, "WaitToBeAdded"),
     };
     let hex = |ids: &[MemberId]| ids.iter().map(ToString::to_string).collect::<Vec<_>>();
     let mut consumed = process.written.consumed.clone();

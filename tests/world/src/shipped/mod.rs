@@ -17,10 +17,11 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use api_server::{Service, Store};
 use base64::Engine as _;
-use etcd_operator::controller::{ControllerArgs, LeaseTimes};
-use etcd_operator::telemetry::Metrics;
+use calls::Calls;
 use etcd_operator_client::{ApiServers, ClientOptions, clock};
+use etcd_operator_controller::{ControllerArgs, LeaseTimes, Metrics};
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -29,8 +30,6 @@ use crate::nodes::{power_cut, power_on};
 use crate::raft::Raft;
 use crate::world::{Setup, World, ip, url};
 use crate::{Ms, Violation, checks};
-use api_server::{Service, Store};
-use calls::Calls;
 pub use calls::When;
 use disk::Disks;
 use etcd::Way;
@@ -281,7 +280,7 @@ fn simulated<T>(story: impl Future<Output = T>) -> T {
     let _ = rustls::crypto::ring::default_provider().install_default();
     clock::simulate();
     if std::env::var_os("RUST_LOG").is_some() {
-        etcd_operator::telemetry::start();
+        etcd_operator_client::process::start_logging();
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().expect("a runtime");
     runtime.block_on(story)
@@ -654,7 +653,7 @@ impl<'a> Stage<'a> {
                     standalone: true,
                     binary: Some(self.disks.operator()),
                 };
-                tokio::spawn(etcd_operator::controller::serve(args, client, Arc::new(way), std::future::pending()))
+                tokio::spawn(etcd_operator_controller::serve(args, client, Arc::new(way), std::future::pending()))
             }
             Who::Agent(node) => {
                 let servers = ApiServers::one("https://10.0.1.0:6443", client, NAMESPACE);

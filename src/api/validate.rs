@@ -1,0 +1,176 @@
+//! The checks of an EtcdMember that both the controller and the agent make.
+
+use std::collections::BTreeMap;
+
+use crate::member::{ENTRIES, Pod};
+use crate::quantity;
+
+/// Longest name: a label's value must hold it.
+pub const NAME: usize = 63;
+
+/// Longest annotation.
+const ANNOTATION: usize = 32 << 10;
+
+/// A field of an EtcdMember that no agent accepts.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{field}: {why}; nothing was written to the node; correct the EtcdMember, or the EtcdCluster from which it is derived")]
+pub struct InvalidField {
+    /// The field's path in the EtcdMember.
+    pub field: String,
+    /// What is wrong with it.
+    pub why: String,
+}
+
+impl InvalidField {
+    /// The error for a field.
+    #[must_use]
+    pub fn new(field: &str, why: &str) -> Self {
+        Self { field: field.to_owned(), why: why.to_owned() }
+    }
+}
+
+/// Checks what a pod is made of, apart from whose image it is: that each agent has to know for itself.
+///
+/// # Errors
+/// Names the field and what is expected.
+pub fn validate_pod(pod: &Pod) -> Result<(), InvalidField> {
+    if pod.template > Pod::TEMPLATE {
+        let what = format!(
+            "is {}, but this agent supports templates up to {}: it is older than the controller; make sure that its DaemonSet \
+             rolls out",
+            pod.template,
+            Pod::TEMPLATE
+        );
+        return Err(InvalidField::new("spec.seat.template", &what));
+    }
+    check_image("spec.seat.image", &pod.image)?;
+    check_labels(&pod.labels)?;
+    check_annotations(&pod.annotations)?;
+    resources("spec.seat.requests", &pod.requests)?;
+    resources("spec.seat.limits", &pod.limits)
+}
+
+/// Checks the form of an image's name.
+///
+/// # Errors
+/// Names the field and what is expected.
+pub fn check_image(field: &str, image: &str) -> Result<(), InvalidField> {
+    let clean = image.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"./:@_-".contains(&byte));
+    if image.is_empty() || image.len() > 255 || !clean || image.contains("..") || image.contains("//") {
+        return Err(InvalidField::new(field, "must be repository:tag of lower-case letters, digits and ./:@_-"));
+    }
+    Ok(())
+}
+
+fn check_labels(labels: &BTreeMap<String, String>) -> Result<(), InvalidField> {
+    let field = "spec.seat.labels";
+    count(field, labels.len())?;
+    for (key, value) in labels {
+        label_key(field, key)?;
+        if !value.is_empty() {
+            label_word(field, value)?;
+        }
+    }
+    Ok(())
+}
+
+fn check_annotations(annotations: &BTreeMap<String, String>) -> Result<(), InvalidField> {
+    let field = "spec.seat.annotations";
+    count(field, annotations.len())?;
+    for (key, value) in annotations {
+        label_key(field, key)?;
+        if value.len() > ANNOTATION || value.chars().any(|c| c.is_control() && !c.is_ascii_whitespace()) {
+            return Err(InvalidField::new(
+                field,
+                &format!(
+                    "the value of {key:?} must have at most {ANNOTATION} bytes, and no control characters but line breaks and tabs"
+                ),
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Keys as Kubernetes allows them; the prefixes that mean something to the kubelet or to us are refused.
+fn label_key(field: &str, key: &str) -> Result<(), InvalidField> {
+    let (prefix, word) = match key.split_once('/') {
+        Some((prefix, word)) => (Some(prefix), word),
+        None => (None, key),
+    };
+    label_word(field, word)?;
+    let Some(prefix) = prefix else { return Ok(()) };
+    if prefix.len() > 253 || !prefix.split('.').all(is_name) {
+        return Err(InvalidField::new(field, &format!("{} is not a valid key", shown(key))));
+    }
+    if key == "app.kubernetes.io/name" {
+        return Err(InvalidField::new(field, &format!("the key {key} is set by the operator")));
+    }
+    let reserved = ["etcd.database.coreos.com", "kubernetes.io"].contains(&prefix)
+        || prefix.ends_with(".alpha.kubernetes.io")
+        || prefix.ends_with(".beta.kubernetes.io");
+    if reserved {
+        return Err(InvalidField::new(
+            field,
+            &format!("keys with the prefix {prefix}/ are reserved for the operator and the kubelet"),
+        ));
+    }
+    Ok(())
+}
+
+fn label_word(field: &str, word: &str) -> Result<(), InvalidField> {
+    let inner = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+    let ends = |byte: Option<u8>| byte.is_some_and(|byte| byte.is_ascii_alphanumeric());
+    let bytes = word.as_bytes();
+    if word.len() <= NAME && word.bytes().all(inner) && ends(bytes.first().copied()) && ends(bytes.last().copied()) {
+        return Ok(());
+    }
+    Err(InvalidField::new(
+        field,
+        &format!("{} is not valid: use at most {NAME} letters and digits, with -_. between them", shown(word)),
+    ))
+}
+
+fn resources(field: &str, quantities: &BTreeMap<String, String>) -> Result<(), InvalidField> {
+    for (resource, quantity) in quantities {
+        if !["cpu", "memory"].contains(&resource.as_str()) {
+            return Err(InvalidField::new(field, "only cpu and memory can be set"));
+        }
+        if quantity::nano(quantity).is_none() {
+            return Err(InvalidField::new(
+                field,
+                &format!("{} of {resource} is not a quantity such as 250m or 512Mi", shown(quantity)),
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Whether this is valid as the name of a Kubernetes object, apart from its length.
+#[must_use]
+pub fn is_name(value: &str) -> bool {
+    let plain = |byte: &u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
+    let bytes = value.as_bytes();
+    bytes.first().is_some_and(plain)
+        && bytes.last().is_some_and(plain)
+        && bytes.iter().all(|byte| plain(byte) || b"-.".contains(byte))
+        && !value.contains("..")
+}
+
+/// Checks the number of entries in a list or a map.
+///
+/// # Errors
+/// Names the field and what is expected.
+pub fn count(field: &str, entries: usize) -> Result<(), InvalidField> {
+    if entries <= ENTRIES {
+        Ok(())
+    } else {
+        Err(InvalidField::new(field, &format!("has {entries} entries, at most {ENTRIES} are allowed")))
+    }
+}
+
+/// An enemy's string, safe to print: escaped and cut.
+#[must_use]
+pub fn shown(value: &str) -> String {
+    let text: String = value.chars().take(80).collect();
+    if value.chars().count() > 80 { format!("{text:?}...") } else { format!("{text:?}") }
+}

@@ -1,0 +1,24 @@
+//! A backup as the API shows it.
+
+use etcd_operator_api::member::BackupTaken;
+
+use crate::{Backup, Error};
+
+/// What a status says of a backup, and of those before it.
+#[must_use]
+pub fn report(path: String, backup: &Backup, kept: Result<usize, Error>) -> BackupTaken {
+    let manifest = &backup.manifest;
+    let count = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
+    BackupTaken {
+        path,
+        time: manifest.taken.to_string(),
+        etcd_version: manifest.etcd_version.clone(),
+        cluster_id: manifest.cluster_id.clone(),
+        revision: manifest.revision,
+        bytes: count(manifest.bytes),
+        db_bytes: count(manifest.db_bytes),
+        sha256: manifest.sha256.clone(),
+        kept: kept.as_ref().ok().map(|kept| i64::try_from(*kept).unwrap_or(i64::MAX)),
+        not_cleared: kept.err().map(|error| error.to_string()).unwrap_or_default(),
+    }
+}

@@ -1,0 +1,199 @@
+//! Waits until the operator runs, and explains why it does not.
+
+use std::time::Duration;
+
+use etcd_operator_types::names::LEASE;
+use k8s_openapi::api::apps::v1::{DaemonSet, Deployment};
+use k8s_openapi::api::coordination::v1::Lease;
+use k8s_openapi::api::core::v1::{Event, Node, Pod};
+use kube::api::{ListParams, LogParams};
+use kube::{Api, Client, ResourceExt as _};
+
+use super::count;
+use super::error::{InstallError, describe};
+use super::installed::CONTROL_PLANE_LABEL;
+use super::manifests::{self, AGENT, CONTROLLER};
+use super::objects::{self, Id, items, text};
+use crate::clock;
+use crate::output::errln;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// After this long, the cause of the wait is printed once. Pods normally start sooner, even with an image to pull.
+const NORMAL_WAIT: Duration = Duration::from_secs(45);
+
+/// Waits until the API serves our kinds, so that `pivot` or `kubectl apply` can follow at once.
+pub(super) async fn crds_established(client: &Client, timeout: Duration) -> Result<(), InstallError> {
+    let started = clock::instant();
+    for id in manifests::crds()?.iter().map(Id::of) {
+        loop {
+            let crd = objects::get(client, &id).await?.unwrap_or_default();
+            let conditions = items(&crd, "/status/conditions");
+            if conditions.iter().any(|c| text(c, "/type") == Some("Established") && text(c, "/status") == Some("True")) {
+                break;
+            }
+            if started.elapsed() > timeout {
+                let messages: Vec<&str> = conditions.iter().filter_map(|condition| text(condition, "/message")).collect();
+                let problems = vec![format!("{id} is not established: {}", messages.join("; "))];
+                return Err(InstallError::NotRunning { seconds: timeout.as_secs(), problems });
+            }
+            clock::sleep(POLL_INTERVAL).await;
+        }
+    }
+    Ok(())
+}
+
+/// Waits until both workloads have rolled out and a controller holds the Lease, which shows that the pods reach the API.
+/// Returns a summary.
+pub(super) async fn operator_running(client: &Client, namespace: &str, timeout: Duration) -> Result<String, InstallError> {
+    let started = clock::instant();
+    let mut has_explained = false;
+    loop {
+        // A failed request is retried: the API may be restarting.
+        let state = State::read(client, namespace).await;
+        if let Some(state) = state.as_ref().ok().filter(|state| state.is_running()) {
+            return Ok(state.summary());
+        }
+        let is_over = started.elapsed() >= timeout;
+        if is_over || (!has_explained && started.elapsed() >= NORMAL_WAIT) {
+            let problems = match &state {
+                Ok(state) => state.problems(client, namespace).await,
+                Err(error) => vec![format!("the API does not answer: {}", describe(error))],
+            };
+            if is_over {
+                return Err(InstallError::NotRunning { seconds: timeout.as_secs(), problems });
+            }
+            problems.iter().for_each(|problem| errln!("Still waiting: {problem}"));
+            has_explained = true;
+        }
+        clock::sleep(POLL_INTERVAL).await;
+    }
+}
+
+struct State {
+    controller: Deployment,
+    agent: DaemonSet,
+    /// The controllers and agents on reachable nodes.
+    pods: Vec<Pod>,
+    /// Control-plane nodes whose kubelet does not report. Their agents cannot be waited for.
+    unreachable: Vec<String>,
+    leader: Option<String>,
+}
+
+impl State {
+    async fn read(client: &Client, namespace: &str) -> Result<Self, kube::Error> {
+        let nodes = Api::<Node>::all(client.clone()).list(&ListParams::default().labels(CONTROL_PLANE_LABEL)).await?;
+        // Ready=False does not count: a node without CNI reports it, and runs pods on the host's network all the same.
+        let is_unreachable = |node: &&Node| {
+            let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
+            conditions.any(|condition| condition.type_ == "Ready" && condition.status == "Unknown")
+        };
+        let unreachable: Vec<String> = nodes.iter().filter(is_unreachable).map(Node::name_any).collect();
+        let controller = Api::namespaced(client.clone(), namespace).get(CONTROLLER).await?;
+        let agent = Api::namespaced(client.clone(), namespace).get(AGENT).await?;
+        let ours = ListParams::default()
+            .labels("app.kubernetes.io/name=etcd-operator,app.kubernetes.io/component in (controller,agent)");
+        let mut pods = Api::<Pod>::namespaced(client.clone(), namespace).list(&ours).await?.items;
+        pods.retain(|pod| {
+            let has_exited =
+                matches!(pod.status.as_ref().and_then(|status| status.phase.as_deref()), Some("Failed" | "Succeeded"));
+            !has_exited && !node_of(pod).is_some_and(|node| unreachable.iter().any(|name| name == node))
+        });
+        let lease = Api::<Lease>::namespaced(client.clone(), namespace).get_opt(LEASE).await?;
+        Ok(Self { controller, agent, pods, unreachable, leader: lease.and_then(|lease| lease.spec?.holder_identity) })
+    }
+
+    fn is_running(&self) -> bool {
+        self.pending_rollouts().is_empty() && self.pods.iter().all(is_ready) && self.has_leader()
+    }
+
+    fn has_leader(&self) -> bool {
+        self.pods.iter().any(|pod| pod.metadata.name == self.leader)
+    }
+
+    fn pending_rollouts(&self) -> Vec<String> {
+        let unobserved = |name: &str| format!("{name} has not been processed; is kube-controller-manager running?");
+        let mut pending = Vec::new();
+
+        let status = self.controller.status.clone().unwrap_or_default();
+        let wanted = self.controller.spec.as_ref().and_then(|spec| spec.replicas).unwrap_or(1);
+        let done = status.updated_replicas.min(status.available_replicas).unwrap_or(0);
+        if status.observed_generation < self.controller.metadata.generation {
+            pending.push(unobserved(&format!("Deployment {CONTROLLER}")));
+        } else if done < wanted {
+            let failure = status.conditions.iter().flatten().find(|condition| condition.type_ == "ReplicaFailure");
+            let cause = failure.and_then(|condition| condition.message.as_ref()).map(|message| format!(": {message}"));
+            pending.push(format!("{done} of {wanted} controllers are up to date and available{}", cause.unwrap_or_default()));
+        }
+
+        let status = self.agent.status.clone().unwrap_or_default();
+        let wanted = (status.desired_number_scheduled - i32::try_from(self.unreachable.len()).unwrap_or(0)).max(1);
+        let done = status.updated_number_scheduled.min(status.number_available).unwrap_or(0);
+        if status.observed_generation < self.agent.metadata.generation {
+            pending.push(unobserved(&format!("DaemonSet {AGENT}")));
+        } else if done < wanted {
+            pending.push(format!("{done} of {wanted} agents are up to date and available"));
+        }
+        pending
+    }
+
+    fn summary(&self) -> String {
+        let of = |component: &str| {
+            let is_one = |pod: &&Pod| pod.labels().get("app.kubernetes.io/component").is_some_and(|label| label == component);
+            count(self.pods.iter().filter(is_one).count(), component)
+        };
+        let skipped =
+            if self.unreachable.is_empty() { String::new() } else { format!(" (unreachable: {})", self.unreachable.join(", ")) };
+        format!("{}, {}{skipped}", of("controller"), of("agent"))
+    }
+
+    async fn problems(&self, client: &Client, namespace: &str) -> Vec<String> {
+        let mut problems = self.pending_rollouts();
+        for pod in self.pods.iter().filter(|pod| !is_ready(pod)) {
+            let place = node_of(pod).map(|node| format!(" on {node}")).unwrap_or_default();
+            problems.push(format!("pod {}{place}: {}", pod.name_any(), why_not_ready(client, namespace, pod).await));
+        }
+        if problems.is_empty() {
+            problems.push(format!(
+                "no controller holds Lease {LEASE}, so the pods may not reach the API servers (--api-server); see \
+                 kubectl -n {namespace} logs deployment/{CONTROLLER}"
+            ));
+        }
+        problems
+    }
+}
+
+fn node_of(pod: &Pod) -> Option<&str> {
+    pod.spec.as_ref()?.node_name.as_deref()
+}
+
+fn is_ready(pod: &Pod) -> bool {
+    let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    pod.metadata.deletion_timestamp.is_none()
+        && conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True")
+}
+
+/// The most specific evidence there is: a crashed container's last log line, the kubelet's message, or the last warning Event.
+async fn why_not_ready(client: &Client, namespace: &str, pod: &Pod) -> String {
+    if pod.metadata.deletion_timestamp.is_some() {
+        return "terminating".into();
+    }
+    let container = pod.status.iter().flat_map(|status| status.container_statuses.iter().flatten()).next();
+    let exit =
+        container.and_then(|c| [&c.state, &c.last_state].into_iter().find_map(|state| state.as_ref()?.terminated.as_ref()));
+    if let Some(exit) = exit {
+        let params = LogParams { tail_lines: Some(1), ..LogParams::default() };
+        let log = Api::<Pod>::namespaced(client.clone(), namespace).logs(&pod.name_any(), &params).await.ok();
+        let detail = log.filter(|line| !line.trim().is_empty()).or_else(|| exit.message.clone()).or_else(|| exit.reason.clone());
+        return format!("exited with code {}: {}", exit.exit_code, detail.unwrap_or_default().trim());
+    }
+    let waiting = container.and_then(|container| container.state.as_ref()?.waiting.clone()).unwrap_or_default();
+    if let (Some(reason), Some(message)) = (&waiting.reason, &waiting.message) {
+        return format!("{reason}: {message}");
+    }
+    let warnings = ListParams::default().fields(&format!("involvedObject.name={},type=Warning", pod.name_any()));
+    let events =
+        Api::<Event>::namespaced(client.clone(), namespace).list(&warnings).await.map(|list| list.items).unwrap_or_default();
+    let message = events.into_iter().max_by_key(|event| event.last_timestamp.clone()).and_then(|event| event.message);
+    let fallback = if node_of(pod).is_some() { "not ready" } else { "not scheduled; is kube-scheduler running?" };
+    message.or(waiting.reason).unwrap_or_else(|| fallback.into())
+}

@@ -1,0 +1,26 @@
+//! The vocabulary that all components share. Nothing here does IO or reads a clock.
+
+mod ids;
+mod keeper;
+pub mod names;
+mod phase;
+mod reason;
+mod time;
+pub mod url;
+mod version;
+
+pub use ids::{ClusterId, MemberId, NodeName};
+pub use keeper::{KeeperPhase, KeeperReason};
+pub use phase::{ClusterPhase, PivotPhase, RestorePhase};
+pub use reason::{HoldReason, WaitFor};
+pub use time::Timestamp;
+pub use version::{EtcdVersion, MinorVersion};
+
+/// How long a member may take to come up with a new pod. The controller and the agent both apply it.
+pub const ROLL_OUT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(300);
+
+/// Votes needed among `voters`.
+#[must_use]
+pub fn quorum_of(voters: usize) -> usize {
+    voters / 2 + 1
+}

@@ -1,0 +1,13 @@
+//! The names of labels, annotations and objects on which several components agree.
+
+/// The label that names the cluster of an EtcdMember, a pod or any other object.
+pub const CLUSTER_LABEL: &str = "etcd.database.coreos.com/cluster";
+/// The annotation with which an administrator overrides one check. Its value is the reason.
+pub const OVERRULE: &str = "etcd.database.coreos.com/overrule";
+/// The annotation of an EtcdCluster that names the node whose member should be the leader.
+pub const LEADER: &str = "etcd.database.coreos.com/leader";
+/// The annotation of an EtcdCluster that requests a defragmentation. Its value is an RFC 3339
+/// time: each member that was last defragmented before it is defragmented once.
+pub const DEFRAGMENT: &str = "etcd.database.coreos.com/defragment";
+/// The name of the Lease that the leading controller holds.
+pub const LEASE: &str = "etcd-operator";

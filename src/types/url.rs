@@ -1,0 +1,53 @@
+//! The URLs of etcd members. The operator writes them as `https://<IP>:<port>`.
+
+use std::net::{IpAddr, SocketAddr};
+
+use http::Uri;
+
+/// The URL of an address.
+#[must_use]
+pub fn https(ip: IpAddr, port: u16) -> String {
+    format!("https://{}", SocketAddr::new(ip, port))
+}
+
+/// The address in a URL that has exactly the operator's form. Use this to validate input.
+#[must_use]
+pub fn strict_address(url: &str) -> Option<SocketAddr> {
+    url.strip_prefix("https://")?.parse().ok()
+}
+
+/// The address in a URL with any scheme or none, if it has an IP and a port.
+#[must_use]
+pub fn address(url: &str) -> Option<SocketAddr> {
+    authority(url).parse().ok()
+}
+
+/// `host:port` of a URL. Text that is not a URL is returned as it is.
+#[must_use]
+pub fn authority(url: &str) -> String {
+    let parsed = url.trim_end_matches('/').parse::<Uri>().ok();
+    parsed.as_ref().and_then(Uri::authority).map_or(url, |found| found.as_str()).to_owned()
+}
+
+/// The host and the port of a URL. An IPv6 host keeps its brackets.
+#[must_use]
+pub fn host_and_port(url: &str) -> Option<(String, Option<u16>)> {
+    let parsed: Uri = url.trim_end_matches('/').parse().ok()?;
+    Some((parsed.host()?.to_owned(), parsed.port_u16()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_strict_form_needs_https_and_nothing_after_the_port() {
+        for url in ["http://10.0.0.1:2379", "https://10.0.0.1:2379/", "10.0.0.1:2379"] {
+            assert_eq!((address(url), strict_address(url)), ("10.0.0.1:2379".parse().ok(), None));
+        }
+        let url = https("fd00::1".parse().unwrap(), 2380);
+        assert_eq!(strict_address(&url), "[fd00::1]:2380".parse().ok());
+        assert_eq!(host_and_port(&url), Some(("[fd00::1]".to_owned(), Some(2380))));
+        assert_eq!(address("https://etcd.example:2379"), None);
+    }
+}
