@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use etcd_operator_types::{ClusterPhase, PivotPhase};
 use kube::{CustomResource, KubeSchema};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -426,6 +427,12 @@ pub struct EtcdClusterStatus {
 }
 
 impl EtcdClusterStatus {
+    /// The phase, unless it is empty or from a newer release.
+    #[must_use]
+    pub fn phase(&self) -> Option<ClusterPhase> {
+        self.phase.parse().ok()
+    }
+
     /// Whether the pivot's preflight checks have passed.
     #[must_use]
     pub fn has_passed_preflight(&self) -> bool {
@@ -541,6 +548,14 @@ pub struct PivotStatus {
     /// the annotation `etcd.database.coreos.com/boot-command`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub boot_drain: Option<CommandOrder>,
+}
+
+impl PivotStatus {
+    /// The phase, unless it is empty or from a newer release.
+    #[must_use]
+    pub fn phase(&self) -> Option<PivotPhase> {
+        self.phase.parse().ok()
+    }
 }
 
 /// Request to stop boot etcd by its command.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use etcd_operator_types::{KeeperPhase, KeeperReason};
 use kube::CustomResource;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -612,6 +613,18 @@ pub struct KeeperStatus {
 pub const ORDER_REJECTED: &str = "desired state rejected";
 
 impl KeeperStatus {
+    /// The phase, unless it is empty or from a newer release.
+    #[must_use]
+    pub fn phase(&self) -> Option<KeeperPhase> {
+        self.phase.parse().ok()
+    }
+
+    /// The reason, unless it is empty or from a newer release.
+    #[must_use]
+    pub fn reason(&self) -> Option<KeeperReason> {
+        self.reason.parse().ok()
+    }
+
     /// Why the keeper does not do what it was told, if so.
     #[must_use]
     pub fn refusal(&self) -> Option<String> {

@@ -1,6 +1,7 @@
 //! EtcdRestore: which EtcdCluster gets the data of which backup. Field names of v1beta2 are kept
 //! (`docs/reference/compatibility.md`).
 
+use etcd_operator_types::RestorePhase;
 use kube::{CustomResource, KubeSchema};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -125,6 +126,14 @@ pub struct EtcdRestoreStatus {
     /// Human-readable progress or result of the restore, with the action to take, if any.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub message: String,
+}
+
+impl EtcdRestoreStatus {
+    /// The phase, unless it is empty or from a newer release.
+    #[must_use]
+    pub fn phase(&self) -> Option<RestorePhase> {
+        self.phase.parse().ok()
+    }
 }
 
 /// A restore in progress, as recorded in the status of its EtcdCluster.
