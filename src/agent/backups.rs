@@ -44,11 +44,15 @@ impl Backups {
         self.reports.retain(|name, _| orders.iter().any(|order| order.name == *name));
         // What an earlier agent said counts: each run is tried once.
         for report in before {
-            if orders.iter().any(|order| report.is_of(order)) && !self.reports.contains_key(&report.name) {
+            if orders.iter().any(|order| report.is_of(order))
+                && !self.reports.contains_key(&report.name)
+            {
                 self.reports.insert(report.name.clone(), report.clone());
             }
         }
-        let answered = |order: &BackupOrder| self.reports.get(&order.name).filter(|report| report.is_of(order));
+        let answered = |order: &BackupOrder| {
+            self.reports.get(&order.name).filter(|report| report.is_of(order))
+        };
         if let Some(order) = orders.iter().find(|order| answered(order).is_none())
             && let Some(work) = work(agent, member, order)
         {
@@ -100,7 +104,13 @@ impl Work {
         let (name, id) = (self.order.name.clone(), self.order.id.clone());
         let outcome = self.take().await;
         match outcome {
-            Ok(taken) => BackupReport { name, id, taken: Some(taken), reason: String::new(), message: String::new() },
+            Ok(taken) => BackupReport {
+                name,
+                id,
+                taken: Some(taken),
+                reason: String::new(),
+                message: String::new(),
+            },
             Err((reason, message)) => {
                 tracing::warn!(backup = %name, run = %id, reason, message, "backup failed");
                 BackupReport { name, id, taken: None, reason, message }
@@ -112,11 +122,21 @@ impl Work {
         let failed = |error: Error| (error.reason().word().to_owned(), error.to_string());
         let files_failed = |message: String| ("StoreUnavailable".to_owned(), message);
         files::make_dir(&self.dir, 0o700).map_err(|problem| files_failed(problem.message))?;
-        let tls = Tls::read(&self.pki).map_err(|error| files_failed(format!("no client certificate yet: {error}")))?;
-        let client = self.agent.host.dial().etcd(&self.endpoint, &tls).await.map_err(|error| failed(error.into()))?;
+        let tls = Tls::read(&self.pki)
+            .map_err(|error| files_failed(format!("no client certificate yet: {error}")))?;
+        let client = self
+            .agent
+            .host
+            .dial()
+            .etcd(&self.endpoint, &tls)
+            .await
+            .map_err(|error| failed(error.into()))?;
         let place = Store::directory(&self.dir).map_err(failed)?;
         let now = || backup::timestamp(clock::now_ms());
-        let keep = Keep::of(usize::try_from(self.order.keep).unwrap_or(usize::MAX), self.order.max_age_seconds);
+        let keep = Keep::of(
+            usize::try_from(self.order.keep).unwrap_or(usize::MAX),
+            self.order.max_age_seconds,
+        );
         // Nobody else writes here: what is unfinished is what an agent left that was killed, and takes room.
         let whose = Whose { backup: &self.order.name, life: None };
         backup::clear(&place, whose, Keep::default(), None, now()).await.map_err(failed)?;
@@ -132,7 +152,8 @@ impl Work {
         };
         let room = DiskRoom::of(self.dir.clone(), self.agent.args.backup_reserve);
         let progress = backup::Progress::default();
-        let mut taken = backup::take(client.as_ref(), &place, &room, &order, now(), &progress).await;
+        let mut taken =
+            backup::take(client.as_ref(), &place, &room, &order, now(), &progress).await;
         if taken.as_ref().is_err_and(|error| error.reason() == backup::Reason::NoRoom) {
             // Fewer may be wanted by now, and be all that makes room.
             backup::clear(&place, whose, keep, None, now()).await.map_err(failed)?;
@@ -140,6 +161,10 @@ impl Work {
         }
         let taken = taken.map_err(failed)?;
         let kept = backup::clear(&place, whose, keep, Some(&taken.name), now()).await;
-        Ok(backup::report(self.on_node.join(taken.name.data()).to_string_lossy().into_owned(), &taken, kept))
+        Ok(backup::report(
+            self.on_node.join(taken.name.data()).to_string_lossy().into_owned(),
+            &taken,
+            kept,
+        ))
     }
 }

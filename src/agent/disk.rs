@@ -28,7 +28,8 @@ pub(crate) fn prepare(paths: &Paths) -> Result<String, Problem> {
     let record_file = notes(paths).join("disk.json");
     let record: Option<Record> = files::read_json(&record_file)?;
     let current = files::file_system(&paths.data)?;
-    let marker = files::read(&paths.marker())?.map(|content| String::from_utf8_lossy(&content).trim().to_owned());
+    let marker = files::read(&paths.marker())?
+        .map(|content| String::from_utf8_lossy(&content).trim().to_owned());
 
     let known = match &record {
         None => {
@@ -36,13 +37,19 @@ pub(crate) fn prepare(paths: &Paths) -> Result<String, Problem> {
             if foreign {
                 return Err(Problem::new(
                     Reason::DataDirNotOurs,
-                    format!("{} is not empty and was not created by this operator; move its contents away", paths.data.display()),
+                    format!(
+                        "{} is not empty and was not created by this operator; move its contents away",
+                        paths.data.display()
+                    ),
                 ));
             }
             // A marker without a record: the notes' disk was replaced, the data's was not. Keep the word that is there.
             marker.clone().filter(|word| !word.is_empty())
         }
-        Some(record) if marker.as_deref() == Some(record.marker.as_str()) || record.file_system == current => {
+        Some(record)
+            if marker.as_deref() == Some(record.marker.as_str())
+                || record.file_system == current =>
+        {
             Some(record.marker.clone())
         }
         Some(record) => {

@@ -42,13 +42,16 @@ pub(crate) fn look(args: &AgentArgs, member: &EtcdMember) -> Result<Option<Seen>
     let Some((order, seat)) = member.spec.drill.as_ref().zip(seat) else {
         files::remove(&manifest)?;
         return match std::fs::remove_dir_all(paths.drill()) {
-            Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                Err(Problem::new(Reason::NodeFiles, format!("{}: {error}", paths.drill().display())))
-            }
+            Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(Problem::new(
+                Reason::NodeFiles,
+                format!("{}: {error}", paths.drill().display()),
+            )),
             Ok(()) | Err(_) => Ok(None),
         };
     };
-    if let Some(drilled) = files::read_json::<Drilled>(&paths.drilled())?.filter(|drilled| drilled.id == order.id) {
+    if let Some(drilled) =
+        files::read_json::<Drilled>(&paths.drilled())?.filter(|drilled| drilled.id == order.id)
+    {
         files::remove(&manifest)?;
         // As large as the database.
         files::remove(&paths.drill_snapshot(&order.id))?;
@@ -61,9 +64,13 @@ pub(crate) fn look(args: &AgentArgs, member: &EtcdMember) -> Result<Option<Seen>
         return Ok(Some(Seen::Packed));
     }
     // Its EtcdBackup may be gone, and nobody wait for it.
-    let unpacked = std::fs::metadata(paths.drill_snapshot(&order.id)).and_then(|snapshot| snapshot.modified());
+    let unpacked =
+        std::fs::metadata(paths.drill_snapshot(&order.id)).and_then(|snapshot| snapshot.modified());
     if unpacked.is_ok_and(|at| at.elapsed().is_ok_and(|since| since > LIMIT)) {
-        let late = Drilled { id: order.id.clone(), outcome: Err(format!("timed out after {} min", LIMIT.as_secs() / 60)) };
+        let late = Drilled {
+            id: order.id.clone(),
+            outcome: Err(format!("timed out after {} min", LIMIT.as_secs() / 60)),
+        };
         files::write_json(&paths.drilled(), &late, files::SECRET)?;
         return look(args, member);
     }
@@ -75,7 +82,8 @@ pub(crate) fn look(args: &AgentArgs, member: &EtcdMember) -> Result<Option<Seen>
         seat::copy_own(args, &program)?;
     }
     let dir = args.node_paths(cluster).dir.to_string_lossy().into_owned();
-    let flags = ["drill", "--dir", &dir, "--etcd", ETCD, "--id", &order.id, "--ip", &ip.to_string()];
+    let flags =
+        ["drill", "--dir", &dir, "--etcd", ETCD, "--id", &order.id, "--ip", &ip.to_string()];
     let text = beside(args, cluster, &name(cluster), &seat.pod.image, "drill/keeper", &flags)?;
     if files::write_if_changed(&manifest, text.as_bytes(), files::SECRET)? {
         tracing::info!(%cluster, id = order.id, "starting a restore test");
@@ -112,11 +120,17 @@ impl Drills {
             Seen::Packed => {}
         }
         let failed = self.0.once(agent, &order.id, changed, || {
-            let (agent, cluster, order) = (Arc::clone(agent), member.spec.cluster_name.clone(), order.clone());
+            let (agent, cluster, order) =
+                (Arc::clone(agent), member.spec.cluster_name.clone(), order.clone());
             async move {
                 let _turn = agent.turn.lock().await;
                 let packed = packed(&agent.args, &cluster, &order.path, order.remote.as_ref())?;
-                packed.unpack(&agent.args.paths(&cluster).drill_snapshot(&order.id), agent.args.backup_reserve).await
+                packed
+                    .unpack(
+                        &agent.args.paths(&cluster).drill_snapshot(&order.id),
+                        agent.args.backup_reserve,
+                    )
+                    .await
             }
         });
         failed.map(|why| report(order, Err(why)))
@@ -136,7 +150,8 @@ mod tests {
         let args = testing::node(root.path());
         let mut member = testing::member();
         let paths = args.paths(&member.spec.cluster_name);
-        member.spec.drill = Some(DrillOrder { id: "drill-1".into(), path: String::new(), remote: None });
+        member.spec.drill =
+            Some(DrillOrder { id: "drill-1".into(), path: String::new(), remote: None });
         assert!(matches!(look(&args, &member), Ok(Some(Seen::Packed))));
 
         std::fs::create_dir_all(paths.drill()).unwrap();

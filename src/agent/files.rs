@@ -24,7 +24,8 @@ pub(crate) fn write(path: &Path, content: &[u8], mode: u32) -> Result<(), Proble
 
 /// The same from a reader, for what does not fit in memory.
 pub(crate) fn write_from(path: &Path, content: impl io::Read, mode: u32) -> Result<(), Problem> {
-    etcd_operator_node::files::write_from(path, content, mode).map_err(|error| Problem::file("write", path, &error))
+    etcd_operator_node::files::write_from(path, content, mode)
+        .map_err(|error| Problem::file("write", path, &error))
 }
 
 /// Removes a file. Returns whether there was one.
@@ -61,8 +62,13 @@ pub(crate) fn read_json<T: serde::de::DeserializeOwned>(path: &Path) -> Result<O
 }
 
 /// Writes a JSON file atomically.
-pub(crate) fn write_json<T: serde::Serialize>(path: &Path, value: &T, mode: u32) -> Result<(), Problem> {
-    let text = serde_json::to_vec_pretty(value).map_err(|error| Problem::file("encode", path, &io::Error::other(error)))?;
+pub(crate) fn write_json<T: serde::Serialize>(
+    path: &Path,
+    value: &T,
+    mode: u32,
+) -> Result<(), Problem> {
+    let text = serde_json::to_vec_pretty(value)
+        .map_err(|error| Problem::file("encode", path, &io::Error::other(error)))?;
     write(path, &text, mode)
 }
 
@@ -101,20 +107,24 @@ pub(crate) fn move_file(from: &Path, to: &Path) -> Result<(), Problem> {
         }
         Err(error) => return Err(Problem::file("move", from, &error)),
     }
-    sync_parent(from).and_then(|()| sync_parent(to)).map_err(|error| Problem::file("sync directory of", from, &error))
+    sync_parent(from)
+        .and_then(|()| sync_parent(to))
+        .map_err(|error| Problem::file("sync directory of", from, &error))
 }
 
 /// `f_fsid` of the file system that holds `path`, hex; of its nearest parent if `path` does not exist.
 pub(crate) fn file_system(path: &Path) -> Result<String, Problem> {
     let place = nearest(path);
-    let stat = rustix::fs::statvfs(&place).map_err(|error| Problem::file("stat file system of", &place, &error.into()))?;
+    let stat = rustix::fs::statvfs(&place)
+        .map_err(|error| Problem::file("stat file system of", &place, &error.into()))?;
     Ok(format!("{:016x}", stat.f_fsid))
 }
 
 /// Bytes free for root on the file system that holds `path`.
 pub(crate) fn free_bytes(path: &Path) -> Result<u64, Problem> {
     let place = nearest(path);
-    let stat = rustix::fs::statvfs(&place).map_err(|error| Problem::file("stat file system of", &place, &error.into()))?;
+    let stat = rustix::fs::statvfs(&place)
+        .map_err(|error| Problem::file("stat file system of", &place, &error.into()))?;
     Ok(stat.f_bfree.saturating_mul(stat.f_frsize))
 }
 
@@ -148,7 +158,8 @@ mod tests {
         assert!(write_if_changed(&path, b"two", SECRET).unwrap());
         assert_eq!(fs::read(&path).unwrap(), b"two");
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, SECRET);
-        let names: Vec<_> = fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+        let names: Vec<_> =
+            fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
         assert_eq!(names, ["order.json"]);
     }
 

@@ -32,7 +32,13 @@ pub trait Host: Send + Sync {
     ///
     /// # Errors
     /// When the signal may not be sent.
-    fn signal(&self, proc: &Path, pid: i32, endpoint: SocketAddr, signal: Signal) -> std::io::Result<Signalled>;
+    fn signal(
+        &self,
+        proc: &Path,
+        pid: i32,
+        endpoint: SocketAddr,
+        signal: Signal,
+    ) -> std::io::Result<Signalled>;
     /// Checks that this process could be signalled.
     ///
     /// # Errors
@@ -43,10 +49,17 @@ pub trait Host: Send + Sync {
     /// Whether an interface of the node has this address, so that a process could listen there.
     fn has_address(&self, ip: IpAddr) -> bool;
     /// Whether the other voters are a quorum without this one, as they say at these endpoints; if not, why.
-    fn others_are_a_quorum<'a>(&'a self, pki: &'a Path, endpoints: &'a [String], own: Owner)
-    -> BoxFuture<'a, Result<(), String>>;
+    fn others_are_a_quorum<'a>(
+        &'a self,
+        pki: &'a Path,
+        endpoints: &'a [String],
+        own: Owner,
+    ) -> BoxFuture<'a, Result<(), String>>;
     /// What the relay with this port reports, if it responds.
-    fn relay_status(&self, port: u16) -> BoxFuture<'_, Option<etcd_operator_relay::status::Status>> {
+    fn relay_status(
+        &self,
+        port: u16,
+    ) -> BoxFuture<'_, Option<etcd_operator_relay::status::Status>> {
         Box::pin(etcd_operator_relay::status::fetch(port))
     }
 }
@@ -60,7 +73,13 @@ impl Host for Linux {
         &Grpc
     }
 
-    fn signal(&self, proc: &Path, pid: i32, endpoint: SocketAddr, signal: Signal) -> std::io::Result<Signalled> {
+    fn signal(
+        &self,
+        proc: &Path,
+        pid: i32,
+        endpoint: SocketAddr,
+        signal: Signal,
+    ) -> std::io::Result<Signalled> {
         find::signal(proc, pid, endpoint, signal)
     }
 

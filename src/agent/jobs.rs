@@ -39,8 +39,13 @@ impl<T> Default for Job<T> {
 impl<T: Clone + Send + 'static> Job<T> {
     /// Makes sure that the work for `id` is done, running, or will be tried again; `done` is told when its outcome changes. Work for an
     /// earlier ID is let finish first.
-    pub(crate) fn want<F>(&self, agent: &Agent, id: &str, done: &Arc<Notify>, work: impl FnOnce() -> F)
-    where
+    pub(crate) fn want<F>(
+        &self,
+        agent: &Agent,
+        id: &str,
+        done: &Arc<Notify>,
+        work: impl FnOnce() -> F,
+    ) where
         F: Future<Output = Result<T, String>> + Send + 'static,
     {
         let mut state = lock(&self.0);
@@ -56,7 +61,8 @@ impl<T: Clone + Send + 'static> Job<T> {
             *state = State::of(Some(id.to_owned()));
         }
         state.running = true;
-        let (shared, done, work, own) = (Arc::clone(&self.0), Arc::clone(done), work(), id.to_owned());
+        let (shared, done, work, own) =
+            (Arc::clone(&self.0), Arc::clone(done), work(), id.to_owned());
         state.work = Some(agent.spawn(async move {
             let outcome = work.await;
             let mut state = lock(&shared);
@@ -97,7 +103,13 @@ impl<T: Clone + Send + 'static> Job<T> {
 
 impl Job<Result<(), String>> {
     /// Work whose failure stays: it is not tried again for this ID. Ends what is done for another one. Why it failed, once it has.
-    pub(crate) fn once<F>(&self, agent: &Agent, id: &str, done: &Arc<Notify>, work: impl FnOnce() -> F) -> Option<String>
+    pub(crate) fn once<F>(
+        &self,
+        agent: &Agent,
+        id: &str,
+        done: &Arc<Notify>,
+        work: impl FnOnce() -> F,
+    ) -> Option<String>
     where
         F: Future<Output = Result<(), String>> + Send + 'static,
     {

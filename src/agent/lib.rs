@@ -82,7 +82,10 @@ pub async fn run(args: AgentArgs) -> Result<(), AgentError> {
     check(&args)?;
     let mut terminate = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())?;
     let mut interrupt = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::interrupt())?;
-    let options = ClientOptions { api_servers: args.api_servers.clone(), kubeconfig: args.kubeconfig.clone() };
+    let options = ClientOptions {
+        api_servers: args.api_servers.clone(),
+        kubeconfig: args.kubeconfig.clone(),
+    };
     let servers = ApiServers::connect(&options).await?;
     tracing::info!(node = %args.node_name, namespace = %args.namespace, servers = ?servers.urls(), "agent started");
     tokio::select! {
@@ -112,15 +115,19 @@ fn check(args: &AgentArgs) -> Result<(), AgentError> {
     if args.namespace.is_empty() {
         return bad("--namespace", "must be set; in a pod, from metadata.namespace");
     }
-    for (flag, path) in
-        [("--static-pod-path", &args.static_pod_path), ("--operator-root", &args.operator_root), ("--data-root", &args.data_root)]
-    {
+    for (flag, path) in [
+        ("--static-pod-path", &args.static_pod_path),
+        ("--operator-root", &args.operator_root),
+        ("--data-root", &args.data_root),
+    ] {
         if !path.is_absolute() {
             return bad(flag, "must be an absolute path");
         }
     }
     if args.allowed_image_prefixes.is_empty() {
-        tracing::warn!("no image is allowed, so every member will be rejected; set --allowed-image");
+        tracing::warn!(
+            "no image is allowed, so every member will be rejected; set --allowed-image"
+        );
     }
     Ok(())
 }

@@ -12,8 +12,8 @@ use etcd_operator_api::member::{Pod, PodStatus, RunSpec, Seat, is_zero};
 use etcd_operator_node::contract::{KEEPER_POD, Paths};
 use etcd_operator_node::order::is_datastores;
 use k8s_openapi::api::core::v1::{
-    Capabilities, Container, EnvVar, HTTPGetAction, HostPathVolumeSource, Pod as RenderedPod, PodSpec, Probe,
-    ResourceRequirements, SeccompProfile, SecurityContext, Volume, VolumeMount,
+    Capabilities, Container, EnvVar, HTTPGetAction, HostPathVolumeSource, Pod as RenderedPod,
+    PodSpec, Probe, ResourceRequirements, SeccompProfile, SecurityContext, Volume, VolumeMount,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -67,11 +67,29 @@ struct Inputs<'a> {
 }
 
 impl<'a> Inputs<'a> {
-    fn of(args: &'a AgentArgs, cluster: &'a str, pod: &'a Pod, probe_port: u16, node: &'a Paths) -> Self {
+    fn of(
+        args: &'a AgentArgs,
+        cluster: &'a str,
+        pod: &'a Pod,
+        probe_port: u16,
+        node: &'a Paths,
+    ) -> Self {
         let Pod { image, labels, annotations, requests, limits, template } = pod;
         let (dir, data) = (&node.dir, &node.data);
         let (namespace, template) = (&args.namespace, *template);
-        Self { namespace, cluster, image, labels, annotations, requests, limits, template, probe_port, dir, data }
+        Self {
+            namespace,
+            cluster,
+            image,
+            labels,
+            annotations,
+            requests,
+            limits,
+            template,
+            probe_port,
+            dir,
+            data,
+        }
     }
 }
 
@@ -100,7 +118,13 @@ pub enum Replace {
 
 /// Writes the manifest if it is missing, edited, or its inputs changed and that may be. Returns whether it wrote. `running` is what the keeper
 /// that runs was started from, where it says so.
-pub fn apply(args: &AgentArgs, cluster: &str, seat: &Seat, running: Option<&str>, replace: Replace) -> Result<bool, Problem> {
+pub fn apply(
+    args: &AgentArgs,
+    cluster: &str,
+    seat: &Seat,
+    running: Option<&str>,
+    replace: Replace,
+) -> Result<bool, Problem> {
     let (here, node) = (args.paths(cluster), args.node_paths(cluster));
     let inputs = Inputs::of(args, cluster, &seat.pod, seat.probe_port, &node);
     let digest = digest(&inputs)?;
@@ -109,21 +133,28 @@ pub fn apply(args: &AgentArgs, cluster: &str, seat: &Seat, running: Option<&str>
     let (copy, lies) = (copy(args, cluster)?, on_disk(args, cluster)?);
     let is_of = |copy: &&Copy| copy.digest == digest;
     // Nothing is replaced by what runs, nor by what lies there already; nor where nothing has ever been.
-    let is_there = lies.as_ref().is_some_and(|lies| lies.digest == digest) || running == Some(digest.as_str());
+    let is_there =
+        lies.as_ref().is_some_and(|lies| lies.digest == digest) || running == Some(digest.as_str());
     // Removed or torn by somebody.
     let is_gone = lies.is_none() && copy.as_ref().is_some_and(|copy| copy.digest == digest);
     // What was taken back would else come with etcd's next end by itself.
-    let is_asked_for = seat.roll_out.as_ref().is_some_and(|order| !order.stays) || seat.order.run == RunSpec::Wait;
+    let is_asked_for =
+        seat.roll_out.as_ref().is_some_and(|order| !order.stays) || seat.order.run == RunSpec::Wait;
     let may_be = match replace {
         Replace::No => copy.is_none(),
         Replace::Idle => copy.is_none() || is_asked_for,
         Replace::Yes => true,
     };
-    let is_taken_back =
-        seat.roll_out.as_ref().is_some_and(|order| trial::taken_back(&here).is_ok_and(|id| id.as_ref() == Some(&order.id)));
+    let is_taken_back = seat.roll_out.as_ref().is_some_and(|order| {
+        trial::taken_back(&here).is_ok_and(|id| id.as_ref() == Some(&order.id))
+    });
     if !is_taken_back && (is_there || is_gone || may_be) {
         files::make_dir(&notes(&here), 0o700)?;
-        if let Some(before) = lies.as_ref().or(copy.as_ref()).filter(|there| replace == Replace::Yes && there.digest != digest) {
+        if let Some(before) = lies
+            .as_ref()
+            .or(copy.as_ref())
+            .filter(|there| replace == Replace::Yes && there.digest != digest)
+        {
             trial::begin(&here, seat, before, &digest)?;
         }
         // Other renderers of the same inputs made another text: it stays.
@@ -133,7 +164,11 @@ pub fn apply(args: &AgentArgs, cluster: &str, seat: &Seat, running: Option<&str>
             None => {
                 // What runs stays, whatever is allowed by now: its certificates and orders are more than its image.
                 allow_image("spec.seat.image", &seat.pod.image, &args.allowed_image_prefixes)?;
-                let priority = if is_datastores(&seat.order.client_url) { NODE_CRITICAL } else { CLUSTER_CRITICAL };
+                let priority = if is_datastores(&seat.order.client_url) {
+                    NODE_CRITICAL
+                } else {
+                    CLUSTER_CRITICAL
+                };
                 render(&inputs, &digest, &seed(&here)?, priority)?
             }
         };
@@ -142,7 +177,10 @@ pub fn apply(args: &AgentArgs, cluster: &str, seat: &Seat, running: Option<&str>
     }
     // Restored, if it is of the pod that runs.
     let wrote = match &copy {
-        Some(copy) if lies.as_ref().is_none_or(|lies| lies.digest == copy.digest) || running == Some(copy.digest.as_str()) => {
+        Some(copy)
+            if lies.as_ref().is_none_or(|lies| lies.digest == copy.digest)
+                || running == Some(copy.digest.as_str()) =>
+        {
             files::write_if_changed(&path, copy.text.as_bytes(), files::SECRET)?
         }
         Some(_) | None => false,
@@ -159,7 +197,11 @@ pub fn apply(args: &AgentArgs, cluster: &str, seat: &Seat, running: Option<&str>
 
 /// Puts a manifest back that an agent of this node wrote before.
 pub(crate) fn put_back(args: &AgentArgs, cluster: &str, text: &str) -> Result<(), Problem> {
-    files::write_if_changed(&notes(&args.paths(cluster)).join(COPY), text.as_bytes(), files::SECRET)?;
+    files::write_if_changed(
+        &notes(&args.paths(cluster)).join(COPY),
+        text.as_bytes(),
+        files::SECRET,
+    )?;
     files::write_if_changed(&path(args, cluster), text.as_bytes(), files::SECRET).map(drop)
 }
 
@@ -169,7 +211,11 @@ fn path(args: &AgentArgs, cluster: &str) -> PathBuf {
 
 /// Fails if another file defines the member's pod too.
 pub(crate) fn check_no_copy(args: &AgentArgs, cluster: &str) -> Result<(), Problem> {
-    static_pods::check_no_copy(&path(args, cluster), Some(&args.namespace), &format!("etcd-{cluster}"))
+    static_pods::check_no_copy(
+        &path(args, cluster),
+        Some(&args.namespace),
+        &format!("etcd-{cluster}"),
+    )
 }
 
 /// What the kubelet finds there, if it is one of ours.
@@ -178,7 +224,11 @@ pub(crate) fn on_disk(args: &AgentArgs, cluster: &str) -> Result<Option<Copy>, P
 }
 
 /// What the manifest is made from, and whether the pod that runs is: `running` is what its keeper says.
-pub(crate) fn status(args: &AgentArgs, cluster: &str, running: Option<&str>) -> Result<Option<PodStatus>, Problem> {
+pub(crate) fn status(
+    args: &AgentArgs,
+    cluster: &str,
+    running: Option<&str>,
+) -> Result<Option<PodStatus>, Problem> {
     // What was removed by hand is about to be restored.
     let (there, put_away) = match on_disk(args, cluster)? {
         Some(there) => (Some(there), false),
@@ -206,10 +256,13 @@ fn read_from(path: &Path) -> Result<Option<Copy>, Problem> {
 /// The inputs of a rendered manifest, out of it.
 fn read(text: String) -> Option<Copy> {
     let rendered = static_pods::decode(&text)?;
-    let (mut labels, mut annotations) =
-        (rendered.metadata.labels.unwrap_or_default(), rendered.metadata.annotations.unwrap_or_default());
+    let (mut labels, mut annotations) = (
+        rendered.metadata.labels.unwrap_or_default(),
+        rendered.metadata.annotations.unwrap_or_default(),
+    );
     let digest = annotations.remove(INPUTS)?;
-    let template = annotations.remove(TEMPLATE).and_then(|version| version.parse().ok()).unwrap_or_default();
+    let template =
+        annotations.remove(TEMPLATE).and_then(|version| version.parse().ok()).unwrap_or_default();
     labels.remove(NAME);
     labels.remove(CLUSTER);
     let spec = rendered.spec?;
@@ -218,7 +271,11 @@ fn read(text: String) -> Option<Copy> {
     let container = spec.containers.into_iter().next()?;
     let resources = container.resources.unwrap_or_default();
     let plain = |quantities: Option<BTreeMap<String, Quantity>>| {
-        quantities.unwrap_or_default().into_iter().map(|(name, quantity)| (name, quantity.0)).collect()
+        quantities
+            .unwrap_or_default()
+            .into_iter()
+            .map(|(name, quantity)| (name, quantity.0))
+            .collect()
     };
     let pod = Pod {
         image: container.image?,
@@ -273,8 +330,9 @@ pub(crate) fn is_ours(args: &AgentArgs, cluster: &str) -> Result<(), Problem> {
 }
 
 fn digest(inputs: &Inputs<'_>) -> Result<String, Problem> {
-    let json = serde_json::to_vec(inputs)
-        .map_err(|error| Problem::new(Reason::NodeFiles, format!("cannot encode the manifest's inputs: {error}")))?;
+    let json = serde_json::to_vec(inputs).map_err(|error| {
+        Problem::new(Reason::NodeFiles, format!("cannot encode the manifest's inputs: {error}"))
+    })?;
     Ok(files::hex(&Sha256::digest(json)))
 }
 
@@ -298,7 +356,12 @@ pub(crate) fn uid(digest: &str, seed: &str) -> String {
     format!("{}-{}-4{}-a{}-{}", part(0, 8), part(8, 12), part(13, 16), part(17, 20), part(20, 32))
 }
 
-fn render(inputs: &Inputs<'_>, digest: &str, seed: &str, priority: (&str, i32)) -> Result<String, Problem> {
+fn render(
+    inputs: &Inputs<'_>,
+    digest: &str,
+    seed: &str,
+    priority: (&str, i32),
+) -> Result<String, Problem> {
     let mut labels = inputs.labels.clone();
     labels.insert(NAME.into(), "etcd".into());
     labels.insert(CLUSTER.into(), inputs.cluster.into());
@@ -345,9 +408,17 @@ fn render(inputs: &Inputs<'_>, digest: &str, seed: &str, priority: (&str, i32)) 
     static_pods::encode(&pod)
 }
 
-fn container(inputs: &Inputs<'_>, digest: &str, command: Vec<String>, dir: &str, data: &str) -> Container {
+fn container(
+    inputs: &Inputs<'_>,
+    digest: &str,
+    command: Vec<String>,
+    dir: &str,
+    data: &str,
+) -> Container {
     let quantities = |map: &BTreeMap<String, String>| {
-        (!map.is_empty()).then(|| map.iter().map(|(key, value)| (key.clone(), Quantity(value.clone()))).collect())
+        (!map.is_empty()).then(|| {
+            map.iter().map(|(key, value)| (key.clone(), Quantity(value.clone()))).collect()
+        })
     };
     let probe = |path: &str, failures: i32| Probe {
         http_get: Some(HTTPGetAction {
@@ -362,14 +433,22 @@ fn container(inputs: &Inputs<'_>, digest: &str, command: Vec<String>, dir: &str,
         failure_threshold: Some(failures),
         ..Probe::default()
     };
-    let mount = |name: &str, path: &str| VolumeMount { name: name.into(), mount_path: path.into(), ..VolumeMount::default() };
+    let mount = |name: &str, path: &str| VolumeMount {
+        name: name.into(),
+        mount_path: path.into(),
+        ..VolumeMount::default()
+    };
     Container {
         name: "etcd".into(),
         image: Some(inputs.image.into()),
         image_pull_policy: Some("IfNotPresent".into()),
         command: Some(command),
         // Not on the command line, where a keeper that does not know it yet would not start.
-        env: Some(vec![EnvVar { name: KEEPER_POD.into(), value: Some(digest.into()), value_from: None }]),
+        env: Some(vec![EnvVar {
+            name: KEEPER_POD.into(),
+            value: Some(digest.into()),
+            value_from: None,
+        }]),
         // No `ports:` here: with hostNetwork they let admission reject the pod for good when a port looks taken.
         // A dead PID 1 needs no probe; 18 failures are three minutes, in which a slow node is left alone.
         liveness_probe: Some(probe("/livez", 18)),
@@ -393,8 +472,14 @@ pub(crate) fn security() -> SecurityContext {
         run_as_group: Some(0),
         allow_privilege_escalation: Some(false),
         read_only_root_filesystem: Some(true),
-        capabilities: Some(Capabilities { drop: Some(vec!["ALL".into()]), add: Some(vec!["DAC_OVERRIDE".into()]) }),
-        seccomp_profile: Some(SeccompProfile { type_: "RuntimeDefault".into(), localhost_profile: None }),
+        capabilities: Some(Capabilities {
+            drop: Some(vec!["ALL".into()]),
+            add: Some(vec!["DAC_OVERRIDE".into()]),
+        }),
+        seccomp_profile: Some(SeccompProfile {
+            type_: "RuntimeDefault".into(),
+            localhost_profile: None,
+        }),
         ..SecurityContext::default()
     }
 }
@@ -403,7 +488,10 @@ pub(crate) fn security() -> SecurityContext {
 pub(crate) fn directory(name: &str, path: &str) -> Volume {
     Volume {
         name: name.into(),
-        host_path: Some(HostPathVolumeSource { path: path.into(), type_: Some("Directory".into()) }),
+        host_path: Some(HostPathVolumeSource {
+            path: path.into(),
+            type_: Some("Directory".into()),
+        }),
         ..Volume::default()
     }
 }
@@ -418,12 +506,26 @@ mod tests {
     fn rendered() -> String {
         let member = testing::member();
         let seat = member.spec.seat.unwrap();
-        let (dir, data) =
-            (Path::new("/var/lib/etcd-operator/etcd-system/kube-etcd"), Path::new("/var/lib/etcd/etcd-system/kube-etcd"));
+        let (dir, data) = (
+            Path::new("/var/lib/etcd-operator/etcd-system/kube-etcd"),
+            Path::new("/var/lib/etcd/etcd-system/kube-etcd"),
+        );
         let Pod { image, labels, annotations, requests, limits, template } = &seat.pod;
         let (namespace, cluster, probe_port) = ("etcd-system", "kube-etcd", seat.probe_port);
         let template = *template;
-        let inputs = Inputs { namespace, cluster, image, labels, annotations, requests, limits, template, probe_port, dir, data };
+        let inputs = Inputs {
+            namespace,
+            cluster,
+            image,
+            labels,
+            annotations,
+            requests,
+            limits,
+            template,
+            probe_port,
+            dir,
+            data,
+        };
         render(&inputs, &digest(&inputs).unwrap(), "seed", NODE_CRITICAL).unwrap()
     }
 
@@ -433,7 +535,11 @@ mod tests {
         let expected = include_str!("manifest_snapshot.json");
         let rendered = rendered();
         if std::env::var_os("UPDATE_SNAPSHOTS").is_some() {
-            std::fs::write(concat!(env!("CARGO_MANIFEST_DIR"), "/manifest_snapshot.json"), &rendered).unwrap();
+            std::fs::write(
+                concat!(env!("CARGO_MANIFEST_DIR"), "/manifest_snapshot.json"),
+                &rendered,
+            )
+            .unwrap();
             return;
         }
         assert_eq!(rendered, expected, "run with UPDATE_SNAPSHOTS=1 if the change is meant");
@@ -448,7 +554,8 @@ mod tests {
             let mut seat = testing::member().spec.seat.unwrap();
             seat.order.client_url = format!("https://192.0.2.11:{port}");
             apply(&args, "any", &seat, None, Replace::No).unwrap();
-            let pod: RenderedPod = serde_yaml_ng::from_str(&on_disk(&args, "any").unwrap().unwrap().text).unwrap();
+            let pod: RenderedPod =
+                serde_yaml_ng::from_str(&on_disk(&args, "any").unwrap().unwrap().text).unwrap();
             pod.spec.unwrap().priority.unwrap()
         };
         assert!(priority(2379) > priority(22_379));
@@ -457,7 +564,10 @@ mod tests {
     #[test]
     fn a_value_that_looks_like_yaml_stays_a_value() {
         let pod: RenderedPod = serde_yaml_ng::from_str(&rendered()).unwrap();
-        assert_eq!(pod.metadata.annotations.unwrap()["example.com/note"], "a: \"b\" # {not} [yaml]");
+        assert_eq!(
+            pod.metadata.annotations.unwrap()["example.com/note"],
+            "a: \"b\" # {not} [yaml]"
+        );
         assert_eq!(pod.spec.unwrap().containers.len(), 1);
     }
 
@@ -468,7 +578,9 @@ mod tests {
         std::fs::create_dir_all(&args.static_pod_path).unwrap();
         let file = args.static_pod_path.join("etcd-kube-etcd.yaml");
         let mut seat = testing::member().spec.seat.unwrap();
-        let apply = |seat: &Seat, running: Option<&str>, replace| super::apply(&args, "kube-etcd", seat, running, replace);
+        let apply = |seat: &Seat, running: Option<&str>, replace| {
+            super::apply(&args, "kube-etcd", seat, running, replace)
+        };
         assert!(apply(&seat, None, Replace::No).unwrap());
         assert!(!apply(&seat, None, Replace::No).unwrap());
         let first = std::fs::read_to_string(&file).unwrap();
@@ -497,14 +609,27 @@ mod tests {
         let digest = read(older.clone()).unwrap().digest;
         let old = seat.clone();
         seat.pod.image = "registry.example/etcd:v3.6.17".into();
-        assert_eq!(apply(&seat, Some(&digest), Replace::No).unwrap_err().reason, Reason::NotRolledOut);
-        seat.roll_out = Some(RollOut { id: "r".into(), overruled: false, before: None, stays: false });
-        assert!(!apply(&seat, Some(&digest), Replace::No).unwrap(), "ordered, but the others are no quorum");
+        assert_eq!(
+            apply(&seat, Some(&digest), Replace::No).unwrap_err().reason,
+            Reason::NotRolledOut
+        );
+        seat.roll_out =
+            Some(RollOut { id: "r".into(), overruled: false, before: None, stays: false });
+        assert!(
+            !apply(&seat, Some(&digest), Replace::No).unwrap(),
+            "ordered, but the others are no quorum"
+        );
         assert_eq!(std::fs::read_to_string(&file).unwrap(), older);
         let status = |running| status(&args, "kube-etcd", running).unwrap().unwrap();
-        assert_eq!((status(Some(&digest)).pod.image, status(Some(&digest)).runs), (old.pod.image.clone(), Some(true)));
+        assert_eq!(
+            (status(Some(&digest)).pod.image, status(Some(&digest)).runs),
+            (old.pod.image.clone(), Some(true))
+        );
         assert!(apply(&seat, Some(&digest), Replace::Yes).unwrap());
-        assert_eq!((status(Some(&digest)).pod, status(Some(&digest)).runs), (seat.pod.clone(), Some(false)));
+        assert_eq!(
+            (status(Some(&digest)).pod, status(Some(&digest)).runs),
+            (seat.pod.clone(), Some(false))
+        );
         assert_eq!(status(None).runs, None, "a keeper that does not say");
         // Taken back before the kubelet has seen it: what runs is not replaced by it.
         assert!(apply(&old, Some(&digest), Replace::No).unwrap());
@@ -513,8 +638,12 @@ mod tests {
         assert!(apply(&seat, None, Replace::Idle).unwrap());
         assert!(apply(&old, Some(&digest), Replace::No).unwrap());
         seat.roll_out = None;
-        assert_eq!(apply(&seat, Some(&digest), Replace::Idle).unwrap_err().reason, Reason::NotRolledOut);
-        seat.roll_out = Some(RollOut { id: "r".into(), overruled: false, before: None, stays: false });
+        assert_eq!(
+            apply(&seat, Some(&digest), Replace::Idle).unwrap_err().reason,
+            Reason::NotRolledOut
+        );
+        seat.roll_out =
+            Some(RollOut { id: "r".into(), overruled: false, before: None, stays: false });
         // The agent wrote its copy and no more, as its disk was full or its power went: that is no leave to go on unasked.
         let text = render_of(&args, &seat);
         std::fs::write(&copy, &text).unwrap();
@@ -522,14 +651,23 @@ mod tests {
         assert_eq!(status(Some(&digest)).pod, old.pod);
         assert!(apply(&seat, Some(&digest), Replace::Yes).unwrap());
         assert_eq!(std::fs::read_to_string(&file).unwrap(), text);
-        let names: Vec<_> = std::fs::read_dir(&args.static_pod_path).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+        let names: Vec<_> = std::fs::read_dir(&args.static_pod_path)
+            .unwrap()
+            .map(|entry| entry.unwrap().file_name())
+            .collect();
         assert_eq!(names, ["etcd-kube-etcd.yaml"], "each other name would be a pod");
     }
 
     fn render_of(args: &AgentArgs, seat: &Seat) -> String {
         let node = args.node_paths("kube-etcd");
         let inputs = Inputs::of(args, "kube-etcd", &seat.pod, seat.probe_port, &node);
-        render(&inputs, &digest(&inputs).unwrap(), &seed(&args.paths("kube-etcd")).unwrap(), NODE_CRITICAL).unwrap()
+        render(
+            &inputs,
+            &digest(&inputs).unwrap(),
+            &seed(&args.paths("kube-etcd")).unwrap(),
+            NODE_CRITICAL,
+        )
+        .unwrap()
     }
 
     #[test]
@@ -542,7 +680,8 @@ mod tests {
         let text = std::fs::read(path(&before, "kube-etcd")).unwrap();
         // The operator was moved, or its files.
         let moved = AgentArgs { namespace: "elsewhere".into(), ..testing::args(root.path()) };
-        let other_root = AgentArgs { operator_root: root.path().join("other"), ..testing::args(root.path()) };
+        let other_root =
+            AgentArgs { operator_root: root.path().join("other"), ..testing::args(root.path()) };
         for args in [moved, other_root] {
             for replace in [Replace::No, Replace::Idle, Replace::Yes] {
                 let problem = apply(&args, "kube-etcd", &seat, None, replace).unwrap_err();

@@ -15,7 +15,10 @@ pub(crate) fn data(dir: &Path, member: &str) -> Option<DataSize> {
             return None;
         }
     };
-    Some(DataSize { member: member.to_owned(), mib: i64::try_from(bytes >> 20).unwrap_or(i64::MAX) })
+    Some(DataSize {
+        member: member.to_owned(),
+        mib: i64::try_from(bytes >> 20).unwrap_or(i64::MAX),
+    })
 }
 
 /// GiB in a cluster's data directory apart from the current member's: the archive, and what did not fit into it.

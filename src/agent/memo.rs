@@ -21,7 +21,12 @@ impl<V> Default for Memo<V> {
 
 impl<V: Clone> Memo<V> {
     /// What `make` makes of this content, which must depend on nothing else. Of an error nothing is kept.
-    pub(crate) fn of<E>(&self, place: &Path, content: &[u8], make: impl FnOnce() -> Result<V, E>) -> Result<V, E> {
+    pub(crate) fn of<E>(
+        &self,
+        place: &Path,
+        content: &[u8],
+        make: impl FnOnce() -> Result<V, E>,
+    ) -> Result<V, E> {
         // Nothing is left half-changed under this lock.
         let lock = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let digest: [u8; 32] = Sha256::digest(content).into();

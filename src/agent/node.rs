@@ -78,7 +78,12 @@ impl AgentArgs {
     /// The paths of a cluster, as this process reaches them.
     #[must_use]
     pub fn paths(&self, cluster: &str) -> Paths {
-        Paths::new(&self.reach(&self.operator_root), &self.reach(&self.data_root), &self.namespace, cluster)
+        Paths::new(
+            &self.reach(&self.operator_root),
+            &self.reach(&self.data_root),
+            &self.namespace,
+            cluster,
+        )
     }
 
     /// The static pod directory, as this process reaches it.

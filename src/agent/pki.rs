@@ -6,7 +6,10 @@ use std::sync::LazyLock;
 
 use etcd_operator_api::member::{Certificates, Csr};
 use etcd_operator_client::clock;
-use rcgen::{CertificateParams, CertificateSigningRequestParams, DnType, KeyPair, PKCS_ECDSA_P256_SHA256, PublicKeyData as _};
+use rcgen::{
+    CertificateParams, CertificateSigningRequestParams, DnType, KeyPair, PKCS_ECDSA_P256_SHA256,
+    PublicKeyData as _,
+};
 use x509_parser::pem::Pem;
 
 use crate::files;
@@ -20,7 +23,11 @@ pub(crate) fn requests(pki: &Path, node: &str, with_servers: Servers) -> Result<
         Servers::Yes => request(pki, kind, node).map(Some),
         Servers::No => Ok(None),
     };
-    Ok(Csr { peer: optional("peer")?, server: optional("server")?, client: request(pki, "client", node)? })
+    Ok(Csr {
+        peer: optional("peer")?,
+        server: optional("server")?,
+        client: request(pki, "client", node)?,
+    })
 }
 
 /// Whether a member also serves, or is only a client of etcd.
@@ -44,7 +51,10 @@ fn request(pki: &Path, kind: &str, node: &str) -> Result<String, Problem> {
     let unusable = |what: &str, error: &dyn std::fmt::Display| {
         Problem::new(
             Reason::KeysUnusable,
-            format!("{what} of {kind} in {}: {error}; move the {kind}.* files away to have new ones generated", pki.display()),
+            format!(
+                "{what} of {kind} in {}: {error}; move the {kind}.* files away to have new ones generated",
+                pki.display()
+            ),
         )
     };
     let key_file = pki.join(format!("{kind}.key"));
@@ -55,8 +65,11 @@ fn request(pki: &Path, kind: &str, node: &str) -> Result<String, Problem> {
         let both = [key.as_slice(), b"\0", request.as_slice()].concat();
         let fits = FITS.of(&request_file, &both, || {
             let key = KeyPair::from_pem(&String::from_utf8_lossy(key))?;
-            let request = CertificateSigningRequestParams::from_pem(&String::from_utf8_lossy(request));
-            Ok(request.is_ok_and(|request| request.public_key.subject_public_key_info() == key.subject_public_key_info()))
+            let request =
+                CertificateSigningRequestParams::from_pem(&String::from_utf8_lossy(request));
+            Ok(request.is_ok_and(|request| {
+                request.public_key.subject_public_key_info() == key.subject_public_key_info()
+            }))
         });
         if fits.map_err(|error: rcgen::Error| unusable("the key", &error))? {
             return Ok(String::from_utf8_lossy(request).into_owned());
@@ -69,7 +82,8 @@ fn request(pki: &Path, kind: &str, node: &str) -> Result<String, Problem> {
             KeyPair::from_pem(&text).map_err(|error| unusable("the key", &error))?
         }
         None => {
-            let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(|error| unusable("the key", &error))?;
+            let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)
+                .map_err(|error| unusable("the key", &error))?;
             files::write(&key_file, key.serialize_pem().as_bytes(), files::SECRET)?;
             key
         }
@@ -86,7 +100,11 @@ fn request(pki: &Path, kind: &str, node: &str) -> Result<String, Problem> {
 }
 
 /// Writes the certificates that belong to our keys. The CA first: with it a half-written set is at most refused, never wrong.
-pub(crate) fn install(pki: &Path, certificates: &Certificates, etcd_runs: bool) -> Result<(), Problem> {
+pub(crate) fn install(
+    pki: &Path,
+    certificates: &Certificates,
+    etcd_runs: bool,
+) -> Result<(), Problem> {
     let all = [
         ("peer", certificates.peer.as_deref()),
         ("server", certificates.server.as_deref()),
@@ -115,7 +133,11 @@ pub(crate) fn install(pki: &Path, certificates: &Certificates, etcd_runs: bool) 
     }
     for (kind, pem) in all {
         if let Some(pem) = pem.filter(|pem| !is_same_ca || !has_newer(pki, kind, pem)) {
-            files::write_if_changed(&pki.join(format!("{kind}.crt")), pem.as_bytes(), files::PUBLIC)?;
+            files::write_if_changed(
+                &pki.join(format!("{kind}.crt")),
+                pem.as_bytes(),
+                files::PUBLIC,
+            )?;
         }
     }
     Ok(())
@@ -125,7 +147,8 @@ pub(crate) fn install(pki: &Path, certificates: &Certificates, etcd_runs: bool) 
 /// without an address that the node has by now.
 fn has_newer(pki: &Path, kind: &str, pem: &str) -> bool {
     let there = files::read(&pki.join(format!("{kind}.crt"))).ok().flatten().unwrap_or_default();
-    let there = parse(&pki.join(format!("{kind} (installed)")), kind, &String::from_utf8_lossy(&there));
+    let there =
+        parse(&pki.join(format!("{kind} (installed)")), kind, &String::from_utf8_lossy(&there));
     let (Ok(there), Ok(offered)) = (there, parse(pki, kind, pem)) else { return false };
     let is_valid = there.begins <= now_s() && now_s() < there.ends;
     let is_later = there.begins > offered.begins && there.ends > offered.ends;
@@ -138,7 +161,9 @@ fn has_newer(pki: &Path, kind: &str, pem: &str) -> bool {
 pub(crate) fn end(pki: &Path) -> Option<i64> {
     let of = |kind: &str| {
         let text = files::read(&pki.join(format!("{kind}.crt"))).ok().flatten()?;
-        parse(&pki.join(format!("{kind} (installed)")), kind, &String::from_utf8_lossy(&text)).ok().map(|found| found.ends)
+        parse(&pki.join(format!("{kind} (installed)")), kind, &String::from_utf8_lossy(&text))
+            .ok()
+            .map(|found| found.ends)
     };
     ["ca", "peer", "server", "client"].into_iter().filter_map(of).min()
 }
@@ -146,12 +171,18 @@ pub(crate) fn end(pki: &Path) -> Option<i64> {
 fn belongs(pki: &Path, kind: &str, pem: &str) -> Result<(), Problem> {
     let file = pki.join(format!("{kind}.key"));
     let key = files::read(&file)?.unwrap_or_default();
-    let public = || KeyPair::from_pem(&String::from_utf8_lossy(&key)).map(|key| key.subject_public_key_info());
-    let key = KEYS
-        .of(&file, &key, public)
-        .map_err(|error| Problem::new(Reason::KeysUnusable, format!("the key {kind}.key in {}: {error}", pki.display())))?;
+    let public = || {
+        KeyPair::from_pem(&String::from_utf8_lossy(&key)).map(|key| key.subject_public_key_info())
+    };
+    let key = KEYS.of(&file, &key, public).map_err(|error| {
+        Problem::new(
+            Reason::KeysUnusable,
+            format!("the key {kind}.key in {}: {error}", pki.display()),
+        )
+    })?;
     let found = parse(pki, kind, pem)?;
-    let is_there = files::read(&pki.join(format!("{kind}.crt")))?.as_deref() == Some(pem.as_bytes());
+    let is_there =
+        files::read(&pki.join(format!("{kind}.crt")))?.as_deref() == Some(pem.as_bytes());
     if found.begins > now_s() && !is_there {
         // What is there is better: nobody would take this one.
         return Err(Problem::new(
@@ -199,7 +230,10 @@ fn parse(pki: &Path, kind: &str, pem: &str) -> Result<Found, Problem> {
 
 fn parsed(kind: &str, pem: &str) -> Result<Found, Problem> {
     let wrong = |error: String| {
-        Problem::new(Reason::CertificateMismatch, format!("spec.certificates.{kind} is not a valid certificate: {error}"))
+        Problem::new(
+            Reason::CertificateMismatch,
+            format!("spec.certificates.{kind} is not a valid certificate: {error}"),
+        )
     };
     let first = Pem::iter_from_buffer(pem.as_bytes())
         .next()
@@ -208,7 +242,11 @@ fn parsed(kind: &str, pem: &str) -> Result<Found, Problem> {
     let certificate = first.parse_x509().map_err(|error| wrong(error.to_string()))?;
     let validity = certificate.validity();
     let (begins, ends) = (validity.not_before.timestamp(), validity.not_after.timestamp());
-    let names = certificate.subject_alternative_name().ok().flatten().map(|names| &names.value.general_names);
+    let names = certificate
+        .subject_alternative_name()
+        .ok()
+        .flatten()
+        .map(|names| &names.value.general_names);
     let names = names.into_iter().flatten().map(|name| format!("{name:?}")).collect();
     Ok(Found { key: certificate.public_key().raw.to_vec(), begins, ends, names })
 }
@@ -235,9 +273,14 @@ pub(crate) mod tests {
         let dir = tempfile::tempdir().unwrap();
         let pki = dir.path().join("pki");
         let first = requests(&pki, "cp1", Servers::Yes).unwrap();
-        assert_eq!(requests(&pki, "cp1", Servers::Yes).unwrap(), first, "a CSR must not change at rest");
+        assert_eq!(
+            requests(&pki, "cp1", Servers::Yes).unwrap(),
+            first,
+            "a CSR must not change at rest"
+        );
         for kind in ["peer", "server", "client"] {
-            let mode = std::fs::metadata(pki.join(format!("{kind}.key"))).unwrap().permissions().mode();
+            let mode =
+                std::fs::metadata(pki.join(format!("{kind}.key"))).unwrap().permissions().mode();
             assert_eq!(mode & 0o777, 0o600);
         }
         assert_eq!(std::fs::metadata(&pki).unwrap().permissions().mode() & 0o777, 0o700);
@@ -254,7 +297,10 @@ pub(crate) mod tests {
         std::fs::write(dir.path().join("client.csr"), &foreign).unwrap();
         assert_ne!(requests(dir.path(), "cp1", Servers::No).unwrap().client, foreign);
         std::fs::write(dir.path().join("client.key"), "torn").unwrap();
-        assert_eq!(requests(dir.path(), "cp1", Servers::No).unwrap_err().reason, Reason::KeysUnusable);
+        assert_eq!(
+            requests(dir.path(), "cp1", Servers::No).unwrap_err().reason,
+            Reason::KeysUnusable
+        );
         assert_eq!(std::fs::read(dir.path().join("client.key")).unwrap(), b"torn");
     }
 
@@ -267,8 +313,11 @@ pub(crate) mod tests {
         install(dir.path(), &certificates(sign(&ours.client, &ca)), false).unwrap();
         let there = std::fs::read(dir.path().join("client.crt")).unwrap();
         let mut later = CertificateSigningRequestParams::from_pem(&ours.client).unwrap();
-        later.params.not_before = (std::time::SystemTime::now() + std::time::Duration::from_secs(3600)).into();
-        let problem = install(dir.path(), &certificates(later.signed_by(&ca).unwrap().pem()), false).unwrap_err();
+        later.params.not_before =
+            (std::time::SystemTime::now() + std::time::Duration::from_secs(3600)).into();
+        let problem =
+            install(dir.path(), &certificates(later.signed_by(&ca).unwrap().pem()), false)
+                .unwrap_err();
         assert!(problem.message.contains("clock"), "{}", problem.message);
         assert_eq!(std::fs::read(dir.path().join("client.crt")).unwrap(), there);
     }
@@ -290,17 +339,22 @@ pub(crate) mod tests {
         let pki = dir.path().join("pki");
         let request = requests(&pki, "cp1", Servers::No).unwrap().client;
         let in_hours = |hours: i64| {
-            let (now, far) = (std::time::SystemTime::now(), std::time::Duration::from_secs(hours.unsigned_abs() * 3600));
+            let (now, far) = (
+                std::time::SystemTime::now(),
+                std::time::Duration::from_secs(hours.unsigned_abs() * 3600),
+            );
             if hours < 0 { now - far } else { now + far }
         };
         let valid = |from: i64, to: i64| {
             let mut params = CertificateSigningRequestParams::from_pem(&request).unwrap();
-            (params.params.not_before, params.params.not_after) = (in_hours(from).into(), in_hours(to).into());
+            (params.params.not_before, params.params.not_after) =
+                (in_hours(from).into(), in_hours(to).into());
             params.signed_by(&ca).unwrap().pem()
         };
         let there = || std::fs::read_to_string(pki.join("client.crt")).unwrap();
         let offer = |client: &str| {
-            let offered = Certificates { ca: ca.pem(), peer: None, server: None, client: client.to_owned() };
+            let offered =
+                Certificates { ca: ca.pem(), peer: None, server: None, client: client.to_owned() };
             install(&pki, &offered, false).unwrap();
         };
         let (old, new) = (valid(-20, 5), valid(-10, 10));
@@ -315,8 +369,17 @@ pub(crate) mod tests {
         assert_eq!(there(), old);
         // Of another CA everything is new.
         offer(&new);
-        let by_other = CertificateSigningRequestParams::from_pem(&request).unwrap().signed_by(&other).unwrap().pem();
-        install(&pki, &Certificates { ca: other.pem(), peer: None, server: None, client: by_other.clone() }, false).unwrap();
+        let by_other = CertificateSigningRequestParams::from_pem(&request)
+            .unwrap()
+            .signed_by(&other)
+            .unwrap()
+            .pem();
+        install(
+            &pki,
+            &Certificates { ca: other.pem(), peer: None, server: None, client: by_other.clone() },
+            false,
+        )
+        .unwrap();
         assert_eq!(there(), by_other);
     }
 
@@ -327,13 +390,22 @@ pub(crate) mod tests {
         let ca = |from: i32, to: i32| {
             let mut params = CertificateParams::default();
             params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-            (params.not_before, params.not_after) = (rcgen::date_time_ymd(from, 1, 1), rcgen::date_time_ymd(to, 1, 1));
+            (params.not_before, params.not_after) =
+                (rcgen::date_time_ymd(from, 1, 1), rcgen::date_time_ymd(to, 1, 1));
             params.self_signed(&key).unwrap().pem()
         };
         let (ended, renewed, later) = (ca(2010, 2020), ca(2019, 3000), ca(2020, 3001));
-        let client = sign(&requests(dir.path(), "cp1", Servers::No).unwrap().client, &super::tests::ca());
-        for (offered, there) in [(&ended, &ended), (&renewed, &renewed), (&ended, &renewed), (&later, &later)] {
-            let certificates = Certificates { ca: offered.clone(), peer: None, server: None, client: client.clone() };
+        let client =
+            sign(&requests(dir.path(), "cp1", Servers::No).unwrap().client, &super::tests::ca());
+        for (offered, there) in
+            [(&ended, &ended), (&renewed, &renewed), (&ended, &renewed), (&later, &later)]
+        {
+            let certificates = Certificates {
+                ca: offered.clone(),
+                peer: None,
+                server: None,
+                client: client.clone(),
+            };
             install(dir.path(), &certificates, true).unwrap();
             assert_eq!(std::fs::read_to_string(dir.path().join("ca.crt")).unwrap(), *there);
         }
@@ -352,8 +424,14 @@ pub(crate) mod tests {
             server: Some(sign(ours.server.as_deref().unwrap(), &ca)),
             client: sign(&foreign.client, &ca),
         };
-        assert_eq!(install(dir.path(), &certificates, false).unwrap_err().reason, Reason::CertificateMismatch);
-        assert!(!dir.path().join("peer.crt").exists(), "nothing of a set that does not fit is installed");
+        assert_eq!(
+            install(dir.path(), &certificates, false).unwrap_err().reason,
+            Reason::CertificateMismatch
+        );
+        assert!(
+            !dir.path().join("peer.crt").exists(),
+            "nothing of a set that does not fit is installed"
+        );
         certificates.client = sign(&ours.client, &ca);
         install(dir.path(), &certificates, false).unwrap();
         for file in ["ca.crt", "peer.crt", "server.crt", "client.crt"] {
@@ -361,8 +439,15 @@ pub(crate) mod tests {
         }
         // While etcd runs it is not cut off from its peers.
         let another = super::tests::ca();
-        let mut others = Certificates { ca: another.pem(), peer: None, server: None, client: sign(&ours.client, &another) };
-        assert!(install(dir.path(), &others, true).unwrap_err().message.contains("differs from the CA"));
+        let mut others = Certificates {
+            ca: another.pem(),
+            peer: None,
+            server: None,
+            client: sign(&ours.client, &another),
+        };
+        assert!(
+            install(dir.path(), &others, true).unwrap_err().message.contains("differs from the CA")
+        );
         assert_eq!(std::fs::read_to_string(dir.path().join("ca.crt")).unwrap(), ca.pem());
         others.ca = ca.pem();
         others.client = sign(&ours.client, &ca);

@@ -42,12 +42,16 @@ pub(crate) async fn run(
     had_keeper: bool,
 ) -> PreflightStatus {
     let began = clock::instant();
-    while had_keeper && began.elapsed() < ENDS_WITHIN && ports(sockets::read(&agent.args), &spec.ports).iter().any(|c| !c.ok) {
+    while had_keeper
+        && began.elapsed() < ENDS_WITHIN
+        && ports(sockets::read(&agent.args), &spec.ports).iter().any(|c| !c.ok)
+    {
         clock::sleep(LOOK_EVERY).await;
     }
     let reach = join_all(spec.reach.iter().map(|address| reach(&agent, address))).await;
     let args = agent.args.clone();
-    let (ports, seats, image, need_bytes) = (spec.ports.clone(), spec.seats.clone(), spec.image.clone(), spec.need_bytes);
+    let (ports, seats, image, need_bytes) =
+        (spec.ports.clone(), spec.seats.clone(), spec.image.clone(), spec.need_bytes);
     let local = tokio::task::spawn_blocking(move || {
         let mut checks = self::ports(sockets::read(&args), &ports);
         checks.push(fsync(&args));
@@ -58,9 +62,12 @@ pub(crate) async fn run(
         checks.extend(boot.map(|(place, spec)| check("BootData", boot::check(&place, &spec))));
         checks
     });
-    let mut checks = local
-        .await
-        .unwrap_or_else(|error| vec![check("Node", Err(format!("the checks were interrupted: {error}; see the agent's log")))]);
+    let mut checks = local.await.unwrap_or_else(|error| {
+        vec![check(
+            "Node",
+            Err(format!("the checks were interrupted: {error}; see the agent's log")),
+        )]
+    });
     checks.extend(reach);
     PreflightStatus { id: spec.id, checks }
 }
@@ -97,15 +104,18 @@ fn ports(sockets: Result<Vec<Socket>, Problem>, ports: &[String]) -> Vec<Check> 
 
 fn image(args: &AgentArgs, image: &str) -> Check {
     let allowed = allow_image("spec.repository", image, &args.allowed_image_prefixes);
-    check("Image", allowed.map(|()| format!("{image} is allowed")).map_err(|problem| problem.message))
+    check(
+        "Image",
+        allowed.map(|()| format!("{image} is allowed")).map_err(|problem| problem.message),
+    )
 }
 
 async fn reach(agent: &Agent, address: &str) -> Check {
     let outcome = match agent.host.reach(address).await {
         Ok(()) => Ok(format!("{address} accepts connections")),
-        Err(why) => {
-            Err(format!("{address} {why}; check that the process listens on that address, and check firewalls and routes"))
-        }
+        Err(why) => Err(format!(
+            "{address} {why}; check that the process listens on that address, and check firewalls and routes"
+        )),
     };
     check("Reach", outcome)
 }
@@ -122,7 +132,8 @@ fn fsync(args: &AgentArgs) -> Check {
         files::make_dir(&root, 0o755)?;
         let path = root.join(unique(".preflight"));
         let wrap = |error: std::io::Error| Problem::file("write", &path, &error);
-        let mut file = OpenOptions::new().create(true).truncate(true).write(true).open(&path).map_err(wrap)?;
+        let mut file =
+            OpenOptions::new().create(true).truncate(true).write(true).open(&path).map_err(wrap)?;
         let mut times = Vec::with_capacity(FSYNC_WRITES);
         let outcome = (0..FSYNC_WRITES).try_for_each(|_| {
             let started = clock::instant();
@@ -145,7 +156,11 @@ fn judge(times: &[Duration]) -> Result<String, String> {
     let slowest = times.last().copied().unwrap_or_default();
     let said = format!("the slowest of {} fsyncs took {} ms", times.len(), slowest.as_millis());
     if slow > FSYNC_SLOW {
-        Err(format!("{slow} of {} fsyncs took more than {} ms: etcd needs a faster disk", times.len(), FSYNC_LIMIT.as_millis()))
+        Err(format!(
+            "{slow} of {} fsyncs took more than {} ms: etcd needs a faster disk",
+            times.len(),
+            FSYNC_LIMIT.as_millis()
+        ))
     } else if slowest > FSYNC_ADVICE {
         Ok(format!("{said}; etcd recommends at most {} ms", FSYNC_ADVICE.as_millis()))
     } else {
@@ -170,8 +185,11 @@ fn free(args: &AgentArgs, wanted: Option<i64>) -> Check {
 /// No failure: such an API server is found again before boot goes, and what else it lists is its installer's business.
 fn api_servers(args: &AgentArgs, seats: &[String]) -> Check {
     let lists = boot::find::api_servers(&args.proc);
-    let mut missing: Vec<&str> =
-        seats.iter().filter(|seat| lists.iter().any(|list| !list.contains(seat))).map(String::as_str).collect();
+    let mut missing: Vec<&str> = seats
+        .iter()
+        .filter(|seat| lists.iter().any(|list| !list.contains(seat)))
+        .map(String::as_str)
+        .collect();
     missing.sort_unstable();
     let message = match (lists.len(), missing.as_slice()) {
         (0, _) => "no API server runs on this node".to_owned(),
@@ -193,7 +211,12 @@ fn static_pods(args: &AgentArgs) -> Check {
         fs::write(&path, b"")
             .and_then(|()| fs::remove_file(&path))
             .map(|()| format!("{} is writable", dir.display()))
-            .map_err(|error| format!("{} is not writable: {error}; check the DaemonSet's mount, and SELinux", dir.display()))
+            .map_err(|error| {
+                format!(
+                    "{} is not writable: {error}; check the DaemonSet's mount, and SELinux",
+                    dir.display()
+                )
+            })
     } else {
         Err(format!(
             "{} is not a directory; set the kubelet's staticPodPath, or set the agent's --static-pod-path to it",
@@ -236,18 +259,36 @@ mod tests {
             assert!(status.checks.iter().any(|check| check.name == name), "{name}");
         }
         // How fast this machine's disk is, is not what is tested.
-        assert!(status.checks.iter().filter(|check| check.name != "Disk").all(|check| check.ok), "{status:?}");
+        assert!(
+            status.checks.iter().filter(|check| check.name != "Disk").all(|check| check.ok),
+            "{status:?}"
+        );
         assert_eq!(fs::read_dir(&args.static_pod_path).unwrap().count(), 0);
-        assert_eq!(fs::read_dir(&args.data_root).unwrap().count(), 0, "the fsync test ran on etcd's disk");
+        assert_eq!(
+            fs::read_dir(&args.data_root).unwrap().count(),
+            0,
+            "the fsync test ran on etcd's disk"
+        );
     }
 
     #[test]
     fn a_disk_is_slow_if_it_stays_so() {
-        let times =
-            |slow: usize| [vec![Duration::from_millis(3); FSYNC_WRITES - slow], vec![Duration::from_millis(333); slow]].concat();
+        let times = |slow: usize| {
+            [
+                vec![Duration::from_millis(3); FSYNC_WRITES - slow],
+                vec![Duration::from_millis(333); slow],
+            ]
+            .concat()
+        };
         assert_eq!(judge(&times(0)).unwrap(), "the slowest of 20 fsyncs took 3 ms");
-        assert_eq!(judge(&times(2)).unwrap(), "the slowest of 20 fsyncs took 333 ms; etcd recommends at most 10 ms");
-        assert_eq!(judge(&times(3)).unwrap_err(), "3 of 20 fsyncs took more than 250 ms: etcd needs a faster disk");
+        assert_eq!(
+            judge(&times(2)).unwrap(),
+            "the slowest of 20 fsyncs took 333 ms; etcd recommends at most 10 ms"
+        );
+        assert_eq!(
+            judge(&times(3)).unwrap_err(),
+            "3 of 20 fsyncs took more than 250 ms: etcd needs a faster disk"
+        );
     }
 
     #[tokio::test]
@@ -271,8 +312,12 @@ mod tests {
             false,
         )
         .await;
-        let failed: Vec<_> =
-            status.checks.iter().filter(|check| !check.ok && check.name != "Disk").map(|check| check.name.as_str()).collect();
+        let failed: Vec<_> = status
+            .checks
+            .iter()
+            .filter(|check| !check.ok && check.name != "Disk")
+            .map(|check| check.name.as_str())
+            .collect();
         assert_eq!(failed, ["Port", "StaticPodPath", "Reach"]);
     }
 }

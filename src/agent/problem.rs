@@ -83,7 +83,9 @@ impl Problem {
                 "; on SELinux hosts the agent must be allowed to write there (container type spc_t)"
             }
             std::io::ErrorKind::StorageFull => "; free space on that file system",
-            std::io::ErrorKind::ReadOnlyFilesystem => "; the file system is read-only: check the disk and the DaemonSet's mounts",
+            std::io::ErrorKind::ReadOnlyFilesystem => {
+                "; the file system is read-only: check the disk and the DaemonSet's mounts"
+            }
             _ => "",
         };
         Self::new(Reason::NodeFiles, format!("cannot {action} {}: {error}{hint}", path.display()))

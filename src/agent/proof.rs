@@ -39,7 +39,11 @@ pub(crate) fn apply(args: &AgentArgs, cluster: &str, image: Option<&str>) -> Res
 }
 
 /// What is known of the image asked for.
-pub(crate) fn status(args: &AgentArgs, cluster: &str, image: Option<&str>) -> Result<Option<ProofStatus>, Problem> {
+pub(crate) fn status(
+    args: &AgentArgs,
+    cluster: &str,
+    image: Option<&str>,
+) -> Result<Option<ProofStatus>, Problem> {
     let Some(image) = image else { return Ok(None) };
     let said = |version: Result<String, String>| {
         let (version, message) = match version {
@@ -82,7 +86,9 @@ pub(crate) async fn reads_log(version: String, data_dir: PathBuf) -> Result<bool
 /// Name of a member's newest snapshot of its own: what is before it in the log is not read any more.
 pub(crate) fn newest_snapshot(data_dir: &Path) -> String {
     let names = std::fs::read_dir(data_dir.join("member/snap")).into_iter().flatten().flatten();
-    let names = names.map(|entry| entry.file_name().to_string_lossy().into_owned()).filter(|name| name.ends_with(".snap"));
+    let names = names
+        .map(|entry| entry.file_name().to_string_lossy().into_owned())
+        .filter(|name| name.ends_with(".snap"));
     names.max().unwrap_or_default()
 }
 
@@ -113,9 +119,15 @@ pub(crate) fn beside(
         name: name.split('-').next().unwrap_or(name).into(),
         image: Some(image.into()),
         image_pull_policy: Some("IfNotPresent".into()),
-        command: Some([program.as_str()].iter().chain(flags).map(|part| (*part).to_owned()).collect()),
+        command: Some(
+            [program.as_str()].iter().chain(flags).map(|part| (*part).to_owned()).collect(),
+        ),
         security_context: Some(security()),
-        volume_mounts: Some(vec![VolumeMount { name: "operator".into(), mount_path: dir.clone(), ..VolumeMount::default() }]),
+        volume_mounts: Some(vec![VolumeMount {
+            name: "operator".into(),
+            mount_path: dir.clone(),
+            ..VolumeMount::default()
+        }]),
         ..Container::default()
     };
     let pod = Pod {
@@ -164,16 +176,23 @@ mod tests {
         assert_eq!(seen(Some("registry.example/etcd:v3.6.17")), None);
 
         let proof = |version| Proof { image: "registry.example/etcd:v3.6.17".into(), version };
-        files::write_json(&paths.proof(), &proof(Err("no such file".into())), files::SECRET).unwrap();
+        files::write_json(&paths.proof(), &proof(Err("no such file".into())), files::SECRET)
+            .unwrap();
         assert_eq!(seen(Some("registry.example/etcd:v3.6.17")).unwrap().message, "no such file");
         files::write_json(&paths.proof(), &proof(Ok("3.6.17".into())), files::SECRET).unwrap();
         assert_eq!(seen(Some("registry.example/etcd:v3.6.17")).unwrap().version, "3.6.17");
-        assert_eq!((seen(Some("registry.example/etcd:v3.6.18")), seen(None)), (None, None), "of another image it says nothing");
+        assert_eq!(
+            (seen(Some("registry.example/etcd:v3.6.18")), seen(None)),
+            (None, None),
+            "of another image it says nothing"
+        );
 
         // An image of somebody else is not run, and nothing else of the spec is held up for it.
         apply(&args, "kube-etcd", Some("evil.example/etcd:v3.6.17")).unwrap();
         assert!(!file.exists());
-        assert!(seen(Some("evil.example/etcd:v3.6.17")).unwrap().message.contains("--allowed-image"));
+        assert!(
+            seen(Some("evil.example/etcd:v3.6.17")).unwrap().message.contains("--allowed-image")
+        );
 
         // Asked for again, it has to be shown again.
         apply(&args, "kube-etcd", Some("registry.example/etcd:v3.6.17")).unwrap();

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use etcd_operator_api::member::{
-    ApiServerStatus, Csr, DataSize, EtcdMember, EtcdMemberStatus, KeeperStatus, PodStatus, PreflightStatus, ProofStatus, Role,
-    Seat, SnapshotStatus,
+    ApiServerStatus, Csr, DataSize, EtcdMember, EtcdMemberStatus, KeeperStatus, PodStatus,
+    PreflightStatus, ProofStatus, Role, Seat, SnapshotStatus,
 };
 use etcd_operator_api::relay::RelayStatus;
 use etcd_operator_client::clock;
@@ -120,8 +120,9 @@ impl Memory {
     /// One pass. Never fails as a whole: what failed stands in the status.
     pub(crate) async fn pass(&mut self, member: &Arc<EtcdMember>) -> EtcdMemberStatus {
         let args = &self.agent.args;
-        if let Some(path) =
-            [&args.static_pod_path, &args.data_root, &args.operator_root].into_iter().find(|path| is_deleted(path))
+        if let Some(path) = [&args.static_pod_path, &args.data_root, &args.operator_root]
+            .into_iter()
+            .find(|path| is_deleted(path))
         {
             tracing::error!(path = %path.display(), "the directory was deleted or re-created, and this container still mounts the old one; exiting so that the \
                  kubelet mounts the new one");
@@ -138,19 +139,26 @@ impl Memory {
         }
 
         let (agent, subject) = (Arc::clone(&self.agent), Arc::clone(member));
-        let look = self.api_servers.as_ref().is_none_or(|seen| clock::instant().duration_since(seen.looked) >= API_SERVERS_EVERY);
+        let look = self
+            .api_servers
+            .as_ref()
+            .is_none_or(|seen| clock::instant().duration_since(seen.looked) >= API_SERVERS_EVERY);
         let place = Place::new(&self.agent, &member.spec.cluster_name, &self.changed);
         let pki = place.pki().to_owned();
         let relay = relay::ask(&self.agent, self.relay.as_ref().or(before.relay.as_ref())).await;
         let asked = seat::ask(&self.agent, member).await;
         // Disks can stall for seconds: not on the threads that carry timers and connections.
-        let mut seen = tokio::task::spawn_blocking(move || on_disk(&agent, &subject, &pki, look, asked.as_ref(), relay))
-            .await
-            .unwrap_or_else(|error| {
-                let problem =
-                    Problem::new(Reason::NodeFiles, format!("the reconcile was interrupted: {error}; see the agent's log"));
-                Seen { problems: vec![problem], ..Seen::default() }
-            });
+        let mut seen = tokio::task::spawn_blocking(move || {
+            on_disk(&agent, &subject, &pki, look, asked.as_ref(), relay)
+        })
+        .await
+        .unwrap_or_else(|error| {
+            let problem = Problem::new(
+                Reason::NodeFiles,
+                format!("the reconcile was interrupted: {error}; see the agent's log"),
+            );
+            Seen { problems: vec![problem], ..Seen::default() }
+        });
 
         let mut status = EtcdMemberStatus {
             clock_ms,
@@ -169,7 +177,8 @@ impl Memory {
         if let Some(spec) = &member.spec.boot {
             status.boot = Some(self.boot.pass(&place, spec));
         }
-        status.address_gone = seat::address(member).is_some_and(|ip| !self.agent.host.has_address(ip));
+        status.address_gone =
+            seat::address(member).is_some_and(|ip| !self.agent.host.has_address(ip));
         status.api_servers = self.api_servers(seen.api_servers, &before);
         self.relay = seen.relay;
         if look {
@@ -220,10 +229,17 @@ impl Memory {
     }
 
     /// The API servers of this node. One that is being started again is not none: what was seen last counts for a while.
-    fn api_servers(&mut self, found: Option<Vec<ApiServerStatus>>, before: &EtcdMemberStatus) -> Vec<ApiServerStatus> {
+    fn api_servers(
+        &mut self,
+        found: Option<Vec<ApiServerStatus>>,
+        before: &EtcdMemberStatus,
+    ) -> Vec<ApiServerStatus> {
         let now = clock::instant();
-        let last =
-            self.api_servers.get_or_insert_with(|| ApiServersSeen { looked: now, there: now, lists: before.api_servers.clone() });
+        let last = self.api_servers.get_or_insert_with(|| ApiServersSeen {
+            looked: now,
+            there: now,
+            lists: before.api_servers.clone(),
+        });
         if let Some(found) = found {
             last.looked = now;
             if !found.is_empty() || now.duration_since(last.there) >= API_SERVER_RESTARTS_WITHIN {
@@ -233,7 +249,12 @@ impl Memory {
         last.lists.clone()
     }
 
-    fn count(&self, member: &EtcdMember, status: &mut EtcdMemberStatus, problems: &mut Vec<Problem>) {
+    fn count(
+        &self,
+        member: &EtcdMember,
+        status: &mut EtcdMemberStatus,
+        problems: &mut Vec<Problem>,
+    ) {
         if member.spec.count_clients.is_empty() && member.spec.count_own.is_empty() {
             return;
         }
@@ -241,26 +262,39 @@ impl Memory {
             Ok(all) => {
                 status.clients = sockets::clients(&all, &addresses(&member.spec.count_clients));
                 let inodes = sockets::own_inodes(&self.agent.args.proc);
-                status.own = sockets::own(&all, &addresses(&member.spec.count_own), self.agent.args.controller_uid, &inodes);
+                status.own = sockets::own(
+                    &all,
+                    &addresses(&member.spec.count_own),
+                    self.agent.args.controller_uid,
+                    &inodes,
+                );
             }
             Err(problem) => problems.push(problem),
         }
     }
 
     /// Whether the etcd that was proven reads the log of this node's own member. Looked at again when that begins with another snapshot.
-    fn reads_log(&mut self, member: &EtcdMember, status: &mut EtcdMemberStatus, problems: &mut Vec<Problem>) {
+    fn reads_log(
+        &mut self,
+        member: &EtcdMember,
+        status: &mut EtcdMemberStatus,
+        problems: &mut Vec<Problem>,
+    ) {
         let (Some(seat), Some(proof)) = (&member.spec.seat, &mut status.proof) else { return };
         if proof.version.is_empty() {
             return;
         }
-        let data_dir = self.agent.args.paths(&member.spec.cluster_name).member(&seat.order.member_name);
+        let data_dir =
+            self.agent.args.paths(&member.spec.cluster_name).member(&seat.order.member_name);
         let whose = format!("{} {}", seat.order.member_name, proof.version);
         if self.log_is_read.as_ref() == Some(&whose) {
             proof.reads_log = Some(true);
             return;
         }
         let id = format!("{whose} {}", proof::newest_snapshot(&data_dir));
-        self.reads_log.want(&self.agent, &id, &self.changed, || proof::reads_log(proof.version.clone(), data_dir));
+        self.reads_log.want(&self.agent, &id, &self.changed, || {
+            proof::reads_log(proof.version.clone(), data_dir)
+        });
         match self.reads_log.outcome(&id) {
             Some(Ok(reads)) => {
                 proof.reads_log = Some(reads);
@@ -272,8 +306,17 @@ impl Memory {
     }
 
     /// A snapshot of this node's own member.
-    fn snapshot(&self, member: &EtcdMember, place: &Place, status: &mut EtcdMemberStatus, problems: &mut Vec<Problem>) {
-        let Some(seat) = member.spec.seat.as_ref().filter(|_| member.spec.role == Role::Member) else { return };
+    fn snapshot(
+        &self,
+        member: &EtcdMember,
+        place: &Place,
+        status: &mut EtcdMemberStatus,
+        problems: &mut Vec<Problem>,
+    ) {
+        let Some(seat) = member.spec.seat.as_ref().filter(|_| member.spec.role == Role::Member)
+        else {
+            return;
+        };
         let Some(id) = &seat.snapshot else { return };
         let paths = self.agent.args.paths(&member.spec.cluster_name);
         let take = || {
@@ -293,7 +336,12 @@ impl Memory {
         }
     }
 
-    fn preflight(&self, member: &EtcdMember, before: &EtcdMemberStatus, status: &mut EtcdMemberStatus) {
+    fn preflight(
+        &self,
+        member: &EtcdMember,
+        before: &EtcdMemberStatus,
+        status: &mut EtcdMemberStatus,
+    ) {
         let Some(spec) = &member.spec.preflight else { return };
         // Answered by an earlier agent: once per ID.
         if let Some(done) = before.preflight.as_ref().filter(|done| done.id == spec.id) {
@@ -348,9 +396,12 @@ fn on_disk(
     let paths = args.paths(&spec.cluster_name);
     let mut seen = Seen::default();
     if look && spec.role != Role::Boot {
-        let lists = find::api_servers(&args.proc).into_iter().map(|etcd_servers| ApiServerStatus { etcd_servers });
+        let lists = find::api_servers(&args.proc)
+            .into_iter()
+            .map(|etcd_servers| ApiServerStatus { etcd_servers });
         // In an order of their own: at rest the same as before.
-        seen.api_servers = Some(lists.collect::<std::collections::BTreeSet<_>>().into_iter().collect());
+        seen.api_servers =
+            Some(lists.collect::<std::collections::BTreeSet<_>>().into_iter().collect());
     }
     seen.direct_clients = look.then(|| relay::direct_clients(args, member)).flatten();
     let (pki, servers) = match spec.role {
@@ -365,7 +416,11 @@ fn on_disk(
     // Certificates.
     let certified = match &spec.certificates {
         Some(certificates) => {
-            match pki::install(&pki, certificates, spec.role != Role::Boot && seat::has_member(args, &spec.cluster_name)) {
+            match pki::install(
+                &pki,
+                certificates,
+                spec.role != Role::Boot && seat::has_member(args, &spec.cluster_name),
+            ) {
                 Ok(()) => true,
                 Err(problem) => {
                     seen.problems.push(problem);
@@ -400,7 +455,11 @@ fn on_disk(
     }
     seen.relay = relay::reconcile(agent, member, certified, relay);
     if look {
-        let current = spec.seat.as_ref().filter(|_| spec.role == Role::Member).map(|seat| paths.member(&seat.order.member_name));
+        let current = spec
+            .seat
+            .as_ref()
+            .filter(|_| spec.role == Role::Member)
+            .map(|seat| paths.member(&seat.order.member_name));
         seen.leftover_gib = measure::leftover_gib(&paths.data, current.as_deref());
     }
     if let Some(seat) = spec.seat.as_ref().filter(|s| s.measure_data) {
@@ -408,7 +467,8 @@ fn on_disk(
         seen.data = measure::data(&paths.member(name), name);
     }
     let mut problems = Vec::new();
-    seen.keeper = noted(seat::keeper_status(&paths), &mut problems).map(|keeper| as_it_is(args, spec.seat.as_ref(), keeper));
+    seen.keeper = noted(seat::keeper_status(&paths), &mut problems)
+        .map(|keeper| as_it_is(args, spec.seat.as_ref(), keeper));
     seen.pod = noted(seat::pod_status(args, &spec.cluster_name, asked), &mut problems);
     let prove = spec.seat.as_ref().and_then(|seat| seat.prove.as_deref());
     seen.proof = noted(proof::status(args, &spec.cluster_name, prove), &mut problems);
@@ -417,7 +477,9 @@ fn on_disk(
     seen.problems.append(&mut problems);
     if spec.role == Role::Member {
         // Not among the problems, which would keep this member from being healed.
-        seen.duplicate_manifest = manifest::check_no_copy(args, &spec.cluster_name).err().map(|problem| problem.to_string());
+        seen.duplicate_manifest = manifest::check_no_copy(args, &spec.cluster_name)
+            .err()
+            .map(|problem| problem.to_string());
     }
     seen
 }
@@ -436,8 +498,10 @@ fn addresses(list: &[String]) -> Vec<SocketAddr> {
 
 /// One word, the first step's; all messages.
 fn explain(status: &mut EtcdMemberStatus, problems: &[Problem]) {
-    status.problem = problems.first().map(|problem| problem.reason.word().to_owned()).unwrap_or_default();
-    status.problem_message = problems.iter().map(|problem| problem.message.as_str()).collect::<Vec<_>>().join("; ");
+    status.problem =
+        problems.first().map(|problem| problem.reason.word().to_owned()).unwrap_or_default();
+    status.problem_message =
+        problems.iter().map(|problem| problem.message.as_str()).collect::<Vec<_>>().join("; ");
 }
 
 #[cfg(test)]

@@ -57,8 +57,12 @@ impl<'a> Relay<'a> {
     /// # Errors
     /// If a file cannot be read.
     pub fn lost_config(&self) -> Result<Option<Config>, Problem> {
-        let pod = files::read(&self.manifest())?.and_then(|text| static_pods::decode(&String::from_utf8_lossy(&text)));
-        let Some(port) = pod.and_then(|pod| pod.metadata.annotations?.get(PORT)?.parse().ok()) else { return Ok(None) };
+        let pod = files::read(&self.manifest())?
+            .and_then(|text| static_pods::decode(&String::from_utf8_lossy(&text)));
+        let Some(port) = pod.and_then(|pod| pod.metadata.annotations?.get(PORT)?.parse().ok())
+        else {
+            return Ok(None);
+        };
         let State { installation, .. } = files::read_json(&self.paths.state())?.unwrap_or_default();
         Ok(Some(Config { port, installation, ..Config::default() }))
     }
@@ -78,14 +82,28 @@ impl<'a> Relay<'a> {
     /// Names the port, and the setting.
     pub fn check_ports(&self, port: u16) -> Result<(), Problem> {
         let sockets = sockets::read(self.args)?;
-        let clusters = self.paths.dir.parent().and_then(|namespace| std::fs::read_dir(namespace).ok()).into_iter().flatten();
-        let orders = clusters.flatten().filter_map(|entry| files::read_json::<Order>(&entry.path().join("order.json")).ok()?);
-        let members: Vec<u16> = orders.filter_map(|order| Some(strict_address(&order.etcd.client_url)?.port())).collect();
+        let clusters = self
+            .paths
+            .dir
+            .parent()
+            .and_then(|namespace| std::fs::read_dir(namespace).ok())
+            .into_iter()
+            .flatten();
+        let orders = clusters.flatten().filter_map(|entry| {
+            files::read_json::<Order>(&entry.path().join("order.json")).ok()?
+        });
+        let members: Vec<u16> = orders
+            .filter_map(|order| Some(strict_address(&order.etcd.client_url)?.port()))
+            .collect();
         let is_taken = |port: &u16| {
             sockets::listener(&sockets, &SocketAddr::from((Ipv4Addr::LOCALHOST, *port))).is_some()
-                || members.iter().any(|first| port.checked_sub(*first).is_some_and(|offset| offset < MEMBER_PORTS))
+                || members.iter().any(|first| {
+                    port.checked_sub(*first).is_some_and(|offset| offset < MEMBER_PORTS)
+                })
         };
-        let Some(taken) = [port, port.saturating_add(1)].into_iter().find(is_taken) else { return Ok(()) };
+        let Some(taken) = [port, port.saturating_add(1)].into_iter().find(is_taken) else {
+            return Ok(());
+        };
         let message = format!(
             "the relay is not installed, because port {taken} is in use on this node; free it, or choose two other ports with \
              the setting ETCD_OPERATOR_RELAY_PORT (relay install --port)"
@@ -106,7 +124,11 @@ impl<'a> Relay<'a> {
             files::write_json(&self.paths.config(), config, files::SECRET)?;
         }
         if let Some(image) = image.filter(|_| !self.manifest().exists()) {
-            files::write(&self.manifest(), self.render(image, config.port)?.as_bytes(), files::SECRET)?;
+            files::write(
+                &self.manifest(),
+                self.render(image, config.port)?.as_bytes(),
+                files::SECRET,
+            )?;
             tracing::info!(cluster = self.cluster, image, "wrote the relay's static pod manifest");
         }
         Ok(())
@@ -119,20 +141,28 @@ impl<'a> Relay<'a> {
     }
 
     /// Applies the spec. `own` is the hash of the agent's binary, and `running` that of the relay's.
-    fn apply(&self, spec: &RelaySpec, own: Option<&str>, running: Option<&str>) -> Result<(), Problem> {
+    fn apply(
+        &self,
+        spec: &RelaySpec,
+        own: Option<&str>,
+        running: Option<&str>,
+    ) -> Result<(), Problem> {
         let image = spec.image.as_deref().filter(|_| !self.manifest().exists());
-        image.map_or(Ok(()), |image| allow_image("spec.relay.image", image, &self.args.allowed_image_prefixes))?;
-        let installed = match self.config()?.map_or_else(|| self.lost_config(), |config| Ok(Some(config)))? {
-            Some(config) => config,
-            None if spec.image.is_none() => return Ok(()),
-            None => {
-                // A relay that is running occupies the ports itself.
-                if !self.manifest().exists() {
-                    self.check_ports(spec.port)?;
+        image.map_or(Ok(()), |image| {
+            allow_image("spec.relay.image", image, &self.args.allowed_image_prefixes)
+        })?;
+        let installed =
+            match self.config()?.map_or_else(|| self.lost_config(), |config| Ok(Some(config)))? {
+                Some(config) => config,
+                None if spec.image.is_none() => return Ok(()),
+                None => {
+                    // A relay that is running occupies the ports itself.
+                    if !self.manifest().exists() {
+                        self.check_ports(spec.port)?;
+                    }
+                    Config { port: spec.port, ..Config::default() }
                 }
-                Config { port: spec.port, ..Config::default() }
-            }
-        };
+            };
         let config = Config {
             format: FORMAT,
             node: self.args.node_name.clone(),
@@ -169,15 +199,27 @@ impl<'a> Relay<'a> {
     /// The pod has no liveness probe: a restart would close the port, and the supervisor watches its worker itself.
     fn render(&self, image: &str, port: u16) -> Result<String, Problem> {
         let dir = self.args.node_paths(self.cluster).dir.to_string_lossy().into_owned();
-        let requests = [("cpu", "100m"), ("memory", "32Mi")].map(|(name, amount)| (name.to_owned(), Quantity(amount.to_owned())));
+        let requests = [("cpu", "100m"), ("memory", "32Mi")]
+            .map(|(name, amount)| (name.to_owned(), Quantity(amount.to_owned())));
         let container = Container {
             name: "relay".into(),
             image: Some(image.into()),
             image_pull_policy: Some("IfNotPresent".into()),
-            command: Some([&format!("{dir}/bin/relay"), "relay", "run", "--dir", &dir].map(str::to_owned).into()),
-            resources: Some(ResourceRequirements { requests: Some(requests.into()), ..ResourceRequirements::default() }),
+            command: Some(
+                [&format!("{dir}/bin/relay"), "relay", "run", "--dir", &dir]
+                    .map(str::to_owned)
+                    .into(),
+            ),
+            resources: Some(ResourceRequirements {
+                requests: Some(requests.into()),
+                ..ResourceRequirements::default()
+            }),
             security_context: Some(manifest::security()),
-            volume_mounts: Some(vec![VolumeMount { name: "operator".into(), mount_path: dir.clone(), ..VolumeMount::default() }]),
+            volume_mounts: Some(vec![VolumeMount {
+                name: "operator".into(),
+                mount_path: dir.clone(),
+                ..VolumeMount::default()
+            }]),
             ..Container::default()
         };
         static_pods::encode(&Pod {
@@ -205,17 +247,29 @@ pub(crate) async fn ask(agent: &Agent, last: Option<&RelayStatus>) -> Option<Sta
 }
 
 /// Applies the relay's spec, and returns its status. A problem stays out of `status.problem`, which would block healing.
-pub(crate) fn reconcile(agent: &Agent, member: &EtcdMember, is_certified: bool, reported: Option<Status>) -> Option<RelayStatus> {
+pub(crate) fn reconcile(
+    agent: &Agent,
+    member: &EtcdMember,
+    is_certified: bool,
+    reported: Option<Status>,
+) -> Option<RelayStatus> {
     let relay = Relay::new(&agent.args, &member.spec.cluster_name);
     let running = reported.as_ref().and_then(|status| status.binary.as_deref());
     let spec = member.spec.relay.as_ref().filter(|_| is_certified);
-    let problem = spec.and_then(|spec| relay.apply(spec, agent.binary.own(), running).err()).map(|problem| problem.message);
+    let problem = spec
+        .and_then(|spec| relay.apply(spec, agent.binary.own(), running).err())
+        .map(|problem| problem.message);
     let Some(config) = relay.config().ok().flatten() else {
         return problem.map(|message| RelayStatus { message, ..RelayStatus::default() });
     };
     let health = match &reported {
-        None => Some(format!("the relay does not respond; check the pod relay-etcd-{}-{}", relay.cluster, member.spec.node_name)),
-        Some(Status { home: None, message, .. }) => Some(format!("the relay has no member to send requests to: {message}")),
+        None => Some(format!(
+            "the relay does not respond; check the pod relay-etcd-{}-{}",
+            relay.cluster, member.spec.node_name
+        )),
+        Some(Status { home: None, message, .. }) => {
+            Some(format!("the relay has no member to send requests to: {message}"))
+        }
         Some(_) => None,
     };
     let Status { binary, members, .. } = reported.unwrap_or_default();
@@ -233,13 +287,24 @@ pub(crate) fn reconcile(agent: &Agent, member: &EtcdMember, is_certified: bool, 
 pub(crate) fn direct_clients(args: &AgentArgs, member: &EtcdMember) -> Option<Vec<String>> {
     let url = match member.spec.role {
         Role::Boot => &member.spec.boot.as_ref()?.client_endpoint,
-        Role::Member => member.spec.seat.as_ref().map(|seat| &seat.order.client_url).filter(|url| is_datastores(url))?,
+        Role::Member => member
+            .spec
+            .seat
+            .as_ref()
+            .map(|seat| &seat.order.client_url)
+            .filter(|url| is_datastores(url))?,
         Role::Candidate => return None,
     };
     let (listener, sockets) = (strict_address(url)?, sockets::read(args).ok()?);
     sockets::listener(&sockets, &listener)?;
-    let remotes = sockets::clients(&sockets, &[listener]).into_iter().flat_map(|count| count.remotes);
-    Some(remotes.filter(|(_, connections)| *connections >= DIRECT_CONNECTIONS).map(|(ip, _)| ip).collect())
+    let remotes =
+        sockets::clients(&sockets, &[listener]).into_iter().flat_map(|count| count.remotes);
+    Some(
+        remotes
+            .filter(|(_, connections)| *connections >= DIRECT_CONNECTIONS)
+            .map(|(ip, _)| ip)
+            .collect(),
+    )
 }
 
 #[cfg(test)]
@@ -249,7 +314,12 @@ mod tests {
 
     fn spec() -> RelaySpec {
         let image = Some("registry.example/etcd:v3.6.16".into());
-        RelaySpec { image, port: 2384, cluster_id: "cdf818194e3a8c32".into(), ..RelaySpec::default() }
+        RelaySpec {
+            image,
+            port: 2384,
+            cluster_id: "cdf818194e3a8c32".into(),
+            ..RelaySpec::default()
+        }
     }
 
     fn installed(args: &AgentArgs) -> Relay<'_> {
@@ -284,7 +354,10 @@ mod tests {
         let staged = relay.paths.staged("new");
         std::fs::write(failure_of(&staged), "it stopped responding").unwrap();
         let message = relay.apply(&spec, Some("new"), Some("old")).unwrap_err().message;
-        assert!(message.contains("it stopped responding") && message.contains("relay-new.failed"), "{message}");
+        assert!(
+            message.contains("it stopped responding") && message.contains("relay-new.failed"),
+            "{message}"
+        );
         assert!(!staged.exists());
         std::fs::remove_file(failure_of(&staged)).unwrap();
         relay.apply(&spec, Some("new"), Some("old")).unwrap();

@@ -5,13 +5,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use etcd_operator_api::EtcdCluster;
-use etcd_operator_api::member::{EtcdMember, RemoteBackup, RestoreOrder, RestoreReport, RestoreStep, Role};
+use etcd_operator_api::member::{
+    EtcdMember, RemoteBackup, RestoreOrder, RestoreReport, RestoreStep, Role,
+};
 use etcd_operator_api::restore::{ANOTHER_CLUSTER, PREFIX};
-use etcd_operator_backup::{DiskRoom, Expected, Room as _, fetch, make_plain, manifest_beside, write_plain};
+use etcd_operator_backup::{
+    DiskRoom, Expected, Room as _, fetch, make_plain, manifest_beside, write_plain,
+};
 use etcd_operator_client::clock;
 use etcd_operator_etcd::db::Db;
 use etcd_operator_node::binary::boot_id;
-use etcd_operator_node::contract::{FORMAT, Paths, Recovery, RecoveryState, RecoveryStep, Source, State};
+use etcd_operator_node::contract::{
+    FORMAT, Paths, Recovery, RecoveryState, RecoveryStep, Source, State,
+};
 use etcd_operator_node::order::is_datastores;
 use etcd_operator_node::recover::{known_lineage, starts_with};
 use etcd_operator_node::{ARCHIVE_LIMIT, disk};
@@ -52,18 +58,25 @@ pub(crate) fn look(args: &AgentArgs, member: &EtcdMember) -> Result<Option<Seen>
     let state: State = files::read_json(&paths.state())?.unwrap_or_default();
     // One of a lineage that the cluster has already was of another cluster of this name, or is over.
     let is_its = |recovery: &&RecoveryState| {
-        recovery.id == order.id && i64::try_from(recovery.lineage).is_ok_and(|lineage| lineage > spec.lineage)
+        recovery.id == order.id
+            && i64::try_from(recovery.lineage).is_ok_and(|lineage| lineage > spec.lineage)
     };
     if let Some(recovery) = state.recovery.as_ref().filter(is_its) {
         let step = match recovery.step {
-            RecoveryStep::Waiting | RecoveryStep::Building | RecoveryStep::Switching => RestoreStep::Replacing,
+            RecoveryStep::Waiting | RecoveryStep::Building | RecoveryStep::Switching => {
+                RestoreStep::Replacing
+            }
             RecoveryStep::Done => RestoreStep::Done,
             RecoveryStep::Failed => RestoreStep::Failed,
         };
         return Ok(Some(Seen::Report(report(order, step, &recovery.message))));
     }
     if state.consumed.contains(&order.id) {
-        return Ok(Some(Seen::Report(report(order, RestoreStep::Failed, "this restore was already performed on this node"))));
+        return Ok(Some(Seen::Report(report(
+            order,
+            RestoreStep::Failed,
+            "this restore was already performed on this node",
+        ))));
     }
     // As the store says that was restored from a backup which was taken while this one was under way: nobody wants it any more.
     if u64::try_from(spec.lineage).unwrap_or(0) < known_lineage(&state, &Source::Snapshot) {
@@ -85,9 +98,12 @@ pub(crate) fn look(args: &AgentArgs, member: &EtcdMember) -> Result<Option<Seen>
 /// A restore that was given up: a keeper that has not begun shall not, and what was unpacked takes room beside etcd's data.
 fn clear(paths: &Paths) -> Result<(), Problem> {
     let mut told = files::read_json::<Recovery>(&paths.recovery_order())?;
-    if let Some(order) = told.as_ref().filter(|order| order.while_it_serves && order.id.starts_with(PREFIX)) {
+    if let Some(order) =
+        told.as_ref().filter(|order| order.while_it_serves && order.id.starts_with(PREFIX))
+    {
         let state: State = files::read_json(&paths.state())?.unwrap_or_default();
-        let has_begun = state.recovery.is_some_and(|recovery| recovery.id == order.id) || state.consumed.contains(&order.id);
+        let has_begun = state.recovery.is_some_and(|recovery| recovery.id == order.id)
+            || state.consumed.contains(&order.id);
         if !has_begun {
             files::remove(&paths.recovery_order())?;
             told = None;
@@ -134,7 +150,10 @@ fn begin(paths: &Paths, order: &RestoreOrder, state: &State) -> Result<(), Probl
         boot_id: boot_id(),
         ordered_ms: clock::now_ms(),
     };
-    tracing::warn!(restore = order.id, "asking the keeper to replace the cluster's data with a backup");
+    tracing::warn!(
+        restore = order.id,
+        "asking the keeper to replace the cluster's data with a backup"
+    );
     files::write_json(&file, &recovery, files::SECRET)
 }
 
@@ -149,26 +168,48 @@ impl Unpacking {
     }
 
     /// Begins it, and says how far it is. What is wrong with a backup stays so: it is not tried again.
-    pub(crate) fn pass(&self, agent: &Arc<Agent>, member: &EtcdMember, changed: &Arc<Notify>) -> Option<RestoreReport> {
+    pub(crate) fn pass(
+        &self,
+        agent: &Arc<Agent>,
+        member: &EtcdMember,
+        changed: &Arc<Notify>,
+    ) -> Option<RestoreReport> {
         let order = member.spec.restore.as_ref()?;
         let failed = self.0.once(agent, &order.id, changed, || {
             let (agent, member, order) = (Arc::clone(agent), member.clone(), order.clone());
             async move {
                 let (args, cluster) = (&agent.args, &member.spec.cluster_name);
-                let (paths, packed) = (args.paths(cluster), packed(args, cluster, &order.path, order.remote.as_ref())?);
+                let (paths, packed) = (
+                    args.paths(cluster),
+                    packed(args, cluster, &order.path, order.remote.as_ref())?,
+                );
                 has_place(packed.db_bytes, &member, &paths)?;
                 let proven = paths.snapshot_to_recover(&order.id);
                 let unpacked = proven.with_extension("unpacked");
                 // Left by an agent that was killed.
-                files::remove_if_there(&unpacked).map_err(|error| format!("{}: {error}", unpacked.display()))?;
+                files::remove_if_there(&unpacked)
+                    .map_err(|error| format!("{}: {error}", unpacked.display()))?;
                 // A restore needs its room only briefly, and must not fail because backups have filled theirs.
-                packed.unpack(&unpacked, args.backup_reserve.min(DiskRoom::EVICTION_PERCENT)).await?;
-                let is_datastores = member.spec.seat.as_ref().is_some_and(|seat| is_datastores(&seat.order.client_url));
-                let (db, namespace, cluster) = (unpacked.clone(), args.namespace.clone(), cluster.clone());
-                let state: State = files::read_json(&paths.state()).map_err(|problem| problem.message)?.unwrap_or_default();
+                packed
+                    .unpack(&unpacked, args.backup_reserve.min(DiskRoom::EVICTION_PERCENT))
+                    .await?;
+                let is_datastores = member
+                    .spec
+                    .seat
+                    .as_ref()
+                    .is_some_and(|seat| is_datastores(&seat.order.client_url));
+                let (db, namespace, cluster) =
+                    (unpacked.clone(), args.namespace.clone(), cluster.clone());
+                let state: State = files::read_json(&paths.state())
+                    .map_err(|problem| problem.message)?
+                    .unwrap_or_default();
                 let is_right = move || {
                     starts_with(&state.etcd_version.unwrap_or_default(), &db)?;
-                    if is_datastores { has_cluster(&db, &namespace, &cluster, Some(&order.cluster_uid)) } else { Ok(()) }
+                    if is_datastores {
+                        has_cluster(&db, &namespace, &cluster, Some(&order.cluster_uid))
+                    } else {
+                        Ok(())
+                    }
                 };
                 let is_right = tokio::task::spawn_blocking(is_right).await;
                 if let Err(why) = is_right.unwrap_or_else(|error| Err(error.to_string())) {
@@ -188,8 +229,14 @@ impl Unpacking {
 ///
 /// # Errors
 /// When it does not, or is no database.
-pub fn has_cluster(db: &Path, namespace: &str, cluster: &str, uid: Option<&str>) -> Result<(), String> {
-    let key = format!("/{}/{}/{namespace}/{cluster}", EtcdCluster::group(&()), EtcdCluster::plural(&()));
+pub fn has_cluster(
+    db: &Path,
+    namespace: &str,
+    cluster: &str,
+    uid: Option<&str>,
+) -> Result<(), String> {
+    let key =
+        format!("/{}/{}/{namespace}/{cluster}", EtcdCluster::group(&()), EtcdCluster::plural(&()));
     let found = Db::open(db).and_then(|mut db| db.newest(|found| found.ends_with(key.as_bytes())));
     match found {
         Ok(Some(object)) => {
@@ -204,9 +251,9 @@ pub fn has_cluster(db: &Path, namespace: &str, cluster: &str, uid: Option<&str>)
                 _ => Ok(()),
             }
         }
-        Ok(None) => {
-            Err(format!("the backup is not from this cluster's datastore, or predates the pivot: it does not contain {key}"))
-        }
+        Ok(None) => Err(format!(
+            "the backup is not from this cluster's datastore, or predates the pivot: it does not contain {key}"
+        )),
         Err(why) => Err(format!("the backup's database {why}")),
     }
 }
@@ -221,18 +268,27 @@ fn has_place(bytes: u64, member: &EtcdMember, paths: &Paths) -> Result<(), Strin
              spec.etcd.quotaBackendBytes of the EtcdCluster first"
         ));
     }
-    order.map_or(Ok(()), |order| disk::fits_archive(paths, &order.member_name, ARCHIVE_LIMIT)).map_err(|error| error.to_string())
+    order
+        .map_or(Ok(()), |order| disk::fits_archive(paths, &order.member_name, ARCHIVE_LIMIT))
+        .map_err(|error| error.to_string())
 }
 
 /// The path as this process reaches it. Only what lies among the backups of this cluster, or of another one of the operator's, is read.
 fn reachable(args: &AgentArgs, cluster: &str, path: &str) -> Result<PathBuf, String> {
     let (own, path) = (args.node_paths(cluster), Path::new(path));
-    let is_plain = |path: &&Path| path.components().all(|part| matches!(part, Component::Normal(_)));
+    let is_plain =
+        |path: &&Path| path.components().all(|part| matches!(part, Component::Normal(_)));
     let inside = own.dir.parent().and_then(|all| path.strip_prefix(all).ok()).filter(is_plain);
     let of = inside.and_then(|inside| inside.iter().next()?.to_str());
-    let found = of.and_then(|of| Some(args.paths(of).backups().join(path.strip_prefix(args.node_paths(of).backups()).ok()?)));
+    let found = of.and_then(|of| {
+        Some(args.paths(of).backups().join(path.strip_prefix(args.node_paths(of).backups()).ok()?))
+    });
     found.ok_or_else(|| {
-        format!("{} is not under {}; copy the backup there, with its manifest", path.display(), own.backups().display())
+        format!(
+            "{} is not under {}; copy the backup there, with its manifest",
+            path.display(),
+            own.backups().display()
+        )
     })
 }
 
@@ -249,13 +305,22 @@ enum At {
     Url(RemoteBackup),
 }
 
-pub(crate) fn packed(args: &AgentArgs, cluster: &str, path: &str, remote: Option<&RemoteBackup>) -> Result<Packed, String> {
+pub(crate) fn packed(
+    args: &AgentArgs,
+    cluster: &str,
+    path: &str,
+    remote: Option<&RemoteBackup>,
+) -> Result<Packed, String> {
     if let Some(remote) = remote {
-        return Ok(Packed { db_bytes: u64::try_from(remote.db_bytes).unwrap_or(u64::MAX), at: At::Url(remote.clone()) });
+        return Ok(Packed {
+            db_bytes: u64::try_from(remote.db_bytes).unwrap_or(u64::MAX),
+            at: At::Url(remote.clone()),
+        });
     }
     let from = reachable(args, cluster, path)?;
-    let manifest =
-        manifest_beside(&from)?.ok_or_else(|| format!("{} is not a backup: there is no manifest next to it", from.display()))?;
+    let manifest = manifest_beside(&from)?.ok_or_else(|| {
+        format!("{} is not a backup: there is no manifest next to it", from.display())
+    })?;
     Ok(Packed { db_bytes: manifest.db_bytes, at: At::Disk(from) })
 }
 
@@ -264,7 +329,8 @@ impl Packed {
         let dir = to.parent().unwrap_or(to);
         files::make_dir(dir, 0o700).map_err(|problem| problem.message)?;
         // Left by an agent that was killed.
-        files::remove_if_there(&to.with_extension("part")).map_err(|error| format!("{}: {error}", dir.display()))?;
+        files::remove_if_there(&to.with_extension("part"))
+            .map_err(|error| format!("{}: {error}", dir.display()))?;
         // etcd's own data lies on this file system.
         let room = DiskRoom::of(dir.to_owned(), reserve);
         room.check(self.db_bytes.saturating_mul(COPIES))?;
@@ -275,7 +341,9 @@ impl Packed {
                 loop {
                     tries -= 1;
                     match fetched(remote, to, &room).await {
-                        Err(why) if tries > 0 => tracing::warn!(why, "failed to download the backup; retrying"),
+                        Err(why) if tries > 0 => {
+                            tracing::warn!(why, "failed to download the backup; retrying")
+                        }
                         done => return done,
                     }
                     clock::sleep(PAUSE).await;
@@ -287,8 +355,13 @@ impl Packed {
 
 async fn fetched(remote: &RemoteBackup, to: &Path, room: &DiskRoom) -> Result<(), String> {
     let ca = Some(remote.ca.as_bytes()).filter(|ca| !ca.is_empty());
-    let stored = fetch(&remote.url, ca, remote.address.parse().ok()).await.map_err(|error| error.to_string())?;
-    let expected = Expected { db_bytes: u64::try_from(remote.db_bytes).unwrap_or(0), db_sha256: remote.db_sha256.clone() };
+    let stored = fetch(&remote.url, ca, remote.address.parse().ok())
+        .await
+        .map_err(|error| error.to_string())?;
+    let expected = Expected {
+        db_bytes: u64::try_from(remote.db_bytes).unwrap_or(0),
+        db_sha256: remote.db_sha256.clone(),
+    };
     write_plain(stored, "the backup in the bucket", Some(expected), to, room).await.map(drop)
 }
 
@@ -318,8 +391,15 @@ mod tests {
         std::fs::write(paths.snapshot_to_recover(&order.id), "unpacked").unwrap();
         (member.spec.lineage, member.spec.restore) = (1, Some(order));
         let step_on = |order_lineage: u64| {
-            files::write_json(&paths.state(), &State { order_lineage, ..State::default() }, files::SECRET).unwrap();
-            let Some(Seen::Report(report)) = look(&args, &member).unwrap() else { panic!("it is unpacked") };
+            files::write_json(
+                &paths.state(),
+                &State { order_lineage, ..State::default() },
+                files::SECRET,
+            )
+            .unwrap();
+            let Some(Seen::Report(report)) = look(&args, &member).unwrap() else {
+                panic!("it is unpacked")
+            };
             (report.step, paths.recovery_order().exists())
         };
         assert_eq!(step_on(2), (RestoreStep::Failed, false));
@@ -331,10 +411,21 @@ mod tests {
         let args = testing::args(Path::new("/root"));
         let home = args.node_paths("c").dir;
         let read = |path: &str| reachable(&args, "c", home.join(path).to_str().unwrap());
-        assert_eq!(read("backups/b/x.db.zst").unwrap(), args.paths("c").backups().join("b/x.db.zst"));
+        assert_eq!(
+            read("backups/b/x.db.zst").unwrap(),
+            args.paths("c").backups().join("b/x.db.zst")
+        );
         let beside = home.with_file_name("other").join("backups/b/x.db.zst");
-        assert_eq!(reachable(&args, "c", beside.to_str().unwrap()).unwrap(), args.paths("other").backups().join("b/x.db.zst"));
-        for bad in ["pki/ca.key", "backups/../pki/ca.key", "backupsx/x.db.zst", "../other/backups/x.db.zst"] {
+        assert_eq!(
+            reachable(&args, "c", beside.to_str().unwrap()).unwrap(),
+            args.paths("other").backups().join("b/x.db.zst")
+        );
+        for bad in [
+            "pki/ca.key",
+            "backups/../pki/ca.key",
+            "backupsx/x.db.zst",
+            "../other/backups/x.db.zst",
+        ] {
             assert!(read(bad).unwrap_err().contains("copy the backup there"), "{bad}");
         }
         assert!(reachable(&args, "c", "/etc/shadow").is_err());

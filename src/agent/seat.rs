@@ -5,15 +5,15 @@ use std::path::Path;
 use std::time::Duration;
 
 use etcd_operator_api::member::{
-    EtcdMember, HandOverStatus, KeeperHandOverStep, KeeperStatus, ORDER_REJECTED, OrderSpec, PodStatus, RestartSpec, Role,
-    RunSpec, Seat, Settings,
+    EtcdMember, HandOverStatus, KeeperHandOverStep, KeeperStatus, ORDER_REJECTED, OrderSpec,
+    PodStatus, RestartSpec, Role, RunSpec, Seat, Settings,
 };
 use etcd_operator_client::clock;
 use etcd_operator_etcd::wal::Owner;
 use etcd_operator_node::ask;
 use etcd_operator_node::contract::{
-    DrainStep, EtcdSettings, FORMAT, HandOver, HandOverStep, NOT_DRAINED, OneShot, Order, Paths, Permission, PermissionKind,
-    QUOTA_BYTES, Restart, Run, State, Unless,
+    DrainStep, EtcdSettings, FORMAT, HandOver, HandOverStep, NOT_DRAINED, OneShot, Order, Paths,
+    Permission, PermissionKind, QUOTA_BYTES, Restart, Run, State, Unless,
 };
 use etcd_operator_node::order::is_datastores;
 use etcd_operator_types::{ClusterId, KeeperPhase, KeeperReason, MemberId};
@@ -46,7 +46,9 @@ pub(crate) fn apply(
     let proven = proof::apply(args, cluster, seat.prove.as_deref());
     let state: State = files::read_json(&paths.state())?.unwrap_or_default();
     // An answer that lay about while a disk stalled says nothing of now.
-    let may_be = |asked: &Asked| asked.answer.is_ok() && clock::instant().duration_since(asked.at) <= ANSWER_HOLDS;
+    let may_be = |asked: &Asked| {
+        asked.answer.is_ok() && clock::instant().duration_since(asked.at) <= ANSWER_HOLDS
+    };
     let replace = match runs(&state) {
         false => Replace::Idle,
         true if asked.is_some_and(may_be) => Replace::Yes,
@@ -60,7 +62,8 @@ pub(crate) fn apply(
 
 /// Whether a member is here that was not removed: whatever its keeper says at this moment, it may run, or be about to.
 pub(crate) fn has_member(args: &AgentArgs, cluster: &str) -> bool {
-    let state = files::read_json::<State>(&args.paths(cluster).state()).ok().flatten().unwrap_or_default();
+    let state =
+        files::read_json::<State>(&args.paths(cluster).state()).ok().flatten().unwrap_or_default();
     let is_member = state.ran_here.last().is_some_and(|id| !state.removed.contains(id));
     is_member && manifest::lies(args, cluster)
 }
@@ -131,14 +134,17 @@ pub(crate) fn give_back(args: &AgentArgs, member: &EtcdMember, seat: &Seat) -> R
     let has_log = paths.member(&seat.order.member_name).join("member/wal").exists();
     let is_archived = |state: &State| match &seat.order.archive {
         Some(id) => {
-            let has_seen = (state.order_lineage, state.order_sequence) >= (wanted.lineage, wanted.sequence);
+            let has_seen =
+                (state.order_lineage, state.order_sequence) >= (wanted.lineage, wanted.sequence);
             state.consumed.contains(id)
-                || has_seen && ([MEMBER_REMOVED, OTHERS_DATA].contains(&state.reason.as_str()) || !has_log)
+                || has_seen
+                    && ([MEMBER_REMOVED, OTHERS_DATA].contains(&state.reason.as_str()) || !has_log)
         }
         None => true,
     };
     proof::apply(args, &member.spec.cluster_name, None)?;
-    let is_over = state.is_none_or(|state| state.phase == KeeperPhase::Stopped && is_archived(&state));
+    let is_over =
+        state.is_none_or(|state| state.phase == KeeperPhase::Stopped && is_archived(&state));
     if is_over && manifest::remove(args, &member.spec.cluster_name)? {
         tracing::info!(cluster = %member.spec.cluster_name, "removed the static pod manifest: the node no longer has a member");
     }
@@ -154,17 +160,27 @@ fn copy_keeper(args: &AgentArgs, paths: &Paths) -> Result<(), Problem> {
 
 /// This agent's own binary, for pods of the node.
 pub(crate) fn copy_own(args: &AgentArgs, to: &Path) -> Result<(), Problem> {
-    let source = File::open(&args.keeper_binary).map_err(|error| Problem::file("read", &args.keeper_binary, &error))?;
+    let source = File::open(&args.keeper_binary)
+        .map_err(|error| Problem::file("read", &args.keeper_binary, &error))?;
     files::write_from(to, source, files::PROGRAM)
 }
 
 /// Puts this agent's own binary beside the keeper that runs, if the controller wants just this one to run. Another one is another agent's
 /// to bring: the agents are being rolled out. `bin/keeper` itself is the keeper's to replace (`keeper/take_over.rs`).
-fn offer_keeper(args: &AgentArgs, binary: &Binary, paths: &Paths, seat: &Seat) -> Result<(), Problem> {
-    let Some(wanted) = seat.keeper.as_deref().filter(|wanted| binary.own() == Some(wanted)) else { return Ok(()) };
+fn offer_keeper(
+    args: &AgentArgs,
+    binary: &Binary,
+    paths: &Paths,
+    seat: &Seat,
+) -> Result<(), Problem> {
+    let Some(wanted) = seat.keeper.as_deref().filter(|wanted| binary.own() == Some(wanted)) else {
+        return Ok(());
+    };
     let state: State = files::read_json(&paths.state())?.unwrap_or_default();
     let is_refused = |h: &HandOver| h.step == HandOverStep::Refused && h.to == wanted;
-    if state.keeper_binary.as_deref() == Some(wanted) || state.hand_over.as_ref().is_some_and(is_refused) {
+    if state.keeper_binary.as_deref() == Some(wanted)
+        || state.hand_over.as_ref().is_some_and(is_refused)
+    {
         return Ok(());
     }
     let next = paths.keeper_next();
@@ -178,16 +194,24 @@ fn offer_keeper(args: &AgentArgs, binary: &Binary, paths: &Paths, seat: &Seat) -
 
 /// `--quota-backend-bytes` of a member with these settings.
 pub(crate) fn quota(settings: &Settings) -> u64 {
-    u64::try_from(settings.quota_backend_bytes).ok().filter(|quota| *quota > 0).unwrap_or(QUOTA_BYTES)
+    u64::try_from(settings.quota_backend_bytes)
+        .ok()
+        .filter(|quota| *quota > 0)
+        .unwrap_or(QUOTA_BYTES)
 }
 
 pub(crate) fn write_order(paths: &Paths, lineage: i64, seat: &Seat) -> Result<(), Problem> {
     let wanted = Order { keeper: seat.keeper.clone(), ..order(lineage, &seat.order) };
     // What no keeper has ever read says nothing of what was here.
     let is_void = |current: &Order| current.run == Run::Stop && !paths.state().exists();
-    if let Some(current) = files::read_json::<Order>(&paths.order())?.filter(|current| !is_void(current)) {
+    if let Some(current) =
+        files::read_json::<Order>(&paths.order())?.filter(|current| !is_void(current))
+    {
         // Whatever the controller believes that this EtcdCluster is.
-        if current.run != Run::Stop && is_datastores(&current.etcd.client_url) && !is_datastores(&wanted.etcd.client_url) {
+        if current.run != Run::Stop
+            && is_datastores(&current.etcd.client_url)
+            && !is_datastores(&wanted.etcd.client_url)
+        {
             return Err(Problem::new(
                 Reason::OrderOlder,
                 "order.json on this node belongs to the cluster's own datastore, but the spec describes another cluster, so it \
@@ -292,11 +316,19 @@ fn order(lineage: i64, spec: &OrderSpec) -> Order {
 }
 
 /// The static pod, for the status.
-pub(crate) fn pod_status(args: &AgentArgs, cluster: &str, asked: Option<&Asked>) -> Result<Option<PodStatus>, Problem> {
+pub(crate) fn pod_status(
+    args: &AgentArgs,
+    cluster: &str,
+    asked: Option<&Asked>,
+) -> Result<Option<PodStatus>, Problem> {
     let state: State = files::read_json(&args.paths(cluster).state())?.unwrap_or_default();
     let message = asked.and_then(|asked| asked.answer.as_ref().err()).cloned().unwrap_or_default();
     let taken_back = trial::taken_back(&args.paths(cluster))?;
-    Ok(manifest::status(args, cluster, state.pod.as_deref())?.map(|status| PodStatus { message, taken_back, ..status }))
+    Ok(manifest::status(args, cluster, state.pod.as_deref())?.map(|status| PodStatus {
+        message,
+        taken_back,
+        ..status
+    }))
 }
 
 /// What the keeper's state file says, for the status. None if there is none (yet), or it is torn.
@@ -326,7 +358,10 @@ pub(crate) fn keeper_status(paths: &Paths) -> Result<Option<KeeperStatus>, Probl
             }),
             binary: state.keeper_binary,
             hand_over: state.hand_over.map(hand_over),
-            runs_with: state.runs_with.filter(|_| state.etcd_pid.is_some()).map(|with| settings(&with)),
+            runs_with: state
+                .runs_with
+                .filter(|_| state.etcd_pid.is_some())
+                .map(|with| settings(&with)),
         }
     }))
 }
@@ -334,11 +369,12 @@ pub(crate) fn keeper_status(paths: &Paths) -> Result<Option<KeeperStatus>, Probl
 /// The state file keeps the reason for which etcd was started as long as etcd runs. In the status that would read as a problem
 /// (`Joining`, for ever), so it is left out there.
 fn reason_and_message(state: &State) -> (String, String) {
-    let is_started =
-        state.phase == KeeperPhase::Running && KeeperReason::OF_A_START.iter().any(|start| start.to_string() == state.reason);
+    let is_started = state.phase == KeeperPhase::Running
+        && KeeperReason::OF_A_START.iter().any(|start| start.to_string() == state.reason);
     let reason = if is_started { String::new() } else { state.reason.clone() };
     // A postponed drain and a rejected order matter even while etcd runs.
-    let own = (!is_started || state.message.starts_with(NOT_DRAINED)).then(|| state.message.clone());
+    let own =
+        (!is_started || state.message.starts_with(NOT_DRAINED)).then(|| state.message.clone());
     let rejected = state.order_refused.as_ref().map(|why| format!("{ORDER_REJECTED}: {why}"));
     (reason, own.into_iter().chain(rejected).collect::<Vec<_>>().join("; "))
 }
@@ -406,13 +442,31 @@ mod tests {
         let binary = Binary::new(args.keeper_binary.clone());
         let mut seat = member.spec.seat.clone().unwrap();
         apply(&args, &binary, &member, &seat, None).unwrap();
-        let pod = || std::fs::read_to_string(args.static_pods().join(format!("etcd-{}.yaml", member.spec.cluster_name))).unwrap();
+        let pod = || {
+            std::fs::read_to_string(
+                args.static_pods().join(format!("etcd-{}.yaml", member.spec.cluster_name)),
+            )
+            .unwrap()
+        };
         let before = pod();
-        files::write_json(&paths.state(), &State { phase: KeeperPhase::Running, ..State::default() }, files::SECRET).unwrap();
+        files::write_json(
+            &paths.state(),
+            &State { phase: KeeperPhase::Running, ..State::default() },
+            files::SECRET,
+        )
+        .unwrap();
         seat.pod.labels.insert("new".into(), "yes".into());
-        seat.roll_out =
-            Some(etcd_operator_api::member::RollOut { id: "pod-1-x".into(), overruled: false, before: None, stays: false });
-        for (answer, replaced) in [(None, false), (Some(Err("one of three is off".to_owned())), false), (Some(Ok(())), true)] {
+        seat.roll_out = Some(etcd_operator_api::member::RollOut {
+            id: "pod-1-x".into(),
+            overruled: false,
+            before: None,
+            stays: false,
+        });
+        for (answer, replaced) in [
+            (None, false),
+            (Some(Err("one of three is off".to_owned())), false),
+            (Some(Ok(())), true),
+        ] {
             let asked = answer.clone().map(|answer| Asked { answer, at: clock::instant() });
             let _ = apply(&args, &binary, &member, &seat, asked.as_ref());
             assert_eq!(pod() != before, replaced, "{answer:?}");
@@ -436,14 +490,21 @@ mod tests {
         (seat.order.run, seat.order.sequence) = (RunSpec::Stop, seat.order.sequence + 1);
         member.spec.seat = Some(seat.clone());
         crate::validate::validate(&member).unwrap();
-        for (phase, stays) in [(KeeperPhase::Running, true), (KeeperPhase::Draining, true), (KeeperPhase::Stopped, false)] {
-            files::write_json(&paths.state(), &State { phase, ..State::default() }, files::SECRET).unwrap();
+        for (phase, stays) in [
+            (KeeperPhase::Running, true),
+            (KeeperPhase::Draining, true),
+            (KeeperPhase::Stopped, false),
+        ] {
+            files::write_json(&paths.state(), &State { phase, ..State::default() }, files::SECRET)
+                .unwrap();
             give_back(&args, &member, &seat).unwrap();
             assert_eq!(pod.exists(), stays, "{phase:?}");
             assert_eq!(written(&paths).run, Run::Stop);
         }
         // Given away again: the very same pod.
-        assert!(manifest::apply(&args, &member.spec.cluster_name, &seat, None, Replace::Idle).unwrap());
+        assert!(
+            manifest::apply(&args, &member.spec.cluster_name, &seat, None, Replace::Idle).unwrap()
+        );
     }
 
     #[test]
@@ -458,7 +519,10 @@ mod tests {
         std::fs::write(&manifest, "kind: Pod").unwrap();
         let seat = member.spec.seat.clone().unwrap();
         let problem = apply(&args, &binary, &member, &seat, None).unwrap_err();
-        assert!(problem.reason == Reason::NodeFiles && problem.message.contains("use another name"), "{problem:?}");
+        assert!(
+            problem.reason == Reason::NodeFiles && problem.message.contains("use another name"),
+            "{problem:?}"
+        );
         assert!(!paths.order().exists(), "no keeper waits for it");
         // Also once the seat is given back, and an order of before lies there.
         write_order(&paths, member.spec.lineage, &seat).unwrap();
@@ -473,7 +537,8 @@ mod tests {
         again.order.sequence = gone.order.sequence + 1;
         write_order(&paths, member.spec.lineage, &again).unwrap();
         let mut other = seat.clone();
-        (other.order.sequence, other.order.client_url) = (99, seat.order.client_url.replace(":2379", ":22379"));
+        (other.order.sequence, other.order.client_url) =
+            (99, seat.order.client_url.replace(":2379", ":22379"));
         assert_ne!(other.order.client_url, seat.order.client_url);
         let problem = write_order(&paths, member.spec.lineage, &other).unwrap_err();
         assert!(problem.message.contains("the cluster's own datastore"), "{problem:?}");
@@ -481,7 +546,8 @@ mod tests {
     }
 
     #[test]
-    fn its_own_binary_is_offered_when_the_controller_wants_it_and_never_replaces_the_one_that_runs() {
+    fn its_own_binary_is_offered_when_the_controller_wants_it_and_never_replaces_the_one_that_runs()
+    {
         let root = tempfile::tempdir().unwrap();
         let args = testing::node(root.path());
         let paths = args.paths("kube-etcd");
@@ -491,27 +557,46 @@ mod tests {
             std::fs::write(&args.keeper_binary, text).unwrap();
             member.spec.seat = Some(seat.clone());
             crate::validate::validate(&member).unwrap();
-            super::apply(&args, &Binary::new(args.keeper_binary.clone()), &member, seat, None).unwrap();
+            super::apply(&args, &Binary::new(args.keeper_binary.clone()), &member, seat, None)
+                .unwrap();
         };
         let read = |path: std::path::PathBuf| std::fs::read_to_string(path).ok();
         let hash = |text: &str| files::hex(&<sha2::Sha256 as sha2::Digest>::digest(text));
         std::fs::create_dir_all(&paths.dir).unwrap();
         apply(&seat, "one");
-        assert_eq!((read(paths.keeper()).as_deref(), read(paths.keeper_next())), (Some("one"), None));
+        assert_eq!(
+            (read(paths.keeper()).as_deref(), read(paths.keeper_next())),
+            (Some("one"), None)
+        );
         // Another agent's: it is about to come.
         (seat.keeper, seat.order.sequence) = (Some(hash("two")), 5);
         apply(&seat, "one");
-        assert_eq!((read(paths.keeper_next()), written(&paths).keeper), (None, seat.keeper.clone()));
+        assert_eq!(
+            (read(paths.keeper_next()), written(&paths).keeper),
+            (None, seat.keeper.clone())
+        );
         apply(&seat, "two");
-        assert_eq!((read(paths.keeper()).as_deref(), read(paths.keeper_next()).as_deref()), (Some("one"), Some("two")));
+        assert_eq!(
+            (read(paths.keeper()).as_deref(), read(paths.keeper_next()).as_deref()),
+            (Some("one"), Some("two"))
+        );
         // Torn, or somebody else's.
         std::fs::write(paths.keeper_next(), "tw").unwrap();
         apply(&seat, "two");
         assert_eq!(read(paths.keeper_next()).as_deref(), Some("two"));
         // Refused, or done: nothing more to bring.
-        let hand_over =
-            HandOver { to: hash("two"), step: HandOverStep::Refused, message: String::new(), etcd: None, boot_id: String::new() };
-        let refused = State { hand_over: Some(hand_over), keeper_binary: Some(hash("one")), ..State::default() };
+        let hand_over = HandOver {
+            to: hash("two"),
+            step: HandOverStep::Refused,
+            message: String::new(),
+            etcd: None,
+            boot_id: String::new(),
+        };
+        let refused = State {
+            hand_over: Some(hand_over),
+            keeper_binary: Some(hash("one")),
+            ..State::default()
+        };
         let done = State { keeper_binary: Some(hash("two")), ..State::default() };
         for state in [refused, done] {
             std::fs::remove_file(paths.keeper_next()).unwrap();
@@ -530,12 +615,28 @@ mod tests {
         std::fs::create_dir_all(&args.static_pod_path).unwrap();
         let paths = args.paths("kube-etcd");
         std::fs::create_dir_all(&paths.dir).unwrap();
-        let ran = State { ran_here: vec!["a".into(), "b".into()], phase: KeeperPhase::Waiting, ..State::default() };
+        let ran = State {
+            ran_here: vec!["a".into(), "b".into()],
+            phase: KeeperPhase::Waiting,
+            ..State::default()
+        };
         files::write_json(&paths.state(), &ran, files::SECRET).unwrap();
         assert!(!has_member(&args, "kube-etcd"), "no kubelet starts it");
-        manifest::apply(&args, "kube-etcd", &testing::member().spec.seat.unwrap(), None, Replace::Idle).unwrap();
+        manifest::apply(
+            &args,
+            "kube-etcd",
+            &testing::member().spec.seat.unwrap(),
+            None,
+            Replace::Idle,
+        )
+        .unwrap();
         assert!(has_member(&args, "kube-etcd"));
-        files::write_json(&paths.state(), &State { removed: vec!["b".into()], ..ran }, files::SECRET).unwrap();
+        files::write_json(
+            &paths.state(),
+            &State { removed: vec!["b".into()], ..ran },
+            files::SECRET,
+        )
+        .unwrap();
         assert!(!has_member(&args, "kube-etcd"));
     }
 
@@ -603,9 +704,16 @@ mod tests {
         files::write_json(&paths.state(), &state, files::SECRET).unwrap();
         let status = keeper_status(&paths).unwrap().unwrap();
         assert_eq!(status.binary.as_deref(), Some("b1"));
-        let refused = HandOverStatus { to: "b2".into(), step: KeeperHandOverStep::Refused, message: "no luck".into() };
+        let refused = HandOverStatus {
+            to: "b2".into(),
+            step: KeeperHandOverStep::Refused,
+            message: "no luck".into(),
+        };
         assert_eq!(status.hand_over, Some(refused));
-        assert_eq!((status.phase.as_str(), status.message.as_str()), ("Running", "m; desired state rejected: torn"));
+        assert_eq!(
+            (status.phase.as_str(), status.message.as_str()),
+            ("Running", "m; desired state rejected: torn")
+        );
     }
 
     #[test]
@@ -614,7 +722,8 @@ mod tests {
         let paths = testing::args(root.path()).paths("kube-etcd");
         std::fs::create_dir_all(&paths.dir).unwrap();
         let reported = |phase, reason: &str, message: &str, refused: Option<&str>| {
-            let (reason, message, order_refused) = (reason.into(), message.into(), refused.map(Into::into));
+            let (reason, message, order_refused) =
+                (reason.into(), message.into(), refused.map(Into::into));
             let state = State { phase, reason, message, order_refused, ..State::default() };
             files::write_json(&paths.state(), &state, files::SECRET).unwrap();
             let status = keeper_status(&paths).unwrap().unwrap();
@@ -625,8 +734,14 @@ mod tests {
         }
         let postponed = "not drained yet: no quorum";
         assert_eq!(reported(KeeperPhase::Running, "Joining", postponed, None), ["", postponed]);
-        assert_eq!(reported(KeeperPhase::Running, "Joining", "started", Some("torn")), ["", "desired state rejected: torn"]);
-        assert_eq!(reported(KeeperPhase::Running, "SettingsChanged", "stopping", None), ["SettingsChanged", "stopping"]);
+        assert_eq!(
+            reported(KeeperPhase::Running, "Joining", "started", Some("torn")),
+            ["", "desired state rejected: torn"]
+        );
+        assert_eq!(
+            reported(KeeperPhase::Running, "SettingsChanged", "stopping", None),
+            ["SettingsChanged", "stopping"]
+        );
         assert_eq!(reported(KeeperPhase::Refused, "DataLost", "gone", None), ["DataLost", "gone"]);
     }
 }

@@ -62,7 +62,9 @@ fn line(line: &str) -> Option<Socket> {
 fn address(text: &str) -> Option<SocketAddr> {
     let (address, port) = text.split_once(':')?;
     let port = u16::from_str_radix(port, 16).ok()?;
-    let word = |from: usize| Some(u32::from_str_radix(address.get(from..from + 8)?, 16).ok()?.to_ne_bytes());
+    let word = |from: usize| {
+        Some(u32::from_str_radix(address.get(from..from + 8)?, 16).ok()?.to_ne_bytes())
+    };
     let ip = match address.len() {
         8 => IpAddr::V4(Ipv4Addr::from(word(0)?)),
         32 => {
@@ -101,7 +103,12 @@ pub fn clients(sockets: &[Socket], listeners: &[SocketAddr]) -> Vec<ClientCount>
 
 /// Established connections of our own processes to each address, per local IP. Ours: made by the controller's UID, or this process's.
 #[must_use]
-pub fn own(sockets: &[Socket], to: &[SocketAddr], controller_uid: u32, inodes: &BTreeSet<u64>) -> Vec<OwnCount> {
+pub fn own(
+    sockets: &[Socket],
+    to: &[SocketAddr],
+    controller_uid: u32,
+    inodes: &BTreeSet<u64>,
+) -> Vec<OwnCount> {
     to.iter()
         .map(|to| {
             let mut locals = BTreeMap::new();
@@ -149,7 +156,9 @@ pub(crate) fn own_inodes(proc: &Path) -> BTreeSet<u64> {
     entries
         .flatten()
         .filter_map(|entry| std::fs::read_link(entry.path()).ok())
-        .filter_map(|target| target.to_str()?.strip_prefix("socket:[")?.strip_suffix(']')?.parse().ok())
+        .filter_map(|target| {
+            target.to_str()?.strip_prefix("socket:[")?.strip_suffix(']')?.parse().ok()
+        })
         .collect()
 }
 
@@ -183,9 +192,15 @@ mod tests {
 
     #[test]
     fn clients_are_counted_by_remote_address() {
-        let counts = clients(&all(), &[at("192.0.2.11:2379"), at("[2001:db8::1]:2379"), at("192.0.2.99:2379")]);
+        let counts = clients(
+            &all(),
+            &[at("192.0.2.11:2379"), at("[2001:db8::1]:2379"), at("192.0.2.99:2379")],
+        );
         let expected = BTreeMap::from([("192.0.2.10".to_owned(), 2), ("192.0.2.13".to_owned(), 1)]);
-        assert_eq!(counts[0], ClientCount { listener: "192.0.2.11:2379".into(), remotes: expected });
+        assert_eq!(
+            counts[0],
+            ClientCount { listener: "192.0.2.11:2379".into(), remotes: expected }
+        );
         assert_eq!(counts[1].remotes, BTreeMap::from([("2001:db8::2".to_owned(), 1)]));
         // A listener without clients is reported too: "none" is not "not looked".
         assert!(counts[2].remotes.is_empty());

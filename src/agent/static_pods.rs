@@ -26,7 +26,9 @@ pub(crate) fn host_pod((class, priority): (&str, i32)) -> PodSpec {
 /// string, and it stops the pod of a file that it cannot decode.
 pub(crate) fn encode(pod: &Pod) -> Result<String, Problem> {
     let json = serde_json::to_string_pretty(pod);
-    json.map(|json| json + "\n").map_err(|error| Problem::new(Reason::NodeFiles, format!("cannot encode a manifest: {error}")))
+    json.map(|json| json + "\n").map_err(|error| {
+        Problem::new(Reason::NodeFiles, format!("cannot encode a manifest: {error}"))
+    })
 }
 
 /// JSON, or the YAML of other tools and of earlier releases.
@@ -47,26 +49,41 @@ fn files(dir: &Path) -> Result<Vec<PathBuf>, Problem> {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
         Err(error) => return Err(Problem::file("read", dir, &error)),
     };
-    let visible = entries.flatten().filter(|entry| !entry.file_name().as_encoded_bytes().starts_with(b"."));
-    let is_small_file = |path: &PathBuf| std::fs::metadata(path).is_ok_and(|found| found.is_file() && found.len() <= LARGEST);
+    let visible =
+        entries.flatten().filter(|entry| !entry.file_name().as_encoded_bytes().starts_with(b"."));
+    let is_small_file = |path: &PathBuf| {
+        std::fs::metadata(path).is_ok_and(|found| found.is_file() && found.len() <= LARGEST)
+    };
     let mut paths: Vec<PathBuf> = visible.map(|entry| entry.path()).filter(is_small_file).collect();
     paths.sort();
     Ok(paths)
 }
 
 /// Fails if another file beside `manifest` defines the pod `name` in `namespace`. The kubelet would run either of them.
-pub(crate) fn check_no_copy(manifest: &Path, namespace: Option<&str>, name: &str) -> Result<(), Problem> {
+pub(crate) fn check_no_copy(
+    manifest: &Path,
+    namespace: Option<&str>,
+    name: &str,
+) -> Result<(), Problem> {
     let is_copy = |path: &PathBuf| {
         // This runs every second, and most files need not be parsed.
-        let pod = std::fs::read_to_string(path).ok().filter(|text| text.contains(name)).and_then(|text| decode(&text));
-        pod.is_some_and(|pod| pod.metadata.name.as_deref() == Some(name) && pod.metadata.namespace.as_deref() == namespace)
+        let pod = std::fs::read_to_string(path)
+            .ok()
+            .filter(|text| text.contains(name))
+            .and_then(|text| decode(&text));
+        pod.is_some_and(|pod| {
+            pod.metadata.name.as_deref() == Some(name)
+                && pod.metadata.namespace.as_deref() == namespace
+        })
     };
-    let others = files(manifest.parent().unwrap_or(manifest))?.into_iter().filter(|path| path != manifest);
+    let others =
+        files(manifest.parent().unwrap_or(manifest))?.into_iter().filter(|path| path != manifest);
     let copies: Vec<PathBuf> = others.filter(is_copy).collect();
     if copies.is_empty() {
         return Ok(());
     }
-    let file_name = |path: &Path| path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+    let file_name =
+        |path: &Path| path.file_name().unwrap_or_default().to_string_lossy().into_owned();
     let names: Vec<String> = copies.iter().map(|path| file_name(path)).collect();
     Err(Problem::new(
         Reason::DuplicateManifest,
@@ -87,7 +104,9 @@ mod tests {
     fn a_copy_is_named_whatever_its_suffix_unless_the_kubelet_skips_it() {
         let dir = tempfile::tempdir().unwrap();
         let put = |file: &str, name: &str| {
-            let text = format!("apiVersion: v1\nkind: Pod\nmetadata: {{name: {name}, namespace: kube-system}}\n");
+            let text = format!(
+                "apiVersion: v1\nkind: Pod\nmetadata: {{name: {name}, namespace: kube-system}}\n"
+            );
             std::fs::write(dir.path().join(file), text).unwrap();
         };
         let check = || check_no_copy(&dir.path().join("etcd.yaml"), Some("kube-system"), "etcd");

@@ -61,10 +61,16 @@ pub(crate) async fn write(
 }
 
 /// Whether the wish must be written, given the newest that is known of the object.
-fn differs(wish: &EtcdMemberStatus, seen: &EtcdMember, last: Option<&(EtcdMemberStatus, EtcdMember)>) -> bool {
+fn differs(
+    wish: &EtcdMemberStatus,
+    seen: &EtcdMember,
+    last: Option<&(EtcdMemberStatus, EtcdMember)>,
+) -> bool {
     let newest = match last {
         // Our own answer may be newer than what the watch has delivered.
-        Some((_, answer)) if answer.uid() == seen.uid() && version(answer) > version(seen) => answer,
+        Some((_, answer)) if answer.uid() == seen.uid() && version(answer) > version(seen) => {
+            answer
+        }
         _ => seen,
     };
     if newest.status.as_ref() == Some(wish) {
@@ -72,14 +78,20 @@ fn differs(wish: &EtcdMemberStatus, seen: &EtcdMember, last: Option<&(EtcdMember
     }
     // A server that keeps less than it was sent: writing the same again and again would not help. (One with an older CRD refuses fields that it does
     // not know, and the status stays what it was: see `docs/upgrades.md`.)
-    !last.is_some_and(|(sent, answer)| sent == wish && answer.uid() == newest.uid() && answer.status == newest.status)
+    !last.is_some_and(|(sent, answer)| {
+        sent == wish && answer.uid() == newest.uid() && answer.status == newest.status
+    })
 }
 
 fn version(member: &EtcdMember) -> u64 {
     member.resource_version().and_then(|version| version.parse().ok()).unwrap_or(0)
 }
 
-async fn apply(api: &Api<EtcdMember>, seen: &EtcdMember, wish: &EtcdMemberStatus) -> kube::Result<EtcdMember> {
+async fn apply(
+    api: &Api<EtcdMember>,
+    seen: &EtcdMember,
+    wish: &EtcdMemberStatus,
+) -> kube::Result<EtcdMember> {
     let name = seen.name_any();
     let patch = json!({
         "apiVersion": EtcdMember::api_version(&()),

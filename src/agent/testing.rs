@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use etcd_operator_api::member::{BootSpec, EtcdMember, EtcdMemberSpec, OrderSpec, Role, RunSpec, Seat};
+use etcd_operator_api::member::{
+    BootSpec, EtcdMember, EtcdMemberSpec, OrderSpec, Role, RunSpec, Seat,
+};
 
 use crate::node::AgentArgs;
 
@@ -44,8 +46,14 @@ pub(crate) fn member() -> EtcdMember {
                 pod: etcd_operator_api::member::Pod {
                     image: "registry.example/etcd:v3.6.16".into(),
                     labels: BTreeMap::from([("team".into(), "infra".into())]),
-                    annotations: BTreeMap::from([("example.com/note".into(), "a: \"b\" # {not} [yaml]".into())]),
-                    requests: BTreeMap::from([("cpu".into(), "250m".into()), ("memory".into(), "512Mi".into())]),
+                    annotations: BTreeMap::from([(
+                        "example.com/note".into(),
+                        "a: \"b\" # {not} [yaml]".into(),
+                    )]),
+                    requests: BTreeMap::from([
+                        ("cpu".into(), "250m".into()),
+                        ("memory".into(), "512Mi".into()),
+                    ]),
                     limits: BTreeMap::new(),
                     template: 0,
                 },
@@ -98,7 +106,11 @@ pub(crate) fn boot() -> EtcdMember {
     member.metadata.name = Some("kube-etcd--boot".into());
     member.spec.role = Role::Boot;
     member.spec.seat = None;
-    member.spec.boot =
-        Some(BootSpec { client_endpoint: "https://192.0.2.10:12379".into(), snapshot: None, drain: None, tombstone: None });
+    member.spec.boot = Some(BootSpec {
+        client_endpoint: "https://192.0.2.10:12379".into(),
+        snapshot: None,
+        drain: None,
+        tombstone: None,
+    });
     member
 }

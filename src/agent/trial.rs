@@ -66,7 +66,11 @@ fn file(paths: &Paths) -> PathBuf {
 
 /// Notes what is about to be replaced, if that is to be tried out. Not where etcd would be of another minor version afterwards: the one before might not read its data any more.
 pub(crate) fn begin(paths: &Paths, seat: &Seat, before: &Copy, tried: &str) -> Result<(), Problem> {
-    let Some(order) = seat.roll_out.as_ref().filter(|order| order.overruled && order.before.is_some()) else { return Ok(()) };
+    let Some(order) =
+        seat.roll_out.as_ref().filter(|order| order.overruled && order.before.is_some())
+    else {
+        return Ok(());
+    };
     if before.pod.minor_version() != seat.pod.minor_version() {
         return Ok(());
     }
@@ -82,7 +86,9 @@ pub(crate) fn begin(paths: &Paths, seat: &Seat, before: &Copy, tried: &str) -> R
 
 /// The order that this node has taken back last, by itself.
 pub(crate) fn taken_back(paths: &Paths) -> Result<Option<String>, Problem> {
-    Ok(files::read_json::<Trial>(&file(paths))?.filter(|trial| trial.step != Step::Trying).map(|trial| trial.id))
+    Ok(files::read_json::<Trial>(&file(paths))?
+        .filter(|trial| trial.step != Step::Trying)
+        .map(|trial| trial.id))
 }
 
 /// Looks after all that is tried out on this node, with or without the API; never ends.
@@ -94,7 +100,8 @@ pub(crate) async fn watch(agent: Arc<Agent>) {
         for cluster in std::fs::read_dir(&root).into_iter().flatten().flatten() {
             let name = cluster.file_name();
             if let Some(name) = name.to_str()
-                && let Err(problem) = look(&agent, name, all.entry(name.to_owned()).or_default()).await
+                && let Err(problem) =
+                    look(&agent, name, all.entry(name.to_owned()).or_default()).await
             {
                 tracing::warn!(%problem, cluster = name, "cannot monitor the forced rollout");
             }
@@ -105,7 +112,11 @@ pub(crate) async fn watch(agent: Arc<Agent>) {
 async fn look(agent: &Agent, cluster: &str, seen: &mut Option<Seen>) -> Result<(), Problem> {
     let paths = agent.args.paths(cluster);
     let place = file(&paths);
-    let Some(mut trial) = files::read_json::<Trial>(&place)?.filter(|trial| trial.step != Step::TakenBack) else { return Ok(()) };
+    let Some(mut trial) =
+        files::read_json::<Trial>(&place)?.filter(|trial| trial.step != Step::TakenBack)
+    else {
+        return Ok(());
+    };
     let lies = manifest::on_disk(&agent.args, cluster)?.map(|lies| lies.digest);
     if lies.as_ref() == Some(&trial.replaced) && trial.step == Step::Trying {
         // It has not been written yet.
@@ -121,16 +132,24 @@ async fn look(agent: &Agent, cluster: &str, seen: &mut Option<Seen>) -> Result<(
             Some(seen) if seen.id == trial.id => seen,
             _ => seen.insert(Seen { id: trial.id.clone(), since: now, etcd: None }),
         };
-        let url = files::read_json::<Order>(&paths.order())?.map(|order| order.etcd.client_url).unwrap_or_default();
-        let pid = strict_address(&url).and_then(|own| find::etcds(&agent.args.proc, own).first().copied());
-        seen.etcd = pid.map(|pid| seen.etcd.filter(|(known, _)| *known == pid).unwrap_or((pid, now)));
+        let url = files::read_json::<Order>(&paths.order())?
+            .map(|order| order.etcd.client_url)
+            .unwrap_or_default();
+        let pid = strict_address(&url)
+            .and_then(|own| find::etcds(&agent.args.proc, own).first().copied());
+        seen.etcd =
+            pid.map(|pid| seen.etcd.filter(|(known, _)| *known == pid).unwrap_or((pid, now)));
         if seen.etcd.is_some_and(|(_, since)| now - since >= RUNS_FOR) {
             seen.since = now;
             // One that runs is never ended: it may be reading its data, or wait for another member. It may still be the one before, where the kubelet has not acted yet;
             // a keeper of an earlier version does not say what it was started from.
             let state: State = files::read_json(&paths.state())?.unwrap_or_default();
             let is_tried = state.pod.is_none_or(|pod| pod == trial.tried);
-            return if is_tried && answers(agent, &paths, &url).await { files::remove(&place).map(drop) } else { Ok(()) };
+            return if is_tried && answers(agent, &paths, &url).await {
+                files::remove(&place).map(drop)
+            } else {
+                Ok(())
+            };
         }
         if now - seen.since < agent.args.roll_out_timeout {
             return Ok(());
@@ -169,13 +188,19 @@ mod tests {
         std::fs::create_dir_all(&args.static_pod_path).unwrap();
         let agent = Agent::new(args.clone(), Arc::new(Linux));
         let paths = args.paths("kube-etcd");
-        let lies = || std::fs::read_to_string(args.static_pod_path.join("etcd-kube-etcd.yaml")).unwrap();
+        let lies =
+            || std::fs::read_to_string(args.static_pod_path.join("etcd-kube-etcd.yaml")).unwrap();
         let apply = |seat: &Seat| manifest::apply(&args, "kube-etcd", seat, None, Replace::Yes);
         let mut seat = testing::member().spec.seat.unwrap();
         apply(&seat).unwrap();
         let (old, before) = (lies(), seat.pod.clone());
         seat.pod.requests.insert("cpu".into(), "512".into());
-        seat.roll_out = Some(RollOut { id: "r1".into(), overruled: true, before: Some(before.clone()), stays: false });
+        seat.roll_out = Some(RollOut {
+            id: "r1".into(),
+            overruled: true,
+            before: Some(before.clone()),
+            stays: false,
+        });
         apply(&seat).unwrap();
         assert_ne!(lies(), old);
         let new = lies();
@@ -190,7 +215,11 @@ mod tests {
         crate::seat::write_order(&paths, 1, &seat).unwrap();
         let process = args.proc.join("7");
         std::fs::create_dir_all(&process).unwrap();
-        std::fs::write(process.join("cmdline"), "/usr/local/bin/etcd\0--listen-client-urls=https://192.0.2.11:2379\0").unwrap();
+        std::fs::write(
+            process.join("cmdline"),
+            "/usr/local/bin/etcd\0--listen-client-urls=https://192.0.2.11:2379\0",
+        )
+        .unwrap();
         look(&agent, "kube-etcd", &mut seen).await.unwrap();
         let watched = seen.as_mut().unwrap();
         watched.since -= agent.args.roll_out_timeout;
@@ -227,8 +256,19 @@ mod tests {
         let mut seat = testing::member().spec.seat.unwrap();
         let before = seat.pod.clone();
         seat.pod.image = "registry.example/etcd:v3.7.0".into();
-        seat.roll_out = Some(RollOut { id: "r1".into(), overruled: true, before: Some(before.clone()), stays: false });
-        let before = Copy { text: String::new(), digest: String::new(), pod: before, says_so: true, dir: None };
+        seat.roll_out = Some(RollOut {
+            id: "r1".into(),
+            overruled: true,
+            before: Some(before.clone()),
+            stays: false,
+        });
+        let before = Copy {
+            text: String::new(),
+            digest: String::new(),
+            pod: before,
+            says_so: true,
+            dir: None,
+        };
         begin(&paths, &seat, &before, "").unwrap();
         assert!(!file(&paths).exists());
     }

@@ -7,11 +7,13 @@ use std::net::{IpAddr, SocketAddr};
 
 use etcd_operator_api::extra_args;
 use etcd_operator_api::member::{
-    BackupOrder, BootSpec, Certificates, ENTRIES, EtcdMember, OrderSpec, PreflightSpec, RemoteBackup, Role, RollOut, RunSpec,
-    Seat, Settings,
+    BackupOrder, BootSpec, Certificates, ENTRIES, EtcdMember, OrderSpec, PreflightSpec,
+    RemoteBackup, Role, RollOut, RunSpec, Seat, Settings,
 };
 use etcd_operator_api::relay::RelaySpec;
-use etcd_operator_api::validate::{InvalidField, NAME, check_image, count, is_name, shown, validate_pod};
+use etcd_operator_api::validate::{
+    InvalidField, NAME, check_image, count, is_name, shown, validate_pod,
+};
 use etcd_operator_node::order::DATASTORE_PORT;
 
 use crate::problem::{Problem, Reason};
@@ -51,9 +53,14 @@ pub fn validate(member: &EtcdMember) -> Result<(), Problem> {
             check_seat(seat, &spec.node_name, spec.generation)?;
         }
         (Role::Candidate, Some(_), None) => {
-            return Err(bad("spec.seat.order.run", "must be Stop with role Candidate, because the node no longer has a member"));
+            return Err(bad(
+                "spec.seat.order.run",
+                "must be Stop with role Candidate, because the node no longer has a member",
+            ));
         }
-        (_, Some(_), _) => return Err(bad("spec.seat", "is allowed only with roles Member and Candidate")),
+        (_, Some(_), _) => {
+            return Err(bad("spec.seat", "is allowed only with roles Member and Candidate"));
+        }
         (_, _, Some(_)) => return Err(bad("spec.boot", "is allowed only with role Boot")),
     }
     if let Some(relay) = &spec.relay {
@@ -80,7 +87,9 @@ pub fn validate(member: &EtcdMember) -> Result<(), Problem> {
 }
 
 fn check_relay(relay: &RelaySpec) -> Result<(), Problem> {
-    let is_hex = |text: &str, digits: usize| text.len() == digits && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+    let is_hex = |text: &str, digits: usize| {
+        text.len() == digits && text.bytes().all(|byte| byte.is_ascii_hexdigit())
+    };
     relay.image.iter().try_for_each(|image| check_image("spec.relay.image", image))?;
     if !(1..u16::MAX).contains(&relay.port) {
         return Err(bad("spec.relay.port", "must be from 1 to 65534"));
@@ -92,9 +101,14 @@ fn check_relay(relay: &RelaySpec) -> Result<(), Problem> {
     if relay.binary.as_ref().is_some_and(|binary| !is_hex(binary, 64)) {
         return Err(bad("spec.relay.binary", "must be 64 hexadecimal digits"));
     }
-    let is_url = |url: &String| url.strip_prefix("https://").is_some_and(|address| address.parse::<SocketAddr>().is_ok());
+    let is_url = |url: &String| {
+        url.strip_prefix("https://").is_some_and(|address| address.parse::<SocketAddr>().is_ok())
+    };
     if relay.endpoints.len() > ENTRIES || !relay.endpoints.iter().all(is_url) {
-        return Err(bad("spec.relay.endpoints", &format!("must be at most {ENTRIES} URLs of the form https://<IP>:<port>")));
+        return Err(bad(
+            "spec.relay.endpoints",
+            &format!("must be at most {ENTRIES} URLs of the form https://<IP>:<port>"),
+        ));
     }
     Ok(())
 }
@@ -125,7 +139,10 @@ fn check_backups(orders: &[BackupOrder]) -> Result<(), Problem> {
         lower_id(&format!("spec.backups[{place}].id"), &order.id)?;
         if order.max_age_seconds < 0 || order.timeout_seconds < 1 {
             let fields = format!("spec.backups[{place}].maxAgeSeconds, timeoutSeconds");
-            return Err(bad(&fields, "maxAgeSeconds must not be negative, and timeoutSeconds must be at least 1"));
+            return Err(bad(
+                &fields,
+                "maxAgeSeconds must not be negative, and timeoutSeconds must be at least 1",
+            ));
         }
         if orders.iter().take(place).any(|other| other.name == order.name) {
             return Err(bad(&format!("spec.backups[{place}].name"), "is a duplicate"));
@@ -148,13 +165,22 @@ fn check_seat(seat: &Seat, node: &str, generation: i64) -> Result<(), Problem> {
     if let Some(hash) = &seat.keeper
         && !(hash.len() == 64 && is_hex(hash))
     {
-        return Err(bad("spec.seat.keeper", &format!("{} must be a SHA-256 of 64 lower-case hex digits", shown(hash))));
+        return Err(bad(
+            "spec.seat.keeper",
+            &format!("{} must be a SHA-256 of 64 lower-case hex digits", shown(hash)),
+        ));
     }
     check_order(&seat.order, node, generation)?;
     let mut ports = BTreeSet::new();
-    let listeners =
-        [&seat.order.peer_url, &seat.order.client_url].map(|url| endpoint("", url).map_or(0, |address| address.port()));
-    for port in [seat.probe_port, seat.order.metrics_port, seat.order.client_http_port, listeners[0], listeners[1]] {
+    let listeners = [&seat.order.peer_url, &seat.order.client_url]
+        .map(|url| endpoint("", url).map_or(0, |address| address.port()));
+    for port in [
+        seat.probe_port,
+        seat.order.metrics_port,
+        seat.order.client_http_port,
+        listeners[0],
+        listeners[1],
+    ] {
         if port == 0 || !ports.insert(port) {
             return Err(bad(
                 "spec.seat.probePort, order.metricsPort, order.clientHttpPort, order.peerURL, order.clientURL",
@@ -203,8 +229,13 @@ fn check_order(order: &OrderSpec, node: &str, generation: i64) -> Result<(), Pro
         return Err(bad("spec.seat.order.retire", "requires run: Stop and archive"));
     }
     // Whatever the controller believes.
-    if order.retire && endpoint("", &order.client_url).is_ok_and(|address| address.port() == DATASTORE_PORT) {
-        return Err(bad("spec.seat.order.retire", "must not be set for the cluster's own datastore (client port 2379)"));
+    if order.retire
+        && endpoint("", &order.client_url).is_ok_and(|address| address.port() == DATASTORE_PORT)
+    {
+        return Err(bad(
+            "spec.seat.order.retire",
+            "must not be set for the cluster's own datastore (client port 2379)",
+        ));
     }
     endpoint("spec.seat.order.peerURL", &order.peer_url)?;
     endpoint("spec.seat.order.clientURL", &order.client_url)?;
@@ -216,9 +247,12 @@ fn check_order(order: &OrderSpec, node: &str, generation: i64) -> Result<(), Pro
         hex_id("spec.seat.order.memberID", member)?;
     }
     let restart = order.restart.as_ref().map(|restart| restart.id.clone());
-    for (field, value) in
-        [("bootstrap", &order.bootstrap), ("drain", &order.drain), ("archive", &order.archive), ("restart", &restart)]
-    {
+    for (field, value) in [
+        ("bootstrap", &order.bootstrap),
+        ("drain", &order.drain),
+        ("archive", &order.archive),
+        ("restart", &restart),
+    ] {
         if let Some(value) = value {
             id(&format!("spec.seat.order.{field}"), value)?;
         }
@@ -239,7 +273,10 @@ fn check_boot(boot: &BootSpec) -> Result<(), Problem> {
         hex_id("spec.boot.drain.clusterID", &drain.cluster_id)?;
         endpoints("spec.boot.drain.ask", &drain.ask)?;
         if drain.ask.is_empty() {
-            return Err(bad("spec.boot.drain.ask", "must name a member other than boot etcd, to confirm the removal"));
+            return Err(bad(
+                "spec.boot.drain.ask",
+                "must name a member other than boot etcd, to confirm the removal",
+            ));
         }
         if drain.ask.contains(&boot.client_endpoint) {
             return Err(bad("spec.boot.drain.ask", "must not name boot etcd itself"));
@@ -268,8 +305,12 @@ fn check_certificates(certificates: &Certificates) -> Result<(), Problem> {
     for (field, pem) in all {
         let Some(pem) = pem else { continue };
         let clean = pem.bytes().all(|byte| byte == b'\n' || (b' '..=b'~').contains(&byte));
-        if pem.len() > PEM || !clean || !pem.trim_start().starts_with("-----BEGIN CERTIFICATE-----") {
-            return Err(bad(&format!("spec.certificates.{field}"), "must be a PEM certificate of at most 64 KiB"));
+        if pem.len() > PEM || !clean || !pem.trim_start().starts_with("-----BEGIN CERTIFICATE-----")
+        {
+            return Err(bad(
+                &format!("spec.certificates.{field}"),
+                "must be a PEM certificate of at most 64 KiB",
+            ));
         }
     }
     Ok(())
@@ -313,7 +354,8 @@ fn endpoints(field: &str, list: &[String]) -> Result<(), Problem> {
 
 /// `https://<IP>:<port>` and nothing else: no name (it needs DNS), no path, no user.
 pub(crate) fn endpoint(field: &str, url: &str) -> Result<SocketAddr, Problem> {
-    let address: Option<SocketAddr> = url.strip_prefix("https://").and_then(|rest| rest.parse().ok());
+    let address: Option<SocketAddr> =
+        url.strip_prefix("https://").and_then(|rest| rest.parse().ok());
     match address {
         Some(address) if address.port() != 0 && !is_nowhere(address.ip()) => Ok(address),
         _ => Err(bad(field, &format!("{} is not https://<IP>:<port>", shown(url)))),

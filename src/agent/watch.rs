@@ -52,10 +52,14 @@ pub(crate) async fn run(agent: Arc<Agent>, servers: ApiServers) {
         while let Some(event) = events.next().await {
             match event {
                 Ok(Event::Init) => listed = Some(Vec::new()),
-                Ok(Event::InitApply(member)) => listed.get_or_insert_default().extend(member.0.inspect_err(list::log_skipped)),
+                Ok(Event::InitApply(member)) => {
+                    listed.get_or_insert_default().extend(member.0.inspect_err(list::log_skipped))
+                }
                 Ok(Event::InitDone) => {
                     let all = listed.take().unwrap_or_default();
-                    workers.retain(|name, _| all.iter().any(|member| member.name_any() == *name && mine(member, &agent)));
+                    workers.retain(|name, _| {
+                        all.iter().any(|member| member.name_any() == *name && mine(member, &agent))
+                    });
                     for member in all {
                         apply(&mut workers, &agent, &api, &contact, member);
                     }
@@ -110,7 +114,12 @@ fn apply(
     let (subject, subjects) = watch::channel(member);
     let (wanted, wishes) = watch::channel(None);
     let tasks = [
-        tokio::spawn(work(Memory::new(agent.clone()), subjects.clone(), contact.subscribe(), wanted)),
+        tokio::spawn(work(
+            Memory::new(agent.clone()),
+            subjects.clone(),
+            contact.subscribe(),
+            wanted,
+        )),
         tokio::spawn(status::write(api.clone(), subjects, wishes)),
     ];
     workers.insert(name, Worker { subject, tasks });

@@ -296,7 +296,11 @@ pub enum Bucket {
 
 impl Bucket {
     /// The one that is there.
-    pub(crate) fn of(s3: Option<&S3Store>, abs: Option<&AbsStore>, gcs: Option<&GcsStore>) -> Option<Self> {
+    pub(crate) fn of(
+        s3: Option<&S3Store>,
+        abs: Option<&AbsStore>,
+        gcs: Option<&GcsStore>,
+    ) -> Option<Self> {
         let s3 = s3.cloned().map(Self::S3);
         s3.or_else(|| abs.cloned().map(Self::Abs)).or_else(|| gcs.cloned().map(Self::Gcs))
     }
@@ -312,7 +316,9 @@ impl Bucket {
     /// `<bucket>/<prefix>`, without a scheme or a slash at the end.
     #[must_use]
     pub fn path(&self) -> &str {
-        let (Self::S3(S3Store { path, .. }) | Self::Abs(AbsStore { path, .. }) | Self::Gcs(GcsStore { path, .. })) = self;
+        let (Self::S3(S3Store { path, .. })
+        | Self::Abs(AbsStore { path, .. })
+        | Self::Gcs(GcsStore { path, .. })) = self;
         path.strip_prefix(self.scheme()).unwrap_or(path).trim_end_matches('/')
     }
 
@@ -326,7 +332,9 @@ impl Bucket {
     #[must_use]
     pub fn at(mut self, url: &str) -> Self {
         let wanted = url.strip_prefix(self.scheme()).unwrap_or(url).to_owned();
-        let (Self::S3(S3Store { path, .. }) | Self::Abs(AbsStore { path, .. }) | Self::Gcs(GcsStore { path, .. })) = &mut self;
+        let (Self::S3(S3Store { path, .. })
+        | Self::Abs(AbsStore { path, .. })
+        | Self::Gcs(GcsStore { path, .. })) = &mut self;
         *path = wanted;
         self
     }

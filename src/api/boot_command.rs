@@ -28,7 +28,8 @@ pub enum CommandStep {
 
 impl CommandStep {
     /// All of them.
-    pub const ALL: [Self; 5] = [Self::Ready, Self::Signalled, Self::StartedAgain, Self::Failed, Self::Gone];
+    pub const ALL: [Self; 5] =
+        [Self::Ready, Self::Signalled, Self::StartedAgain, Self::Failed, Self::Gone];
 
     /// The word in the annotation.
     #[must_use]
@@ -75,7 +76,8 @@ impl FromStr for CommandAnswer {
 
     fn from_str(text: &str) -> Result<Self, NoAnswer> {
         let (id, word) = text.rsplit_once('/').ok_or(NoAnswer)?;
-        let step = CommandStep::ALL.into_iter().find(|step| step.as_str() == word).ok_or(NoAnswer)?;
+        let step =
+            CommandStep::ALL.into_iter().find(|step| step.as_str() == word).ok_or(NoAnswer)?;
         Ok(Self { id: id.to_owned(), step })
     }
 }

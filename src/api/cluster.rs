@@ -117,9 +117,22 @@ pub struct EtcdClusterSpec {
 
 impl Default for EtcdClusterSpec {
     fn default() -> Self {
-        let (repository, paused, pod, etcd, self_hosted, first_port, tls, backup, restore) = Default::default();
+        let (repository, paused, pod, etcd, self_hosted, first_port, tls, backup, restore) =
+            Default::default();
         let (size, version) = (default_size(), default_version());
-        Self { size, version, repository, paused, pod, etcd, self_hosted, first_port, tls, backup, restore }
+        Self {
+            size,
+            version,
+            repository,
+            paused,
+            pod,
+            etcd,
+            self_hosted,
+            first_port,
+            tls,
+            backup,
+            restore,
+        }
     }
 }
 
@@ -193,7 +206,11 @@ pub struct PodPolicy {
 pub struct EtcdPolicy {
     /// Database size limit (`--quota-backend-bytes`), in bytes or as a quantity, from 1Gi to 16Gi. Must exceed the current
     /// database size. Defaults to 8Gi, the largest size that etcd recommends.
-    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "quantity::deserialize_bytes")]
+    #[serde(
+        default,
+        skip_serializing_if = "Option::is_none",
+        deserialize_with = "quantity::deserialize_bytes"
+    )]
     #[schemars(schema_with = "quantity::bytes_schema")]
     #[x_kube(validation = Rule::new("type(self) == int ? self >= 1073741824 && self <= 17179869184 : self.size() <= 32 && isQuantity(self) && !quantity(self).isLessThan(quantity('1Gi')) && !quantity(self).isGreaterThan(quantity('16Gi'))")
         .message("spec.etcd.quotaBackendBytes: must be 1Gi (1073741824) to 16Gi (17179869184)"))]
@@ -273,11 +290,19 @@ pub enum Defragment {
 pub struct Resources {
     /// Requests for `cpu` and `memory`. A resource with neither a request nor a limit gets a request of 100m (`cpu`) or 100Mi
     /// (`memory`).
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty", deserialize_with = "quantity::deserialize_map")]
+    #[serde(
+        default,
+        skip_serializing_if = "BTreeMap::is_empty",
+        deserialize_with = "quantity::deserialize_map"
+    )]
     #[schemars(schema_with = "quantity::map_schema")]
     pub requests: BTreeMap<String, String>,
     /// Limits for `cpu` and `memory`.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty", deserialize_with = "quantity::deserialize_map")]
+    #[serde(
+        default,
+        skip_serializing_if = "BTreeMap::is_empty",
+        deserialize_with = "quantity::deserialize_map"
+    )]
     #[schemars(schema_with = "quantity::map_schema")]
     pub limits: BTreeMap<String, String>,
 }
@@ -606,7 +631,10 @@ impl EtcdClusterSpec {
             ("spec.pod.tolerations", pod.tolerations.is_some()),
             ("spec.pod.etcdEnv", pod.etcd_env.is_some()),
             ("spec.pod.persistentVolumeClaimSpec", pod.persistent_volume_claim_spec.is_some()),
-            ("spec.pod.automountServiceAccountToken", pod.automount_service_account_token.is_some()),
+            (
+                "spec.pod.automountServiceAccountToken",
+                pod.automount_service_account_token.is_some(),
+            ),
             ("spec.pod.busyboxImage", pod.busybox_image.is_some()),
             ("spec.pod.securityContext", pod.security_context.is_some()),
         ]
@@ -624,7 +652,10 @@ impl EtcdClusterSpec {
     /// Name of the CA's Secret, of a cluster with selfHosted. That of another one defaults to one of its own.
     #[must_use]
     pub fn ca_secret(&self) -> &str {
-        self.tls.as_ref().and_then(|t| t.ca.as_ref()).map_or(DEFAULT_CA_SECRET, |ca| &ca.secret_name)
+        self.tls
+            .as_ref()
+            .and_then(|t| t.ca.as_ref())
+            .map_or(DEFAULT_CA_SECRET, |ca| &ca.secret_name)
     }
 
     /// The labels that a node must have, with the old name of the control nodes' label translated.
@@ -634,7 +665,13 @@ impl EtcdClusterSpec {
         if wanted.is_empty() {
             return BTreeMap::from([(CONTROL_PLANE_LABEL.to_owned(), String::new())]);
         }
-        let translate = |key: String| if key == "node-role.kubernetes.io/master" { CONTROL_PLANE_LABEL.to_owned() } else { key };
+        let translate = |key: String| {
+            if key == "node-role.kubernetes.io/master" {
+                CONTROL_PLANE_LABEL.to_owned()
+            } else {
+                key
+            }
+        };
         wanted.into_iter().map(|(key, value)| (translate(key), value)).collect()
     }
 }

@@ -99,7 +99,11 @@ impl Reason {
 pub fn set(conditions: &mut Vec<Condition>, new: Condition) -> bool {
     match conditions.iter_mut().find(|c| c.type_ == new.type_) {
         Some(old) => {
-            let time = if old.status == new.status { old.last_transition_time.clone() } else { new.last_transition_time.clone() };
+            let time = if old.status == new.status {
+                old.last_transition_time.clone()
+            } else {
+                new.last_transition_time.clone()
+            };
             let new = Condition { last_transition_time: time, ..new };
             let changed = *old != new;
             *old = new;

@@ -26,7 +26,8 @@ const MAX_BYTES: usize = 1000;
 
 /// The rule for the API server, which knows the values.
 pub(crate) fn rule() -> String {
-    let one = |(name, values): &(&str, &str)| format!("k == '{name}' && self[k].matches('^({values})$')");
+    let one =
+        |(name, values): &(&str, &str)| format!("k == '{name}' && self[k].matches('^({values})$')");
     format!("self.all(k, {})", ALLOWED.iter().map(one).collect::<Vec<_>>().join(" || "))
 }
 
@@ -49,8 +50,12 @@ pub(crate) fn schema(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
 /// Whether an order may have them, whoever wrote it: no other flag, and no value that could be anything but words of etcd's.
 #[must_use]
 pub fn are_ours(args: &BTreeMap<String, String>) -> bool {
-    let is_word =
-        |value: &str| value.len() <= MAX_BYTES && value.bytes().all(|b| b.is_ascii_alphanumeric() || b"_.,".contains(&b));
-    let is_ours = |(name, value): &(&String, &String)| ALLOWED.iter().any(|(ours, _)| ours == name) && is_word(value);
+    let is_word = |value: &str| {
+        value.len() <= MAX_BYTES
+            && value.bytes().all(|b| b.is_ascii_alphanumeric() || b"_.,".contains(&b))
+    };
+    let is_ours = |(name, value): &(&String, &String)| {
+        ALLOWED.iter().any(|(ours, _)| ours == name) && is_word(value)
+    };
     args.iter().all(|arg| is_ours(&arg))
 }

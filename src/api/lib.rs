@@ -18,8 +18,10 @@ pub use restore::{EtcdRestore, EtcdRestoreSpec, EtcdRestoreStatus};
 
 /// The CRDs as YAML, by file name under `crds/`.
 #[must_use]
-pub fn crds() -> Vec<(&'static str, k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition)>
-{
+pub fn crds() -> Vec<(
+    &'static str,
+    k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition,
+)> {
     use kube::CustomResourceExt;
     vec![
         ("etcdbackups.yaml", EtcdBackup::crd()),

@@ -199,7 +199,10 @@ impl Pod {
     /// Of its etcd, by the image's tag: `3.6` of `repository:v3.6.16`.
     #[must_use]
     pub fn minor_version(&self) -> Option<&str> {
-        self.image.rsplit_once(":v").and_then(|(_, version)| version.rsplit_once('.')).map(|(minor, _)| minor)
+        self.image
+            .rsplit_once(":v")
+            .and_then(|(_, version)| version.rsplit_once('.'))
+            .map(|(minor, _)| minor)
     }
 }
 
@@ -349,7 +352,12 @@ impl BootSpec {
     /// Without any order.
     #[must_use]
     pub fn new(client_endpoint: &str) -> Self {
-        Self { client_endpoint: client_endpoint.to_owned(), snapshot: None, drain: None, tombstone: None }
+        Self {
+            client_endpoint: client_endpoint.to_owned(),
+            snapshot: None,
+            drain: None,
+            tombstone: None,
+        }
     }
 
     /// Whether something was ordered: a pivot has begun.
@@ -946,8 +954,13 @@ impl EtcdMember {
 pub fn lists_url(etcd_servers: &[String], url: &str) -> bool {
     let port = url.rsplit_once(':').map(|(_, port)| port);
     let is_loopback = |listed: &str| {
-        let address = listed.trim_start_matches("https://").trim_start_matches("http://").trim_end_matches('/');
-        address.rsplit_once(':').is_some_and(|(host, p)| Some(p) == port && ["127.0.0.1", "[::1]", "localhost"].contains(&host))
+        let address = listed
+            .trim_start_matches("https://")
+            .trim_start_matches("http://")
+            .trim_end_matches('/');
+        address.rsplit_once(':').is_some_and(|(host, p)| {
+            Some(p) == port && ["127.0.0.1", "[::1]", "localhost"].contains(&host)
+        })
     };
     etcd_servers.iter().any(|listed| listed == url || is_loopback(listed))
 }

@@ -10,13 +10,17 @@ const LONGEST: usize = 32;
 /// The value of a quantity that is not negative, in billionths and rounded up as Kubernetes rounds.
 #[must_use]
 pub fn nano(text: &str) -> Option<u128> {
-    let unsigned = Some(text.strip_prefix('+').unwrap_or(text)).filter(|_| text.len() <= LONGEST)?;
-    let (number, suffix) = unsigned.split_at(unsigned.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(unsigned.len()));
+    let unsigned =
+        Some(text.strip_prefix('+').unwrap_or(text)).filter(|_| text.len() <= LONGEST)?;
+    let (number, suffix) = unsigned.split_at(
+        unsigned.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(unsigned.len()),
+    );
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     let digits: u128 = format!("{whole}{fraction}").parse().ok()?;
     let (factor, exponent) = scale(suffix)?;
     let exponent = exponent + 9 - i32::try_from(fraction.len()).ok()?;
-    let (value, power) = (digits.checked_mul(factor)?, 10_u128.checked_pow(exponent.unsigned_abs())?);
+    let (value, power) =
+        (digits.checked_mul(factor)?, 10_u128.checked_pow(exponent.unsigned_abs())?);
     if exponent < 0 { Some(value.div_ceil(power)) } else { value.checked_mul(power) }
 }
 
@@ -28,8 +32,12 @@ pub fn whole(text: &str) -> Option<i64> {
 
 /// A binary factor and a decimal exponent.
 fn scale(suffix: &str) -> Option<(u128, i32)> {
-    let binary = ["Ki", "Mi", "Gi", "Ti", "Pi", "Ei"].into_iter().zip(1..).find(|(name, _)| *name == suffix);
-    let decimal = ["n", "u", "m", "", "k", "M", "G", "T", "P", "E"].into_iter().zip(-3..).find(|(name, _)| *name == suffix);
+    let binary =
+        ["Ki", "Mi", "Gi", "Ti", "Pi", "Ei"].into_iter().zip(1..).find(|(name, _)| *name == suffix);
+    let decimal = ["n", "u", "m", "", "k", "M", "G", "T", "P", "E"]
+        .into_iter()
+        .zip(-3..)
+        .find(|(name, _)| *name == suffix);
     match (binary, decimal) {
         (Some((_, power)), _) => Some((1024_u128.pow(power), 0)),
         (_, Some((_, power))) => Some((1, 3 * power)),
@@ -46,7 +54,9 @@ enum IntOrString {
 }
 
 /// Reads a map of resources, in which `cpu: 2` means `cpu: "2"`.
-pub(crate) fn deserialize_map<'de, D: Deserializer<'de>>(deserializer: D) -> Result<BTreeMap<String, String>, D::Error> {
+pub(crate) fn deserialize_map<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<BTreeMap<String, String>, D::Error> {
     let text = |quantity| match quantity {
         IntOrString::Int(number) => number.to_string(),
         IntOrString::String(text) => text,
@@ -56,10 +66,13 @@ pub(crate) fn deserialize_map<'de, D: Deserializer<'de>>(deserializer: D) -> Res
 }
 
 /// Reads a number of bytes, given as an integer or as a quantity.
-pub(crate) fn deserialize_bytes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<i64>, D::Error> {
+pub(crate) fn deserialize_bytes<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Option<i64>, D::Error> {
     let bytes = |quantity| match quantity {
         IntOrString::Int(number) => Ok(number),
-        IntOrString::String(text) => whole(&text).ok_or_else(|| serde::de::Error::custom(format!("{text:?} is not a quantity"))),
+        IntOrString::String(text) => whole(&text)
+            .ok_or_else(|| serde::de::Error::custom(format!("{text:?} is not a quantity"))),
     };
     Option::<IntOrString>::deserialize(deserializer)?.map(bytes).transpose()
 }
@@ -94,7 +107,9 @@ mod tests {
             assert_eq!(nano(text), Some(value * 1_000_000), "{text}");
         }
         assert_eq!((nano("1n"), nano("1e-12")), (Some(1), Some(1)));
-        for text in ["", ".", "Gi", "-1", "1K", "1GB", "1gi", "1 Gi", "1.2.3", "1e", "1e3Mi", "1e99", "0x10"] {
+        for text in [
+            "", ".", "Gi", "-1", "1K", "1GB", "1gi", "1 Gi", "1.2.3", "1e", "1e3Mi", "1e99", "0x10",
+        ] {
             assert_eq!(nano(text), None, "{text}");
         }
         assert_eq!((whole("512m"), whole("8Gi"), whole("8Ei")), (Some(1), Some(8 << 30), None));

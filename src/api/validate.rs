@@ -13,7 +13,9 @@ const ANNOTATION: usize = 32 << 10;
 
 /// A field of an EtcdMember that no agent accepts.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{field}: {why}; nothing was written to the node; correct the EtcdMember, or the EtcdCluster from which it is derived")]
+#[error(
+    "{field}: {why}; nothing was written to the node; correct the EtcdMember, or the EtcdCluster from which it is derived"
+)]
 pub struct InvalidField {
     /// The field's path in the EtcdMember.
     pub field: String,
@@ -55,9 +57,19 @@ pub fn validate_pod(pod: &Pod) -> Result<(), InvalidField> {
 /// # Errors
 /// Names the field and what is expected.
 pub fn check_image(field: &str, image: &str) -> Result<(), InvalidField> {
-    let clean = image.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"./:@_-".contains(&byte));
-    if image.is_empty() || image.len() > 255 || !clean || image.contains("..") || image.contains("//") {
-        return Err(InvalidField::new(field, "must be repository:tag of lower-case letters, digits and ./:@_-"));
+    let clean = image.bytes().all(|byte| {
+        byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"./:@_-".contains(&byte)
+    });
+    if image.is_empty()
+        || image.len() > 255
+        || !clean
+        || image.contains("..")
+        || image.contains("//")
+    {
+        return Err(InvalidField::new(
+            field,
+            "must be repository:tag of lower-case letters, digits and ./:@_-",
+        ));
     }
     Ok(())
 }
@@ -79,7 +91,9 @@ fn check_annotations(annotations: &BTreeMap<String, String>) -> Result<(), Inval
     count(field, annotations.len())?;
     for (key, value) in annotations {
         label_key(field, key)?;
-        if value.len() > ANNOTATION || value.chars().any(|c| c.is_control() && !c.is_ascii_whitespace()) {
+        if value.len() > ANNOTATION
+            || value.chars().any(|c| c.is_control() && !c.is_ascii_whitespace())
+        {
             return Err(InvalidField::new(
                 field,
                 &format!(
@@ -111,7 +125,9 @@ fn label_key(field: &str, key: &str) -> Result<(), InvalidField> {
     if reserved {
         return Err(InvalidField::new(
             field,
-            &format!("keys with the prefix {prefix}/ are reserved for the operator and the kubelet"),
+            &format!(
+                "keys with the prefix {prefix}/ are reserved for the operator and the kubelet"
+            ),
         ));
     }
     Ok(())
@@ -121,12 +137,19 @@ fn label_word(field: &str, word: &str) -> Result<(), InvalidField> {
     let inner = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
     let ends = |byte: Option<u8>| byte.is_some_and(|byte| byte.is_ascii_alphanumeric());
     let bytes = word.as_bytes();
-    if word.len() <= NAME && word.bytes().all(inner) && ends(bytes.first().copied()) && ends(bytes.last().copied()) {
+    if word.len() <= NAME
+        && word.bytes().all(inner)
+        && ends(bytes.first().copied())
+        && ends(bytes.last().copied())
+    {
         return Ok(());
     }
     Err(InvalidField::new(
         field,
-        &format!("{} is not valid: use at most {NAME} letters and digits, with -_. between them", shown(word)),
+        &format!(
+            "{} is not valid: use at most {NAME} letters and digits, with -_. between them",
+            shown(word)
+        ),
     ))
 }
 
@@ -138,7 +161,10 @@ fn resources(field: &str, quantities: &BTreeMap<String, String>) -> Result<(), I
         if quantity::nano(quantity).is_none() {
             return Err(InvalidField::new(
                 field,
-                &format!("{} of {resource} is not a quantity such as 250m or 512Mi", shown(quantity)),
+                &format!(
+                    "{} of {resource} is not a quantity such as 250m or 512Mi",
+                    shown(quantity)
+                ),
             ));
         }
     }
@@ -164,7 +190,10 @@ pub fn count(field: &str, entries: usize) -> Result<(), InvalidField> {
     if entries <= ENTRIES {
         Ok(())
     } else {
-        Err(InvalidField::new(field, &format!("has {entries} entries, at most {ENTRIES} are allowed")))
+        Err(InvalidField::new(
+            field,
+            &format!("has {entries} entries, at most {ENTRIES} are allowed"),
+        ))
     }
 }
 

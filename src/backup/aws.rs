@@ -54,20 +54,31 @@ impl AwsProfile {
     /// When the profile has no access key.
     pub fn read(credentials: &str, config: &str) -> Result<Self, AwsProfileError> {
         let (credentials, config) = (sections(credentials), sections(config));
-        let profiles = [&credentials, &config].into_iter().flat_map(|file| ["default", "profile default"].map(|n| file.get(n)));
+        let profiles = [&credentials, &config]
+            .into_iter()
+            .flat_map(|file| ["default", "profile default"].map(|n| file.get(n)));
         let profiles: Vec<&Section> = profiles.flatten().collect();
-        let value = |key: &str| profiles.iter().find_map(|profile| profile.get(key).filter(|value| !value.is_empty()).cloned());
+        let value = |key: &str| {
+            profiles
+                .iter()
+                .find_map(|profile| profile.get(key).filter(|value| !value.is_empty()).cloned())
+        };
         let Some(credentials) = profiles.iter().copied().find_map(access_key) else {
             let unsupported = UNSUPPORTED.into_iter().find(|key| value(key).is_some());
             return Err(unsupported.map_or(AwsProfileError::NoKey, AwsProfileError::Unsupported));
         };
-        let of_service =
-            value("services").and_then(|name| config.get(&format!("services {name}"))?.get("s3.endpoint_url").cloned());
-        let ignores_endpoint = value("ignore_configured_endpoint_urls").is_some_and(|value| value.eq_ignore_ascii_case("true"));
+        let of_service = value("services").and_then(|name| {
+            config.get(&format!("services {name}"))?.get("s3.endpoint_url").cloned()
+        });
+        let ignores_endpoint = value("ignore_configured_endpoint_urls")
+            .is_some_and(|value| value.eq_ignore_ascii_case("true"));
         Ok(Self {
             credentials,
             region: value("region").unwrap_or_default(),
-            endpoint: of_service.or_else(|| value("endpoint_url")).filter(|_| !ignores_endpoint).unwrap_or_default(),
+            endpoint: of_service
+                .or_else(|| value("endpoint_url"))
+                .filter(|_| !ignores_endpoint)
+                .unwrap_or_default(),
             path_style: value("s3.addressing_style").is_some_and(|style| style == "path"),
         })
     }
@@ -96,10 +107,17 @@ fn sections(file: &str) -> BTreeMap<String, Section> {
         }
         if let Some(header) = text.strip_prefix('[') {
             // Even a malformed header ends the section before it.
-            section = header.split(']').next().unwrap_or_default().split_whitespace().collect::<Vec<_>>().join(" ");
+            section = header
+                .split(']')
+                .next()
+                .unwrap_or_default()
+                .split_whitespace()
+                .collect::<Vec<_>>()
+                .join(" ");
             parent = None;
         } else if let Some((name, value)) = text.split_once(['=', ':']) {
-            let (name, value, indent) = (name.trim().to_lowercase(), plain(value), line.len() - line.trim_start().len());
+            let (name, value, indent) =
+                (name.trim().to_lowercase(), plain(value), line.len() - line.trim_start().len());
             let name = match parent.as_ref().filter(|(_, outer)| indent > *outer) {
                 Some((parent, _)) => format!("{parent}.{name}"),
                 None => {
@@ -115,9 +133,13 @@ fn sections(file: &str) -> BTreeMap<String, Section> {
 
 /// A value without the comment after it and the quotes around it. A comment starts after white space.
 fn plain(value: &str) -> &str {
-    let comment = [" #", " ;", "\t#", "\t;"].into_iter().filter_map(|start| value.find(start)).min();
+    let comment =
+        [" #", " ;", "\t#", "\t;"].into_iter().filter_map(|start| value.find(start)).min();
     let value = comment.and_then(|at| value.get(..at)).unwrap_or(value).trim();
-    ['"', '\''].into_iter().find_map(|quote| value.strip_prefix(quote)?.strip_suffix(quote)).unwrap_or(value)
+    ['"', '\'']
+        .into_iter()
+        .find_map(|quote| value.strip_prefix(quote)?.strip_suffix(quote))
+        .unwrap_or(value)
 }
 
 #[cfg(test)]
@@ -125,21 +147,42 @@ mod tests {
     use super::*;
 
     const KEY: &str = "aws_access_key_id = RIGHT\naws_secret_access_key = a/b+c#=\n";
-    const OTHER: &str = "aws_access_key_id = WRONG\naws_secret_access_key = wrong\naws_session_token = wrong\n";
+    const OTHER: &str =
+        "aws_access_key_id = WRONG\naws_secret_access_key = wrong\naws_session_token = wrong\n";
 
     #[test]
     fn the_default_profile_is_found_in_every_spelling() {
         for (credentials, config) in [
             (format!("[staging] # not for backups\n{OTHER}\n[default]\n{KEY}"), String::new()),
-            (format!("[default] ; ours\n{KEY}[staging]#theirs\n{OTHER}[broken\n{OTHER}"), String::new()),
-            (format!("\u{feff}[ default ]\n{KEY}[Default]\n{OTHER}").replace('\n', "\r\n"), String::new()),
-            ("[default]\nAWS_ACCESS_KEY_ID:'RIGHT'\n  aws_secret_access_key=\"a/b+c#=\"\t# new".into(), String::new()),
-            (format!("[default]\naws_access_key_id = OLD\n#aws_session_token = old\n[default]\n{KEY}"), String::new()),
+            (
+                format!("[default] ; ours\n{KEY}[staging]#theirs\n{OTHER}[broken\n{OTHER}"),
+                String::new(),
+            ),
+            (
+                format!("\u{feff}[ default ]\n{KEY}[Default]\n{OTHER}").replace('\n', "\r\n"),
+                String::new(),
+            ),
+            (
+                "[default]\nAWS_ACCESS_KEY_ID:'RIGHT'\n  aws_secret_access_key=\"a/b+c#=\"\t# new"
+                    .into(),
+                String::new(),
+            ),
+            (
+                format!(
+                    "[default]\naws_access_key_id = OLD\n#aws_session_token = old\n[default]\n{KEY}"
+                ),
+                String::new(),
+            ),
             (KEY.into(), format!("[default]\n{OTHER}")),
             (String::new(), format!("[profile  default]\n{KEY}[profile staging]\n{OTHER}")),
         ] {
-            let wanted = Credentials { id: "RIGHT".into(), secret: Hidden("a/b+c#=".into()), token: None };
-            assert_eq!(AwsProfile::read(&credentials, &config).unwrap().credentials, wanted, "{credentials}{config}");
+            let wanted =
+                Credentials { id: "RIGHT".into(), secret: Hidden("a/b+c#=".into()), token: None };
+            assert_eq!(
+                AwsProfile::read(&credentials, &config).unwrap().credentials,
+                wanted,
+                "{credentials}{config}"
+            );
         }
     }
 
@@ -149,11 +192,11 @@ mod tests {
             let profile = AwsProfile::read(KEY, config).unwrap();
             (profile.region, profile.endpoint, profile.path_style)
         };
-        let nested =
-            "[default]\nregion = eu-west-1\ns3 =\n  region = no\n  addressing_style = path\nendpoint_url = https://a:9000";
+        let nested = "[default]\nregion = eu-west-1\ns3 =\n  region = no\n  addressing_style = path\nendpoint_url = https://a:9000";
         assert_eq!(read(nested), ("eu-west-1".into(), "https://a:9000".into(), true));
-        let services =
-            format!("{nested}\nservices = x\n[services x]\ns3 =\n  endpoint_url = https://b\nsts =\n  endpoint_url = c");
+        let services = format!(
+            "{nested}\nservices = x\n[services x]\ns3 =\n  endpoint_url = https://b\nsts =\n  endpoint_url = c"
+        );
         assert_eq!(read(&services).1, "https://b");
         assert_eq!(read(&format!("{nested}\nignore_configured_endpoint_urls = true")).1, "");
     }
@@ -162,8 +205,14 @@ mod tests {
     fn what_would_run_a_program_or_needs_a_login_is_refused_by_name() {
         for name in UNSUPPORTED {
             let config = format!("[default]\n{name} = x\n");
-            assert_eq!(AwsProfile::read(&format!("[other]\n{OTHER}"), &config), Err(AwsProfileError::Unsupported(name)));
+            assert_eq!(
+                AwsProfile::read(&format!("[other]\n{OTHER}"), &config),
+                Err(AwsProfileError::Unsupported(name))
+            );
         }
-        assert_eq!(AwsProfile::read("aws_access_key_id = a", "aws_secret_access_key = b"), Err(AwsProfileError::NoKey));
+        assert_eq!(
+            AwsProfile::read("aws_access_key_id = a", "aws_secret_access_key = b"),
+            Err(AwsProfileError::NoKey)
+        );
     }
 }

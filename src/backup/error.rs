@@ -111,7 +111,11 @@ fn meaning(error: &object_store::Error, whole: &str) -> Reason {
     }
     match (error, status(whole)) {
         (object_store::Error::NotFound { .. }, _) | (_, Some(404)) => Reason::StoreMissing,
-        (object_store::Error::PermissionDenied { .. } | object_store::Error::Unauthenticated { .. }, _) => Reason::StoreDenied,
+        (
+            object_store::Error::PermissionDenied { .. }
+            | object_store::Error::Unauthenticated { .. },
+            _,
+        ) => Reason::StoreDenied,
         (_, Some(401 | 403)) => Reason::StoreDenied,
         (_, Some(507)) => Reason::NoRoom,
         (other, _) if is_full(other) => Reason::NoRoom,
@@ -196,12 +200,18 @@ pub(crate) fn store(what: impl Into<String>) -> impl FnOnce(object_store::Error)
 /// The same, of one that belongs to somebody else.
 pub(crate) fn of_store(what: impl Into<String>, error: &object_store::Error) -> Error {
     let whole = whole(error);
-    Error::Store { what: what.into(), words: words(&whole, &lasting(error)), reason: meaning(error, &whole) }
+    Error::Store {
+        what: what.into(),
+        words: words(&whole, &lasting(error)),
+        reason: meaning(error, &whole),
+    }
 }
 
 /// An error of writing to or reading from a store.
 pub(crate) fn of_io(what: &str, error: &std::io::Error) -> Error {
-    if let Some(inner) = error.get_ref().and_then(|inner| inner.downcast_ref::<object_store::Error>()) {
+    if let Some(inner) =
+        error.get_ref().and_then(|inner| inner.downcast_ref::<object_store::Error>())
+    {
         return of_store(what, inner);
     }
     let full = error.kind() == std::io::ErrorKind::StorageFull;
@@ -226,15 +236,26 @@ mod tests {
     fn the_same_failure_has_the_same_words_however_long_it_took() {
         let said = |took, answer| {
             let source = Box::new(Performing(took, Answer(answer)));
-            of_store("cannot list b", &object_store::Error::Generic { store: "S3", source }).to_string()
+            of_store("cannot list b", &object_store::Error::Generic { store: "S3", source })
+                .to_string()
         };
         for (answer, words) in [
             ("Received redirect without LOCATION", "without LOCATION"),
-            ("Server returned non-2xx status code: 403 Forbidden: <html>request 7</html>", "403 Forbidden"),
-            ("Server returned non-2xx status code: 400 Bad Request: {\"error\": \"invalid_grant\"}", "invalid_grant"),
+            (
+                "Server returned non-2xx status code: 403 Forbidden: <html>request 7</html>",
+                "403 Forbidden",
+            ),
+            (
+                "Server returned non-2xx status code: 400 Bad Request: {\"error\": \"invalid_grant\"}",
+                "invalid_grant",
+            ),
         ] {
             assert_eq!(said(12, answer), said(345, answer));
-            assert!(said(12, answer).contains(words) && !said(12, answer).contains("<html>"), "{}", said(12, answer));
+            assert!(
+                said(12, answer).contains(words) && !said(12, answer).contains("<html>"),
+                "{}",
+                said(12, answer)
+            );
         }
     }
 }

@@ -19,17 +19,31 @@ pub async fn fetch(
     ca: Option<&[u8]>,
     address: Option<IpAddr>,
 ) -> Result<impl AsyncRead + Send + Unpin + use<>, Error> {
-    let failed = |reason, words: String| Error::Store { what: "cannot download the backup".into(), words, reason };
+    let failed = |reason, words: String| Error::Store {
+        what: "cannot download the backup".into(),
+        words,
+        reason,
+    };
     let unanswered = |error: reqwest::Error| {
         let error = error.without_url();
-        let causes = std::iter::successors(Some(&error as &(dyn std::error::Error + 'static)), |error| error.source());
-        failed(Reason::StoreUnavailable, causes.map(ToString::to_string).collect::<Vec<_>>().join(": "))
+        let causes =
+            std::iter::successors(Some(&error as &(dyn std::error::Error + 'static)), |error| {
+                error.source()
+            });
+        failed(
+            Reason::StoreUnavailable,
+            causes.map(ToString::to_string).collect::<Vec<_>>().join(": "),
+        )
     };
     let http = Http::new(ca, false).map_err(Error::Config)?.resolving(url, address);
     let client = http.builder().redirect(redirect::Policy::none()).build().map_err(unanswered)?;
     let answer = client.get(url).send().await.map_err(unanswered)?;
     let reason = match answer.status().as_u16() {
-        200 => return Ok(StreamReader::new(Box::pin(answer.bytes_stream().map_err(std::io::Error::other)))),
+        200 => {
+            return Ok(StreamReader::new(Box::pin(
+                answer.bytes_stream().map_err(std::io::Error::other),
+            )));
+        }
         401 | 403 => Reason::StoreDenied,
         404 => Reason::StoreMissing,
         _ => Reason::StoreUnavailable,

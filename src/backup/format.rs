@@ -24,14 +24,18 @@ const BOLT_PAGES: usize = 56;
 
 /// What a file of `length` bytes is that begins with `head` and does not end in its checksum, unless it is simply damaged.
 pub(crate) fn explain(head: &[u8], length: u64) -> Option<String> {
-    let has = |offset: usize, signature: &[u8]| head.get(offset..).is_some_and(|rest| rest.starts_with(signature));
-    if let Some((_, _, what)) = OTHERS.iter().find(|(offset, signature, _)| has(*offset, signature)) {
+    let has = |offset: usize, signature: &[u8]| {
+        head.get(offset..).is_some_and(|rest| rest.starts_with(signature))
+    };
+    if let Some((_, _, what)) = OTHERS.iter().find(|(offset, signature, _)| has(*offset, signature))
+    {
         return Some(format!("not an etcd snapshot, but {what}"));
     }
     let page_size = u64::from(u32::from_le_bytes(*head.get(BOLT_PAGE_SIZE..)?.first_chunk()?));
     let pages = u64::from_le_bytes(*head.get(BOLT_PAGES..)?.first_chunk()?);
-    let is_database =
-        has(BOLT_MAGIC.0, &BOLT_MAGIC.1) && length.is_multiple_of(page_size) && length >= pages.checked_mul(page_size)?;
+    let is_database = has(BOLT_MAGIC.0, &BOLT_MAGIC.1)
+        && length.is_multiple_of(page_size)
+        && length >= pages.checked_mul(page_size)?;
     is_database.then(|| {
         "an etcd database without the checksum of a snapshot, such as a copy of member/snap/db. Damage cannot be detected in it, \
          and it may lack the last writes. To use it anyway, append a checksum: \

@@ -12,7 +12,9 @@ use rustls::client::{WebPkiServerVerifier, verify_server_name};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
-use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use rustls::{
+    CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme,
+};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// For a cloud's metadata service, which is either local or absent.
@@ -40,13 +42,21 @@ impl Http {
         }
         if ca.is_none() || with_public {
             // The image has no CAs of its own.
-            roots.add_parsable_certificates(webpki_root_certs::TLS_SERVER_ROOT_CERTS.iter().cloned());
+            roots.add_parsable_certificates(
+                webpki_root_certs::TLS_SERVER_ROOT_CERTS.iter().cloned(),
+            );
         }
         let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let chains = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider)).build();
+        let chains =
+            WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider))
+                .build();
         let verifier = Verifier { chains: chains.map_err(|error| error.to_string())?, given };
-        let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-        let config = config.map_err(|error| error.to_string())?.dangerous().with_custom_certificate_verifier(Arc::new(verifier));
+        let config =
+            ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
+        let config = config
+            .map_err(|error| error.to_string())?
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(verifier));
         Ok(Self { tls: config.with_no_client_auth(), fixed: None })
     }
 
@@ -57,7 +67,10 @@ impl Http {
     }
 
     pub(crate) fn builder(&self) -> ClientBuilder {
-        let builder = ClientBuilder::new().tls_backend_preconfigured(self.tls.clone()).https_only(true).http1_only();
+        let builder = ClientBuilder::new()
+            .tls_backend_preconfigured(self.tls.clone())
+            .https_only(true)
+            .http1_only();
         let builder = builder.user_agent(concat!("etcd-operator/", env!("CARGO_PKG_VERSION")));
         let builder = builder.connect_timeout(CONNECT_TIMEOUT).read_timeout(READ_TIMEOUT);
         match &self.fixed {
@@ -71,17 +84,28 @@ impl Http {
 impl HttpConnector for Http {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
         // Given default options, the library allows plain HTTP only for the metadata services of workload identity.
-        let is_metadata = options.get_config_value(&ClientConfigKey::AllowHttp).is_some_and(|allowed| allowed == "true");
+        let is_metadata = options
+            .get_config_value(&ClientConfigKey::AllowHttp)
+            .is_some_and(|allowed| allowed == "true");
         let builder = self.builder();
-        let builder = if is_metadata { builder.https_only(false).connect_timeout(METADATA_CONNECT_TIMEOUT) } else { builder };
-        builder.build().map(HttpClient::new).map_err(|error| object_store::Error::Generic { store: "HTTP", source: error.into() })
+        let builder = if is_metadata {
+            builder.https_only(false).connect_timeout(METADATA_CONNECT_TIMEOUT)
+        } else {
+            builder
+        };
+        builder
+            .build()
+            .map(HttpClient::new)
+            .map_err(|error| object_store::Error::Generic { store: "HTTP", source: error.into() })
     }
 }
 
 /// Like Go, this skips whatever surrounds the certificates.
 fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
     let pem = pem.strip_prefix("\u{feff}".as_bytes()).unwrap_or(pem);
-    CertificateDer::pem_slice_iter(pem).collect::<Result<_, _>>().map_err(|error| format!("the CA is not valid PEM: {error}"))
+    CertificateDer::pem_slice_iter(pem)
+        .collect::<Result<_, _>>()
+        .map_err(|error| format!("the CA is not valid PEM: {error}"))
 }
 
 /// Also accepts a server that presents one of the given CA certificates itself, as Go and curl do. That is what a single
@@ -104,9 +128,11 @@ impl ServerCertVerifier for Verifier {
         match self.chains.verify_server_cert(end_entity, intermediates, name, ocsp, now) {
             // webpki reports this only after it has checked the validity period.
             Err(rustls::Error::InvalidCertificate(CertificateError::Other(why)))
-                if matches!(why.0.downcast_ref(), Some(webpki::Error::CaUsedAsEndEntity)) && self.given.contains(end_entity) =>
+                if matches!(why.0.downcast_ref(), Some(webpki::Error::CaUsedAsEndEntity))
+                    && self.given.contains(end_entity) =>
             {
-                verify_server_name(&ParsedCertificate::try_from(end_entity)?, name).map(|()| ServerCertVerified::assertion())
+                verify_server_name(&ParsedCertificate::try_from(end_entity)?, name)
+                    .map(|()| ServerCertVerified::assertion())
             }
             verdict => verdict,
         }

@@ -51,7 +51,11 @@ impl Name {
         if id.is_empty() || !id.bytes().all(clean) {
             return None;
         }
-        let taken = jiff::civil::DateTime::strptime(TIME, time).ok()?.to_zoned(jiff::tz::TimeZone::UTC).ok()?.timestamp();
+        let taken = jiff::civil::DateTime::strptime(TIME, time)
+            .ok()?
+            .to_zoned(jiff::tz::TimeZone::UTC)
+            .ok()?
+            .timestamp();
         // A 60th second is read as the one before, and would name another file.
         Some(Self { taken, id: id.to_owned() }).filter(|read| read.stem() == stem)
     }
@@ -120,7 +124,11 @@ impl Manifest {
     /// Of which life it is.
     #[must_use]
     pub fn life(&self) -> Life {
-        Life { cluster_uid: self.cluster_uid.clone(), cluster_id: self.cluster_id.clone(), lineage: self.lineage.max(1) }
+        Life {
+            cluster_uid: self.cluster_uid.clone(),
+            cluster_id: self.cluster_id.clone(),
+            lineage: self.lineage.max(1),
+        }
     }
 
     /// As it is stored.
@@ -128,7 +136,8 @@ impl Manifest {
     /// # Errors
     /// Never, with what is in it.
     pub fn to_json(&self) -> Result<Vec<u8>, Error> {
-        let mut text = serde_json::to_vec_pretty(self).map_err(|error| Error::Damaged(error.to_string()))?;
+        let mut text =
+            serde_json::to_vec_pretty(self).map_err(|error| Error::Damaged(error.to_string()))?;
         text.push(b'\n');
         Ok(text)
     }
@@ -144,13 +153,17 @@ impl Manifest {
         struct Head {
             format: u32,
         }
-        let head: Head = serde_json::from_slice(json).map_err(|error| damaged(format!("is not a valid manifest: {error}")))?;
+        let head: Head = serde_json::from_slice(json)
+            .map_err(|error| damaged(format!("is not a valid manifest: {error}")))?;
         if head.format > FORMAT {
-            let why = format!("has format {}, but this program reads up to {FORMAT}; use a newer version", head.format);
+            let why = format!(
+                "has format {}, but this program reads up to {FORMAT}; use a newer version",
+                head.format
+            );
             return Err(damaged(why));
         }
-        let manifest: Self =
-            serde_json::from_slice(json).map_err(|error| damaged(format!("is not a valid manifest: {error}")))?;
+        let manifest: Self = serde_json::from_slice(json)
+            .map_err(|error| damaged(format!("is not a valid manifest: {error}")))?;
         if manifest.object != name.data() {
             return Err(damaged("describes another object: the backup was renamed or copied; restore its original name".into()));
         }

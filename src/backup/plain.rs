@@ -28,7 +28,9 @@ impl From<Manifest> for Expected {
 /// # Errors
 /// When it is there and cannot be read.
 pub fn manifest_beside(file: &Path) -> Result<Option<Manifest>, String> {
-    let Some(name) = file.file_name().and_then(|name| name.to_str()).and_then(Name::parse) else { return Ok(None) };
+    let Some(name) = file.file_name().and_then(|name| name.to_str()).and_then(Name::parse) else {
+        return Ok(None);
+    };
     match std::fs::read(file.with_file_name(name.manifest())) {
         Ok(json) => Manifest::read(&name, &json).map(Some).map_err(|error| error.to_string()),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
@@ -41,8 +43,16 @@ pub fn manifest_beside(file: &Path) -> Result<Option<Manifest>, String> {
 /// # Errors
 /// When it is not whole, is not the one of its manifest, or cannot be read or written, for want of room, too.
 pub async fn make_plain(backup: &Path, out: &Path, room: &dyn Room) -> Result<Proven, String> {
-    let stored = File::open(backup).await.map_err(|error| format!("{}: {error}", backup.display()))?;
-    write_plain(stored, &backup.display().to_string(), manifest_beside(backup)?.map(Expected::from), out, room).await
+    let stored =
+        File::open(backup).await.map_err(|error| format!("{}: {error}", backup.display()))?;
+    write_plain(
+        stored,
+        &backup.display().to_string(),
+        manifest_beside(backup)?.map(Expected::from),
+        out,
+        room,
+    )
+    .await
 }
 
 /// The same for a stream, which messages call `shown`.
@@ -71,14 +81,19 @@ pub async fn unpack(
     room: &dyn Room,
 ) -> Result<Proven, String> {
     let limit = expected.as_ref().map_or(LARGEST_SNAPSHOT, |expected| expected.db_bytes);
-    let proven = prove_up_to(limit, stored, &mut Meter::new(out, room)).await.map_err(|error| format!("{shown}: {error}"))?;
+    let proven = prove_up_to(limit, stored, &mut Meter::new(out, room))
+        .await
+        .map_err(|error| format!("{shown}: {error}"))?;
     if expected.is_some_and(|expected| expected.db_sha256 != proven.db_sha256) {
         return Err(format!("{shown} is a valid snapshot, but does not match its manifest"));
     }
     Ok(proven)
 }
 
-async fn named_once_whole(out: &Path, write: impl AsyncFnOnce(&mut File) -> Result<Proven, String>) -> Result<Proven, String> {
+async fn named_once_whole(
+    out: &Path,
+    write: impl AsyncFnOnce(&mut File) -> Result<Proven, String>,
+) -> Result<Proven, String> {
     if out.exists() {
         return Err(format!("{} already exists; name another file", out.display()));
     }

@@ -20,7 +20,10 @@ impl Keep {
     /// As a spec has it: 0 seconds or less = any age.
     #[must_use]
     pub fn of(count: usize, age_seconds: i64) -> Self {
-        Self { count, age: u64::try_from(age_seconds).ok().filter(|s| *s > 0).map(Duration::from_secs) }
+        Self {
+            count,
+            age: u64::try_from(age_seconds).ok().filter(|s| *s > 0).map(Duration::from_secs),
+        }
     }
 }
 
@@ -68,8 +71,14 @@ mod tests {
     }
 
     fn days(of: &[(i64, &str)], keep: Keep, today: i64) -> Vec<i64> {
-        let names: Vec<(Name, &str)> = of.iter().map(|(day, cluster)| (name(*day), *cluster)).collect();
-        let gone = surplus(names.iter().map(|(name, cluster)| (name, *cluster)), keep, None, name(today).taken);
+        let names: Vec<(Name, &str)> =
+            of.iter().map(|(day, cluster)| (name(*day), *cluster)).collect();
+        let gone = surplus(
+            names.iter().map(|(name, cluster)| (name, *cluster)),
+            keep,
+            None,
+            name(today).taken,
+        );
         gone.iter().map(|name| name.id.trim_start_matches("run-").parse().unwrap()).collect()
     }
 
@@ -79,8 +88,16 @@ mod tests {
         assert_eq!(days(&all, Keep { count: 2, age: None }, 10), [1, 2]);
         assert_eq!(days(&all, Keep { count: 0, age: None }, 10), Vec::<i64>::new());
         assert_eq!(days(&all, Keep { count: 0, age: Some(DAY * 2) }, 10), [1, 2]);
-        assert_eq!(days(&all, Keep { count: 3, age: Some(DAY / 2) }, 20), [1, 2, 9], "all too old: the newest stays");
-        assert_eq!(days(&all, Keep { count: 9, age: Some(DAY) }, -5), Vec::<i64>::new(), "a clock that was set back");
+        assert_eq!(
+            days(&all, Keep { count: 3, age: Some(DAY / 2) }, 20),
+            [1, 2, 9],
+            "all too old: the newest stays"
+        );
+        assert_eq!(
+            days(&all, Keep { count: 9, age: Some(DAY) }, -5),
+            Vec::<i64>::new(),
+            "a clock that was set back"
+        );
     }
 
     #[test]
@@ -91,7 +108,9 @@ mod tests {
             let gone = surplus(all(), Keep { count, age: None }, Some(&name(1)), name(1).taken);
             assert!(!gone.contains(&name(1)), "{gone:?}");
         }
-        assert!(surplus(all(), Keep { count: 2, age: None }, None, name(1).taken).contains(&name(1)));
+        assert!(
+            surplus(all(), Keep { count: 2, age: None }, None, name(1).taken).contains(&name(1))
+        );
     }
 
     #[test]

@@ -47,9 +47,13 @@ impl DiskRoom {
 
 impl Room for DiskRoom {
     fn check(&self, bytes: u64) -> Result<(), String> {
-        let stat = rustix::fs::statvfs(&self.dir)
-            .map_err(|error| format!("cannot determine the free space of {}: {error}", self.dir.display()))?;
-        let (free, all) = (stat.f_bavail.saturating_mul(stat.f_frsize), stat.f_blocks.saturating_mul(stat.f_frsize));
+        let stat = rustix::fs::statvfs(&self.dir).map_err(|error| {
+            format!("cannot determine the free space of {}: {error}", self.dir.display())
+        })?;
+        let (free, all) = (
+            stat.f_bavail.saturating_mul(stat.f_frsize),
+            stat.f_blocks.saturating_mul(stat.f_frsize),
+        );
         let reserve = self.bytes.max(all / 100 * self.percent);
         if free >= bytes.saturating_add(reserve) {
             return Ok(());

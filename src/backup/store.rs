@@ -67,8 +67,13 @@ impl Store {
     /// # Errors
     /// When it is not there.
     pub fn directory(dir: &File) -> Result<Self, Error> {
-        let objects = LocalFileSystem::new_with_prefix(dir).map_err(store(format!("cannot use {}", dir.display())))?;
-        Ok(Self { objects: Arc::new(objects.with_fsync(true)), prefix: Path::default(), dir: Some(dir.to_owned()) })
+        let objects = LocalFileSystem::new_with_prefix(dir)
+            .map_err(store(format!("cannot use {}", dir.display())))?;
+        Ok(Self {
+            objects: Arc::new(objects.with_fsync(true)),
+            prefix: Path::default(),
+            dir: Some(dir.to_owned()),
+        })
     }
 
     /// Below a prefix of an object store.
@@ -94,9 +99,15 @@ impl Store {
         let prefix = (self.prefix != Path::default()).then_some(&self.prefix);
         let (mut manifests, mut data) = (BTreeSet::new(), BTreeMap::new());
         let mut objects = self.objects.list(prefix);
-        while let Some(object) = objects.try_next().await.map_err(store("cannot list the backups"))? {
+        while let Some(object) =
+            objects.try_next().await.map_err(store("cannot list the backups"))?
+        {
             // Only what lies here, not what lies below.
-            let Some(file) = object.location.prefix_match(&self.prefix).map(|parts| parts.collect::<Vec<_>>()) else { continue };
+            let Some(file) =
+                object.location.prefix_match(&self.prefix).map(|parts| parts.collect::<Vec<_>>())
+            else {
+                continue;
+            };
             let [file] = file.as_slice() else { continue };
             let file = file.as_ref();
             match Name::parse(file) {
@@ -123,10 +134,19 @@ impl Store {
         while let Some((name, manifest)) = all.next().await {
             let size = data.remove(&name);
             match manifest {
-                Ok(manifest) if size == Some(manifest.bytes) => listed.backups.push(Backup { name, manifest }),
+                Ok(manifest) if size == Some(manifest.bytes) => {
+                    listed.backups.push(Backup { name, manifest })
+                }
                 Ok(manifest) => {
-                    let has = size.map_or_else(|| "is missing".to_owned(), |bytes| format!("has {bytes} bytes"));
-                    let why = format!("{} {has}; its manifest says {}", self.shown(&name.data()), manifest.bytes);
+                    let has = size.map_or_else(
+                        || "is missing".to_owned(),
+                        |bytes| format!("has {bytes} bytes"),
+                    );
+                    let why = format!(
+                        "{} {has}; its manifest says {}",
+                        self.shown(&name.data()),
+                        manifest.bytes
+                    );
                     listed.damaged.push((name, Error::Damaged(why)));
                 }
                 // Removed since it was listed, by whoever keeps fewer.
@@ -155,7 +175,11 @@ impl Store {
         let failed = || format!("cannot read {}", self.shown(&file));
         let got = self.objects.get(&self.path(&file)).await.map_err(store(failed()))?;
         if got.meta.size > MANIFEST_LIMIT {
-            return Err(Error::Damaged(format!("{} has {} bytes, too many for a manifest", self.shown(&file), got.meta.size)));
+            return Err(Error::Damaged(format!(
+                "{} has {} bytes, too many for a manifest",
+                self.shown(&file),
+                got.meta.size
+            )));
         }
         Manifest::read(name, &got.bytes().await.map_err(store(failed()))?)
     }
@@ -166,13 +190,18 @@ impl Store {
     /// When it cannot be opened.
     pub async fn read(&self, name: &Name) -> Result<impl AsyncRead + Send + Unpin + use<>, Error> {
         let file = name.data();
-        let got = self.objects.get(&self.path(&file)).await.map_err(store(format!("cannot read {}", self.shown(&file))))?;
+        let got = self
+            .objects
+            .get(&self.path(&file))
+            .await
+            .map_err(store(format!("cannot read {}", self.shown(&file))))?;
         Ok(StreamReader::new(Box::pin(got.into_stream().map_err(std::io::Error::other))))
     }
 
     /// For the data of a backup; nothing is there before it is shut down.
     pub(crate) fn writer(&self, name: &Name) -> BufWriter {
-        BufWriter::with_capacity(Arc::clone(&self.objects), self.path(&name.data()), PART).with_max_concurrency(PARTS)
+        BufWriter::with_capacity(Arc::clone(&self.objects), self.path(&name.data()), PART)
+            .with_max_concurrency(PARTS)
     }
 
     /// Makes a backup of what was written.
@@ -191,7 +220,9 @@ impl Store {
         for file in [name.manifest(), name.data()] {
             match self.objects.delete(&self.path(&file)).await {
                 Ok(()) | Err(object_store::Error::NotFound { .. }) => {}
-                Err(error) => return Err(store(format!("cannot remove {}", self.shown(&file)))(error)),
+                Err(error) => {
+                    return Err(store(format!("cannot remove {}", self.shown(&file)))(error));
+                }
             }
         }
         Ok(())
@@ -200,11 +231,16 @@ impl Store {
     /// Files of a directory that were being written when their process died: `<name>.db.zst#<n>`, which no list shows.
     pub(crate) fn staged(&self) -> Result<Vec<(PathBuf, Name)>, Error> {
         let Some(dir) = &self.dir else { return Ok(Vec::new()) };
-        let cannot = |error: std::io::Error| Error::Config(format!("cannot list {}: {error}", dir.display()));
+        let cannot = |error: std::io::Error| {
+            Error::Config(format!("cannot list {}: {error}", dir.display()))
+        };
         let mut staged = Vec::new();
         for entry in std::fs::read_dir(dir).map_err(cannot)? {
             let path = entry.map_err(cannot)?.path();
-            let file = path.file_name().and_then(|name| name.to_str()).and_then(|name| name.split_once('#'));
+            let file = path
+                .file_name()
+                .and_then(|name| name.to_str())
+                .and_then(|name| name.split_once('#'));
             if let Some((name, _)) = file
                 && let Some(name) = Name::parse(name)
             {

@@ -41,7 +41,11 @@ impl Progress {
     /// Which time the data passes (1: from etcd, 2: to be proven), bytes so far, and of how many.
     #[must_use]
     pub fn now(&self) -> (u64, u64, u64) {
-        (self.rounds.load(Ordering::Relaxed), self.done.load(Ordering::Relaxed), self.of.load(Ordering::Relaxed))
+        (
+            self.rounds.load(Ordering::Relaxed),
+            self.done.load(Ordering::Relaxed),
+            self.of.load(Ordering::Relaxed),
+        )
     }
 }
 
@@ -52,23 +56,37 @@ pub(crate) struct Counted<'p, W> {
 }
 
 impl<W: AsyncWrite + Unpin> AsyncWrite for Counted<'_, W> {
-    fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, data: &[u8]) -> Poll<std::io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        data: &[u8],
+    ) -> Poll<std::io::Result<usize>> {
         let written = std::task::ready!(Pin::new(&mut self.inner).poll_write(context, data))?;
         self.progress.done.fetch_add(written as u64, Ordering::Relaxed);
         Poll::Ready(Ok(written))
     }
 
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<std::io::Result<()>> {
+    fn poll_flush(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<std::io::Result<()>> {
         Pin::new(&mut self.inner).poll_flush(context)
     }
 
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<std::io::Result<()>> {
+    fn poll_shutdown(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<std::io::Result<()>> {
         Pin::new(&mut self.inner).poll_shutdown(context)
     }
 }
 
 impl<R: AsyncRead + Unpin> AsyncRead for Counted<'_, R> {
-    fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<std::io::Result<()>> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        into: &mut ReadBuf<'_>,
+    ) -> Poll<std::io::Result<()>> {
         let before = into.filled().len();
         std::task::ready!(Pin::new(&mut self.inner).poll_read(context, into))?;
         let read = into.filled().len().saturating_sub(before);
@@ -106,7 +124,11 @@ impl<'r, W> Meter<'r, W> {
 }
 
 impl<W: AsyncWrite + Unpin> AsyncWrite for Meter<'_, W> {
-    fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, data: &[u8]) -> Poll<std::io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        data: &[u8],
+    ) -> Poll<std::io::Result<usize>> {
         if self.bytes >= self.looked + LOOK_EVERY {
             self.looked = self.bytes;
             if let Err(why) = self.room.check(0) {
@@ -125,11 +147,17 @@ impl<W: AsyncWrite + Unpin> AsyncWrite for Meter<'_, W> {
         Poll::Ready(Ok(written))
     }
 
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<std::io::Result<()>> {
+    fn poll_flush(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<std::io::Result<()>> {
         Pin::new(&mut self.inner).poll_flush(context)
     }
 
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<std::io::Result<()>> {
+    fn poll_shutdown(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<std::io::Result<()>> {
         self.is_finishing = true;
         Pin::new(&mut self.inner).poll_shutdown(context)
     }
@@ -143,7 +171,11 @@ struct Tee<R> {
 }
 
 impl<R: AsyncRead + Unpin> AsyncRead for Tee<R> {
-    fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<std::io::Result<()>> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        into: &mut ReadBuf<'_>,
+    ) -> Poll<std::io::Result<()>> {
         let before = into.filled().len();
         std::task::ready!(Pin::new(&mut self.inner).poll_read(context, into))?;
         let new = into.filled().get(before..).unwrap_or_default();
@@ -177,7 +209,8 @@ async fn open<'a>(stored: impl AsyncRead + Send + Unpin + 'a) -> std::io::Result
     let mut reader = BufReader::with_capacity(BUFFER, stored);
     let beginning = tokio::io::AsyncBufReadExt::fill_buf(&mut reader).await?;
     Ok(if beginning.starts_with(ZSTD) {
-        let mut decoder = ZstdDecoder::with_params(reader, &[DParameter::window_log_max(WINDOW_LOG)]);
+        let mut decoder =
+            ZstdDecoder::with_params(reader, &[DParameter::window_log_max(WINDOW_LOG)]);
         // Else what follows a frame would not be read, nor found out.
         decoder.multiple_members(true);
         Box::new(decoder)
@@ -194,7 +227,10 @@ async fn open<'a>(stored: impl AsyncRead + Send + Unpin + 'a) -> std::io::Result
 ///
 /// # Errors
 /// `Damaged` when it is cut short or altered; what was written to `out` is then worthless. Else when it cannot be read or written.
-pub async fn prove(stored: impl AsyncRead + Send + Unpin, out: &mut (dyn AsyncWrite + Send + Unpin)) -> Result<Proven, Error> {
+pub async fn prove(
+    stored: impl AsyncRead + Send + Unpin,
+    out: &mut (dyn AsyncWrite + Send + Unpin),
+) -> Result<Proven, Error> {
     prove_up_to(LARGEST_SNAPSHOT, stored, out).await
 }
 
@@ -229,7 +265,10 @@ pub async fn prove_up_to(
     }
     drop(reader);
     out.flush().await.map_err(cannot_write)?;
-    let explain = |why| format::explain(&head, length).unwrap_or_else(|| format!("not a complete etcd snapshot: {why}"));
+    let explain = |why| {
+        format::explain(&head, length)
+            .unwrap_or_else(|| format!("not a complete etcd snapshot: {why}"))
+    };
     let (db_bytes, db_sha256) = digest.finish().map_err(|why| Error::Damaged(explain(why)))?;
     Ok(Proven { bytes: tee.bytes, sha256: hex(&tee.hasher.finalize()), db_bytes, db_sha256 })
 }

@@ -87,7 +87,9 @@ pub async fn take(
     let mut encoder = ZstdEncoder::with_quality(meter, Level::Precise(LEVEL));
     let streamed = {
         let mut out = Counted { inner: &mut encoder, progress };
-        let snapshot = async { timeout_at(until, etcd.snapshot(&mut out)).await.map_err(late)?.map_err(Error::Etcd) };
+        let snapshot = async {
+            timeout_at(until, etcd.snapshot(&mut out)).await.map_err(late)?.map_err(Error::Etcd)
+        };
         tokio::select! {
             streamed = snapshot => streamed,
             // As long as it lasts etcd keeps the pages of that moment, however slow the store is.
@@ -105,7 +107,10 @@ pub async fn take(
     let finished = match streamed {
         Ok(snapshot) => {
             drop(encoder);
-            timeout_at(until, proven(place, &name, progress, &snapshot)).await.map_err(late).and_then(|proven| proven)
+            timeout_at(until, proven(place, &name, progress, &snapshot))
+                .await
+                .map_err(late)
+                .and_then(|proven| proven)
         }
         Err(error) => {
             let meter = encoder.get_mut();
@@ -152,13 +157,28 @@ pub async fn take(
 }
 
 /// Reads what was written again: it is what etcd sent.
-async fn proven(place: &Store, name: &Name, progress: &Progress, sent: &Snapshot) -> Result<Proven, Error> {
+async fn proven(
+    place: &Store,
+    name: &Name,
+    progress: &Progress,
+    sent: &Snapshot,
+) -> Result<Proven, Error> {
     progress.begin(sent.bytes);
-    let read = prove_up_to(sent.bytes, place.read(name).await?, &mut Counted { inner: tokio::io::sink(), progress }).await?;
+    let read = prove_up_to(
+        sent.bytes,
+        place.read(name).await?,
+        &mut Counted { inner: tokio::io::sink(), progress },
+    )
+    .await?;
     if read.db_sha256 == sent.sha256 {
         return Ok(read);
     }
-    let why = format!("etcd sent a database with SHA-256 {}, and {} has one with {}", sent.sha256, name.data(), read.db_sha256);
+    let why = format!(
+        "etcd sent a database with SHA-256 {}, and {} has one with {}",
+        sent.sha256,
+        name.data(),
+        read.db_sha256
+    );
     Err(Error::Damaged(format!("{why}: the store altered the data")))
 }
 
@@ -176,7 +196,10 @@ async fn fit(etcd: &dyn Endpoint, order: &Order) -> Result<MemberStatus, Error> 
         return Err(Error::Source(why));
     }
     if status.is_learner {
-        return Err(Error::Source(format!("{} is a learner and may not have all the data yet", etcd.url())));
+        return Err(Error::Source(format!(
+            "{} is a learner and may not have all the data yet",
+            etcd.url()
+        )));
     }
     if !status.accused().is_empty() {
         let why = format!(
@@ -202,25 +225,36 @@ pub struct Whose<'a> {
 ///
 /// # Errors
 /// When the store does not list or remove; what is wanted is never touched.
-pub async fn clear(place: &Store, whose: Whose<'_>, keep: Keep, spare: Option<&Name>, now: Timestamp) -> Result<usize, Error> {
+pub async fn clear(
+    place: &Store,
+    whose: Whose<'_>,
+    keep: Keep,
+    spare: Option<&Name>,
+    now: Timestamp,
+) -> Result<usize, Error> {
     let listed = place.list().await?;
     let is_own = |backup: &&Backup| {
         let manifest = &backup.manifest;
         manifest.backup == whose.backup && whose.life.is_none_or(|life| *life == manifest.life())
     };
     let own: Vec<&Backup> = listed.backups.iter().filter(is_own).collect();
-    let gone = surplus(own.iter().map(|backup| (&backup.name, backup.manifest.life())), keep, spare, now);
+    let gone =
+        surplus(own.iter().map(|backup| (&backup.name, backup.manifest.life())), keep, spare, now);
     for name in &gone {
         place.remove(name).await?;
     }
     let grace = if whose.life.is_none() { Duration::ZERO } else { UNFINISHED };
-    let is_over = |name: &Name| Duration::try_from(now.duration_since(name.taken)).unwrap_or_default() >= grace;
+    let is_over = |name: &Name| {
+        Duration::try_from(now.duration_since(name.taken)).unwrap_or_default() >= grace
+    };
     for name in listed.unfinished.iter().filter(|name| is_over(name)) {
         place.remove(name).await?;
     }
     for (file, name) in place.staged()? {
         if is_over(&name) {
-            std::fs::remove_file(&file).map_err(|error| Error::Config(format!("cannot remove {}: {error}", file.display())))?;
+            std::fs::remove_file(&file).map_err(|error| {
+                Error::Config(format!("cannot remove {}: {error}", file.display()))
+            })?;
         }
     }
     Ok(own.len() - gone.len())

@@ -148,7 +148,12 @@ impl Command {
 pub struct ApiFlags {
     /// URLs of the API servers, by IP address (comma-separated or repeated). Default: the address from the pod's environment or
     /// the kubeconfig.
-    #[arg(long = "api-server", env = "ETCD_OPERATOR_API_SERVERS", value_delimiter = ',', value_name = "URL")]
+    #[arg(
+        long = "api-server",
+        env = "ETCD_OPERATOR_API_SERVERS",
+        value_delimiter = ',',
+        value_name = "URL"
+    )]
     api_servers: Vec<String>,
     /// Path to a kubeconfig. Default: the pod's service account, or ~/.kube/config.
     #[arg(long, env = "KUBECONFIG", value_name = "FILE")]
@@ -157,7 +162,10 @@ pub struct ApiFlags {
 
 impl From<ApiFlags> for ClientOptions {
     fn from(flags: ApiFlags) -> Self {
-        Self { api_servers: flags.api_servers.into_iter().filter(|s| !s.is_empty()).collect(), kubeconfig: flags.kubeconfig }
+        Self {
+            api_servers: flags.api_servers.into_iter().filter(|s| !s.is_empty()).collect(),
+            kubeconfig: flags.kubeconfig,
+        }
     }
 }
 
@@ -174,7 +182,12 @@ pub struct ControllerFlags {
     holder: String,
     /// Repository of the etcd image when spec.repository is empty. Default: the one that the cluster's members run, or else
     /// registry.k8s.io/etcd.
-    #[arg(long, env = "ETCD_OPERATOR_DEFAULT_REPOSITORY", default_value = "", value_name = "REPOSITORY")]
+    #[arg(
+        long,
+        env = "ETCD_OPERATOR_DEFAULT_REPOSITORY",
+        default_value = "",
+        value_name = "REPOSITORY"
+    )]
     default_repository: String,
     /// Object store locations that backups and restores may use, with everything below them (comma-separated or repeated):
     /// `https://HOST[:PORT][/BUCKET]`, `s3://BUCKET`, `gs://BUCKET` or `abs://ACCOUNT`. Default: any.
@@ -219,9 +232,10 @@ struct MetricsAddress(Option<SocketAddr>);
 fn metrics_address(text: &str) -> Result<MetricsAddress, String> {
     match text {
         "off" => Ok(MetricsAddress(None)),
-        address => {
-            address.parse().map(|address| MetricsAddress(Some(address))).map_err(|_| "expected <IP>:<port>, or off".into())
-        }
+        address => address
+            .parse()
+            .map(|address| MetricsAddress(Some(address)))
+            .map_err(|_| "expected <IP>:<port>, or off".into()),
     }
 }
 
@@ -236,7 +250,11 @@ impl std::fmt::Display for RelayPort {
 
 fn relay_port(text: &str) -> Result<RelayPort, String> {
     let port = text.parse().ok().filter(|port| (1..u16::MAX).contains(port));
-    if port.is_some() || text == "off" { Ok(RelayPort(port)) } else { Err("expected a port from 1 to 65534, or off".into()) }
+    if port.is_some() || text == "off" {
+        Ok(RelayPort(port))
+    } else {
+        Err("expected a port from 1 to 65534, or off".into())
+    }
 }
 
 impl From<ControllerFlags> for ControllerArgs {
@@ -281,13 +299,28 @@ pub struct AgentFlags {
     #[arg(long, env = "POD_NAMESPACE", default_value = "kube-system")]
     namespace: String,
     /// The kubelet's static pod directory.
-    #[arg(long, env = "ETCD_OPERATOR_STATIC_POD_PATH", default_value = "/etc/kubernetes/manifests", value_name = "DIR")]
+    #[arg(
+        long,
+        env = "ETCD_OPERATOR_STATIC_POD_PATH",
+        default_value = "/etc/kubernetes/manifests",
+        value_name = "DIR"
+    )]
     static_pod_path: PathBuf,
     /// Directory on the node for the operator's state, keys and binaries.
-    #[arg(long, env = "ETCD_OPERATOR_ROOT", default_value = "/var/lib/etcd-operator", value_name = "DIR")]
+    #[arg(
+        long,
+        env = "ETCD_OPERATOR_ROOT",
+        default_value = "/var/lib/etcd-operator",
+        value_name = "DIR"
+    )]
     operator_root: PathBuf,
     /// Directory on the node for etcd's data.
-    #[arg(long, env = "ETCD_OPERATOR_DATA_ROOT", default_value = "/var/lib/etcd", value_name = "DIR")]
+    #[arg(
+        long,
+        env = "ETCD_OPERATOR_DATA_ROOT",
+        default_value = "/var/lib/etcd",
+        value_name = "DIR"
+    )]
     data_root: PathBuf,
     /// User ID that the controller runs as. Its connections are not counted as etcd clients.
     #[arg(long, default_value_t = 23790, value_name = "UID")]
@@ -313,7 +346,11 @@ impl From<AgentFlags> for AgentArgs {
             data_root: flags.data_root,
             controller_uid: flags.controller_uid,
             backup_reserve: flags.backup_reserve,
-            allowed_image_prefixes: flags.allowed_images.into_iter().filter(|s| !s.is_empty()).collect(),
+            allowed_image_prefixes: flags
+                .allowed_images
+                .into_iter()
+                .filter(|s| !s.is_empty())
+                .collect(),
             ..Self::default()
         }
     }
@@ -351,7 +388,11 @@ impl KeeperFlags {
             archive_limit: etcd_operator_node::ARCHIVE_LIMIT,
             timing: etcd_operator_keeper::clock::Timing::default(),
         };
-        if self.self_check { etcd_operator_keeper::self_check(args) } else { etcd_operator_keeper::run(args) }
+        if self.self_check {
+            etcd_operator_keeper::self_check(args)
+        } else {
+            etcd_operator_keeper::run(args)
+        }
     }
 }
 
@@ -416,11 +457,15 @@ impl CrdsFlags {
 pub fn block_on<E: std::fmt::Display>(part: impl Future<Output = Result<(), E>>) -> ExitCode {
     // Without optimization, as in the demo, a reconcile needs more than tokio's 2 MiB. Only pages that are used take memory.
     const STACK: usize = 8 << 20;
-    let runtime =
-        match tokio::runtime::Builder::new_multi_thread().worker_threads(2).thread_stack_size(STACK).enable_all().build() {
-            Ok(runtime) => runtime,
-            Err(error) => return fail(&format!("cannot start: {error}")),
-        };
+    let runtime = match tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(2)
+        .thread_stack_size(STACK)
+        .enable_all()
+        .build()
+    {
+        Ok(runtime) => runtime,
+        Err(error) => return fail(&format!("cannot start: {error}")),
+    };
     match runtime.block_on(part) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => fail(&error.to_string()),

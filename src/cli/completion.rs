@@ -29,17 +29,23 @@ impl CompletionFlags {
 
 /// Answers kubectl's request to complete a plugin. The arguments are the words typed so far; the last one is incomplete.
 pub(crate) fn for_kubectl(plugin: Command) -> ExitCode {
-    let words: Vec<String> = std::env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned()).collect();
+    let words: Vec<String> =
+        std::env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned()).collect();
     print(&candidates(plugin, &words))
 }
 
 /// The matching subcommands or flags, one per line. Without any, the shell completes file names.
 fn candidates(mut root: Command, words: &[String]) -> String {
     root.build();
-    let (prefix, typed) = words.split_last().map_or(("", words), |(last, typed)| (last.as_str(), typed));
-    let command = typed.iter().fold(&root, |command, word| command.find_subcommand(word).unwrap_or(command));
+    let (prefix, typed) =
+        words.split_last().map_or(("", words), |(last, typed)| (last.as_str(), typed));
+    let command =
+        typed.iter().fold(&root, |command, word| command.find_subcommand(word).unwrap_or(command));
     let names: Vec<String> = if prefix.starts_with('-') {
-        command.get_arguments().filter_map(|argument| Some(format!("--{}", argument.get_long()?))).collect()
+        command
+            .get_arguments()
+            .filter_map(|argument| Some(format!("--{}", argument.get_long()?)))
+            .collect()
     } else {
         command.get_subcommands().map(|subcommand| subcommand.get_name().to_owned()).collect()
     };
@@ -48,7 +54,9 @@ fn candidates(mut root: Command, words: &[String]) -> String {
 
 fn print(text: &str) -> ExitCode {
     match std::io::stdout().write_all(text.as_bytes()) {
-        Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => crate::cli::fail(&format!("stdout: {error}")),
+        Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => {
+            crate::cli::fail(&format!("stdout: {error}"))
+        }
         Ok(()) | Err(_) => ExitCode::SUCCESS,
     }
 }
@@ -63,7 +71,8 @@ fn script(shell: Shell, command: Command, name: &'static str) -> String {
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut command.name(name), name, &mut script);
     // clap_complete 4.6 spells a hyphen in the executable's name in two ways in its bash script, so no subcommand would match.
-    String::from_utf8_lossy(&script).replace(&name.replace('-', "__subcmd__"), &name.replace('-', "__"))
+    String::from_utf8_lossy(&script)
+        .replace(&name.replace('-', "__subcmd__"), &name.replace('-', "__"))
 }
 
 #[cfg(test)]
@@ -111,7 +120,12 @@ mod tests {
             (&["recover", "from-survivor", "--may"], "--may-lose-writes"),
             (&["controller", "--learner-t"], "--learner-timeout"),
         ] {
-            let output = std::process::Command::new("bash").args(["-c", complete]).arg(file.path()).args(words).output().unwrap();
+            let output = std::process::Command::new("bash")
+                .args(["-c", complete])
+                .arg(file.path())
+                .args(words)
+                .output()
+                .unwrap();
             assert_eq!(String::from_utf8_lossy(&output.stdout).trim(), expected, "{output:?}");
         }
     }

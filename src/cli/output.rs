@@ -49,8 +49,13 @@ pub(crate) fn one_line(text: &str) -> String {
 /// Escapes the control characters with which text from an API object or a file could command a terminal. The escapes are JSON's,
 /// so JSON keeps its meaning.
 pub(crate) fn printable(text: &str) -> String {
-    let escape =
-        |c: char| if c.is_control() && c != '\n' && c != '\t' { format!("\\u{:04x}", u32::from(c)) } else { c.to_string() };
+    let escape = |c: char| {
+        if c.is_control() && c != '\n' && c != '\t' {
+            format!("\\u{:04x}", u32::from(c))
+        } else {
+            c.to_string()
+        }
+    };
     text.chars().map(escape).collect()
 }
 
@@ -100,7 +105,10 @@ impl Theme {
     pub(crate) fn from_environment() -> Self {
         let set = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
         let locale = ["LC_ALL", "LC_CTYPE", "LANG"].into_iter().find_map(set).unwrap_or_default();
-        Self { color: set("NO_COLOR").is_none(), unicode: locale.to_lowercase().replace('-', "").contains("utf8") }
+        Self {
+            color: set("NO_COLOR").is_none(),
+            unicode: locale.to_lowercase().replace('-', "").contains("utf8"),
+        }
     }
 
     pub(crate) fn paint(self, color: Color, text: &str) -> String {
@@ -114,7 +122,8 @@ pub(crate) struct LiveText(ProgressBar);
 impl LiveText {
     /// `None` if stdout is not a terminal, or is one that cannot move its cursor (`TERM=dumb`).
     pub(crate) fn on_stdout() -> Option<Self> {
-        let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::stdout()).with_style(style("{msg}"));
+        let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::stdout())
+            .with_style(style("{msg}"));
         (!bar.is_hidden()).then_some(Self(bar))
     }
 
@@ -148,7 +157,8 @@ impl TransferBar {
     pub(crate) fn new() -> Self {
         let style = style("{msg} [{wide_bar}] {percent}%").progress_chars("=> ");
         Self {
-            bar: ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr()).with_style(style),
+            bar: ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr())
+                .with_style(style),
             printed: clock::instant(),
         }
     }
@@ -179,7 +189,8 @@ mod tests {
 
     #[test]
     fn columns_stay_aligned_whatever_the_cells_contain() {
-        let rows = [["NODE", "NOTE", "AGE"], ["nœud-1", "a\tb\nc", "1s"], ["", "\x1b[2J", ""]].map(|row| row.map(str::to_owned));
+        let rows = [["NODE", "NOTE", "AGE"], ["nœud-1", "a\tb\nc", "1s"], ["", "\x1b[2J", ""]]
+            .map(|row| row.map(str::to_owned));
         assert_eq!(table(&rows), "NODE    NOTE   AGE\nnœud-1  a b c  1s\n         [2J\n");
     }
 
@@ -187,7 +198,11 @@ mod tests {
     fn control_characters_are_escaped_and_json_keeps_its_meaning() {
         let text = "a\x1b]0;b\x07\r\u{9b}2J\x7f\tü\n";
         assert_eq!(printable(text), "a\\u001b]0;b\\u0007\\u000d\\u009b2J\\u007f\tü\n");
-        assert_eq!(serde_json::from_str::<String>(&printable(&serde_json::to_string(text).unwrap())).unwrap(), text);
+        assert_eq!(
+            serde_json::from_str::<String>(&printable(&serde_json::to_string(text).unwrap()))
+                .unwrap(),
+            text
+        );
     }
 
     #[test]

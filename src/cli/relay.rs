@@ -108,7 +108,11 @@ fn endpoint(text: &str) -> Result<String, &'static str> {
 }
 
 fn name(text: &str) -> Result<String, &'static str> {
-    if is_name(text) { Ok(text.to_owned()) } else { Err("expected lower-case letters, digits, '-' and '.'") }
+    if is_name(text) {
+        Ok(text.to_owned())
+    } else {
+        Err("expected lower-case letters, digits, '-' and '.'")
+    }
 }
 
 fn absolute(text: &str) -> Result<PathBuf, &'static str> {
@@ -123,7 +127,9 @@ enum InstallError {
     Pki(#[from] PkiError),
     #[error("{}", .0.message)]
     Node(Problem),
-    #[error("{0} is another CA than --ca-cert; pass that CA, or remove the files of the earlier cluster from this node")]
+    #[error(
+        "{0} is another CA than --ca-cert; pass that CA, or remove the files of the earlier cluster from this node"
+    )]
     OtherCa(PathBuf),
 }
 
@@ -157,8 +163,16 @@ impl Install {
             Some(config) if !self.reset => config,
             before => {
                 let port = before.or(lost).map_or(self.port, |config| config.port);
-                let (node, installation) = (args.node_name.clone(), etcd_operator_client::unique_id("install"));
-                Config { format: FORMAT, node, port, installation, endpoints: self.boot_endpoint, ..Config::default() }
+                let (node, installation) =
+                    (args.node_name.clone(), etcd_operator_client::unique_id("install"));
+                Config {
+                    format: FORMAT,
+                    node,
+                    port,
+                    installation,
+                    endpoints: self.boot_endpoint,
+                    ..Config::default()
+                }
             }
         };
         relay.install(&config, Some(&self.image))?;
@@ -172,7 +186,9 @@ impl Install {
     }
 
     fn ca(&self) -> Result<Ca, InstallError> {
-        let read = |flag, path: &Path| pki::read_file(path).map_err(|error| InstallError::File(flag, path.to_owned(), error));
+        let read = |flag, path: &Path| {
+            pki::read_file(path).map_err(|error| InstallError::File(flag, path.to_owned(), error))
+        };
         let cert = read("--ca-cert", &self.ca_cert)?;
         let key = self.ca_key.as_deref().map(|path| read("--ca-key", path)).transpose()?;
         Ok(Ca::from_pem("--ca-cert and --ca-key", &cert, key.as_ref().unwrap_or(&cert))?)
@@ -181,16 +197,23 @@ impl Install {
 
 /// Writes the certificates that are missing. The controller replaces them with its own.
 fn sign(relay: &Relay<'_>, ca: &Ca, pki: &Path, node: &str) -> Result<(), InstallError> {
-    if std::fs::read_to_string(pki.join("ca.crt")).is_ok_and(|trusted| !pki::is_same(&trusted, ca.pem())) {
+    if std::fs::read_to_string(pki.join("ca.crt"))
+        .is_ok_and(|trusted| !pki::is_same(&trusted, ca.pem()))
+    {
         return Err(InstallError::OtherCa(pki.join("ca.crt")));
     }
     let (server, client) = relay.certificate_requests()?;
-    let sign = |request: &str, usage| ca.sign(request, node, usage, Names::default(), clock::now_ms());
-    let files =
-        [("ca", ca.pem().to_owned()), ("server", sign(&server, Usage::Server)?), ("client", sign(&client, Usage::Client)?)];
+    let sign =
+        |request: &str, usage| ca.sign(request, node, usage, Names::default(), clock::now_ms());
+    let files = [
+        ("ca", ca.pem().to_owned()),
+        ("server", sign(&server, Usage::Server)?),
+        ("client", sign(&client, Usage::Client)?),
+    ];
     for (path, pem) in files.map(|(name, pem)| (pki.join(format!("{name}.crt")), pem)) {
         if !path.exists() {
-            write_text(&path, pem.as_bytes()).map_err(|error| InstallError::File("cannot write", path, error))?;
+            write_text(&path, pem.as_bytes())
+                .map_err(|error| InstallError::File("cannot write", path, error))?;
         }
     }
     Ok(())
@@ -200,8 +223,12 @@ fn sign(relay: &Relay<'_>, ca: &Ca, pki: &Path, node: &str) -> Result<(), Instal
 #[must_use]
 pub fn main(args: RelayArgs) -> ExitCode {
     match args.what {
-        What::Install(install) => install.run().map_or_else(|error| fail(&error.to_string()), |()| ExitCode::SUCCESS),
-        What::Run { dir, trial } => run(process::supervise(Paths { dir }, Duration::from_secs(trial))),
+        What::Install(install) => {
+            install.run().map_or_else(|error| fail(&error.to_string()), |()| ExitCode::SUCCESS)
+        }
+        What::Run { dir, trial } => {
+            run(process::supervise(Paths { dir }, Duration::from_secs(trial)))
+        }
         What::Worker { dir, slots, standby } => {
             run(process::work(WorkerArgs { paths: Paths { dir }, slots, is_standby: standby }))
         }
@@ -211,11 +238,17 @@ pub fn main(args: RelayArgs) -> ExitCode {
 /// On one thread, which spares each request the wake-up of another.
 fn run(process: impl Future<Output = Result<(), RelayError>>) -> ExitCode {
     start_logging();
-    let ended = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(RelayError::Io).and_then(|runtime| {
-        let ended = runtime.block_on(process);
-        // A disk that hangs must not hold up the exit.
-        runtime.shutdown_background();
-        ended
-    });
-    ended.inspect_err(|error| tracing::error!(%error, "exiting")).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
+    let ended = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .map_err(RelayError::Io)
+        .and_then(|runtime| {
+            let ended = runtime.block_on(process);
+            // A disk that hangs must not hold up the exit.
+            runtime.shutdown_background();
+            ended
+        });
+    ended
+        .inspect_err(|error| tracing::error!(%error, "exiting"))
+        .map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
 }

@@ -8,8 +8,9 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use etcd_operator_backup::{
-    Backup, DiskRoom, Expected, LARGEST_SNAPSHOT, Listed, Manifest, Order, Progress, Proven, Reason, Room as _, Store, counted,
-    manifest_beside, prove_up_to, take, timestamp, unpack, write_plain,
+    Backup, DiskRoom, Expected, LARGEST_SNAPSHOT, Listed, Manifest, Order, Progress, Proven,
+    Reason, Room as _, Store, counted, manifest_beside, prove_up_to, take, timestamp, unpack,
+    write_plain,
 };
 use etcd_operator_client::process::told_to_stop;
 use etcd_operator_etcd::client::{EtcdClient, Tls};
@@ -142,7 +143,8 @@ pub fn main(args: SnapshotArgs) -> ExitCode {
 }
 
 async fn save(args: &Save) -> Result<(), String> {
-    let read = |path: &Path| std::fs::read(path).map_err(|error| format!("{}: {error}", path.display()));
+    let read =
+        |path: &Path| std::fs::read(path).map_err(|error| format!("{}: {error}", path.display()));
     let tls = Tls { ca: read(&args.cacert)?, cert: read(&args.cert)?, key: read(&args.key)? };
     let place = Store::directory(&args.dir).map_err(|error| error.to_string())?;
     let order = Order {
@@ -168,7 +170,9 @@ async fn save(args: &Save) -> Result<(), String> {
                 print(args.format, &[row(&args.dir, &backup)]);
                 return Ok(());
             }
-            Err(error) if matches!(error.reason(), Reason::SourceUnavailable | Reason::SourceCorrupt) => {
+            Err(error)
+                if matches!(error.reason(), Reason::SourceUnavailable | Reason::SourceCorrupt) =>
+            {
                 failures.push(format!("{url}: {error}"));
             }
             Err(error) => return Err(error.to_string()),
@@ -179,7 +183,8 @@ async fn save(args: &Save) -> Result<(), String> {
 
 /// Like etcdctl, this takes `host:port` without a scheme, and ignores empty entries.
 fn endpoint_url(endpoint: &str) -> Option<String> {
-    let endpoint = Some(endpoint.trim().trim_end_matches('/')).filter(|endpoint| !endpoint.is_empty())?;
+    let endpoint =
+        Some(endpoint.trim().trim_end_matches('/')).filter(|endpoint| !endpoint.is_empty())?;
     Some(if endpoint.contains("://") { endpoint.to_owned() } else { format!("https://{endpoint}") })
 }
 
@@ -191,13 +196,20 @@ async fn list(args: &List) -> Result<(), String> {
         errln!("{}: {error}", args.dir.join(name.data()).display());
     }
     for name in &listed.unfinished {
-        errln!("{}: no manifest; the backup is incomplete or in progress", args.dir.join(name.data()).display());
+        errln!(
+            "{}: no manifest; the backup is incomplete or in progress",
+            args.dir.join(name.data()).display()
+        );
     }
     Ok(())
 }
 
 async fn listed(dir: &Path) -> Result<Listed, String> {
-    Store::directory(dir).map_err(|error| error.to_string())?.list().await.map_err(|error| error.to_string())
+    Store::directory(dir)
+        .map_err(|error| error.to_string())?
+        .list()
+        .await
+        .map_err(|error| error.to_string())
 }
 
 async fn verify(args: &Verify) -> Result<bool, String> {
@@ -247,11 +259,14 @@ async fn verified(file: &Path) -> Result<(Proven, Option<Manifest>), String> {
     let manifest = manifest_beside(file)?;
     let limit = manifest.as_ref().map_or(LARGEST_SNAPSHOT, |manifest| manifest.db_bytes);
     let proven = with_bar("read", async |progress| {
-        prove_up_to(limit, counted(stored, size, progress), &mut tokio::io::sink()).await.map_err(|error| error.to_string())
+        prove_up_to(limit, counted(stored, size, progress), &mut tokio::io::sink())
+            .await
+            .map_err(|error| error.to_string())
     });
     let proven = proven.await?;
     if let Some(manifest) = &manifest
-        && (&manifest.sha256, manifest.bytes, &manifest.db_sha256) != (&proven.sha256, proven.bytes, &proven.db_sha256)
+        && (&manifest.sha256, manifest.bytes, &manifest.db_sha256)
+            != (&proven.sha256, proven.bytes, &proven.db_sha256)
     {
         return Err("the snapshot is intact but does not match its manifest".into());
     }
@@ -266,21 +281,31 @@ fn parent(path: &Path) -> &Path {
 async fn get(args: &Get) -> Result<(), String> {
     let room = DiskRoom { dir: parent(&args.out).to_owned(), percent: 0, bytes: LEFT_FREE };
     let (stored, length) = open(&args.backup).await?;
-    let (name, expected) = (args.backup.display().to_string(), manifest_beside(&args.backup)?.map(Expected::from));
+    let (name, expected) =
+        (args.backup.display().to_string(), manifest_beside(&args.backup)?.map(Expected::from));
     let proven = with_bar("read", async |progress| {
         write_plain(counted(stored, length, progress), &name, expected, &args.out, &room).await
     });
     let proven = proven.await?;
-    outln!("{}: {} bytes, SHA-256 of the database {}", args.out.display(), proven.db_bytes, proven.db_sha256);
+    outln!(
+        "{}: {} bytes, SHA-256 of the database {}",
+        args.out.display(),
+        proven.db_bytes,
+        proven.db_sha256
+    );
     Ok(())
 }
 
 /// The terminal is gone, and whoever started this did not say that it is to go on (nohup).
 async fn hung_up() {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let ignored = status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
+    let ignored = status
+        .lines()
+        .find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
     match signal(SignalKind::hangup()) {
-        Ok(mut hangup) if ignored.is_some_and(|signals| signals & 1 == 0) => _ = hangup.recv().await,
+        Ok(mut hangup) if ignored.is_some_and(|signals| signals & 1 == 0) => {
+            _ = hangup.recv().await
+        }
         _ => std::future::pending().await,
     }
 }
@@ -292,28 +317,49 @@ async fn restore(args: &Restore) -> Result<(), String> {
     }
     let dir = parent(&args.data_dir);
     // Beside it, on the same disk; it goes whatever comes of this.
-    let work =
-        tempfile::Builder::new().prefix(".restore-").tempdir_in(dir).map_err(|error| format!("{}: {error}", dir.display()))?;
+    let work = tempfile::Builder::new()
+        .prefix(".restore-")
+        .tempdir_in(dir)
+        .map_err(|error| format!("{}: {error}", dir.display()))?;
     let (plain, made) = (work.path().join("snapshot.db"), work.path().join("data"));
     let room = DiskRoom::of(dir.to_owned(), 1);
-    let mut file = tokio::fs::File::create_new(&plain).await.map_err(|error| format!("{}: {error}", plain.display()))?;
+    let mut file = tokio::fs::File::create_new(&plain)
+        .await
+        .map_err(|error| format!("{}: {error}", plain.display()))?;
     let (stored, length) = open(&args.backup).await?;
-    let (name, expected) = (args.backup.display().to_string(), manifest_beside(&args.backup)?.map(Expected::from));
-    let proven =
-        with_bar("read", async |progress| unpack(counted(stored, length, progress), &name, expected, &mut file, &room).await);
+    let (name, expected) =
+        (args.backup.display().to_string(), manifest_beside(&args.backup)?.map(Expected::from));
+    let proven = with_bar("read", async |progress| {
+        unpack(counted(stored, length, progress), &name, expected, &mut file, &room).await
+    });
     let proven = proven.await?;
     // etcdutl makes a second one.
     room.check(proven.db_bytes)?;
     let mut etcdutl = tokio::process::Command::new(&args.etcdutl);
     // What is in it was proven right now.
-    etcdutl.args(["snapshot", "restore", "--skip-hash-check"]).arg(&plain).arg("--data-dir").arg(&made).args(&args.flags);
+    etcdutl
+        .args(["snapshot", "restore", "--skip-hash-check"])
+        .arg(&plain)
+        .arg("--data-dir")
+        .arg(&made)
+        .args(&args.flags);
     let ended = etcdutl.kill_on_drop(true).output().await;
-    let ended = ended.map_err(|error| format!("{}: {error}; specify its path with --etcdutl", args.etcdutl.display()))?;
+    let ended = ended.map_err(|error| {
+        format!("{}: {error}; specify its path with --etcdutl", args.etcdutl.display())
+    })?;
     if !ended.status.success() {
-        return Err(format!("etcdutl snapshot restore: {}: {}", ended.status, String::from_utf8_lossy(&ended.stderr).trim_end()));
+        return Err(format!(
+            "etcdutl snapshot restore: {}: {}",
+            ended.status,
+            String::from_utf8_lossy(&ended.stderr).trim_end()
+        ));
     }
     std::fs::rename(&made, &args.data_dir).map_err(|error| format!("{shown}: {error}"))?;
-    outln!("{shown}: restored {} into a new cluster; SHA-256 of the database {}", size(proven.db_bytes), proven.db_sha256);
+    outln!(
+        "{shown}: restored {} into a new cluster; SHA-256 of the database {}",
+        size(proven.db_bytes),
+        proven.db_sha256
+    );
     Ok(())
 }
 
@@ -351,9 +397,14 @@ fn print(format: Format, rows: &[Row]) {
             outln!("{}", Value::Array(rows.iter().map(json).collect()));
         }
         Output::Table => {
-            let mut cells = vec![["TAKEN", "REVISION", "ETCD", "CLUSTER ID", "SIZE", "DATABASE", "FILE"].map(str::to_owned)];
+            let mut cells = vec![
+                ["TAKEN", "REVISION", "ETCD", "CLUSTER ID", "SIZE", "DATABASE", "FILE"]
+                    .map(str::to_owned),
+            ];
             cells.extend(rows.iter().map(|row| {
-                let of = |field: fn(&Manifest) -> String| row.manifest.as_ref().map_or_else(|| "?".to_owned(), field);
+                let of = |field: fn(&Manifest) -> String| {
+                    row.manifest.as_ref().map_or_else(|| "?".to_owned(), field)
+                };
                 [
                     of(|m| m.taken.to_string()),
                     of(|m| m.revision.to_string()),

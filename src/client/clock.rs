@@ -21,7 +21,10 @@ pub fn simulate() {
 #[must_use]
 pub fn now_ms() -> u64 {
     let since = match STORY.get() {
-        Some(began) => Instant::now().into_std().saturating_duration_since(*began) + Duration::from_millis(STORY_BEGINS_MS),
+        Some(began) => {
+            Instant::now().into_std().saturating_duration_since(*began)
+                + Duration::from_millis(STORY_BEGINS_MS)
+        }
         None => SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default(),
     };
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)

@@ -50,8 +50,15 @@ mod tests {
         let response = format!("{}\n{}\n", nested(9000, &text), nested(DEEPEST, &text));
         for size in [1, 7, response.len()] {
             let mut limit = DepthLimit::default();
-            let kept: Vec<u8> = response.as_bytes().chunks(size).flat_map(|chunk| limit.apply(chunk.to_vec().into())).collect();
-            assert_eq!(String::from_utf8(kept).unwrap(), format!("{}\n{}\n", nested(DEEPEST, "{}"), nested(DEEPEST, &text)));
+            let kept: Vec<u8> = response
+                .as_bytes()
+                .chunks(size)
+                .flat_map(|chunk| limit.apply(chunk.to_vec().into()))
+                .collect();
+            assert_eq!(
+                String::from_utf8(kept).unwrap(),
+                format!("{}\n{}\n", nested(DEEPEST, "{}"), nested(DEEPEST, &text))
+            );
         }
     }
 }

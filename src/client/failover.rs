@@ -55,7 +55,9 @@ pub(crate) struct Shared {
 enum NoAnswer {
     #[error("API server {url} did not respond within {} s", limit.as_secs())]
     Timeout { url: String, limit: Duration },
-    #[error("failed over from API server {url} while the request was waiting; the next request goes to another server")]
+    #[error(
+        "failed over from API server {url} while the request was waiting; the next request goes to another server"
+    )]
     GivenUp { url: String },
 }
 
@@ -134,16 +136,24 @@ impl Shared {
                     return Ok(Answer::Watch(response));
                 }
                 let (parts, body) = response.into_parts();
-                Ok::<_, kube::Error>(Answer::Whole(parts, body.collect().await.map_err(kube::Error::Service)?.to_bytes()))
+                Ok::<_, kube::Error>(Answer::Whole(
+                    parts,
+                    body.collect().await.map_err(kube::Error::Service)?.to_bytes(),
+                ))
             };
             let outcome = tokio::select! {
                 outcome = clock::within(limit, answer) => outcome,
                 _ = choice.changed() => return Err(NoAnswer::GivenUp { url: server.url.clone() }.into()),
             };
             match outcome {
-                Some(Ok(Answer::Watch(response))) => return Ok(response.map(|body| until_given_up(body, choice))),
+                Some(Ok(Answer::Watch(response))) => {
+                    return Ok(response.map(|body| until_given_up(body, choice)));
+                }
                 Some(Ok(Answer::Whole(parts, bytes))) => {
-                    return Ok(Response::from_parts(parts, Full::new(bytes).map_err(|never| match never {}).boxed_unsync()));
+                    return Ok(Response::from_parts(
+                        parts,
+                        Full::new(bytes).map_err(|never| match never {}).boxed_unsync(),
+                    ));
                 }
                 Some(Err(error)) => {
                     self.kick.notify_one();
@@ -173,14 +183,20 @@ enum Answer {
 }
 
 fn limit_depth(mut response: Response<Body>) -> Response<AnyBody> {
-    let is_json = response.headers().get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/json"));
+    let is_json = response
+        .headers()
+        .get(CONTENT_TYPE)
+        .is_some_and(|kind| kind.as_bytes().starts_with(b"application/json"));
     if !is_json {
         return response.map(|body| body.map_err(BoxError::from).boxed_unsync());
     }
     response.headers_mut().remove(CONTENT_LENGTH);
     let mut limit = DepthLimit::default();
-    response
-        .map(|body| body.map_frame(move |frame| frame.map_data(|data| limit.apply(data))).map_err(BoxError::from).boxed_unsync())
+    response.map(|body| {
+        body.map_frame(move |frame| frame.map_data(|data| limit.apply(data)))
+            .map_err(BoxError::from)
+            .boxed_unsync()
+    })
 }
 
 /// The client on top.
@@ -202,7 +218,9 @@ pub(crate) fn retrying_client(shared: &Arc<Shared>, namespace: &str) -> Client {
             for _ in 0..RETRIES {
                 let Some(spare) = copy(&request) else { break };
                 let response = shared.observed_call(request).await?;
-                let Some(wait) = retry_after(&response, spare.method()) else { return Ok(response) };
+                let Some(wait) = retry_after(&response, spare.method()) else {
+                    return Ok(response);
+                };
                 clock::sleep(wait).await;
                 request = spare;
             }
@@ -215,7 +233,8 @@ pub(crate) fn retrying_client(shared: &Arc<Shared>, namespace: &str) -> Client {
 /// A request that got 429 was not carried out. After a server error that is not known, so only a read is repeated.
 fn retry_after<B>(response: &Response<B>, method: &Method) -> Option<Duration> {
     let status = response.status();
-    let is_safe = status == StatusCode::TOO_MANY_REQUESTS || (status.is_server_error() && method == Method::GET);
+    let is_safe = status == StatusCode::TOO_MANY_REQUESTS
+        || (status.is_server_error() && method == Method::GET);
     let seconds = response.headers().get(RETRY_AFTER)?.to_str().ok()?.parse().ok()?;
     Some(Duration::from_secs(seconds)).filter(|wait| is_safe && *wait <= LONGEST_RETRY_AFTER)
 }
@@ -236,13 +255,16 @@ fn until_given_up(body: AnyBody, mut choice: watch::Receiver<Choice>) -> AnyBody
 fn is_watch(request: &Request<Body>) -> bool {
     let uri = request.uri();
     uri.path().ends_with("/log")
-        || uri.query().is_some_and(|query| query.split('&').any(|pair| matches!(pair, "watch=true" | "watch=1")))
+        || uri.query().is_some_and(|query| {
+            query.split('&').any(|pair| matches!(pair, "watch=true" | "watch=1"))
+        })
 }
 
 /// How long the head of an answer may take. That of a log which is followed comes with the first line.
 fn limit(request: &Request<Body>) -> Duration {
     let uri = request.uri();
-    let is_followed = uri.query().is_some_and(|query| query.split('&').any(|pair| pair == "follow=true"));
+    let is_followed =
+        uri.query().is_some_and(|query| query.split('&').any(|pair| pair == "follow=true"));
     match uri.path() {
         path if path.ends_with("/log") && is_followed => NO_LIMIT,
         "/metrics" => METRICS_TIMEOUT,
@@ -289,8 +311,10 @@ pub(crate) mod tests {
                         let Some(body) = body else { continue };
                         // A watch gets one line and then silence.
                         let head = String::from_utf8_lossy(&buffer[..read]).into_owned();
-                        let length = if head.contains("watch=true") { 1_000_000 } else { body.len() };
-                        let text = format!("HTTP/1.1 200 OK\r\ncontent-length: {length}\r\n\r\n{body}");
+                        let length =
+                            if head.contains("watch=true") { 1_000_000 } else { body.len() };
+                        let text =
+                            format!("HTTP/1.1 200 OK\r\ncontent-length: {length}\r\n\r\n{body}");
                         socket.write_all(text.as_bytes()).await.unwrap();
                     }
                 });
@@ -320,14 +344,21 @@ pub(crate) mod tests {
     fn a_log_that_is_followed_may_be_silent() {
         let limit = |path: &str| limit(&Request::get(path).body(Body::empty()).unwrap());
         assert_eq!(limit("/api/v1/namespaces/a/pods/b/log?&container=etcd&follow=true"), NO_LIMIT);
-        for path in ["/api/v1/namespaces/a/pods/b/log?&container=etcd", "/api/v1/namespaces/a/pods?follow=true"] {
+        for path in [
+            "/api/v1/namespaces/a/pods/b/log?&container=etcd",
+            "/api/v1/namespaces/a/pods?follow=true",
+        ] {
             assert_eq!(limit(path), REQUEST_TIMEOUT);
         }
     }
 
     #[tokio::test]
     async fn a_write_that_cannot_connect_goes_to_the_next_server() {
-        let shared = Arc::new(Shared::new(vec![nobody().await, nobody().await, server(Some("\"here\"")).await]));
+        let shared = Arc::new(Shared::new(vec![
+            nobody().await,
+            nobody().await,
+            server(Some("\"here\"")).await,
+        ]));
         let client = client(&shared, "default");
         let request = Request::post("/x").body(b"{}".to_vec()).unwrap();
         assert_eq!(client.request::<String>(request).await.unwrap(), "here");
@@ -341,10 +372,13 @@ pub(crate) mod tests {
         let calls = Arc::new(std::sync::atomic::AtomicU32::new(0));
         let service = tower::service_fn(move |_: Request<Body>| {
             let call = calls.fetch_add(1, std::sync::atomic::Ordering::SeqCst);
-            let response = Response::builder().status(if call < times { status } else { 200 }).header(RETRY_AFTER, "0");
+            let response = Response::builder()
+                .status(if call < times { status } else { 200 })
+                .header(RETRY_AFTER, "0");
             std::future::ready(response.body(Body::from(call.to_string().into_bytes())))
         });
-        let server = Server { url: "https://192.0.2.1".into(), client: Client::new(service, "default") };
+        let server =
+            Server { url: "https://192.0.2.1".into(), client: Client::new(service, "default") };
         retrying_client(&Arc::new(Shared::new(vec![server])), "default")
     }
 
@@ -366,7 +400,8 @@ pub(crate) mod tests {
 
     #[tokio::test]
     async fn what_waits_for_a_server_that_is_given_up_ends() {
-        let shared = Arc::new(Shared::new(vec![server(None).await, server(Some("\"here\"")).await]));
+        let shared =
+            Arc::new(Shared::new(vec![server(None).await, server(Some("\"here\"")).await]));
         let client = client(&shared, "default");
         let waiting = tokio::spawn({
             let client = client.clone();
@@ -374,7 +409,9 @@ pub(crate) mod tests {
         });
         tokio::time::sleep(Duration::from_millis(100)).await;
         shared.move_from(0, 1);
-        assert!(tokio::time::timeout(Duration::from_secs(5), waiting).await.unwrap().unwrap().is_err());
+        assert!(
+            tokio::time::timeout(Duration::from_secs(5), waiting).await.unwrap().unwrap().is_err()
+        );
         assert_eq!(client.request::<String>(get("/x")).await.unwrap(), "here");
     }
 

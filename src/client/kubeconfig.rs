@@ -11,11 +11,15 @@ pub(crate) fn read() -> Result<Kubeconfig, KubeconfigError> {
     if existing.peek().is_none() {
         return Kubeconfig::read();
     }
-    existing.try_fold(Kubeconfig::default(), |merged, path| merged.merge(Kubeconfig::read_from(path)?))
+    existing
+        .try_fold(Kubeconfig::default(), |merged, path| merged.merge(Kubeconfig::read_from(path)?))
 }
 
 /// kube takes `HTTPS_PROXY` for every server, and compares `NO_PROXY` with the proxy's own address: kubectl does not.
-pub(crate) async fn config(kubeconfig: Kubeconfig, options: &KubeConfigOptions) -> Result<Config, KubeconfigError> {
+pub(crate) async fn config(
+    kubeconfig: Kubeconfig,
+    options: &KubeConfigOptions,
+) -> Result<Config, KubeconfigError> {
     let mut config = Config::from_custom_kubeconfig(kubeconfig, options).await?;
     let is_by_environment = ["HTTPS_PROXY", "https_proxy"]
         .iter()

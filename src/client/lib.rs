@@ -93,7 +93,11 @@ impl ApiServers {
     pub async fn connect(options: &ClientOptions) -> Result<Self, ClientError> {
         let base = base_config(options).await?;
         let namespace = base.default_namespace.clone();
-        let configs = if options.api_servers.is_empty() { vec![base] } else { with_urls(&base, &options.api_servers)? };
+        let configs = if options.api_servers.is_empty() {
+            vec![base]
+        } else {
+            with_urls(&base, &options.api_servers)?
+        };
         let servers = Self::of(configs, namespace)?;
         tokio::spawn(probe::run(Arc::downgrade(&servers.shared), servers.shared.kick()));
         Ok(servers)
@@ -104,15 +108,25 @@ impl ApiServers {
     ///
     /// # Errors
     /// If there is no kubeconfig, or it cannot be used.
-    pub async fn of_kubectl(kubeconfig: Option<&Path>, context: Option<&str>) -> Result<Self, ClientError> {
-        let path = kubeconfig.map_or_else(|| PathBuf::from("from $KUBECONFIG or ~/.kube/config"), Path::to_path_buf);
+    pub async fn of_kubectl(
+        kubeconfig: Option<&Path>,
+        context: Option<&str>,
+    ) -> Result<Self, ClientError> {
+        let path = kubeconfig
+            .map_or_else(|| PathBuf::from("from $KUBECONFIG or ~/.kube/config"), Path::to_path_buf);
         let wrap = |source| ClientError::Kubeconfig { path: path.clone(), source };
         let read = kubeconfig.map_or_else(kubeconfig::read, Kubeconfig::read_from).map_err(wrap)?;
-        let options = KubeConfigOptions { context: context.map(str::to_owned), ..KubeConfigOptions::default() };
+        let options = KubeConfigOptions {
+            context: context.map(str::to_owned),
+            ..KubeConfigOptions::default()
+        };
         let config = kubeconfig::config(read, &options).await.map_err(wrap)?;
         let namespace = config.default_namespace.clone();
         let servers = Self::of(vec![config], namespace)?;
-        Ok(Self { client: failover::retrying_client(&servers.shared, &servers.namespace), ..servers })
+        Ok(Self {
+            client: failover::retrying_client(&servers.shared, &servers.namespace),
+            ..servers
+        })
     }
 
     fn of(configs: Vec<Config>, namespace: String) -> Result<Self, ClientError> {
@@ -124,7 +138,8 @@ impl ApiServers {
             config.write_timeout = Some(REQUEST_TIMEOUT);
             config.default_retry = false;
             let url = config.cluster_url.to_string().trim_end_matches('/').to_owned();
-            let client = Client::try_from(config).map_err(|source| ClientError::Build { url: url.clone(), source })?;
+            let client = Client::try_from(config)
+                .map_err(|source| ClientError::Build { url: url.clone(), source })?;
             servers.push(Server { url, client });
         }
         let shared = Arc::new(Shared::new(servers));
@@ -173,7 +188,11 @@ impl ApiServers {
     /// timeout but that for connecting: bring your own.
     #[must_use]
     pub fn each(&self) -> Vec<(String, Client)> {
-        self.shared.servers().iter().map(|server| (server.url.clone(), server.client.clone())).collect()
+        self.shared
+            .servers()
+            .iter()
+            .map(|server| (server.url.clone(), server.client.clone()))
+            .collect()
     }
 
     /// Moves on to the next server of the list; what still waits for the old one ends with an error.
@@ -185,7 +204,10 @@ impl ApiServers {
 
 impl std::fmt::Debug for ApiServers {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("ApiServers").field("urls", &self.urls()).field("current", &self.current()).finish()
+        f.debug_struct("ApiServers")
+            .field("urls", &self.urls())
+            .field("current", &self.current())
+            .finish()
     }
 }
 
@@ -199,19 +221,27 @@ async fn base_config(options: &ClientOptions) -> Result<Config, ClientError> {
     if let Some(path) = &options.kubeconfig {
         let wrap = |source| ClientError::Kubeconfig { path: path.clone(), source };
         // The variable may list several files, which count together.
-        let is_variable = std::env::var_os("KUBECONFIG").is_some_and(|listed| listed == path.as_os_str());
-        let kubeconfig = if is_variable { kubeconfig::read() } else { Kubeconfig::read_from(path) }.map_err(wrap)?;
+        let is_variable =
+            std::env::var_os("KUBECONFIG").is_some_and(|listed| listed == path.as_os_str());
+        let kubeconfig = if is_variable { kubeconfig::read() } else { Kubeconfig::read_from(path) }
+            .map_err(wrap)?;
         return kubeconfig::config(kubeconfig, &KubeConfigOptions::default()).await.map_err(wrap);
     }
     // With a list of servers the environment's address is not needed; this variant only reads the service account's files.
-    let of_pod = if options.api_servers.is_empty() { Config::incluster_env() } else { Config::incluster_dns() };
+    let of_pod = if options.api_servers.is_empty() {
+        Config::incluster_env()
+    } else {
+        Config::incluster_dns()
+    };
     match of_pod {
         Ok(config) => Ok(config),
         // No pod, but perhaps the machine of somebody who uses kubectl.
         Err(none) => match kubeconfig::read() {
-            Ok(kubeconfig) => kubeconfig::config(kubeconfig, &KubeConfigOptions::default())
-                .await
-                .map_err(|source| ClientError::Kubeconfig { path: "~/.kube/config".into(), source }),
+            Ok(kubeconfig) => {
+                kubeconfig::config(kubeconfig, &KubeConfigOptions::default()).await.map_err(
+                    |source| ClientError::Kubeconfig { path: "~/.kube/config".into(), source },
+                )
+            }
             Err(_) => Err(none.into()),
         },
     }
@@ -221,7 +251,8 @@ fn with_urls(base: &Config, urls: &[String]) -> Result<Vec<Config>, ClientError>
     urls.iter()
         .map(|url| {
             let bad = |why: &str| ClientError::Url { url: url.clone(), why: why.to_owned() };
-            let uri: http::Uri = url.parse().map_err(|error: http::uri::InvalidUri| bad(&error.to_string()))?;
+            let uri: http::Uri =
+                url.parse().map_err(|error: http::uri::InvalidUri| bad(&error.to_string()))?;
             match (uri.scheme_str(), uri.host()) {
                 (Some("https"), Some(_)) => {}
                 // Credentials would travel in the clear.

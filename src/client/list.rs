@@ -15,7 +15,11 @@ pub const PAGE: u32 = 25;
 ///
 /// # Errors
 /// When a request fails.
-pub async fn paged<K, T>(api: &Api<K>, params: &ListParams, mut keep: impl FnMut(K) -> Option<T>) -> kube::Result<Vec<T>>
+pub async fn paged<K, T>(
+    api: &Api<K>,
+    params: &ListParams,
+    mut keep: impl FnMut(K) -> Option<T>,
+) -> kube::Result<Vec<T>>
 where
     K: Clone + DeserializeOwned + Debug,
 {
@@ -47,14 +51,25 @@ where
 ///
 /// # Errors
 /// When a request fails.
-pub async fn readable<K>(api: &Api<K>, params: &ListParams, skipped: impl Fn(&InvalidObject)) -> kube::Result<Vec<K>>
+pub async fn readable<K>(
+    api: &Api<K>,
+    params: &ListParams,
+    skipped: impl Fn(&InvalidObject),
+) -> kube::Result<Vec<K>>
 where
-    K: Resource<DynamicType = (), Scope = k8s_openapi::NamespaceResourceScope> + Clone + DeserializeOwned + Debug,
+    K: Resource<DynamicType = (), Scope = k8s_openapi::NamespaceResourceScope>
+        + Clone
+        + DeserializeOwned
+        + Debug,
 {
     paged(&guarded(api), params, |object| object.0.inspect_err(&skipped).ok()).await
 }
 
 /// Logs an object that cannot be read.
 pub fn log_skipped(object: &InvalidObject) {
-    tracing::warn!(name = object.metadata.name, error = object.error, "skipping an object that cannot be read");
+    tracing::warn!(
+        name = object.metadata.name,
+        error = object.error,
+        "skipping an object that cannot be read"
+    );
 }

@@ -25,7 +25,8 @@ pub trait CallObserver: Send + Sync {
 
 /// Verb and resource of a request.
 pub(crate) fn kind<B>(request: &Request<B>, is_watch: bool) -> (&'static str, String) {
-    let parts: Vec<&str> = request.uri().path().split('/').filter(|part| !part.is_empty()).collect();
+    let parts: Vec<&str> =
+        request.uri().path().split('/').filter(|part| !part.is_empty()).collect();
     // /api/v1/… and /apis/<group>/<version>/…
     let rest = match parts.as_slice() {
         ["api", _, rest @ ..] | ["apis", _, _, rest @ ..] => rest,
@@ -67,7 +68,11 @@ mod tests {
             (Method::GET, "/api/v1/namespaces/kube-system/secrets/etcd-ca", ("get", "secrets")),
             (Method::GET, group, ("list", "etcdclusters")),
             (Method::PUT, &format!("{group}/kube-etcd/status"), ("update", "etcdclusters/status")),
-            (Method::POST, "/apis/events.k8s.io/v1/namespaces/kube-system/events", ("create", "events")),
+            (
+                Method::POST,
+                "/apis/events.k8s.io/v1/namespaces/kube-system/events",
+                ("create", "events"),
+            ),
             (Method::GET, "/readyz", ("get", "")),
         ] {
             let request = Request::builder().method(method).uri(path).body(()).unwrap();

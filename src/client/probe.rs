@@ -47,7 +47,11 @@ async fn look(shared: &Shared, silent: u32) -> u32 {
         return 0;
     }
     let others = shared.servers().iter().enumerate().filter(|(other, _)| *other != index);
-    let others = join_all(others.map(|(other, server)| async move { (health_of(server.client.clone()).await, other) })).await;
+    let others = join_all(
+        others
+            .map(|(other, server)| async move { (health_of(server.client.clone()).await, other) }),
+    )
+    .await;
     match others.into_iter().max_by_key(|(health, _)| *health) {
         Some((better, other)) if better > health => {
             let to = shared.servers().get(other).map_or("", |server| server.url.as_str());

@@ -16,8 +16,8 @@ use kube::ResourceExt;
 use super::memory::Memory;
 use super::observe::View;
 use super::{
-    Context, ControllerError, corrupt, etcd, found, keepsake, leader, members, pods, preflight, progress, readdress, remove,
-    settings, space, stopper, structure,
+    Context, ControllerError, corrupt, etcd, found, keepsake, leader, members, pods, preflight,
+    progress, readdress, remove, settings, space, stopper, structure,
 };
 use crate::clock;
 
@@ -31,7 +31,12 @@ pub(crate) enum Outcome {
 }
 
 /// Carries out a step.
-pub(crate) async fn act(context: &Context, view: &View, memory: &mut Memory, step: &Step) -> Result<Outcome, ControllerError> {
+pub(crate) async fn act(
+    context: &Context,
+    view: &View,
+    memory: &mut Memory,
+    step: &Step,
+) -> Result<Outcome, ControllerError> {
     if let Step::RemoveMember { .. } | Step::Evict { .. } | Step::Unseat { .. } = step {
         // The clients are counted anew, with whoever takes its place.
         (memory.listening_since, memory.count) = (None, None);
@@ -46,18 +51,30 @@ pub(crate) async fn act(context: &Context, view: &View, memory: &mut Memory, ste
         Step::AssignSeats { nodes } => assign_seats(context, view, nodes).await.map(done),
         Step::Found { node } => found::act(context, view, node).await,
         Step::AddLearner { node } => add_learner(view, memory, node).await,
-        Step::StartMember { node, member } => start_member(context, view, node, *member).await.map(done),
+        Step::StartMember { node, member } => {
+            start_member(context, view, node, *member).await.map(done)
+        }
         Step::CountClients => count_clients(context, view, memory).await.map(done),
         Step::Promote { member, .. } => promote(view, memory, *member).await,
         Step::CheckGate => check_gate(view, memory).await.map(done),
-        Step::MoveLeader { from, to } => leader::transfer(view, memory, MemberId(from.0), MemberId(to.0)).await,
-        Step::RemoveBoot { boot, how } => remove::boot(context, view, memory, MemberId(boot.0), *how).await,
+        Step::MoveLeader { from, to } => {
+            leader::transfer(view, memory, MemberId(from.0), MemberId(to.0)).await
+        }
+        Step::RemoveBoot { boot, how } => {
+            remove::boot(context, view, memory, MemberId(boot.0), *how).await
+        }
         Step::WithdrawBootDrain => stopper::withdraw(context, view).await.map(done),
         Step::TombstoneBoot => remove::tombstone(context, view).await.map(done),
-        Step::RemoveMember { node, member } => remove::member(context, view, memory, node, MemberId(member.0)).await,
-        Step::Evict { node, member } => progress::evict(context, view, memory, node, MemberId(member.0)).await,
+        Step::RemoveMember { node, member } => {
+            remove::member(context, view, memory, node, MemberId(member.0)).await
+        }
+        Step::Evict { node, member } => {
+            progress::evict(context, view, memory, node, MemberId(member.0)).await
+        }
         Step::Unseat { node } => unseat(context, view, memory, node).await.map(done),
-        Step::Readdress { node, member } => readdress::act(context, view, memory, node, *member).await,
+        Step::Readdress { node, member } => {
+            readdress::act(context, view, memory, node, *member).await
+        }
         Step::CompareStores => corrupt::compare(view, memory).await.map(done),
         Step::RemoveCorrupt { member, .. } => {
             let client = any_voter(view, memory).await?;
@@ -82,14 +99,21 @@ pub(crate) async fn act(context: &Context, view: &View, memory: &mut Memory, ste
         Step::RollBack { node } => pods::roll_back(context, view, node).await.map(done),
         Step::RollOut { node, restart } => settings::apply(context, view, node, *restart).await,
         Step::CallOffRollOut { node } => settings::call_off(context, view, node).await.map(done),
-        Step::HandOverKeeper { node } => order_keeper(context, view, node, context.args.binary.as_ref()).await.map(done),
+        Step::HandOverKeeper { node } => {
+            order_keeper(context, view, node, context.args.binary.as_ref()).await.map(done)
+        }
         // The one that runs, and not none: that would be a human's word that what was refused may be tried again (`keeper/hand_over.rs`).
-        Step::CallOffHandOver { node } => order_keeper(context, view, node, running_keeper(view, node).as_ref()).await.map(done),
+        Step::CallOffHandOver { node } => {
+            order_keeper(context, view, node, running_keeper(view, node).as_ref()).await.map(done)
+        }
     }
 }
 
 /// A refusal that passes is no error.
-pub(crate) fn passing(call: &'static str, result: Result<(), EtcdError>) -> Result<Outcome, ControllerError> {
+pub(crate) fn passing(
+    call: &'static str,
+    result: Result<(), EtcdError>,
+) -> Result<Outcome, ControllerError> {
     match result {
         Err(error) if etcd::is_passing(&error) => {
             tracing::debug!(call, error = %error, "etcd does not accept the request yet");
@@ -111,9 +135,18 @@ fn of_downgrade(result: Result<(), EtcdError>) -> Result<Outcome, ControllerErro
     }
 }
 
-pub(crate) fn seat_of<'a>(view: &'a View, node: &NodeName) -> Result<(&'a EtcdMember, &'a Seat), ControllerError> {
-    let member = view.member_of(&node.0).ok_or_else(|| ControllerError::Object(format!("{node} has no EtcdMember")))?;
-    let seat = member.spec.seat.as_ref().ok_or_else(|| ControllerError::Object(format!("{node} has no member assigned")))?;
+pub(crate) fn seat_of<'a>(
+    view: &'a View,
+    node: &NodeName,
+) -> Result<(&'a EtcdMember, &'a Seat), ControllerError> {
+    let member = view
+        .member_of(&node.0)
+        .ok_or_else(|| ControllerError::Object(format!("{node} has no EtcdMember")))?;
+    let seat = member
+        .spec
+        .seat
+        .as_ref()
+        .ok_or_else(|| ControllerError::Object(format!("{node} has no member assigned")))?;
     Ok((member, seat))
 }
 
@@ -130,7 +163,11 @@ async fn snapshot_boot(context: &Context, view: &View) -> Result<(), ControllerE
     .map(drop)
 }
 
-async fn assign_seats(context: &Context, view: &View, nodes: &[NodeName]) -> Result<(), ControllerError> {
+async fn assign_seats(
+    context: &Context,
+    view: &View,
+    nodes: &[NodeName],
+) -> Result<(), ControllerError> {
     let nonce = members::ask(found::ASK, view.now_ms);
     let max_learners = max_learners(view);
     for name in nodes {
@@ -141,7 +178,8 @@ async fn assign_seats(context: &Context, view: &View, nodes: &[NodeName]) -> Res
         let (lineage, known) = members::known_order(member);
         let last = if view.is_standalone() { known } else { 0 };
         // Of a cluster of the same name that was here before, a generation may have left data: none is used twice.
-        let generation = next_generation(view, member, &name.0).max(if member.spec.generation == 0 { last + 1 } else { 0 });
+        let generation = next_generation(view, member, &name.0)
+            .max(if member.spec.generation == 0 { last + 1 } else { 0 });
         let sequence = member.spec.seat.as_ref().map_or(0, |s| s.order.sequence).max(last) + 1;
         let mut seat = new_seat(view, &name.0, ip, generation);
         (seat.order.sequence, seat.order.max_learners) = (sequence, max_learners);
@@ -194,7 +232,8 @@ pub(crate) fn new_seat(view: &View, node: &str, ip: IpAddr, generation: i64) -> 
 
 /// What the members that are there have, boot among them: see the keeper's contract.
 fn max_learners(view: &View) -> u16 {
-    let of_seat = view.seats().into_iter().find_map(|m| m.spec.seat.as_ref()).map(|s| s.order.max_learners);
+    let of_seat =
+        view.seats().into_iter().find_map(|m| m.spec.seat.as_ref()).map(|s| s.order.max_learners);
     let of_boot = view.boot_member().and_then(|b| b.status.as_ref()?.boot.as_ref()?.max_learners);
     of_seat.or(of_boot).unwrap_or(0)
 }
@@ -203,11 +242,20 @@ fn max_learners(view: &View) -> u16 {
 /// data directory that another ID ran in.
 fn next_generation(view: &View, member: &EtcdMember, node: &str) -> i64 {
     let prefix = format!("{node}-");
-    let listed = view.etcd.iter().flat_map(|r| &r.members).filter_map(|(m, _)| m.name.strip_prefix(&prefix)?.parse::<i64>().ok());
+    let listed = view
+        .etcd
+        .iter()
+        .flat_map(|r| &r.members)
+        .filter_map(|(m, _)| m.name.strip_prefix(&prefix)?.parse::<i64>().ok());
     listed.chain([member.spec.generation]).max().unwrap_or(0) + 1
 }
 
-async fn unseat(context: &Context, view: &View, memory: &Memory, node: &NodeName) -> Result<(), ControllerError> {
+async fn unseat(
+    context: &Context,
+    view: &View,
+    memory: &Memory,
+    node: &NodeName,
+) -> Result<(), ControllerError> {
     let (member, _) = seat_of(view, node)?;
     // One more may be there for a member that is lost.
     let is_wanted = view.seats().len() <= usize::try_from(view.cluster.spec.size).unwrap_or(0) + 1;
@@ -221,7 +269,11 @@ async fn unseat(context: &Context, view: &View, memory: &Memory, node: &NodeName
 
 /// The seat stays in the spec as Candidate's history: its order says Stop, so that the keeper does not wait for ever for a join. What a
 /// member left goes into the archive, so that it neither runs nor lies in the way again.
-pub(crate) async fn take_seat(context: &Context, member: &EtcdMember, lineage: i64) -> Result<(), ControllerError> {
+pub(crate) async fn take_seat(
+    context: &Context,
+    member: &EtcdMember,
+    lineage: i64,
+) -> Result<(), ControllerError> {
     let archive = members::unique("archive");
     // A node that was retired takes no order of a lower one.
     let lineage = lineage.max(members::known_order(member).0);
@@ -244,7 +296,12 @@ fn running_keeper(view: &View, node: &NodeName) -> Option<String> {
 }
 
 /// This controller's binary is to be the keeper there: its agent brings it, the keeper becomes it.
-async fn order_keeper(context: &Context, view: &View, node: &NodeName, wanted: Option<&String>) -> Result<(), ControllerError> {
+async fn order_keeper(
+    context: &Context,
+    view: &View,
+    node: &NodeName,
+    wanted: Option<&String>,
+) -> Result<(), ControllerError> {
     let (member, _) = seat_of(view, node)?;
     members::change(context, member, |spec| {
         if let Some(seat) = &mut spec.seat
@@ -259,25 +316,37 @@ async fn order_keeper(context: &Context, view: &View, node: &NodeName, wanted: O
 }
 
 /// A client of a voter that answers, the leader if it does.
-pub(crate) async fn any_voter(view: &View, memory: &mut Memory) -> Result<Arc<dyn Endpoint>, ControllerError> {
+pub(crate) async fn any_voter(
+    view: &View,
+    memory: &mut Memory,
+) -> Result<Arc<dyn Endpoint>, ControllerError> {
     let reading = view.etcd.as_ref().map_err(|why| ControllerError::Object(why.clone()))?;
     let leader = reading.members.iter().filter_map(|(_, s)| s.as_ref()).find_map(|s| s.leader);
     let voters = reading.members.iter().filter(|(m, s)| !m.is_learner && s.is_some());
     let best = voters.clone().find(|(m, _)| Some(m.id) == leader).or_else(|| voters.clone().next());
-    let url = best.and_then(|(m, _)| m.client_urls.first()).ok_or_else(|| ControllerError::Object("no voter responds".into()))?;
+    let url = best
+        .and_then(|(m, _)| m.client_urls.first())
+        .ok_or_else(|| ControllerError::Object("no voter responds".into()))?;
     etcd::client(memory, url).await
 }
 
 /// What all that were healthy in the view say now, right before a step that counts on them. `None`: one of them is not any more, or this process stood still.
-pub(crate) async fn still_healthy(view: &View, memory: &mut Memory) -> Result<Option<Vec<MemberStatus>>, ControllerError> {
+pub(crate) async fn still_healthy(
+    view: &View,
+    memory: &mut Memory,
+) -> Result<Option<Vec<MemberStatus>>, ControllerError> {
     let reading = view.etcd.as_ref().map_err(|why| ControllerError::Object(why.clone()))?;
-    let healthy = reading.members.iter().filter(|(_, status)| status.as_ref().is_some_and(MemberStatus::is_healthy));
+    let healthy = reading
+        .members
+        .iter()
+        .filter(|(_, status)| status.as_ref().is_some_and(MemberStatus::is_healthy));
     let mut clients = Vec::new();
     for url in healthy.filter_map(|(member, _)| member.client_urls.first()) {
         clients.push(etcd::client(memory, url).await?);
     }
     let answers = join_all(clients.iter().map(|client| client.status(etcd::READ_LIMIT))).await;
-    let now: Option<Vec<_>> = answers.into_iter().map(|answer| answer.ok().filter(MemberStatus::is_healthy)).collect();
+    let now: Option<Vec<_>> =
+        answers.into_iter().map(|answer| answer.ok().filter(MemberStatus::is_healthy)).collect();
     Ok(now.filter(|_| !view.is_stale()))
 }
 
@@ -287,10 +356,13 @@ pub(crate) fn would_be_taken(view: &View, memory: &Memory, step: &Step) -> bool 
     match step {
         // It looks only at the connections between voters.
         Step::AddLearner { .. } => {
-            view.etcd.iter().flat_map(|r| &r.members).filter(|(m, _)| !m.is_learner).count() == 1 || all(STRICT_CHECK_MS)
+            view.etcd.iter().flat_map(|r| &r.members).filter(|(m, _)| !m.is_learner).count() == 1
+                || all(STRICT_CHECK_MS)
         }
         // A drain whose removal is then refused costs the member a restart.
-        Step::RemoveMember { member, .. } if view.status_of(MemberId(member.0)).is_some() => all(CONNECTED_MS),
+        Step::RemoveMember { member, .. } if view.status_of(MemberId(member.0)).is_some() => {
+            all(CONNECTED_MS)
+        }
         _ => true,
     }
 }
@@ -299,15 +371,25 @@ pub(crate) fn would_be_taken(view: &View, memory: &Memory, step: &Step) -> bool 
 /// for it before it serves clients, but its name in the member list shows that it was connected by then.
 fn connected_ms(view: &View, memory: &Memory, id: u64) -> u64 {
     let Some(healthy) = memory.healthy_since.get(&id).copied() else { return 0 };
-    let named = memory.learner_named.get(&id).copied().filter(|named| healthy.saturating_sub(*named) <= etcd::FIRST_PROPOSAL_MS);
+    let named = memory
+        .learner_named
+        .get(&id)
+        .copied()
+        .filter(|named| healthy.saturating_sub(*named) <= etcd::FIRST_PROPOSAL_MS);
     view.now_ms.saturating_sub(named.map_or(healthy, |named| named.min(healthy)))
 }
 
 /// See [`plan::Observed::learners_at_once`].
 pub(crate) fn learners_at_once(view: &View) -> usize {
-    let statuses = || view.etcd.iter().flat_map(|reading| &reading.members).filter_map(|(_, status)| status.as_ref());
+    let statuses = || {
+        view.etcd
+            .iter()
+            .flat_map(|reading| &reading.members)
+            .filter_map(|(_, status)| status.as_ref())
+    };
     // Each learner is sent the whole database by the voter on which the API depends.
-    let is_one = statuses().any(|status| status.version.starts_with("3.5.") || status.db_size >= corrupt::LARGE);
+    let is_one = statuses()
+        .any(|status| status.version.starts_with("3.5.") || status.db_size >= corrupt::LARGE);
     match max_learners(view) {
         _ if is_one => 1,
         0 if view.boot_endpoint().is_some() && !view.boot_is_out() => 1,
@@ -316,7 +398,11 @@ pub(crate) fn learners_at_once(view: &View) -> usize {
     }
 }
 
-async fn add_learner(view: &View, memory: &mut Memory, node: &NodeName) -> Result<Outcome, ControllerError> {
+async fn add_learner(
+    view: &View,
+    memory: &mut Memory,
+    node: &NodeName,
+) -> Result<Outcome, ControllerError> {
     let (_, seat) = seat_of(view, node)?;
     let client = any_voter(view, memory).await?;
     let added = client.member_add_learner(&seat.order.peer_url).await;
@@ -326,12 +412,27 @@ async fn add_learner(view: &View, memory: &mut Memory, node: &NodeName) -> Resul
     passing("MemberAdd", added.map(drop))
 }
 
-async fn start_member(context: &Context, view: &View, node: &NodeName, id: plan::MemberId) -> Result<(), ControllerError> {
+async fn start_member(
+    context: &Context,
+    view: &View,
+    node: &NodeName,
+    id: plan::MemberId,
+) -> Result<(), ControllerError> {
     let (member, _) = seat_of(view, node)?;
     let reading = view.etcd.as_ref().map_err(|why| ControllerError::Object(why.clone()))?;
-    let ask = reading.members.iter().filter(|(m, _)| m.id.0 != id.0).flat_map(|(m, _)| m.client_urls.clone()).collect();
+    let ask = reading
+        .members
+        .iter()
+        .filter(|(m, _)| m.id.0 != id.0)
+        .flat_map(|(m, _)| m.client_urls.clone())
+        .collect();
     // One that has run says under which name its data is.
-    let listed = reading.members.iter().find(|(m, _)| m.id.0 == id.0).map(|(m, _)| m.name.clone()).unwrap_or_default();
+    let listed = reading
+        .members
+        .iter()
+        .find(|(m, _)| m.id.0 == id.0)
+        .map(|(m, _)| m.name.clone())
+        .unwrap_or_default();
     let generation = members::generation(&listed, &node.0);
     members::change(context, member, |spec| {
         spec.generation = generation.unwrap_or(spec.generation);
@@ -352,7 +453,11 @@ async fn start_member(context: &Context, view: &View, node: &NodeName, id: plan:
     .map(drop)
 }
 
-async fn promote(view: &View, memory: &mut Memory, id: plan::MemberId) -> Result<Outcome, ControllerError> {
+async fn promote(
+    view: &View,
+    memory: &mut Memory,
+    id: plan::MemberId,
+) -> Result<Outcome, ControllerError> {
     // etcd promotes a learner that has died since it caught up, and then needs its vote.
     if still_healthy(view, memory).await?.is_none() {
         return Ok(Outcome::NotYet);
@@ -365,18 +470,28 @@ async fn promote(view: &View, memory: &mut Memory, id: plan::MemberId) -> Result
 const COUNT: &str = "count";
 
 /// Asks the agents to count. Idempotent: the nonce stays for as long as this controller lives, unless another one asks after it.
-async fn count_clients(context: &Context, view: &View, memory: &mut Memory) -> Result<(), ControllerError> {
+async fn count_clients(
+    context: &Context,
+    view: &View,
+    memory: &mut Memory,
+) -> Result<(), ControllerError> {
     let listeners = structure::listeners(view);
     let Some((boot, _)) = listeners.split_first() else { return Ok(()) };
     if memory.listening_since.is_none() && all_listen(view) {
         memory.listening_since = Some(view.now_ms);
     }
-    let theirs = view.members.iter().map(|m| m.spec.nonce.as_str()).filter(|n| members::asked_at(COUNT, n).is_some()).max();
+    let theirs = view
+        .members
+        .iter()
+        .map(|m| m.spec.nonce.as_str())
+        .filter(|n| members::asked_at(COUNT, n).is_some())
+        .max();
     if let Some(newer) = members::newer(COUNT, memory.count.as_deref(), theirs) {
         memory.count = Some(newer.to_owned());
     }
     let nonce = memory.count.get_or_insert_with(|| members::ask(COUNT, view.now_ms)).clone();
-    let boot_on_member_node = view.boot_member().is_some_and(|b| view.member_of(&b.spec.node_name).is_some());
+    let boot_on_member_node =
+        view.boot_member().is_some_and(|b| view.member_of(&b.spec.node_name).is_some());
     for member in &view.members {
         let is_boot = member.spec.role == Role::Boot;
         let own_listener = member.spec.seat.as_ref().map(|s| members::address(&s.order.client_url));
@@ -396,7 +511,12 @@ async fn count_clients(context: &Context, view: &View, memory: &mut Memory) -> R
 /// Whether etcd of each seat answers.
 fn all_listen(view: &View) -> bool {
     let listed = |seat: &EtcdMember| {
-        let id = seat.spec.seat.as_ref().and_then(|s| s.order.member_id.as_deref()).and_then(|id| id.parse().ok());
+        let id = seat
+            .spec
+            .seat
+            .as_ref()
+            .and_then(|s| s.order.member_id.as_deref())
+            .and_then(|id| id.parse().ok());
         id.and_then(|id| view.status_of(id)).is_some()
     };
     view.seats().into_iter().all(listed)
@@ -426,28 +546,45 @@ const CONNECTED_MS: u64 = STRICT_CHECK_MS + 1_000;
 /// How long every voter must have been connected before etcd takes a MemberAdd or MemberRemove, ms (etcd: `HealthInterval`).
 const STRICT_CHECK_MS: u64 = 5_000;
 
-async fn gate_of(view: &View, memory: &mut Memory, reading: &etcd::Reading) -> Result<Result<(), Failure>, ControllerError> {
+async fn gate_of(
+    view: &View,
+    memory: &mut Memory,
+    reading: &etcd::Reading,
+) -> Result<Result<(), Failure>, ControllerError> {
     let boot = view.boot_id();
     for (member, _) in reading.members.iter().filter(|(m, _)| Some(m.id) != boot) {
         if connected_ms(view, memory, member.id.0) < CONNECTED_MS {
-            return Ok(Err(Failure::NotYet(format!("{} has been connected for less than 6 s", member.name))));
+            return Ok(Err(Failure::NotYet(format!(
+                "{} has been connected for less than 6 s",
+                member.name
+            ))));
         }
     }
-    let is_silent_voter = |(m, s): &&(Member, Option<MemberStatus>)| !m.is_learner && s.is_none() && Some(m.id) != boot;
+    let is_silent_voter = |(m, s): &&(Member, Option<MemberStatus>)| {
+        !m.is_learner && s.is_none() && Some(m.id) != boot
+    };
     if let Some((silent, _)) = reading.members.iter().find(is_silent_voter) {
         return Ok(Err(Failure::NotYet(format!("{} does not respond", silent.name))));
     }
     // A learner takes no writes.
-    for (member, _) in reading.members.iter().filter(|(m, s)| !m.is_learner && s.is_some() && Some(m.id) != boot) {
+    for (member, _) in
+        reading.members.iter().filter(|(m, s)| !m.is_learner && s.is_some() && Some(m.id) != boot)
+    {
         let Some(url) = member.client_urls.first() else { continue };
         let id = member.id;
-        if let Err(error) = etcd::client(memory, url).await?.write_and_read(&format!("gate-{id}")).await {
+        if let Err(error) =
+            etcd::client(memory, url).await?.write_and_read(&format!("gate-{id}")).await
+        {
             return Ok(Err(Failure::NotYet(format!("a write through {id} failed: {error}"))));
         }
     }
     match corrupt::read_next(memory, reading, corrupt::LARGE).await? {
         Ok(None) => {}
-        Ok(Some(id)) => return Ok(Err(Failure::NotYet(format!("{id} has read its database in preparation for hashing it")))),
+        Ok(Some(id)) => {
+            return Ok(Err(Failure::NotYet(format!(
+                "{id} has read its database in preparation for hashing it"
+            ))));
+        }
         Err(why) => return Ok(Err(Failure::NotYet(why))),
     }
     let (revision, hashes) = match corrupt::hashes(memory, reading, |_| true).await? {
@@ -456,10 +593,13 @@ async fn gate_of(view: &View, memory: &mut Memory, reading: &etcd::Reading) -> R
     };
     let Some((_, first)) = hashes.first() else { return Ok(Ok(())) };
     if hashes.iter().any(|(_, h)| h.compact_revision != first.compact_revision) {
-        return Ok(Err(Failure::NotYet("the members were compacting while their hashes were computed".into())));
+        return Ok(Err(Failure::NotYet(
+            "the members were compacting while their hashes were computed".into(),
+        )));
     }
     if hashes.iter().any(|(_, h)| h.hash != first.hash) {
-        let all: Vec<String> = hashes.iter().map(|(id, h)| format!("{id}: {:08x}", h.hash)).collect();
+        let all: Vec<String> =
+            hashes.iter().map(|(id, h)| format!("{id}: {:08x}", h.hash)).collect();
         return Ok(Err(Failure::Mismatch(format!("at revision {revision}: {}", all.join(", ")))));
     }
     Ok(Ok(()))

@@ -17,7 +17,8 @@ use super::{Context, ControllerError, figures, pass, status};
 use crate::metrics;
 
 /// What etcd, and the API with its words, answers to a write (`rpctypes.ErrCorrupt`, `rpctypes.ErrNoSpace`).
-const REFUSALS: [&str; 2] = ["etcdserver: corrupt cluster", "etcdserver: mvcc: database space exceeded"];
+const REFUSALS: [&str; 2] =
+    ["etcdserver: corrupt cluster", "etcdserver: mvcc: database space exceeded"];
 /// How long after an alarm was taken back it is looked for every second, ms: etcd raises CORRUPT anew each minute until a later compaction.
 const RAISED_AGAIN_MS: u64 = 150_000;
 /// So many steps are told of once Events can be written again.
@@ -42,8 +43,12 @@ pub(crate) fn full(reading: &Reading) -> Vec<plan::MemberId> {
 
 /// Whom alarms name, by what the members say that are furthest: one that is behind tells of what is over.
 fn named(reading: &Reading, by: fn(&MemberStatus) -> Vec<MemberId>) -> Vec<plan::MemberId> {
-    let known: Vec<&MemberStatus> =
-        reading.members.iter().filter_map(|(_, s)| s.as_ref()).filter(|s| s.leader.is_some()).collect();
+    let known: Vec<&MemberStatus> = reading
+        .members
+        .iter()
+        .filter_map(|(_, s)| s.as_ref())
+        .filter(|s| s.leader.is_some())
+        .collect();
     let newest = known.iter().map(|s| s.applied_index).max();
     let of_newest = known.iter().filter(|s| Some(s.applied_index) == newest);
     let named: BTreeSet<MemberId> = of_newest.flat_map(|s| by(s)).collect();
@@ -66,11 +71,16 @@ pub(crate) async fn pass(
     let seen = observed(view, memory, &context.args);
     let plan = plan::plan(&seen);
     if matches!(plan, Plan::Do(Step::Defragment { .. })) && context.remote.break_off(&view.name()) {
-        tracing::warn!("a database is full; it will be defragmented once the running backup has stopped");
+        tracing::warn!(
+            "a database is full; it will be defragmented once the running backup has stopped"
+        );
         return Ok(Some((metrics::Outcome::Waits, Some(AGAIN))));
     }
     let new = status::compute(context, view, memory, &seen, &plan);
-    context.args.metrics.set_cluster(&view.name(), Some(figures::of(view, memory, &seen, &plan, &new)));
+    context
+        .args
+        .metrics
+        .set_cluster(&view.name(), Some(figures::of(view, memory, &seen, &plan, &new)));
     if let Plan::Hold { reason, next_step } = &plan {
         tracing::warn!(%reason, "{next_step}");
     }
@@ -96,11 +106,17 @@ pub(crate) async fn pass(
         // A pivot's; it goes as far as it can.
         Plan::Do(_) => return Ok(None),
         Plan::Hold { .. } => metrics::Outcome::Holds,
-        Plan::Wait { what: plan::WaitFor::VotersHealthy | plan::WaitFor::Unpause, .. } => metrics::Outcome::Waits,
+        Plan::Wait { what: plan::WaitFor::VotersHealthy | plan::WaitFor::Unpause, .. } => {
+            metrics::Outcome::Waits
+        }
         // A pivot's, too.
         Plan::Wait { .. } | Plan::Done => return Ok(None),
     };
-    let pause = if outcome == metrics::Outcome::Step { AGAIN } else { Duration::from_millis(plan::SLOW_LOOK_MS) };
+    let pause = if outcome == metrics::Outcome::Step {
+        AGAIN
+    } else {
+        Duration::from_millis(plan::SLOW_LOOK_MS)
+    };
     Ok(Some((outcome, Some(pause))))
 }
 
@@ -110,7 +126,13 @@ pub(crate) fn looks_again(view: &View, memory: &Memory) -> Option<Duration> {
 }
 
 /// Nothing is announced: whoever else does the same does it to the same member.
-async fn take(context: &Context, view: &View, memory: &mut Memory, seen: &Observed, step: &Step) -> Result<(), ControllerError> {
+async fn take(
+    context: &Context,
+    view: &View,
+    memory: &mut Memory,
+    seen: &Observed,
+    step: &Step,
+) -> Result<(), ControllerError> {
     if view.is_stale() || !pass::is_as_planned(view, memory).await {
         return Ok(());
     }
@@ -149,9 +171,15 @@ mod tests {
     #[test]
     fn what_the_api_says_of_an_alarm_is_told_from_other_refusals() {
         let error = |message: &str| {
-            kube::Error::Api(Box::new(kube::core::Status { message: message.into(), code: 500, ..Default::default() }))
+            kube::Error::Api(Box::new(kube::core::Status {
+                message: message.into(),
+                code: 500,
+                ..Default::default()
+            }))
         };
-        assert!(is_refusal(&error("rpc error: code = DataLoss desc = etcdserver: corrupt cluster")));
+        assert!(is_refusal(&error(
+            "rpc error: code = DataLoss desc = etcdserver: corrupt cluster"
+        )));
         assert!(is_refusal(&error("etcdserver: mvcc: database space exceeded")));
         assert!(!is_refusal(&error("etcdserver: request timed out")));
     }

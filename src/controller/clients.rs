@@ -98,10 +98,15 @@ fn data<const N: usize>(pairs: [(&str, String); N]) -> BTreeMap<String, ByteStri
 }
 
 /// Applies them where they changed, and now and then in case that somebody changed them.
-pub(crate) async fn publish(context: &Context, view: &View, memory: &mut Memory) -> Result<(), ControllerError> {
+pub(crate) async fn publish(
+    context: &Context,
+    view: &View,
+    memory: &mut Memory,
+) -> Result<(), ControllerError> {
     let (Ok(ca), true) = (&view.ca, view.is_standalone()) else { return Ok(()) };
     let served = (view.ports().client, ready_voters(view));
-    let is_as_known = |(known, at): &(_, u64)| *known == served && view.now_ms.saturating_sub(*at) < LOOK_MS;
+    let is_as_known =
+        |(known, at): &(_, u64)| *known == served && view.now_ms.saturating_sub(*at) < LOOK_MS;
     if served.1.is_empty() || memory.served.as_ref().is_some_and(is_as_known) {
         return Ok(());
     }
@@ -128,10 +133,12 @@ where
 {
     let name = name(view);
     match api.get_opt(&name).await.map_err(api_error("reading the cluster's client resources"))? {
-        Some(object) if !members::is_of(&object, &view.name()) => Err(ControllerError::Object(format!(
-            "{kind} {name} already exists and does not belong to this cluster; delete it so that the operator can create it for \
+        Some(object) if !members::is_of(&object, &view.name()) => {
+            Err(ControllerError::Object(format!(
+                "{kind} {name} already exists and does not belong to this cluster; delete it so that the operator can create it for \
              the cluster's clients"
-        ))),
+            )))
+        }
         there => Ok(there),
     }
 }
@@ -142,16 +149,27 @@ where
 {
     let params = PatchParams::apply("etcd-operator").force();
     let patch = Patch::Apply(object);
-    api.patch(&object.name_any(), &params, &patch).await.map(drop).map_err(api_error("applying the cluster's client resources"))
+    api.patch(&object.name_any(), &params, &patch)
+        .await
+        .map(drop)
+        .map_err(api_error("applying the cluster's client resources"))
 }
 
 fn service(view: &View) -> Service {
-    let port =
-        ServicePort { name: Some("client".into()), port: SERVICE_PORT, protocol: Some("TCP".into()), ..ServicePort::default() };
+    let port = ServicePort {
+        name: Some("client".into()),
+        port: SERVICE_PORT,
+        protocol: Some("TCP".into()),
+        ..ServicePort::default()
+    };
     Service {
         metadata: metadata(view, &[]),
         // Without a selector: the slice is ours.
-        spec: Some(ServiceSpec { ports: Some(vec![port]), type_: Some("ClusterIP".into()), ..ServiceSpec::default() }),
+        spec: Some(ServiceSpec {
+            ports: Some(vec![port]),
+            type_: Some("ClusterIP".into()),
+            ..ServiceSpec::default()
+        }),
         ..Service::default()
     }
 }
@@ -167,12 +185,19 @@ fn slice(view: &View, urls: &[String]) -> EndpointSlice {
     EndpointSlice {
         metadata: metadata(
             view,
-            &[("kubernetes.io/service-name", &name(view)), ("endpointslice.kubernetes.io/managed-by", "etcd-operator")],
+            &[
+                ("kubernetes.io/service-name", &name(view)),
+                ("endpointslice.kubernetes.io/managed-by", "etcd-operator"),
+            ],
         ),
         address_type: "IPv4".into(),
         endpoints: addresses
             .into_iter()
-            .map(|address| Endpoint { addresses: vec![address], conditions: Some(ready.clone()), ..Endpoint::default() })
+            .map(|address| Endpoint {
+                addresses: vec![address],
+                conditions: Some(ready.clone()),
+                ..Endpoint::default()
+            })
             .collect(),
         ports: Some(vec![EndpointPort {
             name: Some("client".into()),
@@ -186,7 +211,9 @@ fn slice(view: &View, urls: &[String]) -> EndpointSlice {
 /// A client certificate for whoever may read this Secret: a new one when it is due, or of another CA.
 fn secret(view: &View, ca: &Ca, there: Option<Secret>) -> Result<Option<Secret>, ControllerError> {
     let there = there.and_then(|s| s.data).unwrap_or_default();
-    let text = |key: &str| there.get(key).map(|v| String::from_utf8_lossy(&v.0).into_owned()).unwrap_or_default();
+    let text = |key: &str| {
+        there.get(key).map(|v| String::from_utf8_lossy(&v.0).into_owned()).unwrap_or_default()
+    };
     if text("ca.crt") == ca.pem() && !pki::is_due(&text("tls.crt"), view.now_ms) {
         return Ok(None);
     }

@@ -68,27 +68,40 @@ pub(crate) async fn compare(view: &View, memory: &mut Memory) -> Result<(), Cont
     let stores = match hashes {
         Err(why) => Stores::Unclear { why },
         Ok((revision, mut hashes)) => {
-            for (learner, _) in reading.members.iter().filter(|(m, s)| m.is_learner && s.is_some()) {
+            for (learner, _) in reading.members.iter().filter(|(m, s)| m.is_learner && s.is_some())
+            {
                 // It may not have got so far.
-                hashes.extend(hash(memory, &reading, learner, revision).await?.ok().map(|hash| (learner.id, hash)));
+                hashes.extend(
+                    hash(memory, &reading, learner, revision)
+                        .await?
+                        .ok()
+                        .map(|hash| (learner.id, hash)),
+                );
             }
             match beside_each_other(&hashes, down(memory, &reading).await) {
                 // What one has beyond the revision that all have nobody has compared; and no write comes that would explain it.
-                Stores::Compared { same, .. } if is_alarmed && !have_one_revision(&reading, &same) => {
-                    Stores::Unclear { why: "members with equal hashes are at different revisions".into() }
+                Stores::Compared { same, .. }
+                    if is_alarmed && !have_one_revision(&reading, &same) =>
+                {
+                    Stores::Unclear {
+                        why: "members with equal hashes are at different revisions".into(),
+                    }
                 }
                 stores => stores,
             }
         }
     };
     tracing::warn!(?stores, "compared the members' hashes");
-    memory.stores = Some(Compared { at_ms: clock::now_ms(), ids: reading.ids(), is_alarmed, stores });
+    memory.stores =
+        Some(Compared { at_ms: clock::now_ms(), ids: reading.ids(), is_alarmed, stores });
     Ok(())
 }
 
 fn have_one_revision(reading: &Reading, among: &[plan::MemberId]) -> bool {
-    let answering = reading.members.iter().filter_map(|(_, s)| s.as_ref()).filter(|s| !s.is_learner);
-    let mut revisions = answering.filter(|s| among.contains(&plan::MemberId(s.member_id.0))).map(|s| s.revision);
+    let answering =
+        reading.members.iter().filter_map(|(_, s)| s.as_ref()).filter(|s| !s.is_learner);
+    let mut revisions =
+        answering.filter(|s| among.contains(&plan::MemberId(s.member_id.0))).map(|s| s.revision);
     let first = revisions.next();
     revisions.all(|revision| Some(revision) == first)
 }
@@ -98,7 +111,8 @@ fn have_one_revision(reading: &Reading, among: &[plan::MemberId]) -> bool {
 async fn down(memory: &Memory, reading: &Reading) -> Vec<plan::MemberId> {
     let mut down = Vec::new();
     for (member, _) in reading.members.iter().filter(|(_, s)| s.is_none()) {
-        let addresses: Vec<_> = member.client_urls.iter().map(|u| members::address(u).parse()).collect();
+        let addresses: Vec<_> =
+            member.client_urls.iter().map(|u| members::address(u).parse()).collect();
         let mut is_closed = true;
         for address in addresses {
             is_closed &= match address {
@@ -106,7 +120,8 @@ async fn down(memory: &Memory, reading: &Reading) -> Vec<plan::MemberId> {
                 Err(_) => false,
             };
         }
-        let is_explained = memory.removed_ms.is_some_and(|at| clock::now_ms().saturating_sub(at) < EXPLAINS_MS);
+        let is_explained =
+            memory.removed_ms.is_some_and(|at| clock::now_ms().saturating_sub(at) < EXPLAINS_MS);
         if is_closed || is_explained {
             down.push(plan::MemberId(member.id.0));
         }
@@ -138,12 +153,15 @@ pub(crate) async fn read_next(
     larger: i64,
 ) -> Result<Result<Option<MemberId>, String>, ControllerError> {
     let now_ms = clock::now_ms();
-    let was_read = |id: MemberId| memory.read_ms.get(&id.0).is_some_and(|at| now_ms.saturating_sub(*at) < READ_MS);
+    let was_read = |id: MemberId| {
+        memory.read_ms.get(&id.0).is_some_and(|at| now_ms.saturating_sub(*at) < READ_MS)
+    };
     // A learner has just received it, and gives it to nobody.
     let is_due = |(m, s): &&(Member, Option<MemberStatus>)| {
         !m.is_learner && s.as_ref().is_some_and(|s| s.db_size > larger) && !was_read(m.id)
     };
-    let next = reading.members.iter().find(is_due).and_then(|(m, _)| Some((m.id, m.client_urls.first()?)));
+    let next =
+        reading.members.iter().find(is_due).and_then(|(m, _)| Some((m.id, m.client_urls.first()?)));
     let Some((id, url)) = next else { return Ok(Ok(None)) };
     let client = etcd::client(memory, url).await?;
     if let Err(error) = client.snapshot(&mut tokio::io::sink()).await {
@@ -161,8 +179,16 @@ pub(crate) async fn hashes(
     reading: &Reading,
     among: impl Fn(&Member) -> bool,
 ) -> Result<Result<(i64, Vec<(MemberId, HashKv)>), String>, ControllerError> {
-    let answering = || reading.members.iter().filter_map(|(m, s)| s.as_ref().map(|s| (m, s))).filter(|(m, _)| among(m));
-    let Some(revision) = answering().map(|(_, s)| s.revision).min() else { return Ok(Err("no member responds".into())) };
+    let answering = || {
+        reading
+            .members
+            .iter()
+            .filter_map(|(m, s)| s.as_ref().map(|s| (m, s)))
+            .filter(|(m, _)| among(m))
+    };
+    let Some(revision) = answering().map(|(_, s)| s.revision).min() else {
+        return Ok(Err("no member responds".into()));
+    };
     let mut hashes = Vec::new();
     for (member, _) in answering() {
         match hash(memory, reading, member, revision).await? {
@@ -180,10 +206,17 @@ async fn hash(
     revision: i64,
 ) -> Result<Result<HashKv, String>, ControllerError> {
     let id = member.id;
-    let hash = match (member.is_learner, member.client_urls.first(), member.peer_urls.first(), memory.ca.as_ref()) {
+    let hash = match (
+        member.is_learner,
+        member.client_urls.first(),
+        member.peer_urls.first(),
+        memory.ca.as_ref(),
+    ) {
         (false, Some(url), ..) => etcd::client(memory, url).await?.hash_kv(revision).await,
         // A learner tells clients no hash; its peers it does.
-        (true, _, Some(url), Some((_, _, tls))) => memory.dial.peer_hash(url, tls, reading.cluster_id, revision).await,
+        (true, _, Some(url), Some((_, _, tls))) => {
+            memory.dial.peer_hash(url, tls, reading.cluster_id, revision).await
+        }
         _ => return Ok(Err(format!("{id} has no address"))),
     };
     Ok(match hash {
@@ -208,8 +241,12 @@ mod tests {
     fn the_most_with_equal_stores_stand_against_the_others() {
         let ids = |of: &[u64]| of.iter().copied().map(plan::MemberId).collect::<Vec<_>>();
         let stores = beside_each_other(&[hash(1, 7, 5), hash(2, 8, 5), hash(3, 7, 5)], ids(&[4]));
-        assert_eq!(stores, Stores::Compared { same: ids(&[1, 3]), other: ids(&[2]), down: ids(&[4]) });
-        let compacting = beside_each_other(&[hash(1, 7, 5), hash(2, 8, 6), hash(3, 7, 5)], Vec::new());
+        assert_eq!(
+            stores,
+            Stores::Compared { same: ids(&[1, 3]), other: ids(&[2]), down: ids(&[4]) }
+        );
+        let compacting =
+            beside_each_other(&[hash(1, 7, 5), hash(2, 8, 6), hash(3, 7, 5)], Vec::new());
         assert!(matches!(compacting, Stores::Unclear { .. }), "{compacting:?}");
         assert!(matches!(beside_each_other(&[], Vec::new()), Stores::Unclear { .. }));
     }

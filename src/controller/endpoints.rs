@@ -28,18 +28,30 @@ pub(crate) fn ready_voters(view: &View) -> Vec<String> {
 const LOOK_MS: u64 = 300_000;
 
 /// Publishes it as ConfigMap `<cluster>-endpoints`, if it changed, or somebody changed that. Not before a seat is given: a check alone leaves nothing behind.
-pub(crate) async fn publish(context: &Context, view: &View, memory: &mut Memory) -> Result<(), ControllerError> {
+pub(crate) async fn publish(
+    context: &Context,
+    view: &View,
+    memory: &mut Memory,
+) -> Result<(), ControllerError> {
     let urls = ready_voters(view);
     let (published, at) = &memory.published;
     let is_known = urls == *published;
-    if urls.is_empty() || is_known && view.now_ms.saturating_sub(*at) < LOOK_MS || view.seats().is_empty() {
+    if urls.is_empty()
+        || is_known && view.now_ms.saturating_sub(*at) < LOOK_MS
+        || view.seats().is_empty()
+    {
         return Ok(());
     }
     let name = format!("{}-endpoints", view.name());
     let api: Api<ConfigMap> = Api::namespaced(context.client.clone(), &context.args.namespace);
     let data = BTreeMap::from([("etcd-servers".to_owned(), urls.join(","))]);
     if is_known
-        && api.get_opt(&name).await.map_err(api_error("reading the endpoints ConfigMap"))?.and_then(|map| map.data).as_ref()
+        && api
+            .get_opt(&name)
+            .await
+            .map_err(api_error("reading the endpoints ConfigMap"))?
+            .and_then(|map| map.data)
+            .as_ref()
             == Some(&data)
     {
         memory.published = (urls, view.now_ms);
@@ -56,7 +68,9 @@ pub(crate) async fn publish(context: &Context, view: &View, memory: &mut Memory)
         ..ConfigMap::default()
     };
     let params = PatchParams::apply("etcd-operator").force();
-    api.patch(&name, &params, &Patch::Apply(&map)).await.map_err(api_error("publishing the endpoints"))?;
+    api.patch(&name, &params, &Patch::Apply(&map))
+        .await
+        .map_err(api_error("publishing the endpoints"))?;
     memory.published = (urls, view.now_ms);
     Ok(())
 }
@@ -80,7 +94,11 @@ mod tests {
             is_learner,
         };
         let mut view = view(Vec::new());
-        let members = vec![(member(1, false), Some(answer())), (member(2, true), Some(answer())), (member(3, false), None)];
+        let members = vec![
+            (member(1, false), Some(answer())),
+            (member(2, true), Some(answer())),
+            (member(3, false), None),
+        ];
         view.etcd = Ok(Reading { cluster_id: ClusterId(1), members });
         assert_eq!(ready_voters(&view), ["https://10.0.0.1:2379"]);
         view.status.endpoints = vec!["before".into()];

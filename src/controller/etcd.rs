@@ -40,18 +40,27 @@ impl Reading {
 }
 
 /// A client of an endpoint, kept between passes.
-pub(crate) async fn client(memory: &mut Memory, endpoint: &str) -> Result<Arc<dyn Endpoint>, ControllerError> {
+pub(crate) async fn client(
+    memory: &mut Memory,
+    endpoint: &str,
+) -> Result<Arc<dyn Endpoint>, ControllerError> {
     if let Some(client) = memory.clients.get(endpoint) {
         return Ok(client.clone());
     }
-    let Some((_, _, tls)) = &memory.ca else { return Err(ControllerError::Object("the CA has not been loaded yet".into())) };
+    let Some((_, _, tls)) = &memory.ca else {
+        return Err(ControllerError::Object("the CA has not been loaded yet".into()));
+    };
     let client = memory.dial.etcd(endpoint, tls).await?;
     memory.clients.insert(endpoint.to_owned(), client.clone());
     Ok(client)
 }
 
 /// Asks all endpoints for the member list and takes the first answer; then asks each member for its status.
-pub(crate) async fn read(memory: &mut Memory, endpoints: &[String], wanted: Option<ClusterId>) -> Result<Reading, String> {
+pub(crate) async fn read(
+    memory: &mut Memory,
+    endpoints: &[String],
+    wanted: Option<ClusterId>,
+) -> Result<Reading, String> {
     let mut clients = Vec::new();
     for endpoint in endpoints {
         clients.push(client(memory, endpoint).await.map_err(|e| e.to_string())?);
@@ -84,14 +93,21 @@ fn is_starting(memory: &Memory, member: &Member) -> bool {
 }
 
 /// The first linearizable member list of the right cluster; or why there is none.
-pub(crate) async fn list(clients: &[Arc<dyn Endpoint>], wanted: Option<ClusterId>) -> Result<Members, String> {
-    let mut asked: FuturesUnordered<_> =
-        clients.iter().map(|c| async move { (c.url().to_owned(), c.member_list(READ_LIMIT).await) }).collect();
+pub(crate) async fn list(
+    clients: &[Arc<dyn Endpoint>],
+    wanted: Option<ClusterId>,
+) -> Result<Members, String> {
+    let mut asked: FuturesUnordered<_> = clients
+        .iter()
+        .map(|c| async move { (c.url().to_owned(), c.member_list(READ_LIMIT).await) })
+        .collect();
     let mut whys = Vec::new();
     while let Some((endpoint, answer)) = asked.next().await {
         match answer {
             Ok(list) if wanted.is_none_or(|w| w == list.cluster_id) => return Ok(list),
-            Ok(list) => whys.push(format!("{endpoint} belongs to another cluster ({})", list.cluster_id)),
+            Ok(list) => {
+                whys.push(format!("{endpoint} belongs to another cluster ({})", list.cluster_id))
+            }
             Err(error) => whys.push(error.to_string()),
         }
     }
@@ -101,9 +117,15 @@ pub(crate) async fn list(clients: &[Arc<dyn Endpoint>], wanted: Option<ClusterId
 
 /// Whether the error means that the two sides do not trust each other, or do not speak TLS.
 pub(crate) fn is_distrust(why: &str) -> bool {
-    ["invalid peer certificate", "received fatal alert", "UnknownIssuer", "InvalidContentType", "CertificateRequired"]
-        .iter()
-        .any(|needle| why.contains(needle))
+    [
+        "invalid peer certificate",
+        "received fatal alert",
+        "UnknownIssuer",
+        "InvalidContentType",
+        "CertificateRequired",
+    ]
+    .iter()
+    .any(|needle| why.contains(needle))
 }
 
 /// Whether a failed membership call only means that it must be tried again later.
@@ -120,6 +142,9 @@ pub(crate) fn is_passing(error: &EtcdError) -> bool {
         | ErrorKind::MemberNotFound
         | ErrorKind::Timeout
         | ErrorKind::Unreachable => true,
-        ErrorKind::LearnerCannotServe | ErrorKind::Compacted | ErrorKind::Denied | ErrorKind::Other => false,
+        ErrorKind::LearnerCannotServe
+        | ErrorKind::Compacted
+        | ErrorKind::Denied
+        | ErrorKind::Other => false,
     }
 }

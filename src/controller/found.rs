@@ -38,17 +38,26 @@ impl Kind {
     pub(crate) fn of(cluster: &EtcdCluster, members: &[EtcdMember]) -> Self {
         let status = cluster.status.clone().unwrap_or_default();
         // What a standalone one has written down before anything else.
-        let is_marked = status.first_port.is_some() || first_port(members).is_some_and(|port| port != Ports::SELF_HOSTED.client);
-        let is_datastores =
-            members.iter().any(|m| m.spec.role == Role::Boot) || first_port(members) == Some(Ports::SELF_HOSTED.client);
-        if cluster.spec.self_hosted.is_some() || is_datastores || status.cluster_id.is_some() && !is_marked {
+        let is_marked = status.first_port.is_some()
+            || first_port(members).is_some_and(|port| port != Ports::SELF_HOSTED.client);
+        let is_datastores = members.iter().any(|m| m.spec.role == Role::Boot)
+            || first_port(members) == Some(Ports::SELF_HOSTED.client);
+        if cluster.spec.self_hosted.is_some()
+            || is_datastores
+            || status.cluster_id.is_some() && !is_marked
+        {
             return Self::Datastore;
         }
         if is_begun(&status, members) {
             return Self::Standalone;
         }
-        let is_other =
-            |m: &&EtcdMember| m.metadata.owner_references.iter().flatten().any(|o| Some(&o.uid) != cluster.metadata.uid.as_ref());
+        let is_other = |m: &&EtcdMember| {
+            m.metadata
+                .owner_references
+                .iter()
+                .flatten()
+                .any(|o| Some(&o.uid) != cluster.metadata.uid.as_ref())
+        };
         if let Some(member) = members.iter().find(is_other) {
             let why = format!(
                 "EtcdMember {} belongs to an earlier EtcdCluster of this name and is about to be garbage-collected",
@@ -87,7 +96,8 @@ pub(crate) fn is_running(member: &EtcdMember) -> bool {
 
 /// Whether its node had an order of this life after the one that stands here: a backup is not the whole story.
 fn knows_later(member: &EtcdMember) -> bool {
-    members::is_behind(member) || member.status.as_ref().is_some_and(|s| s.problem == structure::ORDER_OLDER)
+    members::is_behind(member)
+        || member.status.as_ref().is_some_and(|s| s.problem == structure::ORDER_OLDER)
 }
 
 /// Whether etcd was seen, be it that only the orders know.
@@ -110,19 +120,26 @@ pub(crate) fn cluster_id(status: &EtcdClusterStatus, members: &[EtcdMember]) -> 
 pub(crate) fn is_unheard_or_strange(view: &View, node: &Node) -> bool {
     let is_known = |m: &EtcdMember| is_heard(m) && !is_strange(view, m);
     let addresses = readdress::own_ips(view, node);
-    view.kind != Kind::Datastore && (addresses.is_empty() || !view.member_of(&node.name_any()).is_some_and(is_known))
+    view.kind != Kind::Datastore
+        && (addresses.is_empty() || !view.member_of(&node.name_any()).is_some_and(is_known))
 }
 
 /// Whether there is an etcd on the node that this cluster has not begun: nothing is signed for it, and no member is put in its place.
 pub(crate) fn is_strange(view: &View, member: &EtcdMember) -> bool {
-    view.kind != Kind::Datastore && member.spec.seat.is_none() && (has_pod(member) || is_running(member))
+    view.kind != Kind::Datastore
+        && member.spec.seat.is_none()
+        && (has_pod(member) || is_running(member))
 }
 
 /// As the planner takes it.
 pub(crate) fn founding(context_allows: bool, view: &View, memory: &Memory) -> plan::Founding {
     let not = |reason, why: String| plan::Founding::NotAllowed { reason, why };
     match &view.kind {
-        Kind::Datastore if view.cluster.spec.self_hosted.is_none() && view.status.cluster_id.is_none() && view.etcd.is_err() => {
+        Kind::Datastore
+            if view.cluster.spec.self_hosted.is_none()
+                && view.status.cluster_id.is_none()
+                && view.etcd.is_err() =>
+        {
             let why = "spec.selfHosted is missing, but the EtcdMembers belong to a cluster's own datastore; set it to its \
                        previous value";
             return not(HoldReason::InvalidSpec, why.into());
@@ -148,7 +165,10 @@ pub(crate) fn founding(context_allows: bool, view: &View, memory: &Memory) -> pl
         return not(HoldReason::InvalidSpec, why.into());
     }
     if view.cluster.metadata.deletion_timestamp.is_some() {
-        return not(HoldReason::InvalidSpec, "the EtcdCluster is being deleted and will not be bootstrapped".into());
+        return not(
+            HoldReason::InvalidSpec,
+            "the EtcdCluster is being deleted and will not be bootstrapped".into(),
+        );
     }
     if !view.name().starts_with(|first: char| first.is_ascii_lowercase()) {
         return not(
@@ -159,15 +179,24 @@ pub(crate) fn founding(context_allows: bool, view: &View, memory: &Memory) -> pl
         );
     }
     if !view.cluster.finalizers().iter().any(|f| f == retire::FINALIZER) {
-        return memory.not_taken_over.clone().map_or(plan::Founding::Unheard, |why| not(HoldReason::InvalidSpec, why));
+        return memory
+            .not_taken_over
+            .clone()
+            .map_or(plan::Founding::Unheard, |why| not(HoldReason::InvalidSpec, why));
     }
     match (&view.ca, view.status.first_port) {
         (Err(why), _) => return not(HoldReason::CaSecretUnusable, why.clone()),
         (Ok(_), Some(_)) => {}
-        (Ok(_), None) if unheard(view).is_empty() => return not(HoldReason::InvalidSpec, no_port(view)),
+        (Ok(_), None) if unheard(view).is_empty() => {
+            return not(HoldReason::InvalidSpec, no_port(view));
+        }
         (Ok(_), None) => return plan::Founding::Unheard,
     }
-    if view.seats().is_empty() || unanswered(view, memory).is_empty() { plan::Founding::Open } else { plan::Founding::Unheard }
+    if view.seats().is_empty() || unanswered(view, memory).is_empty() {
+        plan::Founding::Open
+    } else {
+        plan::Founding::Unheard
+    }
 }
 
 /// Whether anything is done about it. What was begun when it was allowed is kept.
@@ -186,7 +215,11 @@ fn has_begun(members: &[EtcdMember]) -> bool {
 
 /// Not of seats that were given back: an earlier cluster of this name may have left them.
 fn seat_orders(members: &[EtcdMember]) -> impl Iterator<Item = &OrderSpec> {
-    members.iter().filter(|m| m.spec.role == Role::Member).filter_map(|m| m.spec.seat.as_ref()).map(|seat| &seat.order)
+    members
+        .iter()
+        .filter(|m| m.spec.role == Role::Member)
+        .filter_map(|m| m.spec.seat.as_ref())
+        .map(|seat| &seat.order)
 }
 
 /// Nodes whose agent has said nothing yet: there may be an etcd of this name.
@@ -202,7 +235,12 @@ fn is_heard(member: &EtcdMember) -> bool {
 /// Whoever may have something to say: also nodes that are NotReady. A human takes the label or the Node of one away that is gone.
 fn asked(view: &View) -> impl Iterator<Item = String> {
     let of_seats = view.seats().into_iter().map(|m| m.spec.node_name.clone());
-    view.nodes.iter().map(ResourceExt::name_any).chain(of_seats).collect::<BTreeSet<_>>().into_iter()
+    view.nodes
+        .iter()
+        .map(ResourceExt::name_any)
+        .chain(of_seats)
+        .collect::<BTreeSet<_>>()
+        .into_iter()
 }
 
 /// Begin of the questions that are asked before a beginning, and of those with which a seat is given.
@@ -210,7 +248,8 @@ pub(crate) const ASK: &str = "seat";
 
 /// Nodes whose agent has not answered since this controller looks after the cluster. What stands there may be of a backup.
 fn unanswered(view: &View, memory: &Memory) -> Vec<String> {
-    let answers = |node: &str| view.member_of(node).is_some_and(|m| is_asked(m, memory) && is_fresh(m));
+    let answers =
+        |node: &str| view.member_of(node).is_some_and(|m| is_asked(m, memory) && is_fresh(m));
     asked(view).filter(|node| !answers(node)).collect()
 }
 
@@ -234,7 +273,11 @@ fn no_port(view: &View) -> String {
 
 /// What is written down before the first seat is given, once all agents have been heard: the finalizer, a CA, the ports, and a lineage that no keeper has seen. Returns
 /// how many objects were written.
-pub(crate) async fn ensure(context: &Context, view: &View, memory: &mut Memory) -> Result<usize, ControllerError> {
+pub(crate) async fn ensure(
+    context: &Context,
+    view: &View,
+    memory: &mut Memory,
+) -> Result<usize, ControllerError> {
     if view.kind != Kind::Standalone {
         return Ok(0);
     }
@@ -245,10 +288,12 @@ pub(crate) async fn ensure(context: &Context, view: &View, memory: &mut Memory) 
         return Ok(0);
     }
     let made = match take_over(context, view).await {
-        Err(ControllerError::Api { source, .. }) if matches!(&*source, kube::Error::Api(status) if status.code == 403) => {
+        Err(ControllerError::Api { source, .. }) if matches!(&*source, kube::Error::Api(status) if status.code == 403) =>
+        {
             let way = "kubectl apply -f deploy/standalone.yaml";
-            memory.not_taken_over =
-                Some(format!("the controller lacks the permissions that standalone clusters require; run {way} ({source})"));
+            memory.not_taken_over = Some(format!(
+                "the controller lacks the permissions that standalone clusters require; run {way} ({source})"
+            ));
             if !is_over {
                 return Ok(0);
             }
@@ -298,7 +343,11 @@ async fn take_over(context: &Context, view: &View) -> Result<usize, ControllerEr
 }
 
 /// Once there are seats, every agent is asked what is on its node now; then seats that nobody has begun on follow their nodes' addresses.
-async fn before_the_beginning(context: &Context, view: &View, memory: &Memory) -> Result<usize, ControllerError> {
+async fn before_the_beginning(
+    context: &Context,
+    view: &View,
+    memory: &Memory,
+) -> Result<usize, ControllerError> {
     let mut written = 0;
     for node in asked(view).filter(|_| !view.seats().is_empty()) {
         let Some(member) = view.member_of(&node).filter(|m| !is_asked(m, memory)) else { continue };
@@ -312,9 +361,15 @@ async fn before_the_beginning(context: &Context, view: &View, memory: &Memory) -
     let ports = view.ports();
     for member in view.seats() {
         let node = view.nodes.iter().find(|n| n.name_any() == member.spec.node_name);
-        let Some(ip) = node.and_then(|n| readdress::own_ips(view, n).first().copied()) else { continue };
+        let Some(ip) = node.and_then(|n| readdress::own_ips(view, n).first().copied()) else {
+            continue;
+        };
         let (peer, client) = (members::url(ip, ports.peer), members::url(ip, ports.client));
-        let is_moved = member.spec.seat.as_ref().is_some_and(|s| s.order.run == RunSpec::Wait && s.order.peer_url != peer);
+        let is_moved = member
+            .spec
+            .seat
+            .as_ref()
+            .is_some_and(|s| s.order.run == RunSpec::Wait && s.order.peer_url != peer);
         if is_moved {
             members::change_order(context, member, |order| {
                 order.peer_url.clone_from(&peer);
@@ -327,12 +382,17 @@ async fn before_the_beginning(context: &Context, view: &View, memory: &Memory) -
     Ok(written)
 }
 
-async fn write(context: &Context, view: &View, new: EtcdClusterStatus) -> Result<usize, ControllerError> {
+async fn write(
+    context: &Context,
+    view: &View,
+    new: EtcdClusterStatus,
+) -> Result<usize, ControllerError> {
     if new == view.status {
         return Ok(0);
     }
     let (ports, founding) = (new.first_port, new.founding.clone());
-    let written = status::replace(context, EtcdCluster { status: Some(new), ..view.cluster.clone() }).await?;
+    let written =
+        status::replace(context, EtcdCluster { status: Some(new), ..view.cluster.clone() }).await?;
     // Pruned, it would be written for ever.
     if written.status.is_none_or(|s| s.first_port != ports || s.founding != founding) {
         return Err(ControllerError::Object(
@@ -346,7 +406,9 @@ async fn write(context: &Context, view: &View, new: EtcdClusterStatus) -> Result
 
 /// The first of the ports that the seats of a cluster have.
 pub(crate) fn first_port(members: &[EtcdMember]) -> Option<u16> {
-    seat_orders(members).find_map(|order| readdress::parse(&order.client_url)).map(|address| address.port())
+    seat_orders(members)
+        .find_map(|order| readdress::parse(&order.client_url))
+        .map(|address| address.port())
 }
 
 /// The spec's, if no other cluster has them; or the lowest that are free.
@@ -358,7 +420,9 @@ fn free_ports(own: &EtcdCluster, all: &[EtcdCluster]) -> Option<u16> {
     };
     // Those of the datastore are not free either where its object is in another namespace, or not there.
     let taken: Vec<u16> = others().filter_map(given).chain([Ports::SELF_HOSTED.client]).collect();
-    let is_free = |first: &u16| *first <= Ports::LAST && taken.iter().all(|other| first.abs_diff(*other) >= Ports::COUNT);
+    let is_free = |first: &u16| {
+        *first <= Ports::LAST && taken.iter().all(|other| first.abs_diff(*other) >= Ports::COUNT)
+    };
     match own.spec.first_port {
         Some(port) => u16::try_from(port).ok().filter(is_free),
         None => FIRST_PORTS.step_by(NEXT).find(is_free),
@@ -376,7 +440,11 @@ fn of_seat(node: &str, peer_url: &str, token: &str) -> Founding {
 }
 
 /// Writes down who begins; once that is written, permits it. Each may be done again.
-pub(crate) async fn act(context: &Context, view: &View, node: &NodeName) -> Result<Outcome, ControllerError> {
+pub(crate) async fn act(
+    context: &Context,
+    view: &View,
+    node: &NodeName,
+) -> Result<Outcome, ControllerError> {
     let (member, seat) = seat_of(view, node)?;
     let Some(founding) = &view.status.founding else {
         let token = members::unique(&format!("found-{}", view.name()));
@@ -417,7 +485,8 @@ mod tests {
     }
 
     fn member(spec: serde_json::Value, status: serde_json::Value) -> EtcdMember {
-        let mut spec_of = serde_json::to_value(members::blank("c", "cp1", Role::Candidate, 1)).unwrap();
+        let mut spec_of =
+            serde_json::to_value(members::blank("c", "cp1", Role::Candidate, 1)).unwrap();
         spec_of.as_object_mut().unwrap().extend(spec.as_object().unwrap().clone());
         serde_json::from_value(serde_json::json!({"apiVersion": "etcd.database.coreos.com/v1beta2", "kind": "EtcdMember",
             "metadata": {"name": "c-cp1"}, "spec": spec_of, "status": status}))
@@ -428,13 +497,19 @@ mod tests {
     fn what_may_be_the_datastores_or_of_an_earlier_cluster_is_never_taken_for_a_new_one() {
         let new = cluster("c", serde_json::json!({}), None);
         let empty = serde_json::json!({});
-        let kind = |cluster: &EtcdCluster, member: &EtcdMember| Kind::of(cluster, std::slice::from_ref(member));
+        let kind = |cluster: &EtcdCluster, member: &EtcdMember| {
+            Kind::of(cluster, std::slice::from_ref(member))
+        };
         assert_eq!(Kind::of(&new, &[]), Kind::Standalone);
         assert_eq!(kind(&new, &member(empty.clone(), empty.clone())), Kind::Standalone);
         // The object of the datastore, made anew without selfHosted.
-        assert_eq!(kind(&new, &member(serde_json::json!({"role": "Boot"}), empty.clone())), Kind::Datastore);
+        assert_eq!(
+            kind(&new, &member(serde_json::json!({"role": "Boot"}), empty.clone())),
+            Kind::Datastore
+        );
         // Its EtcdMembers are gone, too.
-        let pod = |away: bool| serde_json::json!({"pod": {"image": "etcd:v3.6.16", "putAway": away}});
+        let pod =
+            |away: bool| serde_json::json!({"pod": {"image": "etcd:v3.6.16", "putAway": away}});
         let unclear = kind(&new, &member(empty.clone(), pod(false)));
         assert!(
             matches!(&unclear, Kind::Unclear { why } if why.contains("node cp1") && why.contains("spec.selfHosted")),
@@ -452,16 +527,27 @@ mod tests {
         let runs = serde_json::json!({"keeper": {"phase": "Running"}});
         assert!(matches!(kind(&new, &member(seat.clone(), runs.clone())), Kind::Unclear { .. }));
         // What has begun is told by what was written down before.
-        let status = |first_port| EtcdClusterStatus { cluster_id: Some("7".into()), first_port, ..EtcdClusterStatus::default() };
+        let status = |first_port| EtcdClusterStatus {
+            cluster_id: Some("7".into()),
+            first_port,
+            ..EtcdClusterStatus::default()
+        };
         let begun = EtcdCluster { status: Some(status(Some(22_379))), ..new.clone() };
         assert_eq!(kind(&begun, &member(empty.clone(), pod(false))), Kind::Standalone);
         let hosted = EtcdCluster { status: Some(status(None)), ..new.clone() };
         assert_eq!(Kind::of(&hosted, &[]), Kind::Datastore);
-        assert_eq!(kind(&hosted, &member(seat, runs)), Kind::Standalone, "its status was lost in part");
+        assert_eq!(
+            kind(&hosted, &member(seat, runs)),
+            Kind::Standalone,
+            "its status was lost in part"
+        );
         // An EtcdCluster of the same name has just been deleted.
         let mut other = member(empty.clone(), empty);
-        other.metadata.owner_references = Some(vec![OwnerReference { uid: "earlier".into(), ..OwnerReference::default() }]);
-        assert!(matches!(kind(&new, &other), Kind::Unclear { why } if why.contains("EtcdMember c-cp1")));
+        other.metadata.owner_references =
+            Some(vec![OwnerReference { uid: "earlier".into(), ..OwnerReference::default() }]);
+        assert!(
+            matches!(kind(&new, &other), Kind::Unclear { why } if why.contains("EtcdMember c-cp1"))
+        );
     }
 
     #[test]
@@ -472,25 +558,34 @@ mod tests {
             let mut view = structure_tests::view(Vec::new());
             view.cluster = cluster("c", serde_json::json!({}), None);
             view.cluster.metadata.finalizers = Some(vec![retire::FINALIZER.into()]);
-            (view.kind, view.ca) = (Kind::Standalone, Ok(std::sync::Arc::new(structure_tests::ca())));
+            (view.kind, view.ca) =
+                (Kind::Standalone, Ok(std::sync::Arc::new(structure_tests::ca())));
             view.status.first_port = Some(22_379);
             edit(&mut view);
             view
         };
-        let refused = |view: &View, allows: bool, memory: &Memory| match founding(allows, view, memory) {
-            plan::Founding::NotAllowed { why, .. } => why,
-            other => panic!("{other:?}"),
-        };
+        let refused =
+            |view: &View, allows: bool, memory: &Memory| match founding(allows, view, memory) {
+                plan::Founding::NotAllowed { why, .. } => why,
+                other => panic!("{other:?}"),
+            };
         assert_eq!(founding(true, &view(|_| ()), &memory), plan::Founding::Open);
-        assert!(refused(&view(|_| ()), false, &memory).contains("kubectl apply -f deploy/standalone.yaml"));
+        assert!(
+            refused(&view(|_| ()), false, &memory)
+                .contains("kubectl apply -f deploy/standalone.yaml")
+        );
         let digit = view(|v| v.cluster.metadata.name = Some("1c".into()));
         assert!(refused(&digit, true, &memory).contains("re-create it with another name"));
-        let now = || Some(serde_json::from_value(serde_json::json!("2026-01-01T00:00:00Z")).unwrap());
+        let now =
+            || Some(serde_json::from_value(serde_json::json!("2026-01-01T00:00:00Z")).unwrap());
         let mut deleted = view(|_| ());
         deleted.cluster.metadata.deletion_timestamp = now();
         assert!(refused(&deleted, true, &memory).contains("is being deleted"));
         assert_eq!(refused(&view(|v| v.ca = Err("no CA".into())), true, &memory), "no CA");
-        assert!(refused(&view(|v| v.status.first_port = None), true, &memory).contains("spec.firstPort"));
+        assert!(
+            refused(&view(|v| v.status.first_port = None), true, &memory)
+                .contains("spec.firstPort")
+        );
         let datastores = view(|v| (v.kind, v.etcd) = (Kind::Datastore, Err("silent".into())));
         assert!(refused(&datastores, true, &memory).contains("set it to its previous value"));
         let unclear = view(|v| v.kind = Kind::Unclear { why: "somebody's".into() });
@@ -508,13 +603,22 @@ mod tests {
 
     #[test]
     fn ports_never_overlap_with_those_of_another_cluster() {
-        let hosted =
-            cluster("kube-etcd", serde_json::json!({"selfHosted": {"bootMemberClientEndpoint": "https://10.0.0.1:12379"}}), None);
+        let hosted = cluster(
+            "kube-etcd",
+            serde_json::json!({"selfHosted": {"bootMemberClientEndpoint": "https://10.0.0.1:12379"}}),
+            None,
+        );
         let given = cluster("a", serde_json::json!({}), Some(22_379));
         let asked = cluster("b", serde_json::json!({"firstPort": 22_392}), None);
-        let own =
-            |port: Option<u16>| cluster("c", port.map_or(serde_json::json!({}), |p| serde_json::json!({"firstPort": p})), None);
-        let all = |own: &EtcdCluster| vec![hosted.clone(), given.clone(), asked.clone(), own.clone()];
+        let own = |port: Option<u16>| {
+            cluster(
+                "c",
+                port.map_or(serde_json::json!({}), |p| serde_json::json!({"firstPort": p})),
+                None,
+            )
+        };
+        let all =
+            |own: &EtcdCluster| vec![hosted.clone(), given.clone(), asked.clone(), own.clone()];
         let free = |port: Option<u16>| free_ports(&own(port), &all(&own(port)));
         assert_eq!(free(None), Some(22_399), "22389 to 22393 overlaps with 22392");
         assert_eq!(free(Some(22_384)), Some(22_384));

@@ -34,12 +34,25 @@ impl GuardImage {
     ///
     /// # Errors
     /// When the API fails.
-    pub(super) async fn own(client: &Client, namespace: &str, pod: &str) -> Result<Option<Self>, ControllerError> {
+    pub(super) async fn own(
+        client: &Client,
+        namespace: &str,
+        pod: &str,
+    ) -> Result<Option<Self>, ControllerError> {
         let api: Api<Pod> = Api::namespaced(client.clone(), namespace);
-        let spec = api.get_opt(pod).await.map_err(api_error("reading the controller's own pod"))?.and_then(|pod| pod.spec);
+        let spec = api
+            .get_opt(pod)
+            .await
+            .map_err(api_error("reading the controller's own pod"))?
+            .and_then(|pod| pod.spec);
         Ok(spec.and_then(|spec: PodSpec| {
             let image = spec.containers.first()?.image.clone()?;
-            let pull_secrets = spec.image_pull_secrets.unwrap_or_default().into_iter().map(|secret| secret.name).collect();
+            let pull_secrets = spec
+                .image_pull_secrets
+                .unwrap_or_default()
+                .into_iter()
+                .map(|secret| secret.name)
+                .collect();
             Some(Self { image, pull_secrets })
         }))
     }
@@ -69,27 +82,50 @@ const LATE: &str = "etcd.database.coreos.com/guards";
 const LOOK_MS: u64 = 300_000;
 
 /// Applies them where they changed, and where somebody changed them. Not before boot is out: the quorum is its, too.
-pub(crate) async fn ensure(context: &Context, view: &View, memory: &mut Memory) -> Result<(), ControllerError> {
+pub(crate) async fn ensure(
+    context: &Context,
+    view: &View,
+    memory: &mut Memory,
+) -> Result<(), ControllerError> {
     let Some(nodes) = voters(view).filter(|_| !view.cluster.spec.paused) else { return Ok(()) };
     apply(context, view, memory, nodes).await
 }
 
 /// Nothing is held back any more: the cluster is about to end.
-pub(crate) async fn lift(context: &Context, view: &View, memory: &mut Memory) -> Result<(), ControllerError> {
+pub(crate) async fn lift(
+    context: &Context,
+    view: &View,
+    memory: &mut Memory,
+) -> Result<(), ControllerError> {
     apply(context, view, memory, BTreeMap::new()).await
 }
 
-async fn apply(context: &Context, view: &View, memory: &mut Memory, nodes: BTreeMap<String, i32>) -> Result<(), ControllerError> {
+async fn apply(
+    context: &Context,
+    view: &View,
+    memory: &mut Memory,
+    nodes: BTreeMap<String, i32>,
+) -> Result<(), ControllerError> {
     if memory.guard_image.is_none() {
-        memory.guard_image = Some(GuardImage::own(&context.client, &context.args.namespace, &context.args.holder).await?);
+        memory.guard_image = Some(
+            GuardImage::own(&context.client, &context.args.namespace, &context.args.holder).await?,
+        );
     }
     let Some(Some(image)) = memory.guard_image.clone() else { return Ok(()) };
     let stay = nodes.keys().any(|node| view.is_cordoned(node));
-    let wanted =
-        Guarded { cluster: view.name(), taints: taints(view, &nodes), nodes, image, owners: clients::owners(view), stay };
+    let wanted = Guarded {
+        cluster: view.name(),
+        taints: taints(view, &nodes),
+        nodes,
+        image,
+        owners: clients::owners(view),
+        stay,
+    };
     let (name, late) = names(&wanted.cluster);
-    let budgets: Api<PodDisruptionBudget> = Api::namespaced(context.client.clone(), &context.args.namespace);
-    let deployments: Api<Deployment> = Api::namespaced(context.client.clone(), &context.args.namespace);
+    let budgets: Api<PodDisruptionBudget> =
+        Api::namespaced(context.client.clone(), &context.args.namespace);
+    let deployments: Api<Deployment> =
+        Api::namespaced(context.client.clone(), &context.args.namespace);
     if let Some((known, at)) = &memory.guarded
         && *known == wanted
     {
@@ -97,8 +133,16 @@ async fn apply(context: &Context, view: &View, memory: &mut Memory, nodes: BTree
             return Ok(());
         }
         let what = "reading the quorum guards";
-        let budget = budgets.get_opt(&name).await.map_err(api_error(what))?.and_then(|b| b.spec?.min_available);
-        let replicas = deployments.get_opt(&name).await.map_err(api_error(what))?.and_then(|d| d.spec?.replicas);
+        let budget = budgets
+            .get_opt(&name)
+            .await
+            .map_err(api_error(what))?
+            .and_then(|b| b.spec?.min_available);
+        let replicas = deployments
+            .get_opt(&name)
+            .await
+            .map_err(api_error(what))?
+            .and_then(|d| d.spec?.replicas);
         let as_wanted = (IntOrString::Int(small(available(&wanted))), small(how_many(&wanted)));
         if wanted.stay || budget.zip(replicas) == Some(as_wanted) {
             memory.guarded = Some((wanted, view.now_ms));
@@ -106,25 +150,41 @@ async fn apply(context: &Context, view: &View, memory: &mut Memory, nodes: BTree
         }
     }
     let params = PatchParams::apply("etcd-operator").force();
-    let fewer = memory.guarded.as_ref().is_some_and(|(known, _)| known.nodes.len() > wanted.nodes.len());
-    let there =
-        if wanted.stay { deployments.get_opt(&name).await.map_err(api_error("reading the quorum guards"))? } else { None };
+    let fewer =
+        memory.guarded.as_ref().is_some_and(|(known, _)| known.nodes.len() > wanted.nodes.len());
+    let there = if wanted.stay {
+        deployments.get_opt(&name).await.map_err(api_error("reading the quorum guards"))?
+    } else {
+        None
+    };
     // One that does not say for which nodes it is, as an older operator's, has them all.
-    let there = there.as_ref().map(|there| guarded_nodes(there).unwrap_or_else(|| wanted.nodes.keys().cloned().collect()));
+    let there = there.as_ref().map(|there| {
+        guarded_nodes(there).unwrap_or_else(|| wanted.nodes.keys().cloned().collect())
+    });
     let budget = Patch::Apply(budget(&wanted));
     let budget = async {
-        budgets.patch(&name, &params, &budget).await.map_err(api_error("applying the PodDisruptionBudget of the quorum guards"))
+        budgets
+            .patch(&name, &params, &budget)
+            .await
+            .map_err(api_error("applying the PodDisruptionBudget of the quorum guards"))
     };
     let guards = async {
         let own = |is_old: bool| -> BTreeMap<String, i32> {
-            let is_its = |node: &String| there.as_ref().is_none_or(|there| there.contains(node)) == is_old;
-            wanted.nodes.iter().filter(|(node, _)| is_its(node)).map(|(node, port)| (node.clone(), *port)).collect()
+            let is_its =
+                |node: &String| there.as_ref().is_none_or(|there| there.contains(node)) == is_old;
+            wanted
+                .nodes
+                .iter()
+                .filter(|(node, _)| is_its(node))
+                .map(|(node, port)| (node.clone(), *port))
+                .collect()
         };
         let (old, new) = (own(true), own(false));
         if there.is_some() {
             scale(&deployments, &name, how_many(&wanted).min(old.len())).await?;
         } else {
-            apply_guards(&deployments, &name, deployment(&wanted, &name, &labels(&wanted), &old)).await?;
+            apply_guards(&deployments, &name, deployment(&wanted, &name, &labels(&wanted), &old))
+                .await?;
         }
         if new.is_empty() || how_many(&wanted) == 0 {
             scale(&deployments, &late, 0).await
@@ -146,13 +206,25 @@ async fn apply(context: &Context, view: &View, memory: &mut Memory, nodes: BTree
     Ok(())
 }
 
-async fn apply_guards(deployments: &Api<Deployment>, name: &str, guards: Value) -> Result<(), ControllerError> {
+async fn apply_guards(
+    deployments: &Api<Deployment>,
+    name: &str,
+    guards: Value,
+) -> Result<(), ControllerError> {
     let params = PatchParams::apply("etcd-operator").force();
-    deployments.patch(name, &params, &Patch::Apply(guards)).await.map(drop).map_err(api_error("applying the quorum guards"))
+    deployments
+        .patch(name, &params, &Patch::Apply(guards))
+        .await
+        .map(drop)
+        .map_err(api_error("applying the quorum guards"))
 }
 
 /// Leaves those that are there as they are.
-async fn scale(deployments: &Api<Deployment>, name: &str, replicas: usize) -> Result<(), ControllerError> {
+async fn scale(
+    deployments: &Api<Deployment>,
+    name: &str,
+    replicas: usize,
+) -> Result<(), ControllerError> {
     let patch = Patch::Merge(json!({"spec": {"replicas": replicas}}));
     match deployments.patch(name, &PatchParams::default(), &patch).await {
         Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
@@ -169,7 +241,10 @@ fn guarded_nodes(there: &Deployment) -> Option<BTreeSet<String>> {
 
 fn taints(view: &View, nodes: &BTreeMap<String, i32>) -> BTreeSet<String> {
     let of_voters = view.all_nodes.iter().filter(|n| nodes.contains_key(&n.name_any()));
-    let keys = of_voters.filter_map(|n| n.spec.as_ref()?.taints.as_ref()).flatten().map(|taint| taint.key.clone());
+    let keys = of_voters
+        .filter_map(|n| n.spec.as_ref()?.taints.as_ref())
+        .flatten()
+        .map(|taint| taint.key.clone());
     keys.filter(|key| !key.starts_with("node.kubernetes.io/")).collect()
 }
 
@@ -234,7 +309,12 @@ fn budget(guarded: &Guarded) -> Value {
 }
 
 /// Those on these nodes, told from the cluster's others by their own labels.
-fn deployment(guarded: &Guarded, name: &str, own: &BTreeMap<&str, &str>, nodes: &BTreeMap<String, i32>) -> Value {
+fn deployment(
+    guarded: &Guarded,
+    name: &str,
+    own: &BTreeMap<&str, &str>,
+    nodes: &BTreeMap<String, i32>,
+) -> Value {
     // All members of a cluster have the same ports.
     let port = nodes.values().next().copied().unwrap_or_default();
     let on = |node: &String| json!({"matchFields": [{"key": "metadata.name", "operator": "In", "values": [node]}]});
@@ -254,8 +334,10 @@ fn deployment(guarded: &Guarded, name: &str, own: &BTreeMap<&str, &str>, nodes: 
         "node.kubernetes.io/pid-pressure",
     ];
     let stays = ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"];
-    let mut tolerations: Vec<Value> = everywhere.map(|key| json!({"key": key, "operator": "Exists"})).into();
-    tolerations.extend(stays.map(|key| json!({"key": key, "operator": "Exists", "effect": "NoExecute"})));
+    let mut tolerations: Vec<Value> =
+        everywhere.map(|key| json!({"key": key, "operator": "Exists"})).into();
+    tolerations
+        .extend(stays.map(|key| json!({"key": key, "operator": "Exists", "effect": "NoExecute"})));
     let taints = guarded.taints.iter().filter(|key| !everywhere.contains(&key.as_str()));
     tolerations.extend(taints.map(|key| json!({"key": key, "operator": "Exists"})));
     json!({
@@ -325,13 +407,24 @@ mod tests {
     #[test]
     fn as_many_may_be_evicted_as_keeps_the_quorum_and_of_one_there_is_nothing_to_guard() {
         let names = ["a", "b", "c", "d", "e"];
-        for (members, guards, available) in [(0, 0, 0), (1, 0, 0), (2, 2, 2), (3, 3, 2), (4, 4, 3), (5, 5, 3)] {
+        for (members, guards, available) in
+            [(0, 0, 0), (1, 0, 0), (2, 2, 2), (3, 3, 2), (4, 4, 3), (5, 5, 3)]
+        {
             let guarded = guarded(&names[..members]);
             let typed: PodDisruptionBudget = serde_json::from_value(budget(&guarded)).unwrap();
             let spec = typed.spec.unwrap();
-            assert_eq!(serde_json::to_value(spec.min_available).unwrap(), json!(available), "{members}");
-            let typed: Deployment =
-                serde_json::from_value(deployment(&guarded, "guards", &labels(&guarded), &guarded.nodes)).unwrap();
+            assert_eq!(
+                serde_json::to_value(spec.min_available).unwrap(),
+                json!(available),
+                "{members}"
+            );
+            let typed: Deployment = serde_json::from_value(deployment(
+                &guarded,
+                "guards",
+                &labels(&guarded),
+                &guarded.nodes,
+            ))
+            .unwrap();
             assert_eq!(typed.spec.unwrap().replicas, Some(guards), "{members}");
         }
     }
@@ -344,20 +437,34 @@ mod tests {
     #[test]
     fn a_guard_stands_beside_its_member_and_leaves_a_cordoned_node_alone() {
         let both = guarded(&["cp1", "cp2"]);
-        let typed: Deployment = serde_json::from_value(deployment(&both, "guards", &labels(&both), &both.nodes)).unwrap();
+        let typed: Deployment =
+            serde_json::from_value(deployment(&both, "guards", &labels(&both), &both.nodes))
+                .unwrap();
         assert_eq!(guarded_nodes(&typed), Some(["cp1", "cp2"].map(str::to_owned).into()));
         let spec = typed.spec.unwrap();
         let pod = spec.template.spec.unwrap();
         let tolerations = pod.tolerations.unwrap();
-        assert!(tolerations.iter().all(|t| t.key.as_deref().is_some_and(|k| k != "node.kubernetes.io/unschedulable")));
+        assert!(
+            tolerations
+                .iter()
+                .all(|t| t.key.as_deref().is_some_and(|k| k != "node.kubernetes.io/unschedulable"))
+        );
         assert!(tolerations.iter().any(|t| t.key.as_deref() == Some("dedicated")));
-        let stays = |t: &&k8s_openapi::api::core::v1::Toleration| t.key.as_deref() == Some("node.kubernetes.io/not-ready");
+        let stays = |t: &&k8s_openapi::api::core::v1::Toleration| {
+            t.key.as_deref() == Some("node.kubernetes.io/not-ready")
+        };
         assert_eq!(tolerations.iter().find(stays).unwrap().effect.as_deref(), Some("NoExecute"));
         let text = serde_json::to_string(&pod.affinity).unwrap();
-        assert!(text.contains("cp1") && text.contains("cp2") && text.contains("podAntiAffinity"), "{text}");
+        assert!(
+            text.contains("cp1") && text.contains("cp2") && text.contains("podAntiAffinity"),
+            "{text}"
+        );
         assert_eq!(spec.selector.match_labels, spec.template.metadata.unwrap().labels);
         assert_eq!(pod.image_pull_secrets.unwrap()[0].name, "pull");
         let probe = pod.containers[0].readiness_probe.clone().unwrap().http_get.unwrap();
-        assert_eq!((probe.host.as_deref(), probe.path.as_deref()), (Some("127.0.0.1"), Some("/readyz")));
+        assert_eq!(
+            (probe.host.as_deref(), probe.path.as_deref()),
+            (Some("127.0.0.1"), Some("/readyz"))
+        );
     }
 }

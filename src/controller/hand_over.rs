@@ -12,10 +12,14 @@ use super::observe::View;
 pub(crate) fn binary(member: &EtcdMember, own: Option<&str>) -> KeeperBinary {
     let status = member.status.clone().unwrap_or_default();
     let keeper = status.keeper.unwrap_or_default();
-    let (Some(own), Some(runs)) = (own, keeper.binary.as_deref()) else { return KeeperBinary::Unknown };
+    let (Some(own), Some(runs)) = (own, keeper.binary.as_deref()) else {
+        return KeeperBinary::Unknown;
+    };
     if let Some(hand_over) = keeper.hand_over {
         match hand_over.step {
-            KeeperHandOverStep::Begun | KeeperHandOverStep::Proving => return KeeperBinary::HandingOver,
+            KeeperHandOverStep::Begun | KeeperHandOverStep::Proving => {
+                return KeeperBinary::HandingOver;
+            }
             KeeperHandOverStep::Refused if hand_over.to == own => {
                 return KeeperBinary::Refused { message: hand_over.message };
             }
@@ -29,12 +33,19 @@ pub(crate) fn binary(member: &EtcdMember, own: Option<&str>) -> KeeperBinary {
     if member.spec.seat.as_ref().is_some_and(|seat| seat.keeper.as_deref() == Some(own)) {
         return KeeperBinary::Ordered;
     }
-    if status.offers.as_deref() == Some(own) { KeeperBinary::Outdated } else { KeeperBinary::Unknown }
+    if status.offers.as_deref() == Some(own) {
+        KeeperBinary::Outdated
+    } else {
+        KeeperBinary::Unknown
+    }
 }
 
 /// The nodes whose keeper is not the operator's, and why, so that none lags behind without a word.
 pub(crate) fn outdated(view: &View, seen: &Observed, own: &str) -> Vec<String> {
-    seen.seats.iter().filter_map(|seat| Some(format!("{}: {}", seat.node, why_outdated(view, seen, seat, own)?))).collect()
+    seen.seats
+        .iter()
+        .filter_map(|seat| Some(format!("{}: {}", seat.node, why_outdated(view, seen, seat, own)?)))
+        .collect()
 }
 
 fn why_outdated(view: &View, seen: &Observed, seat: &Seat, own: &str) -> Option<String> {
@@ -67,7 +78,10 @@ fn why_outdated(view: &View, seen: &Observed, seat: &Seat, own: &str) -> Option<
 
 /// What the agent beside a keeper has to say.
 pub(crate) fn hindrance(seat: &Seat) -> String {
-    seat.problem.as_ref().map(|problem| format!(", and its agent reports {problem}")).unwrap_or_default()
+    seat.problem
+        .as_ref()
+        .map(|problem| format!(", and its agent reports {problem}"))
+        .unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -78,12 +92,24 @@ mod tests {
     use super::super::members;
     use super::*;
 
-    fn seen(runs: Option<&str>, offers: Option<&str>, hand_over: Option<(&str, KeeperHandOverStep)>) -> KeeperBinary {
+    fn seen(
+        runs: Option<&str>,
+        offers: Option<&str>,
+        hand_over: Option<(&str, KeeperHandOverStep)>,
+    ) -> KeeperBinary {
         let mut member = EtcdMember::new("c-n", members::blank("c", "n", Role::Member, 1));
-        let hand_over = hand_over.map(|(to, step)| HandOverStatus { to: to.into(), step, message: "why".into() });
+        let hand_over = hand_over.map(|(to, step)| HandOverStatus {
+            to: to.into(),
+            step,
+            message: "why".into(),
+        });
         member.status = Some(EtcdMemberStatus {
             offers: offers.map(str::to_owned),
-            keeper: Some(KeeperStatus { binary: runs.map(str::to_owned), hand_over, ..KeeperStatus::default() }),
+            keeper: Some(KeeperStatus {
+                binary: runs.map(str::to_owned),
+                hand_over,
+                ..KeeperStatus::default()
+            }),
             ..EtcdMemberStatus::default()
         });
         binary(&member, Some("own"))
@@ -101,13 +127,25 @@ mod tests {
         assert_eq!(seen(Some("old"), None, None), KeeperBinary::Unknown);
         // Whatever it leads to: one after the other.
         for step in [Begun, Proving] {
-            assert_eq!(seen(Some("own"), Some("own"), Some(("own", step))), KeeperBinary::HandingOver);
-            assert_eq!(seen(Some("new"), Some("own"), Some(("new", step))), KeeperBinary::HandingOver);
+            assert_eq!(
+                seen(Some("own"), Some("own"), Some(("own", step))),
+                KeeperBinary::HandingOver
+            );
+            assert_eq!(
+                seen(Some("new"), Some("own"), Some(("new", step))),
+                KeeperBinary::HandingOver
+            );
         }
         let refused = KeeperBinary::Refused { message: "why".into() };
         assert_eq!(seen(Some("old"), Some("own"), Some(("own", Refused))), refused);
         // An earlier version was; this one has its own chance.
-        assert_eq!(seen(Some("old"), Some("own"), Some(("other", Refused))), KeeperBinary::Outdated);
-        assert_eq!(binary(&EtcdMember::new("c-n", members::blank("c", "n", Role::Member, 1)), None), KeeperBinary::Unknown);
+        assert_eq!(
+            seen(Some("old"), Some("own"), Some(("other", Refused))),
+            KeeperBinary::Outdated
+        );
+        assert_eq!(
+            binary(&EtcdMember::new("c-n", members::blank("c", "n", Role::Member, 1)), None),
+            KeeperBinary::Unknown
+        );
     }
 }

@@ -38,19 +38,37 @@ pub(crate) struct Asked {
 }
 
 /// Whether the step may be taken, as far as this goes; else a backup is under way.
-pub(crate) async fn is_there(context: &Context, view: &View, memory: &mut Memory, step: &Step) -> Result<bool, ControllerError> {
-    if !is_wanted(view, memory, step) || taken(view, step).any(|at| view.now_ms.saturating_sub(at) < FRESH_MS) {
+pub(crate) async fn is_there(
+    context: &Context,
+    view: &View,
+    memory: &mut Memory,
+    step: &Step,
+) -> Result<bool, ControllerError> {
+    if !is_wanted(view, memory, step)
+        || taken(view, step).any(|at| view.now_ms.saturating_sub(at) < FRESH_MS)
+    {
         return Ok(true);
     }
-    if let Some(asked) = memory.keepsake.as_mut().filter(|asked| view.now_ms.saturating_sub(asked.at_ms) < FRESH_MS) {
-        let mut reports = view.members.iter().filter_map(|member| member.status.as_ref()).flat_map(|status| &status.backups);
+    if let Some(asked) =
+        memory.keepsake.as_mut().filter(|asked| view.now_ms.saturating_sub(asked.at_ms) < FRESH_MS)
+    {
+        let mut reports = view
+            .members
+            .iter()
+            .filter_map(|member| member.status.as_ref())
+            .flat_map(|status| &status.backups);
         let answer = reports.find(|report| report.name == NAME && report.id == asked.id);
-        if !asked.given_up && answer.is_none() && view.now_ms.saturating_sub(asked.at_ms) < PATIENCE_MS {
+        if !asked.given_up
+            && answer.is_none()
+            && view.now_ms.saturating_sub(asked.at_ms) < PATIENCE_MS
+        {
             return Ok(false);
         }
         if !std::mem::replace(&mut asked.given_up, true) {
-            let why = answer
-                .map_or_else(|| "its agent does not respond".into(), |report| format!("{}: {}", report.reason, report.message));
+            let why = answer.map_or_else(
+                || "its agent does not respond".into(),
+                |report| format!("{}: {}", report.reason, report.message),
+            );
             tracing::warn!(cluster = %view.name(), why, "proceeding without a pre-change backup");
             withdraw(context, &view.members, |order| order.name == NAME).await?;
         }
@@ -96,7 +114,10 @@ pub(crate) async fn of_replaced<'m>(
         order(context, member, REPLACED, &id, REPLACED_TIMEOUT_SECONDS).await?;
         return Ok(None);
     };
-    Ok(member.status.as_ref().and_then(|status| status.backups.iter().find(|report| report.is_of(ordered))))
+    Ok(member
+        .status
+        .as_ref()
+        .and_then(|status| status.backups.iter().find(|report| report.is_of(ordered))))
 }
 
 /// Whether the step takes out a member that was lost.
@@ -117,7 +138,9 @@ fn is_wanted(view: &View, memory: &Memory, step: &Step) -> bool {
     match step {
         Step::RemoveMember { .. } => !is_loss(view, step),
         Step::AddLearner { .. } => {
-            let replaces = memory.lost_ms.is_some_and(|at| view.now_ms.saturating_sub(at) < REPLACED_WITHIN_MS);
+            let replaces = memory
+                .lost_ms
+                .is_some_and(|at| view.now_ms.saturating_sub(at) < REPLACED_WITHIN_MS);
             // Of five voters the lost one goes after another has come in its place.
             !replaces && reading.members.iter().all(|(_, status)| status.is_some())
         }
@@ -127,7 +150,10 @@ fn is_wanted(view: &View, memory: &Memory, step: &Step) -> bool {
 
 /// When the backups beside members that stay were begun, ms.
 fn taken(view: &View, step: &Step) -> impl Iterator<Item = u64> {
-    let reports = fit(view, step).into_iter().filter_map(|(_, member)| member.status.as_ref()).flat_map(|status| &status.backups);
+    let reports = fit(view, step)
+        .into_iter()
+        .filter_map(|(_, member)| member.status.as_ref())
+        .flat_map(|status| &status.backups);
     reports.filter_map(|report| clock::parse_rfc3339(&report.taken.as_ref()?.time))
 }
 
@@ -135,13 +161,16 @@ fn taken(view: &View, step: &Step) -> impl Iterator<Item = u64> {
 fn source<'a>(view: &'a View, step: &Step) -> Option<&'a EtcdMember> {
     let wants_leader = matches!(step, Step::RemoveMember { .. });
     let leads = |status: &MemberStatus| status.leader == Some(status.member_id);
-    let best = fit(view, step).into_iter().min_by_key(|(status, member)| (leads(status) != wants_leader, &member.spec.node_name));
+    let best = fit(view, step)
+        .into_iter()
+        .min_by_key(|(status, member)| (leads(status) != wants_leader, &member.spec.node_name));
     best.map(|(_, member)| member)
 }
 
 /// Voters that are well and stay.
 fn fit<'a>(view: &'a View, step: &Step) -> Vec<(&'a MemberStatus, &'a EtcdMember)> {
-    let goes = if let Step::RemoveMember { member, .. } = step { Some(MemberId(member.0)) } else { None };
+    let goes =
+        if let Step::RemoveMember { member, .. } = step { Some(MemberId(member.0)) } else { None };
     let status = |member: &EtcdMember| -> Option<&'a MemberStatus> {
         let id = member.spec.seat.as_ref()?.order.member_id.as_deref()?.parse().ok()?;
         let is_going = Some(id) == goes || view.is_leaving(&member.spec.node_name);
@@ -156,10 +185,12 @@ pub(crate) async fn withdraw(
     members: &[EtcdMember],
     is_over: impl Fn(&BackupOrder) -> bool,
 ) -> Result<(), ControllerError> {
-    let is_open =
-        |member: &&EtcdMember| member.spec.backups.iter().any(|order| is_over(order) && members::is_open(member, order));
+    let is_open = |member: &&EtcdMember| {
+        member.spec.backups.iter().any(|order| is_over(order) && members::is_open(member, order))
+    };
     for member in members.iter().filter(is_open) {
-        members::change(context, member, |spec| spec.backups.retain(|order| !is_over(order))).await?;
+        members::change(context, member, |spec| spec.backups.retain(|order| !is_over(order)))
+            .await?;
     }
     Ok(())
 }

@@ -24,15 +24,30 @@ const IDLE: Duration = Duration::from_millis(500);
 const PROMPT: Duration = Duration::from_millis(4);
 
 /// Moves the leadership; the call goes to the leader.
-pub(crate) async fn transfer(view: &View, memory: &mut Memory, from: MemberId, to: MemberId) -> Result<Outcome, ControllerError> {
+pub(crate) async fn transfer(
+    view: &View,
+    memory: &mut Memory,
+    from: MemberId,
+    to: MemberId,
+) -> Result<Outcome, ControllerError> {
     let reading = view.etcd.as_ref().map_err(|why| ControllerError::Object(why.clone()))?;
-    let url = |id: MemberId| reading.members.iter().find(|(m, _)| m.id == id).and_then(|(m, _)| m.client_urls.first().cloned());
+    let url = |id: MemberId| {
+        reading
+            .members
+            .iter()
+            .find(|(m, _)| m.id == id)
+            .and_then(|(m, _)| m.client_urls.first().cloned())
+    };
     let (Some(old), Some(new)) = (url(from), url(to)) else { return Ok(Outcome::NotYet) };
     let (old, new) = (etcd::client(memory, &old).await?, etcd::client(memory, &new).await?);
     let started = clock::instant();
     let moment = if relays::serving_all(view).is_some() {
         // Relays repeat the writes that are dropped, so any moment will do.
-        Some(if new.status(Duration::from_secs(1)).await.is_ok() { Moment::Quiet } else { Moment::Silent })
+        Some(if new.status(Duration::from_secs(1)).await.is_ok() {
+            Moment::Quiet
+        } else {
+            Moment::Silent
+        })
     } else {
         clock::within(QUIET_WITHIN, quiet_moment(old.as_ref(), new.as_ref())).await
     };
@@ -40,7 +55,11 @@ pub(crate) async fn transfer(view: &View, memory: &mut Memory, from: MemberId, t
         // A successor that has just died would leave the cluster without a leader for an election.
         return Ok(Outcome::NotYet);
     }
-    tracing::info!(quiet = moment.is_some(), ms = started.elapsed().as_millis(), "transferring leadership");
+    tracing::info!(
+        quiet = moment.is_some(),
+        ms = started.elapsed().as_millis(),
+        "transferring leadership"
+    );
     passing("MoveLeader", old.move_leader(to).await)
 }
 
@@ -59,8 +78,10 @@ async fn quiet_moment(leader: &dyn Endpoint, successor: &dyn Endpoint) -> Moment
     let mut long_gaps = 0;
     loop {
         let asked = clock::instant();
-        let (Ok(status), Ok(_)) = tokio::join!(leader.status(Duration::from_secs(1)), successor.status(Duration::from_secs(1)))
-        else {
+        let (Ok(status), Ok(_)) = tokio::join!(
+            leader.status(Duration::from_secs(1)),
+            successor.status(Duration::from_secs(1))
+        ) else {
             return Moment::Silent;
         };
         let now = clock::instant();

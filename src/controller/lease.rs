@@ -28,7 +28,11 @@ pub struct LeaseTimes {
 
 impl Default for LeaseTimes {
     fn default() -> Self {
-        Self { duration: Duration::from_secs(15), renew_deadline: Duration::from_secs(10), retry: Duration::from_secs(2) }
+        Self {
+            duration: Duration::from_secs(15),
+            renew_deadline: Duration::from_secs(10),
+            retry: Duration::from_secs(2),
+        }
     }
 }
 
@@ -57,13 +61,25 @@ pub(crate) struct Claim {
 
 impl Claim {
     /// Starts to claim the Lease in the background.
-    pub(crate) fn start(client: Client, namespace: &str, holder: &str, times: LeaseTimes, metrics: Metrics) -> Self {
+    pub(crate) fn start(
+        client: Client,
+        namespace: &str,
+        holder: &str,
+        times: LeaseTimes,
+        metrics: Metrics,
+    ) -> Self {
         let (held_tx, held) = watch::channel(Held::No);
         let turns = Arc::new(AtomicU64::new(0));
         let (aside, stands_aside) = watch::channel(None);
         let (stop, stopped) = watch::channel(false);
         let (done_tx, done) = watch::channel(false);
-        let keeper = Keeper { api: Api::namespaced(client, namespace), holder: holder.to_owned(), times, seen: None, metrics };
+        let keeper = Keeper {
+            api: Api::namespaced(client, namespace),
+            holder: holder.to_owned(),
+            times,
+            seen: None,
+            metrics,
+        };
         let counts = Arc::clone(&turns);
         let mut task = JoinSet::new();
         task.spawn(async move {
@@ -149,13 +165,18 @@ impl Keeper {
             let stands_aside = is_aside(*aside.borrow_and_update());
             let outcome = if stands_aside {
                 set(held, Held::No);
-                clock::within(self.times.renew_deadline, self.give_back()).await.map(|given| given.map(|()| false))
+                clock::within(self.times.renew_deadline, self.give_back())
+                    .await
+                    .map(|given| given.map(|()| false))
             } else {
                 clock::within(self.times.renew_deadline, self.try_once()).await
             };
-            let is_refused = !stands_aside && matches!(&outcome, Some(Err(error)) if super::alarm::is_refusal(error));
+            let is_refused = !stands_aside
+                && matches!(&outcome, Some(Err(error)) if super::alarm::is_refusal(error));
             match outcome {
-                Some(Ok(false)) if stands_aside => say("this replica is yielding leadership to another".into()),
+                Some(Ok(false)) if stands_aside => {
+                    say("this replica is yielding leadership to another".into())
+                }
                 Some(Ok(true)) => {
                     renewed = clock::instant();
                     if *held.borrow() != Held::Yes {
@@ -168,10 +189,12 @@ impl Keeper {
                     set(held, Held::No);
                     say("another replica is the leader".into());
                 }
-                Some(Err(error)) => say(format!("cannot read or write the Lease {LEASE}, so this replica is idle: {error}")),
-                None => {
-                    say(format!("the API server does not respond to requests for the Lease {LEASE}, so this replica is idle"))
-                }
+                Some(Err(error)) => say(format!(
+                    "cannot read or write the Lease {LEASE}, so this replica is idle: {error}"
+                )),
+                None => say(format!(
+                    "the API server does not respond to requests for the Lease {LEASE}, so this replica is idle"
+                )),
             }
             if renewed.elapsed() >= self.times.renew_deadline {
                 set(held, if is_refused { Held::Refused } else { Held::No });
@@ -192,8 +215,10 @@ impl Keeper {
     /// Renews or takes it. True = we hold it.
     async fn try_once(&mut self) -> Result<bool, kube::Error> {
         let Some(lease) = self.api.get_opt(LEASE).await? else {
-            let lease =
-                Lease { metadata: ObjectMeta { name: Some(LEASE.into()), ..ObjectMeta::default() }, spec: Some(self.spec(None)) };
+            let lease = Lease {
+                metadata: ObjectMeta { name: Some(LEASE.into()), ..ObjectMeta::default() },
+                spec: Some(self.spec(None)),
+            };
             self.api.create(&PostParams::default(), &lease).await?;
             return Ok(true);
         };
@@ -228,7 +253,9 @@ impl Keeper {
         LeaseSpec {
             holder_identity: Some(self.holder.clone()),
             lease_duration_seconds: i32::try_from(self.times.duration.as_secs()).ok(),
-            acquire_time: Some(old.and_then(|o| o.acquire_time.clone()).unwrap_or_else(|| now.clone())),
+            acquire_time: Some(
+                old.and_then(|o| o.acquire_time.clone()).unwrap_or_else(|| now.clone()),
+            ),
             renew_time: Some(now),
             lease_transitions: Some(old.and_then(|o| o.lease_transitions).unwrap_or(0)),
             ..LeaseSpec::default()
@@ -251,7 +278,10 @@ fn is_aside(until: Option<clock::Instant>) -> bool {
 }
 
 fn jiff_now() -> jiff::Timestamp {
-    i64::try_from(clock::now_ms()).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok()).unwrap_or_default()
+    i64::try_from(clock::now_ms())
+        .ok()
+        .and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok())
+        .unwrap_or_default()
 }
 
 fn set(held: &watch::Sender<Held>, value: Held) {

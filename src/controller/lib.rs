@@ -170,12 +170,17 @@ pub(crate) fn api_error(what: &'static str) -> impl FnOnce(kube::Error) -> Contr
 }
 
 /// All objects of a kind in the namespace. One that cannot be read is logged and left out.
-pub(crate) async fn list_readable<K>(api: &Api<K>, what: &'static str) -> Result<Vec<K>, ControllerError>
+pub(crate) async fn list_readable<K>(
+    api: &Api<K>,
+    what: &'static str,
+) -> Result<Vec<K>, ControllerError>
 where
     K: kube::Resource<DynamicType = (), Scope = k8s_openapi::NamespaceResourceScope>,
     K: Clone + serde::de::DeserializeOwned + std::fmt::Debug,
 {
-    list::readable(api, &kube::api::ListParams::default(), list::log_skipped).await.map_err(api_error(what))
+    list::readable(api, &kube::api::ListParams::default(), list::log_skipped)
+        .await
+        .map_err(api_error(what))
 }
 
 /// What all passes share.
@@ -217,7 +222,12 @@ impl Context {
 
     fn memory(&self, cluster: &str) -> memory::Shared {
         let mut all = self.memories.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-        let new = || Arc::new(tokio::sync::Mutex::new(memory::Memory::new(self.dial.clone(), self.lease.turn())));
+        let new = || {
+            Arc::new(tokio::sync::Mutex::new(memory::Memory::new(
+                self.dial.clone(),
+                self.lease.turn(),
+            )))
+        };
         all.entry(cluster.to_owned()).or_insert_with(new).clone()
     }
 }
@@ -266,9 +276,21 @@ async fn own_binary() -> Option<String> {
 }
 
 /// The controller itself, until it is told to stop. When it is dropped, all that it has under way ends with it.
-pub async fn serve(args: ControllerArgs, client: Client, dial: Arc<dyn Dial>, told_to_stop: impl Future<Output = ()>) {
-    let lease = lease::Claim::start(client.clone(), &args.namespace, &args.holder, args.lease, args.metrics.clone());
-    let reporter = Reporter { controller: "etcd-operator".into(), instance: Some(args.holder.clone()) };
+pub async fn serve(
+    args: ControllerArgs,
+    client: Client,
+    dial: Arc<dyn Dial>,
+    told_to_stop: impl Future<Output = ()>,
+) {
+    let lease = lease::Claim::start(
+        client.clone(),
+        &args.namespace,
+        &args.holder,
+        args.lease,
+        args.metrics.clone(),
+    );
+    let reporter =
+        Reporter { controller: "etcd-operator".into(), instance: Some(args.holder.clone()) };
     let context = Arc::new(Context {
         recorder: Recorder::new(client.clone(), reporter),
         client: client.clone(),
@@ -288,7 +310,10 @@ pub async fn serve(args: ControllerArgs, client: Client, dial: Arc<dyn Dial>, to
     let members = list::guarded(&context.members());
     let of_cluster = |member: DeserializeGuard<EtcdMember>| {
         let member = member.0.ok()?;
-        Some(ObjectRef::<Outline>::new(&member.spec.cluster_name).within(&member.metadata.namespace?))
+        Some(
+            ObjectRef::<Outline>::new(&member.spec.cluster_name)
+                .within(&member.metadata.namespace?),
+        )
     };
     let controller = kube::runtime::Controller::new(everywhere, watch_config())
         .trigger_backoff(etcd_operator_client::retry::WatchBackoff::default())
@@ -309,7 +334,13 @@ pub async fn serve(args: ControllerArgs, client: Client, dial: Arc<dyn Dial>, to
 async fn stop(context: &Context, told_to_stop: impl Future<Output = ()>) {
     told_to_stop.await;
     context.stopping.store(true, Ordering::SeqCst);
-    let memories: Vec<_> = context.memories.lock().unwrap_or_else(std::sync::PoisonError::into_inner).values().cloned().collect();
+    let memories: Vec<_> = context
+        .memories
+        .lock()
+        .unwrap_or_else(std::sync::PoisonError::into_inner)
+        .values()
+        .cloned()
+        .collect();
     let finished = async {
         for memory in memories {
             drop(memory.lock().await);
@@ -318,7 +349,10 @@ async fn stop(context: &Context, told_to_stop: impl Future<Output = ()>) {
     let _ = clock::within(LAST_PASS, finished).await;
 }
 
-async fn reconcile(outline: Arc<Outline>, context: Arc<Context>) -> Result<Action, ControllerError> {
+async fn reconcile(
+    outline: Arc<Outline>,
+    context: Arc<Context>,
+) -> Result<Action, ControllerError> {
     let cluster = &outline.0;
     let is_ours = cluster.metadata.namespace.as_deref() == Some(&context.args.namespace);
     let is_datastore = is_ours && found::Kind::of(cluster, &[]) == found::Kind::Datastore;
@@ -342,18 +376,27 @@ async fn reconcile(outline: Arc<Outline>, context: Arc<Context>) -> Result<Actio
     result.map(|(_, action)| action)
 }
 
-async fn reconcile_one(name: &str, context: &Context) -> Result<(Outcome, Action), ControllerError> {
+async fn reconcile_one(
+    name: &str,
+    context: &Context,
+) -> Result<(Outcome, Action), ControllerError> {
     let memory = context.memory(name);
     let mut memory = memory.lock().await;
     // Whatever was noted at a time that is still to come would count as new until then.
     let now_ms = clock::now_ms();
     let is_back = now_ms.saturating_add(CLOCK_STEP_MS) < memory.last_ms;
     if is_back {
-        tracing::warn!(by_ms = memory.last_ms.saturating_sub(now_ms), "the clock was set back; discarding cached observations");
+        tracing::warn!(
+            by_ms = memory.last_ms.saturating_sub(now_ms),
+            "the clock was set back; discarding cached observations"
+        );
     }
     if memory.turn != context.lease.turn() || is_back {
         // Of etcd, and not of who leads.
-        let before = std::mem::replace(&mut *memory, memory::Memory::new(context.dial.clone(), context.lease.turn()));
+        let before = std::mem::replace(
+            &mut *memory,
+            memory::Memory::new(context.dial.clone(), context.lease.turn()),
+        );
         memory.disarmed_ms = before.disarmed_ms.filter(|at| *at <= now_ms);
         (memory.defragmented, memory.disarmed) = (before.defragmented, before.disarmed);
     }

@@ -24,25 +24,38 @@ fn claimed(member: &EtcdMember) -> Option<MemberId> {
 
 /// Whether a keeper's word of a loss still has to be asked for.
 pub(crate) fn is_unproven(memory: &Memory, member: &EtcdMember, reason: &str) -> bool {
-    let proven = || claimed(member).and_then(|id| memory.losses.get(&id.0)).is_some_and(|(_, is_proven)| *is_proven);
+    let proven = || {
+        claimed(member)
+            .and_then(|id| memory.losses.get(&id.0))
+            .is_some_and(|(_, is_proven)| *is_proven)
+    };
     is_loss(reason) && !proven()
 }
 
 /// Asks where a loss is claimed of a listed member that is not healthy; notes what came back. Returns how many objects were written.
-pub(crate) async fn ensure(context: &Context, view: &View, memory: &mut Memory) -> Result<usize, ControllerError> {
+pub(crate) async fn ensure(
+    context: &Context,
+    view: &View,
+    memory: &mut Memory,
+) -> Result<usize, ControllerError> {
     let Ok(reading) = &view.etcd else { return Ok(0) };
     let is_ill = |id: MemberId| {
         let listed = reading.members.iter().find(|(m, _)| m.id == id);
         listed.is_some_and(|(_, s)| !s.as_ref().is_some_and(MemberStatus::is_healthy))
     };
-    let claims: Vec<(MemberId, &EtcdMember)> =
-        view.seats().into_iter().filter_map(|m| Some((claimed(m).filter(|id| is_ill(*id))?, m))).collect();
+    let claims: Vec<(MemberId, &EtcdMember)> = view
+        .seats()
+        .into_iter()
+        .filter_map(|m| Some((claimed(m).filter(|id| is_ill(*id))?, m)))
+        .collect();
     memory.losses.retain(|known, _| claims.iter().any(|(id, _)| id.0 == *known));
     let mut written = 0;
     for (id, member) in claims {
         match memory.losses.get_mut(&id.0) {
             // Whatever was asked since, as its clients are counted: the answer is as new.
-            Some((before, is_proven)) => *is_proven = *is_proven || (member.spec.nonce != *before && is_fresh(member)),
+            Some((before, is_proven)) => {
+                *is_proven = *is_proven || (member.spec.nonce != *before && is_fresh(member))
+            }
             None => {
                 let nonce = members::ask("loss", view.now_ms);
                 members::change(context, member, |spec| spec.nonce.clone_from(&nonce)).await?;
@@ -66,9 +79,14 @@ mod tests {
     use super::*;
 
     fn refused(reason: &str) -> EtcdMember {
-        let keeper = KeeperStatus { phase: "Refused".into(), reason: reason.into(), ..KeeperStatus::default() };
+        let keeper = KeeperStatus {
+            phase: "Refused".into(),
+            reason: reason.into(),
+            ..KeeperStatus::default()
+        };
         let mut member = EtcdMember::new("c-cp1", members::blank("c", "cp1", Role::Member, 1));
-        member.status = Some(EtcdMemberStatus { keeper: Some(keeper), ..EtcdMemberStatus::default() });
+        member.status =
+            Some(EtcdMemberStatus { keeper: Some(keeper), ..EtcdMemberStatus::default() });
         let seat = serde_json::json!({"image": "etcd:v3.6.16", "probePort": 1, "order": {"sequence": 1, "run": "Run", "memberID": "000000000000000a",
             "memberName": "cp1-1", "peerURL": "", "clientURL": "", "metricsPort": 1, "clientHttpPort": 1}});
         member.spec.seat = Some(serde_json::from_value(seat).unwrap());

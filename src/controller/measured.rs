@@ -23,7 +23,11 @@ struct MeasuredEndpoint {
     metrics: Metrics,
 }
 
-async fn measure<T>(metrics: &Metrics, call: &'static str, answer: Answer<'_, T>) -> Result<T, EtcdError> {
+async fn measure<T>(
+    metrics: &Metrics,
+    call: &'static str,
+    answer: Answer<'_, T>,
+) -> Result<T, EtcdError> {
     let since = clock::instant();
     let result = answer.await;
     let code = result.as_ref().err().map_or("ok", |error| error.kind().as_str());
@@ -36,12 +40,23 @@ impl Dial for Measured {
         // It connects when first used: there is nothing to measure.
         Box::pin(async move {
             let inner = self.inner.etcd(url, tls).await?;
-            Ok(Arc::new(MeasuredEndpoint { inner, metrics: self.metrics.clone() }) as Arc<dyn Endpoint>)
+            Ok(Arc::new(MeasuredEndpoint { inner, metrics: self.metrics.clone() })
+                as Arc<dyn Endpoint>)
         })
     }
 
-    fn peer_hash<'a>(&'a self, peer_url: &'a str, tls: &'a Tls, cluster: ClusterId, revision: i64) -> Answer<'a, HashKv> {
-        Box::pin(measure(&self.metrics, "PeerHashKV", self.inner.peer_hash(peer_url, tls, cluster, revision)))
+    fn peer_hash<'a>(
+        &'a self,
+        peer_url: &'a str,
+        tls: &'a Tls,
+        cluster: ClusterId,
+        revision: i64,
+    ) -> Answer<'a, HashKv> {
+        Box::pin(measure(
+            &self.metrics,
+            "PeerHashKV",
+            self.inner.peer_hash(peer_url, tls, cluster, revision),
+        ))
     }
 
     fn is_closed(&self, address: SocketAddr) -> BoxFuture<'_, bool> {
@@ -68,7 +83,11 @@ impl Endpoint for MeasuredEndpoint {
         self.measure("Status", self.inner.status(limit))
     }
 
-    fn get<'a>(&'a self, key: &'a str, limit: Duration) -> Answer<'a, (ClusterId, Option<Vec<u8>>)> {
+    fn get<'a>(
+        &'a self,
+        key: &'a str,
+        limit: Duration,
+    ) -> Answer<'a, (ClusterId, Option<Vec<u8>>)> {
         self.measure("Range", self.inner.get(key, limit))
     }
 

@@ -11,8 +11,11 @@ use crate::clock;
 
 /// The members of this reading, by ID, with what the status said of them before.
 pub(super) fn compute(view: &View, seen: &Observed, reading: &Reading) -> Vec<MemberState> {
-    let mut states: Vec<MemberState> =
-        reading.members.iter().map(|(member, status)| state(view, seen, member, status.as_ref())).collect();
+    let mut states: Vec<MemberState> = reading
+        .members
+        .iter()
+        .map(|(member, status)| state(view, seen, member, status.as_ref()))
+        .collect();
     states.sort_by(|a, b| (&a.node, &a.id).cmp(&(&b.node, &b.id)));
     for state in &mut states {
         if let Some(before) = view.status.member_states.iter().find(|s| s.id == state.id)
@@ -24,12 +27,23 @@ pub(super) fn compute(view: &View, seen: &Observed, reading: &Reading) -> Vec<Me
     // A write for a size alone would be a write for ever.
     let sized = |s: &MemberState, size| MemberState { db_size_mib: size, ..s.clone() };
     let is_news = states.len() != view.status.member_states.len()
-        || states.iter().zip(&view.status.member_states).any(|(new, old)| sized(new, old.db_size_mib) != *old);
+        || states
+            .iter()
+            .zip(&view.status.member_states)
+            .any(|(new, old)| sized(new, old.db_size_mib) != *old);
     if is_news { states } else { view.status.member_states.clone() }
 }
 
-fn state(view: &View, seen: &Observed, member: &Member, status: Option<&MemberStatus>) -> MemberState {
-    let seat = view.seats().into_iter().find(|s| readdress::member_of(view, s).is_some_and(|(m, _)| m.id == member.id));
+fn state(
+    view: &View,
+    seen: &Observed,
+    member: &Member,
+    status: Option<&MemberStatus>,
+) -> MemberState {
+    let seat = view
+        .seats()
+        .into_iter()
+        .find(|s| readdress::member_of(view, s).is_some_and(|(m, _)| m.id == member.id));
     let is_boot = view.boot_id() == Some(member.id);
     let node = match (seat, is_boot) {
         (Some(seat), _) => seat.spec.node_name.clone(),
@@ -63,7 +77,10 @@ fn why_unhealthy(view: &View, node: &str, status: Option<&MemberStatus>) -> Stri
         let keeper = view.member_of(node).and_then(|m| m.status.as_ref()?.keeper.clone());
         let said = keeper.filter(|k| k.phase != "Running" && !k.reason.is_empty());
         return match said {
-            Some(keeper) => format!("does not respond; its keeper reports {}: {}", keeper.reason, keeper.message),
+            Some(keeper) => format!(
+                "does not respond; its keeper reports {}: {}",
+                keeper.reason, keeper.message
+            ),
             None => "does not respond".into(),
         };
     };

@@ -2,7 +2,9 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use etcd_operator_api::member::{BackupOrder, EtcdMember, EtcdMemberSpec, OrderSpec, Role, RunSpec};
+use etcd_operator_api::member::{
+    BackupOrder, EtcdMember, EtcdMemberSpec, OrderSpec, Role, RunSpec,
+};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::ResourceExt;
 use kube::api::{ObjectMeta, PostParams};
@@ -33,13 +35,24 @@ impl Ports {
 
     /// Those from here on.
     pub(crate) const fn from(first: u16) -> Self {
-        Self { client: first, peer: first + 1, metrics: first + 2, client_http: first + 3, probe: first + 4 }
+        Self {
+            client: first,
+            peer: first + 1,
+            metrics: first + 2,
+            client_http: first + 3,
+            probe: first + 4,
+        }
     }
 }
 
 /// Whether an object was made for this cluster, and is no stranger's of the same name.
 pub(crate) fn is_of(object: &impl kube::Resource, cluster: &str) -> bool {
-    object.meta().labels.as_ref().and_then(|labels| labels.get(CLUSTER_LABEL)).is_some_and(|label| label == cluster)
+    object
+        .meta()
+        .labels
+        .as_ref()
+        .and_then(|labels| labels.get(CLUSTER_LABEL))
+        .is_some_and(|label| label == cluster)
 }
 
 /// Lineage and sequence of the last order that the node's keeper knows.
@@ -74,8 +87,12 @@ pub(crate) async fn create(
     spec: EtcdMemberSpec,
 ) -> Result<EtcdMember, ControllerError> {
     let labels = [(CLUSTER_LABEL.to_owned(), spec.cluster_name.clone())].into();
-    let metadata =
-        ObjectMeta { name: Some(name.to_owned()), labels: Some(labels), owner_references: owners, ..ObjectMeta::default() };
+    let metadata = ObjectMeta {
+        name: Some(name.to_owned()),
+        labels: Some(labels),
+        owner_references: owners,
+        ..ObjectMeta::default()
+    };
     let member = EtcdMember { metadata, spec, status: None };
     match context.members().create(&PostParams::default(), &member).await {
         Err(error) if is_conflict(&error) => labelled(context, &member).await,
@@ -86,18 +103,27 @@ pub(crate) async fn create(
 /// It is there, though its label did not show it: that is put back. Or another replica was faster.
 async fn labelled(context: &Context, wanted: &EtcdMember) -> Result<EtcdMember, ControllerError> {
     let name = wanted.name_any();
-    let mut there = context.members().get(&name).await.map_err(api_error("reading an EtcdMember"))?;
-    if (&there.spec.cluster_name, &there.spec.node_name) != (&wanted.spec.cluster_name, &wanted.spec.node_name)
+    let mut there =
+        context.members().get(&name).await.map_err(api_error("reading an EtcdMember"))?;
+    if (&there.spec.cluster_name, &there.spec.node_name)
+        != (&wanted.spec.cluster_name, &wanted.spec.node_name)
         || (there.spec.role == Role::Boot) != (wanted.spec.role == Role::Boot)
     {
         return Err(ControllerError::Object(format!(
             "EtcdMember {name} belongs to node {} of cluster {}, and node {} of cluster {} would need the same name; rename the \
              cluster",
-            there.spec.node_name, there.spec.cluster_name, wanted.spec.node_name, wanted.spec.cluster_name
+            there.spec.node_name,
+            there.spec.cluster_name,
+            wanted.spec.node_name,
+            wanted.spec.cluster_name
         )));
     }
     there.labels_mut().extend(wanted.labels().clone());
-    context.members().replace(&name, &PostParams::default(), &there).await.map_err(api_error("labelling an EtcdMember"))
+    context
+        .members()
+        .replace(&name, &PostParams::default(), &there)
+        .await
+        .map_err(api_error("labelling an EtcdMember"))
 }
 
 /// Changes the spec of an EtcdMember; nothing is written if nothing changes. An agent that writes the status in between only makes us
@@ -120,7 +146,9 @@ pub(crate) async fn change(
             Ok(written) => return Ok(written),
             Err(error) if is_conflict(&error) => {
                 let fresh = context.members().get(&name).await.map_err(api_error(what))?;
-                if fresh.metadata.generation != member.metadata.generation || fresh.metadata.uid != member.metadata.uid {
+                if fresh.metadata.generation != member.metadata.generation
+                    || fresh.metadata.uid != member.metadata.uid
+                {
                     return Err(api_error(what)(error));
                 }
                 base = fresh;
@@ -194,13 +222,20 @@ pub(crate) fn blank(cluster: &str, node: &str, role: Role, lineage: i64) -> Etcd
 
 /// Whether a backup that was ordered has neither been taken nor given up.
 pub(crate) fn is_open(member: &EtcdMember, order: &BackupOrder) -> bool {
-    !member.status.as_ref().is_some_and(|status| status.backups.iter().any(|report| report.is_of(order)))
+    !member
+        .status
+        .as_ref()
+        .is_some_and(|status| status.backups.iter().any(|report| report.is_of(order)))
 }
 
 /// A question to the agents, `<kind>-<ms since 1970, hex>-<random>`, that another controller asked after ours: of several the newest counts,
 /// so that they do not ask against each other for ever. A controller that has asked none takes none over: what an agent answered before
 /// this controller lived does not show that the agent lives.
-pub(crate) fn newer<'a>(kind: &str, mine: Option<&str>, theirs: Option<&'a str>) -> Option<&'a str> {
+pub(crate) fn newer<'a>(
+    kind: &str,
+    mine: Option<&str>,
+    theirs: Option<&'a str>,
+) -> Option<&'a str> {
     let (mine, theirs) = (mine?, theirs?);
     (asked_at(kind, theirs)? > asked_at(kind, mine)?).then_some(theirs)
 }
@@ -228,7 +263,10 @@ pub(crate) fn generation(name: &str, node: &str) -> Option<i64> {
 
 /// `10.0.0.1:2379` of `https://10.0.0.1:2379`.
 pub(crate) fn address(url: &str) -> String {
-    url.trim_start_matches("https://").trim_start_matches("http://").trim_end_matches('/').to_owned()
+    url.trim_start_matches("https://")
+        .trim_start_matches("http://")
+        .trim_end_matches('/')
+        .to_owned()
 }
 
 #[cfg(test)]

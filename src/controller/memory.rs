@@ -206,6 +206,7 @@ impl Memory {
 
     /// The pivot was aborted: the next one begins anew.
     pub(crate) fn forget_pivot(&mut self) {
-        (self.preflight, self.preflight_failed, self.listening_since, self.count, self.gate) = (None, None, None, None, None);
+        (self.preflight, self.preflight_failed, self.listening_since, self.count, self.gate) =
+            (None, None, None, None, None);
     }
 }

@@ -72,22 +72,32 @@ impl Nodes {
         members: &[EtcdMember],
         listed: &mut Option<Listed>,
     ) -> Result<Vec<Node>, ControllerError> {
-        let watched: Vec<Option<ByName>> = selectors(cluster).iter().map(|selector| self.watched(selector)).collect();
+        let watched: Vec<Option<ByName>> =
+            selectors(cluster).iter().map(|selector| self.watched(selector)).collect();
         let generation = cluster.metadata.generation;
-        let mut nodes = match watched.into_iter().collect::<Option<Vec<_>>>().filter(|_| is_at_rest(cluster)) {
-            Some(watched) => watched.into_iter().flatten().collect(),
-            None => match listed.as_ref().filter(|last| last.generation == generation && last.at.elapsed() < LIST_LASTS) {
-                Some(last) => last.nodes.clone(),
-                None => {
-                    let (at, nodes) = (clock::instant(), self.list(cluster).await?);
-                    listed.insert(Listed { at, generation, nodes }).nodes.clone()
-                }
-            },
-        };
+        let mut nodes =
+            match watched.into_iter().collect::<Option<Vec<_>>>().filter(|_| is_at_rest(cluster)) {
+                Some(watched) => watched.into_iter().flatten().collect(),
+                None => match listed
+                    .as_ref()
+                    .filter(|last| last.generation == generation && last.at.elapsed() < LIST_LASTS)
+                {
+                    Some(last) => last.nodes.clone(),
+                    None => {
+                        let (at, nodes) = (clock::instant(), self.list(cluster).await?);
+                        listed.insert(Listed { at, generation, nodes }).nodes.clone()
+                    }
+                },
+            };
         // A Node that has lost its labels is not gone. EtcdMembers outlive their Nodes, so those without a member are left out.
-        for spec in members.iter().map(|member| &member.spec).filter(|spec| !(spec.node_gone && spec.role == Role::Candidate)) {
+        for spec in members
+            .iter()
+            .map(|member| &member.spec)
+            .filter(|spec| !(spec.node_gone && spec.role == Role::Candidate))
+        {
             if !nodes.contains_key(&spec.node_name) {
-                let named = ListParams::default().fields(&format!("metadata.name={}", spec.node_name));
+                let named =
+                    ListParams::default().fields(&format!("metadata.name={}", spec.node_name));
                 nodes.extend(self.find(&named, |node| node.name_any() == spec.node_name).await?);
             }
         }
@@ -100,14 +110,24 @@ impl Nodes {
             nodes.extend(self.find(&ListParams::default().labels(&selector), |_| true).await?);
         }
         // Boot etcd may be on any Node. Once that is found it has an EtcdMember, so this ends with the preflight checks.
-        let is_checked = cluster.status.as_ref().is_some_and(etcd_operator_api::EtcdClusterStatus::has_passed_preflight);
-        if let Some(boot) = boot_ip(cluster).filter(|boot| !is_checked && !nodes.values().any(|node| ips(node).contains(boot))) {
-            nodes.extend(self.find(&ListParams::default(), |node| ips(node).contains(&boot)).await?);
+        let is_checked = cluster
+            .status
+            .as_ref()
+            .is_some_and(etcd_operator_api::EtcdClusterStatus::has_passed_preflight);
+        if let Some(boot) = boot_ip(cluster)
+            .filter(|boot| !is_checked && !nodes.values().any(|node| ips(node).contains(boot)))
+        {
+            nodes
+                .extend(self.find(&ListParams::default(), |node| ips(node).contains(&boot)).await?);
         }
         Ok(nodes)
     }
 
-    async fn find(&self, params: &ListParams, is_wanted: impl Fn(&Node) -> bool) -> Result<Vec<(String, Node)>, ControllerError> {
+    async fn find(
+        &self,
+        params: &ListParams,
+        is_wanted: impl Fn(&Node) -> bool,
+    ) -> Result<Vec<(String, Node)>, ControllerError> {
         match list::paged(&self.api, params, |node| is_wanted(&node).then(|| entry(node))).await {
             // A selector that is not valid matches no Node.
             Err(kube::Error::Api(status)) if status.code == 400 => Ok(Vec::new()),
@@ -120,7 +140,8 @@ impl Nodes {
         let mut watches = lock(&self.watches);
         let watch = watches.entry(selector.to_owned()).or_insert_with(|| {
             let nodes = Arc::default();
-            let task = tokio::spawn(follow(self.api.clone(), selector.to_owned(), Arc::clone(&nodes)));
+            let task =
+                tokio::spawn(follow(self.api.clone(), selector.to_owned(), Arc::clone(&nodes)));
             Watch { nodes, read: clock::instant(), task }
         });
         watch.read = clock::instant();
@@ -133,7 +154,10 @@ impl Nodes {
 
 fn is_at_rest(cluster: &EtcdCluster) -> bool {
     cluster.status.as_ref().is_some_and(|status| {
-        let is_ready = status.conditions.iter().any(|condition| condition.type_ == "Ready" && condition.status == "True");
+        let is_ready = status
+            .conditions
+            .iter()
+            .any(|condition| condition.type_ == "Ready" && condition.status == "True");
         is_ready && Some(status.observed_generation) == cluster.metadata.generation
     })
 }
@@ -141,7 +165,8 @@ fn is_at_rest(cluster: &EtcdCluster) -> bool {
 /// Boot etcd and the API servers may be on control-plane nodes that the cluster does not select.
 fn selectors(cluster: &EtcdCluster) -> Vec<String> {
     let labels = cluster.spec.node_selector();
-    let own = labels.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(",");
+    let own =
+        labels.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(",");
     let is_covered = labels.contains_key(CONTROL_PLANE_LABEL);
     std::iter::once(CONTROL_PLANE_LABEL.to_owned()).chain((!is_covered).then_some(own)).collect()
 }
@@ -162,12 +187,17 @@ async fn follow(api: Api<Node>, selector: String, shared: Arc<Mutex<Option<ByNam
                         nodes.extend([entry(node)]);
                     }
                 }
-                Event::Delete(node) => nodes.iter_mut().for_each(|nodes| drop(nodes.remove(&node.name_any()))),
+                Event::Delete(node) => {
+                    nodes.iter_mut().for_each(|nodes| drop(nodes.remove(&node.name_any())))
+                }
             }
         }
         // A resumed watch gives no sign that it is current again, but a new one does.
         *lock(&shared) = None;
-        tracing::debug!(selector, "the watch on Nodes failed; listing them until it is re-established");
+        tracing::debug!(
+            selector,
+            "the watch on Nodes failed; listing them until it is re-established"
+        );
         clock::sleep(backoff.next().unwrap_or(LIST_LASTS)).await;
     }
 }
@@ -175,9 +205,12 @@ async fn follow(api: Api<Node>, selector: String, shared: Arc<Mutex<Option<ByNam
 /// Keeps only what is read; the rest is most of a Node.
 fn entry(mut node: Node) -> (String, Node) {
     (node.metadata.managed_fields, node.metadata.annotations) = (None, None);
-    node.status = node.status.map(|NodeStatus { addresses, allocatable, mut conditions, .. }| {
-        conditions.iter_mut().for_each(|all| all.retain(|condition| condition.type_ == "Ready"));
-        NodeStatus { addresses, allocatable, conditions, ..NodeStatus::default() }
-    });
+    node.status =
+        node.status.map(|NodeStatus { addresses, allocatable, mut conditions, .. }| {
+            conditions
+                .iter_mut()
+                .for_each(|all| all.retain(|condition| condition.type_ == "Ready"));
+            NodeStatus { addresses, allocatable, conditions, ..NodeStatus::default() }
+        });
     (node.name_any(), node)
 }

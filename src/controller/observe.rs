@@ -20,8 +20,8 @@ use super::found::Kind;
 use super::members::Ports;
 use super::memory::Memory;
 use super::{
-    Context, ControllerArgs, ControllerError, api_error, clients, found, members, pods, preflight, progress, readdress,
-    recovered, relays,
+    Context, ControllerArgs, ControllerError, api_error, clients, found, members, pods, preflight,
+    progress, readdress, recovered, relays,
 };
 use crate::clock;
 
@@ -74,8 +74,11 @@ impl View {
 
     /// The EtcdMembers with a seat, by node name.
     pub(crate) fn seats(&self) -> Vec<&EtcdMember> {
-        let mut seats: Vec<&EtcdMember> =
-            self.members.iter().filter(|m| m.spec.role == Role::Member && m.spec.seat.is_some()).collect();
+        let mut seats: Vec<&EtcdMember> = self
+            .members
+            .iter()
+            .filter(|m| m.spec.role == Role::Member && m.spec.seat.is_some())
+            .collect();
         seats.sort_by(|a, b| a.spec.node_name.cmp(&b.spec.node_name));
         seats
     }
@@ -118,7 +121,8 @@ impl View {
             return Ports::SELF_HOSTED;
         }
         let written = || self.status.first_port.and_then(|port| u16::try_from(port).ok());
-        let first = found::first_port(&self.members).or_else(written).filter(|port| *port <= Ports::LAST);
+        let first =
+            found::first_port(&self.members).or_else(written).filter(|port| *port <= Ports::LAST);
         // Before they are given none is used.
         first.map_or(Ports::SELF_HOSTED, Ports::from)
     }
@@ -135,52 +139,89 @@ impl View {
 
     /// Boot's member ID, as recorded or as listed.
     pub(crate) fn boot_id(&self) -> Option<MemberId> {
-        let recorded = self.status.pivot.as_ref().and_then(|p| p.boot_member_id.as_deref()).and_then(|id| id.parse().ok());
+        let recorded = self
+            .status
+            .pivot
+            .as_ref()
+            .and_then(|p| p.boot_member_id.as_deref())
+            .and_then(|id| id.parse().ok());
         let endpoint = self.boot_endpoint()?;
         recorded.or_else(|| {
-            let (member, _) =
-                self.etcd.as_ref().ok()?.members.iter().find(|(m, _)| m.client_urls.iter().any(|u| u == endpoint))?;
+            let (member, _) = self
+                .etcd
+                .as_ref()
+                .ok()?
+                .members
+                .iter()
+                .find(|(m, _)| m.client_urls.iter().any(|u| u == endpoint))?;
             Some(member.id)
         })
     }
 
     /// The status of a listed member.
     pub(crate) fn status_of(&self, id: MemberId) -> Option<&MemberStatus> {
-        self.etcd.as_ref().ok()?.members.iter().find(|(m, _)| m.id == id).and_then(|(_, s)| s.as_ref())
+        self.etcd
+            .as_ref()
+            .ok()?
+            .members
+            .iter()
+            .find(|(m, _)| m.id == id)
+            .and_then(|(_, s)| s.as_ref())
     }
 }
 
 /// Internal IPs of a node, those of IPv4 first: boot has one.
 pub(crate) fn ips(node: &Node) -> Vec<IpAddr> {
     let addresses = node.status.as_ref().and_then(|s| s.addresses.clone()).unwrap_or_default();
-    let mut ips: Vec<IpAddr> =
-        addresses.iter().filter(|a| a.type_ == "InternalIP").filter_map(|a| a.address.parse().ok()).collect();
+    let mut ips: Vec<IpAddr> = addresses
+        .iter()
+        .filter(|a| a.type_ == "InternalIP")
+        .filter_map(|a| a.address.parse().ok())
+        .collect();
     ips.sort_by_key(IpAddr::is_ipv6);
     ips
 }
 
 /// The address in boot etcd's endpoint.
 pub(crate) fn boot_ip(cluster: &EtcdCluster) -> Option<IpAddr> {
-    members::address(&cluster.spec.self_hosted.as_ref()?.boot_member_client_endpoint).rsplit_once(':')?.0.parse().ok()
+    members::address(&cluster.spec.self_hosted.as_ref()?.boot_member_client_endpoint)
+        .rsplit_once(':')?
+        .0
+        .parse()
+        .ok()
 }
 
 /// Reads everything. `None` = the EtcdCluster is gone.
-pub(crate) async fn observe(context: &Context, name: &str, memory: &mut Memory) -> Result<Option<View>, ControllerError> {
-    let Some(cluster) = context.clusters().get_opt(name).await.map_err(api_error("reading the EtcdCluster"))? else {
+pub(crate) async fn observe(
+    context: &Context,
+    name: &str,
+    memory: &mut Memory,
+) -> Result<Option<View>, ControllerError> {
+    let Some(cluster) =
+        context.clusters().get_opt(name).await.map_err(api_error("reading the EtcdCluster"))?
+    else {
         return Ok(None);
     };
     let status = cluster.status.clone().unwrap_or_default();
     let is_checked = status.has_passed_preflight();
     let is_to_check = cluster.spec.self_hosted.is_some() && !is_checked;
     // This can take long, so it comes before what has to be fresh.
-    let etcd_client =
-        if is_to_check { api_server::etcd_client(&context.client, &mut memory.tracing_off_ms).await? } else { None };
+    let etcd_client = if is_to_check {
+        api_server::etcd_client(&context.client, &mut memory.tracing_off_ms).await?
+    } else {
+        None
+    };
     let selector = format!("{}={name}", members::CLUSTER_LABEL);
-    let list =
-        context.members().list(&ListParams::default().labels(&selector)).await.map_err(api_error("listing EtcdMembers"))?;
+    let list = context
+        .members()
+        .list(&ListParams::default().labels(&selector))
+        .await
+        .map_err(api_error("listing EtcdMembers"))?;
     let now_ms = clock::now_ms();
     let all_nodes = context.nodes.of(&cluster, &list.items, &mut memory.nodes).await?;
-    let boot_node = boot_ip(&cluster).and_then(|ip| all_nodes.iter().find(|n| ips(n).contains(&ip))).map(ResourceExt::name_any);
+    let boot_node = boot_ip(&cluster)
+        .and_then(|ip| all_nodes.iter().find(|n| ips(n).contains(&ip)))
+        .map(ResourceExt::name_any);
     let wanted_labels = cluster.spec.node_selector();
     let nodes = all_nodes
         .iter()
@@ -197,7 +238,9 @@ pub(crate) async fn observe(context: &Context, name: &str, memory: &mut Memory) 
             "spec.TLS.ca.secretName: {secret} is the CA of the cluster's own datastore; name another Secret, or omit the field \
              to have a CA generated"
         )),
-        Kind::Datastore | Kind::Standalone => ca(context, &cluster, &kind, &secret, is_new, memory, now_ms).await?,
+        Kind::Datastore | Kind::Standalone => {
+            ca(context, &cluster, &kind, &secret, is_new, memory, now_ms).await?
+        }
     };
     let ca = ca.and_then(|ca| same_ca(&cluster, &list.items, &secret, ca));
     let ca = match ca {
@@ -207,8 +250,11 @@ pub(crate) async fn observe(context: &Context, name: &str, memory: &mut Memory) 
     let pod_security = if is_to_check { pod_security(context).await? } else { None };
 
     // Of the boot of a pivot before, after the loss of all machines: the one of now is on none of the nodes.
-    let is_left_over =
-        |m: &EtcdMember| m.spec.role == Role::Boot && boot_node.is_none() && m.spec.boot.as_ref().is_some_and(|b| !b.is_begun());
+    let is_left_over = |m: &EtcdMember| {
+        m.spec.role == Role::Boot
+            && boot_node.is_none()
+            && m.spec.boot.as_ref().is_some_and(|b| !b.is_begun())
+    };
     let members: Vec<EtcdMember> = list.items.into_iter().filter(|m| !is_left_over(m)).collect();
     let repository = repository(&cluster, &members, &context.args.default_repository);
     let mut view = View {
@@ -238,8 +284,11 @@ pub(crate) async fn observe(context: &Context, name: &str, memory: &mut Memory) 
 /// The spec's, the controller's setting, or else the one that the members run, so that a change of our default restarts none.
 fn repository(cluster: &EtcdCluster, members: &[EtcdMember], setting: &str) -> String {
     let mut seated = members.iter().filter(|member| member.spec.role == Role::Member);
-    let of_members = seated.find_map(|member| Some(member.spec.seat.as_ref()?.pod.image.rsplit_once(":v")?.0));
-    let named = [cluster.spec.repository.as_str(), setting].into_iter().find(|repository| !repository.is_empty());
+    let of_members =
+        seated.find_map(|member| Some(member.spec.seat.as_ref()?.pod.image.rsplit_once(":v")?.0));
+    let named = [cluster.spec.repository.as_str(), setting]
+        .into_iter()
+        .find(|repository| !repository.is_empty());
     named.or(of_members).unwrap_or(DEFAULT_REPOSITORY).to_owned()
 }
 
@@ -264,7 +313,9 @@ pub(crate) fn ca_secret(cluster: &EtcdCluster, kind: &Kind) -> String {
     let is_named = cluster.spec.tls.as_ref().is_some_and(|tls| tls.ca.is_some());
     match kind {
         Kind::Standalone if !is_named => clients::ca_name(&cluster.name_any()),
-        Kind::Datastore | Kind::Standalone | Kind::Unclear { .. } => cluster.spec.ca_secret().to_owned(),
+        Kind::Datastore | Kind::Standalone | Kind::Unclear { .. } => {
+            cluster.spec.ca_secret().to_owned()
+        }
     }
 }
 
@@ -283,10 +334,15 @@ async fn ca(
             let way = match kind {
                 Kind::Standalone => "kubectl apply -f deploy/standalone.yaml".to_owned(),
                 Kind::Datastore | Kind::Unclear { .. } => {
-                    format!("add it to the resourceNames in deploy/rbac-controller.yaml, or name it {DEFAULT_CA_SECRET}")
+                    format!(
+                        "add it to the resourceNames in deploy/rbac-controller.yaml, or name it {DEFAULT_CA_SECRET}"
+                    )
                 }
             };
-            return Ok(Err(format!("the controller is not allowed to read Secret {name}: {way} ({})", status.message)));
+            return Ok(Err(format!(
+                "the controller is not allowed to read Secret {name}: {way} ({})",
+                status.message
+            )));
         }
         other => other.map_err(api_error("reading the CA's Secret"))?,
     };
@@ -299,7 +355,10 @@ async fn ca(
         )));
     };
     // Of one that has begun `same_ca` decides.
-    if is_new && name == clients::ca_name(&cluster.name_any()) && !members::is_of(&secret, &cluster.name_any()) {
+    if is_new
+        && name == clients::ca_name(&cluster.name_any())
+        && !members::is_of(&secret, &cluster.name_any())
+    {
         return Ok(Err(format!(
             "Secret {name}, which would hold this cluster's generated CA, already exists and does not belong to this cluster; \
              delete it, or name it in spec.TLS.ca.secretName"
@@ -329,10 +388,21 @@ async fn ca(
 }
 
 /// Whoever has a certificate of a CA may do anything in a cluster that trusts it: no new cluster shares that of another one, least of all the datastore's.
-async fn own_ca(context: &Context, cluster: &str, secret: &str, ca: Arc<Ca>) -> Result<Result<Arc<Ca>, String>, ControllerError> {
+async fn own_ca(
+    context: &Context,
+    cluster: &str,
+    secret: &str,
+    ca: Arc<Ca>,
+) -> Result<Result<Arc<Ca>, String>, ControllerError> {
     let all = crate::list_readable(&context.members(), "listing EtcdMembers").await?;
-    let has_it = |m: &&EtcdMember| m.spec.certificates.as_ref().is_some_and(|c| pki::same_key(&c.ca, ca.pem()));
-    let other = all.iter().filter(|m| m.spec.cluster_name != cluster).find(has_it).map(|m| m.spec.cluster_name.clone());
+    let has_it = |m: &&EtcdMember| {
+        m.spec.certificates.as_ref().is_some_and(|c| pki::same_key(&c.ca, ca.pem()))
+    };
+    let other = all
+        .iter()
+        .filter(|m| m.spec.cluster_name != cluster)
+        .find(has_it)
+        .map(|m| m.spec.cluster_name.clone());
     Ok(match other {
         None => Ok(ca),
         Some(other) => Err(format!(
@@ -345,12 +415,20 @@ async fn own_ca(context: &Context, cluster: &str, secret: &str, ca: Arc<Ca>) -> 
 
 /// What the members run with was signed by the CA that they trust. Another one in its Secret signs nothing, once etcd has been seen with the first: etcd reads certificates anew, but not whom
 /// it trusts, so that whoever got one would be cut off.
-fn same_ca(cluster: &EtcdCluster, members: &[EtcdMember], secret: &str, ca: Arc<Ca>) -> Result<Arc<Ca>, String> {
+fn same_ca(
+    cluster: &EtcdCluster,
+    members: &[EtcdMember],
+    secret: &str,
+    ca: Arc<Ca>,
+) -> Result<Arc<Ca>, String> {
     let is_seen = found::is_seen(&cluster.status.clone().unwrap_or_default(), members);
-    let is_ordered = |m: &EtcdMember| m.spec.seat.as_ref().is_some_and(|s| s.order.member_id.is_some());
+    let is_ordered =
+        |m: &EtcdMember| m.spec.seat.as_ref().is_some_and(|s| s.order.member_id.is_some());
     let runs = |m: &&EtcdMember| m.spec.role == Role::Member && is_ordered(m);
-    let other =
-        members.iter().filter(runs).find(|m| m.spec.certificates.as_ref().is_some_and(|c| !pki::is_same(&c.ca, ca.pem())));
+    let other = members
+        .iter()
+        .filter(runs)
+        .find(|m| m.spec.certificates.as_ref().is_some_and(|c| !pki::is_same(&c.ca, ca.pem())));
     match other.filter(|_| is_seen) {
         None => Ok(ca),
         Some(member) => Err(format!(
@@ -364,7 +442,12 @@ fn same_ca(cluster: &EtcdCluster, members: &[EtcdMember], secret: &str, ca: Arc<
 
 /// Endpoints that may answer: boot until it is out, the published ones, and those of the seats that were started.
 pub(crate) fn endpoints(view: &View) -> Vec<String> {
-    let mut all: Vec<String> = view.boot_endpoint().filter(|_| !view.boot_is_out()).map(str::to_owned).into_iter().collect();
+    let mut all: Vec<String> = view
+        .boot_endpoint()
+        .filter(|_| !view.boot_is_out())
+        .map(str::to_owned)
+        .into_iter()
+        .collect();
     all.extend(view.status.endpoints.iter().cloned());
     all.extend(
         view.seats()
@@ -381,7 +464,8 @@ pub(crate) fn endpoints(view: &View) -> Vec<String> {
 /// Where nodes say that an etcd of ours runs, though nothing here knows of it: EtcdCluster and EtcdMembers were deleted, and posted again. Only those in which this EtcdCluster is: its
 /// API stands on them.
 async fn unknown_endpoints(view: &View, memory: &mut Memory) -> Vec<String> {
-    let is_new = view.kind == Kind::Datastore && view.status.cluster_id.is_none() && view.seats().is_empty();
+    let is_new =
+        view.kind == Kind::Datastore && view.status.cluster_id.is_none() && view.seats().is_empty();
     let runs = |node: &&Node| view.member_of(&node.name_any()).is_some_and(found::is_running);
     let nodes = view.nodes.iter().filter(|_| is_new).filter(runs);
     let urls: Vec<String> = nodes.flat_map(|node| readdress::client_urls(view, node)).collect();
@@ -396,23 +480,39 @@ async fn unknown_endpoints(view: &View, memory: &mut Memory) -> Vec<String> {
     standing
 }
 
-pub(super) async fn read_etcd(view: &View, memory: &mut Memory, settle_ms: u64) -> Result<Reading, String> {
+pub(super) async fn read_etcd(
+    view: &View,
+    memory: &mut Memory,
+    settle_ms: u64,
+) -> Result<Reading, String> {
     if let Err(why) = &view.ca {
         return Err(why.clone());
     }
-    let founded = || found::cluster_id(&view.status, &view.members).filter(|_| view.is_standalone());
-    let wanted: Option<ClusterId> = view.status.cluster_id.clone().or_else(founded).and_then(|id| id.parse().ok());
+    let founded =
+        || found::cluster_id(&view.status, &view.members).filter(|_| view.is_standalone());
+    let wanted: Option<ClusterId> =
+        view.status.cluster_id.clone().or_else(founded).and_then(|id| id.parse().ok());
     // Another boot may have begun at the old one's endpoint.
     let unknown = unknown_endpoints(view, memory).await;
-    let reading = etcd::read(memory, &if unknown.is_empty() { endpoints(view) } else { unknown }, wanted).await;
+    let reading =
+        etcd::read(memory, &if unknown.is_empty() { endpoints(view) } else { unknown }, wanted)
+            .await;
     if reading.is_err() {
         // Nobody sees who restarts meanwhile.
         memory.healthy_since.clear();
         memory.unsettled_since.clear();
     }
     let reading = reading?;
-    let commit = reading.members.iter().filter_map(|(_, s)| s.as_ref()).map(|s| s.raft_index).max().unwrap_or(0);
-    memory.learner_named.retain(|id, _| reading.members.iter().any(|(member, _)| member.id.0 == *id));
+    let commit = reading
+        .members
+        .iter()
+        .filter_map(|(_, s)| s.as_ref())
+        .map(|s| s.raft_index)
+        .max()
+        .unwrap_or(0);
+    memory
+        .learner_named
+        .retain(|id, _| reading.members.iter().any(|(member, _)| member.id.0 == *id));
     for (member, status) in &reading.members {
         if member.is_learner && !member.name.is_empty() {
             memory.learner_named.entry(member.id.0).or_insert(view.now_ms);
@@ -443,8 +543,11 @@ pub(super) async fn read_etcd(view: &View, memory: &mut Memory, settle_ms: u64) 
 /// Notes who is down, and whose node is away.
 fn note_down(view: &View, memory: &mut Memory, grace_ms: u64) {
     let Ok(reading) = &view.etcd else { return };
-    let is_down = |(m, s): &&(Member, Option<MemberStatus>)| !m.is_learner && !s.as_ref().is_some_and(MemberStatus::is_healthy);
-    let down: Vec<plan::MemberId> = reading.members.iter().filter(is_down).map(|(m, _)| plan::MemberId(m.id.0)).collect();
+    let is_down = |(m, s): &&(Member, Option<MemberStatus>)| {
+        !m.is_learner && !s.as_ref().is_some_and(MemberStatus::is_healthy)
+    };
+    let down: Vec<plan::MemberId> =
+        reading.members.iter().filter(is_down).map(|(m, _)| plan::MemberId(m.id.0)).collect();
     let seat = |seat: &EtcdMember| plan::SeatSeen {
         node: plan::NodeName(seat.spec.node_name.clone()),
         is_away: view.is_away(&seat.spec.node_name),
@@ -462,7 +565,8 @@ fn note_down(view: &View, memory: &mut Memory, grace_ms: u64) {
 /// Whether an etcd takes a learner while a voter is down, by its version: from 3.5.30 and 3.6.11 on (`mayAddMember`).
 fn adds_beside_dead(version: &str) -> bool {
     let mut parts = version.split('.').map(|n| n.parse::<u32>().unwrap_or(0));
-    let (major, minor, patch) = (parts.next().unwrap_or(0), parts.next().unwrap_or(0), parts.next().unwrap_or(0));
+    let (major, minor, patch) =
+        (parts.next().unwrap_or(0), parts.next().unwrap_or(0), parts.next().unwrap_or(0));
     match (major, minor) {
         (3, 5) => patch >= 30,
         (3, 6) => patch >= 11,
@@ -480,19 +584,25 @@ fn api_servers(view: &View) -> Vec<plan::ApiServer> {
     };
     let mut servers = Vec::new();
     // What was said by a node that is gone for good says nothing.
-    let is_there = |m: &&EtcdMember| view.all_nodes.iter().any(|n| n.name_any() == m.spec.node_name);
+    let is_there =
+        |m: &&EtcdMember| view.all_nodes.iter().any(|n| n.name_any() == m.spec.node_name);
     for object in view.members.iter().filter(|m| m.spec.role != Role::Boot).filter(is_there) {
         for (node, list) in of_object(object) {
             if let Some(relay) = relays::used_by(object, &list) {
                 // What a node reported before it went down holds up nothing.
                 let reached = relay.members.iter().filter(|_| !view.is_away(&node.0));
-                let lists = reached.filter_map(|id| id.parse().ok()).map(|id: MemberId| plan::MemberId(id.0)).collect();
+                let lists = reached
+                    .filter_map(|id| id.parse().ok())
+                    .map(|id: MemberId| plan::MemberId(id.0))
+                    .collect();
                 servers.push(plan::ApiServer { node, lists, is_relayed: true });
                 continue;
             }
             let is_by_boot = view.boot_node.as_deref() == Some(node.0.as_str());
             let is_boots = |url: &str| is_by_boot && view.boot_endpoint() == Some(url);
-            let is_listed = |url: &String| object.lists_member(&list, url) || (is_boots(url) && lists_url(&list, url));
+            let is_listed = |url: &String| {
+                object.lists_member(&list, url) || (is_boots(url) && lists_url(&list, url))
+            };
             let lists = reading.members.iter().filter(|(m, _)| m.client_urls.iter().any(is_listed));
             servers.push(plan::ApiServer {
                 node,
@@ -525,16 +635,29 @@ pub(crate) fn observed(view: &View, memory: &Memory, args: &ControllerArgs) -> p
                 .annotations()
                 .get(etcd_operator_types::names::OVERRULE)
                 .and_then(|word| word.parse::<plan::HoldReason>().ok()),
-            leads: view.cluster.annotations().get(etcd_operator_types::names::LEADER).cloned().map(plan::NodeName),
+            leads: view
+                .cluster
+                .annotations()
+                .get(etcd_operator_types::names::LEADER)
+                .cloned()
+                .map(plan::NodeName),
         },
         nodes: view.nodes.iter().map(|n| node(view, n)).collect(),
-        seats: view.seats().into_iter().map(|m| super::structure::seat(view, memory, m, args.binary.as_deref())).collect(),
+        seats: view
+            .seats()
+            .into_iter()
+            .map(|m| super::structure::seat(view, memory, m, args.binary.as_deref()))
+            .collect(),
         boot: super::structure::boot(view, memory),
         founding: found::founding(args.standalone, view, memory),
         etcd: match &view.etcd {
             Ok(reading) => plan::Etcd::Known {
                 cluster: plan::ClusterId(reading.cluster_id.0),
-                members: reading.members.iter().map(|(m, s)| listed(memory, m, s.as_ref())).collect(),
+                members: reading
+                    .members
+                    .iter()
+                    .map(|(m, s)| listed(memory, m, s.as_ref()))
+                    .collect(),
             },
             Err(why) => plan::Etcd::Unknown { why: why.clone() },
         },
@@ -547,10 +670,9 @@ pub(crate) fn observed(view: &View, memory: &Memory, args: &ControllerArgs) -> p
         learner_patience_ms: args.learner_patience_ms(),
         replace_after_ms: args.replace_after_ms(),
         roll_out_timeout_ms: args.roll_out.timeout_ms,
-        adds_beside_dead: view
-            .etcd
-            .as_ref()
-            .is_ok_and(|r| r.members.iter().filter_map(|(_, s)| s.as_ref()).all(|s| adds_beside_dead(&s.version))),
+        adds_beside_dead: view.etcd.as_ref().is_ok_and(|r| {
+            r.members.iter().filter_map(|(_, s)| s.as_ref()).all(|s| adds_beside_dead(&s.version))
+        }),
         learners_at_once: super::act::learners_at_once(view),
         roll_out_refused: super::settings::refusal(view).or_else(|| pods::refusal(view)),
         rolled_back: pods::rolled_back(view),
@@ -570,7 +692,9 @@ pub(crate) fn readiness(node: &Node) -> plan::Readiness {
     match conditions.into_iter().find(|c| c.type_ == "Ready") {
         Some(c) if c.status == "True" => plan::Readiness::Ready,
         // The kubelet's own words while no CNI configuration is there.
-        Some(c) if c.message.as_deref().unwrap_or_default().contains("NetworkReady=false") => plan::Readiness::NoNetworkYet,
+        Some(c) if c.message.as_deref().unwrap_or_default().contains("NetworkReady=false") => {
+            plan::Readiness::NoNetworkYet
+        }
         _ => plan::Readiness::NotReady,
     }
 }
@@ -595,7 +719,8 @@ fn node(view: &View, node: &Node) -> plan::Node {
 
 /// Whether the agent has answered the last nonce.
 pub(crate) fn is_fresh(member: &EtcdMember) -> bool {
-    !member.spec.nonce.is_empty() && member.status.as_ref().is_some_and(|s| s.observed_nonce == member.spec.nonce)
+    !member.spec.nonce.is_empty()
+        && member.status.as_ref().is_some_and(|s| s.observed_nonce == member.spec.nonce)
 }
 
 fn listed(memory: &Memory, member: &Member, status: Option<&MemberStatus>) -> plan::EtcdMember {
@@ -631,7 +756,10 @@ mod tests {
     fn ca(key: &KeyPair) -> Arc<Ca> {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
-        Arc::new(Ca::from_pem("etcd-ca", params.self_signed(key).unwrap().pem(), key.serialize_pem()).unwrap())
+        Arc::new(
+            Ca::from_pem("etcd-ca", params.self_signed(key).unwrap().pem(), key.serialize_pem())
+                .unwrap(),
+        )
     }
 
     #[test]
@@ -649,7 +777,9 @@ mod tests {
                 "status": {"clusterID": id}});
             serde_json::from_value(object).unwrap()
         };
-        let of = |id, key: &KeyPair| same_ca(&cluster(id), std::slice::from_ref(&member), "etcd-ca", ca(key)).map(drop);
+        let of = |id, key: &KeyPair| {
+            same_ca(&cluster(id), std::slice::from_ref(&member), "etcd-ca", ca(key)).map(drop)
+        };
         assert_eq!(of(Some("7"), &key), Ok(()), "its certificate may be renewed");
         assert!(of(Some("7"), &other).unwrap_err().contains("etcd-ca holds a different CA"));
         assert_eq!(of(None, &other), Ok(()), "before the pivot the wrong one may be put right");
@@ -677,13 +807,26 @@ mod tests {
         let mut view = crate::structure::tests::view(vec![cp1.clone()]);
         assert!(node(&view, &cp1).is_taken, "nobody there would hear of a seat");
         let mut object = EtcdMember::new("c-cp1", members::blank("c", "cp1", Role::Candidate, 1));
-        object.status =
-            Some(serde_json::from_value(json!({"apiServers": [{"etcdServers": ["https://127.0.0.1:12379"]}]})).unwrap());
+        object.status = Some(
+            serde_json::from_value(
+                json!({"apiServers": [{"etcdServers": ["https://127.0.0.1:12379"]}]}),
+            )
+            .unwrap(),
+        );
         view.members.push(object);
         assert!(!node(&view, &cp1).is_taken);
         let client_urls = vec!["https://10.0.0.9:12379".to_owned()];
-        let boot = Member { id: MemberId(7), name: "boot".into(), peer_urls: Vec::new(), client_urls, is_learner: false };
-        view.etcd = Ok(Reading { cluster_id: etcd_operator_types::ClusterId(1), members: vec![(boot, None)] });
+        let boot = Member {
+            id: MemberId(7),
+            name: "boot".into(),
+            peer_urls: Vec::new(),
+            client_urls,
+            is_learner: false,
+        };
+        view.etcd = Ok(Reading {
+            cluster_id: etcd_operator_types::ClusterId(1),
+            members: vec![(boot, None)],
+        });
         assert_eq!(api_servers(&view)[0].lists, [], "boot may be elsewhere");
         view.boot_node = Some("cp1".into());
         assert_eq!(api_servers(&view)[0].lists, [plan::MemberId(7)]);

@@ -47,7 +47,8 @@ struct Spec {
 
 impl From<Fields> for Outline {
     fn from(Fields { metadata, spec, status }: Fields) -> Self {
-        let Identity { name, namespace, uid, resource_version, generation, creation_timestamp } = metadata;
+        let Identity { name, namespace, uid, resource_version, generation, creation_timestamp } =
+            metadata;
         Self(EtcdCluster {
             metadata: ObjectMeta {
                 name,
@@ -58,7 +59,10 @@ impl From<Fields> for Outline {
                 creation_timestamp,
                 ..ObjectMeta::default()
             },
-            spec: EtcdClusterSpec { self_hosted: spec.self_hosted.map(|_| SelfHosted::default()), ..EtcdClusterSpec::default() },
+            spec: EtcdClusterSpec {
+                self_hosted: spec.self_hosted.map(|_| SelfHosted::default()),
+                ..EtcdClusterSpec::default()
+            },
             status: serde_json::from_value(status).ok(),
         })
     }

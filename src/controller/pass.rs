@@ -15,8 +15,9 @@ use super::act::Outcome;
 use super::memory::{Memory, Refused};
 use super::observe::{View, endpoints, observe, observed};
 use super::{
-    Context, ControllerError, act, alarm, clients, endpoints as published, etcd, figures, found, guards, keepsake, losses,
-    members, pods, preflight, progress, readdress, recovered, relays, restores, retire, rival, settings, status, structure,
+    Context, ControllerError, act, alarm, clients, endpoints as published, etcd, figures, found,
+    guards, keepsake, losses, members, pods, preflight, progress, readdress, recovered, relays,
+    restores, retire, rival, settings, status, structure,
 };
 use crate::{clock, metrics};
 
@@ -47,7 +48,8 @@ const STANDS_ASIDE: Duration = Duration::from_secs(10);
 
 /// Whether its agent takes a backup, or is about to. What is left of an order on a node without a member nobody carries out.
 fn is_backed_up(member: &EtcdMember) -> bool {
-    member.spec.role == Role::Member && member.spec.backups.iter().any(|order| members::is_open(member, order))
+    member.spec.role == Role::Member
+        && member.spec.backups.iter().any(|order| members::is_open(member, order))
 }
 
 /// Runs one pass. Returns what came of it, and how soon to look again; `None` = when something changes.
@@ -77,10 +79,16 @@ pub(crate) async fn run(
         if view.seats().is_empty() {
             view.etcd = Err(why.clone());
         }
-        let (seen, plan) = (observed(&view, memory, &context.args), Plan::hold(plan::HoldReason::InvalidSpec, why));
+        let (seen, plan) = (
+            observed(&view, memory, &context.args),
+            Plan::hold(plan::HoldReason::InvalidSpec, why),
+        );
         if context.lease.is_held() {
             let new = status::compute(context, &view, memory, &seen, &plan);
-            context.args.metrics.set_cluster(name, Some(figures::of(&view, memory, &seen, &plan, &new)));
+            context
+                .args
+                .metrics
+                .set_cluster(name, Some(figures::of(&view, memory, &seen, &plan, &new)));
             status::write(context, &view, new, &plan, memory).await?;
         }
         return Ok((Holds, Some(Duration::from_millis(plan::SLOW_LOOK_MS))));
@@ -143,7 +151,10 @@ pub(crate) async fn run(
         memory.forget_pivot();
     }
     if silent {
-        tracing::warn!(cluster = name, "this replica reaches the API server but not etcd; yielding leadership");
+        tracing::warn!(
+            cluster = name,
+            "this replica reaches the API server but not etcd; yielding leadership"
+        );
         context.lease.stand_aside(STANDS_ASIDE);
     }
     context.args.metrics.set_cluster(name, Some(figures::of(&view, memory, &seen, &plan, &new)));
@@ -154,15 +165,22 @@ pub(crate) async fn run(
             if !keepsake::is_there(context, &view, memory, step).await? {
                 return Ok((Waits, Some(BACKUP_LOOK)));
             }
-            disruptive(context, &view, &seen, memory, step, written).await.map(|pause| (Step, Some(pause)))
+            disruptive(context, &view, &seen, memory, step, written)
+                .await
+                .map(|pause| (Step, Some(pause)))
         }
         Plan::Do(step) => {
             tracing::info!(cluster = name, step = ?step, "step");
             act(context, &view, memory, step).await?;
             // The agents count every half second.
-            Ok((Step, Some(if *step == plan::Step::CountClients { AFTER_STEP * 5 } else { AFTER_STEP })))
+            Ok((
+                Step,
+                Some(if *step == plan::Step::CountClients { AFTER_STEP * 5 } else { AFTER_STEP }),
+            ))
         }
-        Plan::Wait { look_again_ms, .. } => Ok((Waits, Some(Duration::from_millis(*look_again_ms)))),
+        Plan::Wait { look_again_ms, .. } => {
+            Ok((Waits, Some(Duration::from_millis(*look_again_ms))))
+        }
         Plan::Hold { .. } => Ok((Holds, Some(Duration::from_millis(plan::SLOW_LOOK_MS)))),
         Plan::Done => Ok((Settled, alarm::looks_again(&view, memory))),
     }
@@ -170,11 +188,17 @@ pub(crate) async fn run(
 
 /// Whether a step that was announced may still be under way. One that would be so for longer than any lasts was announced by a clock that is ahead.
 pub(crate) fn is_open(intent: &Intent, now_ms: u64) -> bool {
-    clock::parse_rfc3339(&intent.expires).is_some_and(|until| until > now_ms && until <= now_ms + LATEST_INTENT_MS)
+    clock::parse_rfc3339(&intent.expires)
+        .is_some_and(|until| until > now_ms && until <= now_ms + LATEST_INTENT_MS)
 }
 
 /// Carries a step out, and counts it.
-pub(crate) async fn act(context: &Context, view: &View, memory: &mut Memory, step: &Step) -> Result<Outcome, ControllerError> {
+pub(crate) async fn act(
+    context: &Context,
+    view: &View,
+    memory: &mut Memory,
+    step: &Step,
+) -> Result<Outcome, ControllerError> {
     let done = act::act(context, view, memory, step).await;
     let outcome = match &done {
         Ok(Outcome::Done) => "done",
@@ -188,7 +212,9 @@ pub(crate) async fn act(context: &Context, view: &View, memory: &mut Memory, ste
 /// Whether etcd has not answered for so long that another replica should try. The API that this one was read from rests on the very etcd of a
 /// self-hosted cluster that was seen before, so it is this replica's way there that is cut; of others that cannot be said.
 fn etcd_is_silent(context: &Context, view: &View, memory: &mut Memory) -> bool {
-    let is_own = view.cluster.spec.self_hosted.is_some() && view.status.cluster_id.is_some() && view.ca.is_ok();
+    let is_own = view.cluster.spec.self_hosted.is_some()
+        && view.status.cluster_id.is_some()
+        && view.ca.is_ok();
     if view.etcd.is_ok() || !is_own {
         if is_own {
             context.asides.store(0, Ordering::Relaxed);
@@ -211,7 +237,10 @@ fn etcd_is_silent(context: &Context, view: &View, memory: &mut Memory) -> bool {
 
 /// Live numbers stay out of the status; who wants to know what the pivot waits for finds them here.
 fn tell_clients(seen: &Observed, plan: &Plan, memory: &mut Memory) {
-    if let (ClientCounts::Known { remotes, .. }, Plan::Wait { what: WaitFor::ApiServersConnect, .. }) = (&seen.clients, plan)
+    if let (
+        ClientCounts::Known { remotes, .. },
+        Plan::Wait { what: WaitFor::ApiServersConnect, .. },
+    ) = (&seen.clients, plan)
         && memory.clients_told != *remotes
     {
         tracing::info!(?remotes, "clients of boot etcd and their connections to each new member");
@@ -230,7 +259,10 @@ async fn disruptive(
 ) -> Result<Duration, ControllerError> {
     let Ok(reading) = &view.etcd else { return Ok(AFTER_STEP) };
     // Announcing a step is a write, and brings on the next pass: nothing is announced that would only be refused.
-    if memory.refused.as_ref().is_some_and(|refused| refused.step == *step && view.now_ms < refused.until)
+    if memory
+        .refused
+        .as_ref()
+        .is_some_and(|refused| refused.step == *step && view.now_ms < refused.until)
         || !act::would_be_taken(view, memory, step)
     {
         return Ok(AFTER_REFUSAL);
@@ -269,7 +301,12 @@ async fn disruptive(
             AFTER_STEP
         }
         Outcome::NotYet => {
-            let times = memory.refused.take().filter(|refused| refused.step == *step).map_or(0, |refused| refused.times) + 1;
+            let times = memory
+                .refused
+                .take()
+                .filter(|refused| refused.step == *step)
+                .map_or(0, |refused| refused.times)
+                + 1;
             let pause = if times > REFUSALS { AFTER_MANY_REFUSALS } else { AFTER_REFUSAL };
             let until = clock::now_ms() + u64::try_from(pause.as_millis()).unwrap_or(0);
             memory.refused = Some(Refused { step: step.clone(), until, times });

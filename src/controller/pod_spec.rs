@@ -22,7 +22,8 @@ const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
 /// Why the pod that the spec describes must not reach a node.
 pub(crate) fn refusal(view: &View) -> Option<String> {
     let pod = pods::wanted(view);
-    let has_seat = |node: &&Node| view.seats().iter().any(|seat| seat.spec.node_name == node.name_any());
+    let has_seat =
+        |node: &&Node| view.seats().iter().any(|seat| seat.spec.node_name == node.name_any());
     let seated: Vec<&Node> = view.all_nodes.iter().filter(has_seat).collect();
     let nodes = if seated.is_empty() { view.nodes.iter().collect() } else { seated };
     check(&pod).and_then(|()| nodes.into_iter().try_for_each(|node| fits(&pod, node))).err()
@@ -33,22 +34,32 @@ pub(crate) fn refusal(view: &View) -> Option<String> {
 /// # Errors
 /// The field of the EtcdCluster, and the way out.
 pub fn check(pod: &Pod) -> Result<(), String> {
-    etcd_operator_api::validate::validate_pod(pod).map_err(|invalid| with_cluster_fields(invalid.to_string()))?;
+    etcd_operator_api::validate::validate_pod(pod)
+        .map_err(|invalid| with_cluster_fields(invalid.to_string()))?;
     let bytes: usize = pod.annotations.iter().map(|(key, value)| key.len() + value.len()).sum();
     if bytes > ANNOTATION_BYTES {
-        return Err(format!("spec.pod.annotations: must have at most {ANNOTATION_BYTES} bytes in all, not {bytes}"));
+        return Err(format!(
+            "spec.pod.annotations: must have at most {ANNOTATION_BYTES} bytes in all, not {bytes}"
+        ));
     }
     if pod.annotations.contains_key(DELETION_COST) {
-        return Err(format!("spec.pod.annotations: {DELETION_COST} does not apply to static pods; remove it"));
+        return Err(format!(
+            "spec.pod.annotations: {DELETION_COST} does not apply to static pods; remove it"
+        ));
     }
     for (field, quantities) in [("requests", &pod.requests), ("limits", &pod.limits)] {
-        if let Some(number) =
-            quantities.get("memory").and_then(|memory| memory.strip_suffix('m').filter(|_| is_above("1Mi", memory)))
+        if let Some(number) = quantities
+            .get("memory")
+            .and_then(|memory| memory.strip_suffix('m').filter(|_| is_above("1Mi", memory)))
         {
-            return Err(format!("spec.pod.resources.{field}.memory: {number}m means thousandths of a byte; write {number}Mi"));
+            return Err(format!(
+                "spec.pod.resources.{field}.memory: {number}m means thousandths of a byte; write {number}Mi"
+            ));
         }
     }
-    if let Some(limit) = pod.limits.get("memory").filter(|limit| is_above(LEAST_MEMORY_LIMIT, limit)) {
+    if let Some(limit) =
+        pod.limits.get("memory").filter(|limit| is_above(LEAST_MEMORY_LIMIT, limit))
+    {
         return Err(format!(
             "spec.pod.resources.limits.memory: etcd cannot start with {limit}; allow at least {LEAST_MEMORY_LIMIT}"
         ));
@@ -69,14 +80,17 @@ fn with_cluster_fields(message: String) -> String {
         ("requests", "pod.resources.requests"),
         ("limits", "pod.resources.limits"),
     ];
-    fields
-        .into_iter()
-        .fold(message, |text, (member, cluster)| text.replace(&format!("spec.seat.{member}"), &format!("spec.{cluster}")))
+    fields.into_iter().fold(message, |text, (member, cluster)| {
+        text.replace(&format!("spec.seat.{member}"), &format!("spec.{cluster}"))
+    })
 }
 
 /// For less than this the kubelet evicts other pods. For more, it rejects ours.
 fn fits(pod: &Pod, node: &Node) -> Result<(), String> {
-    let Some(allocatable) = node.status.as_ref().and_then(|status| status.allocatable.as_ref()) else { return Ok(()) };
+    let Some(allocatable) = node.status.as_ref().and_then(|status| status.allocatable.as_ref())
+    else {
+        return Ok(());
+    };
     // A limit without a request is also the request.
     let requests: BTreeMap<&String, &String> = pod.limits.iter().chain(&pod.requests).collect();
     requests.into_iter().try_for_each(|(resource, request)| match allocatable.get(resource) {
@@ -113,10 +127,19 @@ mod tests {
     #[test]
     fn resources_that_would_take_a_member_down_are_refused_with_the_field() {
         for (resources, words) in [
-            (json!({"limits": {"memory": "512m"}}), "limits.memory: 512m means thousandths of a byte; write 512Mi"),
+            (
+                json!({"limits": {"memory": "512m"}}),
+                "limits.memory: 512m means thousandths of a byte; write 512Mi",
+            ),
             (json!({"limits": {"memory": 512}}), "limits.memory: etcd cannot start with 512"),
-            (json!({"limits": {"memory": "1GB"}}), "spec.pod.resources.limits: \"1GB\" of memory is not a quantity"),
-            (json!({"requests": {"memory": "1Gi"}, "limits": {"memory": "1G"}}), "requests.memory: 1Gi is more than the limit"),
+            (
+                json!({"limits": {"memory": "1GB"}}),
+                "spec.pod.resources.limits: \"1GB\" of memory is not a quantity",
+            ),
+            (
+                json!({"requests": {"memory": "1Gi"}, "limits": {"memory": "1G"}}),
+                "requests.memory: 1Gi is more than the limit",
+            ),
             (json!({"requests": {"cpu": 2}}), "requests 2 of cpu, but node cp1 has only 1900m"),
             (json!({"limits": {"memory": "4Gi"}}), "requests 4Gi of memory, but node cp1"),
         ] {
@@ -127,11 +150,17 @@ mod tests {
 
     #[test]
     fn what_any_pod_may_have_is_accepted() {
-        let resources =
-            json!({"requests": {"memory": "1288490188800m", "cpu": ".5"}, "limits": {"memory": "64Gi", "cpu": "500m"}});
+        let resources = json!({"requests": {"memory": "1288490188800m", "cpu": ".5"}, "limits": {"memory": "64Gi", "cpu": "500m"}});
         let labels = json!({"app.kubernetes.io/part-of": "platform", "backup": "yes"});
         let annotations = json!({"example.com/checks": "{\n\t\"etcd\": {}\n}\n"});
-        assert_eq!(refused(json!({"resources": resources, "labels": labels, "annotations": annotations})), None);
-        assert!(refused(json!({"labels": {"app.kubernetes.io/name": "mine"}})).unwrap().contains("set by the operator"));
+        assert_eq!(
+            refused(json!({"resources": resources, "labels": labels, "annotations": annotations})),
+            None
+        );
+        assert!(
+            refused(json!({"labels": {"app.kubernetes.io/name": "mine"}}))
+                .unwrap()
+                .contains("set by the operator")
+        );
     }
 }

@@ -61,7 +61,9 @@ pub(crate) fn of_new(view: &View) -> Pod {
 pub(crate) fn by_the_spec(view: &View) -> Pod {
     let pod = of_new(view);
     match pod.image.rsplit_once(":v") {
-        Some((_, version)) => Pod { image: format!("{}:v{version}", view.repository), ..wanted(view) },
+        Some((_, version)) => {
+            Pod { image: format!("{}:v{version}", view.repository), ..wanted(view) }
+        }
         None => pod,
     }
 }
@@ -96,7 +98,9 @@ pub(crate) fn view(member: &EtcdMember, wanted: &Pod) -> RunsWith {
     };
     match (status.runs, &seat.roll_out) {
         // Given back or given up, and the spec is another one by now.
-        (_, Some(RollOut { before: None, stays: false, .. })) if seat.pod == status.pod && seat.pod != *wanted => {
+        (_, Some(RollOut { before: None, stays: false, .. }))
+            if seat.pod == status.pod && seat.pod != *wanted =>
+        {
             RunsWith::Outdated
         }
         (Some(false), _) | (_, Some(_)) => RunsWith::UnderWay,
@@ -118,7 +122,8 @@ fn is_unread(member: &EtcdMember) -> bool {
 /// When the pod that has not been replaced yet was ordered, ms: by its agent, or by the kubelet.
 pub(crate) fn ordered_ms(member: &EtcdMember) -> Option<u64> {
     let (seat, status) = seat_and_status(member)?;
-    let order = seat.roll_out.as_ref().filter(|_| seat.pod != status.pod || status.runs != Some(true))?;
+    let order =
+        seat.roll_out.as_ref().filter(|_| seat.pod != status.pod || status.runs != Some(true))?;
     members::asked_at(ROLL_OUT, &order.id)
 }
 
@@ -130,17 +135,28 @@ pub(crate) fn replaced_ms(member: &EtcdMember) -> Option<u64> {
 
 /// Whether the pod before can be put back.
 pub(crate) fn may_go_back(view: &View, member: &EtcdMember) -> bool {
-    let before = member.spec.seat.as_ref().and_then(|seat| Some((seat, seat.roll_out.as_ref()?.before.as_ref()?)));
+    let before = member
+        .spec
+        .seat
+        .as_ref()
+        .and_then(|seat| Some((seat, seat.roll_out.as_ref()?.before.as_ref()?)));
     let Some((seat, before)) = before else { return false };
     let own = member_id(member);
-    let others = answering(view).filter(|(id, _)| Some(*id) != own).map(|(_, status)| status.version.as_str());
+    let others = answering(view)
+        .filter(|(id, _)| Some(*id) != own)
+        .map(|(_, status)| status.version.as_str());
     let (before, now) = (version_of(&before.image), version_of(&seat.pod.image));
     before.zip(now).is_some_and(|(before, now)| reads_data(&before, &now, others))
 }
 
 /// A cluster's version is that of its oldest member, and goes up with it: its data may then be such that an older etcd cannot read it.
-fn reads_data<'a>(before: &Version, now: &Version, mut others: impl Iterator<Item = &'a str>) -> bool {
-    minor(before) >= minor(now) || others.any(|version| parse(version).is_some_and(|v| minor(&v) == minor(before)))
+fn reads_data<'a>(
+    before: &Version,
+    now: &Version,
+    mut others: impl Iterator<Item = &'a str>,
+) -> bool {
+    minor(before) >= minor(now)
+        || others.any(|version| parse(version).is_some_and(|v| minor(&v) == minor(before)))
 }
 
 fn member_id(member: &EtcdMember) -> Option<MemberId> {
@@ -157,7 +173,10 @@ fn is_up(view: &View, member: &EtcdMember) -> bool {
 
 /// The members that have said how they are.
 fn answering(view: &View) -> impl Iterator<Item = (MemberId, &MemberStatus)> {
-    view.etcd.iter().flat_map(|reading| &reading.members).filter_map(|(member, status)| Some((member.id, status.as_ref()?)))
+    view.etcd
+        .iter()
+        .flat_map(|reading| &reading.members)
+        .filter_map(|(member, status)| Some((member.id, status.as_ref()?)))
 }
 
 /// Whether a member is well with the pod that its order has.
@@ -165,22 +184,34 @@ fn is_well(view: &View, member: &EtcdMember) -> bool {
     let Some((seat, status)) = seat_and_status(member) else { return false };
     let runs = seat.pod == status.pod && status.runs == Some(true);
     let keeper = member.status.as_ref().and_then(|s| s.keeper.as_ref());
-    runs && !is_unread(member) && keeper.is_some_and(|k| k.phase == "Running") && is_up(view, member)
+    runs && !is_unread(member)
+        && keeper.is_some_and(|k| k.phase == "Running")
+        && is_up(view, member)
 }
 
 /// Whether it has been so for long enough. What it was given back ran before.
 fn is_settled(view: &View, member: &EtcdMember, timers: RollOutTimers) -> bool {
-    let Some(seat) = member.spec.seat.as_ref().filter(|seat| seat.rolled_back.is_none()) else { return true };
+    let Some(seat) = member.spec.seat.as_ref().filter(|seat| seat.rolled_back.is_none()) else {
+        return true;
+    };
     let ordered = seat.roll_out.as_ref().and_then(|order| members::asked_at(ROLL_OUT, &order.id));
     // What is still to come was written by a clock that was wrong.
-    let last = [ordered, since(view, member, true)].into_iter().flatten().filter(|at| *at <= view.now_ms).max();
+    let last = [ordered, since(view, member, true)]
+        .into_iter()
+        .flatten()
+        .filter(|at| *at <= view.now_ms)
+        .max();
     view.now_ms.saturating_sub(last.unwrap_or(0)) >= timers.settle_ms
 }
 
 /// Since when a member is healthy, or is not, by the status, ms.
 fn since(view: &View, member: &EtcdMember, healthy: bool) -> Option<u64> {
     let id = member_id(member)?.to_string();
-    let state = view.status.member_states.iter().find(|state| state.id == id && state.healthy == healthy)?;
+    let state = view
+        .status
+        .member_states
+        .iter()
+        .find(|state| state.id == id && state.healthy == healthy)?;
     clock::parse_rfc3339(&state.last_transition_time)
 }
 
@@ -188,11 +219,13 @@ fn since(view: &View, member: &EtcdMember, healthy: bool) -> Option<u64> {
 /// Returns how many objects were written.
 pub(crate) async fn ensure(context: &Context, view: &View) -> Result<usize, ControllerError> {
     let wanted = wanted(view);
-    let is_over = rolled_back(view).is_some() || view.seats().into_iter().all(|m| self::view(m, &wanted) == RunsWith::Current);
+    let is_over = rolled_back(view).is_some()
+        || view.seats().into_iter().all(|m| self::view(m, &wanted) == RunsWith::Current);
     let mut written = 0;
     for member in view.seats() {
         let is_done = is_well(view, member) && is_settled(view, member, context.args.roll_out);
-        let goes_back = may_go_back(view, member) && !runs_unwell(view, member, context.args.roll_out);
+        let goes_back =
+            may_go_back(view, member) && !runs_unwell(view, member, context.args.roll_out);
         let Some(right) = put_right(member, &wanted, is_done, goes_back, is_over) else { continue };
         members::change(context, member, |spec| spec.seat = Some(right.clone())).await?;
         written += 1;
@@ -203,16 +236,25 @@ pub(crate) async fn ensure(context: &Context, view: &View) -> Result<usize, Cont
 /// Whether its etcd runs, as its keeper says, and has not been well for so long that it would have been given back the pod before if it did not run.
 fn runs_unwell(view: &View, member: &EtcdMember, timers: RollOutTimers) -> bool {
     let keeper = member.status.as_ref().and_then(|s| s.keeper.as_ref());
-    let since = replaced_ms(member).zip(since(view, member, false)).map(|(replaced, unwell)| replaced.max(unwell));
+    let since = replaced_ms(member)
+        .zip(since(view, member, false))
+        .map(|(replaced, unwell)| replaced.max(unwell));
     let is_long = since.is_some_and(|at| view.now_ms.saturating_sub(at) > timers.timeout_ms);
     is_long && keeper.is_some_and(|k| k.phase == "Running")
 }
 
 /// A seat as it should be, if it is not. `goes_back`: the pod before is put back if this one does not come up.
-fn put_right(member: &EtcdMember, wanted: &Pod, is_well: bool, goes_back: bool, is_over: bool) -> Option<Seat> {
+fn put_right(
+    member: &EtcdMember,
+    wanted: &Pod,
+    is_well: bool,
+    goes_back: bool,
+    is_over: bool,
+) -> Option<Seat> {
     let (seat, status) = seat_and_status(member)?;
     let mut right = seat.clone();
-    if let Some(order) = seat.roll_out.as_ref().filter(|order| status.taken_back.as_ref() == Some(&order.id))
+    if let Some(order) =
+        seat.roll_out.as_ref().filter(|order| status.taken_back.as_ref() == Some(&order.id))
         && let Some(before) = order.before.clone()
     {
         (right.pod, right.rolled_back, right.roll_out) = (before, Some(seat.pod.clone()), None);
@@ -256,9 +298,11 @@ pub(crate) fn refusal(view: &View) -> Option<String> {
         return Some(why);
     }
     // One that does not answer runs what its pod has.
-    let silent = view.seats().into_iter().filter(|m| member_id(m).is_some() && status_of(view, m).is_none());
+    let silent =
+        view.seats().into_iter().filter(|m| member_id(m).is_some() && status_of(view, m).is_none());
     let images = silent.filter_map(|m| Some(seat_and_status(m)?.1.pod.image.rsplit_once(":v")?.1));
-    let versions: Vec<&str> = answering(view).map(|(_, status)| status.version.as_str()).chain(images).collect();
+    let versions: Vec<&str> =
+        answering(view).map(|(_, status)| status.version.as_str()).chain(images).collect();
     skew(&versions, view.cluster.spec.plain_version())
 }
 
@@ -268,20 +312,29 @@ const DOWNGRADES_FROM: (u64, u64) = (3, 6);
 /// Which versions may follow which: etcd's own rule is one minor version at a time.
 fn skew(running: &[&str], wanted: &str) -> Option<String> {
     let Some(to) = parse(wanted) else {
-        return Some(format!("spec.version is {wanted}; it must be an etcd version such as 3.6.16"));
+        return Some(format!(
+            "spec.version is {wanted}; it must be an etcd version such as 3.6.16"
+        ));
     };
     let lowest = running.iter().filter_map(|version| parse(version)).min()?;
     let (runs, rises) = (minor(&lowest), (lowest.major, lowest.minor + 1));
     if to < OLDEST_BOOT {
         Some(format!("spec.version is {wanted}; the oldest supported version is {OLDEST_BOOT}"))
-    } else if minor(&to) < runs && (minor(&to) != (runs.0, runs.1.saturating_sub(1)) || runs < DOWNGRADES_FROM) {
+    } else if minor(&to) < runs
+        && (minor(&to) != (runs.0, runs.1.saturating_sub(1)) || runs < DOWNGRADES_FROM)
+    {
         let before = if runs < DOWNGRADES_FROM { runs } else { (runs.0, runs.1.saturating_sub(1)) };
         Some(format!(
             "spec.version is {wanted}, but all members run {lowest} or later: etcd can be downgraded by only one minor version \
              at a time, and only from {}.{} or later; set spec.version to {}.{}.x",
             DOWNGRADES_FROM.0, DOWNGRADES_FROM.1, before.0, before.1
         ))
-    } else if minor(&to) < runs && running.iter().filter_map(|version| parse(version)).any(|version| minor(&version) != runs) {
+    } else if minor(&to) < runs
+        && running
+            .iter()
+            .filter_map(|version| parse(version))
+            .any(|version| minor(&version) != runs)
+    {
         Some(format!(
             "spec.version is {wanted}, but the members run a mix of {lowest} and later versions: etcd can be downgraded by only \
              one minor version at a time; set spec.version to {}.{}.x first",
@@ -307,8 +360,10 @@ fn skew(running: &[&str], wanted: &str) -> Option<String> {
 /// What did not come up and was taken back, where the spec still wants it.
 pub(crate) fn rolled_back(view: &View) -> Option<String> {
     let wanted = wanted(view);
-    let member =
-        view.seats().into_iter().find(|m| m.spec.seat.as_ref().is_some_and(|s| s.rolled_back.as_ref() == Some(&wanted)))?;
+    let member = view
+        .seats()
+        .into_iter()
+        .find(|m| m.spec.seat.as_ref().is_some_and(|s| s.rolled_back.as_ref() == Some(&wanted)))?;
     Some(format!(
         "etcd on {} failed to start with {} and the pod settings in the spec, and was rolled back; the rollout is stopped: \
          check the pod's log, then correct spec.version, spec.repository or spec.pod; to retry unchanged, revert the spec and \
@@ -321,7 +376,10 @@ pub(crate) fn rolled_back(view: &View) -> Option<String> {
 pub(crate) fn preparation(view: &View, memory: &Memory) -> Preparation {
     let wanted = wanted(view);
     let outdated = || {
-        view.seats().into_iter().filter_map(|m| Some((m, seat_and_status(m)?))).filter(|(_, (_, s))| s.pod.image != wanted.image)
+        view.seats()
+            .into_iter()
+            .filter_map(|m| Some((m, seat_and_status(m)?)))
+            .filter(|(_, (_, s))| s.pod.image != wanted.image)
     };
     if outdated().next().is_none() {
         return Preparation::Ready;
@@ -332,7 +390,11 @@ pub(crate) fn preparation(view: &View, memory: &Memory) -> Preparation {
     let mut missing = Vec::new();
     for (member, _) in outdated() {
         let node = &member.spec.node_name;
-        let said = member.status.as_ref().and_then(|s| s.proof.as_ref()).filter(|proof| proof.image == wanted.image);
+        let said = member
+            .status
+            .as_ref()
+            .and_then(|s| s.proof.as_ref())
+            .filter(|proof| proof.image == wanted.image);
         match said {
             None => missing.push(format!("{node} has not run {} yet (pod proof-etcd-{}-{node})", wanted.image, view.name())),
             Some(proof) if proof.version.is_empty() => {
@@ -356,10 +418,21 @@ pub(crate) fn preparation(view: &View, memory: &Memory) -> Preparation {
         match snapshot_asked(view) {
             None => return Preparation::NotAsked,
             Some((member, id)) => {
-                let taken = member.status.as_ref().and_then(|s| s.snapshot.as_ref()).is_some_and(|taken| taken.id == *id);
+                let taken = member
+                    .status
+                    .as_ref()
+                    .and_then(|s| s.snapshot.as_ref())
+                    .is_some_and(|taken| taken.id == *id);
                 if !taken {
-                    let why = member.status.as_ref().map(|s| s.problem_message.as_str()).unwrap_or_default();
-                    missing.push(format!("{} has not taken its snapshot yet {why}", member.spec.node_name));
+                    let why = member
+                        .status
+                        .as_ref()
+                        .map(|s| s.problem_message.as_str())
+                        .unwrap_or_default();
+                    missing.push(format!(
+                        "{} has not taken its snapshot yet {why}",
+                        member.spec.node_name
+                    ));
                 }
             }
         }
@@ -367,11 +440,19 @@ pub(crate) fn preparation(view: &View, memory: &Memory) -> Preparation {
     // Where a member of the wanted version is left, the data of all is such that it can be read.
     let pinned = is_pinned(view);
     let is_newer = |pod: &Pod| {
-        !pinned && version_of(&pod.image).zip(version_of(&wanted.image)).is_some_and(|(has, to)| minor(&has) > minor(&to))
+        !pinned
+            && version_of(&pod.image)
+                .zip(version_of(&wanted.image))
+                .is_some_and(|(has, to)| minor(&has) > minor(&to))
     };
-    for (member, (_, status)) in outdated().filter(|(m, (_, s))| status_of(view, m).is_none() && is_newer(&s.pod)) {
+    for (member, (_, status)) in
+        outdated().filter(|(m, (_, s))| status_of(view, m).is_none() && is_newer(&s.pod))
+    {
         let node = &member.spec.node_name;
-        missing.push(format!("etcd on {node} ({}) does not respond, so its storage version is unknown", status.pod.image));
+        missing.push(format!(
+            "etcd on {node} ({}) does not respond, so its storage version is unknown",
+            status.pod.image
+        ));
     }
     if missing.is_empty() {
         let unconverted: Vec<String> = answering(view)
@@ -381,7 +462,10 @@ pub(crate) fn preparation(view: &View, memory: &Memory) -> Preparation {
         match unconverted.as_slice() {
             [] => return Preparation::Ready,
             _ if downgrades(view).next().is_none() => return Preparation::Unconverted,
-            ids => missing.push(format!("etcd has not downgraded the storage version of {} yet", ids.join(", "))),
+            ids => missing.push(format!(
+                "etcd has not downgraded the storage version of {} yet",
+                ids.join(", ")
+            )),
         }
     }
     Preparation::Pending {
@@ -394,15 +478,23 @@ pub(crate) fn preparation(view: &View, memory: &Memory) -> Preparation {
 /// stay so: the cluster's version goes up within seconds once no member of the older one is left (`pinned`), unless etcd was told not to let it.
 fn reads(wanted: &str, status: &MemberStatus, pinned: bool) -> bool {
     let Some((wanted, runs)) = parse(wanted).zip(parse(&status.version)) else { return false };
-    let is_of = |version: &str| parse(version).is_some_and(|version| minor(&version) <= minor(&wanted));
-    let stays = pinned || status.downgrade.as_deref().and_then(parse).is_some_and(|target| minor(&target) == minor(&wanted));
+    let is_of =
+        |version: &str| parse(version).is_some_and(|version| minor(&version) <= minor(&wanted));
+    let stays = pinned
+        || status
+            .downgrade
+            .as_deref()
+            .and_then(parse)
+            .is_some_and(|target| minor(&target) == minor(&wanted));
     minor(&runs) <= minor(&wanted) || (is_of(&status.storage_version) && stays)
 }
 
 /// Whether a member that answers is of the wanted minor version, or an older one.
 fn is_pinned(view: &View) -> bool {
     let Some(wanted) = parse(view.cluster.spec.plain_version()) else { return false };
-    answering(view).filter_map(|(_, status)| parse(&status.version)).any(|runs| minor(&runs) <= minor(&wanted))
+    answering(view)
+        .filter_map(|(_, status)| parse(&status.version))
+        .any(|runs| minor(&runs) <= minor(&wanted))
 }
 
 /// The minor versions that members were told to go down to.
@@ -434,8 +526,10 @@ fn needs_snapshot(view: &View) -> bool {
 /// A snapshot that was asked for in this roll-out, of a member that is not lost. A missed answer is no loss: each order is a copy of the whole database.
 fn snapshot_asked<'a>(view: &'a View) -> Option<(&'a EtcdMember, &'a String)> {
     let asked = |m: &'a EtcdMember| Some((m, m.spec.seat.as_ref()?.snapshot.as_ref()?));
-    let is_lost =
-        |m: &EtcdMember| since(view, m, false).is_some_and(|since| view.now_ms.saturating_sub(since) > SOURCE_LOST_AFTER_MS);
+    let is_lost = |m: &EtcdMember| {
+        since(view, m, false)
+            .is_some_and(|since| view.now_ms.saturating_sub(since) > SOURCE_LOST_AFTER_MS)
+    };
     view.seats().into_iter().filter(|m| is_up(view, m) || !is_lost(m)).find_map(asked)
 }
 
@@ -443,7 +537,10 @@ fn snapshot_asked<'a>(view: &'a View) -> Option<(&'a EtcdMember, &'a String)> {
 pub(crate) fn note_preparing(view: &View, memory: &mut Memory) {
     memory.preparing_since = match preparation(view, memory) {
         Preparation::Pending { since_ms, .. } => Some(since_ms),
-        Preparation::Ready | Preparation::NotAsked | Preparation::Unconverted | Preparation::Failed { .. } => None,
+        Preparation::Ready
+        | Preparation::NotAsked
+        | Preparation::Unconverted
+        | Preparation::Failed { .. } => None,
     };
 }
 
@@ -497,14 +594,21 @@ pub(crate) fn call_off(seat: &mut Seat, there: Option<&PodStatus>) {
 }
 
 /// Puts the pod back that was there before. Not where the others are no quorum meanwhile: it may have come up after all.
-pub(crate) async fn roll_back(context: &Context, view: &View, node: &NodeName) -> Result<(), ControllerError> {
+pub(crate) async fn roll_back(
+    context: &Context,
+    view: &View,
+    node: &NodeName,
+) -> Result<(), ControllerError> {
     let Some(member) = view.member_of(&node.0) else { return Ok(()) };
     let id = members::ask(ROLL_OUT, view.now_ms);
     members::change(context, member, |spec| {
         let Some(seat) = &mut spec.seat else { return };
-        let Some(before) = seat.roll_out.as_ref().and_then(|order| order.before.clone()) else { return };
+        let Some(before) = seat.roll_out.as_ref().and_then(|order| order.before.clone()) else {
+            return;
+        };
         seat.rolled_back = Some(std::mem::replace(&mut seat.pod, before));
-        seat.roll_out = Some(RollOut { id: id.clone(), overruled: false, before: None, stays: false });
+        seat.roll_out =
+            Some(RollOut { id: id.clone(), overruled: false, before: None, stays: false });
     })
     .await
     .map(drop)

@@ -13,11 +13,26 @@ fn member(ordered: &str, there: &str, runs: Option<bool>, roll_out: Option<&str>
     let seat = serde_json::json!({"image": pod(ordered).image, "probePort": 1, "order": {"sequence": 1, "run": "Run",
         "memberName": "cp1-1", "peerURL": "", "clientURL": "", "metricsPort": 1, "clientHttpPort": 1}});
     member.spec.seat = Some(serde_json::from_value(seat).unwrap());
-    let order = |id: &str| RollOut { id: id.into(), overruled: false, before: Some(pod("3.6.16")), stays: false };
+    let order = |id: &str| RollOut {
+        id: id.into(),
+        overruled: false,
+        before: Some(pod("3.6.16")),
+        stays: false,
+    };
     member.spec.seat.as_mut().unwrap().roll_out = roll_out.map(order);
-    let status = PodStatus { pod: pod(there), runs, message: String::new(), put_away: false, taken_back: None };
+    let status = PodStatus {
+        pod: pod(there),
+        runs,
+        message: String::new(),
+        put_away: false,
+        taken_back: None,
+    };
     member.metadata.generation = Some(1);
-    member.status = Some(EtcdMemberStatus { pod: Some(status), observed_generation: Some(1), ..EtcdMemberStatus::default() });
+    member.status = Some(EtcdMemberStatus {
+        pod: Some(status),
+        observed_generation: Some(1),
+        ..EtcdMemberStatus::default()
+    });
     member
 }
 
@@ -25,7 +40,8 @@ fn member(ordered: &str, there: &str, runs: Option<bool>, roll_out: Option<&str>
 fn what_the_pod_runs_counts_unless_another_is_ordered() {
     use RunsWith::{Current, Outdated, UnderWay, Unknown};
     let (old, new) = ("3.6.16", "3.6.17");
-    let seen = |ordered, there, runs, roll_out| view(&member(ordered, there, runs, roll_out), &pod(new));
+    let seen =
+        |ordered, there, runs, roll_out| view(&member(ordered, there, runs, roll_out), &pod(new));
     assert_eq!(seen(new, new, Some(true), None), Current);
     assert_eq!(seen(new, new, None, None), Current);
     assert_eq!(seen(old, old, Some(true), None), Outdated);
@@ -60,9 +76,15 @@ fn what_the_pod_runs_counts_unless_another_is_ordered() {
 fn an_order_is_open_until_the_manifest_is_of_it() {
     assert_eq!(ordered_ms(&member("3.6.17", "3.6.16", Some(true), Some("pod-3e8-x"))), Some(1_000));
     // The kubelet has not acted on it.
-    assert_eq!(ordered_ms(&member("3.6.17", "3.6.17", Some(false), Some("pod-3e8-x"))), Some(1_000));
+    assert_eq!(
+        ordered_ms(&member("3.6.17", "3.6.17", Some(false), Some("pod-3e8-x"))),
+        Some(1_000)
+    );
     assert_eq!(ordered_ms(&member("3.6.17", "3.6.17", Some(true), Some("pod-3e8-x"))), None);
-    assert_eq!(replaced_ms(&member("3.6.17", "3.6.17", Some(true), Some("pod-3e8-x"))), Some(1_000));
+    assert_eq!(
+        replaced_ms(&member("3.6.17", "3.6.17", Some(true), Some("pod-3e8-x"))),
+        Some(1_000)
+    );
     assert_eq!(replaced_ms(&member("3.6.17", "3.6.16", Some(true), Some("pod-3e8-x"))), None);
     assert_eq!(ordered_ms(&member("3.6.16", "3.6.16", Some(true), None)), None);
 }
@@ -105,15 +127,26 @@ fn versions_go_up_by_one_minor_and_down_only_where_the_cluster_has_not_gone_up()
     assert_eq!(skew(&["3.6.17", "3.6.17"], "3.6.16"), None, "a patch back");
     assert_eq!(skew(&["3.5.33"; 3], "3.6.16"), None);
     assert_eq!(skew(&["3.6.16", "3.5.33", "3.6.16"], "3.6.17"), None, "in the middle of it");
-    assert_eq!(skew(&["3.6.16", "3.5.33", "3.6.16"], "3.5.33"), None, "the cluster is a 3.5 as long as one member is");
+    assert_eq!(
+        skew(&["3.6.16", "3.5.33", "3.6.16"], "3.5.33"),
+        None,
+        "the cluster is a 3.5 as long as one member is"
+    );
     assert_eq!(skew(&["3.6.16"; 3], "3.7.1"), None);
     let refused = |running: &[&str], wanted| skew(running, wanted).unwrap();
     assert!(refused(&["3.5.33"; 3], "3.7.1").contains("set spec.version to 3.6.x first"));
     assert!(refused(&["3.7.1", "3.5.33"], "3.7.1").contains("3.6.x first"));
-    assert_eq!(skew(&["3.7.1", "3.7.1", "3.7.3"], "3.6.16"), None, "down by one, once the data is converted");
+    assert_eq!(
+        skew(&["3.7.1", "3.7.1", "3.7.3"], "3.6.16"),
+        None,
+        "down by one, once the data is converted"
+    );
     assert_eq!(skew(&["3.6.16"; 3], "3.5.33"), None);
     assert!(refused(&["3.7.1"; 3], "3.5.33").contains("set spec.version to 3.6.x"));
-    assert!(refused(&["3.7.1", "3.6.16"], "3.5.33").contains("set spec.version to 3.6.x first"), "not two at once");
+    assert!(
+        refused(&["3.7.1", "3.6.16"], "3.5.33").contains("set spec.version to 3.6.x first"),
+        "not two at once"
+    );
     assert!(refused(&["3.6.16"; 3], "4.0.0").contains("3.7.x first"));
     assert!(refused(&["3.5.21"; 3], "3.6.16").contains("3.5.26 or a later patch release first"));
     assert!(refused(&["3.5.33"; 3], "3.5.9").contains("oldest"));
@@ -129,15 +162,20 @@ fn data_is_read_by_an_etcd_that_is_not_older_than_it() {
         downgrade: downgrade.map(str::to_owned),
         ..answer()
     };
-    let reads = |wanted: &str, version: &str, storage: &str, downgrade: Option<&str>, pinned: bool| {
-        reads(wanted, &status(version, storage, downgrade), pinned)
-    };
+    let reads =
+        |wanted: &str, version: &str, storage: &str, downgrade: Option<&str>, pinned: bool| {
+            reads(wanted, &status(version, storage, downgrade), pinned)
+        };
     assert!(reads("3.6.16", "3.6.17", "3.6.0", None, true), "a patch back");
     assert!(reads("3.7.1", "3.6.17", "3.6.0", None, true));
     for (downgrade, pinned) in [(None, false), (None, true), (Some("3.6.0"), false)] {
         assert!(!reads("3.6.16", "3.7.1", "3.7.0", downgrade, pinned));
         let stays = pinned || downgrade.is_some();
-        assert_eq!(reads("3.6.16", "3.7.1", "3.6.0", downgrade, pinned), stays, "it may go up in the next moment");
+        assert_eq!(
+            reads("3.6.16", "3.7.1", "3.6.0", downgrade, pinned),
+            stays,
+            "it may go up in the next moment"
+        );
     }
     assert!(!reads("3.6.16", "3.7.1", "3.6.0", Some("3.5.0"), false));
     assert!(!reads("3.5.33", "3.6.16", "", None, true), "what is not known is not read");
@@ -147,11 +185,16 @@ fn data_is_read_by_an_etcd_that_is_not_older_than_it() {
 #[test]
 fn the_pod_before_is_put_back_only_where_its_etcd_can_still_read_the_data() {
     let version = |text: &str| Version::parse(text).unwrap();
-    let back = |before, now, others: &[&str]| reads_data(&version(before), &version(now), others.iter().copied());
+    let back = |before, now, others: &[&str]| {
+        reads_data(&version(before), &version(now), others.iter().copied())
+    };
     assert!(back("3.6.16", "3.6.17", &[]));
     assert!(back("3.6.16", "3.5.33", &["3.5.33"]), "upwards it always can");
     assert!(back("3.5.33", "3.6.17", &["3.6.17", "3.5.33"]));
-    assert!(!back("3.5.33", "3.6.17", &["3.6.17", "3.6.17"]), "with the last one the cluster has gone up");
+    assert!(
+        !back("3.5.33", "3.6.17", &["3.6.17", "3.6.17"]),
+        "with the last one the cluster has gone up"
+    );
     assert!(!back("3.5.33", "3.6.17", &[]));
 }
 
@@ -176,7 +219,10 @@ fn an_order_that_is_done_with_goes_and_one_to_go_back_stays() {
     // The spec was set back while an order to something else was open: nothing is restarted, and the order is known until it was read.
     let open = member("3.6.18", new, Some(true), Some("pod-1-x"));
     let seat = right(&open, false).unwrap();
-    assert_eq!((seat.pod.clone(), seat.roll_out.as_ref().map(|order| order.before.clone())), (pod(new), Some(None)));
+    assert_eq!(
+        (seat.pod.clone(), seat.roll_out.as_ref().map(|order| order.before.clone())),
+        (pod(new), Some(None))
+    );
     assert!(seat.roll_out.as_ref().unwrap().stays, "it is no leave to replace anything");
     let mut stays = open.clone();
     stays.spec.seat = Some(seat);
@@ -231,7 +277,10 @@ fn view_of(member: EtcdMember) -> View {
 fn a_new_member_gets_what_the_others_have_or_the_same_version_from_where_the_spec_says() {
     let view = view_of(member("3.5.33", "3.5.33", Some(true), None));
     let wanted = wanted(&view);
-    assert_eq!(wanted.requests, [("cpu".to_owned(), "100m".to_owned()), ("memory".to_owned(), "100Mi".to_owned())].into());
+    assert_eq!(
+        wanted.requests,
+        [("cpu".to_owned(), "100m".to_owned()), ("memory".to_owned(), "100Mi".to_owned())].into()
+    );
     let image = "mirror.example/etcd:v3.5.33".into();
     assert_eq!((of_new(&view), by_the_spec(&view)), (pod("3.5.33"), Pod { image, ..wanted }));
 }
@@ -239,9 +288,14 @@ fn a_new_member_gets_what_the_others_have_or_the_same_version_from_where_the_spe
 #[test]
 fn what_the_spec_says_of_resources_is_not_added_to() {
     let mut view = view_of(member("3.6.16", "3.6.16", Some(true), None));
-    let resources = serde_json::json!({"resources": {"requests": {"cpu": 2}, "limits": {"memory": "4Gi"}}});
+    let resources =
+        serde_json::json!({"resources": {"requests": {"cpu": 2}, "limits": {"memory": "4Gi"}}});
     view.cluster.spec.pod = Some(serde_json::from_value(resources).unwrap());
-    assert_eq!(wanted(&view).requests, [("cpu".to_owned(), "2".to_owned())].into(), "the memory's limit is its request, too");
+    assert_eq!(
+        wanted(&view).requests,
+        [("cpu".to_owned(), "2".to_owned())].into(),
+        "the memory's limit is its request, too"
+    );
 }
 
 #[test]

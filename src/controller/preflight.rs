@@ -42,8 +42,10 @@ pub(crate) fn evaluate(view: &View, memory: &Memory) -> Preflight {
     }
     let Some((id, asked_ms)) = &memory.preflight else { return Preflight::NotRun };
     // Checks that are made again change nothing until all have answered.
-    let before =
-        memory.preflight_failed.clone().map(|message| Preflight::Failed { reason: HoldReason::PreflightFailed, message });
+    let before = memory
+        .preflight_failed
+        .clone()
+        .map(|message| Preflight::Failed { reason: HoldReason::PreflightFailed, message });
     let was_asked = |m: &&EtcdMember| m.spec.preflight.as_ref().is_some_and(|p| p.id == *id);
     if !asked(view).iter().all(was_asked) {
         return before.unwrap_or(Preflight::NotRun);
@@ -55,18 +57,30 @@ pub(crate) fn evaluate(view: &View, memory: &Memory) -> Preflight {
         let Some(answer) = status.preflight.filter(|p| p.id == *id) else {
             // It has answered that it cannot.
             if status.observed_nonce == *id && !status.problem.is_empty() {
-                failed.push(format!("{}: {}: {}", member.spec.node_name, status.problem, status.problem_message));
+                failed.push(format!(
+                    "{}: {}: {}",
+                    member.spec.node_name, status.problem, status.problem_message
+                ));
             }
             silent.push(member.spec.node_name.clone());
             continue;
         };
         failed.extend(
-            answer.checks.iter().filter(|c| !c.ok).map(|c| format!("{}: {}: {}", member.spec.node_name, c.name, c.message)),
+            answer
+                .checks
+                .iter()
+                .filter(|c| !c.ok)
+                .map(|c| format!("{}: {}: {}", member.spec.node_name, c.name, c.message)),
         );
-        failed
-            .extend(clock(view.now_ms, *asked_ms, status.clock_ms).map(|why| format!("{}: Clock: {why}", member.spec.node_name)));
+        failed.extend(
+            clock(view.now_ms, *asked_ms, status.clock_ms)
+                .map(|why| format!("{}: Clock: {why}", member.spec.node_name)),
+        );
         if !status.problem.is_empty() {
-            failed.push(format!("{}: {}: {}", member.spec.node_name, status.problem, status.problem_message));
+            failed.push(format!(
+                "{}: {}: {}",
+                member.spec.node_name, status.problem, status.problem_message
+            ));
         }
     }
     // A node may have a seat and boot.
@@ -75,7 +89,10 @@ pub(crate) fn evaluate(view: &View, memory: &Memory) -> Preflight {
         nodes_say.dedup();
     }
     if !failed.is_empty() {
-        return Preflight::Failed { reason: HoldReason::PreflightFailed, message: failed.join("; ") };
+        return Preflight::Failed {
+            reason: HoldReason::PreflightFailed,
+            message: failed.join("; "),
+        };
     }
     if silent.is_empty() {
         return match boot_process(view) {
@@ -96,9 +113,20 @@ pub(crate) fn evaluate(view: &View, memory: &Memory) -> Preflight {
 }
 
 /// Asks the agents once more, some time after a check on a node failed.
-pub(crate) async fn repeat(context: &Context, view: &View, memory: &mut Memory, seen: &Preflight) -> Result<(), ControllerError> {
-    let Preflight::Failed { reason: HoldReason::PreflightFailed, message } = seen else { return Ok(()) };
-    if memory.preflight.as_ref().is_some_and(|(_, asked_ms)| view.now_ms.saturating_sub(*asked_ms) > REPEAT_AFTER_MS) {
+pub(crate) async fn repeat(
+    context: &Context,
+    view: &View,
+    memory: &mut Memory,
+    seen: &Preflight,
+) -> Result<(), ControllerError> {
+    let Preflight::Failed { reason: HoldReason::PreflightFailed, message } = seen else {
+        return Ok(());
+    };
+    if memory
+        .preflight
+        .as_ref()
+        .is_some_and(|(_, asked_ms)| view.now_ms.saturating_sub(*asked_ms) > REPEAT_AFTER_MS)
+    {
         start(context, view, memory).await?;
         memory.preflight_failed = Some(message.clone());
     }
@@ -126,7 +154,9 @@ fn clock(now_ms: u64, asked_ms: u64, theirs_ms: i64) -> Option<String> {
         return None;
     }
     let off = theirs.abs_diff(now_ms) / 1000;
-    Some(format!("its clock differs from the controller's by {off} s; set up time synchronisation (chrony)"))
+    Some(format!(
+        "its clock differs from the controller's by {off} s; set up time synchronisation (chrony)"
+    ))
 }
 
 fn of_cluster(view: &View) -> Option<(HoldReason, String)> {
@@ -135,11 +165,23 @@ fn of_cluster(view: &View) -> Option<(HoldReason, String)> {
     }
     let size = usize::try_from(view.cluster.spec.size).unwrap_or(0);
     if view.nodes.is_empty() {
-        let labels: Vec<String> = view.cluster.spec.node_selector().into_iter().map(|(k, v)| format!("{k}={v}")).collect();
-        let is_selected = |node: &&Node| view.cluster.spec.node_selector().iter().all(|(k, v)| node.labels().get(k) == Some(v));
-        let without: Vec<String> = view.all_nodes.iter().filter(is_selected).map(ResourceExt::name_any).collect();
+        let labels: Vec<String> = view
+            .cluster
+            .spec
+            .node_selector()
+            .into_iter()
+            .map(|(k, v)| format!("{k}={v}"))
+            .collect();
+        let is_selected = |node: &&Node| {
+            view.cluster.spec.node_selector().iter().all(|(k, v)| node.labels().get(k) == Some(v))
+        };
+        let without: Vec<String> =
+            view.all_nodes.iter().filter(is_selected).map(ResourceExt::name_any).collect();
         let message = if without.is_empty() {
-            format!("no node has the labels {}; label the control-plane nodes or change spec.pod.nodeSelector", labels.join(","))
+            format!(
+                "no node has the labels {}; label the control-plane nodes or change spec.pod.nodeSelector",
+                labels.join(",")
+            )
         } else {
             format!(
                 "these nodes have no InternalIP address yet: {}; start their kubelets with --node-ip, or start the cloud \
@@ -200,7 +242,11 @@ fn of_cluster(view: &View) -> Option<(HoldReason, String)> {
 fn of_boot(view: &View) -> Option<(HoldReason, String)> {
     let Ok(reading) = &view.etcd else { return None };
     if reading.members.len() > 1 {
-        let names: Vec<String> = reading.members.iter().map(|(m, _)| format!("{} ({})", m.name, m.peer_urls.join(","))).collect();
+        let names: Vec<String> = reading
+            .members
+            .iter()
+            .map(|(m, _)| format!("{} ({})", m.name, m.peer_urls.join(",")))
+            .collect();
         return Some((
             HoldReason::BootNotAlone,
             format!(
@@ -211,8 +257,10 @@ fn of_boot(view: &View) -> Option<(HoldReason, String)> {
         ));
     }
     let (member, status) = reading.members.first()?;
-    if let Some(url) =
-        member.peer_urls.iter().find(|u| u.contains("//127.") || u.contains("//localhost") || u.contains("//[::1]"))
+    if let Some(url) = member
+        .peer_urls
+        .iter()
+        .find(|u| u.contains("//127.") || u.contains("//localhost") || u.contains("//[::1]"))
     {
         return Some((
             HoldReason::BootPeerUrlLoopback,
@@ -223,7 +271,11 @@ fn of_boot(view: &View) -> Option<(HoldReason, String)> {
             ),
         ));
     }
-    if let Some(url) = member.peer_urls.iter().find(|u| members::address(u).parse::<std::net::SocketAddr>().is_err()) {
+    if let Some(url) = member
+        .peer_urls
+        .iter()
+        .find(|u| members::address(u).parse::<std::net::SocketAddr>().is_err())
+    {
         return Some((
             HoldReason::PreflightFailed,
             format!(
@@ -263,10 +315,14 @@ fn of_boot(view: &View) -> Option<(HoldReason, String)> {
             ),
         ));
     }
-    let is_overruled =
-        view.cluster.annotations().get(etcd_operator_types::names::OVERRULE).is_some_and(|word| *word == MIX.to_string());
+    let is_overruled = view
+        .cluster
+        .annotations()
+        .get(etcd_operator_types::names::OVERRULE)
+        .is_some_and(|word| *word == MIX.to_string());
     // A relay never sends a request to a learner.
-    let client = view.etcd_client.filter(|_| !is_overruled && relays::serving_all(view).is_none())?;
+    let client =
+        view.etcd_client.filter(|_| !is_overruled && relays::serving_all(view).is_none())?;
     // After the loss of all machines the version is given by the data.
     let mix = || client_mix(client.minor, &version).filter(|_| view.status.lineage <= 1);
     without_retries(client).or_else(mix).map(|message| (MIX, message))
@@ -328,27 +384,59 @@ fn boot_process(view: &View) -> Option<(HoldReason, String)> {
 }
 
 /// Asks the agents.
-pub(crate) async fn start(context: &Context, view: &View, memory: &mut Memory) -> Result<(), ControllerError> {
+pub(crate) async fn start(
+    context: &Context,
+    view: &View,
+    memory: &mut Memory,
+) -> Result<(), ControllerError> {
     let mine = memory.preflight.as_ref().map(|(id, _)| id.as_str());
-    let theirs = asked(view).into_iter().filter_map(|m| m.spec.preflight.as_ref()).map(|p| p.id.as_str()).max();
-    let id = members::newer(ID, mine, theirs).map_or_else(|| members::ask(ID, view.now_ms), str::to_owned);
+    let theirs = asked(view)
+        .into_iter()
+        .filter_map(|m| m.spec.preflight.as_ref())
+        .map(|p| p.id.as_str())
+        .max();
+    let id = members::newer(ID, mine, theirs)
+        .map_or_else(|| members::ask(ID, view.now_ms), str::to_owned);
     let boot = view.etcd.as_ref().ok().and_then(|r| r.members.first()).map(|(m, _)| m.clone());
     let mut reach: Vec<String> = view.boot_endpoint().map(members::address).into_iter().collect();
     reach.extend(boot.iter().flat_map(|m| m.peer_urls.iter()).map(|u| members::address(u)));
-    let seats = view.nodes.iter().filter_map(|node| Some(members::url(*ips(node).first()?, view.ports().client)));
+    let seats = view
+        .nodes
+        .iter()
+        .filter_map(|node| Some(members::url(*ips(node).first()?, view.ports().client)));
     let seats: Vec<String> = seats.take(ENTRIES).collect();
     let image = Some(pods::wanted(view).image);
-    let seeded =
-        || view.etcd.as_ref().ok().and_then(|r| r.members.first()).and_then(|(_, s)| s.as_ref()).map(|s| room_for(s.db_size));
+    let seeded = || {
+        view.etcd
+            .as_ref()
+            .ok()
+            .and_then(|r| r.members.first())
+            .and_then(|(_, s)| s.as_ref())
+            .map(|s| room_for(s.db_size))
+    };
     // Its data lies beside that of the datastore, which must not be without room because this one is full.
-    let need_bytes = if view.is_standalone() { Some(settings::wanted(view).quota_backend_bytes) } else { seeded() };
+    let need_bytes = if view.is_standalone() {
+        Some(settings::wanted(view).quota_backend_bytes)
+    } else {
+        seeded()
+    };
     for member in asked(view) {
         let node = view.nodes.iter().find(|n| n.name_any() == member.spec.node_name);
         let is_boot = member.spec.role == etcd_operator_api::member::Role::Boot;
         let addresses = node.map(ips).unwrap_or_default();
-        let ports = addresses.first().filter(|_| !is_boot).map(|ip| ports(view.ports(), *ip)).unwrap_or_default();
-        let preflight =
-            PreflightSpec { id: id.clone(), image: image.clone(), need_bytes, seats: seats.clone(), ports, reach: reach.clone() };
+        let ports = addresses
+            .first()
+            .filter(|_| !is_boot)
+            .map(|ip| ports(view.ports(), *ip))
+            .unwrap_or_default();
+        let preflight = PreflightSpec {
+            id: id.clone(),
+            image: image.clone(),
+            need_bytes,
+            seats: seats.clone(),
+            ports,
+            reach: reach.clone(),
+        };
         members::change(context, member, |spec| {
             spec.nonce.clone_from(&id);
             spec.preflight = Some(preflight.clone());
@@ -398,16 +486,24 @@ mod tests {
         assert!(message.contains("label the control-plane nodes"), "{message}");
         let (reason, message) = why(vec![control("cp1", &[], "True")], Vec::new());
         assert_eq!(reason, HoldReason::NoControlNode);
-        assert!(message.contains("InternalIP address yet: cp1; start") && message.contains("--node-ip"), "{message}");
-        let nodes = vec![control("cp1", &["10.0.0.1"], "True"), control("cp2", &["10.0.0.2"], "False")];
+        assert!(
+            message.contains("InternalIP address yet: cp1; start") && message.contains("--node-ip"),
+            "{message}"
+        );
+        let nodes =
+            vec![control("cp1", &["10.0.0.1"], "True"), control("cp2", &["10.0.0.2"], "False")];
         let (reason, message) = why(nodes.clone(), nodes);
         assert_eq!(reason, HoldReason::NotEnoughNodes);
-        assert!(message.contains("not Ready: cp2; start them") && !message.contains("cp1"), "{message}");
+        assert!(
+            message.contains("not Ready: cp2; start them") && !message.contains("cp1"),
+            "{message}"
+        );
     }
 
     #[test]
     fn api_servers_and_etcd_must_agree_on_how_a_learner_refuses() {
-        let mix = |minor, version: &str| client_mix(minor, &version.parse().unwrap()).unwrap_or_default();
+        let mix =
+            |minor, version: &str| client_mix(minor, &version.parse().unwrap()).unwrap_or_default();
         for (minor, version) in [(30, "3.5.26"), (33, "3.5.33"), (34, "3.6.4"), (37, "3.7.0")] {
             assert_eq!(mix(minor, version), "");
         }

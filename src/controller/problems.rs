@@ -12,8 +12,13 @@ pub(crate) fn all(view: &View) -> Vec<String> {
 fn of(member: &EtcdMember) -> Vec<String> {
     let Some(status) = &member.status else { return Vec::new() };
     let node = &member.spec.node_name;
-    let agent = (!status.problem.is_empty()).then(|| format!("agent on {node}: {}: {}", status.problem, status.problem_message));
-    let keeper = status.keeper.as_ref().and_then(|keeper| keeper.refusal()).map(|why| format!("keeper on {node}: {why}"));
+    let agent = (!status.problem.is_empty())
+        .then(|| format!("agent on {node}: {}: {}", status.problem, status.problem_message));
+    let keeper = status
+        .keeper
+        .as_ref()
+        .and_then(|keeper| keeper.refusal())
+        .map(|why| format!("keeper on {node}: {why}"));
     [agent, duplicate_of(member), keeper].into_iter().flatten().collect()
 }
 
@@ -40,8 +45,12 @@ mod tests {
     fn refusals_of_agents_and_keepers_are_named_with_their_node() {
         let member = |node: &str, problem: &str, phase: &str, message: &str| {
             let mut member = EtcdMember::new(node, members::blank("c", node, Role::Member, 1));
-            let keeper =
-                KeeperStatus { phase: phase.into(), reason: "Why".into(), message: message.into(), ..Default::default() };
+            let keeper = KeeperStatus {
+                phase: phase.into(),
+                reason: "Why".into(),
+                message: message.into(),
+                ..Default::default()
+            };
             let status = json!({"problem": problem, "problemMessage": "bad PEM", "keeper": keeper});
             member.status = Some(serde_json::from_value(status).unwrap());
             member
@@ -55,8 +64,11 @@ mod tests {
             member("cp5", "DiskMissing", "Refused", ""),
         ];
         view.members[4].spec.node_gone = true;
-        let expected =
-            ["agent on cp1: InvalidSpec: bad PEM", "keeper on cp2: Why: no data", "keeper on cp3: desired state rejected: torn"];
+        let expected = [
+            "agent on cp1: InvalidSpec: bad PEM",
+            "keeper on cp2: Why: no data",
+            "keeper on cp3: desired state rejected: torn",
+        ];
         assert_eq!(all(&view), expected);
     }
 }

@@ -33,7 +33,11 @@ fn learner(view: &View, member: &EtcdMember) -> Option<MemberId> {
 
 fn sample(view: &View, memory: &Memory, member: &EtcdMember, id: MemberId) -> Sample {
     let name = member.spec.seat.as_ref().map(|s| s.order.member_name.as_str());
-    let data = member.status.as_ref().and_then(|s| s.data.as_ref()).filter(|d| Some(d.member.as_str()) == name);
+    let data = member
+        .status
+        .as_ref()
+        .and_then(|s| s.data.as_ref())
+        .filter(|d| Some(d.member.as_str()) == name);
     let status = view.status_of(id);
     Sample {
         size: data.and_then(|d| u64::try_from(d.mib).ok()),
@@ -60,12 +64,18 @@ pub(crate) fn note(view: &View, memory: &mut Memory, patience_ms: u64) {
         .collect();
     let samples = samples.into_iter().map(|(id, sample)| (id.0, sample)).collect();
     follow(&mut memory.progress, samples, view.now_ms, patience_ms);
-    let unprepared = unprepared(view, memory).into_iter().map(|node| (node, Sample::default())).collect();
+    let unprepared =
+        unprepared(view, memory).into_iter().map(|node| (node, Sample::default())).collect();
     follow(&mut memory.unprepared, unprepared, view.now_ms, patience_ms);
 }
 
 /// Goes on with the counts of those that are there, and drops the others.
-fn follow<K: Eq + Hash>(known: &mut HashMap<K, Progress>, seen: HashMap<K, Sample>, now_ms: u64, patience_ms: u64) {
+fn follow<K: Eq + Hash>(
+    known: &mut HashMap<K, Progress>,
+    seen: HashMap<K, Sample>,
+    now_ms: u64,
+    patience_ms: u64,
+) {
     known.retain(|key, _| seen.contains_key(key));
     for (key, sample) in seen {
         known
@@ -82,15 +92,25 @@ fn unprepared(view: &View, memory: &Memory) -> Vec<String> {
         // One that the spec no longer selects says nothing more.
         view.nodes.iter().any(|node| node.name_any() == m.spec.node_name)
             && !view.is_leaving(&m.spec.node_name)
-            && !matches!(keeper, plan::KeeperView::NotPrepared { .. } | plan::KeeperView::Refused { .. })
+            && !matches!(
+                keeper,
+                plan::KeeperView::NotPrepared { .. } | plan::KeeperView::Refused { .. }
+            )
     };
-    let has_member = |m: &EtcdMember| m.spec.seat.as_ref().is_some_and(|s| s.order.member_id.is_some());
-    view.seats().into_iter().filter(|m| !has_member(m) && !is_ready(m)).map(|m| m.spec.node_name.clone()).collect()
+    let has_member =
+        |m: &EtcdMember| m.spec.seat.as_ref().is_some_and(|s| s.order.member_id.is_some());
+    view.seats()
+        .into_iter()
+        .filter(|m| !has_member(m) && !is_ready(m))
+        .map(|m| m.spec.node_name.clone())
+        .collect()
 }
 
 /// Whether a seat has not been ready for a member for so long that its node counts as one that a learner was evicted from.
 pub(crate) fn is_given_up(context: &Context, view: &View, memory: &Memory, node: &str) -> bool {
-    memory.unprepared.get(node).is_some_and(|progress| still_ms(view.now_ms, progress) >= context.args.learner_patience_ms())
+    memory.unprepared.get(node).is_some_and(|progress| {
+        still_ms(view.now_ms, progress) >= context.args.learner_patience_ms()
+    })
 }
 
 /// For how long the seat of a node has not been ready for a member, ms; `None` = it is, or has one.
@@ -99,7 +119,11 @@ pub(crate) fn unprepared_ms(view: &View, memory: &Memory, node: &str) -> Option<
 }
 
 /// Asks for sizes where they are wanted, and only there; forgets the eviction of whoever votes now. Returns how many objects were written.
-pub(crate) async fn ensure(context: &Context, view: &View, memory: &mut Memory) -> Result<usize, ControllerError> {
+pub(crate) async fn ensure(
+    context: &Context,
+    view: &View,
+    memory: &mut Memory,
+) -> Result<usize, ControllerError> {
     if view.etcd.is_err() {
         return Ok(0);
     }
@@ -107,14 +131,19 @@ pub(crate) async fn ensure(context: &Context, view: &View, memory: &mut Memory) 
     for member in view.seats() {
         let Some(seat) = &member.spec.seat else { continue };
         let learner = learner(view, member);
-        let is_behind =
-            learner.is_some_and(|id| sample(view, memory, member, id).lag.is_none_or(|lag| lag > plan::CAUGHT_UP_ENTRIES));
-        let is_slow = learner.and_then(|id| memory.progress.get(&id.0)).is_some_and(|p| still_ms(view.now_ms, p) >= ASK_AFTER_MS);
+        let is_behind = learner.is_some_and(|id| {
+            sample(view, memory, member, id).lag.is_none_or(|lag| lag > plan::CAUGHT_UP_ENTRIES)
+        });
+        let is_slow = learner
+            .and_then(|id| memory.progress.get(&id.0))
+            .is_some_and(|p| still_ms(view.now_ms, p) >= ASK_AFTER_MS);
         // Once asked it goes on: its answers are progress.
         let measure = is_behind && (is_slow || seat.measure_data);
         if let (true, false, Some(id)) = (measure, seat.measure_data, learner) {
             // What was not measured was not seen, as while the cluster was paused: the count begins with the question.
-            memory.progress.insert(id.0, Progress::begin(view.now_ms, sample(view, memory, member, id)));
+            memory
+                .progress
+                .insert(id.0, Progress::begin(view.now_ms, sample(view, memory, member, id)));
         }
         let votes = readdress::member_of(view, member).is_some_and(|(m, _)| !m.is_learner);
         let changed = members::change(context, member, |spec| {
@@ -137,7 +166,12 @@ fn still_ms(now_ms: u64, progress: &Progress) -> u64 {
 
 /// When a learner of this node was evicted last, ms. A time that is still to come was written by a clock that was wrong.
 pub(crate) fn evicted_ms(member: &EtcdMember) -> Option<u64> {
-    member.spec.evicted.as_deref().and_then(clock::parse_rfc3339).filter(|at| *at <= clock::now_ms())
+    member
+        .spec
+        .evicted
+        .as_deref()
+        .and_then(clock::parse_rfc3339)
+        .filter(|at| *at <= clock::now_ms())
 }
 
 /// Removes a learner that is given up. The node is remembered right before: who dies in between has only counted in vain.
@@ -148,7 +182,9 @@ pub(crate) async fn evict(
     node: &NodeName,
     id: MemberId,
 ) -> Result<Outcome, ControllerError> {
-    let Some(member) = view.member_of(&node.0) else { return Err(ControllerError::Object(format!("{node} has no EtcdMember"))) };
+    let Some(member) = view.member_of(&node.0) else {
+        return Err(ControllerError::Object(format!("{node} has no EtcdMember")));
+    };
     if learner(view, member) != Some(id) {
         return Ok(Outcome::NotYet);
     }
@@ -172,7 +208,11 @@ pub(crate) async fn evict(
 }
 
 /// The node is the last that is chosen for a while.
-pub(crate) async fn note_eviction(context: &Context, view: &View, member: &EtcdMember) -> Result<EtcdMember, ControllerError> {
+pub(crate) async fn note_eviction(
+    context: &Context,
+    view: &View,
+    member: &EtcdMember,
+) -> Result<EtcdMember, ControllerError> {
     let now = clock::rfc3339(view.now_ms);
     members::change(context, member, |spec| {
         spec.evicted = Some(now.clone());
@@ -188,7 +228,8 @@ pub(crate) fn why_evicted(seen: &Observed, node: &NodeName) -> String {
         Some(plan::KeeperView::Refused { reason, .. }) => format!("its keeper reports {reason}"),
         Some(_) | None => {
             // Since when, and not for how long: each other word is a write.
-            let since = seat.and_then(|s| s.no_progress_since_ms).map(clock::rfc3339).unwrap_or_default();
+            let since =
+                seat.and_then(|s| s.no_progress_since_ms).map(clock::rfc3339).unwrap_or_default();
             format!("it has made no progress since {since}")
         }
     };
@@ -218,7 +259,10 @@ mod tests {
     #[test]
     fn the_words_for_data_that_is_gone_are_the_keepers() {
         let words: Vec<String> = KeeperReason::VARIANTS.iter().map(ToString::to_string).collect();
-        for word in etcd_operator_plan::DATA_IS_GONE.into_iter().chain([etcd_operator_plan::DATA_IS_CORRUPT]) {
+        for word in etcd_operator_plan::DATA_IS_GONE
+            .into_iter()
+            .chain([etcd_operator_plan::DATA_IS_CORRUPT])
+        {
             assert!(words.contains(&word.to_owned()), "{word}");
         }
     }

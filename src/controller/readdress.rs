@@ -33,7 +33,13 @@ pub(crate) fn url_of(view: &View, member: &EtcdMember) -> Option<MemberId> {
     if listed(view, member).is_some() {
         return None;
     }
-    let (there, _) = view.etcd.as_ref().ok()?.members.iter().find(|(m, _)| m.peer_urls.contains(&order.peer_url))?;
+    let (there, _) = view
+        .etcd
+        .as_ref()
+        .ok()?
+        .members
+        .iter()
+        .find(|(m, _)| m.peer_urls.contains(&order.peer_url))?;
     let others = view.seats().into_iter().filter(|m| m.spec.node_name != member.spec.node_name);
     others.filter_map(|m| ordered(view, &m.spec.seat.as_ref()?.order)).find(|id| *id == there.id)
 }
@@ -56,19 +62,25 @@ pub(crate) fn is_taken(view: &View, node: &Node) -> bool {
     let Some(ip) = own_ips(view, node).first().copied() else { return true };
     let url = members::url(ip, view.ports().peer);
     let name = node.name_any();
-    let of_seat = view
-        .seats()
-        .into_iter()
-        .any(|m| m.spec.node_name != name && m.spec.seat.as_ref().is_some_and(|s| s.order.peer_url == url));
-    let is_own = |m: &etcd_operator_etcd::client::Member| m.name.is_empty() || members::generation(&m.name, &name).is_some();
-    let of_member = view.etcd.as_ref().is_ok_and(|r| r.members.iter().any(|(m, _)| m.peer_urls.contains(&url) && !is_own(m)));
+    let of_seat = view.seats().into_iter().any(|m| {
+        m.spec.node_name != name && m.spec.seat.as_ref().is_some_and(|s| s.order.peer_url == url)
+    });
+    let is_own = |m: &etcd_operator_etcd::client::Member| {
+        m.name.is_empty() || members::generation(&m.name, &name).is_some()
+    };
+    let of_member = view
+        .etcd
+        .as_ref()
+        .is_ok_and(|r| r.members.iter().any(|(m, _)| m.peer_urls.contains(&url) && !is_own(m)));
     of_seat || of_member
 }
 
 /// As the planner takes it.
 pub(crate) fn address(view: &View, memory: &Memory, member: &EtcdMember) -> Address {
     let Some(seat) = &member.spec.seat else { return Address::Right };
-    let Some(node) = view.all_nodes.iter().find(|n| n.name_any() == member.spec.node_name) else { return Address::Right };
+    let Some(node) = view.all_nodes.iter().find(|n| n.name_any() == member.spec.node_name) else {
+        return Address::Right;
+    };
     let (own, listed) = (own_ips(view, node), listed(view, member));
     let is_gone = match listed {
         // Nothing runs there yet.
@@ -79,10 +91,17 @@ pub(crate) fn address(view: &View, memory: &Memory, member: &EtcdMember) -> Addr
 }
 
 /// `is_gone`: whether the address of the order is, as far as is known.
-fn judge(order: &OrderSpec, listed: Option<&str>, is_gone: Option<bool>, own: &[IpAddr]) -> Address {
+fn judge(
+    order: &OrderSpec,
+    listed: Option<&str>,
+    is_gone: Option<bool>,
+    own: &[IpAddr],
+) -> Address {
     let Some(now) = parse(&order.peer_url) else { return Address::Right };
     match (own.contains(&now.ip()), is_gone) {
-        (true, _) | (false, Some(false)) if listed.is_some_and(|url| url != order.peer_url) => return Address::Mislisted,
+        (true, _) | (false, Some(false)) if listed.is_some_and(|url| url != order.peer_url) => {
+            return Address::Mislisted;
+        }
         (true, _) | (false, Some(false) | None) => return Address::Right,
         (false, Some(true)) => {}
     }
@@ -108,14 +127,25 @@ fn is_gone(memory: &Memory, member: &EtcdMember) -> Option<bool> {
 
 /// Asks where a member is silent and its Node does not have its address: the Node alone may be wrong, and what its agent said before was of another time.
 /// Returns how many objects were written.
-pub(crate) async fn ensure(context: &Context, view: &View, memory: &mut Memory) -> Result<usize, ControllerError> {
+pub(crate) async fn ensure(
+    context: &Context,
+    view: &View,
+    memory: &mut Memory,
+) -> Result<usize, ControllerError> {
     let Ok(reading) = &view.etcd else { return Ok(0) };
     let is_silent = |member: &&EtcdMember| {
         let Some(order) = member.spec.seat.as_ref().map(|s| &s.order) else { return false };
-        let own = view.all_nodes.iter().find(|n| n.name_any() == member.spec.node_name).map(ips).unwrap_or_default();
-        let is_elsewhere = parse(&order.peer_url).is_some_and(|a| !own.is_empty() && !own.contains(&a.ip()));
+        let own = view
+            .all_nodes
+            .iter()
+            .find(|n| n.name_any() == member.spec.node_name)
+            .map(ips)
+            .unwrap_or_default();
+        let is_elsewhere =
+            parse(&order.peer_url).is_some_and(|a| !own.is_empty() && !own.contains(&a.ip()));
         let id = ordered(view, order);
-        is_elsewhere && reading.members.iter().any(|(m, s)| Some(m.id) == id && !m.is_learner && s.is_none())
+        is_elsewhere
+            && reading.members.iter().any(|(m, s)| Some(m.id) == id && !m.is_learner && s.is_none())
     };
     let silent: Vec<&EtcdMember> = view.seats().into_iter().filter(is_silent).collect();
     memory.moved.retain(|node, _| silent.iter().any(|m| m.spec.node_name == *node));
@@ -165,7 +195,9 @@ pub(crate) async fn act(
         Address::Moved { to } => (to, true),
         Address::Mislisted => (seat.order.peer_url.clone(), false),
     };
-    if let Some(id) = id.map(|id| MemberId(id.0)).filter(|_| listed(view, member).as_ref() != Some(&peer_url)) {
+    if let Some(id) =
+        id.map(|id| MemberId(id.0)).filter(|_| listed(view, member).as_ref() != Some(&peer_url))
+    {
         let updated = any_voter(view, memory).await?.member_update(id, &peer_url).await;
         if passing("MemberUpdate", updated)? == Outcome::NotYet {
             return Ok(Outcome::NotYet);
@@ -175,9 +207,13 @@ pub(crate) async fn act(
     if !moves {
         return Ok(Outcome::Done);
     }
-    let ip = parse(&peer_url).ok_or_else(|| ControllerError::Object(format!("{peer_url} is not a valid address")))?.ip();
-    let client_url = members::url(ip, parse(&seat.order.client_url).map_or(view.ports().client, |a| a.port()));
-    let restart = RestartSpec { id: members::ask(settings::RESTART, view.now_ms), overruled: false };
+    let ip = parse(&peer_url)
+        .ok_or_else(|| ControllerError::Object(format!("{peer_url} is not a valid address")))?
+        .ip();
+    let client_url =
+        members::url(ip, parse(&seat.order.client_url).map_or(view.ports().client, |a| a.port()));
+    let restart =
+        RestartSpec { id: members::ask(settings::RESTART, view.now_ms), overruled: false };
     let written = members::change(context, member, |spec| {
         spec.nonce.clone_from(&restart.id);
         if let Some(seat) = &mut spec.seat {
@@ -201,12 +237,18 @@ mod tests {
         .unwrap();
         let own = |all: &[&str]| all.iter().map(|ip| ip.parse().unwrap()).collect::<Vec<IpAddr>>();
         let (old, new) = ("https://10.0.0.1:2380", "https://10.0.0.2:2380");
-        let is = |listed: Option<&str>, is_gone: Option<bool>, ips: &[&str]| judge(&order, listed, is_gone, &own(ips));
+        let is = |listed: Option<&str>, is_gone: Option<bool>, ips: &[&str]| {
+            judge(&order, listed, is_gone, &own(ips))
+        };
         let moved = |to: &str| Address::Moved { to: to.into() };
         let (gone, there) = (Some(true), Some(false));
         let both = ["10.0.0.2", "10.0.0.1"];
         assert_eq!(is(Some(old), None, &["10.0.0.1"]), Address::Right);
-        assert_eq!(is(None, gone, &both), Address::Right, "the order of a node's addresses says nothing");
+        assert_eq!(
+            is(None, gone, &both),
+            Address::Right,
+            "the order of a node's addresses says nothing"
+        );
         assert_eq!(is(Some(old), gone, &both), Address::Right, "its Node still names it");
         assert_eq!(is(Some(old), gone, &[]), Address::Right, "its addresses are not known");
         assert_eq!(is(Some(old), gone, &["10.0.0.2"]), moved(new));
@@ -214,11 +256,27 @@ mod tests {
         assert_eq!(is(Some(old), None, &["10.0.0.2"]), Address::Right, "its agent has not said so");
         assert_eq!(is(None, gone, &["10.0.0.2"]), moved(new));
         assert_eq!(is(Some(new), gone, &["10.0.0.2"]), moved(new), "the order comes after etcd");
-        assert_eq!(is(Some(new), gone, &["10.0.0.3", "10.0.0.2"]), moved(new), "a human has updated the member");
-        assert_eq!(is(Some(new), None, &["10.0.0.2"]), Address::Right, "whether it is gone is being asked");
-        assert_eq!(is(Some(new), there, &["10.0.0.2"]), Address::Mislisted, "it came back where it was");
+        assert_eq!(
+            is(Some(new), gone, &["10.0.0.3", "10.0.0.2"]),
+            moved(new),
+            "a human has updated the member"
+        );
+        assert_eq!(
+            is(Some(new), None, &["10.0.0.2"]),
+            Address::Right,
+            "whether it is gone is being asked"
+        );
+        assert_eq!(
+            is(Some(new), there, &["10.0.0.2"]),
+            Address::Mislisted,
+            "it came back where it was"
+        );
         assert_eq!(is(Some(new), None, &["10.0.0.1"]), Address::Mislisted);
-        assert_eq!(is(Some(old), gone, &["fd00::2"]), Address::Right, "not to another family of addresses");
+        assert_eq!(
+            is(Some(old), gone, &["fd00::2"]),
+            Address::Right,
+            "not to another family of addresses"
+        );
         assert_eq!(is(Some(old), gone, &["fd00::2", "10.0.0.2"]), moved(new));
     }
 }

@@ -61,7 +61,9 @@ pub(crate) async fn boot(
         Removal::Alive => return remove_now(&leaving, clock::instant()).await,
         Removal::Drain { attempt } => attempt,
     };
-    let Some(stopper) = Stopper::of(view) else { return Err(ControllerError::Object("boot etcd has no EtcdMember".into())) };
+    let Some(stopper) = Stopper::of(view) else {
+        return Err(ControllerError::Object("boot etcd has no EtcdMember".into()));
+    };
     let Ok(reading) = &view.etcd else { return Ok(Outcome::NotYet) };
     let drain = BootDrain {
         id: format!("{}-{attempt}", members::unique("drain")),
@@ -103,7 +105,12 @@ pub(crate) async fn boot(
 }
 
 /// The sign that SIGTERM was sent: boot's listener is closed, or who was to send it says so. `None` = there is none in time.
-async fn sign_of_boot(context: &Context, stopper: &Stopper<'_>, id: &str, leaving: &Leaving) -> Option<Answer> {
+async fn sign_of_boot(
+    context: &Context,
+    stopper: &Stopper<'_>,
+    id: &str,
+    leaving: &Leaving,
+) -> Option<Answer> {
     let said = async {
         loop {
             clock::sleep(LOOK_EVERY * 10).await;
@@ -144,12 +151,16 @@ async fn remove_now(leaving: &Leaving, since: Instant) -> Result<Outcome, Contro
                     tracing::info!(member = %leaving.id, ms = since.elapsed().as_millis(), "member removed");
                     // etcd syncs what it knows to be committed only with its next entry. Whoever lost its power before that would still need the vote of the one that
                     // is gone: a last voter for ever.
-                    if let Some(Err(error)) = clock::within(SETTLED_WITHIN, other.write_and_read("removal")).await {
+                    if let Some(Err(error)) =
+                        clock::within(SETTLED_WITHIN, other.write_and_read("removal")).await
+                    {
                         tracing::debug!(%error, "the write that follows the removal failed");
                     }
                     return Ok(Outcome::Done);
                 }
-                Some(Err(error)) if error.kind() == ErrorKind::MemberNotFound => return Ok(Outcome::Done),
+                Some(Err(error)) if error.kind() == ErrorKind::MemberNotFound => {
+                    return Ok(Outcome::Done);
+                }
                 Some(Err(error)) => last = Some(error),
                 None => {}
             }
@@ -162,7 +173,11 @@ async fn remove_now(leaving: &Leaving, since: Instant) -> Result<Outcome, Contro
     }
 }
 
-async fn leaving(view: &View, memory: &mut Memory, id: MemberId) -> Result<Leaving, ControllerError> {
+async fn leaving(
+    view: &View,
+    memory: &mut Memory,
+    id: MemberId,
+) -> Result<Leaving, ControllerError> {
     let reading = view.etcd.as_ref().map_err(|why| ControllerError::Object(why.clone()))?;
     let leader = reading.members.iter().filter_map(|(_, s)| s.as_ref()).find_map(|s| s.leader);
     let mut urls: Vec<(bool, String)> = reading
@@ -177,11 +192,20 @@ async fn leaving(view: &View, memory: &mut Memory, id: MemberId) -> Result<Leavi
         others.push(etcd::client(memory, url).await?);
     }
     let member = reading.members.iter().find(|(m, _)| m.id == id).map(|(m, _)| m);
-    let url = member.and_then(|m| m.client_urls.iter().find(|u| !u.contains("127.0.0.1"))).cloned().unwrap_or_default();
-    let address = members::address(&url)
-        .parse()
-        .map_err(|_| ControllerError::Object(format!("{id} has no client URL with an IP address: {url:?}")))?;
-    Ok(Leaving { id, client: etcd::client(memory, &url).await?, address, others, dial: memory.dial.clone() })
+    let url = member
+        .and_then(|m| m.client_urls.iter().find(|u| !u.contains("127.0.0.1")))
+        .cloned()
+        .unwrap_or_default();
+    let address = members::address(&url).parse().map_err(|_| {
+        ControllerError::Object(format!("{id} has no client URL with an IP address: {url:?}"))
+    })?;
+    Ok(Leaving {
+        id,
+        client: etcd::client(memory, &url).await?,
+        address,
+        others,
+        dial: memory.dial.clone(),
+    })
 }
 
 /// Has boot's agent put its manifest away.
@@ -205,8 +229,11 @@ pub(crate) async fn member(
     id: MemberId,
 ) -> Result<Outcome, ControllerError> {
     let serves = view.status_of(id).is_some_and(MemberStatus::is_healthy);
-    let is_learner = view.etcd.iter().flat_map(|r| &r.members).any(|(m, _)| m.id == id && m.is_learner);
-    let Some(object) = view.member_of(&node.0) else { return Err(ControllerError::Object(format!("{node} has no EtcdMember"))) };
+    let is_learner =
+        view.etcd.iter().flat_map(|r| &r.members).any(|(m, _)| m.id == id && m.is_learner);
+    let Some(object) = view.member_of(&node.0) else {
+        return Err(ControllerError::Object(format!("{node} has no EtcdMember")));
+    };
     // A learner serves no writes, and one that is down serves nothing: there is nothing to drain.
     if is_learner || !serves {
         if !is_still_so(view, memory, id, is_learner).await? || view.is_stale() {
@@ -239,7 +266,8 @@ pub(crate) async fn member(
     if closed.await.is_none() {
         tracing::warn!(member = %id, "the member was not signalled in time; cancelling the drain (its keeper restarts it if it was stopped)");
         let name = object.metadata.name.clone().unwrap_or_default();
-        let fresh = context.members().get(&name).await.map_err(api_error("reading an EtcdMember"))?;
+        let fresh =
+            context.members().get(&name).await.map_err(api_error("reading an EtcdMember"))?;
         members::change(context, &fresh, |spec| {
             if let Some(seat) = &mut spec.seat {
                 seat.order.sequence += 1;
@@ -261,21 +289,33 @@ pub(crate) async fn member(
 }
 
 /// The second look at a member that is to go without a drain: another controller may have promoted it, or it answers by now.
-async fn is_still_so(view: &View, memory: &mut Memory, id: MemberId, is_learner: bool) -> Result<bool, ControllerError> {
+async fn is_still_so(
+    view: &View,
+    memory: &mut Memory,
+    id: MemberId,
+    is_learner: bool,
+) -> Result<bool, ControllerError> {
     let now = super::act::any_voter(view, memory).await?.member_list(LOOK_WITHIN).await?;
-    let Some(member) = now.members.iter().find(|m| m.id == id && m.is_learner == is_learner) else { return Ok(false) };
+    let Some(member) = now.members.iter().find(|m| m.id == id && m.is_learner == is_learner) else {
+        return Ok(false);
+    };
     let (false, Some(url)) = (is_learner, member.client_urls.first()) else { return Ok(true) };
     let status = etcd::client(memory, url).await?.status(LOOK_WITHIN).await;
     Ok(!status.is_ok_and(|s| s.member_id == id && s.is_healthy()))
 }
 
 /// MemberRemove of a member that serves nobody.
-pub(crate) async fn listed(view: &View, memory: &mut Memory, id: MemberId) -> Result<Outcome, ControllerError> {
+pub(crate) async fn listed(
+    view: &View,
+    memory: &mut Memory,
+    id: MemberId,
+) -> Result<Outcome, ControllerError> {
     let reading = view.etcd.as_ref().map_err(|why| ControllerError::Object(why.clone()))?;
     let leader = reading.members.iter().filter_map(|(_, s)| s.as_ref()).find_map(|s| s.leader);
     // The leader first: etcd's own check of the quorum judges by what the member that is asked has applied.
     let others = reading.members.iter().filter(|(m, s)| m.id != id && !m.is_learner && s.is_some());
-    let url = others.min_by_key(|(m, _)| Some(m.id) != leader).and_then(|(m, _)| m.client_urls.first());
+    let url =
+        others.min_by_key(|(m, _)| Some(m.id) != leader).and_then(|(m, _)| m.client_urls.first());
     let Some(url) = url else { return Ok(Outcome::NotYet) };
     let client = etcd::client(memory, url).await?;
     super::act::passing("MemberRemove", client.member_remove(id).await)

@@ -9,7 +9,10 @@ use std::time::Duration;
 use etcd_operator_api::cluster::{MemberRole, MemberState};
 use etcd_operator_api::member::{BackupReport, RestoreOrder, RestoreReport, RestoreStep};
 use etcd_operator_api::restore::{ANOTHER_CLUSTER, PREFIX, Restore};
-use etcd_operator_api::{EtcdBackup, EtcdCluster, EtcdClusterStatus, EtcdMember, EtcdMemberSpec, EtcdRestore, EtcdRestoreStatus};
+use etcd_operator_api::{
+    EtcdBackup, EtcdCluster, EtcdClusterStatus, EtcdMember, EtcdMemberSpec, EtcdRestore,
+    EtcdRestoreStatus,
+};
 use etcd_operator_client::{list, watch_config};
 use etcd_operator_etcd::snapshot::hex;
 use futures::StreamExt as _;
@@ -21,7 +24,10 @@ use sha2::{Digest as _, Sha256};
 
 use super::backups::{named, signed};
 use super::observe::View;
-use super::{AFTER_CONFLICT, AFTER_ERROR, Context, ControllerError, api_error, is_conflict, keepsake, members, status};
+use super::{
+    AFTER_CONFLICT, AFTER_ERROR, Context, ControllerError, api_error, is_conflict, keepsake,
+    members, status,
+};
 use crate::clock;
 
 /// How soon one that is under way is looked at again.
@@ -58,8 +64,13 @@ pub enum Reason {
 
 impl Reason {
     /// All of them.
-    pub const ALL: [Self; 5] =
-        [Self::Restored, Self::RestoreFailed, Self::BackupNotFound, Self::ClusterNotReady, Self::Restoring];
+    pub const ALL: [Self; 5] = [
+        Self::Restored,
+        Self::RestoreFailed,
+        Self::BackupNotFound,
+        Self::ClusterNotReady,
+        Self::Restoring,
+    ];
 }
 
 impl std::fmt::Display for Reason {
@@ -77,7 +88,8 @@ pub fn id_of(restore: &EtcdRestore) -> String {
 
 /// Whether this object is the one that is under way: one that was deleted and made again at once is called off.
 fn is_it(restore: &EtcdRestore, under_way: &Restore) -> bool {
-    under_way.id == id_of(restore) && (under_way.uid.is_empty() || restore.uid().as_ref() == Some(&under_way.uid))
+    under_way.id == id_of(restore)
+        && (under_way.uid.is_empty() || restore.uid().as_ref() == Some(&under_way.uid))
 }
 
 fn is_over(restore: &EtcdRestore) -> bool {
@@ -94,7 +106,11 @@ pub(crate) async fn serve(context: Arc<Context>) {
         .await;
 }
 
-fn after_error(restore: Arc<DeserializeGuard<EtcdRestore>>, error: &ControllerError, _: Arc<Context>) -> Action {
+fn after_error(
+    restore: Arc<DeserializeGuard<EtcdRestore>>,
+    error: &ControllerError,
+    _: Arc<Context>,
+) -> Action {
     if is_conflict(error) {
         return Action::requeue(AFTER_CONFLICT);
     }
@@ -102,17 +118,28 @@ fn after_error(restore: Arc<DeserializeGuard<EtcdRestore>>, error: &ControllerEr
     Action::requeue(AFTER_ERROR)
 }
 
-async fn reconcile(restore: Arc<DeserializeGuard<EtcdRestore>>, context: Arc<Context>) -> Result<Action, ControllerError> {
+async fn reconcile(
+    restore: Arc<DeserializeGuard<EtcdRestore>>,
+    context: Arc<Context>,
+) -> Result<Action, ControllerError> {
     if !context.lease.is_held() || context.is_stopping() || restore.0.as_ref().is_ok_and(is_over) {
         return Ok(Action::await_change());
     }
     // What the cache holds may be from before our last write.
-    let fresh = context.restores().get_opt(&restore.name_any()).await.map_err(api_error("reading an EtcdRestore"))?;
-    let Some(restore) = fresh.filter(|restore| !is_over(restore) && restore.metadata.deletion_timestamp.is_none()) else {
+    let fresh = context
+        .restores()
+        .get_opt(&restore.name_any())
+        .await
+        .map_err(api_error("reading an EtcdRestore"))?;
+    let Some(restore) =
+        fresh.filter(|restore| !is_over(restore) && restore.metadata.deletion_timestamp.is_none())
+    else {
         return Ok(Action::await_change());
     };
     let name = &restore.spec.etcd_cluster.name;
-    let Some(cluster) = context.clusters().get_opt(name).await.map_err(api_error("reading an EtcdCluster"))? else {
+    let Some(cluster) =
+        context.clusters().get_opt(name).await.map_err(api_error("reading an EtcdCluster"))?
+    else {
         let why = format!(
             "spec.etcdCluster.name: EtcdCluster {name} not found in this namespace; an EtcdRestore requires a running cluster"
         );
@@ -128,15 +155,16 @@ async fn reconcile(restore: Arc<DeserializeGuard<EtcdRestore>>, context: Arc<Con
         return say(&context, &restore, Reason::Restored, why, LOOK).await;
     }
     match status.restore.clone() {
-        Some(under_way) if is_it(&restore, &under_way) => go_on(&context, &restore, &cluster, under_way).await,
+        Some(under_way) if is_it(&restore, &under_way) => {
+            go_on(&context, &restore, &cluster, under_way).await
+        }
         Some(other) => {
             let why = format!("EtcdRestore {} is in progress", other.name);
             say(&context, &restore, Reason::ClusterNotReady, &why, SLOW_LOOK).await
         }
         // Its object may come from the very backup that was restored.
         None if restore.status.as_ref().is_some_and(|s| s.phase == "Running") => {
-            let why =
-                "the restore was interrupted by another restore or a recovery, or was removed from the EtcdCluster's status";
+            let why = "the restore was interrupted by another restore or a recovery, or was removed from the EtcdCluster's status";
             never(&context, &restore, cluster, id, why).await
         }
         // A tool that keeps objects in files or in a backup of its own makes them anew, at any later time and without a status.
@@ -167,12 +195,23 @@ async fn never(
 ) -> Result<Action, ControllerError> {
     remember(cluster.status.get_or_insert_default(), [id]);
     status::replace(context, cluster).await?;
-    say(context, restore, Reason::RestoreFailed, &format!("{why}. Create another EtcdRestore to retry"), LOOK).await
+    say(
+        context,
+        restore,
+        Reason::RestoreFailed,
+        &format!("{why}. Create another EtcdRestore to retry"),
+        LOOK,
+    )
+    .await
 }
 
 /// How long ago it was made, by the controller's clock.
 fn age_ms(restore: &EtcdRestore, now_ms: u64) -> u64 {
-    let made = restore.metadata.creation_timestamp.as_ref().and_then(|made| u64::try_from(made.0.as_millisecond()).ok());
+    let made = restore
+        .metadata
+        .creation_timestamp
+        .as_ref()
+        .and_then(|made| u64::try_from(made.0.as_millisecond()).ok());
     made.map_or(0, |made| now_ms.saturating_sub(made))
 }
 
@@ -182,11 +221,21 @@ fn is_of_another_day(restore: &EtcdRestore, now_ms: u64) -> bool {
 }
 
 /// Chooses the node, and writes down that it is under way.
-async fn begin(context: &Context, restore: &EtcdRestore, cluster: &EtcdCluster, id: String) -> Result<Action, ControllerError> {
+async fn begin(
+    context: &Context,
+    restore: &EtcdRestore,
+    cluster: &EtcdCluster,
+    id: String,
+) -> Result<Action, ControllerError> {
     let status = cluster.status.clone().unwrap_or_default();
     let is_ready = status.conditions.iter().any(|c| c.type_ == "Ready" && c.status == "True");
     if !is_ready || cluster.spec.paused || cluster.metadata.deletion_timestamp.is_some() {
-        let why = format!("EtcdCluster {} is not Ready, or is paused: {} {}", cluster.name_any(), status.reason, status.message);
+        let why = format!(
+            "EtcdCluster {} is not Ready, or is paused: {} {}",
+            cluster.name_any(),
+            status.reason,
+            status.message
+        );
         return say(context, restore, Reason::ClusterNotReady, why.trim_end(), SLOW_LOOK).await;
     }
     let from = restore.spec.node.clone().unwrap_or_default();
@@ -198,7 +247,14 @@ async fn begin(context: &Context, restore: &EtcdRestore, cluster: &EtcdCluster, 
         let bucket = match found.await {
             Ok(bucket) => bucket,
             Err((reason, why)) => {
-                return say(context, restore, Reason::BackupNotFound, &format!("{reason}: {why}"), SLOW_LOOK).await;
+                return say(
+                    context,
+                    restore,
+                    Reason::BackupNotFound,
+                    &format!("{reason}: {why}"),
+                    SLOW_LOOK,
+                )
+                .await;
             }
         };
         // Each node can fetch it.
@@ -207,12 +263,14 @@ async fn begin(context: &Context, restore: &EtcdRestore, cluster: &EtcdCluster, 
         vec![(from.node_name.clone(), from.path.clone())]
     } else {
         let api: Api<EtcdBackup> = Api::namespaced(context.client.clone(), &context.args.namespace);
-        let backup = api.get_opt(&from.backup_name).await.map_err(api_error("reading an EtcdBackup"))?;
+        let backup =
+            api.get_opt(&from.backup_name).await.map_err(api_error("reading an EtcdBackup"))?;
         let newest = backup.and_then(|backup| backup.status).unwrap_or_default().newest;
         newest.into_iter().map(|copy| (copy.node, copy.taken.path)).collect()
     };
     let Some((node, path)) = choose(&status, &places) else {
-        let places: Vec<String> = places.iter().map(|(node, path)| format!("{node}:{path}")).collect();
+        let places: Vec<String> =
+            places.iter().map(|(node, path)| format!("{node}:{path}")).collect();
         let why = format!(
             "no node with a healthy voter has the backup (it is stored at: {}); name a backup on such a node, or copy it there \
              with its manifest and set spec.node.nodeName and spec.node.path",
@@ -222,7 +280,9 @@ async fn begin(context: &Context, restore: &EtcdRestore, cluster: &EtcdCluster, 
     };
     tracing::warn!(restore = %restore.name_any(), cluster = %cluster.name_any(), node, path, "starting a restore");
     let name = members::name_of(&cluster.name_any(), &node);
-    if let Some(member) = context.members().get_opt(&name).await.map_err(api_error("reading an EtcdMember"))? {
+    if let Some(member) =
+        context.members().get_opt(&name).await.map_err(api_error("reading an EtcdMember"))?
+    {
         forget(context, &member).await?;
     }
     let (name, uid) = (restore.name_any(), restore.uid().unwrap_or_default());
@@ -234,15 +294,22 @@ async fn begin(context: &Context, restore: &EtcdRestore, cluster: &EtcdCluster, 
 /// The first whose node has a healthy voter.
 fn choose(status: &EtcdClusterStatus, places: &[(String, String)]) -> Option<(String, String)> {
     let is_healthy = |node: &str| {
-        status.member_states.iter().any(|state| state.node == node && state.role == MemberRole::Voter && state.healthy)
+        status
+            .member_states
+            .iter()
+            .any(|state| state.node == node && state.role == MemberRole::Voter && state.healthy)
     };
     places.iter().find(|(node, _)| is_healthy(node)).cloned()
 }
 
 /// Whether the member beside the backup is lost: others are not replaced meanwhile, so that nothing may hang on it.
 fn is_lost(status: &EtcdClusterStatus, node: &str, now_ms: u64) -> bool {
-    let own = status.member_states.iter().find(|state| state.node == node && state.role == MemberRole::Voter);
-    let since = |state: &MemberState| clock::parse_rfc3339(&state.last_transition_time).unwrap_or(now_ms);
+    let own = status
+        .member_states
+        .iter()
+        .find(|state| state.node == node && state.role == MemberRole::Voter);
+    let since =
+        |state: &MemberState| clock::parse_rfc3339(&state.last_transition_time).unwrap_or(now_ms);
     own.is_none_or(|own| !own.healthy && now_ms.saturating_sub(since(own)) > LOST_AFTER_MS)
 }
 
@@ -263,14 +330,24 @@ enum Next {
     GiveUp(String),
 }
 
-fn next(status: &EtcdClusterStatus, under_way: &Restore, order: Option<&RestoreOrder>, report: Option<&RestoreReport>) -> Next {
+fn next(
+    status: &EtcdClusterStatus,
+    under_way: &Restore,
+    order: Option<&RestoreOrder>,
+    report: Option<&RestoreReport>,
+) -> Next {
     let Some(order) = order.filter(|order| order.id == under_way.id) else { return Next::Prove };
-    match report.filter(|report| report.id == under_way.id).map(|report| (report.step, &report.message)) {
+    match report
+        .filter(|report| report.id == under_way.id)
+        .map(|report| (report.step, &report.message))
+    {
         None => Next::Wait("verifying and unpacking the backup"),
         Some((RestoreStep::Failed, why)) => Next::GiveUp(why.clone()),
         Some((RestoreStep::Proven, _)) if !under_way.proven => Next::Shrink,
         Some((RestoreStep::Proven, _)) if !order.go && !is_alone(status, &under_way.node) => {
-            Next::Wait("removing the members on the other nodes, one at a time; see the EtcdCluster's status")
+            Next::Wait(
+                "removing the members on the other nodes, one at a time; see the EtcdCluster's status",
+            )
         }
         Some((RestoreStep::Proven, _)) if !order.go => Next::Replace,
         Some((RestoreStep::Proven | RestoreStep::Replacing, _)) => Next::Replacing,
@@ -293,16 +370,20 @@ async fn go_on(
 ) -> Result<Action, ControllerError> {
     let status = cluster.status.clone().unwrap_or_default();
     let name = members::name_of(&cluster.name_any(), &under_way.node);
-    let member = context.members().get_opt(&name).await.map_err(api_error("reading an EtcdMember"))?;
+    let member =
+        context.members().get_opt(&name).await.map_err(api_error("reading an EtcdMember"))?;
     let Some(member) = member.filter(|member| member.spec.seat.is_some()) else {
         give_up(context, cluster, &under_way).await?;
-        let why = format!("the member on {}, the node that has the backup, is gone", under_way.node);
+        let why =
+            format!("the member on {}, the node that has the backup, is gone", under_way.node);
         return say(context, restore, Reason::RestoreFailed, &why, LOOK).await;
     };
     let report = member.status.as_ref().and_then(|status| status.restore.as_ref());
     // Not before its agent has read that: it may be away, and be back at any time.
-    let has_begun = report.is_some_and(|report| report.id == under_way.id && report.step != RestoreStep::Proven);
-    let is_told = has_begun && member.spec.restore.as_ref().is_some_and(|order| order.id == under_way.id && order.go);
+    let has_begun = report
+        .is_some_and(|report| report.id == under_way.id && report.step != RestoreStep::Proven);
+    let is_told = has_begun
+        && member.spec.restore.as_ref().is_some_and(|order| order.id == under_way.id && order.go);
     if !is_told && is_lost(&status, &under_way.node, clock::now_ms()) {
         give_up(context, cluster, &under_way).await?;
         let why = format!(
@@ -328,7 +409,14 @@ async fn go_on(
                 Some(bucket) => match signed(context, &bucket.at(&under_way.path)).await {
                     Ok(remote) => Some(remote),
                     Err((reason, why)) => {
-                        return say(context, restore, Reason::Restoring, &format!("{reason}: {why}"), SLOW_LOOK).await;
+                        return say(
+                            context,
+                            restore,
+                            Reason::Restoring,
+                            &format!("{reason}: {why}"),
+                            SLOW_LOOK,
+                        )
+                        .await;
                     }
                 },
                 None => None,
@@ -339,14 +427,21 @@ async fn go_on(
                 go: false,
                 before: before(&status),
                 remote,
-                cluster_uid: if may_be_of_another(restore) { String::new() } else { cluster.uid().unwrap_or_default() },
+                cluster_uid: if may_be_of_another(restore) {
+                    String::new()
+                } else {
+                    cluster.uid().unwrap_or_default()
+                },
             };
             members::change(context, &member, |spec| spec.restore = Some(order.clone())).await?;
             "verifying and unpacking the backup".to_owned()
         }
         Next::Shrink | Next::Replace if cluster.spec.paused => {
             // What is written meanwhile would not be in it.
-            members::change(context, &member, |spec| spec.backups.retain(|order| order.name != keepsake::REPLACED)).await?;
+            members::change(context, &member, |spec| {
+                spec.backups.retain(|order| order.name != keepsake::REPLACED)
+            })
+            .await?;
             "spec.paused is true".to_owned()
         }
         Next::Shrink => {
@@ -355,7 +450,14 @@ async fn go_on(
         }
         Next::Replace => {
             let Some(kept) = keepsake::of_replaced(context, &member).await? else {
-                return say(context, restore, Reason::Restoring, "backing up the current data", LOOK).await;
+                return say(
+                    context,
+                    restore,
+                    Reason::Restoring,
+                    "backing up the current data",
+                    LOOK,
+                )
+                .await;
             };
             let words = replacing(kept, &under_way.node);
             if restore.status.as_ref().is_none_or(|status| status.message != words) {
@@ -377,7 +479,9 @@ async fn go_on(
         Next::Wait(what) => what.to_owned(),
         Next::GiveUp(why) => {
             give_up(context, cluster, &under_way).await?;
-            let why = format!("{why}. Nothing was changed: the cluster keeps its data and scales back to its size");
+            let why = format!(
+                "{why}. Nothing was changed: the cluster keeps its data and scales back to its size"
+            );
             return say(context, restore, Reason::RestoreFailed, &why, LOOK).await;
         }
     };
@@ -385,7 +489,10 @@ async fn go_on(
 }
 
 fn may_be_of_another(restore: &EtcdRestore) -> bool {
-    restore.annotations().get(etcd_operator_types::names::OVERRULE).is_some_and(|overruled| overruled == ANOTHER_CLUSTER)
+    restore
+        .annotations()
+        .get(etcd_operator_types::names::OVERRULE)
+        .is_some_and(|overruled| overruled == ANOTHER_CLUSTER)
 }
 
 /// What the record of the restored store is to know: of what was given up since the backup nothing else tells there.
@@ -397,7 +504,9 @@ pub(crate) fn before(status: &EtcdClusterStatus) -> Vec<String> {
 /// Where the way back is, as long as anybody can be told.
 fn replacing(kept: &BackupReport, node: &str) -> String {
     match &kept.taken {
-        Some(taken) => format!("replacing the data; the previous data is backed up at {node}:{}", taken.path),
+        Some(taken) => {
+            format!("replacing the data; the previous data is backed up at {node}:{}", taken.path)
+        }
         None => format!(
             "replacing the data; the backup of the previous data failed ({}: {}), so it is kept only in the archive on {node}",
             kept.reason, kept.message
@@ -406,9 +515,15 @@ fn replacing(kept: &BackupReport, node: &str) -> String {
 }
 
 /// The cluster goes on with the data that it has.
-async fn give_up(context: &Context, cluster: &EtcdCluster, under_way: &Restore) -> Result<(), ControllerError> {
+async fn give_up(
+    context: &Context,
+    cluster: &EtcdCluster,
+    under_way: &Restore,
+) -> Result<(), ControllerError> {
     let name = members::name_of(&cluster.name_any(), &under_way.node);
-    if let Some(member) = context.members().get_opt(&name).await.map_err(api_error("reading an EtcdMember"))? {
+    if let Some(member) =
+        context.members().get_opt(&name).await.map_err(api_error("reading an EtcdMember"))?
+    {
         forget(context, &member).await?;
     }
     let mut object = cluster.clone();
@@ -438,7 +553,11 @@ async fn forget(context: &Context, member: &EtcdMember) -> Result<(), Controller
     members::change(context, member, edit).await.map(drop)
 }
 
-async fn write(context: &Context, cluster: &EtcdCluster, restore: Restore) -> Result<(), ControllerError> {
+async fn write(
+    context: &Context,
+    cluster: &EtcdCluster,
+    restore: Restore,
+) -> Result<(), ControllerError> {
     let mut object = cluster.clone();
     object.status.get_or_insert_default().restore = Some(restore);
     status::replace(context, object).await.map(drop)
@@ -448,7 +567,11 @@ async fn write(context: &Context, cluster: &EtcdCluster, restore: Restore) -> Re
 /// agent takes its order back, and as other members come. Returns how many objects were written.
 pub(crate) async fn ensure(context: &Context, view: &View) -> Result<usize, ControllerError> {
     let Some(under_way) = &view.status.restore else { return Ok(0) };
-    let there = context.restores().get_opt(&under_way.name).await.map_err(api_error("reading an EtcdRestore"))?;
+    let there = context
+        .restores()
+        .get_opt(&under_way.name)
+        .await
+        .map_err(api_error("reading an EtcdRestore"))?;
     if there.is_some_and(|there| is_it(&there, under_way)) {
         return Ok(0);
     }
@@ -459,15 +582,23 @@ pub(crate) async fn ensure(context: &Context, view: &View) -> Result<usize, Cont
 
 /// What asked for a restore when the backup was taken asks no more: it would replace the data that was just brought back. Returns the IDs of those of
 /// this cluster.
-pub(crate) async fn of_before(context: &Context, cluster: &str, done: &[String]) -> Result<Vec<String>, ControllerError> {
+pub(crate) async fn of_before(
+    context: &Context,
+    cluster: &str,
+    done: &[String],
+) -> Result<Vec<String>, ControllerError> {
     let all = crate::list_readable(&context.restores(), "listing EtcdRestores").await?;
-    let not_done: Vec<EtcdRestore> = all.into_iter().filter(|restore| !done.contains(&id_of(restore))).collect();
+    let not_done: Vec<EtcdRestore> =
+        all.into_iter().filter(|restore| !done.contains(&id_of(restore))).collect();
     for restore in not_done.iter().filter(|restore| !is_over(restore)) {
-        let why =
-            "this EtcdRestore was part of the backup from which the cluster was restored. Create another EtcdRestore to retry";
+        let why = "this EtcdRestore was part of the backup from which the cluster was restored. Create another EtcdRestore to retry";
         say(context, restore, Reason::RestoreFailed, why, LOOK).await?;
     }
-    Ok(not_done.iter().filter(|restore| restore.spec.etcd_cluster.name == cluster).map(id_of).collect())
+    Ok(not_done
+        .iter()
+        .filter(|restore| restore.spec.etcd_cluster.name == cluster)
+        .map(id_of)
+        .collect())
 }
 
 /// Writes the status, if it changes.
@@ -492,7 +623,10 @@ async fn say(
     };
     if restore.status.as_ref() != Some(&new) {
         let object = EtcdRestore { status: Some(new), ..restore.clone() };
-        let written = context.restores().replace_status(&restore.name_any(), &PostParams::default(), &object).await;
+        let written = context
+            .restores()
+            .replace_status(&restore.name_any(), &PostParams::default(), &object)
+            .await;
         written.map_err(api_error("writing the status of an EtcdRestore"))?;
     }
     Ok(Action::requeue(again))
@@ -524,7 +658,11 @@ mod tests {
 
     #[test]
     fn the_newest_backup_beside_a_healthy_voter_is_taken() {
-        let three = status(vec![voter("cp1", false, true), voter("cp2", true, true), voter("cp3", false, false)]);
+        let three = status(vec![
+            voter("cp1", false, true),
+            voter("cp2", true, true),
+            voter("cp3", false, false),
+        ]);
         let place = |node: &str| (node.to_owned(), "/b".to_owned());
         assert_eq!(choose(&three, &[place("cp1"), place("cp2")]), Some(place("cp1")));
         assert_eq!(choose(&three, &[place("cp3"), place("cp1")]), Some(place("cp1")));
@@ -538,7 +676,10 @@ mod tests {
             serde_json::from_value(serde_json::json!({"metadata": {"creationTimestamp": "2026-01-01T10:00:00Z"}, "spec": {"etcdCluster": {"name": "c"}}}))
                 .unwrap();
         let made = clock::parse_rfc3339("2026-01-01T10:00:00Z").unwrap();
-        assert!(!is_of_another_day(&restore, made + BEGUN_WITHIN_MS) && is_of_another_day(&restore, made + BEGUN_WITHIN_MS + 1));
+        assert!(
+            !is_of_another_day(&restore, made + BEGUN_WITHIN_MS)
+                && is_of_another_day(&restore, made + BEGUN_WITHIN_MS + 1)
+        );
         // The API server's clock is ahead.
         assert!(!is_of_another_day(&restore, made - 1_000));
         restore.metadata.creation_timestamp = None;
@@ -579,7 +720,8 @@ mod tests {
             restore.metadata.uid = Some(uid.into());
             restore
         };
-        let under_way = |uid: &str| Restore { id: id_of(&made("1")), uid: uid.into(), ..Restore::default() };
+        let under_way =
+            |uid: &str| Restore { id: id_of(&made("1")), uid: uid.into(), ..Restore::default() };
         assert!(is_it(&made("1"), &under_way("1")));
         assert!(!is_it(&made("2"), &under_way("1")));
         // Begun by a controller that did not write it down yet.
@@ -609,24 +751,54 @@ mod tests {
         let report = |step| RestoreReport { id: "restore-r".into(), step, message: "why".into() };
         let proven = report(RestoreStep::Proven);
         assert_eq!(next(&three, &under_way(false), None, Some(&proven)), Next::Prove);
-        assert!(matches!(next(&alone, &under_way(false), Some(&order(false)), None), Next::Wait(_)));
-        assert_eq!(next(&three, &under_way(false), Some(&order(false)), Some(&proven)), Next::Shrink);
-        assert!(matches!(next(&three, &under_way(true), Some(&order(false)), Some(&proven)), Next::Wait(_)));
-        assert_eq!(next(&alone, &under_way(true), Some(&order(false)), Some(&proven)), Next::Replace);
+        assert!(matches!(
+            next(&alone, &under_way(false), Some(&order(false)), None),
+            Next::Wait(_)
+        ));
+        assert_eq!(
+            next(&three, &under_way(false), Some(&order(false)), Some(&proven)),
+            Next::Shrink
+        );
+        assert!(matches!(
+            next(&three, &under_way(true), Some(&order(false)), Some(&proven)),
+            Next::Wait(_)
+        ));
+        assert_eq!(
+            next(&alone, &under_way(true), Some(&order(false)), Some(&proven)),
+            Next::Replace
+        );
         // Not while anything else is going on, nor on another node.
         let busy = EtcdClusterStatus { reason: "MemberDrain".into(), ..alone.clone() };
-        assert!(matches!(next(&busy, &under_way(true), Some(&order(false)), Some(&proven)), Next::Wait(_)));
+        assert!(matches!(
+            next(&busy, &under_way(true), Some(&order(false)), Some(&proven)),
+            Next::Wait(_)
+        ));
         let elsewhere = status(vec![voter("cp2", true, true)]);
-        assert!(matches!(next(&elsewhere, &under_way(true), Some(&order(false)), Some(&proven)), Next::Wait(_)));
+        assert!(matches!(
+            next(&elsewhere, &under_way(true), Some(&order(false)), Some(&proven)),
+            Next::Wait(_)
+        ));
         for step in [RestoreStep::Proven, RestoreStep::Replacing] {
-            assert_eq!(next(&alone, &under_way(true), Some(&order(true)), Some(&report(step))), Next::Replacing);
+            assert_eq!(
+                next(&alone, &under_way(true), Some(&order(true)), Some(&report(step))),
+                Next::Replacing
+            );
         }
         let done = report(RestoreStep::Done);
-        assert!(matches!(next(&alone, &under_way(true), Some(&order(true)), Some(&done)), Next::Wait(_)));
+        assert!(matches!(
+            next(&alone, &under_way(true), Some(&order(true)), Some(&done)),
+            Next::Wait(_)
+        ));
         let failed = report(RestoreStep::Failed);
-        assert_eq!(next(&alone, &under_way(true), Some(&order(true)), Some(&failed)), Next::GiveUp("why".into()));
+        assert_eq!(
+            next(&alone, &under_way(true), Some(&order(true)), Some(&failed)),
+            Next::GiveUp("why".into())
+        );
         // What was said of another one says nothing.
         let other = RestoreReport { id: "restore-s".into(), ..failed };
-        assert!(matches!(next(&alone, &under_way(true), Some(&order(false)), Some(&other)), Next::Wait(_)));
+        assert!(matches!(
+            next(&alone, &under_way(true), Some(&order(false)), Some(&other)),
+            Next::Wait(_)
+        ));
     }
 }

@@ -39,10 +39,19 @@ pub(crate) async fn ensure(context: &Context, view: &View) -> Result<usize, Cont
 }
 
 /// Nothing but the finalizers: a newer operator's fields stay as they are.
-async fn write(context: &Context, cluster: &EtcdCluster, what: &'static str) -> Result<(), ControllerError> {
+async fn write(
+    context: &Context,
+    cluster: &EtcdCluster,
+    what: &'static str,
+) -> Result<(), ControllerError> {
     let metadata = json!({"finalizers": cluster.finalizers(), "resourceVersion": cluster.metadata.resource_version});
     let patch = Patch::Merge(json!({"metadata": metadata}));
-    context.clusters().patch(&cluster.name_any(), &PatchParams::default(), &patch).await.map(drop).map_err(api_error(what))
+    context
+        .clusters()
+        .patch(&cluster.name_any(), &PatchParams::default(), &patch)
+        .await
+        .map(drop)
+        .map_err(api_error(what))
 }
 
 /// A pass over a cluster that is deleted. `None` = it is not; or it has no such end, and is kept until its object is gone.
@@ -73,18 +82,28 @@ pub(crate) async fn pass(
     }
     let mut written = 0;
     for node in unlisted(view) {
-        let mut spec = members::blank(&view.name(), node, Role::Candidate, view.status.lineage.max(1));
+        let mut spec =
+            members::blank(&view.name(), node, Role::Candidate, view.status.lineage.max(1));
         spec.nonce = members::unique(RETIRE);
         // It has no order that could be lost; and where another controller has come to the end meanwhile, it goes at once.
-        members::create(context, &members::name_of(&view.name(), node), clients::owners(view), spec).await?;
+        members::create(
+            context,
+            &members::name_of(&view.name(), node),
+            clients::owners(view),
+            spec,
+        )
+        .await?;
         written += 1;
     }
     for member in view.members.iter().filter(|m| is_to_stop(m)) {
         stop(context, view, member).await?;
         written += 1;
     }
-    let left: Vec<String> =
-        view.members.iter().filter_map(|m| Some(format!("{} ({})", m.spec.node_name, left(view, m)?))).collect();
+    let left: Vec<String> = view
+        .members
+        .iter()
+        .filter_map(|m| Some(format!("{} ({})", m.spec.node_name, left(view, m)?)))
+        .collect();
     if written > 0 || !left.is_empty() {
         let message = format!(
             "the EtcdCluster is being deleted: stopping its members and moving their data to <data>/archive/ on their nodes; \
@@ -92,11 +111,21 @@ pub(crate) async fn pass(
             left.join("; ")
         );
         say(context, view, &message).await?;
-        return Ok(Some((metrics::Outcome::Waits, Some(if written > 0 { AGAIN } else { AGAIN_LATER }))));
+        return Ok(Some((
+            metrics::Outcome::Waits,
+            Some(if written > 0 { AGAIN } else { AGAIN_LATER }),
+        )));
     }
     for member in &view.members {
         if let Err(error) = members::own(context, member, clients::owners(view)).await {
-            say(context, view, &format!("cannot set the owner reference that garbage-collects the EtcdMembers: {error}")).await?;
+            say(
+                context,
+                view,
+                &format!(
+                    "cannot set the owner reference that garbage-collects the EtcdMembers: {error}"
+                ),
+            )
+            .await?;
             return Err(error);
         }
     }
@@ -116,7 +145,10 @@ async fn let_go(context: &Context, view: &View) -> Result<(), ControllerError> {
 fn unlisted(view: &View) -> Vec<&str> {
     let seen = view.status.member_states.iter().map(|m| m.node.as_str());
     let begun = view.status.founding.iter().map(|f| f.node.as_str());
-    let mut nodes: Vec<&str> = seen.chain(begun).filter(|node| !node.is_empty() && view.member_of(node).is_none()).collect();
+    let mut nodes: Vec<&str> = seen
+        .chain(begun)
+        .filter(|node| !node.is_empty() && view.member_of(node).is_none())
+        .collect();
     nodes.sort_unstable();
     nodes.dedup();
     nodes
@@ -125,7 +157,8 @@ fn unlisted(view: &View) -> Vec<&str> {
 /// Whether it has not been told to, or was told by an order that its keeper takes for an older one.
 fn is_to_stop(member: &EtcdMember) -> bool {
     let Some(seat) = &member.spec.seat else { return false };
-    let is_unheeded = if seat.order.retire { members::is_behind(member) } else { found::has_pod(member) };
+    let is_unheeded =
+        if seat.order.retire { members::is_behind(member) } else { found::has_pod(member) };
     member.spec.role == Role::Member || is_unheeded
 }
 
@@ -142,7 +175,8 @@ async fn stop(context: &Context, view: &View, member: &EtcdMember) -> Result<(),
             let order = &mut seat.order;
             // Nothing but its permission says as whom it began.
             if let (None, Some(founding)) = (&order.member_id, founding) {
-                (order.cluster_id, order.member_id) = (Some(founding.cluster_id.clone()), Some(founding.member_id.clone()));
+                (order.cluster_id, order.member_id) =
+                    (Some(founding.cluster_id.clone()), Some(founding.member_id.clone()));
             }
             order.run = RunSpec::Stop;
             (order.archive, order.retire) = (Some(nonce.clone()), true);
@@ -212,5 +246,7 @@ async fn say(context: &Context, view: &View, message: &str) -> Result<(), Contro
     if view.status.reason != RETIRING {
         tracing::info!(cluster = %view.name(), message, "deleting the cluster");
     }
-    status::replace(context, EtcdCluster { status: Some(new), ..view.cluster.clone() }).await.map(drop)
+    status::replace(context, EtcdCluster { status: Some(new), ..view.cluster.clone() })
+        .await
+        .map(drop)
 }

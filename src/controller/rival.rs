@@ -17,7 +17,11 @@ use crate::clock;
 const LOOK_MS: u64 = 60_000;
 
 /// Why this one is left alone; `None` = it is the one, or no datastore's.
-pub(crate) async fn of(context: &Context, own: &EtcdCluster, memory: &mut Memory) -> Result<Option<String>, ControllerError> {
+pub(crate) async fn of(
+    context: &Context,
+    own: &EtcdCluster,
+    memory: &mut Memory,
+) -> Result<Option<String>, ControllerError> {
     if own.spec.self_hosted.is_none() {
         return Ok(None);
     }
@@ -28,8 +32,12 @@ pub(crate) async fn of(context: &Context, own: &EtcdCluster, memory: &mut Memory
     // An operator that was moved finds its EtcdCluster in the namespace before.
     let api: Api<Outline> = Api::all(context.client.clone());
     // One that serves nothing does not count in another namespace.
-    let counts = |cluster: &EtcdCluster| cluster.namespace() == own.namespace() || progress(cluster) != [false; 3];
-    let all = list::paged(&api, &ListParams::default(), |Outline(cluster)| Some(cluster).filter(counts)).await;
+    let counts = |cluster: &EtcdCluster| {
+        cluster.namespace() == own.namespace() || progress(cluster) != [false; 3]
+    };
+    let all =
+        list::paged(&api, &ListParams::default(), |Outline(cluster)| Some(cluster).filter(counts))
+            .await;
     let all = all.map_err(api_error("listing EtcdClusters"))?;
     let found = first(&all).filter(|first| whole_name(first) != whole_name(own));
     memory.alone_ms = found.is_none().then_some(now_ms);
@@ -50,8 +58,13 @@ fn whole_name(cluster: &EtcdCluster) -> String {
 
 /// The one that has come furthest; of several the oldest.
 fn first(all: &[EtcdCluster]) -> Option<&EtcdCluster> {
-    let rank =
-        |cluster: &&EtcdCluster| (Reverse(progress(cluster)), cluster.metadata.creation_timestamp.clone(), cluster.name_any());
+    let rank = |cluster: &&EtcdCluster| {
+        (
+            Reverse(progress(cluster)),
+            cluster.metadata.creation_timestamp.clone(),
+            cluster.name_any(),
+        )
+    };
     all.iter().filter(|cluster| cluster.spec.self_hosted.is_some()).min_by_key(rank)
 }
 
@@ -64,7 +77,11 @@ pub(crate) fn is_served(cluster: &EtcdCluster) -> bool {
 fn progress(cluster: &EtcdCluster) -> [bool; 3] {
     let status = cluster.status.clone().unwrap_or_default();
     let pivot = status.pivot.unwrap_or_default();
-    [status.lineage > 1 || pivot.boot_removed.is_some(), status.phase == "Running", pivot.preflight_id.is_some()]
+    [
+        status.lineage > 1 || pivot.boot_removed.is_some(),
+        status.phase == "Running",
+        pivot.preflight_id.is_some(),
+    ]
 }
 
 #[cfg(test)]

@@ -21,7 +21,8 @@ pub(crate) fn wanted(view: &View) -> Settings {
         snapshot_count: etcd.snapshot_count.unwrap_or_default(),
         extra_args: etcd.extra_args,
         expose_metrics: etcd.expose_metrics.unwrap_or(false),
-        client_http: view.is_standalone() && etcd.client_http.unwrap_or_else(|| has_client_http(view)),
+        client_http: view.is_standalone()
+            && etcd.client_http.unwrap_or_else(|| has_client_http(view)),
     })
 }
 
@@ -29,8 +30,9 @@ pub(crate) fn wanted(view: &View) -> Settings {
 fn has_client_http(view: &View) -> bool {
     let seats = view.seats();
     // An EtcdMember that was re-created knows it only from its keeper.
-    let settings =
-        |member: &&EtcdMember| [member.spec.seat.as_ref().and_then(|seat| seat.order.settings.clone()), running(member)];
+    let settings = |member: &&EtcdMember| {
+        [member.spec.seat.as_ref().and_then(|seat| seat.order.settings.clone()), running(member)]
+    };
     seats.iter().flat_map(settings).flatten().any(|settings| settings.client_http)
         || seats.is_empty() && view.status.cluster_id.is_none()
 }
@@ -38,7 +40,10 @@ fn has_client_http(view: &View) -> bool {
 /// The quota is explicit in what the agents write: an order without settings is one with this.
 fn normal(settings: Settings) -> Settings {
     match settings.quota_backend_bytes {
-        0 => Settings { quota_backend_bytes: i64::try_from(QUOTA_BYTES).unwrap_or(i64::MAX), ..settings },
+        0 => Settings {
+            quota_backend_bytes: i64::try_from(QUOTA_BYTES).unwrap_or(i64::MAX),
+            ..settings
+        },
         _ => settings,
     }
 }
@@ -49,7 +54,9 @@ pub(crate) fn quota_of(view: &View, id: MemberId) -> i64 {
 }
 
 fn running_as(view: &View, id: MemberId) -> Option<Settings> {
-    let is_its = |seat: &&EtcdMember| readdress::member_of(view, seat).is_some_and(|(member, _)| member.id == id);
+    let is_its = |seat: &&EtcdMember| {
+        readdress::member_of(view, seat).is_some_and(|(member, _)| member.id == id)
+    };
     view.seats().into_iter().find(is_its).and_then(running)
 }
 
@@ -61,7 +68,11 @@ fn running(seat: &EtcdMember) -> Option<Settings> {
 /// The order to restart that its keeper has not done with.
 fn open_restart(member: &EtcdMember) -> Option<&RestartSpec> {
     let restart = member.spec.seat.as_ref()?.order.restart.as_ref()?;
-    let done = member.status.as_ref().and_then(|s| s.keeper.as_ref()).is_some_and(|k| k.consumed.contains(&restart.id));
+    let done = member
+        .status
+        .as_ref()
+        .and_then(|s| s.keeper.as_ref())
+        .is_some_and(|k| k.consumed.contains(&restart.id));
     (!done).then_some(restart)
 }
 
@@ -76,7 +87,8 @@ pub(crate) fn view(member: &EtcdMember, wanted: &Settings, binary: &KeeperBinary
     let ordered = order.map(|order| normal(order.settings.clone().unwrap_or_default()));
     let keeper = member.status.clone().unwrap_or_default().keeper.unwrap_or_default();
     // An order that was taken back may still lie on its disk until it has read the next one.
-    let is_unread = order.is_some_and(|order| keeper.order_sequence < order.sequence && order.restart.is_none());
+    let is_unread = order
+        .is_some_and(|order| keeper.order_sequence < order.sequence && order.restart.is_none());
     let has_restart = order.is_some_and(|order| order.restart.is_some());
     match (keeper.runs_with.map(normal), keeper.phase.as_str()) {
         // One from before it said so restarted for each change.
@@ -87,7 +99,13 @@ pub(crate) fn view(member: &EtcdMember, wanted: &Settings, binary: &KeeperBinary
         (Some(runs), _) if runs == *wanted => RunsWith::Current,
         (None, _) if ordered.as_ref() == Some(wanted) => RunsWith::Current,
         // Done with an order for them, and still not running with them: an older keeper, which does not know them all. It would be done with the next order as well.
-        (Some(_), _) if *binary != KeeperBinary::Current && ordered.as_ref() == Some(wanted) && has_restart => RunsWith::Current,
+        (Some(_), _)
+            if *binary != KeeperBinary::Current
+                && ordered.as_ref() == Some(wanted)
+                && has_restart =>
+        {
+            RunsWith::Current
+        }
         (Some(_) | None, _) => RunsWith::Outdated,
     }
 }
@@ -99,9 +117,17 @@ pub(crate) async fn ensure(context: &Context, view: &View) -> Result<usize, Cont
     let mut written = 0;
     for member in view.seats() {
         let runs_with = running(member).map(normal);
-        let ordered = member.spec.seat.as_ref().map(|seat| normal(seat.order.settings.clone().unwrap_or_default()));
-        if runs_with.as_ref() == Some(&wanted) && ordered.as_ref() != Some(&wanted) && open_restart(member).is_none() {
-            members::change_order(context, member, |order| order.settings = Some(wanted.clone())).await?;
+        let ordered = member
+            .spec
+            .seat
+            .as_ref()
+            .map(|seat| normal(seat.order.settings.clone().unwrap_or_default()));
+        if runs_with.as_ref() == Some(&wanted)
+            && ordered.as_ref() != Some(&wanted)
+            && open_restart(member).is_none()
+        {
+            members::change_order(context, member, |order| order.settings = Some(wanted.clone()))
+                .await?;
             written += 1;
         }
     }
@@ -125,7 +151,8 @@ fn timing(view: &View) -> Option<String> {
 fn side_by_side(all: impl Iterator<Item = Settings>) -> Option<String> {
     let or = |value: i32, default: i32| if value == 0 { default } else { value };
     let of = |s: Settings| (or(s.heartbeat_ms, 100), or(s.election_ms, 1000));
-    let (heartbeat, election) = all.map(of).reduce(|(h, e), (heartbeat, election)| (h.max(heartbeat), e.min(election)))?;
+    let (heartbeat, election) =
+        all.map(of).reduce(|(h, e), (heartbeat, election)| (h.max(heartbeat), e.min(election)))?;
     (heartbeat.saturating_mul(2) > election).then(|| {
         format!(
             "spec.etcd: during the rollout, members with a heartbeat interval of {heartbeat} ms would run alongside members \
@@ -139,9 +166,14 @@ fn side_by_side(all: impl Iterator<Item = Settings>) -> Option<String> {
 fn quota(view: &View) -> Option<String> {
     let wanted = wanted(view).quota_backend_bytes;
     let members = || view.etcd.iter().flat_map(|reading| &reading.members);
-    let keeps = |id| running_as(view, id).is_some_and(|settings| normal(settings).quota_backend_bytes <= wanted);
+    let keeps = |id| {
+        running_as(view, id).is_some_and(|settings| normal(settings).quota_backend_bytes <= wanted)
+    };
     let sizes = members().filter_map(|(_, status)| status.as_ref()).map(|status| status.db_size);
-    members().any(|(member, _)| !keeps(member.id)).then(|| too_full(wanted, sizes.max().unwrap_or(0))).flatten()
+    members()
+        .any(|(member, _)| !keeps(member.id))
+        .then(|| too_full(wanted, sizes.max().unwrap_or(0)))
+        .flatten()
 }
 
 /// A tenth of room: at the quota etcd takes no more writes, from anybody.
@@ -156,7 +188,8 @@ fn too_full(quota: i64, largest: i64) -> Option<String> {
 
 /// Of a member that is made now: what the spec wants, unless that must not be; then what those that are there have, and the rest rolls out later.
 pub(crate) fn of_new(view: &View) -> Settings {
-    let there = || view.seats().into_iter().find_map(|m| m.spec.seat.as_ref()?.order.settings.clone());
+    let there =
+        || view.seats().into_iter().find_map(|m| m.spec.seat.as_ref()?.order.settings.clone());
     if refusal(view).is_some() { there().unwrap_or_default() } else { wanted(view) }
 }
 
@@ -178,7 +211,8 @@ pub(crate) async fn apply(
         plan::Restart::WhileQuorum => false,
         plan::Restart::Overruled => true,
     };
-    let (wanted, restart) = (wanted(view), RestartSpec { id: members::ask(RESTART, view.now_ms), overruled });
+    let (wanted, restart) =
+        (wanted(view), RestartSpec { id: members::ask(RESTART, view.now_ms), overruled });
     let member = member_of(view, node)?;
     // Another pod brings the settings with it.
     let pod = pods::order(view, member, overruled);
@@ -188,7 +222,9 @@ pub(crate) async fn apply(
         if let Some(seat) = &mut spec.seat {
             seat.order.settings = Some(wanted.clone());
             match &pod {
-                Some((pod, order)) => (seat.pod, seat.roll_out) = (pod.clone(), Some(order.clone())),
+                Some((pod, order)) => {
+                    (seat.pod, seat.roll_out) = (pod.clone(), Some(order.clone()))
+                }
                 None => seat.order.restart = Some(restart.clone()),
             }
             seat.order.sequence += 1;
@@ -198,7 +234,11 @@ pub(crate) async fn apply(
 }
 
 /// No restart: the settings count from the next start on, the pod stays.
-pub(crate) async fn call_off(context: &Context, view: &View, node: &NodeName) -> Result<(), ControllerError> {
+pub(crate) async fn call_off(
+    context: &Context,
+    view: &View,
+    node: &NodeName,
+) -> Result<(), ControllerError> {
     let member = member_of(view, node)?;
     let there = member.status.as_ref().and_then(|s| s.pod.clone());
     members::change(context, member, |spec| {
@@ -213,7 +253,8 @@ pub(crate) async fn call_off(context: &Context, view: &View, node: &NodeName) ->
 }
 
 fn member_of<'a>(view: &'a View, node: &NodeName) -> Result<&'a EtcdMember, ControllerError> {
-    view.member_of(&node.0).ok_or_else(|| ControllerError::Object(format!("{node} has no EtcdMember")))
+    view.member_of(&node.0)
+        .ok_or_else(|| ControllerError::Object(format!("{node} has no EtcdMember")))
 }
 
 #[cfg(test)]
@@ -241,19 +282,36 @@ mod tests {
         }
     }
 
-    fn seen(ordered: Option<Settings>, restart: Option<&str>, phase: &str, runs_with: Option<Settings>) -> RunsWith {
+    fn seen(
+        ordered: Option<Settings>,
+        restart: Option<&str>,
+        phase: &str,
+        runs_with: Option<Settings>,
+    ) -> RunsWith {
         view(&member(ordered, restart, phase, runs_with), &NEW, &KeeperBinary::Current)
     }
 
-    fn member(ordered: Option<Settings>, restart: Option<&str>, phase: &str, runs_with: Option<Settings>) -> EtcdMember {
+    fn member(
+        ordered: Option<Settings>,
+        restart: Option<&str>,
+        phase: &str,
+        runs_with: Option<Settings>,
+    ) -> EtcdMember {
         let mut member = EtcdMember::new("c-cp1", members::blank("c", "cp1", Role::Member, 1));
         let seat = serde_json::json!({"image": "etcd:v3.6.16", "probePort": 1, "order": {"sequence": 1, "run": "Run", "restart": restart.map(|id| serde_json::json!({"id": id})),
             "memberName": "cp1-1", "peerURL": "", "clientURL": "", "metricsPort": 1, "clientHttpPort": 1}});
         member.spec.seat = Some(serde_json::from_value(seat).unwrap());
         member.spec.seat.as_mut().unwrap().order.settings = ordered;
         let consumed = vec!["done".to_owned()];
-        let keeper = KeeperStatus { phase: phase.into(), runs_with, consumed, order_sequence: 1, ..KeeperStatus::default() };
-        member.status = Some(EtcdMemberStatus { keeper: Some(keeper), ..EtcdMemberStatus::default() });
+        let keeper = KeeperStatus {
+            phase: phase.into(),
+            runs_with,
+            consumed,
+            order_sequence: 1,
+            ..KeeperStatus::default()
+        };
+        member.status =
+            Some(EtcdMemberStatus { keeper: Some(keeper), ..EtcdMemberStatus::default() });
         member
     }
 
@@ -261,9 +319,13 @@ mod tests {
     fn a_keeper_that_is_done_with_an_order_and_runs_other_settings_does_not_know_them() {
         use RunsWith::{Current, Outdated, UnderWay};
         let refused = KeeperBinary::Refused { message: String::new() };
-        let seen = |ordered, restart| view(&member(Some(ordered), restart, "Running", Some(OLD)), &NEW, &refused);
+        let seen = |ordered, restart| {
+            view(&member(Some(ordered), restart, "Running", Some(OLD)), &NEW, &refused)
+        };
         assert_eq!(seen(NEW, Some("done")), Current);
-        for (ordered, restart, is) in [(NEW, Some("open"), UnderWay), (NEW, None, Outdated), (OLD, Some("done"), Outdated)] {
+        for (ordered, restart, is) in
+            [(NEW, Some("open"), UnderWay), (NEW, None, Outdated), (OLD, Some("done"), Outdated)]
+        {
             assert_eq!(seen(ordered, restart), is, "{restart:?}");
         }
     }
@@ -276,7 +338,9 @@ mod tests {
         assert_eq!(refused(&[with(0, 0), with(500, 5000)]), None);
         let why = refused(&[with(0, 0), with(501, 5000)]).unwrap();
         assert!(
-            why.contains("heartbeat interval of 501 ms") && why.contains("timeout of 1000 ms") && why.contains("in steps"),
+            why.contains("heartbeat interval of 501 ms")
+                && why.contains("timeout of 1000 ms")
+                && why.contains("in steps"),
             "{why}"
         );
         assert!(refused(&[with(1000, 10_000), with(0, 0)]).is_some());
@@ -292,7 +356,8 @@ mod tests {
         view.kind = crate::found::Kind::Standalone;
         assert!(wanted(&view).client_http);
         for has in [true, false] {
-            view.members = vec![member(Some(Settings { client_http: has, ..OLD }), None, "Running", None)];
+            view.members =
+                vec![member(Some(Settings { client_http: has, ..OLD }), None, "Running", None)];
             view.cluster.spec.etcd = None;
             assert_eq!(wanted(&view).client_http, has);
             view.cluster.spec.etcd.get_or_insert_default().client_http = Some(!has);
@@ -303,7 +368,10 @@ mod tests {
     #[test]
     fn a_full_database_refuses_only_a_lower_quota() {
         let mut view = crate::structure::tests::view(Vec::new());
-        let status = etcd_operator_etcd::client::MemberStatus { db_size: 15 << 29, ..crate::structure::tests::answer() };
+        let status = etcd_operator_etcd::client::MemberStatus {
+            db_size: 15 << 29,
+            ..crate::structure::tests::answer()
+        };
         let listed = etcd_operator_etcd::client::Member {
             id: MemberId(7),
             name: "cp1-1".into(),
@@ -314,10 +382,12 @@ mod tests {
         let cluster_id = etcd_operator_types::ClusterId(1);
         view.etcd = Ok(crate::etcd::Reading { cluster_id, members: vec![(listed, Some(status))] });
         let mut of = |runs_with: Option<i64>| {
-            let runs_with = runs_with.map(|quota_backend_bytes| Settings { quota_backend_bytes, ..OLD });
+            let runs_with =
+                runs_with.map(|quota_backend_bytes| Settings { quota_backend_bytes, ..OLD });
             let mut member = member(Some(OLD), None, "Running", runs_with);
             let order = &mut member.spec.seat.as_mut().unwrap().order;
-            (order.cluster_id, order.member_id) = (Some(cluster_id.to_string()), Some(MemberId(7).to_string()));
+            (order.cluster_id, order.member_id) =
+                (Some(cluster_id.to_string()), Some(MemberId(7).to_string()));
             view.members = vec![member];
             refusal(&view)
         };
@@ -333,9 +403,14 @@ mod tests {
             "peerURL": "", "clientURL": "", "metricsPort": 1, "clientHttpPort": 1, "settings": NEW}});
         member.spec.seat = Some(serde_json::from_value(seat).unwrap());
         let mut at = |order_sequence| {
-            let keeper =
-                KeeperStatus { phase: "Running".into(), runs_with: Some(OLD), order_sequence, ..KeeperStatus::default() };
-            member.status = Some(EtcdMemberStatus { keeper: Some(keeper), ..EtcdMemberStatus::default() });
+            let keeper = KeeperStatus {
+                phase: "Running".into(),
+                runs_with: Some(OLD),
+                order_sequence,
+                ..KeeperStatus::default()
+            };
+            member.status =
+                Some(EtcdMemberStatus { keeper: Some(keeper), ..EtcdMemberStatus::default() });
             view(&member, &NEW, &KeeperBinary::Current)
         };
         assert_eq!((at(4), at(5)), (RunsWith::UnderWay, RunsWith::Outdated));

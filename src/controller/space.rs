@@ -35,13 +35,23 @@ pub(crate) struct Compacted {
 
 /// As the planner takes it.
 pub(crate) fn observed(view: &View, memory: &Memory) -> Space {
-    let defragment = match view.cluster.spec.etcd.as_ref().and_then(|etcd| etcd.defragment).unwrap_or_default() {
+    let defragment = match view
+        .cluster
+        .spec
+        .etcd
+        .as_ref()
+        .and_then(|etcd| etcd.defragment)
+        .unwrap_or_default()
+    {
         Defragment::Auto => plan::Defragment::Auto,
         Defragment::Always => plan::Defragment::Always,
         Defragment::Never => plan::Defragment::Never,
     };
-    let asked_ms =
-        view.cluster.annotations().get(etcd_operator_types::names::DEFRAGMENT).and_then(|time| clock::parse_rfc3339(time));
+    let asked_ms = view
+        .cluster
+        .annotations()
+        .get(etcd_operator_types::names::DEFRAGMENT)
+        .and_then(|time| clock::parse_rfc3339(time));
     let Ok(reading) = &view.etcd else { return Space { defragment, asked_ms, ..Space::default() } };
     let bytes = |size: i64| u64::try_from(size).unwrap_or(0);
     let answering = || reading.members.iter().filter_map(|(m, s)| Some((m, s.as_ref()?)));
@@ -49,19 +59,28 @@ pub(crate) fn observed(view: &View, memory: &Memory) -> Space {
         member: plan::MemberId(member.id.0),
         size: bytes(status.db_size),
         in_use: bytes(status.db_in_use),
-        quota: bytes(if status.db_quota > 0 { status.db_quota } else { settings::quota_of(view, member.id) }),
+        quota: bytes(if status.db_quota > 0 {
+            status.db_quota
+        } else {
+            settings::quota_of(view, member.id)
+        }),
     };
     let newest = answering().map(|(_, status)| status.revision).max();
     let is_compacted = |done: &Compacted| {
         let is_all = newest.is_some_and(|newest| newest <= done.revision);
-        view.now_ms.saturating_sub(done.at_ms) < if is_all { COUNT_AGAIN_MS } else { COMPACT_AGAIN_MS }
+        view.now_ms.saturating_sub(done.at_ms)
+            < if is_all { COUNT_AGAIN_MS } else { COMPACT_AGAIN_MS }
     };
     Space {
         defragment,
         asked_ms,
         is_read: false,
         databases: answering().map(database).collect(),
-        defragmented: reading.members.iter().filter_map(|(m, _)| defragmented(view, memory, m.id)).collect(),
+        defragmented: reading
+            .members
+            .iter()
+            .filter_map(|(m, _)| defragmented(view, memory, m.id))
+            .collect(),
         full: alarm::full(reading),
         disarmed: memory.disarmed.iter().map(|(id, at)| (plan::MemberId(*id), *at)).collect(),
         is_compacted: memory.compacted.as_ref().is_some_and(is_compacted),
@@ -71,7 +90,8 @@ pub(crate) fn observed(view: &View, memory: &Memory) -> Space {
 /// When a member was defragmented last, ms: by this process, or by one that has written that down.
 fn defragmented(view: &View, memory: &Memory, id: MemberId) -> Option<(plan::MemberId, u64)> {
     let written = view.status.member_states.iter().find(|state| state.id == id.to_string());
-    let written = written.and_then(|state| clock::parse_rfc3339(state.last_defragmentation_time.as_deref()?));
+    let written =
+        written.and_then(|state| clock::parse_rfc3339(state.last_defragmentation_time.as_deref()?));
     let own = memory.defragmented.get(&id.0).copied();
     // One of a clock that was ahead would count for as long as it was.
     let at = own.into_iter().chain(written).filter(|at| *at <= view.now_ms).max()?;
@@ -82,10 +102,16 @@ fn defragmented(view: &View, memory: &Memory, id: MemberId) -> Option<(plan::Mem
 /// the alarm, so whoever watches is up to date by now, and a list that is read in pages begins anew. Their own compaction is a put, and refused.
 pub(crate) async fn compact(view: &View, memory: &mut Memory) -> Result<Outcome, ControllerError> {
     let reading = view.etcd.as_ref().map_err(|why| ControllerError::Object(why.clone()))?;
-    let answering =
-        || reading.members.iter().filter_map(|(m, s)| Some((m, s.as_ref().filter(|s| !s.is_learner && s.is_healthy())?)));
+    let answering = || {
+        reading
+            .members
+            .iter()
+            .filter_map(|(m, s)| Some((m, s.as_ref().filter(|s| !s.is_learner && s.is_healthy())?)))
+    };
     // One that every member has: none refuses it as one of the future.
-    let Some(revision) = answering().map(|(_, status)| status.revision).min() else { return Ok(Outcome::NotYet) };
+    let Some(revision) = answering().map(|(_, status)| status.revision).min() else {
+        return Ok(Outcome::NotYet);
+    };
     let mut clients = Vec::new();
     for url in answering().filter_map(|(member, _)| member.client_urls.first()) {
         clients.push(etcd::client(memory, url).await?);
@@ -102,14 +128,25 @@ pub(crate) async fn compact(view: &View, memory: &mut Memory) -> Result<Outcome,
 }
 
 /// Defragments a member's database, if all that answered still do: another controller may be at one of them.
-pub(crate) async fn defragment(view: &View, memory: &mut Memory, id: MemberId) -> Result<Outcome, ControllerError> {
+pub(crate) async fn defragment(
+    view: &View,
+    memory: &mut Memory,
+    id: MemberId,
+) -> Result<Outcome, ControllerError> {
     let Some(now) = act::still_healthy(view, memory).await? else { return Ok(Outcome::NotYet) };
     // An election may have come in between.
-    let leads = now.iter().any(|other| other.member_id != id && !other.is_learner && other.leader == Some(id));
+    let leads = now
+        .iter()
+        .any(|other| other.member_id != id && !other.is_learner && other.leader == Some(id));
     if leads || !now.iter().any(|status| status.member_id == id) {
         return Ok(Outcome::NotYet);
     }
-    let url = view.etcd.iter().flat_map(|r| &r.members).find(|(m, _)| m.id == id).and_then(|(m, _)| m.client_urls.first());
+    let url = view
+        .etcd
+        .iter()
+        .flat_map(|r| &r.members)
+        .find(|(m, _)| m.id == id)
+        .and_then(|(m, _)| m.client_urls.first());
     let Some(url) = url else { return Ok(Outcome::NotYet) };
     let own = etcd::client(memory, url).await?;
     // Whatever comes of it: it is not tried again and again.
@@ -124,7 +161,11 @@ pub(crate) async fn defragment(view: &View, memory: &mut Memory, id: MemberId) -
 }
 
 /// Takes back the alarm that names a member.
-pub(crate) async fn disarm(view: &View, memory: &mut Memory, full: MemberId) -> Result<Outcome, ControllerError> {
+pub(crate) async fn disarm(
+    view: &View,
+    memory: &mut Memory,
+    full: MemberId,
+) -> Result<Outcome, ControllerError> {
     // With the last one writes pass: what they leave is to go as well if it is raised again.
     if view.etcd.as_ref().is_ok_and(|reading| alarm::full(reading).len() == 1) {
         memory.compacted = None;

@@ -56,7 +56,11 @@ fn built(what: &str) -> PathBuf {
 fn ports(count: usize) -> Vec<u16> {
     let from = 9_000 + u16::try_from(std::process::id() % 100).unwrap() * 10;
     let mut held: Vec<TcpListener> = Vec::new();
-    held.extend((from..11_000).filter_map(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).ok()).take(count));
+    held.extend(
+        (from..11_000)
+            .filter_map(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).ok())
+            .take(count),
+    );
     held.iter().map(|listener| listener.local_addr().unwrap().port()).collect()
 }
 
@@ -67,11 +71,13 @@ impl Etcds {
         let (cert, key) = Ca::generate("etcd-ca", now).unwrap();
         let ca = Ca::from_pem("etcd-ca", &cert, &key).unwrap();
         let key = rcgen::KeyPair::generate().unwrap();
-        let csr = rcgen::CertificateParams::default().serialize_request(&key).unwrap().pem().unwrap();
+        let csr =
+            rcgen::CertificateParams::default().serialize_request(&key).unwrap().pem().unwrap();
         let names = Names { ips: &[IpAddr::V4(Ipv4Addr::LOCALHOST)], dns: &[] };
         let server = ca.sign(&csr, "server", Usage::Server, names, now).unwrap();
         let tls = ca.own_client("test", now).unwrap();
-        let write = |name: &str, text: &[u8]| std::fs::write(folder.path().join(name), text).unwrap();
+        let write =
+            |name: &str, text: &[u8]| std::fs::write(folder.path().join(name), text).unwrap();
         write("ca.crt", cert.as_bytes());
         write("server.crt", server.as_bytes());
         write("server.key", key.serialize_pem().as_bytes());
@@ -82,7 +88,8 @@ impl Etcds {
         let peer = |n: usize| format!("http://127.0.0.1:{}", ports[n + 3]);
         let urls: Vec<String> = (0..3).map(|n| format!("https://127.0.0.1:{}", ports[n])).collect();
         let cluster = (0..3).map(|n| format!("m{n}={}", peer(n))).collect::<Vec<_>>().join(",");
-        let (bin, file) = (built(what), |name: &str| folder.path().join(name).display().to_string());
+        let (bin, file) =
+            (built(what), |name: &str| folder.path().join(name).display().to_string());
         let member = |n: usize| {
             let args = [
                 ("name", format!("m{n}")),
@@ -99,7 +106,13 @@ impl Etcds {
             ];
             let log = std::fs::File::create(folder.path().join(format!("{n}.log"))).unwrap();
             let args = args.map(|(name, value)| format!("--{name}={value}"));
-            Command::new(bin.join("etcd")).args(args).arg("--client-cert-auth").stdout(Stdio::null()).stderr(log).spawn().unwrap()
+            Command::new(bin.join("etcd"))
+                .args(args)
+                .arg("--client-cert-auth")
+                .stdout(Stdio::null())
+                .stderr(log)
+                .spawn()
+                .unwrap()
         };
         let members = (0..3).map(member).collect();
         Self { members, urls, ca: Arc::new(ca), tls, bin: built("etcd"), folder }
@@ -109,7 +122,13 @@ impl Etcds {
         let file = |name: &str| self.folder.path().join(name);
         let mut command = Command::new(self.bin.join("etcdctl"));
         command.args(["--endpoints", &self.urls[0], "--command-timeout=10s"]).args(args);
-        command.arg("--cacert").arg(file("ca.crt")).arg("--cert").arg(file("client.crt")).arg("--key").arg(file("client.key"));
+        command
+            .arg("--cacert")
+            .arg(file("ca.crt"))
+            .arg("--cert")
+            .arg(file("client.crt"))
+            .arg("--key")
+            .arg(file("client.key"));
         let out = command.output().unwrap();
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         if out.status.success() { Ok(text(&out.stdout)) } else { Err(text(&out.stderr)) }
@@ -176,7 +195,11 @@ impl Etcds {
 }
 
 /// Passes, one step each, until no alarm is raised or a human is asked for.
-async fn pass_by_pass(view: &mut View, memory: &mut Memory, args: &ControllerArgs) -> (Vec<Step>, Option<HoldReason>) {
+async fn pass_by_pass(
+    view: &mut View,
+    memory: &mut Memory,
+    args: &ControllerArgs,
+) -> (Vec<Step>, Option<HoldReason>) {
     let since = Instant::now();
     let mut steps = Vec::new();
     loop {
@@ -191,9 +214,15 @@ async fn pass_by_pass(view: &mut View, memory: &mut Memory, args: &ControllerArg
             Plan::Do(step) => {
                 let done = match &step {
                     Step::Compact => compact(view, memory).await,
-                    Step::Defragment { member } => defragment(view, memory, MemberId(member.0)).await,
-                    Step::DisarmNoSpace { member } => disarm(view, memory, MemberId(member.0)).await,
-                    Step::MoveLeader { from, to } => leader::transfer(view, memory, MemberId(from.0), MemberId(to.0)).await,
+                    Step::Defragment { member } => {
+                        defragment(view, memory, MemberId(member.0)).await
+                    }
+                    Step::DisarmNoSpace { member } => {
+                        disarm(view, memory, MemberId(member.0)).await
+                    }
+                    Step::MoveLeader { from, to } => {
+                        leader::transfer(view, memory, MemberId(from.0), MemberId(to.0)).await
+                    }
                     other => panic!("{other:?}"),
                 };
                 (done.unwrap() == Outcome::Done).then_some(step)
@@ -208,7 +237,8 @@ async fn pass_by_pass(view: &mut View, memory: &mut Memory, args: &ControllerArg
 }
 
 fn is_each_defragmented_and_the_last_one_led(steps: &[Step]) -> bool {
-    let kinds: Vec<&str> = steps.iter().map(Step::kind).filter(|kind| *kind != "DisarmNoSpace").collect();
+    let kinds: Vec<&str> =
+        steps.iter().map(Step::kind).filter(|kind| *kind != "DisarmNoSpace").collect();
     kinds == ["Compact", "Defragment", "Defragment", "MoveLeader", "Defragment"]
 }
 
@@ -230,7 +260,10 @@ async fn comes_back(what: &str) {
     let refused = etcds.etcdctl(&["lease", "grant", "60"]).unwrap_err();
     assert!(refused.contains("database space exceeded"), "{refused}");
     let (steps, held) = pass_by_pass(&mut view, &mut memory, &args).await;
-    assert!(held.is_none() && is_each_defragmented_and_the_last_one_led(&steps), "{held:?} {steps:?}");
+    assert!(
+        held.is_none() && is_each_defragmented_and_the_last_one_led(&steps),
+        "{held:?} {steps:?}"
+    );
     etcds.etcdctl(&["put", "another", "value"]).unwrap();
 
     // Each reads its database once before hashes are made of them.
@@ -241,7 +274,8 @@ async fn comes_back(what: &str) {
     assert!(why.contains("failed to read its database"), "{why}");
     let mut have_read = Vec::new();
     for _ in 0..4 {
-        have_read.extend(corrupt::read_next(&mut memory, &reading, 1 << 10).await.unwrap().unwrap());
+        have_read
+            .extend(corrupt::read_next(&mut memory, &reading, 1 << 10).await.unwrap().unwrap());
     }
     assert_eq!(have_read, reading.members.iter().map(|(m, _)| m.id).collect::<Vec<_>>());
 
@@ -260,7 +294,10 @@ async fn comes_back(what: &str) {
     // As a minute later.
     memory.compacted = None;
     let (steps, held) = pass_by_pass(&mut view, &mut memory, &args).await;
-    assert!(held.is_none() && is_each_defragmented_and_the_last_one_led(&steps), "{held:?} {steps:?}");
+    assert!(
+        held.is_none() && is_each_defragmented_and_the_last_one_led(&steps),
+        "{held:?} {steps:?}"
+    );
     etcds.etcdctl(&["put", "another", "value"]).unwrap();
 }
 

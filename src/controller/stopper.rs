@@ -30,11 +30,19 @@ pub(crate) enum Answer {
 impl<'a> Stopper<'a> {
     /// `None` = there is nobody.
     pub(crate) fn of(view: &'a View) -> Option<Self> {
-        if is_command(view) { Some(Self::Command(view.name())) } else { view.boot_member().map(Self::Agent) }
+        if is_command(view) {
+            Some(Self::Command(view.name()))
+        } else {
+            view.boot_member().map(Self::Agent)
+        }
     }
 
     /// Gives the order. Fails if somebody else wrote in between.
-    pub(crate) async fn order(&self, context: &Context, drain: &BootDrain) -> Result<(), ControllerError> {
+    pub(crate) async fn order(
+        &self,
+        context: &Context,
+        drain: &BootDrain,
+    ) -> Result<(), ControllerError> {
         match self {
             Self::Agent(member) => members::change(context, member, |spec| {
                 if let Some(boot) = &mut spec.boot {
@@ -44,11 +52,18 @@ impl<'a> Stopper<'a> {
             .await
             .map(drop),
             Self::Command(name) => {
-                let mut object = context.clusters().get(name).await.map_err(api_error("reading the EtcdCluster"))?;
+                let mut object = context
+                    .clusters()
+                    .get(name)
+                    .await
+                    .map_err(api_error("reading the EtcdCluster"))?;
                 let status = object.status.get_or_insert_default();
                 // Written over the version that carries our own intent: with that gone, the step is another controller's.
-                if status.intent.as_ref().is_none_or(|intent| intent.holder != context.args.holder) {
-                    return Err(ControllerError::Object("did not ask boot etcd to stop: another controller took over".into()));
+                if status.intent.as_ref().is_none_or(|intent| intent.holder != context.args.holder)
+                {
+                    return Err(ControllerError::Object(
+                        "did not ask boot etcd to stop: another controller took over".into(),
+                    ));
                 }
                 let order = CommandOrder { id: drain.id.clone(), withdrawn: false };
                 status.pivot.get_or_insert_default().boot_drain = Some(order);
@@ -73,7 +88,9 @@ impl<'a> Stopper<'a> {
                 match CommandAnswer::of(&cluster).filter(|answer| answer.id == id)?.step {
                     CommandStep::Signalled | CommandStep::Gone => Some(Answer::Signalled),
                     // Ready: another controller withdrew it.
-                    CommandStep::Ready | CommandStep::StartedAgain | CommandStep::Failed => Some(Answer::Refused),
+                    CommandStep::Ready | CommandStep::StartedAgain | CommandStep::Failed => {
+                        Some(Answer::Refused)
+                    }
                 }
             }
         }
@@ -84,8 +101,11 @@ impl<'a> Stopper<'a> {
     pub(crate) async fn take_back(&self, context: &Context) -> Result<(), ControllerError> {
         match self {
             Self::Agent(member) => {
-                let fresh =
-                    context.members().get(&member.name_any()).await.map_err(api_error("reading boot etcd's EtcdMember"))?;
+                let fresh = context
+                    .members()
+                    .get(&member.name_any())
+                    .await
+                    .map_err(api_error("reading boot etcd's EtcdMember"))?;
                 members::change(context, &fresh, |spec| {
                     if let Some(boot) = &mut spec.boot {
                         boot.drain = None;
@@ -101,7 +121,9 @@ impl<'a> Stopper<'a> {
 
 /// Takes back what the planner does not want to stand any more: an order that nobody carried out, or the count of those that were in vain.
 pub(crate) async fn withdraw(context: &Context, view: &View) -> Result<(), ControllerError> {
-    if let Some(member) = view.boot_member().filter(|m| m.spec.boot.as_ref().is_some_and(|b| b.drain.is_some())) {
+    if let Some(member) =
+        view.boot_member().filter(|m| m.spec.boot.as_ref().is_some_and(|b| b.drain.is_some()))
+    {
         Stopper::Agent(member).take_back(context).await?;
     }
     let name = view.name();
@@ -115,7 +137,10 @@ pub(crate) async fn withdraw(context: &Context, view: &View) -> Result<(), Contr
         | plan::BootDrain::Unanswered
         | plan::BootDrain::Gone => {
             let seen = view.status.pivot.as_ref().and_then(|p| p.boot_drain.clone());
-            edit(context, &name, |order, _| order.take_if(|order| Some(&*order) == seen.as_ref()).is_some()).await
+            edit(context, &name, |order, _| {
+                order.take_if(|order| Some(&*order) == seen.as_ref()).is_some()
+            })
+            .await
         }
     }
 }
@@ -138,7 +163,8 @@ async fn edit(
     change: impl Fn(&mut Option<CommandOrder>, Option<&CommandAnswer>) -> bool,
 ) -> Result<(), ControllerError> {
     loop {
-        let mut object = context.clusters().get(name).await.map_err(api_error("reading the EtcdCluster"))?;
+        let mut object =
+            context.clusters().get(name).await.map_err(api_error("reading the EtcdCluster"))?;
         let answer = CommandAnswer::of(&object);
         let pivot = object.status.get_or_insert_default().pivot.get_or_insert_default();
         if !change(&mut pivot.boot_drain, answer.as_ref()) {
@@ -166,7 +192,9 @@ pub(crate) fn is_command(view: &View) -> bool {
 
 /// Boot's removal, as far as its command is concerned.
 pub(crate) fn drain(view: &View) -> plan::BootDrain {
-    let Some(order) = view.status.pivot.as_ref().and_then(|p| p.boot_drain.as_ref()) else { return plan::BootDrain::None };
+    let Some(order) = view.status.pivot.as_ref().and_then(|p| p.boot_drain.as_ref()) else {
+        return plan::BootDrain::None;
+    };
     let attempt = structure::attempt_of(&order.id);
     let answer = CommandAnswer::of(&view.cluster).filter(|answer| answer.id == order.id);
     match answer.map(|answer| answer.step) {

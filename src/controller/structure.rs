@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
 use etcd_operator_api::member::{
-    BootDrainStep, BootSpec, BootStatus, Certificates, EtcdMember, EtcdMemberSpec, OrderSpec, Pod, Role, RunSpec, Seat,
+    BootDrainStep, BootSpec, BootStatus, Certificates, EtcdMember, EtcdMemberSpec, OrderSpec, Pod,
+    Role, RunSpec, Seat,
 };
 use etcd_operator_pki::{self as pki, Ca, Names, Usage};
 use etcd_operator_plan as plan;
@@ -14,14 +15,21 @@ use kube::ResourceExt;
 use super::memory::Memory;
 use super::observe::{View, ips, is_fresh};
 use super::pod_spec;
-use super::{Context, ControllerError, clients, found, losses, members, pass, pods, progress, readdress, settings, stopper};
+use super::{
+    Context, ControllerError, clients, found, losses, members, pass, pods, progress, readdress,
+    settings, stopper,
+};
 
 /// An agent's word for an order that is older than the one on its node (`agent/problem.rs`).
 pub(crate) const ORDER_OLDER: &str = "OrderOlder";
 
 /// Creates what is missing, and puts right what is not as it was left. Nothing here touches etcd. Returns how many objects were written: the view is
 /// then older than they are.
-pub(crate) async fn ensure(context: &Context, view: &View, memory: &Memory) -> Result<usize, ControllerError> {
+pub(crate) async fn ensure(
+    context: &Context,
+    view: &View,
+    memory: &Memory,
+) -> Result<usize, ControllerError> {
     let mut written = 0;
     let cluster = view.name();
     // While etcd cannot be asked nobody knows whether a member is there already.
@@ -30,7 +38,8 @@ pub(crate) async fn ensure(context: &Context, view: &View, memory: &Memory) -> R
         let addresses = readdress::own_ips(view, node);
         let node = node.name_any();
         if view.member_of(&node).is_none() {
-            let blank = members::blank(&cluster, &node, Role::Candidate, view.status.lineage.max(1));
+            let blank =
+                members::blank(&cluster, &node, Role::Candidate, view.status.lineage.max(1));
             let spec = restored(view, &node, &addresses, blank);
             match members::create(context, &members::name_of(&cluster, &node), None, spec).await {
                 Ok(_) => written += 1,
@@ -46,7 +55,8 @@ pub(crate) async fn ensure(context: &Context, view: &View, memory: &Memory) -> R
     {
         let mut spec = members::blank(&cluster, node, Role::Boot, view.status.lineage);
         spec.boot = Some(BootSpec::new(endpoint));
-        members::create(context, &etcd_operator_api::member::boot_name(&cluster), None, spec).await?;
+        members::create(context, &etcd_operator_api::member::boot_name(&cluster), None, spec)
+            .await?;
         written += 1;
     }
     for member in &view.members {
@@ -69,7 +79,11 @@ pub(crate) async fn ensure(context: &Context, view: &View, memory: &Memory) -> R
     }
     // Boot is out: nobody's connections matter any more, and each change of a count would be a write.
     if view.boot_is_out() {
-        for member in view.members.iter().filter(|m| !m.spec.count_clients.is_empty() || !m.spec.count_own.is_empty()) {
+        for member in view
+            .members
+            .iter()
+            .filter(|m| !m.spec.count_clients.is_empty() || !m.spec.count_own.is_empty())
+        {
             members::change(context, member, |spec| {
                 spec.count_clients.clear();
                 spec.count_own.clear();
@@ -82,7 +96,11 @@ pub(crate) async fn ensure(context: &Context, view: &View, memory: &Memory) -> R
 }
 
 /// Signs what is asked for: also while the cluster is paused, as nothing else keeps its certificates from expiring. Returns how many objects were written.
-pub(crate) async fn sign(context: &Context, view: &View, memory: &mut Memory) -> Result<usize, ControllerError> {
+pub(crate) async fn sign(
+    context: &Context,
+    view: &View,
+    memory: &mut Memory,
+) -> Result<usize, ControllerError> {
     let mut written = 0;
     let Ok(ca) = &view.ca else { return Ok(written) };
     for member in &view.members {
@@ -96,7 +114,10 @@ pub(crate) async fn sign(context: &Context, view: &View, memory: &mut Memory) ->
         match signed {
             Ok(None) => {}
             Ok(Some(certificates)) => {
-                members::change(context, member, |spec| spec.certificates = Some(certificates.clone())).await?;
+                members::change(context, member, |spec| {
+                    spec.certificates = Some(certificates.clone())
+                })
+                .await?;
                 written += 1;
             }
             Err(why) => {
@@ -111,7 +132,11 @@ pub(crate) async fn sign(context: &Context, view: &View, memory: &mut Memory) ->
 }
 
 /// A member that etcd lists at one of these addresses and that is this node's by its name: where it is, its ID and its generation.
-pub(crate) fn there(view: &View, node: &str, addresses: &[IpAddr]) -> Option<(IpAddr, MemberId, i64)> {
+pub(crate) fn there(
+    view: &View,
+    node: &str,
+    addresses: &[IpAddr],
+) -> Option<(IpAddr, MemberId, i64)> {
     let reading = view.etcd.as_ref().ok()?;
     addresses.iter().find_map(|ip| {
         let url = members::url(*ip, view.ports().peer);
@@ -121,31 +146,60 @@ pub(crate) fn there(view: &View, node: &str, addresses: &[IpAddr]) -> Option<(Ip
 }
 
 /// The seat of a member that is listed, though the EtcdMember says otherwise: that one was deleted and made again, or restored from an older state.
-fn seat_of_listed(view: &View, node: &str, (ip, id, generation): (IpAddr, MemberId, i64)) -> Option<Seat> {
+fn seat_of_listed(
+    view: &View,
+    node: &str,
+    (ip, id, generation): (IpAddr, MemberId, i64),
+) -> Option<Seat> {
     let reading = view.etcd.as_ref().ok()?;
     tracing::info!(node, member = %id, "re-creating the EtcdMember of a listed member");
     let mut seat = super::act::new_seat(view, node, ip, generation);
     seat.order.run = RunSpec::Run;
     seat.order.cluster_id = Some(reading.cluster_id.to_string());
     seat.order.member_id = Some(id.to_string());
-    seat.order.ask = reading.members.iter().filter(|(m, _)| m.id != id).flat_map(|(m, _)| m.client_urls.clone()).collect();
+    seat.order.ask = reading
+        .members
+        .iter()
+        .filter(|(m, _)| m.id != id)
+        .flat_map(|(m, _)| m.client_urls.clone())
+        .collect();
     Some(seat)
 }
 
 /// What a new EtcdMember says: blank, unless a member of its node is listed.
-fn restored(view: &View, node: &str, addresses: &[IpAddr], blank: EtcdMemberSpec) -> EtcdMemberSpec {
+fn restored(
+    view: &View,
+    node: &str,
+    addresses: &[IpAddr],
+    blank: EtcdMemberSpec,
+) -> EtcdMemberSpec {
     let Some(found) = there(view, node, addresses) else { return blank };
     let Some(seat) = seat_of_listed(view, node, found) else { return blank };
-    EtcdMemberSpec { role: Role::Member, generation: found.2, nonce: members::unique("seat"), seat: Some(seat), ..blank }
+    EtcdMemberSpec {
+        role: Role::Member,
+        generation: found.2,
+        nonce: members::unique("seat"),
+        seat: Some(seat),
+        ..blank
+    }
 }
 
 /// An EtcdMember without a seat whose node's member is listed: it was made while etcd could not be asked, or restored from a state before that member was.
-async fn adopt(context: &Context, view: &View, member: &EtcdMember) -> Result<usize, ControllerError> {
+async fn adopt(
+    context: &Context,
+    view: &View,
+    member: &EtcdMember,
+) -> Result<usize, ControllerError> {
     let node = &member.spec.node_name;
     if member.spec.role != Role::Candidate {
         return Ok(0);
     }
-    let addresses = view.nodes.iter().find(|n| n.name_any() == *node).map(|n| readdress::own_ips(view, n)).unwrap_or_default();
+    let addresses = view
+        .nodes
+        .iter()
+        .find(|n| n.name_any() == *node)
+        .map(|n| readdress::own_ips(view, n))
+        .unwrap_or_default();
     let Some(found) = there(view, node, &addresses) else { return Ok(0) };
     again(context, view, member, found).await
 }
@@ -158,9 +212,15 @@ pub(crate) async fn again(
     found: (IpAddr, MemberId, i64),
 ) -> Result<usize, ControllerError> {
     // Its node may have heard of a higher one.
-    let lineage = view.status.lineage.max(1).max(member.spec.lineage).max(members::known_order(member).0);
-    let known = member.status.as_ref().and_then(|s| s.keeper.as_ref()).filter(|k| k.order_lineage == lineage);
-    let sequences = [known.map(|k| k.order_sequence), member.spec.seat.as_ref().map(|s| s.order.sequence)];
+    let lineage =
+        view.status.lineage.max(1).max(member.spec.lineage).max(members::known_order(member).0);
+    let known = member
+        .status
+        .as_ref()
+        .and_then(|s| s.keeper.as_ref())
+        .filter(|k| k.order_lineage == lineage);
+    let sequences =
+        [known.map(|k| k.order_sequence), member.spec.seat.as_ref().map(|s| s.order.sequence)];
     let Some(mut seat) = seat_of_listed(view, &member.spec.node_name, found) else { return Ok(0) };
     seat.order.sequence = sequences.into_iter().flatten().max().unwrap_or(0) + 1;
     let nonce = members::unique("seat");
@@ -182,7 +242,12 @@ const PODS_TURN_MS: u64 = 120_000;
 
 /// The pod of a seat that has no member yet follows the spec: what was wrong there can be put right. That of a member does not, as another
 /// manifest restarts etcd.
-async fn unstarted_pod(context: &Context, view: &View, memory: &Memory, member: &EtcdMember) -> Result<usize, ControllerError> {
+async fn unstarted_pod(
+    context: &Context,
+    view: &View,
+    memory: &Memory,
+    member: &EtcdMember,
+) -> Result<usize, ControllerError> {
     let Some(seat) = &member.spec.seat else { return Ok(0) };
     if seat.order.run != RunSpec::Wait || pod_spec::refusal(view).is_some() {
         return Ok(0);
@@ -197,8 +262,9 @@ async fn unstarted_pod(context: &Context, view: &View, memory: &Memory, member: 
     let changed = members::change(context, member, |spec| {
         if let Some(seat) = &mut spec.seat {
             // The preflight has compared the minor version with boot's.
-            let may_follow =
-                view.boot_endpoint().is_none() || view.boot_is_out() || seat.pod.minor_version() == wanted.minor_version();
+            let may_follow = view.boot_endpoint().is_none()
+                || view.boot_is_out()
+                || seat.pod.minor_version() == wanted.minor_version();
             let image = if may_follow { &wanted.image } else { &seat.pod.image };
             seat.pod = Pod { image: image.clone(), ..wanted.clone() };
         }
@@ -209,9 +275,15 @@ async fn unstarted_pod(context: &Context, view: &View, memory: &Memory, member: 
 
 /// The node knows a later order than the EtcdMember, which was made again or restored from an older state: its count goes on from there. Not as it
 /// stands where a member of the node is listed: an order of another time would stop it, or look for its data where it is not.
-async fn newer_order(context: &Context, view: &View, member: &EtcdMember) -> Result<usize, ControllerError> {
+async fn newer_order(
+    context: &Context,
+    view: &View,
+    member: &EtcdMember,
+) -> Result<usize, ControllerError> {
     let status = member.status.clone().unwrap_or_default();
-    let Some(keeper) = status.keeper.filter(|_| status.problem == ORDER_OLDER) else { return Ok(0) };
+    let Some(keeper) = status.keeper.filter(|_| status.problem == ORDER_OLDER) else {
+        return Ok(0);
+    };
     let (Some(seat), Ok(reading)) = (&member.spec.seat, &view.etcd) else { return Ok(0) };
     if keeper.order_lineage != member.spec.lineage || keeper.order_sequence < seat.order.sequence {
         return Ok(0);
@@ -227,10 +299,14 @@ async fn newer_order(context: &Context, view: &View, member: &EtcdMember) -> Res
         return again(context, view, member, found).await;
     }
     // One of it may be about to start, or is listed at an address that the node had before: what its node knows is right, and it is found once that is settled.
-    let urls: Vec<String> = addresses.iter().map(|ip| members::url(*ip, view.ports().peer)).collect();
-    let is_nameless =
-        |m: &etcd_operator_etcd::client::Member| m.name.is_empty() && m.peer_urls.iter().any(|url| urls.contains(url));
-    let is_of_node = |m: &etcd_operator_etcd::client::Member| members::generation(&m.name, &member.spec.node_name).is_some();
+    let urls: Vec<String> =
+        addresses.iter().map(|ip| members::url(*ip, view.ports().peer)).collect();
+    let is_nameless = |m: &etcd_operator_etcd::client::Member| {
+        m.name.is_empty() && m.peer_urls.iter().any(|url| urls.contains(url))
+    };
+    let is_of_node = |m: &etcd_operator_etcd::client::Member| {
+        members::generation(&m.name, &member.spec.node_name).is_some()
+    };
     if reading.members.iter().any(|(m, _)| is_nameless(m) || is_of_node(m)) {
         return Ok(0);
     }
@@ -253,7 +329,11 @@ async fn newer_order(context: &Context, view: &View, member: &EtcdMember) -> Res
 /// A listed member whose keeper waits, as none of the endpoints that it knows answers: those of the moment in which it joined may all be gone, boot's first
 /// of all. It is told the ones of now; else nobody would ever hear that its data is gone. And after the pivot nobody asks boot any more: what answers there one day,
 /// on a machine that was installed anew, is another cluster, with the same ID.
-async fn others_to_ask(context: &Context, view: &View, member: &EtcdMember) -> Result<usize, ControllerError> {
+async fn others_to_ask(
+    context: &Context,
+    view: &View,
+    member: &EtcdMember,
+) -> Result<usize, ControllerError> {
     let Some(ask) = whom_to_ask(view, member) else { return Ok(0) };
     tracing::info!(member = %member.name_any(), ?ask, "updating the endpoints that the keeper queries");
     members::change_order(context, member, |order| order.ask.clone_from(&ask)).await?;
@@ -264,10 +344,15 @@ async fn others_to_ask(context: &Context, view: &View, member: &EtcdMember) -> R
 fn whom_to_ask(view: &View, member: &EtcdMember) -> Option<Vec<String>> {
     let (seat, reading) = (member.spec.seat.as_ref()?, view.etcd.as_ref().ok()?);
     let own = readdress::member_of(view, member)?.0.id;
-    let phase = member.status.as_ref().and_then(|s| s.keeper.as_ref()).map_or("", |keeper| keeper.phase.as_str());
+    let phase = member
+        .status
+        .as_ref()
+        .and_then(|s| s.keeper.as_ref())
+        .map_or("", |keeper| keeper.phase.as_str());
     let is_over = view.status.pivot.as_ref().is_some_and(|pivot| pivot.phase == "Complete");
     // It may be listed all the same: data is put right before boot goes, and a new member may have its address.
-    let is_listed = |url: &str| reading.members.iter().any(|(m, _)| m.client_urls.iter().any(|own| own == url));
+    let is_listed =
+        |url: &str| reading.members.iter().any(|(m, _)| m.client_urls.iter().any(|own| own == url));
     let boot = view.boot_endpoint().filter(|boot| is_over && !is_listed(boot));
     let asks_boot = boot.is_some_and(|boot| seat.order.ask.iter().any(|url| url == boot));
     let is_due = phase == "Waiting" || phase == "Running" && asks_boot;
@@ -281,16 +366,20 @@ fn whom_to_ask(view: &View, member: &EtcdMember) -> Option<Vec<String>> {
 }
 
 /// An order to stop a member that is still listed, and nobody is at it: its controller died. Its agent could read it at any later time.
-async fn forgotten_drain(context: &Context, view: &View, member: &EtcdMember) -> Result<usize, ControllerError> {
+async fn forgotten_drain(
+    context: &Context,
+    view: &View,
+    member: &EtcdMember,
+) -> Result<usize, ControllerError> {
     let Some(seat) = &member.spec.seat else { return Ok(0) };
     let keeper = member.status.clone().unwrap_or_default().keeper.unwrap_or_default();
-    let Some(drain) = seat.order.drain.as_ref().filter(|id| !keeper.consumed.contains(id)) else { return Ok(0) };
+    let Some(drain) = seat.order.drain.as_ref().filter(|id| !keeper.consumed.contains(id)) else {
+        return Ok(0);
+    };
     let is_listed = readdress::member_of(view, member).is_some();
-    let is_announced = view
-        .status
-        .intent
-        .as_ref()
-        .is_some_and(|intent| intent.holder != context.args.holder && pass::is_open(intent, view.now_ms));
+    let is_announced = view.status.intent.as_ref().is_some_and(|intent| {
+        intent.holder != context.args.holder && pass::is_open(intent, view.now_ms)
+    });
     if !is_listed || is_announced || keeper.phase == "Draining" {
         return Ok(0);
     }
@@ -301,8 +390,14 @@ async fn forgotten_drain(context: &Context, view: &View, member: &EtcdMember) ->
 
 /// Boot's EtcdMember may be left over from an earlier EtcdCluster, whose endpoint was wrong; and after an abort the next pivot takes a
 /// snapshot of its own.
-async fn boot_orders(context: &Context, view: &View, member: &EtcdMember) -> Result<usize, ControllerError> {
-    let (Some(endpoint), Some(node)) = (view.boot_endpoint(), &view.boot_node) else { return Ok(0) };
+async fn boot_orders(
+    context: &Context,
+    view: &View,
+    member: &EtcdMember,
+) -> Result<usize, ControllerError> {
+    let (Some(endpoint), Some(node)) = (view.boot_endpoint(), &view.boot_node) else {
+        return Ok(0);
+    };
     let is_aborted = view.status.pivot.as_ref().is_some_and(|p| p.phase == "Aborted");
     let changed = members::change(context, member, |spec| {
         let Some(boot) = &mut spec.boot else { return };
@@ -319,22 +414,33 @@ async fn boot_orders(context: &Context, view: &View, member: &EtcdMember) -> Res
 }
 
 /// Certificates that have to be signed: none yet, made for another key, two thirds of their life over, or an address of the node is new.
-fn certificates(view: &View, ca: &Ca, member: &EtcdMember) -> Result<Option<Certificates>, ControllerError> {
+fn certificates(
+    view: &View,
+    ca: &Ca,
+    member: &EtcdMember,
+) -> Result<Option<Certificates>, ControllerError> {
     let Some(csr) = member.status.as_ref().and_then(|s| s.csr.as_ref()) else { return Ok(None) };
     let node = &member.spec.node_name;
-    let mut addresses: Vec<IpAddr> =
-        view.nodes.iter().find(|n| n.name_any() == *node).map(|n| readdress::own_ips(view, n)).unwrap_or_default();
+    let mut addresses: Vec<IpAddr> = view
+        .nodes
+        .iter()
+        .find(|n| n.name_any() == *node)
+        .map(|n| readdress::own_ips(view, n))
+        .unwrap_or_default();
     // None is known: what is there stays.
     let wanted = addresses.clone();
     let seat = member.spec.seat.iter().flat_map(|s| [&s.order.peer_url, &s.order.client_url]);
-    let of_seat = seat.filter_map(|url| members::address(url).parse::<SocketAddr>().ok()).map(|a| a.ip());
+    let of_seat =
+        seat.filter_map(|url| members::address(url).parse::<SocketAddr>().ok()).map(|a| a.ip());
     for ip in of_seat {
         if !addresses.contains(&ip) {
             addresses.push(ip);
         }
     }
     let good = |cert: Option<&String>, csr: Option<&String>, ips: &[IpAddr]| match (cert, csr) {
-        (Some(cert), Some(csr)) => pki::matches(cert, csr) && !pki::is_due(cert, view.now_ms) && pki::covers(cert, ips),
+        (Some(cert), Some(csr)) => {
+            pki::matches(cert, csr) && !pki::is_due(cert, view.now_ms) && pki::covers(cert, ips)
+        }
         (_, None) => true,
         (None, Some(_)) => false,
     };
@@ -360,7 +466,9 @@ fn certificates(view: &View, ca: &Ca, member: &EtcdMember) -> Result<Option<Cert
     }
     let dns = clients::dns_names(view);
     let names = Names { ips: &addresses, dns: &dns };
-    let sign = |csr: Option<&String>, usage| csr.map(|c| ca.sign(c, node, usage, names, view.now_ms)).transpose();
+    let sign = |csr: Option<&String>, usage| {
+        csr.map(|c| ca.sign(c, node, usage, names, view.now_ms)).transpose()
+    };
     Ok(Some(Certificates {
         ca: ca.pem().to_owned(),
         peer: sign(csr.peer.as_ref(), Usage::Peer)?,
@@ -370,13 +478,23 @@ fn certificates(view: &View, ca: &Ca, member: &EtcdMember) -> Result<Option<Cert
 }
 
 /// A seat, as the planner takes it.
-pub(crate) fn seat(view: &View, memory: &Memory, member: &EtcdMember, own_binary: Option<&str>) -> plan::Seat {
+pub(crate) fn seat(
+    view: &View,
+    memory: &Memory,
+    member: &EtcdMember,
+    own_binary: Option<&str>,
+) -> plan::Seat {
     let cluster = view.etcd.as_ref().ok().map(|r| r.cluster_id);
     let node = &member.spec.node_name;
     let order = member.spec.seat.as_ref().map(|s| &s.order);
     // Of another cluster's life it says nothing.
-    let is_of_this = |o: &&OrderSpec| cluster.is_none_or(|id| o.cluster_id.as_deref() == Some(id.to_string().as_str()));
-    let ordered = order.filter(is_of_this).and_then(|o| o.member_id.as_deref()).and_then(|id| u64::from_str_radix(id, 16).ok());
+    let is_of_this = |o: &&OrderSpec| {
+        cluster.is_none_or(|id| o.cluster_id.as_deref() == Some(id.to_string().as_str()))
+    };
+    let ordered = order
+        .filter(is_of_this)
+        .and_then(|o| o.member_id.as_deref())
+        .and_then(|id| u64::from_str_radix(id, 16).ok());
     let status = member.status.clone().unwrap_or_default();
     let binary = super::hand_over::binary(member, own_binary);
     plan::Seat {
@@ -386,7 +504,9 @@ pub(crate) fn seat(view: &View, memory: &Memory, member: &EtcdMember, own_binary
         is_leaving: view.is_leaving(node),
         drains_in_vain: ordered.map_or(0, |id| memory.drained_in_vain(id, view.now_ms)),
         member_name: order.map(|o| o.member_name.clone()).unwrap_or_default(),
-        peer_url: readdress::listed(view, member).or_else(|| order.map(|o| o.peer_url.clone())).unwrap_or_default(),
+        peer_url: readdress::listed(view, member)
+            .or_else(|| order.map(|o| o.peer_url.clone()))
+            .unwrap_or_default(),
         address: readdress::address(view, memory, member),
         url_of: readdress::url_of(view, member).map(|id| plan::MemberId(id.0)),
         ordered: ordered.map(plan::MemberId),
@@ -397,19 +517,26 @@ pub(crate) fn seat(view: &View, memory: &Memory, member: &EtcdMember, own_binary
             .map(plan::Progress::since_ms),
         unsettled_since_ms: ordered.and_then(|id| memory.unsettled_since.get(&id).copied()),
         down_since_ms: ordered.and_then(|id| memory.absences.down_since(plan::MemberId(id))),
-        runs_with: both(settings::view(member, &settings::wanted(view), &binary), pods::view(member, &pods::wanted(view))),
+        runs_with: both(
+            settings::view(member, &settings::wanted(view), &binary),
+            pods::view(member, &pods::wanted(view)),
+        ),
         binary,
         restart_ordered_ms: settings::restart_ordered_ms(member).or(pods::ordered_ms(member)),
         replaced_ms: pods::replaced_ms(member),
         may_go_back: pods::may_go_back(view, member),
-        problem: (!status.problem.is_empty()).then(|| format!("{}: {}", status.problem, status.problem_message)),
+        problem: (!status.problem.is_empty())
+            .then(|| format!("{}: {}", status.problem, status.problem_message)),
     }
 }
 
 /// What is said of the settings and of the pod, as one.
 fn both(settings: plan::RunsWith, pod: plan::RunsWith) -> plan::RunsWith {
     use plan::RunsWith::{Current, Outdated, UnderWay, Unknown};
-    [UnderWay, Unknown, Outdated].into_iter().find(|one| settings == *one || pod == *one).unwrap_or(Current)
+    [UnderWay, Unknown, Outdated]
+        .into_iter()
+        .find(|one| settings == *one || pod == *one)
+        .unwrap_or(Current)
 }
 
 /// As this controller has seen it, in this turn of leading. What one before it wrote down says nothing of an outage in between, in which nobody could look.
@@ -422,11 +549,16 @@ pub(crate) fn keeper(memory: &Memory, member: &EtcdMember) -> plan::KeeperView {
     let missing = |why: String| plan::KeeperView::NotPrepared { why };
     let status = member.status.clone().unwrap_or_default();
     if members::was_retired(member) {
-        let message = "`recover retire` was run on this node, so etcd will not start on this data again".into();
+        let message =
+            "`recover retire` was run on this node, so etcd will not start on this data again"
+                .into();
         return plan::KeeperView::Refused { reason: "DataLost".into(), message };
     }
     // What its keeper says of a loss is true whatever else goes wrong on the node.
-    let is_lost = status.keeper.as_ref().is_some_and(|k| k.phase == "Refused" && plan::DATA_IS_GONE.contains(&k.reason.as_str()));
+    let is_lost = status
+        .keeper
+        .as_ref()
+        .is_some_and(|k| k.phase == "Refused" && plan::DATA_IS_GONE.contains(&k.reason.as_str()));
     if !status.problem.is_empty() && !is_lost {
         return missing(format!("{}: {}", status.problem, status.problem_message));
     }
@@ -434,7 +566,9 @@ pub(crate) fn keeper(memory: &Memory, member: &EtcdMember) -> plan::KeeperView {
         return missing(format!("its certificate requests cannot be signed: {why}"));
     }
     if member.spec.certificates.is_none() {
-        return missing("its certificates are not signed yet: the agent has not sent its requests".into());
+        return missing(
+            "its certificates are not signed yet: the agent has not sent its requests".into(),
+        );
     }
     let Some(keeper) = status.keeper else {
         return missing(
@@ -458,13 +592,17 @@ pub(crate) fn keeper(memory: &Memory, member: &EtcdMember) -> plan::KeeperView {
         Some(version) if version == wanted => {}
         // One that runs while its pod is about to be replaced.
         Some(_) if running => {}
-        Some(version) => return missing(format!("its image contains etcd {version}, not {wanted}")),
+        Some(version) => {
+            return missing(format!("its image contains etcd {version}, not {wanted}"));
+        }
         None => return missing("its keeper has not run etcd from the image yet".into()),
     }
     match keeper.phase.as_str() {
         "Running" => plan::KeeperView::Running,
         // What an agent said before may long be otherwise: it is asked first (`losses.rs`).
-        "Refused" if losses::is_unproven(memory, member, &keeper.reason) => plan::KeeperView::Waiting { reason: keeper.reason },
+        "Refused" if losses::is_unproven(memory, member, &keeper.reason) => {
+            plan::KeeperView::Waiting { reason: keeper.reason }
+        }
         "Refused" => plan::KeeperView::Refused { reason: keeper.reason, message: keeper.message },
         "Stopped" | "Draining" => plan::KeeperView::Stopped,
         _ => plan::KeeperView::Waiting { reason: keeper.reason },
@@ -479,7 +617,10 @@ pub(crate) fn boot(view: &View, memory: &Memory) -> plan::Boot {
     let id = view.boot_id().map(|id| plan::MemberId(id.0));
     let by_command = stopper::is_command(view);
     // It was posted anew after the pivot, and boot was none that an agent puts away: nobody knows of it any more.
-    let is_untold = view.boot_member().and_then(|m| m.spec.boot.as_ref()).is_none_or(|orders| !orders.is_begun());
+    let is_untold = view
+        .boot_member()
+        .and_then(|m| m.spec.boot.as_ref())
+        .is_none_or(|orders| !orders.is_begun());
     if id.is_none() && (by_command || is_untold) && has_own_voter(view) {
         return plan::Boot::None;
     }
@@ -495,7 +636,10 @@ pub(crate) fn boot(view: &View, memory: &Memory) -> plan::Boot {
     let status = member.status.clone().unwrap_or_default().boot.unwrap_or_default();
     let orders = member.spec.boot.clone();
     let wanted = orders.as_ref().and_then(|b| b.snapshot.clone());
-    let lineages = (view.boot_member().map_or(view.status.lineage, |member| member.spec.lineage), view.status.lineage);
+    let lineages = (
+        view.boot_member().map_or(view.status.lineage, |member| member.spec.lineage),
+        view.status.lineage,
+    );
     plan::Boot::Member {
         id,
         host: if by_command {
@@ -510,15 +654,24 @@ pub(crate) fn boot(view: &View, memory: &Memory) -> plan::Boot {
             (Some(id), Some(taken)) if taken.id == *id => plan::Snapshot::Taken,
             (Some(_), _) => plan::Snapshot::Pending,
         },
-        drain: match (command_drain(view, memory), drain(orders.as_ref(), status.drain_id.as_deref(), status.drain_step)) {
-            (plan::BootDrain::None, plan::BootDrain::Signalled { attempt }) if is_silent(view) && is_given_up(view, memory) => {
+        drain: match (
+            command_drain(view, memory),
+            drain(orders.as_ref(), status.drain_id.as_deref(), status.drain_step),
+        ) {
+            (plan::BootDrain::None, plan::BootDrain::Signalled { attempt })
+                if is_silent(view) && is_given_up(view, memory) =>
+            {
                 plan::BootDrain::StartedAgain { attempt }
             }
             (plan::BootDrain::None, drain) => drain,
             (by_command, _) => by_command,
         },
         // What keeps it from starting is its command's `kill`.
-        tombstone: if by_command { plan::Tombstone::Impossible } else { tombstone_of(orders.as_ref(), &status, lineages) },
+        tombstone: if by_command {
+            plan::Tombstone::Impossible
+        } else {
+            tombstone_of(orders.as_ref(), &status, lineages)
+        },
     }
 }
 
@@ -526,13 +679,19 @@ pub(crate) fn boot(view: &View, memory: &Memory) -> plan::Boot {
 /// does so itself if he is gone, but then nobody says so.
 fn command_drain(view: &View, memory: &Memory) -> plan::BootDrain {
     match stopper::drain(view) {
-        plan::BootDrain::Signalled { attempt } if is_given_up(view, memory) => plan::BootDrain::StartedAgain { attempt },
+        plan::BootDrain::Signalled { attempt } if is_given_up(view, memory) => {
+            plan::BootDrain::StartedAgain { attempt }
+        }
         drain => drain,
     }
 }
 
 /// By the lineage of boot's EtcdMember, which is never made anew, and that of the cluster.
-fn tombstone_of(orders: Option<&BootSpec>, status: &BootStatus, (of_boot, now): (i64, i64)) -> plan::Tombstone {
+fn tombstone_of(
+    orders: Option<&BootSpec>,
+    status: &BootStatus,
+    (of_boot, now): (i64, i64),
+) -> plan::Tombstone {
     if of_boot.max(1) < now {
         // Boot was of the cluster's life before a recovery: nobody is left who could say that it was removed, and what it has joins nothing.
         return plan::Tombstone::Impossible;
@@ -549,14 +708,16 @@ fn is_buried(view: &View) -> bool {
     let recorded = view.status.pivot.as_ref().and_then(|p| p.boot_member_id.as_ref());
     let Some(member) = view.boot_member() else { return false };
     let ordered = member.spec.boot.as_ref().and_then(|b| b.tombstone.as_ref());
-    let done = member.status.as_ref().and_then(|s| s.boot.as_ref()).and_then(|b| b.tombstone_id.as_ref());
+    let done =
+        member.status.as_ref().and_then(|s| s.boot.as_ref()).and_then(|b| b.tombstone_id.as_ref());
     recorded.is_none() && ordered.is_some() && ordered == done
 }
 
 /// Whether etcd lists a member of ours that votes.
 fn has_own_voter(view: &View) -> bool {
     let Ok(reading) = &view.etcd else { return false };
-    let ordered = |m: &EtcdMember| m.spec.seat.as_ref()?.order.member_id.as_deref()?.parse::<MemberId>().ok();
+    let ordered =
+        |m: &EtcdMember| m.spec.seat.as_ref()?.order.member_id.as_deref()?.parse::<MemberId>().ok();
     let own: Vec<MemberId> = view.seats().into_iter().filter_map(ordered).collect();
     reading.members.iter().any(|(member, _)| !member.is_learner && own.contains(&member.id))
 }
@@ -566,7 +727,9 @@ fn is_silent(view: &View) -> bool {
 }
 
 fn is_given_up(view: &View, memory: &Memory) -> bool {
-    memory.signalled_since.is_some_and(|since| view.now_ms.saturating_sub(since) > SIGNAL_ENDS_WITHIN_MS)
+    memory
+        .signalled_since
+        .is_some_and(|since| view.now_ms.saturating_sub(since) > SIGNAL_ENDS_WITHIN_MS)
 }
 
 /// Since when this process has seen boot signalled.
@@ -586,12 +749,18 @@ pub(crate) fn attempt_of(id: &str) -> u32 {
 }
 
 /// What the agent says counts even if the order was taken back in between: a signal cannot be.
-fn drain(orders: Option<&BootSpec>, seen: Option<&str>, step: Option<BootDrainStep>) -> plan::BootDrain {
+fn drain(
+    orders: Option<&BootSpec>,
+    seen: Option<&str>,
+    step: Option<BootDrainStep>,
+) -> plan::BootDrain {
     let ordered = orders.and_then(|b| b.drain.as_ref()).map(|d| d.id.as_str());
     match (ordered, seen, step) {
         (Some(id), Some(seen), Some(step)) if id == seen => answered(step, attempt_of(id)),
         (Some(id), _, _) => plan::BootDrain::Ordered { attempt: attempt_of(id) },
-        (None, Some(seen), Some(BootDrainStep::Signalled)) => plan::BootDrain::Signalled { attempt: attempt_of(seen) },
+        (None, Some(seen), Some(BootDrainStep::Signalled)) => {
+            plan::BootDrain::Signalled { attempt: attempt_of(seen) }
+        }
         (None, _, _) => plan::BootDrain::None,
     }
 }
@@ -609,7 +778,12 @@ fn answered(step: BootDrainStep, attempt: u32) -> plan::BootDrain {
 pub(crate) fn listeners(view: &View) -> Vec<String> {
     let boot = view.boot_endpoint().map(members::address);
     boot.into_iter()
-        .chain(view.seats().iter().filter_map(|m| m.spec.seat.as_ref()).map(|s| members::address(&s.order.client_url)))
+        .chain(
+            view.seats()
+                .iter()
+                .filter_map(|m| m.spec.seat.as_ref())
+                .map(|s| members::address(&s.order.client_url)),
+        )
         .collect()
 }
 
@@ -627,7 +801,9 @@ const SIGNAL_ENDS_WITHIN_MS: u64 = 30_000;
 pub(crate) fn clients(view: &View, memory: &Memory) -> plan::ClientCounts {
     let unknown = |missing: String| plan::ClientCounts::Unknown { missing };
     let Some(nonce) = &memory.count else { return unknown("not requested yet".into()) };
-    let Some(since) = listening_since(view, memory) else { return unknown("not all new members are listening yet".into()) };
+    let Some(since) = listening_since(view, memory) else {
+        return unknown("not all new members are listening yet".into());
+    };
     // An order to count that reached only some of the agents is no count.
     let is_asked = |l: &String| view.members.iter().any(|m| m.spec.count_clients.contains(l));
     let unseen = usize::from(view.boot_member().is_none());
@@ -636,20 +812,27 @@ pub(crate) fn clients(view: &View, memory: &Memory) -> plan::ClientCounts {
     }
     // A node may reach boot from one of its addresses, and the new members from another.
     let node = |ip: &str| {
-        let addresses = view.all_nodes.iter().map(ips).find(|all| all.iter().any(|own| own.to_string() == *ip));
-        addresses.and_then(|all| all.first().map(ToString::to_string)).unwrap_or_else(|| ip.to_owned())
+        let addresses =
+            view.all_nodes.iter().map(ips).find(|all| all.iter().any(|own| own.to_string() == *ip));
+        addresses
+            .and_then(|all| all.first().map(ToString::to_string))
+            .unwrap_or_else(|| ip.to_owned())
     };
     let mut counts: BTreeMap<String, BTreeMap<String, i64>> = BTreeMap::new();
     for member in &view.members {
         let status = member.status.clone().unwrap_or_default();
         // A node without a seat matters only for our own connections from there, of which there are few.
-        let asked =
-            member.spec.role != Role::Candidate && !(member.spec.count_clients.is_empty() && member.spec.count_own.is_empty());
+        let asked = member.spec.role != Role::Candidate
+            && !(member.spec.count_clients.is_empty() && member.spec.count_own.is_empty());
         if asked && (member.spec.nonce != *nonce || status.observed_nonce != *nonce) {
             return unknown(format!("the agent on {} has not responded", member.spec.node_name));
         }
         // Sockets that could not be read are not "no clients".
-        let all_clients = member.spec.count_clients.iter().all(|l| status.clients.iter().any(|c| c.listener == *l));
+        let all_clients = member
+            .spec
+            .count_clients
+            .iter()
+            .all(|l| status.clients.iter().any(|c| c.listener == *l));
         let all_own = member.spec.count_own.iter().all(|l| status.own.iter().any(|o| o.to == *l));
         if asked && !(all_clients && all_own && status.problem.is_empty()) {
             return unknown(format!(
@@ -667,12 +850,15 @@ pub(crate) fn clients(view: &View, memory: &Memory) -> plan::ClientCounts {
         own.locals.iter().for_each(|(ip, n)| *remotes.entry(node(ip)).or_default() -= n);
     }
     let listeners = listeners(view);
-    let Some((boot, ours)) = listeners.split_first() else { return unknown("boot etcd is not a member".into()) };
+    let Some((boot, ours)) = listeners.split_first() else {
+        return unknown("boot etcd is not a member".into());
+    };
     for listener in &listeners {
         let ip = &node(listener.rsplit_once(':').map_or("", |(ip, _)| ip));
         let Some(remotes) = counts.get_mut(listener) else { continue };
         // etcd's own and its probes' are few; an API server that uses loopback has a connection per resource.
-        let over_loopback = remotes.remove("127.0.0.1").unwrap_or(0) + remotes.remove("::1").unwrap_or(0);
+        let over_loopback =
+            remotes.remove("127.0.0.1").unwrap_or(0) + remotes.remove("::1").unwrap_or(0);
         if over_loopback > FEW_OVER_LOOPBACK {
             *remotes.entry(ip.clone()).or_default() += over_loopback;
         }
@@ -681,16 +867,26 @@ pub(crate) fn clients(view: &View, memory: &Memory) -> plan::ClientCounts {
         }
     }
     let count = |listener: &String, ip: &String| {
-        counts.get(listener).and_then(|r| r.get(ip)).and_then(|n| u32::try_from((*n).max(0)).ok()).unwrap_or(0)
+        counts
+            .get(listener)
+            .and_then(|r| r.get(ip))
+            .and_then(|n| u32::try_from((*n).max(0)).ok())
+            .unwrap_or(0)
     };
-    let remotes: BTreeSet<&String> =
-        listeners.iter().filter_map(|listener| counts.get(listener)).flat_map(BTreeMap::keys).collect();
+    let remotes: BTreeSet<&String> = listeners
+        .iter()
+        .filter_map(|listener| counts.get(listener))
+        .flat_map(BTreeMap::keys)
+        .collect();
     let remote = |ip: &String| plan::RemoteClient {
         ip: ip.clone(),
         to_boot: count(boot, ip),
         to_members: ours.iter().map(|l| count(l, ip)).collect(),
     };
-    plan::ClientCounts::Known { listening_since_ms: since, remotes: remotes.into_iter().map(remote).collect() }
+    plan::ClientCounts::Known {
+        listening_since_ms: since,
+        remotes: remotes.into_iter().map(remote).collect(),
+    }
 }
 
 fn listening_since(view: &View, memory: &Memory) -> Option<u64> {

@@ -21,8 +21,10 @@ pub(crate) fn ca() -> Ca {
 }
 
 pub(crate) fn node(name: &str, ips: &[&str]) -> Node {
-    let addresses: Vec<_> = ips.iter().map(|ip| json!({"type": "InternalIP", "address": ip})).collect();
-    serde_json::from_value(json!({"metadata": {"name": name}, "status": {"addresses": addresses}})).unwrap()
+    let addresses: Vec<_> =
+        ips.iter().map(|ip| json!({"type": "InternalIP", "address": ip})).collect();
+    serde_json::from_value(json!({"metadata": {"name": name}, "status": {"addresses": addresses}}))
+        .unwrap()
 }
 
 pub(crate) fn view(nodes: Vec<Node>) -> View {
@@ -79,12 +81,21 @@ fn a_new_address_of_a_node_is_signed_once_and_one_that_another_node_claims_is_no
     assert_eq!(sign(both.clone()), None);
     let mut later = view(both);
     later.now_ms += 300 * 86_400_000;
-    assert!(certificates(&later, &ca, &member).unwrap().is_some(), "after two thirds of their year");
+    assert!(
+        certificates(&later, &ca, &member).unwrap().is_some(),
+        "after two thirds of their year"
+    );
     let put_right = certificates(&view(vec![node("cp1", &["10.0.0.1"])]), &right, &member).unwrap();
     assert_eq!(put_right.map(|c| c.ca), Some(right.pem().to_owned()), "the Secret was put right");
     let sign = |nodes: Vec<Node>| certificates(&view(nodes), &ca, &member).unwrap();
     // A virtual address that wanders.
-    assert_eq!(sign(vec![node("cp1", &["10.0.0.1", "10.0.0.100"]), node("cp2", &["10.0.0.2", "10.0.0.100"])]), None);
+    assert_eq!(
+        sign(vec![
+            node("cp1", &["10.0.0.1", "10.0.0.100"]),
+            node("cp2", &["10.0.0.2", "10.0.0.100"])
+        ]),
+        None
+    );
 }
 
 #[test]
@@ -120,8 +131,13 @@ pub(crate) fn answer() -> MemberStatus {
 
 #[test]
 fn what_another_controller_wrote_down_does_not_tell_how_long_a_member_is_up() {
-    let member =
-        Member { id: MemberId(7), name: "cp1-1".into(), peer_urls: Vec::new(), client_urls: Vec::new(), is_learner: false };
+    let member = Member {
+        id: MemberId(7),
+        name: "cp1-1".into(),
+        peer_urls: Vec::new(),
+        client_urls: Vec::new(),
+        is_learner: false,
+    };
     let mut view = view(Vec::new());
     view.etcd = Ok(Reading { cluster_id: ClusterId(1), members: vec![(member, Some(answer()))] });
     let written = json!({"id": MemberId(7).to_string(), "name": "cp1-1", "node": "cp1", "role": "Voter", "healthy": true,
@@ -135,7 +151,8 @@ fn what_another_controller_wrote_down_does_not_tell_how_long_a_member_is_up() {
 
 #[test]
 fn whom_to_ask_is_told_once() {
-    let (boot, own, other) = ("https://10.0.0.9:12379", "https://10.0.0.1:2379", "https://10.0.0.2:2379");
+    let (boot, own, other) =
+        ("https://10.0.0.9:12379", "https://10.0.0.1:2379", "https://10.0.0.2:2379");
     let mut member = member();
     let seat = json!({"image": "etcd:v3.6.16", "probePort": 1, "order": {"sequence": 1, "run": "Run", "clusterID": ClusterId(1).to_string(),
         "memberID": MemberId(1).to_string(), "memberName": "cp1-1", "peerURL": "", "clientURL": own, "metricsPort": 1, "clientHttpPort": 1, "ask": [boot, other]}});
@@ -147,11 +164,20 @@ fn whom_to_ask_is_told_once() {
         let listed = |(id, url): (u64, &&str)| {
             let urls = vec![(*url).to_owned()];
             (
-                Member { id: MemberId(id), name: String::new(), peer_urls: Vec::new(), client_urls: urls, is_learner: false },
+                Member {
+                    id: MemberId(id),
+                    name: String::new(),
+                    peer_urls: Vec::new(),
+                    client_urls: urls,
+                    is_learner: false,
+                },
                 Some(answer()),
             )
         };
-        view.etcd = Ok(Reading { cluster_id: ClusterId(1), members: (1..).zip(urls).map(listed).collect() });
+        view.etcd = Ok(Reading {
+            cluster_id: ClusterId(1),
+            members: (1..).zip(urls).map(listed).collect(),
+        });
         view.status.pivot = Some(serde_json::from_value(json!({"phase": phase})).unwrap());
         let told = whom_to_ask(&view, &member);
         if let Some(ask) = &told {

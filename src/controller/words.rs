@@ -12,7 +12,10 @@ pub(super) fn step_words(seen: &Observed, step: &Step) -> String {
         Step::RunPreflight => "running the preflight checks on the nodes".into(),
         Step::SnapshotBoot => "taking a snapshot of boot etcd".into(),
         Step::AssignSeats { nodes } => {
-            format!("preparing members on {}", nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "))
+            format!(
+                "preparing members on {}",
+                nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+            )
         }
         Step::AddLearner { node } => format!("adding a learner on {node}"),
         Step::StartMember { node, .. } => format!("starting the member on {node}"),
@@ -20,26 +23,44 @@ pub(super) fn step_words(seen: &Observed, step: &Step) -> String {
             plan::ClientCounts::Unknown { missing } => {
                 format!("counting the clients of boot etcd and of the new members: {missing}")
             }
-            plan::ClientCounts::Known { .. } => "counting the clients of boot etcd and of the new members".into(),
+            plan::ClientCounts::Known { .. } => {
+                "counting the clients of boot etcd and of the new members".into()
+            }
         },
         Step::Found { node } => format!("bootstrapping the cluster on {node}"),
         Step::Promote { node, .. } => format!("promoting the learner on {node}"),
-        Step::CheckGate => "comparing the members' hashes, and testing a write and a read through each member".into(),
+        Step::CheckGate => {
+            "comparing the members' hashes, and testing a write and a read through each member"
+                .into()
+        }
         Step::MoveLeader { to, .. } => format!("transferring leadership to {}", member(seen, *to)),
         Step::RemoveBoot { .. } => "removing boot etcd".into(),
         Step::WithdrawBootDrain => "cancelling the request to stop boot etcd".into(),
         Step::TombstoneBoot => "archiving boot etcd's manifest and data".into(),
-        Step::RemoveMember { node, .. } => format!("removing the member on {node}: {}", why_removed(seen, node).0),
+        Step::RemoveMember { node, .. } => {
+            format!("removing the member on {node}: {}", why_removed(seen, node).0)
+        }
         Step::Evict { node, .. } => progress::why_evicted(seen, node),
         Step::Unseat { node } => format!("releasing node {node}"),
         Step::RollOut { node, .. } => format!("restarting etcd on {node} to apply the spec"),
-        Step::Readdress { node, .. } => match seen.seats.iter().find(|s| s.node == *node).map(|s| &s.address) {
-            Some(plan::Address::Moved { to }) => format!("the address of {node} has changed: moving its member to {to}"),
-            _ => format!("updating the peer URL of the member on {node}: etcd lists a URL on which it does not listen"),
-        },
-        Step::CompareStores => "comparing the members' hashes: etcd has raised a CORRUPT alarm and rejects all writes".into(),
+        Step::Readdress { node, .. } => {
+            match seen.seats.iter().find(|s| s.node == *node).map(|s| &s.address) {
+                Some(plan::Address::Moved { to }) => {
+                    format!("the address of {node} has changed: moving its member to {to}")
+                }
+                _ => format!(
+                    "updating the peer URL of the member on {node}: etcd lists a URL on which it does not listen"
+                ),
+            }
+        }
+        Step::CompareStores => {
+            "comparing the members' hashes: etcd has raised a CORRUPT alarm and rejects all writes"
+                .into()
+        }
         Step::RemoveCorrupt { node, member } => {
-            format!("removing {member} on {node}: the CORRUPT alarm names it, and its hash differs from that of a quorum")
+            format!(
+                "removing {member} on {node}: the CORRUPT alarm names it, and its hash differs from that of a quorum"
+            )
         }
         Step::DisarmCorrupt { member } => {
             format!(
@@ -47,35 +68,55 @@ pub(super) fn step_words(seen: &Observed, step: &Step) -> String {
                  others"
             )
         }
-        Step::Compact => "compacting old revisions: a database has reached its quota, and etcd rejects writes".into(),
+        Step::Compact => {
+            "compacting old revisions: a database has reached its quota, and etcd rejects writes"
+                .into()
+        }
         Step::Defragment { member } => defragments(seen, *member),
         Step::DisarmNoSpace { member } => {
-            format!("disarming the NOSPACE alarm of {}: all databases are below their quota", self::member(seen, *member))
+            format!(
+                "disarming the NOSPACE alarm of {}: all databases are below their quota",
+                self::member(seen, *member)
+            )
         }
-        Step::PrepareRollOut => "checking the image on all nodes, and taking a snapshot if the version changes".into(),
+        Step::PrepareRollOut => {
+            "checking the image on all nodes, and taking a snapshot if the version changes".into()
+        }
         Step::EnableDowngrade => "enabling etcd's downgrade to the version in the spec".into(),
         Step::CancelDowngrade => "cancelling etcd's downgrade: spec.version has changed".into(),
-        Step::RollBack { node } => format!("rolling back etcd on {node}: it failed to start with the new pod"),
+        Step::RollBack { node } => {
+            format!("rolling back etcd on {node}: it failed to start with the new pod")
+        }
         Step::CallOffRollOut { node } => {
-            format!("cancelling the restart of etcd on {node}: not all members and nodes are healthy")
+            format!(
+                "cancelling the restart of etcd on {node}: not all members and nodes are healthy"
+            )
         }
         Step::HandOverKeeper { node } => format!("upgrading the keeper on {node}"),
         Step::CallOffHandOver { node } => {
-            format!("cancelling the keeper upgrade on {node}: not all members and nodes are healthy")
+            format!(
+                "cancelling the keeper upgrade on {node}: not all members and nodes are healthy"
+            )
         }
     }
 }
 
 fn defragments(seen: &Observed, id: plan::MemberId) -> String {
     let size = seen.space.databases.iter().find(|db| db.member == id);
-    let size = size.map(|db| format!(" ({} MiB, {} MiB in use)", db.size >> 20, db.in_use >> 20)).unwrap_or_default();
-    format!("defragmenting the database of {}{size}; it serves no requests meanwhile", member(seen, id))
+    let size = size
+        .map(|db| format!(" ({} MiB, {} MiB in use)", db.size >> 20, db.in_use >> 20))
+        .unwrap_or_default();
+    format!(
+        "defragmenting the database of {}{size}; it serves no requests meanwhile",
+        member(seen, id)
+    )
 }
 
 /// What a human calls it.
 fn member(seen: &Observed, id: plan::MemberId) -> String {
     let plan::Etcd::Known { members, .. } = &seen.etcd else { return id.to_string() };
-    let urls = members.iter().find(|m| m.id == id).map(|m| m.peer_urls.as_slice()).unwrap_or_default();
+    let urls =
+        members.iter().find(|m| m.id == id).map(|m| m.peer_urls.as_slice()).unwrap_or_default();
     let seat = seen.seats.iter().find(|s| urls.contains(&s.peer_url));
     seat.map_or_else(|| id.to_string(), |seat| format!("the member on {}", seat.node))
 }
@@ -87,7 +128,9 @@ pub(super) fn why_removed(seen: &Observed, node: &plan::NodeName) -> (String, bo
     let member = seat.and_then(|s| members.iter().find(|m| m.peer_urls.contains(&s.peer_url)));
     let is_healthy = member.is_some_and(|m| matches!(m.health, plan::EtcdHealth::Healthy { .. }));
     match seat {
-        Some(plan::Seat { keeper: plan::KeeperView::Refused { reason, message }, .. }) if !is_healthy => {
+        Some(plan::Seat { keeper: plan::KeeperView::Refused { reason, message }, .. })
+            if !is_healthy =>
+        {
             (format!("its data is lost ({reason}: {message})"), true)
         }
         Some(seat) if !is_healthy && seat.away_since_ms.is_some() => {
@@ -187,13 +230,19 @@ fn with_detail(text: &str, detail: &str) -> String {
 /// With what boot's agent says.
 fn with_boots_words(view: &View, text: &str) -> String {
     let Some(member) = view.boot_member() else { return text.to_owned() };
-    let said = member.status.as_ref().and_then(|s| s.boot.as_ref()).map(|b| b.message.as_str()).unwrap_or_default();
+    let said = member
+        .status
+        .as_ref()
+        .and_then(|s| s.boot.as_ref())
+        .map(|b| b.message.as_str())
+        .unwrap_or_default();
     let node = &member.spec.node_name;
     if said.is_empty() { format!("{text} ({node})") } else { format!("{text} ({node}: {said})") }
 }
 
 fn silent_agents(seen: &Observed) -> String {
-    let silent = |n: &&plan::Node| n.agent == plan::AgentView::Silent || n.readiness == Readiness::NotReady;
+    let silent =
+        |n: &&plan::Node| n.agent == plan::AgentView::Silent || n.readiness == Readiness::NotReady;
     let silent = seen.nodes.iter().filter(silent).map(|n| n.name.to_string());
     let is_selected = |s: &&plan::Seat| seen.nodes.iter().any(|n| n.name == s.node);
     let unselected = seen.seats.iter().filter(|s| !is_selected(s));
@@ -211,12 +260,18 @@ fn about(entries: u64) -> u64 {
 /// The seats whose member is no voter yet, how far behind it is, and what their keepers say.
 fn learners(view: &View, seen: &Observed) -> String {
     let plan::Etcd::Known { members, .. } = &seen.etcd else { return String::new() };
-    let is_learner = |s: &&plan::Seat| members.iter().any(|m| m.is_learner && m.peer_urls.contains(&s.peer_url));
+    let is_learner =
+        |s: &&plan::Seat| members.iter().any(|m| m.is_learner && m.peer_urls.contains(&s.peer_url));
     let words = |s: &plan::Seat| {
         let status = view.member_of(&s.node.0).and_then(|m| m.status.clone()).unwrap_or_default();
         let keeper = status.keeper.filter(|k| !k.message.is_empty());
         let said = keeper
-            .map(|k| format!(" ({})", with_detail(if k.reason.is_empty() { &k.phase } else { &k.reason }, &k.message)))
+            .map(|k| {
+                format!(
+                    " ({})",
+                    with_detail(if k.reason.is_empty() { &k.phase } else { &k.reason }, &k.message)
+                )
+            })
             .unwrap_or_default();
         let learner = members.iter().find(|m| m.peer_urls.contains(&s.peer_url));
         let behind = match learner.map(|m| m.health) {
@@ -227,7 +282,9 @@ fn learners(view: &View, seen: &Observed) -> String {
         };
         let still = progress::stands_still(seen, s);
         let before = seen.nodes.iter().find(|n| n.name == s.node).and_then(|n| n.evicted_ms);
-        let again = before.map(|at| format!(", last evicted at {}", clock::rfc3339(at))).unwrap_or_default();
+        let again = before
+            .map(|at| format!(", last evicted at {}", clock::rfc3339(at)))
+            .unwrap_or_default();
         format!("{}{behind}{still}{again}{said}", s.node)
     };
     seen.seats.iter().filter(is_learner).map(words).collect::<Vec<_>>().join("; ")
@@ -238,7 +295,8 @@ pub(super) fn unhealthy_voters(view: &View, seen: &Observed) -> Vec<String> {
     let plan::Etcd::Known { members, .. } = &seen.etcd else { return Vec::new() };
     let words = |m: &plan::EtcdMember| {
         let name = if m.name.is_empty() { m.id.to_string() } else { m.name.clone() };
-        let errors = view.status_of(etcd_operator_types::MemberId(m.id.0)).map(|s| s.errors.join(", "));
+        let errors =
+            view.status_of(etcd_operator_types::MemberId(m.id.0)).map(|s| s.errors.join(", "));
         match (m.health, errors) {
             // Alarms of another member, or NOSPACE: it votes, but somebody has to look.
             (_, Some(errors)) if !errors.is_empty() => Some(format!("{name} reports: {errors}")),
@@ -256,5 +314,9 @@ pub(super) fn unhealthy_voters(view: &View, seen: &Observed) -> Vec<String> {
 /// Addresses of clients that boot has more connections of than a new member has. No counts: they change all the time.
 fn lacking(seen: &Observed) -> Vec<String> {
     let plan::ClientCounts::Known { remotes, .. } = &seen.clients else { return Vec::new() };
-    remotes.iter().filter(|r| r.to_members.iter().any(|n| *n < r.to_boot)).map(|r| r.ip.clone()).collect()
+    remotes
+        .iter()
+        .filter(|r| r.to_members.iter().any(|n| *n < r.to_boot))
+        .map(|r| r.ip.clone())
+        .collect()
 }

@@ -4,8 +4,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use etcd_client::{
-    AlarmAction, AlarmOptions, AlarmType, Channel as AnyChannel, Client, CompactionOptions, DowngradeInfo, DowngradeOptions,
-    GetOptions, MemberAddOptions, WatchOptions,
+    AlarmAction, AlarmOptions, AlarmType, Channel as AnyChannel, Client, CompactionOptions,
+    DowngradeInfo, DowngradeOptions, GetOptions, MemberAddOptions, WatchOptions,
 };
 use etcd_operator_types::{ClusterId, MemberId};
 use tokio::io::AsyncWriteExt;
@@ -117,7 +117,9 @@ impl MemberStatus {
     /// (`memberID:… alarm:…`); one that is out of space still votes, and what helps against it must not be refused for it.
     #[must_use]
     pub fn is_healthy(&self) -> bool {
-        let concerns_it = |error: &String| alarm(error).is_none_or(|(id, kind)| id == self.member_id && kind != "NOSPACE");
+        let concerns_it = |error: &String| {
+            alarm(error).is_none_or(|(id, kind)| id == self.member_id && kind != "NOSPACE")
+        };
         self.leader.is_some() && !self.errors.iter().any(concerns_it)
     }
 
@@ -135,14 +137,21 @@ impl MemberStatus {
     }
 
     fn named_by(&self, alarmed: &str) -> Vec<MemberId> {
-        self.errors.iter().filter_map(|error| alarm(error)).filter(|(_, kind)| *kind == alarmed).map(|(id, _)| id).collect()
+        self.errors
+            .iter()
+            .filter_map(|error| alarm(error))
+            .filter(|(_, kind)| *kind == alarmed)
+            .map(|(id, _)| id)
+            .collect()
     }
 }
 
 /// An alarm in the text of a Status: `memberID:77 alarm:CORRUPT`, in protobuf's text form: an ID of 0 is left out, and newer versions write
 /// one blank or two.
 fn alarm(error: &str) -> Option<(MemberId, &str)> {
-    let field = |name: &str| error.split_whitespace().find_map(|word| word.strip_prefix(name)?.strip_prefix(':'));
+    let field = |name: &str| {
+        error.split_whitespace().find_map(|word| word.strip_prefix(name)?.strip_prefix(':'))
+    };
     Some((MemberId(field("memberID").unwrap_or("0").parse().ok()?), field("alarm")?))
 }
 
@@ -186,7 +195,9 @@ impl EtcdClient {
             .keep_alive_timeout(Duration::from_secs(5))
             .tcp_nodelay(true)
             .connect_lazy();
-        let client = Client::from_channel(AnyChannel::Tonic(channel.clone()), None).await.map_err(|e| config(e.to_string()))?;
+        let client = Client::from_channel(AnyChannel::Tonic(channel.clone()), None)
+            .await
+            .map_err(|e| config(e.to_string()))?;
         Ok(Self { endpoint: endpoint.to_owned(), channel, client })
     }
 
@@ -219,7 +230,8 @@ impl EtcdClient {
     /// # Errors
     /// When there is no quorum, no connection or no answer in `limit`.
     pub async fn member_list(&self, limit: Duration) -> Result<Members, EtcdError> {
-        let response = self.call("MemberList", limit, rpc::member_list(self.channel.clone())).await?;
+        let response =
+            self.call("MemberList", limit, rpc::member_list(self.channel.clone())).await?;
         let header = response.header.unwrap_or_default();
         Ok(Members {
             cluster_id: ClusterId(header.cluster_id),
@@ -244,7 +256,8 @@ impl EtcdClient {
     pub async fn status(&self, limit: Duration) -> Result<MemberStatus, EtcdError> {
         let mut client = self.client.clone();
         let s = self.call("Status", limit, client.status()).await?;
-        let (cluster, member, revision) = s.header().map_or((0, 0, 0), |h| (h.cluster_id(), h.member_id(), h.revision()));
+        let (cluster, member, revision) =
+            s.header().map_or((0, 0, 0), |h| (h.cluster_id(), h.member_id(), h.revision()));
         Ok(MemberStatus {
             cluster_id: ClusterId(cluster),
             member_id: MemberId(member),
@@ -260,7 +273,10 @@ impl EtcdClient {
             is_learner: s.is_learner(),
             errors: s.errors().to_vec(),
             storage_version: s.storage_version().to_owned(),
-            downgrade: s.downgrade_info().filter(|d| d.enabled()).map(|d| DowngradeInfo::target_version(d).to_owned()),
+            downgrade: s
+                .downgrade_info()
+                .filter(|d| d.enabled())
+                .map(|d| DowngradeInfo::target_version(d).to_owned()),
         })
     }
 
@@ -299,7 +315,9 @@ impl EtcdClient {
     /// `PeerUrlExists` if another member has it, `MemberNotFound` if it is gone; after `Timeout` it may have been done.
     pub async fn member_update(&self, id: MemberId, peer_url: &str) -> Result<(), EtcdError> {
         let mut client = self.client.clone();
-        self.call("MemberUpdate", CALL_TIMEOUT, client.member_update(id.0, [peer_url.to_owned()])).await.map(drop)
+        self.call("MemberUpdate", CALL_TIMEOUT, client.member_update(id.0, [peer_url.to_owned()]))
+            .await
+            .map(drop)
     }
 
     /// Takes the alarm CORRUPT that accuses a member back; one that is not raised is no error.
@@ -324,7 +342,13 @@ impl EtcdClient {
         let mut client = self.client.clone();
         let mut options = AlarmOptions::new();
         options.with_member(member.0);
-        self.call("Alarm", CALL_TIMEOUT, client.alarm(AlarmAction::Deactivate, alarm, Some(options))).await.map(drop)
+        self.call(
+            "Alarm",
+            CALL_TIMEOUT,
+            client.alarm(AlarmAction::Deactivate, alarm, Some(options)),
+        )
+        .await
+        .map(drop)
     }
 
     /// Removes all revisions before this one that are not current, and returns once this member has done so: also where somebody else has compacted
@@ -389,7 +413,11 @@ impl EtcdClient {
     pub async fn hash_kv(&self, revision: i64) -> Result<HashKv, EtcdError> {
         let mut client = self.client.clone();
         let h = self.call("HashKV", Duration::from_secs(60), client.hash_kv(revision)).await?;
-        Ok(HashKv { hash: h.hash(), revision: h.hash_revision(), compact_revision: h.compact_version() })
+        Ok(HashKv {
+            hash: h.hash(),
+            revision: h.hash_revision(),
+            compact_revision: h.compact_version(),
+        })
     }
 
     /// Proves that writes and linearizable reads pass through this member: writes a key of the operator's, reads it, deletes it.
@@ -400,7 +428,9 @@ impl EtcdClient {
         let key = format!("{PROBE_KEY_PREFIX}{token}");
         let mut client = self.client.clone();
         self.call("Put", CALL_TIMEOUT, client.put(key.clone(), token, None)).await?;
-        let read = self.call("Range", CALL_TIMEOUT, client.get(key.clone(), Some(GetOptions::new()))).await?;
+        let read = self
+            .call("Range", CALL_TIMEOUT, client.get(key.clone(), Some(GetOptions::new())))
+            .await?;
         let same = read.kvs().first().is_some_and(|kv| kv.value() == token.as_bytes());
         self.call("DeleteRange", CALL_TIMEOUT, client.delete(key, None)).await?;
         if same {
@@ -418,7 +448,11 @@ impl EtcdClient {
     ///
     /// # Errors
     /// When there is no quorum, no connection or no answer in `limit`; `Denied` where etcd's own authentication is on.
-    pub async fn get(&self, key: &str, limit: Duration) -> Result<(ClusterId, Option<Vec<u8>>), EtcdError> {
+    pub async fn get(
+        &self,
+        key: &str,
+        limit: Duration,
+    ) -> Result<(ClusterId, Option<Vec<u8>>), EtcdError> {
         let mut client = self.client.clone();
         let read = self.call("Range", limit, client.get(key, None)).await?;
         let cluster = ClusterId(read.header().map_or(0, etcd_client::ResponseHeader::cluster_id));
@@ -434,7 +468,8 @@ impl EtcdClient {
         let mut all = Keys { revision, ..Keys::default() };
         let (mut from, mut page) = (vec![0], *PAGE.start());
         loop {
-            let options = GetOptions::new().with_from_key().with_revision(revision).with_limit(page);
+            let options =
+                GetOptions::new().with_from_key().with_revision(revision).with_limit(page);
             let read = self.call("Range", limit, client.get(from, Some(options))).await?;
             let mut bytes = 1;
             for kv in read.kvs() {
@@ -465,7 +500,8 @@ impl EtcdClient {
     pub async fn hold_watch(&self) -> Result<HeldWatch, EtcdError> {
         let mut client = self.client.clone();
         let key = format!("{PROBE_KEY_PREFIX}drain");
-        let stream = self.call("Watch", CALL_TIMEOUT, client.watch(key, Some(WatchOptions::new()))).await?;
+        let stream =
+            self.call("Watch", CALL_TIMEOUT, client.watch(key, Some(WatchOptions::new()))).await?;
         Ok(HeldWatch::new(stream))
     }
 
@@ -519,7 +555,9 @@ struct CallError {
 
 impl From<tonic::Status> for CallError {
     fn from(status: tonic::Status) -> Self {
-        let cause = std::error::Error::source(&status).map(|e| format!(": {}", describe(e))).unwrap_or_default();
+        let cause = std::error::Error::source(&status)
+            .map(|e| format!(": {}", describe(e)))
+            .unwrap_or_default();
         Self { kind: classify(&status), message: format!("{}{cause}", status.message()) }
     }
 }
@@ -528,7 +566,9 @@ impl From<etcd_client::Error> for CallError {
     fn from(error: etcd_client::Error) -> Self {
         match error {
             etcd_client::Error::GRpcStatus(status) => status.into(),
-            etcd_client::Error::TransportError(error) => Self { kind: ErrorKind::Unreachable, message: describe(&error) },
+            etcd_client::Error::TransportError(error) => {
+                Self { kind: ErrorKind::Unreachable, message: describe(&error) }
+            }
             other => Self { kind: ErrorKind::Other, message: other.to_string() },
         }
     }
@@ -585,10 +625,20 @@ mod tests {
     #[test]
     fn whom_the_alarms_accuse_is_read_from_etcds_words() {
         assert_eq!(status(&["etcdserver: no leader", "memberID:7 alarm:NOSPACE "]).accused(), []);
-        let accused = status(&["memberID:77 alarm:CORRUPT ", "memberID:7 alarm:NOSPACE ", "memberID:0 alarm:CORRUPT"]).accused();
+        let accused = status(&[
+            "memberID:77 alarm:CORRUPT ",
+            "memberID:7 alarm:NOSPACE ",
+            "memberID:0 alarm:CORRUPT",
+        ])
+        .accused();
         assert_eq!(accused, [MemberId(77), MemberId(0)]);
         assert_eq!(
-            status(&["memberID:77 alarm:CORRUPT ", "memberID:7 alarm:NOSPACE ", "memberID:9  alarm:NOSPACE"]).full(),
+            status(&[
+                "memberID:77 alarm:CORRUPT ",
+                "memberID:7 alarm:NOSPACE ",
+                "memberID:9  alarm:NOSPACE"
+            ])
+            .full(),
             [MemberId(7), MemberId(9)]
         );
         // It writes a 0 as nothing at all.

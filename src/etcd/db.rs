@@ -109,7 +109,10 @@ impl Db {
     ///
     /// # Errors
     /// When a page on the way is damaged.
-    pub fn newest(&mut self, is_wanted: impl Fn(&[u8]) -> bool) -> Result<Option<Vec<u8>>, DbError> {
+    pub fn newest(
+        &mut self,
+        is_wanted: impl Fn(&[u8]) -> bool,
+    ) -> Result<Option<Vec<u8>>, DbError> {
         self.settled(|db| db.look(&is_wanted))
     }
 
@@ -135,7 +138,9 @@ impl Db {
     /// When a page on the way is damaged.
     pub fn version(&mut self) -> Result<Option<(u32, u32)>, DbError> {
         // `schema.UnsafeDetectSchemaVersion` and `version.MustDetectDowngrade` look there.
-        let both = self.settled(|db| Ok([db.value(b"cluster", b"clusterVersion")?, db.value(b"meta", b"storageVersion")?]))?;
+        let both = self.settled(|db| {
+            Ok([db.value(b"cluster", b"clusterVersion")?, db.value(b"meta", b"storageVersion")?])
+        })?;
         let minor = |text: Vec<u8>| {
             let text = String::from_utf8(text).ok()?;
             let mut parts = text.split('.').map_while(|part| part.parse().ok());
@@ -197,7 +202,10 @@ impl Db {
             all.revision = all.revision.max(written);
             let part = |number| field(record, number).first().copied().unwrap_or_default();
             // The newest record of a key comes first; that of a deletion has no more than the key. One without a key is what `--bump-revision` leaves.
-            if !part(1).is_empty() && seen.insert(hasher.hash_one(part(1))) && revision.len() == REVISION {
+            if !part(1).is_empty()
+                && seen.insert(hasher.hash_one(part(1)))
+                && revision.len() == REVISION
+            {
                 all.add(part(1), written, part(5));
             }
             false
@@ -221,14 +229,24 @@ impl Db {
         let Some(bucket) = found else { return Ok(None) };
         let root = u64_at(&bucket, 0).ok_or(DbError::Damaged(self.meta.root))?;
         // A small one lies in its parent, behind its own head.
-        Ok(Some(if root == 0 { bucket.get(HEADER..).unwrap_or_default().to_owned() } else { self.page(root)? }))
+        Ok(Some(if root == 0 {
+            bucket.get(HEADER..).unwrap_or_default().to_owned()
+        } else {
+            self.page(root)?
+        }))
     }
 
     /// Shows all records below a page, the last first, until one is the right one. Returns whether one was.
-    fn walk(&self, page: &[u8], depth: u32, is_last: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> Result<bool, DbError> {
+    fn walk(
+        &self,
+        page: &[u8],
+        depth: u32,
+        is_last: &mut dyn FnMut(&[u8], &[u8]) -> bool,
+    ) -> Result<bool, DbError> {
         let id = u64_at(page, 0).unwrap_or_default();
         let damaged = || DbError::Damaged(id);
-        let (flags, count) = (u16_at(page, 8).ok_or_else(damaged)?, u16_at(page, 10).ok_or_else(damaged)?);
+        let (flags, count) =
+            (u16_at(page, 8).ok_or_else(damaged)?, u16_at(page, 10).ok_or_else(damaged)?);
         for element in (0..usize::from(count)).rev().map(|n| HEADER + n * 16) {
             if flags == BRANCH {
                 let child = u64_at(page, element + 8).filter(|_| depth > 0).ok_or_else(damaged)?;
@@ -236,10 +254,15 @@ impl Db {
                     return Ok(true);
                 }
             } else if flags == LEAF {
-                let part = |at: usize| u32_at(page, element + at).and_then(|n| usize::try_from(n).ok()).ok_or_else(damaged);
+                let part = |at: usize| {
+                    u32_at(page, element + at)
+                        .and_then(|n| usize::try_from(n).ok())
+                        .ok_or_else(damaged)
+                };
                 let (key, key_size, size) = (element + part(4)?, part(8)?, part(12)?);
                 let value = key + key_size;
-                let bytes = |from: usize, size: usize| page.get(from..from + size).ok_or_else(damaged);
+                let bytes =
+                    |from: usize, size: usize| page.get(from..from + size).ok_or_else(damaged);
                 if is_last(bytes(key, key_size)?, bytes(value, size)?) {
                     return Ok(true);
                 }
@@ -253,14 +276,18 @@ impl Db {
     /// A page, with those that it flows over into.
     fn page(&self, id: u64) -> Result<Vec<u8>, DbError> {
         let damaged = || DbError::Damaged(id);
-        let at = id.checked_mul(self.meta.page_size).filter(|_| id < self.meta.end).ok_or_else(damaged)?;
+        let at = id
+            .checked_mul(self.meta.page_size)
+            .filter(|_| id < self.meta.end)
+            .ok_or_else(damaged)?;
         let mut head = [0; HEADER];
         self.file.read_exact_at(&mut head, at)?;
         let pages = 1 + u64::from(u32_at(&head, 12).ok_or_else(damaged)?);
         if u64_at(&head, 0) != Some(id) || id + pages > self.meta.end {
             return Err(damaged());
         }
-        let mut page = vec![0; usize::try_from(pages * self.meta.page_size).map_err(|_| damaged())?];
+        let mut page =
+            vec![0; usize::try_from(pages * self.meta.page_size).map_err(|_| damaged())?];
         self.file.read_exact_at(&mut page, at)?;
         Ok(page)
     }
@@ -280,10 +307,9 @@ fn meta(file: &File) -> Result<Meta, DbError> {
     let places = (0..=16).map(|page| if page == 0 { 0 } else { 2048 << (page - 1) });
     let whole = places.filter_map(|at| {
         let meta = head.get(at + HEADER..at + HEADER + 64)?;
-        let sum = meta
-            .get(..56)?
-            .iter()
-            .fold(0xcbf2_9ce4_8422_2325_u64, |sum, byte| (sum ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3));
+        let sum = meta.get(..56)?.iter().fold(0xcbf2_9ce4_8422_2325_u64, |sum, byte| {
+            (sum ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
+        });
         // magic, version, page size, flags, root (16), free list, high-water mark, transaction, checksum
         (u32_at(meta, 0)? == MAGIC && u64_at(meta, 56)? == sum).then_some(Meta {
             page_size: u64::from(u32_at(meta, 8)?),
@@ -326,8 +352,12 @@ pub fn field(mut message: &[u8], wanted: u32) -> Vec<&[u8]> {
     let mut all = Vec::new();
     while let Ok((tag, kind)) = decode_key(&mut message) {
         if kind == WireType::LengthDelimited {
-            let length = decode_varint(&mut message).ok().and_then(|length| usize::try_from(length).ok());
-            let Some((value, rest)) = length.and_then(|length| message.split_at_checked(length)) else { break };
+            let length =
+                decode_varint(&mut message).ok().and_then(|length| usize::try_from(length).ok());
+            let Some((value, rest)) = length.and_then(|length| message.split_at_checked(length))
+            else {
+                break;
+            };
             message = rest;
             if tag == wanted {
                 all.push(value);

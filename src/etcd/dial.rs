@@ -26,7 +26,8 @@ pub trait Endpoint: Send + Sync {
     /// What the member says of itself.
     fn status(&self, limit: Duration) -> Answer<'_, MemberStatus>;
     /// A key's value, linearizable, and the cluster that gave it.
-    fn get<'a>(&'a self, key: &'a str, limit: Duration) -> Answer<'a, (ClusterId, Option<Vec<u8>>)>;
+    fn get<'a>(&'a self, key: &'a str, limit: Duration)
+    -> Answer<'a, (ClusterId, Option<Vec<u8>>)>;
     /// MemberAdd as learner.
     fn member_add_learner<'a>(&'a self, peer_url: &'a str) -> Answer<'a, MemberId>;
     /// MemberPromote.
@@ -64,7 +65,13 @@ pub trait Dial: Send + Sync {
     /// A client of one endpoint; it connects when first used.
     fn etcd<'a>(&'a self, url: &'a str, tls: &'a Tls) -> Answer<'a, Arc<dyn Endpoint>>;
     /// A member's hash by its peer URL ([`peer::hash_kv`]).
-    fn peer_hash<'a>(&'a self, peer_url: &'a str, tls: &'a Tls, cluster: ClusterId, revision: i64) -> Answer<'a, HashKv>;
+    fn peer_hash<'a>(
+        &'a self,
+        peer_url: &'a str,
+        tls: &'a Tls,
+        cluster: ClusterId,
+        revision: i64,
+    ) -> Answer<'a, HashKv>;
     /// Whether nobody listens at an address: refused at once, not merely silent.
     fn is_closed(&self, address: SocketAddr) -> BoxFuture<'_, bool>;
 }
@@ -81,13 +88,21 @@ impl Dial for Grpc {
         Box::pin(async move { Ok(Arc::new(EtcdClient::new(url, tls).await?) as Arc<dyn Endpoint>) })
     }
 
-    fn peer_hash<'a>(&'a self, peer_url: &'a str, tls: &'a Tls, cluster: ClusterId, revision: i64) -> Answer<'a, HashKv> {
+    fn peer_hash<'a>(
+        &'a self,
+        peer_url: &'a str,
+        tls: &'a Tls,
+        cluster: ClusterId,
+        revision: i64,
+    ) -> Answer<'a, HashKv> {
         Box::pin(peer::hash_kv(peer_url, tls, cluster, revision))
     }
 
     fn is_closed(&self, address: SocketAddr) -> BoxFuture<'_, bool> {
         Box::pin(async move {
-            match tokio::time::timeout(LISTENS_WITHIN, tokio::net::TcpStream::connect(address)).await {
+            match tokio::time::timeout(LISTENS_WITHIN, tokio::net::TcpStream::connect(address))
+                .await
+            {
                 Ok(Err(error)) => error.kind() == std::io::ErrorKind::ConnectionRefused,
                 Ok(Ok(_)) | Err(_) => false,
             }
@@ -108,7 +123,11 @@ impl Endpoint for EtcdClient {
         Box::pin(Self::status(self, limit))
     }
 
-    fn get<'a>(&'a self, key: &'a str, limit: Duration) -> Answer<'a, (ClusterId, Option<Vec<u8>>)> {
+    fn get<'a>(
+        &'a self,
+        key: &'a str,
+        limit: Duration,
+    ) -> Answer<'a, (ClusterId, Option<Vec<u8>>)> {
         Box::pin(Self::get(self, key, limit))
     }
 

@@ -128,7 +128,9 @@ pub fn classify(status: &Status) -> ErrorKind {
         Code::Unavailable => ErrorKind::Unreachable,
         Code::PermissionDenied | Code::Unauthenticated => ErrorKind::Denied,
         // tonic reports a broken transport as Unknown or Internal, with its own words.
-        Code::Unknown | Code::Internal if text.contains("transport error") || text.contains("h2 protocol error") => {
+        Code::Unknown | Code::Internal
+            if text.contains("transport error") || text.contains("h2 protocol error") =>
+        {
             ErrorKind::Unreachable
         }
         _ => ErrorKind::Other,
@@ -143,18 +145,34 @@ mod tests {
     fn texts_of_etcd_are_told_apart() {
         let cases = [
             (Code::NotFound, "etcdserver: member not found", ErrorKind::MemberNotFound),
-            (Code::FailedPrecondition, "etcdserver: Peer URLs already exists", ErrorKind::PeerUrlExists),
+            (
+                Code::FailedPrecondition,
+                "etcdserver: Peer URLs already exists",
+                ErrorKind::PeerUrlExists,
+            ),
             (
                 Code::FailedPrecondition,
                 "etcdserver: can only promote a learner member which is in sync with leader",
                 ErrorKind::LearnerNotReady,
             ),
-            (Code::FailedPrecondition, "etcdserver: can only promote a learner member", ErrorKind::NotLearner),
+            (
+                Code::FailedPrecondition,
+                "etcdserver: can only promote a learner member",
+                ErrorKind::NotLearner,
+            ),
             (Code::Unavailable, "etcdserver: unhealthy cluster", ErrorKind::UnhealthyCluster),
-            (Code::FailedPrecondition, "etcdserver: too many learner members in cluster", ErrorKind::TooManyLearners),
+            (
+                Code::FailedPrecondition,
+                "etcdserver: too many learner members in cluster",
+                ErrorKind::TooManyLearners,
+            ),
             (Code::FailedPrecondition, "etcdserver: not leader", ErrorKind::NotLeader),
             (Code::Unavailable, "etcdserver: no leader", ErrorKind::NoLeader),
-            (Code::OutOfRange, "etcdserver: mvcc: required revision has been compacted", ErrorKind::Compacted),
+            (
+                Code::OutOfRange,
+                "etcdserver: mvcc: required revision has been compacted",
+                ErrorKind::Compacted,
+            ),
             (Code::Unavailable, "etcdserver: request timed out", ErrorKind::Timeout),
             (Code::Unavailable, "tcp connect error", ErrorKind::Unreachable),
             (Code::Unknown, "transport error", ErrorKind::Unreachable),

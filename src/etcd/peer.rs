@@ -36,7 +36,12 @@ struct Answer {
 ///
 /// # Errors
 /// When it does not answer within a minute, with another status, or for another cluster.
-pub async fn hash_kv(peer_url: &str, tls: &Tls, cluster: ClusterId, revision: i64) -> Result<HashKv, EtcdError> {
+pub async fn hash_kv(
+    peer_url: &str,
+    tls: &Tls,
+    cluster: ClusterId,
+    revision: i64,
+) -> Result<HashKv, EtcdError> {
     let failed = |message: String| EtcdError::Call {
         endpoint: peer_url.to_owned(),
         call: "HashKV via the peer URL",
@@ -44,18 +49,36 @@ pub async fn hash_kv(peer_url: &str, tls: &Tls, cluster: ClusterId, revision: i6
         message,
     };
     let answer = tokio::time::timeout(LIMIT, ask(peer_url, tls, cluster, revision));
-    let answer = answer.await.map_err(|_| failed(format!("no response within {} s", LIMIT.as_secs())))?.map_err(failed)?;
-    Ok(HashKv { hash: answer.hash, revision: answer.hash_revision, compact_revision: answer.compact_revision })
+    let answer = answer
+        .await
+        .map_err(|_| failed(format!("no response within {} s", LIMIT.as_secs())))?
+        .map_err(failed)?;
+    Ok(HashKv {
+        hash: answer.hash,
+        revision: answer.hash_revision,
+        compact_revision: answer.compact_revision,
+    })
 }
 
-async fn ask(peer_url: &str, tls: &Tls, cluster: ClusterId, revision: i64) -> Result<Answer, String> {
+async fn ask(
+    peer_url: &str,
+    tls: &Tls,
+    cluster: ClusterId,
+    revision: i64,
+) -> Result<Answer, String> {
     let text = |error: &dyn std::fmt::Display| error.to_string();
-    let address: SocketAddr =
-        peer_url.strip_prefix("https://").and_then(|a| a.parse().ok()).ok_or("the peer URL is not https://<IP>:<port>")?;
+    let address: SocketAddr = peer_url
+        .strip_prefix("https://")
+        .and_then(|a| a.parse().ok())
+        .ok_or("the peer URL is not https://<IP>:<port>")?;
     let stream = TcpStream::connect(address).await.map_err(|e| text(&e))?;
     let connector = TlsConnector::from(Arc::new(config(tls)?));
-    let stream = connector.connect(ServerName::IpAddress(address.ip().into()), stream).await.map_err(|e| text(&e))?;
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(|e| text(&e))?;
+    let stream = connector
+        .connect(ServerName::IpAddress(address.ip().into()), stream)
+        .await
+        .map_err(|e| text(&e))?;
+    let (mut sender, connection) =
+        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(|e| text(&e))?;
     let request = hyper::Request::get("/members/hashkv")
         .header("Host", address.to_string())
         // It refuses a request for another cluster. In etcd's spelling: hex without leading zeros.
@@ -65,7 +88,11 @@ async fn ask(peer_url: &str, tls: &Tls, cluster: ClusterId, revision: i64) -> Re
     let exchange = async {
         let response = sender.send_request(request).await.map_err(|e| text(&e))?;
         let status = response.status();
-        let body = Limited::new(response.into_body(), ANSWER_BYTES).collect().await.map_err(|e| text(&e))?.to_bytes();
+        let body = Limited::new(response.into_body(), ANSWER_BYTES)
+            .collect()
+            .await
+            .map_err(|e| text(&e))?
+            .to_bytes();
         if !status.is_success() {
             return Err(format!("{status}: {}", String::from_utf8_lossy(&body).trim()));
         }
@@ -87,9 +114,10 @@ fn config(tls: &Tls) -> Result<rustls::ClientConfig, String> {
     rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
         .with_safe_default_protocol_versions()
         .and_then(|builder| {
-            builder
-                .with_root_certificates(roots)
-                .with_client_auth_cert(chain.map_err(|_| rustls::Error::NoCertificatesPresented)?, key)
+            builder.with_root_certificates(roots).with_client_auth_cert(
+                chain.map_err(|_| rustls::Error::NoCertificatesPresented)?,
+                key,
+            )
         })
         .map_err(|e| e.to_string())
 }

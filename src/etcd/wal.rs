@@ -71,11 +71,16 @@ impl fmt::Display for Damage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::DbWithoutWal => {
-                write!(f, "a database without a WAL (the WAL was lost, or etcd was stopped during its first start)")
+                write!(
+                    f,
+                    "a database without a WAL (the WAL was lost, or etcd was stopped during its first start)"
+                )
             }
             Self::WalWithoutDb => write!(f, "a WAL without a database"),
             Self::Wal(why) => write!(f, "the WAL cannot be read: {why}"),
-            Self::Strange(path) => write!(f, "neither empty nor an etcd data directory: found {}", path.display()),
+            Self::Strange(path) => {
+                write!(f, "neither empty nor an etcd data directory: found {}", path.display())
+            }
         }
     }
 }
@@ -210,11 +215,13 @@ pub fn reach(wal_dir: &Path) -> Result<Reach, WalError> {
                 }
                 // A later entry may have a lower index: raft overwrote its tail. The last one written is the last one.
                 ENTRY => {
-                    let entry = Entry::decode(data).map_err(|_| segment.corrupt("an entry cannot be decoded"))?;
+                    let entry = Entry::decode(data)
+                        .map_err(|_| segment.corrupt("an entry cannot be decoded"))?;
                     (reach.last_term, reach.last_index) = (entry.term, entry.index);
                 }
                 HARD_STATE => {
-                    let state = HardState::decode(data).map_err(|_| segment.corrupt("a hard state cannot be decoded"))?;
+                    let state = HardState::decode(data)
+                        .map_err(|_| segment.corrupt("a hard state cannot be decoded"))?;
                     (reach.term, reach.vote, reach.commit) = (state.term, state.vote, state.commit);
                 }
                 SNAPSHOT => {
@@ -249,7 +256,13 @@ pub fn last_index(wal_dir: &Path) -> Result<u64, WalError> {
         while let Some(record) = segment.record(at == newest)? {
             let data = record.data.as_slice();
             match record.kind {
-                ENTRY => entry = Some(Entry::decode(data).map_err(|_| segment.corrupt("an entry cannot be decoded"))?.index),
+                ENTRY => {
+                    entry = Some(
+                        Entry::decode(data)
+                            .map_err(|_| segment.corrupt("an entry cannot be decoded"))?
+                            .index,
+                    )
+                }
                 SNAPSHOT => {
                     let mark = segment.mark(data)?;
                     snapshot = snapshot.max(mark.index);
@@ -279,7 +292,8 @@ pub fn has_v2_requests(wal_dir: &Path) -> Result<bool, WalError> {
             let data = record.data.as_slice();
             match record.kind {
                 ENTRY => {
-                    let entry = Request::decode(data).map_err(|_| segment.corrupt("an entry cannot be decoded"))?;
+                    let entry = Request::decode(data)
+                        .map_err(|_| segment.corrupt("an entry cannot be decoded"))?;
                     if entry.kind == NORMAL && is_v2(&entry.data) {
                         last = Some(entry.index);
                     }
@@ -344,7 +358,11 @@ fn segments(wal_dir: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
 fn exists(path: &Path) -> io::Result<bool> {
     match std::fs::symlink_metadata(path) {
         Ok(_) => Ok(true),
-        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => Ok(false),
+        Err(error)
+            if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) =>
+        {
+            Ok(false)
+        }
         Err(error) => Err(error),
     }
 }
@@ -354,7 +372,9 @@ fn strange_file(dir: &Path, depth: u32) -> io::Result<Option<PathBuf>> {
     let entries = match std::fs::read_dir(dir) {
         Ok(entries) => entries,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) if error.kind() == io::ErrorKind::NotADirectory => return Ok(Some(dir.to_owned())),
+        Err(error) if error.kind() == io::ErrorKind::NotADirectory => {
+            return Ok(Some(dir.to_owned()));
+        }
         Err(error) => return Err(error),
     };
     for entry in entries {
@@ -411,7 +431,14 @@ impl Segment {
         let file = File::open(path).map_err(io)?;
         let length = file.metadata().map_err(io)?.len();
         let (crc, crc_known) = (crc.unwrap_or(0), crc.is_some());
-        Ok(Self { path: path.to_owned(), reader: BufReader::new(file), length, offset: 0, crc, crc_known })
+        Ok(Self {
+            path: path.to_owned(),
+            reader: BufReader::new(file),
+            length,
+            offset: 0,
+            crc,
+            crc_known,
+        })
     }
 
     fn corrupt(&self, why: &'static str) -> WalError {
@@ -419,7 +446,8 @@ impl Segment {
     }
 
     fn metadata(&self, record: &Record) -> Result<Owner, WalError> {
-        let metadata = Metadata::decode(record.data.as_slice()).map_err(|_| self.corrupt("its metadata cannot be decoded"))?;
+        let metadata = Metadata::decode(record.data.as_slice())
+            .map_err(|_| self.corrupt("its metadata cannot be decoded"))?;
         if metadata.node_id == 0 || metadata.cluster_id == 0 {
             return Err(self.corrupt("its metadata has no member ID or no cluster ID"));
         }
@@ -456,7 +484,9 @@ impl Segment {
         };
         if record.kind == CRC {
             if self.crc_known && record.crc != self.crc {
-                return Err(self.corrupt("it does not continue the previous segment (CRC mismatch)"));
+                return Err(
+                    self.corrupt("it does not continue the previous segment (CRC mismatch)")
+                );
             }
             (self.crc, self.crc_known) = (record.crc, true);
         } else {

@@ -91,14 +91,19 @@ impl Etcd {
             command.stdout(output.try_clone()?).stderr(output);
         }
         // etcd reads a flag's value from the environment as well: only what is rendered here counts.
-        let settings: Vec<OsString> =
-            std::env::vars_os().map(|(name, _)| name).filter(|name| name.to_string_lossy().starts_with("ETCD_")).collect();
+        let settings: Vec<OsString> = std::env::vars_os()
+            .map(|(name, _)| name)
+            .filter(|name| name.to_string_lossy().starts_with("ETCD_"))
+            .collect();
         for name in settings {
             command.env_remove(name);
         }
         // Not waited for through `Child`: as PID 1 the keeper reaps whatever ends, and takes its status there.
         let child = command.spawn()?;
-        let pid = i32::try_from(child.id()).ok().and_then(Pid::from_raw).ok_or_else(|| io::Error::other("PID out of range"))?;
+        let pid = i32::try_from(child.id())
+            .ok()
+            .and_then(Pid::from_raw)
+            .ok_or_else(|| io::Error::other("PID out of range"))?;
         Ok(Self { pid, since: now() })
     }
 
@@ -131,9 +136,14 @@ impl Etcd {
     /// # Errors
     /// In words, when the process is no child of this one or no etcd.
     pub fn adopt(pid: u32, binary: &Path, ran: Duration) -> Result<Self, String> {
-        let id = i32::try_from(pid).ok().and_then(Pid::from_raw).ok_or_else(|| format!("{pid} is not a valid PID"))?;
-        let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).map_err(|error| format!("process {pid}: {error}"))?;
-        let (name, parent) = name_and_parent(&stat).ok_or_else(|| format!("cannot parse the status of process {pid}: {stat}"))?;
+        let id = i32::try_from(pid)
+            .ok()
+            .and_then(Pid::from_raw)
+            .ok_or_else(|| format!("{pid} is not a valid PID"))?;
+        let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))
+            .map_err(|error| format!("process {pid}: {error}"))?;
+        let (name, parent) = name_and_parent(&stat)
+            .ok_or_else(|| format!("cannot parse the status of process {pid}: {stat}"))?;
         if parent != std::process::id() {
             return Err(format!("process {pid} is not a child of this keeper"));
         }
@@ -212,17 +222,25 @@ impl std::fmt::Display for Ended {
 /// In words, with what it printed.
 pub async fn version(binary: &Path) -> Result<EtcdVersion, String> {
     let path = binary.to_owned();
-    let run = tokio::task::spawn_blocking(move || Command::new(path).arg("--version").stdin(Stdio::null()).output());
+    let run = tokio::task::spawn_blocking(move || {
+        Command::new(path).arg("--version").stdin(Stdio::null()).output()
+    });
     let output = match tokio::time::timeout(VERSION_LIMIT, run).await {
         Ok(Ok(Ok(output))) => output,
         Ok(Ok(Err(error))) => return Err(format!("{}: {error}", binary.display())),
         Ok(Err(error)) => return Err(error.to_string()),
-        Err(_) => return Err(format!("`{} --version` did not exit within {} s", binary.display(), VERSION_LIMIT.as_secs())),
+        Err(_) => {
+            return Err(format!(
+                "`{} --version` did not exit within {} s",
+                binary.display(),
+                VERSION_LIMIT.as_secs()
+            ));
+        }
     };
     let text = String::from_utf8_lossy(&output.stdout);
-    EtcdVersion::parse(&text)
-        .filter(|_| output.status.success())
-        .ok_or_else(|| format!("`{} --version` printed no version ({})", binary.display(), output.status))
+    EtcdVersion::parse(&text).filter(|_| output.status.success()).ok_or_else(|| {
+        format!("`{} --version` printed no version ({})", binary.display(), output.status)
+    })
 }
 
 #[cfg(test)]
@@ -235,16 +253,24 @@ mod tests {
         assert_eq!(name_and_parent("7 (a) b) S 42 7 7 0"), Some(("a) b", 42)));
         assert_eq!(name_and_parent("7 etcd"), None);
         let mut child = Command::new("sleep").arg("100").spawn().unwrap();
-        let adopt = |pid, binary: &str| Etcd::adopt(pid, Path::new(binary), Duration::ZERO).map(|etcd| etcd.pid());
+        let adopt = |pid, binary: &str| {
+            Etcd::adopt(pid, Path::new(binary), Duration::ZERO).map(|etcd| etcd.pid())
+        };
         // The name is that of its binary once it has been executed.
         while adopt(child.id(), "/bin/sleep").is_err() {
             std::thread::yield_now();
         }
         assert!(adopt(child.id(), "/bin/sleepy").unwrap_err().contains("is `sleep`, not sleepy"));
-        assert!(adopt(std::process::id(), "/bin/sleep").unwrap_err().contains("not a child of this keeper"));
+        assert!(
+            adopt(std::process::id(), "/bin/sleep")
+                .unwrap_err()
+                .contains("not a child of this keeper")
+        );
         child.kill().unwrap();
         // Ended, not reaped: still its child.
-        let is_zombie = || std::fs::read_to_string(format!("/proc/{}/stat", child.id())).unwrap().contains(") Z ");
+        let is_zombie = || {
+            std::fs::read_to_string(format!("/proc/{}/stat", child.id())).unwrap().contains(") Z ")
+        };
         while !is_zombie() {
             std::thread::yield_now();
         }

@@ -35,7 +35,9 @@ impl Keeper {
     /// A watch on this member's own etcd, if that is possible: a learner refuses it.
     async fn hold_open(&self, running: &Running) -> Option<HeldWatch> {
         let tls = Tls::read(&self.paths.pki()).ok()?;
-        let watch = async { EtcdClient::new(&running.order.etcd.client_url, &tls).await?.hold_watch().await };
+        let watch = async {
+            EtcdClient::new(&running.order.etcd.client_url, &tls).await?.hold_watch().await
+        };
         match tokio::time::timeout(HOLD_LIMIT, watch).await {
             Ok(Ok(held)) => Some(held),
             Ok(Err(error)) => {

@@ -42,8 +42,9 @@ pub struct DrillArgs {
 pub async fn drill(args: DrillArgs, mut events: Events) -> ExitCode {
     let paths = Paths { dir: args.dir.clone(), data: PathBuf::new() };
     let data = paths.drill().join("data");
-    let is_over = fs::read(paths.drilled())
-        .is_ok_and(|text| serde_json::from_slice::<Drilled>(&text).is_ok_and(|drilled| drilled.id == args.id));
+    let is_over = fs::read(paths.drilled()).is_ok_and(|text| {
+        serde_json::from_slice::<Drilled>(&text).is_ok_and(|drilled| drilled.id == args.id)
+    });
     if is_over {
         return wait(&mut events).await;
     }
@@ -75,15 +76,23 @@ async fn wait(events: &mut Events) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-async fn restored(events: &mut Events, args: &DrillArgs, paths: &Paths, data: &Path) -> Result<Restored, Cut> {
+async fn restored(
+    events: &mut Events,
+    args: &DrillArgs,
+    paths: &Paths,
+    data: &Path,
+) -> Result<Restored, Cut> {
     match fs::remove_dir_all(data) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(at(data)(error).into()),
         _ => {}
     }
     let snapshot = paths.drill_snapshot(&args.id);
     // Read without etcd: what it serves is compared with that.
-    let wanted = Db::open(&snapshot).and_then(|db| db.keys()).map_err(|error| format!("the database {error}"))?;
-    let [peer, client, metrics] = ports(args.ip).map_err(|error| format!("no port on {} is free: {error}", args.ip))?;
+    let wanted = Db::open(&snapshot)
+        .and_then(|db| db.keys())
+        .map_err(|error| format!("the database {error}"))?;
+    let [peer, client, metrics] =
+        ports(args.ip).map_err(|error| format!("no port on {} is free: {error}", args.ip))?;
     let peer = format!("https://{}", std::net::SocketAddr::new(args.ip, peer));
     let client = format!("https://{}", std::net::SocketAddr::new(args.ip, client));
 
@@ -135,13 +144,17 @@ async fn restored(events: &mut Events, args: &DrillArgs, paths: &Paths, data: &P
         )));
     }
     if served.content != wanted.content {
-        return Err(Cut::Failed(format!("etcd serves the {} keys of the database, but with different values", served.keys)));
+        return Err(Cut::Failed(format!(
+            "etcd serves the {} keys of the database, but with different values",
+            served.keys
+        )));
     }
     Ok(Restored { revision: served.revision, keys: served.keys })
 }
 
 async fn served(url: &str, pki: &Path) -> Result<Keys, String> {
-    let tls = Tls::read(pki).map_err(|error| format!("cannot read the client certificate: {error}"))?;
+    let tls =
+        Tls::read(pki).map_err(|error| format!("cannot read the client certificate: {error}"))?;
     let client = EtcdClient::new(url, &tls).await.map_err(|error| error.to_string())?;
     let revision = client.status(ASK).await.map_err(|error| error.to_string())?.revision;
     client.keys(revision, ASK).await.map_err(|error| error.to_string())
@@ -150,7 +163,11 @@ async fn served(url: &str, pki: &Path) -> Result<Keys, String> {
 /// Two of this address and one of loopback that nobody listens at.
 fn ports(ip: IpAddr) -> io::Result<[u16; 3]> {
     // Held until all are found, so that they differ.
-    let held = [TcpListener::bind((ip, 0))?, TcpListener::bind((ip, 0))?, TcpListener::bind(("127.0.0.1", 0))?];
+    let held = [
+        TcpListener::bind((ip, 0))?,
+        TcpListener::bind((ip, 0))?,
+        TcpListener::bind(("127.0.0.1", 0))?,
+    ];
     let [peer, client, metrics] = &held;
     Ok([peer.local_addr()?.port(), client.local_addr()?.port(), metrics.local_addr()?.port()])
 }

@@ -40,14 +40,19 @@ impl FirstStart {
             // etcd's own mode; it refuses directories that others can read.
             fs::DirBuilder::new().recursive(true).mode(0o700).create(&member)?;
             let inotify = init(CreateFlags::NONBLOCK | CreateFlags::CLOEXEC)?;
-            let what =
-                WatchFlags::CREATE | WatchFlags::MOVED_TO | WatchFlags::DELETE_SELF | WatchFlags::MOVE_SELF | WatchFlags::ONLYDIR;
+            let what = WatchFlags::CREATE
+                | WatchFlags::MOVED_TO
+                | WatchFlags::DELETE_SELF
+                | WatchFlags::MOVE_SELF
+                | WatchFlags::ONLYDIR;
             add_watch(&inotify, &member, what)?;
             let metadata = fs::metadata(&member)?;
             std::io::Result::Ok((inotify, (metadata.dev(), metadata.ino())))
         })();
         match result {
-            Ok((inotify, inode)) if !member.join("wal").exists() => Some(Self { inotify, member, inode }),
+            Ok((inotify, inode)) if !member.join("wal").exists() => {
+                Some(Self { inotify, member, inode })
+            }
             Ok(_) => None,
             Err(error) => {
                 tracing::warn!(%error, "cannot watch the data directory; if etcd fails to join, this member must be replaced");
@@ -66,7 +71,8 @@ impl FirstStart {
     #[must_use]
     pub fn verdict(&self) -> Verdict {
         let same = fs::metadata(&self.member).is_ok_and(|m| (m.dev(), m.ino()) == self.inode);
-        let no_log = fs::symlink_metadata(self.member.join("wal")).is_err_and(|e| e.kind() == std::io::ErrorKind::NotFound);
+        let no_log = fs::symlink_metadata(self.member.join("wal"))
+            .is_err_and(|e| e.kind() == std::io::ErrorKind::NotFound);
         if !same || !no_log {
             return Verdict::MayHaveRun;
         }
@@ -83,7 +89,9 @@ impl FirstStart {
                         | ReadFlags::MOVE_SELF
                         | ReadFlags::UNMOUNT
                         | ReadFlags::IGNORED;
-                    if event.events().intersects(blind) || event.file_name().is_some_and(|name| name.to_bytes() == b"wal") {
+                    if event.events().intersects(blind)
+                        || event.file_name().is_some_and(|name| name.to_bytes() == b"wal")
+                    {
                         return Verdict::MayHaveRun;
                     }
                 }

@@ -106,11 +106,16 @@ impl Keeper {
         let state = &self.store.state;
         let wanted = self.order.as_ref()?.keeper.as_ref()?.to_ascii_lowercase();
         let is_refused = |h: &HandOver| h.step == HandOverStep::Refused && h.to == wanted;
-        if state.keeper_binary.as_ref()? == &wanted || state.hand_over.as_ref().is_some_and(is_refused) {
+        if state.keeper_binary.as_ref()? == &wanted
+            || state.hand_over.as_ref().is_some_and(is_refused)
+        {
             return None;
         }
         // One after the other. And with an order that this keeper does not follow the next one's self-check would fail for no fault of its own.
-        if self.prove_until.is_some() || state.order_refused.is_some() || self.pauses.until.is_some_and(|until| now() < until) {
+        if self.prove_until.is_some()
+            || state.order_refused.is_some()
+            || self.pauses.until.is_some_and(|until| now() < until)
+        {
             return None;
         }
         // The proof that a first start came to nothing is in this process only (`first_start.rs`).
@@ -122,7 +127,11 @@ impl Keeper {
             return Some(wanted);
         }
         if self.pauses.foreign.as_deref() != Some(found) {
-            tracing::warn!(found, wanted, "bin/keeper.next is not the requested keeper; not running it");
+            tracing::warn!(
+                found,
+                wanted,
+                "bin/keeper.next is not the requested keeper; not running it"
+            );
             self.pauses.foreign = Some(found.to_owned());
         }
         None
@@ -135,9 +144,16 @@ impl Keeper {
         let (pid, output) = match spawn_check(&path) {
             Ok(started) => started,
             // Somebody still has it open for writing: it is about to change.
-            Err(error) if error.kind() == io::ErrorKind::ExecutableFileBusy => return Checked::NotNow(Meanwhile::Nothing),
+            Err(error) if error.kind() == io::ErrorKind::ExecutableFileBusy => {
+                return Checked::NotNow(Meanwhile::Nothing);
+            }
             // Out of memory, of processes: that passes. What is no program does not.
-            Err(error) if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::OutOfMemory) => {
+            Err(error)
+                if matches!(
+                    error.kind(),
+                    io::ErrorKind::WouldBlock | io::ErrorKind::OutOfMemory
+                ) =>
+            {
                 tracing::warn!(%error, "cannot run the new keeper's self-check now; retrying");
                 self.pauses.until = Some(now() + AGAIN);
                 return Checked::NotNow(Meanwhile::Nothing);
@@ -150,7 +166,8 @@ impl Keeper {
             let event = self.events.next(until.min(now() + self.args.timing.order_poll)).await;
             if event == Event::Child {
                 let reaped = reap_all();
-                let check = reaped.iter().find(|(reaped, _)| *reaped == pid).map(|(_, ended)| *ended);
+                let check =
+                    reaped.iter().find(|(reaped, _)| *reaped == pid).map(|(_, ended)| *ended);
                 if let Some(ended) = running.and_then(|r| r.etcd.among(&reaped)) {
                     if check.is_none() {
                         kill(pid);
@@ -175,7 +192,10 @@ impl Keeper {
             if now() >= until {
                 kill(pid);
                 // A busy node says nothing about the binary.
-                tracing::warn!(seconds = limit.as_secs(), "the new keeper's self-check timed out; retrying");
+                tracing::warn!(
+                    seconds = limit.as_secs(),
+                    "the new keeper's self-check timed out; retrying"
+                );
                 self.pauses.until = Some(now() + AGAIN);
                 return Checked::NotNow(Meanwhile::Nothing);
             }
@@ -184,9 +204,15 @@ impl Keeper {
 
     /// An order that wants no keeper at all is a human's word that the one that was refused may be tried again.
     fn forget_refusal(&mut self) {
-        let is_refused = self.store.state.hand_over.as_ref().is_some_and(|h| h.step == HandOverStep::Refused);
-        if is_refused && self.store.state.order_refused.is_none() && self.order.as_ref().is_some_and(|o| o.keeper.is_none()) {
-            tracing::info!("the keeper upgrade is no longer requested; a failed upgrade may now be retried");
+        let is_refused =
+            self.store.state.hand_over.as_ref().is_some_and(|h| h.step == HandOverStep::Refused);
+        if is_refused
+            && self.store.state.order_refused.is_none()
+            && self.order.as_ref().is_some_and(|o| o.keeper.is_none())
+        {
+            tracing::info!(
+                "the keeper upgrade is no longer requested; a failed upgrade may now be retried"
+            );
             self.store.state.hand_over = None;
             self.save("keeper upgrade failure cleared");
         }
@@ -195,7 +221,13 @@ impl Keeper {
     /// Not tried again until somebody says so: a keeper that fails here once fails here again, and each try is a risk for what runs.
     pub(crate) fn refuse(&mut self, to: String, message: String) {
         tracing::error!(to, message, "keeper upgrade failed; the current keeper keeps running");
-        self.store.state.hand_over = Some(HandOver { to, step: HandOverStep::Refused, message, etcd: None, boot_id: boot_id() });
+        self.store.state.hand_over = Some(HandOver {
+            to,
+            step: HandOverStep::Refused,
+            message,
+            etcd: None,
+            boot_id: boot_id(),
+        });
         self.save("keeper upgrade failed");
     }
 
@@ -213,7 +245,13 @@ impl Keeper {
             member_id: running.owner.member.to_string(),
             ran_seconds: running.etcd.since.elapsed().as_secs(),
         });
-        let begun = HandOver { to: to.clone(), step: HandOverStep::Begun, message: String::new(), etcd, boot_id: boot_id() };
+        let begun = HandOver {
+            to: to.clone(),
+            step: HandOverStep::Begun,
+            message: String::new(),
+            etcd,
+            boot_id: boot_id(),
+        };
         self.store.state.hand_over = Some(begun);
         // Without this on disk the next keeper would not know of its etcd.
         if !self.save("keeper upgrade started") {
@@ -312,7 +350,10 @@ async fn verdict(ended: Ended, mut output: JoinHandle<Vec<u8>>) -> Checked {
         report.is_some_and(|report| report.get(TAKES_OVER) == Some(&serde_json::Value::Bool(true)))
     };
     if !text.lines().any(takes_over) {
-        return Checked::Failed(format!("its self-check does not report that it can adopt a running etcd: {}", words()));
+        return Checked::Failed(format!(
+            "its self-check does not report that it can adopt a running etcd: {}",
+            words()
+        ));
     }
     Checked::Passed
 }

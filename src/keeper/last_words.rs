@@ -26,7 +26,8 @@ impl Output {
     pub(crate) fn begin(paths: &Paths) -> io::Result<(Self, File)> {
         let path = paths.etcd_log();
         // Appending, so that it can be emptied while etcd has it open.
-        let file = OpenOptions::new().read(true).append(true).create(true).mode(0o600).open(&path)?;
+        let file =
+            OpenOptions::new().read(true).append(true).create(true).mode(0o600).open(&path)?;
         file.set_len(0)?;
         Ok((Self { path, file: file.try_clone()?, at: 0 }, file))
     }
@@ -93,13 +94,19 @@ pub(crate) fn data_fault(text: &str) -> Option<&'static str> {
         Some("etcd cannot read its log: checksum mismatch")
     } else if text.contains("is out of range [lastIndex(") {
         // `raft/log.go`: the leader goes on from what this member has acknowledged.
-        Some("its log is shorter than what it acknowledged to the leader: the disk is an older copy, or was truncated")
-    } else if text.contains("failed to find database snapshot file") || text.contains("does not match with snapshot") {
+        Some(
+            "its log is shorter than what it acknowledged to the leader: the disk is an older copy, or was truncated",
+        )
+    } else if text.contains("failed to find database snapshot file")
+        || text.contains("does not match with snapshot")
+    {
         // `storage/backend.go`, `etcdserver/bootstrap.go`: the usual end of a disk that keeps what was synced only for as long as it has power.
         Some("its database is older than its log: the disk has lost writes")
     } else if says(text, "cannot be repaired", &["unexpected EOF"])
         || says(text, "discovery failed", &["proto:"])
-        || ["cannot be repaired", "failed to open WAL", "discovery failed"].iter().any(|what| says(text, what, &WAL_SAYS))
+        || ["cannot be repaired", "failed to open WAL", "discovery failed"]
+            .iter()
+            .any(|what| says(text, what, &WAL_SAYS))
     {
         Some("etcd cannot read its log: part of it is missing or damaged")
     } else if fell_over_its_database(text)
@@ -116,7 +123,8 @@ pub(crate) fn data_fault(text: &str) -> Option<&'static str> {
 const WAL_SAYS: [&str; 2] = ["\"wal: ", " failed: wal: "];
 
 /// `bbolt/errors`. It also fails for want of memory or of a permission.
-const BBOLT_SAYS: [&str; 4] = ["invalid database", "version mismatch", "checksum error", "file size too small"];
+const BBOLT_SAYS: [&str; 4] =
+    ["invalid database", "version mismatch", "checksum error", "file size too small"];
 
 /// Whether a line with `what` has one of these causes.
 fn says(text: &str, what: &str, causes: &[&str]) -> bool {
@@ -129,7 +137,10 @@ fn fell_over_its_database(text: &str) -> bool {
     let falls = ["panic: ", "unexpected fault address", "fatal error: fault"];
     let Some(at) = falls.iter().filter_map(|words| text.find(words)).min() else { return false };
     let rest = text.get(at..).unwrap_or_default();
-    let stack = rest.split_once("\ngoroutine ").and_then(|(_, stacks)| stacks.split("\n\n").next()).unwrap_or_default();
+    let stack = rest
+        .split_once("\ngoroutine ")
+        .and_then(|(_, stacks)| stacks.split("\n\n").next())
+        .unwrap_or_default();
     ["go.etcd.io/bbolt.", "/mvcc.restoreIntoIndex"].iter().any(|code| stack.contains(code))
 }
 
@@ -137,9 +148,14 @@ fn fell_over_its_database(text: &str) -> bool {
 pub(crate) fn last_words(text: &str) -> Option<String> {
     let of_line = |line: &str| {
         let Ok(said) = serde_json::from_str::<serde_json::Value>(line) else {
-            return ["panic: ", "fatal error: "].iter().any(|words| line.starts_with(words)).then(|| line.to_owned());
+            return ["panic: ", "fatal error: "]
+                .iter()
+                .any(|words| line.starts_with(words))
+                .then(|| line.to_owned());
         };
-        let field = |name: &str| said.get(name).and_then(serde_json::Value::as_str).filter(|text| !text.is_empty());
+        let field = |name: &str| {
+            said.get(name).and_then(serde_json::Value::as_str).filter(|text| !text.is_empty())
+        };
         let is_complaint = matches!(field("level"), Some("error" | "dpanic" | "panic" | "fatal"));
         let words: Vec<&str> = [field("msg"), field("error")].into_iter().flatten().collect();
         (is_complaint && !words.is_empty()).then(|| words.join(": "))
@@ -186,8 +202,14 @@ mod tests {
             "{\"level\":\"fatal\",\"msg\":\"discovery failed\",\"error\":\"listen tcp 10.0.0.1:2380: bind: address already in use\"}\n",
             "{\"level\":\"warn\",\"msg\":\"closing\"}\n",
         );
-        assert_eq!(last_words(text).unwrap(), "discovery failed: listen tcp 10.0.0.1:2380: bind: address already in use");
-        assert_eq!(last_words("x\npanic: page 7 already freed\n\ngoroutine 1\n").unwrap(), "panic: page 7 already freed");
+        assert_eq!(
+            last_words(text).unwrap(),
+            "discovery failed: listen tcp 10.0.0.1:2380: bind: address already in use"
+        );
+        assert_eq!(
+            last_words("x\npanic: page 7 already freed\n\ngoroutine 1\n").unwrap(),
+            "panic: page 7 already freed"
+        );
         assert_eq!(last_words("{\"level\":\"info\",\"msg\":\"fine\"}"), None);
         assert_eq!(data_fault(text), None);
     }
@@ -195,24 +217,47 @@ mod tests {
     #[test]
     fn only_who_fell_over_the_database_has_a_fault_in_it() {
         let stacks = |first: &str, second: &str| {
-            format!("panic: page 7 already freed\n\ngoroutine 1 [running]:\n{first}()\n\ngoroutine 2 [select]:\n{second}()\n")
+            format!(
+                "panic: page 7 already freed\n\ngoroutine 1 [running]:\n{first}()\n\ngoroutine 2 [select]:\n{second}()\n"
+            )
         };
-        let (bbolt, other) = ("go.etcd.io/bbolt.(*freelist).free", "go.etcd.io/etcd/server/v3/etcdserver.x");
+        let (bbolt, other) =
+            ("go.etcd.io/bbolt.(*freelist).free", "go.etcd.io/etcd/server/v3/etcdserver.x");
         assert!(data_fault(&stacks(bbolt, other)).is_some());
         assert!(
-            data_fault(&stacks(bbolt, other).replace("panic: page", "unexpected fault address 0x7\nfatal error: fault"))
-                .is_some()
+            data_fault(
+                &stacks(bbolt, other)
+                    .replace("panic: page", "unexpected fault address 0x7\nfatal error: fault")
+            )
+            .is_some()
         );
         assert_eq!(data_fault(&stacks(other, bbolt)), None);
         // As raft says it, through zap.
         let cut = r#"{"level":"panic","logger":"raft","msg":"tocommit(90) is out of range [lastIndex(70)]. Was the raft log corrupted, truncated, or lost?"}"#;
         assert!(data_fault(cut).is_some_and(|fault| fault.contains("shorter")));
-        assert_eq!(data_fault(&stacks(bbolt, other).replace("panic: page 7", "fatal error: out of memory")), None);
-        let of_the_log = |error| data_fault(&format!(r#"{{"level":"fatal","msg":"failed to open WAL","error":"{error}"}}"#));
+        assert_eq!(
+            data_fault(
+                &stacks(bbolt, other).replace("panic: page 7", "fatal error: out of memory")
+            ),
+            None
+        );
+        let of_the_log = |error| {
+            data_fault(&format!(
+                r#"{{"level":"fatal","msg":"failed to open WAL","error":"{error}"}}"#
+            ))
+        };
         assert!(of_the_log("wal: file not found").is_some());
         // 3.5 has two errors of that name.
-        assert!(data_fault(r#"{"level":"fatal","msg":"discovery failed","error":"wal: crc mismatch"}"#).is_some());
-        assert!(of_the_log("openAtIndex failed: [openAtIndex] selectWALFiles failed: wal: file not found").is_some());
+        assert!(
+            data_fault(r#"{"level":"fatal","msg":"discovery failed","error":"wal: crc mismatch"}"#)
+                .is_some()
+        );
+        assert!(
+            of_the_log(
+                "openAtIndex failed: [openAtIndex] selectWALFiles failed: wal: file not found"
+            )
+            .is_some()
+        );
         assert_eq!(of_the_log("open /var/lib/etcd/member/wal: too many open files"), None);
     }
 }

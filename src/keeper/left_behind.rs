@@ -23,9 +23,13 @@ pub fn archive(paths: &Paths, own: &str, members: &Members, ended: &[String], li
     };
     for entry in entries.flatten() {
         let (name, path) = (entry.file_name(), entry.path());
-        let Some(name) = name.to_str().filter(|name| *name != own && path != paths.archive()) else { continue };
+        let Some(name) = name.to_str().filter(|name| *name != own && path != paths.archive())
+        else {
+            continue;
+        };
         let Ok(DataDir::Intact(owner)) = wal::classify(&path) else { continue };
-        let is_removed = owner.cluster == members.cluster_id && members.members.iter().all(|m| m.id != owner.member);
+        let is_removed = owner.cluster == members.cluster_id
+            && members.members.iter().all(|m| m.id != owner.member);
         if !is_removed && !is_over(owner.cluster) {
             continue;
         }

@@ -80,7 +80,8 @@ pub fn self_check(args: KeeperArgs) -> ExitCode {
         let paths = contract::Paths { dir: args.dir, data: args.data };
         let (store, at_start) = files::Store::load(paths.state());
         let loaded = order::load(&paths.order(), &store.state);
-        let look = look::look(&paths, &store.state, loaded.order.as_ref(), None, &args.timing).await;
+        let look =
+            look::look(&paths, &store.state, loaded.order.as_ref(), None, &args.timing).await;
         let unreadable_state = at_start == files::StateAtStart::Lost && paths.state().exists();
         let report = serde_json::json!({
             "stateReadable": !unreadable_state,
@@ -91,7 +92,11 @@ pub fn self_check(args: KeeperArgs) -> ExitCode {
             hand_over::TAKES_OVER: true,
         });
         println!("{report}");
-        if unreadable_state || loaded.refused.is_some() { ExitCode::FAILURE } else { ExitCode::SUCCESS }
+        if unreadable_state || loaded.refused.is_some() {
+            ExitCode::FAILURE
+        } else {
+            ExitCode::SUCCESS
+        }
     })
 }
 

@@ -41,7 +41,8 @@ pub(crate) async fn leave(
     limit: Duration,
 ) -> Result<(), EtcdError> {
     let config = |why: String| EtcdError::Config { endpoint: endpoint.to_owned(), why };
-    let tls = Tls::read(pki).map_err(|error| config(format!("cannot read the client certificate: {error}")))?;
+    let tls = Tls::read(pki)
+        .map_err(|error| config(format!("cannot read the client certificate: {error}")))?;
     let client = EtcdClient::new(endpoint, &tls).await?;
     let (cluster, before) = client.get(KEY, limit).await?;
     if cluster != owner.cluster {
@@ -68,7 +69,8 @@ pub(crate) async fn leave(
     let value = serde_json::to_vec(&record).map_err(|error| config(error.to_string()))?;
     // First of all: it keeps the members of before from serving.
     let written = client.put(KEY, value.clone(), limit).await;
-    let is_full = !status.full().is_empty() || status.db_quota > 0 && status.db_size >= status.db_quota / 100 * NEARLY_FULL;
+    let is_full = !status.full().is_empty()
+        || status.db_quota > 0 && status.db_size >= status.db_quota / 100 * NEARLY_FULL;
     if !is_full {
         return written;
     }
@@ -93,7 +95,11 @@ async fn make_room(client: &EtcdClient, revision: i64, limit: Duration) -> Resul
     }
     let status = client.status(limit).await?;
     if status.db_in_use / 9 < status.db_size / 10 {
-        tracing::warn!(bytes = status.db_size, used = status.db_in_use, "the database is full; defragmenting it");
+        tracing::warn!(
+            bytes = status.db_size,
+            used = status.db_in_use,
+            "the database is full; defragmenting it"
+        );
         client.defragment(DEFRAGMENT).await?;
     }
     // A write was refused meanwhile.
@@ -117,7 +123,12 @@ pub(crate) enum Life {
 }
 
 /// The record of a cluster at one of these endpoints that ends the life of this one.
-pub async fn that_ends(pki: &Path, endpoints: &[String], cluster: ClusterId, limit: Duration) -> Option<Record> {
+pub async fn that_ends(
+    pki: &Path,
+    endpoints: &[String],
+    cluster: ClusterId,
+    limit: Duration,
+) -> Option<Record> {
     let tls = Tls::read(pki).ok()?;
     let first = ask::first(endpoints, |endpoint| {
         let tls = tls.clone();
@@ -132,7 +143,12 @@ pub async fn that_ends(pki: &Path, endpoints: &[String], cluster: ClusterId, lim
 }
 
 /// What each of these endpoints says; those that say nothing are left out.
-pub(crate) async fn lives(pki: &Path, endpoints: &[String], cluster: ClusterId, limit: Duration) -> Vec<(String, Life)> {
+pub(crate) async fn lives(
+    pki: &Path,
+    endpoints: &[String],
+    cluster: ClusterId,
+    limit: Duration,
+) -> Vec<(String, Life)> {
     let Ok(tls) = Tls::read(pki) else { return Vec::new() };
     let mut heard = Vec::new();
     let mut tasks: JoinSet<_> = endpoints
@@ -151,7 +167,11 @@ pub(crate) async fn lives(pki: &Path, endpoints: &[String], cluster: ClusterId, 
 
 /// Takes those of this cluster out of `unheard`. Returns the record of a life that had been ordered when this member was started, at `started_ms`. One that is later
 /// by a clock which may be wrong yet is asked for again.
-pub(crate) fn hear(unheard: &mut Vec<String>, heard: Vec<(String, Life)>, started_ms: u64) -> Option<Record> {
+pub(crate) fn hear(
+    unheard: &mut Vec<String>,
+    heard: Vec<(String, Life)>,
+    started_ms: u64,
+) -> Option<Record> {
     for (endpoint, life) in heard {
         match life {
             Life::This => unheard.retain(|other| *other != endpoint),
@@ -187,7 +207,8 @@ mod tests {
     #[test]
     fn what_was_recovered_while_this_served_ends_nothing() {
         let record = Record { lineage: 2, ordered_ms: 2_000, ..Record::default() };
-        let said = || vec![("a".to_owned(), Life::This), ("b".to_owned(), Life::Next(record.clone()))];
+        let said =
+            || vec![("a".to_owned(), Life::This), ("b".to_owned(), Life::Next(record.clone()))];
         let mut unheard = ["a", "b", "c"].map(str::to_owned).to_vec();
         assert_eq!(hear(&mut unheard, said(), 1_000), None);
         assert_eq!(unheard, ["b", "c"], "the clock may be set right yet");

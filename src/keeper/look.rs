@@ -15,7 +15,8 @@ use crate::clock::Timing;
 use crate::lineage;
 use crate::mark::{self, Read};
 use crate::table::{
-    ArchiveFact, DataFact, Decision, Disk, Facts, History, IdentityFact, LogFact, OrderFact, PeersFact, PermissionFact, decide,
+    ArchiveFact, DataFact, Decision, Disk, Facts, History, IdentityFact, LogFact, OrderFact,
+    PeersFact, PermissionFact, decide,
 };
 
 /// What was seen, and what follows from it.
@@ -41,7 +42,13 @@ pub struct Look {
 }
 
 /// Looks at everything.
-pub async fn look(paths: &Paths, state: &State, order: Option<&Order>, suspect: Option<&str>, timing: &Timing) -> Look {
+pub async fn look(
+    paths: &Paths,
+    state: &State,
+    order: Option<&Order>,
+    suspect: Option<&str>,
+    timing: &Timing,
+) -> Look {
     let mut seen = Vec::new();
     let (disk, file_system) = disk(paths, state, &mut seen);
     let identity = order.and_then(|order| identity::newest(order, state));
@@ -91,7 +98,8 @@ pub async fn look(paths: &Paths, state: &State, order: Option<&Order>, suspect: 
             Peers::List(fact, members) => (facts.peers, look.members) = (fact, Some(members)),
             Peers::Ended(record, is_said) => {
                 seen.push(format!("lineage {} is cluster {}", record.lineage, record.cluster_id));
-                (facts.peers, look.ended_by, look.is_said) = (PeersFact::Superseded, Some(record), is_said);
+                (facts.peers, look.ended_by, look.is_said) =
+                    (PeersFact::Superseded, Some(record), is_said);
             }
             Peers::NoAnswer => {}
         }
@@ -117,7 +125,10 @@ fn disk(paths: &Paths, state: &State, seen: &mut Vec<String>) -> (Disk, Option<F
     match FileSystem::of(paths) {
         Ok(Some(found)) => match &state.file_system {
             Some(recorded) if !found.is(recorded) => {
-                seen.push(format!("the file system is `{}`, but `{recorded}` was recorded", found.record()));
+                seen.push(format!(
+                    "the file system is `{}`, but `{recorded}` was recorded",
+                    found.record()
+                ));
                 (Disk::Missing, None)
             }
             Some(_) | None => (Disk::Right, Some(found)),
@@ -165,19 +176,31 @@ fn permission(order: Option<&Order>, state: &State) -> PermissionFact {
 
 fn archive(order: Option<&Order>, state: &State) -> ArchiveFact {
     match order.and_then(|o| o.archive.as_ref()).filter(|a| !state.consumed.contains(&a.id)) {
-        Some(_) if order.is_some_and(|o| o.retire && o.run == Run::Stop) => ArchiveFact::AlsoUnremoved,
+        Some(_) if order.is_some_and(|o| o.retire && o.run == Run::Stop) => {
+            ArchiveFact::AlsoUnremoved
+        }
         Some(_) => ArchiveFact::Ordered,
         None => ArchiveFact::NotOrdered,
     }
 }
 
-fn data(paths: &Paths, order: &Order, identity: Option<Owner>, seen: &mut Vec<String>) -> io::Result<DataFact> {
+fn data(
+    paths: &Paths,
+    order: &Order,
+    identity: Option<Owner>,
+    seen: &mut Vec<String>,
+) -> io::Result<DataFact> {
     let dir = paths.member(&order.member_name);
     Ok(match wal::classify(&dir)? {
         DataDir::Empty => DataFact::Empty,
         DataDir::Intact(owner) if Some(owner) == identity => DataFact::Mine,
         DataDir::Intact(owner) => {
-            seen.push(format!("{} belongs to member {} of cluster {}", dir.display(), owner.member, owner.cluster));
+            seen.push(format!(
+                "{} belongs to member {} of cluster {}",
+                dir.display(),
+                owner.member,
+                owner.cluster
+            ));
             DataFact::Foreign
         }
         DataDir::Damaged(damage) => {
@@ -203,7 +226,13 @@ async fn log(
     let (pki, others) = (paths.pki(), ask::others(order, state));
     // Under each that it may have had when it left its last one.
     let ran_at = state.runs_with.as_ref().map(|with| &with.peer_url);
-    let mut urls: Vec<&str> = state.marked_as.iter().chain(ran_at).chain([&order.etcd.peer_url]).map(String::as_str).collect();
+    let mut urls: Vec<&str> = state
+        .marked_as
+        .iter()
+        .chain(ran_at)
+        .chain([&order.etcd.peer_url])
+        .map(String::as_str)
+        .collect();
     urls.sort_unstable();
     urls.dedup();
     let mark = async {
@@ -216,7 +245,8 @@ async fn log(
         return Ok((LogFact::Whole, None));
     }
     // Beside the question, and off the thread that everything else waits for.
-    let (mark, reaches) = tokio::join!(mark, tokio::task::spawn_blocking(move || wal::last_index(&wal)));
+    let (mark, reaches) =
+        tokio::join!(mark, tokio::task::spawn_blocking(move || wal::last_index(&wal)));
     let mark = match mark {
         Read::Index(mark) => match mark.max(held) {
             Some(mark) => mark,

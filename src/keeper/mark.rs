@@ -41,7 +41,13 @@ fn key(peer_url: &str) -> String {
 }
 
 /// Reads the mark of a member from the others: the highest that it has left under any of its peer URLs.
-pub(crate) async fn read(pki: &Path, endpoints: &[String], owner: Owner, peer_urls: &[&str], limit: Duration) -> Read {
+pub(crate) async fn read(
+    pki: &Path,
+    endpoints: &[String],
+    owner: Owner,
+    peer_urls: &[&str],
+    limit: Duration,
+) -> Read {
     let tls = match Tls::read(pki) {
         Ok(tls) => tls,
         Err(error) => return Read::Nothing(format!("cannot read the client certificate: {error}")),
@@ -70,7 +76,10 @@ pub(crate) async fn read(pki: &Path, endpoints: &[String], owner: Owner, peer_ur
             let why = failures.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ");
             // With etcd's authentication on, nothing of ours can be read or written, and a member must start all the same.
             if !failures.is_empty() && failures.iter().all(is_denied) {
-                tracing::warn!(why, "etcd denies reads, so this member's high-water mark is unknown");
+                tracing::warn!(
+                    why,
+                    "etcd denies reads, so this member's high-water mark is unknown"
+                );
                 return Read::Index(None);
             }
             Read::Nothing(why)
@@ -110,11 +119,15 @@ pub(crate) async fn leave(
     limit: Duration,
 ) -> Result<(u64, bool), EtcdError> {
     let config = |why: String| EtcdError::Config { endpoint: endpoint.to_owned(), why };
-    let tls = Tls::read(pki).map_err(|error| config(format!("cannot read the client certificate: {error}")))?;
+    let tls = Tls::read(pki)
+        .map_err(|error| config(format!("cannot read the client certificate: {error}")))?;
     let client = EtcdClient::new(endpoint, &tls).await?;
     let status = client.status(limit).await?;
     if (status.cluster_id, status.member_id) != (owner.cluster, owner.member) {
-        return Err(config(format!("is member {} of cluster {}", status.member_id, status.cluster_id)));
+        return Err(config(format!(
+            "is member {} of cluster {}",
+            status.member_id, status.cluster_id
+        )));
     }
     let now = status.applied_index;
     let before = before.filter(|before| *before < now);
@@ -143,11 +156,20 @@ mod tests {
 
     #[test]
     fn only_what_is_denied_will_stay_so() {
-        let call = |kind| EtcdError::Call { endpoint: String::new(), call: "Range", kind, message: String::new() };
+        let call = |kind| EtcdError::Call {
+            endpoint: String::new(),
+            call: "Range",
+            kind,
+            message: String::new(),
+        };
         assert!(is_denied(&call(ErrorKind::Denied)));
-        for kind in
-            [ErrorKind::Timeout, ErrorKind::Unreachable, ErrorKind::NoLeader, ErrorKind::LearnerCannotServe, ErrorKind::Other]
-        {
+        for kind in [
+            ErrorKind::Timeout,
+            ErrorKind::Unreachable,
+            ErrorKind::NoLeader,
+            ErrorKind::LearnerCannotServe,
+            ErrorKind::Other,
+        ] {
             assert!(!is_denied(&call(kind)), "{kind:?}");
         }
     }

@@ -62,7 +62,11 @@ pub fn listen(port: u16) -> std::io::Result<TcpListener> {
 ///
 /// # Errors
 /// When no thread can be made.
-pub fn serve(port: u16, listening: Option<TcpListener>, health: Arc<Health>) -> std::io::Result<()> {
+pub fn serve(
+    port: u16,
+    listening: Option<TcpListener>,
+    health: Arc<Health>,
+) -> std::io::Result<()> {
     std::thread::Builder::new().name("probe".into()).spawn(move || {
         let mut said = false;
         let mut listening = listening;
@@ -146,7 +150,10 @@ mod tests {
         serve(port, None, Arc::clone(&health)).unwrap();
         assert!(get(port, "/livez").starts_with("HTTP/1.1 200 "));
         let waiting = get(port, "/readyz");
-        assert!(waiting.starts_with("HTTP/1.1 503 ") && waiting.contains("NotAddedYet"), "{waiting}");
+        assert!(
+            waiting.starts_with("HTTP/1.1 503 ") && waiting.contains("NotAddedYet"),
+            "{waiting}"
+        );
         assert!(health.set_readiness(Readiness::Ready));
         assert!(!health.set_readiness(Readiness::Ready));
         assert!(get(port, "/readyz?verbose").starts_with("HTTP/1.1 200 "));

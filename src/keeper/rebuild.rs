@@ -59,12 +59,19 @@ impl From<String> for Cut {
 
 impl Keeper {
     /// Makes the data of the new cluster's only member in [`etcd_operator_node::contract::Paths::recovery`]. What was begun before is thrown away.
-    pub(crate) async fn rebuild(&mut self, recovery: &Recovery, order: &Order, owner: Owner) -> Result<(), Cut> {
+    pub(crate) async fn rebuild(
+        &mut self,
+        recovery: &Recovery,
+        order: &Order,
+        owner: Owner,
+    ) -> Result<(), Cut> {
         let work = self.paths.recovery();
         let (copy, data) = (work.join(COPY), work.join(DATA));
         for left in [&copy, &data] {
             match fs::remove_dir_all(left) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(at(left)(error).into()),
+                Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                    return Err(at(left)(error).into());
+                }
                 _ => {}
             }
         }
@@ -81,7 +88,8 @@ impl Keeper {
                     copy_dir(&of.join("member"), &to.join("member"))
                 }))
                 .await??;
-                let settled = wal::settle(&copy.join("member/wal")).map_err(|error| error.to_string())?;
+                let settled =
+                    wal::settle(&copy.join("member/wal")).map_err(|error| error.to_string())?;
                 if (settled.last_term, settled.last_index) != (*last_term, *last_index) {
                     return Err(Cut::Failed(format!(
                         "the log ends at term {} and index {}, but ended at term {last_term} and index {last_index} when it was \
@@ -93,7 +101,9 @@ impl Keeper {
                 self.apply(order, &copy).await?;
                 (copy.join("member/snap/db"), true)
             }
-            Source::Retire => return Err(Cut::Failed("no data is built on a node that is being retired".into())),
+            Source::Retire => {
+                return Err(Cut::Failed("no data is built on a node that is being retired".into()));
+            }
         };
         if !snapshot.is_file() {
             return Err(Cut::Failed(format!("{} does not exist", snapshot.display())));
@@ -109,7 +119,11 @@ impl Keeper {
             format!("--initial-advertise-peer-urls={peer_url}"),
             format!("--initial-cluster-token={}", recovery.id),
             format!("--data-dir={}", data.display()),
-            format!("--bump-revision={}", bump(recovery.lineage).max(above(&self.paths.member(&order.member_name), &snapshot))),
+            format!(
+                "--bump-revision={}",
+                bump(recovery.lineage)
+                    .max(above(&self.paths.member(&order.member_name), &snapshot))
+            ),
             "--mark-compacted".to_owned(),
         ];
         if is_plain_db {
@@ -125,13 +139,18 @@ impl Keeper {
         match wal::classify(&data).map_err(at(&data))? {
             DataDir::Intact(made) if made == owner => {}
             other => {
-                return Err(Cut::Failed(format!("etcdutl did not produce the data of member {}: {other:?}", owner.member)));
+                return Err(Cut::Failed(format!(
+                    "etcdutl did not produce the data of member {}: {other:?}",
+                    owner.member
+                )));
             }
         }
         let dir = File::open(&work).map_err(at(&work))?;
-        self.beside(tokio::task::spawn_blocking(move || rustix::fs::syncfs(&dir).map_err(io::Error::from)))
-            .await?
-            .map_err(at(&work))?;
+        self.beside(tokio::task::spawn_blocking(move || {
+            rustix::fs::syncfs(&dir).map_err(io::Error::from)
+        }))
+        .await?
+        .map_err(at(&work))?;
         Ok(())
     }
 
@@ -145,14 +164,18 @@ impl Keeper {
     async fn apply(&mut self, order: &Order, copy: &Path) -> Result<(), Cut> {
         let log = self.paths.recovery().join("etcd.log");
         let child = spawn(&self.args.etcd.clone(), &alone(order, &self.paths.pki(), copy)?, &log)?;
-        until_ready(&mut self.events, &child, (ready::APPLIED, order.etcd.metrics_port), &log).await?;
+        until_ready(&mut self.events, &child, (ready::APPLIED, order.etcd.metrics_port), &log)
+            .await?;
         // It writes what it has applied before it ends.
         child.terminate();
         let ended = until_end(&mut self.events, &child).await?;
         if ended.is_as_told() {
             Ok(())
         } else {
-            Err(Cut::Failed(format!("etcd on a copy of the data exited with {ended}{}", said(&log))))
+            Err(Cut::Failed(format!(
+                "etcd on a copy of the data exited with {ended}{}",
+                said(&log)
+            )))
         }
     }
 
@@ -184,7 +207,10 @@ pub(crate) async fn until_ready(
             Event::Terminate => return Err(kill(events, child).await),
             Event::Child => {
                 if let Some(ended) = child.reap() {
-                    return Err(Cut::Failed(format!("etcd failed to start on a copy of the data: {ended}{}", said(log))));
+                    return Err(Cut::Failed(format!(
+                        "etcd failed to start on a copy of the data: {ended}{}",
+                        said(log)
+                    )));
                 }
             }
             Event::Time => {}
@@ -230,8 +256,12 @@ fn bump(lineage: u64) -> u64 {
 
 /// The same as far as the data says that lies here: it may have begun from a backup of another cluster, which had come further than any that follows.
 fn above(old: &Path, new: &Path) -> u64 {
-    let revision =
-        |db: &Path| Db::open(db).and_then(|mut db| db.revision()).ok().and_then(|revision| u64::try_from(revision).ok());
+    let revision = |db: &Path| {
+        Db::open(db)
+            .and_then(|mut db| db.revision())
+            .ok()
+            .and_then(|revision| u64::try_from(revision).ok())
+    };
     let both = revision(&old.join("member/snap/db")).zip(revision(new));
     both.map_or(0, |(old, new)| old.saturating_sub(new) + BUMP_REVISION)
 }
@@ -239,7 +269,9 @@ fn above(old: &Path, new: &Path) -> u64 {
 /// Its flags: of the order's, those that the copy needs to be read.
 fn alone(order: &Order, pki: &Path, copy: &Path) -> Result<Vec<String>, Cut> {
     let port = |url: &str| {
-        strict_address(url).map(|address| address.port()).ok_or_else(|| Cut::Failed(format!("{url} is not https://IP:PORT")))
+        strict_address(url)
+            .map(|address| address.port())
+            .ok_or_else(|| Cut::Failed(format!("{url} is not https://IP:PORT")))
     };
     // Nobody of the cluster asks there.
     let peer = format!("https://127.0.0.1:{}", port(&order.etcd.peer_url)?);
@@ -284,13 +316,20 @@ pub(crate) fn spawn(binary: &Path, args: &[String], log: &Path) -> Result<Etcd, 
     // Whatever ended before is not this one.
     drop(reap_all());
     let output = File::create(log).map_err(at(log))?;
-    Etcd::spawn(binary, args, Some(output)).map_err(|error| Cut::Failed(format!("{}: {error}", binary.display())))
+    Etcd::spawn(binary, args, Some(output))
+        .map_err(|error| Cut::Failed(format!("{}: {error}", binary.display())))
 }
 
 /// What a tool said last.
 pub(crate) fn said(log: &Path) -> String {
-    let text = fs::read(log).map(|text| String::from_utf8_lossy(&text).into_owned()).unwrap_or_default();
-    let last = || text.lines().rev().find(|line| !line.trim().is_empty()).map(|line| line.chars().take(SHORT).collect());
+    let text =
+        fs::read(log).map(|text| String::from_utf8_lossy(&text).into_owned()).unwrap_or_default();
+    let last = || {
+        text.lines()
+            .rev()
+            .find(|line| !line.trim().is_empty())
+            .map(|line| line.chars().take(SHORT).collect())
+    };
     last_words(&text).or_else(last).map(|words: String| format!(": {words}")).unwrap_or_default()
 }
 

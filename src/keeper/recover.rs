@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use etcd_operator_etcd::wal::{self, DataDir, Owner};
 use etcd_operator_node::binary::boot_id;
-use etcd_operator_node::contract::{Began, FORMAT, Identity, Order, Recovery, RecoveryState, RecoveryStep, Run, Source, State};
+use etcd_operator_node::contract::{
+    Began, FORMAT, Identity, Order, Recovery, RecoveryState, RecoveryStep, Run, Source, State,
+};
 use etcd_operator_node::files::{Found, note, read, sync_dir};
 use etcd_operator_node::recover::{BEFORE_FIRST, known_lineage, retired};
 use etcd_operator_node::{disk, identity};
@@ -35,9 +37,12 @@ impl Keeper {
         let why = match read::<Recovery>(&path) {
             Found::Missing => return None,
             Found::Whole(recovery) if recovery.format == FORMAT => {
-                return Some(recovery).filter(|recovery| !self.store.state.consumed.contains(&recovery.id));
+                return Some(recovery)
+                    .filter(|recovery| !self.store.state.consumed.contains(&recovery.id));
             }
-            Found::Whole(recovery) => format!("has format {}; this keeper reads {FORMAT}", recovery.format),
+            Found::Whole(recovery) => {
+                format!("has format {}; this keeper reads {FORMAT}", recovery.format)
+            }
             Found::Unusable(why) => why,
         };
         // As for an order: it counts as if it were not there.
@@ -46,7 +51,12 @@ impl Keeper {
     }
 
     /// Carries it out, or goes on with it.
-    pub(crate) async fn recover(&mut self, recovery: &Recovery, order: Option<&Order>, look: &Look) -> Next {
+    pub(crate) async fn recover(
+        &mut self,
+        recovery: &Recovery,
+        order: Option<&Order>,
+        look: &Look,
+    ) -> Next {
         if look.decision == Decision::Wait(KeeperReason::DiskUnreadable) {
             // Nobody knows yet what lies here, nor who answers.
             self.publish(KeeperPhase::Waiting, KeeperReason::DiskUnreadable, &look.detail);
@@ -54,7 +64,9 @@ impl Keeper {
         }
         let began = self.began(recovery);
         let is_new = matches!(began, None | Some(RecoveryStep::Waiting));
-        let objection = self.objection(recovery, order, look).or_else(|| is_new.then(|| stale(recovery)).flatten());
+        let objection = self
+            .objection(recovery, order, look)
+            .or_else(|| is_new.then(|| stale(recovery)).flatten());
         let Some(order) = order.cloned() else {
             self.not_recovered(recovery, &objection.unwrap_or_default());
             return Next::Decide;
@@ -62,11 +74,14 @@ impl Keeper {
         let owner = identity::of_new_cluster(&order.etcd.peer_url, &recovery.id);
         // The old data is in the archive, and this is the way on. Where there was none nothing is lost by giving it up.
         let has_moved = self.store.state.recovery.as_ref().is_some_and(|began| began.moved);
-        let is_in_place = wal::classify(&self.paths.member(&order.member_name)).ok() == Some(DataDir::Intact(owner));
-        let is_between =
-            began == Some(RecoveryStep::Switching) && (has_moved || is_in_place) && !self.is_old_there(&order, owner);
+        let is_in_place = wal::classify(&self.paths.member(&order.member_name)).ok()
+            == Some(DataDir::Intact(owner));
+        let is_between = began == Some(RecoveryStep::Switching)
+            && (has_moved || is_in_place)
+            && !self.is_old_there(&order, owner);
         // Since the machine was started anew the others may have served again, and have gone off once more.
-        let is_of_before = || !is_new && !is_between && !recovery.while_it_serves && recovery.boot_id != boot_id();
+        let is_of_before =
+            || !is_new && !is_between && !recovery.while_it_serves && recovery.boot_id != boot_id();
         match objection.or_else(|| is_of_before().then(|| ORDER_ANEW.into())) {
             Some(why) if !is_between => {
                 self.not_recovered(recovery, &why);
@@ -74,12 +89,18 @@ impl Keeper {
             }
             // Two lives at once are worse than none here.
             Some(why) if look.members.is_some() => return self.stuck_between(&why),
-            Some(why) => tracing::warn!(why, "continuing the recovery anyway: its data is already complete"),
+            Some(why) => {
+                tracing::warn!(why, "continuing the recovery anyway: its data is already complete")
+            }
             None => {}
         }
         // Also where it goes on after a power cut, in which all of them start.
         if !is_between && !recovery.while_it_serves && !self.is_quiet(recovery) {
-            self.publish(KeeperPhase::Waiting, KeeperReason::Recovering, "no quorum responds; waiting a little longer for one");
+            self.publish(
+                KeeperPhase::Waiting,
+                KeeperReason::Recovering,
+                "no quorum responds; waiting a little longer for one",
+            );
             return Next::Idle(ASK_AGAIN);
         }
         if recovery.from == Source::Retire {
@@ -134,7 +155,12 @@ impl Keeper {
 
     /// How far it is, if it was seen before.
     fn began(&self, recovery: &Recovery) -> Option<RecoveryStep> {
-        self.store.state.recovery.as_ref().filter(|began| began.id == recovery.id).map(|began| began.step)
+        self.store
+            .state
+            .recovery
+            .as_ref()
+            .filter(|began| began.id == recovery.id)
+            .map(|began| began.step)
     }
 
     /// How long no quorum must have answered for it not to be an election.
@@ -170,13 +196,16 @@ impl Keeper {
 
     /// Puts the new data in the place of the old.
     fn switch(&mut self, order: &Order, owner: Owner) -> Result<(), String> {
-        let (new, place) = (self.paths.recovery().join(DATA), self.paths.member(&order.member_name));
+        let (new, place) =
+            (self.paths.recovery().join(DATA), self.paths.member(&order.member_name));
         if wal::classify(&place).ok() == Some(DataDir::Intact(owner)) {
             return Ok(());
         }
         match wal::classify(&new) {
             Ok(DataDir::Intact(found)) if found == owner => {}
-            Ok(found) => return Err(format!("{} is not the data that was built: {found:?}", new.display())),
+            Ok(found) => {
+                return Err(format!("{} is not the data that was built: {found:?}", new.display()));
+            }
             Err(error) => return Err(format!("{}: {error}", new.display())),
         }
         if place.exists() {
@@ -240,7 +269,11 @@ impl Keeper {
             self.store.state = before;
             return self.stuck("cannot write the state file");
         }
-        tracing::warn!(lineage = recovery.lineage, id = recovery.id, "recovered the cluster with a new lineage");
+        tracing::warn!(
+            lineage = recovery.lineage,
+            id = recovery.id,
+            "recovered the cluster with a new lineage"
+        );
         self.backoff.reset();
         self.clear_recovery(recovery);
         Next::Decide
@@ -289,7 +322,11 @@ impl Keeper {
         let work = self.paths.recovery();
         let of_it = [self.paths.snapshot_to_recover(&recovery.id)].into_iter();
         for path in of_it.chain(MADE_ON_THE_WAY.iter().map(|name| work.join(name))) {
-            let removed = if path.is_dir() { std::fs::remove_dir_all(&path) } else { std::fs::remove_file(&path) };
+            let removed = if path.is_dir() {
+                std::fs::remove_dir_all(&path)
+            } else {
+                std::fs::remove_file(&path)
+            };
             match removed {
                 Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
                     tracing::warn!(%error, path = %path.display(), "cannot remove a temporary file of the recovery");
@@ -341,7 +378,10 @@ impl Keeper {
             PeersFact::Superseded if recovery.from == Source::Retire => {}
             PeersFact::Superseded if recovery.other_is_lost && !look.is_said => {}
             PeersFact::Superseded => {
-                return Some(format!("the cluster has already been recovered on another node ({})", look.detail));
+                return Some(format!(
+                    "the cluster has already been recovered on another node ({})",
+                    look.detail
+                ));
             }
         }
         let plain = |b: u8| b.is_ascii_alphanumeric() || b == b'-';

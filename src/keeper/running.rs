@@ -6,7 +6,9 @@ use etcd_operator_etcd::client::Members;
 use etcd_operator_etcd::error::EtcdError;
 use etcd_operator_etcd::wal::Owner;
 use etcd_operator_node::ask::{self, Answer, Whose, Without};
-use etcd_operator_node::contract::{Began, EtcdSettings, NOT_DRAINED, Order, Recovery, Restart, Run, Unless};
+use etcd_operator_node::contract::{
+    Began, EtcdSettings, NOT_DRAINED, Order, Recovery, Restart, Run, Unless,
+};
 use etcd_operator_node::lineage::Record;
 use etcd_operator_node::render::{InitialCheck, Start, flags};
 use etcd_operator_node::{disk, identity};
@@ -58,15 +60,24 @@ impl Keeper {
     /// Stays with etcd until it has ended.
     pub(crate) async fn supervise_etcd(&mut self, mut running: Running) -> Next {
         let timing = self.args.timing.clone();
-        let _readiness = ready::Watch::start(running.order.etcd.metrics_port, timing.ready_poll, self.health.clone());
+        let _readiness = ready::Watch::start(
+            running.order.etcd.metrics_port,
+            timing.ready_poll,
+            self.health.clone(),
+        );
         let mut members = Rounds::new(timing.members_poll);
         let mut restarts = Rounds::new(timing.decide_again);
         let mut asked_for = None;
         let (mut drains, mut to_drain) = (Rounds::new(timing.decide_again), None);
         // One that is found here may be older than a power cut: nobody may be there to remove this member while it is down.
-        let found = self.order.as_ref().and_then(|order| order.drain.as_ref()).map(|drain| drain.id.clone());
+        let found = self
+            .order
+            .as_ref()
+            .and_then(|order| order.drain.as_ref())
+            .map(|drain| drain.id.clone());
         let (mut marks, mut applied) = (Rounds::new(timing.mark), None);
-        let (mut records, mut quorum) = (Rounds::new(timing.decide_again), Rounds::new(timing.order_poll * 5));
+        let (mut records, mut quorum) =
+            (Rounds::new(timing.decide_again), Rounds::new(timing.order_poll * 5));
         let (mut lives, mut alone_since) = (Rounds::new(timing.members_poll), None);
         let (mut others, mut unheard) = (Rounds::new(timing.decide_again), self.unheard(&running));
         let mut consider = true;
@@ -92,7 +103,8 @@ impl Keeper {
             }
             if let Some(id) = &to_drain {
                 // The order may be old, as after a power cut: the others must do without this member now.
-                let without = if found.as_ref() == Some(id) { Without::Down } else { Without::Removed };
+                let without =
+                    if found.as_ref() == Some(id) { Without::Down } else { Without::Removed };
                 match drains.poll(|| self.ask_others(&running, Some(without))).await {
                     Some((_, at)) if at.elapsed() > ANSWER_HOLDS => drains.begin_anew(),
                     Some((Ok(()), _)) => return self.drain(&running, id).await,
@@ -114,25 +126,35 @@ impl Keeper {
                 output.pass_on();
             }
             let recovery = self.ordered_recovery();
-            let is_quiet = recovery.as_ref().is_some_and(|recovery| !recovery.while_it_serves && self.is_quiet(recovery));
+            let is_quiet = recovery
+                .as_ref()
+                .is_some_and(|recovery| !recovery.while_it_serves && self.is_quiet(recovery));
             if recovery.is_some() || alone_since.is_some() {
                 // Answered in the name of a quorum, by the members of the cluster or by its only one.
                 match quorum.poll(|| self.ask_members(&running)).await {
                     Some(Answer::Members(answer)) => {
                         alone_since = None;
                         lives.begin_anew();
-                        let is_served = |recovery: &&Recovery| recovery.while_it_serves && is_alone(&answer, running.owner);
+                        let is_served = |recovery: &&Recovery| {
+                            recovery.while_it_serves && is_alone(&answer, running.owner)
+                        };
                         if let Some(recovery) = recovery.as_ref().filter(is_served) {
                             if self.restores_alone(recovery) {
                                 return self.stop(&running.etcd, KeeperReason::Recovering).await;
                             }
                         } else if let Some(recovery) = &recovery {
                             let others = format!("{} members are listed", answer.members.len());
-                            let why = if recovery.while_it_serves { &others } else { "a quorum of the cluster responds" };
+                            let why = if recovery.while_it_serves {
+                                &others
+                            } else {
+                                "a quorum of the cluster responds"
+                            };
                             self.not_recovered(recovery, why);
                         }
                     }
-                    Some(Answer::Nothing(_)) if is_quiet => return self.stop(&running.etcd, KeeperReason::Recovering).await,
+                    Some(Answer::Nothing(_)) if is_quiet => {
+                        return self.stop(&running.etcd, KeeperReason::Recovering).await;
+                    }
                     Some(Answer::Nothing(_)) | None => {}
                 }
             } else {
@@ -142,7 +164,9 @@ impl Keeper {
             if let Some(began) = self.unrecorded(&running) {
                 match records.poll(|| self.leave_record(&running, began)).await {
                     Some(Ok(())) => self.recorded(),
-                    Some(Err(error)) => tracing::debug!(%error, "the recovery is not recorded in etcd yet"),
+                    Some(Err(error)) => {
+                        tracing::debug!(%error, "the recovery is not recorded in etcd yet")
+                    }
                     None => {}
                 }
             }
@@ -168,19 +192,27 @@ impl Keeper {
                 match restarts.poll(|| self.ask_for_restart(&running, restart.unless)).await {
                     // Nor does one that lay about while something else was done here.
                     Some((_, at)) if at.elapsed() > ANSWER_HOLDS => restarts.begin_anew(),
-                    Some((Ok(()), _)) => return self.stop(&running.etcd, KeeperReason::SettingsChanged).await,
-                    Some((Err(why), _)) => tracing::warn!(why, "postponing the restart of etcd with new settings"),
+                    Some((Ok(()), _)) => {
+                        return self.stop(&running.etcd, KeeperReason::SettingsChanged).await;
+                    }
+                    Some((Err(why), _)) => {
+                        tracing::warn!(why, "postponing the restart of etcd with new settings")
+                    }
                     None => {}
                 }
             }
             match marks.poll(|| self.leave_mark(&running, applied)).await {
                 Some(Ok((index, is_left))) => {
-                    if is_left && self.store.state.marked_as.as_ref() != Some(&running.order.etcd.peer_url) {
+                    if is_left
+                        && self.store.state.marked_as.as_ref() != Some(&running.order.etcd.peer_url)
+                    {
                         self.store.state.marked_as = Some(running.order.etcd.peer_url.clone());
                         self.save("peer URL of the high-water mark");
                     }
                     // The first mark follows its first sample soon.
-                    marks.due = marks.due.min(now() + if applied.is_none() { soon(timing.mark) } else { timing.mark });
+                    marks.due = marks.due.min(
+                        now() + if applied.is_none() { soon(timing.mark) } else { timing.mark },
+                    );
                     applied = Some(index);
                 }
                 Some(Err(error)) => tracing::debug!(%error, "failed to write the high-water mark"),
@@ -192,7 +224,9 @@ impl Keeper {
                     self.remember(&answer);
                     self.save("member endpoints");
                     if !answer.members.iter().any(|m| m.id == running.owner.member) {
-                        tracing::warn!("the cluster no longer lists this member, but its etcd is still running");
+                        tracing::warn!(
+                            "the cluster no longer lists this member, but its etcd is still running"
+                        );
                         return self.stop(&running.etcd, KeeperReason::MemberRemoved).await;
                     }
                 }
@@ -209,8 +243,11 @@ impl Keeper {
                     others.due = now() + timing.mark;
                 }
                 // By the clock as it is now: that of a machine without a battery was wrong when it started.
-                let ran = u64::try_from(running.etcd.since.elapsed().as_millis()).unwrap_or(u64::MAX);
-                if let Some(record) = lineage::hear(&mut unheard, heard, unix_millis().saturating_sub(ran)) {
+                let ran =
+                    u64::try_from(running.etcd.since.elapsed().as_millis()).unwrap_or(u64::MAX);
+                if let Some(record) =
+                    lineage::hear(&mut unheard, heard, unix_millis().saturating_sub(ran))
+                {
                     return self.superseded(&running.etcd, &record).await;
                 }
                 if unheard.is_empty() {
@@ -231,7 +268,9 @@ impl Keeper {
     fn wanted(&self, running: &Running) -> Wanted {
         let Some(order) = &self.order else { return Wanted::Keep };
         // First, also if it is to stop afterwards: what is being removed ends gently.
-        if let Some(drain) = order.drain.as_ref().filter(|d| !self.store.state.consumed.contains(&d.id)) {
+        if let Some(drain) =
+            order.drain.as_ref().filter(|d| !self.store.state.consumed.contains(&d.id))
+        {
             return Wanted::Drain(drain.id.clone());
         }
         match order.run {
@@ -239,7 +278,9 @@ impl Keeper {
             Run::Wait => return Wanted::Stop(KeeperReason::OrderedToWait),
             Run::Stop => return Wanted::Stop(KeeperReason::OrderedToStop),
         }
-        if let Some(owner) = identity::newest(order, &self.store.state).filter(|owner| *owner != running.owner) {
+        if let Some(owner) =
+            identity::newest(order, &self.store.state).filter(|owner| *owner != running.owner)
+        {
             // A new member comes with a new name. An order that contradicts the data must not end a healthy etcd.
             tracing::error!(ordered = %owner.member, running = %running.owner.member, "the desired state names a member other than the running one");
         }
@@ -248,9 +289,16 @@ impl Keeper {
 
     /// A restart that is ordered and not done with. Where etcd runs with what it is ordered for, it is.
     fn ordered_restart(&mut self, running: &Running) -> Option<Restart> {
-        let restart = self.order.as_ref()?.restart.clone().filter(|restart| !self.store.state.consumed.contains(&restart.id))?;
+        let restart = self
+            .order
+            .as_ref()?
+            .restart
+            .clone()
+            .filter(|restart| !self.store.state.consumed.contains(&restart.id))?;
         let (order, version) = (self.order.clone()?, self.version?);
-        if flags(&order, &self.paths, version, &Start::Data(InitialCheck::Off)).ok()? != running.flags {
+        if flags(&order, &self.paths, version, &Start::Data(InitialCheck::Off)).ok()?
+            != running.flags
+        {
             return Some(restart);
         }
         self.restarted(&order);
@@ -258,7 +306,11 @@ impl Keeper {
         None
     }
 
-    fn ask_for_restart(&self, running: &Running, unless: Unless) -> JoinHandle<(Result<(), String>, Instant)> {
+    fn ask_for_restart(
+        &self,
+        running: &Running,
+        unless: Unless,
+    ) -> JoinHandle<(Result<(), String>, Instant)> {
         let without = match unless {
             Unless::Never => None,
             Unless::QuorumLost => Some(Without::Down),
@@ -276,13 +328,19 @@ impl Keeper {
     }
 
     /// Whether the others can do without this member, and when that was known.
-    fn ask_others(&self, running: &Running, without: Option<Without>) -> JoinHandle<(Result<(), String>, Instant)> {
+    fn ask_others(
+        &self,
+        running: &Running,
+        without: Option<Without>,
+    ) -> JoinHandle<(Result<(), String>, Instant)> {
         let others = ask::others(self.order.as_ref().unwrap_or(&running.order), &self.store.state);
         let (pki, owner, limit) = (self.paths.pki(), running.owner, self.args.timing.ask);
         tokio::spawn(async move {
             let answer = match without {
                 None => Ok(()),
-                Some(without) => ask::others_are_a_quorum(&pki, &others, owner, without, limit).await,
+                Some(without) => {
+                    ask::others_are_a_quorum(&pki, &others, owner, without, limit).await
+                }
             };
             (answer, now())
         })
@@ -296,16 +354,25 @@ impl Keeper {
         tokio::spawn(async move { ask::ask(&pki, &endpoints, &whose, limit).await })
     }
 
-    fn leave_mark(&self, running: &Running, before: Option<u64>) -> JoinHandle<Result<(u64, bool), EtcdError>> {
+    fn leave_mark(
+        &self,
+        running: &Running,
+        before: Option<u64>,
+    ) -> JoinHandle<Result<(u64, bool), EtcdError>> {
         let (pki, owner, limit) = (self.paths.pki(), running.owner, self.args.timing.ask);
         let EtcdSettings { client_url, peer_url, .. } = running.order.etcd.clone();
-        tokio::spawn(async move { mark::leave(&pki, &client_url, owner, &peer_url, before, limit).await })
+        tokio::spawn(async move {
+            mark::leave(&pki, &client_url, owner, &peer_url, before, limit).await
+        })
     }
 
     fn leave_record(&self, running: &Running, began: Began) -> JoinHandle<Result<(), EtcdError>> {
         let (pki, owner, limit) = (self.paths.pki(), running.owner, self.args.timing.ask);
-        let (client_url, ended) = (running.order.etcd.client_url.clone(), self.store.state.ended.clone());
-        tokio::spawn(async move { lineage::leave(&pki, &client_url, owner, &began, &ended, limit).await })
+        let (client_url, ended) =
+            (running.order.etcd.client_url.clone(), self.store.state.ended.clone());
+        tokio::spawn(async move {
+            lineage::leave(&pki, &client_url, owner, &began, &ended, limit).await
+        })
     }
 
     fn ask_life(&self, running: &Running) -> JoinHandle<Option<Record>> {
@@ -316,7 +383,11 @@ impl Keeper {
 
     /// The others, where this etcd was started because nobody answered.
     fn unheard(&self, running: &Running) -> Vec<String> {
-        if self.store.state.unheard { ask::others(&running.order, &self.store.state) } else { Vec::new() }
+        if self.store.state.unheard {
+            ask::others(&running.order, &self.store.state)
+        } else {
+            Vec::new()
+        }
     }
 
     fn ask_lives(&self, running: &Running, unheard: &[String]) -> JoinHandle<Vec<(String, Life)>> {
@@ -326,7 +397,11 @@ impl Keeper {
     }
 
     async fn superseded(&mut self, etcd: &Etcd, record: &Record) -> Next {
-        tracing::warn!(lineage = record.lineage, cluster = record.cluster_id, "the cluster was recovered on another node");
+        tracing::warn!(
+            lineage = record.lineage,
+            cluster = record.cluster_id,
+            "the cluster was recovered on another node"
+        );
         self.ended_by(record);
         self.stop(etcd, KeeperReason::Superseded).await
     }
@@ -400,10 +475,16 @@ impl Keeper {
         };
         tracing::error!(%ended, ran_ms = ran.as_millis(), pause_ms = pause.as_millis(), "etcd exited unexpectedly");
         match fault.filter(|_| is_fault && !is_forgotten) {
-            Some(fault) => self.publish(KeeperPhase::Refused, KeeperReason::DataCorrupt, &format!("{fault}{words}")),
-            None => {
-                self.publish(KeeperPhase::Waiting, KeeperReason::EtcdExited, &format!("{ended} after {} s{words}", ran.as_secs()))
-            }
+            Some(fault) => self.publish(
+                KeeperPhase::Refused,
+                KeeperReason::DataCorrupt,
+                &format!("{fault}{words}"),
+            ),
+            None => self.publish(
+                KeeperPhase::Waiting,
+                KeeperReason::EtcdExited,
+                &format!("{ended} after {} s{words}", ran.as_secs()),
+            ),
         }
         Next::Decide
     }
@@ -414,7 +495,9 @@ impl Keeper {
         if self.backoff.joins() >= JOINS {
             return false;
         }
-        if let Err(error) = disk::archive(&self.paths, &running.order.member_name, self.args.archive_limit) {
+        if let Err(error) =
+            disk::archive(&self.paths, &running.order.member_name, self.args.archive_limit)
+        {
             tracing::warn!(%error, "cannot archive the files left by etcd's failed first start");
             return false;
         }
@@ -423,7 +506,9 @@ impl Keeper {
         let state = &mut self.store.state;
         state.ran_here.retain(|ran| *ran != id);
         // What was permitted did not come about.
-        if let Some(permission) = running.order.permission.as_ref().filter(|p| state.consumed.contains(&p.id)) {
+        if let Some(permission) =
+            running.order.permission.as_ref().filter(|p| state.consumed.contains(&p.id))
+        {
             state.consumed.retain(|consumed| *consumed != permission.id);
             state.identity = None;
         }

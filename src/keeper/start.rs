@@ -22,7 +22,8 @@ use crate::supervise::{Keeper, Next};
 use crate::table::Decision;
 
 /// What etcd and the keeper's own client need.
-const CERTIFICATES: [&str; 7] = ["ca.crt", "peer.crt", "peer.key", "server.crt", "server.key", "client.crt", "client.key"];
+const CERTIFICATES: [&str; 7] =
+    ["ca.crt", "peer.crt", "peer.key", "server.crt", "server.key", "client.crt", "client.key"];
 
 /// Why etcd is not started after all.
 struct Obstacle(KeeperReason, String);
@@ -40,28 +41,41 @@ impl Keeper {
     }
 
     fn try_start(&mut self, order: &Order, look: &Look) -> Result<Running, Obstacle> {
-        let version = self.version.ok_or_else(|| Obstacle(KeeperReason::EtcdNotRunnable, String::new()))?;
+        let version =
+            self.version.ok_or_else(|| Obstacle(KeeperReason::EtcdNotRunnable, String::new()))?;
         self.check_certificates()?;
         let data_dir = self.paths.member(&order.member_name);
         check_locks(&data_dir)?;
-        let database = std::fs::metadata(data_dir.join("member/snap/db")).map_or(0, |found| found.len());
+        let database =
+            std::fs::metadata(data_dir.join("member/snap/db")).map_or(0, |found| found.len());
         let (owner, start) = plan(order, look, database <= COMPARED_UP_TO)?;
-        let flags_now =
-            flags(order, &self.paths, version, &start).map_err(|why| Obstacle(KeeperReason::PeerUrlDiffers, why.to_string()))?;
+        let flags_now = flags(order, &self.paths, version, &start)
+            .map_err(|why| Obstacle(KeeperReason::PeerUrlDiffers, why.to_string()))?;
         // Compared with later orders to see whether etcd must be restarted.
-        let flags_of_data = flags(order, &self.paths, version, &Start::Data(InitialCheck::Off)).unwrap_or_default();
+        let flags_of_data =
+            flags(order, &self.paths, version, &Start::Data(InitialCheck::Off)).unwrap_or_default();
         // Before anything of this start is written down, as it may take a moment.
         if let Some(members) = &look.members {
             let ended = &self.store.state.ended;
-            left_behind::archive(&self.paths, &order.member_name, members, ended, self.args.archive_limit);
+            left_behind::archive(
+                &self.paths,
+                &order.member_name,
+                members,
+                ended,
+                self.args.archive_limit,
+            );
         }
         self.write_down(order, look, owner)?;
         let is_first = matches!(look.decision, Decision::Join(_) | Decision::Bootstrap(_));
         let first = if is_first { FirstStart::watch(&data_dir) } else { None };
         tracing::info!(reason = ?look.decision.reason(), member = %owner.member, flags = ?flags_now, "starting etcd");
         let (output, file) = self.output();
-        let etcd = Etcd::spawn(&self.args.etcd, &flags_now, file)
-            .map_err(|error| Obstacle(KeeperReason::EtcdNotRunnable, format!("{}: {error}", self.args.etcd.display())))?;
+        let etcd = Etcd::spawn(&self.args.etcd, &flags_now, file).map_err(|error| {
+            Obstacle(
+                KeeperReason::EtcdNotRunnable,
+                format!("{}: {error}", self.args.etcd.display()),
+            )
+        })?;
         let state = &mut self.store.state;
         state.etcd_pid = Some(etcd.pid());
         state.runs_with = Some(order.etcd.clone());
@@ -74,7 +88,15 @@ impl Keeper {
         // A drain that was open when the keeper ended: the table has decided, and it is over.
         self.close_drain(DrainStep::StartedAgain);
         self.publish(KeeperPhase::Running, look.decision.reason(), "");
-        Ok(Running { etcd, order: order.clone(), owner, flags: flags_of_data, first, output, was_ready: false })
+        Ok(Running {
+            etcd,
+            order: order.clone(),
+            owner,
+            flags: flags_of_data,
+            first,
+            output,
+            was_ready: false,
+        })
     }
 
     /// Where it writes to: read after the next end, if the last one came soon.
@@ -90,11 +112,17 @@ impl Keeper {
     }
 
     fn check_certificates(&self) -> Result<(), Obstacle> {
-        let missing: Vec<&str> = CERTIFICATES.into_iter().filter(|file| !self.paths.pki().join(file).is_file()).collect();
+        let missing: Vec<&str> = CERTIFICATES
+            .into_iter()
+            .filter(|file| !self.paths.pki().join(file).is_file())
+            .collect();
         if missing.is_empty() {
             return Ok(());
         }
-        Err(Obstacle(KeeperReason::CertificatesMissing, format!("{} in {}", missing.join(", "), self.paths.pki().display())))
+        Err(Obstacle(
+            KeeperReason::CertificatesMissing,
+            format!("{} in {}", missing.join(", "), self.paths.pki().display()),
+        ))
     }
 
     /// Everything that must survive a power cut in the instant in which etcd starts.
@@ -119,7 +147,10 @@ impl Keeper {
         match self.store.save() {
             Err(error) if essential => {
                 self.store.state = before;
-                Err(Obstacle(KeeperReason::StateUnwritable, format!("{}: {error}", self.paths.state().display())))
+                Err(Obstacle(
+                    KeeperReason::StateUnwritable,
+                    format!("{}: {error}", self.paths.state().display()),
+                ))
             }
             // A member that ran here before starts also when the state's disk is full: nothing new must be remembered.
             Err(error) => {
@@ -151,7 +182,8 @@ impl Keeper {
 
     /// Remembers where the members are: the next start may find none of the order's endpoints alive.
     pub(crate) fn remember(&mut self, members: &Members) {
-        let mut endpoints: Vec<String> = members.members.iter().flat_map(|m| m.client_urls.iter().cloned()).collect();
+        let mut endpoints: Vec<String> =
+            members.members.iter().flat_map(|m| m.client_urls.iter().cloned()).collect();
         endpoints.sort();
         endpoints.dedup();
         endpoints.retain(|url| etcd_operator_types::url::strict_address(url).is_some());
@@ -165,11 +197,19 @@ impl Keeper {
 /// its disk has to be read, and after 7 s the next one is asked as well.
 const COMPARED_UP_TO: u64 = 256 << 20;
 
-fn plan<'a>(order: &'a Order, look: &'a Look, is_small: bool) -> Result<(Owner, Start<'a>), Obstacle> {
+fn plan<'a>(
+    order: &'a Order,
+    look: &'a Look,
+    is_small: bool,
+) -> Result<(Owner, Start<'a>), Obstacle> {
     let unknown = || Obstacle(KeeperReason::NotAddedYet, "no member ID yet".to_owned());
     match look.decision {
         Decision::Start(reason) => {
-            let check = if reason == KeeperReason::Listed && is_small { InitialCheck::On } else { InitialCheck::Off };
+            let check = if reason == KeeperReason::Listed && is_small {
+                InitialCheck::On
+            } else {
+                InitialCheck::Off
+            };
             Ok((look.identity.ok_or_else(unknown)?, Start::Data(check)))
         }
         Decision::Join(_) => {
@@ -193,7 +233,9 @@ fn plan<'a>(order: &'a Order, look: &'a Look, is_small: bool) -> Result<(Owner, 
 fn check_locks(data_dir: &Path) -> Result<(), Obstacle> {
     match disk::lock(data_dir) {
         Ok(_released_at_once) => Ok(()),
-        Err(error @ ArchiveError::InUse(_)) => Err(Obstacle(KeeperReason::DataInUse, error.to_string())),
+        Err(error @ ArchiveError::InUse(_)) => {
+            Err(Obstacle(KeeperReason::DataInUse, error.to_string()))
+        }
         Err(error) => Err(Obstacle(KeeperReason::DiskUnreadable, error.to_string())),
     }
 }

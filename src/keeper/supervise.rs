@@ -112,10 +112,13 @@ impl Backoff {
     }
     /// The order changed, or etcd ran well.
     pub(crate) fn reset(&mut self) {
-        (self.failures, self.until, self.faults, self.refused_until, self.unanswered) = (0, None, 0, None, None);
+        (self.failures, self.until, self.faults, self.refused_until, self.unanswered) =
+            (0, None, 0, None, None);
     }
     fn left(&self) -> Option<Duration> {
-        self.until.map(|until| until.saturating_duration_since(now())).filter(|left| !left.is_zero())
+        self.until
+            .map(|until| until.saturating_duration_since(now()))
+            .filter(|left| !left.is_zero())
     }
     /// Whether data that etcd does not run on is left alone: beside a quorum, and while that elects a leader. Where there is none for long it is tried all
     /// the same: it may be all that is left.
@@ -192,7 +195,8 @@ impl Keeper {
             let id = permission.id.clone();
             note(&mut self.store.state.consumed, &id);
         }
-        let identity = self.order.as_ref().and_then(|order| identity::newest(order, &self.store.state));
+        let identity =
+            self.order.as_ref().and_then(|order| identity::newest(order, &self.store.state));
         if let (StateAtStart::Lost, Some(owner)) = (at_start, identity) {
             let id = owner.member.to_string();
             tracing::warn!(
@@ -234,7 +238,13 @@ impl Keeper {
         // At once, as a cold start has no time to lose.
         let (image, look) = tokio::join!(
             prove_image(self.version, &self.args.etcd),
-            look(&self.paths, &self.store.state, order.as_ref(), self.suspect.as_deref(), &self.args.timing),
+            look(
+                &self.paths,
+                &self.store.state,
+                order.as_ref(),
+                self.suspect.as_deref(),
+                &self.args.timing
+            ),
         );
         match image {
             Ok(version) => {
@@ -264,10 +274,12 @@ impl Keeper {
         match (look.decision, order) {
             // Looked at again meanwhile: the others may be gone.
             (Decision::Start(reason), Some(_)) if self.backoff.refuses(reason) => again,
-            (Decision::Start(_) | Decision::Join(_) | Decision::Bootstrap(_), Some(order)) => match self.backoff.left() {
-                Some(left) => Next::Idle(left),
-                None => self.start(&order, &look).await,
-            },
+            (Decision::Start(_) | Decision::Join(_) | Decision::Bootstrap(_), Some(order)) => {
+                match self.backoff.left() {
+                    Some(left) => Next::Idle(left),
+                    None => self.start(&order, &look).await,
+                }
+            }
             (Decision::Archive(reason), Some(order)) => self.archive(&order, &look, reason),
             (Decision::RecordRemoval(_), Some(_)) => self.record_removal(&look),
             (Decision::Wait(reason), _) => {
@@ -326,19 +338,28 @@ impl Keeper {
 
     fn archive(&mut self, order: &Order, look: &Look, reason: KeeperReason) -> Next {
         self.publish(KeeperPhase::Stopped, reason, &look.detail);
-        let (reason, why) = match disk::archive(&self.paths, &order.member_name, self.args.archive_limit) {
-            Ok(to) => {
-                tracing::warn!(to = %to.display(), ?reason, "archived the data");
-                if let (KeeperReason::ArchivingRemoved | KeeperReason::Retiring, Some(archive)) = (reason, &order.archive) {
-                    note(&mut self.store.state.consumed, &archive.id);
+        let (reason, why) =
+            match disk::archive(&self.paths, &order.member_name, self.args.archive_limit) {
+                Ok(to) => {
+                    tracing::warn!(to = %to.display(), ?reason, "archived the data");
+                    if let (
+                        KeeperReason::ArchivingRemoved | KeeperReason::Retiring,
+                        Some(archive),
+                    ) = (reason, &order.archive)
+                    {
+                        note(&mut self.store.state.consumed, &archive.id);
+                    }
+                    self.save("data archived");
+                    return Next::Decide;
                 }
-                self.save("data archived");
-                return Next::Decide;
-            }
-            Err(error @ ArchiveError::Full { .. }) => (KeeperReason::ArchiveFull, error.to_string()),
-            Err(error @ ArchiveError::InUse(_)) => (KeeperReason::DataInUse, error.to_string()),
-            Err(error @ ArchiveError::Io { .. }) => (KeeperReason::ArchiveFailed, error.to_string()),
-        };
+                Err(error @ ArchiveError::Full { .. }) => {
+                    (KeeperReason::ArchiveFull, error.to_string())
+                }
+                Err(error @ ArchiveError::InUse(_)) => (KeeperReason::DataInUse, error.to_string()),
+                Err(error @ ArchiveError::Io { .. }) => {
+                    (KeeperReason::ArchiveFailed, error.to_string())
+                }
+            };
         self.publish(KeeperPhase::Refused, reason, &why);
         Next::Idle(self.args.timing.decide_again)
     }
@@ -354,11 +375,16 @@ impl Keeper {
                 Event::Time => {}
             }
             let found = disk::FileSystem::of(&self.paths).ok().flatten();
-            if found.is_some_and(|found| self.store.state.file_system.as_deref().is_none_or(|recorded| found.is(recorded))) {
+            if found.is_some_and(|found| {
+                self.store.state.file_system.as_deref().is_none_or(|recorded| found.is(recorded))
+            }) {
                 return Next::Decide;
             }
             if now() >= until {
-                tracing::error!(detail, "the data disk is still missing; exiting so that the kubelet mounts it again");
+                tracing::error!(
+                    detail,
+                    "the data disk is still missing; exiting so that the kubelet mounts it again"
+                );
                 return Next::Exit(ExitCode::FAILURE);
             }
         }
@@ -415,7 +441,8 @@ impl Keeper {
             }
             // If this node is recovered one day it must know all lives that are over: the store that it begins from may be of the first.
             let before = state.last_order.as_ref().and_then(|before| before.cluster_id.clone());
-            if let Some(before) = before.filter(|before| order.cluster_id.as_ref() != Some(before)) {
+            if let Some(before) = before.filter(|before| order.cluster_id.as_ref() != Some(before))
+            {
                 note(&mut state.ended, &before);
             }
             state.ended.retain(|id| order.cluster_id.as_ref() != Some(id));

@@ -194,7 +194,11 @@ pub fn decide(facts: &Facts) -> Decision {
     }
     match (facts.identity, facts.data, facts.archive) {
         // Also without an order: a removed member never runs again, whatever happens to the order file.
-        (IdentityFact::Removed, DataFact::Mine, ArchiveFact::Ordered | ArchiveFact::AlsoUnremoved) => {
+        (
+            IdentityFact::Removed,
+            DataFact::Mine,
+            ArchiveFact::Ordered | ArchiveFact::AlsoUnremoved,
+        ) => {
             return Decision::Archive(KeeperReason::ArchivingRemoved);
         }
         (IdentityFact::Removed, ..) => return Decision::Stop(KeeperReason::MemberRemoved),
@@ -214,7 +218,9 @@ pub fn decide(facts: &Facts) -> Decision {
             return match facts.data {
                 DataFact::Mine if mine => Decision::Archive(KeeperReason::Retiring),
                 DataFact::Empty => Decision::Stop(KeeperReason::OrderedToStop),
-                DataFact::Mine | DataFact::Foreign | DataFact::Damaged => Decision::Stop(KeeperReason::OthersDataStays),
+                DataFact::Mine | DataFact::Foreign | DataFact::Damaged => {
+                    Decision::Stop(KeeperReason::OthersDataStays)
+                }
             };
         }
         OrderFact::Stop => return Decision::Stop(KeeperReason::OrderedToStop),
@@ -236,17 +242,27 @@ fn known(facts: &Facts) -> Decision {
         },
         (PeersFact::Superseded, _) => Decision::Wait(KeeperReason::Superseded),
         (PeersFact::NoAnswer, DataFact::Empty) => Decision::Wait(KeeperReason::EmptyAndNoAnswer),
-        (PeersFact::NoAnswer | PeersFact::NotListed, DataFact::Foreign) => Decision::Wait(KeeperReason::ForeignData),
-        (PeersFact::NoAnswer | PeersFact::NotListed, DataFact::Damaged) => Decision::Wait(KeeperReason::DamagedData),
+        (PeersFact::NoAnswer | PeersFact::NotListed, DataFact::Foreign) => {
+            Decision::Wait(KeeperReason::ForeignData)
+        }
+        (PeersFact::NoAnswer | PeersFact::NotListed, DataFact::Damaged) => {
+            Decision::Wait(KeeperReason::DamagedData)
+        }
         (PeersFact::NotListed, DataFact::Empty) => Decision::Wait(KeeperReason::NotAddedYet),
-        (PeersFact::NotListed, DataFact::Mine) => Decision::RecordRemoval(KeeperReason::MemberRemoved),
+        (PeersFact::NotListed, DataFact::Mine) => {
+            Decision::RecordRemoval(KeeperReason::MemberRemoved)
+        }
         (PeersFact::Unstarted | PeersFact::Started, DataFact::Mine) => match facts.log {
             LogFact::Whole => Decision::Start(KeeperReason::Listed),
             LogFact::Behind => Decision::Refuse(KeeperReason::LogBehind),
             LogFact::Unread => Decision::Wait(KeeperReason::MarkUnread),
         },
-        (PeersFact::Unstarted | PeersFact::Started, DataFact::Foreign) => Decision::Archive(KeeperReason::ArchivingForeign),
-        (PeersFact::Unstarted | PeersFact::Started, DataFact::Damaged) => Decision::Refuse(KeeperReason::DataLost),
+        (PeersFact::Unstarted | PeersFact::Started, DataFact::Foreign) => {
+            Decision::Archive(KeeperReason::ArchivingForeign)
+        }
+        (PeersFact::Unstarted | PeersFact::Started, DataFact::Damaged) => {
+            Decision::Refuse(KeeperReason::DataLost)
+        }
         (PeersFact::Started, DataFact::Empty) => Decision::Refuse(KeeperReason::DataLost),
         (PeersFact::Unstarted, DataFact::Empty) => match facts.history {
             History::NeverRan => Decision::Join(KeeperReason::Joining),
@@ -261,14 +277,21 @@ fn unknown(facts: &Facts) -> Decision {
     match (facts.data, facts.permission, facts.peers) {
         (DataFact::Foreign | DataFact::Mine, ..) => Decision::Wait(KeeperReason::ForeignData),
         (DataFact::Damaged, ..) => Decision::Wait(KeeperReason::DamagedData),
-        (DataFact::Empty, PermissionFact::Bootstrap, PeersFact::NoAnswer) => Decision::Bootstrap(KeeperReason::Bootstrapping),
+        (DataFact::Empty, PermissionFact::Bootstrap, PeersFact::NoAnswer) => {
+            Decision::Bootstrap(KeeperReason::Bootstrapping)
+        }
         // The cluster that the order names is alive: a second one beside it is never what was meant.
         (
             DataFact::Empty,
             PermissionFact::Absent | PermissionFact::Bootstrap,
-            PeersFact::Superseded | PeersFact::NotListed | PeersFact::Unstarted | PeersFact::Started,
+            PeersFact::Superseded
+            | PeersFact::NotListed
+            | PeersFact::Unstarted
+            | PeersFact::Started,
         ) => Decision::Wait(KeeperReason::NotAddedYet),
-        (DataFact::Empty, PermissionFact::Absent, PeersFact::NoAnswer) => Decision::Wait(KeeperReason::NotAddedYet),
+        (DataFact::Empty, PermissionFact::Absent, PeersFact::NoAnswer) => {
+            Decision::Wait(KeeperReason::NotAddedYet)
+        }
     }
 }
 

@@ -48,7 +48,12 @@ pub(crate) enum Standing {
 
 impl Arrival {
     /// Looks at it. Does not return if this keeper must not run: it is then the one before again.
-    pub(crate) fn look(args: &KeeperArgs, paths: &Paths, store: &mut Store, at_start: StateAtStart) -> Self {
+    pub(crate) fn look(
+        args: &KeeperArgs,
+        paths: &Paths,
+        store: &mut Store,
+        at_start: StateAtStart,
+    ) -> Self {
         let standing = if is_next() { Standing::New } else { Standing::Kept };
         match standing {
             Standing::New => new(args, paths, store, at_start),
@@ -56,13 +61,14 @@ impl Arrival {
                 let handed = store.state.hand_over.as_mut().and_then(|h| h.etcd.take());
                 close(&mut store.state, &boot_id(), || sha256(Path::new(OWN)));
                 // In a new container there is none of the old one's processes; after a keeper that went back there is.
-                let adopted = handed.and_then(|handed| match adopt(args, paths, &store.state, &handed) {
-                    Ok(adopted) => Some(adopted),
-                    Err(why) => {
-                        tracing::info!(why, "no running etcd to adopt");
-                        None
-                    }
-                });
+                let adopted =
+                    handed.and_then(|handed| match adopt(args, paths, &store.state, &handed) {
+                        Ok(adopted) => Some(adopted),
+                        Err(why) => {
+                            tracing::info!(why, "no running etcd to adopt");
+                            None
+                        }
+                    });
                 Self { standing, adopted, listening: None }
             }
         }
@@ -100,12 +106,24 @@ fn take(
     if at_start == StateAtStart::Lost {
         return Err(Cannot::Read);
     }
-    let own = sha256(Path::new(OWN)).map_err(|error| Cannot::TakeOver(format!("it cannot read its own binary: {error}")))?;
+    let own = sha256(Path::new(OWN))
+        .map_err(|error| Cannot::TakeOver(format!("it cannot read its own binary: {error}")))?;
     let open = state.hand_over.as_ref().filter(|h| h.step == HandOverStep::Begun && h.to == own);
-    let open = open.ok_or_else(|| Cannot::TakeOver(format!("the state file records no upgrade to it ({own})")))?;
-    let listening = probe::listen(args.probe_port)
-        .map_err(|error| Cannot::TakeOver(format!("it cannot listen for probes on port {}: {error}", args.probe_port)))?;
-    let adopted = open.etcd.as_ref().map(|handed| adopt(args, paths, state, handed)).transpose().map_err(Cannot::TakeOver)?;
+    let open = open.ok_or_else(|| {
+        Cannot::TakeOver(format!("the state file records no upgrade to it ({own})"))
+    })?;
+    let listening = probe::listen(args.probe_port).map_err(|error| {
+        Cannot::TakeOver(format!(
+            "it cannot listen for probes on port {}: {error}",
+            args.probe_port
+        ))
+    })?;
+    let adopted = open
+        .etcd
+        .as_ref()
+        .map(|handed| adopt(args, paths, state, handed))
+        .transpose()
+        .map_err(Cannot::TakeOver)?;
     Ok((listening, adopted))
 }
 
@@ -127,7 +145,8 @@ fn go_back(paths: &Paths, store: &mut Store, why: Cannot) -> ! {
             tracing::error!(why, "cannot take over; rolling back to bin/keeper");
             if let Some(open) = &mut store.state.hand_over {
                 // Its etcd stays in the record: the one before is to adopt it.
-                (open.step, open.message) = (HandOverStep::Refused, format!("it could not take over: {why}"));
+                (open.step, open.message) =
+                    (HandOverStep::Refused, format!("it could not take over: {why}"));
             }
             if let Err(error) = store.save() {
                 tracing::error!(%error, "cannot record why the keeper upgrade failed");
@@ -156,24 +175,41 @@ fn close(state: &mut State, boot: &str, own: impl FnOnce() -> io::Result<String>
     if own().is_ok_and(|own| own == open.to) {
         open.step = HandOverStep::Done;
     } else if open.boot_id != boot {
-        tracing::warn!(to = open.to, "the machine went down while the new keeper was on probation; the upgrade may be retried");
+        tracing::warn!(
+            to = open.to,
+            "the machine went down while the new keeper was on probation; the upgrade may be retried"
+        );
         state.hand_over = None;
     } else {
         open.step = HandOverStep::Refused;
         open.message =
             "it exited during its probation, which also restarted etcd; see the log of the previous container".to_owned();
-        tracing::error!(to = open.to, "the new keeper exited during its probation; the upgrade is not retried automatically");
+        tracing::error!(
+            to = open.to,
+            "the new keeper exited during its probation; the upgrade is not retried automatically"
+        );
     }
 }
 
 /// The running etcd as if this keeper had started it.
-fn adopt(args: &KeeperArgs, paths: &Paths, state: &State, handed: &HandedEtcd) -> Result<(Running, EtcdVersion), String> {
+fn adopt(
+    args: &KeeperArgs,
+    paths: &Paths,
+    state: &State,
+    handed: &HandedEtcd,
+) -> Result<(Running, EtcdVersion), String> {
     let etcd = Etcd::adopt(handed.pid, &args.etcd, Duration::from_secs(handed.ran_seconds))?;
     // The order that the other one followed, not one that has come since: what differs in that is seen by the loop, and acted upon.
-    let order: Order = state.last_order.as_deref().cloned().ok_or("the state file has no desired state")?;
+    let order: Order =
+        state.last_order.as_deref().cloned().ok_or("the state file has no desired state")?;
     // What it runs with, which that order may have been about to change.
-    let order = Order { etcd: state.runs_with.clone().unwrap_or_else(|| order.etcd.clone()), ..order };
-    let version = state.etcd_version.as_deref().and_then(EtcdVersion::of_state).ok_or("the state file has no etcd version")?;
+    let order =
+        Order { etcd: state.runs_with.clone().unwrap_or_else(|| order.etcd.clone()), ..order };
+    let version = state
+        .etcd_version
+        .as_deref()
+        .and_then(EtcdVersion::of_state)
+        .ok_or("the state file has no etcd version")?;
     let id = |id: &str| u64::from_str_radix(id, 16).map_err(|error| format!("ID {id}: {error}"));
     let owner = Owner {
         cluster: etcd_operator_types::ClusterId(id(&handed.cluster_id)?),
@@ -181,7 +217,18 @@ fn adopt(args: &KeeperArgs, paths: &Paths, state: &State, handed: &HandedEtcd) -
     };
     // As this keeper renders them: that another version renders the same order in another way is no reason to restart etcd.
     let flags = flags(&order, paths, version, &Start::Data(InitialCheck::Off)).unwrap_or_default();
-    Ok((Running { etcd, order, owner, flags, first: None, output: Output::resume(paths), was_ready: true }, version))
+    Ok((
+        Running {
+            etcd,
+            order,
+            owner,
+            flags,
+            first: None,
+            output: Output::resume(paths),
+            was_ready: true,
+        },
+        version,
+    ))
 }
 
 impl Keeper {
@@ -208,7 +255,10 @@ impl Keeper {
         self.prove_until = None;
         if let Some(open) = &mut self.store.state.hand_over {
             open.step = HandOverStep::Done;
-            tracing::info!(binary = open.to, "keeper upgrade finished; this keeper is now bin/keeper");
+            tracing::info!(
+                binary = open.to,
+                "keeper upgrade finished; this keeper is now bin/keeper"
+            );
         }
         self.save("keeper upgrade finished");
     }
@@ -237,7 +287,12 @@ fn keep(paths: &Paths) -> io::Result<()> {
     } else {
         // The agent has put a later one there: not that, but what has been proven.
         let temporary = paths.keeper().with_file_name(".keeper.tmp");
-        let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o755).open(&temporary)?;
+        let mut file = OpenOptions::new()
+            .write(true)
+            .create(true)
+            .truncate(true)
+            .mode(0o755)
+            .open(&temporary)?;
         io::copy(&mut File::open(own)?, &mut file)?;
         file.sync_all()?;
         fs::rename(temporary, paths.keeper())?;
@@ -253,7 +308,13 @@ mod tests {
     use super::*;
 
     fn closed(step: HandOverStep, own: &str, boot: &str) -> Option<(HandOverStep, String)> {
-        let open = HandOver { to: "new".into(), step, message: String::new(), etcd: None, boot_id: "b1".into() };
+        let open = HandOver {
+            to: "new".into(),
+            step,
+            message: String::new(),
+            etcd: None,
+            boot_id: "b1".into(),
+        };
         let mut state = State { hand_over: Some(open), ..State::default() };
         close(&mut state, boot, || Ok(own.to_owned()));
         state.hand_over.map(|h| (h.step, h.message))
@@ -264,7 +325,11 @@ mod tests {
         for step in [HandOverStep::Begun, HandOverStep::Proving] {
             let (end, why) = closed(step, "old", "b1").unwrap();
             assert!(end == HandOverStep::Refused && why.contains("during its probation"));
-            assert_eq!(closed(step, "new", "b1").unwrap().0, HandOverStep::Done, "cut off after the rename");
+            assert_eq!(
+                closed(step, "new", "b1").unwrap().0,
+                HandOverStep::Done,
+                "cut off after the rename"
+            );
             assert_eq!(closed(step, "old", "b2"), None, "a power cut is no fault of its own");
         }
         for step in [HandOverStep::Done, HandOverStep::Refused] {

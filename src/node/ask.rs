@@ -70,7 +70,9 @@ enum Not {
 pub async fn ask(pki: &Path, endpoints: &[String], whose: &Whose, limit: Duration) -> Answer {
     let tls = match Tls::read(pki) {
         Ok(tls) => tls,
-        Err(error) => return Answer::Nothing(format!("cannot read the client certificate: {error}")),
+        Err(error) => {
+            return Answer::Nothing(format!("cannot read the client certificate: {error}"));
+        }
     };
     if endpoints.is_empty() {
         return Answer::Nothing("no endpoint of another member is known".to_owned());
@@ -79,7 +81,9 @@ pub async fn ask(pki: &Path, endpoints: &[String], whose: &Whose, limit: Duratio
         let (tls, whose) = (tls.clone(), whose.clone());
         async move {
             let members = ask_one(&endpoint, &tls, &whose, limit).await.map_err(Not::Answered)?;
-            let is_listed = whose.member.is_none_or(|own| members.members.iter().any(|member| member.id == own));
+            let is_listed = whose
+                .member
+                .is_none_or(|own| members.members.iter().any(|member| member.id == own));
             if is_listed { Ok(members) } else { Err(Not::Listed(members)) }
         }
     });
@@ -161,7 +165,8 @@ pub async fn others_are_a_quorum(
         Answer::Members(members) => members.members,
         Answer::Nothing(why) => return Err(why),
     };
-    let tls = Tls::read(pki).map_err(|error| format!("cannot read the client certificate: {error}"))?;
+    let tls =
+        Tls::read(pki).map_err(|error| format!("cannot read the client certificate: {error}"))?;
     let voters: Vec<_> = members.into_iter().filter(|m| !m.is_learner).collect();
     let mut tasks = JoinSet::new();
     for member in voters.iter().filter(|m| m.id != own.member).cloned() {
@@ -194,7 +199,12 @@ pub async fn others_are_a_quorum(
     Err(format!("{well} of the {others} other voters are healthy, which is not a quorum of {of}"))
 }
 
-async fn ask_one(endpoint: &str, tls: &Tls, whose: &Whose, limit: Duration) -> Result<Members, String> {
+async fn ask_one(
+    endpoint: &str,
+    tls: &Tls,
+    whose: &Whose,
+    limit: Duration,
+) -> Result<Members, String> {
     let client = EtcdClient::new(endpoint, tls).await.map_err(|e| e.to_string())?;
     tokio::select! {
         answer = list(&client, whose, limit) => answer,
@@ -218,7 +228,12 @@ async fn leaderless(client: &EtcdClient, limit: Duration) {
 async fn list(client: &EtcdClient, whose: &Whose, limit: Duration) -> Result<Members, String> {
     let members = client.member_list(limit).await.map_err(|e| e.to_string())?;
     if members.cluster_id != whose.cluster {
-        return Err(format!("{}: belongs to cluster {}, not {}", client.endpoint(), members.cluster_id, whose.cluster));
+        return Err(format!(
+            "{}: belongs to cluster {}, not {}",
+            client.endpoint(),
+            members.cluster_id,
+            whose.cluster
+        ));
     }
     if !whose.counts(&members.members) {
         return Err(format!(
@@ -239,7 +254,13 @@ pub struct Poll {
 impl Poll {
     /// Starts asking.
     #[must_use]
-    pub fn start(pki: &Path, endpoints: &[String], whose: &Whose, every: Duration, limit: Duration) -> Self {
+    pub fn start(
+        pki: &Path,
+        endpoints: &[String],
+        whose: &Whose,
+        every: Duration,
+        limit: Duration,
+    ) -> Self {
         let (sender, answers) = mpsc::channel(16);
         let pki = pki.to_owned();
         let tasks = endpoints
@@ -299,8 +320,10 @@ mod tests {
             client_urls: vec![format!("https://10.0.0.{id}:2379")],
             is_learner: false,
         };
-        let known =
-            State { known_endpoints: vec!["https://10.0.0.1:2379".into(), "https://10.0.0.2:2379".into()], ..State::default() };
+        let known = State {
+            known_endpoints: vec!["https://10.0.0.1:2379".into(), "https://10.0.0.2:2379".into()],
+            ..State::default()
+        };
         let whose = Whose::of(ClusterId(1), Some(MemberId(9)), &known);
         assert!(!whose.counts(&[member(7)]));
         assert!(whose.counts(&[member(2)]) && whose.counts(&[member(9)]));

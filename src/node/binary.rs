@@ -57,8 +57,12 @@ impl Hashed {
         {
             match done.await {
                 Ok(Ok(hash)) => self.hash = Some(hash),
-                Ok(Err(error)) => tracing::error!(path = %self.path.display(), %error, "cannot read the binary"),
-                Err(error) => tracing::error!(path = %self.path.display(), %error, "hashing the binary was interrupted"),
+                Ok(Err(error)) => {
+                    tracing::error!(path = %self.path.display(), %error, "cannot read the binary")
+                }
+                Err(error) => {
+                    tracing::error!(path = %self.path.display(), %error, "hashing the binary was interrupted")
+                }
             }
         }
         self.hash.as_deref()
@@ -73,7 +77,9 @@ impl Hashed {
 /// The kernel's ID of this boot of the machine; empty if it has none.
 #[must_use]
 pub fn boot_id() -> String {
-    std::fs::read_to_string("/proc/sys/kernel/random/boot_id").map(|id| id.trim().to_owned()).unwrap_or_default()
+    std::fs::read_to_string("/proc/sys/kernel/random/boot_id")
+        .map(|id| id.trim().to_owned())
+        .unwrap_or_default()
 }
 
 #[cfg(test)]

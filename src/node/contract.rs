@@ -468,7 +468,10 @@ impl Paths {
     /// The paths of a cluster under the two configurable roots.
     #[must_use]
     pub fn new(operator_root: &Path, data_root: &Path, namespace: &str, cluster: &str) -> Self {
-        Self { dir: operator_root.join(namespace).join(cluster), data: data_root.join(namespace).join(cluster) }
+        Self {
+            dir: operator_root.join(namespace).join(cluster),
+            data: data_root.join(namespace).join(cluster),
+        }
     }
     /// The agent's order.
     #[must_use]

@@ -30,10 +30,23 @@ impl FileSystem {
     pub fn of(paths: &Paths) -> io::Result<Option<Self>> {
         let marker = match fs::read(paths.marker()) {
             Ok(marker) => marker,
-            Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => return Ok(None),
+            Err(error)
+                if matches!(
+                    error.kind(),
+                    io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
+                ) =>
+            {
+                return Ok(None);
+            }
             Err(error) => return Err(error),
         };
-        let marker = String::from_utf8_lossy(&marker).split_whitespace().next().unwrap_or_default().chars().take(64).collect();
+        let marker = String::from_utf8_lossy(&marker)
+            .split_whitespace()
+            .next()
+            .unwrap_or_default()
+            .chars()
+            .take(64)
+            .collect();
         let id = format!("{:016x}", statvfs(&paths.data)?.f_fsid);
         Ok(Some(Self { id, marker }))
     }
@@ -105,7 +118,11 @@ pub fn lock(member: &Path) -> Result<Locks, ArchiveError> {
     let wal_dir = member.join("member").join("wal");
     let segment = match wal::last_segment(&wal_dir) {
         Ok(segment) => segment,
-        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => None,
+        Err(error)
+            if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) =>
+        {
+            None
+        }
         Err(source) => return Err(ArchiveError::Io { path: wal_dir, source }),
     };
     if let Some(segment) = segment
@@ -120,7 +137,11 @@ pub fn lock(member: &Path) -> Result<Locks, ArchiveError> {
 fn open(path: &Path) -> Result<Option<File>, ArchiveError> {
     match OpenOptions::new().read(true).write(true).open(path) {
         Ok(file) => Ok(Some(file)),
-        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => Ok(None),
+        Err(error)
+            if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) =>
+        {
+            Ok(None)
+        }
         Err(source) => Err(ArchiveError::Io { path: path.to_owned(), source }),
     }
 }
@@ -139,7 +160,9 @@ fn locked(path: &Path, file: File, result: Result<(), Errno>) -> Result<File, Ar
 /// When the archive would hold more than `limit` bytes, or the file system fails.
 pub fn fits_archive(paths: &Paths, member_name: &str, limit: u64) -> Result<(), ArchiveError> {
     let taken = |path: PathBuf| match size(&path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(ArchiveError::Io { path, source: error }),
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            Err(ArchiveError::Io { path, source: error })
+        }
         size => Ok(size.unwrap_or(0)),
     };
     let archive = paths.archive();
@@ -188,7 +211,11 @@ pub fn size(path: &Path) -> io::Result<u64> {
     for entry in fs::read_dir(path)? {
         let entry = entry?;
         let metadata = entry.metadata()?;
-        total = total.saturating_add(if metadata.is_dir() { size(&entry.path())? } else { metadata.len() });
+        total = total.saturating_add(if metadata.is_dir() {
+            size(&entry.path())?
+        } else {
+            metadata.len()
+        });
     }
     Ok(total)
 }
@@ -203,7 +230,11 @@ mod tests {
         fs::create_dir_all(paths.member("cp1-1").join("member/snap")).unwrap();
         fs::create_dir_all(paths.member("cp1-1").join("member/wal")).unwrap();
         fs::write(paths.member("cp1-1").join("member/snap/db"), [0; 1000]).unwrap();
-        fs::write(paths.member("cp1-1").join("member/wal/0000000000000000-0000000000000000.wal"), [0; 24]).unwrap();
+        fs::write(
+            paths.member("cp1-1").join("member/wal/0000000000000000-0000000000000000.wal"),
+            [0; 24],
+        )
+        .unwrap();
         paths
     }
 
@@ -227,7 +258,10 @@ mod tests {
     fn data_is_moved_not_deleted_and_only_up_to_the_bound() {
         let dir = tempfile::tempdir().unwrap();
         let paths = paths(dir.path());
-        assert!(matches!(archive(&paths, "cp1-1", 1000), Err(ArchiveError::Full { held: 0, more: 1024, .. })));
+        assert!(matches!(
+            archive(&paths, "cp1-1", 1000),
+            Err(ArchiveError::Full { held: 0, more: 1024, .. })
+        ));
         let to = archive(&paths, "cp1-1", 1024).unwrap();
         assert_eq!(fs::metadata(to.join("member/snap/db")).unwrap().len(), 1000);
         assert!(!paths.member("cp1-1").exists());

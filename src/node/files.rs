@@ -31,7 +31,9 @@ pub fn read<T: DeserializeOwned>(path: &Path) -> Found<T> {
     match result {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Found::Missing,
         Err(error) => Found::Unusable(format!("cannot be read: {error}")),
-        Ok(size) if size as u64 > MAX_FILE => Found::Unusable(format!("is larger than {MAX_FILE} bytes")),
+        Ok(size) if size as u64 > MAX_FILE => {
+            Found::Unusable(format!("is larger than {MAX_FILE} bytes"))
+        }
         Ok(_) => match serde_json::from_slice(&text) {
             Ok(value) => Found::Whole(value),
             Err(error) => Found::Unusable(format!("is truncated or malformed: {error}")),
@@ -69,7 +71,8 @@ pub fn write_from(path: &Path, mut content: impl Read, mode: u32) -> io::Result<
     let mut step = || -> io::Result<()> {
         // A leftover of a crash may have another mode.
         remove_if_there(&temporary)?;
-        let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&temporary)?;
+        let mut file =
+            OpenOptions::new().write(true).create_new(true).mode(mode).open(&temporary)?;
         io::copy(&mut content, &mut file)?;
         file.flush()?;
         // The umask must not decide.
@@ -146,9 +149,14 @@ impl Store {
     #[must_use]
     pub fn load(path: PathBuf) -> (Self, StateAtStart) {
         let (mut state, at_start, written) = match read::<State>(&path) {
-            Found::Whole(state) if state.format == FORMAT => (state.clone(), StateAtStart::Found, Some(state)),
+            Found::Whole(state) if state.format == FORMAT => {
+                (state.clone(), StateAtStart::Found, Some(state))
+            }
             Found::Whole(state) => {
-                tracing::error!(format = state.format, "the state file has an unsupported format; starting without it");
+                tracing::error!(
+                    format = state.format,
+                    "the state file has an unsupported format; starting without it"
+                );
                 (State::default(), StateAtStart::Lost, None)
             }
             Found::Missing => (State::default(), StateAtStart::Lost, None),

@@ -13,7 +13,10 @@ pub fn newest(order: &Order, state: &State) -> Option<Owner> {
     let own = state
         .identity
         .as_ref()
-        .filter(|own| own.lineage == order.lineage && (own.member_name.is_empty() || own.member_name == order.member_name))
+        .filter(|own| {
+            own.lineage == order.lineage
+                && (own.member_name.is_empty() || own.member_name == order.member_name)
+        })
         .and_then(|own| Some((own.sequence, owner(Some(&own.cluster_id), Some(&own.member_id))?)));
     match (ordered, own) {
         (Some(_), Some((sequence, own))) if sequence > order.sequence => Some(own),
@@ -58,7 +61,13 @@ mod tests {
     use crate::order::tests::order;
 
     fn own(lineage: u64, sequence: u64, name: &str) -> State {
-        let identity = Identity { lineage, sequence, cluster_id: "c2".into(), member_id: "a2".into(), member_name: name.into() };
+        let identity = Identity {
+            lineage,
+            sequence,
+            cluster_id: "c2".into(),
+            member_id: "a2".into(),
+            member_name: name.into(),
+        };
         State { identity: Some(identity), ..State::default() }
     }
 

@@ -37,7 +37,9 @@ pub fn load(path: &Path, state: &State) -> Loaded {
         Found::Missing => "order.json is missing".to_owned(),
         Found::Unusable(why) => format!("order.json {why}"),
         Found::Whole(Format { format }) if format != FORMAT => {
-            format!("order.json has format {format}, but this keeper reads {FORMAT}; upgrade the keeper first")
+            format!(
+                "order.json has format {format}, but this keeper reads {FORMAT}; upgrade the keeper first"
+            )
         }
         Found::Whole(_) => match read::<Order>(path) {
             Found::Missing => "order.json is missing".to_owned(),
@@ -48,8 +50,11 @@ pub fn load(path: &Path, state: &State) -> Loaded {
             },
         },
     };
-    let fallback =
-        if copy.is_some() { "the last accepted desired state stays in effect" } else { "there is no earlier desired state" };
+    let fallback = if copy.is_some() {
+        "the last accepted desired state stays in effect"
+    } else {
+        "there is no earlier desired state"
+    };
     Loaded { order: copy, refused: Some(format!("{refused}; {fallback}")) }
 }
 
@@ -87,8 +92,15 @@ pub fn objection(order: &Order, state: &State) -> Option<String> {
 fn takes_back(order: &Order, last: &Order, state: &State) -> Option<&'static str> {
     let same_name = order.member_name == last.member_name;
     let is_over = last.member_id.as_ref().is_some_and(|id| state.removed.contains(id));
-    if order.run == Run::Wait && last.run == Run::Run && last.member_id.is_some() && same_name && !is_over {
-        return Some("order.json says to wait to be added, but this member was already told to run");
+    if order.run == Run::Wait
+        && last.run == Run::Run
+        && last.member_id.is_some()
+        && same_name
+        && !is_over
+    {
+        return Some(
+            "order.json says to wait to be added, but this member was already told to run",
+        );
     }
     let same_id = order.member_id.is_some() && order.member_id == last.member_id;
     (same_id && !same_name).then_some("order.json changes the name of this member")
@@ -99,10 +111,16 @@ fn check(order: &Order) -> Result<(), (&'static str, &'static str)> {
     let name = order.member_name.as_bytes();
     let plain = |b: &u8| b.is_ascii_lowercase() || b.is_ascii_digit() || matches!(b, b'-' | b'.');
     let starts_well = name.first().is_some_and(|b| b.is_ascii_lowercase() || b.is_ascii_digit());
-    if name.len() > 253 || !starts_well || !name.iter().all(plain) || order.member_name == "archive" {
-        return Err(("memberName", "must be a DNS name of at most 253 characters other than `archive`"));
+    if name.len() > 253 || !starts_well || !name.iter().all(plain) || order.member_name == "archive"
+    {
+        return Err((
+            "memberName",
+            "must be a DNS name of at most 253 characters other than `archive`",
+        ));
     }
-    let hex = |id: &Option<String>| id.as_ref().is_none_or(|id| u64::from_str_radix(id, 16).is_ok_and(|id| id != 0));
+    let hex = |id: &Option<String>| {
+        id.as_ref().is_none_or(|id| u64::from_str_radix(id, 16).is_ok_and(|id| id != 0))
+    };
     if !hex(&order.cluster_id) {
         return Err(("clusterId", "must be a non-zero 64-bit hexadecimal number"));
     }
@@ -112,7 +130,9 @@ fn check(order: &Order) -> Result<(), (&'static str, &'static str)> {
     if order.member_id.is_some() && order.cluster_id.is_none() {
         return Err(("memberId", "requires clusterId"));
     }
-    for (field, url) in [("etcd.peerUrl", &order.etcd.peer_url), ("etcd.clientUrl", &order.etcd.client_url)] {
+    for (field, url) in
+        [("etcd.peerUrl", &order.etcd.peer_url), ("etcd.clientUrl", &order.etcd.client_url)]
+    {
         if strict_address(url).is_none() {
             return Err((field, "must be https://IP:PORT"));
         }
@@ -120,20 +140,34 @@ fn check(order: &Order) -> Result<(), (&'static str, &'static str)> {
     if order.ask.len() > 64 || order.ask.iter().any(|url| strict_address(url).is_none()) {
         return Err(("ask", "must be at most 64 URLs of the form https://IP:PORT"));
     }
-    if order.keeper.as_ref().is_some_and(|hash| hash.len() != 64 || !hash.bytes().all(|b| b.is_ascii_hexdigit())) {
+    if order
+        .keeper
+        .as_ref()
+        .is_some_and(|hash| hash.len() != 64 || !hash.bytes().all(|b| b.is_ascii_hexdigit()))
+    {
         return Err(("keeper", "must be a SHA-256 as 64 hexadecimal digits"));
     }
     // etcd refuses to start otherwise.
     let heartbeat = if order.etcd.heartbeat_ms == 0 { 100 } else { order.etcd.heartbeat_ms };
     let election = if order.etcd.election_ms == 0 { 1000 } else { order.etcd.election_ms };
     if u64::from(election) < 5 * u64::from(heartbeat) || election > 50_000 {
-        return Err(("etcd.electionMs", "must be at least five times heartbeatMs and at most 50000"));
+        return Err((
+            "etcd.electionMs",
+            "must be at least five times heartbeatMs and at most 50000",
+        ));
     }
-    let ids =
-        [order.permission.as_ref().map(|p| &p.id), order.drain.as_ref().map(|d| &d.id), order.archive.as_ref().map(|a| &a.id)];
+    let ids = [
+        order.permission.as_ref().map(|p| &p.id),
+        order.drain.as_ref().map(|d| &d.id),
+        order.archive.as_ref().map(|a| &a.id),
+    ];
     let plain = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'.' | b'_');
-    if ids.into_iter().flatten().any(|id| id.is_empty() || id.len() > 128 || !id.bytes().all(plain)) {
-        return Err(("permission, drain or archive", "must have an ID of 1 to 128 letters, digits, dots, dashes or underscores"));
+    if ids.into_iter().flatten().any(|id| id.is_empty() || id.len() > 128 || !id.bytes().all(plain))
+    {
+        return Err((
+            "permission, drain or archive",
+            "must have an ID of 1 to 128 letters, digits, dots, dashes or underscores",
+        ));
     }
     Ok(())
 }

@@ -30,7 +30,9 @@ pub fn retired(state: &State) -> Option<&Identity> {
 /// # Errors
 /// When it would not, or this is no database.
 pub fn starts_with(etcd: &str, db: &Path) -> Result<(), String> {
-    let of = Db::open(db).and_then(|mut db| db.version()).map_err(|why| format!("the backup's database {why}"))?;
+    let of = Db::open(db)
+        .and_then(|mut db| db.version())
+        .map_err(|why| format!("the backup's database {why}"))?;
     let runs = EtcdVersion::of_state(etcd).map(|version| (version.major, version.minor));
     match of.zip(runs) {
         Some((of, runs)) if of > runs => Err(format!(

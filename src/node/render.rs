@@ -43,7 +43,8 @@ impl EtcdVersion {
     pub fn parse(output: &str) -> Option<Self> {
         let text = output.lines().find_map(|line| line.strip_prefix("etcd Version: "))?;
         let mut numbers = text.trim().split(['-', '+']).next()?.split('.').map(str::parse);
-        let (major, minor, patch) = (numbers.next()?.ok()?, numbers.next()?.ok()?, numbers.next()?.ok()?);
+        let (major, minor, patch) =
+            (numbers.next()?.ok()?, numbers.next()?.ok()?, numbers.next()?.ok()?);
         Some(Self { major, minor, patch })
     }
 }
@@ -86,7 +87,12 @@ const WATCH_PROGRESS: &str = "watch-progress-notify-interval=5s";
 ///
 /// # Errors
 /// When the member to join is listed with another peer URL: etcd would refuse to start.
-pub fn flags(order: &Order, paths: &Paths, version: EtcdVersion, start: &Start<'_>) -> Result<Vec<String>, PeerUrlDiffers> {
+pub fn flags(
+    order: &Order,
+    paths: &Paths,
+    version: EtcdVersion,
+    start: &Start<'_>,
+) -> Result<Vec<String>, PeerUrlDiffers> {
     let etcd = &order.etcd;
     let name = &order.member_name;
     let pki = |file: &str| paths.pki().join(file);
@@ -112,7 +118,8 @@ pub fn flags(order: &Order, paths: &Paths, version: EtcdVersion, start: &Start<'
     ];
     // Without this flag etcd serves HTTP on the client port.
     if !etcd.client_http {
-        flags.push(format!("--listen-client-http-urls=https://127.0.0.1:{}", etcd.client_http_port));
+        flags
+            .push(format!("--listen-client-http-urls=https://127.0.0.1:{}", etcd.client_http_port));
     }
     let check = match start {
         Start::Data(InitialCheck::On) => "true",
@@ -167,7 +174,9 @@ fn flag(name: &str, path: PathBuf) -> String {
 /// The node's address, and loopback for those on the node itself.
 fn listen_clients(client_url: &str) -> String {
     match strict_address(client_url) {
-        Some(address) if address.ip().is_loopback() && address.ip().to_string() == "127.0.0.1" => client_url.to_owned(),
+        Some(address) if address.ip().is_loopback() && address.ip().to_string() == "127.0.0.1" => {
+            client_url.to_owned()
+        }
         Some(address) if address.ip().is_unspecified() => client_url.to_owned(),
         Some(address) => format!("{client_url},https://127.0.0.1:{}", address.port()),
         None => client_url.to_owned(),
@@ -177,7 +186,8 @@ fn listen_clients(client_url: &str) -> String {
 /// Loopback, where the keeper asks for readiness, and the node's address if that is wanted.
 fn listen_metrics(etcd: &EtcdSettings) -> String {
     let loopback = SocketAddr::from((Ipv4Addr::LOCALHOST, etcd.metrics_port));
-    let own = strict_address(&etcd.client_url).map(|client| SocketAddr::new(client.ip(), etcd.metrics_port));
+    let own = strict_address(&etcd.client_url)
+        .map(|client| SocketAddr::new(client.ip(), etcd.metrics_port));
     match own.filter(|own| etcd.expose_metrics && *own != loopback) {
         Some(own) => format!("http://{loopback},http://{own}"),
         None => format!("http://{loopback}"),
@@ -186,7 +196,11 @@ fn listen_metrics(etcd: &EtcdSettings) -> String {
 
 /// etcd compares the peer URLs of all members, also of those that have no name yet, with what its peers tell it; of names it needs
 /// only its own.
-fn initial_cluster(order: &Order, members: &Members, own: MemberId) -> Result<String, PeerUrlDiffers> {
+fn initial_cluster(
+    order: &Order,
+    members: &Members,
+    own: MemberId,
+) -> Result<String, PeerUrlDiffers> {
     let mut entries = Vec::new();
     for member in &members.members {
         let name = if member.id == own {
@@ -214,7 +228,8 @@ mod tests {
 
     fn rendered(version: &str, start: &Start<'_>) -> Vec<String> {
         let paths = Paths { dir: "/op".into(), data: "/data".into() };
-        let version = EtcdVersion::parse(&format!("etcd Version: {version}\nGit SHA: x\n")).unwrap();
+        let version =
+            EtcdVersion::parse(&format!("etcd Version: {version}\nGit SHA: x\n")).unwrap();
         flags(&order(1, 1), &paths, version, start).unwrap()
     }
 
@@ -253,24 +268,35 @@ mod tests {
         assert!(flags.contains(&expected.to_owned()), "{flags:#?}");
         assert!(flags.contains(&"--initial-cluster-state=existing".to_owned()));
         let paths = Paths { dir: "/op".into(), data: "/data".into() };
-        let moved = Members { members: vec![member(0xa1, "", &["https://10.0.0.7:2380"])], ..members };
+        let moved =
+            Members { members: vec![member(0xa1, "", &["https://10.0.0.7:2380"])], ..members };
         let version = EtcdVersion { major: 3, minor: 6, patch: 16 };
-        assert!(super::flags(&order(1, 1), &paths, version, &Start::Join(&moved, MemberId(0xa1))).is_err());
+        assert!(
+            super::flags(&order(1, 1), &paths, version, &Start::Join(&moved, MemberId(0xa1)))
+                .is_err()
+        );
     }
 
     #[test]
     fn each_minor_version_has_its_own_names_of_flags() {
         let old = rendered("3.5.26", &Start::Data(InitialCheck::On));
         assert!(old.iter().any(|f| f.starts_with("--experimental-initial-corrupt-check")));
-        assert!(!old.iter().any(|f| f.starts_with("--max-learners") || f.starts_with("--feature-gates")));
+        assert!(
+            !old.iter()
+                .any(|f| f.starts_with("--max-learners") || f.starts_with("--feature-gates"))
+        );
         for version in ["3.6.16", "3.7.0-rc.1", "3.8.0"] {
             let new = rendered(version, &Start::Data(InitialCheck::On));
             assert!(!new.iter().any(|f| f.contains("experimental")));
             assert!(new.contains(&"--max-learners=9".to_owned()));
             assert!(new.contains(&"--watch-progress-notify-interval=5s".to_owned()));
-            assert!(new.contains(&"--feature-gates=InitialCorruptCheck=true,CompactHashCheck=true".to_owned()));
+            assert!(new.contains(
+                &"--feature-gates=InitialCorruptCheck=true,CompactHashCheck=true".to_owned()
+            ));
             let cold = rendered(version, &Start::Data(InitialCheck::Off));
-            assert!(cold.contains(&"--feature-gates=InitialCorruptCheck=false,CompactHashCheck=true".to_owned()));
+            assert!(cold.contains(
+                &"--feature-gates=InitialCorruptCheck=false,CompactHashCheck=true".to_owned()
+            ));
         }
         assert_eq!(EtcdVersion::parse("etcd: not found"), None);
     }

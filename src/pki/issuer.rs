@@ -20,24 +20,39 @@ pub(super) struct Issuer {
 impl Issuer {
     pub(super) fn new(der: &[u8], key: KeyPair) -> Option<Self> {
         let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
-        let key_id = certificate.iter_extensions().find_map(|extension| match extension.parsed_extension() {
-            ParsedExtension::SubjectKeyIdentifier(id) => Some(id.0.to_vec()),
-            _ => None,
+        let key_id = certificate.iter_extensions().find_map(|extension| {
+            match extension.parsed_extension() {
+                ParsedExtension::SubjectKeyIdentifier(id) => Some(id.0.to_vec()),
+                _ => None,
+            }
         });
         let (mut params, has_key_id) = (CertificateParams::default(), key_id.is_some());
         params.key_identifier_method = KeyIdMethod::PreSpecified(key_id.unwrap_or_default());
-        Some(Self { placeholder: rcgen::Issuer::new(params, key), subject: certificate.subject().as_raw().to_vec(), has_key_id })
+        Some(Self {
+            placeholder: rcgen::Issuer::new(params, key),
+            subject: certificate.subject().as_raw().to_vec(),
+            has_key_id,
+        })
     }
 
     /// The certificate in PEM format.
-    pub(super) fn sign(&self, mut params: CertificateParams, key: &impl PublicKeyData) -> Result<String, rcgen::Error> {
+    pub(super) fn sign(
+        &self,
+        mut params: CertificateParams,
+        key: &impl PublicKeyData,
+    ) -> Result<String, rcgen::Error> {
         params.use_authority_key_identifier_extension = self.has_key_id;
-        let (mut fields, algorithm) =
-            parts(&params.signed_by(key, &self.placeholder)?).ok_or(rcgen::Error::CouldNotParseCertificate)?;
-        fields.get_mut(ISSUER).ok_or(rcgen::Error::CouldNotParseCertificate)?.clone_from(&self.subject);
+        let (mut fields, algorithm) = parts(&params.signed_by(key, &self.placeholder)?)
+            .ok_or(rcgen::Error::CouldNotParseCertificate)?;
+        fields
+            .get_mut(ISSUER)
+            .ok_or(rcgen::Error::CouldNotParseCertificate)?
+            .clone_from(&self.subject);
         let signed = sequence(&fields);
         let signature = self.placeholder.key().sign(&signed)?;
-        let signature = yasna::construct_der(|writer| writer.write_bitvec_bytes(&signature, signature.len() * 8));
+        let signature = yasna::construct_der(|writer| {
+            writer.write_bitvec_bytes(&signature, signature.len() * 8)
+        });
         Ok(encode("CERTIFICATE", &sequence(&[signed, algorithm, signature])))
     }
 }
@@ -49,9 +64,12 @@ fn parts(certificate: &Certificate) -> Option<(Vec<Vec<u8>>, Vec<u8>)> {
 }
 
 fn elements(sequence: &[u8]) -> Option<Vec<Vec<u8>>> {
-    yasna::parse_der(sequence, |reader| reader.collect_sequence_of(|element| element.read_der())).ok()
+    yasna::parse_der(sequence, |reader| reader.collect_sequence_of(|element| element.read_der()))
+        .ok()
 }
 
 fn sequence(elements: &[Vec<u8>]) -> Vec<u8> {
-    yasna::construct_der(|writer| writer.write_sequence(|writer| elements.iter().for_each(|der| writer.next().write_der(der))))
+    yasna::construct_der(|writer| {
+        writer.write_sequence(|writer| elements.iter().for_each(|der| writer.next().write_der(der)))
+    })
 }

@@ -10,8 +10,8 @@ use std::time::Duration;
 use etcd_operator_api::member::{Certificates, EtcdMember};
 use etcd_operator_etcd::client::Tls;
 use rcgen::{
-    CertificateParams, CertificateSigningRequestParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair,
-    KeyUsagePurpose, SanType,
+    CertificateParams, CertificateSigningRequestParams, DistinguishedName, DnType,
+    ExtendedKeyUsagePurpose, IsCa, KeyPair, KeyUsagePurpose, SanType,
 };
 use x509_parser::extensions::GeneralName;
 
@@ -80,13 +80,21 @@ impl Ca {
     ///
     /// # Errors
     /// When there is no CA certificate that belongs to the key, or the key is encrypted or of an unsupported type.
-    pub fn from_pem(place: &str, cert: impl AsRef<[u8]>, key: impl AsRef<[u8]>) -> Result<Self, PkiError> {
+    pub fn from_pem(
+        place: &str,
+        cert: impl AsRef<[u8]>,
+        key: impl AsRef<[u8]>,
+    ) -> Result<Self, PkiError> {
         let bad = |why: CaError| PkiError::Ca { place: place.to_owned(), why: why.to_string() };
         let parsed = Parsed::new(cert.as_ref(), key.as_ref()).map_err(bad)?;
         // Another text would have the certificates of a running cluster signed again.
         let given = std::str::from_utf8(cert.as_ref()).ok().filter(|text| parsed.is_kept(text));
         let pem = given.map_or(parsed.bundle, str::to_owned);
-        Ok(Self { issuer: Issuer::new(&parsed.der, parsed.key).ok_or_else(|| bad(CaError::NoCertificate))?, pem })
+        Ok(Self {
+            issuer: Issuer::new(&parsed.der, parsed.key)
+                .ok_or_else(|| bad(CaError::NoCertificate))?,
+            pem,
+        })
     }
 
     /// The CA's certificate.
@@ -99,10 +107,20 @@ impl Ca {
     ///
     /// # Errors
     /// When it cannot be read, or its signature is wrong.
-    pub fn sign(&self, csr: &str, node: &str, usage: Usage, names: Names<'_>, now_ms: u64) -> Result<String, PkiError> {
-        let bad = |e: rcgen::Error| PkiError::Csr { node: node.to_owned(), usage, why: e.to_string() };
+    pub fn sign(
+        &self,
+        csr: &str,
+        node: &str,
+        usage: Usage,
+        names: Names<'_>,
+        now_ms: u64,
+    ) -> Result<String, PkiError> {
+        let bad =
+            |e: rcgen::Error| PkiError::Csr { node: node.to_owned(), usage, why: e.to_string() };
         let request = CertificateSigningRequestParams::from_pem(csr).map_err(bad)?;
-        self.issuer.sign(leaf(node, usage, names, now_ms).map_err(bad)?, &request.public_key).map_err(bad)
+        self.issuer
+            .sign(leaf(node, usage, names, now_ms).map_err(bad)?, &request.public_key)
+            .map_err(bad)
     }
 
     /// A client certificate for this process; its key is never written anywhere.
@@ -111,7 +129,11 @@ impl Ca {
     /// When no key can be made.
     pub fn own_client(&self, name: &str, now_ms: u64) -> Result<Tls, PkiError> {
         let (cert, key) = self.client(name, now_ms)?;
-        Ok(Tls { ca: self.pem.clone().into_bytes(), cert: cert.into_bytes(), key: key.into_bytes() })
+        Ok(Tls {
+            ca: self.pem.clone().into_bytes(),
+            cert: cert.into_bytes(),
+            key: key.into_bytes(),
+        })
     }
 
     /// A client certificate and its key, PEM.
@@ -119,10 +141,15 @@ impl Ca {
     /// # Errors
     /// When no key can be made.
     pub fn client(&self, name: &str, now_ms: u64) -> Result<(String, String), PkiError> {
-        let bad = |e: rcgen::Error| PkiError::Csr { node: name.to_owned(), usage: Usage::Client, why: e.to_string() };
+        let bad = |e: rcgen::Error| PkiError::Csr {
+            node: name.to_owned(),
+            usage: Usage::Client,
+            why: e.to_string(),
+        };
         let key = KeyPair::generate().map_err(bad)?;
-        let cert =
-            leaf(name, Usage::Client, Names::default(), now_ms).and_then(|leaf| self.issuer.sign(leaf, &key)).map_err(bad)?;
+        let cert = leaf(name, Usage::Client, Names::default(), now_ms)
+            .and_then(|leaf| self.issuer.sign(leaf, &key))
+            .map_err(bad)?;
         Ok((cert, key.serialize_pem()))
     }
 
@@ -131,7 +158,8 @@ impl Ca {
     /// # Errors
     /// When no key can be made.
     pub fn generate(name: &str, now_ms: u64) -> Result<(String, String), PkiError> {
-        let bad = |e: rcgen::Error| PkiError::Ca { place: format!("Secret {name}"), why: e.to_string() };
+        let bad =
+            |e: rcgen::Error| PkiError::Ca { place: format!("Secret {name}"), why: e.to_string() };
         let key = KeyPair::generate().map_err(bad)?;
         let mut params = CertificateParams::default();
         params.distinguished_name = DistinguishedName::new();
@@ -145,7 +173,12 @@ impl Ca {
     }
 }
 
-fn leaf(name: &str, usage: Usage, names: Names<'_>, now_ms: u64) -> Result<CertificateParams, rcgen::Error> {
+fn leaf(
+    name: &str,
+    usage: Usage,
+    names: Names<'_>,
+    now_ms: u64,
+) -> Result<CertificateParams, rcgen::Error> {
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, name);
@@ -169,7 +202,9 @@ fn leaf(name: &str, usage: Usage, names: Names<'_>, now_ms: u64) -> Result<Certi
     }
     params.extended_key_usages = match usage {
         Usage::Client => vec![ExtendedKeyUsagePurpose::ClientAuth],
-        Usage::Peer | Usage::Server => vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth],
+        Usage::Peer | Usage::Server => {
+            vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth]
+        }
     };
     Ok(params)
 }
@@ -200,7 +235,10 @@ pub fn names(cert: &str) -> (Vec<IpAddr>, Vec<String>) {
     for name in names.map(|names| names.value.general_names.as_slice()).unwrap_or_default() {
         match name {
             GeneralName::IPAddress(bytes) => ips.extend(
-                <[u8; 4]>::try_from(*bytes).map(IpAddr::from).or_else(|_| <[u8; 16]>::try_from(*bytes).map(IpAddr::from)).ok(),
+                <[u8; 4]>::try_from(*bytes)
+                    .map(IpAddr::from)
+                    .or_else(|_| <[u8; 16]>::try_from(*bytes).map(IpAddr::from))
+                    .ok(),
             ),
             GeneralName::DNSName(name) => dns.push((*name).to_owned()),
             // Nothing that we sign has others.
@@ -213,11 +251,21 @@ pub fn names(cert: &str) -> (Vec<IpAddr>, Vec<String>) {
 /// When a node's certificates end, by their use, in seconds since 1970; one that cannot be read is left out. What was signed counts as soon as the node has it.
 #[must_use]
 pub fn ends(member: &EtcdMember) -> Vec<(&'static str, i64)> {
-    let Some(Certificates { ca, peer, server, client }) = &member.spec.certificates else { return Vec::new() };
-    let there = member.status.as_ref().and_then(|status| status.certificates_end).unwrap_or(i64::MAX);
+    let Some(Certificates { ca, peer, server, client }) = &member.spec.certificates else {
+        return Vec::new();
+    };
+    let there =
+        member.status.as_ref().and_then(|status| status.certificates_end).unwrap_or(i64::MAX);
     // With the CA's own all of them end.
-    let each = [("ca", Some(ca)), ("peer", peer.as_ref()), ("server", server.as_ref()), ("client", Some(client))];
-    each.into_iter().filter_map(|(usage, pem)| Some((usage, validity(pem?)?.end.min(there)))).collect()
+    let each = [
+        ("ca", Some(ca)),
+        ("peer", peer.as_ref()),
+        ("server", server.as_ref()),
+        ("client", Some(client)),
+    ];
+    each.into_iter()
+        .filter_map(|(usage, pem)| Some((usage, validity(pem?)?.end.min(there))))
+        .collect()
 }
 
 /// Whether a leaf names all of these addresses.
@@ -253,7 +301,8 @@ pub fn names_issuer(cert: &str, ca: &str) -> bool {
     let name = |pem: &str, of: fn(&x509_parser::certificate::X509Certificate<'_>) -> Vec<u8>| {
         x509_parser::pem::parse_x509_pem(pem.as_bytes()).ok()?.1.parse_x509().ok().as_ref().map(of)
     };
-    name(cert, |cert| cert.issuer().as_raw().to_vec()) == name(ca, |ca| ca.subject().as_raw().to_vec())
+    name(cert, |cert| cert.issuer().as_raw().to_vec())
+        == name(ca, |ca| ca.subject().as_raw().to_vec())
 }
 
 /// Whether a leaf was made for the key of this CSR.
@@ -299,13 +348,24 @@ mod tests {
         let node_key = KeyPair::generate().unwrap();
         let asked = CertificateParams::new(vec!["evil.example".to_owned()]).unwrap();
         let csr = asked.serialize_request(&node_key).unwrap().pem().unwrap();
-        let signed = ca.sign(&csr, "cp1", Usage::Peer, Names { ips: &["10.0.0.1".parse().unwrap()], dns: &[] }, NOW).unwrap();
+        let signed = ca
+            .sign(
+                &csr,
+                "cp1",
+                Usage::Peer,
+                Names { ips: &["10.0.0.1".parse().unwrap()], dns: &[] },
+                NOW,
+            )
+            .unwrap();
         let (_, pem) = x509_parser::pem::parse_x509_pem(signed.as_bytes()).unwrap();
         let text = format!("{:?}", pem.parse_x509().unwrap().subject_alternative_name());
         assert!(!text.contains("evil"), "{text}");
         let ips = |all: &[&str]| all.iter().map(|ip| ip.parse().unwrap()).collect::<Vec<IpAddr>>();
         assert!(covers(&signed, &ips(&["10.0.0.1"])) && covers(&signed, &[]));
-        assert!(!covers(&signed, &ips(&["10.0.0.1", "10.0.0.2"])) && !covers(&signed, &ips(&["::ffff:10.0.0.1"])));
+        assert!(
+            !covers(&signed, &ips(&["10.0.0.1", "10.0.0.2"]))
+                && !covers(&signed, &ips(&["::ffff:10.0.0.1"]))
+        );
         assert!(!covers("nonsense", &[]));
         assert!(matches(&signed, &csr));
         assert!(!is_due(&signed, NOW) && !is_due(&signed, NOW - 23 * 3_600_000));
@@ -324,7 +384,13 @@ mod tests {
     #[test]
     fn a_key_of_another_certificate_is_refused() {
         let ((cert, _), (_, other)) = (ca(), ca());
-        assert!(Ca::from_pem("etcd-ca", &cert, &other).err().unwrap().to_string().contains("does not belong"));
+        assert!(
+            Ca::from_pem("etcd-ca", &cert, &other)
+                .err()
+                .unwrap()
+                .to_string()
+                .contains("does not belong")
+        );
         assert!(Ca::from_pem("etcd-ca", "nonsense", &other).is_err());
         assert!(Ca::from_pem("etcd-ca", &cert, "nonsense").is_err());
     }

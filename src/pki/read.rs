@@ -21,9 +21,13 @@ const P384: &[u64] = &[1, 3, 132, 0, 34];
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages say it")]
 pub enum CaError {
-    #[error("no certificate found; expected PEM or DER (to unpack PKCS#12: openssl pkcs12 -in FILE -nodes -out ca.pem)")]
+    #[error(
+        "no certificate found; expected PEM or DER (to unpack PKCS#12: openssl pkcs12 -in FILE -nodes -out ca.pem)"
+    )]
     NoCertificate,
-    #[error("no private key found; name its file with --ca-key, or store it as tls.key in the Secret")]
+    #[error(
+        "no private key found; name its file with --ca-key, or store it as tls.key in the Secret"
+    )]
     NoKey,
     #[error("the PEM data is damaged: {0}")]
     Damaged(String),
@@ -35,9 +39,13 @@ pub enum CaError {
     Unsupported,
     #[error("the key does not belong to the certificate {0}; name the key that this CA signs with")]
     Mismatch(String),
-    #[error("the certificate {0} is not a CA; name the CA that signed boot etcd's certificates (its --trusted-ca-file)")]
+    #[error(
+        "the certificate {0} is not a CA; name the CA that signed boot etcd's certificates (its --trusted-ca-file)"
+    )]
     NotCa(String),
-    #[error("the certificate expired on {0}; renew it with the same key: openssl x509 -in ca.crt -signkey ca.key -days 3650")]
+    #[error(
+        "the certificate expired on {0}; renew it with the same key: openssl x509 -in ca.crt -signkey ca.key -days 3650"
+    )]
     Expired(String),
     #[error("the bundle is larger than 64 KiB; leave out the CAs that etcd does not need to trust")]
     TooLarge,
@@ -60,23 +68,38 @@ impl Parsed {
     pub fn new(cert: &[u8], key: &[u8]) -> Result<Self, CaError> {
         let certificates = certificates(cert)?;
         let mut keys = keys(key)?;
-        let parsed: Vec<_> = certificates.iter().filter_map(|der| Some((der, parse_x509_certificate(der).ok()?.1))).collect();
-        let pairs = parsed.iter().flat_map(|(der, cert)| keys.iter().enumerate().map(move |key| (*der, cert, key)));
+        let parsed: Vec<_> = certificates
+            .iter()
+            .filter_map(|der| Some((der, parse_x509_certificate(der).ok()?.1)))
+            .collect();
+        let pairs = parsed
+            .iter()
+            .flat_map(|(der, cert)| keys.iter().enumerate().map(move |key| (*der, cert, key)));
         // A bundle may hold the CA both before and after a renewal. Of two that expire together, the first is kept.
         let own = pairs
             .rev()
-            .filter(|(_, cert, (_, key))| cert.public_key().subject_public_key.data.as_ref() == key.public_key_raw())
+            .filter(|(_, cert, (_, key))| {
+                cert.public_key().subject_public_key.data.as_ref() == key.public_key_raw()
+            })
             .max_by_key(|(_, cert, _)| (cert.is_ca(), cert.validity().not_after.timestamp()));
         let Some((own_der, own_cert, (key, _))) = own else {
-            return Err(CaError::Mismatch(parsed.first().map(|(_, cert)| cert.subject().to_string()).unwrap_or_default()));
+            return Err(CaError::Mismatch(
+                parsed.first().map(|(_, cert)| cert.subject().to_string()).unwrap_or_default(),
+            ));
         };
         if !own_cert.is_ca() {
             return Err(CaError::NotCa(own_cert.subject().to_string()));
         }
-        let is_own = |cert: &X509Certificate| cert.public_key() == own_cert.public_key() && cert.subject() == own_cert.subject();
+        let is_own = |cert: &X509Certificate| {
+            cert.public_key() == own_cert.public_key() && cert.subject() == own_cert.subject()
+        };
         let mut seen = HashSet::new();
-        let others = parsed.iter().filter(|(der, cert)| cert.is_ca() && !is_own(cert) && seen.insert(*der)).map(|(der, _)| *der);
-        let bundle: String = std::iter::once(own_der).chain(others).map(|der| encode("CERTIFICATE", der)).collect();
+        let others = parsed
+            .iter()
+            .filter(|(der, cert)| cert.is_ca() && !is_own(cert) && seen.insert(*der))
+            .map(|(der, _)| *der);
+        let bundle: String =
+            std::iter::once(own_der).chain(others).map(|der| encode("CERTIFICATE", der)).collect();
         if bundle.len() > LARGEST_BUNDLE {
             return Err(CaError::TooLarge);
         }
@@ -102,7 +125,11 @@ impl Parsed {
 /// The PEM blocks of a file; none if it is DER.
 fn blocks(bytes: &[u8]) -> Result<Vec<Pem>, CaError> {
     // Dropping what is not ASCII text takes care of byte order marks, UTF-16 and CRLF at once.
-    let text: String = bytes.iter().filter(|byte| matches!(byte, b'\n' | b' '..=b'~')).map(|byte| char::from(*byte)).collect();
+    let text: String = bytes
+        .iter()
+        .filter(|byte| matches!(byte, b'\n' | b' '..=b'~'))
+        .map(|byte| char::from(*byte))
+        .collect();
     let text: String = text.lines().map(|line| format!("{}\n", line.trim())).collect();
     let blocks = pem::parse_many(&text).map_err(|error| CaError::Damaged(error.to_string()))?;
     if blocks.len() < text.matches("-----BEGIN ").count() {
@@ -113,13 +140,18 @@ fn blocks(bytes: &[u8]) -> Result<Vec<Pem>, CaError> {
 
 fn certificates(bytes: &[u8]) -> Result<Vec<Vec<u8>>, CaError> {
     // OpenSSL's TRUSTED CERTIFICATE has trust settings after the certificate.
-    let leading = |der: &[u8]| Some(der.strip_suffix(parse_x509_certificate(der).ok()?.0)?.to_vec());
+    let leading =
+        |der: &[u8]| Some(der.strip_suffix(parse_x509_certificate(der).ok()?.0)?.to_vec());
     let blocks = blocks(bytes)?;
     let found: Vec<Vec<u8>> = if blocks.is_empty() {
         leading(bytes).into_iter().collect()
     } else {
-        let each = blocks.iter().filter(|block| block.tag().ends_with("CERTIFICATE")).map(|block| leading(block.contents()));
-        each.collect::<Option<_>>().ok_or_else(|| CaError::Damaged("a certificate cannot be parsed".into()))?
+        let each = blocks
+            .iter()
+            .filter(|block| block.tag().ends_with("CERTIFICATE"))
+            .map(|block| leading(block.contents()));
+        each.collect::<Option<_>>()
+            .ok_or_else(|| CaError::Damaged("a certificate cannot be parsed".into()))?
     };
     if found.is_empty() { Err(CaError::NoCertificate) } else { Ok(found) }
 }
@@ -149,7 +181,9 @@ fn key_pair(der: &[u8]) -> Option<KeyPair> {
                 info.next().write_sequence(|identifier| {
                     identifier.next().write_oid(&ObjectIdentifier::from_slice(algorithm));
                     match curve {
-                        Some(curve) => identifier.next().write_oid(&ObjectIdentifier::from_slice(curve)),
+                        Some(curve) => {
+                            identifier.next().write_oid(&ObjectIdentifier::from_slice(curve))
+                        }
                         None => identifier.next().write_null(),
                     }
                 });
@@ -157,7 +191,9 @@ fn key_pair(der: &[u8]) -> Option<KeyPair> {
             });
         })
     });
-    std::iter::once(der).chain(wrapped.iter().map(Vec::as_slice)).find_map(|pkcs8| KeyPair::try_from(pkcs8).ok())
+    std::iter::once(der)
+        .chain(wrapped.iter().map(Vec::as_slice))
+        .find_map(|pkcs8| KeyPair::try_from(pkcs8).ok())
 }
 
 pub(super) fn encode(label: &str, der: &[u8]) -> String {

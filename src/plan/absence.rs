@@ -36,9 +36,12 @@ impl<N: Clone + Ord> Absences<N> {
     ///
     /// A node that was away for the whole grace stays so until its member is healthy: else each flap of it would throw a successor away.
     pub fn note(&mut self, now_ms: u64, grace_ms: u64, down: &[MemberId], seats: &[SeatSeen<N>]) {
-        let is_given_up = |node: &N| self.away.get(node).is_some_and(|(since, _)| now_ms.saturating_sub(*since) >= grace_ms);
+        let is_given_up = |node: &N| {
+            self.away.get(node).is_some_and(|(since, _)| now_ms.saturating_sub(*since) >= grace_ms)
+        };
         let is_down = |member: Option<MemberId>| member.is_some_and(|id| down.contains(&id));
-        let is_away = |seat: &&SeatSeen<N>| seat.is_away || is_given_up(&seat.node) && is_down(seat.member);
+        let is_away =
+            |seat: &&SeatSeen<N>| seat.is_away || is_given_up(&seat.node) && is_down(seat.member);
         let away: Vec<N> = seats.iter().filter(is_away).map(|seat| seat.node.clone()).collect();
         keep(&mut self.down, now_ms, grace_ms, down);
         keep(&mut self.away, now_ms, grace_ms, &away);
@@ -57,13 +60,20 @@ impl<N: Clone + Ord> Absences<N> {
     }
 
     /// All of them: since when, and when seen last, ms.
-    pub fn times(&self) -> (impl Iterator<Item = (&MemberId, u64, u64)>, impl Iterator<Item = (&N, u64, u64)>) {
-        (self.down.iter().map(|(k, (a, b))| (k, *a, *b)), self.away.iter().map(|(k, (a, b))| (k, *a, *b)))
+    pub fn times(
+        &self,
+    ) -> (impl Iterator<Item = (&MemberId, u64, u64)>, impl Iterator<Item = (&N, u64, u64)>) {
+        (
+            self.down.iter().map(|(k, (a, b))| (k, *a, *b)),
+            self.away.iter().map(|(k, (a, b))| (k, *a, *b)),
+        )
     }
 }
 
 fn keep<K: Clone + Ord>(gone: &mut Gone<K>, now_ms: u64, grace_ms: u64, seen: &[K]) {
-    gone.retain(|who, (_, last)| seen.contains(who) && now_ms.saturating_sub(*last) <= grace_ms / 4);
+    gone.retain(|who, (_, last)| {
+        seen.contains(who) && now_ms.saturating_sub(*last) <= grace_ms / 4
+    });
     for who in seen {
         gone.entry(who.clone()).or_insert((now_ms, now_ms)).1 = now_ms;
     }
@@ -90,7 +100,12 @@ mod tests {
 
     #[test]
     fn an_absence_counts_from_the_first_round_that_saw_it() {
-        let seen = rounds(&[(0, false, false), (500, true, true), (1_500, true, true), (2_500, true, true)]);
+        let seen = rounds(&[
+            (0, false, false),
+            (500, true, true),
+            (1_500, true, true),
+            (2_500, true, true),
+        ]);
         assert_eq!((seen.down_since(ID), seen.away_since(&1)), (Some(500), Some(500)));
         let (down, away) = seen.times();
         assert_eq!(down.collect::<Vec<_>>(), [(&ID, 500, 2_500)]);
@@ -117,6 +132,9 @@ mod tests {
         story.push((6_000, false, false));
         assert_eq!(rounds(&story).away_since(&1), None);
         // One flap before that is enough to begin anew.
-        assert_eq!(rounds(&[(0, true, true), (1_000, true, false), (2_000, true, true)]).away_since(&1), Some(2_000));
+        assert_eq!(
+            rounds(&[(0, true, true), (1_000, true, false), (2_000, true, true)]).away_since(&1),
+            Some(2_000)
+        );
     }
 }

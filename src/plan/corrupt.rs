@@ -52,17 +52,25 @@ pub(crate) fn plan(o: &Observed, members: &[EtcdMember]) -> Option<Plan> {
     };
     let voters: Vec<&EtcdMember> = members.iter().filter(|m| !m.is_learner).collect();
     // Who was silent then and answers now may be the wrong one, or be missing in a quorum.
-    let is_new = |m: &EtcdMember| m.health != EtcdHealth::Unknown && !same.contains(&m.id) && !other.contains(&m.id);
+    let is_new = |m: &EtcdMember| {
+        m.health != EtcdHealth::Unknown && !same.contains(&m.id) && !other.contains(&m.id)
+    };
     if voters.iter().copied().any(is_new) {
         return Some(Plan::Do(Step::CompareStores));
     }
     if voters.iter().filter(|m| same.contains(&m.id)).count() < quorum_of(voters.len()) {
-        return held("no quorum of the members has equal hashes, so it is unknown which data is correct", members, accused);
+        return held(
+            "no quorum of the members has equal hashes, so it is unknown which data is correct",
+            members,
+            accused,
+        );
     }
     // By etcd's own comparison with a quorum, or by ours. Whom that one names, and who does not answer now, may answer wrongly again: etcd does not
     // compare at every start, and not where it was compacted meanwhile.
-    let is_named =
-        |m: &&EtcdMember| accused.contains(&m.id) && (other.contains(&m.id) || (other.is_empty() && !same.contains(&m.id)));
+    let is_named = |m: &&EtcdMember| {
+        accused.contains(&m.id)
+            && (other.contains(&m.id) || (other.is_empty() && !same.contains(&m.id)))
+    };
     let is_other = |m: &&EtcdMember| accused.contains(&NOBODY) && other.contains(&m.id);
     if let Some(bad) = members.iter().find(|m| is_named(m) || is_other(m)) {
         return Some(remove(o, members, bad, same));
@@ -70,13 +78,18 @@ pub(crate) fn plan(o: &Observed, members: &[EtcdMember]) -> Option<Plan> {
     if !other.is_empty() {
         let others = list(other);
         return held(
-            &format!("the hashes of {others} differ from the rest, although the alarm names another member"),
+            &format!(
+                "the hashes of {others} differ from the rest, although the alarm names another member"
+            ),
             members,
             accused,
         );
     }
     let is_settled = |id: &MemberId| same.contains(id) || down.contains(id);
-    match accused.iter().find(|id| is_settled(id) || (**id == NOBODY && members.iter().all(|m| is_settled(&m.id)))) {
+    match accused
+        .iter()
+        .find(|id| is_settled(id) || (**id == NOBODY && members.iter().all(|m| is_settled(&m.id))))
+    {
         Some(harmless) => disarm(*harmless),
         None => held("a member whose hash cannot be read may be the corrupt one", members, accused),
     }
@@ -84,7 +97,10 @@ pub(crate) fn plan(o: &Observed, members: &[EtcdMember]) -> Option<Plan> {
 
 fn remove(o: &Observed, members: &[EtcdMember], bad: &EtcdMember, same: &[MemberId]) -> Plan {
     let Some(seat) = o.seats.iter().find(|s| bad.peer_urls.contains(&s.peer_url)) else {
-        return Plan::hold(HoldReason::HashMismatch, by_hand(&format!("{} is not managed by the operator", bad.id), bad.id));
+        return Plan::hold(
+            HoldReason::HashMismatch,
+            by_hand(&format!("{} is not managed by the operator", bad.id), bad.id),
+        );
     };
     // It has a vote, and none that anybody should count on.
     let mut seen = members.to_vec();
@@ -114,8 +130,16 @@ fn disarm(member: MemberId) -> Option<Plan> {
 }
 
 fn held(why: &str, members: &[EtcdMember], accused: &[MemberId]) -> Option<Plan> {
-    let who = accused.iter().find(|id| **id != NOBODY).or_else(|| members.first().map(|m| &m.id)).copied().unwrap_or(NOBODY);
-    Some(Plan::hold(HoldReason::HashMismatch, by_hand(&format!("the alarm names {}, and {why}", list(accused)), who)))
+    let who = accused
+        .iter()
+        .find(|id| **id != NOBODY)
+        .or_else(|| members.first().map(|m| &m.id))
+        .copied()
+        .unwrap_or(NOBODY);
+    Some(Plan::hold(
+        HoldReason::HashMismatch,
+        by_hand(&format!("the alarm names {}, and {why}", list(accused)), who),
+    ))
 }
 
 fn by_hand(why: &str, who: MemberId) -> String {
@@ -127,6 +151,8 @@ fn by_hand(why: &str, who: MemberId) -> String {
 }
 
 fn list(ids: &[MemberId]) -> String {
-    let name = |id: &MemberId| if *id == NOBODY { "no specific member".to_owned() } else { id.to_string() };
+    let name = |id: &MemberId| {
+        if *id == NOBODY { "no specific member".to_owned() } else { id.to_string() }
+    };
     ids.iter().map(name).collect::<Vec<_>>().join(", ")
 }

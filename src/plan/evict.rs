@@ -17,16 +17,21 @@ const LATELY_PATIENCES: u64 = 12;
 /// learner, and only if it was told this ID: before that there is nothing to be slow with.
 pub(crate) fn plan(o: &Observed, members: &[EtcdMember]) -> Option<Plan> {
     let evicted = |seat: &Seat| {
-        let member = listed(seat, members).filter(|m| m.is_learner && seat.ordered == Some(m.id))?;
-        let goes = is_stalled(o, seat, member) || ((is_gone(seat) || is_corrupt(seat)) && !was_evicted_just_now(o, &seat.node));
-        (goes && quorum::may_remove(members, member.id)).then(|| Step::Evict { node: seat.node.clone(), member: member.id })
+        let member =
+            listed(seat, members).filter(|m| m.is_learner && seat.ordered == Some(m.id))?;
+        let goes = is_stalled(o, seat, member)
+            || ((is_gone(seat) || is_corrupt(seat)) && !was_evicted_just_now(o, &seat.node));
+        (goes && quorum::may_remove(members, member.id))
+            .then(|| Step::Evict { node: seat.node.clone(), member: member.id })
     };
     o.seats.iter().find_map(evicted).map(Plan::Do)
 }
 
 fn is_stalled(o: &Observed, seat: &Seat, member: &EtcdMember) -> bool {
     !is_caught_up(member)
-        && seat.no_progress_since_ms.is_some_and(|since| o.now_ms.saturating_sub(since) >= o.learner_patience_ms)
+        && seat
+            .no_progress_since_ms
+            .is_some_and(|since| o.now_ms.saturating_sub(since) >= o.learner_patience_ms)
 }
 
 /// Whether etcd does not run on its data.
@@ -38,7 +43,10 @@ pub(crate) fn is_corrupt(seat: &Seat) -> bool {
 pub(crate) fn is_gone(seat: &Seat) -> bool {
     match &seat.keeper {
         KeeperView::Refused { reason, .. } => DATA_IS_GONE.contains(&reason.as_str()),
-        KeeperView::NotPrepared { .. } | KeeperView::Waiting { .. } | KeeperView::Running | KeeperView::Stopped => false,
+        KeeperView::NotPrepared { .. }
+        | KeeperView::Waiting { .. }
+        | KeeperView::Running
+        | KeeperView::Stopped => false,
     }
 }
 
@@ -54,7 +62,9 @@ const MOST_DOUBLINGS: u32 = 6;
 /// Whether a node may have a seat again. The first time at once; then after 2, 4, 8 … patiences: each try is a copy of the data on its way, and
 /// leaves a directory on the node's disk.
 pub(crate) fn may_return(o: &Observed, node: &Node) -> bool {
-    node.evicted_ms.is_none_or(|at| o.now_ms.saturating_sub(at) >= wait_ms(node.evictions, o.learner_patience_ms))
+    node.evicted_ms.is_none_or(|at| {
+        o.now_ms.saturating_sub(at) >= wait_ms(node.evictions, o.learner_patience_ms)
+    })
 }
 
 /// How long a node waits after so many evictions, ms.

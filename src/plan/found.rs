@@ -4,7 +4,10 @@
 //! beginning, and no other cluster's answer counts.
 
 use crate::evict::DATA_IS_CORRUPT;
-use crate::{Address, Etcd, Founding, HoldReason, KeeperView, Observed, Plan, Preflight, Seat, Step, WaitFor, grow, seats};
+use crate::{
+    Address, Etcd, Founding, HoldReason, KeeperView, Observed, Plan, Preflight, Seat, Step,
+    WaitFor, grow, seats,
+};
 
 /// What comes before the first answer of etcd. `None` = it was there before, or it is a pivot's.
 pub(crate) fn plan(o: &Observed) -> Option<Plan> {
@@ -47,17 +50,29 @@ fn open(o: &Observed) -> Plan {
         return plan;
     }
     // One is enough: the others join it. Those that are too many by now are given back once there is an etcd.
-    let is_ready =
-        |s: &&Seat| grow::answers(o, s) && s.address == Address::Right && matches!(s.keeper, KeeperView::Waiting { .. });
+    let is_ready = |s: &&Seat| {
+        grow::answers(o, s)
+            && s.address == Address::Right
+            && matches!(s.keeper, KeeperView::Waiting { .. })
+    };
     match o.seats.iter().filter(is_ready).min_by_key(|s| &s.node) {
         Some(seat) => Plan::Do(Step::Found { node: seat.node.clone() }),
-        None => grow::prepared(o, &[]).or_else(|| seats::too_few(o)).unwrap_or_else(|| Plan::wait(WaitFor::MembersPrepared)),
+        None => grow::prepared(o, &[])
+            .or_else(|| seats::too_few(o))
+            .unwrap_or_else(|| Plan::wait(WaitFor::MembersPrepared)),
     }
 }
 
 /// What a keeper says that was permitted to begin, and cannot: a human must look.
-const STUCK: [&str; 7] =
-    ["NotAddedYet", "ForeignData", "DamagedData", "EmptyAndNoAnswer", "DataLost", "StateLost", DATA_IS_CORRUPT];
+const STUCK: [&str; 7] = [
+    "NotAddedYet",
+    "ForeignData",
+    "DamagedData",
+    "EmptyAndNoAnswer",
+    "DataLost",
+    "StateLost",
+    DATA_IS_CORRUPT,
+];
 
 fn chosen(seat: &Seat, is_permitted: bool) -> Plan {
     match &seat.keeper {
@@ -70,14 +85,18 @@ fn chosen(seat: &Seat, is_permitted: bool) -> Plan {
              if the cluster holds no data yet, delete and re-create the EtcdCluster",
         ),
         KeeperView::NotPrepared { .. } => Plan::wait(WaitFor::MembersPrepared),
-        KeeperView::Waiting { .. } | KeeperView::Running | KeeperView::Stopped => Plan::wait(WaitFor::FirstMember),
+        KeeperView::Waiting { .. } | KeeperView::Running | KeeperView::Stopped => {
+            Plan::wait(WaitFor::FirstMember)
+        }
     }
 }
 
 fn gone(o: &Observed) -> Plan {
     let node = match &o.founding {
         Founding::Chosen { node, .. } => node.to_string(),
-        Founding::Over | Founding::Unheard | Founding::Open | Founding::NotAllowed { .. } => String::new(),
+        Founding::Over | Founding::Unheard | Founding::Open | Founding::NotAllowed { .. } => {
+            String::new()
+        }
     };
     Plan::hold(
         HoldReason::EtcdUnreachable,

@@ -5,12 +5,17 @@
 //! one before has come to its end. At size 1 it is taken as well: there the keeper would otherwise stay what it was for ever.
 
 use crate::quorum::is_healthy;
-use crate::{EtcdMember, HoldReason, KeeperBinary, KeeperView, Observed, Plan, Readiness, SLOW_LOOK_MS, Seat, Step, WaitFor};
+use crate::{
+    EtcdMember, HoldReason, KeeperBinary, KeeperView, Observed, Plan, Readiness, SLOW_LOOK_MS,
+    Seat, Step, WaitFor,
+};
 
 /// The next hand-over, or what it waits for, while every member is a healthy voter. `None` = all keepers are what they should be, or nobody can bring others now.
 pub(crate) fn plan(o: &Observed) -> Option<Plan> {
     // What failed on one node is not tried on the next.
-    if let Some((seat, message)) = o.seats.iter().find_map(|seat| refused(seat).map(|message| (seat, message))) {
+    if let Some((seat, message)) =
+        o.seats.iter().find_map(|seat| refused(seat).map(|message| (seat, message)))
+    {
         return Some(Plan::hold(
             HoldReason::KeeperHandOverFailed,
             format!(
@@ -21,13 +26,23 @@ pub(crate) fn plan(o: &Observed) -> Option<Plan> {
             ),
         ));
     }
-    if o.seats.iter().any(|seat| matches!(seat.binary, KeeperBinary::Ordered | KeeperBinary::HandingOver)) {
-        return Some(Plan::Wait { what: WaitFor::KeeperHandOver, look_again_ms: SLOW_LOOK_MS / 10 });
+    if o.seats
+        .iter()
+        .any(|seat| matches!(seat.binary, KeeperBinary::Ordered | KeeperBinary::HandingOver))
+    {
+        return Some(Plan::Wait {
+            what: WaitFor::KeeperHandOver,
+            look_again_ms: SLOW_LOOK_MS / 10,
+        });
     }
     if !may_begin(o) {
         return None;
     }
-    let outdated = o.seats.iter().filter(|seat| seat.binary == KeeperBinary::Outdated).min_by_key(|seat| &seat.node)?;
+    let outdated = o
+        .seats
+        .iter()
+        .filter(|seat| seat.binary == KeeperBinary::Outdated)
+        .min_by_key(|seat| &seat.node)?;
     Some(Plan::Do(Step::HandOverKeeper { node: outdated.node.clone() }))
 }
 
@@ -42,7 +57,8 @@ pub(crate) fn may_begin(o: &Observed) -> bool {
 pub(crate) fn call_off(o: &Observed, members: &[EtcdMember]) -> Option<Plan> {
     let ordered = o.seats.iter().find(|seat| seat.binary == KeeperBinary::Ordered)?;
     let others = || members.iter().filter(|m| !m.peer_urls.contains(&ordered.peer_url));
-    let is_well = others().all(|m| is_healthy(m) && !m.is_learner) && o.seats.iter().all(|seat| stays(o, seat));
+    let is_well = others().all(|m| is_healthy(m) && !m.is_learner)
+        && o.seats.iter().all(|seat| stays(o, seat));
     (!is_well).then(|| Plan::Do(Step::CallOffHandOver { node: ordered.node.clone() }))
 }
 

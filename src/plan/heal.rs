@@ -17,25 +17,32 @@ pub(crate) fn plan(o: &Observed, members: &[EtcdMember]) -> Option<Plan> {
     }
     // Where the others' stores differ nobody goes before a human has looked: it may be the one with the right data.
     let differ = matches!(&o.stores, Stores::Compared { other, .. } if !other.is_empty());
-    if let Some(plan) = on_corrupt_data(o, members).filter(|plan| differ || matches!(plan, Plan::Do(_))) {
+    if let Some(plan) =
+        on_corrupt_data(o, members).filter(|plan| differ || matches!(plan, Plan::Do(_)))
+    {
         return Some(plan);
     }
     let (seat, member) = lost(o, members)?;
     let is_in_the_way = !members.iter().any(|m| m.is_learner) && !takes_a_learner(o, members);
-    let has_successor = o.seats.iter().any(|s| grow::listed(s, members).is_none() && grow::is_prepared(o, s));
+    let has_successor =
+        o.seats.iter().any(|s| grow::listed(s, members).is_none() && grow::is_prepared(o, s));
     (is_in_the_way && has_successor).then(|| remove(members, seat, member))
 }
 
 /// Removes a voter whose keeper says that its data is gone: it never runs again.
 fn without_data(o: &Observed, members: &[EtcdMember]) -> Option<Plan> {
-    let is_lost = |(seat, m): &(&Seat, &EtcdMember)| !is_healthy(m) && seat.ordered == Some(m.id) && is_gone(seat);
+    let is_lost = |(seat, m): &(&Seat, &EtcdMember)| {
+        !is_healthy(m) && seat.ordered == Some(m.id) && is_gone(seat)
+    };
     voters(o, members).find(is_lost).map(|(seat, member)| remove(members, seat, member))
 }
 
 /// A voter whose etcd does not run on its data, or found that it differs from its peers': it may be a peer's that is wrong. It goes where the
 /// stores of all others are equal.
 pub(crate) fn on_corrupt_data(o: &Observed, members: &[EtcdMember]) -> Option<Plan> {
-    let is_lost = |(seat, m): &(&Seat, &EtcdMember)| !is_healthy(m) && seat.ordered == Some(m.id) && is_corrupt(seat);
+    let is_lost = |(seat, m): &(&Seat, &EtcdMember)| {
+        !is_healthy(m) && seat.ordered == Some(m.id) && is_corrupt(seat)
+    };
     let (seat, member) = voters(o, members).find(is_lost)?;
     let removal = remove(members, seat, member);
     if !matches!(removal, Plan::Do(_)) {
@@ -55,25 +62,43 @@ pub(crate) fn on_corrupt_data(o: &Observed, members: &[EtcdMember]) -> Option<Pl
     let mut others = members.iter().filter(|m| !m.is_learner && m.id != member.id);
     match &o.stores {
         // It costs the members time, and nothing would come of it.
-        _ if !others.all(is_healthy) => held("not all other members respond, so their hashes cannot be compared"),
+        _ if !others.all(is_healthy) => {
+            held("not all other members respond, so their hashes cannot be compared")
+        }
         Stores::NotCompared => Some(Plan::Do(Step::CompareStores)),
-        Stores::Unclear { why } => held(&format!("the other members' hashes cannot be compared: {why}")),
+        Stores::Unclear { why } => {
+            held(&format!("the other members' hashes cannot be compared: {why}"))
+        }
         Stores::Compared { same, other, .. } => {
             let mut others = members.iter().filter(|m| !m.is_learner && m.id != member.id);
             let are_equal = other.is_empty() && others.all(|m| same.contains(&m.id));
-            if are_equal { Some(removal) } else { held("the other members' hashes are not confirmed to be equal") }
+            if are_equal {
+                Some(removal)
+            } else {
+                held("the other members' hashes are not confirmed to be equal")
+            }
         }
     }
 }
 
-fn voters<'a>(o: &'a Observed, members: &'a [EtcdMember]) -> impl Iterator<Item = (&'a Seat, &'a EtcdMember)> {
+fn voters<'a>(
+    o: &'a Observed,
+    members: &'a [EtcdMember],
+) -> impl Iterator<Item = (&'a Seat, &'a EtcdMember)> {
     o.seats.iter().filter_map(|s| Some((s, grow::listed(s, members).filter(|m| !m.is_learner)?)))
 }
 
 /// The lost voter that another node is to take over from: down for long enough, and its node away for as long. One at a time.
-pub(crate) fn lost<'a>(o: &'a Observed, members: &'a [EtcdMember]) -> Option<(&'a Seat, &'a EtcdMember)> {
-    let is_long = |since: Option<u64>| since.is_some_and(|at| o.now_ms.saturating_sub(at) >= o.replace_after_ms);
-    let is_lost = |(seat, m): &(&Seat, &EtcdMember)| !is_healthy(m) && is_long(seat.down_since_ms) && is_long(seat.away_since_ms);
+pub(crate) fn lost<'a>(
+    o: &'a Observed,
+    members: &'a [EtcdMember],
+) -> Option<(&'a Seat, &'a EtcdMember)> {
+    let is_long = |since: Option<u64>| {
+        since.is_some_and(|at| o.now_ms.saturating_sub(at) >= o.replace_after_ms)
+    };
+    let is_lost = |(seat, m): &(&Seat, &EtcdMember)| {
+        !is_healthy(m) && is_long(seat.down_since_ms) && is_long(seat.away_since_ms)
+    };
     voters(o, members).filter(is_lost).min_by_key(|(seat, _)| &seat.node)
 }
 

@@ -32,9 +32,9 @@ pub use etcd_operator_types::{ClusterId, HoldReason, MemberId, NodeName, WaitFor
 pub use evict::{DATA_IS_CORRUPT, DATA_IS_GONE, wait_ms};
 pub use grow::CAUGHT_UP_ENTRIES;
 pub use observed::{
-    Address, AgentView, ApiServer, Boot, BootDrain, BootHost, ClientCounts, Downgrade, Etcd, EtcdHealth, EtcdMember, Founding,
-    Gate, KeeperBinary, KeeperView, Node, Observed, Preflight, Preparation, Readiness, RemoteClient, RunsWith, Seat, Snapshot,
-    Spec, Tombstone,
+    Address, AgentView, ApiServer, Boot, BootDrain, BootHost, ClientCounts, Downgrade, Etcd,
+    EtcdHealth, EtcdMember, Founding, Gate, KeeperBinary, KeeperView, Node, Observed, Preflight,
+    Preparation, Readiness, RemoteClient, RunsWith, Seat, Snapshot, Spec, Tombstone,
 };
 pub use outcome::{Plan, Removal, Restart, Step};
 pub use progress::{Progress, Sample};
@@ -105,7 +105,9 @@ fn steady(o: &Observed, members: &[EtcdMember]) -> Plan {
     }
     // Whoever is lost is replaced, whatever his keeper said last.
     let held = if heal::lost(o, members).is_none() {
-        heal::on_corrupt_data(o, members).or_else(|| readdress::plan(o, members)).or_else(|| grow::refused_member(o, members))
+        heal::on_corrupt_data(o, members)
+            .or_else(|| readdress::plan(o, members))
+            .or_else(|| grow::refused_member(o, members))
     } else {
         None
     };
@@ -117,7 +119,9 @@ fn steady(o: &Observed, members: &[EtcdMember]) -> Plan {
         return held;
     }
     match grows {
-        Some(hold @ Plan::Hold { reason: HoldReason::NotEnoughNodes, .. }) => for_a_human.push(hold),
+        Some(hold @ Plan::Hold { reason: HoldReason::NotEnoughNodes, .. }) => {
+            for_a_human.push(hold)
+        }
         Some(plan) => return plan,
         None => {}
     }
@@ -160,7 +164,10 @@ fn refuse_bad_input(o: &Observed) -> Option<Plan> {
     if !SIZES.contains(&o.spec.size) {
         return Some(Plan::hold(
             HoldReason::InvalidSpec,
-            format!("spec.size is {}; set it to 1 to 9 (preferably odd: an even size adds no fault tolerance)", o.spec.size),
+            format!(
+                "spec.size is {}; set it to 1 to 9 (preferably odd: an even size adds no fault tolerance)",
+                o.spec.size
+            ),
         ));
     }
     None

@@ -7,8 +7,9 @@
 
 use crate::quorum::{is_healthy, may_remove};
 use crate::{
-    Boot, BootDrain, BootHost, ClientCounts, Etcd, EtcdHealth, EtcdMember, FAST_LOOK_MS, Gate, HoldReason, MemberId, Observed,
-    Plan, Preflight, Removal, SLOW_LOOK_MS, Seat, Snapshot, Step, Tombstone, WaitFor, grow, ways,
+    Boot, BootDrain, BootHost, ClientCounts, Etcd, EtcdHealth, EtcdMember, FAST_LOOK_MS, Gate,
+    HoldReason, MemberId, Observed, Plan, Preflight, Removal, SLOW_LOOK_MS, Seat, Snapshot, Step,
+    Tombstone, WaitFor, grow, ways,
 };
 
 /// gRPC's longest reconnect backoff, 120 s + 20 %, and a second: after that every channel has tried the new members at least once.
@@ -32,9 +33,11 @@ pub(crate) fn in_flight(o: &Observed, members: &[EtcdMember]) -> Option<Plan> {
         // Who gave the order takes it back when no signal follows. It still stands, so he is gone: boot must not be stopped by an
         // agent that reads the order at some later time.
         BootDrain::Ordered { .. } => Some(Plan::Do(Step::WithdrawBootDrain)),
-        BootDrain::None | BootDrain::StartedAgain { .. } | BootDrain::Failed { .. } | BootDrain::Unanswered | BootDrain::Gone => {
-            None
-        }
+        BootDrain::None
+        | BootDrain::StartedAgain { .. }
+        | BootDrain::Failed { .. }
+        | BootDrain::Unanswered
+        | BootDrain::Gone => None,
     }
 }
 
@@ -55,8 +58,11 @@ pub(crate) fn plan(o: &Observed, members: &[EtcdMember]) -> Plan {
         return plan;
     }
     // If boot stays, there is no moment of two voters to keep short.
-    let promotion =
-        if one_for_one(o) && !o.spec.skip_boot_removal { grow::Promotion::ByThePivot } else { grow::Promotion::WhenCaughtUp };
+    let promotion = if one_for_one(o) && !o.spec.skip_boot_removal {
+        grow::Promotion::ByThePivot
+    } else {
+        grow::Promotion::WhenCaughtUp
+    };
     if let Some(plan) = grow::plan(o, members, promotion) {
         return plan;
     }
@@ -81,7 +87,11 @@ pub(crate) fn plan(o: &Observed, members: &[EtcdMember]) -> Plan {
 }
 
 /// Preflight and snapshot, while boot is still alone. Not repeated once a member of ours is listed.
-fn before_the_first_change(o: &Observed, members: &[EtcdMember], snapshot: Snapshot) -> Option<Plan> {
+fn before_the_first_change(
+    o: &Observed,
+    members: &[EtcdMember],
+    snapshot: Snapshot,
+) -> Option<Plan> {
     if o.seats.iter().any(|s| grow::listed(s, members).is_some()) {
         return None;
     }
@@ -104,13 +114,19 @@ fn before_the_first_change(o: &Observed, members: &[EtcdMember], snapshot: Snaps
 /// The gate was only checked because the clients had been seen. Counts go up and down with every reconnect, so while the gate counts they
 /// are not compared again; and at two voters, where nothing may rest, nothing that was seen is asked for again.
 fn clients_wanted(o: &Observed, members: &[EtcdMember], two_voters: bool) -> Option<Plan> {
-    let is_ours = |id: &MemberId| o.seats.iter().filter_map(|seat| grow::listed(seat, members)).any(|member| member.id == *id);
+    let is_ours = |id: &MemberId| {
+        o.seats.iter().filter_map(|seat| grow::listed(seat, members)).any(|member| member.id == *id)
+    };
     if ways::a_relay_lacks(o, is_ours) && !(two_voters && gate_was_passed(o)) {
         return Some(Plan::wait(WaitFor::ApiServersConnect));
     }
     match clients_seen(o, two_voters)? {
         _ if two_voters && gate_was_passed(o) => None,
-        Plan::Wait { what: WaitFor::ApiServersConnect, .. } if gate(o).is_none() && !anybody_lost(o) => None,
+        Plan::Wait { what: WaitFor::ApiServersConnect, .. }
+            if gate(o).is_none() && !anybody_lost(o) =>
+        {
+            None
+        }
         plan => Some(plan),
     }
 }
@@ -153,7 +169,8 @@ fn clients_seen(o: &Observed, two_voters: bool) -> Option<Plan> {
             | Boot::Member { host: BootHost::Command, snapshot: Snapshot::Impossible, .. }
     );
     // Nor does an agent see the clients of one in a container with a network of its own: the API rests on boot, and so somebody is connected to it.
-    let nobody_counts = !(o.all_relayed || is_beside && remotes.iter().any(|r| r.to_boot > FEW_CONNECTIONS));
+    let nobody_counts =
+        !(o.all_relayed || is_beside && remotes.iter().any(|r| r.to_boot > FEW_CONNECTIONS));
     // At two voters only the first time counts: they cannot wait for what an outage may have done to the clients.
     if nobody_counts && !(are_tried || two_voters && backoff_over) {
         return Some(Plan::wait(WaitFor::ApiServersConnect));
@@ -174,7 +191,9 @@ fn clients_seen(o: &Observed, two_voters: bool) -> Option<Plan> {
     if nobody_counts && let Some(why) = on_boot_alone(o, remotes) {
         return Some(Plan::hold(
             HoldReason::ApiServerOnBootMember,
-            format!("{why}: it would lose its etcd; add the new members to its --etcd-servers and restart it"),
+            format!(
+                "{why}: it would lose its etcd; add the new members to its --etcd-servers and restart it"
+            ),
         ));
     }
     let like_boot = |r: &crate::RemoteClient| r.to_members.iter().all(|n| *n >= r.to_boot);
@@ -188,9 +207,13 @@ fn clients_seen(o: &Observed, two_voters: bool) -> Option<Plan> {
 fn on_boot_alone(o: &Observed, remotes: &[crate::RemoteClient]) -> Option<String> {
     let Etcd::Known { members, .. } = &o.etcd else { return None };
     let boot = o.boot.listed(members)?.id;
-    let lists_ours = |a: &crate::ApiServer| members.iter().any(|m| m.id != boot && a.lists.contains(&m.id));
+    let lists_ours =
+        |a: &crate::ApiServer| members.iter().any(|m| m.id != boot && a.lists.contains(&m.id));
     if let Some(server) = ways::direct(o).find(|a| a.lists.contains(&boot) && !lists_ours(a)) {
-        return Some(format!("the API server on {} lists boot etcd and none of the new members", server.node));
+        return Some(format!(
+            "the API server on {} lists boot etcd and none of the new members",
+            server.node
+        ));
     }
     let is_used = remotes.iter().any(|r| r.to_members.iter().any(|n| *n > FEW_CONNECTIONS))
         || o.api_servers.iter().any(|a| a.is_relayed && lists_ours(a));
@@ -210,7 +233,9 @@ fn remove_boot(o: &Observed, members: &[EtcdMember], boot: &EtcdMember) -> Plan 
         // Nothing comes to rest at two voters for want of a way to stop boot.
         return match removal(o, boot) {
             hold @ Plan::Hold { .. } => hold,
-            Plan::Do(_) | Plan::Wait { .. } | Plan::Done => grow::promote(o, members, seat, learner),
+            Plan::Do(_) | Plan::Wait { .. } | Plan::Done => {
+                grow::promote(o, members, seat, learner)
+            }
         };
     }
     let ours = ours(o, members);
@@ -249,7 +274,10 @@ fn tried_too_often(o: &Observed, members: &[EtcdMember]) -> Option<Plan> {
         BootDrain::StartedAgain { attempt } | BootDrain::Failed { attempt } => *attempt >= limit,
         // Once is enough: who begins to run the command says so.
         BootDrain::Unanswered => true,
-        BootDrain::None | BootDrain::Ordered { .. } | BootDrain::Signalled { .. } | BootDrain::Gone => return None,
+        BootDrain::None
+        | BootDrain::Ordered { .. }
+        | BootDrain::Signalled { .. }
+        | BootDrain::Gone => return None,
     };
     // Not at two voters: counting anew would keep them there for ever.
     let two_voters = one_for_one(o) && !ours(o, members).is_empty();
@@ -271,7 +299,9 @@ fn tried_too_often(o: &Observed, members: &[EtcdMember]) -> Option<Plan> {
     }
     let look = match host {
         BootHost::Command => "check the output of the boot command (on the pivot command's stderr)",
-        BootHost::StaticPod | BootHost::NotFound | BootHost::Elsewhere => "check the agent's log on its node",
+        BootHost::StaticPod | BootHost::NotFound | BootHost::Elsewhere => {
+            "check the agent's log on its node"
+        }
     };
     Some(Plan::hold(
         HoldReason::BootCameBack,
@@ -303,7 +333,9 @@ fn gate(o: &Observed) -> Option<Plan> {
                  doubt restore from the snapshot of boot etcd"
             ),
         )),
-        Gate::NotChecked | Gate::Passed { .. } | Gate::NotYet { .. } => Some(Plan::Do(Step::CheckGate)),
+        Gate::NotChecked | Gate::Passed { .. } | Gate::NotYet { .. } => {
+            Some(Plan::Do(Step::CheckGate))
+        }
     }
 }
 
@@ -312,7 +344,9 @@ fn ours<'a>(o: &Observed, members: &'a [EtcdMember]) -> Vec<&'a EtcdMember> {
 }
 
 fn learner_of_ours<'a>(o: &'a Observed, members: &[EtcdMember]) -> Option<(&'a Seat, MemberId)> {
-    o.seats.iter().find_map(|s| grow::listed(s, members).filter(|m| m.is_learner).map(|m| (s, m.id)))
+    o.seats
+        .iter()
+        .find_map(|s| grow::listed(s, members).filter(|m| m.is_learner).map(|m| (s, m.id)))
 }
 
 /// Who is to lead: the voter with the least lag, on two samples.
@@ -375,7 +409,9 @@ fn after_removal(o: &Observed, members: &[EtcdMember]) -> Plan {
         Tombstone::None => Plan::Do(Step::TombstoneBoot),
         // Its node may have died right after boot, and the members need somebody all the same.
         Tombstone::Pending => match crate::steady(o, members) {
-            Plan::Done => Plan::Wait { what: WaitFor::BootTombstone, look_again_ms: SLOW_LOOK_MS / 10 },
+            Plan::Done => {
+                Plan::Wait { what: WaitFor::BootTombstone, look_again_ms: SLOW_LOOK_MS / 10 }
+            }
             plan => plan,
         },
         Tombstone::Set | Tombstone::Impossible => crate::steady(o, members),

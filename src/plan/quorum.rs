@@ -11,7 +11,8 @@ impl Tolerance {
     #[must_use]
     pub fn of(members: &[EtcdMember]) -> Self {
         let voters = members.iter().filter(|m| !m.is_learner);
-        let (count, healthy) = voters.fold((0, 0), |(n, h), m| (n + 1, h + usize::from(is_healthy(m))));
+        let (count, healthy) =
+            voters.fold((0, 0), |(n, h), m| (n + 1, h + usize::from(is_healthy(m))));
         Self(to_i64(healthy) - to_i64(quorum_of(count)))
     }
 
@@ -39,9 +40,12 @@ pub fn is_healthy(member: &EtcdMember) -> bool {
 /// take it down, or something has; so does one that is about to be restarted, or whose new keeper has yet to prove itself.
 pub(crate) fn voluntary(o: &Observed, members: &[EtcdMember]) -> Vec<EtcdMember> {
     let is_going = |s: &crate::Seat| {
-        s.is_leaving || s.runs_with == crate::RunsWith::UnderWay || s.binary == crate::KeeperBinary::HandingOver
+        s.is_leaving
+            || s.runs_with == crate::RunsWith::UnderWay
+            || s.binary == crate::KeeperBinary::HandingOver
     };
-    let goes_down = |m: &EtcdMember| o.seats.iter().any(|s| is_going(s) && m.peer_urls.contains(&s.peer_url));
+    let goes_down =
+        |m: &EtcdMember| o.seats.iter().any(|s| is_going(s) && m.peer_urls.contains(&s.peer_url));
     let mut seen = members.to_vec();
     seen.iter_mut().filter(|m| goes_down(m)).for_each(|m| m.health = EtcdHealth::Unknown);
     seen

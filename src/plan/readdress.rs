@@ -3,7 +3,9 @@
 //! one that is updated for a voter.
 
 use crate::quorum::may_be_down;
-use crate::{Address, EtcdHealth, EtcdMember, HoldReason, Observed, Plan, Seat, Step, Tolerance, grow};
+use crate::{
+    Address, EtcdHealth, EtcdMember, HoldReason, Observed, Plan, Seat, Step, Tolerance, grow,
+};
 
 /// How long a member must have been silent, ms: an address may be away for a moment, and what answers is left alone.
 const DOWN_FOR_MS: u64 = 10_000;
@@ -16,8 +18,10 @@ pub(crate) fn plan(o: &Observed, members: &[EtcdMember]) -> Option<Plan> {
 }
 
 fn one(o: &Observed, members: &[EtcdMember], seat: &Seat) -> Option<Plan> {
-    let own = grow::listed(seat, members).filter(|m| !m.is_learner && seat.ordered == Some(m.id))?;
-    let is_long = seat.down_since_ms.is_some_and(|since| o.now_ms.saturating_sub(since) >= DOWN_FOR_MS);
+    let own =
+        grow::listed(seat, members).filter(|m| !m.is_learner && seat.ordered == Some(m.id))?;
+    let is_long =
+        seat.down_since_ms.is_some_and(|since| o.now_ms.saturating_sub(since) >= DOWN_FOR_MS);
     match &seat.address {
         Address::Right => None,
         // It listens where its order says, or will: nothing is restarted for that.
@@ -37,11 +41,23 @@ pub(crate) fn step(seat: &Seat, member: Option<&EtcdMember>) -> Plan {
 }
 
 /// What is said where the new URL is another member's, or is to be another seat's.
-pub(crate) fn taken(o: &Observed, members: &[EtcdMember], seat: &Seat, to: &String) -> Option<Plan> {
+pub(crate) fn taken(
+    o: &Observed,
+    members: &[EtcdMember],
+    seat: &Seat,
+    to: &String,
+) -> Option<Plan> {
     let own = grow::listed(seat, members).map(|m| m.id);
-    let of_member = members.iter().find(|m| Some(m.id) != own && m.peer_urls.contains(to)).map(|m| m.id.to_string());
-    let of_seat =
-        || o.seats.iter().find(|s| s.node != seat.node && s.peer_url == *to).map(|s| format!("the member planned on {}", s.node));
+    let of_member = members
+        .iter()
+        .find(|m| Some(m.id) != own && m.peer_urls.contains(to))
+        .map(|m| m.id.to_string());
+    let of_seat = || {
+        o.seats
+            .iter()
+            .find(|s| s.node != seat.node && s.peer_url == *to)
+            .map(|s| format!("the member planned on {}", s.node))
+    };
     let whose = of_member.or_else(of_seat)?;
     Some(Plan::hold(
         HoldReason::MemberDown,

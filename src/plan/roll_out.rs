@@ -5,8 +5,9 @@
 use crate::pivot::successor;
 use crate::quorum::{is_healthy, may_be_down, voluntary};
 use crate::{
-    Downgrade, EtcdMember, FAST_LOOK_MS, HoldReason, KeeperBinary, KeeperView, Observed, Plan, Preparation, Restart, RunsWith,
-    SLOW_LOOK_MS, Seat, Step, WaitFor, grow, hand_over, heal, shrink, ways,
+    Downgrade, EtcdMember, FAST_LOOK_MS, HoldReason, KeeperBinary, KeeperView, Observed, Plan,
+    Preparation, Restart, RunsWith, SLOW_LOOK_MS, Seat, Step, WaitFor, grow, hand_over, heal,
+    shrink, ways,
 };
 
 /// How long the stages of a rollout may take. The defaults are the product's; scenarios shorten what they have to wait for.
@@ -21,7 +22,10 @@ pub struct RollOutTimers {
 
 impl Default for RollOutTimers {
     fn default() -> Self {
-        Self { settle_ms: 60_000, timeout_ms: etcd_operator_types::ROLL_OUT_TIMEOUT.as_secs() * 1_000 }
+        Self {
+            settle_ms: 60_000,
+            timeout_ms: etcd_operator_types::ROLL_OUT_TIMEOUT.as_secs() * 1_000,
+        }
     }
 }
 
@@ -44,7 +48,9 @@ pub(crate) fn plan(o: &Observed, members: &[EtcdMember]) -> Option<Plan> {
     // What does not run costs nothing: also the way back where a setting was no good. Not while another one has yet to show that it stays up with it.
     let is_tried = o.seats.iter().any(|seat| seat.runs_with == RunsWith::UnderWay);
     let is_ready = o.roll_out == Preparation::Ready && o.rolled_back.is_none() && !is_tried;
-    if let Some(seat) = o.seats.iter().filter(is_outdated).find(|seat| is_ready && is_at_rest(seat, members)) {
+    if let Some(seat) =
+        o.seats.iter().filter(is_outdated).find(|seat| is_ready && is_at_rest(seat, members))
+    {
         return Some(apply(seat, Restart::WhileQuorum));
     }
     if let Some(wait) = under_way(o, |_| true) {
@@ -55,7 +61,8 @@ pub(crate) fn plan(o: &Observed, members: &[EtcdMember]) -> Option<Plan> {
     }
     // Where the hand-over itself waits, for a human or for what this would mend, nobody waits for that.
     let goes_on = members.iter().all(is_healthy) && hand_over::may_begin(o);
-    let is_busy = |seat: &Seat| seat.runs_with == RunsWith::Unknown || handed_over_first(seat, goes_on);
+    let is_busy =
+        |seat: &Seat| seat.runs_with == RunsWith::Unknown || handed_over_first(seat, goes_on);
     if o.seats.iter().any(is_busy) {
         return None;
     }
@@ -65,8 +72,14 @@ pub(crate) fn plan(o: &Observed, members: &[EtcdMember]) -> Option<Plan> {
         return Some(plan);
     }
     // One that is not well comes first: it may be for what it runs with.
-    let outdated = o.seats.iter().filter(is_outdated).filter_map(|seat| Some((seat, grow::listed(seat, members)?)));
-    let (seat, member) = outdated.min_by_key(|(seat, member)| (grow::is_caught_up(member), grow::leads(member), &seat.node))?;
+    let outdated = o
+        .seats
+        .iter()
+        .filter(is_outdated)
+        .filter_map(|seat| Some((seat, grow::listed(seat, members)?)));
+    let (seat, member) = outdated.min_by_key(|(seat, member)| {
+        (grow::is_caught_up(member), grow::leads(member), &seat.node)
+    })?;
     if members.iter().any(|m| m.id != member.id && !is_healthy(m)) {
         return None;
     }
@@ -75,7 +88,9 @@ pub(crate) fn plan(o: &Observed, members: &[EtcdMember]) -> Option<Plan> {
         return Some(Plan::wait(WaitFor::VotersHealthy));
     }
     // It may have led until just now: a missed answer is no death, and only another leader proves that its restart ends no leadership.
-    if shrink::missed_an_answer(o, seat, member) || !is_healthy(member) && !members.iter().any(grow::leads) {
+    if shrink::missed_an_answer(o, seat, member)
+        || !is_healthy(member) && !members.iter().any(grow::leads)
+    {
         return Some(Plan::wait(WaitFor::VotersHealthy));
     }
     // What is ordered now is to happen now, and not when its agent is back one day.
@@ -102,9 +117,14 @@ pub(crate) fn plan(o: &Observed, members: &[EtcdMember]) -> Option<Plan> {
     // Not where nobody would be restarted then. etcd does it once it knows the versions of all.
     if o.roll_out == Preparation::Unconverted {
         let is_known = members.iter().all(is_healthy);
-        return Some(if is_known { Plan::Do(Step::EnableDowngrade) } else { Plan::wait(WaitFor::VotersHealthy) });
+        return Some(if is_known {
+            Plan::Do(Step::EnableDowngrade)
+        } else {
+            Plan::wait(WaitFor::VotersHealthy)
+        });
     }
-    let others: Vec<&EtcdMember> = members.iter().filter(|m| m.id != member.id && !m.is_learner).collect();
+    let others: Vec<&EtcdMember> =
+        members.iter().filter(|m| m.id != member.id && !m.is_learner).collect();
     if grow::leads(member) && !others.is_empty() {
         return Some(match successor(&others) {
             Some(to) => Plan::Do(Step::MoveLeader { from: member.id, to }),
@@ -126,15 +146,18 @@ fn cancel_downgrade(o: &Observed, members: &[EtcdMember]) -> Plan {
 /// Before a member joins, a conversion is taken back; it is begun anew once all is well.
 pub(crate) fn let_join(o: &Observed, members: &[EtcdMember]) -> Option<Plan> {
     let joins = |s: &Seat| grow::listed(s, members).is_none_or(|m| m.is_learner && !is_healthy(m));
-    (o.downgrade != Downgrade::None && o.seats.iter().any(joins)).then(|| cancel_downgrade(o, members))
+    (o.downgrade != Downgrade::None && o.seats.iter().any(joins))
+        .then(|| cancel_downgrade(o, members))
 }
 
 /// A member that was given another pod, has had its time and is not well gets back the one before. What this observer has not seen itself does not count: right
 /// after a power cut all are down. One that is well for a moment before it dies again is not. Nor does silence alone: an etcd that runs, as its keeper says, may be cut off from here and no more.
 pub(crate) fn take_back(o: &Observed, members: &[EtcdMember]) -> Option<Plan> {
-    let is_over = |at: Option<u64>| at.is_some_and(|at| o.now_ms.saturating_sub(at) > o.roll_out_timeout_ms);
+    let is_over =
+        |at: Option<u64>| at.is_some_and(|at| o.now_ms.saturating_sub(at) > o.roll_out_timeout_ms);
     let has_failed = |seat: &&Seat| {
-        let is_down = is_over(seat.unsettled_since_ms) && !grow::listed(seat, members).is_some_and(is_healthy);
+        let is_down = is_over(seat.unsettled_since_ms)
+            && !grow::listed(seat, members).is_some_and(is_healthy);
         let runs = seat.keeper == KeeperView::Running;
         seat.may_go_back && is_over(seat.replaced_ms) && is_down && !runs && grow::answers(o, seat)
     };
@@ -164,18 +187,26 @@ fn prepare(o: &Observed) -> Option<Plan> {
         Preparation::Ready | Preparation::Unconverted => None,
         Preparation::NotAsked => Some(Plan::Do(Step::PrepareRollOut)),
         Preparation::Failed { why } => hold(why),
-        Preparation::Pending { missing, since_ms } if o.now_ms.saturating_sub(*since_ms) > PREPARED_WITHIN_MS => hold(missing),
-        Preparation::Pending { .. } => Some(Plan::Wait { what: WaitFor::RollOutPrepared, look_again_ms: SLOW_LOOK_MS / 5 }),
+        Preparation::Pending { missing, since_ms }
+            if o.now_ms.saturating_sub(*since_ms) > PREPARED_WITHIN_MS =>
+        {
+            hold(missing)
+        }
+        Preparation::Pending { .. } => {
+            Some(Plan::Wait { what: WaitFor::RollOutPrepared, look_again_ms: SLOW_LOOK_MS / 5 })
+        }
     }
 }
 
 /// One that is ordered comes to its end first, where it `counts`.
 fn under_way(o: &Observed, counts: impl Fn(&Seat) -> bool) -> Option<Plan> {
-    let open = || o.seats.iter().filter(|seat| seat.runs_with == RunsWith::UnderWay && counts(seat));
+    let open =
+        || o.seats.iter().filter(|seat| seat.runs_with == RunsWith::UnderWay && counts(seat));
     open().next()?;
     let since = |seat: &Seat| seat.replaced_ms.or(seat.restart_ordered_ms);
-    if let Some(seat) = open().find(|seat| since(seat).is_some_and(|at| o.now_ms.saturating_sub(at) > 2 * o.roll_out_timeout_ms))
-    {
+    if let Some(seat) = open().find(|seat| {
+        since(seat).is_some_and(|at| o.now_ms.saturating_sub(at) > 2 * o.roll_out_timeout_ms)
+    }) {
         return Some(Plan::hold(
             HoldReason::RollOutFailed,
             format!(
@@ -189,14 +220,17 @@ fn under_way(o: &Observed, counts: impl Fn(&Seat) -> bool) -> Option<Plan> {
         ));
     }
     // One that an agent does not bring may take for ever.
-    let is_new = |seat: &Seat| seat.restart_ordered_ms.is_some_and(|at| o.now_ms.saturating_sub(at) <= BROUGHT_WITHIN_MS);
+    let is_new = |seat: &Seat| {
+        seat.restart_ordered_ms.is_some_and(|at| o.now_ms.saturating_sub(at) <= BROUGHT_WITHIN_MS)
+    };
     let look_again_ms = if open().any(is_new) { FAST_LOOK_MS } else { SLOW_LOOK_MS / 5 };
     Some(Plan::Wait { what: WaitFor::MemberRestart, look_again_ms })
 }
 
 /// Keepers that do not say what their etcd runs with, and that nobody can replace: not all is as wanted.
 pub(crate) fn left(o: &Observed) -> Option<Plan> {
-    let is_left = o.seats.iter().any(|seat| matches!(seat.runs_with, RunsWith::Unknown | RunsWith::Outdated));
+    let is_left =
+        o.seats.iter().any(|seat| matches!(seat.runs_with, RunsWith::Unknown | RunsWith::Outdated));
     is_left.then_some(Plan::Wait { what: WaitFor::MemberRestart, look_again_ms: SLOW_LOOK_MS })
 }
 
@@ -205,7 +239,12 @@ fn apply(seat: &Seat, restart: Restart) -> Plan {
 }
 
 /// Each API server that lists the member needs another way meanwhile: a healthy one that stays, and that it knows.
-fn api_servers(o: &Observed, seen: &[EtcdMember], seat: &Seat, member: &EtcdMember) -> Option<Plan> {
+fn api_servers(
+    o: &Observed,
+    seen: &[EtcdMember],
+    seat: &Seat,
+    member: &EtcdMember,
+) -> Option<Plan> {
     let stays = ways::stays(seen, member.id);
     let listing = || ways::direct(o).filter(|a| a.lists.contains(&member.id));
     if let Some(lost) = listing().find(|a| !a.lists.iter().any(&stays))
@@ -233,13 +272,19 @@ pub(crate) fn call_off(o: &Observed, members: &[EtcdMember]) -> Option<Plan> {
     let is_overruled = o.spec.overruled == Some(HoldReason::ToleranceTooLow);
     let is_due = |seat: &&Seat| {
         let is_open = seat.runs_with == RunsWith::UnderWay && !says_that_it_rests(seat);
-        let (Some(at), Some(own)) = (seat.restart_ordered_ms, grow::listed(seat, members)) else { return false };
+        let (Some(at), Some(own)) = (seat.restart_ordered_ms, grow::listed(seat, members)) else {
+            return false;
+        };
         let mut others = members.iter().filter(|m| m.id != own.id);
-        let is_well = others.all(is_healthy) && (is_overruled || may_be_down(&voluntary(o, members), own.id));
+        let is_well =
+            others.all(is_healthy) && (is_overruled || may_be_down(&voluntary(o, members), own.id));
         let is_lost = o.now_ms.saturating_sub(at) > BROUGHT_WITHIN_MS && !grow::answers(o, seat);
         is_open && is_healthy(own) && (!is_well || is_lost)
     };
-    o.seats.iter().find(is_due).map(|seat| Plan::Do(Step::CallOffRollOut { node: seat.node.clone() }))
+    o.seats
+        .iter()
+        .find(is_due)
+        .map(|seat| Plan::Do(Step::CallOffRollOut { node: seat.node.clone() }))
 }
 
 /// Whether no etcd runs there that could be lost: its keeper says so, and nobody has heard of it.

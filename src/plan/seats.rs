@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::{EtcdMember, HoldReason, Node, NodeName, Observed, Plan, Readiness, Step, evict, grow, heal};
+use crate::{
+    EtcdMember, HoldReason, Node, NodeName, Observed, Plan, Readiness, Step, evict, grow, heal,
+};
 
 /// Gives seats until there are as many as wanted. In a pivot all at once or none, so that nothing is begun that cannot be ended; after it to
 /// whichever nodes are free. `None` = there are enough, or no node is free.
@@ -60,8 +62,13 @@ pub(crate) fn give_back(o: &Observed, members: &[EtcdMember]) -> Option<Plan> {
 /// After the pivot: a seat that has not become ready for a member for as long as a learner may make no progress goes to another node.
 pub(crate) fn elsewhere(o: &Observed, members: &[EtcdMember]) -> Option<Plan> {
     let is_late = |s: &&crate::Seat| {
-        let is_long = s.no_progress_since_ms.is_some_and(|since| o.now_ms.saturating_sub(since) >= o.learner_patience_ms);
-        grow::listed(s, members).is_none() && s.ordered.is_none() && !grow::is_prepared(o, s) && is_long
+        let is_long = s
+            .no_progress_since_ms
+            .is_some_and(|since| o.now_ms.saturating_sub(since) >= o.learner_patience_ms);
+        grow::listed(s, members).is_none()
+            && s.ordered.is_none()
+            && !grow::is_prepared(o, s)
+            && is_long
     };
     let late = o.seats.iter().find(is_late).filter(|_| o.boot.listed(members).is_none())?;
     let taken: Vec<NodeName> = o.seats.iter().map(|s| s.node.clone()).collect();
@@ -78,14 +85,31 @@ fn free<'a>(o: &'a Observed, members: &[EtcdMember], taken: &[NodeName]) -> Opti
     }
     o.nodes
         .iter()
-        .filter(|n| !taken.contains(&n.name) && !n.is_taken && !n.cordoned && may_join(n, o) && evict::may_return(o, n))
-        .min_by_key(|n| (evict::lately(o, n), crowd.get(n.zone.as_str()).copied().unwrap_or(0), &n.name))
+        .filter(|n| {
+            !taken.contains(&n.name)
+                && !n.is_taken
+                && !n.cordoned
+                && may_join(n, o)
+                && evict::may_return(o, n)
+        })
+        .min_by_key(|n| {
+            (evict::lately(o, n), crowd.get(n.zone.as_str()).copied().unwrap_or(0), &n.name)
+        })
 }
 
 /// The nodes that are left alone for a while after several evictions.
 fn resting(o: &Observed) -> String {
-    let resting = o.nodes.iter().filter(|n| !evict::may_return(o, n)).map(|n| n.name.to_string()).collect::<Vec<_>>();
-    if resting.is_empty() { String::new() } else { format!("; {}: backing off after several evictions", resting.join(", ")) }
+    let resting = o
+        .nodes
+        .iter()
+        .filter(|n| !evict::may_return(o, n))
+        .map(|n| n.name.to_string())
+        .collect::<Vec<_>>();
+    if resting.is_empty() {
+        String::new()
+    } else {
+        format!("; {}: backing off after several evictions", resting.join(", "))
+    }
 }
 
 /// NotReady for want of a network does not count during a pivot: the network is an add-on that comes later.

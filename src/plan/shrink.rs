@@ -6,7 +6,8 @@ use etcd_operator_types::names::OVERRULE;
 
 use crate::quorum::{is_healthy, leaves_a_quorum, may_remove, voluntary};
 use crate::{
-    EtcdMember, FAST_LOOK_MS, HoldReason, NodeName, Observed, Plan, SLOW_LOOK_MS, Seat, Step, WaitFor, grow, heal, ways,
+    EtcdMember, FAST_LOOK_MS, HoldReason, NodeName, Observed, Plan, SLOW_LOOK_MS, Seat, Step,
+    WaitFor, grow, heal, ways,
 };
 
 /// A voter that has been unhealthy for less than this is looked at again before anything is decided, ms: a missed answer is no death, and who
@@ -18,7 +19,8 @@ const DRAINS: u32 = 3;
 /// Scaling in, while there are more members than wanted: a learner first, as it has no vote; then a voter that is down, then one whose node is
 /// leaving, then the last follower in the most crowded zone, the leader last.
 pub(crate) fn plan(o: &Observed, members: &[EtcdMember]) -> Option<Plan> {
-    let mut ours: Vec<(&Seat, &EtcdMember)> = o.seats.iter().filter_map(|s| grow::listed(s, members).map(|m| (s, m))).collect();
+    let mut ours: Vec<(&Seat, &EtcdMember)> =
+        o.seats.iter().filter_map(|s| grow::listed(s, members).map(|m| (s, m))).collect();
     if ours.len() <= heal::wanted(o, members) {
         return None;
     }
@@ -42,10 +44,16 @@ pub(crate) fn plan(o: &Observed, members: &[EtcdMember]) -> Option<Plan> {
         return Some(Plan::Wait { what: WaitFor::VotersHealthy, look_again_ms: SLOW_LOOK_MS });
     }
     // One that is behind serves nobody who stays.
-    let place = |(s, m): &(&Seat, &EtcdMember)| (stays(s), is_healthy(m), !s.is_leaving, grow::is_caught_up(m), grow::leads(m));
+    let place = |(s, m): &(&Seat, &EtcdMember)| {
+        (stays(s), is_healthy(m), !s.is_leaving, grow::is_caught_up(m), grow::leads(m))
+    };
     ours.sort_by_key(|own| (place(own), Reverse(crowd(own.0)), Reverse(&own.0.node)));
-    let obstacles: Vec<Option<Plan>> = ours.iter().map(|(seat, m)| obstacle(o, members, &ours, seat, m)).collect();
-    let chosen = ours.iter().zip(&obstacles).position(|((seat, _), obstacle)| obstacle.is_none() && !stays(seat));
+    let obstacles: Vec<Option<Plan>> =
+        ours.iter().map(|(seat, m)| obstacle(o, members, &ours, seat, m)).collect();
+    let chosen = ours
+        .iter()
+        .zip(&obstacles)
+        .position(|((seat, _), obstacle)| obstacle.is_none() && !stays(seat));
     match chosen.and_then(|index| ours.get(index)) {
         Some((seat, leaves)) => Some(remove(members, seat, leaves)),
         None => obstacles.into_iter().next().flatten(),
@@ -55,8 +63,11 @@ pub(crate) fn plan(o: &Observed, members: &[EtcdMember]) -> Option<Plan> {
 /// Whether the learner may be there for a voter that is down: whoever leads since a moment ago has not seen for how long.
 fn is_about_to_replace(o: &Observed, ours: &[(&Seat, &EtcdMember)]) -> bool {
     let mut voters = ours.iter().filter(|(_, m)| !m.is_learner);
-    let is_new = |s: &Seat| s.down_since_ms.is_none_or(|at| o.now_ms.saturating_sub(at) < o.replace_after_ms);
-    voters.clone().count() <= o.spec.size as usize && voters.any(|(s, m)| !is_healthy(m) && is_new(s))
+    let is_new = |s: &Seat| {
+        s.down_since_ms.is_none_or(|at| o.now_ms.saturating_sub(at) < o.replace_after_ms)
+    };
+    voters.clone().count() <= o.spec.size as usize
+        && voters.any(|(s, m)| !is_healthy(m) && is_new(s))
 }
 
 /// Whether a voter has been unhealthy for a moment only, or is being defragmented. Of one that its seat was not told nothing is known, nor is anything waited for.
@@ -82,7 +93,8 @@ fn not_stopped(seat: &Seat, member: &EtcdMember, way_back: &str) -> Option<Plan>
 
 /// The last step of a removal: nobody goes who leads, or may lead.
 fn remove(members: &[EtcdMember], seat: &Seat, leaves: &EtcdMember) -> Plan {
-    let stay: Vec<&EtcdMember> = members.iter().filter(|m| m.id != leaves.id && !m.is_learner).collect();
+    let stay: Vec<&EtcdMember> =
+        members.iter().filter(|m| m.id != leaves.id && !m.is_learner).collect();
     if grow::leads(leaves) {
         return match crate::pivot::successor(&stay) {
             Some(to) => Plan::Do(Step::MoveLeader { from: leaves.id, to }),
@@ -99,7 +111,9 @@ fn remove(members: &[EtcdMember], seat: &Seat, leaves: &EtcdMember) -> Plan {
 /// The human's last word: it counts while it stands there.
 #[must_use]
 pub fn overrule(reason: HoldReason) -> String {
-    format!("; or, if you accept the risk, override this check with the annotation {OVERRULE}={reason}")
+    format!(
+        "; or, if you accept the risk, override this check with the annotation {OVERRULE}={reason}"
+    )
 }
 
 /// Why a voter cannot go.
@@ -113,11 +127,16 @@ fn obstacle(
     let now = ours.len();
     let seen = voluntary(o, members);
     // What is down already costs nothing by going; what lives must leave enough that nobody is about to take down.
-    let is_safe = may_remove(members, leaves.id) && (!is_healthy(leaves) || may_remove(&seen, leaves.id));
+    let is_safe =
+        may_remove(members, leaves.id) && (!is_healthy(leaves) || may_remove(&seen, leaves.id));
     let is_overruled = |reason| o.spec.overruled == Some(reason);
-    let is_safe = is_safe || is_overruled(HoldReason::ToleranceTooLow) && leaves_a_quorum(members, leaves.id);
+    let is_safe =
+        is_safe || is_overruled(HoldReason::ToleranceTooLow) && leaves_a_quorum(members, leaves.id);
     if !is_safe {
-        let down = ours.iter().filter(|(s, m)| !is_healthy(m) || s.is_leaving).map(|(s, _)| s.node.to_string());
+        let down = ours
+            .iter()
+            .filter(|(s, m)| !is_healthy(m) || s.is_leaving)
+            .map(|(s, _)| s.node.to_string());
         return Some(Plan::hold(
             HoldReason::ToleranceTooLow,
             format!(
@@ -126,7 +145,11 @@ fn obstacle(
                 leaves.id,
                 seat.node,
                 down.collect::<Vec<_>>().join(", "),
-                if leaves_a_quorum(members, leaves.id) { overrule(HoldReason::ToleranceTooLow) } else { String::new() }
+                if leaves_a_quorum(members, leaves.id) {
+                    overrule(HoldReason::ToleranceTooLow)
+                } else {
+                    String::new()
+                }
             ),
         ));
     }
@@ -134,8 +157,10 @@ fn obstacle(
     let seen = if is_overruled(HoldReason::ToleranceTooLow) { members.to_vec() } else { seen };
     let stays = ways::stays(&seen, leaves.id);
     // One on a machine that has been away for as long as it takes to replace it is lost with its member.
-    let is_gone = seat.away_since_ms.is_some_and(|at| o.now_ms.saturating_sub(at) >= o.replace_after_ms);
-    let needs = |a: &crate::ApiServer| a.lists.contains(&leaves.id) && !(is_gone && a.node == seat.node);
+    let is_gone =
+        seat.away_since_ms.is_some_and(|at| o.now_ms.saturating_sub(at) >= o.replace_after_ms);
+    let needs =
+        |a: &crate::ApiServer| a.lists.contains(&leaves.id) && !(is_gone && a.node == seat.node);
     let lost = ways::direct(o).find(|a| needs(a) && !a.lists.iter().any(&stays));
     if let Some(lost) = lost.filter(|_| !is_overruled(HoldReason::ApiServerWouldLoseEtcd)) {
         return Some(Plan::hold(
@@ -152,10 +177,15 @@ fn obstacle(
     }
     // An API server that a member was away from tries it again within gRPC's longest backoff. Until then it may have no way but the one that leaves.
     if is_healthy(leaves) && ways::are_lacking(o, &seen, leaves.id) {
-        return Some(Plan::Wait { what: WaitFor::ApiServersReconnect, look_again_ms: SLOW_LOOK_MS });
+        return Some(Plan::Wait {
+            what: WaitFor::ApiServersReconnect,
+            look_again_ms: SLOW_LOOK_MS,
+        });
     }
     // Without it one that has to receive the data first would be needed for each write.
-    let is_behind = |m: &&EtcdMember| m.id != leaves.id && !m.is_learner && is_healthy(m) && !grow::is_caught_up(m);
+    let is_behind = |m: &&EtcdMember| {
+        m.id != leaves.id && !m.is_learner && is_healthy(m) && !grow::is_caught_up(m)
+    };
     if is_healthy(leaves) && members.iter().any(|m| is_behind(&m)) {
         return Some(Plan::wait(WaitFor::VotersHealthy));
     }
@@ -172,7 +202,8 @@ pub(crate) fn back_to_boot(o: &Observed, members: &[EtcdMember]) -> Plan {
              or unset selfHosted.abort",
         );
     }
-    let mut listed: Vec<(&Seat, &EtcdMember)> = o.seats.iter().filter_map(|s| grow::listed(s, members).map(|m| (s, m))).collect();
+    let mut listed: Vec<(&Seat, &EtcdMember)> =
+        o.seats.iter().filter_map(|s| grow::listed(s, members).map(|m| (s, m))).collect();
     listed.sort_by_key(|(_, m)| (!m.is_learner, grow::leads(m), is_healthy(m), m.id));
     let Some((seat, member)) = listed.first() else {
         return match o.seats.first() {
@@ -181,7 +212,8 @@ pub(crate) fn back_to_boot(o: &Observed, members: &[EtcdMember]) -> Plan {
         };
     };
     if !member.is_learner {
-        let mut stranded = o.api_servers.iter().filter(|a| !a.lists.is_empty() && !a.lists.contains(&boot.id));
+        let mut stranded =
+            o.api_servers.iter().filter(|a| !a.lists.is_empty() && !a.lists.contains(&boot.id));
         let may_lose = o.spec.overruled == Some(HoldReason::ApiServerWouldLoseEtcd);
         if let Some(stranded) = stranded.next().filter(|_| !may_lose) {
             let way_out = if o.spec.abort { ", or unset selfHosted.abort" } else { "" };

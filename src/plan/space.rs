@@ -6,7 +6,10 @@
 //! often: old revisions are compacted, the members defragmented, and the alarm taken back once each database has room. Nothing that is current is deleted.
 
 use crate::quorum::{is_healthy, may_be_down, voluntary};
-use crate::{EtcdMember, HoldReason, MemberId, Observed, Plan, SLOW_LOOK_MS, Step, WaitFor, grow, pivot, ways};
+use crate::{
+    EtcdMember, HoldReason, MemberId, Observed, Plan, SLOW_LOOK_MS, Step, WaitFor, grow, pivot,
+    ways,
+};
 
 /// From so many hundredths of unused pages on a database is defragmented (OpenShift's `maxFragmentedPercentage`).
 const UNUSED_PERCENT: u64 = 45;
@@ -63,7 +66,8 @@ impl Database {
 
     fn is_fragmented(&self) -> bool {
         let unused = self.size.saturating_sub(self.in_use);
-        unused >= UNUSED_BYTES && unused.saturating_mul(100) >= self.size.saturating_mul(UNUSED_PERCENT)
+        unused >= UNUSED_BYTES
+            && unused.saturating_mul(100) >= self.size.saturating_mul(UNUSED_PERCENT)
     }
 }
 
@@ -111,7 +115,8 @@ impl Space {
 
     /// Whether an alarm was taken back just now and is raised again, with nothing done in between.
     fn is_in_vain(&self, member: MemberId, now_ms: u64) -> bool {
-        let disarmed = last(&self.disarmed, member).filter(|at| now_ms.saturating_sub(*at) < IN_VAIN_MS);
+        let disarmed =
+            last(&self.disarmed, member).filter(|at| now_ms.saturating_sub(*at) < IN_VAIN_MS);
         disarmed.is_some_and(|at| last(&self.defragmented, member).is_none_or(|done| done < at))
     }
 }
@@ -127,8 +132,11 @@ pub(crate) fn defragment(o: &Observed, members: &[EtcdMember]) -> Option<Plan> {
     if o.space.is_read || !seen.iter().all(|m| !m.is_learner && grow::is_caught_up(m)) {
         return None;
     }
-    let costs_nobody =
-        |id: MemberId| may_be_down(&seen, id) && api_servers_have_a_way(o, &seen, id) && !ways::are_lacking(o, &seen, id);
+    let costs_nobody = |id: MemberId| {
+        may_be_down(&seen, id)
+            && api_servers_have_a_way(o, &seen, id)
+            && !ways::are_lacking(o, &seen, id)
+    };
     let is_due = |m: &&EtcdMember| {
         let is_fragmented = o.space.of(m.id).is_some_and(Database::is_fragmented);
         let is_due = is_fragmented && !o.space.is_left_alone(m.id, o.now_ms, AGAIN_MS);
@@ -136,7 +144,8 @@ pub(crate) fn defragment(o: &Observed, members: &[EtcdMember]) -> Option<Plan> {
         match o.space.defragment {
             Defragment::Auto => {
                 // Relays leave a member that is busy with it, so it costs no request.
-                let is_worth_it = o.all_relayed || o.space.of(m.id).is_some_and(Database::is_worth_it);
+                let is_worth_it =
+                    o.all_relayed || o.space.of(m.id).is_some_and(Database::is_worth_it);
                 (is_due && is_worth_it || is_asked_for) && costs_nobody(m.id)
             }
             Defragment::Always => is_due || is_asked_for,
@@ -154,7 +163,8 @@ fn api_servers_have_a_way(o: &Observed, seen: &[EtcdMember], gone: MemberId) -> 
 /// The leader last, and only once another one leads: while it is silent nobody's writes are carried out.
 fn next<'a>(members: &[EtcdMember], due: impl Iterator<Item = &'a EtcdMember>) -> Option<Plan> {
     let member = due.min_by_key(|m| (grow::leads(m), m.id))?;
-    let others: Vec<&EtcdMember> = members.iter().filter(|m| m.id != member.id && !m.is_learner && is_healthy(m)).collect();
+    let others: Vec<&EtcdMember> =
+        members.iter().filter(|m| m.id != member.id && !m.is_learner && is_healthy(m)).collect();
     if !grow::leads(member) || others.is_empty() {
         return Some(Plan::Do(Step::Defragment { member: member.id }));
     }
@@ -184,7 +194,8 @@ pub(crate) fn make_room(o: &Observed, members: &[EtcdMember]) -> Option<Plan> {
     if !space.is_compacted {
         return Some(Plan::Do(Step::Compact));
     }
-    let answering = || members.iter().filter(|m| is_healthy(m)).filter_map(|m| Some((m, space.of(m.id)?)));
+    let answering =
+        || members.iter().filter(|m| is_healthy(m)).filter_map(|m| Some((m, space.of(m.id)?)));
     // Its alarm would be raised again with the next write, whatever became of the others.
     if let Some((member, db)) = answering().find(|(_, db)| !db.fits(db.in_use)) {
         return Some(full(&format!(

@@ -1,5 +1,10 @@
 //! Tables: what the planner answers in each situation.
-#![allow(clippy::indexing_slicing, clippy::panic, clippy::expect_used, reason = "a table that is wrong in itself ends its test")]
+#![allow(
+    clippy::indexing_slicing,
+    clippy::panic,
+    clippy::expect_used,
+    reason = "a table that is wrong in itself ends its test"
+)]
 
 mod abort;
 mod clients;
@@ -29,9 +34,10 @@ mod two_voters;
 mod wording;
 
 use crate::{
-    Address, AgentView, ApiServer, Boot, BootDrain, BootHost, ClientCounts, ClusterId, Downgrade, Etcd, EtcdHealth, EtcdMember,
-    Founding, Gate, HoldReason, KeeperBinary, KeeperView, MemberId, Node, NodeName, Observed, Plan, Preflight, Preparation,
-    Readiness, RemoteClient, Removal, Restart, RunsWith, Seat, Snapshot, Spec, Step, Tombstone, WaitFor, plan,
+    Address, AgentView, ApiServer, Boot, BootDrain, BootHost, ClientCounts, ClusterId, Downgrade,
+    Etcd, EtcdHealth, EtcdMember, Founding, Gate, HoldReason, KeeperBinary, KeeperView, MemberId,
+    Node, NodeName, Observed, Plan, Preflight, Preparation, Readiness, RemoteClient, Removal,
+    Restart, RunsWith, Seat, Snapshot, Spec, Step, Tombstone, WaitFor, plan,
 };
 
 /// The time of every table; all that is old is older than this.
@@ -191,7 +197,13 @@ fn seat(n: usize) -> Seat {
 }
 
 fn boot(health: EtcdHealth) -> EtcdMember {
-    EtcdMember { id: BOOT, name: "boot".into(), peer_urls: vec!["https://10.0.0.1:12380".into()], is_learner: false, health }
+    EtcdMember {
+        id: BOOT,
+        name: "boot".into(),
+        peer_urls: vec!["https://10.0.0.1:12380".into()],
+        is_learner: false,
+        health,
+    }
 }
 
 fn leader() -> EtcdHealth {
@@ -224,8 +236,13 @@ fn learner(health: EtcdHealth) -> As {
 fn list(o: &mut Observed, n: usize, how: As) {
     let seat = o.seats.iter_mut().find(|s| s.node == name(n)).expect("seated");
     (seat.ordered, seat.keeper) = (Some(id(n)), KeeperView::Running);
-    let member =
-        EtcdMember { id: id(n), name: format!("cp{n}-1"), peer_urls: vec![url(n)], is_learner: how.learner, health: how.health };
+    let member = EtcdMember {
+        id: id(n),
+        name: format!("cp{n}-1"),
+        peer_urls: vec![url(n)],
+        is_learner: how.learner,
+        health: how.health,
+    };
     members(o).push(member);
 }
 

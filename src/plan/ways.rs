@@ -37,7 +37,9 @@ pub(crate) fn direct(o: &Observed) -> impl Iterator<Item = &ApiServer> {
 
 /// Whether a relay on a node that is up reaches none of these members. A relay has no backoff, so that is all there is to wait for.
 pub(crate) fn a_relay_lacks(o: &Observed, is_wanted: impl Fn(&MemberId) -> bool) -> bool {
-    o.api_servers.iter().any(|a| a.is_relayed && !a.lists.is_empty() && !a.lists.iter().any(&is_wanted))
+    o.api_servers
+        .iter()
+        .any(|a| a.is_relayed && !a.lists.is_empty() && !a.lists.iter().any(&is_wanted))
 }
 
 /// Whether every API server has tried each member as it is now, up or down.

@@ -58,7 +58,10 @@ impl Paths {
     pub fn all_staged(&self) -> Vec<PathBuf> {
         let entries = std::fs::read_dir(self.bin()).into_iter().flatten().flatten();
         let is_staged = |name: &str| name.starts_with(STAGED) && !name.contains('.');
-        entries.filter(|entry| entry.file_name().to_str().is_some_and(is_staged)).map(|entry| entry.path()).collect()
+        entries
+            .filter(|entry| entry.file_name().to_str().is_some_and(is_staged))
+            .map(|entry| entry.path())
+            .collect()
     }
 }
 
@@ -117,10 +120,17 @@ impl State {
     #[must_use]
     pub fn under(&self, config: &Config) -> Self {
         let is_kept = self.format == FORMAT && self.installation == config.installation;
-        let fresh = Self { format: FORMAT, installation: config.installation.clone(), ..Self::default() };
+        let fresh =
+            Self { format: FORMAT, installation: config.installation.clone(), ..Self::default() };
         let state = if is_kept { self.clone() } else { fresh };
-        if config.cluster_id.is_some() && (state.cluster_id.is_none() || state.cluster_id == config.cluster_id) {
-            return Self { cluster_id: config.cluster_id.clone(), lineage: config.lineage.max(state.lineage), ..state };
+        if config.cluster_id.is_some()
+            && (state.cluster_id.is_none() || state.cluster_id == config.cluster_id)
+        {
+            return Self {
+                cluster_id: config.cluster_id.clone(),
+                lineage: config.lineage.max(state.lineage),
+                ..state
+            };
         }
         state
     }

@@ -53,10 +53,26 @@ impl Metrics {
     pub(crate) fn text(&self) -> String {
         let mut registry = Registry::with_prefix("etcd_operator_relay");
         registry.register("requests", "Requests from clients", self.requests.family.clone());
-        registry.register("attempts_in_doubt", "Write attempts that had no definite answer", self.in_doubt.family.clone());
-        registry.register("bare_writes", "Writes that were sent without a receipt", self.bare_writes.family.clone());
-        registry.register("home_changes", "Times that the requests moved to another member", self.home_changes.clone());
-        registry.register("held_seconds", "Time that calls waited for a fit member", self.held_seconds.clone());
+        registry.register(
+            "attempts_in_doubt",
+            "Write attempts that had no definite answer",
+            self.in_doubt.family.clone(),
+        );
+        registry.register(
+            "bare_writes",
+            "Writes that were sent without a receipt",
+            self.bare_writes.family.clone(),
+        );
+        registry.register(
+            "home_changes",
+            "Times that the requests moved to another member",
+            self.home_changes.clone(),
+        );
+        registry.register(
+            "held_seconds",
+            "Time that calls waited for a fit member",
+            self.held_seconds.clone(),
+        );
         registry.register("fit_voters", "Voters that can serve requests", self.fit_voters.clone());
         registry.register("connections", "Open connections from clients", self.connections.clone());
         let mut text = String::new();

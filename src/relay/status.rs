@@ -30,7 +30,8 @@ pub struct Status {
 /// Asks the relay that serves API servers on `port`.
 pub async fn fetch(port: u16) -> Option<Status> {
     let ask = async {
-        let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port.checked_add(1)?)).await.ok()?;
+        let mut stream =
+            TcpStream::connect((Ipv4Addr::LOCALHOST, port.checked_add(1)?)).await.ok()?;
         stream.write_all(b"GET /status HTTP/1.0\r\n\r\n").await.ok()?;
         let mut response = String::new();
         stream.take(LONGEST_RESPONSE).read_to_string(&mut response).await.ok()?;

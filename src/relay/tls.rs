@@ -39,7 +39,9 @@ pub(crate) struct Tls {
 
 impl Pem {
     pub(crate) fn read(pki: &Path) -> Result<Self, TlsError> {
-        let read = |name: &str| std::fs::read(pki.join(name)).map_err(|error| TlsError::Read(pki.join(name), error));
+        let read = |name: &str| {
+            std::fs::read(pki.join(name)).map_err(|error| TlsError::Read(pki.join(name), error))
+        };
         Ok(Self {
             ca: read("ca.crt")?,
             server: (read("server.crt")?, read("server.key")?),
@@ -53,10 +55,15 @@ impl Pem {
         let roots = Arc::new(roots);
         let mut server = ServerConfig::builder()
             .with_client_cert_verifier(WebPkiClientVerifier::builder(Arc::clone(&roots)).build()?)
-            .with_single_cert(certificates(&self.server.0)?, PrivateKeyDer::from_pem_slice(&self.server.1)?)?;
-        let mut client = ClientConfig::builder()
-            .with_root_certificates(roots)
-            .with_client_auth_cert(certificates(&self.client.0)?, PrivateKeyDer::from_pem_slice(&self.client.1)?)?;
+            .with_single_cert(
+                certificates(&self.server.0)?,
+                PrivateKeyDer::from_pem_slice(&self.server.1)?,
+            )?;
+        let mut client =
+            ClientConfig::builder().with_root_certificates(roots).with_client_auth_cert(
+                certificates(&self.client.0)?,
+                PrivateKeyDer::from_pem_slice(&self.client.1)?,
+            )?;
         server.alpn_protocols = vec![b"h2".to_vec()];
         client.alpn_protocols = vec![b"h2".to_vec()];
         Ok(Tls { acceptor: Arc::new(server).into(), connector: Arc::new(client).into() })

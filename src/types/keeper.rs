@@ -5,7 +5,18 @@ use strum::{Display, EnumString, IntoStaticStr, VariantArray};
 
 /// What the keeper is doing.
 #[derive(
-    Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, Display, EnumString, IntoStaticStr, VariantArray,
+    Clone,
+    Copy,
+    Debug,
+    Default,
+    PartialEq,
+    Eq,
+    Serialize,
+    Deserialize,
+    Display,
+    EnumString,
+    IntoStaticStr,
+    VariantArray,
 )]
 pub enum KeeperPhase {
     /// Looking at order, disk and peers.
@@ -24,7 +35,19 @@ pub enum KeeperPhase {
 }
 
 /// Why, as one word for the state file. Each is described in `docs/runbooks/reasons.md`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Display, EnumString, IntoStaticStr, VariantArray)]
+#[derive(
+    Clone,
+    Copy,
+    Debug,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Display,
+    EnumString,
+    IntoStaticStr,
+    VariantArray,
+)]
 pub enum KeeperReason {
     /// Data is this member's, nobody answers.
     ColdStart,
@@ -106,7 +129,8 @@ pub enum KeeperReason {
 
 impl KeeperReason {
     /// The reasons that only say how a running etcd was started or adopted.
-    pub const OF_A_START: [Self; 5] = [Self::ColdStart, Self::Listed, Self::Joining, Self::Bootstrapping, Self::TakenOver];
+    pub const OF_A_START: [Self; 5] =
+        [Self::ColdStart, Self::Listed, Self::Joining, Self::Bootstrapping, Self::TakenOver];
 
     /// What it means and what comes next, for a human.
     #[must_use]
@@ -151,17 +175,23 @@ impl KeeperReason {
                 "etcd cannot run on this node's data: the controller replaces this member once it has verified that all other \
                  members have equal hashes. The start is retried every 10 min and whenever the desired state changes"
             }
-            Self::MarkUnread => "the members respond, but this member's high-water mark could not be read from them; retrying",
+            Self::MarkUnread => {
+                "the members respond, but this member's high-water mark could not be read from them; retrying"
+            }
             Self::Superseded => {
                 "the cluster was recovered on another node, and this member belongs to the previous lineage, so it will not \
                  start. Its data is kept; the controller assigns this node a new member"
             }
-            Self::Recovering => "the recovery requested on this node is in progress; it resumes after a restart",
+            Self::Recovering => {
+                "the recovery requested on this node is in progress; it resumes after a restart"
+            }
             Self::MemberRemoved => {
                 "the member was removed from the cluster and will not be started again. Its data is kept until the controller \
                  requests that it be archived"
             }
-            Self::ArchivingForeign => "archiving another member's data, because the cluster is waiting for this member",
+            Self::ArchivingForeign => {
+                "archiving another member's data, because the cluster is waiting for this member"
+            }
             Self::Retiring => "the cluster is being deleted; archiving its member's data",
             Self::OthersDataStays => {
                 "the cluster is being deleted; the data on this node belongs to another member or is damaged, and is left in \
@@ -172,16 +202,22 @@ impl KeeperReason {
                 "the data directory is not on its disk (no marker file, or a different file system); mount the disk. The \
                  container exits after a minute so that the kubelet mounts the directory again"
             }
-            Self::ArchiveFull => "the archive has reached its size limit; delete archived data that is no longer needed",
+            Self::ArchiveFull => {
+                "the archive has reached its size limit; delete archived data that is no longer needed"
+            }
             Self::ArchiveFailed => "cannot move the data into the archive",
-            Self::DataInUse => "another process holds etcd's locks on the data; waiting for it to exit",
+            Self::DataInUse => {
+                "another process holds etcd's locks on the data; waiting for it to exit"
+            }
             Self::DiskUnreadable => "cannot read the data directory",
             Self::StateUnwritable => {
                 "cannot write the state file, which is required before etcd's first start; free disk space or repair the file \
                  system"
             }
             Self::EtcdNotRunnable => "cannot run etcd from the image",
-            Self::CertificatesMissing => "a certificate or key is missing; the agent writes it once the controller has signed it",
+            Self::CertificatesMissing => {
+                "a certificate or key is missing; the agent writes it once the controller has signed it"
+            }
             Self::PeerUrlDiffers => {
                 "the cluster lists a different peer URL than the desired state has; the controller must update the member first"
             }
@@ -191,7 +227,9 @@ impl KeeperReason {
             Self::SettingsChanged => "restarting etcd with new settings",
             Self::Removing => "the member is being removed; etcd finishes its requests and exits",
             Self::Terminated => "the keeper was told to shut down",
-            Self::KeeperStarted => "the keeper has started and is checking the desired state, the disk and the peers",
+            Self::KeeperStarted => {
+                "the keeper has started and is checking the desired state, the disk and the peers"
+            }
             Self::TakenOver => "the keeper was upgraded in place; etcd kept running",
         }
     }

@@ -4,7 +4,9 @@
 use strum::{Display, EnumString, IntoStaticStr, VariantArray};
 
 /// Why the operator is blocked until an administrator acts.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Display, EnumString, IntoStaticStr, VariantArray)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, Hash, Display, EnumString, IntoStaticStr, VariantArray,
+)]
 pub enum HoldReason {
     /// A field of the spec cannot be applied.
     InvalidSpec,
@@ -65,7 +67,9 @@ pub enum HoldReason {
 }
 
 /// What the operator is waiting for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Display, EnumString, IntoStaticStr, VariantArray)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, Hash, Display, EnumString, IntoStaticStr, VariantArray,
+)]
 pub enum WaitFor {
     /// `spec.paused` is set.
     Unpause,

@@ -10,7 +10,9 @@ use serde::{Deserialize, Serialize};
 ///
 /// Clocks differ and are set back, so all arithmetic saturates. A timestamp is displayed as
 /// RFC 3339, and serialized as a number.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize,
+)]
 #[serde(transparent)]
 pub struct Timestamp(u64);
 
@@ -92,6 +94,9 @@ mod tests {
         assert_eq!(Timestamp::parse(&time.to_string()), Some(time));
         assert_eq!(Timestamp::parse("1969-12-31T00:00:00Z"), None);
         let later = time + Duration::from_secs(2);
-        assert_eq!((later.since(time), time.since(later)), (Duration::from_secs(2), Duration::ZERO));
+        assert_eq!(
+            (later.since(time), time.since(later)),
+            (Duration::from_secs(2), Duration::ZERO)
+        );
     }
 }

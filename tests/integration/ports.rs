@@ -11,7 +11,8 @@ const PER_PROCESS: u16 = 1_000;
 pub fn reserve(count: u16) -> u16 {
     static NEXT: AtomicU16 = AtomicU16::new(0);
     // nextest runs each test in a process of its own, and no two running tests have the same slot.
-    let slot: u16 = std::env::var("NEXTEST_TEST_GLOBAL_SLOT").map_or(0, |slot| slot.parse().unwrap());
+    let slot: u16 =
+        std::env::var("NEXTEST_TEST_GLOBAL_SLOT").map_or(0, |slot| slot.parse().unwrap());
     loop {
         let first = FIRST + slot % 20 * PER_PROCESS + NEXT.fetch_add(count, Ordering::Relaxed);
         if (first..first + count).all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok()) {

@@ -72,7 +72,11 @@ pub(super) fn journal(place: &Place) -> Result<Option<Journal>, Problem> {
 }
 
 /// Carries the order out, from wherever an earlier run left it. An error means that nothing could be recorded, so nothing was done.
-pub(super) async fn run(place: Place, drain: BootDrain, endpoint: SocketAddr) -> Result<(), String> {
+pub(super) async fn run(
+    place: Place,
+    drain: BootDrain,
+    endpoint: SocketAddr,
+) -> Result<(), String> {
     let agent = Arc::clone(&place.agent);
     let _one = agent.draining.lock().await;
     let text = |problem: Problem| problem.message;
@@ -81,7 +85,13 @@ pub(super) async fn run(place: Place, drain: BootDrain, endpoint: SocketAddr) ->
             BootDrainStep::Gone | BootDrainStep::StartedAgain | BootDrainStep::Failed => Ok(()),
             BootDrainStep::Signalled => resume(place, journal).await,
         },
-        _ => begin(place, Journal { drain, endpoint, step: BootDrainStep::Failed, message: String::new() }).await,
+        _ => {
+            begin(
+                place,
+                Journal { drain, endpoint, step: BootDrainStep::Failed, message: String::new() },
+            )
+            .await
+        }
     }
 }
 
@@ -110,7 +120,9 @@ async fn begin(place: Place, journal: Journal) -> Result<(), String> {
     match place.agent.host.signal(&place.proc, pid, journal.endpoint, Signal::TERM) {
         Ok(_) => tracing::info!(pid, "sent SIGTERM to boot etcd"),
         Err(error) => {
-            let why = format!("cannot signal boot etcd (PID {pid}): {error}; the agent needs hostPID and the capability KILL");
+            let why = format!(
+                "cannot signal boot etcd (PID {pid}): {error}; the agent needs hostPID and the capability KILL"
+            );
             return end(&place, journal, BootDrainStep::Failed, &why);
         }
     }
@@ -169,8 +181,12 @@ fn target(place: &Place, endpoint: SocketAddr) -> Result<i32, String> {
     }
     match find::processes(&place.proc, endpoint).as_slice() {
         [pid] => Ok(*pid),
-        [] => Err(format!("no etcd process on this node serves {endpoint}; if boot etcd is down, remove it without a drain")),
-        several => Err(format!("processes {several:?} all look like boot etcd at {endpoint}; none was signalled")),
+        [] => Err(format!(
+            "no etcd process on this node serves {endpoint}; if boot etcd is down, remove it without a drain"
+        )),
+        several => Err(format!(
+            "processes {several:?} all look like boot etcd at {endpoint}; none was signalled"
+        )),
     }
 }
 
@@ -200,21 +216,35 @@ async fn hunt(place: &Place, endpoint: SocketAddr) -> Result<(), String> {
             }
         }
         if started.elapsed() > HUNT {
-            return Err("boot etcd was removed, but keeps being restarted; remove its manifest manually".into());
+            return Err(
+                "boot etcd was removed, but keeps being restarted; remove its manifest manually"
+                    .into(),
+            );
         }
         clock::sleep(LOOK_EVERY).await;
     }
     Ok(())
 }
 
-fn step(place: &Place, journal: Journal, step: BootDrainStep, message: &str) -> Result<Journal, String> {
+fn step(
+    place: &Place,
+    journal: Journal,
+    step: BootDrainStep,
+    message: &str,
+) -> Result<Journal, String> {
     let journal = Journal { step, message: message.to_owned(), ..journal };
-    files::write_json(&journal_file(&place.dir), &journal, files::SECRET).map_err(|problem| problem.message)?;
+    files::write_json(&journal_file(&place.dir), &journal, files::SECRET)
+        .map_err(|problem| problem.message)?;
     place.changed.notify_one();
     Ok(journal)
 }
 
-fn end(place: &Place, journal: Journal, outcome: BootDrainStep, message: &str) -> Result<(), String> {
+fn end(
+    place: &Place,
+    journal: Journal,
+    outcome: BootDrainStep,
+    message: &str,
+) -> Result<(), String> {
     tracing::info!(?outcome, message, "drain of boot etcd finished");
     step(place, journal, outcome, message).map(drop)
 }
@@ -241,10 +271,24 @@ pub(super) async fn others(place: &Place, drain: &BootDrain) -> Result<Others, S
     })?;
     let mut clients = Vec::with_capacity(drain.ask.len());
     for endpoint in &drain.ask {
-        clients.push(place.agent.host.dial().etcd(endpoint, &tls).await.map_err(|error| error.to_string())?);
+        clients.push(
+            place
+                .agent
+                .host
+                .dial()
+                .etcd(endpoint, &tls)
+                .await
+                .map_err(|error| error.to_string())?,
+        );
     }
-    let bad = |error: std::num::ParseIntError| format!("spec.boot.drain has an ID that is not hexadecimal: {error}");
-    Ok(Others { clients, boot: drain.member_id.parse().map_err(bad)?, cluster: drain.cluster_id.parse().map_err(bad)? })
+    let bad = |error: std::num::ParseIntError| {
+        format!("spec.boot.drain has an ID that is not hexadecimal: {error}")
+    };
+    Ok(Others {
+        clients,
+        boot: drain.member_id.parse().map_err(bad)?,
+        cluster: drain.cluster_id.parse().map_err(bad)?,
+    })
 }
 
 impl Others {
@@ -252,7 +296,10 @@ impl Others {
     /// cannot come back from here on.
     async fn settle(&self) {
         for client in &self.clients {
-            if clock::within(ASK_LIMIT, client.write_and_read("boot-removal")).await.is_some_and(|done| done.is_ok()) {
+            if clock::within(ASK_LIMIT, client.write_and_read("boot-removal"))
+                .await
+                .is_some_and(|done| done.is_ok())
+            {
                 return;
             }
         }

@@ -47,7 +47,8 @@ pub(crate) fn pod(dir: &Path, endpoint: SocketAddr) -> Result<Option<BootPod>, P
         let containers = pod.spec.iter().flat_map(|spec| &spec.containers);
         let boot = containers.into_iter().find(|container| {
             let words = words(container);
-            let listens = flag(&words, "listen-client-urls").or_else(|| variable(container, "ETCD_LISTEN_CLIENT_URLS"));
+            let listens = flag(&words, "listen-client-urls")
+                .or_else(|| variable(container, "ETCD_LISTEN_CLIENT_URLS"));
             listens.is_some_and(|urls| serves(&urls, endpoint))
         });
         if let Some(container) = boot {
@@ -63,13 +64,17 @@ pub(crate) fn pod(dir: &Path, endpoint: SocketAddr) -> Result<Option<BootPod>, P
 
 /// Fails if boot's pod has a second manifest, from which the kubelet would start it again after the pivot.
 pub(crate) fn check_no_copy(boot: &BootPod) -> Result<(), Problem> {
-    let pod = std::fs::read_to_string(&boot.manifest).ok().and_then(|text| static_pods::decode(&text)).unwrap_or_default();
+    let pod = std::fs::read_to_string(&boot.manifest)
+        .ok()
+        .and_then(|text| static_pods::decode(&text))
+        .unwrap_or_default();
     let Some(name) = &pod.metadata.name else { return Ok(()) };
     static_pods::check_no_copy(&boot.manifest, pod.metadata.namespace.as_deref(), name)
 }
 
 fn ends_for_good(pod: &Pod, data: &DataPlace) -> Option<String> {
-    let policy = pod.spec.as_ref().and_then(|spec| spec.restart_policy.as_deref()).unwrap_or("Always");
+    let policy =
+        pod.spec.as_ref().and_then(|spec| spec.restart_policy.as_deref()).unwrap_or("Always");
     match data {
         DataPlace::Node(_) | DataPlace::Pod if policy == "Always" => None,
         DataPlace::Node(_) => Some(format!("its pod has restartPolicy {policy}; remove that field from its manifest")),
@@ -83,7 +88,9 @@ fn ends_for_good(pod: &Pod, data: &DataPlace) -> Option<String> {
 }
 
 fn max_learners(words: &[String], variable: impl FnOnce() -> Option<String>) -> u16 {
-    let set = ["max-learners", "experimental-max-learners"].into_iter().find_map(|name| flag(words, name));
+    let set = ["max-learners", "experimental-max-learners"]
+        .into_iter()
+        .find_map(|name| flag(words, name));
     set.or_else(variable).and_then(|n| n.parse().ok()).unwrap_or(DEFAULT_MAX_LEARNERS)
 }
 
@@ -95,7 +102,9 @@ pub(crate) fn max_learners_of(proc: &Path, pid: i32) -> u16 {
 /// Command and arguments as words; a shell's `-c` text is taken apart too.
 fn words(container: &Container) -> Vec<String> {
     let all = container.command.iter().flatten().chain(container.args.iter().flatten());
-    all.flat_map(|text| text.split_ascii_whitespace()).map(|word| word.trim_matches(['"', '\'']).to_owned()).collect()
+    all.flat_map(|text| text.split_ascii_whitespace())
+        .map(|word| word.trim_matches(['"', '\'']).to_owned())
+        .collect()
 }
 
 fn variable(container: &Container, name: &str) -> Option<String> {
@@ -106,7 +115,9 @@ fn variable(container: &Container, name: &str) -> Option<String> {
 fn flag(words: &[String], name: &str) -> Option<String> {
     let mut words = words.iter();
     while let Some(word) = words.next() {
-        let Some(bare) = word.strip_prefix("--").or_else(|| word.strip_prefix('-')) else { continue };
+        let Some(bare) = word.strip_prefix("--").or_else(|| word.strip_prefix('-')) else {
+            continue;
+        };
         match bare.split_once('=') {
             Some((found, value)) if found == name => return Some(value.to_owned()),
             None if bare == name => return words.next().cloned(),
@@ -131,17 +142,25 @@ fn serves(urls: &str, endpoint: SocketAddr) -> bool {
 /// `--data-dir` through the container's mounts to the node.
 fn data_place(pod: &Pod, container: &Container) -> DataPlace {
     let words = words(container);
-    let Some(inside) = flag(&words, "data-dir").or_else(|| variable(container, "ETCD_DATA_DIR")) else {
+    let Some(inside) = flag(&words, "data-dir").or_else(|| variable(container, "ETCD_DATA_DIR"))
+    else {
         return DataPlace::Container;
     };
     let inside = PathBuf::from(inside);
     // The longest mount path that contains it is the one that counts.
     let mounts = container.volume_mounts.iter().flatten();
-    let mount = mounts.filter(|mount| inside.starts_with(&mount.mount_path)).max_by_key(|mount| mount.mount_path.len());
+    let mount = mounts
+        .filter(|mount| inside.starts_with(&mount.mount_path))
+        .max_by_key(|mount| mount.mount_path.len());
     let Some(mount) = mount else { return DataPlace::Container };
     let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
-    let host = volumes.into_iter().find(|volume| volume.name == mount.name).and_then(|volume| volume.host_path.as_ref());
-    let (Some(host), Ok(below)) = (host, inside.strip_prefix(&mount.mount_path)) else { return DataPlace::Pod };
+    let host = volumes
+        .into_iter()
+        .find(|volume| volume.name == mount.name)
+        .and_then(|volume| volume.host_path.as_ref());
+    let (Some(host), Ok(below)) = (host, inside.strip_prefix(&mount.mount_path)) else {
+        return DataPlace::Pod;
+    };
     let sub = mount.sub_path.as_deref().unwrap_or_default();
     // Components only: joining an empty path would add a trailing slash.
     DataPlace::Node(Path::new(&host.path).join(sub).join(below).components().collect())
@@ -157,7 +176,8 @@ pub(crate) fn processes(proc: &Path, endpoint: SocketAddr) -> Vec<i32> {
 /// The same, whoever started them.
 pub(crate) fn etcds(proc: &Path, endpoint: SocketAddr) -> Vec<i32> {
     let Ok(entries) = std::fs::read_dir(proc) else { return Vec::new() };
-    let mut pids: Vec<i32> = entries.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
+    let mut pids: Vec<i32> =
+        entries.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
     pids.retain(|pid| is_etcd(proc, *pid, endpoint));
     pids.sort_unstable();
     pids
@@ -168,7 +188,9 @@ pub(crate) fn is_none(proc: &Path, endpoint: SocketAddr) -> bool {
     // Where the system hides others' processes, this one is hidden first.
     let Ok(_) = std::fs::read(proc.join("1/cmdline")) else { return false };
     let Ok(entries) = std::fs::read_dir(proc) else { return false };
-    let mut pids = entries.map(|entry| entry.map(|entry| entry.file_name().to_str().and_then(|name| name.parse::<i32>().ok())));
+    let mut pids = entries.map(|entry| {
+        entry.map(|entry| entry.file_name().to_str().and_then(|name| name.parse::<i32>().ok()))
+    });
     pids.all(|pid| match pid {
         Ok(Some(pid)) => match std::fs::read(proc.join(pid.to_string()).join("cmdline")) {
             Ok(_) => !is_etcd(proc, pid, endpoint),
@@ -189,12 +211,15 @@ fn is_etcd(proc: &Path, pid: i32, endpoint: SocketAddr) -> bool {
 /// `--etcd-servers` of the API servers that run on the node.
 pub(crate) fn api_servers(proc: &Path) -> Vec<Vec<String>> {
     let Ok(entries) = std::fs::read_dir(proc) else { return Vec::new() };
-    let pids = entries.flatten().filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
+    let pids =
+        entries.flatten().filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
     let servers = pids.filter_map(|pid| {
         let words = command_line(proc, pid);
         let program = Path::new(words.first()?).file_name()?;
         let list = flag(&words, "etcd-servers")?;
-        (program == "kube-apiserver").then(|| list.split(',').map(|url| url.trim().trim_end_matches('/').to_owned()).collect())
+        (program == "kube-apiserver").then(|| {
+            list.split(',').map(|url| url.trim().trim_end_matches('/').to_owned()).collect()
+        })
     });
     servers.collect()
 }
@@ -211,11 +236,16 @@ fn command_line(proc: &Path, pid: i32) -> Vec<String> {
 fn parent_is_keeper(proc: &Path, pid: i32) -> bool {
     let stat = std::fs::read_to_string(proc.join(pid.to_string()).join("stat")).unwrap_or_default();
     // pid (name, which may hold anything) state ppid ...
-    let parent = stat.rsplit_once(')').and_then(|(_, rest)| rest.split_ascii_whitespace().nth(1)?.parse().ok());
+    let parent = stat
+        .rsplit_once(')')
+        .and_then(|(_, rest)| rest.split_ascii_whitespace().nth(1)?.parse().ok());
     let Some(parent) = parent else { return false };
     let words = command_line(proc, parent);
-    let named =
-        words.first().map(Path::new).and_then(Path::file_name).is_some_and(|name| name == "keeper" || name == "keeper.next");
+    let named = words
+        .first()
+        .map(Path::new)
+        .and_then(Path::file_name)
+        .is_some_and(|name| name == "keeper" || name == "keeper.next");
     named && words.get(1).is_some_and(|word| word == "keeper")
 }
 
@@ -229,7 +259,12 @@ pub enum Signalled {
 }
 
 /// Signals boot's process by a pidfd, so that a PID that was reused in between is never hit.
-pub(crate) fn signal(proc: &Path, pid: i32, endpoint: SocketAddr, signal: Signal) -> std::io::Result<Signalled> {
+pub(crate) fn signal(
+    proc: &Path,
+    pid: i32,
+    endpoint: SocketAddr,
+    signal: Signal,
+) -> std::io::Result<Signalled> {
     let Some(number) = Pid::from_raw(pid) else { return Ok(Signalled::Gone) };
     let handle = match pidfd_open(number, PidfdFlags::empty()) {
         Ok(handle) => handle,

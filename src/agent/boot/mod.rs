@@ -77,7 +77,10 @@ impl Boot {
     pub(crate) fn pass(&self, place: &Place, spec: &BootSpec) -> BootStatus {
         let mut status = BootStatus::default();
         // The spec was validated; without an address there is nothing to look for.
-        let Ok(endpoint) = validate::endpoint("spec.boot.clientEndpoint", &spec.client_endpoint) else { return status };
+        let Ok(endpoint) = validate::endpoint("spec.boot.clientEndpoint", &spec.client_endpoint)
+        else {
+            return status;
+        };
         let mut messages = Vec::new();
         match find::pod(&place.static_pods, endpoint) {
             Ok(pod) => {
@@ -103,10 +106,17 @@ impl Boot {
         self.drain.running()
     }
 
-    fn snapshot(&self, place: &Place, spec: &BootSpec, status: &mut BootStatus, messages: &mut Vec<String>) {
+    fn snapshot(
+        &self,
+        place: &Place,
+        spec: &BootSpec,
+        status: &mut BootStatus,
+        messages: &mut Vec<String>,
+    ) {
         let Some(id) = &spec.snapshot else { return };
         let (pki, endpoint) = (place.pki().to_owned(), spec.client_endpoint.clone());
-        let take = || snapshot::take(place.clone(), pki, format!("boot-{id}"), id.clone(), endpoint);
+        let take =
+            || snapshot::take(place.clone(), pki, format!("boot-{id}"), id.clone(), endpoint);
         self.snapshot.want(&place.agent, id, &place.changed, take);
         match self.snapshot.outcome(id) {
             Some(Ok(snapshot)) => status.snapshot = Some(snapshot),
@@ -115,9 +125,18 @@ impl Boot {
         }
     }
 
-    fn drain(&self, place: &Place, spec: &BootSpec, endpoint: SocketAddr, status: &mut BootStatus, messages: &mut Vec<String>) {
+    fn drain(
+        &self,
+        place: &Place,
+        spec: &BootSpec,
+        endpoint: SocketAddr,
+        status: &mut BootStatus,
+        messages: &mut Vec<String>,
+    ) {
         if let Some(order) = &spec.drain {
-            self.drain.want(&place.agent, &order.id, &place.changed, || drain::run(place.clone(), order.clone(), endpoint));
+            self.drain.want(&place.agent, &order.id, &place.changed, || {
+                drain::run(place.clone(), order.clone(), endpoint)
+            });
             if let Some(Err(why)) = self.drain.outcome(&order.id) {
                 messages.push(why);
             }
@@ -145,8 +164,9 @@ impl Boot {
         messages: &mut Vec<String>,
     ) {
         let Some(id) = &spec.tombstone else { return };
-        self.tombstone
-            .want(&place.agent, id, &place.changed, || tombstone::set(place.clone(), id.clone(), endpoint, spec.drain.clone()));
+        self.tombstone.want(&place.agent, id, &place.changed, || {
+            tombstone::set(place.clone(), id.clone(), endpoint, spec.drain.clone())
+        });
         match self.tombstone.outcome(id) {
             Some(Ok(note)) => status.tombstone_id = Some(note.id),
             Some(Err(why)) => messages.push(why),
@@ -157,7 +177,8 @@ impl Boot {
 
 /// The check of boot's own before a pivot.
 pub(crate) fn check(place: &Place, spec: &BootSpec) -> Result<String, String> {
-    let endpoint = validate::endpoint("spec.boot.clientEndpoint", &spec.client_endpoint).map_err(|problem| problem.message)?;
+    let endpoint = validate::endpoint("spec.boot.clientEndpoint", &spec.client_endpoint)
+        .map_err(|problem| problem.message)?;
     if let Some(pod) = find::pod(&place.static_pods, endpoint).map_err(|problem| problem.message)? {
         find::check_no_copy(&pod).map_err(|problem| problem.message)?;
         check_signal(place, endpoint)?;
@@ -210,6 +231,10 @@ pub(crate) mod tests {
     pub(crate) fn place(root: &Path) -> Place {
         let args = crate::testing::args(root);
         std::fs::create_dir_all(&args.static_pod_path).unwrap();
-        Place::new(&Agent::new(args, Arc::new(crate::host::Linux)), "kube-etcd", &Arc::new(Notify::new()))
+        Place::new(
+            &Agent::new(args, Arc::new(crate::host::Linux)),
+            "kube-etcd",
+            &Arc::new(Notify::new()),
+        )
     }
 }

@@ -36,8 +36,11 @@ pub(crate) async fn take(
         return Ok(done);
     }
     files::make_dir(&place.snapshots, 0o700).map_err(|problem| problem.message)?;
-    let tls = Tls::read(&pki).map_err(|error| format!("no client certificate yet ({error}); waiting for spec.certificates"))?;
-    let client = place.agent.host.dial().etcd(&endpoint, &tls).await.map_err(|error| error.to_string())?;
+    let tls = Tls::read(&pki).map_err(|error| {
+        format!("no client certificate yet ({error}); waiting for spec.certificates")
+    })?;
+    let client =
+        place.agent.host.dial().etcd(&endpoint, &tls).await.map_err(|error| error.to_string())?;
 
     // Mostly it lies beside etcd's own data.
     let size = client.status(ASK).await.map_err(|error| error.to_string())?.db_size;
@@ -71,7 +74,11 @@ pub(crate) async fn take(
 /// What was taken for the changes before, each as large as the database.
 fn remove_older(dir: &Path, newest: &str) {
     for path in std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path()) {
-        let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default().trim_start_matches('.');
+        let name = path
+            .file_name()
+            .and_then(|name| name.to_str())
+            .unwrap_or_default()
+            .trim_start_matches('.');
         if name.starts_with(OF_MEMBERS)
             && !name.starts_with(newest)
             && let Err(error) = std::fs::remove_file(&path)
@@ -85,8 +92,13 @@ fn remove_older(dir: &Path, newest: &str) {
 async fn stream(client: &dyn Endpoint, path: &Path) -> Result<(u64, String), String> {
     let cannot = |error: std::io::Error| format!("cannot write {}: {error}", path.display());
     files::remove_if_there(path).map_err(cannot)?;
-    let mut file =
-        tokio::fs::OpenOptions::new().write(true).create_new(true).mode(files::SECRET).open(path).await.map_err(cannot)?;
+    let mut file = tokio::fs::OpenOptions::new()
+        .write(true)
+        .create_new(true)
+        .mode(files::SECRET)
+        .open(path)
+        .await
+        .map_err(cannot)?;
     let snapshot = client.snapshot(&mut file).await.map_err(|error| error.to_string())?;
     file.sync_all().await.map_err(cannot)?;
     Ok((snapshot.bytes, snapshot.sha256))
@@ -99,12 +111,25 @@ mod tests {
     #[test]
     fn only_what_was_taken_for_an_earlier_change_is_removed() {
         let dir = tempfile::tempdir().unwrap();
-        let stays = ["boot-1.db", "boot-1.json", "member-snapshot-2.db", "member-snapshot-2.json", "notes.txt"];
-        for name in stays.iter().chain(&["member-snapshot-1.db", "member-snapshot-1.json", ".member-snapshot-0.db.tmp"]) {
+        let stays = [
+            "boot-1.db",
+            "boot-1.json",
+            "member-snapshot-2.db",
+            "member-snapshot-2.json",
+            "notes.txt",
+        ];
+        for name in stays.iter().chain(&[
+            "member-snapshot-1.db",
+            "member-snapshot-1.json",
+            ".member-snapshot-0.db.tmp",
+        ]) {
             std::fs::write(dir.path().join(name), "x").unwrap();
         }
         remove_older(dir.path(), "member-snapshot-2");
-        let mut left: Vec<_> = std::fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+        let mut left: Vec<_> = std::fs::read_dir(dir.path())
+            .unwrap()
+            .map(|entry| entry.unwrap().file_name())
+            .collect();
         left.sort();
         assert_eq!(left, stays);
     }

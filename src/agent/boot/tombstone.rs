@@ -40,7 +40,12 @@ pub(super) fn note_file(dir: &Path) -> PathBuf {
 }
 
 /// Sets the tombstone.
-pub(super) async fn set(place: Place, id: String, endpoint: SocketAddr, ordered: Option<BootDrain>) -> Result<Note, String> {
+pub(super) async fn set(
+    place: Place,
+    id: String,
+    endpoint: SocketAddr,
+    ordered: Option<BootDrain>,
+) -> Result<Note, String> {
     let text = |problem: Problem| problem.message;
     if let Some(note) = files::read_json::<Note>(&note_file(&place.dir)).map_err(text)?
         && note.id == id
@@ -50,13 +55,20 @@ pub(super) async fn set(place: Place, id: String, endpoint: SocketAddr, ordered:
     if !is_installed_anew(&place, endpoint).map_err(text)? {
         confirm(&place, endpoint, ordered).await?;
     }
-    tokio::task::spawn_blocking(move || lay(&place, id, endpoint)).await.map_err(|error| error.to_string())?.map_err(text)
+    tokio::task::spawn_blocking(move || lay(&place, id, endpoint))
+        .await
+        .map_err(|error| error.to_string())?
+        .map_err(text)
 }
 
 /// Not while boot may still be a member: its data would be taken away under it. Who the others are is known from the drain's order,
 /// also from one that was taken back; without any it is the controller's word that counts (boot was dead, or removed alive). But that may be old: where all machines were
 /// lost a backup serves in a new boot etcd, with the orders of the pivot before in it.
-async fn confirm(place: &Place, endpoint: SocketAddr, ordered: Option<BootDrain>) -> Result<(), String> {
+async fn confirm(
+    place: &Place,
+    endpoint: SocketAddr,
+    ordered: Option<BootDrain>,
+) -> Result<(), String> {
     let journal = drain::journal(place).map_err(|problem| problem.message)?;
     // One that runs is none that the journal knows to be gone: it was started again, or installed anew.
     let is_gone = journal.as_ref().is_some_and(|journal| journal.step == BootDrainStep::Gone);
@@ -86,7 +98,9 @@ async fn may_be_alone(place: &Place, endpoint: SocketAddr) -> bool {
     }
     // A new machine has no certificate of boot's CA yet.
     let Ok(tls) = Tls::read(&place.pki) else { return true };
-    let Ok(boot) = place.agent.host.dial().etcd(&format!("https://{endpoint}"), &tls).await else { return true };
+    let Ok(boot) = place.agent.host.dial().etcd(&format!("https://{endpoint}"), &tls).await else {
+        return true;
+    };
     let has_others = boot.member_list(ASK).await.is_ok_and(|list| list.members.len() > 1);
     !has_others
 }
@@ -95,10 +109,14 @@ async fn may_be_alone(place: &Place, endpoint: SocketAddr) -> bool {
 pub(super) fn could_lay(place: &Place, endpoint: SocketAddr) -> Result<String, String> {
     let pod = find::pod(&place.static_pods, endpoint).map_err(|problem| problem.message)?;
     if let Some(why) = pod.as_ref().and_then(|pod| pod.ends_for_good.as_ref()) {
-        return Err(format!("boot etcd must come back if its node reboots or its removal fails, but it would not: {why}"));
+        return Err(format!(
+            "boot etcd must come back if its node reboots or its removal fails, but it would not: {why}"
+        ));
     }
     // That boot is no static pod is told by who needs to know; what lies in the pod goes with it.
-    let Some(DataPlace::Node(data)) = pod.map(|pod| pod.data) else { return Ok("boot etcd stores no data on this node".into()) };
+    let Some(DataPlace::Node(data)) = pod.map(|pod| pod.data) else {
+        return Ok("boot etcd stores no data on this node".into());
+    };
     let (shown, here) = (data.display(), place.reach(&data));
     let probe = here.join(".etcd-operator-preflight.tmp");
     fs::read_dir(&here)
@@ -116,8 +134,10 @@ pub(super) fn could_lay(place: &Place, endpoint: SocketAddr) -> Result<String, S
 
 /// Whether the node was made anew since boot ran there: there is nothing to put away. A drain that was ordered again found nobody.
 fn is_installed_anew(place: &Place, endpoint: SocketAddr) -> Result<bool, Problem> {
-    let has_drained = drain::journal(place)?.is_some_and(|journal| journal.step != BootDrainStep::Failed);
-    let has_manifest = place.manifest_archive().exists() || find::pod(&place.static_pods, endpoint)?.is_some();
+    let has_drained =
+        drain::journal(place)?.is_some_and(|journal| journal.step != BootDrainStep::Failed);
+    let has_manifest =
+        place.manifest_archive().exists() || find::pod(&place.static_pods, endpoint)?.is_some();
     Ok(!has_drained && !has_manifest && find::processes(&place.proc, endpoint).is_empty())
 }
 
@@ -197,9 +217,23 @@ fn lay_over(victim: &Path) -> Result<(), Problem> {
 fn kept(victim: &Path) -> Result<(PathBuf, usize), Problem> {
     let name = victim.file_name().unwrap_or_default().to_string_lossy();
     (0..100)
-        .map(|n| (victim.with_file_name(if n == 0 { format!("{name}.{SUFFIX}") } else { format!("{name}.{SUFFIX}.{n}") }), n))
+        .map(|n| {
+            (
+                victim.with_file_name(if n == 0 {
+                    format!("{name}.{SUFFIX}")
+                } else {
+                    format!("{name}.{SUFFIX}.{n}")
+                }),
+                n,
+            )
+        })
         .find(|(path, _)| !path.exists())
-        .ok_or_else(|| Problem::new(Reason::NodeFiles, format!("too many old copies of {}; remove some", victim.display())))
+        .ok_or_else(|| {
+            Problem::new(
+                Reason::NodeFiles,
+                format!("too many old copies of {}; remove some", victim.display()),
+            )
+        })
 }
 
 #[cfg(test)]
@@ -242,7 +276,8 @@ mod tests {
         fs::write(place.static_pods.join("boot.yaml"), pod(&data)).unwrap();
         let process = place.proc.join("7");
         fs::create_dir_all(&process).unwrap();
-        fs::write(process.join("cmdline"), "etcd\0--listen-client-urls=https://192.0.2.10:12379\0").unwrap();
+        fs::write(process.join("cmdline"), "etcd\0--listen-client-urls=https://192.0.2.10:12379\0")
+            .unwrap();
         let why = set(place.clone(), "t1".into(), endpoint(), None).await.unwrap_err();
         assert!(why.contains("may be the only member"), "{why}");
         assert!(data.is_dir() && place.static_pods.join("boot.yaml").exists());
@@ -264,8 +299,18 @@ mod tests {
     async fn nor_where_the_drain_that_was_ordered_again_found_nobody() {
         let root = tempfile::tempdir().unwrap();
         let place = super::super::tests::place(root.path());
-        let order = BootDrain { id: "drain-1-1".into(), member_id: "1".into(), cluster_id: "1".into(), ask: Vec::new() };
-        let journal = drain::Journal { drain: order, endpoint: endpoint(), step: BootDrainStep::Failed, message: String::new() };
+        let order = BootDrain {
+            id: "drain-1-1".into(),
+            member_id: "1".into(),
+            cluster_id: "1".into(),
+            ask: Vec::new(),
+        };
+        let journal = drain::Journal {
+            drain: order,
+            endpoint: endpoint(),
+            step: BootDrainStep::Failed,
+            message: String::new(),
+        };
         files::make_dir(&place.dir, 0o700).unwrap();
         files::write_json(&drain::journal_file(&place.dir), &journal, files::SECRET).unwrap();
         set(place.clone(), "t1".into(), endpoint(), Some(journal.drain)).await.unwrap();
@@ -307,7 +352,11 @@ mod tests {
         fs::create_dir_all(data.join("member")).unwrap();
         // As a mount point would: every free name is taken, so the directory itself stays.
         for n in 0..100 {
-            let name = if n == 0 { format!("boot-etcd.{SUFFIX}") } else { format!("boot-etcd.{SUFFIX}.{n}") };
+            let name = if n == 0 {
+                format!("boot-etcd.{SUFFIX}")
+            } else {
+                format!("boot-etcd.{SUFFIX}.{n}")
+            };
             fs::create_dir(root.path().join(name)).unwrap();
         }
         bury(&place, &data).unwrap();
@@ -324,7 +373,8 @@ mod tests {
     fn data_that_cannot_be_reached_is_said_and_no_tombstone_is_claimed() {
         let root = tempfile::tempdir().unwrap();
         let place = super::super::tests::place(root.path());
-        fs::write(place.static_pods.join("boot.yaml"), pod(&root.path().join("missing/boot"))).unwrap();
+        fs::write(place.static_pods.join("boot.yaml"), pod(&root.path().join("missing/boot")))
+            .unwrap();
         assert!(lay(&place, "t1".into(), endpoint()).is_err());
         assert!(!note_file(&place.dir).exists());
         // The manifest is away all the same, and the next attempt finds the data through the archive.

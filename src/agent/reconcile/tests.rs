@@ -44,7 +44,10 @@ async fn a_member_is_set_up_step_by_step_and_then_at_rest() {
     let own = "9a3a45d01531a20e89ac6ae10b0b0beb0492acd7216a368aa062d1a5fecaf9cd";
     assert_eq!(status.offers.as_deref(), Some(own), "the SHA-256 of `binary`");
     let manifest = "manifests/etcd-kube-etcd.yaml".to_owned();
-    assert!(!tree(root.path()).contains(&manifest), "nothing runs before its certificates are there");
+    assert!(
+        !tree(root.path()).contains(&manifest),
+        "nothing runs before its certificates are there"
+    );
 
     certified(&mut member, status.csr.as_ref().unwrap());
     let member = Arc::new(member);
@@ -95,7 +98,8 @@ async fn an_enemys_spec_writes_nothing_and_keeps_the_status() {
     let before = tree(root.path());
     let mut member = testing::member();
     member.spec.cluster_name = "../../../tmp/evil".into();
-    member.status = Some(EtcdMemberStatus { file_system: Some("00ff".into()), ..EtcdMemberStatus::default() });
+    member.status =
+        Some(EtcdMemberStatus { file_system: Some("00ff".into()), ..EtcdMemberStatus::default() });
     let status = memory.pass(&Arc::new(member)).await;
     assert_eq!(status.problem, "InvalidSpec");
     assert!(status.problem_message.contains("spec.clusterName"));
@@ -154,7 +158,10 @@ async fn boots_keys_are_apart_from_the_seats() {
 fn a_directory_that_was_deleted_under_its_mount_is_known() {
     let root = tempfile::tempdir().unwrap();
     let directory = std::fs::File::open(root.path()).unwrap();
-    let mounted = std::path::PathBuf::from(format!("/proc/self/fd/{}", std::os::fd::AsRawFd::as_raw_fd(&directory)));
+    let mounted = std::path::PathBuf::from(format!(
+        "/proc/self/fd/{}",
+        std::os::fd::AsRawFd::as_raw_fd(&directory)
+    ));
     assert!(!is_deleted(&mounted));
     root.close().unwrap();
     assert!(is_deleted(&mounted));

@@ -26,10 +26,17 @@ pub(super) struct Discovered {
     pub(super) all: Vec<String>,
 }
 
-pub(super) async fn discover(client: &Client, kubeconfig_url: &str, nodes: &[Node]) -> Result<Discovered, InstallError> {
-    let slices = list(Api::<EndpointSlice>::namespaced(client.clone(), "default"), "kubernetes.io/service-name=kubernetes")
-        .await
-        .map_err(InstallError::api("cannot list the EndpointSlices of Service default/kubernetes"))?;
+pub(super) async fn discover(
+    client: &Client,
+    kubeconfig_url: &str,
+    nodes: &[Node],
+) -> Result<Discovered, InstallError> {
+    let slices = list(
+        Api::<EndpointSlice>::namespaced(client.clone(), "default"),
+        "kubernetes.io/service-name=kubernetes",
+    )
+    .await
+    .map_err(InstallError::api("cannot list the EndpointSlices of Service default/kubernetes"))?;
     let endpoints: Vec<SocketAddr> = slices.iter().flat_map(addresses).collect();
     let node_ips: Vec<IpAddr> = nodes.iter().filter_map(internal_ip).collect();
     Ok(combine(kubeconfig_url, &endpoints, &node_ips))
@@ -37,19 +44,28 @@ pub(super) async fn discover(client: &Client, kubeconfig_url: &str, nodes: &[Nod
 
 fn addresses(slice: &EndpointSlice) -> Vec<SocketAddr> {
     let port = slice.ports.iter().flatten().find_map(|port| u16::try_from(port.port?).ok());
-    let ips = slice.endpoints.iter().flat_map(|endpoint| &endpoint.addresses).filter_map(|ip| ip.parse().ok());
+    let ips = slice
+        .endpoints
+        .iter()
+        .flat_map(|endpoint| &endpoint.addresses)
+        .filter_map(|ip| ip.parse().ok());
     ips.filter_map(|ip| Some(SocketAddr::new(ip, port?))).collect()
 }
 
 pub(super) fn internal_ip(node: &Node) -> Option<IpAddr> {
     let addresses = node.status.as_ref()?.addresses.as_ref()?;
-    addresses.iter().filter(|address| address.type_ == "InternalIP").find_map(|address| address.address.parse().ok())
+    addresses
+        .iter()
+        .filter(|address| address.type_ == "InternalIP")
+        .find_map(|address| address.address.parse().ok())
 }
 
 fn combine(kubeconfig_url: &str, endpoints: &[SocketAddr], node_ips: &[IpAddr]) -> Discovered {
     let url = |address: SocketAddr| format!("https://{address}");
     // A loopback address or a URL with a path is a tunnel or a proxy that only the user's machine has.
-    let own = parse(kubeconfig_url).ok().and_then(|url| Some((url.parse::<Uri>().ok()?.host()?.to_owned(), url)));
+    let own = parse(kubeconfig_url)
+        .ok()
+        .and_then(|url| Some((url.parse::<Uri>().ok()?.host()?.to_owned(), url)));
     let (own_by_ip, own_by_name) = match own {
         Some((host, url)) => match host.trim_matches(['[', ']']).parse::<IpAddr>() {
             Ok(ip) => ((!ip.is_loopback() && !ip.is_unspecified()).then_some(url), None),
@@ -59,7 +75,8 @@ fn combine(kubeconfig_url: &str, endpoints: &[SocketAddr], node_ips: &[IpAddr]) 
     };
     let current = || own_by_ip.iter().cloned().chain(endpoints.iter().copied().map(url));
     let ports = std::iter::once(DEFAULT_PORT).chain(endpoints.iter().map(SocketAddr::port));
-    let future = ports.flat_map(|port| node_ips.iter().map(move |ip| url(SocketAddr::new(*ip, port))));
+    let future =
+        ports.flat_map(|port| node_ips.iter().map(move |ip| url(SocketAddr::new(*ip, port))));
     let mut all = Vec::new();
     for url in current().chain(future).chain(own_by_name.clone()) {
         if !all.contains(&url) {
@@ -71,7 +88,8 @@ fn combine(kubeconfig_url: &str, endpoints: &[SocketAddr], node_ips: &[IpAddr]) 
 
 /// Parses one `--api-server`.
 pub(super) fn parse(text: &str) -> Result<String, String> {
-    let is_url = |uri: Uri| uri.scheme_str() == Some("https") && uri.path() == "/" && uri.query().is_none();
+    let is_url =
+        |uri: Uri| uri.scheme_str() == Some("https") && uri.path() == "/" && uri.query().is_none();
     if text == AUTO || text.parse().is_ok_and(is_url) {
         Ok(text.trim_end_matches('/').to_owned())
     } else {
@@ -85,7 +103,10 @@ mod tests {
 
     fn all(kubeconfig: &str, endpoint: &str) -> String {
         let nodes = ["192.0.2.1".parse().unwrap(), "2001:db8::2".parse().unwrap()];
-        combine(kubeconfig, &[endpoint.parse().unwrap()], &nodes).all.join(" ").replace("https://", "")
+        combine(kubeconfig, &[endpoint.parse().unwrap()], &nodes)
+            .all
+            .join(" ")
+            .replace("https://", "")
     }
 
     #[test]
@@ -99,10 +120,16 @@ mod tests {
     #[test]
     fn a_name_comes_last_and_a_tunnel_is_left_out() {
         let nodes = "192.0.2.1:6443 [2001:db8::2]:6443";
-        assert_eq!(all("https://api.example:6443/", "192.0.2.1:6443"), format!("{nodes} api.example:6443"));
-        for tunnel in
-            ["https://127.0.0.1:40123", "https://[::1]:6443", "https://localhost:6443", "https://proxy.example/clusters/a"]
-        {
+        assert_eq!(
+            all("https://api.example:6443/", "192.0.2.1:6443"),
+            format!("{nodes} api.example:6443")
+        );
+        for tunnel in [
+            "https://127.0.0.1:40123",
+            "https://[::1]:6443",
+            "https://localhost:6443",
+            "https://proxy.example/clusters/a",
+        ] {
             assert_eq!(all(tunnel, "192.0.2.1:6443"), nodes, "{tunnel}");
         }
     }

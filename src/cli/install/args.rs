@@ -112,7 +112,9 @@ pub(super) struct Connection {
 
 impl Connection {
     pub(super) async fn connect(&self) -> Result<ApiServers, ClientError> {
-        let is_named = self.kubeconfig.is_some() || self.context.is_some() || std::env::var_os("KUBECONFIG").is_some();
+        let is_named = self.kubeconfig.is_some()
+            || self.context.is_some()
+            || std::env::var_os("KUBECONFIG").is_some();
         match ApiServers::of_kubectl(self.kubeconfig.as_deref(), self.context.as_deref()).await {
             Err(_) if !is_named && std::env::var_os("KUBERNETES_SERVICE_HOST").is_some() => {
                 ApiServers::connect(&ClientOptions::default()).await
@@ -127,16 +129,21 @@ fn image(text: &str) -> Result<String, String> {
         && text.ends_with(|c: char| c.is_ascii_alphanumeric())
         && text.chars().all(|c| c.is_ascii_alphanumeric() || "./:@_-".contains(c))
         && !text.contains("//");
-    is_valid.then(|| text.to_owned()).ok_or_else(|| "expected REPOSITORY:TAG or REPOSITORY@DIGEST, without a scheme".into())
+    is_valid
+        .then(|| text.to_owned())
+        .ok_or_else(|| "expected REPOSITORY:TAG or REPOSITORY@DIGEST, without a scheme".into())
 }
 
 fn repository(text: &str) -> Result<String, String> {
-    let has_tag = text.contains('@') || text.rsplit('/').next().is_some_and(|last| last.contains(':'));
+    let has_tag =
+        text.contains('@') || text.rsplit('/').next().is_some_and(|last| last.contains(':'));
     if has_tag {
         return Err("leave out the tag: it follows from the EtcdCluster's spec.version".into());
     }
     let is_valid = image(text).is_ok() && !text.contains(|c: char| c.is_ascii_uppercase());
-    is_valid.then(|| text.to_owned()).ok_or_else(|| "expected a lower-case image repository, without a scheme".into())
+    is_valid
+        .then(|| text.to_owned())
+        .ok_or_else(|| "expected a lower-case image repository, without a scheme".into())
 }
 
 fn is_label(text: &str, longest: usize) -> bool {
@@ -147,7 +154,8 @@ fn is_label(text: &str, longest: usize) -> bool {
 }
 
 fn label(text: &str, longest: usize) -> Result<String, String> {
-    let expected = || format!("expected at most {longest} lower-case letters, digits and inner '-'");
+    let expected =
+        || format!("expected at most {longest} lower-case letters, digits and inner '-'");
     is_label(text, longest).then(|| text.to_owned()).ok_or_else(expected)
 }
 
@@ -162,5 +170,7 @@ fn cluster_name(text: &str) -> Result<String, String> {
 
 fn object_name(text: &str) -> Result<String, String> {
     let is_valid = text.len() <= 253 && text.split('.').all(|part| is_label(part, 253));
-    is_valid.then(|| text.to_owned()).ok_or_else(|| "expected lower-case letters, digits and inner '-' or '.'".into())
+    is_valid
+        .then(|| text.to_owned())
+        .ok_or_else(|| "expected lower-case letters, digits and inner '-' or '.'".into())
 }

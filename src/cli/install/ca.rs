@@ -28,7 +28,9 @@ pub(super) enum SecretProblem {
          To replace a CA that no member uses, see \"The CA\" in docs/install.md"
     )]
     Different,
-    #[error("cannot be used (keys tls.crt and tls.key): {0}. To replace the Secret, see \"The CA\" in docs/install.md")]
+    #[error(
+        "cannot be used (keys tls.crt and tls.key): {0}. To replace the Secret, see \"The CA\" in docs/install.md"
+    )]
     Unusable(CaError),
 }
 
@@ -37,16 +39,27 @@ impl CaPair {
     pub(super) fn read(cert_file: &Path, key_file: Option<&Path>) -> Result<Self, InstallError> {
         let cert = read_file("--ca-cert", cert_file)?;
         // A pipe can be read only once.
-        let key = key_file.filter(|file| *file != cert_file).map(|file| read_file("--ca-key", file)).transpose()?;
-        Self::parse(&cert, key.as_ref().unwrap_or(&cert)).and_then(Self::unexpired).map_err(|error| {
-            let key_flag = key_file.map(|file| format!(" --ca-key {}", file.display())).unwrap_or_default();
-            InstallError::Usage(format!("--ca-cert {}{key_flag}: {error}", cert_file.display()))
-        })
+        let key = key_file
+            .filter(|file| *file != cert_file)
+            .map(|file| read_file("--ca-key", file))
+            .transpose()?;
+        Self::parse(&cert, key.as_ref().unwrap_or(&cert)).and_then(Self::unexpired).map_err(
+            |error| {
+                let key_flag = key_file
+                    .map(|file| format!(" --ca-key {}", file.display()))
+                    .unwrap_or_default();
+                InstallError::Usage(format!("--ca-cert {}{key_flag}: {error}", cert_file.display()))
+            },
+        )
     }
 
     fn parse(cert: &[u8], key: &[u8]) -> Result<Self, CaError> {
         let parsed = Parsed::new(cert, key)?;
-        Ok(Self { key: parsed.key_pem(), cert: parsed.bundle, secret_type: "kubernetes.io/tls".into() })
+        Ok(Self {
+            key: parsed.key_pem(),
+            cert: parsed.bundle,
+            secret_type: "kubernetes.io/tls".into(),
+        })
     }
 
     fn expires(&self) -> i64 {
@@ -55,24 +68,38 @@ impl CaPair {
 
     fn unexpired(self) -> Result<Self, CaError> {
         let expires_ms = u64::try_from(self.expires()).unwrap_or(0).saturating_mul(1000);
-        if expires_ms < clock::now_ms() { Err(CaError::Expired(clock::rfc3339(expires_ms))) } else { Ok(self) }
+        if expires_ms < clock::now_ms() {
+            Err(CaError::Expired(clock::rfc3339(expires_ms)))
+        } else {
+            Ok(self)
+        }
     }
 }
 
 /// What to write into the Secret, if anything. An existing CA is only ever renewed, never replaced by another one.
-pub(super) fn to_write(given: Option<CaPair>, secret: Option<&Value>) -> Result<Option<CaPair>, SecretProblem> {
+pub(super) fn to_write(
+    given: Option<CaPair>,
+    secret: Option<&Value>,
+) -> Result<Option<CaPair>, SecretProblem> {
     let Some(secret) = secret else { return given.map(Some).ok_or(SecretProblem::Missing) };
     let secret: Secret = serde_json::from_value(secret.clone()).unwrap_or_default();
-    let field =
-        |name: &str| secret.data.as_ref().and_then(|data| data.get(name)).map(|bytes| bytes.0.as_slice()).unwrap_or_default();
+    let field = |name: &str| {
+        secret
+            .data
+            .as_ref()
+            .and_then(|data| data.get(name))
+            .map(|bytes| bytes.0.as_slice())
+            .unwrap_or_default()
+    };
     let (cert, key) = (field("tls.crt"), field("tls.key"));
     let existing = CaPair::parse(cert, key).map_err(SecretProblem::Unusable)?;
     let merged = match given {
-        Some(given) if !pki::is_same(&given.cert, &existing.cert) => return Err(SecretProblem::Different),
-        // Reading both as one bundle picks the certificate that expires later, and keeps every other CA that etcd trusts.
-        Some(given) => {
-            CaPair::parse(format!("{}{}", existing.cert, given.cert).as_bytes(), key).map_err(SecretProblem::Unusable)?
+        Some(given) if !pki::is_same(&given.cert, &existing.cert) => {
+            return Err(SecretProblem::Different);
         }
+        // Reading both as one bundle picks the certificate that expires later, and keeps every other CA that etcd trusts.
+        Some(given) => CaPair::parse(format!("{}{}", existing.cert, given.cert).as_bytes(), key)
+            .map_err(SecretProblem::Unusable)?,
         None => existing.clone(),
     };
     if merged == existing {
@@ -82,5 +109,6 @@ pub(super) fn to_write(given: Option<CaPair>, secret: Option<&Value>) -> Result<
 }
 
 fn read_file(flag: &str, path: &Path) -> Result<Vec<u8>, InstallError> {
-    pki::read_file(path).map_err(|error| InstallError::Usage(format!("{flag} {}: {error}", path.display())))
+    pki::read_file(path)
+        .map_err(|error| InstallError::Usage(format!("{flag} {}: {error}", path.display())))
 }

@@ -18,7 +18,10 @@ const OLDEST_MINOR: u32 = 33;
 
 /// The API server's version, if it is supported. This is the first request, so it also reports an API that cannot be reached.
 pub(super) async fn kubernetes_version(client: &Client, url: &str) -> Result<String, InstallError> {
-    let version = client.apiserver_version().await.map_err(InstallError::api(format!("cannot reach the API server at {url}")))?;
+    let version = client
+        .apiserver_version()
+        .await
+        .map_err(InstallError::api(format!("cannot reach the API server at {url}")))?;
     if is_supported(&version.minor) {
         return Ok(version.git_version);
     }
@@ -35,17 +38,31 @@ fn is_supported(minor: &str) -> bool {
 
 pub(super) fn failures(desired: &Desired, installed: &Installed) -> Vec<String> {
     let paths = NodePath::ALL.into_iter().filter_map(|which| path(which, desired, installed));
-    let single =
-        [owner(installed), nodes(installed), pod_security(installed), names(desired, installed), standalone(desired, installed)];
+    let single = [
+        owner(installed),
+        nodes(installed),
+        pod_security(installed),
+        names(desired, installed),
+        standalone(desired, installed),
+    ];
     let workloads = [("controller", &installed.controller), ("agent", &installed.agent)];
-    let edits =
-        workloads.into_iter().filter_map(|(name, workload)| unsupported_edit(name, workload.as_ref()?, desired, installed));
+    let edits = workloads.into_iter().filter_map(|(name, workload)| {
+        unsupported_edit(name, workload.as_ref()?, desired, installed)
+    });
     single.into_iter().flatten().chain(paths).chain(edits).collect()
 }
 
-pub(super) fn warnings(desired: &Desired, installed: &Installed, running: &[String]) -> Vec<String> {
+pub(super) fn warnings(
+    desired: &Desired,
+    installed: &Installed,
+    running: &[String],
+) -> Vec<String> {
     let mut warnings = Vec::new();
-    let missing: Vec<&str> = running.iter().map(String::as_str).filter(|url| !desired.api_servers().contains(url)).collect();
+    let missing: Vec<&str> = running
+        .iter()
+        .map(String::as_str)
+        .filter(|url| !desired.api_servers().contains(url))
+        .collect();
     if !missing.is_empty() {
         warnings.push(format!(
             "the operator's list of API servers lacks {}; --api-server auto replaces the list",
@@ -60,23 +77,33 @@ pub(super) fn warnings(desired: &Desired, installed: &Installed, running: &[Stri
 }
 
 /// An edit of a workload that would make this command misread the installation, or report a change that has no effect.
-fn unsupported_edit(name: &str, workload: &Value, desired: &Desired, installed: &Installed) -> Option<String> {
+fn unsupported_edit(
+    name: &str,
+    workload: &Value,
+    desired: &Desired,
+    installed: &Installed,
+) -> Option<String> {
     let container = workload.pointer("/spec/template/spec/containers/0")?;
     if text(container, "/name") != Some(name) {
         return Some(format!(
             "the {name}'s pod has another container in front of its own; move that behind it, or keep using kustomize"
         ));
     }
-    let sources: Vec<_> = items(container, "/envFrom").iter().map(|source| text(source, "/configMapRef/name")).collect();
+    let sources: Vec<_> = items(container, "/envFrom")
+        .iter()
+        .map(|source| text(source, "/configMapRef/name"))
+        .collect();
     if sources != [Some(CONFIG_MAP)] {
         return Some(format!(
             "the {name}'s envFrom is not just ConfigMap {CONFIG_MAP}; move the settings there, or keep using kustomize"
         ));
     }
-    let mut variables = items(container, "/env").iter().filter_map(|variable| text(variable, "/name"));
+    let mut variables =
+        items(container, "/env").iter().filter_map(|variable| text(variable, "/name"));
     // The paths have a check of their own.
     let is_path = |key: &str| NodePath::ALL.iter().any(|path| path.setting() == Some(key));
-    let shadowed = variables.find(|key| !is_path(key) && desired.settings.get(*key) != installed.settings.get(*key))?;
+    let shadowed = variables
+        .find(|key| !is_path(key) && desired.settings.get(*key) != installed.settings.get(*key))?;
     Some(format!(
         "the {name}'s container sets {shadowed} in its env, which overrides the setting; remove it there, and use --set"
     ))
@@ -103,14 +130,23 @@ fn nodes(installed: &Installed) -> Option<String> {
 }
 
 fn nodes_without_ip(installed: &Installed) -> Option<String> {
-    let names: Vec<String> =
-        installed.nodes.iter().filter(|node| internal_ip(node).is_none()).map(|node| node.name_any()).collect();
-    (!names.is_empty())
-        .then(|| format!("no InternalIP on control-plane node {}; start the kubelet with --node-ip", names.join(", ")))
+    let names: Vec<String> = installed
+        .nodes
+        .iter()
+        .filter(|node| internal_ip(node).is_none())
+        .map(|node| node.name_any())
+        .collect();
+    (!names.is_empty()).then(|| {
+        format!(
+            "no InternalIP on control-plane node {}; start the kubelet with --node-ip",
+            names.join(", ")
+        )
+    })
 }
 
 fn pod_security(installed: &Installed) -> Option<String> {
-    let level = installed.namespace_label(POD_SECURITY_LABEL).filter(|level| *level != "privileged")?;
+    let level =
+        installed.namespace_label(POD_SECURITY_LABEL).filter(|level| *level != "privileged")?;
     let namespace = &installed.namespace;
     Some(format!(
         "namespace {namespace} enforces the Pod Security level {level}, which rejects the operator's pods; change it: \
@@ -122,16 +158,21 @@ fn names(desired: &Desired, installed: &Installed) -> Option<String> {
     let datastore = installed.datastore().filter(|cluster| has_begun_pivot(cluster))?;
     let (name, secret) = (text(datastore, "/metadata/name")?, ca_secret_of(datastore));
     if name != desired.cluster {
-        return Some(format!("the datastore is EtcdCluster {name}, which cannot be renamed; leave out --cluster"));
+        return Some(format!(
+            "the datastore is EtcdCluster {name}, which cannot be renamed; leave out --cluster"
+        ));
     }
-    (secret != desired.ca_secret).then(|| format!("EtcdCluster {name} uses the CA in Secret {secret}; leave out --ca-secret"))
+    (secret != desired.ca_secret).then(|| {
+        format!("EtcdCluster {name} uses the CA in Secret {secret}; leave out --ca-secret")
+    })
 }
 
 fn standalone(desired: &Desired, installed: &Installed) -> Option<String> {
     let clusters = installed.own_clusters().filter(|cluster| !is_self_hosted(cluster));
     let names: Vec<&str> = clusters.filter_map(|cluster| text(cluster, "/metadata/name")).collect();
-    (desired.ends_standalone(installed) && !names.is_empty())
-        .then(|| format!("--standalone=false would orphan EtcdCluster {}; delete it first", names.join(", ")))
+    (desired.ends_standalone(installed) && !names.is_empty()).then(|| {
+        format!("--standalone=false would orphan EtcdCluster {}; delete it first", names.join(", "))
+    })
 }
 
 /// An agent that looks in another directory no longer finds the members of its node.
@@ -139,7 +180,9 @@ fn path(which: NodePath, desired: &Desired, installed: &Installed) -> Option<Str
     let (flag, wanted) = (which.flag(), desired.paths.get(&which)?);
     let differs = |other: &str| Path::new(other) != Path::new(wanted);
     let agent = installed.agent.as_ref();
-    if let Some(fixed) = agent.and_then(|agent| which.in_container(agent)).filter(|fixed| differs(fixed)) {
+    if let Some(fixed) =
+        agent.and_then(|agent| which.in_container(agent)).filter(|fixed| differs(fixed))
+    {
         return Some(format!(
             "the agent's container sets {flag} to {fixed} in its args or env; remove that from the DaemonSet first"
         ));
@@ -147,15 +190,25 @@ fn path(which: NodePath, desired: &Desired, installed: &Installed) -> Option<Str
     if which == NodePath::BootData || !installed.has_members() {
         return None;
     }
-    let refusal = |used: &str| format!("etcd members use {used}, and their files are not moved to {wanted}; pass {flag} {used}");
+    let refusal = |used: &str| {
+        format!(
+            "etcd members use {used}, and their files are not moved to {wanted}; pass {flag} {used}"
+        )
+    };
     // The members' own pods are the best evidence, and allow a wrong setting to be corrected.
-    let of_members: Vec<String> = installed.member_pods.iter().filter_map(|pod| which.of_member(pod)).collect();
+    let of_members: Vec<String> =
+        installed.member_pods.iter().filter_map(|pod| which.of_member(pod)).collect();
     if !of_members.is_empty() {
         return of_members.iter().find(|used| differs(used)).map(|used| refusal(used));
     }
     match agent.and_then(|agent| which.mount(agent)).filter(|mount| mount.host != mount.container) {
-        Some(mount) => (desired.mounts.get(&which)?.host != mount.host).then(|| refusal(&mount.host)),
-        None => which.installed(agent, &installed.settings).filter(|used| differs(used)).map(|used| refusal(&used)),
+        Some(mount) => {
+            (desired.mounts.get(&which)?.host != mount.host).then(|| refusal(&mount.host))
+        }
+        None => which
+            .installed(agent, &installed.settings)
+            .filter(|used| differs(used))
+            .map(|used| refusal(&used)),
     }
 }
 
@@ -163,6 +216,9 @@ fn path(which: NodePath, desired: &Desired, installed: &Installed) -> Option<Str
 mod tests {
     #[test]
     fn kubernetes_before_1_33_is_refused() {
-        assert_eq!(["32", "32+", "33", "33+", "100"].map(super::is_supported), [false, false, true, true, true]);
+        assert_eq!(
+            ["32", "32+", "33", "33+", "100"].map(super::is_supported),
+            [false, false, true, true, true]
+        );
     }
 }

@@ -15,7 +15,9 @@ use super::installed::Installed;
 use super::manifests::{DEFAULT_CLUSTER, GROUP, SECRET_NAME_IN_POLICY};
 use super::objects::{items, text};
 use super::paths::{Mount, NodePath};
-use super::settings::{self, ALLOWED_IMAGES, API_SERVERS, DEFAULT_REPOSITORY, STANDALONE, Settings};
+use super::settings::{
+    self, ALLOWED_IMAGES, API_SERVERS, DEFAULT_REPOSITORY, STANDALONE, Settings,
+};
 
 const DEFAULT_ETCD_REPOSITORY: &str = etcd_operator_api::cluster::DEFAULT_REPOSITORY;
 
@@ -38,16 +40,29 @@ pub(super) struct Desired {
 }
 
 impl Desired {
-    pub(super) fn merge(args: &InstallArgs, installed: &Installed, discovered: &[String]) -> Result<Self, InstallError> {
-        let installed_image = || text(installed.controller.as_ref()?, "/spec/template/spec/containers/0/image");
+    pub(super) fn merge(
+        args: &InstallArgs,
+        installed: &Installed,
+        discovered: &[String],
+    ) -> Result<Self, InstallError> {
+        let installed_image =
+            || text(installed.controller.as_ref()?, "/spec/template/spec/containers/0/image");
         let Some(image) = args.image.as_deref().or_else(installed_image) else {
-            let message = format!("--image is required: the operator is not installed in namespace {}", installed.namespace);
+            let message = format!(
+                "--image is required: the operator is not installed in namespace {}",
+                installed.namespace
+            );
             return Err(InstallError::Usage(message));
         };
         let mut desired = Self {
             namespace: installed.namespace.clone(),
             image: image.to_owned(),
-            cluster: args.cluster.as_deref().or_else(|| installed_cluster(installed)).unwrap_or(DEFAULT_CLUSTER).to_owned(),
+            cluster: args
+                .cluster
+                .as_deref()
+                .or_else(|| installed_cluster(installed))
+                .unwrap_or(DEFAULT_CLUSTER)
+                .to_owned(),
             ca_secret: args
                 .ca_secret
                 .as_deref()
@@ -66,24 +81,40 @@ impl Desired {
         Ok(desired)
     }
 
-    fn merge_path(&mut self, which: NodePath, args: &InstallArgs, installed: &Installed) -> Result<(), InstallError> {
+    fn merge_path(
+        &mut self,
+        which: NodePath,
+        args: &InstallArgs,
+        installed: &Installed,
+    ) -> Result<(), InstallError> {
         let agent = installed.agent.as_ref();
         let earlier = which.installed(agent, &installed.settings);
         let of_members = || installed.member_pods.iter().find_map(|pod| which.of_member(pod));
         let given = which.given(args);
-        let path = given.map(str::to_owned).or(earlier).or_else(of_members).unwrap_or_else(|| which.default_path().to_owned());
+        let path = given
+            .map(str::to_owned)
+            .or(earlier)
+            .or_else(of_members)
+            .unwrap_or_else(|| which.default_path().to_owned());
         // A mount that was edited by hand stays as it is unless a flag names another directory.
-        let kept = agent
-            .and_then(|agent| which.mount(agent))
-            .filter(|mount| Path::new(&path).starts_with(&mount.container) && (given.is_none() || mount.host == mount.container));
+        let kept = agent.and_then(|agent| which.mount(agent)).filter(|mount| {
+            Path::new(&path).starts_with(&mount.container)
+                && (given.is_none() || mount.host == mount.container)
+        });
         let mount = kept.unwrap_or_else(|| Mount { host: path.clone(), container: path.clone() });
-        if let Some((other, _)) = self.mounts.iter().find(|(_, other)| other.container == mount.container) {
+        if let Some((other, _)) =
+            self.mounts.iter().find(|(_, other)| other.container == mount.container)
+        {
             let (flag, other) = (which.flag(), other.flag());
             let remedy = match which {
                 NodePath::BootData => "leave out --boot-data, as that directory is mounted already",
-                NodePath::StaticPods | NodePath::DataRoot | NodePath::OperatorRoot => "each needs a directory of its own",
+                NodePath::StaticPods | NodePath::DataRoot | NodePath::OperatorRoot => {
+                    "each needs a directory of its own"
+                }
             };
-            return Err(InstallError::Usage(format!("{flag} and {other} are both {path}; {remedy}")));
+            return Err(InstallError::Usage(format!(
+                "{flag} and {other} are both {path}; {remedy}"
+            )));
         }
         if let Some(key) = which.setting() {
             self.settings.insert(key.to_owned(), path.clone());
@@ -111,7 +142,11 @@ fn is_standalone(settings: &Settings) -> bool {
     settings.get(STANDALONE).is_some_and(|value| value == "true")
 }
 
-fn merge_settings(args: &InstallArgs, installed: &Settings, discovered: &[String]) -> Result<Settings, InstallError> {
+fn merge_settings(
+    args: &InstallArgs,
+    installed: &Settings,
+    discovered: &[String],
+) -> Result<Settings, InstallError> {
     let mut merged = installed.clone();
     merged.retain(|key, _| !args.unset.contains(key));
     merged.extend(args.set.iter().cloned());
@@ -120,7 +155,11 @@ fn merge_settings(args: &InstallArgs, installed: &Settings, discovered: &[String
     }
 
     if !args.api_servers.is_empty() || settings::items(&merged, API_SERVERS).is_empty() {
-        let given = if args.api_servers.is_empty() { &[AUTO.to_owned()] } else { args.api_servers.as_slice() };
+        let given = if args.api_servers.is_empty() {
+            &[AUTO.to_owned()]
+        } else {
+            args.api_servers.as_slice()
+        };
         let urls: Vec<&str> = given
             .iter()
             .flat_map(|url| if url == AUTO { discovered } else { std::slice::from_ref(url) })
@@ -130,13 +169,20 @@ fn merge_settings(args: &InstallArgs, installed: &Settings, discovered: &[String
     }
 
     // An installation that allows images but has no default relies on spec.repository, and gets no default now.
-    let is_first = !installed.contains_key(DEFAULT_REPOSITORY) && !installed.contains_key(ALLOWED_IMAGES);
-    if let Some(repository) = args.etcd_repository.as_deref().or(is_first.then_some(DEFAULT_ETCD_REPOSITORY)) {
+    let is_first =
+        !installed.contains_key(DEFAULT_REPOSITORY) && !installed.contains_key(ALLOWED_IMAGES);
+    if let Some(repository) =
+        args.etcd_repository.as_deref().or(is_first.then_some(DEFAULT_ETCD_REPOSITORY))
+    {
         merged.insert(DEFAULT_REPOSITORY.into(), repository.to_owned());
     }
     // The earlier repository stays allowed, because members run its image until the rollout has reached them.
-    let is_touched = args.etcd_repository.is_some() || is_first || merged.get(ALLOWED_IMAGES) != installed.get(ALLOWED_IMAGES);
-    if let Some(repository) = merged.get(DEFAULT_REPOSITORY).filter(|repository| is_touched && !repository.is_empty()) {
+    let is_touched = args.etcd_repository.is_some()
+        || is_first
+        || merged.get(ALLOWED_IMAGES) != installed.get(ALLOWED_IMAGES);
+    if let Some(repository) =
+        merged.get(DEFAULT_REPOSITORY).filter(|repository| is_touched && !repository.is_empty())
+    {
         let mut allowed = settings::items(&merged, ALLOWED_IMAGES);
         if !allowed.contains(&repository.as_str()) {
             allowed.push(repository);
@@ -145,8 +191,12 @@ fn merge_settings(args: &InstallArgs, installed: &Settings, discovered: &[String
         merged.insert(ALLOWED_IMAGES.into(), allowed);
     }
 
-    if args.dry_run == Some(super::DryRun::Client) && settings::items(&merged, API_SERVERS).is_empty() {
-        return Err(InstallError::Usage("--dry-run=client cannot discover the API servers; name them with --api-server".into()));
+    if args.dry_run == Some(super::DryRun::Client)
+        && settings::items(&merged, API_SERVERS).is_empty()
+    {
+        return Err(InstallError::Usage(
+            "--dry-run=client cannot discover the API servers; name them with --api-server".into(),
+        ));
     }
     Ok(merged)
 }
@@ -158,9 +208,18 @@ fn installed_cluster(installed: &Installed) -> Option<&str> {
         .and_then(|cluster| text(cluster, "/metadata/name"))
         .or_else(|| {
             let rules = items(installed.role.as_ref()?, "/rules").iter();
-            rules.filter_map(|rule| text(rule, "/resourceNames/0")).find_map(|name| name.strip_suffix("-endpoints"))
+            rules
+                .filter_map(|rule| text(rule, "/resourceNames/0"))
+                .find_map(|name| name.strip_suffix("-endpoints"))
         })
-        .or_else(|| installed.member_pods.first()?.labels().get(&format!("{GROUP}/cluster")).map(String::as_str))
+        .or_else(|| {
+            installed
+                .member_pods
+                .first()?
+                .labels()
+                .get(&format!("{GROUP}/cluster"))
+                .map(String::as_str)
+        })
 }
 
 /// Before the pivot, the protection policy records the Secret's name.

@@ -45,7 +45,9 @@ pub(super) fn describe(error: &kube::Error) -> String {
         }
         kube::Error::Api(status) => status.message.clone(),
         other => {
-            let causes = std::iter::successors(Some(other as &dyn std::error::Error), |error| error.source());
+            let causes = std::iter::successors(Some(other as &dyn std::error::Error), |error| {
+                error.source()
+            });
             causes.last().map(ToString::to_string).unwrap_or_default()
         }
     }

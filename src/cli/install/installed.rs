@@ -7,7 +7,9 @@ use kube::{Api, Client};
 use serde_json::Value;
 
 use super::error::InstallError;
-use super::manifests::{AGENT, CONFIG_MAP, CONTROLLER, DEFAULT_NAMESPACE, GROUP, PROTECTION, RBAC, STANDALONE};
+use super::manifests::{
+    AGENT, CONFIG_MAP, CONTROLLER, DEFAULT_NAMESPACE, GROUP, PROTECTION, RBAC, STANDALONE,
+};
 use super::objects::{Id, get, list, text};
 use super::settings::Settings;
 
@@ -43,24 +45,32 @@ impl Installed {
         Self { namespace: namespace.unwrap_or(DEFAULT_NAMESPACE).to_owned(), ..Self::default() }
     }
 
-    pub(super) async fn read(client: &Client, namespace: Option<&str>) -> Result<Self, InstallError> {
+    pub(super) async fn read(
+        client: &Client,
+        namespace: Option<&str>,
+    ) -> Result<Self, InstallError> {
         let binding = get(client, &Id::new(RBAC, "ClusterRoleBinding", None, CONTROLLER)).await?;
         let members: Vec<Value> = custom_resources(client, "EtcdMember")
             .await?
             .into_iter()
             .filter(|member| member.pointer("/spec/seat").is_some())
             .collect();
-        let member_pods = list(Api::all(client.clone()), &format!("app.kubernetes.io/name=etcd,{GROUP}/cluster")).await;
+        let member_pods =
+            list(Api::all(client.clone()), &format!("app.kubernetes.io/name=etcd,{GROUP}/cluster"))
+                .await;
         let member_pods: Vec<Pod> = member_pods.map_err(InstallError::api("cannot list Pods"))?;
         let existing = binding.as_ref().and_then(|binding| text(binding, "/subjects/0/namespace"));
         let existing = existing.or_else(|| text(members.first()?, "/metadata/namespace"));
         let of_pods = member_pods.first().and_then(|pod| pod.metadata.namespace.clone());
         let existing = existing.or(of_pods.as_deref());
         let namespace = namespace.or(existing).unwrap_or(DEFAULT_NAMESPACE);
-        let local = async |api_version, kind, name| get(client, &Id::new(api_version, kind, Some(namespace), name)).await;
+        let local = async |api_version, kind, name| {
+            get(client, &Id::new(api_version, kind, Some(namespace), name)).await
+        };
 
         let config_map = local("v1", "ConfigMap", CONFIG_MAP).await?;
-        let settings = config_map.and_then(|config_map| serde_json::from_value(config_map.get("data")?.clone()).ok());
+        let settings = config_map
+            .and_then(|config_map| serde_json::from_value(config_map.get("data")?.clone()).ok());
         let nodes = list(Api::all(client.clone()), CONTROL_PLANE_LABEL).await;
         Ok(Self {
             namespace: namespace.to_owned(),
@@ -71,8 +81,16 @@ impl Installed {
             agent: local("apps/v1", "DaemonSet", AGENT).await?,
             role: local(RBAC, "Role", CONTROLLER).await?,
             standalone_role: local(RBAC, "Role", STANDALONE).await?,
-            protection: get(client, &Id::new("admissionregistration.k8s.io/v1", "ValidatingAdmissionPolicy", None, PROTECTION))
-                .await?,
+            protection: get(
+                client,
+                &Id::new(
+                    "admissionregistration.k8s.io/v1",
+                    "ValidatingAdmissionPolicy",
+                    None,
+                    PROTECTION,
+                ),
+            )
+            .await?,
             nodes: nodes.map_err(InstallError::api("cannot list Nodes"))?,
             clusters: custom_resources(client, "EtcdCluster").await?,
             member_pods,
@@ -82,13 +100,17 @@ impl Installed {
 
     /// The EtcdClusters that the operator manages: those of its own namespace.
     pub(super) fn own_clusters(&self) -> impl Iterator<Item = &Value> {
-        self.clusters.iter().filter(|cluster| text(cluster, "/metadata/namespace") == Some(&self.namespace))
+        self.clusters
+            .iter()
+            .filter(|cluster| text(cluster, "/metadata/namespace") == Some(&self.namespace))
     }
 
     /// The self-hosted EtcdCluster. If there are several, the controller serves the one that has begun its pivot.
     pub(super) fn datastore(&self) -> Option<&Value> {
         let self_hosted = self.own_clusters().filter(|cluster| is_self_hosted(cluster));
-        self_hosted.min_by_key(|cluster| (!has_begun_pivot(cluster), text(cluster, "/metadata/creationTimestamp")))
+        self_hosted.min_by_key(|cluster| {
+            (!has_begun_pivot(cluster), text(cluster, "/metadata/creationTimestamp"))
+        })
     }
 
     pub(super) fn has_members(&self) -> bool {
@@ -118,10 +140,15 @@ pub(super) fn has_begun_pivot(cluster: &Value) -> bool {
 }
 
 /// The objects of one of our kinds, in all namespaces; none if the CRD is missing.
-pub(super) async fn custom_resources(client: &Client, kind: &str) -> Result<Vec<Value>, InstallError> {
+pub(super) async fn custom_resources(
+    client: &Client,
+    kind: &str,
+) -> Result<Vec<Value>, InstallError> {
     let resource = ApiResource::from_gvk(&GroupVersionKind::gvk(GROUP, "v1beta2", kind));
     match list(Api::<DynamicObject>::all_with(client.clone(), &resource), "").await {
-        Ok(objects) => Ok(objects.iter().filter_map(|object| serde_json::to_value(object).ok()).collect()),
+        Ok(objects) => {
+            Ok(objects.iter().filter_map(|object| serde_json::to_value(object).ok()).collect())
+        }
         Err(kube::Error::Api(status)) if status.code == 404 => Ok(Vec::new()),
         Err(error) => Err(InstallError::api(format!("cannot list {kind}s"))(error)),
     }

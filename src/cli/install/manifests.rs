@@ -37,7 +37,8 @@ const ACCESS: [&str; 3] = [
     include_str!("../../../deploy/admission.yaml"),
 ];
 const STANDALONE_ACCESS: [&str; 1] = [include_str!("../../../deploy/standalone.yaml")];
-const WORKLOADS: [&str; 2] = [include_str!("../../../deploy/controller.yaml"), include_str!("../../../deploy/agent.yaml")];
+const WORKLOADS: [&str; 2] =
+    [include_str!("../../../deploy/controller.yaml"), include_str!("../../../deploy/agent.yaml")];
 
 /// Fields of a workload that keep their installed value. Server-side apply also keeps what others have added to maps and keyed
 /// lists, and resets every other field that the manifests set.
@@ -71,7 +72,9 @@ pub(super) fn render(desired: &Desired, installed: &Installed) -> Result<Vec<Val
         match (id.kind.as_str(), id.name.as_str()) {
             ("Role", CONTROLLER) => customize_role(object, desired, installed.role.as_ref()),
             ("ValidatingAdmissionPolicy", PROTECTION) => customize_protection(object, desired),
-            ("Deployment", CONTROLLER) => customize_workload(object, desired, installed.controller.as_ref()),
+            ("Deployment", CONTROLLER) => {
+                customize_workload(object, desired, installed.controller.as_ref())
+            }
             ("DaemonSet", AGENT) => {
                 customize_workload(object, desired, installed.agent.as_ref());
                 customize_agent(object, desired);
@@ -87,17 +90,22 @@ pub(super) fn cleanups(desired: &Desired, installed: &Installed) -> Vec<Cleanup>
     let id = |api_version, kind, name| Id::new(api_version, kind, Some(&desired.namespace), name);
     let mut cleanups = Vec::new();
     for key in installed.settings.keys().filter(|key| !desired.settings.contains_key(*key)) {
-        cleanups.push(Cleanup::Patch(id("v1", "ConfigMap", CONFIG_MAP), json!({"data": {key: null}})));
+        cleanups
+            .push(Cleanup::Patch(id("v1", "ConfigMap", CONFIG_MAP), json!({"data": {key: null}})));
     }
     // Mounts are keyed by their path, so applying a new path adds a mount.
     let earlier = desired.mounts.keys().filter_map(|which| which.mount(installed.agent.as_ref()?));
-    for stale in earlier.filter(|earlier| desired.mounts.values().all(|mount| mount.container != earlier.container)) {
+    for stale in earlier
+        .filter(|earlier| desired.mounts.values().all(|mount| mount.container != earlier.container))
+    {
         let container = json!({"name": "agent", "volumeMounts": [{"mountPath": stale.container, "$patch": "delete"}]});
         let patch = json!({"spec": {"template": {"spec": {"containers": [container]}}}});
         cleanups.push(Cleanup::Patch(id("apps/v1", "DaemonSet", AGENT), patch));
     }
     if desired.ends_standalone(installed) && installed.standalone_role.is_some() {
-        cleanups.extend(["RoleBinding", "Role"].map(|kind| Cleanup::Delete(id(RBAC, kind, STANDALONE))));
+        cleanups.extend(
+            ["RoleBinding", "Role"].map(|kind| Cleanup::Delete(id(RBAC, kind, STANDALONE))),
+        );
     }
     cleanups
 }
@@ -123,11 +131,17 @@ fn load(files: &[&str], namespace: &str) -> Result<Vec<Value>, InstallError> {
     let documents = files.iter().flat_map(|file| serde_yaml_ng::Deserializer::from_str(file));
     documents
         .map(|document| {
-            let mut object = Value::deserialize(document).map_err(|error| InstallError::Manifest(error.to_string()))?;
-            if matches!(text(&object, "/kind"), Some("ServiceAccount" | "Role" | "RoleBinding" | "Deployment" | "DaemonSet")) {
+            let mut object = Value::deserialize(document)
+                .map_err(|error| InstallError::Manifest(error.to_string()))?;
+            if matches!(
+                text(&object, "/kind"),
+                Some("ServiceAccount" | "Role" | "RoleBinding" | "Deployment" | "DaemonSet")
+            ) {
                 set(&mut object, "/metadata/namespace", namespace);
             }
-            items_mut(&mut object, "/subjects").iter_mut().for_each(|subject| set(subject, "/namespace", namespace));
+            items_mut(&mut object, "/subjects")
+                .iter_mut()
+                .for_each(|subject| set(subject, "/namespace", namespace));
             Ok(object)
         })
         .collect()
@@ -142,7 +156,9 @@ fn namespace(desired: &Desired, installed: &Installed) -> Option<Value> {
     let labels = json!({format!("{GROUP}/protected"): "", POD_SECURITY_LABEL: "privileged"});
     let mut object = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": desired.namespace, "labels": labels}});
     // The Pod Security level of an existing namespace is its owner's decision.
-    if installed.namespace_object.is_some() && installed.namespace_label(POD_SECURITY_LABEL).is_none() {
+    if installed.namespace_object.is_some()
+        && installed.namespace_label(POD_SECURITY_LABEL).is_none()
+    {
         object.pointer_mut("/metadata/labels")?.as_object_mut()?.remove(POD_SECURITY_LABEL);
     }
     Some(object)
@@ -156,9 +172,15 @@ fn customize_role(role: &mut Value, desired: &Desired, installed: Option<&Value>
         ["apiGroups", "resources", "verbs"].iter().all(|key| one.get(key) == other.get(key))
             && one.get("resourceNames").is_some() == other.get("resourceNames").is_some()
     };
-    for rule in items_mut(role, "/rules").iter_mut().filter(|rule| rule.get("resourceNames").is_some()) {
+    for rule in
+        items_mut(role, "/rules").iter_mut().filter(|rule| rule.get("resourceNames").is_some())
+    {
         let names = |rule: &Value| -> Vec<String> {
-            items(rule, "/resourceNames").iter().filter_map(Value::as_str).map(str::to_owned).collect()
+            items(rule, "/resourceNames")
+                .iter()
+                .filter_map(Value::as_str)
+                .map(str::to_owned)
+                .collect()
         };
         let mut all: Vec<String> = names(rule)
             .iter()
@@ -168,7 +190,11 @@ fn customize_role(role: &mut Value, desired: &Desired, installed: Option<&Value>
             })
             .collect();
         let earlier = installed.iter().filter(|other| is_alike(other, rule)).flat_map(names);
-        let added = if text(rule, "/resources/0") == Some("secrets") { desired.backup_secrets.as_slice() } else { &[] };
+        let added = if text(rule, "/resources/0") == Some("secrets") {
+            desired.backup_secrets.as_slice()
+        } else {
+            &[]
+        };
         for name in earlier.chain(added.iter().cloned()) {
             if !all.contains(&name) {
                 all.push(name);
@@ -184,10 +210,14 @@ fn customize_role(role: &mut Value, desired: &Desired, installed: Option<&Value>
 
 fn customize_protection(policy: &mut Value, desired: &Desired) {
     const CONDITION: &str = "/spec/matchConditions/0/expression";
-    let secret = |namespace: &str, name: &str| format!("request.namespace == '{namespace}' && {SECRET_NAME_IN_POLICY}'{name}'");
+    let secret = |namespace: &str, name: &str| {
+        format!("request.namespace == '{namespace}' && {SECRET_NAME_IN_POLICY}'{name}'")
+    };
     let condition = text(policy, CONDITION).unwrap_or_default();
-    let condition =
-        condition.replace(&secret(DEFAULT_NAMESPACE, DEFAULT_CA_SECRET), &secret(&desired.namespace, &desired.ca_secret));
+    let condition = condition.replace(
+        &secret(DEFAULT_NAMESPACE, DEFAULT_CA_SECRET),
+        &secret(&desired.namespace, &desired.ca_secret),
+    );
     set(policy, CONDITION, condition);
 }
 
@@ -201,7 +231,8 @@ fn customize_workload(workload: &mut Value, desired: &Desired, installed: Option
     let checksum = format!("/spec/template/metadata/annotations/{GROUP}~1settings-checksum");
     set(workload, &checksum, settings::checksum(&desired.settings));
     if !desired.image_pull_secrets.is_empty() {
-        let secrets: Vec<Value> = desired.image_pull_secrets.iter().map(|name| json!({"name": name})).collect();
+        let secrets: Vec<Value> =
+            desired.image_pull_secrets.iter().map(|name| json!({"name": name})).collect();
         set(workload, "/spec/template/spec/imagePullSecrets", secrets);
     }
 }
@@ -212,11 +243,17 @@ fn customize_agent(agent: &mut Value, desired: &Desired) {
             ("/spec/template/spec/volumes", "/hostPath/path", &mount.host),
             ("/spec/template/spec/containers/0/volumeMounts", "/mountPath", &mount.container),
         ] {
-            let named = items_mut(agent, list).iter_mut().filter(|item| text(item, "/name") == Some(which.volume()));
+            let named = items_mut(agent, list)
+                .iter_mut()
+                .filter(|item| text(item, "/name") == Some(which.volume()));
             named.for_each(|item| set(item, field, path.as_str()));
         }
     }
     if let Some(selinux_type) = &desired.selinux_type {
-        set(agent, "/spec/template/spec/containers/0/securityContext/seLinuxOptions/type", selinux_type.as_str());
+        set(
+            agent,
+            "/spec/template/spec/containers/0/securityContext/seLinuxOptions/type",
+            selinux_type.as_str(),
+        );
     }
 }

@@ -57,7 +57,11 @@ fn run(command: &str, work: impl Future<Output = Result<(), InstallError>>) -> E
 }
 
 async fn install(args: &InstallArgs) -> Result<(), InstallError> {
-    let given_ca = args.ca_cert.as_deref().map(|cert| CaPair::read(cert, args.ca_key.as_deref())).transpose()?;
+    let given_ca = args
+        .ca_cert
+        .as_deref()
+        .map(|cert| CaPair::read(cert, args.ca_key.as_deref()))
+        .transpose()?;
     if args.dry_run == Some(DryRun::Client) {
         return render_offline(args, given_ca);
     }
@@ -72,10 +76,16 @@ async fn install(args: &InstallArgs) -> Result<(), InstallError> {
     let mut desired = Desired::merge(args, &installed, &discovered.all)?;
 
     let mut failures = checks::failures(&desired, &installed);
-    let secret = objects::get(&client, &Id::new("v1", "Secret", Some(&desired.namespace), &desired.ca_secret)).await?;
+    let secret = objects::get(
+        &client,
+        &Id::new("v1", "Secret", Some(&desired.namespace), &desired.ca_secret),
+    )
+    .await?;
     match ca::to_write(given_ca, secret.as_ref()) {
         Ok(ca) => desired.ca = ca,
-        Err(problem) => failures.push(format!("Secret {}/{} {problem}", desired.namespace, desired.ca_secret)),
+        Err(problem) => {
+            failures.push(format!("Secret {}/{} {problem}", desired.namespace, desired.ca_secret))
+        }
     }
     if !failures.is_empty() {
         return Err(InstallError::Checks(failures));
@@ -85,7 +95,10 @@ async fn install(args: &InstallArgs) -> Result<(), InstallError> {
     for warning in checks::warnings(&desired, &installed, &discovered.running) {
         errln!("Warning: {warning}");
     }
-    report(format!("Checks passed: Kubernetes {version}, {}", count(installed.nodes.len(), "control-plane node")));
+    report(format!(
+        "Checks passed: Kubernetes {version}, {}",
+        count(installed.nodes.len(), "control-plane node")
+    ));
     report(format!("API servers: {}", desired.api_servers().join(", ")));
 
     let cleanups = manifests::cleanups(&desired, &installed);
@@ -100,11 +113,19 @@ async fn install(args: &InstallArgs) -> Result<(), InstallError> {
     finish(&client, args, &desired, &installed).await
 }
 
-async fn finish(client: &Client, args: &InstallArgs, desired: &Desired, installed: &Installed) -> Result<(), InstallError> {
+async fn finish(
+    client: &Client,
+    args: &InstallArgs,
+    desired: &Desired,
+    installed: &Installed,
+) -> Result<(), InstallError> {
     let timeout = Duration::from_secs(args.timeout);
     rollout::crds_established(client, timeout).await?;
     if !args.no_wait {
-        say(&format!("The operator is running: {}", rollout::operator_running(client, &desired.namespace, timeout).await?));
+        say(&format!(
+            "The operator is running: {}",
+            rollout::operator_running(client, &desired.namespace, timeout).await?
+        ));
     }
     if installed.datastore().is_none() {
         let flags = [
@@ -117,7 +138,9 @@ async fn finish(client: &Client, args: &InstallArgs, desired: &Desired, installe
             .filter(|(_, value, default)| value != default)
             .map(|(flag, value, _)| format!(" {flag} {value}"))
             .collect();
-        say(&format!("Next: etcd-operator pivot{flags} --boot-endpoint https://<boot etcd's IP>:<port>"));
+        say(&format!(
+            "Next: etcd-operator pivot{flags} --boot-endpoint https://<boot etcd's IP>:<port>"
+        ));
     }
     Ok(())
 }
@@ -142,7 +165,8 @@ fn print_yaml(manifests: &[Value]) -> Result<(), InstallError> {
         if id.kind == "Secret" {
             errln!("Warning: the output contains the CA's private key");
         }
-        let text = serde_saphyr::to_string(object).map_err(|error| InstallError::Manifest(format!("{id}: {error}")))?;
+        let text = serde_saphyr::to_string(object)
+            .map_err(|error| InstallError::Manifest(format!("{id}: {error}")))?;
         say(&format!("---\n{}", text.strip_suffix('\n').unwrap_or(&text)));
     }
     Ok(())

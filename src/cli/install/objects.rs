@@ -3,7 +3,9 @@
 use std::fmt;
 use std::time::Duration;
 
-use kube::api::{ApiResource, DeleteParams, DynamicObject, GroupVersionKind, ListParams, Patch, PatchParams};
+use kube::api::{
+    ApiResource, DeleteParams, DynamicObject, GroupVersionKind, ListParams, Patch, PatchParams,
+};
 use kube::{Api, Client};
 use serde_json::Value;
 
@@ -26,12 +28,22 @@ pub(super) struct Id {
 
 impl Id {
     pub(super) fn new(api_version: &str, kind: &str, namespace: Option<&str>, name: &str) -> Self {
-        Self { api_version: api_version.into(), kind: kind.into(), namespace: namespace.map(str::to_owned), name: name.into() }
+        Self {
+            api_version: api_version.into(),
+            kind: kind.into(),
+            namespace: namespace.map(str::to_owned),
+            name: name.into(),
+        }
     }
 
     pub(super) fn of(object: &Value) -> Self {
         let field = |pointer| text(object, pointer).unwrap_or_default();
-        Self::new(field("/apiVersion"), field("/kind"), text(object, "/metadata/namespace"), field("/metadata/name"))
+        Self::new(
+            field("/apiVersion"),
+            field("/kind"),
+            text(object, "/metadata/namespace"),
+            field("/metadata/name"),
+        )
     }
 
     fn api(&self, client: &Client) -> Api<DynamicObject> {
@@ -67,10 +79,17 @@ impl fmt::Display for Changes {
         if self.created + self.updated + self.removed == 0 {
             return f.write_str("no changes");
         }
-        let all =
-            [(self.created, "created"), (self.updated, "updated"), (self.removed, "removed"), (self.unchanged, "unchanged")];
-        let parts: Vec<String> =
-            all.iter().filter(|(count, _)| *count > 0).map(|(count, what)| format!("{count} {what}")).collect();
+        let all = [
+            (self.created, "created"),
+            (self.updated, "updated"),
+            (self.removed, "removed"),
+            (self.unchanged, "unchanged"),
+        ];
+        let parts: Vec<String> = all
+            .iter()
+            .filter(|(count, _)| *count > 0)
+            .map(|(count, what)| format!("{count} {what}"))
+            .collect();
         f.write_str(&parts.join(", "))
     }
 }
@@ -85,7 +104,9 @@ pub(super) enum Cleanup {
 
 pub(super) async fn get(client: &Client, id: &Id) -> Result<Option<Value>, InstallError> {
     let api = id.api(client);
-    let object = retried(|| api.get_opt(&id.name)).await.map_err(InstallError::api(format!("cannot read {id}")))?;
+    let object = retried(|| api.get_opt(&id.name))
+        .await
+        .map_err(InstallError::api(format!("cannot read {id}")))?;
     Ok(object.and_then(|object| serde_json::to_value(object).ok()))
 }
 
@@ -98,11 +119,15 @@ where
 }
 
 /// An API server answers 429 while it fills the cache of a kind, after its own start or after a CRD has changed.
-async fn retried<T, F: Future<Output = Result<T, kube::Error>>>(request: impl Fn() -> F) -> Result<T, kube::Error> {
+async fn retried<T, F: Future<Output = Result<T, kube::Error>>>(
+    request: impl Fn() -> F,
+) -> Result<T, kube::Error> {
     let started = clock::instant();
     loop {
         match request().await {
-            Err(kube::Error::Api(status)) if status.code == 429 && started.elapsed() < RETRY_LIMIT => {
+            Err(kube::Error::Api(status))
+                if status.code == 429 && started.elapsed() < RETRY_LIMIT =>
+            {
                 clock::sleep(RETRY_INTERVAL).await;
             }
             result => return result,
@@ -119,13 +144,18 @@ pub(super) async fn dry_run(client: &Client, objects: &[Value]) -> Result<Change
         let params = PatchParams::apply(FIELD_MANAGER).force().dry_run();
         match (id.api(client).patch(&id.name, &params, &Patch::Apply(object)).await, live) {
             (Ok(_), None) => changes.created += 1,
-            (Ok(result), Some(live)) if content(serde_json::to_value(&result).unwrap_or_default()) == content(live.clone()) => {
+            (Ok(result), Some(live))
+                if content(serde_json::to_value(&result).unwrap_or_default())
+                    == content(live.clone()) =>
+            {
                 changes.unchanged += 1;
             }
             (Ok(_), Some(_)) => changes.updated += 1,
             // Its namespace, or the role that it binds, is an earlier object of this dry run.
             (Err(kube::Error::Api(status)), None) if status.code == 404 => changes.created += 1,
-            (Err(error @ kube::Error::Api(_)), _) => failures.push(format!("{id} would be rejected: {}", describe(&error))),
+            (Err(error @ kube::Error::Api(_)), _) => {
+                failures.push(format!("{id} would be rejected: {}", describe(&error)))
+            }
             (Err(error), _) => return Err(InstallError::api(format!("cannot check {id}"))(error)),
         }
     }
@@ -134,7 +164,9 @@ pub(super) async fn dry_run(client: &Client, objects: &[Value]) -> Result<Change
 
 /// An object without the fields that change on their own.
 fn content(mut object: Value) -> Value {
-    for pointer in ["/status", "/metadata/managedFields", "/metadata/resourceVersion", "/metadata/generation"] {
+    for pointer in
+        ["/status", "/metadata/managedFields", "/metadata/resourceVersion", "/metadata/generation"]
+    {
         object.pointer_mut(pointer).map(Value::take);
     }
     object
@@ -144,9 +176,13 @@ fn content(mut object: Value) -> Value {
 pub(super) async fn apply(client: &Client, objects: &[Value]) -> Result<(), InstallError> {
     for object in objects {
         let id = Id::of(object);
-        let action = format!("the installation is incomplete, so run the command again; cannot apply {id}");
+        let action =
+            format!("the installation is incomplete, so run the command again; cannot apply {id}");
         let params = PatchParams::apply(FIELD_MANAGER).force();
-        id.api(client).patch(&id.name, &params, &Patch::Apply(object)).await.map_err(InstallError::api(action))?;
+        id.api(client)
+            .patch(&id.name, &params, &Patch::Apply(object))
+            .await
+            .map_err(InstallError::api(action))?;
     }
     Ok(())
 }
@@ -163,7 +199,8 @@ pub(super) async fn clean_up(client: &Client, cleanups: &[Cleanup]) -> Result<()
 
 /// Sends a strategic merge patch.
 pub(super) async fn patch(client: &Client, id: &Id, changes: &Value) -> Result<(), InstallError> {
-    let result = id.api(client).patch(&id.name, &PatchParams::default(), &Patch::Strategic(changes)).await;
+    let result =
+        id.api(client).patch(&id.name, &PatchParams::default(), &Patch::Strategic(changes)).await;
     result.map(drop).map_err(InstallError::api(format!("cannot update {id}")))
 }
 
@@ -184,7 +221,11 @@ pub(super) fn items<'a>(object: &'a Value, pointer: &str) -> &'a [Value] {
 }
 
 pub(super) fn items_mut<'a>(object: &'a mut Value, pointer: &str) -> &'a mut [Value] {
-    object.pointer_mut(pointer).and_then(Value::as_array_mut).map(Vec::as_mut_slice).unwrap_or_default()
+    object
+        .pointer_mut(pointer)
+        .and_then(Value::as_array_mut)
+        .map(Vec::as_mut_slice)
+        .unwrap_or_default()
 }
 
 /// Sets the value at a JSON pointer, and creates the maps that lead to it.

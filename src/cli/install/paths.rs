@@ -18,7 +18,8 @@ pub(super) enum NodePath {
 }
 
 impl NodePath {
-    pub(super) const ALL: [Self; 4] = [Self::StaticPods, Self::OperatorRoot, Self::DataRoot, Self::BootData];
+    pub(super) const ALL: [Self; 4] =
+        [Self::StaticPods, Self::OperatorRoot, Self::DataRoot, Self::BootData];
 
     /// The flag of `install`, and of the agent where it has one.
     pub(super) fn flag(self) -> &'static str {
@@ -76,24 +77,33 @@ impl NodePath {
         }
         // Without a setting the agent uses its default, unless that is not mounted: then the setting comes from elsewhere, or is lost.
         let mount = self.mount(agent?)?.container;
-        let uses_default = self.setting().is_some() && Path::new(self.default_path()).starts_with(&mount);
+        let uses_default =
+            self.setting().is_some() && Path::new(self.default_path()).starts_with(&mount);
         Some(if uses_default { self.default_path().to_owned() } else { mount })
     }
 
     /// A value in the container's own `args` or `env`, which takes precedence over the ConfigMap.
     pub(super) fn in_container(self, agent: &Value) -> Option<&str> {
         let key = self.setting()?;
-        let args: Vec<&str> = items(agent, "/spec/template/spec/containers/0/args").iter().filter_map(Value::as_str).collect();
-        let variable = items(agent, "/spec/template/spec/containers/0/env").iter().find(|var| text(var, "/name") == Some(key));
+        let args: Vec<&str> = items(agent, "/spec/template/spec/containers/0/args")
+            .iter()
+            .filter_map(Value::as_str)
+            .collect();
+        let variable = items(agent, "/spec/template/spec/containers/0/env")
+            .iter()
+            .find(|var| text(var, "/name") == Some(key));
         flag_value(&args, self.flag()).or_else(|| text(variable?, "/value"))
     }
 
     /// How the installed agent mounts it.
     pub(super) fn mount(self, agent: &Value) -> Option<Mount> {
-        let named = |list| items(agent, list).iter().find(|item| text(item, "/name") == Some(self.volume()));
+        let named = |list| {
+            items(agent, list).iter().find(|item| text(item, "/name") == Some(self.volume()))
+        };
         Some(Mount {
             host: text(named("/spec/template/spec/volumes")?, "/hostPath/path")?.to_owned(),
-            container: text(named("/spec/template/spec/containers/0/volumeMounts")?, "/mountPath")?.to_owned(),
+            container: text(named("/spec/template/spec/containers/0/volumeMounts")?, "/mountPath")?
+                .to_owned(),
         })
     }
 
@@ -104,7 +114,16 @@ impl NodePath {
             Self::DataRoot => "--data",
             Self::StaticPods | Self::BootData => return None,
         };
-        let command: Vec<&str> = pod.spec.as_ref()?.containers.first()?.command.iter().flatten().map(String::as_str).collect();
+        let command: Vec<&str> = pod
+            .spec
+            .as_ref()?
+            .containers
+            .first()?
+            .command
+            .iter()
+            .flatten()
+            .map(String::as_str)
+            .collect();
         Some(Path::new(flag_value(&command, flag)?).parent()?.parent()?.to_str()?.to_owned())
     }
 }
@@ -124,8 +143,8 @@ fn flag_value<'a>(args: &[&'a str], flag: &str) -> Option<&'a str> {
 /// Parses a path flag, and drops redundant slashes.
 pub(super) fn parse(text: &str) -> Result<String, String> {
     let path = Path::new(text);
-    let is_plain =
-        path.components().all(|part| part != Component::ParentDir) && !text.contains(|c: char| c == ':' || c.is_control());
+    let is_plain = path.components().all(|part| part != Component::ParentDir)
+        && !text.contains(|c: char| c == ':' || c.is_control());
     if !path.is_absolute() || !is_plain || path.parent().is_none() {
         return Err("expected an absolute path other than /, without '..' or ':'".into());
     }

@@ -22,17 +22,23 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const NORMAL_WAIT: Duration = Duration::from_secs(45);
 
 /// Waits until the API serves our kinds, so that `pivot` or `kubectl apply` can follow at once.
-pub(super) async fn crds_established(client: &Client, timeout: Duration) -> Result<(), InstallError> {
+pub(super) async fn crds_established(
+    client: &Client,
+    timeout: Duration,
+) -> Result<(), InstallError> {
     let started = clock::instant();
     for id in manifests::crds()?.iter().map(Id::of) {
         loop {
             let crd = objects::get(client, &id).await?.unwrap_or_default();
             let conditions = items(&crd, "/status/conditions");
-            if conditions.iter().any(|c| text(c, "/type") == Some("Established") && text(c, "/status") == Some("True")) {
+            if conditions.iter().any(|c| {
+                text(c, "/type") == Some("Established") && text(c, "/status") == Some("True")
+            }) {
                 break;
             }
             if started.elapsed() > timeout {
-                let messages: Vec<&str> = conditions.iter().filter_map(|condition| text(condition, "/message")).collect();
+                let messages: Vec<&str> =
+                    conditions.iter().filter_map(|condition| text(condition, "/message")).collect();
                 let problems = vec![format!("{id} is not established: {}", messages.join("; "))];
                 return Err(InstallError::NotRunning { seconds: timeout.as_secs(), problems });
             }
@@ -44,7 +50,11 @@ pub(super) async fn crds_established(client: &Client, timeout: Duration) -> Resu
 
 /// Waits until both workloads have rolled out and a controller holds the Lease, which shows that the pods reach the API.
 /// Returns a summary.
-pub(super) async fn operator_running(client: &Client, namespace: &str, timeout: Duration) -> Result<String, InstallError> {
+pub(super) async fn operator_running(
+    client: &Client,
+    namespace: &str,
+    timeout: Duration,
+) -> Result<String, InstallError> {
     let started = clock::instant();
     let mut has_explained = false;
     loop {
@@ -81,25 +91,38 @@ struct State {
 
 impl State {
     async fn read(client: &Client, namespace: &str) -> Result<Self, kube::Error> {
-        let nodes = Api::<Node>::all(client.clone()).list(&ListParams::default().labels(CONTROL_PLANE_LABEL)).await?;
+        let nodes = Api::<Node>::all(client.clone())
+            .list(&ListParams::default().labels(CONTROL_PLANE_LABEL))
+            .await?;
         // Ready=False does not count: a node without CNI reports it, and runs pods on the host's network all the same.
         let is_unreachable = |node: &&Node| {
-            let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
+            let mut conditions =
+                node.status.iter().flat_map(|status| status.conditions.iter().flatten());
             conditions.any(|condition| condition.type_ == "Ready" && condition.status == "Unknown")
         };
-        let unreachable: Vec<String> = nodes.iter().filter(is_unreachable).map(Node::name_any).collect();
+        let unreachable: Vec<String> =
+            nodes.iter().filter(is_unreachable).map(Node::name_any).collect();
         let controller = Api::namespaced(client.clone(), namespace).get(CONTROLLER).await?;
         let agent = Api::namespaced(client.clone(), namespace).get(AGENT).await?;
         let ours = ListParams::default()
             .labels("app.kubernetes.io/name=etcd-operator,app.kubernetes.io/component in (controller,agent)");
         let mut pods = Api::<Pod>::namespaced(client.clone(), namespace).list(&ours).await?.items;
         pods.retain(|pod| {
-            let has_exited =
-                matches!(pod.status.as_ref().and_then(|status| status.phase.as_deref()), Some("Failed" | "Succeeded"));
-            !has_exited && !node_of(pod).is_some_and(|node| unreachable.iter().any(|name| name == node))
+            let has_exited = matches!(
+                pod.status.as_ref().and_then(|status| status.phase.as_deref()),
+                Some("Failed" | "Succeeded")
+            );
+            !has_exited
+                && !node_of(pod).is_some_and(|node| unreachable.iter().any(|name| name == node))
         });
         let lease = Api::<Lease>::namespaced(client.clone(), namespace).get_opt(LEASE).await?;
-        Ok(Self { controller, agent, pods, unreachable, leader: lease.and_then(|lease| lease.spec?.holder_identity) })
+        Ok(Self {
+            controller,
+            agent,
+            pods,
+            unreachable,
+            leader: lease.and_then(|lease| lease.spec?.holder_identity),
+        })
     }
 
     fn is_running(&self) -> bool {
@@ -111,7 +134,9 @@ impl State {
     }
 
     fn pending_rollouts(&self) -> Vec<String> {
-        let unobserved = |name: &str| format!("{name} has not been processed; is kube-controller-manager running?");
+        let unobserved = |name: &str| {
+            format!("{name} has not been processed; is kube-controller-manager running?")
+        };
         let mut pending = Vec::new();
 
         let status = self.controller.status.clone().unwrap_or_default();
@@ -120,13 +145,24 @@ impl State {
         if status.observed_generation < self.controller.metadata.generation {
             pending.push(unobserved(&format!("Deployment {CONTROLLER}")));
         } else if done < wanted {
-            let failure = status.conditions.iter().flatten().find(|condition| condition.type_ == "ReplicaFailure");
-            let cause = failure.and_then(|condition| condition.message.as_ref()).map(|message| format!(": {message}"));
-            pending.push(format!("{done} of {wanted} controllers are up to date and available{}", cause.unwrap_or_default()));
+            let failure = status
+                .conditions
+                .iter()
+                .flatten()
+                .find(|condition| condition.type_ == "ReplicaFailure");
+            let cause = failure
+                .and_then(|condition| condition.message.as_ref())
+                .map(|message| format!(": {message}"));
+            pending.push(format!(
+                "{done} of {wanted} controllers are up to date and available{}",
+                cause.unwrap_or_default()
+            ));
         }
 
         let status = self.agent.status.clone().unwrap_or_default();
-        let wanted = (status.desired_number_scheduled - i32::try_from(self.unreachable.len()).unwrap_or(0)).max(1);
+        let wanted = (status.desired_number_scheduled
+            - i32::try_from(self.unreachable.len()).unwrap_or(0))
+        .max(1);
         let done = status.updated_number_scheduled.min(status.number_available).unwrap_or(0);
         if status.observed_generation < self.agent.metadata.generation {
             pending.push(unobserved(&format!("DaemonSet {AGENT}")));
@@ -138,11 +174,18 @@ impl State {
 
     fn summary(&self) -> String {
         let of = |component: &str| {
-            let is_one = |pod: &&Pod| pod.labels().get("app.kubernetes.io/component").is_some_and(|label| label == component);
+            let is_one = |pod: &&Pod| {
+                pod.labels()
+                    .get("app.kubernetes.io/component")
+                    .is_some_and(|label| label == component)
+            };
             count(self.pods.iter().filter(is_one).count(), component)
         };
-        let skipped =
-            if self.unreachable.is_empty() { String::new() } else { format!(" (unreachable: {})", self.unreachable.join(", ")) };
+        let skipped = if self.unreachable.is_empty() {
+            String::new()
+        } else {
+            format!(" (unreachable: {})", self.unreachable.join(", "))
+        };
         format!("{}, {}{skipped}", of("controller"), of("agent"))
     }
 
@@ -150,7 +193,11 @@ impl State {
         let mut problems = self.pending_rollouts();
         for pod in self.pods.iter().filter(|pod| !is_ready(pod)) {
             let place = node_of(pod).map(|node| format!(" on {node}")).unwrap_or_default();
-            problems.push(format!("pod {}{place}: {}", pod.name_any(), why_not_ready(client, namespace, pod).await));
+            problems.push(format!(
+                "pod {}{place}: {}",
+                pod.name_any(),
+                why_not_ready(client, namespace, pod).await
+            ));
         }
         if problems.is_empty() {
             problems.push(format!(
@@ -177,23 +224,48 @@ async fn why_not_ready(client: &Client, namespace: &str, pod: &Pod) -> String {
     if pod.metadata.deletion_timestamp.is_some() {
         return "terminating".into();
     }
-    let container = pod.status.iter().flat_map(|status| status.container_statuses.iter().flatten()).next();
-    let exit =
-        container.and_then(|c| [&c.state, &c.last_state].into_iter().find_map(|state| state.as_ref()?.terminated.as_ref()));
+    let container =
+        pod.status.iter().flat_map(|status| status.container_statuses.iter().flatten()).next();
+    let exit = container.and_then(|c| {
+        [&c.state, &c.last_state].into_iter().find_map(|state| state.as_ref()?.terminated.as_ref())
+    });
     if let Some(exit) = exit {
         let params = LogParams { tail_lines: Some(1), ..LogParams::default() };
-        let log = Api::<Pod>::namespaced(client.clone(), namespace).logs(&pod.name_any(), &params).await.ok();
-        let detail = log.filter(|line| !line.trim().is_empty()).or_else(|| exit.message.clone()).or_else(|| exit.reason.clone());
-        return format!("exited with code {}: {}", exit.exit_code, detail.unwrap_or_default().trim());
+        let log = Api::<Pod>::namespaced(client.clone(), namespace)
+            .logs(&pod.name_any(), &params)
+            .await
+            .ok();
+        let detail = log
+            .filter(|line| !line.trim().is_empty())
+            .or_else(|| exit.message.clone())
+            .or_else(|| exit.reason.clone());
+        return format!(
+            "exited with code {}: {}",
+            exit.exit_code,
+            detail.unwrap_or_default().trim()
+        );
     }
-    let waiting = container.and_then(|container| container.state.as_ref()?.waiting.clone()).unwrap_or_default();
+    let waiting = container
+        .and_then(|container| container.state.as_ref()?.waiting.clone())
+        .unwrap_or_default();
     if let (Some(reason), Some(message)) = (&waiting.reason, &waiting.message) {
         return format!("{reason}: {message}");
     }
-    let warnings = ListParams::default().fields(&format!("involvedObject.name={},type=Warning", pod.name_any()));
-    let events =
-        Api::<Event>::namespaced(client.clone(), namespace).list(&warnings).await.map(|list| list.items).unwrap_or_default();
-    let message = events.into_iter().max_by_key(|event| event.last_timestamp.clone()).and_then(|event| event.message);
-    let fallback = if node_of(pod).is_some() { "not ready" } else { "not scheduled; is kube-scheduler running?" };
+    let warnings = ListParams::default()
+        .fields(&format!("involvedObject.name={},type=Warning", pod.name_any()));
+    let events = Api::<Event>::namespaced(client.clone(), namespace)
+        .list(&warnings)
+        .await
+        .map(|list| list.items)
+        .unwrap_or_default();
+    let message = events
+        .into_iter()
+        .max_by_key(|event| event.last_timestamp.clone())
+        .and_then(|event| event.message);
+    let fallback = if node_of(pod).is_some() {
+        "not ready"
+    } else {
+        "not scheduled; is kube-scheduler running?"
+    };
     message.or(waiting.reason).unwrap_or_else(|| fallback.into())
 }

@@ -24,23 +24,33 @@ pub(super) fn parse_assignment(text: &str) -> Result<(String, String), String> {
     if key != LOG_FILTER {
         let known = known();
         let Some(arg) = known.get(&key) else {
-            let keys: Vec<&str> = known.keys().map(String::as_str).filter(|key| own_flag(key).is_none()).collect();
-            return Err(format!("{key} is not a setting; the settings are {}, {LOG_FILTER}", keys.join(", ")));
+            let keys: Vec<&str> =
+                known.keys().map(String::as_str).filter(|key| own_flag(key).is_none()).collect();
+            return Err(format!(
+                "{key} is not a setting; the settings are {}, {LOG_FILTER}",
+                keys.join(", ")
+            ));
         };
-        let probe = Arg::new("value").long("value").action(ArgAction::Set).value_parser(arg.get_value_parser().clone());
-        Command::new("setting").arg(probe).try_get_matches_from(["setting".to_owned(), format!("--value={value}")]).map_err(
-            |error| {
-                let cause = std::error::Error::source(&error).map_or_else(|| error.kind().to_string(), ToString::to_string);
+        let probe = Arg::new("value")
+            .long("value")
+            .action(ArgAction::Set)
+            .value_parser(arg.get_value_parser().clone());
+        Command::new("setting")
+            .arg(probe)
+            .try_get_matches_from(["setting".to_owned(), format!("--value={value}")])
+            .map_err(|error| {
+                let cause = std::error::Error::source(&error)
+                    .map_or_else(|| error.kind().to_string(), ToString::to_string);
                 format!("{key}: {cause}")
-            },
-        )?;
+            })?;
     }
     Ok((key, value.to_owned()))
 }
 
 /// Parses `--unset`. Unknown keys pass, so that a misspelled one can be removed from the ConfigMap.
 pub(super) fn parse_key(key: &str) -> Result<String, String> {
-    own_flag(key).map_or_else(|| Ok(key.to_owned()), |flag| Err(format!("use {flag} to change {key}")))
+    own_flag(key)
+        .map_or_else(|| Ok(key.to_owned()), |flag| Err(format!("use {flag} to change {key}")))
 }
 
 /// Settings that take more than a key in the ConfigMap, such as a mount or a Role, have a flag of their own.
@@ -54,7 +64,10 @@ fn own_flag(key: &str) -> Option<&'static str> {
 }
 
 fn known() -> BTreeMap<String, Arg> {
-    let commands = [ControllerFlags::augment_args(Command::new("controller")), AgentFlags::augment_args(Command::new("agent"))];
+    let commands = [
+        ControllerFlags::augment_args(Command::new("controller")),
+        AgentFlags::augment_args(Command::new("agent")),
+    ];
     let args = commands.iter().flat_map(Command::get_arguments);
     args.filter_map(|arg| Some((arg.get_env()?.to_str()?.to_owned(), arg.clone())))
         .filter(|(key, _)| key.starts_with("ETCD_OPERATOR_"))
@@ -63,7 +76,12 @@ fn known() -> BTreeMap<String, Arg> {
 
 /// The items of a comma-separated setting.
 pub(super) fn items<'a>(settings: &'a Settings, key: &str) -> Vec<&'a str> {
-    settings.get(key).into_iter().flat_map(|list| list.split(',')).filter(|item| !item.is_empty()).collect()
+    settings
+        .get(key)
+        .into_iter()
+        .flat_map(|list| list.split(','))
+        .filter(|item| !item.is_empty())
+        .collect()
 }
 
 /// Pods read their settings only at the start, so the pod templates carry this sum. The chart computes the same one.
@@ -78,7 +96,11 @@ mod tests {
 
     #[test]
     fn a_value_that_a_pod_would_refuse_is_refused() {
-        for good in ["ETCD_OPERATOR_REPLACE_AFTER=600", "ETCD_OPERATOR_METRICS_ADDRESS=off", "RUST_LOG=kube=debug"] {
+        for good in [
+            "ETCD_OPERATOR_REPLACE_AFTER=600",
+            "ETCD_OPERATOR_METRICS_ADDRESS=off",
+            "RUST_LOG=kube=debug",
+        ] {
             let (key, value) = parse_assignment(good).unwrap();
             assert_eq!(format!("{key}={value}"), good);
         }

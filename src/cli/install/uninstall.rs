@@ -63,12 +63,16 @@ async fn uninstall(args: &UninstallArgs) -> Result<(), InstallError> {
     }
     for id in &existing {
         if id.kind == "CustomResourceDefinition" {
-            let consent = json!({"metadata": {"annotations": {format!("{GROUP}/allow-deletion"): id.name}}});
+            let consent =
+                json!({"metadata": {"annotations": {format!("{GROUP}/allow-deletion"): id.name}}});
             objects::patch(&client, id, &consent).await?;
         }
         objects::delete(&client, id).await?;
     }
-    say(&format!("Removed the operator from namespace {namespace}: {} deleted", count(existing.len(), "object")));
+    say(&format!(
+        "Removed the operator from namespace {namespace}: {} deleted",
+        count(existing.len(), "object")
+    ));
     let crds: String = used_crds.iter().map(|id| format!(", CRD {}", id.name)).collect();
     say(&format!("Kept: the CA's Secret, the namespace, all files on the nodes{crds}"));
     Ok(())
@@ -76,23 +80,28 @@ async fn uninstall(args: &UninstallArgs) -> Result<(), InstallError> {
 
 fn refusals(installed: &Installed) -> Vec<String> {
     if let Some(other) = &installed.other_namespace {
-        return vec![format!("the operator is installed in namespace {other}; leave out --namespace")];
+        return vec![format!(
+            "the operator is installed in namespace {other}; leave out --namespace"
+        )];
     }
     let mut refusals: Vec<String> = installed.clusters.iter().map(cluster_refusal).collect();
     if refusals.is_empty() && installed.has_members() {
-        let members =
-            installed.members.iter().filter_map(|member| Some(format!("EtcdMember {}", text(member, "/metadata/name")?)));
-        let names: Vec<String> =
-            members.chain(installed.member_pods.iter().map(|pod| format!("pod {}", pod.name_any()))).collect();
+        let members = installed
+            .members
+            .iter()
+            .filter_map(|member| Some(format!("EtcdMember {}", text(member, "/metadata/name")?)));
+        let names: Vec<String> = members
+            .chain(installed.member_pods.iter().map(|pod| format!("pod {}", pod.name_any())))
+            .collect();
         refusals.push(format!(
             "etcd members exist without an EtcdCluster ({}); if their cluster was just deleted, wait until they are gone; otherwise \
              create it again, see EtcdNotManaged in docs/runbooks/alerts.md",
             names.join(", ")
         ));
     }
-    refusals.extend(
-        installed.helm_release().map(|release| format!("Helm release {release} manages this installation; use helm uninstall")),
-    );
+    refusals.extend(installed.helm_release().map(|release| {
+        format!("Helm release {release} manages this installation; use helm uninstall")
+    }));
     refusals
 }
 
@@ -107,7 +116,9 @@ fn cluster_refusal(cluster: &Value) -> String {
             if can_abort { "; to undo the pivot: etcd-operator pivot --abort" } else { "" }
         )
     } else {
-        format!("EtcdCluster {namespace}/{name} would be orphaned; delete it first: kubectl -n {namespace} delete etcd {name}")
+        format!(
+            "EtcdCluster {namespace}/{name} would be orphaned; delete it first: kubectl -n {namespace} delete etcd {name}"
+        )
     }
 }
 
@@ -130,7 +141,12 @@ fn deletion_order(installed: &Installed, crds: Vec<Id>) -> Result<Vec<Id>, Insta
     ids.push(Id::new("coordination.k8s.io/v1", "Lease", Some(namespace), LEASE));
     ids.push(Id::new("v1", "ConfigMap", Some(namespace), CONFIG_MAP));
     ids.extend(crds);
-    ids.extend(manifests::standalone_access(namespace)?.iter().chain(&manifests::access(namespace)?).map(Id::of));
+    ids.extend(
+        manifests::standalone_access(namespace)?
+            .iter()
+            .chain(&manifests::access(namespace)?)
+            .map(Id::of),
+    );
     ids.sort_by_key(|id| id.kind == "ClusterRoleBinding");
     Ok(ids)
 }
@@ -139,15 +155,21 @@ fn deletion_order(installed: &Installed, crds: Vec<Id>) -> Result<Vec<Id>, Insta
 fn left_by_the_controller(installed: &Installed) -> Vec<Id> {
     let mut ids = Vec::new();
     for rule in installed.role.iter().flat_map(|role| items(role, "/rules")) {
-        let (api_version, kind, is_ours): (_, _, fn(&str) -> bool) = match text(rule, "/resources/0") {
-            Some("deployments") => {
-                ("apps/v1", "Deployment", |name| name.starts_with("etcd-guard-") || name.starts_with("etcd-late-guard-"))
-            }
-            Some("poddisruptionbudgets") => ("policy/v1", "PodDisruptionBudget", |name| name.starts_with("etcd-guard-")),
-            Some("configmaps") => ("v1", "ConfigMap", |name| name.ends_with("-endpoints")),
-            _ => continue,
-        };
-        let names = items(rule, "/resourceNames").iter().filter_map(Value::as_str).filter(|name| is_ours(name));
+        let (api_version, kind, is_ours): (_, _, fn(&str) -> bool) =
+            match text(rule, "/resources/0") {
+                Some("deployments") => ("apps/v1", "Deployment", |name| {
+                    name.starts_with("etcd-guard-") || name.starts_with("etcd-late-guard-")
+                }),
+                Some("poddisruptionbudgets") => {
+                    ("policy/v1", "PodDisruptionBudget", |name| name.starts_with("etcd-guard-"))
+                }
+                Some("configmaps") => ("v1", "ConfigMap", |name| name.ends_with("-endpoints")),
+                _ => continue,
+            };
+        let names = items(rule, "/resourceNames")
+            .iter()
+            .filter_map(Value::as_str)
+            .filter(|name| is_ours(name));
         ids.extend(names.map(|name| Id::new(api_version, kind, Some(&installed.namespace), name)));
     }
     ids

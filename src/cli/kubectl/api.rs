@@ -51,7 +51,9 @@ pub(super) enum Failure {
     Unknown(String),
     #[error("{0}\nSee {KUBECTL_PLUGIN} for the required permissions")]
     Forbidden(String),
-    #[error("the API has no {0}: the operator is not installed (etcd-operator install), or --context selects another cluster")]
+    #[error(
+        "the API has no {0}: the operator is not installed (etcd-operator install), or --context selects another cluster"
+    )]
     NotInstalled(String),
     #[error("the API rejected the request: {0}")]
     Refused(String),
@@ -70,7 +72,8 @@ pub(super) struct Here {
 
 impl Place {
     pub(super) async fn connect(self) -> Result<Here, Failure> {
-        let servers = ApiServers::of_kubectl(self.kubeconfig.as_deref(), self.context.as_deref()).await?;
+        let servers =
+            ApiServers::of_kubectl(self.kubeconfig.as_deref(), self.context.as_deref()).await?;
         Ok(Here { servers, namespace: self.namespace, cluster: self.cluster })
     }
 }
@@ -90,15 +93,24 @@ impl Here {
     /// All objects of a kind in the namespace.
     pub(super) async fn list<K>(&self, params: &ListParams) -> Result<Vec<K>, Failure>
     where
-        K: Resource<DynamicType = (), Scope = NamespaceResourceScope> + Clone + DeserializeOwned + Debug,
+        K: Resource<DynamicType = (), Scope = NamespaceResourceScope>
+            + Clone
+            + DeserializeOwned
+            + Debug,
     {
         let skipped = |object: &InvalidObject| {
             let name = object.metadata.name.as_deref().unwrap_or_default();
-            errln!("Warning: skipping {} {name}, which this program cannot read: {}", K::kind(&()), object.error);
+            errln!(
+                "Warning: skipping {} {name}, which this program cannot read: {}",
+                K::kind(&()),
+                object.error
+            );
         };
         // Many small objects, such as Events, should not take many requests.
         let params = params.clone().limit(500);
-        list::readable(&self.api(), &params, skipped).await.map_err(|error| self.failure(&K::plural(&()), error))
+        list::readable(&self.api(), &params, skipped)
+            .await
+            .map_err(|error| self.failure(&K::plural(&()), error))
     }
 
     /// The selected EtcdCluster.
@@ -118,7 +130,11 @@ pub(super) fn of_cluster(cluster: &str) -> ListParams {
     ListParams::default().labels(&format!("{CLUSTER_LABEL}={cluster}"))
 }
 
-fn choose(mut all: Vec<EtcdCluster>, named: Option<&str>, namespace: &str) -> Result<EtcdCluster, Failure> {
+fn choose(
+    mut all: Vec<EtcdCluster>,
+    named: Option<&str>,
+    namespace: &str,
+) -> Result<EtcdCluster, Failure> {
     let names = all.iter().map(ResourceExt::name_any).collect::<Vec<_>>().join(", ");
     let at = match (named, all.len()) {
         (_, 0) => {
@@ -133,10 +149,12 @@ fn choose(mut all: Vec<EtcdCluster>, named: Option<&str>, namespace: &str) -> Re
     };
     match (at, named) {
         (Some(at), _) => Ok(all.swap_remove(at)),
-        (None, Some(named)) => {
-            Err(Failure::NotThere(format!("there is no EtcdCluster {named} in namespace {namespace}, only: {names}")))
-        }
-        (None, None) => Err(Failure::NotThere(format!("there are several EtcdClusters; select one with --cluster: {names}"))),
+        (None, Some(named)) => Err(Failure::NotThere(format!(
+            "there is no EtcdCluster {named} in namespace {namespace}, only: {names}"
+        ))),
+        (None, None) => Err(Failure::NotThere(format!(
+            "there are several EtcdClusters; select one with --cluster: {names}"
+        ))),
     }
 }
 
@@ -157,9 +175,17 @@ fn explain(what: &str, error: &kube::Error, url: &str, namespace: &str, cluster:
              API server"
         )),
         other => {
-            let causes = std::iter::successors(Some(other as &(dyn std::error::Error + 'static)), |error| error.source());
+            let causes =
+                std::iter::successors(Some(other as &(dyn std::error::Error + 'static)), |error| {
+                    error.source()
+                });
             let why = causes.last().map(ToString::to_string).unwrap_or_default();
-            Failure::Silent { url: url.to_owned(), why, namespace: namespace.to_owned(), cluster: cluster.to_owned() }
+            Failure::Silent {
+                url: url.to_owned(),
+                why,
+                namespace: namespace.to_owned(),
+                cluster: cluster.to_owned(),
+            }
         }
     }
 }
@@ -171,9 +197,18 @@ pub(super) mod tests {
     use super::*;
 
     fn words(code: u16, message: &str, details: Value) -> String {
-        let status =
-            serde_json::from_value(json!({"status": "Failure", "code": code, "message": message, "details": details})).unwrap();
-        explain("etcdclusters", &kube::Error::Api(Box::new(status)), "https://10.0.0.1:6443", "kube-system", USUAL).to_string()
+        let status = serde_json::from_value(
+            json!({"status": "Failure", "code": code, "message": message, "details": details}),
+        )
+        .unwrap();
+        explain(
+            "etcdclusters",
+            &kube::Error::Api(Box::new(status)),
+            "https://10.0.0.1:6443",
+            "kube-system",
+            USUAL,
+        )
+        .to_string()
     }
 
     #[test]
@@ -181,7 +216,9 @@ pub(super) mod tests {
         let forbidden = r#"etcdclusters.etcd.database.coreos.com is forbidden: User "jane" cannot list resource "etcdclusters" in API group "etcd.database.coreos.com" in the namespace "kube-system""#;
         assert_eq!(
             words(403, forbidden, json!(null)),
-            format!("{forbidden}\nSee docs/reference/kubectl-plugin.md for the required permissions")
+            format!(
+                "{forbidden}\nSee docs/reference/kubectl-plugin.md for the required permissions"
+            )
         );
         assert_eq!(
             words(401, "Unauthorized", json!(null)),
@@ -191,12 +228,20 @@ pub(super) mod tests {
             words(404, "404 page not found", json!(null))
                 .starts_with("the API has no etcdclusters: the operator is not installed")
         );
-        assert_eq!(words(404, "pods \"etcd-x\" not found", json!({"name": "etcd-x"})), "pods \"etcd-x\" not found");
-        assert_eq!(words(422, "spec.size: too much", json!(null)), "the API rejected the request: spec.size: too much");
+        assert_eq!(
+            words(404, "pods \"etcd-x\" not found", json!({"name": "etcd-x"})),
+            "pods \"etcd-x\" not found"
+        );
+        assert_eq!(
+            words(422, "spec.size: too much", json!(null)),
+            "the API rejected the request: spec.size: too much"
+        );
         let page = kube::Error::SerdeError(serde_json::from_str::<Value>("<html>").unwrap_err());
-        let said = explain("etcdclusters", &page, "https://10.0.0.1:6443", "kube-system", USUAL).to_string();
+        let said = explain("etcdclusters", &page, "https://10.0.0.1:6443", "kube-system", USUAL)
+            .to_string();
         assert!(
-            said.contains("cannot parse the response from https://10.0.0.1:6443") && said.contains("not an API server"),
+            said.contains("cannot parse the response from https://10.0.0.1:6443")
+                && said.contains("not an API server"),
             "{said}"
         );
     }
@@ -208,7 +253,12 @@ pub(super) mod tests {
         let config = json!({"apiVersion": "v1", "kind": "Config", "current-context": "c", "contexts": [{"name": "c", "context": {"cluster": "c", "user": "u"}}],
                             "clusters": [{"name": "c", "cluster": {"server": url}}], "users": [{"name": "u", "user": {}}]});
         std::fs::write(&kubeconfig, config.to_string()).unwrap();
-        let place = Place { kubeconfig: Some(kubeconfig), context: None, namespace: "kube-system".into(), cluster: None };
+        let place = Place {
+            kubeconfig: Some(kubeconfig),
+            context: None,
+            namespace: "kube-system".into(),
+            cluster: None,
+        };
         place.connect().await.unwrap()
     }
 
@@ -241,12 +291,16 @@ See docs/runbooks/quorum-lost.md"
         assert_eq!(choice(&["events"], None).unwrap(), "events");
         assert_eq!(choice(&["events", "kube-etcd"], None).unwrap(), "kube-etcd");
         assert_eq!(choice(&["events", "kube-etcd"], Some("events")).unwrap(), "events");
-        assert_eq!(choice(&["a", "b"], None).unwrap_err(), "there are several EtcdClusters; select one with --cluster: a, b");
-        assert_eq!(choice(&["a"], Some("b")).unwrap_err(), "there is no EtcdCluster b in namespace kube-system, only: a");
-        assert!(
-            choice(&[], None)
-                .unwrap_err()
-                .starts_with("there is no EtcdCluster in namespace kube-system: the pivot has not started")
+        assert_eq!(
+            choice(&["a", "b"], None).unwrap_err(),
+            "there are several EtcdClusters; select one with --cluster: a, b"
         );
+        assert_eq!(
+            choice(&["a"], Some("b")).unwrap_err(),
+            "there is no EtcdCluster b in namespace kube-system, only: a"
+        );
+        assert!(choice(&[], None).unwrap_err().starts_with(
+            "there is no EtcdCluster in namespace kube-system: the pivot has not started"
+        ));
     }
 }

@@ -42,23 +42,30 @@ impl Take {
             gcs: None,
         };
         let api = here.api::<EtcdBackup>();
-        api.create(&PostParams::default(), &EtcdBackup::new(&name, spec)).await.map_err(|error| match error {
-            kube::Error::Api(status) if status.code == 409 => {
-                Failure::NotThere(format!("EtcdBackup {name} already exists; choose another name, or omit it"))
-            }
-            error => here.failure("etcdbackups", error),
-        })?;
+        api.create(&PostParams::default(), &EtcdBackup::new(&name, spec)).await.map_err(
+            |error| match error {
+                kube::Error::Api(status) if status.code == 409 => Failure::NotThere(format!(
+                    "EtcdBackup {name} already exists; choose another name, or omit it"
+                )),
+                error => here.failure("etcdbackups", error),
+            },
+        )?;
         let look = async || match api.get_opt(&name).await {
             Ok(Some(backup)) => Ok(match progress(&backup) {
                 Progress::UnderWay(text) => Progress::UnderWay(format!("{name}: {text}")),
                 Progress::Over(verdict) => Progress::Over((verdict, backup)),
             }),
-            Ok(None) => Err(Failure::NotThere(format!("EtcdBackup {name} was deleted before it finished"))),
+            Ok(None) => {
+                Err(Failure::NotThere(format!("EtcdBackup {name} was deleted before it finished")))
+            }
             // The backup goes on; etcd may have a new leader just now.
             Err(error) => Ok(Progress::UnderWay(here.failure("etcdbackups", error).to_string())),
         };
         let Some((verdict, backup)) = follow(self.timeout, look).await? else {
-            errln!("{name} is still in progress after {}s; follow it with `kubectl etcd backups`", self.timeout);
+            errln!(
+                "{name} is still in progress after {}s; follow it with `kubectl etcd backups`",
+                self.timeout
+            );
             return Ok(Verdict::UnderWay);
         };
         show(self.format, &[backup])?;
@@ -74,7 +81,10 @@ fn progress(backup: &EtcdBackup) -> Progress<Verdict> {
         return Progress::UnderWay(format!("saving and verifying the backup{at}"));
     }
     match (status.reason.as_str(), status.succeeded) {
-        ("", _) => Progress::UnderWay("waiting for the controller (`kubectl etcd status` shows whether one is running)".into()),
+        ("", _) => Progress::UnderWay(
+            "waiting for the controller (`kubectl etcd status` shows whether one is running)"
+                .into(),
+        ),
         (_, true) => Progress::Over(Verdict::Well),
         (_, false) => Progress::Over(Verdict::Unwell),
     }
@@ -111,7 +121,10 @@ struct Shown {
 
 fn shown(backup: &EtcdBackup) -> Shown {
     let policy = backup.spec.backup_policy.clone().unwrap_or_default();
-    let every = policy.backup_interval_in_second.filter(|seconds| *seconds > 0).map(|seconds| format!("every {seconds} s"));
+    let every = policy
+        .backup_interval_in_second
+        .filter(|seconds| *seconds > 0)
+        .map(|seconds| format!("every {seconds} s"));
     let schedule = policy.schedule.or(every).unwrap_or_else(|| "once".into());
     let status = backup.status.clone().unwrap_or_default();
     Shown {
@@ -138,15 +151,23 @@ fn show(format: Format, backups: &[EtcdBackup]) -> Result<(), Failure> {
 /// A line for each place that has the newest backup; below, why others have none.
 fn text(all: &[Shown], now_ms: u64) -> String {
     if all.is_empty() {
-        return format!("No EtcdBackups found. Take a backup with `kubectl etcd backup`, or see {BACKUP} for schedules.\n");
+        return format!(
+            "No EtcdBackups found. Take a backup with `kubectl etcd backup`, or see {BACKUP} for schedules.\n"
+        );
     }
-    let mut rows =
-        vec![["NAME", "SCHEDULE", "STORE", "REASON", "TAKEN", "REVISION", "SIZE", "KEPT", "NEWEST"].map(str::to_owned)];
+    let mut rows = vec![
+        ["NAME", "SCHEDULE", "STORE", "REASON", "TAKEN", "REVISION", "SIZE", "KEPT", "NEWEST"]
+            .map(str::to_owned),
+    ];
     for one in all {
         let row = |copy: Option<&Copy>| {
             let of = |field: &dyn Fn(&Copy) -> String| copy.map_or_else(|| "-".into(), field);
             let place = |copy: &Copy| {
-                if copy.node.is_empty() { copy.taken.path.clone() } else { format!("{}:{}", copy.node, copy.taken.path) }
+                if copy.node.is_empty() {
+                    copy.taken.path.clone()
+                } else {
+                    format!("{}:{}", copy.node, copy.taken.path)
+                }
             };
             [
                 one.name.clone(),
@@ -165,8 +186,10 @@ fn text(all: &[Shown], now_ms: u64) -> String {
             copies => rows.extend(copies.iter().map(|copy| row(Some(copy)))),
         }
     }
-    let is_bad =
-        |one: &&Shown| !one.message.is_empty() && one.reason != etcd_operator_controller::BackupReason::Verified.to_string();
+    let is_bad = |one: &&Shown| {
+        !one.message.is_empty()
+            && one.reason != etcd_operator_controller::BackupReason::Verified.to_string()
+    };
     let why = |one: &Shown| format!("{}: {}: {}\n", one.name, one.reason, one.message);
     table(&rows) + &all.iter().filter(is_bad).map(why).collect::<String>()
 }
@@ -195,12 +218,26 @@ mod tests {
     #[test]
     fn a_backup_is_over_once_it_is_proven_or_failed_and_not_while_it_runs_again() {
         let of = |status: Value| progress(&backup("b", json!(null), status));
-        assert!(matches!(of(json!(null)), Progress::UnderWay(text) if text.contains("waiting for the controller")));
+        assert!(
+            matches!(of(json!(null)), Progress::UnderWay(text) if text.contains("waiting for the controller"))
+        );
         let run = json!({"id": "r", "due": "2026-01-01T00:00:00Z", "node": "cp2"});
-        assert_eq!(of(json!({"run": run})), Progress::UnderWay("saving and verifying the backup on cp2".into()));
-        assert_eq!(of(json!({"succeeded": true, "reason": "FewerCopies"})), Progress::Over(Verdict::Well));
-        assert_eq!(of(json!({"succeeded": false, "reason": "NoRoom"})), Progress::Over(Verdict::Unwell));
-        assert!(matches!(of(json!({"succeeded": false, "reason": "NoRoom", "run": run})), Progress::UnderWay(_)));
+        assert_eq!(
+            of(json!({"run": run})),
+            Progress::UnderWay("saving and verifying the backup on cp2".into())
+        );
+        assert_eq!(
+            of(json!({"succeeded": true, "reason": "FewerCopies"})),
+            Progress::Over(Verdict::Well)
+        );
+        assert_eq!(
+            of(json!({"succeeded": false, "reason": "NoRoom"})),
+            Progress::Over(Verdict::Unwell)
+        );
+        assert!(matches!(
+            of(json!({"succeeded": false, "reason": "NoRoom", "run": run})),
+            Progress::UnderWay(_)
+        ));
     }
 
     #[test]

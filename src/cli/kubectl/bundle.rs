@@ -40,32 +40,58 @@ impl Bundle {
         let clusters: Vec<EtcdCluster> = here.list(&ListParams::default()).await?;
         let names: Vec<String> = clusters.iter().map(ResourceExt::name_any).collect();
         let mut archive = Archive::create(self.file)?;
-        archive.yaml("etcdclusters.yaml", Ok(clusters.into_iter().map(without_environment).collect()))?;
+        archive.yaml(
+            "etcdclusters.yaml",
+            Ok(clusters.into_iter().map(without_environment).collect()),
+        )?;
         let members = here.list::<EtcdMember>(&ListParams::default()).await;
-        archive.yaml("etcdmembers.yaml", members.map(|all| all.into_iter().map(without_urls).collect()))?;
+        archive.yaml(
+            "etcdmembers.yaml",
+            members.map(|all| all.into_iter().map(without_urls).collect()),
+        )?;
         archive.yaml("etcdbackups.yaml", here.list::<EtcdBackup>(&ListParams::default()).await)?;
-        archive.yaml("etcdrestores.yaml", here.list::<EtcdRestore>(&ListParams::default()).await)?;
+        archive
+            .yaml("etcdrestores.yaml", here.list::<EtcdRestore>(&ListParams::default()).await)?;
         archive.add("versions.txt", versions(here).await)?;
-        archive.add("status.txt", status::look(here).await.map(|(seen, now_ms)| screen::screen(&seen, now_ms)))?;
+        archive.add(
+            "status.txt",
+            status::look(here).await.map(|(seen, now_ms)| screen::screen(&seen, now_ms)),
+        )?;
 
-        let mut pods: Vec<Pod> =
-            here.list(&ListParams::default().labels(OPERATOR)).await.or_else(|why| archive.lacks("pods", &why))?;
+        let mut pods: Vec<Pod> = here
+            .list(&ListParams::default().labels(OPERATOR))
+            .await
+            .or_else(|why| archive.lacks("pods", &why))?;
         if let Ok(cluster) = here.cluster().await.map(|cluster| cluster.name_any()) {
-            let others: Vec<&str> = names.iter().map(String::as_str).filter(|name| *name != cluster).collect();
+            let others: Vec<&str> =
+                names.iter().map(String::as_str).filter(|name| *name != cluster).collect();
             if !others.is_empty() {
-                let why = format!("those of {} need a bundle of their own (--cluster)", others.join(", "));
+                let why = format!(
+                    "those of {} need a bundle of their own (--cluster)",
+                    others.join(", ")
+                );
                 archive.lacks::<()>("pods and logs", &Failure::Local(why))?;
             }
-            let members = here.list::<Pod>(&of_cluster(&cluster)).await.or_else(|why| archive.lacks("members' pods", &why))?;
+            let members = here
+                .list::<Pod>(&of_cluster(&cluster))
+                .await
+                .or_else(|why| archive.lacks("members' pods", &why))?;
             // Its guards are the operator's, too.
             pods.extend(members.into_iter().filter(|pod| !is_operators(pod)));
             let name = format!("{cluster}-endpoints");
             let endpoints = here.api::<ConfigMap>().get(&name).await;
-            archive.yaml("endpoints.yaml", endpoints.map(|map| vec![map]).map_err(|error| here.failure("configmaps", error)))?;
+            archive.yaml(
+                "endpoints.yaml",
+                endpoints.map(|map| vec![map]).map_err(|error| here.failure("configmaps", error)),
+            )?;
         }
         let names: Vec<String> = pods.iter().map(ResourceExt::name_any).collect();
         let events = here.list::<Event>(&ListParams::default()).await;
-        archive.yaml("events.yaml", events.map(|events| events.into_iter().filter(|event| is_ours(event, &names)).collect()))?;
+        archive.yaml(
+            "events.yaml",
+            events
+                .map(|events| events.into_iter().filter(|event| is_ours(event, &names)).collect()),
+        )?;
         for pod in &pods {
             logs(here, pod, &mut archive).await?;
         }
@@ -78,7 +104,11 @@ impl Bundle {
 /// Of each container, and of the one before it where it was restarted.
 async fn logs(here: &Here, pod: &Pod, archive: &mut Archive) -> Result<(), Failure> {
     let name = pod.name_any();
-    let containers = pod.status.as_ref().and_then(|status| status.container_statuses.clone()).unwrap_or_default();
+    let containers = pod
+        .status
+        .as_ref()
+        .and_then(|status| status.container_statuses.clone())
+        .unwrap_or_default();
     for container in containers {
         let which = if container.restart_count > 0 { &[false, true][..] } else { &[false][..] };
         for previous in which.iter().copied() {
@@ -89,7 +119,8 @@ async fn logs(here: &Here, pod: &Pod, archive: &mut Archive) -> Result<(), Failu
                 timestamps: true,
                 ..LogParams::default()
             };
-            let text = match clock::within(LOG_LIMIT, here.api::<Pod>().logs(&name, &params)).await {
+            let text = match clock::within(LOG_LIMIT, here.api::<Pod>().logs(&name, &params)).await
+            {
                 Some(text) => text.map_err(|error| here.failure("pods", error)),
                 None => Err(Failure::Local(format!("timed out after {}s", LOG_LIMIT.as_secs()))),
             };
@@ -101,7 +132,8 @@ async fn logs(here: &Here, pod: &Pod, archive: &mut Archive) -> Result<(), Failu
 }
 
 async fn versions(here: &Here) -> Result<String, Failure> {
-    let api = here.client().apiserver_version().await.map_err(|error| here.failure("version", error))?;
+    let api =
+        here.client().apiserver_version().await.map_err(|error| here.failure("version", error))?;
     Ok(format!("kubectl etcd {}\nKubernetes {}\n", env!("CARGO_PKG_VERSION"), api.git_version))
 }
 
@@ -127,14 +159,20 @@ fn without_environment(mut cluster: EtcdCluster) -> EtcdCluster {
 /// One of a backup in a bucket opens it.
 fn without_urls(mut member: EtcdMember) -> EtcdMember {
     let spec = &mut member.spec;
-    let remotes = [spec.restore.as_mut().and_then(|r| r.remote.as_mut()), spec.drill.as_mut().and_then(|d| d.remote.as_mut())];
+    let remotes = [
+        spec.restore.as_mut().and_then(|r| r.remote.as_mut()),
+        spec.drill.as_mut().and_then(|d| d.remote.as_mut()),
+    ];
     remotes.into_iter().flatten().for_each(|remote| remote.url = "left out".into());
     member
 }
 
 fn without_variables(mut pod: Pod) -> Pod {
     if let Some(spec) = &mut pod.spec {
-        spec.containers.iter_mut().chain(spec.init_containers.iter_mut().flatten()).for_each(|container| container.env = None);
+        spec.containers
+            .iter_mut()
+            .chain(spec.init_containers.iter_mut().flatten())
+            .for_each(|container| container.env = None);
         spec.ephemeral_containers = None;
     }
     pod
@@ -168,7 +206,11 @@ impl Archive {
         }
     }
 
-    fn yaml<K: ResourceExt + Serialize>(&mut self, name: &str, objects: Result<Vec<K>, Failure>) -> Result<(), Failure> {
+    fn yaml<K: ResourceExt + Serialize>(
+        &mut self,
+        name: &str,
+        objects: Result<Vec<K>, Failure>,
+    ) -> Result<(), Failure> {
         let text = objects.and_then(|mut objects| {
             for object in &mut objects {
                 object.managed_fields_mut().clear();
@@ -180,7 +222,9 @@ impl Archive {
     }
 
     fn write(&mut self, bytes: &[u8]) -> Result<(), Failure> {
-        self.file.write_all(bytes).map_err(|error| Failure::Local(format!("{}: {error}", self.path.display())))
+        self.file
+            .write_all(bytes)
+            .map_err(|error| Failure::Local(format!("{}: {error}", self.path.display())))
     }
 
     fn finish(mut self) -> Result<(), Failure> {

@@ -31,7 +31,9 @@ impl Led {
     /// What it means that nobody does.
     pub(super) fn hindrance(&self, now_ms: u64, namespace: &str) -> Option<String> {
         let Self::No { since_ms } = self else { return None };
-        let since = since_ms.map(|at| format!(" for {}", span(now_ms.saturating_sub(at)))).unwrap_or_default();
+        let since = since_ms
+            .map(|at| format!(" for {}", span(now_ms.saturating_sub(at))))
+            .unwrap_or_default();
         Some(format!(
             "no controller has renewed its Lease{since}, so nothing is being reconciled and this status may be stale. \
              Either no controller is running (kubectl -n {namespace} get pods -l app.kubernetes.io/component=controller), or \
@@ -55,7 +57,10 @@ pub(super) async fn look(here: &Here) -> Result<Led, Failure> {
             return Ok(Led::No { since_ms: renewed_ms(&lease) });
         }
         if before.is_none() {
-            errln!("no controller has renewed its Lease recently; waiting up to {}s", good_for(&lease).as_secs());
+            errln!(
+                "no controller has renewed its Lease recently; waiting up to {}s",
+                good_for(&lease).as_secs()
+            );
             before = Some(lease);
         }
         clock::sleep(LOOK_EVERY).await;
@@ -67,15 +72,22 @@ pub(super) async fn renewed(here: &Here) -> Result<Option<u64>, Failure> {
     if look(here).await? != Led::Yes {
         return Ok(None);
     }
-    let lease = here.api::<Lease>().get_opt(LEASE).await.map_err(|error| here.failure("leases", error))?;
+    let lease =
+        here.api::<Lease>().get_opt(LEASE).await.map_err(|error| here.failure("leases", error))?;
     Ok(lease.as_ref().and_then(renewed_ms))
 }
 
 /// By this clock, or because it has changed since it was first looked at.
 fn is_renewed(lease: &Lease, before: Option<&Lease>, now_ms: u64) -> bool {
-    let is_held = lease.spec.as_ref().and_then(|spec| spec.holder_identity.as_deref()).is_some_and(|holder| !holder.is_empty());
-    let is_fresh = renewed_ms(lease).is_some_and(|at| u128::from(at.abs_diff(now_ms)) <= good_for(lease).as_millis());
-    let has_changed = before.is_some_and(|before| before.metadata.resource_version != lease.metadata.resource_version);
+    let is_held = lease
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.holder_identity.as_deref())
+        .is_some_and(|holder| !holder.is_empty());
+    let is_fresh = renewed_ms(lease)
+        .is_some_and(|at| u128::from(at.abs_diff(now_ms)) <= good_for(lease).as_millis());
+    let has_changed = before
+        .is_some_and(|before| before.metadata.resource_version != lease.metadata.resource_version);
     is_held && (is_fresh || has_changed)
 }
 
@@ -84,7 +96,8 @@ fn renewed_ms(lease: &Lease) -> Option<u64> {
 }
 
 fn good_for(lease: &Lease) -> Duration {
-    let seconds = lease.spec.as_ref().and_then(|spec| spec.lease_duration_seconds).unwrap_or(USUAL_SECONDS);
+    let seconds =
+        lease.spec.as_ref().and_then(|spec| spec.lease_duration_seconds).unwrap_or(USUAL_SECONDS);
     Duration::from_secs(u64::try_from(seconds).unwrap_or(0))
 }
 

@@ -25,7 +25,11 @@ pub(super) async fn lags(here: &Here, cluster: &str) -> BTreeMap<String, u64> {
     let holder = lease.spec.and_then(|spec| spec.holder_identity).unwrap_or_default();
     let pods = Request::new(format!("/api/v1/namespaces/{}/pods", here.namespace));
     for port in PORTS {
-        let Ok(request) = pods.get(&format!("{holder}:{port}/proxy/metrics"), &GetParams::default()) else { break };
+        let Ok(request) =
+            pods.get(&format!("{holder}:{port}/proxy/metrics"), &GetParams::default())
+        else {
+            break;
+        };
         let answer = clock::within(ANSWERS_WITHIN, here.client().request_text(request)).await;
         let Some(Ok(page)) = answer else { continue };
         let lags = read(&page, cluster);
@@ -61,8 +65,16 @@ mod tests {
     fn lags_are_read_as_the_controller_serves_them() {
         let metrics = Metrics::default();
         metrics.set_leading(true, true);
-        let of = |gauge, node: &str, value| Sample { gauge, labels: vec![("node", node.to_owned())], value };
-        let samples = vec![of(&MEMBER_LAG, "cp1", 0.0), of(&MEMBER_LAG, "cp2", 1234.0), of(&MEMBER_HEALTHY, "cp3", 1.0)];
+        let of = |gauge, node: &str, value| Sample {
+            gauge,
+            labels: vec![("node", node.to_owned())],
+            value,
+        };
+        let samples = vec![
+            of(&MEMBER_LAG, "cp1", 0.0),
+            of(&MEMBER_LAG, "cp2", 1234.0),
+            of(&MEMBER_HEALTHY, "cp3", 1.0),
+        ];
         metrics.set_cluster("kube-etcd", Some(samples));
         metrics.set_cluster("other", Some(vec![of(&MEMBER_LAG, "cp1", 7.0)]));
         let page = metrics.text().unwrap();

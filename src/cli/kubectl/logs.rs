@@ -38,16 +38,26 @@ impl Logs {
         let cluster = here.cluster().await?.name_any();
         let members: Vec<EtcdMember> = here.list(&of_cluster(&cluster)).await?;
         let pod = pod_of(&cluster, &members, &self.who)?;
-        let params = LogParams { follow: self.follow, tail_lines: self.tail, previous: self.previous, ..LogParams::default() };
-        let stream = here.api::<Pod>().log_stream(&pod, &params).await.map_err(|error| here.failure("pods", error))?;
+        let params = LogParams {
+            follow: self.follow,
+            tail_lines: self.tail,
+            previous: self.previous,
+            ..LogParams::default()
+        };
+        let stream = here
+            .api::<Pod>()
+            .log_stream(&pod, &params)
+            .await
+            .map_err(|error| here.failure("pods", error))?;
         let mut stream = std::pin::pin!(stream);
         let mut buffer = vec![0; 1 << 16];
         loop {
-            let read = stream
-                .read(&mut buffer)
-                .await
-                .map_err(|error| Failure::Local(format!("the log stream was interrupted: {error}")))?;
-            let Some(chunk) = buffer.get(..read).filter(|chunk| !chunk.is_empty()) else { return Ok(()) };
+            let read = stream.read(&mut buffer).await.map_err(|error| {
+                Failure::Local(format!("the log stream was interrupted: {error}"))
+            })?;
+            let Some(chunk) = buffer.get(..read).filter(|chunk| !chunk.is_empty()) else {
+                return Ok(());
+            };
             // That nobody reads on (`| head`) is no failure.
             if out.write_all(chunk).and_then(|()| out.flush()).is_err() {
                 return Ok(());
@@ -58,15 +68,26 @@ impl Logs {
 
 /// The pod of the member that is meant: the kubelet names it after its node.
 fn pod_of(cluster: &str, members: &[EtcdMember], who: &str) -> Result<String, Failure> {
-    let seated: Vec<&EtcdMember> = members.iter().filter(|member| member.spec.role == Role::Member).collect();
+    let seated: Vec<&EtcdMember> =
+        members.iter().filter(|member| member.spec.role == Role::Member).collect();
     let pod = |member: &EtcdMember| format!("etcd-{cluster}-{}", member.spec.node_name);
-    let name = |member: &EtcdMember| member.spec.seat.as_ref().map(|seat| seat.order.member_name.clone()).unwrap_or_default();
+    let name = |member: &EtcdMember| {
+        member.spec.seat.as_ref().map(|seat| seat.order.member_name.clone()).unwrap_or_default()
+    };
     let is_meant = |member: &&&EtcdMember| {
-        [member.spec.node_name.clone(), name(member), member.name_any(), pod(member)].iter().any(|known| known == who)
+        [member.spec.node_name.clone(), name(member), member.name_any(), pod(member)]
+            .iter()
+            .any(|known| known == who)
     };
     seated.iter().find(is_meant).map(|member| pod(member)).ok_or_else(|| {
-        let all: Vec<String> = seated.iter().map(|member| format!("{} ({})", member.spec.node_name, name(member))).collect();
-        Failure::NotThere(format!("{cluster} has no member or node named {who}; its members are: {}", all.join(", ")))
+        let all: Vec<String> = seated
+            .iter()
+            .map(|member| format!("{} ({})", member.spec.node_name, name(member)))
+            .collect();
+        Failure::NotThere(format!(
+            "{cluster} has no member or node named {who}; its members are: {}",
+            all.join(", ")
+        ))
     })
 }
 
@@ -80,15 +101,23 @@ mod tests {
     /// An API with one cluster, one member and the log of its pod.
     async fn answer(uri: Uri) -> (StatusCode, String) {
         let object = |kind: &str, name: &str, spec: serde_json::Value| {
-            let item =
-                json!({"apiVersion": "etcd.database.coreos.com/v1beta2", "kind": kind, "metadata": {"name": name}, "spec": spec});
-            (StatusCode::OK, json!({"kind": "List", "apiVersion": "v1", "metadata": {}, "items": [item]}).to_string())
+            let item = json!({"apiVersion": "etcd.database.coreos.com/v1beta2", "kind": kind, "metadata": {"name": name}, "spec": spec});
+            (
+                StatusCode::OK,
+                json!({"kind": "List", "apiVersion": "v1", "metadata": {}, "items": [item]})
+                    .to_string(),
+            )
         };
-        match uri.path().trim_start_matches("/apis/etcd.database.coreos.com/v1beta2/namespaces/kube-system/") {
+        match uri
+            .path()
+            .trim_start_matches("/apis/etcd.database.coreos.com/v1beta2/namespaces/kube-system/")
+        {
             "etcdclusters" => object("EtcdCluster", "kube-etcd", json!({})),
-            "etcdmembers" => {
-                object("EtcdMember", "kube-etcd-cp1", json!({"clusterName": "kube-etcd", "nodeName": "cp1", "role": "Member"}))
-            }
+            "etcdmembers" => object(
+                "EtcdMember",
+                "kube-etcd-cp1",
+                json!({"clusterName": "kube-etcd", "nodeName": "cp1", "role": "Member"}),
+            ),
             "/api/v1/namespaces/kube-system/pods/etcd-kube-etcd-cp1/log" => {
                 (StatusCode::OK, uri.query().unwrap_or_default().into())
             }
@@ -100,9 +129,13 @@ mod tests {
     async fn the_log_of_a_node_is_that_of_its_members_pod() {
         let _ = rustls::crypto::ring::default_provider().install_default();
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let here = super::super::api::tests::here(&format!("http://{}", listener.local_addr().unwrap())).await;
+        let here =
+            super::super::api::tests::here(&format!("http://{}", listener.local_addr().unwrap()))
+                .await;
         tokio::spawn(axum::serve(listener, axum::Router::new().fallback(answer)).into_future());
-        for (follow, tail, wanted) in [(false, Some(7), "&tailLines=7"), (true, None, "&follow=true")] {
+        for (follow, tail, wanted) in
+            [(false, Some(7), "&tailLines=7"), (true, None, "&follow=true")]
+        {
             let mut out = Vec::new();
             let logs = Logs { who: "cp1".into(), follow, tail, previous: false };
             logs.copy(&here, &mut out).await.unwrap();

@@ -162,7 +162,10 @@ enum Progress<T> {
 }
 
 /// Polls for up to `timeout` seconds and prints each change. Returns `None` on timeout.
-async fn follow<T>(timeout: u64, mut look: impl AsyncFnMut() -> Result<Progress<T>, Failure>) -> Result<Option<T>, Failure> {
+async fn follow<T>(
+    timeout: u64,
+    mut look: impl AsyncFnMut() -> Result<Progress<T>, Failure>,
+) -> Result<Option<T>, Failure> {
     let began = clock::instant();
     let mut said = String::new();
     loop {
@@ -187,7 +190,8 @@ fn print(text: &str) {
 }
 
 fn print_json(value: &impl Serialize) -> Result<(), Failure> {
-    let text = serde_json::to_string_pretty(value).map_err(|error| Failure::Local(error.to_string()))?;
+    let text =
+        serde_json::to_string_pretty(value).map_err(|error| Failure::Local(error.to_string()))?;
     print(&format!("{text}\n"));
     Ok(())
 }

@@ -114,13 +114,20 @@ impl Read {
         notices.extend(certificates.first().and_then(|first| self.ends_soon(first)));
         notices.extend(self.backups(backup.as_ref()));
         let pivot = status.pivot.filter(|pivot| is_under_way(&pivot.phase));
-        let is_moving = status.conditions.iter().any(|condition| condition.type_ == "Progressing" && condition.status == "True");
+        let is_moving = status
+            .conditions
+            .iter()
+            .any(|condition| condition.type_ == "Progressing" && condition.status == "True");
         Overview {
             namespace: self.cluster.namespace().unwrap_or_default(),
             cluster: self.cluster.name_any(),
             verdict,
             reason,
-            step: if is_moving && status.message != message { status.message.clone() } else { String::new() },
+            step: if is_moving && status.message != message {
+                status.message.clone()
+            } else {
+                String::new()
+            },
             message,
             size: spec.size,
             ready: status.size,
@@ -144,28 +151,40 @@ impl Read {
         if status.reason == Reason::WrongNamespace.as_str() {
             return unwell(said);
         }
-        if let Some(message) = self.led.hindrance(self.now_ms, &self.cluster.namespace().unwrap_or_default()) {
+        if let Some(message) =
+            self.led.hindrance(self.now_ms, &self.cluster.namespace().unwrap_or_default())
+        {
             return unwell((NOT_LED.into(), message));
         }
         if status.reason.parse::<HoldReason>().is_ok() {
             return unwell(said);
         }
-        let condition = |name: &str| status.conditions.iter().find(|condition| condition.type_ == name);
+        let condition =
+            |name: &str| status.conditions.iter().find(|condition| condition.type_ == name);
         let words = |condition: &Condition| (condition.reason.clone(), condition.message.clone());
-        if let Some(degraded) = condition("Degraded").filter(|condition| condition.status != "False") {
+        if let Some(degraded) =
+            condition("Degraded").filter(|condition| condition.status != "False")
+        {
             return unwell(words(degraded));
         }
         // Before the first voter of its own there may be no etcd yet.
-        if let Some(available) = condition("Available").filter(|c| c.status != "True" && status.phase == "Running") {
+        if let Some(available) =
+            condition("Available").filter(|c| c.status != "True" && status.phase == "Running")
+        {
             return unwell(words(available));
         }
         if self.cluster.metadata.generation.unwrap_or(0) > status.observed_generation {
-            let message = "the controller has not reconciled the latest change to the EtcdCluster yet".to_owned();
+            let message =
+                "the controller has not reconciled the latest change to the EtcdCluster yet"
+                    .to_owned();
             return (Verdict::UnderWay, Reason::NotYet.as_str().into(), message);
         }
-        let rests = status.message.is_empty() && status.pivot.as_ref().is_some_and(|pivot| RESTS.contains(&pivot.phase.as_str()));
+        let rests = status.message.is_empty()
+            && status.pivot.as_ref().is_some_and(|pivot| RESTS.contains(&pivot.phase.as_str()));
         match condition("Ready") {
-            Some(ready) if ready.status == "True" || rests => (Verdict::Well, String::new(), String::new()),
+            Some(ready) if ready.status == "True" || rests => {
+                (Verdict::Well, String::new(), String::new())
+            }
             Some(_) | None => (Verdict::UnderWay, said.0, said.1),
         }
     }
@@ -182,13 +201,22 @@ impl Read {
             reason: condition.reason.clone(),
             message: condition.message.clone(),
         };
-        status.conditions.iter().filter(is_bad).filter(|condition| condition.message != said).map(notice).collect()
+        status
+            .conditions
+            .iter()
+            .filter(is_bad)
+            .filter(|condition| condition.message != said)
+            .map(notice)
+            .collect()
     }
 
     /// What agents and keepers could not carry out.
     fn agents(&self) -> Vec<Notice> {
         let notice = |member: &EtcdMember| {
-            let status = member.status.as_ref().filter(|status| !status.problem.is_empty() && !member.spec.node_gone)?;
+            let status = member
+                .status
+                .as_ref()
+                .filter(|status| !status.problem.is_empty() && !member.spec.node_gone)?;
             Some(Notice {
                 subject: format!("agent on {}", member.spec.node_name),
                 reason: status.problem.clone(),
@@ -196,23 +224,49 @@ impl Read {
             })
         };
         let of_keeper = |member: &EtcdMember| {
-            let message = member.status.as_ref()?.keeper.as_ref()?.refusal().filter(|_| !member.spec.node_gone)?;
-            Some(Notice { subject: format!("keeper on {}", member.spec.node_name), reason: String::new(), message })
+            let message = member
+                .status
+                .as_ref()?
+                .keeper
+                .as_ref()?
+                .refusal()
+                .filter(|_| !member.spec.node_gone)?;
+            Some(Notice {
+                subject: format!("keeper on {}", member.spec.node_name),
+                reason: String::new(),
+                message,
+            })
         };
         let of_files = |member: &EtcdMember| {
-            let message = Some(member.status.as_ref()?.duplicate_manifest.clone()).filter(|message| !message.is_empty())?;
-            Some(Notice { subject: format!("agent on {}", member.spec.node_name), reason: String::new(), message })
+            let message = Some(member.status.as_ref()?.duplicate_manifest.clone())
+                .filter(|message| !message.is_empty())?;
+            Some(Notice {
+                subject: format!("agent on {}", member.spec.node_name),
+                reason: String::new(),
+                message,
+            })
         };
-        self.members.iter().flat_map(|member| [notice(member), of_files(member), of_keeper(member)]).flatten().collect()
+        self.members
+            .iter()
+            .flat_map(|member| [notice(member), of_files(member), of_keeper(member)])
+            .flatten()
+            .collect()
     }
 
     /// API servers that do not use their relay, or lack a member in their list, as far as agents see them.
     fn api_servers(&self, status: &EtcdClusterStatus) -> Vec<Notice> {
         let Some(hosted) = &self.cluster.spec.self_hosted else { return Vec::new() };
-        let published: Vec<&String> = status.endpoints.iter().filter(|url| **url != hosted.boot_member_client_endpoint).collect();
+        let published: Vec<&String> = status
+            .endpoints
+            .iter()
+            .filter(|url| **url != hosted.boot_member_client_endpoint)
+            .collect();
         let advice = |member: &EtcdMember, relay: Option<&RelayStatus>, list: &[String]| {
-            let missing: Vec<&str> =
-                published.iter().filter(|url| !member.lists_member(list, url)).map(|url| url.as_str()).collect();
+            let missing: Vec<&str> = published
+                .iter()
+                .filter(|url| !member.lists_member(list, url))
+                .map(|url| url.as_str())
+                .collect();
             match relay {
                 Some(relay) if relay.is_used_by(list) => None,
                 Some(relay) if relay.healthy => Some(format!(
@@ -228,7 +282,11 @@ impl Read {
             }
         };
         let mut notices = Vec::new();
-        for member in self.members.iter().filter(|member| member.spec.role != Role::Boot && !member.spec.node_gone) {
+        for member in self
+            .members
+            .iter()
+            .filter(|member| member.spec.role != Role::Boot && !member.spec.node_gone)
+        {
             let Some(node) = &member.status else { continue };
             let notice = |what: &str, message| Notice {
                 subject: format!("{what} on {}", member.spec.node_name),
@@ -236,8 +294,15 @@ impl Read {
                 message,
             };
             let relay = node.relay.as_ref();
-            notices.extend(relay.filter(|relay| !relay.message.is_empty()).map(|relay| notice("relay", relay.message.clone())));
-            let messages = node.api_servers.iter().filter_map(|server| advice(member, relay, &server.etcd_servers));
+            notices.extend(
+                relay
+                    .filter(|relay| !relay.message.is_empty())
+                    .map(|relay| notice("relay", relay.message.clone())),
+            );
+            let messages = node
+                .api_servers
+                .iter()
+                .filter_map(|server| advice(member, relay, &server.etcd_servers));
             notices.extend(messages.map(|message| notice("API server", message)));
         }
         notices
@@ -270,9 +335,15 @@ impl Read {
     fn newest_backup(&self) -> Option<Backup> {
         let of_backup = |backup: &EtcdBackup| {
             let status = backup.status.as_ref().filter(|status| !status.newest.is_empty())?;
-            Some(Backup { name: backup.name_any(), time: status.last_success_date.clone()?, copies: status.newest.clone() })
+            Some(Backup {
+                name: backup.name_any(),
+                time: status.last_success_date.clone()?,
+                copies: status.newest.clone(),
+            })
         };
-        self.own_backups().filter_map(of_backup).max_by_key(|backup| clock::parse_rfc3339(&backup.time))
+        self.own_backups()
+            .filter_map(of_backup)
+            .max_by_key(|backup| clock::parse_rfc3339(&backup.time))
     }
 
     fn own_backups(&self) -> impl Iterator<Item = &EtcdBackup> {
@@ -281,7 +352,8 @@ impl Read {
 
     /// Backups whose last run did not end as wanted, and that there is none at all.
     fn backups(&self, newest: Option<&Backup>) -> Vec<Notice> {
-        let is_good = |reason: &str| reason.is_empty() || reason == BackupReason::Verified.to_string();
+        let is_good =
+            |reason: &str| reason.is_empty() || reason == BackupReason::Verified.to_string();
         let notice = |backup: &EtcdBackup| {
             let status = backup.status.as_ref().filter(|status| !is_good(&status.reason))?;
             let (reason, message) = (status.reason.clone(), status.message.clone());
@@ -290,20 +362,35 @@ impl Read {
         let none = newest.is_none().then(|| Notice {
             subject: "backup".into(),
             reason: String::new(),
-            message: format!("none exists; take one with `kubectl etcd backup`, or see {BACKUP} for schedules"),
+            message: format!(
+                "none exists; take one with `kubectl etcd backup`, or see {BACKUP} for schedules"
+            ),
         });
         let drill = |backup: &EtcdBackup| {
-            let drill = backup.status.as_ref()?.drill.as_ref().filter(|drill| drill.succeeded == Some(false))?;
+            let drill = backup
+                .status
+                .as_ref()?
+                .drill
+                .as_ref()
+                .filter(|drill| drill.succeeded == Some(false))?;
             let subject = format!("restore drill of {}", backup.name_any());
-            Some(Notice { subject, reason: "EtcdBackupNotRestorable".into(), message: drill.message.clone() })
+            Some(Notice {
+                subject,
+                reason: "EtcdBackupNotRestorable".into(),
+                message: drill.message.clone(),
+            })
         };
-        none.into_iter().chain(self.own_backups().filter_map(notice)).chain(self.own_backups().filter_map(drill)).collect()
+        none.into_iter()
+            .chain(self.own_backups().filter_map(notice))
+            .chain(self.own_backups().filter_map(drill))
+            .collect()
     }
 }
 
 /// As the planner counts, from the members as they were last seen.
 fn tolerance(members: &[MemberState]) -> Option<i64> {
-    let voters: Vec<&MemberState> = members.iter().filter(|member| member.role != MemberRole::Learner).collect();
+    let voters: Vec<&MemberState> =
+        members.iter().filter(|member| member.role != MemberRole::Learner).collect();
     let count = |n: usize| i64::try_from(n).unwrap_or(i64::MAX);
     let healthy = voters.iter().filter(|member| member.healthy).count();
     (!voters.is_empty()).then(|| count(healthy) - count(quorum_of(voters.len())))

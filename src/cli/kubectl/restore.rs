@@ -42,7 +42,12 @@ impl Restore {
         let object = here.cluster().await?;
         let cluster = object.name_any();
         let backup = match &self.backup {
-            Some(name) => Some(here.api::<EtcdBackup>().get(name).await.map_err(|error| here.failure("etcdbackups", error))?),
+            Some(name) => Some(
+                here.api::<EtcdBackup>()
+                    .get(name)
+                    .await
+                    .map_err(|error| here.failure("etcdbackups", error))?,
+            ),
             None => None,
         };
         // Where several are in a namespace.
@@ -53,7 +58,13 @@ impl Restore {
                  EtcdRestore to start another cluster from it (see {RESTORE})"
             )));
         }
-        let (spec, what) = wanted(&cluster, backup.as_ref(), self.path.as_deref(), self.node.as_deref(), clock::now_ms())?;
+        let (spec, what) = wanted(
+            &cluster,
+            backup.as_ref(),
+            self.path.as_deref(),
+            self.node.as_deref(),
+            clock::now_ms(),
+        )?;
         if !self.may_lose_writes {
             return Err(Failure::Local(format!(
                 "nothing was changed. This would replace the data of {cluster} with {what}, and all later writes would be \
@@ -69,7 +80,11 @@ impl Restore {
                 under_way.id, here.namespace
             )));
         }
-        if !status.conditions.iter().any(|condition| condition.type_ == "Ready" && condition.status == "True") {
+        if !status
+            .conditions
+            .iter()
+            .any(|condition| condition.type_ == "Ready" && condition.status == "True")
+        {
             return Err(Failure::NotThere(format!(
                 "nothing was changed: {cluster} is not Ready ({} {}), which a restore requires. See `kubectl etcd status`",
                 status.reason, status.message
@@ -78,13 +93,21 @@ impl Restore {
         let name = format!("restore-{}", stamp(clock::now_ms()));
         let call_off = format!("kubectl -n {} delete etcdrestore {name}", here.namespace);
         let api = here.api::<EtcdRestore>();
-        let made = api.create(&PostParams::default(), &EtcdRestore::new(&name, spec)).await.map_err(|error| {
-            errln!("if the EtcdRestore was created despite this error, cancel it with: {call_off}");
-            here.failure("etcdrestores", error)
-        })?;
+        let made = api
+            .create(&PostParams::default(), &EtcdRestore::new(&name, spec))
+            .await
+            .map_err(|error| {
+                errln!(
+                    "if the EtcdRestore was created despite this error, cancel it with: {call_off}"
+                );
+                here.failure("etcdrestores", error)
+            })?;
         let id = restore_id(&made);
-        let began: u64 = made.resource_version().and_then(|version| version.parse().ok()).unwrap_or(0);
-        errln!("{name}: restoring {what}. Until the data is replaced, you can cancel with: {call_off}");
+        let began: u64 =
+            made.resource_version().and_then(|version| version.parse().ok()).unwrap_or(0);
+        errln!(
+            "{name}: restoring {what}. Until the data is replaced, you can cancel with: {call_off}"
+        );
         let look = async || {
             let restore = api.get_opt(&name).await;
             // It is gone with what was written since the backup, where that is this API's own.
@@ -110,7 +133,9 @@ impl Restore {
         };
         match followed {
             Some(Ok(())) => {
-                errln!("{cluster} is restored. The other members rejoin automatically; see `kubectl etcd status`");
+                errln!(
+                    "{cluster} is restored. The other members rejoin automatically; see `kubectl etcd status`"
+                );
                 Ok(Verdict::Well)
             }
             Some(Err(why)) => {
@@ -134,14 +159,21 @@ fn wanted(
     now_ms: u64,
 ) -> Result<(EtcdRestoreSpec, String), Failure> {
     let name = backup.map(ResourceExt::name_any).unwrap_or_default();
-    let newest = backup.and_then(|backup| backup.status.as_ref()?.newest.first()).map(|copy| &copy.taken);
+    let newest =
+        backup.and_then(|backup| backup.status.as_ref()?.newest.first()).map(|copy| &copy.taken);
     let what = match (path, newest) {
         (Some(path), _) => path.to_owned(),
         (None, Some(taken)) => {
-            format!("the latest backup of {name} (revision {}, {} old)", taken.revision, ago(&taken.time, now_ms))
+            format!(
+                "the latest backup of {name} (revision {}, {} old)",
+                taken.revision,
+                ago(&taken.time, now_ms)
+            )
         }
         (None, None) => {
-            return Err(Failure::NotThere(format!("EtcdBackup {name} has no backup yet: see `kubectl etcd backups`")));
+            return Err(Failure::NotThere(format!(
+                "EtcdBackup {name} has no backup yet: see `kubectl etcd backups`"
+            )));
         }
     };
     let mut spec = EtcdRestoreSpec {
@@ -154,17 +186,29 @@ fn wanted(
     };
     let at = path.or(newest.map(|taken| taken.path.as_str())).unwrap_or_default();
     match (backup.and_then(|backup| backup.spec.bucket()).map(|bucket| bucket.at(at)), path, node) {
-        (Some(_), _, Some(_)) => return Err(Failure::Local(format!("--node: the backups of {name} are stored in a bucket"))),
+        (Some(_), _, Some(_)) => {
+            return Err(Failure::Local(format!(
+                "--node: the backups of {name} are stored in a bucket"
+            )));
+        }
         (Some(Bucket::S3(s3)), ..) => spec.s3 = Some(s3),
         (Some(Bucket::Abs(abs)), ..) => spec.abs = Some(abs),
         (Some(Bucket::Gcs(gcs)), ..) => spec.gcs = Some(gcs),
         (None, Some(_), None) => {
-            return Err(Failure::Local(format!("--path: the backups of {name} are stored on nodes; select one with --node")));
+            return Err(Failure::Local(format!(
+                "--path: the backups of {name} are stored on nodes; select one with --node"
+            )));
         }
         (None, Some(path), Some(node)) => {
-            spec.node = Some(NodeBackup { node_name: node.to_owned(), path: path.to_owned(), ..NodeBackup::default() });
+            spec.node = Some(NodeBackup {
+                node_name: node.to_owned(),
+                path: path.to_owned(),
+                ..NodeBackup::default()
+            });
         }
-        (None, None, _) => spec.node = Some(NodeBackup { backup_name: name, ..NodeBackup::default() }),
+        (None, None, _) => {
+            spec.node = Some(NodeBackup { backup_name: name, ..NodeBackup::default() })
+        }
     }
     Ok((spec, what))
 }
@@ -176,18 +220,27 @@ fn progress(
     cluster: Option<&EtcdCluster>,
     is_of_before: bool,
 ) -> Progress<Result<(), String>> {
-    let is_restored =
-        cluster.and_then(|cluster| cluster.status.as_ref()).is_some_and(|status| status.restored.iter().any(|one| one == id));
+    let is_restored = cluster
+        .and_then(|cluster| cluster.status.as_ref())
+        .is_some_and(|status| status.restored.iter().any(|one| one == id));
     let status = restore.map(|restore| restore.status.clone().unwrap_or_default());
     match status {
         _ if is_restored => Progress::Over(Ok(())),
-        Some(status) if status.phase == "Failed" => Progress::Over(Err(format!("{}: {}", status.reason, status.message))),
-        Some(status) if status.reason.is_empty() => {
-            Progress::UnderWay("waiting for the controller (`kubectl etcd status` shows whether one is running)".into())
+        Some(status) if status.phase == "Failed" => {
+            Progress::Over(Err(format!("{}: {}", status.reason, status.message)))
         }
+        Some(status) if status.reason.is_empty() => Progress::UnderWay(
+            "waiting for the controller (`kubectl etcd status` shows whether one is running)"
+                .into(),
+        ),
         Some(status) => Progress::UnderWay(format!("{}: {}", status.reason, status.message)),
-        None if is_of_before => Progress::Over(Err("the restore was cancelled; nothing was changed".into())),
-        None => Progress::UnderWay("the API has the data of the backup; waiting for the controller to adopt the cluster".into()),
+        None if is_of_before => {
+            Progress::Over(Err("the restore was cancelled; nothing was changed".into()))
+        }
+        None => Progress::UnderWay(
+            "the API has the data of the backup; waiting for the controller to adopt the cluster"
+                .into(),
+        ),
     }
 }
 
@@ -215,16 +268,24 @@ mod tests {
     #[test]
     fn the_newest_backup_or_another_one_is_named_where_it_lies() {
         let on_nodes = backup(json!({}), "/b/x.db.zst");
-        let in_a_bucket =
-            backup(json!({"storageType": "S3", "s3": {"path": "bucket/some", "awsSecret": "aws"}}), "s3://bucket/some/x.db.zst");
-        let at_google =
-            backup(json!({"storageType": "GCS", "gcs": {"path": "bucket", "gcpSecret": "g"}}), "gs://bucket/x.db.zst");
+        let in_a_bucket = backup(
+            json!({"storageType": "S3", "s3": {"path": "bucket/some", "awsSecret": "aws"}}),
+            "s3://bucket/some/x.db.zst",
+        );
+        let at_google = backup(
+            json!({"storageType": "GCS", "gcs": {"path": "bucket", "gcpSecret": "g"}}),
+            "gs://bucket/x.db.zst",
+        );
         let of = |backup: &EtcdBackup, path: Option<&str>, node: Option<&str>| {
-            let (spec, what) = wanted("c", Some(backup), path, node, NOW).map_err(|why| why.to_string())?;
+            let (spec, what) =
+                wanted("c", Some(backup), path, node, NOW).map_err(|why| why.to_string())?;
             Ok::<_, String>((serde_json::to_value(&spec).unwrap(), what))
         };
         let (spec, what) = of(&on_nodes, None, None).unwrap();
-        assert_eq!((&spec["backupStorageType"], &spec["node"]["backupName"]), (&json!("Node"), &json!("nightly")));
+        assert_eq!(
+            (&spec["backupStorageType"], &spec["node"]["backupName"]),
+            (&json!("Node"), &json!("nightly"))
+        );
         assert_eq!(what, "the latest backup of nightly (revision 4711, 5h old)");
         let (spec, what) = of(&on_nodes, Some("/b/y.db.zst"), Some("cp3")).unwrap();
         assert_eq!(
@@ -234,18 +295,25 @@ mod tests {
         let (spec, _) = of(&in_a_bucket, None, None).unwrap();
         assert_eq!(
             (&spec["backupStorageType"], &spec["s3"]),
-            (&json!("S3"), &json!({"path": "bucket/some/x.db.zst", "forcePathStyle": false, "awsSecret": "aws"}))
+            (
+                &json!("S3"),
+                &json!({"path": "bucket/some/x.db.zst", "forcePathStyle": false, "awsSecret": "aws"})
+            )
         );
         let (spec, _) = of(&at_google, Some("gs://bucket/y.db.zst"), None).unwrap();
         assert_eq!(spec["gcs"], json!({"path": "bucket/y.db.zst", "gcpSecret": "g"}));
 
         // What no EtcdBackup has taken.
-        let (spec, _) = wanted("c", None, Some("/b/y.db.zst"), Some("cp3"), NOW).map_err(|why| why.to_string()).unwrap();
+        let (spec, _) = wanted("c", None, Some("/b/y.db.zst"), Some("cp3"), NOW)
+            .map_err(|why| why.to_string())
+            .unwrap();
         assert_eq!(spec.node.unwrap().path, "/b/y.db.zst");
 
         assert!(of(&backup(json!({}), ""), None, None).unwrap_err().contains("has no backup yet"));
         assert!(of(&on_nodes, Some("/b/y.db.zst"), None).unwrap_err().starts_with("--path"));
-        assert!(of(&in_a_bucket, Some("s3://bucket/y"), Some("cp3")).unwrap_err().starts_with("--node"));
+        assert!(
+            of(&in_a_bucket, Some("s3://bucket/y"), Some("cp3")).unwrap_err().starts_with("--node")
+        );
     }
 
     #[test]
@@ -260,14 +328,25 @@ mod tests {
                                           "status": {"restored": restored}}))
             .unwrap()
         };
-        let failed = restore(json!({"phase": "Failed", "reason": "RestoreFailed", "message": "no room"}));
-        let under_way = restore(json!({"phase": "Running", "reason": "Restoring", "message": "the data is replaced"}));
-        assert_eq!(progress("r-1", None, Some(&cluster(&["r-0", "r-1"])), false), Progress::Over(Ok(())));
+        let failed =
+            restore(json!({"phase": "Failed", "reason": "RestoreFailed", "message": "no room"}));
+        let under_way = restore(
+            json!({"phase": "Running", "reason": "Restoring", "message": "the data is replaced"}),
+        );
+        assert_eq!(
+            progress("r-1", None, Some(&cluster(&["r-0", "r-1"])), false),
+            Progress::Over(Ok(()))
+        );
         assert_eq!(
             progress("r-1", Some(&failed), Some(&cluster(&[])), true),
             Progress::Over(Err("RestoreFailed: no room".into()))
         );
-        let waits = |restore: Option<&EtcdRestore>| match progress("r-1", restore, Some(&cluster(&["r-0"])), restore.is_some()) {
+        let waits = |restore: Option<&EtcdRestore>| match progress(
+            "r-1",
+            restore,
+            Some(&cluster(&["r-0"])),
+            restore.is_some(),
+        ) {
             Progress::UnderWay(text) => text,
             over => panic!("{over:?}"),
         };

@@ -12,29 +12,48 @@ use crate::{clock, links};
 
 /// One screen, in parts with a line between them.
 pub(super) fn screen(seen: &Overview, now_ms: u64) -> String {
-    let table = if seen.members.is_empty() { String::new() } else { members(&seen.members, &seen.lags, now_ms) };
-    let parts = [headline(seen), counts(seen, now_ms), table, ends_and_backup(seen, now_ms), notices(seen)];
+    let table = if seen.members.is_empty() {
+        String::new()
+    } else {
+        members(&seen.members, &seen.lags, now_ms)
+    };
+    let parts =
+        [headline(seen), counts(seen, now_ms), table, ends_and_backup(seen, now_ms), notices(seen)];
     parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join("\n")
 }
 
 fn counts(seen: &Overview, now_ms: u64) -> String {
     let members = match seen.tolerance {
         Some(tolerance) => {
-            format!("{} of {} members ready{}; {}\n", seen.ready, seen.size, versions(seen), may_fail(tolerance))
+            format!(
+                "{} of {} members ready{}; {}\n",
+                seen.ready,
+                seen.size,
+                versions(seen),
+                may_fail(tolerance)
+            )
         }
         None => format!("{} members desired; no status reported yet\n", seen.size),
     };
     match &seen.pivot {
-        Some(pivot) => format!("{members}Pivot: {}, for {}\n", pivot.phase, ago(&pivot.since, now_ms)),
+        Some(pivot) => {
+            format!("{members}Pivot: {}, for {}\n", pivot.phase, ago(&pivot.since, now_ms))
+        }
         None => members,
     }
 }
 
 fn ends_and_backup(seen: &Overview, now_ms: u64) -> String {
-    let backup = seen.backup.as_ref().map(|backup| format!("Latest backup: {}\n", newest(backup, now_ms)));
+    let backup =
+        seen.backup.as_ref().map(|backup| format!("Latest backup: {}\n", newest(backup, now_ms)));
     let first = seen.certificates.first().map(|first| {
         let left = clock::parse_rfc3339(&first.ends).unwrap_or(0).saturating_sub(now_ms);
-        format!("Next certificate expiry: {} ({} certificate of {})\n", span(left), first.usage, first.node)
+        format!(
+            "Next certificate expiry: {} ({} certificate of {})\n",
+            span(left),
+            first.usage,
+            first.node
+        )
     });
     backup.into_iter().chain(first).collect()
 }
@@ -44,7 +63,8 @@ fn notices(seen: &Overview) -> String {
         return String::new();
     }
     let line = |notice: &Notice| {
-        let reason = if notice.reason.is_empty() { String::new() } else { format!(" {}:", notice.reason) };
+        let reason =
+            if notice.reason.is_empty() { String::new() } else { format!(" {}:", notice.reason) };
         format!("- {}:{reason} {}\n", notice.subject, notice.message)
     };
     format!("Warnings:\n{}", seen.notices.iter().map(line).collect::<String>())
@@ -58,12 +78,20 @@ fn headline(seen: &Overview) -> String {
         (reason, "") => format!("  {reason}\n"),
         (reason, message) => format!("  {reason}: {message}\n"),
     };
-    let step = if seen.step.is_empty() { String::new() } else { format!("  In progress: {}\n", seen.step) };
+    let step = if seen.step.is_empty() {
+        String::new()
+    } else {
+        format!("  In progress: {}\n", seen.step)
+    };
     match seen.verdict {
         Verdict::Well => format!("{name}: Healthy\n"),
         Verdict::UnderWay => format!("{name}: Progressing\n{why}"),
         Verdict::Unwell => {
-            let runbook = if seen.reason == NOT_LED { links::alert(NOT_LED) } else { links::reason(&seen.reason) };
+            let runbook = if seen.reason == NOT_LED {
+                links::alert(NOT_LED)
+            } else {
+                links::reason(&seen.reason)
+            };
             format!("{name}: UNHEALTHY\n{why}{step}  See {runbook}\n")
         }
     }
@@ -92,15 +120,28 @@ fn newest(backup: &Backup, now_ms: u64) -> String {
         if copy.node.is_empty() { copy.taken.path.clone() } else { copy.node.clone() }
     };
     let places: Vec<String> = backup.copies.iter().map(place).collect();
-    format!("{} ago, by {}, revision {revision}, on {}", ago(&backup.time, now_ms), backup.name, places.join(" and "))
+    format!(
+        "{} ago, by {}, revision {revision}, on {}",
+        ago(&backup.time, now_ms),
+        backup.name,
+        places.join(" and ")
+    )
 }
 
 /// The column that is left out where nothing is known of it.
 const BEHIND: usize = 5;
 
 /// The members as a table. Sizes date from the last status change; lags are current, where they are known.
-pub(super) fn members(members: &[MemberState], lags: &BTreeMap<String, u64>, now_ms: u64) -> String {
-    let mut rows = vec![["NODE", "MEMBER", "ROLE", "VERSION", "SIZE", "BEHIND", "SINCE", "HEALTH"].map(str::to_owned).to_vec()];
+pub(super) fn members(
+    members: &[MemberState],
+    lags: &BTreeMap<String, u64>,
+    now_ms: u64,
+) -> String {
+    let mut rows = vec![
+        ["NODE", "MEMBER", "ROLE", "VERSION", "SIZE", "BEHIND", "SINCE", "HEALTH"]
+            .map(str::to_owned)
+            .to_vec(),
+    ];
     let known = |text: &str| if text.is_empty() { "-".to_owned() } else { text.to_owned() };
     rows.extend(members.iter().map(|member| {
         let name = if member.name.is_empty() { &member.id } else { &member.name };

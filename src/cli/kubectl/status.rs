@@ -50,7 +50,9 @@ async fn again(here: &Here) -> bool {
         Err(failure) => format!("{failure}\n"),
     };
     let clear = if std::io::stdout().is_terminal() { "\x1b[H\x1b[2J" } else { "" };
-    let is_read = writeln!(std::io::stdout(), "{clear}{}\n{}", clock::now_rfc3339(), printable(&text)).is_ok();
+    let is_read =
+        writeln!(std::io::stdout(), "{clear}{}\n{}", clock::now_rfc3339(), printable(&text))
+            .is_ok();
     if is_read {
         clock::sleep(LOOK_EVERY).await;
     }
@@ -61,8 +63,10 @@ async fn again(here: &Here) -> bool {
 pub(super) async fn look(here: &Here) -> Result<(Overview, u64), Failure> {
     let cluster = here.cluster().await?;
     let (selector, all) = (of_cluster(&cluster.name_any()), ListParams::default());
-    let (members, backups, led) = tokio::try_join!(here.list(&selector), here.list(&all), led::look(here))?;
-    let lags = if led == Led::Yes { live::lags(here, &cluster.name_any()).await } else { BTreeMap::new() };
+    let (members, backups, led) =
+        tokio::try_join!(here.list(&selector), here.list(&all), led::look(here))?;
+    let lags =
+        if led == Led::Yes { live::lags(here, &cluster.name_any()).await } else { BTreeMap::new() };
     let read = Read { cluster, members, backups, led, lags, now_ms: clock::now_ms() };
     Ok((read.overview(), read.now_ms))
 }
@@ -77,7 +81,9 @@ impl Members {
     pub(super) async fn run(self, here: &Here) -> Result<Verdict, Failure> {
         let (cluster, led) = tokio::try_join!(here.cluster(), led::look(here))?;
         print_members(&cluster.status.unwrap_or_default().member_states, self.format)?;
-        let Some(hindrance) = led.hindrance(clock::now_ms(), &here.namespace) else { return Ok(Verdict::Well) };
+        let Some(hindrance) = led.hindrance(clock::now_ms(), &here.namespace) else {
+            return Ok(Verdict::Well);
+        };
         errln!("{NOT_LED}: {hindrance}");
         Ok(Verdict::Unwell)
     }

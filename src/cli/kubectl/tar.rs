@@ -8,7 +8,8 @@ const NAME: usize = 100;
 /// A file of it.
 pub(super) fn entry(name: &str, content: &[u8], seconds: u64) -> Vec<u8> {
     // The checksum counts its own field as spaces.
-    let sum: u64 = header(name, content.len(), seconds, "        ").iter().map(|byte| u64::from(*byte)).sum();
+    let sum: u64 =
+        header(name, content.len(), seconds, "        ").iter().map(|byte| u64::from(*byte)).sum();
     let mut entry = header(name, content.len(), seconds, &format!("{sum:06o}\0 "));
     entry.extend_from_slice(content);
     entry.resize(entry.len().next_multiple_of(BLOCK), 0);
@@ -53,11 +54,23 @@ mod tests {
         let file = dir.path().join("x.tar");
         let long = "x".repeat(BLOCK + 1);
         let texts = [("a.txt", "one\n"), ("logs/empty.log", ""), ("logs/long.log", &long)];
-        let mut bytes: Vec<u8> = texts.iter().flat_map(|(name, text)| entry(name, text.as_bytes(), 1_767_225_600)).collect();
+        let mut bytes: Vec<u8> = texts
+            .iter()
+            .flat_map(|(name, text)| entry(name, text.as_bytes(), 1_767_225_600))
+            .collect();
         bytes.extend(end());
         std::fs::write(&file, bytes).unwrap();
-        let out = std::process::Command::new("tar").arg("-xf").arg(&file).arg("-C").arg(dir.path()).output().unwrap();
-        assert_eq!((out.status.success(), String::from_utf8_lossy(&out.stderr).as_ref()), (true, ""));
+        let out = std::process::Command::new("tar")
+            .arg("-xf")
+            .arg(&file)
+            .arg("-C")
+            .arg(dir.path())
+            .output()
+            .unwrap();
+        assert_eq!(
+            (out.status.success(), String::from_utf8_lossy(&out.stderr).as_ref()),
+            (true, "")
+        );
         for (name, text) in texts {
             assert_eq!(std::fs::read_to_string(dir.path().join(name)).unwrap(), *text, "{name}");
         }

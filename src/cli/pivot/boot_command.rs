@@ -177,7 +177,9 @@ fn next(seen: &Seen) -> Action {
             }
         };
     }
-    let Some(order) = seen.order.as_ref().filter(|_| seen.boot == Listed::Yes) else { return Action::Nothing };
+    let Some(order) = seen.order.as_ref().filter(|_| seen.boot == Listed::Yes) else {
+        return Action::Nothing;
+    };
     let id = order.id.clone();
     match seen.answer.as_ref().filter(|answer| answer.id == id).map(|answer| answer.step) {
         // It was given while nobody was here, and must not be begun any more.
@@ -185,9 +187,17 @@ fn next(seen: &Seen) -> Action {
         None if seen.order_is == Age::FoundThere => Action::Nothing,
         None => Action::Drain { id },
         // Once is enough, whoever it was that signalled.
-        Some(CommandStep::Signalled) if seen.signalled_for.is_some_and(|ago| ago >= START_AFTER) => Action::Start { id },
+        Some(CommandStep::Signalled)
+            if seen.signalled_for.is_some_and(|ago| ago >= START_AFTER) =>
+        {
+            Action::Start { id }
+        }
         Some(
-            CommandStep::Signalled | CommandStep::Ready | CommandStep::StartedAgain | CommandStep::Failed | CommandStep::Gone,
+            CommandStep::Signalled
+            | CommandStep::Ready
+            | CommandStep::StartedAgain
+            | CommandStep::Failed
+            | CommandStep::Gone,
         ) => Action::Nothing,
     }
 }
@@ -236,18 +246,29 @@ impl Attendant {
     }
 
     /// Does what is due, and answers. Returns a note for the user.
-    pub async fn look(&mut self, api: &Api<EtcdCluster>, name: &str, cluster: &EtcdCluster) -> Option<String> {
+    pub async fn look(
+        &mut self,
+        api: &Api<EtcdCluster>,
+        name: &str,
+        cluster: &EtcdCluster,
+    ) -> Option<String> {
         let seen = self.seen(cluster);
         let (id, step, note) = match next(&seen) {
             Action::Nothing => return self.send(api, name).await,
             Action::SayReady { id } => (id, CommandStep::Ready, None),
             Action::Drain { id } => self.drain(id).await,
-            Action::Start { id } => self.start(id, "Restarted boot etcd: it was still a member 10s after SIGTERM").await,
+            Action::Start { id } => {
+                self.start(id, "Restarted boot etcd: it was still a member 10s after SIGTERM").await
+            }
             Action::Kill { id } => match self.command.call(Verb::Kill).await {
-                Ok(()) => (id, CommandStep::Gone, Some("Killed boot etcd after its removal".into())),
+                Ok(()) => {
+                    (id, CommandStep::Gone, Some("Killed boot etcd after its removal".into()))
+                }
                 Err(why) => {
                     self.kill_failed = Some(clock::instant());
-                    return Some(format!("Failed to kill boot etcd, retrying: {why}. It is removed and must not start again"));
+                    return Some(format!(
+                        "Failed to kill boot etcd, retrying: {why}. It is removed and must not start again"
+                    ));
                 }
             },
         };
@@ -262,8 +283,12 @@ impl Attendant {
         if is_over || at.elapsed() < START_AFTER {
             return None;
         }
-        let (id, step, note) =
-            self.start(id, "Restarted boot etcd: the API did not confirm its removal within 10s of SIGTERM").await;
+        let (id, step, note) = self
+            .start(
+                id,
+                "Restarted boot etcd: the API did not confirm its removal within 10s of SIGTERM",
+            )
+            .await;
         self.unsent = Some(CommandAnswer { id, step });
         note
     }
@@ -284,7 +309,13 @@ impl Attendant {
             }
             Err(why) => {
                 // Whether it was signalled is not known. Where it runs, this does nothing.
-                let started = self.command.call(Verb::Start).await.err().map(|why| format!("; {why}")).unwrap_or_default();
+                let started = self
+                    .command
+                    .call(Verb::Start)
+                    .await
+                    .err()
+                    .map(|why| format!("; {why}"))
+                    .unwrap_or_default();
                 (id, CommandStep::Failed, Some(format!("Failed to stop boot etcd: {why}{started}")))
             }
         }
@@ -304,7 +335,10 @@ impl Attendant {
         }
         let boot = listed(cluster);
         self.looked = if boot == Listed::Yes { Looked::BootIsMember } else { Looked::BootIsOut };
-        let is_found = pivot.boot_drain.as_ref().is_some_and(|order| self.found_there.as_ref() == Some(&order.id));
+        let is_found = pivot
+            .boot_drain
+            .as_ref()
+            .is_some_and(|order| self.found_there.as_ref() == Some(&order.id));
         Seen {
             order_is: if is_found { Age::FoundThere } else { Age::New },
             signalled_for: self.signalled.as_ref().map(|(_, at)| at.elapsed()),
@@ -324,7 +358,9 @@ impl Attendant {
                 self.unsent = None;
                 None
             }
-            Err(error) => Some(format!("Failed to report the result of the boot command, retrying: {error}")),
+            Err(error) => {
+                Some(format!("Failed to report the result of the boot command, retrying: {error}"))
+            }
         }
     }
 }
@@ -334,7 +370,9 @@ fn listed(cluster: &EtcdCluster) -> Listed {
     let generation = cluster.metadata.generation.unwrap_or(0);
     // Whoever could ask no member has not seen that boot is out either.
     let is_served = status.conditions.iter().any(|condition| {
-        condition.type_ == "Available" && condition.status == "True" && condition.observed_generation >= generation
+        condition.type_ == "Available"
+            && condition.status == "True"
+            && condition.observed_generation >= generation
     });
     match (Judge::is_boot_removed(cluster), is_served) {
         (false, _) => Listed::Yes,

@@ -132,7 +132,11 @@ impl Checklist {
     /// Takes in the objects as they are at `now`.
     pub(super) fn observe(&mut self, now: Duration, cluster: &EtcdCluster, members: &[EtcdMember]) {
         self.outage = None;
-        let Some(status) = cluster.status.as_ref().filter(|status| status.observed_generation >= self.generation.max(1)) else {
+        let Some(status) = cluster
+            .status
+            .as_ref()
+            .filter(|status| status.observed_generation >= self.generation.max(1))
+        else {
             return;
         };
         self.goal = self.goal.adjusted_to(cluster);
@@ -158,10 +162,9 @@ impl Checklist {
     /// The client URLs that API servers should use after a completed pivot.
     pub(super) fn etcd_servers(&self) -> Option<String> {
         let is_wanted = self.is_complete && matches!(self.goal, Goal::Pivot | Goal::KeepBoot);
-        self.status
-            .as_ref()
-            .filter(|status| is_wanted && !status.endpoints.is_empty())
-            .map(|status| status.relay_endpoint.clone().unwrap_or_else(|| status.endpoints.join(",")))
+        self.status.as_ref().filter(|status| is_wanted && !status.endpoints.is_empty()).map(
+            |status| status.relay_endpoint.clone().unwrap_or_else(|| status.endpoints.join(",")),
+        )
     }
 
     pub(super) fn frame(&self, now: Duration) -> Frame {
@@ -172,7 +175,9 @@ impl Checklist {
 
     fn enter(&mut self, now: Duration, stage: Stage) {
         let current = self.stage.map(|(current, _)| current);
-        if Some(stage) < current && now.saturating_sub(*self.setback_since.get_or_insert(now)) < SETBACK_SHOWN_AFTER {
+        if Some(stage) < current
+            && now.saturating_sub(*self.setback_since.get_or_insert(now)) < SETBACK_SHOWN_AFTER
+        {
             return;
         }
         self.setback_since = None;
@@ -195,10 +200,14 @@ impl Checklist {
     fn update_members(&mut self, now: Duration, mut members: Vec<Member>) {
         for before in &self.members {
             let was_listed = !matches!(before.state, Membership::Preparing | Membership::Prepared);
-            let removed = Member { state: Membership::Removed, is_leader: false, name: before.name.clone() };
+            let removed =
+                Member { state: Membership::Removed, is_leader: false, name: before.name.clone() };
             match members.iter_mut().find(|member| member.name == before.name) {
                 // Its EtcdMember outlives its entry in etcd's member list.
-                Some(member) if was_listed && matches!(member.state, Membership::Preparing | Membership::Prepared) => {
+                Some(member)
+                    if was_listed
+                        && matches!(member.state, Membership::Preparing | Membership::Prepared) =>
+                {
                     *member = removed;
                 }
                 None if was_listed => members.push(removed),
@@ -207,7 +216,11 @@ impl Checklist {
         }
         members.sort_by(|a, b| (a.name != BOOT, &a.name).cmp(&(b.name != BOOT, &b.name)));
         let got_further = |member: &Member| {
-            let before = self.members.iter().find(|before| before.name == member.name).map(|before| before.state);
+            let before = self
+                .members
+                .iter()
+                .find(|before| before.name == member.name)
+                .map(|before| before.state);
             matches!(
                 (before, member.state),
                 (Some(Membership::Preparing), Membership::Prepared)
@@ -224,7 +237,11 @@ impl Checklist {
 
     fn item(&self, now: Duration, stage: Stage) -> Item {
         let took = self.spent.get(&stage).copied();
-        let has_snapshot = self.status.as_ref().and_then(|status| status.pivot.as_ref()).is_some_and(|p| p.snapshot.is_some());
+        let has_snapshot = self
+            .status
+            .as_ref()
+            .and_then(|status| status.pivot.as_ref())
+            .is_some_and(|p| p.snapshot.is_some());
         let is_past = self.is_complete || self.stage.is_some_and(|(current, _)| stage < current);
         let (mark, took) = match self.stage {
             Some((current, since)) if current == stage => {
@@ -240,7 +257,11 @@ impl Checklist {
 
     fn notice(&self, now: Duration) -> Option<Notice> {
         // A short outage leaves the notice as it is, or each failed request would clear it and raise it again.
-        if let Some((_, error)) = self.outage.as_ref().filter(|(since, _)| now.saturating_sub(*since) >= OUTAGE_SHOWN_AFTER) {
+        if let Some((_, error)) = self
+            .outage
+            .as_ref()
+            .filter(|(since, _)| now.saturating_sub(*since) >= OUTAGE_SHOWN_AFTER)
+        {
             return Some(Notice {
                 kind: NoticeKind::ApiUnreachable,
                 text: format!("The Kubernetes API is unreachable: {error}"),
@@ -268,7 +289,9 @@ impl Checklist {
         }
         let normal = match waits_for {
             // An abort waits for the API servers too.
-            Some(WaitFor::ApiServersConnect | WaitFor::ApiServersReconnect) => Stage::Clients.normal_wait(),
+            Some(WaitFor::ApiServersConnect | WaitFor::ApiServersReconnect) => {
+                Stage::Clients.normal_wait()
+            }
             _ => stage.normal_wait(),
         };
         let text = match (reason, message) {
@@ -291,7 +314,9 @@ fn member_lines(status: &EtcdClusterStatus, members: &[EtcdMember]) -> Vec<Membe
         let state = match member.role {
             MemberRole::Learner => Membership::Learner,
             MemberRole::Boot if is_removing_boot => Membership::Stopping,
-            MemberRole::Boot | MemberRole::Voter | MemberRole::Foreign if member.healthy => Membership::Voter,
+            MemberRole::Boot | MemberRole::Voter | MemberRole::Foreign if member.healthy => {
+                Membership::Voter
+            }
             MemberRole::Boot | MemberRole::Voter | MemberRole::Foreign => Membership::Unhealthy,
         };
         let name = match member.role {

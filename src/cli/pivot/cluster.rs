@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use etcd_operator_api::cluster::{CaRef, EtcdCluster, EtcdClusterSpec, MemberRole, SelfHosted, StopBoot, TlsPolicy};
+use etcd_operator_api::cluster::{
+    CaRef, EtcdCluster, EtcdClusterSpec, MemberRole, SelfHosted, StopBoot, TlsPolicy,
+};
 use etcd_operator_api::member::{EtcdMember, Role, boot_name};
 use kube::api::{DeleteParams, ListParams, ObjectMeta, Patch, PatchParams, PostParams};
 use kube::{Api, Client, ResourceExt};
@@ -23,14 +25,17 @@ const DEFAULT_SIZE: i32 = 3;
 pub(super) fn check_arguments(args: &PivotArgs) -> Result<(), PivotError> {
     let usage = |text: String| Err(PivotError::Usage(text));
     let good = |name: &str| {
-        let edge = |c: Option<char>| c.is_some_and(|c| c.is_ascii_lowercase() || c.is_ascii_digit());
+        let edge =
+            |c: Option<char>| c.is_some_and(|c| c.is_ascii_lowercase() || c.is_ascii_digit());
         edge(name.chars().next())
             && edge(name.chars().last())
             && name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-')
     };
     for (flag, name) in [("--name", &args.name), ("--namespace", &args.namespace)] {
         if !good(name) || name.len() > 40 {
-            return usage(format!("{flag} {name:?}: must be at most 40 lowercase letters, digits and '-'"));
+            return usage(format!(
+                "{flag} {name:?}: must be at most 40 lowercase letters, digits and '-'"
+            ));
         }
     }
     if let Some(size) = args.size.filter(|size| !(1..=9).contains(size)) {
@@ -39,10 +44,13 @@ pub(super) fn check_arguments(args: &PivotArgs) -> Result<(), PivotError> {
     if let Some(version) = &args.etcd_version
         && semver::Version::parse(version.strip_prefix('v').unwrap_or(version)).is_err()
     {
-        return usage(format!("--etcd-version {version:?}: must be an etcd version such as 3.6.16"));
+        return usage(format!(
+            "--etcd-version {version:?}: must be an etcd version such as 3.6.16"
+        ));
     }
     if let Some(endpoint) = &args.boot_endpoint {
-        let address = endpoint.strip_prefix("https://").and_then(|a| a.parse::<std::net::SocketAddr>().ok());
+        let address =
+            endpoint.strip_prefix("https://").and_then(|a| a.parse::<std::net::SocketAddr>().ok());
         if address.is_none() {
             return usage(format!(
                 "--boot-endpoint {endpoint:?}: must be https://<IP>:<port>; plain HTTP and host names are not supported"
@@ -57,7 +65,10 @@ pub(super) async fn post(api: &Api<EtcdCluster>, args: &PivotArgs) -> Result<i64
     let found = api.get_opt(&args.name).await.map_err(refused_or_silent)?;
     let Some(found) = found else {
         if args.abort {
-            return Err(PivotError::Refused(format!("there is no EtcdCluster {} to abort", args.name)));
+            return Err(PivotError::Refused(format!(
+                "there is no EtcdCluster {} to abort",
+                args.name
+            )));
         }
         let Some(endpoint) = &args.boot_endpoint else {
             return Err(PivotError::Usage(format!(
@@ -68,21 +79,30 @@ pub(super) async fn post(api: &Api<EtcdCluster>, args: &PivotArgs) -> Result<i64
         match api.create(&PostParams::default(), &object(args, endpoint)).await {
             // The same command is running on another node.
             Err(kube::Error::Api(status)) if status.code == 409 => {}
-            created => return Ok(created.map_err(refused_or_silent)?.metadata.generation.unwrap_or(0)),
+            created => {
+                return Ok(created.map_err(refused_or_silent)?.metadata.generation.unwrap_or(0));
+            }
         }
         return adopt(api, args, &api.get(&args.name).await.map_err(refused_or_silent)?).await;
     };
     adopt(api, args, &found).await
 }
 
-async fn adopt(api: &Api<EtcdCluster>, args: &PivotArgs, found: &EtcdCluster) -> Result<i64, PivotError> {
+async fn adopt(
+    api: &Api<EtcdCluster>,
+    args: &PivotArgs,
+    found: &EtcdCluster,
+) -> Result<i64, PivotError> {
     let Some(hosted) = &found.spec.self_hosted else {
         return Err(PivotError::Refused(format!(
             "EtcdCluster {} exists without spec.selfHosted, so it is not this cluster's datastore",
             args.name
         )));
     };
-    let other = args.boot_endpoint.as_ref().filter(|endpoint| **endpoint != hosted.boot_member_client_endpoint);
+    let other = args
+        .boot_endpoint
+        .as_ref()
+        .filter(|endpoint| **endpoint != hosted.boot_member_client_endpoint);
     let is_out = Judge::is_boot_removed(found);
     if let Some(endpoint) = other
         && !(is_out && args.restored)
@@ -107,16 +127,23 @@ async fn adopt(api: &Api<EtcdCluster>, args: &PivotArgs, found: &EtcdCluster) ->
     if is_out {
         // After a restore the status is stale. This change has no effect any more, but forces a fresh status.
         let patch = json!({"spec": {"selfHosted": {"holdBootRemoval": true}}});
-        api.patch(&args.name, &PatchParams::default(), &Patch::Merge(patch)).await.map_err(refused_or_silent)?;
+        api.patch(&args.name, &PatchParams::default(), &Patch::Merge(patch))
+            .await
+            .map_err(refused_or_silent)?;
     }
     // Resume after a timeout or a check.
-    let mut hosted = json!({"holdBootRemoval": false, "preflightOnly": args.check, "abort": args.abort});
+    let mut hosted =
+        json!({"holdBootRemoval": false, "preflightOnly": args.check, "abort": args.abort});
     if let Some(fields) = hosted.as_object_mut() {
         fields.extend(stop_boot(args).map(|stop| ("stopBoot".to_owned(), json!(stop))));
-        fields.extend(other.map(|endpoint| ("bootMemberClientEndpoint".to_owned(), json!(endpoint))));
+        fields
+            .extend(other.map(|endpoint| ("bootMemberClientEndpoint".to_owned(), json!(endpoint))));
     }
     let patch = json!({"spec": {"selfHosted": hosted}});
-    let patched = api.patch(&args.name, &PatchParams::default(), &Patch::Merge(patch)).await.map_err(refused_or_silent)?;
+    let patched = api
+        .patch(&args.name, &PatchParams::default(), &Patch::Merge(patch))
+        .await
+        .map_err(refused_or_silent)?;
     Ok(patched.metadata.generation.unwrap_or(0))
 }
 
@@ -125,10 +152,20 @@ fn stop_boot(args: &PivotArgs) -> Option<StopBoot> {
 }
 
 /// Whether boot etcd runs outside the cluster's nodes with no command to stop it. `None` = not known yet.
-pub(super) async fn is_removed_alive(client: Client, args: &PivotArgs, generation: i64, cluster: &EtcdCluster) -> Option<bool> {
+pub(super) async fn is_removed_alive(
+    client: Client,
+    args: &PivotArgs,
+    generation: i64,
+    cluster: &EtcdCluster,
+) -> Option<bool> {
     let hosted = cluster.spec.self_hosted.as_ref()?;
-    let status = cluster.status.as_ref().filter(|status| status.observed_generation >= generation)?;
-    if args.abort || hosted.stop_boot.is_some() || hosted.skip_boot_member_removal || Judge::is_boot_removed(cluster) {
+    let status =
+        cluster.status.as_ref().filter(|status| status.observed_generation >= generation)?;
+    if args.abort
+        || hosted.stop_boot.is_some()
+        || hosted.skip_boot_member_removal
+        || Judge::is_boot_removed(cluster)
+    {
         return Some(false);
     }
     // The controller creates boot etcd's EtcdMember, if any, in the reconcile that records its member ID.
@@ -140,13 +177,20 @@ pub(super) async fn is_removed_alive(client: Client, args: &PivotArgs, generatio
 
 /// A flag that differs from the existing EtcdCluster must not be ignored silently.
 fn differing(args: &PivotArgs, spec: &EtcdClusterSpec) -> Result<(), PivotError> {
-    let size =
-        args.size.filter(|size| *size != spec.size).map(|size| ("--size", "spec.size", spec.size.to_string(), size.to_string()));
+    let size = args
+        .size
+        .filter(|size| *size != spec.size)
+        .map(|size| ("--size", "spec.size", spec.size.to_string(), size.to_string()));
     let plain = |version: &String| version.trim_start_matches('v').to_owned();
-    let version = args.etcd_version.as_ref().map(plain).filter(|version| version != spec.plain_version());
-    let version = version.map(|version| ("--etcd-version", "spec.version", spec.version.clone(), format!("\"{version}\"")));
+    let version =
+        args.etcd_version.as_ref().map(plain).filter(|version| version != spec.plain_version());
+    let version = version.map(|version| {
+        ("--etcd-version", "spec.version", spec.version.clone(), format!("\"{version}\""))
+    });
     let repository = args.repository.clone().filter(|repository| *repository != spec.repository);
-    let repository = repository.map(|own| ("--repository", "spec.repository", spec.repository.clone(), format!("\"{own}\"")));
+    let repository = repository.map(|own| {
+        ("--repository", "spec.repository", spec.repository.clone(), format!("\"{own}\""))
+    });
     if let Some((flag, field, has, wanted)) = size.or(version).or(repository) {
         let path = field.trim_start_matches("spec.");
         return Err(PivotError::Refused(format!(
@@ -167,22 +211,42 @@ fn differing(args: &PivotArgs, spec: &EtcdClusterSpec) -> Result<(), PivotError>
 }
 
 /// The EtcdMembers of the cluster.
-pub(super) async fn members(args: &PivotArgs, client: Client) -> Result<Vec<EtcdMember>, PivotError> {
+pub(super) async fn members(
+    args: &PivotArgs,
+    client: Client,
+) -> Result<Vec<EtcdMember>, PivotError> {
     let members: Api<EtcdMember> = Api::namespaced(client, &args.namespace);
     let selector = format!("etcd.database.coreos.com/cluster={}", args.name);
-    Ok(members.list(&ListParams::default().labels(&selector)).await.map_err(refused_or_silent)?.items)
+    Ok(members
+        .list(&ListParams::default().labels(&selector))
+        .await
+        .map_err(refused_or_silent)?
+        .items)
 }
 
 /// The node, name, result and message of a preflight check.
 pub(super) type CheckResult = [String; 4];
 
 /// The preflight checks that the agents reported.
-pub(super) async fn checks(args: &PivotArgs, client: Client) -> Result<Vec<CheckResult>, PivotError> {
+pub(super) async fn checks(
+    args: &PivotArgs,
+    client: Client,
+) -> Result<Vec<CheckResult>, PivotError> {
     let mut results = Vec::new();
     for member in members(args, client).await? {
-        for check in member.status.and_then(|status| status.preflight).map(|preflight| preflight.checks).unwrap_or_default() {
+        for check in member
+            .status
+            .and_then(|status| status.preflight)
+            .map(|preflight| preflight.checks)
+            .unwrap_or_default()
+        {
             let result = if check.ok { "ok" } else { "FAILED" };
-            results.push([member.spec.node_name.clone(), check.name, result.to_owned(), check.message]);
+            results.push([
+                member.spec.node_name.clone(),
+                check.name,
+                result.to_owned(),
+                check.message,
+            ]);
         }
     }
     results.sort();
@@ -197,11 +261,17 @@ fn object(args: &PivotArgs, endpoint: &str) -> EtcdCluster {
         stop_boot: stop_boot(args),
         ..SelfHosted::default()
     };
-    let tls = args.ca_secret.clone().map(|secret_name| TlsPolicy { ca: Some(CaRef { secret_name }), static_: None });
+    let tls = args
+        .ca_secret
+        .clone()
+        .map(|secret_name| TlsPolicy { ca: Some(CaRef { secret_name }), static_: None });
     let spec = EtcdClusterSpec {
         size: args.size.unwrap_or(DEFAULT_SIZE),
         // The CRD's default.
-        version: args.etcd_version.clone().unwrap_or_else(etcd_operator_api::cluster::default_version),
+        version: args
+            .etcd_version
+            .clone()
+            .unwrap_or_else(etcd_operator_api::cluster::default_version),
         repository: args.repository.clone().unwrap_or_default(),
         paused: false,
         pod: None,
@@ -213,19 +283,30 @@ fn object(args: &PivotArgs, endpoint: &str) -> EtcdCluster {
         restore: None,
     };
     EtcdCluster {
-        metadata: ObjectMeta { name: Some(args.name.clone()), namespace: Some(args.namespace.clone()), ..ObjectMeta::default() },
+        metadata: ObjectMeta {
+            name: Some(args.name.clone()),
+            namespace: Some(args.namespace.clone()),
+            ..ObjectMeta::default()
+        },
         spec,
         status: None,
     }
 }
 
 /// After a check, deletes the EtcdCluster and those EtcdMembers that run no member.
-pub(super) async fn take_back(api: &Api<EtcdCluster>, args: &PivotArgs, client: Client) -> Result<(), PivotError> {
+pub(super) async fn take_back(
+    api: &Api<EtcdCluster>,
+    args: &PivotArgs,
+    client: Client,
+) -> Result<(), PivotError> {
     api.delete(&args.name, &DeleteParams::default()).await.map_err(refused_or_silent)?;
     let list = members(args, client.clone()).await?;
     let members: Api<EtcdMember> = Api::namespaced(client, &args.namespace);
     for member in list.iter().filter(|m| m.spec.role != Role::Member) {
-        members.delete(&member.name_any(), &DeleteParams::default()).await.map_err(refused_or_silent)?;
+        members
+            .delete(&member.name_any(), &DeleteParams::default())
+            .await
+            .map_err(refused_or_silent)?;
     }
     Ok(())
 }
@@ -234,17 +315,19 @@ pub(super) async fn take_back(api: &Api<EtcdCluster>, args: &PivotArgs, client: 
 /// a pivot with two voters, which tolerate no failure.
 pub(super) async fn hold(api: &Api<EtcdCluster>, args: &PivotArgs, waiting_for: String) -> End {
     let patch = json!({"spec": {"selfHosted": {"holdBootRemoval": true}}});
-    let mut cluster = match api.patch(&args.name, &PatchParams::default(), &Patch::Merge(patch)).await {
-        Ok(cluster) => cluster,
-        Err(error) => return End::TimedOutUnknown { why: error.to_string(), waiting_for },
-    };
+    let mut cluster =
+        match api.patch(&args.name, &PatchParams::default(), &Patch::Merge(patch)).await {
+            Ok(cluster) => cluster,
+            Err(error) => return End::TimedOutUnknown { why: error.to_string(), waiting_for },
+        };
     let generation = cluster.metadata.generation;
     let asked = clock::instant();
     loop {
         if Judge::is_boot_stopped(&cluster) {
             return End::TimedOutBootStopped { waiting_for };
         }
-        let is_seen = cluster.status.as_ref().map(|status| status.observed_generation) >= generation;
+        let is_seen =
+            cluster.status.as_ref().map(|status| status.observed_generation) >= generation;
         let goes_on = is_one_of_two_voters(&cluster);
         if is_seen && !goes_on {
             return End::TimedOutBootInCharge { waiting_for, is_held: true };
@@ -265,14 +348,17 @@ pub(super) async fn hold(api: &Api<EtcdCluster>, args: &PivotArgs, waiting_for: 
 /// Whether a single new member votes alongside boot etcd.
 fn is_one_of_two_voters(cluster: &EtcdCluster) -> bool {
     let status = cluster.status.clone().unwrap_or_default();
-    cluster.spec.size == 1 && status.member_states.iter().filter(|member| member.role != MemberRole::Learner).count() == 2
+    cluster.spec.size == 1
+        && status.member_states.iter().filter(|member| member.role != MemberRole::Learner).count()
+            == 2
 }
 
 fn refused_or_silent(error: kube::Error) -> PivotError {
     match error {
-        kube::Error::Api(status) if status.code == 404 => {
-            PivotError::Refused(format!("{}; install the operator first (etcd-operator install)", status.message))
-        }
+        kube::Error::Api(status) if status.code == 404 => PivotError::Refused(format!(
+            "{}; install the operator first (etcd-operator install)",
+            status.message
+        )),
         // These statuses say nothing about the request itself.
         kube::Error::Api(status) if [401, 429].contains(&status.code) || status.code >= 500 => {
             PivotError::Api(status.message.clone())
@@ -294,7 +380,10 @@ mod tests {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         drop(listener);
-        let api = Api::namespaced(Client::try_from(kube::Config::new(url.parse().unwrap())).unwrap(), "kube-system");
+        let api = Api::namespaced(
+            Client::try_from(kube::Config::new(url.parse().unwrap())).unwrap(),
+            "kube-system",
+        );
         let args = PivotArgs::augment_args(Command::new("pivot")).get_matches_from(["pivot"]);
         let end = hold(&api, &PivotArgs::from_arg_matches(&args).unwrap(), "the gate".into()).await;
         assert!(matches!(end, End::TimedOutUnknown { .. }), "{end:?}");

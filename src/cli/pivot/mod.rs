@@ -225,7 +225,13 @@ async fn watch(
     stops_boot: &AtomicBool,
     progress: &Progress,
 ) -> End {
-    let mut judge = Judge::new(args.check, args.abort, generation, clock::instant(), Duration::from_secs(args.timeout));
+    let mut judge = Judge::new(
+        args.check,
+        args.abort,
+        generation,
+        clock::instant(),
+        Duration::from_secs(args.timeout),
+    );
     loop {
         let asked = clock::instant();
         match api.get_opt(&args.name).await {
@@ -241,15 +247,22 @@ async fn watch(
                 stops_boot.store(is_busy, Ordering::SeqCst);
                 match (judge.judge(&cluster), &boot) {
                     (Some(End::Held { .. }), _) if is_busy => {}
-                    (Some(End::Done { .. }), Boot::Attended(_)) if boot_command::is_to_be_killed(&cluster) => {}
-                    (Some(End::Done { .. }), Boot::Attended(_)) if Judge::is_boot_removed(&cluster) => {
+                    (Some(End::Done { .. }), Boot::Attended(_))
+                        if boot_command::is_to_be_killed(&cluster) => {}
+                    (Some(End::Done { .. }), Boot::Attended(_))
+                        if Judge::is_boot_removed(&cluster) =>
+                    {
                         return End::Done { what: boot_command::DONE };
                     }
                     (Some(end), _) => return end,
                     (None, _) => {}
                 }
             }
-            Ok(None) => return End::Refused { why: format!("EtcdCluster {} was deleted during the pivot", args.name) },
+            Ok(None) => {
+                return End::Refused {
+                    why: format!("EtcdCluster {} was deleted during the pivot", args.name),
+                };
+            }
             Err(error) => {
                 progress.show_error(&error);
                 if let Boot::Attended(attendant) = &mut boot
@@ -278,7 +291,9 @@ async fn attend(
     match boot {
         Boot::Attended(attendant) => attendant.look(api, &args.name, cluster).await,
         Boot::LeftToOthers => {
-            let is_alive = cluster::is_removed_alive(api.clone().into_client(), args, generation, cluster).await?;
+            let is_alive =
+                cluster::is_removed_alive(api.clone().into_client(), args, generation, cluster)
+                    .await?;
             *boot = Boot::Known;
             is_alive.then(|| {
                 "Warning: boot etcd does not run on a node of this cluster, so it will be removed while it is running. \

@@ -65,9 +65,25 @@ pub(super) struct Judge {
 }
 
 impl Judge {
-    pub(super) fn new(check: bool, abort: bool, generation: i64, now: Instant, timeout: Duration) -> Self {
-        let waiting_for = "the controller has not reconciled the EtcdCluster; check that it is running".to_owned();
-        Self { check, abort, generation, deadline: now + timeout, held: None, boot_stopped: false, waiting_for }
+    pub(super) fn new(
+        check: bool,
+        abort: bool,
+        generation: i64,
+        now: Instant,
+        timeout: Duration,
+    ) -> Self {
+        let waiting_for =
+            "the controller has not reconciled the EtcdCluster; check that it is running"
+                .to_owned();
+        Self {
+            check,
+            abort,
+            generation,
+            deadline: now + timeout,
+            held: None,
+            boot_stopped: false,
+            waiting_for,
+        }
     }
 
     pub(super) fn judge(&mut self, cluster: &EtcdCluster) -> Option<End> {
@@ -80,21 +96,46 @@ impl Judge {
         }
         let pivot = status.pivot.clone().unwrap_or_default();
         self.boot_stopped = Self::is_boot_stopped(cluster);
-        self.waiting_for =
-            format!("{}: {}", pivot.phase, if status.message.is_empty() { &status.reason } else { &status.message });
+        self.waiting_for = format!(
+            "{}: {}",
+            pivot.phase,
+            if status.message.is_empty() { &status.reason } else { &status.message }
+        );
         let ready = status.conditions.iter().any(|c| c.type_ == "Ready" && c.status == "True");
-        let boot = cluster.spec.self_hosted.as_ref().map(|s| s.boot_member_client_endpoint.clone()).unwrap_or_default();
+        let boot = cluster
+            .spec
+            .self_hosted
+            .as_ref()
+            .map(|s| s.boot_member_client_endpoint.clone())
+            .unwrap_or_default();
         match pivot.phase.as_str() {
-            "PreflightPassed" if self.check => return Some(End::Done { what: "all checks passed; nothing was changed" }),
-            "Aborted" if self.abort => return Some(End::Done { what: "boot etcd is the only member again" }),
+            "PreflightPassed" if self.check => {
+                return Some(End::Done { what: "all checks passed; nothing was changed" });
+            }
+            "Aborted" if self.abort => {
+                return Some(End::Done { what: "boot etcd is the only member again" });
+            }
             "Complete" if self.abort => {
-                return Some(End::Refused { why: "boot etcd has already been removed, so the pivot cannot be aborted".into() });
+                return Some(End::Refused {
+                    why: "boot etcd has already been removed, so the pivot cannot be aborted"
+                        .into(),
+                });
             }
             // The phase is not enough: boot etcd must be gone from the member list and the endpoints, and all members ready.
-            "Complete" if ready && pivot.boot_removed.is_some() && !status.endpoints.contains(&boot) => {
-                return Some(End::Done { what: "boot etcd is removed and all members are healthy" });
+            "Complete"
+                if ready && pivot.boot_removed.is_some() && !status.endpoints.contains(&boot) =>
+            {
+                return Some(End::Done {
+                    what: "boot etcd is removed and all members are healthy",
+                });
             }
-            "BootKept" if cluster.spec.self_hosted.as_ref().is_some_and(|s| s.skip_boot_member_removal) => {
+            "BootKept"
+                if cluster
+                    .spec
+                    .self_hosted
+                    .as_ref()
+                    .is_some_and(|s| s.skip_boot_member_removal) =>
+            {
                 return Some(End::Done {
                     what: "all members have joined; boot etcd stays a member because spec.selfHosted.skipBootMemberRemoval is \
                          set",
@@ -107,7 +148,11 @@ impl Judge {
 
     /// Whether boot etcd has been removed.
     pub(super) fn is_boot_removed(cluster: &EtcdCluster) -> bool {
-        cluster.status.as_ref().and_then(|s| s.pivot.as_ref()).is_some_and(|p| p.boot_removed.is_some())
+        cluster
+            .status
+            .as_ref()
+            .and_then(|s| s.pivot.as_ref())
+            .is_some_and(|p| p.boot_removed.is_some())
     }
 
     /// Whether boot etcd is being stopped or has been removed.
@@ -129,11 +174,14 @@ impl Judge {
             }
         };
         let limit = match hold {
-            HoldReason::EtcdUnreachable | HoldReason::BootUnreachable | HoldReason::ToleranceTooLow => SILENCE_COUNTS_AFTER,
+            HoldReason::EtcdUnreachable
+            | HoldReason::BootUnreachable
+            | HoldReason::ToleranceTooLow => SILENCE_COUNTS_AFTER,
             HoldReason::NotEnoughNodes => WANT_OF_NODES_COUNTS_AFTER,
             _ => HOLD_COUNTS_AFTER,
         };
-        (now - since >= limit).then(|| End::Held { reason: reason.to_owned(), next_step: message.to_owned() })
+        (now - since >= limit)
+            .then(|| End::Held { reason: reason.to_owned(), next_step: message.to_owned() })
     }
 
     pub(super) fn out_of_time(&self) -> Option<End> {
@@ -168,7 +216,11 @@ mod tests {
         };
         cluster.status = Some(EtcdClusterStatus {
             observed_generation: 1,
-            pivot: Some(PivotStatus { phase: phase.into(), boot_removed: removed.then(|| "t".into()), ..PivotStatus::default() }),
+            pivot: Some(PivotStatus {
+                phase: phase.into(),
+                boot_removed: removed.then(|| "t".into()),
+                ..PivotStatus::default()
+            }),
             conditions: vec![condition],
             ..EtcdClusterStatus::default()
         });
@@ -191,22 +243,31 @@ mod tests {
 
     #[test]
     fn a_status_of_an_older_generation_is_no_outcome() {
-        let mut judge = Judge::new(false, false, 2, crate::clock::instant(), Duration::from_secs(60));
+        let mut judge =
+            Judge::new(false, false, 2, crate::clock::instant(), Duration::from_secs(60));
         assert_eq!(judge.judge(&cluster("Complete", true, true)), None);
     }
 
     #[test]
     fn a_hold_is_no_outcome_while_it_may_pass_by_itself() {
-        for (reason, too_early, late) in [("InvalidSpec", 4, 5), ("NotEnoughNodes", 29, 30), ("BootUnreachable", 59, 60)] {
+        for (reason, too_early, late) in
+            [("InvalidSpec", 4, 5), ("NotEnoughNodes", 29, 30), ("BootUnreachable", 59, 60)]
+        {
             let (mut judge, start) = (judge(), crate::clock::instant());
-            let after = |seconds| judge.held(reason, "", start + Duration::from_secs(seconds)).map(|end| end.exit_code());
+            let after = |seconds| {
+                judge
+                    .held(reason, "", start + Duration::from_secs(seconds))
+                    .map(|end| end.exit_code())
+            };
             assert_eq!([0, too_early, late].map(after), [None, None, Some(3)], "{reason}");
         }
     }
 
     #[test]
     fn a_timeout_says_whether_boot_was_stopped() {
-        for (phase, removed, code) in [("Joining", false, 4), ("RemovingBoot", false, 5), ("Tombstone", true, 5)] {
+        for (phase, removed, code) in
+            [("Joining", false, 4), ("RemovingBoot", false, 5), ("Tombstone", true, 5)]
+        {
             let mut judge = Judge::new(false, false, 1, crate::clock::instant(), Duration::ZERO);
             assert_eq!(judge.judge(&cluster(phase, false, removed)), None);
             assert_eq!(judge.out_of_time().unwrap().exit_code(), code, "{phase}");

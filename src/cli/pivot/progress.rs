@@ -49,12 +49,21 @@ impl Progress {
             Output::Json => Sink::Json,
             Output::Text => {
                 outln!("{}", summary::heading(args));
-                LiveText::on_stdout()
-                    .map_or_else(|| Sink::Log(Log::default()), |live| Sink::Terminal(live, Theme::from_environment()))
+                LiveText::on_stdout().map_or_else(
+                    || Sink::Log(Log::default()),
+                    |live| Sink::Terminal(live, Theme::from_environment()),
+                )
             }
         };
         let checklist = Checklist::new(args.goal(), &args.namespace, generation);
-        let state = State { started: clock::instant(), checklist, members: Vec::new(), sink, is_suspended: false, last: None };
+        let state = State {
+            started: clock::instant(),
+            checklist,
+            members: Vec::new(),
+            sink,
+            is_suspended: false,
+            last: None,
+        };
         Self(Arc::new(Mutex::new(state)))
     }
 
@@ -77,7 +86,8 @@ impl Progress {
         let state = &mut *self.state();
         state.checklist.observe_error(state.started.elapsed(), error.to_string());
         if matches!(state.sink, Sink::Json) {
-            state.print_json(json!({"note": format!("the Kubernetes API is unreachable: {error}")}));
+            state
+                .print_json(json!({"note": format!("the Kubernetes API is unreachable: {error}")}));
         }
     }
 
@@ -99,7 +109,9 @@ impl Progress {
         } else if state.is_due(text) {
             match &state.sink {
                 Sink::Terminal(live, _) => live.print_above(&one_line(text)),
-                Sink::Log(_) | Sink::Json | Sink::Closed => outln!("{}", render::log_line(state.started.elapsed(), text)),
+                Sink::Log(_) | Sink::Json | Sink::Closed => {
+                    outln!("{}", render::log_line(state.started.elapsed(), text))
+                }
             }
         }
     }
@@ -139,13 +151,19 @@ impl Progress {
     pub(super) fn finish(&self, args: &PivotArgs, end: &End) {
         let state = self.state();
         match args.output {
-            Output::Text => outln!("{}", summary::text(args, end, state.started.elapsed(), state.checklist.etcd_servers())),
+            Output::Text => outln!(
+                "{}",
+                summary::text(args, end, state.started.elapsed(), state.checklist.etcd_servers())
+            ),
             Output::Json => outln!("{}", summary::json(args, end)),
         }
     }
 
     /// Wraps a command that writes to the terminal, so that the checklist is hidden while it runs.
-    pub(super) fn suspended_during(&self, command: impl BootCommand + 'static) -> Arc<dyn BootCommand> {
+    pub(super) fn suspended_during(
+        &self,
+        command: impl BootCommand + 'static,
+    ) -> Arc<dyn BootCommand> {
         Arc::new(Suspending { progress: self.clone(), command })
     }
 }
@@ -172,7 +190,10 @@ impl State {
 
     /// Whether `text` is new or should be repeated. If so, it counts as printed.
     fn is_due(&mut self, text: &str) -> bool {
-        let is_due = self.last.as_ref().is_none_or(|(last, at)| last != text || at.elapsed() >= REPEAT_AFTER);
+        let is_due = self
+            .last
+            .as_ref()
+            .is_none_or(|(last, at)| last != text || at.elapsed() >= REPEAT_AFTER);
         if is_due {
             self.last = Some((text.to_owned(), clock::instant()));
         }
@@ -181,7 +202,8 @@ impl State {
 }
 
 fn status_json(cluster: &EtcdCluster) -> Value {
-    let Some(status) = cluster.status.as_ref().filter(|status| status.observed_generation != 0) else {
+    let Some(status) = cluster.status.as_ref().filter(|status| status.observed_generation != 0)
+    else {
         return json!({"note": "waiting for the controller"});
     };
     let phase = status.pivot.as_ref().map(|pivot| pivot.phase.as_str()).unwrap_or_default();

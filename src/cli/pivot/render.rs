@@ -13,20 +13,33 @@ const TITLE_WIDTH: usize = 34;
 
 /// The checklist, the members and the notice. There is no final newline.
 pub(super) fn screen(frame: &Frame, theme: Theme) -> String {
-    let mut lines: Vec<String> = frame.items.iter().map(|item| item_line(frame, item, theme)).collect();
+    let mut lines: Vec<String> =
+        frame.items.iter().map(|item| item_line(frame, item, theme)).collect();
     if !frame.members.is_empty() {
         let row = |member: &Member| [format!("  {}", member.name), member_state(member)];
         lines.push(String::new());
-        lines.extend(table(&frame.members.iter().map(row).collect::<Vec<_>>()).lines().map(str::to_owned));
+        lines.extend(
+            table(&frame.members.iter().map(row).collect::<Vec<_>>()).lines().map(str::to_owned),
+        );
     }
     let active = frame.items.iter().find(|item| item.mark == Mark::Active);
     if let Some(notice) = &frame.notice {
         let color = if notice.kind == NoticeKind::Slow { Color::Yellow } else { Color::Red };
-        lines.extend([String::new(), theme.paint(color, &one_line(&notice.text)), printable(&notice.advice)]);
+        lines.extend([
+            String::new(),
+            theme.paint(color, &one_line(&notice.text)),
+            printable(&notice.advice),
+        ]);
     } else if let Some(remark) = active.and_then(|item| item.stage.remark()) {
         lines.extend([String::new(), theme.paint(Color::Dim, &format!("This step {remark}."))]);
     } else if frame.items.iter().all(|item| item.mark == Mark::Pending) {
-        lines.extend([String::new(), theme.paint(Color::Dim, &format!("Waiting for the controller ({})", duration(frame.now)))]);
+        lines.extend([
+            String::new(),
+            theme.paint(
+                Color::Dim,
+                &format!("Waiting for the controller ({})", duration(frame.now)),
+            ),
+        ]);
     }
     lines.join("\n")
 }
@@ -38,7 +51,9 @@ fn item_line(frame: &Frame, item: &Item, theme: Theme) -> String {
         Mark::Pending => return theme.paint(Color::Dim, &format!("[ ] {title}")),
         Mark::Skipped => return theme.paint(Color::Dim, &format!("[-] {title} (skipped)")),
         Mark::Active if is_blocked => theme.paint(Color::Red, "!"),
-        Mark::Active => theme.paint(Color::Cyan, if theme.unicode { spinner(frame.now) } else { ">" }),
+        Mark::Active => {
+            theme.paint(Color::Cyan, if theme.unicode { spinner(frame.now) } else { ">" })
+        }
         Mark::Done => theme.paint(Color::Green, if theme.unicode { "✓" } else { "x" }),
     };
     match item.took {
@@ -92,7 +107,8 @@ impl Log {
     pub(super) fn changes(&mut self, frame: &Frame) -> Vec<String> {
         let (cleared, raised) = self.notice_changes(frame);
         let members = self.member_changes(frame);
-        let active = frame.items.iter().find(|item| item.mark == Mark::Active).map(|item| item.stage);
+        let active =
+            frame.items.iter().find(|item| item.mark == Mark::Active).map(|item| item.stage);
         let entered = active.filter(|_| active != self.stage);
         let title = entered.map(|stage| match stage.remark() {
             Some(remark) => format!("{} ({remark})", stage.title()),
@@ -101,7 +117,8 @@ impl Log {
         // The last member's promotion is seen together with the next stage, and belongs to the one before.
         let ends_a_stage = self.stage == Some(Stage::Join);
         self.stage = active;
-        let (before, after) = if ends_a_stage { (members, Vec::new()) } else { (Vec::new(), members) };
+        let (before, after) =
+            if ends_a_stage { (members, Vec::new()) } else { (Vec::new(), members) };
         let lines = cleared.into_iter().chain(before).chain(title).chain(after).chain(raised);
         lines.map(|text| log_line(frame.now, &text)).collect()
     }
@@ -109,13 +126,18 @@ impl Log {
     /// Changes of etcd's membership and of a voter's health.
     fn member_changes(&mut self, frame: &Frame) -> Vec<String> {
         let is_news = |member: &&Member| {
-            let before = self.members.iter().find(|before| before.name == member.name).map(|before| before.state);
+            let before = self
+                .members
+                .iter()
+                .find(|before| before.name == member.name)
+                .map(|before| before.state);
             match member.state {
                 Membership::Preparing | Membership::Prepared | Membership::Stopping => false,
                 Membership::Voter if member.name == BOOT && before.is_none() => false,
-                Membership::Learner | Membership::Voter | Membership::Unhealthy | Membership::Removed => {
-                    before != Some(member.state)
-                }
+                Membership::Learner
+                | Membership::Voter
+                | Membership::Unhealthy
+                | Membership::Removed => before != Some(member.state),
             }
         };
         let line = |member: &Member| format!("  {}: {}", member.name, state_name(member.state));
@@ -129,13 +151,16 @@ impl Log {
         let Some(notice) = &frame.notice else {
             let cleared = self.notice.take().and_then(|(logged, _)| match logged.kind {
                 NoticeKind::Blocked(reason) => Some(format!("No longer blocked ({reason})")),
-                NoticeKind::ApiUnreachable => Some("The Kubernetes API is reachable again".to_owned()),
+                NoticeKind::ApiUnreachable => {
+                    Some("The Kubernetes API is reachable again".to_owned())
+                }
                 NoticeKind::Slow => None,
             });
             return (cleared, Vec::new());
         };
         let is_logged = self.notice.as_ref().is_some_and(|(logged, at)| {
-            logged.kind == notice.kind && (logged == notice || frame.now.saturating_sub(*at) < NOTICE_REPEATS_AFTER)
+            logged.kind == notice.kind
+                && (logged == notice || frame.now.saturating_sub(*at) < NOTICE_REPEATS_AFTER)
         });
         if is_logged {
             return (None, Vec::new());

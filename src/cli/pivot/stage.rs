@@ -16,9 +16,13 @@ pub(super) enum Goal {
 
 impl Goal {
     pub(super) fn stages(self) -> &'static [Stage] {
-        use Stage::{Abort, Clients, Join, Leader, Preflight, Prepare, RemoveBoot, Snapshot, Verify};
+        use Stage::{
+            Abort, Clients, Join, Leader, Preflight, Prepare, RemoveBoot, Snapshot, Verify,
+        };
         match self {
-            Self::Pivot => &[Preflight, Snapshot, Prepare, Join, Clients, Verify, Leader, RemoveBoot],
+            Self::Pivot => {
+                &[Preflight, Snapshot, Prepare, Join, Clients, Verify, Leader, RemoveBoot]
+            }
             Self::KeepBoot => &[Preflight, Snapshot, Prepare, Join],
             Self::Check => &[Preflight],
             Self::Abort => &[Abort],
@@ -27,7 +31,8 @@ impl Goal {
 
     /// Whether boot etcd is kept is in the spec, not in the flags.
     pub(super) fn adjusted_to(self, cluster: &EtcdCluster) -> Self {
-        let keeps_boot = cluster.spec.self_hosted.as_ref().is_some_and(|hosted| hosted.skip_boot_member_removal);
+        let keeps_boot =
+            cluster.spec.self_hosted.as_ref().is_some_and(|hosted| hosted.skip_boot_member_removal);
         match self {
             Self::Pivot | Self::KeepBoot if keeps_boot => Self::KeepBoot,
             Self::Pivot | Self::KeepBoot => Self::Pivot,
@@ -110,11 +115,22 @@ impl Stage {
     pub(super) fn advice(self, namespace: &str) -> String {
         match self {
             Self::Preflight => {
-                format!("Check that the agents are running: kubectl -n {namespace} get pods -l app.kubernetes.io/component=agent")
+                format!(
+                    "Check that the agents are running: kubectl -n {namespace} get pods -l app.kubernetes.io/component=agent"
+                )
             }
-            Self::Prepare => format!("Check that the nodes can pull the etcd image: kubectl -n {namespace} get pods"),
-            Self::Clients => "Check that --etcd-servers of every API server lists the new members.".into(),
-            Self::Snapshot | Self::Join | Self::Verify | Self::Leader | Self::RemoveBoot | Self::Abort => {
+            Self::Prepare => format!(
+                "Check that the nodes can pull the etcd image: kubectl -n {namespace} get pods"
+            ),
+            Self::Clients => {
+                "Check that --etcd-servers of every API server lists the new members.".into()
+            }
+            Self::Snapshot
+            | Self::Join
+            | Self::Verify
+            | Self::Leader
+            | Self::RemoveBoot
+            | Self::Abort => {
                 format!("For details: kubectl -n {namespace} describe etcd,etcdmembers")
             }
         }

@@ -20,7 +20,12 @@ pub(super) fn heading(args: &PivotArgs) -> String {
 }
 
 /// The outcome for a reader. `etcd_servers` is the value for the API servers' flag of that name.
-pub(super) fn text(args: &PivotArgs, end: &End, took: Duration, etcd_servers: Option<String>) -> String {
+pub(super) fn text(
+    args: &PivotArgs,
+    end: &End,
+    took: Duration,
+    etcd_servers: Option<String>,
+) -> String {
     let subject = match args.goal() {
         Goal::Pivot | Goal::KeepBoot => "Pivot",
         Goal::Check => "Check",
@@ -29,12 +34,15 @@ pub(super) fn text(args: &PivotArgs, end: &End, took: Duration, etcd_servers: Op
     let result = match end {
         End::Done { .. } => "complete in",
         End::Held { .. } => "blocked after",
-        End::TimedOutBootInCharge { .. } | End::TimedOutBootStopped { .. } | End::TimedOutUnknown { .. } => "timed out after",
+        End::TimedOutBootInCharge { .. }
+        | End::TimedOutBootStopped { .. }
+        | End::TimedOutUnknown { .. } => "timed out after",
         End::Refused { .. } => "refused after",
         End::Interrupted => "interrupted after",
     };
-    let servers =
-        etcd_servers.map(|list| format!("\nConfigure the API servers with:\n  --etcd-servers={list}")).unwrap_or_default();
+    let servers = etcd_servers
+        .map(|list| format!("\nConfigure the API servers with:\n  --etcd-servers={list}"))
+        .unwrap_or_default();
     format!("{subject} {result} {}: {}{servers}", duration(took), message(args, end).join("\n"))
 }
 
@@ -57,9 +65,12 @@ pub(super) fn json(args: &PivotArgs, end: &End) -> Value {
 /// What happened and what to do next, as lines.
 fn message(args: &PivotArgs, end: &End) -> Vec<String> {
     let object = format!("-n {} etcd {}", args.namespace, args.name);
-    let hold = format!(r#"  kubectl patch {object} --type=merge -p '{{"spec":{{"selfHosted":{{"holdBootRemoval":true}}}}}}'"#);
+    let hold = format!(
+        r#"  kubectl patch {object} --type=merge -p '{{"spec":{{"selfHosted":{{"holdBootRemoval":true}}}}}}'"#
+    );
     let sentence = |text: &str| format!("{}.", text.trim_end_matches('.'));
-    let timed_out = |what: &str, status: &str| vec![what.to_owned(), format!("Last status: {status}")];
+    let timed_out =
+        |what: &str, status: &str| vec![what.to_owned(), format!("Last status: {status}")];
     match end {
         End::Done { what } => vec![sentence(what)],
         // A check deletes its EtcdCluster, so nothing continues.
@@ -70,16 +81,20 @@ fn message(args: &PivotArgs, end: &End) -> Vec<String> {
         End::Interrupted if args.check => vec!["nothing was changed.".into()],
         End::Held { reason, next_step } => vec![
             format!("{reason}: {}", sentence(next_step)),
-            "The operator continues once that is resolved. To keep it from removing boot etcd:".into(),
+            "The operator continues once that is resolved. To keep it from removing boot etcd:"
+                .into(),
             hold,
         ],
         End::TimedOutBootInCharge { waiting_for, is_held: true } => timed_out(
             "boot etcd is still a member and will not be removed (holdBootRemoval is set). Run the command again to continue.",
             waiting_for,
         ),
-        End::TimedOutBootInCharge { waiting_for, is_held: false } => {
-            timed_out(&format!("boot etcd is still a member, and the operator continues (kubectl get {object})."), waiting_for)
-        }
+        End::TimedOutBootInCharge { waiting_for, is_held: false } => timed_out(
+            &format!(
+                "boot etcd is still a member, and the operator continues (kubectl get {object})."
+            ),
+            waiting_for,
+        ),
         End::TimedOutBootStopped { waiting_for } => timed_out(
             "boot etcd was stopped, and the remaining steps have not finished. Run the command again to follow them.",
             waiting_for,

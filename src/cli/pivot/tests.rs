@@ -42,7 +42,8 @@ const NORMAL: &[Step] = &[
 ];
 
 fn objects(&(_, phase, reason, members): &Step) -> (EtcdCluster, Vec<EtcdMember>) {
-    let members: Vec<(&str, &str)> = members.split_whitespace().map(|member| member.split_once('=').unwrap()).collect();
+    let members: Vec<(&str, &str)> =
+        members.split_whitespace().map(|member| member.split_once('=').unwrap()).collect();
     let listed = members.iter().filter(|(_, state)| !["pod", "ready"].contains(state)).map(|&(name, state)| {
         let (node, role) = match (name, state) {
             ("boot", _) => ("cp1", "Boot"),
@@ -58,7 +59,11 @@ fn objects(&(_, phase, reason, members): &Step) -> (EtcdCluster, Vec<EtcdMember>
     let hosted = json!({"bootMemberClientEndpoint": "https://10.0.0.1:12379", "skipBootMemberRemoval": phase == "BootKept"});
     let seated = members.iter().filter(|(name, _)| *name != "boot").map(|&(node, state)| {
         let keeper = (state != "pod").then(|| json!({"etcdVersion": "3.6.16"}));
-        object("EtcdMember", json!({"clusterName": "e", "nodeName": node, "role": "Member"}), json!({"keeper": keeper}))
+        object(
+            "EtcdMember",
+            json!({"clusterName": "e", "nodeName": node, "role": "Member"}),
+            json!({"keeper": keeper}),
+        )
     });
     (object("EtcdCluster", json!({"selfHosted": hosted}), status), seated.collect())
 }
@@ -71,7 +76,8 @@ fn object<K: serde::de::DeserializeOwned>(kind: &str, spec: Value, status: Value
 
 /// Observes the steps once a second, up to and including `until`. The phase `Error` is a failed read.
 fn run(goal: Goal, steps: &[Step], until: u64) -> (Checklist, String) {
-    let (mut checklist, mut log, mut lines) = (Checklist::new(goal, "ns", 1), Log::default(), Vec::new());
+    let (mut checklist, mut log, mut lines) =
+        (Checklist::new(goal, "ns", 1), Log::default(), Vec::new());
     for second in 0..=until {
         let now = Duration::from_secs(second);
         match steps.iter().rfind(|step| step.0 <= second) {
@@ -92,7 +98,8 @@ fn frame(steps: &[Step], at: u64) -> Frame {
 }
 
 fn args(flags: &[&str]) -> PivotArgs {
-    let matches = PivotArgs::augment_args(Command::new("pivot")).get_matches_from([&["pivot"], flags].concat());
+    let matches = PivotArgs::augment_args(Command::new("pivot"))
+        .get_matches_from([&["pivot"], flags].concat());
     PivotArgs::from_arg_matches(&matches).unwrap()
 }
 
@@ -138,7 +145,10 @@ fn a_block_is_logged_at_once_and_a_wait_only_when_it_is_longer_than_normal() {
         ),
         (
             "a block that clears",
-            &[(0, "Preflight", "PreflightFailed", "boot=leader"), (3, "Preflight", "PreflightChecks", "boot=leader")],
+            &[
+                (0, "Preflight", "PreflightFailed", "boot=leader"),
+                (3, "Preflight", "PreflightChecks", "boot=leader"),
+            ],
             9,
             "
     0s  Running preflight checks
@@ -172,7 +182,10 @@ fn a_block_is_logged_at_once_and_a_wait_only_when_it_is_longer_than_normal() {
         ),
         (
             "a voter that fails late",
-            &[(0, "Gate", "", "boot=leader cp1=voter"), (2, "Joining", "VotersHealthy", "boot=leader cp1=down")],
+            &[
+                (0, "Gate", "", "boot=leader cp1=voter"),
+                (2, "Joining", "VotersHealthy", "boot=leader cp1=down"),
+            ],
             20,
             "
     0s  Verifying the members' data
@@ -197,7 +210,13 @@ fn a_block_is_logged_at_once_and_a_wait_only_when_it_is_longer_than_normal() {
         ),
         (
             "a short and a long API outage",
-            &[(0, "Gate", "", ""), (1, "Error", "", ""), (5, "Gate", "", ""), (6, "Error", "", ""), (20, "Gate", "", "")],
+            &[
+                (0, "Gate", "", ""),
+                (1, "Error", "", ""),
+                (5, "Gate", "", ""),
+                (6, "Error", "", ""),
+                (20, "Gate", "", ""),
+            ],
             21,
             "
     0s  Verifying the members' data
@@ -220,7 +239,11 @@ fn an_abort_logs_the_removals_and_may_wait_for_the_api_servers() {
         (146, "Aborted", "", "boot=leader"),
     ];
     let (mut checklist, log) = run(Goal::Abort, &steps, 146);
-    assert_text("log", &log, "    0s  Removing the new members\n    0s    cp1: voter\n 2m25s    cp1: removed\n");
+    assert_text(
+        "log",
+        &log,
+        "    0s  Removing the new members\n    0s    cp1: voter\n 2m25s    cp1: removed\n",
+    );
     checklist.complete(Duration::from_secs(146));
     assert_eq!(checklist.etcd_servers(), None);
 }
@@ -254,7 +277,12 @@ fn the_screen_has_a_line_per_stage_and_per_member() {
     assert!(fancy.starts_with("[\x1b[32m✓\x1b[0m] Running"), "{fancy}");
     let blocked = screen(&frame(&[(0, "Gate", "HashMismatch", ALL_JOINED)], 0), Theme::default());
     assert!(blocked.contains("[!] Verifying"), "{blocked}");
-    assert!(blocked.ends_with("Blocked (HashMismatch): the message\nSee HashMismatch in docs/runbooks/reasons.md"), "{blocked}");
+    assert!(
+        blocked.ends_with(
+            "Blocked (HashMismatch): the message\nSee HashMismatch in docs/runbooks/reasons.md"
+        ),
+        "{blocked}"
+    );
 }
 
 #[test]
@@ -280,7 +308,12 @@ fn only_a_complete_pivot_ends_with_the_etcd_servers() {
     let (mut checklist, _) = run(Goal::Pivot, NORMAL, 194);
     assert_eq!(checklist.etcd_servers(), None);
     checklist.complete(Duration::from_secs(194));
-    let text = summary::text(&args(&[]), &End::Done { what: "what" }, Duration::from_secs(194), checklist.etcd_servers());
+    let text = summary::text(
+        &args(&[]),
+        &End::Done { what: "what" },
+        Duration::from_secs(194),
+        checklist.etcd_servers(),
+    );
     let expected = "
 Pivot complete in 3m14s: what.
 Configure the API servers with:
@@ -292,7 +325,14 @@ Configure the API servers with:
 fn a_blocked_pivot_ends_with_the_reason_and_the_way_out() {
     let end = End::Held { reason: "BootTooOld".into(), next_step: "upgrade it".into() };
     let text = summary::text(&args(&[]), &end, Duration::from_secs(5), None);
-    assert!(text.starts_with("Pivot blocked after 5s: BootTooOld: upgrade it.\n") && text.contains("holdBootRemoval"), "{text}");
+    assert!(
+        text.starts_with("Pivot blocked after 5s: BootTooOld: upgrade it.\n")
+            && text.contains("holdBootRemoval"),
+        "{text}"
+    );
     let json = summary::json(&args(&["--check"]), &end);
-    assert_eq!(json, json!({"outcome": "held", "message": "BootTooOld: upgrade it", "exitCode": 3}));
+    assert_eq!(
+        json,
+        json!({"outcome": "held", "message": "BootTooOld: upgrade it", "exitCode": 3})
+    );
 }

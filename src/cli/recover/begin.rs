@@ -11,7 +11,9 @@ use etcd_operator_agent::restore::has_cluster;
 use etcd_operator_backup::{Proven, Room, fetch, make_plain, manifest_beside, write_plain};
 use etcd_operator_etcd::client::{EtcdClient, Tls};
 use etcd_operator_node::binary::boot_id;
-use etcd_operator_node::contract::{FORMAT, Paths, Recovery, RecoveryState, RecoveryStep, Source, State};
+use etcd_operator_node::contract::{
+    FORMAT, Paths, Recovery, RecoveryState, RecoveryStep, Source, State,
+};
 use etcd_operator_node::files::{Found, read, write};
 use etcd_operator_node::order::is_datastores;
 use etcd_operator_node::recover::starts_with;
@@ -73,7 +75,9 @@ impl Stored {
     /// As far as it is known before it is read.
     fn length(&self) -> Result<u64, String> {
         match self {
-            Self::File(file) => std::fs::metadata(file).map(|file| file.len()).map_err(|error| format!("{self}: {error}")),
+            Self::File(file) => std::fs::metadata(file)
+                .map(|file| file.len())
+                .map_err(|error| format!("{self}: {error}")),
             Self::Url(_) => Ok(0),
         }
     }
@@ -181,8 +185,13 @@ impl FromSurvivor {
         let report = self.here.inspect().await?;
         no_quorum(&report)?;
         let Some(own) = report.own() else {
-            let why = report.data.iter().find(|data| data.is_own).map_or("there is no member data", |data| data.problem.as_str());
-            let removed = if report.removed { "its member was removed from the cluster; " } else { "" };
+            let why = report
+                .data
+                .iter()
+                .find(|data| data.is_own)
+                .map_or("there is no member data", |data| data.problem.as_str());
+            let removed =
+                if report.removed { "its member was removed from the cluster; " } else { "" };
             return Err(format!(
                 "this node has no data to recover from: {removed}{why}. Recover from a backup with `recover from-snapshot`"
             ));
@@ -203,13 +212,29 @@ impl FromSurvivor {
         }
         let paths = self.here.paths();
         rest_is_gone(&paths, &report, &self.rest).await?;
-        let source = Source::Survivor { member: own.member_id.clone(), last_term: own.last_term, last_index: own.last_index };
-        let recovery = recovery("recover", next_lineage(&report, &others), source, self.rest.recovered_node_is_lost);
+        let source = Source::Survivor {
+            member: own.member_id.clone(),
+            last_term: own.last_term,
+            last_index: own.last_index,
+        };
+        let recovery = recovery(
+            "recover",
+            next_lineage(&report, &others),
+            source,
+            self.rest.recovered_node_is_lost,
+        );
         let place = paths.member(&own.name);
         room(&paths, disk::size(&place).map_err(|error| format!("{}: {error}", place.display()))?)?;
         let steps = [
-            format!("stop etcd; copy the data of member {} to {}", own.member_id, paths.recovery().display()),
-            format!("replay its log there, up to term {} and index {}", own.last_term, own.last_index),
+            format!(
+                "stop etcd; copy the data of member {} to {}",
+                own.member_id,
+                paths.recovery().display()
+            ),
+            format!(
+                "replay its log there, up to term {} and index {}",
+                own.last_term, own.last_index
+            ),
         ];
         begin(&paths, &recovery, &report, self.rest.dry_run, &steps, None).await
     }
@@ -231,8 +256,13 @@ impl FromSnapshot {
         outln!("{}: {}", self.snapshot, self.age()?);
         room(&paths, self.snapshot.length()?)?;
         let lineage = next_lineage(&report, &[]);
-        let recovery = recovery("recover", lineage, Source::Snapshot, self.rest.recovered_node_is_lost);
-        let steps = [format!("stop etcd; verify {} and unpack it into {}", self.snapshot, paths.recovery().display())];
+        let recovery =
+            recovery("recover", lineage, Source::Snapshot, self.rest.recovered_node_is_lost);
+        let steps = [format!(
+            "stop etcd; verify {} and unpack it into {}",
+            self.snapshot,
+            paths.recovery().display()
+        )];
         begin(&paths, &recovery, &report, self.rest.dry_run, &steps, Some(&self)).await
     }
 
@@ -244,12 +274,23 @@ impl FromSnapshot {
         };
         Ok(manifest.map_or_else(
             || "no manifest, so its age is unknown; all later writes will be lost".to_owned(),
-            |known| format!("taken at {} (revision {}); all later writes will be lost", known.taken, known.revision),
+            |known| {
+                format!(
+                    "taken at {} (revision {}); all later writes will be lost",
+                    known.taken, known.revision
+                )
+            },
         ))
     }
 
     /// Whether what was read may take the place of the data: that is looked at again, as reading may have taken its time.
-    async fn is_right(&self, paths: &Paths, snapshot: &Path, bytes: u64, report: &Report) -> Result<(), String> {
+    async fn is_right(
+        &self,
+        paths: &Paths,
+        snapshot: &Path,
+        bytes: u64,
+        report: &Report,
+    ) -> Result<(), String> {
         room(paths, bytes / COPIES)?;
         starts_with(&report.etcd_version, snapshot)?;
         if is_datastores(&report.own_endpoint) {
@@ -266,11 +307,14 @@ impl FromSnapshot {
         match &self.snapshot {
             Stored::File(file) => make_plain(file, out, &room).await,
             Stored::Url(url) => {
-                let read = |ca: &PathBuf| std::fs::read(ca).map_err(|error| format!("{}: {error}", ca.display()));
+                let read = |ca: &PathBuf| {
+                    std::fs::read(ca).map_err(|error| format!("{}: {error}", ca.display()))
+                };
                 let ca = self.url_ca.as_ref().map(read).transpose()?;
                 let stored = fetch(url, ca.as_deref(), None).await;
-                let stored =
-                    stored.map_err(|error| format!("{error}; get a new presigned URL, or copy the backup to this node"))?;
+                let stored = stored.map_err(|error| {
+                    format!("{error}; get a new presigned URL, or copy the backup to this node")
+                })?;
                 write_plain(stored, &self.snapshot.to_string(), None, out, &room).await
             }
         }
@@ -286,26 +330,40 @@ impl Retire {
             return Ok(());
         }
         if report.removed {
-            outln!("the member on {} was removed from the cluster and cannot run again; there is nothing to retire", report.node);
+            outln!(
+                "the member on {} was removed from the cluster and cannot run again; there is nothing to retire",
+                report.node
+            );
             return Ok(());
         }
         let recovery = recovery("retire", report.lineage.max(1) + 1, Source::Retire, false);
-        begin(&self.here.paths(), &recovery, &report, self.dry_run, &["stop etcd".to_owned()], None).await
+        begin(&self.here.paths(), &recovery, &report, self.dry_run, &["stop etcd".to_owned()], None)
+            .await
     }
 }
 
 impl Resume {
     pub(super) async fn run(self) -> Result<(), String> {
         let paths = self.here.paths();
-        let state = state(&paths).ok_or_else(|| format!("{} cannot be read", paths.state().display()))?;
+        let state =
+            state(&paths).ok_or_else(|| format!("{} cannot be read", paths.state().display()))?;
         match read::<Recovery>(&paths.recovery_order()) {
-            Found::Whole(open) if !state.consumed.contains(&open.id) => return stay(&paths, &open).await,
-            Found::Unusable(why) => return Err(format!("{} {why}", paths.recovery_order().display())),
+            Found::Whole(open) if !state.consumed.contains(&open.id) => {
+                return stay(&paths, &open).await;
+            }
+            Found::Unusable(why) => {
+                return Err(format!("{} {why}", paths.recovery_order().display()));
+            }
             Found::Whole(_) | Found::Missing => {}
         }
         match &state.recovery {
-            Some(done) if is_recorded(&state, done.lineage) == Some(false) => until_served(&paths, done.lineage).await,
-            Some(over) => Err(format!("no recovery is in progress on this node. The last one: {}", words(over))),
+            Some(done) if is_recorded(&state, done.lineage) == Some(false) => {
+                until_served(&paths, done.lineage).await
+            }
+            Some(over) => Err(format!(
+                "no recovery is in progress on this node. The last one: {}",
+                words(over)
+            )),
             None => Err("no recovery has been requested on this node".into()),
         }
     }
@@ -321,19 +379,29 @@ impl Status {
         };
         match (self.format.output, &state.recovery) {
             (Output::Json, recovery) => {
-                outln!("{}", serde_json::json!({ "recovery": recovery, "phase": state.phase, "reason": state.reason }))
+                outln!(
+                    "{}",
+                    serde_json::json!({ "recovery": recovery, "phase": state.phase, "reason": state.reason })
+                )
             }
             (Output::Table, None) => outln!("no recovery has been requested on this node"),
             (Output::Table, Some(recovery)) => {
                 outln!("{}", words(recovery));
-                if recovery.step == RecoveryStep::Done && is_recorded(&state, recovery.lineage) == Some(false) {
-                    outln!("etcd is not serving the recovered data yet; do not start any other node until it is");
+                if recovery.step == RecoveryStep::Done
+                    && is_recorded(&state, recovery.lineage) == Some(false)
+                {
+                    outln!(
+                        "etcd is not serving the recovered data yet; do not start any other node until it is"
+                    );
                 }
                 outln!("keeper: {:?} {}: {}", state.phase, state.reason, state.message);
             }
         }
         if self.format.output == Output::Table {
-            outln!("certificates: {}", certificates::words(&certificates::look(&paths.pki(), crate::clock::now_ms())));
+            outln!(
+                "certificates: {}",
+                certificates::words(&certificates::look(&paths.pki(), crate::clock::now_ms()))
+            );
         }
         ExitCode::SUCCESS
     }
@@ -362,7 +430,9 @@ fn no_quorum(report: &Report) -> Result<(), String> {
 
 /// Higher than any that this node, or the others that are compared, know of. Those that were retired for this very recovery have heard of it already.
 fn next_lineage(own: &Report, others: &[Report]) -> u64 {
-    let others = others.iter().map(|other| if other.is_retired { other.lineage } else { other.known_lineage });
+    let others = others
+        .iter()
+        .map(|other| if other.is_retired { other.lineage } else { other.known_lineage });
     others.chain([own.known_lineage, own.lineage]).max().unwrap_or(0).max(1) + 1
 }
 
@@ -377,9 +447,9 @@ async fn rest_is_gone(paths: &Paths, report: &Report, rest: &Rest) -> Result<(),
 async fn others_are_silent(paths: &Paths, report: &Report) -> Result<(), String> {
     match running_elsewhere(paths, report).await?.first() {
         None => Ok(()),
-        Some((endpoint, cluster)) if *cluster == report.cluster_id => {
-            Err(format!("a member of this cluster is running at {endpoint}; run `recover retire` on that node, or power it off"))
-        }
+        Some((endpoint, cluster)) if *cluster == report.cluster_id => Err(format!(
+            "a member of this cluster is running at {endpoint}; run `recover retire` on that node, or power it off"
+        )),
         Some((endpoint, cluster)) => Err(format!(
             "{endpoint} belongs to another cluster ({cluster}). If this cluster was already recovered there, run only \
              `recover retire` on this node"
@@ -390,7 +460,11 @@ async fn others_are_silent(paths: &Paths, report: &Report) -> Result<(), String>
 /// Two nodes may be recovered at the same time, neither of which hears the other before it serves.
 async fn serves_alone(paths: &Paths, report: &Report) -> Result<(), String> {
     let own = state(paths).and_then(|state| state.identity).map(|own| own.cluster_id);
-    match running_elsewhere(paths, report).await?.into_iter().find(|(_, cluster)| Some(cluster) != own.as_ref()) {
+    match running_elsewhere(paths, report)
+        .await?
+        .into_iter()
+        .find(|(_, cluster)| Some(cluster) != own.as_ref())
+    {
         None => Ok(()),
         Some((endpoint, cluster)) => Err(format!(
             "an etcd of another cluster ({cluster}) is running at {endpoint}, and API servers that list both nodes use \
@@ -400,8 +474,12 @@ async fn serves_alone(paths: &Paths, report: &Report) -> Result<(), String> {
 }
 
 /// The etcds on the other nodes that had a member, and of which clusters they are.
-async fn running_elsewhere(paths: &Paths, report: &Report) -> Result<Vec<(String, String)>, String> {
-    let tls = Tls::read(&paths.pki()).map_err(|error| format!("{}: {error}", paths.pki().display()))?;
+async fn running_elsewhere(
+    paths: &Paths,
+    report: &Report,
+) -> Result<Vec<(String, String)>, String> {
+    let tls =
+        Tls::read(&paths.pki()).map_err(|error| format!("{}: {error}", paths.pki().display()))?;
     let mut running = Vec::new();
     for endpoint in report.endpoints.iter().filter(|endpoint| **endpoint != report.own_endpoint) {
         let client = EtcdClient::new(endpoint, &tls).await.map_err(|error| error.to_string())?;
@@ -417,14 +495,21 @@ fn are_named(report: &Report, gone: &[String], voters: usize) -> Result<(), Stri
     // However it is written: an address, with a port, a URL.
     let ip = |text: &str| {
         let plain = text.trim_start_matches("https://");
-        strict_address(&format!("https://{plain}")).map_or_else(|| plain.to_owned(), |address| address.ip().to_string())
+        strict_address(&format!("https://{plain}"))
+            .map_or_else(|| plain.to_owned(), |address| address.ip().to_string())
     };
     // What else was on this very node, as the boot etcd of the pivot, has just not answered. With its port it counts as one that is gone.
     let own = ip(&report.own_endpoint);
-    let port =
-        |url: &str| strict_address(&format!("https://{}", url.trim_start_matches("https://"))).map(|address| address.port());
-    let is_beside = |gone: &str| ip(gone) == own && port(gone).is_some() && port(gone) != port(&report.own_endpoint);
-    let of = |gone: &String| if is_beside(gone) { gone.trim_start_matches("https://").to_owned() } else { ip(gone) };
+    let port = |url: &str| {
+        strict_address(&format!("https://{}", url.trim_start_matches("https://")))
+            .map(|address| address.port())
+    };
+    let is_beside = |gone: &str| {
+        ip(gone) == own && port(gone).is_some() && port(gone) != port(&report.own_endpoint)
+    };
+    let of = |gone: &String| {
+        if is_beside(gone) { gone.trim_start_matches("https://").to_owned() } else { ip(gone) }
+    };
     let mut named: Vec<String> = gone.iter().map(of).filter(|gone| *gone != own).collect();
     named.sort();
     named.dedup();
@@ -451,8 +536,10 @@ fn are_named(report: &Report, gone: &[String], voters: usize) -> Result<(), Stri
 }
 
 fn room(paths: &Paths, database: u64) -> Result<(), String> {
-    let stat = rustix::fs::statvfs(&paths.data).map_err(|error| format!("{}: {error}", paths.data.display()))?;
-    let (free, needed) = (stat.f_bavail.saturating_mul(stat.f_frsize), database.saturating_mul(COPIES));
+    let stat = rustix::fs::statvfs(&paths.data)
+        .map_err(|error| format!("{}: {error}", paths.data.display()))?;
+    let (free, needed) =
+        (stat.f_bavail.saturating_mul(stat.f_frsize), database.saturating_mul(COPIES));
     if free < needed {
         return Err(format!(
             "{}: {} MiB are free, but the recovery needs {} MiB; old data in the archive there may be safe to delete",
@@ -483,7 +570,10 @@ async fn begin(
                 .into(),
         );
         steps.push(format!("move the old data to {}", paths.archive().display()));
-        steps.push(format!("start etcd at {}, in lineage {}", report.own_endpoint, recovery.lineage));
+        steps.push(format!(
+            "start etcd at {}, in lineage {}",
+            report.own_endpoint, recovery.lineage
+        ));
     }
     outln!("The keeper on {} {}:", report.node, if dry_run { "would (dry run)" } else { "will" });
     for (n, step) in steps.iter().enumerate() {
@@ -496,20 +586,26 @@ async fn begin(
         && let Some(state) = state(paths)
         && !state.consumed.contains(&open.id)
     {
-        return Err(format!("a recovery is already in progress on this node ({}); see `recover status`", open.id));
+        return Err(format!(
+            "a recovery is already in progress on this node ({}); see `recover status`",
+            open.id
+        ));
     }
     // The keeper would find out only after it has made the new data.
     if recovery.from != Source::Retire
         && let Some(order) = state(paths).and_then(|state| state.last_order)
     {
-        disk::fits_archive(paths, &order.member_name, ARCHIVE_LIMIT).map_err(|error| error.to_string())?;
+        disk::fits_archive(paths, &order.member_name, ARCHIVE_LIMIT)
+            .map_err(|error| error.to_string())?;
     }
     if let Some(from) = from {
         let place = paths.snapshot_to_recover(&recovery.id);
         let dir = paths.recovery();
         std::fs::create_dir_all(&dir).map_err(|error| format!("{}: {error}", dir.display()))?;
         // Left by one that was interrupted: there is one at a time.
-        for left in std::fs::read_dir(&dir).into_iter().flatten().flatten().map(|entry| entry.path()) {
+        for left in
+            std::fs::read_dir(&dir).into_iter().flatten().flatten().map(|entry| entry.path())
+        {
             if left.extension().is_some_and(|extension| extension == "part") {
                 let _ = std::fs::remove_file(left);
             }
@@ -524,7 +620,8 @@ async fn begin(
     }
     // Reading a backup may have taken longer than the keeper takes an order for one of today.
     let recovery = &Recovery { ordered_ms: crate::clock::now_ms(), ..recovery.clone() };
-    write(&paths.recovery_order(), recovery).map_err(|error| format!("{}: {error}", paths.recovery_order().display()))?;
+    write(&paths.recovery_order(), recovery)
+        .map_err(|error| format!("{}: {error}", paths.recovery_order().display()))?;
     outln!(
         "requested as {}. The keeper starts after 10s without quorum and continues without this command; `recover resume` \
          follows it again",
@@ -541,7 +638,9 @@ async fn stay(paths: &Paths, recovery: &Recovery) -> Result<(), String> {
     let _ = std::fs::remove_file(paths.recovery_order());
     outln!("{}", words(&done));
     match (done.step, &recovery.from) {
-        (RecoveryStep::Failed, _) => Err("nothing was changed; the old data is still in place".into()),
+        (RecoveryStep::Failed, _) => {
+            Err("nothing was changed; the old data is still in place".into())
+        }
         (_, Source::Retire) => Ok(()),
         _ => until_served(paths, recovery.lineage).await,
     }
@@ -552,9 +651,12 @@ async fn follow(paths: &Paths, recovery: &Recovery) -> Result<RecoveryState, Str
     let began = Instant::now();
     let mut said = String::new();
     loop {
-        let seen = state(paths).and_then(|state| state.recovery).filter(|seen| seen.id == recovery.id);
+        let seen =
+            state(paths).and_then(|state| state.recovery).filter(|seen| seen.id == recovery.id);
         match seen {
-            Some(seen) if matches!(seen.step, RecoveryStep::Done | RecoveryStep::Failed) => return Ok(seen),
+            Some(seen) if matches!(seen.step, RecoveryStep::Done | RecoveryStep::Failed) => {
+                return Ok(seen);
+            }
             Some(seen) if seen.message != said => {
                 outln!("  {}s: {}", began.elapsed().as_secs(), seen.message);
                 said = seen.message;
@@ -569,7 +671,9 @@ async fn follow(paths: &Paths, recovery: &Recovery) -> Result<RecoveryState, Str
 
 /// Stays until the new cluster serves and says which one it follows: an old member that comes up before that finds nothing that keeps it from serving.
 async fn until_served(paths: &Paths, lineage: u64) -> Result<(), String> {
-    outln!("etcd is starting on the new data; keep the other nodes off until it has recorded the recovery ...");
+    outln!(
+        "etcd is starting on the new data; keep the other nodes off until it has recorded the recovery ..."
+    );
     let began = Instant::now();
     while state(paths).and_then(|state| is_recorded(&state, lineage)) != Some(true) {
         if began.elapsed() > RECORDED_WITHIN {
@@ -602,7 +706,9 @@ async fn withdraw(paths: &Paths, recovery: &Recovery) -> String {
     if state(paths).and_then(|state| state.recovery).is_some_and(|seen| seen.id == recovery.id) {
         return "the keeper has just started the recovery; see `recover status`".into();
     }
-    let left = removed.err().map(|error| format!(" (removing it failed: {error}; remove {})", paths.recovery_order().display()));
+    let left = removed.err().map(|error| {
+        format!(" (removing it failed: {error}; remove {})", paths.recovery_order().display())
+    });
     format!(
         "the keeper on this node did not pick up the request within {}s, so it was withdrawn{}. Check that this cluster's \
          etcd pod is running (crictl ps), and start the kubelet if it is not. A node whose member was removed has no such \
@@ -621,13 +727,16 @@ fn state(paths: &Paths) -> Option<State> {
 
 fn words(recovery: &RecoveryState) -> String {
     let step = match recovery.step {
-        RecoveryStep::Waiting => "waiting until there has been no quorum for 10s, or three election timeouts",
+        RecoveryStep::Waiting => {
+            "waiting until there has been no quorum for 10s, or three election timeouts"
+        }
         RecoveryStep::Building => "building the new data; the old data is still in place",
         RecoveryStep::Switching => "replacing the old data with the new",
         RecoveryStep::Done => "done",
         RecoveryStep::Failed => "failed",
     };
-    let message = if recovery.message.is_empty() { String::new() } else { format!(": {}", recovery.message) };
+    let message =
+        if recovery.message.is_empty() { String::new() } else { format!(": {}", recovery.message) };
     format!("{}, lineage {}: {step}{message}", recovery.id, recovery.lineage)
 }
 
@@ -642,23 +751,41 @@ mod tests {
 
     #[test]
     fn nothing_is_begun_nor_retired_where_the_machine_only_lacks_its_members_address() {
-        let at = |ip: &str| Report { own_endpoint: format!("https://{ip}:2379"), cluster_id: "1".into(), ..Report::default() };
+        let at = |ip: &str| Report {
+            own_endpoint: format!("https://{ip}:2379"),
+            cluster_id: "1".into(),
+            ..Report::default()
+        };
         assert_eq!(no_quorum(&at("127.0.0.1")), Ok(()));
         let why = no_quorum(&at("192.0.2.1")).unwrap_err();
-        assert!(why.contains("does not have the address 192.0.2.1") && why.contains("addresses-changed.md"), "{why}");
+        assert!(
+            why.contains("does not have the address 192.0.2.1")
+                && why.contains("addresses-changed.md"),
+            "{why}"
+        );
     }
 
     #[test]
     fn each_other_member_has_to_be_named_however_it_is_written() {
-        let all = report(&["https://10.0.0.1:2379", "https://10.0.0.1:12379", "https://10.0.0.2:2379", "https://10.0.0.3:2379"]);
-        let named =
-            |gone: &[&str], voters| are_named(&all, &gone.iter().map(|gone| (*gone).to_owned()).collect::<Vec<_>>(), voters);
+        let all = report(&[
+            "https://10.0.0.1:2379",
+            "https://10.0.0.1:12379",
+            "https://10.0.0.2:2379",
+            "https://10.0.0.3:2379",
+        ]);
+        let named = |gone: &[&str], voters| {
+            are_named(&all, &gone.iter().map(|gone| (*gone).to_owned()).collect::<Vec<_>>(), voters)
+        };
         assert_eq!(named(&["10.0.0.2", "https://10.0.0.3:2379"], 3), Ok(()));
         assert_eq!(named(&["10.0.0.2:2379", "10.0.0.3"], 0), Ok(()));
         let why = named(&["10.0.0.3"], 3).unwrap_err();
-        assert!(why.contains("10.0.0.2:2379") && !why.contains("10.0.0.3") && !why.contains("12379"), "{why}");
+        assert!(
+            why.contains("10.0.0.2:2379") && !why.contains("10.0.0.3") && !why.contains("12379"),
+            "{why}"
+        );
         // The same one twice, or this node, is nobody else.
-        let why = named(&["10.0.0.2", "10.0.0.3", "https://10.0.0.3:2379", "10.0.0.1"], 4).unwrap_err();
+        let why =
+            named(&["10.0.0.2", "10.0.0.3", "https://10.0.0.3:2379", "10.0.0.1"], 4).unwrap_err();
         assert!(why.contains("4 voting members, but only 2 others"), "{why}");
         // Of one that this node has never heard of only its address is known.
         assert_eq!(named(&["10.0.0.2", "10.0.0.3", "10.0.0.4"], 4), Ok(()));
@@ -666,7 +793,8 @@ mod tests {
 
     #[test]
     fn a_url_is_shown_without_what_opens_the_door_and_only_https_is_read() {
-        let url = Stored::from_str("https://store.example/b/x.db.zst?X-Amz-Signature=secret").unwrap();
+        let url =
+            Stored::from_str("https://store.example/b/x.db.zst?X-Amz-Signature=secret").unwrap();
         assert_eq!(url.to_string(), "https://store.example/b/x.db.zst");
         assert!(matches!(Stored::from_str("backups/x.db.zst"), Ok(Stored::File(_))));
         for bad in ["http://store.example/x.db.zst", "s3://bucket/x.db.zst"] {
@@ -677,7 +805,12 @@ mod tests {
 
     #[test]
     fn a_new_life_is_above_all_that_anybody_has_heard_of_but_for_what_was_retired_for_it() {
-        let of = |lineage, known_lineage, is_retired| Report { lineage, known_lineage, is_retired, ..Report::default() };
+        let of = |lineage, known_lineage, is_retired| Report {
+            lineage,
+            known_lineage,
+            is_retired,
+            ..Report::default()
+        };
         assert_eq!(next_lineage(&of(1, 1, false), &[]), 2);
         assert_eq!(next_lineage(&of(0, 0, false), &[]), 2);
         assert_eq!(next_lineage(&of(1, 1, false), &[of(1, 2, true)]), 2);

@@ -9,7 +9,8 @@ use serde::{Deserialize, Serialize};
 use crate::clock::rfc3339;
 
 /// What a member shows, to its peers and its clients, and as a client.
-pub(super) const LEAVES: [(&str, Usage); 3] = [("peer", Usage::Peer), ("server", Usage::Server), ("client", Usage::Client)];
+pub(super) const LEAVES: [(&str, Usage); 3] =
+    [("peer", Usage::Peer), ("server", Usage::Server), ("client", Usage::Client)];
 /// Whom it trusts.
 pub(super) const CA: &str = "ca";
 
@@ -41,8 +42,12 @@ pub(super) fn judge(name: &str, pem: &str, now_ms: u64) -> Certificate {
     let now = i64::try_from(now_ms / 1000).unwrap_or(i64::MAX);
     let (ends, problem) = match pki::validity(pem) {
         None => (String::new(), "cannot be read".to_owned()),
-        Some(valid) if now >= valid.end => (time(valid.end), format!("expired at {}", time(valid.end))),
-        Some(valid) if now < valid.start => (time(valid.end), format!("is not valid until {}", time(valid.start))),
+        Some(valid) if now >= valid.end => {
+            (time(valid.end), format!("expired at {}", time(valid.end)))
+        }
+        Some(valid) if now < valid.start => {
+            (time(valid.end), format!("is not valid until {}", time(valid.start)))
+        }
         Some(valid) => (time(valid.end), String::new()),
     };
     Certificate { name: name.to_owned(), ends, problem }
@@ -56,7 +61,8 @@ pub(super) fn time(seconds: i64) -> String {
 /// What is wrong with them, and the way out.
 pub(super) fn complaint(all: &[Certificate]) -> Option<String> {
     let bad: Vec<&Certificate> = all.iter().filter(|one| !one.problem.is_empty()).collect();
-    let words: Vec<String> = bad.iter().map(|one| format!("{}.crt {}", one.name, one.problem)).collect();
+    let words: Vec<String> =
+        bad.iter().map(|one| format!("{}.crt {}", one.name, one.problem)).collect();
     (!bad.is_empty()).then(|| {
         format!(
             "{} according to this node's clock. Other members reject this one, which looks like a lost quorum. If the clock \

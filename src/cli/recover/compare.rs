@@ -49,21 +49,25 @@ impl Verdict {
 /// The commit index that a log has saved is only a lower bound.
 #[must_use]
 pub fn compare(reports: &[Report]) -> Verdict {
-    let mut names: Vec<(&str, &str)> = reports.iter().map(|r| (r.namespace.as_str(), r.cluster.as_str())).collect();
+    let mut names: Vec<(&str, &str)> =
+        reports.iter().map(|r| (r.namespace.as_str(), r.cluster.as_str())).collect();
     names.dedup();
     if names.len() > 1 {
         return Verdict::none("the reports are from different EtcdClusters".into());
     }
     let mut nodes: Vec<&str> = reports.iter().map(|report| report.node.as_str()).collect();
     nodes.sort_unstable();
-    if let Some([twice, _]) = nodes.windows(2).find_map(|pair| <&[&str; 2]>::try_from(pair).ok().filter(|[a, b]| a == b)) {
+    if let Some([twice, _]) =
+        nodes.windows(2).find_map(|pair| <&[&str; 2]>::try_from(pair).ok().filter(|[a, b]| a == b))
+    {
         return Verdict::none(format!("there are two reports of {twice}; keep the newer one"));
     }
     if let Some(report) = reports.iter().find(|report| report.quorum.is_some()) {
         return Verdict::none(format!("according to {}, {}", report.node, report.quorum_words()));
     }
     let newest = reports.iter().max_by_key(|report| report.lineage);
-    let (lineage, cluster) = newest.map_or((0, ""), |report| (report.lineage, report.cluster_id.as_str()));
+    let (lineage, cluster) =
+        newest.map_or((0, ""), |report| (report.lineage, report.cluster_id.as_str()));
     // A node that was retired and came back to its cluster has a higher one than the others.
     let is_before = |report: &&Report| report.lineage < lineage && report.cluster_id != cluster;
     let mut notes: Vec<String> = reports
@@ -76,9 +80,12 @@ pub fn compare(reports: &[Report]) -> Verdict {
             )
         })
         .collect();
-    notes.extend(reports.iter().filter_map(|report| Some(format!("{}: {}", report.node, complaint(&report.certificates)?))));
+    notes.extend(reports.iter().filter_map(|report| {
+        Some(format!("{}: {}", report.node, complaint(&report.certificates)?))
+    }));
     let newest: Vec<&Report> = reports.iter().filter(|report| !is_before(report)).collect();
-    let whole: Vec<(&Report, &Data)> = newest.iter().filter_map(|report| Some((*report, report.own()?))).collect();
+    let whole: Vec<(&Report, &Data)> =
+        newest.iter().filter_map(|report| Some((*report, report.own()?))).collect();
     for report in newest.iter().filter(|report| report.own().is_none()) {
         let why = match report.data.iter().find(|data| data.is_own) {
             _ if report.removed => "its member was removed from the cluster".to_owned(),
@@ -88,7 +95,8 @@ pub fn compare(reports: &[Report]) -> Verdict {
         notes.push(format!("{} is excluded: {why}", report.node));
     }
     // Nothing that was acknowledged is in a learner's log alone, as long as there are those who voted on it.
-    let (learners, mut whole): (Vec<_>, Vec<_>) = whole.into_iter().partition(|(_, data)| is_learner(data));
+    let (learners, mut whole): (Vec<_>, Vec<_>) =
+        whole.into_iter().partition(|(_, data)| is_learner(data));
     for (report, data) in &learners {
         notes.push(format!(
             "{} is excluded: its member was a learner, and etcd cannot start a cluster from a learner's data (its log \
@@ -96,18 +104,24 @@ pub fn compare(reports: &[Report]) -> Verdict {
             report.node, data.last_term, data.last_index
         ));
     }
-    let mut clusters: Vec<&str> = whole.iter().map(|(report, _)| report.cluster_id.as_str()).collect();
+    let mut clusters: Vec<&str> =
+        whole.iter().map(|(report, _)| report.cluster_id.as_str()).collect();
     clusters.sort_unstable();
     clusters.dedup();
     if clusters.len() > 1 {
         return Verdict {
             notes,
-            ..Verdict::none(format!("the nodes have data from different etcd clusters: {}", clusters.join(", ")))
+            ..Verdict::none(format!(
+                "the nodes have data from different etcd clusters: {}",
+                clusters.join(", ")
+            ))
         };
     }
     // The most first; of equal ones the first by name.
     whole.sort_by(|(a, x), (b, y)| {
-        (y.last_term, y.last_index).cmp(&(x.last_term, x.last_index)).then_with(|| a.node.cmp(&b.node))
+        (y.last_term, y.last_index)
+            .cmp(&(x.last_term, x.last_index))
+            .then_with(|| a.node.cmp(&b.node))
     });
     let Some((survivor, data)) = whole.first() else {
         let why = if learners.is_empty() {
@@ -138,15 +152,20 @@ pub fn compare(reports: &[Report]) -> Verdict {
     let mut counted = BTreeSet::new();
     for (report, data) in &whole {
         match objection(report, data) {
-            Some(why) => notes.push(format!("{} does not count towards ruling out lost writes: {why}", report.node)),
+            Some(why) => notes.push(format!(
+                "{} does not count towards ruling out lost writes: {why}",
+                report.node
+            )),
             None => drop(counted.insert(data.member_id.as_str())),
         }
     }
-    let present = |voters: &Vec<String>| voters.iter().filter(|id| counted.contains(id.as_str())).count();
+    let present =
+        |voters: &Vec<String>| voters.iter().filter(|id| counted.contains(id.as_str())).count();
     let meets_all = |voters: &Vec<String>| present(voters) > voters.len() - (voters.len() / 2 + 1);
     let complete = !data.voters.is_empty() && data.voters.iter().all(meets_all);
     let last = format!("its log reaches term {} and index {}", data.last_term, data.last_index);
-    let because = match data.voters.iter().min_by_key(|voters| (meets_all(voters), present(voters))) {
+    let because = match data.voters.iter().min_by_key(|voters| (meets_all(voters), present(voters)))
+    {
         Some(voters) if complete => format!(
             "{last}; the logs of {} of {} voters were compared, so it has every acknowledged write",
             present(voters),
@@ -158,7 +177,9 @@ pub fn compare(reports: &[Report]) -> Verdict {
             present(voters),
             voters.len()
         ),
-        None => format!("{last}; it does not record the voters, so it is not known whether writes are missing"),
+        None => format!(
+            "{last}; it does not record the voters, so it is not known whether writes are missing"
+        ),
     };
     Verdict { survivor: Some(survivor.node.clone()), complete, because, notes }
 }
@@ -203,13 +224,21 @@ mod tests {
         let mut behind = report("cp1", 4, 900);
         behind.data[0].commit = 900;
         let verdict = compare(&[behind, report("cp2", 5, 800), report("cp3", 5, 801)]);
-        assert_eq!((verdict.survivor.as_deref(), verdict.complete), (Some("cp3"), true), "{verdict:?}");
+        assert_eq!(
+            (verdict.survivor.as_deref(), verdict.complete),
+            (Some("cp3"), true),
+            "{verdict:?}"
+        );
     }
 
     #[test]
     fn what_may_be_lost_is_said() {
         let two = compare(&[report("cp1", 5, 800), report("cp2", 5, 801)]);
-        assert_eq!((two.survivor.as_deref(), two.complete), (Some("cp2"), true), "every majority of three meets two of them");
+        assert_eq!(
+            (two.survivor.as_deref(), two.complete),
+            (Some("cp2"), true),
+            "every majority of three meets two of them"
+        );
         let one = compare(&[report("cp1", 5, 800)]);
         assert_eq!((one.survivor.as_deref(), one.complete), (Some("cp1"), false));
         assert!(one.because.contains("only the logs of 1 of 3 voters"), "{one:?}");
@@ -218,7 +247,10 @@ mod tests {
             report.data[0].voters = vec![(1..=5).map(|n| format!("cp{n}")).collect()];
             report
         };
-        assert!(!compare(&[five("cp1", 800), five("cp2", 1)]).complete, "a majority of five may not have met these two");
+        assert!(
+            !compare(&[five("cp1", 800), five("cp2", 1)]).complete,
+            "a majority of five may not have met these two"
+        );
         assert!(compare(&[five("cp1", 800), five("cp2", 1), five("cp3", 1)]).complete);
     }
 
@@ -226,20 +258,35 @@ mod tests {
     fn only_voters_count_each_once_and_as_the_longest_log_knows_them() {
         let of = |node: &str, index, voters: &[&[&str]]| {
             let mut report = report(node, 5, index);
-            report.data[0].voters = voters.iter().map(|all| all.iter().map(|id| (*id).to_owned()).collect()).collect();
+            report.data[0].voters =
+                voters.iter().map(|all| all.iter().map(|id| (*id).to_owned()).collect()).collect();
             report
         };
         let now: &[&[&str]] = &[&["cp2", "cp3", "cp4"]];
         // cp1 was replaced by cp4, and never learned of it.
         let verdict = compare(&[of("cp1", 700, &[&["cp1", "cp2", "cp3"]]), of("cp2", 800, now)]);
-        assert_eq!((verdict.survivor.as_deref(), verdict.complete), (Some("cp2"), false), "{verdict:?}");
+        assert_eq!(
+            (verdict.survivor.as_deref(), verdict.complete),
+            (Some("cp2"), false),
+            "{verdict:?}"
+        );
         // A learner's log.
-        let verdict = compare(&[of("cp3", 800, &[&["cp1", "cp2", "cp3"]]), of("cp4", 700, &[&["cp1", "cp2", "cp3"]])]);
+        let verdict = compare(&[
+            of("cp3", 800, &[&["cp1", "cp2", "cp3"]]),
+            of("cp4", 700, &[&["cp1", "cp2", "cp3"]]),
+        ]);
         assert!(!verdict.complete, "{verdict:?}");
         // A change that may have been committed: both majorities must be met.
         let changing: &[&[&str]] = &[&["cp1", "cp2", "cp3"], &["cp1", "cp2", "cp3", "cp4", "cp5"]];
         assert!(!compare(&[of("cp1", 800, changing), of("cp2", 700, changing)]).complete);
-        assert!(compare(&[of("cp1", 800, changing), of("cp2", 700, changing), of("cp3", 700, changing)]).complete);
+        assert!(
+            compare(&[
+                of("cp1", 800, changing),
+                of("cp2", 700, changing),
+                of("cp3", 700, changing)
+            ])
+            .complete
+        );
         // The same disk under two names.
         let mut clone = report("cp9", 5, 800);
         clone.data[0].member_id = "cp1".into();
@@ -257,10 +304,21 @@ mod tests {
             report
         };
         let verdict = compare(&[learner("cp1", 801), report("cp2", 5, 800), report("cp3", 5, 800)]);
-        assert_eq!((verdict.survivor.as_deref(), verdict.complete), (Some("cp2"), true), "{verdict:?}");
-        assert!(verdict.words().contains("cp1 is excluded: its member was a learner"), "{}", verdict.words());
+        assert_eq!(
+            (verdict.survivor.as_deref(), verdict.complete),
+            (Some("cp2"), true),
+            "{verdict:?}"
+        );
+        assert!(
+            verdict.words().contains("cp1 is excluded: its member was a learner"),
+            "{}",
+            verdict.words()
+        );
         let verdict = compare(&[learner("cp1", 801)]);
-        assert!(verdict.survivor.is_none() && verdict.because.contains("save a learner's database"), "{verdict:?}");
+        assert!(
+            verdict.survivor.is_none() && verdict.because.contains("save a learner's database"),
+            "{verdict:?}"
+        );
     }
 
     #[test]
@@ -268,7 +326,11 @@ mod tests {
         let mut older = report("cp1", 5, 800);
         older.data[0].suspect = "its log reached index 900 before".into();
         let verdict = compare(&[older.clone(), report("cp2", 5, 100)]);
-        assert_eq!((verdict.survivor.as_deref(), verdict.complete), (Some("cp1"), false), "{verdict:?}");
+        assert_eq!(
+            (verdict.survivor.as_deref(), verdict.complete),
+            (Some("cp1"), false),
+            "{verdict:?}"
+        );
         assert!(verdict.words().contains("index 900 before"));
         assert!(compare(&[older, report("cp2", 5, 100), report("cp3", 5, 100)]).complete);
     }
@@ -276,9 +338,16 @@ mod tests {
     #[test]
     fn what_may_have_taken_writes_since_it_was_looked_at_does_not_count() {
         let at = |time: &str, report: Report| Report { time: time.into(), ..report };
-        let (own, old) = (at("2026-01-01T10:00:00Z", report("cp1", 5, 800)), at("2026-01-01T09:40:00Z", report("cp2", 5, 800)));
+        let (own, old) = (
+            at("2026-01-01T10:00:00Z", report("cp1", 5, 800)),
+            at("2026-01-01T09:40:00Z", report("cp2", 5, 800)),
+        );
         let verdict = compare(&[own.clone(), old.clone()]);
-        assert_eq!((verdict.survivor.as_deref(), verdict.complete), (Some("cp1"), false), "{verdict:?}");
+        assert_eq!(
+            (verdict.survivor.as_deref(), verdict.complete),
+            (Some("cp1"), false),
+            "{verdict:?}"
+        );
         assert!(verdict.words().contains("20 min older"), "{}", verdict.words());
         assert!(compare(&[own.clone(), Report { is_retired: true, ..old.clone() }]).complete);
         // Of two clocks the survivor's may be the one that is behind.
@@ -289,8 +358,12 @@ mod tests {
 
     #[test]
     fn while_a_quorum_answers_nothing_is_recovered() {
-        let verdict = compare(&[report("cp1", 5, 800), Report { quorum: Some(3), ..report("cp2", 5, 800) }]);
-        assert!(verdict.survivor.is_none() && verdict.because.contains("nothing to recover"), "{verdict:?}");
+        let verdict =
+            compare(&[report("cp1", 5, 800), Report { quorum: Some(3), ..report("cp2", 5, 800) }]);
+        assert!(
+            verdict.survivor.is_none() && verdict.because.contains("nothing to recover"),
+            "{verdict:?}"
+        );
     }
 
     #[test]
@@ -301,8 +374,16 @@ mod tests {
         let none = Report { data: Vec::new(), ..report("cp4", 0, 0) };
         let verdict = compare(&[removed.clone(), damaged, report("cp3", 5, 1), none]);
         assert_eq!(verdict.survivor.as_deref(), Some("cp3"));
-        assert!(verdict.words().contains("cp1 is excluded: its member was removed"), "{}", verdict.words());
-        assert!(verdict.words().contains("cp2 is excluded: a WAL without a database"), "{}", verdict.words());
+        assert!(
+            verdict.words().contains("cp1 is excluded: its member was removed"),
+            "{}",
+            verdict.words()
+        );
+        assert!(
+            verdict.words().contains("cp2 is excluded: a WAL without a database"),
+            "{}",
+            verdict.words()
+        );
         assert!(compare(&[removed]).survivor.is_none());
         assert!(compare(&[]).survivor.is_none());
     }
@@ -316,7 +397,11 @@ mod tests {
         // Retired for nothing, and back in its cluster, beside the two that went on.
         let back = Report { lineage: 2, ..report("cp1", 9, 800) };
         let verdict = compare(&[report("cp2", 9, 900), back, report("cp3", 9, 901)]);
-        assert_eq!((verdict.survivor.as_deref(), verdict.complete), (Some("cp3"), true), "{verdict:?}");
+        assert_eq!(
+            (verdict.survivor.as_deref(), verdict.complete),
+            (Some("cp3"), true),
+            "{verdict:?}"
+        );
     }
 
     #[test]
@@ -324,7 +409,15 @@ mod tests {
         let other = Report { cluster: "events".into(), ..report("cp2", 5, 1) };
         assert!(compare(&[report("cp1", 5, 1), other]).because.contains("different EtcdClusters"));
         let foreign = Report { cluster_id: "c9".into(), ..report("cp2", 5, 1) };
-        assert!(compare(&[report("cp1", 5, 1), foreign]).because.contains("different etcd clusters: c1, c9"));
-        assert!(compare(&[report("cp1", 5, 1), report("cp1", 5, 2)]).because.contains("two reports of cp1"));
+        assert!(
+            compare(&[report("cp1", 5, 1), foreign])
+                .because
+                .contains("different etcd clusters: c1, c9")
+        );
+        assert!(
+            compare(&[report("cp1", 5, 1), report("cp1", 5, 2)])
+                .because
+                .contains("two reports of cp1")
+        );
     }
 }

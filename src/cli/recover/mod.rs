@@ -70,10 +70,20 @@ struct Here {
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
     /// Directory for the operator's state and keys.
-    #[arg(long, env = "ETCD_OPERATOR_ROOT", default_value = "/var/lib/etcd-operator", value_name = "DIR")]
+    #[arg(
+        long,
+        env = "ETCD_OPERATOR_ROOT",
+        default_value = "/var/lib/etcd-operator",
+        value_name = "DIR"
+    )]
     operator_root: PathBuf,
     /// Directory for etcd's data.
-    #[arg(long, env = "ETCD_OPERATOR_DATA_ROOT", default_value = "/var/lib/etcd", value_name = "DIR")]
+    #[arg(
+        long,
+        env = "ETCD_OPERATOR_DATA_ROOT",
+        default_value = "/var/lib/etcd",
+        value_name = "DIR"
+    )]
     data_root: PathBuf,
 }
 
@@ -120,7 +130,10 @@ fn look(args: &Inspect) -> ExitCode {
         return block_on(async {
             let report = args.here.inspect().await?;
             match args.format.output {
-                Output::Json => outln!("{}", serde_json::to_string_pretty(&report).map_err(|error| error.to_string())?),
+                Output::Json => outln!(
+                    "{}",
+                    serde_json::to_string_pretty(&report).map_err(|error| error.to_string())?
+                ),
                 Output::Table => print_reports(std::slice::from_ref(&report)),
             }
             Ok::<_, String>(())
@@ -155,13 +168,30 @@ pub(crate) fn host_name() -> String {
 
 fn print_reports(reports: &[Report]) {
     let mut rows = vec![
-        ["NODE", "DATA", "CLUSTER ID", "MEMBER ID", "LINEAGE", "LAST TERM", "LAST INDEX", "COMMIT", "REVISION", "MIB", "NOTE"]
-            .map(str::to_owned),
+        [
+            "NODE",
+            "DATA",
+            "CLUSTER ID",
+            "MEMBER ID",
+            "LINEAGE",
+            "LAST TERM",
+            "LAST INDEX",
+            "COMMIT",
+            "REVISION",
+            "MIB",
+            "NOTE",
+        ]
+        .map(str::to_owned),
     ];
     for report in reports {
         let note = |data: &Data| {
             let own = if data.is_own { "" } else { "not this node's member" };
-            [own, data.problem.as_str()].iter().filter(|text| !text.is_empty()).copied().collect::<Vec<_>>().join("; ")
+            [own, data.problem.as_str()]
+                .iter()
+                .filter(|text| !text.is_empty())
+                .copied()
+                .collect::<Vec<_>>()
+                .join("; ")
         };
         rows.extend(report.data.iter().map(|data| {
             [
@@ -184,8 +214,15 @@ fn print_reports(reports: &[Report]) {
         if report.data.is_empty() {
             outln!("{}: no data of {}/{}", report.node, report.namespace, report.cluster);
         }
-        let version = if report.etcd_version.is_empty() { "(unknown version)" } else { &report.etcd_version };
-        outln!("{}: etcd {version}; keeper: {} {}: {}", report.node, report.phase, report.reason, report.message);
+        let version =
+            if report.etcd_version.is_empty() { "(unknown version)" } else { &report.etcd_version };
+        outln!(
+            "{}: etcd {version}; keeper: {} {}: {}",
+            report.node,
+            report.phase,
+            report.reason,
+            report.message
+        );
         outln!("{}: {}", report.node, report.quorum_words());
         outln!("{}: certificates: {}", report.node, certificates::words(&report.certificates));
     }

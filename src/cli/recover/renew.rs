@@ -56,24 +56,41 @@ impl RenewCerts {
         let (paths, node) = (self.here.paths(), self.here.node.clone().unwrap_or_else(host_name));
         let (order, others) = member(&paths)?;
         let now_ms = clock::now_ms();
-        outln!("{node}: the time on this node is {}; make sure that is correct", clock::rfc3339(now_ms));
+        outln!(
+            "{node}: the time on this node is {}; make sure that is correct",
+            clock::rfc3339(now_ms)
+        );
         let (ca, new_root) = self.authority(&paths, order.as_ref(), now_ms)?;
         // All of them first: either everything can be signed, or nothing is touched.
-        let leaves = LEAVES.into_iter().map(|(name, usage)| leaf(&paths.pki(), name, usage)).collect::<Result<Vec<_>, _>>()?;
-        let wanted: Vec<IpAddr> = order.iter().flat_map(own).chain(self.addresses.iter().copied()).collect();
+        let leaves = LEAVES
+            .into_iter()
+            .map(|(name, usage)| leaf(&paths.pki(), name, usage))
+            .collect::<Result<Vec<_>, _>>()?;
+        let wanted: Vec<IpAddr> =
+            order.iter().flat_map(own).chain(self.addresses.iter().copied()).collect();
         let known: Vec<IpAddr> = wanted.iter().copied().chain(present(&others)).collect();
         let mut new = Vec::new();
         for leaf in &leaves {
             let must_name: &[IpAddr] = if leaf.usage == Usage::Client { &[] } else { &wanted };
             let forced = || self.force.then(|| "is still valid".to_owned());
             let Some(why) = why_anew(leaf, must_name, now_ms).or_else(forced) else {
-                let ends = pki::validity(&leaf.there).map(|valid| time(valid.end)).unwrap_or_default();
-                outln!("  {}.crt: valid until {ends}, unchanged (use --force to renew it)", leaf.name);
+                let ends =
+                    pki::validity(&leaf.there).map(|valid| time(valid.end)).unwrap_or_default();
+                outln!(
+                    "  {}.crt: valid until {ends}, unchanged (use --force to renew it)",
+                    leaf.name
+                );
                 continue;
             };
             let (ips, dns) = names(&leaf.there, &known);
-            let names = if leaf.usage == Usage::Client { Names::default() } else { Names { ips: &ips, dns: &dns } };
-            let signed = ca.sign(&leaf.request, &node, leaf.usage, names, now_ms).map_err(|error| error.to_string())?;
+            let names = if leaf.usage == Usage::Client {
+                Names::default()
+            } else {
+                Names { ips: &ips, dns: &dns }
+            };
+            let signed = ca
+                .sign(&leaf.request, &node, leaf.usage, names, now_ms)
+                .map_err(|error| error.to_string())?;
             outln!("  {}.crt {why}: {}", leaf.name, self.words(&signed));
             new.push((&leaf.file, signed));
         }
@@ -86,13 +103,22 @@ impl RenewCerts {
         let root = new_root.is_some();
         let root_file = paths.pki().join("ca.crt");
         // The CA last: where this breaks off, the next run still finds it ended, and says to restart.
-        for (file, pem) in new.iter().map(|(file, pem)| (*file, pem)).chain(new_root.iter().map(|pem| (&root_file, pem))) {
-            write_text(file, pem.as_bytes()).map_err(|error| format!("{}: {error}; run this again", file.display()))?;
+        for (file, pem) in new
+            .iter()
+            .map(|(file, pem)| (*file, pem))
+            .chain(new_root.iter().map(|pem| (&root_file, pem)))
+        {
+            write_text(file, pem.as_bytes())
+                .map_err(|error| format!("{}: {error}; run this again", file.display()))?;
         }
         if root {
-            outln!("etcd reads its CA only at startup. Restart it on this node: crictl stop $(crictl ps -q --name '^etcd$')");
+            outln!(
+                "etcd reads its CA only at startup. Restart it on this node: crictl stop $(crictl ps -q --name '^etcd$')"
+            );
         } else {
-            outln!("etcd, the keeper and the relay use the new certificates for new connections; no restart is needed");
+            outln!(
+                "etcd, the keeper and the relay use the new certificates for new connections; no restart is needed"
+            );
         }
         outln!(
             "Next: run this on every other control-plane node, then check for quorum with `recover inspect`. If the \
@@ -105,22 +131,35 @@ impl RenewCerts {
     fn words(&self, signed: &str) -> String {
         let (ips, dns) = pki::names(signed);
         let names: Vec<String> = ips.iter().map(ToString::to_string).chain(dns).collect();
-        let of = if names.is_empty() { String::new() } else { format!(" for {}", names.join(", ")) };
+        let of =
+            if names.is_empty() { String::new() } else { format!(" for {}", names.join(", ")) };
         let ends = pki::validity(signed).map(|valid| time(valid.end)).unwrap_or_default();
         format!("{}{of}, until {ends}", if self.dry_run { "would be renewed" } else { "renewed" })
     }
 
     /// The CA's key, from the data that lies here: whatever it is, it is compared with the certificate that the member trusts.
     fn stored_key(&self, paths: &Paths, order: Option<&Order>) -> Result<String, String> {
-        let order = order.ok_or("this node has a relay and no etcd data; pass the CA's key with --ca-key")?;
-        let secret = secret::read(&paths.member(&order.member_name), &self.here.namespace, &self.ca_secret);
+        let order = order
+            .ok_or("this node has a relay and no etcd data; pass the CA's key with --ca-key")?;
+        let secret =
+            secret::read(&paths.member(&order.member_name), &self.here.namespace, &self.ca_secret);
         secret
-            .and_then(|mut data| data.remove("tls.key").ok_or_else(|| format!("Secret {} has no tls.key", self.ca_secret)))
-            .map_err(|why| format!("{why}. Pass the CA's key with --ca-key; the cluster's installer has it"))
+            .and_then(|mut data| {
+                data.remove("tls.key")
+                    .ok_or_else(|| format!("Secret {} has no tls.key", self.ca_secret))
+            })
+            .map_err(|why| {
+                format!("{why}. Pass the CA's key with --ca-key; the cluster's installer has it")
+            })
     }
 
     /// The CA that the member trusts, with its key; and its new certificate, where the old one has ended.
-    fn authority(&self, paths: &Paths, order: Option<&Order>, now_ms: u64) -> Result<(Ca, Option<String>), String> {
+    fn authority(
+        &self,
+        paths: &Paths,
+        order: Option<&Order>,
+        now_ms: u64,
+    ) -> Result<(Ca, Option<String>), String> {
         let trusted_file = paths.pki().join("ca.crt");
         let trusted = text(&trusted_file)?;
         let given_file = self.ca_cert.as_ref().unwrap_or(&trusted_file);
@@ -144,7 +183,10 @@ impl RenewCerts {
         }
         let (place, key) = match &self.ca_key {
             Some(file) => (format!("{} and {}", given_file.display(), file.display()), text(file)?),
-            None => (format!("{} and Secret {}", given_file.display(), self.ca_secret), self.stored_key(paths, order)?),
+            None => (
+                format!("{} and Secret {}", given_file.display(), self.ca_secret),
+                self.stored_key(paths, order)?,
+            ),
         };
         let ca = Ca::from_pem(&place, root, &key).map_err(|error| error.to_string())?;
         Ok((ca, is_over.then_some(given)))
@@ -158,7 +200,9 @@ fn member(paths: &Paths) -> Result<(Option<Order>, Vec<String>), String> {
         Found::Missing | Found::Unusable(_) => State::default(),
     };
     let order = order::load(&paths.order(), &state).order;
-    if order.is_none() && !(etcd_operator_relay::files::Paths { dir: paths.dir.clone() }).config().exists() {
+    if order.is_none()
+        && !(etcd_operator_relay::files::Paths { dir: paths.dir.clone() }).config().exists()
+    {
         return Err(format!(
             "there is no member on this node, and no relay: {} has no order file. The controller renews the certificates of such \
              a node once the API is back",
@@ -196,8 +240,11 @@ fn why_anew(leaf: &Leaf, must_name: &[IpAddr], now_ms: u64) -> Option<String> {
     if pki::is_due(&leaf.there, now_ms) {
         return Some("has less than a third of its lifetime left".into());
     }
-    let missing: Vec<String> =
-        must_name.iter().filter(|ip| !pki::covers(&leaf.there, &[**ip])).map(ToString::to_string).collect();
+    let missing: Vec<String> = must_name
+        .iter()
+        .filter(|ip| !pki::covers(&leaf.there, &[**ip]))
+        .map(ToString::to_string)
+        .collect();
     (!missing.is_empty()).then(|| format!("does not include {}", missing.join(", ")))
 }
 
@@ -215,13 +262,20 @@ fn names(there: &str, known: &[IpAddr]) -> (Vec<IpAddr>, Vec<String>) {
 
 /// Where its member serves.
 fn own(order: &Order) -> Vec<IpAddr> {
-    [&order.etcd.peer_url, &order.etcd.client_url].into_iter().filter_map(|url| Some(strict_address(url)?.ip())).collect()
+    [&order.etcd.peer_url, &order.etcd.client_url]
+        .into_iter()
+        .filter_map(|url| Some(strict_address(url)?.ip()))
+        .collect()
 }
 
 /// The addresses from which this node reaches the others: they compare them with its peer certificate. Sends nothing.
 fn present(others: &[String]) -> Vec<IpAddr> {
     let from = |other: SocketAddr| {
-        let any = if other.is_ipv4() { IpAddr::from(Ipv4Addr::UNSPECIFIED) } else { IpAddr::from(Ipv6Addr::UNSPECIFIED) };
+        let any = if other.is_ipv4() {
+            IpAddr::from(Ipv4Addr::UNSPECIFIED)
+        } else {
+            IpAddr::from(Ipv6Addr::UNSPECIFIED)
+        };
         let socket = UdpSocket::bind((any, 0)).ok()?;
         socket.connect(other).ok()?;
         Some(socket.local_addr().ok()?.ip())

@@ -118,8 +118,8 @@ impl Report {
     /// # Errors
     /// When it is none, or of a newer format.
     pub fn read(json: &[u8]) -> Result<Self, String> {
-        let report: Self =
-            serde_json::from_slice(json).map_err(|error| format!("not a report from `recover inspect -o json`: {error}"))?;
+        let report: Self = serde_json::from_slice(json)
+            .map_err(|error| format!("not a report from `recover inspect -o json`: {error}"))?;
         if report.format > FORMAT {
             return Err(format!(
                 "the report has format {}, but this program reads up to {FORMAT}; use the newest program on all nodes",
@@ -132,14 +132,19 @@ impl Report {
     /// The data of the node's member, if it can be started from.
     #[must_use]
     pub fn own(&self) -> Option<&Data> {
-        self.data.iter().find(|data| data.is_own && data.problem.is_empty()).filter(|_| !self.removed)
+        self.data
+            .iter()
+            .find(|data| data.is_own && data.problem.is_empty())
+            .filter(|_| !self.removed)
     }
 
     /// Whether a quorum answers.
     #[must_use]
     pub fn quorum_words(&self) -> String {
         match self.quorum {
-            Some(members) => format!("the cluster has quorum with {members} members; there is nothing to recover"),
+            Some(members) => format!(
+                "the cluster has quorum with {members} members; there is nothing to recover"
+            ),
             None => format!("no quorum: {}", self.no_quorum),
         }
     }
@@ -149,7 +154,12 @@ impl Report {
 ///
 /// # Errors
 /// When there is nothing of this cluster here.
-pub async fn inspect(paths: &Paths, node: &str, namespace: &str, cluster: &str) -> Result<Report, String> {
+pub async fn inspect(
+    paths: &Paths,
+    node: &str,
+    namespace: &str,
+    cluster: &str,
+) -> Result<Report, String> {
     if !paths.dir.is_dir() && !paths.data.is_dir() {
         return Err(format!(
             "neither {} nor {} exists on this node; check --cluster, --namespace, --operator-root and --data-root",
@@ -181,14 +191,25 @@ pub async fn inspect(paths: &Paths, node: &str, namespace: &str, cluster: &str) 
     // What lies on a node that was retired still is of the life before, and counts for whoever compares.
     let retired = retired(&state);
     report.is_retired = retired.is_some();
-    let owner = order.as_ref().and_then(|order| identity::newest(order, &state)).or_else(|| identity::of(retired?));
+    let owner = order
+        .as_ref()
+        .and_then(|order| identity::newest(order, &state))
+        .or_else(|| identity::of(retired?));
     if let Some(owner) = owner {
-        (report.cluster_id, report.member_id) = (owner.cluster.to_string(), owner.member.to_string());
+        (report.cluster_id, report.member_id) =
+            (owner.cluster.to_string(), owner.member.to_string());
         report.removed = state.removed.contains(&report.member_id);
     }
-    let lineages =
-        [state.order_lineage, state.identity.as_ref().map_or(0, |i| i.lineage), order.as_ref().map_or(0, |o| o.lineage)];
-    report.known_lineage = lineages.into_iter().chain(state.ended_by.as_ref().map(|record| record.lineage)).max().unwrap_or(0);
+    let lineages = [
+        state.order_lineage,
+        state.identity.as_ref().map_or(0, |i| i.lineage),
+        order.as_ref().map_or(0, |o| o.lineage),
+    ];
+    report.known_lineage = lineages
+        .into_iter()
+        .chain(state.ended_by.as_ref().map(|record| record.lineage))
+        .max()
+        .unwrap_or(0);
     report.lineage = retired.map_or(lineages.into_iter().max().unwrap_or(0), |own| own.lineage);
     if report.message.is_empty() {
         report.phase = format!("{:?}", state.phase);
@@ -207,10 +228,18 @@ pub async fn inspect(paths: &Paths, node: &str, namespace: &str, cluster: &str) 
     }
     match owner {
         Some(owner) => {
-            match ask(&paths.pki(), &report.endpoints, &Whose::of(owner.cluster, Some(owner.member), &state), ASK).await {
+            match ask(
+                &paths.pki(),
+                &report.endpoints,
+                &Whose::of(owner.cluster, Some(owner.member), &state),
+                ASK,
+            )
+            .await
+            {
                 Answer::Members(members) => report.quorum = Some(members.members.len()),
                 Answer::Nothing(why) => {
-                    let address = missing_address(&report.own_endpoint).map(|missing| format!("; {missing}"));
+                    let address =
+                        missing_address(&report.own_endpoint).map(|missing| format!("; {missing}"));
                     report.no_quorum = why + &address.unwrap_or_default();
                 }
             }
@@ -230,7 +259,12 @@ pub(super) fn missing_address(own_endpoint: &str) -> Option<String> {
     ))
 }
 
-fn all_data(paths: &Paths, own_name: Option<&str>, held: Option<&Held>, report: &Report) -> Result<Vec<Data>, String> {
+fn all_data(
+    paths: &Paths,
+    own_name: Option<&str>,
+    held: Option<&Held>,
+    report: &Report,
+) -> Result<Vec<Data>, String> {
     let entries = match std::fs::read_dir(&paths.data) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries.map_err(|error| format!("{}: {error}", paths.data.display()))?,
@@ -248,12 +282,18 @@ fn all_data(paths: &Paths, own_name: Option<&str>, held: Option<&Held>, report: 
             && data.problem.is_empty()
             && (&data.cluster_id, &data.member_id) != (&report.cluster_id, &report.member_id)
         {
-            data.problem =
-                format!("its log belongs to member {} of cluster {}, not to this node's member", data.member_id, data.cluster_id);
+            data.problem = format!(
+                "its log belongs to member {} of cluster {}, not to this node's member",
+                data.member_id, data.cluster_id
+            );
         }
-        if let Some(held) = held.filter(|held| held.member == data.member_id && data.last_index < held.index) {
-            data.suspect =
-                format!("its log reached index {} before, so the disk is an older copy or the log was truncated", held.index);
+        if let Some(held) =
+            held.filter(|held| held.member == data.member_id && data.last_index < held.index)
+        {
+            data.suspect = format!(
+                "its log reached index {} before, so the disk is an older copy or the log was truncated",
+                held.index
+            );
         }
         data.name = name;
         all.push(data);
@@ -268,18 +308,28 @@ fn data(dir: &Path) -> Data {
         Ok(wal::DataDir::Empty) => data.problem = "it is empty".into(),
         Ok(wal::DataDir::Damaged(damage)) => data.problem = damage.to_string(),
         Ok(wal::DataDir::Intact(owner)) => {
-            (data.cluster_id, data.member_id) = (owner.cluster.to_string(), owner.member.to_string());
+            (data.cluster_id, data.member_id) =
+                (owner.cluster.to_string(), owner.member.to_string());
             let wal_dir = dir.join("member/wal");
             match wal::reach(&wal_dir).and_then(|reach| Ok((reach, wal::history(&wal_dir)?))) {
                 Ok((reach, history)) => {
-                    (data.last_term, data.last_index, data.commit) = (reach.last_term, reach.last_index, reach.commit);
-                    data.voters = history.voters.iter().map(|all| all.iter().map(ToString::to_string).collect()).collect();
+                    (data.last_term, data.last_index, data.commit) =
+                        (reach.last_term, reach.last_index, reach.commit);
+                    data.voters = history
+                        .voters
+                        .iter()
+                        .map(|all| all.iter().map(ToString::to_string).collect())
+                        .collect();
                     if history.damaged {
-                        data.suspect = "its log is damaged: unreadable data follows the last valid entry".into();
+                        data.suspect =
+                            "its log is damaged: unreadable data follows the last valid entry"
+                                .into();
                     }
                     if reach.commit > reach.last_index {
-                        data.problem =
-                            format!("its log ends at index {}, although index {} was committed", reach.last_index, reach.commit);
+                        data.problem = format!(
+                            "its log ends at index {}, although index {} was committed",
+                            reach.last_index, reach.commit
+                        );
                     }
                 }
                 Err(error) => data.problem = error.to_string(),
@@ -287,7 +337,9 @@ fn data(dir: &Path) -> Data {
             match Db::open(&dir.join("member/snap/db")).map(|mut db| db.revision()) {
                 Ok(Ok(revision)) => data.revision = revision,
                 Ok(Err(DbError::Busy)) => {}
-                Ok(Err(why)) if data.suspect.is_empty() => data.suspect = format!("its database {why}"),
+                Ok(Err(why)) if data.suspect.is_empty() => {
+                    data.suspect = format!("its database {why}")
+                }
                 Err(why) if data.problem.is_empty() => data.problem = format!("its database {why}"),
                 Ok(Err(_)) | Err(_) => {}
             }

@@ -64,7 +64,10 @@ pub(crate) fn begin(past: &Past, schedule: &Schedule, now_ms: u64) -> Begin {
     };
     let Some(last) = past.last_ms.filter(|_| !past.succeeded) else { return scheduled };
     // One that lies further ahead than it ever would was written by a clock that was ahead.
-    let again = past.not_before_ms.filter(|at| *at <= now_ms.saturating_add(AGAIN_AT_MOST_MS)).unwrap_or(now_ms);
+    let again = past
+        .not_before_ms
+        .filter(|at| *at <= now_ms.saturating_add(AGAIN_AT_MOST_MS))
+        .unwrap_or(now_ms);
     match scheduled {
         _ if again <= now_ms => Begin::Now(last),
         Begin::At(at) => Begin::At(at.min(again)),
@@ -101,19 +104,37 @@ pub(crate) struct End {
 
 /// What comes next in a run. One node at a time, so that not all members are busy at once: followers first, and the leader only where there are
 /// not enough of them.
-pub(crate) fn next(run: &Run, sources: &[Source], copies: usize, timeout_ms: u64, asked_ms: Option<u64>, now_ms: u64) -> Next {
+pub(crate) fn next(
+    run: &Run,
+    sources: &[Source],
+    copies: usize,
+    timeout_ms: u64,
+    asked_ms: Option<u64>,
+    now_ms: u64,
+) -> Next {
     let mut end = End::default();
     for source in sources.iter().filter(|source| source.ordered.as_ref() == Some(&run.id)) {
-        let Some(report) = source.report.as_ref().filter(|report| report.id == run.id) else { continue };
+        let Some(report) = source.report.as_ref().filter(|report| report.id == run.id) else {
+            continue;
+        };
         match &report.taken {
-            Some(taken) => end.copies.push(Copy { node: source.node.clone(), taken: taken.clone() }),
-            None => end.failed.push((source.node.clone(), report.reason.clone(), report.message.clone())),
+            Some(taken) => {
+                end.copies.push(Copy { node: source.node.clone(), taken: taken.clone() })
+            }
+            None => end.failed.push((
+                source.node.clone(),
+                report.reason.clone(),
+                report.message.clone(),
+            )),
         }
     }
-    let answered = |node: &str| end.copies.iter().any(|c| c.node == node) || end.failed.iter().any(|(n, ..)| n == node);
+    let answered = |node: &str| {
+        end.copies.iter().any(|c| c.node == node) || end.failed.iter().any(|(n, ..)| n == node)
+    };
     if let Some(node) = run.node.as_ref().filter(|node| !answered(node)) {
         // Of a clock that was ahead: nobody knows how long ago that was.
-        let asked_ms = asked_ms.filter(|at| *at <= now_ms.saturating_add(CLOCK_STEP_MS)).unwrap_or(0);
+        let asked_ms =
+            asked_ms.filter(|at| *at <= now_ms.saturating_add(CLOCK_STEP_MS)).unwrap_or(0);
         let until = asked_ms.saturating_add(timeout_ms).saturating_add(GRACE_MS);
         match sources.iter().find(|source| source.node == *node).filter(|_| now_ms < until) {
             Some(source) if source.ordered.as_ref() == Some(&run.id) => return Next::Wait(until),
@@ -125,22 +146,33 @@ pub(crate) fn next(run: &Run, sources: &[Source], copies: usize, timeout_ms: u64
     if end.copies.len() >= copies {
         return Next::End(end);
     }
-    let was_asked = |source: &&Source| source.ordered.as_ref() == Some(&run.id) || Some(&source.node) == run.node.as_ref();
+    let was_asked = |source: &&Source| {
+        source.ordered.as_ref() == Some(&run.id) || Some(&source.node) == run.node.as_ref()
+    };
     if let Some(source) = best(sources.iter().filter(|source| !was_asked(source)), 0) {
         return Next::Ask(source.node.clone());
     }
-    let mut silent: Vec<String> =
-        sources.iter().filter(was_asked).map(|source| source.node.clone()).chain(run.node.clone()).collect();
+    let mut silent: Vec<String> = sources
+        .iter()
+        .filter(was_asked)
+        .map(|source| source.node.clone())
+        .chain(run.node.clone())
+        .collect();
     silent.retain(|node| !answered(node));
     silent.sort();
     silent.dedup();
     let why = "the agent did not respond in time; check that it is running and that the node still has a member";
-    end.failed.extend(silent.into_iter().map(|node| (node, Reason::AgentSilent.to_string(), why.to_owned())));
+    end.failed.extend(
+        silent.into_iter().map(|node| (node, Reason::AgentSilent.to_string(), why.to_owned())),
+    );
     Next::End(end)
 }
 
 /// Whom to ask: a follower before the leader; after so many failures in a row the next one.
-pub(crate) fn best<'a>(sources: impl IntoIterator<Item = &'a Source>, failures: i64) -> Option<&'a Source> {
+pub(crate) fn best<'a>(
+    sources: impl IntoIterator<Item = &'a Source>,
+    failures: i64,
+) -> Option<&'a Source> {
     let mut fit: Vec<&Source> = sources.into_iter().filter(|source| source.is_fit).collect();
     fit.sort_by_key(|source| (source.is_leader, &source.node));
     let turn = usize::try_from(failures).unwrap_or(0).checked_rem(fit.len())?;
@@ -161,7 +193,13 @@ mod tests {
     fn report(taken: bool) -> Option<BackupReport> {
         let (reason, message) = if taken { ("", "") } else { ("NoRoom", "full") };
         let taken = taken.then(BackupTaken::default);
-        Some(BackupReport { name: "nightly".into(), id: "run-1".into(), taken, reason: reason.into(), message: message.into() })
+        Some(BackupReport {
+            name: "nightly".into(),
+            id: "run-1".into(),
+            taken,
+            reason: reason.into(),
+            message: message.into(),
+        })
     }
 
     fn run(node: Option<&str>) -> Run {
@@ -169,7 +207,11 @@ mod tests {
     }
 
     /// Each node answers as it does, the controller is started anew after each step: the nodes that were asked, and how it ended.
-    fn play(mut sources: Vec<Source>, copies: usize, answers: impl Fn(&str) -> Option<bool>) -> (Vec<String>, End) {
+    fn play(
+        mut sources: Vec<Source>,
+        copies: usize,
+        answers: impl Fn(&str) -> Option<bool>,
+    ) -> (Vec<String>, End) {
         let (mut asked, mut node, mut now, mut since) = (Vec::new(), None::<String>, 1_000_000, 0);
         for _ in 0..100 {
             match next(&run(node.as_deref()), &sources, copies, TIMEOUT, Some(since), now) {
@@ -194,9 +236,12 @@ mod tests {
     #[test]
     fn followers_are_asked_one_after_the_other_and_the_leader_last() {
         let three = || vec![source("cp1", true), source("cp2", false), source("cp3", false)];
-        for (copies, wanted) in
-            [(1, &["cp2"][..]), (2, &["cp2", "cp3"]), (3, &["cp2", "cp3", "cp1"]), (9, &["cp2", "cp3", "cp1"])]
-        {
+        for (copies, wanted) in [
+            (1, &["cp2"][..]),
+            (2, &["cp2", "cp3"]),
+            (3, &["cp2", "cp3", "cp1"]),
+            (9, &["cp2", "cp3", "cp1"]),
+        ] {
             let (asked, end) = play(three(), copies, |_| Some(true));
             assert_eq!(
                 (asked, end.copies.len(), end.failed.len()),
@@ -211,7 +256,8 @@ mod tests {
     fn where_one_fails_or_is_silent_another_is_asked() {
         let three = || vec![source("cp1", true), source("cp2", false), source("cp3", false)];
         for answer in [Some(false), None] {
-            let (asked, end) = play(three(), 2, |node| if node == "cp2" { answer } else { Some(true) });
+            let (asked, end) =
+                play(three(), 2, |node| if node == "cp2" { answer } else { Some(true) });
             assert_eq!(asked, ["cp2", "cp3", "cp1"]);
             assert_eq!(end.copies.len(), 2);
             let (asked, end) = play(three(), 2, |_| answer);
@@ -242,7 +288,10 @@ mod tests {
         old.report = report(true).map(|report| BackupReport { id: "run-0".into(), ..report });
         assert_eq!(next(&run(None), &[old.clone()], 1, TIMEOUT, None, 5), Next::Ask("cp2".into()));
         old.ordered = Some("run-1".into());
-        assert_eq!(next(&run(Some("cp2")), &[old], 1, TIMEOUT, Some(5), 5), Next::Wait(5 + TIMEOUT + GRACE_MS));
+        assert_eq!(
+            next(&run(Some("cp2")), &[old], 1, TIMEOUT, Some(5), 5),
+            Next::Wait(5 + TIMEOUT + GRACE_MS)
+        );
     }
 
     #[test]
@@ -253,7 +302,14 @@ mod tests {
         let asked = Source { ordered: Some("run-1".into()), ..source("cp2", false) };
         let later = 5 + 31_536_000_000;
         assert_eq!(
-            next(&run(Some("cp2")), &[asked, source("cp3", false)], 1, TIMEOUT, Some(later), 6_000_000),
+            next(
+                &run(Some("cp2")),
+                &[asked, source("cp3", false)],
+                1,
+                TIMEOUT,
+                Some(later),
+                6_000_000
+            ),
             Next::Ask("cp3".into())
         );
         let Next::End(end) = next(&run(Some("cp2")), &[], 1, TIMEOUT, Some(5), 6) else { panic!() };
@@ -262,7 +318,13 @@ mod tests {
 
     #[test]
     fn one_that_failed_is_tried_again_with_pauses_and_at_the_next_time_in_any_case() {
-        let past = |succeeded, not_before_ms| Past { created_ms: 0, last_ms: Some(0), succeeded, not_before_ms, suspend: false };
+        let past = |succeeded, not_before_ms| Past {
+            created_ms: 0,
+            last_ms: Some(0),
+            succeeded,
+            not_before_ms,
+            suspend: false,
+        };
         let (once, every) = (Schedule::Once, Schedule::Every(100_000));
         assert_eq!(begin(&past(true, None), &once, 5), Begin::No);
         assert_eq!(begin(&past(false, Some(60_000)), &once, 5), Begin::At(60_000));
@@ -270,8 +332,15 @@ mod tests {
         assert_eq!(begin(&past(false, Some(60_000)), &every, 5), Begin::At(60_000));
         assert_eq!(begin(&past(false, Some(600_000)), &every, 5), Begin::At(100_000));
         assert_eq!(begin(&past(false, Some(600_000)), &every, 100_000), Begin::Now(100_000));
-        assert_eq!(begin(&past(false, Some(u64::MAX)), &once, 5), Begin::Now(0), "of a clock that was ahead");
+        assert_eq!(
+            begin(&past(false, Some(u64::MAX)), &once, 5),
+            Begin::Now(0),
+            "of a clock that was ahead"
+        );
         assert_eq!(begin(&Past { suspend: true, ..past(false, None) }, &every, 500_000), Begin::No);
-        assert_eq!([1, 2, 3, 99].map(|failures| again(failures, 0)), [60_000, 120_000, 240_000, 3_600_000]);
+        assert_eq!(
+            [1, 2, 3, 99].map(|failures| again(failures, 0)),
+            [60_000, 120_000, 240_000, 3_600_000]
+        );
     }
 }

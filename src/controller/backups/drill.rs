@@ -9,7 +9,9 @@ use etcd_operator_api::cluster::{EtcdClusterStatus, MemberRole};
 use etcd_operator_api::member::{DrillOrder, DrillReport, EtcdMember, EtcdMemberSpec, Role};
 use kube::ResourceExt as _;
 
-use super::{AFTER_ERROR, ControllerError, LOOK, NEXT_STEP, Pass, WORDS, api_error, members, signed, until};
+use super::{
+    AFTER_ERROR, ControllerError, LOOK, NEXT_STEP, Pass, WORDS, api_error, members, signed, until,
+};
 use crate::clock;
 
 /// For a backup to be fetched, unpacked and restored.
@@ -41,28 +43,40 @@ fn next(
     reported: Result<Option<&DrillReport>, ()>,
     now_ms: u64,
 ) -> Next {
-    let began = last.and_then(|drill| clock::parse_rfc3339(&drill.began)).filter(|at| *at <= now_ms);
+    let began =
+        last.and_then(|drill| clock::parse_rfc3339(&drill.began)).filter(|at| *at <= now_ms);
     if let Some(drill) = last.filter(|drill| drill.succeeded.is_none()) {
         return match reported {
-            Ok(Some(report)) if report.id == drill.id => Next::End(report.succeeded, report.message.clone()),
+            Ok(Some(report)) if report.id == drill.id => {
+                Next::End(report.succeeded, report.message.clone())
+            }
             Ok(_) if began.is_some_and(|at| now_ms - at < LIMIT_MS) => Next::Wait,
             Ok(_) => Next::End(false, format!("timed out after {} min", LIMIT_MS / 60_000)),
             Err(()) => Next::End(false, "the node no longer has a member".into()),
         };
     }
-    let interval_ms =
-        if last.is_some_and(|drill| drill.succeeded == Some(false)) { interval_ms.min(LIMIT_MS) } else { interval_ms };
+    let interval_ms = if last.is_some_and(|drill| drill.succeeded == Some(false)) {
+        interval_ms.min(LIMIT_MS)
+    } else {
+        interval_ms
+    };
     if let Some(due) = began.map(|at| at.saturating_add(interval_ms)).filter(|due| *due > now_ms) {
         return Next::At(due);
     }
     // It takes disk and memory of a node with a member, which the others may need.
-    if cluster.restore.is_some() || cluster.intent.is_some() || cluster.member_states.iter().any(|state| !state.healthy) {
+    if cluster.restore.is_some()
+        || cluster.intent.is_some()
+        || cluster.member_states.iter().any(|state| !state.healthy)
+    {
         return Next::NotNow;
     }
     // A follower, where there is one: the leader has enough to do.
     let voters = || cluster.member_states.iter().filter(|state| state.role == MemberRole::Voter);
     let fit = |copy: &&Copy| {
-        voters().filter(|state| copy.node.is_empty() || copy.node == state.node).min_by_key(|state| state.leader).cloned()
+        voters()
+            .filter(|state| copy.node.is_empty() || copy.node == state.node)
+            .min_by_key(|state| state.leader)
+            .cloned()
     };
     let places = newest.iter().filter_map(|copy| Some((fit(&copy)?, copy)));
     match places.min_by_key(|(state, _)| state.leader) {
@@ -86,15 +100,23 @@ impl Pass<'_> {
             }
             return Ok(LOOK);
         };
-        let interval_ms = u64::try_from(wanted.interval_in_second).unwrap_or(0).saturating_mul(1000);
-        let cluster = self.context.clusters().get_opt(&spec.cluster_name).await.map_err(api_error("reading an EtcdCluster"))?;
+        let interval_ms =
+            u64::try_from(wanted.interval_in_second).unwrap_or(0).saturating_mul(1000);
+        let cluster = self
+            .context
+            .clusters()
+            .get_opt(&spec.cluster_name)
+            .await
+            .map_err(api_error("reading an EtcdCluster"))?;
         let cluster = cluster.and_then(|cluster| cluster.status).unwrap_or_default();
         let member = match last.filter(|drill| drill.succeeded.is_none()) {
             Some(drill) => self.member(&drill.node).await?,
             None => None,
         };
         let seated = member.as_ref().filter(|member| member.spec.role == Role::Member);
-        let reported = seated.map(|member| member.status.as_ref().and_then(|status| status.drill.as_ref())).ok_or(());
+        let reported = seated
+            .map(|member| member.status.as_ref().and_then(|status| status.drill.as_ref()))
+            .ok_or(());
         match next(last, interval_ms, &status.newest, &cluster, reported, now_ms) {
             Next::At(at_ms) => return Ok(until(at_ms, now_ms)),
             Next::NotNow => return Ok(LOOK),
@@ -116,7 +138,8 @@ impl Pass<'_> {
                     last_success_date: last.and_then(|drill| drill.last_success_date.clone()),
                     ..Drill::default()
                 };
-                self.write(&status, EtcdBackupStatus { drill: Some(begun), ..status.clone() }).await?;
+                self.write(&status, EtcdBackupStatus { drill: Some(begun), ..status.clone() })
+                    .await?;
             }
             Next::End(succeeded, message) => {
                 if let (Some(member), Some(drill)) = (&member, last) {
@@ -135,11 +158,16 @@ impl Pass<'_> {
 
     /// The node has no more to do for it.
     async fn withdraw(&self, member: &EtcdMember, drill: &Drill) -> Result<(), ControllerError> {
-        let edit = |spec: &mut EtcdMemberSpec| drop(spec.drill.take_if(|order| order.id == drill.id));
+        let edit =
+            |spec: &mut EtcdMemberSpec| drop(spec.drill.take_if(|order| order.id == drill.id));
         members::change(self.context, member, edit).await.map(drop)
     }
 
-    async fn order_drill(&self, member: &EtcdMember, drill: &Drill) -> Result<Duration, ControllerError> {
+    async fn order_drill(
+        &self,
+        member: &EtcdMember,
+        drill: &Drill,
+    ) -> Result<Duration, ControllerError> {
         // Another EtcdBackup's is waited for, one at a time on a node; unless that one is gone.
         if let Some(other) = &member.spec.drill {
             let all = crate::list_readable(&self.api, "listing EtcdBackups").await?;
@@ -163,7 +191,12 @@ impl Pass<'_> {
         Ok(DRILL_LOOK)
     }
 
-    async fn end_drill(&self, succeeded: bool, message: String, now_ms: u64) -> Result<(), ControllerError> {
+    async fn end_drill(
+        &self,
+        succeeded: bool,
+        message: String,
+        now_ms: u64,
+    ) -> Result<(), ControllerError> {
         let status = self.backup.status.clone().unwrap_or_default();
         let Some(mut drill) = status.drill.clone() else { return Ok(()) };
         let message: String = message.chars().take(WORDS).collect();
@@ -176,7 +209,8 @@ impl Pass<'_> {
         let mut new = status.clone();
         new.drill = Some(drill);
         self.write(&status, new).await?;
-        self.event(if succeeded { "DrillSucceeded" } else { "DrillFailed" }, &note, succeeded).await;
+        self.event(if succeeded { "DrillSucceeded" } else { "DrillFailed" }, &note, succeeded)
+            .await;
         Ok(())
     }
 }
@@ -191,7 +225,10 @@ mod tests {
     const HOUR: u64 = 3_600_000;
 
     fn copy(node: &str) -> Copy {
-        Copy { node: node.into(), taken: BackupTaken { path: format!("/b/{node}"), ..BackupTaken::default() } }
+        Copy {
+            node: node.into(),
+            taken: BackupTaken { path: format!("/b/{node}"), ..BackupTaken::default() },
+        }
     }
 
     fn cluster(voters: &[(&str, bool, bool)]) -> EtcdClusterStatus {
@@ -208,7 +245,10 @@ mod tests {
             last_defragmentation_time: None,
             last_transition_time: String::new(),
         };
-        EtcdClusterStatus { member_states: voters.iter().map(state).collect(), ..EtcdClusterStatus::default() }
+        EtcdClusterStatus {
+            member_states: voters.iter().map(state).collect(),
+            ..EtcdClusterStatus::default()
+        }
     }
 
     #[test]
@@ -216,7 +256,9 @@ mod tests {
         let three = cluster(&[("cp1", true, true), ("cp2", false, true), ("cp3", false, true)]);
         let now = 100 * HOUR;
         let begin = |node: &str, of: &str| Next::Begin(node.into(), copy(of).taken.path);
-        let due = |last: Option<&Drill>, newest: &[Copy]| next(last, 24 * HOUR, newest, &three, Err(()), now);
+        let due = |last: Option<&Drill>, newest: &[Copy]| {
+            next(last, 24 * HOUR, newest, &three, Err(()), now)
+        };
         assert_eq!(due(None, &[copy("cp1"), copy("cp2")]), begin("cp2", "cp2"));
         assert_eq!(due(None, &[copy("cp1")]), begin("cp1", "cp1"));
         assert_eq!(due(None, &[copy("cp9")]), Next::NotNow);
@@ -229,9 +271,16 @@ mod tests {
         assert_eq!(next(None, HOUR, &[copy("cp2")], &odd, Err(()), now), Next::NotNow);
         let busy = EtcdClusterStatus { restore: Some(Default::default()), ..three.clone() };
         assert_eq!(next(None, HOUR, &[copy("cp2")], &busy, Err(()), now), Next::NotNow);
-        let over = |hours: u64| Drill { began: clock::rfc3339(hours * HOUR), succeeded: Some(true), ..Drill::default() };
+        let over = |hours: u64| Drill {
+            began: clock::rfc3339(hours * HOUR),
+            succeeded: Some(true),
+            ..Drill::default()
+        };
         // One that failed is tried again sooner.
-        assert_eq!(due(Some(&Drill { succeeded: Some(false), ..over(99) }), &[copy("cp1")]), begin("cp1", "cp1"));
+        assert_eq!(
+            due(Some(&Drill { succeeded: Some(false), ..over(99) }), &[copy("cp1")]),
+            begin("cp1", "cp1")
+        );
         assert_eq!(due(Some(&over(90)), &[copy("cp1")]), Next::At(114 * HOUR));
         assert_eq!(due(Some(&over(70)), &[copy("cp1")]), begin("cp1", "cp1"));
         // By a clock that was ahead.
@@ -240,9 +289,16 @@ mod tests {
 
     #[test]
     fn a_drill_ends_by_its_own_report_or_by_time() {
-        let at = |minutes: u64| Drill { id: "drill-1".into(), began: clock::rfc3339(minutes * 60_000), ..Drill::default() };
-        let report = |id: &str| DrillReport { id: id.into(), succeeded: true, message: "7 keys".into() };
-        let seen = |minutes, reported| next(Some(&at(minutes)), HOUR, &[copy("cp1")], &cluster(&[]), reported, 100 * HOUR);
+        let at = |minutes: u64| Drill {
+            id: "drill-1".into(),
+            began: clock::rfc3339(minutes * 60_000),
+            ..Drill::default()
+        };
+        let report =
+            |id: &str| DrillReport { id: id.into(), succeeded: true, message: "7 keys".into() };
+        let seen = |minutes, reported| {
+            next(Some(&at(minutes)), HOUR, &[copy("cp1")], &cluster(&[]), reported, 100 * HOUR)
+        };
         let (old, own) = (report("drill-0"), report("drill-1"));
         assert_eq!(seen(5_990, Ok(None)), Next::Wait);
         assert_eq!(seen(5_990, Ok(Some(&old))), Next::Wait);

@@ -54,15 +54,21 @@ impl Collector for Figures {
                 Some(f64::from(u8::from(backup.status.as_ref()?.drill.as_ref()?.succeeded?)))
             }),
             ("backup_drill_last_success_timestamp_seconds", DRILLED, |backup| {
-                clock::parse_rfc3339(backup.status.as_ref()?.drill.as_ref()?.last_success_date.as_deref()?).map(seconds_of)
+                clock::parse_rfc3339(
+                    backup.status.as_ref()?.drill.as_ref()?.last_success_date.as_deref()?,
+                )
+                .map(seconds_of)
             }),
         ];
         for (name, help, value) in gauges {
             let mut metric = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
             for backup in all.iter().flat_map(|watched| &watched.0) {
                 if let Some(value) = value(backup) {
-                    let labels =
-                        [vec![("backup", backup.name_any())], cluster_labels(&backup.spec.cluster_name).to_vec()].concat();
+                    let labels = [
+                        vec![("backup", backup.name_any())],
+                        cluster_labels(&backup.spec.cluster_name).to_vec(),
+                    ]
+                    .concat();
                     ConstGauge::new(value).encode(metric.encode_family(&labels)?)?;
                 }
             }
@@ -89,7 +95,8 @@ fn due(backup: &EtcdBackup) -> Option<f64> {
     }
     // A node's clock may be a little behind: what it took was for then at least.
     let status = backup.status.as_ref();
-    let taken = status.and_then(|status| clock::parse_rfc3339(status.last_success_date.as_deref()?));
+    let taken =
+        status.and_then(|status| clock::parse_rfc3339(status.last_success_date.as_deref()?));
     let success = taken.max(past.last_ms.filter(|_| past.succeeded));
     let due_ms = match schedule::parse(spec.backup_policy.as_ref()) {
         Ok(schedule) => schedule.first_after(past.created_ms, success)?,
@@ -107,7 +114,8 @@ mod tests {
 
     #[test]
     fn what_is_due_stays_due_until_it_is_taken() {
-        let policy = BackupPolicy { backup_interval_in_second: Some(3600), ..BackupPolicy::default() };
+        let policy =
+            BackupPolicy { backup_interval_in_second: Some(3600), ..BackupPolicy::default() };
         let spec = EtcdBackupSpec {
             cluster_name: "kube-etcd".into(),
             etcd_endpoints: Vec::new(),
@@ -123,7 +131,8 @@ mod tests {
         };
         let mut backup = EtcdBackup::new("hourly", spec);
         let created = jiff::Timestamp::from_second(500).unwrap();
-        backup.metadata.creation_timestamp = Some(k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(created));
+        backup.metadata.creation_timestamp =
+            Some(k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(created));
         assert_eq!((due(&backup), last(&backup)), (Some(500.0), None));
         let at = |s: u64| Some(clock::rfc3339(s * 1000));
         let taken = EtcdBackupStatus {
@@ -137,7 +146,8 @@ mod tests {
         backup.status.as_mut().unwrap().last_success_date = at(999);
         assert_eq!(due(&backup), Some(4600.0), "by a clock that is behind");
         // However often it is tried in vain.
-        backup.status = Some(EtcdBackupStatus { succeeded: false, last_execution_date: at(900_000), ..taken });
+        backup.status =
+            Some(EtcdBackupStatus { succeeded: false, last_execution_date: at(900_000), ..taken });
         assert_eq!(due(&backup), Some(4601.0));
         backup.spec.backup_policy.as_mut().unwrap().schedule = Some("never".into());
         assert_eq!(due(&backup), Some(1001.0));

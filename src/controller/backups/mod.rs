@@ -29,7 +29,9 @@ use kube::{Api, Resource as _, ResourceExt as _};
 
 use self::decide::{Begin, End, Next, Past, Source};
 use super::members::{self, CLUSTER_LABEL};
-use super::{AFTER_CONFLICT, AFTER_ERROR, Context, ControllerError, api_error, is_conflict, keepsake};
+use super::{
+    AFTER_CONFLICT, AFTER_ERROR, Context, ControllerError, api_error, is_conflict, keepsake,
+};
 use crate::clock;
 
 pub use figures::Figures;
@@ -101,7 +103,9 @@ pub(crate) async fn serve(context: Arc<Context>) {
     let of_orders = |member: DeserializeGuard<EtcdMember>| {
         let namespace = member.namespace().unwrap_or_default();
         let orders = member.0.into_iter().flat_map(|member| member.spec.backups);
-        orders.map(move |order| ObjectRef::<Watched>::new(&order.name).within(&namespace)).collect::<Vec<_>>()
+        orders
+            .map(move |order| ObjectRef::<Watched>::new(&order.name).within(&namespace))
+            .collect::<Vec<_>>()
     };
     let controller = kube::runtime::Controller::new(list::guarded(&backups), watch_config());
     context.args.metrics.backups.watch(controller.store());
@@ -167,7 +171,17 @@ impl Pass<'_> {
         if status.reason == Reason::ScheduleInvalid.to_string() {
             let (reason, message, conditions) = Default::default();
             let observed_generation = self.backup.metadata.generation;
-            self.write(&status, EtcdBackupStatus { reason, message, conditions, observed_generation, ..status.clone() }).await?;
+            self.write(
+                &status,
+                EtcdBackupStatus {
+                    reason,
+                    message,
+                    conditions,
+                    observed_generation,
+                    ..status.clone()
+                },
+            )
+            .await?;
             return Ok(NEXT_STEP);
         }
         match decide::begin(&past(&self.backup), &schedule, now_ms) {
@@ -175,7 +189,12 @@ impl Pass<'_> {
                 let mut new = status.clone();
                 let due = clock::rfc3339(due_ms);
                 new.last_execution_date = Some(due.clone());
-                new.run = Some(Run { id: members::unique("run"), due, node: None, asked: Some(clock::rfc3339(now_ms)) });
+                new.run = Some(Run {
+                    id: members::unique("run"),
+                    due,
+                    node: None,
+                    asked: Some(clock::rfc3339(now_ms)),
+                });
                 new.observed_generation = self.backup.metadata.generation;
                 self.write(&status, new).await?;
                 Ok(NEXT_STEP)
@@ -186,7 +205,12 @@ impl Pass<'_> {
     }
 
     /// A run is under way.
-    async fn go_on(&self, run: &Run, status: &EtcdBackupStatus, now_ms: u64) -> Result<Duration, ControllerError> {
+    async fn go_on(
+        &self,
+        run: &Run,
+        status: &EtcdBackupStatus,
+        now_ms: u64,
+    ) -> Result<Duration, ControllerError> {
         let spec = &self.backup.spec;
         let is_remote = spec.storage_type != StorageType::Node;
         let known = self.context.remote.look(&run.id).filter(|_| is_remote);
@@ -195,13 +219,28 @@ impl Pass<'_> {
             return Ok(REMOTE_LOOK);
         }
         let clusters = self.context.clusters();
-        let cluster = clusters.get_opt(&spec.cluster_name).await.map_err(api_error("reading an EtcdCluster"))?;
+        let cluster = clusters
+            .get_opt(&spec.cluster_name)
+            .await
+            .map_err(api_error("reading an EtcdCluster"))?;
         let Some(cluster) = cluster else {
-            let why = format!("spec.clusterName: EtcdCluster {} not found in this namespace", spec.cluster_name);
-            return self.end(status, End::default(), Some((Reason::ClusterNotFound, why)), now_ms).await;
+            let why = format!(
+                "spec.clusterName: EtcdCluster {} not found in this namespace",
+                spec.cluster_name
+            );
+            return self
+                .end(status, End::default(), Some((Reason::ClusterNotFound, why)), now_ms)
+                .await;
         };
-        let of_cluster = ListParams::default().labels(&format!("{CLUSTER_LABEL}={}", spec.cluster_name));
-        let members = self.context.members().list(&of_cluster).await.map_err(api_error("listing EtcdMembers"))?.items;
+        let of_cluster =
+            ListParams::default().labels(&format!("{CLUSTER_LABEL}={}", spec.cluster_name));
+        let members = self
+            .context
+            .members()
+            .list(&of_cluster)
+            .await
+            .map_err(api_error("listing EtcdMembers"))?
+            .items;
         if is_remote {
             return self.go_on_remotely(run, status, &cluster, &members, known, now_ms).await;
         }
@@ -212,7 +251,11 @@ impl Pass<'_> {
         match decide::next(run, &sources, self.copies(), timeout_ms, asked_ms, now_ms) {
             Next::Ask(node) => {
                 let mut new = status.clone();
-                new.run = Some(Run { node: Some(node), asked: Some(clock::rfc3339(now_ms)), ..run.clone() });
+                new.run = Some(Run {
+                    node: Some(node),
+                    asked: Some(clock::rfc3339(now_ms)),
+                    ..run.clone()
+                });
                 self.write(status, new).await?;
                 Ok(NEXT_STEP)
             }
@@ -225,7 +268,9 @@ impl Pass<'_> {
             }
             Next::Wait(until_ms) => Ok(until(until_ms, now_ms)),
             Next::End(end) => {
-                let is_of_run = |order: &BackupOrder| (&order.name, &order.id) == (&self.backup.name_any(), &run.id);
+                let is_of_run = |order: &BackupOrder| {
+                    (&order.name, &order.id) == (&self.backup.name_any(), &run.id)
+                };
                 keepsake::withdraw(self.context, &members, is_of_run).await?;
                 self.end(status, end, None, now_ms).await
             }
@@ -255,8 +300,12 @@ impl Pass<'_> {
             },
         };
         let end = match outcome {
-            Ok(taken) => End { copies: vec![Copy { node: String::new(), taken }], failed: Vec::new() },
-            Err((reason, message)) => End { copies: Vec::new(), failed: vec![(String::new(), reason, message)] },
+            Ok(taken) => {
+                End { copies: vec![Copy { node: String::new(), taken }], failed: Vec::new() }
+            }
+            Err((reason, message)) => {
+                End { copies: Vec::new(), failed: vec![(String::new(), reason, message)] }
+            }
         };
         let again = self.end(status, end, None, now_ms).await?;
         runs.forget(&run.id);
@@ -276,8 +325,15 @@ impl Pass<'_> {
             return Err((Reason::NoHealthyMember.to_string(), self.no_member()));
         };
         let member = member_on(members, &source.node);
-        let Some((member, seat)) = member.and_then(|m| Some((m, m.spec.seat.as_ref()?))) else { return Ok(false) };
-        let missing = || ("StoreMissing".to_owned(), "spec.storageType: requires the matching field: s3, abs or gcs".to_owned());
+        let Some((member, seat)) = member.and_then(|m| Some((m, m.spec.seat.as_ref()?))) else {
+            return Ok(false);
+        };
+        let missing = || {
+            (
+                "StoreMissing".to_owned(),
+                "spec.storageType: requires the matching field: s3, abs or gcs".to_owned(),
+            )
+        };
         let bucket = self.backup.spec.bucket().ok_or_else(missing)?;
         let store = stores::store(self.context, &bucket).await?;
         let (dial, tls) = {
@@ -321,7 +377,10 @@ impl Pass<'_> {
     /// Places that a backup is wanted in.
     fn copies(&self) -> usize {
         match self.backup.spec.storage_type {
-            StorageType::Node => usize::try_from(self.backup.spec.node.clone().unwrap_or_default().copies).unwrap_or(1),
+            StorageType::Node => {
+                usize::try_from(self.backup.spec.node.clone().unwrap_or_default().copies)
+                    .unwrap_or(1)
+            }
             StorageType::S3 | StorageType::ABS | StorageType::GCS => 1,
         }
     }
@@ -348,7 +407,9 @@ impl Pass<'_> {
             if [keepsake::NAME, keepsake::REPLACED].contains(&order.name.as_str()) {
                 return true;
             }
-            let runs = there.iter().filter_map(|backup| Some((backup.name_any(), backup.status.as_ref()?.run.as_ref()?)));
+            let runs = there.iter().filter_map(|backup| {
+                Some((backup.name_any(), backup.status.as_ref()?.run.as_ref()?))
+            });
             runs.into_iter().any(|(name, run)| (&name, &run.id) == (&order.name, &order.id))
         };
         let edit = |spec: &mut etcd_operator_api::EtcdMemberSpec| {
@@ -414,23 +475,44 @@ impl Pass<'_> {
 
     /// Reason and message of a run that has taken a backup.
     fn success(&self, revision: i64, copies: &[Copy], failed: &[String]) -> (String, String) {
-        let place = |copy: &Copy| if copy.node.is_empty() { copy.taken.path.clone() } else { copy.node.clone() };
+        let place = |copy: &Copy| {
+            if copy.node.is_empty() { copy.taken.path.clone() } else { copy.node.clone() }
+        };
         let places: Vec<String> = copies.iter().map(place).collect();
         let mut said = format!("revision {revision} on {}", places.join(", "));
         for copy in copies.iter().filter(|copy| !copy.taken.not_cleared.is_empty()) {
-            said = format!("{said}; failed to delete older backups from {}: {}", place(copy), copy.taken.not_cleared);
+            said = format!(
+                "{said}; failed to delete older backups from {}: {}",
+                place(copy),
+                copy.taken.not_cleared
+            );
         }
         if places.len() >= self.copies() {
             return (Reason::Verified.to_string(), said);
         }
-        let why = if failed.is_empty() { "no other healthy member".to_owned() } else { failed.join("; ") };
-        (Reason::FewerCopies.to_string(), format!("{said}; {} copies were requested: {why}", self.copies()))
+        let why = if failed.is_empty() {
+            "no other healthy member".to_owned()
+        } else {
+            failed.join("; ")
+        };
+        (
+            Reason::FewerCopies.to_string(),
+            format!("{said}; {} copies were requested: {why}", self.copies()),
+        )
     }
 
     /// Puts the outcome into a status.
-    fn say(&self, status: &mut EtcdBackupStatus, reason: &str, message: &str, succeeded: bool, now_ms: u64) {
+    fn say(
+        &self,
+        status: &mut EtcdBackupStatus,
+        reason: &str,
+        message: &str,
+        succeeded: bool,
+        now_ms: u64,
+    ) {
         let message: String = message.chars().take(WORDS).collect();
-        (status.succeeded, status.reason, status.message) = (succeeded, reason.to_owned(), message.clone());
+        (status.succeeded, status.reason, status.message) =
+            (succeeded, reason.to_owned(), message.clone());
         status.observed_generation = self.backup.metadata.generation;
         let condition = Condition {
             type_: "Succeeded".into(),
@@ -444,7 +526,11 @@ impl Pass<'_> {
     }
 
     /// Nothing is written where nothing changed; where somebody else wrote first, nothing either.
-    async fn write(&self, before: &EtcdBackupStatus, status: EtcdBackupStatus) -> Result<(), ControllerError> {
+    async fn write(
+        &self,
+        before: &EtcdBackupStatus,
+        status: EtcdBackupStatus,
+    ) -> Result<(), ControllerError> {
         if *before == status {
             return Ok(());
         }
@@ -457,8 +543,16 @@ impl Pass<'_> {
     async fn event(&self, reason: &str, note: &str, is_good: bool) {
         let type_ = if is_good { EventType::Normal } else { EventType::Warning };
         let note = note.chars().take(WORDS).collect();
-        let event = Event { type_, reason: reason.to_owned(), note: Some(note), action: "Backup".into(), secondary: None };
-        if let Err(error) = self.context.recorder.publish(&event, &self.backup.object_ref(&())).await {
+        let event = Event {
+            type_,
+            reason: reason.to_owned(),
+            note: Some(note),
+            action: "Backup".into(),
+            secondary: None,
+        };
+        if let Err(error) =
+            self.context.recorder.publish(&event, &self.backup.object_ref(&())).await
+        {
             tracing::debug!(%error, "failed to record an Event");
         }
     }
@@ -479,7 +573,9 @@ fn past(backup: &EtcdBackup) -> Past {
     let created = backup.metadata.creation_timestamp.as_ref();
     let time = |text: &Option<String>| text.as_deref().and_then(clock::parse_rfc3339);
     Past {
-        created_ms: created.and_then(|time| u64::try_from(time.0.as_millisecond()).ok()).unwrap_or(0),
+        created_ms: created
+            .and_then(|time| u64::try_from(time.0.as_millisecond()).ok())
+            .unwrap_or(0),
         last_ms: time(&status.last_execution_date),
         succeeded: status.succeeded,
         not_before_ms: time(&status.not_before),
@@ -489,16 +585,25 @@ fn past(backup: &EtcdBackup) -> Past {
 
 /// The nodes that carry members, and how these are, as the EtcdCluster's status says: nothing of a backup is worth a question to etcd more.
 fn sources(cluster: &EtcdCluster, members: &[EtcdMember], backup: &str) -> Vec<Source> {
-    let states = cluster.status.as_ref().map(|status| status.member_states.clone()).unwrap_or_default();
-    let seated = members.iter().filter(|m| m.spec.role == Role::Member && m.metadata.deletion_timestamp.is_none());
+    let states =
+        cluster.status.as_ref().map(|status| status.member_states.clone()).unwrap_or_default();
+    let seated = members
+        .iter()
+        .filter(|m| m.spec.role == Role::Member && m.metadata.deletion_timestamp.is_none());
     let source = |member: &EtcdMember| {
         let node = member.spec.node_name.clone();
         let state = states.iter().find(|state| state.node == node);
-        let reports = member.status.as_ref().map(|status| status.backups.clone()).unwrap_or_default();
+        let reports =
+            member.status.as_ref().map(|status| status.backups.clone()).unwrap_or_default();
         Source {
             is_fit: state.is_some_and(|state| state.role == MemberRole::Voter && state.healthy),
             is_leader: state.is_some_and(|state| state.leader),
-            ordered: member.spec.backups.iter().find(|order| order.name == backup).map(|order| order.id.clone()),
+            ordered: member
+                .spec
+                .backups
+                .iter()
+                .find(|order| order.name == backup)
+                .map(|order| order.id.clone()),
             report: reports.into_iter().find(|report| report.name == backup),
             node,
         }

@@ -86,7 +86,8 @@ impl Runs {
     pub(crate) fn break_off(&self, cluster: &str) -> bool {
         let reads = lock(&self.reads);
         // The second time it is read from the store.
-        let its = || reads.values().filter(|read| read.cluster == cluster && read.progress.now().0 < 2);
+        let its =
+            || reads.values().filter(|read| read.cluster == cluster && read.progress.now().0 < 2);
         its().for_each(|read| read.is_broken_off.store(true, Ordering::Relaxed));
         its().next().is_some()
     }
@@ -95,7 +96,8 @@ impl Runs {
     pub(crate) fn begin(&self, work: Work) {
         let id = work.order.id.clone();
         lock(&self.runs).insert(id.clone(), Run::UnderWay);
-        let (runs, reads, turn) = (Arc::clone(&self.runs), Arc::clone(&self.reads), Arc::clone(&self.turn.0));
+        let (runs, reads, turn) =
+            (Arc::clone(&self.runs), Arc::clone(&self.reads), Arc::clone(&self.turn.0));
         let mut tasks = lock(&self.tasks);
         while tasks.try_join_next().is_some() {}
         tasks.spawn(async move {
@@ -138,24 +140,41 @@ impl Work {
         if !self.lease.is_held() {
             return None;
         }
-        let (is_broken_off, progress) = (Arc::new(AtomicBool::new(false)), Arc::new(Progress::default()));
+        let (is_broken_off, progress) =
+            (Arc::new(AtomicBool::new(false)), Arc::new(Progress::default()));
         let cluster = self.order.cluster.clone();
-        let read = Read { cluster, is_broken_off: Arc::clone(&is_broken_off), progress: Arc::clone(&progress) };
+        let read = Read {
+            cluster,
+            is_broken_off: Arc::clone(&is_broken_off),
+            progress: Arc::clone(&progress),
+        };
         lock(reads).insert(id.to_owned(), read);
         let taken = self.take(&is_broken_off, &progress).await;
         self.lease.is_held().then_some(taken)
     }
 
-    async fn take(&self, is_broken_off: &AtomicBool, progress: &Progress) -> Result<BackupTaken, Failure> {
+    async fn take(
+        &self,
+        is_broken_off: &AtomicBool,
+        progress: &Progress,
+    ) -> Result<BackupTaken, Failure> {
         let now = || backup::timestamp(clock::now_ms());
-        let etcd = self.dial.etcd(&self.endpoint, &self.tls).await.map_err(|error| of_store(error.into()))?;
+        let etcd = self
+            .dial
+            .etcd(&self.endpoint, &self.tls)
+            .await
+            .map_err(|error| of_store(error.into()))?;
         let leads = Leads { lease: &self.lease, is_broken_off };
         let taken = backup::take(etcd.as_ref(), &self.store, &leads, &self.order, now(), progress);
         let taken = taken.await.map_err(of_store)?;
         let life = taken.manifest.life();
         let whose = Whose { backup: &self.order.backup, life: Some(&life) };
         let kept = backup::clear(&self.store, whose, self.keep, Some(&taken.name), now()).await;
-        Ok(etcd_operator_backup::report(format!("{}/{}", self.shown, taken.name.data()), &taken, kept))
+        Ok(etcd_operator_backup::report(
+            format!("{}/{}", self.shown, taken.name.data()),
+            &taken,
+            kept,
+        ))
     }
 }
 
@@ -170,6 +189,10 @@ impl Room for Leads<'_> {
         if self.is_broken_off.load(Ordering::Relaxed) {
             return Err("etcd's database is full and must be defragmented first".into());
         }
-        if self.lease.is_held() { Ok(()) } else { Err("this replica is no longer the leader".into()) }
+        if self.lease.is_held() {
+            Ok(())
+        } else {
+            Err("this replica is no longer the leader".into())
+        }
     }
 }

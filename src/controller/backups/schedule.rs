@@ -38,14 +38,25 @@ pub(crate) enum Due {
 pub(crate) fn parse(policy: Option<&BackupPolicy>) -> Result<Schedule, String> {
     let Some(policy) = policy else { return Ok(Schedule::Once) };
     let Some(text) = &policy.schedule else {
-        let seconds = policy.backup_interval_in_second.and_then(|s| u64::try_from(s).ok()).unwrap_or(0);
-        return Ok(if seconds == 0 { Schedule::Once } else { Schedule::Every(seconds.saturating_mul(1000)) });
+        let seconds =
+            policy.backup_interval_in_second.and_then(|s| u64::try_from(s).ok()).unwrap_or(0);
+        return Ok(if seconds == 0 {
+            Schedule::Once
+        } else {
+            Schedule::Every(seconds.saturating_mul(1000))
+        });
     };
     if text.contains("TZ=") {
-        return Err(format!("spec.backupPolicy.schedule: {text:?} names a time zone; put that into spec.backupPolicy.timeZone"));
+        return Err(format!(
+            "spec.backupPolicy.schedule: {text:?} names a time zone; put that into spec.backupPolicy.timeZone"
+        ));
     }
     if let Some(interval) = text.trim().strip_prefix("@every ") {
-        let ms = interval.trim().parse::<SignedDuration>().ok().and_then(|interval| u64::try_from(interval.as_millis()).ok());
+        let ms = interval
+            .trim()
+            .parse::<SignedDuration>()
+            .ok()
+            .and_then(|interval| u64::try_from(interval.as_millis()).ok());
         return ms.filter(|ms| *ms >= 60_000).map(Schedule::Every).ok_or_else(|| {
             format!("spec.backupPolicy.schedule: {text:?} must have an interval of at least a minute, such as @every 1h30m")
         });
@@ -80,11 +91,17 @@ fn standard(schedule: &str) -> String {
         };
         let items: Vec<String> = field.replace('?', "*").split(',').map(item).collect();
         // Only a day field that is a plain star leaves the choice to the other one.
-        if items.iter().any(|item| item == "*" || item == "*/1") { "*".to_owned() } else { items.join(",") }
+        if items.iter().any(|item| item == "*" || item == "*/1") {
+            "*".to_owned()
+        } else {
+            items.join(",")
+        }
     };
     match schedule.split_whitespace().collect::<Vec<_>>().as_slice() {
         ["@midnight"] => "@daily".to_owned(),
-        fields @ [_, _, _, _, _] => fields.iter().copied().zip(LARGEST).map(field).collect::<Vec<_>>().join(" "),
+        fields @ [_, _, _, _, _] => {
+            fields.iter().copied().zip(LARGEST).map(field).collect::<Vec<_>>().join(" ")
+        }
         _ => schedule.to_owned(),
     }
 }
@@ -93,7 +110,9 @@ impl Schedule {
     /// When the next backup is due, if the last was due then and the object is as old as that (ms since 1970).
     pub(crate) fn due(&self, created_ms: u64, last_ms: Option<u64>, now_ms: u64) -> Due {
         // Of a clock that was ahead: waiting for that time could take as long as it was.
-        if last_ms.is_some_and(|last| last > now_ms.saturating_add(CLOCK_STEP_MS)) && !matches!(self, Self::Once) {
+        if last_ms.is_some_and(|last| last > now_ms.saturating_add(CLOCK_STEP_MS))
+            && !matches!(self, Self::Once)
+        {
             return Due::Since(now_ms);
         }
         let last_ms = last_ms.map(|last| last.min(now_ms));
@@ -101,7 +120,9 @@ impl Schedule {
             Self::Once => last_ms.map_or(Due::Since(created_ms), |_| Due::Never),
             Self::Every(ms) => match last_ms {
                 None => Due::Since(created_ms),
-                Some(last) if last.saturating_add(*ms) > now_ms => Due::At(last.saturating_add(*ms)),
+                Some(last) if last.saturating_add(*ms) > now_ms => {
+                    Due::At(last.saturating_add(*ms))
+                }
                 Some(last) => Due::Since(last.saturating_add((now_ms - last) / ms * ms)),
             },
             Self::Cron(..) => match self.next(last_ms.unwrap_or(created_ms.min(now_ms))) {
@@ -132,7 +153,8 @@ impl Schedule {
     /// The last time up to this one.
     fn last(&self, until_ms: u64) -> Option<u64> {
         let Self::Cron(cron, zone) = self else { return None };
-        let found = cron.find_previous_occurrence(&at(until_ms)?.to_zoned(zone.clone()), true).ok()?;
+        let found =
+            cron.find_previous_occurrence(&at(until_ms)?.to_zoned(zone.clone()), true).ok()?;
         u64::try_from(found.timestamp().as_millisecond()).ok()
     }
 }
@@ -150,8 +172,11 @@ mod tests {
     }
 
     fn cron(schedule: &str, zone: Option<&str>) -> Result<Schedule, String> {
-        let policy =
-            BackupPolicy { schedule: Some(schedule.into()), time_zone: zone.map(str::to_owned), ..BackupPolicy::default() };
+        let policy = BackupPolicy {
+            schedule: Some(schedule.into()),
+            time_zone: zone.map(str::to_owned),
+            ..BackupPolicy::default()
+        };
         parse(Some(&policy))
     }
 
@@ -166,7 +191,11 @@ mod tests {
 
     #[test]
     fn intervals_go_on_from_the_last_and_what_was_missed_is_made_up_for_once() {
-        let every = parse(Some(&BackupPolicy { backup_interval_in_second: Some(60), ..BackupPolicy::default() })).unwrap();
+        let every = parse(Some(&BackupPolicy {
+            backup_interval_in_second: Some(60),
+            ..BackupPolicy::default()
+        }))
+        .unwrap();
         assert_eq!(every.due(1_000, None, 2_000), Due::Since(1_000), "the first at once");
         assert_eq!(every.due(0, Some(1_000), 60_999), Due::At(61_000));
         assert_eq!(every.due(0, Some(1_000), 61_000), Due::Since(61_000));
@@ -184,14 +213,21 @@ mod tests {
         let created = ms("2026-03-28T00:00:00Z");
         assert_eq!(berlin.due(created, None, created), Due::At(ms("2026-03-28T02:30:00Z")));
         let last = ms("2026-03-28T02:30:00Z");
-        assert_eq!(berlin.due(created, Some(last), last), Due::At(ms("2026-03-29T01:30:00Z")), "an hour earlier by UTC");
+        assert_eq!(
+            berlin.due(created, Some(last), last),
+            Due::At(ms("2026-03-29T01:30:00Z")),
+            "an hour earlier by UTC"
+        );
         // The hour from 2 to 3 is not there on that day: it is taken none the less, and once.
         let gap = cron("30 2 * * *", Some("Europe/Berlin")).unwrap();
         let last = ms("2026-03-28T01:30:00Z");
         let Due::At(next) = gap.due(created, Some(last), last) else { panic!() };
         assert!(next > last && next <= ms("2026-03-30T00:30:00Z"));
         // Days that were missed: the last of them.
-        assert_eq!(berlin.due(created, Some(last), ms("2026-04-02T12:00:00Z")), Due::Since(ms("2026-04-02T01:30:00Z")));
+        assert_eq!(
+            berlin.due(created, Some(last), ms("2026-04-02T12:00:00Z")),
+            Due::Since(ms("2026-04-02T01:30:00Z"))
+        );
         let utc = cron("@daily", None).unwrap();
         assert_eq!(utc.due(created, None, created), Due::At(ms("2026-03-29T00:00:00Z")));
     }
@@ -213,18 +249,39 @@ mod tests {
             ("0 0 */2 * 1", "2026-01-03T00:00:00Z"),
             ("0 3 1 Feb/3 *", "2026-02-01T03:00:00Z"),
         ] {
-            assert_eq!(cron(schedule, None).unwrap().due(start, Some(start), start), Due::At(ms(next)), "{schedule}");
+            assert_eq!(
+                cron(schedule, None).unwrap().due(start, Some(start), start),
+                Due::At(ms(next)),
+                "{schedule}"
+            );
         }
-        assert!(cron("CRON_TZ=UTC 0 3 * * *", None).unwrap_err().ends_with("spec.backupPolicy.timeZone"));
+        assert!(
+            cron("CRON_TZ=UTC 0 3 * * *", None)
+                .unwrap_err()
+                .ends_with("spec.backupPolicy.timeZone")
+        );
     }
 
     #[test]
     fn what_cannot_be_read_names_the_field_and_an_example() {
-        for bad in ["", "every day", "61 * * * *", "* * * *", "* * * * * *", "0 0 30 2 *", "@every 5s", "/5 * * * *", "\u{0}"] {
+        for bad in [
+            "",
+            "every day",
+            "61 * * * *",
+            "* * * *",
+            "* * * * * *",
+            "0 0 30 2 *",
+            "@every 5s",
+            "/5 * * * *",
+            "\u{0}",
+        ] {
             let why = cron(bad, None).unwrap_err();
             assert!(why.starts_with("spec.backupPolicy.schedule: "), "{why}");
         }
         let why = cron("0 3 * * *", Some("Europe/Atlantis")).unwrap_err();
-        assert!(why.starts_with("spec.backupPolicy.timeZone: ") && why.contains("Europe/Berlin"), "{why}");
+        assert!(
+            why.starts_with("spec.backupPolicy.timeZone: ") && why.contains("Europe/Berlin"),
+            "{why}"
+        );
     }
 }

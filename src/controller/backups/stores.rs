@@ -6,7 +6,9 @@ use std::time::Duration;
 use etcd_operator_api::EtcdCluster;
 use etcd_operator_api::backup::{Bucket, S3Store};
 use etcd_operator_api::member::RemoteBackup;
-use etcd_operator_backup::{self as backup, AwsProfile, Backup, Encryption, GoogleKey, Hidden, Provider, Store};
+use etcd_operator_backup::{
+    self as backup, AwsProfile, Backup, Encryption, GoogleKey, Hidden, Provider, Store,
+};
 use k8s_openapi::api::core::v1::{Secret, Service};
 use kube::{Api, ResourceExt as _};
 
@@ -35,13 +37,18 @@ pub(crate) async fn signed(context: &Context, bucket: &Bucket) -> Result<RemoteB
 }
 
 /// The backup that a path names; of a prefix the newest of this etcd cluster below it, as v1beta2's clients name the same path in EtcdBackup and EtcdRestore.
-pub(crate) async fn named(context: &Context, bucket: Bucket, cluster: &EtcdCluster) -> Result<Bucket, Failure> {
+pub(crate) async fn named(
+    context: &Context,
+    bucket: Bucket,
+    cluster: &EtcdCluster,
+) -> Result<Bucket, Failure> {
     let url = bucket.url();
     if url.ends_with(backup::DATA) {
         return Ok(bucket);
     }
     let found = store(context, &bucket).await?.list().await.map_err(of_store)?.backups;
-    let own = cluster.status.as_ref().and_then(|status| status.cluster_id.clone()).unwrap_or_default();
+    let own =
+        cluster.status.as_ref().and_then(|status| status.cluster_id.clone()).unwrap_or_default();
     let uid = cluster.uid().unwrap_or_default();
     let why = || {
         let what = format!("no backup of etcd cluster {own} found under {url}");
@@ -57,7 +64,9 @@ pub(crate) async fn named(context: &Context, bucket: Bucket, cluster: &EtcdClust
 
 /// By IDs, as clusters of one name may share a bucket: that of the object, which a restored cluster keeps, and etcd's.
 fn newest_of(found: Vec<Backup>, uid: &str, own: &str) -> Option<Backup> {
-    found.into_iter().rfind(|backup| (backup.manifest.cluster_uid.as_str(), backup.manifest.cluster_id.as_str()) == (uid, own))
+    found.into_iter().rfind(|backup| {
+        (backup.manifest.cluster_uid.as_str(), backup.manifest.cluster_id.as_str()) == (uid, own)
+    })
 }
 
 pub(super) fn of_store(error: backup::Error) -> Failure {
@@ -77,16 +86,25 @@ async fn place(context: &Context, bucket: &Bucket) -> Result<backup::Bucket, Fai
         }
         Bucket::Gcs(gcs) => {
             let secret = optional_secret(context, "spec.gcs.gcpSecret", &gcs.gcp_secret).await?;
-            let provider = secret.map_or(Ok(Provider::Google(None)), |secret| of_google(&gcs.gcp_secret, &secret))?;
+            let provider = secret
+                .map_or(Ok(Provider::Google(None)), |secret| of_google(&gcs.gcp_secret, &secret))?;
             ("gcs", &gcs.ca_secret, (provider, gcs.endpoint.clone()))
         }
     };
-    let mut place = backup::Bucket { path: bucket.path().to_owned(), endpoint, ca: None, address: None, provider };
+    let mut place = backup::Bucket {
+        path: bucket.path().to_owned(),
+        endpoint,
+        ca: None,
+        address: None,
+        provider,
+    };
     check_allowed(&place.location(), &context.args.backup_locations)
         .map_err(|why| ("StoreDenied".to_owned(), format!("spec.{field}: {why}")))?;
     if let Some((name, namespace)) = service_of(&place.endpoint) {
         let address = cluster_ip(context, name, namespace).await;
-        place.address = Some(address.map_err(|why| ("StoreUnavailable".to_owned(), format!("spec.{field}.endpoint: {why}")))?);
+        place.address = Some(address.map_err(|why| {
+            ("StoreUnavailable".to_owned(), format!("spec.{field}.endpoint: {why}"))
+        })?);
     }
     let field = format!("spec.{field}.caSecret");
     if let Some(secret) = optional_secret(context, &field, ca).await? {
@@ -98,7 +116,9 @@ async fn place(context: &Context, bucket: &Bucket) -> Result<backup::Bucket, Fai
 
 /// An entry allows itself and everything below it. An empty list allows all.
 fn check_allowed(location: &str, allowed: &[String]) -> Result<(), String> {
-    let covers = |entry: &String| format!("{location}/").starts_with(&format!("{}/", entry.trim_end_matches('/')));
+    let covers = |entry: &String| {
+        format!("{location}/").starts_with(&format!("{}/", entry.trim_end_matches('/')))
+    };
     if allowed.is_empty() || allowed.iter().any(covers) {
         return Ok(());
     }
@@ -119,13 +139,18 @@ fn service_of(endpoint: &str) -> Option<(&str, &str)> {
 /// The operator's pods do not use the cluster's DNS, which depends on the datastore. So a Service is looked up in the API.
 async fn cluster_ip(context: &Context, name: &str, namespace: &str) -> Result<IpAddr, String> {
     let service = Api::<Service>::namespaced(context.client.clone(), namespace).get(name).await;
-    let service = service.map_err(|error| format!("cannot read Service {namespace}/{name}: {error}"))?;
+    let service =
+        service.map_err(|error| format!("cannot read Service {namespace}/{name}: {error}"))?;
     service.spec.and_then(|spec| spec.cluster_ip?.parse().ok()).ok_or_else(|| {
         format!("Service {namespace}/{name} has no cluster IP (it is headless or an ExternalName); name a Service that has one")
     })
 }
 
-async fn optional_secret(context: &Context, field: &str, name: &str) -> Result<Option<Secret>, Failure> {
+async fn optional_secret(
+    context: &Context,
+    field: &str,
+    name: &str,
+) -> Result<Option<Secret>, Failure> {
     if name.is_empty() { Ok(None) } else { secret(context, field, name).await.map(Some) }
 }
 
@@ -161,14 +186,23 @@ fn of_aws(s3: &S3Store, secret: Option<&Secret>) -> Result<(Provider, String), F
         let file = |key: &str| text(secret, key).unwrap_or_default();
         AwsProfile::read(&file("credentials"), &file("config"))
     };
-    let profile = secret.map(read).transpose().map_err(|why| denied("spec.s3.awsSecret", &s3.aws_secret, &why.to_string()))?;
-    let or = |own: &String, other: Option<&String>| other.filter(|_| own.is_empty()).unwrap_or(own).clone();
+    let profile = secret
+        .map(read)
+        .transpose()
+        .map_err(|why| denied("spec.s3.awsSecret", &s3.aws_secret, &why.to_string()))?;
+    let or = |own: &String, other: Option<&String>| {
+        other.filter(|_| own.is_empty()).unwrap_or(own).clone()
+    };
     let endpoint = or(&s3.endpoint, profile.as_ref().map(|profile| &profile.endpoint));
     let provider = Provider::S3 {
         region: or(&s3.region, profile.as_ref().map(|profile| &profile.region)),
-        path_style: s3.force_path_style || profile.as_ref().is_some_and(|profile| profile.path_style),
+        path_style: s3.force_path_style
+            || profile.as_ref().is_some_and(|profile| profile.path_style),
         credentials: profile.map(|profile| profile.credentials),
-        encryption: Encryption { algorithm: s3.server_side_encryption.clone(), key_id: s3.kms_key_id.clone() },
+        encryption: Encryption {
+            algorithm: s3.server_side_encryption.clone(),
+            key_id: s3.kms_key_id.clone(),
+        },
     };
     Ok((provider, endpoint))
 }
@@ -176,7 +210,8 @@ fn of_aws(s3: &S3Store, secret: Option<&Secret>) -> Result<(Provider, String), F
 /// From the keys that v1beta2 knows.
 fn of_azure(name: &str, secret: &Secret) -> Result<Provider, Failure> {
     let account = word(secret, "storage-account");
-    let account = account.ok_or_else(|| denied("spec.abs.absSecret", name, "has no key `storage-account`"))?;
+    let account = account
+        .ok_or_else(|| denied("spec.abs.absSecret", name, "has no key `storage-account`"))?;
     Ok(Provider::Azure { account, key: word(secret, "storage-key").map(Hidden) })
 }
 
@@ -212,10 +247,18 @@ mod tests {
         let allowed = ["s3://backups/etcd/".to_owned(), "https://store.example".to_owned()];
         let is_allowed = |endpoint: &str, path: &str| {
             let (provider, _) = of_aws(&S3Store::default(), None).unwrap();
-            let bucket = backup::Bucket { path: path.into(), endpoint: endpoint.into(), ca: None, address: None, provider };
+            let bucket = backup::Bucket {
+                path: path.into(),
+                endpoint: endpoint.into(),
+                ca: None,
+                address: None,
+                provider,
+            };
             check_allowed(&bucket.location(), &allowed).is_ok()
         };
-        for (endpoint, path) in [("", "backups/etcd"), ("", "backups/etcd/a"), ("https://STORE.example:443/", "any")] {
+        for (endpoint, path) in
+            [("", "backups/etcd"), ("", "backups/etcd/a"), ("https://STORE.example:443/", "any")]
+        {
             assert!(is_allowed(endpoint, path), "{endpoint} {path}");
         }
         for (endpoint, path) in [
@@ -234,10 +277,19 @@ mod tests {
 
     #[test]
     fn only_the_names_of_services_are_looked_up_in_the_api() {
-        for endpoint in ["https://minio.store.svc", "https://minio.store.svc:9000/", "https://minio.store.svc.cluster.local.:1"] {
+        for endpoint in [
+            "https://minio.store.svc",
+            "https://minio.store.svc:9000/",
+            "https://minio.store.svc.cluster.local.:1",
+        ] {
             assert_eq!(service_of(endpoint), Some(("minio", "store")), "{endpoint}");
         }
-        for endpoint in ["", "https://minio.store", "https://s3.eu.svc.example.com", "https://a.minio.store.svc"] {
+        for endpoint in [
+            "",
+            "https://minio.store",
+            "https://s3.eu.svc.example.com",
+            "https://a.minio.store.svc",
+        ] {
             assert_eq!(service_of(endpoint), None, "{endpoint}");
         }
     }
@@ -267,13 +319,23 @@ mod tests {
             };
             Backup { name, manifest }
         };
-        let all = || vec![backup(1, "x", "a"), backup(2, "x", "a"), backup(3, "x", "b"), backup(4, "y", "a"), backup(5, "", "a")];
+        let all = || {
+            vec![
+                backup(1, "x", "a"),
+                backup(2, "x", "a"),
+                backup(3, "x", "b"),
+                backup(4, "y", "a"),
+                backup(5, "", "a"),
+            ]
+        };
         assert_eq!(newest_of(all(), "x", "a"), Some(backup(2, "x", "a")));
         assert_eq!(newest_of(all(), "x", "c"), None);
     }
 
     fn secret(keys: &[(&str, &str)]) -> Secret {
-        let data = keys.iter().map(|(key, text)| ((*key).to_owned(), k8s_openapi::ByteString((*text).into())));
+        let data = keys
+            .iter()
+            .map(|(key, text)| ((*key).to_owned(), k8s_openapi::ByteString((*text).into())));
         Secret { data: Some(data.collect()), ..Secret::default() }
     }
 
@@ -281,21 +343,36 @@ mod tests {
     fn credentials_come_from_the_keys_that_v1beta2_knows() {
         let file = "[default]\naws_access_key_id=AKIA\naws_secret_access_key = a/b+c=\n";
         let s3 = S3Store { aws_secret: "etcd-backup".into(), ..S3Store::default() };
-        let aws = |keys: &[(&str, &str)]| of_aws(&s3, Some(&secret(keys))).map(|(provider, _)| provider);
-        let Provider::S3 { region, credentials, .. } = aws(&[("credentials", file), ("config", "region = x")]).unwrap() else {
+        let aws =
+            |keys: &[(&str, &str)]| of_aws(&s3, Some(&secret(keys))).map(|(provider, _)| provider);
+        let Provider::S3 { region, credentials, .. } =
+            aws(&[("credentials", file), ("config", "region = x")]).unwrap()
+        else {
             panic!("another provider")
         };
         assert_eq!((region.as_str(), credentials.unwrap().id.as_str()), ("x", "AKIA"));
 
         let azure = |keys: &[(&str, &str)]| of_azure("etcd-backup", &secret(keys));
-        let account = |key: Option<&str>| Provider::Azure { account: "a".into(), key: key.map(|key| Hidden(key.into())) };
-        assert_eq!(azure(&[("storage-account", "a\n"), ("storage-key", "k\n")]).unwrap(), account(Some("k")));
+        let account = |key: Option<&str>| Provider::Azure {
+            account: "a".into(),
+            key: key.map(|key| Hidden(key.into())),
+        };
+        assert_eq!(
+            azure(&[("storage-account", "a\n"), ("storage-key", "k\n")]).unwrap(),
+            account(Some("k"))
+        );
         assert_eq!(azure(&[("storage-account", "a")]).unwrap(), account(None));
 
         let google = |keys: &[(&str, &str)]| of_google("etcd-backup", &secret(keys));
         let key = |key| Provider::Google(Some(key));
-        assert_eq!(google(&[("access-token", "t\n")]).unwrap(), key(GoogleKey::Token(Hidden("t".into()))));
-        assert_eq!(google(&[("credentials.json", "{}")]).unwrap(), key(GoogleKey::ServiceAccount(Hidden("{}".into()))));
+        assert_eq!(
+            google(&[("access-token", "t\n")]).unwrap(),
+            key(GoogleKey::Token(Hidden("t".into())))
+        );
+        assert_eq!(
+            google(&[("credentials.json", "{}")]).unwrap(),
+            key(GoogleKey::ServiceAccount(Hidden("{}".into())))
+        );
 
         let bad = [
             (aws(&[]), "spec.s3.awsSecret"),

@@ -38,7 +38,11 @@ pub struct Contact(Arc<Mutex<Heard>>);
 
 impl Default for Contact {
     fn default() -> Self {
-        Self(Arc::new(Mutex::new(Heard { answers: None, watches: BTreeMap::new(), began: instant() })))
+        Self(Arc::new(Mutex::new(Heard {
+            answers: None,
+            watches: BTreeMap::new(),
+            began: instant(),
+        })))
     }
 }
 
@@ -59,7 +63,10 @@ impl Contact {
             // An API server whose etcd is away turns watches down (429), and one that starts turns everybody down (403): that is no answer.
             ("watch", _) => {}
             (_, Some(200..=299 | 404 | 409)) => {
-                let since = heard.answers.filter(|(_, last)| now - *last < ANSWERED).map_or(now, |(since, _)| since);
+                let since = heard
+                    .answers
+                    .filter(|(_, last)| now - *last < ANSWERED)
+                    .map_or(now, |(since, _)| since);
                 heard.answers = Some((since, now));
             }
             _ => {}
@@ -94,11 +101,15 @@ impl Heard {
     fn live(&self, now: Instant) -> Result<(), String> {
         let (watched, resource) = self.oldest();
         // From when it could have been begun on.
-        let stalled = self.answers.filter(|(_, last)| now - *last < ANSWERED).map(|(since, _)| now - since.max(watched));
+        let stalled = self
+            .answers
+            .filter(|(_, last)| now - *last < ANSWERED)
+            .map(|(since, _)| now - since.max(watched));
         match stalled {
-            Some(age) if age > WATCHED => {
-                Err(format!("the API server responds, but no watch on {resource} has been started for {} s", age.as_secs()))
-            }
+            Some(age) if age > WATCHED => Err(format!(
+                "the API server responds, but no watch on {resource} has been started for {} s",
+                age.as_secs()
+            )),
             Some(_) | None => Ok(()),
         }
     }
@@ -117,7 +128,8 @@ impl Heard {
 impl Collector for Contact {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
         let help = "Age of the oldest watch on the API server; each watch is restarted after 200 s";
-        let metric = encoder.encode_descriptor("watch_age_seconds", help, None, MetricType::Gauge)?;
+        let metric =
+            encoder.encode_descriptor("watch_age_seconds", help, None, MetricType::Gauge)?;
         ConstGauge::new(self.heard().oldest().0.elapsed().as_secs_f64()).encode(metric)
     }
 }
@@ -148,10 +160,15 @@ mod tests {
         contact.note_at(begun, &call("watch", Some(200)));
         let later = begun + WATCHED + Duration::from_secs(1);
         answers(&contact, begun, later);
-        let hangs = Err("the API server responds, but no watch on etcdclusters has been started for 601 s".to_owned());
+        let hangs =
+            Err("the API server responds, but no watch on etcdclusters has been started for 601 s"
+                .to_owned());
         assert_eq!(verdict(later), (hangs.clone(), hangs.clone()));
         // Of another resource.
-        contact.note_at(later, &ApiCall { resource: "etcdmembers".into(), ..call("watch", Some(200)) });
+        contact.note_at(
+            later,
+            &ApiCall { resource: "etcdmembers".into(), ..call("watch", Some(200)) },
+        );
         contact.note_at(later, &call("watch", Some(410)));
         assert_eq!(verdict(later).0, hangs);
         contact.note_at(later, &call("watch", Some(200)));
@@ -164,8 +181,13 @@ mod tests {
         let begun = instant();
         let later = begun + WATCHED + Duration::from_secs(1);
         answers(&contact, begun, later);
-        contact.note_at(later, &ApiCall { resource: "etcdmembers".into(), ..call("watch", Some(200)) });
-        assert!(contact.heard().live(later).is_err_and(|why| why.contains("no watch on etcdclusters")));
+        contact.note_at(
+            later,
+            &ApiCall { resource: "etcdmembers".into(), ..call("watch", Some(200)) },
+        );
+        assert!(
+            contact.heard().live(later).is_err_and(|why| why.contains("no watch on etcdclusters"))
+        );
     }
 
     #[test]
@@ -180,7 +202,10 @@ mod tests {
             contact.note_at(later, &call("watch", code));
         }
         assert_eq!(contact.heard().live(later), Ok(()));
-        assert_eq!(contact.heard().ready(later), Err("the API server has not responded for 1200 s".into()));
+        assert_eq!(
+            contact.heard().ready(later),
+            Err("the API server has not responded for 1200 s".into())
+        );
         // Back: whoever asks for the Lease is faster than a watch.
         contact.note_at(later, &call("get", Some(200)));
         assert_eq!((contact.heard().live(later), contact.heard().ready(later)), (Ok(()), Ok(())));

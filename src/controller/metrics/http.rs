@@ -78,7 +78,12 @@ mod tests {
 
     async fn ask(port: u16, path: &str) -> String {
         let mut stream = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
-        stream.write_all(format!("GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").as_bytes()).await.unwrap();
+        stream
+            .write_all(
+                format!("GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").as_bytes(),
+            )
+            .await
+            .unwrap();
         let mut answer = String::new();
         stream.read_to_string(&mut answer).await.unwrap();
         answer
@@ -90,19 +95,26 @@ mod tests {
         let first = taken.local_addr().unwrap();
         let server = tokio::spawn(serve(first, Metrics::default()));
         let port = loop {
-            if let Some(port) =
-                (first.port() + 1..first.port() + PORTS).find(|p| std::net::TcpStream::connect(("127.0.0.1", *p)).is_ok())
+            if let Some(port) = (first.port() + 1..first.port() + PORTS)
+                .find(|p| std::net::TcpStream::connect(("127.0.0.1", *p)).is_ok())
             {
                 break port;
             }
             tokio::task::yield_now().await;
         };
         let metrics = ask(port, "/metrics").await;
-        assert!(metrics.starts_with("HTTP/1.1 200") && metrics.contains("openmetrics-text"), "{metrics}");
+        assert!(
+            metrics.starts_with("HTTP/1.1 200") && metrics.contains("openmetrics-text"),
+            "{metrics}"
+        );
         assert!(metrics.ends_with("# EOF\n"), "{metrics}");
         assert!(ask(port, "/livez").await.contains("ok"));
         let ready = ask(port, "/readyz").await;
-        assert!(ready.starts_with("HTTP/1.1 503") && ready.contains("the API server has not responded yet"), "{ready}");
+        assert!(
+            ready.starts_with("HTTP/1.1 503")
+                && ready.contains("the API server has not responded yet"),
+            "{ready}"
+        );
         server.abort();
     }
 }

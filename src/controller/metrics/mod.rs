@@ -130,15 +130,20 @@ impl Collector for Gauges {
         all.retain(|_, seen| seen.at.elapsed() < FORGOTTEN);
         for gauge in GAUGES {
             let of_gauge = |(cluster, seen): (&String, &Seen)| {
-                let well = seen.well.map(|value| Sample { gauge: &LAST_PASS, labels: Vec::new(), value });
-                let samples = seen.samples.iter().cloned().chain(well).filter(|s| s.gauge == *gauge);
-                samples.map(|s| ([cluster_labels(cluster).to_vec(), s.labels].concat(), s.value)).collect::<Vec<_>>()
+                let well =
+                    seen.well.map(|value| Sample { gauge: &LAST_PASS, labels: Vec::new(), value });
+                let samples =
+                    seen.samples.iter().cloned().chain(well).filter(|s| s.gauge == *gauge);
+                samples
+                    .map(|s| ([cluster_labels(cluster).to_vec(), s.labels].concat(), s.value))
+                    .collect::<Vec<_>>()
             };
             let samples: Vec<_> = all.iter().flat_map(of_gauge).collect();
             if samples.is_empty() {
                 continue;
             }
-            let mut metric = encoder.encode_descriptor(gauge.name, gauge.help, None, MetricType::Gauge)?;
+            let mut metric =
+                encoder.encode_descriptor(gauge.name, gauge.help, None, MetricType::Gauge)?;
             for (labels, value) in samples {
                 ConstGauge::new(value).encode(metric.encode_family(&labels)?)?;
             }
@@ -207,7 +212,12 @@ impl Default for Metrics {
         let passes = Family::default();
         registry.register("passes", "Reconciles of an EtcdCluster, by outcome", passes.clone());
         let pass_seconds = Histograms::new_with_constructor(seconds);
-        registry.register_with_unit("pass_duration", "Duration of reconciles", Unit::Seconds, pass_seconds.clone());
+        registry.register_with_unit(
+            "pass_duration",
+            "Duration of reconciles",
+            Unit::Seconds,
+            pass_seconds.clone(),
+        );
         let steps = Family::default();
         registry.register(
             "steps",
@@ -223,8 +233,13 @@ impl Default for Metrics {
         registry.register_with_unit("api_call_duration", help, Unit::Seconds, api_calls.clone());
         let leading = prometheus_client::metrics::gauge::Gauge::default();
         registry.register("leading", "1 if this replica holds the Lease", leading.clone());
-        registry.register("build", "Build information of the operator", Info::new([("version", env!("CARGO_PKG_VERSION"))]));
-        let (gauges, contact, backups) = (Gauges::default(), Contact::default(), BackupFigures::default());
+        registry.register(
+            "build",
+            "Build information of the operator",
+            Info::new([("version", env!("CARGO_PKG_VERSION"))]),
+        );
+        let (gauges, contact, backups) =
+            (Gauges::default(), Contact::default(), BackupFigures::default());
         registry.register_collector(Box::new(gauges.clone()));
         registry.register_collector(Box::new(contact.clone()));
         registry.register_collector(Box::new(backups.clone()));
@@ -249,7 +264,9 @@ impl Metrics {
         if let Some(seen) = self.gauges.all().get_mut(cluster) {
             seen.at = instant();
             match outcome {
-                Outcome::Settled | Outcome::Step | Outcome::Waits | Outcome::Holds => seen.well = Some(seconds_of(now_ms)),
+                Outcome::Settled | Outcome::Step | Outcome::Waits | Outcome::Holds => {
+                    seen.well = Some(seconds_of(now_ms))
+                }
                 Outcome::Conflict | Outcome::Error => {}
             }
         }
@@ -267,7 +284,9 @@ impl Metrics {
 
     /// etcd answered, or did not.
     pub fn etcd_call(&self, call: &'static str, code: &str, took: Duration) {
-        self.etcd_calls.get_or_create(&[("call", call.to_owned()), ("code", code.to_owned())]).observe(took.as_secs_f64());
+        self.etcd_calls
+            .get_or_create(&[("call", call.to_owned()), ("code", code.to_owned())])
+            .observe(took.as_secs_f64());
     }
 
     /// Whether this replica leads, and whether it looks at the clusters. Who does not knows nothing of them any more.
@@ -283,7 +302,9 @@ impl Metrics {
         let mut all = self.gauges.all();
         let well = all.get(cluster).and_then(|seen| seen.well);
         match samples {
-            Some(samples) => drop(all.insert(cluster.to_owned(), Seen { samples, at: instant(), well })),
+            Some(samples) => {
+                drop(all.insert(cluster.to_owned(), Seen { samples, at: instant(), well }))
+            }
             None => drop(all.remove(cluster)),
         }
     }
@@ -303,7 +324,8 @@ impl CallObserver for Metrics {
     fn called(&self, call: &ApiCall) {
         self.contact.note(call);
         let code = call.code.map_or_else(|| "none".to_owned(), |code| code.to_string());
-        let labels = [("verb", call.verb.to_owned()), ("resource", call.resource.clone()), ("code", code)];
+        let labels =
+            [("verb", call.verb.to_owned()), ("resource", call.resource.clone()), ("code", code)];
         self.api_calls.get_or_create(&labels).observe(call.took.as_secs_f64());
     }
 }
@@ -315,7 +337,11 @@ mod tests {
     #[test]
     fn gauges_are_of_whoever_leads_and_of_the_members_that_are_there() {
         let metrics = Metrics::default();
-        let healthy = |member: &str| Sample { gauge: &MEMBER_HEALTHY, labels: vec![("member", member.to_owned())], value: 1.0 };
+        let healthy = |member: &str| Sample {
+            gauge: &MEMBER_HEALTHY,
+            labels: vec![("member", member.to_owned())],
+            value: 1.0,
+        };
         metrics.set_leading(true, true);
         metrics.set_cluster("kube-etcd", Some(vec![healthy("cp1-1"), healthy("cp2-1")]));
         metrics.set_cluster("kube-etcd", Some(vec![healthy("cp1-1")]));
@@ -342,7 +368,12 @@ mod tests {
         metrics.pass("c", Outcome::Holds, Duration::from_millis(3), 0);
         metrics.step("c", "Promote", "done");
         metrics.etcd_call("MemberList", "ok", Duration::from_millis(1));
-        let call = ApiCall { verb: "list", resource: "nodes".into(), code: Some(200), took: Duration::from_millis(1) };
+        let call = ApiCall {
+            verb: "list",
+            resource: "nodes".into(),
+            code: Some(200),
+            took: Duration::from_millis(1),
+        };
         metrics.called(&call);
         let text = metrics.text().unwrap();
         for line in [

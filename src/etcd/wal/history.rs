@@ -7,7 +7,10 @@ use std::path::Path;
 use etcd_operator_types::MemberId;
 use prost::Message;
 
-use super::{CRC, ENTRY, HARD_STATE, HardState, METADATA, Next, Record, Request, SNAPSHOT, Segment, WalError, crc32c, list};
+use super::{
+    CRC, ENTRY, HARD_STATE, HardState, METADATA, Next, Record, Request, SNAPSHOT, Segment,
+    WalError, crc32c, list,
+};
 
 /// What a log says.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -74,7 +77,8 @@ pub fn history(wal_dir: &Path) -> Result<History, WalError> {
             let data = record.data.as_slice();
             match record.kind {
                 ENTRY => {
-                    let entry = Request::decode(data).map_err(|_| segment.corrupt("an entry cannot be decoded"))?;
+                    let entry = Request::decode(data)
+                        .map_err(|_| segment.corrupt("an entry cannot be decoded"))?;
                     first = first.or(Some(entry.index));
                     // Raft overwrote its tail.
                     changes.retain(|(index, _)| *index < entry.index);
@@ -83,15 +87,22 @@ pub fn history(wal_dir: &Path) -> Result<History, WalError> {
                     }
                     if entry.kind == CHANGE {
                         let change = ConfChange::decode(entry.data.as_slice());
-                        changes
-                            .push((entry.index, change.map_err(|_| segment.corrupt("a membership change cannot be decoded"))?));
+                        changes.push((
+                            entry.index,
+                            change.map_err(|_| {
+                                segment.corrupt("a membership change cannot be decoded")
+                            })?,
+                        ));
                     }
                 }
                 HARD_STATE => {
-                    commit = HardState::decode(data).map_err(|_| segment.corrupt("a hard state cannot be decoded"))?.commit;
+                    commit = HardState::decode(data)
+                        .map_err(|_| segment.corrupt("a hard state cannot be decoded"))?
+                        .commit;
                 }
                 SNAPSHOT => {
-                    let mark = Mark::decode(data).map_err(|_| segment.corrupt("a snapshot record cannot be decoded"))?;
+                    let mark = Mark::decode(data)
+                        .map_err(|_| segment.corrupt("a snapshot record cannot be decoded"))?;
                     marks.extend(mark.members.map(|members| (mark.index, members.voters)));
                 }
                 METADATA | CRC => {}
@@ -142,11 +153,16 @@ impl Segment {
         if after.iter().any(|byte| *byte != 0) {
             return Ok(true);
         }
-        let mut rest = std::fs::read(&self.path).map_err(io)?.split_off(usize::try_from(self.offset).unwrap_or(usize::MAX));
+        let mut rest = std::fs::read(&self.path)
+            .map_err(io)?
+            .split_off(usize::try_from(self.offset).unwrap_or(usize::MAX));
         rest.truncate(rest.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1));
         // Frames begin at multiples of eight in the file; each record's CRC goes on from the one before.
         let first = usize::try_from(8 - self.offset % 8).unwrap_or(8);
-        let record = |at: usize| Record::read(rest.get(at..)?).filter(|(record, _)| (METADATA..=SNAPSHOT).contains(&record.kind));
+        let record = |at: usize| {
+            Record::read(rest.get(at..)?)
+                .filter(|(record, _)| (METADATA..=SNAPSHOT).contains(&record.kind))
+        };
         let follows = |at: usize| {
             let (first, next) = record(at)?;
             let (second, _) = record(at + next)?;

@@ -74,13 +74,16 @@ fn reads_owner_and_reach_across_segments_and_overwritten_entries() {
     let (first, second) = two_segments();
     let dir = data_dir(&first, &second);
     assert_eq!(classify(dir.path()).unwrap(), DataDir::Intact(OWNER));
-    let expected = Reach { term: 2, vote: 0xa2, commit: 1, last_term: 2, last_index: 2, torn: false };
+    let expected =
+        Reach { term: 2, vote: 0xa2, commit: 1, last_term: 2, last_index: 2, torn: false };
     assert_eq!(reach(&dir.path().join("member/wal")).unwrap(), expected);
 }
 
 #[test]
 fn the_last_index_is_that_of_the_last_entry_or_of_a_later_snapshot_in_whichever_segment() {
-    let index = |first: &[u8], second: &[u8]| last_index(&data_dir(first, second).path().join("member/wal")).unwrap();
+    let index = |first: &[u8], second: &[u8]| {
+        last_index(&data_dir(first, second).path().join("member/wal")).unwrap()
+    };
     let (first, second) = two_segments();
     // Raft overwrote its tail.
     assert_eq!(index(&first, &second), 2);
@@ -125,7 +128,10 @@ fn a_log_cut_at_any_byte_is_read_or_refused_but_never_panics() {
         assert_eq!(matches!(classify(dir.path()).unwrap(), DataDir::Intact(_)), whole_head);
         assert!(length > 16 || !whole_head, "an owner from {length} bytes");
         fs::write(&last, &second).unwrap();
-        assert!(reach(&wal).is_err(), "a cut first segment does not continue in the second: {length}");
+        assert!(
+            reach(&wal).is_err(),
+            "a cut first segment does not continue in the second: {length}"
+        );
     }
 }
 
@@ -162,7 +168,11 @@ fn a_missing_segment_is_found() {
     let (first, second) = two_segments();
     let dir = data_dir(&first, &second);
     let wal = dir.path().join("member/wal");
-    fs::rename(wal.join("0000000000000001-0000000000000002.wal"), wal.join("0000000000000003-0000000000000002.wal")).unwrap();
+    fs::rename(
+        wal.join("0000000000000001-0000000000000002.wal"),
+        wal.join("0000000000000003-0000000000000002.wal"),
+    )
+    .unwrap();
     assert!(matches!(reach(&wal), Err(WalError::Gap(1))));
 }
 
@@ -212,7 +222,10 @@ fn a_settled_log_has_all_of_its_entries_committed_and_nothing_torn_behind_them()
             Err(error) => panic!("{length}: {error}"),
             Ok(settled) => {
                 assert_eq!(settled, reach(&wal).unwrap(), "{length}");
-                assert_eq!((settled.last_term, settled.last_index), (before.last_term, before.last_index));
+                assert_eq!(
+                    (settled.last_term, settled.last_index),
+                    (before.last_term, before.last_index)
+                );
                 assert_eq!(settled.commit, settled.last_index);
                 assert!(settled.term >= settled.last_term && !settled.torn);
             }
@@ -244,7 +257,11 @@ fn requests_of_the_v2_api_are_found_after_the_last_snapshot_only() {
         }
         writer.record(SNAPSHOT, &SnapshotMark { index: snapshot, term: 1 });
         let dir = tempfile::tempdir().unwrap();
-        std::fs::write(dir.path().join("0000000000000000-0000000000000000.wal"), writer.preallocated()).unwrap();
+        std::fs::write(
+            dir.path().join("0000000000000000-0000000000000000.wal"),
+            writer.preallocated(),
+        )
+        .unwrap();
         has_v2_requests(dir.path()).unwrap()
     };
     assert!(wal(&[(1, &v2), (2, &v3)], 0));
@@ -254,6 +271,7 @@ fn requests_of_the_v2_api_are_found_after_the_last_snapshot_only() {
     let mut writer = Writer::after(0);
     writer.record(ENTRY, &Request { kind: 1, index: 1, data: v2.clone() });
     let dir = tempfile::tempdir().unwrap();
-    std::fs::write(dir.path().join("0000000000000000-0000000000000000.wal"), writer.preallocated()).unwrap();
+    std::fs::write(dir.path().join("0000000000000000-0000000000000000.wal"), writer.preallocated())
+        .unwrap();
     assert!(!has_v2_requests(dir.path()).unwrap());
 }

@@ -10,7 +10,11 @@ use etcd_operator_keeper::{DrillArgs, KeeperArgs, drill, run, self_check};
 use etcd_operator_node::ARCHIVE_LIMIT;
 
 fn main() -> ExitCode {
-    tracing_subscriber::fmt().json().with_writer(std::io::stderr).with_max_level(tracing::Level::DEBUG).init();
+    tracing_subscriber::fmt()
+        .json()
+        .with_writer(std::io::stderr)
+        .with_max_level(tracing::Level::DEBUG)
+        .init();
     let _ = rustls::crypto::ring::default_provider().install_default();
     let mut arguments = std::env::args().skip(1);
     let mut next = || arguments.next().unwrap_or_default();
@@ -42,7 +46,13 @@ fn main() -> ExitCode {
             *field = Duration::from_millis(ms);
         }
     }
-    let args =
-        KeeperArgs { dir: dir.into(), data: data.into(), etcd: etcd.into(), probe_port, archive_limit: ARCHIVE_LIMIT, timing };
+    let args = KeeperArgs {
+        dir: dir.into(),
+        data: data.into(),
+        etcd: etcd.into(),
+        probe_port,
+        archive_limit: ARCHIVE_LIMIT,
+        timing,
+    };
     if mode == "--self-check" { self_check(args) } else { run(args) }
 }

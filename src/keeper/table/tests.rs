@@ -61,35 +61,74 @@ fn each_row_of_the_table() {
         (NotListed, Empty, History::NeverRan, Decision::Wait(KeeperReason::NotAddedYet)),
     ];
     for (peers, data, history, expected) in rows {
-        assert_eq!(decide(&Facts { peers, data, history, ..BASE }), expected, "{peers:?} {data:?} {history:?}");
+        assert_eq!(
+            decide(&Facts { peers, data, history, ..BASE }),
+            expected,
+            "{peers:?} {data:?} {history:?}"
+        );
     }
     for peers in [Unstarted, Started] {
         let mine = Facts { peers, data: Mine, history: History::RanHere, ..BASE };
-        assert_eq!(decide(&Facts { log: LogFact::Behind, ..mine }), Decision::Refuse(KeeperReason::LogBehind));
-        assert_eq!(decide(&Facts { log: LogFact::Unread, ..mine }), Decision::Wait(KeeperReason::MarkUnread));
+        assert_eq!(
+            decide(&Facts { log: LogFact::Behind, ..mine }),
+            Decision::Refuse(KeeperReason::LogBehind)
+        );
+        assert_eq!(
+            decide(&Facts { log: LogFact::Unread, ..mine }),
+            Decision::Wait(KeeperReason::MarkUnread)
+        );
     }
     // Found behind before, while the others answered.
-    let alone = Facts { peers: NoAnswer, data: Mine, history: History::RanHere, log: LogFact::Behind, ..BASE };
+    let alone = Facts {
+        peers: NoAnswer,
+        data: Mine,
+        history: History::RanHere,
+        log: LogFact::Behind,
+        ..BASE
+    };
     assert_eq!(decide(&alone), Decision::Refuse(KeeperReason::LogBehind));
-    let permitted = Facts { identity: IdentityFact::Unknown, permission: PermissionFact::Bootstrap, ..BASE };
+    let permitted =
+        Facts { identity: IdentityFact::Unknown, permission: PermissionFact::Bootstrap, ..BASE };
     assert_eq!(decide(&permitted), Decision::Bootstrap(KeeperReason::Bootstrapping));
-    assert_eq!(decide(&Facts { permission: PermissionFact::Absent, ..permitted }), Decision::Wait(KeeperReason::NotAddedYet));
+    assert_eq!(
+        decide(&Facts { permission: PermissionFact::Absent, ..permitted }),
+        Decision::Wait(KeeperReason::NotAddedYet)
+    );
     for order in [OrderFact::Absent, OrderFact::Wait] {
         for data in DataFact::ALL {
             let decision = decide(&Facts { order, data: *data, ..BASE });
-            assert!(matches!(decision, Decision::Wait(KeeperReason::NoOrder | KeeperReason::OrderedToWait)), "{decision:?}");
+            assert!(
+                matches!(
+                    decision,
+                    Decision::Wait(KeeperReason::NoOrder | KeeperReason::OrderedToWait)
+                ),
+                "{decision:?}"
+            );
         }
     }
-    assert_eq!(decide(&Facts { order: OrderFact::Stop, data: Mine, ..BASE }), Decision::Stop(KeeperReason::OrderedToStop));
+    assert_eq!(
+        decide(&Facts { order: OrderFact::Stop, data: Mine, ..BASE }),
+        Decision::Stop(KeeperReason::OrderedToStop)
+    );
     let removed = Facts { identity: IdentityFact::Removed, data: Mine, ..BASE };
     assert_eq!(decide(&removed), Decision::Stop(KeeperReason::MemberRemoved));
-    assert_eq!(decide(&Facts { archive: ArchiveFact::Ordered, ..removed }), Decision::Archive(KeeperReason::ArchivingRemoved));
-    let retired = Facts { order: OrderFact::Stop, data: Mine, archive: ArchiveFact::AlsoUnremoved, ..BASE };
+    assert_eq!(
+        decide(&Facts { archive: ArchiveFact::Ordered, ..removed }),
+        Decision::Archive(KeeperReason::ArchivingRemoved)
+    );
+    let retired =
+        Facts { order: OrderFact::Stop, data: Mine, archive: ArchiveFact::AlsoUnremoved, ..BASE };
     assert_eq!(decide(&retired), Decision::Archive(KeeperReason::Retiring));
     for data in [Foreign, Damaged] {
-        assert_eq!(decide(&Facts { data, ..retired }), Decision::Stop(KeeperReason::OthersDataStays));
+        assert_eq!(
+            decide(&Facts { data, ..retired }),
+            Decision::Stop(KeeperReason::OthersDataStays)
+        );
     }
-    assert_eq!(decide(&Facts { data: Empty, ..retired }), Decision::Stop(KeeperReason::OrderedToStop));
+    assert_eq!(
+        decide(&Facts { data: Empty, ..retired }),
+        Decision::Stop(KeeperReason::OrderedToStop)
+    );
 }
 
 #[test]
@@ -117,8 +156,14 @@ fn a_removed_member_is_over_whatever_is_ordered_and_only_its_own_data_is_archive
 fn a_member_of_a_life_that_is_over_does_nothing_whatever_lies_here() {
     for facts in all().filter(|f| f.peers == PeersFact::Superseded) {
         let decision = decide(&facts);
-        assert!(!matches!(decision, Decision::Start(_) | Decision::Join(_) | Decision::Bootstrap(_)), "{facts:?}");
-        if facts.disk == Disk::Right && facts.identity == IdentityFact::Known && facts.order == OrderFact::Run {
+        assert!(
+            !matches!(decision, Decision::Start(_) | Decision::Join(_) | Decision::Bootstrap(_)),
+            "{facts:?}"
+        );
+        if facts.disk == Disk::Right
+            && facts.identity == IdentityFact::Known
+            && facts.order == OrderFact::Run
+        {
             assert_eq!(decision, Decision::Wait(KeeperReason::Superseded), "{facts:?}");
         }
     }
@@ -126,7 +171,9 @@ fn a_member_of_a_life_that_is_over_does_nothing_whatever_lies_here() {
 
 #[test]
 fn without_an_order_a_node_waits_for_one() {
-    for facts in all().filter(|f| f.disk == Disk::Right && f.identity != IdentityFact::Removed && f.order == OrderFact::Absent) {
+    for facts in all().filter(|f| {
+        f.disk == Disk::Right && f.identity != IdentityFact::Removed && f.order == OrderFact::Absent
+    }) {
         assert_eq!(decide(&facts), Decision::Wait(KeeperReason::NoOrder), "{facts:?}");
     }
 }
@@ -136,23 +183,43 @@ fn a_removal_is_written_down_also_where_the_order_says_to_wait_or_to_stop() {
     // The cluster may not answer any more when the order says to run again; then its data would look like a cold start.
     for order in [OrderFact::Wait, OrderFact::Run, OrderFact::Stop] {
         for history in History::ALL {
-            let facts = Facts { order, history: *history, data: DataFact::Mine, peers: PeersFact::NotListed, ..BASE };
-            assert_eq!(decide(&facts), Decision::RecordRemoval(KeeperReason::MemberRemoved), "{facts:?}");
+            let facts = Facts {
+                order,
+                history: *history,
+                data: DataFact::Mine,
+                peers: PeersFact::NotListed,
+                ..BASE
+            };
+            assert_eq!(
+                decide(&facts),
+                Decision::RecordRemoval(KeeperReason::MemberRemoved),
+                "{facts:?}"
+            );
         }
     }
 }
 
 #[test]
 fn an_order_to_wait_or_to_stop_is_obeyed_whatever_lies_here() {
-    let gone = |f: &Facts| f.identity == IdentityFact::Known && f.data == DataFact::Mine && f.peers == PeersFact::NotListed;
-    for facts in all().filter(|f| f.disk == Disk::Right && f.identity != IdentityFact::Removed && !gone(f)) {
+    let gone = |f: &Facts| {
+        f.identity == IdentityFact::Known
+            && f.data == DataFact::Mine
+            && f.peers == PeersFact::NotListed
+    };
+    for facts in
+        all().filter(|f| f.disk == Disk::Right && f.identity != IdentityFact::Removed && !gone(f))
+    {
         match facts.order {
-            OrderFact::Wait => assert_eq!(decide(&facts), Decision::Wait(KeeperReason::OrderedToWait), "{facts:?}"),
+            OrderFact::Wait => {
+                assert_eq!(decide(&facts), Decision::Wait(KeeperReason::OrderedToWait), "{facts:?}")
+            }
             OrderFact::Stop => {
                 let retires = facts.archive == ArchiveFact::AlsoUnremoved;
                 let expected = match (facts.identity, facts.data) {
                     _ if !retires => Decision::Stop(KeeperReason::OrderedToStop),
-                    (IdentityFact::Known, DataFact::Mine) => Decision::Archive(KeeperReason::Retiring),
+                    (IdentityFact::Known, DataFact::Mine) => {
+                        Decision::Archive(KeeperReason::Retiring)
+                    }
                     (_, DataFact::Empty) => Decision::Stop(KeeperReason::OrderedToStop),
                     _ => Decision::Stop(KeeperReason::OthersDataStays),
                 };
@@ -165,11 +232,16 @@ fn an_order_to_wait_or_to_stop_is_obeyed_whatever_lies_here() {
 
 #[test]
 fn a_node_that_was_not_added_touches_no_data_and_founds_no_cluster_beside_one_that_answers() {
-    for facts in all().filter(|f| f.disk == Disk::Right && f.identity == IdentityFact::Unknown && f.order == OrderFact::Run) {
+    for facts in all().filter(|f| {
+        f.disk == Disk::Right && f.identity == IdentityFact::Unknown && f.order == OrderFact::Run
+    }) {
         let expected = match facts.data {
             DataFact::Foreign | DataFact::Mine => Decision::Wait(KeeperReason::ForeignData),
             DataFact::Damaged => Decision::Wait(KeeperReason::DamagedData),
-            DataFact::Empty if (facts.permission, facts.peers) == (PermissionFact::Bootstrap, PeersFact::NoAnswer) => {
+            DataFact::Empty
+                if (facts.permission, facts.peers)
+                    == (PermissionFact::Bootstrap, PeersFact::NoAnswer) =>
+            {
                 Decision::Bootstrap(KeeperReason::Bootstrapping)
             }
             DataFact::Empty => Decision::Wait(KeeperReason::NotAddedYet),
@@ -184,27 +256,44 @@ fn history_counts_at_a_first_start_the_log_of_a_listed_member_a_permission_witho
  {
     for facts in all() {
         let decision = decide(&facts);
-        let first_start =
-            facts.identity == IdentityFact::Known && facts.data == DataFact::Empty && facts.peers == PeersFact::Unstarted;
+        let first_start = facts.identity == IdentityFact::Known
+            && facts.data == DataFact::Empty
+            && facts.peers == PeersFact::Unstarted;
         if !first_start {
             for history in History::ALL {
-                assert_eq!(decide(&Facts { history: *history, ..facts }), decision, "{history:?} instead of {facts:?}");
+                assert_eq!(
+                    decide(&Facts { history: *history, ..facts }),
+                    decision,
+                    "{history:?} instead of {facts:?}"
+                );
             }
         }
         let mine = (facts.identity, facts.data) == (IdentityFact::Known, DataFact::Mine);
         if !mine || facts.peers == PeersFact::NotListed {
             for log in LogFact::ALL {
-                assert_eq!(decide(&Facts { log: *log, ..facts }), decision, "{log:?} instead of {facts:?}");
+                assert_eq!(
+                    decide(&Facts { log: *log, ..facts }),
+                    decision,
+                    "{log:?} instead of {facts:?}"
+                );
             }
         }
         if facts.identity != IdentityFact::Unknown {
             for permission in PermissionFact::ALL {
-                assert_eq!(decide(&Facts { permission: *permission, ..facts }), decision, "{permission:?} instead of {facts:?}");
+                assert_eq!(
+                    decide(&Facts { permission: *permission, ..facts }),
+                    decision,
+                    "{permission:?} instead of {facts:?}"
+                );
             }
         }
         if facts.identity != IdentityFact::Removed && facts.order != OrderFact::Stop {
             for archive in ArchiveFact::ALL {
-                assert_eq!(decide(&Facts { archive: *archive, ..facts }), decision, "{archive:?} instead of {facts:?}");
+                assert_eq!(
+                    decide(&Facts { archive: *archive, ..facts }),
+                    decision,
+                    "{archive:?} instead of {facts:?}"
+                );
             }
         }
     }
@@ -213,7 +302,8 @@ fn history_counts_at_a_first_start_the_log_of_a_listed_member_a_permission_witho
 /// What must never happen, whatever is observed.
 fn catastrophe(facts: &Facts, decision: Decision) -> Option<&'static str> {
     let listed = matches!(facts.peers, PeersFact::Unstarted | PeersFact::Started);
-    let starts = matches!(decision, Decision::Start(_) | Decision::Join(_) | Decision::Bootstrap(_));
+    let starts =
+        matches!(decision, Decision::Start(_) | Decision::Join(_) | Decision::Bootstrap(_));
     if starts && (facts.disk == Disk::Missing || facts.order != OrderFact::Run) {
         return Some("started without its disk or without an order to run");
     }
@@ -224,23 +314,39 @@ fn catastrophe(facts: &Facts, decision: Decision) -> Option<&'static str> {
         return Some("a member that the cluster does not list was started");
     }
     match decision {
-        Decision::Start(_) if facts.log == LogFact::Behind || listed && facts.log != LogFact::Whole => {
+        Decision::Start(_)
+            if facts.log == LogFact::Behind || listed && facts.log != LogFact::Whole =>
+        {
             Some("started on a log that lacks what it held")
         }
-        Decision::Start(_) if facts.data != DataFact::Mine || facts.identity != IdentityFact::Known => {
+        Decision::Start(_)
+            if facts.data != DataFact::Mine || facts.identity != IdentityFact::Known =>
+        {
             Some("started on data that is not this member's")
         }
         Decision::Join(_) if facts.data != DataFact::Empty => Some("joined on top of data"),
-        Decision::Join(_) if facts.history != History::NeverRan => Some("joined under an ID that ran, or may have run, here"),
-        Decision::Join(_) if facts.peers != PeersFact::Unstarted || facts.identity != IdentityFact::Known => {
+        Decision::Join(_) if facts.history != History::NeverRan => {
+            Some("joined under an ID that ran, or may have run, here")
+        }
+        Decision::Join(_)
+            if facts.peers != PeersFact::Unstarted || facts.identity != IdentityFact::Known =>
+        {
             Some("joined without being listed as unstarted")
         }
-        Decision::Bootstrap(_) if facts.permission != PermissionFact::Bootstrap => Some("a new cluster without a permission"),
-        Decision::Bootstrap(_) if facts.data != DataFact::Empty => Some("a new cluster on top of data"),
-        Decision::Bootstrap(_) if facts.peers != PeersFact::NoAnswer || facts.identity != IdentityFact::Unknown => {
+        Decision::Bootstrap(_) if facts.permission != PermissionFact::Bootstrap => {
+            Some("a new cluster without a permission")
+        }
+        Decision::Bootstrap(_) if facts.data != DataFact::Empty => {
+            Some("a new cluster on top of data")
+        }
+        Decision::Bootstrap(_)
+            if facts.peers != PeersFact::NoAnswer || facts.identity != IdentityFact::Unknown =>
+        {
             Some("a second cluster beside a living one")
         }
-        Decision::Archive(KeeperReason::ArchivingForeign) if facts.data != DataFact::Foreign || !listed => {
+        Decision::Archive(KeeperReason::ArchivingForeign)
+            if facts.data != DataFact::Foreign || !listed =>
+        {
             Some("archived what is not foreign, or without being asked for by the cluster")
         }
         Decision::Archive(KeeperReason::ArchivingRemoved)
@@ -255,10 +361,16 @@ fn catastrophe(facts: &Facts, decision: Decision) -> Option<&'static str> {
                 || facts.archive != ArchiveFact::AlsoUnremoved
                 || (facts.identity, facts.data) != (IdentityFact::Known, DataFact::Mine) =>
         {
-            Some("retired a member that is not to stop, or without an order that says so, or other data")
+            Some(
+                "retired a member that is not to stop, or without an order that says so, or other data",
+            )
         }
-        Decision::Archive(_) if facts.disk == Disk::Missing => Some("archived on a disk that is missing"),
-        Decision::RecordRemoval(_) if facts.peers != PeersFact::NotListed || facts.data != DataFact::Mine => {
+        Decision::Archive(_) if facts.disk == Disk::Missing => {
+            Some("archived on a disk that is missing")
+        }
+        Decision::RecordRemoval(_)
+            if facts.peers != PeersFact::NotListed || facts.data != DataFact::Mine =>
+        {
             Some("took a member for removed without a linearizable answer")
         }
         Decision::Start(_)
@@ -287,13 +399,22 @@ fn the_check_for_catastrophes_sees_them() {
         (BASE, Decision::Join(KeeperReason::Joining)),
         (BASE, Decision::Start(KeeperReason::ColdStart)),
         (BASE, Decision::Bootstrap(KeeperReason::Bootstrapping)),
-        (Facts { data: DataFact::Foreign, ..BASE }, Decision::Archive(KeeperReason::ArchivingForeign)),
-        (Facts { data: DataFact::Mine, identity: IdentityFact::Removed, ..BASE }, Decision::Start(KeeperReason::Listed)),
+        (
+            Facts { data: DataFact::Foreign, ..BASE },
+            Decision::Archive(KeeperReason::ArchivingForeign),
+        ),
+        (
+            Facts { data: DataFact::Mine, identity: IdentityFact::Removed, ..BASE },
+            Decision::Start(KeeperReason::Listed),
+        ),
         (
             Facts { peers: PeersFact::Started, data: DataFact::Mine, log: LogFact::Behind, ..BASE },
             Decision::Start(KeeperReason::Listed),
         ),
-        (Facts { peers: PeersFact::Unstarted, history: History::RanHere, ..BASE }, Decision::Join(KeeperReason::Joining)),
+        (
+            Facts { peers: PeersFact::Unstarted, history: History::RanHere, ..BASE },
+            Decision::Join(KeeperReason::Joining),
+        ),
     ];
     for (facts, decision) in cases {
         assert!(catastrophe(&facts, decision).is_some(), "{facts:?} {decision:?}");
@@ -319,7 +440,10 @@ fn a_member_with_its_data_starts_unless_the_cluster_says_that_it_is_gone_or_was_
 fn each_reason_has_its_own_word_and_message() {
     let words: BTreeSet<String> = KeeperReason::VARIANTS.iter().map(ToString::to_string).collect();
     let messages: BTreeSet<&str> = KeeperReason::VARIANTS.iter().map(|r| r.message()).collect();
-    assert_eq!((words.len(), messages.len()), (KeeperReason::VARIANTS.len(), KeeperReason::VARIANTS.len()));
+    assert_eq!(
+        (words.len(), messages.len()),
+        (KeeperReason::VARIANTS.len(), KeeperReason::VARIANTS.len())
+    );
     for facts in all() {
         assert!(KeeperReason::VARIANTS.contains(&decide(&facts).reason()));
     }

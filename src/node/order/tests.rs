@@ -62,7 +62,9 @@ fn accepted(order: &Order) -> State {
 #[test]
 fn an_older_order_is_refused_and_a_newer_one_accepted() {
     let state = accepted(&order(2, 5));
-    for (lineage, sequence, accept) in [(2, 5, true), (2, 6, true), (3, 0, true), (2, 4, false), (1, 9, false)] {
+    for (lineage, sequence, accept) in
+        [(2, 5, true), (2, 6, true), (3, 0, true), (2, 4, false), (1, 9, false)]
+    {
         let new = order(lineage, sequence);
         let loaded = load_text(&serde_json::to_vec(&new).unwrap(), &state);
         let expected = if accept { new } else { order(2, 5) };
@@ -81,7 +83,9 @@ fn an_order_that_takes_back_that_a_member_runs_is_refused() {
         ..order(1, sequence)
     };
     let runs = told(Run::Run, Some("a1"), "cp1-2", 1);
-    let refused = |new: &Order, state: &State| load_text(&serde_json::to_vec(new).unwrap(), state).refused.is_some();
+    let refused = |new: &Order, state: &State| {
+        load_text(&serde_json::to_vec(new).unwrap(), state).refused.is_some()
+    };
     let after = |new: Order| refused(&new, &accepted(&runs));
     assert!(after(told(Run::Wait, None, "cp1-2", 9)), "as before it was added");
     assert!(after(told(Run::Run, Some("a1"), "cp1-1", 9)), "its data is under another name");
@@ -90,7 +94,10 @@ fn an_order_that_takes_back_that_a_member_runs_is_refused() {
     assert!(!after(told(Run::Wait, None, "cp1-3", 9)), "the node's next member");
     assert!(!after(Order { lineage: 2, ..told(Run::Wait, None, "cp1-2", 1) }), "another life");
     let removed = State { removed: vec!["a1".into()], ..accepted(&runs) };
-    assert!(!refused(&told(Run::Wait, None, "cp1-2", 9), &removed), "its member is gone, and its name is given again");
+    assert!(
+        !refused(&told(Run::Wait, None, "cp1-2", 9), &removed),
+        "its member is gone, and its name is given again"
+    );
     let waits = accepted(&told(Run::Wait, None, "cp1-2", 1));
     assert!(!refused(&told(Run::Wait, None, "cp1-2", 2), &waits));
 }

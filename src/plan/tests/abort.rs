@@ -81,7 +81,8 @@ fn a_keeper_that_never_stops_its_member_is_named() {
 
 #[test]
 fn no_api_server_is_left_without_boot() {
-    let lists = |ids: &[MemberId]| ApiServer { node: name(9), lists: ids.to_vec(), is_relayed: false };
+    let lists =
+        |ids: &[MemberId]| ApiServer { node: name(9), lists: ids.to_vec(), is_relayed: false };
     let mut o = aborted(joined(3, 2));
     o.api_servers = vec![lists(&[BOOT, id(1)]), lists(&[]), lists(&[id(1), id(2)])];
     holds(&o, HoldReason::ApiServerWouldLoseEtcd, "cp9");

@@ -142,10 +142,18 @@ fn a_boot_that_its_command_stops_is_counted_where_an_agent_stands_beside_it() {
 fn a_gate_that_counts_vouches_for_the_clients() {
     // A reconnect makes the counts differ for a moment: at two voters nothing may rest on that.
     for mut o in [ready(3), led_by_ours(1)] {
-        let fewer = vec![RemoteClient { ip: "10.0.0.9".into(), to_boot: 30, to_members: vec![29; o.seats.len()] }];
+        let fewer = vec![RemoteClient {
+            ip: "10.0.0.9".into(),
+            to_boot: 30,
+            to_members: vec![29; o.seats.len()],
+        }];
         counted(&mut o, 1_000, fewer);
         o.gate = Gate::Passed { at_ms: NOW };
-        assert!(matches!(plan(&o), Plan::Do(Step::MoveLeader { .. } | Step::RemoveBoot { .. })), "{:?}", plan(&o));
+        assert!(
+            matches!(plan(&o), Plan::Do(Step::MoveLeader { .. } | Step::RemoveBoot { .. })),
+            "{:?}",
+            plan(&o)
+        );
         o.gate = Gate::NotChecked;
         waits(&o, WaitFor::ApiServersConnect);
     }
@@ -160,12 +168,19 @@ fn a_gate_that_counts_vouches_for_the_clients() {
 #[test]
 fn a_few_connections_of_our_own_do_not_stand_for_an_api_server() {
     // Seen on the bed: an API server that listed only boot, and a keeper of the same address that had just asked the others.
-    for (to_boot, to_members, lost) in
-        [(73, 3, true), (73, 58, true), (73, 59, false), (73, 73, false), (4, 0, true), (5, 3, true), (5, 4, false)]
-    {
+    for (to_boot, to_members, lost) in [
+        (73, 3, true),
+        (73, 58, true),
+        (73, 59, false),
+        (73, 73, false),
+        (4, 0, true),
+        (5, 3, true),
+        (5, 4, false),
+    ] {
         let mut o = ready(3);
         o.gate = Gate::NotChecked;
-        let remote = RemoteClient { ip: "10.0.0.9".into(), to_boot, to_members: vec![to_members; 3] };
+        let remote =
+            RemoteClient { ip: "10.0.0.9".into(), to_boot, to_members: vec![to_members; 3] };
         counted(&mut o, 600_000, vec![remote]);
         match lost {
             true => holds(&o, HoldReason::ApiServerOnBootMember, "--etcd-servers"),

@@ -60,9 +60,17 @@ fn whoever_leads_hands_over_first() {
 #[test]
 fn nobody_is_removed_whom_etcd_does_not_accuse_or_the_stores_do_not_show() {
     // Two against one is no quorum of four, one against one none of two.
-    holds(&alarmed(4, &[4], compared(&[1, 2], &[3, 4], &[])), HoldReason::HashMismatch, "no quorum");
+    holds(
+        &alarmed(4, &[4], compared(&[1, 2], &[3, 4], &[])),
+        HoldReason::HashMismatch,
+        "no quorum",
+    );
     holds(&alarmed(2, &[2], compared(&[1], &[2], &[])), HoldReason::HashMismatch, "no quorum");
-    holds(&alarmed(3, &[2], compared(&[1, 2], &[3], &[])), HoldReason::HashMismatch, "the alarm names another member");
+    holds(
+        &alarmed(3, &[2], compared(&[1, 2], &[3], &[])),
+        HoldReason::HashMismatch,
+        "the alarm names another member",
+    );
     // Nor a member that the operator did not add.
     let mut o = alarmed(3, &[3], compared(&[1, 2], &[3], &[]));
     o.seats.pop();

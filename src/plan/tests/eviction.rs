@@ -161,7 +161,8 @@ fn a_node_that_fails_again_and_again_is_left_alone_for_longer_and_longer() {
     o.nodes.truncate(3);
     let now = o.now_ms + 1_000 * PATIENCE;
     o.now_ms = now;
-    for (evictions, patiences) in [(1, 0), (2, 2), (3, 4), (4, 8), (7, 64), (8, 64), (u32::MAX, 64)] {
+    for (evictions, patiences) in [(1, 0), (2, 2), (3, 4), (4, 8), (7, 64), (8, 64), (u32::MAX, 64)]
+    {
         let node = &mut o.nodes[2];
         (node.evictions, node.evicted_ms) = (evictions, Some(now - patiences * PATIENCE));
         does(&o, Step::AssignSeats { nodes: vec![name(3)] });
@@ -264,8 +265,16 @@ mod progress {
         progress.note(PATIENCE / 2 + 1, size(5), PATIENCE);
         assert_eq!(progress.since_ms(), PATIENCE / 2 + 1);
         assert_eq!(progress.most(), (Some(5), None));
-        progress.note(PATIENCE / 2 + 2, Sample { size: Some(3), applied: Some(9), lag: None }, PATIENCE);
-        assert_eq!(progress.most(), (Some(5), Some(9)), "what was there before and is no more was no growth");
+        progress.note(
+            PATIENCE / 2 + 2,
+            Sample { size: Some(3), applied: Some(9), lag: None },
+            PATIENCE,
+        );
+        assert_eq!(
+            progress.most(),
+            (Some(5), Some(9)),
+            "what was there before and is no more was no growth"
+        );
         let mut progress = Progress::begin(PATIENCE / 2 + 1, size(5));
         // A clock that is set back evicts nobody.
         progress.note(1_000, size(5), PATIENCE);

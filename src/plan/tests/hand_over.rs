@@ -41,7 +41,8 @@ fn keepers_are_handed_over_one_after_the_other() {
 #[test]
 fn a_hand_over_that_was_refused_holds_and_no_other_follows() {
     let mut o = upgraded(3);
-    o.seats[1].binary = KeeperBinary::Refused { message: "its self-check ended with exit code 1".into() };
+    o.seats[1].binary =
+        KeeperBinary::Refused { message: "its self-check ended with exit code 1".into() };
     holds(&o, HoldReason::KeeperHandOverFailed, "cp2: its self-check ended with exit code 1");
     // It stands in the way of nothing.
     o.spec.size = 5;
@@ -63,7 +64,10 @@ fn nothing_is_handed_over_beside_anything_else() {
         |o| member(o, 2).health = EtcdHealth::Unknown,
         |o| member(o, 2).health = EtcdHealth::Unhealthy,
         |o| member(o, 3).is_learner = true,
-        |o| o.seats[2].keeper = KeeperView::NotPrepared { why: "its agent reports a problem".into() },
+        |o| {
+            o.seats[2].keeper =
+                KeeperView::NotPrepared { why: "its agent reports a problem".into() }
+        },
         |o| o.seats[2].keeper = KeeperView::Stopped,
         |o| o.nodes[0].cordoned = true,
         |o| o.nodes[2].readiness = Readiness::NotReady,
@@ -106,13 +110,22 @@ fn an_order_that_has_not_begun_is_called_off_when_something_is_not_well() {
     // What its own agent has to say does not end it: it would be ordered again at once.
     let mut o = upgraded(3);
     o.seats[0].binary = KeeperBinary::Ordered;
-    o.seats[0].keeper = KeeperView::NotPrepared { why: "its agent has no room for the binary".into() };
+    o.seats[0].keeper =
+        KeeperView::NotPrepared { why: "its agent has no room for the binary".into() };
     assert_ne!(plan(&o), Plan::Do(Step::CallOffHandOver { node: name(1) }));
 }
 
 #[test]
 fn never_during_a_pivot() {
-    for mut o in [before_the_first_change(3, 3), seated(3), joined(3, 2), ready(3), led_by_ours(3), removed(3), ready(1)] {
+    for mut o in [
+        before_the_first_change(3, 3),
+        seated(3),
+        joined(3, 2),
+        ready(3),
+        led_by_ours(3),
+        removed(3),
+        ready(1),
+    ] {
         for seat in &mut o.seats {
             (seat.keeper, seat.binary) = (KeeperView::Running, KeeperBinary::Outdated);
         }

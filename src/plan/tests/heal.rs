@@ -34,7 +34,8 @@ fn away(nodes: usize) -> Observed {
 fn goes_away(o: &mut Observed, n: usize) {
     member(o, n).health = EtcdHealth::Unknown;
     let seat = o.seats.iter_mut().find(|s| s.node == name(n)).expect("seated");
-    (seat.down_since_ms, seat.away_since_ms, seat.is_leaving) = (Some(NOW - GRACE), Some(NOW - GRACE), true);
+    (seat.down_since_ms, seat.away_since_ms, seat.is_leaving) =
+        (Some(NOW - GRACE), Some(NOW - GRACE), true);
     o.nodes[n - 1].readiness = Readiness::NotReady;
     o.nodes[n - 1].agent = AgentView::Silent;
 }
@@ -60,7 +61,9 @@ fn a_voter_that_does_not_run_on_its_data_goes_once_the_others_are_seen_to_be_equ
     o.stores = stores(&[1, 2], &[]);
     goes(&mut o.clone(), 3);
     // It may be the one that is right.
-    for unequal in [stores(&[1], &[2]), stores(&[1], &[]), crate::Stores::Unclear { why: "no hash".into() }] {
+    for unequal in
+        [stores(&[1], &[2]), stores(&[1], &[]), crate::Stores::Unclear { why: "no hash".into() }]
+    {
         o.stores = unequal;
         holds(&o, HoldReason::HashMismatch, "cp3");
     }
@@ -75,7 +78,8 @@ fn a_voter_that_does_not_run_on_its_data_goes_once_the_others_are_seen_to_be_equ
     let mut o = refused(crate::DATA_IS_CORRUPT);
     // Of five, one that is dead beside it is replaced meanwhile, and nobody is asked for hashes.
     let mut five = away_of_five(6);
-    five.seats[1].keeper = KeeperView::Refused { reason: crate::DATA_IS_CORRUPT.into(), message: "x".into() };
+    five.seats[1].keeper =
+        KeeperView::Refused { reason: crate::DATA_IS_CORRUPT.into(), message: "x".into() };
     member(&mut five, 2).health = EtcdHealth::Unknown;
     five.stores = crate::Stores::NotCompared;
     does(&five, Step::AssignSeats { nodes: vec![name(6)] });
@@ -110,7 +114,8 @@ fn what_may_pass_is_no_loss() {
     // And what waits for a human holds up no other.
     let mut o = after_the_pivot(5);
     member(&mut o, 3).health = EtcdHealth::Unknown;
-    o.seats[2].keeper = KeeperView::Refused { reason: "ArchiveFull".into(), message: "make room".into() };
+    o.seats[2].keeper =
+        KeeperView::Refused { reason: "ArchiveFull".into(), message: "make room".into() };
     members(&mut o).retain(|m| m.id != id(5));
     o.seats[4] = seat(5);
     does(&o, Step::AddLearner { node: name(5) });
@@ -347,6 +352,7 @@ fn a_lost_voter_is_replaced_in_a_pivot_too() {
 #[test]
 fn whatever_the_keeper_of_a_lost_voter_said_last_it_is_replaced() {
     let mut o = away(4);
-    o.seats[2].keeper = KeeperView::Refused { reason: "ArchiveFull".into(), message: "make room".into() };
+    o.seats[2].keeper =
+        KeeperView::Refused { reason: "ArchiveFull".into(), message: "make room".into() };
     does(&o, Step::AssignSeats { nodes: vec![name(4)] });
 }

@@ -7,7 +7,8 @@ fn every_keeper_is_prepared_before_the_first_learner() {
     let mut o = seated(3);
     o.seats[2].keeper = KeeperView::NotPrepared { why: "no image".into() };
     waits(&o, WaitFor::MembersPrepared);
-    o.seats[2].keeper = KeeperView::Refused { reason: "DiskMissing".into(), message: "mount /var/lib/etcd".into() };
+    o.seats[2].keeper =
+        KeeperView::Refused { reason: "DiskMissing".into(), message: "mount /var/lib/etcd".into() };
     holds(&o, HoldReason::MemberRefused, "DiskMissing");
     // After the first, one that is not prepared holds up no other.
     list(&mut o, 1, voter());
@@ -61,7 +62,8 @@ fn a_learner_is_told_its_id_then_starts_then_catches_up_then_is_promoted() {
 fn a_learner_whose_keeper_refuses_holds() {
     let mut o = joined(3, 1);
     list(&mut o, 2, learner(EtcdHealth::Unknown));
-    o.seats[1].keeper = KeeperView::Refused { reason: "ArchiveFull".into(), message: "make room".into() };
+    o.seats[1].keeper =
+        KeeperView::Refused { reason: "ArchiveFull".into(), message: "make room".into() };
     holds(&o, HoldReason::MemberRefused, "ArchiveFull");
 }
 

@@ -5,7 +5,11 @@ use super::*;
 #[test]
 fn any_prepared_keeper_may_be_added_also_one_that_ran_before() {
     // A keeper that was stopped by an abort is asked again when abort is taken away.
-    for keeper in [KeeperView::Waiting { reason: "WaitToBeAdded".into() }, KeeperView::Running, KeeperView::Stopped] {
+    for keeper in [
+        KeeperView::Waiting { reason: "WaitToBeAdded".into() },
+        KeeperView::Running,
+        KeeperView::Stopped,
+    ] {
         let mut o = seated(3);
         o.seats[0].keeper = keeper;
         does(&o, Step::AddLearner { node: name(1) });

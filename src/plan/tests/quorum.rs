@@ -19,7 +19,13 @@ fn voters(healthy: usize, down: usize) -> Vec<EtcdMember> {
 
 /// The same and a learner, whose ID is `LEARNER`.
 fn and_a_learner(mut members: Vec<EtcdMember>, health: EtcdHealth) -> Vec<EtcdMember> {
-    members.push(EtcdMember { id: LEARNER, name: String::new(), peer_urls: vec![url(9)], is_learner: true, health });
+    members.push(EtcdMember {
+        id: LEARNER,
+        name: String::new(),
+        peer_urls: vec![url(9)],
+        is_learner: true,
+        health,
+    });
     members
 }
 
@@ -39,12 +45,22 @@ fn an_even_number_of_voters_tolerates_no_more_than_one_less() {
 
 #[test]
 fn the_tolerance_falls_by_one_with_each_voter_that_is_down_and_knows_no_learner() {
-    for (healthy, down, tolerance) in [(1, 0, 0), (0, 1, -1), (2, 0, 0), (1, 1, -1), (3, 0, 1), (2, 1, 0), (1, 2, -1), (5, 0, 2)]
+    for (healthy, down, tolerance) in
+        [(1, 0, 0), (0, 1, -1), (2, 0, 0), (1, 1, -1), (3, 0, 1), (2, 1, 0), (1, 2, -1), (5, 0, 2)]
     {
         let members = voters(healthy, down);
-        assert_eq!(Tolerance::of(&members), Tolerance(tolerance), "{healthy} of {}", healthy + down);
+        assert_eq!(
+            Tolerance::of(&members),
+            Tolerance(tolerance),
+            "{healthy} of {}",
+            healthy + down
+        );
         for learner in [follower(), EtcdHealth::Unhealthy, EtcdHealth::Unknown] {
-            assert_eq!(Tolerance::of(&and_a_learner(members.clone(), learner)), Tolerance(tolerance), "beside a learner");
+            assert_eq!(
+                Tolerance::of(&and_a_learner(members.clone(), learner)),
+                Tolerance(tolerance),
+                "beside a learner"
+            );
         }
     }
 }
@@ -64,7 +80,12 @@ fn a_healthy_learner_may_be_promoted_where_a_quorum_of_healthy_voters_results() 
         (2, 2, true),
     ] {
         let members = and_a_learner(voters(healthy, down), follower());
-        assert_eq!(may_promote(&members, LEARNER), allowed, "beside {healthy} healthy of {}", healthy + down);
+        assert_eq!(
+            may_promote(&members, LEARNER),
+            allowed,
+            "beside {healthy} healthy of {}",
+            healthy + down
+        );
     }
 }
 
@@ -106,14 +127,26 @@ fn a_healthy_voter_may_be_removed_where_one_more_may_fail_afterwards_or_could_ne
         (4, 2, true),
     ] {
         for members in [voters(healthy, down), and_a_learner(voters(healthy, down), follower())] {
-            assert_eq!(may_remove(&members, id(1)), allowed, "{healthy} healthy of {}", healthy + down);
+            assert_eq!(
+                may_remove(&members, id(1)),
+                allowed,
+                "{healthy} healthy of {}",
+                healthy + down
+            );
         }
     }
 }
 
 #[test]
 fn a_voter_that_is_down_may_be_removed_while_the_others_have_a_quorum_of_their_own() {
-    for (healthy, down, allowed) in [(1, 1, true), (2, 1, true), (3, 1, true), (2, 2, true), (1, 2, false), (0, 1, false)] {
-        assert_eq!(may_remove(&voters(healthy, down), id(healthy + down)), allowed, "{healthy} healthy of {}", healthy + down);
+    for (healthy, down, allowed) in
+        [(1, 1, true), (2, 1, true), (3, 1, true), (2, 2, true), (1, 2, false), (0, 1, false)]
+    {
+        assert_eq!(
+            may_remove(&voters(healthy, down), id(healthy + down)),
+            allowed,
+            "{healthy} healthy of {}",
+            healthy + down
+        );
     }
 }

@@ -58,10 +58,14 @@ fn etcds_list_is_put_right_where_a_member_is_not_where_it_says() {
         member(&mut o, 3).health = health;
         readdresses(&o);
         member(&mut o, 3).is_learner = true;
-        assert!(!matches!(plan(&o), Plan::Do(Step::Readdress { .. })), "a learner would be taken for a voter");
+        assert!(
+            !matches!(plan(&o), Plan::Do(Step::Readdress { .. })),
+            "a learner would be taken for a voter"
+        );
         // No quorum would take it.
         member(&mut o, 3).is_learner = false;
-        (member(&mut o, 1).health, member(&mut o, 2).health) = (EtcdHealth::Unhealthy, EtcdHealth::Unhealthy);
+        (member(&mut o, 1).health, member(&mut o, 2).health) =
+            (EtcdHealth::Unhealthy, EtcdHealth::Unhealthy);
         assert!(!matches!(plan(&o), Plan::Do(Step::Readdress { .. })), "{:?}", plan(&o));
     }
 }
@@ -132,12 +136,17 @@ fn an_address_that_another_has_is_held_and_holds_up_no_other() {
     // A seat that waits, with an order that is out of date.
     let mut o = moved(3, 60_000);
     with_a_fourth_at(&mut o, TO);
-    holds(&o, HoldReason::MemberDown, "https://10.0.9.3:2380 is already used by the member planned on cp4");
+    holds(
+        &o,
+        HoldReason::MemberDown,
+        "https://10.0.9.3:2380 is already used by the member planned on cp4",
+    );
     // Nor the next one that has moved.
     let mut o = moved(5, 60_000);
     member(&mut o, 3).peer_urls.push("https://10.0.9.2:2380".into());
     member(&mut o, 2).health = EtcdHealth::Unknown;
-    (o.seats[1].address, o.seats[1].down_since_ms) = (to("https://10.0.9.2:2380"), Some(NOW - 60_000));
+    (o.seats[1].address, o.seats[1].down_since_ms) =
+        (to("https://10.0.9.2:2380"), Some(NOW - 60_000));
     readdresses(&o);
     // What is lost is replaced beside it.
     let mut o = moved(5, 60_000);

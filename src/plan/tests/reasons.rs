@@ -34,11 +34,16 @@ fn every_reason_is_tested_here_or_left_to_the_shell() {
     ];
     let tested = |word: String| tests.iter().any(|t| t.contains(&word));
     for reason in HoldReason::VARIANTS {
-        let here = tested(format!("HoldReason::{reason},")) || tested(format!("HoldReason::{reason}]"));
+        let here =
+            tested(format!("HoldReason::{reason},")) || tested(format!("HoldReason::{reason}]"));
         assert!(here || SHELL_REASONS.contains(reason), "no test holds for {reason}");
     }
     for what in WaitFor::VARIANTS {
         let here = tested(format!("WaitFor::{what})")) || tested(format!("WaitFor::{what},"));
-        assert_ne!(here, SHELL_WAITS.contains(what), "{what}: tested and left to the shell, or neither");
+        assert_ne!(
+            here,
+            SHELL_WAITS.contains(what),
+            "{what}: tested and left to the shell, or neither"
+        );
     }
 }

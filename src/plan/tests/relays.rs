@@ -9,7 +9,9 @@ fn relayed(o: &mut Observed, reaches: &[MemberId]) {
 
 #[test]
 fn boot_goes_without_the_backoff_once_every_relay_reaches_a_new_member() {
-    let relay = |to_members: &[u32]| vec![RemoteClient { ip: "10.0.0.9".into(), to_boot: 3, to_members: to_members.to_vec() }];
+    let relay = |to_members: &[u32]| {
+        vec![RemoteClient { ip: "10.0.0.9".into(), to_boot: 3, to_members: to_members.to_vec() }]
+    };
     let mut o = joined(3, 3);
     counted(&mut o, 0, relay(&[3, 3, 0]));
     waits(&o, WaitFor::ApiServersConnect);

@@ -104,7 +104,9 @@ fn a_signalled_boot_is_waited_for_and_nothing_is_begun_beside_it() {
 #[test]
 fn a_boot_that_came_back_is_tried_again_and_then_held() {
     for failed in [false, true] {
-        let after = |attempt| if failed { BootDrain::Failed { attempt } } else { BootDrain::StartedAgain { attempt } };
+        let after = |attempt| {
+            if failed { BootDrain::Failed { attempt } } else { BootDrain::StartedAgain { attempt } }
+        };
         let mut o = led_by_ours(3);
         for attempt in [1, 2] {
             drain(&mut o, after(attempt));
@@ -229,7 +231,8 @@ fn after_the_pivot_a_member_that_is_down_or_refused_is_not_done() {
     assert_eq!(plan(&o), Plan::Done);
     member(&mut o, 2).health = EtcdHealth::Unknown;
     waits(&o, WaitFor::VotersHealthy);
-    o.seats[1].keeper = KeeperView::Refused { reason: "ArchiveFull".into(), message: "make room".into() };
+    o.seats[1].keeper =
+        KeeperView::Refused { reason: "ArchiveFull".into(), message: "make room".into() };
     holds(&o, HoldReason::MemberRefused, "ArchiveFull");
 }
 

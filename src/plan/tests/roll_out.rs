@@ -21,7 +21,8 @@ fn applies_as_overruled(o: &Observed, n: usize) {
 
 /// The restart of a seat is ordered.
 fn order(o: &mut Observed, n: usize) {
-    (o.seats[n - 1].runs_with, o.seats[n - 1].restart_ordered_ms) = (RunsWith::UnderWay, Some(NOW - 1_000));
+    (o.seats[n - 1].runs_with, o.seats[n - 1].restart_ordered_ms) =
+        (RunsWith::UnderWay, Some(NOW - 1_000));
 }
 
 fn overrule(o: &mut Observed) {
@@ -112,7 +113,9 @@ fn nothing_is_restarted_beside_anything_else() {
     let disturbed: [fn(&mut Observed); 4] = [
         |o| o.spec.paused = true,
         |o| (member(o, 3).health, o.seats[2].runs_with) = (EtcdHealth::Unknown, RunsWith::Current),
-        |o| (member(o, 3).health, o.seats[2].runs_with) = (EtcdHealth::Unhealthy, RunsWith::Current),
+        |o| {
+            (member(o, 3).health, o.seats[2].runs_with) = (EtcdHealth::Unhealthy, RunsWith::Current)
+        },
         // A keeper that does not say what it runs with may be restarting.
         |o| o.seats[2].runs_with = RunsWith::Unknown,
     ];
@@ -195,7 +198,8 @@ fn what_does_not_run_gets_them_at_once_and_so_does_the_way_back() {
     let mut o = outdated(3);
     o.seats.iter_mut().for_each(|s| s.runs_with = RunsWith::Current);
     member(&mut o, 2).health = EtcdHealth::Unknown;
-    (o.seats[1].runs_with, o.seats[1].keeper) = (RunsWith::Outdated, KeeperView::Waiting { reason: "EtcdExited".into() });
+    (o.seats[1].runs_with, o.seats[1].keeper) =
+        (RunsWith::Outdated, KeeperView::Waiting { reason: "EtcdExited".into() });
     applies(&o, 2);
     // Another one has yet to show that it stays up with it.
     (o.seats[2].runs_with, o.seats[2].replaced_ms) = (RunsWith::UnderWay, Some(NOW - 1_000));
@@ -245,7 +249,11 @@ fn a_member_that_is_about_to_be_restarted_counts_as_down() {
     order(&mut o, 2);
     o.spec.size = 2;
     // Of the two that stay one would be down.
-    assert!(!matches!(plan(&o), Plan::Do(Step::RemoveMember { node, .. }) if node == name(3)), "{:?}", plan(&o));
+    assert!(
+        !matches!(plan(&o), Plan::Do(Step::RemoveMember { node, .. }) if node == name(3)),
+        "{:?}",
+        plan(&o)
+    );
 }
 
 #[test]
@@ -291,7 +299,8 @@ fn what_waits_for_a_human_holds_up_no_keeper_and_what_is_left_is_said() {
     // Settings that nobody may have: the keepers go on, but not beside one that is unwell.
     let mut o = outdated(3);
     o.seats.iter_mut().for_each(|seat| seat.runs_with = RunsWith::Current);
-    (o.roll_out_refused, o.seats[2].binary) = (Some("spec.etcd.quotaBackendBytes is 1".into()), KeeperBinary::Outdated);
+    (o.roll_out_refused, o.seats[2].binary) =
+        (Some("spec.etcd.quotaBackendBytes is 1".into()), KeeperBinary::Outdated);
     o.seats[1].runs_with = RunsWith::Outdated;
     does(&o, Step::HandOverKeeper { node: name(3) });
     member(&mut o, 2).health = EtcdHealth::Unhealthy;
@@ -300,7 +309,11 @@ fn what_waits_for_a_human_holds_up_no_keeper_and_what_is_left_is_said() {
 
 #[test]
 fn no_api_server_is_left_without_a_way_to_etcd() {
-    let lists = |ids: &[usize]| ApiServer { node: name(9), lists: ids.iter().map(|n| id(*n)).collect(), is_relayed: false };
+    let lists = |ids: &[usize]| ApiServer {
+        node: name(9),
+        lists: ids.iter().map(|n| id(*n)).collect(),
+        is_relayed: false,
+    };
     let mut o = outdated(3);
     o.api_servers = vec![lists(&[1, 2, 3]), lists(&[2])];
     holds(&o, HoldReason::ApiServerWouldLoseEtcd, "cp9");
@@ -342,7 +355,8 @@ fn an_image_is_proven_on_all_nodes_before_the_first_restart() {
     o.roll_out = Preparation::Failed { why: "the image holds etcd 3.4.0 on cp2".into() };
     holds(&o, HoldReason::RollOutNotPrepared, "3.4.0 on cp2");
     // A member that does not run would not come up with it either.
-    (member(&mut o, 3).health, o.seats[2].keeper) = (EtcdHealth::Unknown, KeeperView::Waiting { reason: "EtcdExited".into() });
+    (member(&mut o, 3).health, o.seats[2].keeper) =
+        (EtcdHealth::Unknown, KeeperView::Waiting { reason: "EtcdExited".into() });
     holds(&o, HoldReason::RollOutNotPrepared, "3.4.0 on cp2");
     member(&mut o, 3).health = follower();
     o.roll_out = Preparation::Ready;
@@ -357,7 +371,8 @@ fn an_image_is_proven_on_all_nodes_before_the_first_restart() {
 fn replaced(ms: u64) -> Observed {
     let mut o = outdated(3);
     order(&mut o, 2);
-    (o.seats[1].restart_ordered_ms, o.seats[1].replaced_ms, o.seats[1].may_go_back) = (None, Some(NOW - ms), true);
+    (o.seats[1].restart_ordered_ms, o.seats[1].replaced_ms, o.seats[1].may_go_back) =
+        (None, Some(NOW - ms), true);
     (member(&mut o, 2).health, o.seats[1].down_since_ms) = (EtcdHealth::Unknown, Some(NOW - ms));
     o.seats[1].unsettled_since_ms = Some(NOW - ms);
     o.seats[1].keeper = KeeperView::Waiting { reason: "EtcdExited".into() };
@@ -392,7 +407,8 @@ fn a_pod_with_which_a_member_does_not_come_up_is_taken_back_and_not_tried_on_the
     holds(&o, HoldReason::RollOutFailed, "the restart of etcd on cp2 has not finished");
     o.seats[1].replaced_ms = Some(NOW - 300_001);
     // The kubelet has not started its keeper: that says nothing, and its agent does.
-    o.seats[1].keeper = KeeperView::NotPrepared { why: "its image holds etcd 3.6.16, not 3.7.3".into() };
+    o.seats[1].keeper =
+        KeeperView::NotPrepared { why: "its image holds etcd 3.6.16, not 3.7.3".into() };
     does(&o, back.clone());
     // It came up after all.
     member(&mut o, 2).health = follower();
@@ -443,7 +459,10 @@ fn data_that_the_wanted_etcd_cannot_read_is_converted_before_the_first_restart()
     let mut o = outdated(3);
     o.roll_out = Preparation::Unconverted;
     does(&o, Step::EnableDowngrade);
-    o.roll_out = Preparation::Pending { missing: "etcd has not converted the data of 2 yet".into(), since_ms: NOW };
+    o.roll_out = Preparation::Pending {
+        missing: "etcd has not converted the data of 2 yet".into(),
+        since_ms: NOW,
+    };
     waits(&o, WaitFor::RollOutPrepared);
     o.roll_out = Preparation::Ready;
     applies(&o, 2);
@@ -489,7 +508,8 @@ fn while_data_is_converted_nobody_can_join_so_it_is_taken_back_before() {
     (o.downgrade, o.roll_out) = (Downgrade::Wanted, Preparation::Ready);
     // Lost, removed, and to be replaced.
     members(&mut o).pop();
-    (o.seats[2].ordered, o.seats[2].keeper) = (None, KeeperView::Waiting { reason: "NotAddedYet".into() });
+    (o.seats[2].ordered, o.seats[2].keeper) =
+        (None, KeeperView::Waiting { reason: "NotAddedYet".into() });
     o.seats[2].runs_with = RunsWith::Current;
     does(&o, Step::CancelDowngrade);
     (o.seats[1].runs_with, o.seats[1].replaced_ms) = (RunsWith::UnderWay, Some(NOW - 1_000));

@@ -36,7 +36,11 @@ fn whose_disk_has_the_backup_that_is_restored_stays_whoever_leads() {
     does(&o, Step::MoveLeader { from: id(1), to: id(2) });
     // Not even where nobody else can go.
     o.seats[0].drains_in_vain = 3;
-    assert!(matches!(plan(&o), Plan::Hold { reason: HoldReason::MemberNotStopped, .. }), "{:?}", plan(&o));
+    assert!(
+        matches!(plan(&o), Plan::Hold { reason: HoldReason::MemberNotStopped, .. }),
+        "{:?}",
+        plan(&o)
+    );
     goes_down(&mut o, 2);
     assert!(!matches!(plan(&o), Plan::Do(_)), "{:?}", plan(&o));
     // Nobody goes for a backup whose member is gone.
@@ -219,9 +223,12 @@ fn too_few_would_be_left() {
 #[test]
 fn an_api_server_keeps_a_member_that_it_lists() {
     let mut o = too_many(3, 2);
-    o.api_servers = vec![ApiServer { node: name(1), lists: vec![id(1), id(2), id(3)], is_relayed: false }];
+    o.api_servers =
+        vec![ApiServer { node: name(1), lists: vec![id(1), id(2), id(3)], is_relayed: false }];
     removes(&o, 3);
-    o.api_servers = (1..=3).map(|n| ApiServer { node: name(n), lists: vec![id(n)], is_relayed: false }).collect();
+    o.api_servers = (1..=3)
+        .map(|n| ApiServer { node: name(n), lists: vec![id(n)], is_relayed: false })
+        .collect();
     holds(&o, HoldReason::ApiServerWouldLoseEtcd, "on cp3");
     holds(&o, HoldReason::ApiServerWouldLoseEtcd, "set spec.size back to 3");
     // One that lists none of ours loses nothing.
@@ -233,7 +240,9 @@ fn an_api_server_keeps_a_member_that_it_lists() {
     removes(&o, 4);
     // One that is down for a while comes back to its API server; with a machine that is gone both are.
     let mut o = too_many(3, 2);
-    o.api_servers = (1..=3).map(|n| ApiServer { node: name(n), lists: vec![id(n)], is_relayed: false }).collect();
+    o.api_servers = (1..=3)
+        .map(|n| ApiServer { node: name(n), lists: vec![id(n)], is_relayed: false })
+        .collect();
     goes_down(&mut o, 3);
     holds(&o, HoldReason::ApiServerWouldLoseEtcd, "on cp3");
     o.seats[2].away_since_ms = Some(NOW - GRACE + 1);
@@ -262,8 +271,14 @@ fn a_human_overrules_what_costs_no_quorum() {
     o.spec.overruled = Some(HoldReason::ToleranceTooLow);
     removes(&o, 2);
     let mut o = too_many(3, 2);
-    o.api_servers = (1..=3).map(|n| ApiServer { node: name(n), lists: vec![id(n)], is_relayed: false }).collect();
-    holds(&o, HoldReason::ApiServerWouldLoseEtcd, "etcd.database.coreos.com/overrule=ApiServerWouldLoseEtcd");
+    o.api_servers = (1..=3)
+        .map(|n| ApiServer { node: name(n), lists: vec![id(n)], is_relayed: false })
+        .collect();
+    holds(
+        &o,
+        HoldReason::ApiServerWouldLoseEtcd,
+        "etcd.database.coreos.com/overrule=ApiServerWouldLoseEtcd",
+    );
     o.spec.overruled = Some(HoldReason::ApiServerWouldLoseEtcd);
     removes(&o, 3);
     // Two of five are down, and a list that was read just before a third one died: no word takes the quorum.
@@ -271,7 +286,9 @@ fn a_human_overrules_what_costs_no_quorum() {
     [1, 2, 3].into_iter().for_each(|n| goes_down(&mut o, n));
     o.spec.overruled = Some(HoldReason::ToleranceTooLow);
     match plan(&o) {
-        Plan::Hold { reason: HoldReason::ToleranceTooLow, next_step } => assert!(!next_step.contains("overrule"), "{next_step}"),
+        Plan::Hold { reason: HoldReason::ToleranceTooLow, next_step } => {
+            assert!(!next_step.contains("overrule"), "{next_step}")
+        }
         other => panic!("{other:?}"),
     }
 }

@@ -14,7 +14,12 @@ fn sized(size: u32, database: u64, in_use: u64) -> Observed {
     // Long after anything that was done before.
     o.now_ms = NOW + 100 * HOUR;
     o.space.databases = (1..=size as usize)
-        .map(|n| Database { member: id(n), size: database * MIB, in_use: in_use * MIB, quota: QUOTA })
+        .map(|n| Database {
+            member: id(n),
+            size: database * MIB,
+            in_use: in_use * MIB,
+            quota: QUOTA,
+        })
         .collect();
     o
 }
@@ -41,7 +46,10 @@ fn carried_out(o: &mut Observed, compacted: u64) -> Vec<Step> {
         match &step {
             Step::Compact => {
                 o.space.is_compacted = true;
-                o.space.databases.iter_mut().for_each(|db| db.in_use = db.in_use.min(compacted * MIB));
+                o.space
+                    .databases
+                    .iter_mut()
+                    .for_each(|db| db.in_use = db.in_use.min(compacted * MIB));
             }
             Step::Defragment { member } => {
                 let now = o.now_ms;
@@ -84,7 +92,10 @@ fn a_large_database_is_left_alone_until_it_nears_its_quota() {
 fn fragmented_databases_are_defragmented_one_after_the_other_and_the_leader_hands_over_first() {
     let mut o = sized(3, 500, 200);
     let hand_over = Step::MoveLeader { from: id(1), to: id(2) };
-    assert_eq!(carried_out(&mut o, 200), [defragments(2), defragments(3), hand_over, defragments(1)]);
+    assert_eq!(
+        carried_out(&mut o, 200),
+        [defragments(2), defragments(3), hand_over, defragments(1)]
+    );
     assert_eq!(plan(&o), Plan::Done);
 }
 
@@ -103,9 +114,13 @@ type Spoil = fn(&mut Observed);
 #[test]
 fn nobody_is_defragmented_beside_anything_else() {
     let spoilt: [(&str, Spoil); 11] = [
-        ("one is silent, as who is being defragmented", |o| member(o, 3).health = EtcdHealth::Unknown),
+        ("one is silent, as who is being defragmented", |o| {
+            member(o, 3).health = EtcdHealth::Unknown
+        }),
         ("one is ill", |o| member(o, 3).health = EtcdHealth::Unhealthy),
-        ("one has not caught up", |o| member(o, 3).health = lagging(crate::CAUGHT_UP_ENTRIES + 1, Some(0))),
+        ("one has not caught up", |o| {
+            member(o, 3).health = lagging(crate::CAUGHT_UP_ENTRIES + 1, Some(0))
+        }),
         ("one learns", |o| member(o, 3).is_learner = true),
         ("a node is cordoned", |o| o.seats[2].is_leaving = true),
         ("one is restarted", |o| o.seats[2].runs_with = RunsWith::UnderWay),
@@ -120,7 +135,11 @@ fn nobody_is_defragmented_beside_anything_else() {
         spoil(&mut o);
         for defragment in [Defragment::Auto, Defragment::Always] {
             o.space.defragment = defragment;
-            assert!(!matches!(plan(&o), Plan::Do(Step::Defragment { .. })), "{what}: {:?}", plan(&o));
+            assert!(
+                !matches!(plan(&o), Plan::Do(Step::Defragment { .. })),
+                "{what}: {:?}",
+                plan(&o)
+            );
         }
     }
     // Nor before boot is out.
@@ -136,7 +155,11 @@ fn where_the_api_would_stand_still_it_is_done_only_if_the_spec_says_so() {
         assert_eq!(plan(&o), Plan::Done, "{size}");
         o.space.defragment = Defragment::Always;
         let steps = carried_out(&mut o, 200);
-        assert_eq!(steps.iter().filter(|s| matches!(s, Step::Defragment { .. })).count(), size as usize, "{steps:?}");
+        assert_eq!(
+            steps.iter().filter(|s| matches!(s, Step::Defragment { .. })).count(),
+            size as usize,
+            "{steps:?}"
+        );
     }
     let mut o = sized(3, 500, 200);
     o.api_servers = vec![ApiServer { node: name(2), lists: vec![id(2)], is_relayed: false }];
@@ -174,7 +197,8 @@ fn a_human_has_each_member_defragmented_once() {
 #[test]
 fn nobody_is_defragmented_while_a_snapshot_is_read() {
     let mut o = sized(3, 500, 200);
-    (o.space.defragment, o.space.asked_ms, o.space.is_read) = (Defragment::Always, Some(o.now_ms), true);
+    (o.space.defragment, o.space.asked_ms, o.space.is_read) =
+        (Defragment::Always, Some(o.now_ms), true);
     assert_eq!(plan(&o), Plan::Done);
 }
 
@@ -190,12 +214,17 @@ fn a_database_that_does_not_shrink_is_left_alone_for_hours() {
 }
 
 #[test]
-fn at_the_quota_old_revisions_go_then_each_database_is_defragmented_and_then_the_alarm_is_taken_back() {
+fn at_the_quota_old_revisions_go_then_each_database_is_defragmented_and_then_the_alarm_is_taken_back()
+ {
     for size in [1, 2, 3, 5] {
         let mut o = alarmed(size, &[1], 1_000, 1_000);
         let steps = carried_out(&mut o, 300);
         assert_eq!(steps.first(), Some(&Step::Compact));
-        assert_eq!(steps.iter().filter(|s| matches!(s, Step::Defragment { .. })).count(), size as usize, "{steps:?}");
+        assert_eq!(
+            steps.iter().filter(|s| matches!(s, Step::Defragment { .. })).count(),
+            size as usize,
+            "{steps:?}"
+        );
         assert_eq!(steps.last(), Some(&Step::DisarmNoSpace { member: id(1) }));
         assert_eq!(plan(&o), Plan::Done);
     }
@@ -205,7 +234,10 @@ fn at_the_quota_old_revisions_go_then_each_database_is_defragmented_and_then_the
 fn every_alarm_is_taken_back_also_that_of_a_member_that_is_gone() {
     let mut o = alarmed(3, &[2, 3, 9], 1_000, 1_000);
     does(&o, Step::DisarmNoSpace { member: id(9) });
-    assert_eq!(carried_out(&mut o, 300).iter().filter(|s| matches!(s, Step::DisarmNoSpace { .. })).count(), 3);
+    assert_eq!(
+        carried_out(&mut o, 300).iter().filter(|s| matches!(s, Step::DisarmNoSpace { .. })).count(),
+        3
+    );
 }
 
 #[test]
@@ -283,7 +315,10 @@ fn whoever_is_silent_may_be_at_it_until_that_would_have_ended() {
 fn only_who_was_just_defragmented_may_be_silent_for_it() {
     let space = Space { defragmented: vec![(id(2), NOW)], ..Space::default() };
     assert!(space.may_be_defragmenting(id(2), NOW + 599_999));
-    assert!(!space.may_be_defragmenting(id(2), NOW + 600_000) && !space.may_be_defragmenting(id(1), NOW));
+    assert!(
+        !space.may_be_defragmenting(id(2), NOW + 600_000)
+            && !space.may_be_defragmenting(id(1), NOW)
+    );
 }
 
 #[test]

@@ -39,8 +39,12 @@ fn preflight_comes_before_the_snapshot() {
 #[test]
 fn a_failed_preflight_holds_with_its_own_reason_and_message() {
     let mut o = before_the_first_change(3, 3);
-    for reason in [HoldReason::PreflightFailed, HoldReason::CaNotTrustedByBoot, HoldReason::BootTooOld, HoldReason::BootNotAlone]
-    {
+    for reason in [
+        HoldReason::PreflightFailed,
+        HoldReason::CaNotTrustedByBoot,
+        HoldReason::BootTooOld,
+        HoldReason::BootNotAlone,
+    ] {
         o.preflight = Preflight::Failed { reason, message: "cp2: port 2379 is taken".into() };
         holds(&o, reason, "2379");
     }
@@ -60,9 +64,15 @@ fn the_snapshot_of_boot_comes_before_the_first_seat() {
     let mut o = before_the_first_change(3, 3);
     let steps = [
         (Snapshot::None, Plan::Do(Step::SnapshotBoot)),
-        (Snapshot::Pending, Plan::Wait { what: WaitFor::BootSnapshot, look_again_ms: crate::FAST_LOOK_MS }),
+        (
+            Snapshot::Pending,
+            Plan::Wait { what: WaitFor::BootSnapshot, look_again_ms: crate::FAST_LOOK_MS },
+        ),
         (Snapshot::Taken, Plan::Do(Step::AssignSeats { nodes: vec![name(1), name(2), name(3)] })),
-        (Snapshot::Impossible, Plan::Do(Step::AssignSeats { nodes: vec![name(1), name(2), name(3)] })),
+        (
+            Snapshot::Impossible,
+            Plan::Do(Step::AssignSeats { nodes: vec![name(1), name(2), name(3)] }),
+        ),
     ];
     for (state, answer) in steps {
         if let Boot::Member { snapshot, .. } = &mut o.boot {

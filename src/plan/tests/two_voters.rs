@@ -7,7 +7,9 @@ fn a_gate_of_any_age_vouches_for_clients_that_have_gone_since() {
     let mut o = led_by_ours(1);
     o.gate = Gate::Passed { at_ms: NOW - 600_000 };
     let lost = |to_members| vec![RemoteClient { ip: "10.0.0.9".into(), to_boot: 30, to_members }];
-    for (listening_for_ms, remotes) in [(1_000, lost(vec![29])), (1_000, lost(vec![0])), (900_000, lost(vec![0]))] {
+    for (listening_for_ms, remotes) in
+        [(1_000, lost(vec![29])), (1_000, lost(vec![0])), (900_000, lost(vec![0]))]
+    {
         counted(&mut o, listening_for_ms, remotes);
         drains(&o, 1);
     }

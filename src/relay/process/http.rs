@@ -20,8 +20,13 @@ static BINARY: OnceLock<String> = OnceLock::new();
 
 /// Serves until it is dropped. If the port is taken, the relay works without it.
 pub(super) async fn serve(upstream: Arc<Upstream>, port: u16) {
-    tokio::task::spawn_blocking(|| binary::sha256(binary::OWN.as_ref()).map(|hash| BINARY.set(hash)));
-    let routes = Router::new().route("/status", get(status)).route("/metrics", get(metrics)).route("/readyz", get(ready));
+    tokio::task::spawn_blocking(|| {
+        binary::sha256(binary::OWN.as_ref()).map(|hash| BINARY.set(hash))
+    });
+    let routes = Router::new()
+        .route("/status", get(status))
+        .route("/metrics", get(metrics))
+        .route("/readyz", get(ready));
     let routes = routes.with_state(upstream);
     loop {
         let served = async { axum::serve(super::listen(port, true)?, routes.clone()).await };
@@ -34,16 +39,24 @@ pub(super) async fn serve(upstream: Arc<Upstream>, port: u16) {
 
 async fn status(State(upstream): State<Arc<Upstream>>) -> impl IntoResponse {
     let status = Status { binary: BINARY.get().cloned(), ..upstream.status() };
-    ([(header::CONTENT_TYPE, "application/json")], serde_json::to_string(&status).unwrap_or_default())
+    (
+        [(header::CONTENT_TYPE, "application/json")],
+        serde_json::to_string(&status).unwrap_or_default(),
+    )
 }
 
 async fn metrics(State(upstream): State<Arc<Upstream>>) -> impl IntoResponse {
-    ([(header::CONTENT_TYPE, "application/openmetrics-text; version=1.0.0; charset=utf-8")], upstream.metrics.text())
+    (
+        [(header::CONTENT_TYPE, "application/openmetrics-text; version=1.0.0; charset=utf-8")],
+        upstream.metrics.text(),
+    )
 }
 
 async fn ready(State(upstream): State<Arc<Upstream>>) -> impl IntoResponse {
     match upstream.status() {
         Status { home: Some(_), .. } => (StatusCode::OK, "ok\n".to_owned()),
-        Status { message, .. } => (StatusCode::SERVICE_UNAVAILABLE, format!("no member can serve requests: {message}\n")),
+        Status { message, .. } => {
+            (StatusCode::SERVICE_UNAVAILABLE, format!("no member can serve requests: {message}\n"))
+        }
     }
 }

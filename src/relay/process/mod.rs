@@ -43,7 +43,9 @@ pub enum RelayError {
     #[error(transparent)]
     Tls(#[from] TlsError),
     /// A new binary cannot serve a client.
-    #[error("a call through this worker failed: {0}; check the node's certificates with `etcd-operator recover inspect`")]
+    #[error(
+        "a call through this worker failed: {0}; check the node's certificates with `etcd-operator recover inspect`"
+    )]
     SelfCheck(String),
     /// The supervisor is to start a new worker.
     #[error("starting over: {0}; restart the API server, whose caches are outdated")]
@@ -65,7 +67,9 @@ fn listen(port: u16, is_shared: bool) -> io::Result<TcpListener> {
 fn read_config(paths: &Paths) -> Result<Config, RelayError> {
     let why = match files::read::<Config>(&paths.config()) {
         Found::Whole(config) if config.format == FORMAT => return Ok(config),
-        Found::Whole(config) => format!("has format {}, and this release reads {FORMAT}", config.format),
+        Found::Whole(config) => {
+            format!("has format {}, and this release reads {FORMAT}", config.format)
+        }
         Found::Missing => "does not exist".to_owned(),
         Found::Unusable(why) => why,
     };

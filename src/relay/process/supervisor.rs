@@ -32,7 +32,8 @@ const RESTART_DELAY: Duration = Duration::from_millis(500);
 /// # Errors
 /// If there is no configuration, or the port is taken.
 pub async fn supervise(paths: Paths, trial: Duration) -> Result<(), RelayError> {
-    let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    let (mut terminate, mut interrupt) =
+        (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
     let port = super::read_config(&paths)?.port;
     let listener = super::listen(port, false).and_then(tokio::net::TcpListener::into_std);
     let listener = listener.map_err(|error| RelayError::Listen(port, error))?;
@@ -80,7 +81,9 @@ impl Launcher {
         loop {
             sleep(TICK).await;
             let paths = self.paths.clone();
-            if let Some(staged) = spawn_blocking(move || paths.all_staged().pop()).await.ok().flatten() {
+            if let Some(staged) =
+                spawn_blocking(move || paths.all_staged().pop()).await.ok().flatten()
+            {
                 return staged;
             }
         }
@@ -114,7 +117,10 @@ impl Worker {
     }
 
     async fn exit(&mut self) -> String {
-        self.child.wait().await.map_or_else(|error| error.to_string(), |status| format!("it ended with {status}"))
+        self.child
+            .wait()
+            .await
+            .map_or_else(|error| error.to_string(), |status| format!("it ended with {status}"))
     }
 
     /// Lets it finish its calls. The worker limits that time itself.
@@ -204,12 +210,18 @@ async fn refuse(staged: PathBuf, why: &str) {
     tracing::error!(binary = %staged.display(), why, "the upgrade failed; the previous binary stays");
     let why = why.to_owned();
     // The note comes first, or the agent would stage the binary again. On a full disk only the removal works.
-    on_disk(move || files::write_text(&failure_of(&staged), why.as_bytes()).and(std::fs::remove_file(&staged))).await;
+    on_disk(move || {
+        files::write_text(&failure_of(&staged), why.as_bytes()).and(std::fs::remove_file(&staged))
+    })
+    .await;
 }
 
 async fn promote(staged: PathBuf, paths: Paths) {
     tracing::info!(binary = %staged.display(), "the upgrade is complete");
-    on_disk(move || std::fs::rename(&staged, paths.binary()).and_then(|()| files::sync_dir(&paths.bin()))).await;
+    on_disk(move || {
+        std::fs::rename(&staged, paths.binary()).and_then(|()| files::sync_dir(&paths.bin()))
+    })
+    .await;
 }
 
 async fn on_disk(change: impl FnOnce() -> io::Result<()> + Send + 'static) {

@@ -159,7 +159,9 @@ async fn follow_files(paths: &Paths, upstream: &Arc<Upstream>, mut pem: Pem) {
 /// Each step is tried even if another fails.
 fn sync(paths: &Paths, upstream: &Upstream, known: &mut Pem) -> Result<(), RelayError> {
     let configured = read_config(paths).map(|config| upstream.configure(config));
-    let saved = upstream.unsaved().map_or(Ok(()), |state| files::write(&paths.state(), &state).map(|()| upstream.saved(state)));
+    let saved = upstream.unsaved().map_or(Ok(()), |state| {
+        files::write(&paths.state(), &state).map(|()| upstream.saved(state))
+    });
     let pem = Pem::read(&paths.pki())?;
     if pem != *known {
         upstream.tls.send_replace(pem.parse()?);

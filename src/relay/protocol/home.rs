@@ -67,7 +67,8 @@ impl Router {
 
     /// The voters in the newest linearizable member list, and the one on this node.
     pub fn set_voters(&mut self, voters: &[MemberId], own: Option<MemberId>) {
-        self.voters = voters.iter().map(|id| (*id, self.voters.remove(id).unwrap_or_default())).collect();
+        self.voters =
+            voters.iter().map(|id| (*id, self.voters.remove(id).unwrap_or_default())).collect();
         self.own = own;
     }
 
@@ -86,7 +87,11 @@ impl Router {
         if probe.is_ahead_of(revision) {
             return self.failed(probe.member, now);
         }
-        let Some(voter) = self.voters.get_mut(&probe.member).filter(|voter| voter.failed < Some(probe.sent)) else { return };
+        let Some(voter) =
+            self.voters.get_mut(&probe.member).filter(|voter| voter.failed < Some(probe.sent))
+        else {
+            return;
+        };
         self.revision = self.revision.max(revision);
         voter.fit_since.get_or_insert(now);
         voter.answered = voter.answered.max(Some(probe.sent));
@@ -105,13 +110,20 @@ impl Router {
     pub fn home(&mut self, now: Duration) -> Option<MemberId> {
         let overtaken = self.voters.values().filter_map(|voter| voter.answered_twice).max();
         for voter in self.voters.values_mut() {
-            if voter.silent_since.is_some_and(|since| now.saturating_sub(since) >= SILENCE && overtaken > Some(since)) {
+            if voter.silent_since.is_some_and(|since| {
+                now.saturating_sub(since) >= SILENCE && overtaken > Some(since)
+            }) {
                 voter.fit_since = None;
             }
         }
         let fit_for = |id: &MemberId| Some(now.saturating_sub(self.voters.get(id)?.fit_since?));
         let is_fit = |id: &MemberId| fit_for(id).is_some();
-        let best = self.voters.keys().copied().filter(is_fit).max_by_key(|id| (Some(*id) == self.own, self.rank(*id)));
+        let best = self
+            .voters
+            .keys()
+            .copied()
+            .filter(is_fit)
+            .max_by_key(|id| (Some(*id) == self.own, self.rank(*id)));
         let returning = best.filter(|best| fit_for(best) >= Some(RETURN_AFTER));
         self.home = returning.or(self.home.filter(is_fit)).or(best);
         self.home
@@ -145,7 +157,11 @@ mod tests {
 
     /// Probes all voters at this time; those named answer at once.
     fn round(router: &mut Router, at: u64, answering: &[MemberId]) -> Option<MemberId> {
-        for probe in VOTERS.map(|member| router.probe(member, ms(at))).into_iter().filter(|p| answering.contains(&p.member)) {
+        for probe in VOTERS
+            .map(|member| router.probe(member, ms(at)))
+            .into_iter()
+            .filter(|p| answering.contains(&p.member))
+        {
             router.answered(probe, 10, ms(at));
         }
         router.home(ms(at))
@@ -162,7 +178,8 @@ mod tests {
     #[test]
     fn a_silent_home_is_left_after_300_ms_and_returned_to_after_10_s() {
         let mut router = settled("cp1", Some(OWN));
-        let homes = [100, 200, 300, 400].map(|at| round(&mut router, at, &VOTERS[1..]) == Some(OWN));
+        let homes =
+            [100, 200, 300, 400].map(|at| round(&mut router, at, &VOTERS[1..]) == Some(OWN));
         assert_eq!(homes, [true, true, true, false]);
         let homes = [500, 10_400, 10_500].map(|at| round(&mut router, at, &VOTERS) == Some(OWN));
         assert_eq!(homes, [false, false, true]);
@@ -193,7 +210,10 @@ mod tests {
         }
         router.answered(late, 10, ms(3000));
         assert!(router.home(ms(3000)).is_some_and(|home| home != OWN));
-        assert!(router.voters[&OWN].fit_since.is_none(), "a late answer does not start the time until the return");
+        assert!(
+            router.voters[&OWN].fit_since.is_none(),
+            "a late answer does not start the time until the return"
+        );
     }
 
     #[test]
@@ -232,14 +252,16 @@ mod tests {
 
     #[test]
     fn nodes_without_a_member_spread_over_the_voters() {
-        let homes: BTreeSet<_> = (0..30).map(|node| settled(&format!("cp{node}"), None).home(ms(0))).collect();
+        let homes: BTreeSet<_> =
+            (0..30).map(|node| settled(&format!("cp{node}"), None).home(ms(0))).collect();
         assert_eq!(homes, VOTERS.map(Some).into());
 
         // Without a return, a roll-out would leave them all on the member that restarted first.
         let mut router = settled("cp4", None);
         let preferred = router.home(ms(0));
         router.failed(preferred.unwrap(), ms(1));
-        let homes = [2, 100, 10_100].map(|at| round(&mut router, at, if at == 2 { &[] } else { &VOTERS }) == preferred);
+        let homes = [2, 100, 10_100]
+            .map(|at| round(&mut router, at, if at == 2 { &[] } else { &VOTERS }) == preferred);
         assert_eq!(homes, [false, false, true]);
     }
 }

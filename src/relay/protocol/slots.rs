@@ -53,7 +53,11 @@ impl Slots {
     /// definite answer, send it again.
     #[must_use]
     pub fn claim(&self) -> Vec<Slot> {
-        self.unclaimed.iter().take(BATCH).map(|(&index, &revision)| Slot { index, revision }).collect()
+        self.unclaimed
+            .iter()
+            .take(BATCH)
+            .map(|(&index, &revision)| Slot { index, revision })
+            .collect()
     }
 
     /// That claim succeeded at this revision.
@@ -83,7 +87,8 @@ mod tests {
             slots.claimed(claim, 7);
             slots.claimed(claim, 7);
         }
-        let mut taken: Vec<u16> = std::iter::from_fn(|| slots.take()).map(|slot| slot.index).collect();
+        let mut taken: Vec<u16> =
+            std::iter::from_fn(|| slots.take()).map(|slot| slot.index).collect();
         taken.sort_unstable();
         assert_eq!(taken, (0..MOST_SLOTS).collect::<Vec<_>>());
     }

@@ -147,7 +147,14 @@ impl Write {
     /// A write of an unknown shape, or one for which an alarm leaves no slot. It is repeated only if it was certainly not applied.
     #[must_use]
     pub fn bare() -> Self {
-        Self { kind: Kind::Put, phase: Phase::Bare, slot: None, id: AttemptId(0), doubts: 0, has_replied: false }
+        Self {
+            kind: Kind::Put,
+            phase: Phase::Bare,
+            slot: None,
+            id: AttemptId(0),
+            doubts: 0,
+            has_replied: false,
+        }
     }
 
     /// The call to send.
@@ -157,7 +164,9 @@ impl Write {
             (Phase::Bare, _) | (_, None) => Call::Bare,
             (Phase::Attempting, Some(slot)) => Call::Attempt(slot, self.id),
             (Phase::Settling, Some(slot)) => Call::Settle(slot, self.id),
-            (Phase::ReadingAfterAttempt | Phase::ReadingAfterSettle, Some(slot)) => Call::Read(slot.index),
+            (Phase::ReadingAfterAttempt | Phase::ReadingAfterSettle, Some(slot)) => {
+                Call::Read(slot.index)
+            }
         }
     }
 
@@ -190,8 +199,12 @@ impl Write {
     fn after_attempt(&mut self, outcome: Outcome) -> Step {
         match outcome {
             Outcome::Succeeded(revision) => self.finish_at(revision, Reply::Succeeded(revision)),
-            Outcome::Found(stored) if self.is_unchanged(stored) => self.finish(Reply::CompareFailed),
-            Outcome::Found(stored) if self.is_done(stored) => self.finish_at(stored.revision, Reply::Succeeded(stored.revision)),
+            Outcome::Found(stored) if self.is_unchanged(stored) => {
+                self.finish(Reply::CompareFailed)
+            }
+            Outcome::Found(stored) if self.is_done(stored) => {
+                self.finish_at(stored.revision, Reply::Succeeded(stored.revision))
+            }
             // The guard failed, which says nothing about the client's comparison.
             Outcome::Found(stored) => self.finish_at(stored.revision, Reply::StartOver),
             Outcome::NotApplied => self.write_again(Phase::Attempting, Next::Pause),
@@ -205,10 +218,14 @@ impl Write {
 
     fn after_settle(&mut self, outcome: Outcome) -> Step {
         match outcome {
-            Outcome::Succeeded(revision) => self.settled(Stored { revision, receipt: Some(Receipt::Void(self.id)) }),
+            Outcome::Succeeded(revision) => {
+                self.settled(Stored { revision, receipt: Some(Receipt::Void(self.id)) })
+            }
             Outcome::Found(stored) => self.settled(stored),
             Outcome::NoSpace | Outcome::Rejected => self.go(Phase::ReadingAfterSettle, Next::Send),
-            Outcome::NotApplied | Outcome::TooLarge | Outcome::Unknown => self.go(Phase::Settling, Next::Pause),
+            Outcome::NotApplied | Outcome::TooLarge | Outcome::Unknown => {
+                self.go(Phase::Settling, Next::Pause)
+            }
         }
     }
 
@@ -219,7 +236,11 @@ impl Write {
             self.id = AttemptId(self.id.0.wrapping_add(1));
             return self.write_again(Phase::Attempting, Next::Send);
         }
-        let reply = if self.is_done(stored) { Reply::Succeeded(stored.revision) } else { Reply::Unavailable };
+        let reply = if self.is_done(stored) {
+            Reply::Succeeded(stored.revision)
+        } else {
+            Reply::Unavailable
+        };
         self.finish_at(stored.revision, reply)
     }
 
@@ -237,7 +258,9 @@ impl Write {
         match outcome {
             Outcome::Found(stored) if !self.is_unchanged(stored) => self.settled(stored),
             // The attempt may still be applied when the alarm ends, so the slot stays in use until a settle succeeds.
-            Outcome::Found(_) | Outcome::Rejected => Step { reply: self.expire(), ..self.go(Phase::Settling, Next::Pause) },
+            Outcome::Found(_) | Outcome::Rejected => {
+                Step { reply: self.expire(), ..self.go(Phase::Settling, Next::Pause) }
+            }
             _ => self.go(Phase::ReadingAfterSettle, Next::Pause),
         }
     }
@@ -271,7 +294,11 @@ impl Write {
 
     /// Nothing of this write is in flight, so it is dropped if the client no longer waits.
     fn write_again(&mut self, phase: Phase, next: Next) -> Step {
-        if self.has_replied { Step { reply: None, next: Next::Finished(self.slot) } } else { self.go(phase, next) }
+        if self.has_replied {
+            Step { reply: None, next: Next::Finished(self.slot) }
+        } else {
+            self.go(phase, next)
+        }
     }
 
     fn finish_at(&mut self, revision: i64, reply: Reply) -> Step {

@@ -31,10 +31,11 @@ pub(super) async fn stream(
     retry: Retry,
     limit: Option<Duration>,
 ) {
-    let (link, mut incoming, first) = match wait(&mut responder, limit, begin(upstream, lane, head, request, retry)).await {
-        Ok(begun) => begun,
-        Err(status) => return responder.finish(&status, retry),
-    };
+    let (link, mut incoming, first) =
+        match wait(&mut responder, limit, begin(upstream, lane, head, request, retry)).await {
+            Ok(begun) => begun,
+            Err(status) => return responder.finish(&status, retry),
+        };
     responder.send(first);
     let stop = loop {
         let stalls = async {
@@ -50,7 +51,9 @@ pub(super) async fn stream(
     let status = match (stop, retry) {
         (Stop::Complete, _) => Status::ok(""),
         (Stop::ClientGone, _) => return,
-        (Stop::Failed(_), Retry::Safe) => Status::unavailable("relay: the member failed during its response"),
+        (Stop::Failed(_), Retry::Safe) => {
+            Status::unavailable("relay: the member failed during its response")
+        }
         (Stop::Failed(_), Retry::Unsafe) => outcome_unknown(),
     };
     responder.finish(&status, retry);
@@ -91,7 +94,9 @@ async fn begin(
             (Err(failure), Retry::Safe) => failure.permanent().map_or(Ok(()), Err)?,
             (Err(failure), Retry::Unsafe) => match (outcome(&failure, started), failure) {
                 (Outcome::NotApplied, _) => {}
-                (outcome, Failure::Etcd(status)) if outcome != Outcome::Unknown => return Err(status),
+                (outcome, Failure::Etcd(status)) if outcome != Outcome::Unknown => {
+                    return Err(status);
+                }
                 _ => return Err(outcome_unknown()),
             },
         }
@@ -102,13 +107,21 @@ async fn begin(
 /// What a failure proves about a client's write that began at `started`.
 pub(super) fn outcome(failure: &Failure, started: Instant) -> Outcome {
     match failure {
-        Failure::Etcd(status) if errors::is_overload(status) && started.elapsed() >= OVERLOAD_HIDDEN => Outcome::Rejected,
+        Failure::Etcd(status)
+            if errors::is_overload(status) && started.elapsed() >= OVERLOAD_HIDDEN =>
+        {
+            Outcome::Rejected
+        }
         failure => failure.outcome(),
     }
 }
 
 /// Repeats a write until it has a response or a permanent error.
-pub(super) async fn idempotent(upstream: &Upstream, head: &Head, request: Bytes) -> Result<Bytes, Status> {
+pub(super) async fn idempotent(
+    upstream: &Upstream,
+    head: &Head,
+    request: Bytes,
+) -> Result<Bytes, Status> {
     let (mut backoff, mut limit) = (Backoff::new(), FIRST_TIMEOUT);
     loop {
         match upstream.propose(&upstream.home().await, head, request.clone(), limit).await {

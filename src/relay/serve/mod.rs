@@ -59,18 +59,22 @@ enum Handler {
 impl Handler {
     /// `None` for what an API server does not call. Much of that is meant for one particular member.
     fn of(path: &str, request: &Bytes) -> Option<Self> {
-        let is_list = || frame::decode::<Range>(request).is_none_or(|range| !range.range_end.is_empty());
-        let names_no_id = || frame::decode::<LeaseGrant>(request).is_some_and(|grant| grant.id == 0);
+        let is_list =
+            || frame::decode::<Range>(request).is_none_or(|range| !range.range_end.is_empty());
+        let names_no_id =
+            || frame::decode::<LeaseGrant>(request).is_some_and(|grant| grant.id == 0);
         Some(match path.strip_prefix("/etcdserverpb.")? {
             "KV/Range" => Self::Read(if is_list() { Lane::Lists } else { Lane::Calls }),
             "KV/Txn" => Guardable::parse(request).map_or(Self::Bare, Self::Guarded),
             "KV/Compact" => Self::Idempotent,
             // A lease that nobody learns of expires.
             "Lease/LeaseGrant" if names_no_id() => Self::Idempotent,
-            "KV/Put" | "KV/DeleteRange" | "Lease/LeaseGrant" | "Lease/LeaseRevoke" | "Maintenance/Alarm" => Self::Bare,
-            "Maintenance/Status" | "Cluster/MemberList" | "Lease/LeaseTimeToLive" | "Lease/LeaseLeases" => {
-                Self::Read(Lane::Calls)
-            }
+            "KV/Put" | "KV/DeleteRange" | "Lease/LeaseGrant" | "Lease/LeaseRevoke"
+            | "Maintenance/Alarm" => Self::Bare,
+            "Maintenance/Status"
+            | "Cluster/MemberList"
+            | "Lease/LeaseTimeToLive"
+            | "Lease/LeaseLeases" => Self::Read(Lane::Calls),
             _ => return None,
         })
     }
@@ -126,20 +130,28 @@ impl Server {
         self.upstream.metrics.connections.dec();
     }
 
-    async fn call(self: Arc<Self>, request: http::Request<RecvStream>, respond: SendResponse<Bytes>, closing: CancellationToken) {
+    async fn call(
+        self: Arc<Self>,
+        request: http::Request<RecvStream>,
+        respond: SendResponse<Bytes>,
+        closing: CancellationToken,
+    ) {
         let (http::request::Parts { uri, mut headers, .. }, body) = request.into_parts();
         let Some(method) = uri.into_parts().path_and_query else { return };
         // With `hasleader`, etcd would end a watch for good during an election. The client enforces its own deadline.
-        let [wants_leader, has_deadline] = ["hasleader", "grpc-timeout"].map(|name| headers.remove(name).is_some());
+        let [wants_leader, has_deadline] =
+            ["hasleader", "grpc-timeout"].map(|name| headers.remove(name).is_some());
         let head = Head { method, headers };
-        let (mut requests, mut responder) = (Requests::new(body, Arc::clone(&self.budget)), Responder::new(respond));
+        let (mut requests, mut responder) =
+            (Requests::new(body, Arc::clone(&self.budget)), Responder::new(respond));
         if head.method == method::WATCH {
             self.upstream.metrics.requests.inc("watch");
             let closes = async {
                 closing.cancelled().await;
                 sleep(WATCHES_END_AFTER).await;
             };
-            return watch::serve(&self.upstream, &head, requests, responder, wants_leader, closes).await;
+            return watch::serve(&self.upstream, &head, requests, responder, wants_leader, closes)
+                .await;
         }
         let request = tokio::select! {
             biased;
@@ -147,12 +159,21 @@ impl Server {
             () = responder.gone() => return,
         };
         match request {
-            Ok(request) => self.unary(head, request, responder, (!has_deadline).then_some(DEFAULT_DEADLINE)).await,
+            Ok(request) => {
+                self.unary(head, request, responder, (!has_deadline).then_some(DEFAULT_DEADLINE))
+                    .await
+            }
             Err(status) => responder.finish(&status, Retry::Unsafe),
         }
     }
 
-    async fn unary(self: Arc<Self>, head: Head, request: Request, mut responder: Responder, write_limit: Option<Duration>) {
+    async fn unary(
+        self: Arc<Self>,
+        head: Head,
+        request: Request,
+        mut responder: Responder,
+        write_limit: Option<Duration>,
+    ) {
         let (upstream, requests) = (&self.upstream, &self.upstream.metrics.requests);
         let frame = request.frame.clone();
         let response = match Handler::of(head.method.path(), &frame) {
@@ -162,16 +183,35 @@ impl Server {
                     turn = self.lists.acquire() => turn,
                     () = responder.gone() => return,
                 };
-                return forward::stream(upstream, Lane::Lists, &head, frame, responder, Retry::Safe, None).await;
+                return forward::stream(
+                    upstream,
+                    Lane::Lists,
+                    &head,
+                    frame,
+                    responder,
+                    Retry::Safe,
+                    None,
+                )
+                .await;
             }
             Some(Handler::Read(lane)) => {
                 requests.inc("read");
-                return forward::stream(upstream, lane, &head, frame, responder, Retry::Safe, None).await;
+                return forward::stream(upstream, lane, &head, frame, responder, Retry::Safe, None)
+                    .await;
             }
             Some(Handler::Bare) => {
                 requests.inc("write");
                 upstream.metrics.bare_writes.inc("shape");
-                return forward::stream(upstream, Lane::Calls, &head, frame, responder, Retry::Unsafe, write_limit).await;
+                return forward::stream(
+                    upstream,
+                    Lane::Calls,
+                    &head,
+                    frame,
+                    responder,
+                    Retry::Unsafe,
+                    write_limit,
+                )
+                .await;
             }
             Some(Handler::Idempotent) => {
                 requests.inc("write");
@@ -180,15 +220,24 @@ impl Server {
             Some(Handler::Guarded(guardable)) => {
                 requests.inc("write");
                 drop(frame);
-                wait(&mut responder, write_limit, write::apply(Arc::clone(&self), head, request, guardable)).await
+                wait(
+                    &mut responder,
+                    write_limit,
+                    write::apply(Arc::clone(&self), head, request, guardable),
+                )
+                .await
             }
             None => {
                 requests.inc("unsupported");
                 // For RangeStream, this makes the API server fall back to Range.
-                Err(Status::unimplemented(format!("relay: {} is not relayed; connect to a member", head.method)))
+                Err(Status::unimplemented(format!(
+                    "relay: {} is not relayed; connect to a member",
+                    head.method
+                )))
             }
         };
-        let status = response.map(|frame| responder.send(frame)).err().unwrap_or_else(|| Status::ok(""));
+        let status =
+            response.map(|frame| responder.send(frame)).err().unwrap_or_else(|| Status::ok(""));
         responder.finish(&status, Retry::Unsafe);
     }
 }

@@ -42,7 +42,10 @@ impl Pool {
 
     /// The ID of a write's first attempt. Its later attempts count up in the lowest 16 bits.
     pub(super) fn attempt_id(&self) -> AttemptId {
-        AttemptId(u128::from(self.random) << 64 | u128::from(self.writes.fetch_add(1, Ordering::Relaxed) << 16))
+        AttemptId(
+            u128::from(self.random) << 64
+                | u128::from(self.writes.fetch_add(1, Ordering::Relaxed) << 16),
+        )
     }
 
     /// A free slot. `None` if all are in use, or etcd accepts no puts. Cancel safe, because a claim is a compare-and-swap.
@@ -69,14 +72,20 @@ impl Pool {
     }
 
     async fn claim(&self, upstream: &Upstream, claim: &[Slot]) -> Option<()> {
-        let response = forward::idempotent(upstream, &Head::own(method::TXN), self.keys.claim(claim)).await;
-        let response = response.inspect_err(|status| tracing::warn!(why = status.message(), "cannot claim slots for receipts"));
+        let response =
+            forward::idempotent(upstream, &Head::own(method::TXN), self.keys.claim(claim)).await;
+        let response = response.inspect_err(|status| {
+            tracing::warn!(why = status.message(), "cannot claim slots for receipts")
+        });
         let response: TxnResponse = frame::decode(&response.ok()?)?;
         if response.succeeded {
             lock(&self.slots).claimed(claim, response.header?.revision);
         } else {
-            let as_found = |(slot, found): (&Slot, _)| Some(Slot { revision: txn::stored_in(found)?.revision, ..*slot });
-            let found: Vec<Slot> = claim.iter().zip(response.responses).map(as_found).collect::<Option<_>>()?;
+            let as_found = |(slot, found): (&Slot, _)| {
+                Some(Slot { revision: txn::stored_in(found)?.revision, ..*slot })
+            };
+            let found: Vec<Slot> =
+                claim.iter().zip(response.responses).map(as_found).collect::<Option<_>>()?;
             lock(&self.slots).claim_failed(&found);
         }
         Some(())

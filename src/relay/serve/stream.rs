@@ -51,7 +51,13 @@ impl Requests {
                 }
                 self.permit = Some(permit);
             }
-            let Some(chunk) = self.body.data().await.transpose().map_err(|_| Status::cancelled("the client is gone"))? else {
+            let Some(chunk) = self
+                .body
+                .data()
+                .await
+                .transpose()
+                .map_err(|_| Status::cancelled("the client is gone"))?
+            else {
                 return Ok(None);
             };
             // This fails only if the stream is gone, which the next read reports.
@@ -61,9 +67,12 @@ impl Requests {
     }
 
     async fn reserve(&mut self, size: usize) -> Result<OwnedSemaphorePermit, Status> {
-        let too_large = || Status::resource_exhausted(format!("relay: a request of {size} bytes is too large"));
-        let count = u32::try_from(size).ok().filter(|_| size <= REQUEST_BUDGET).ok_or_else(too_large)?;
-        let permit = Arc::clone(&self.budget).acquire_many_owned(count).await.map_err(|_| too_large())?;
+        let too_large =
+            || Status::resource_exhausted(format!("relay: a request of {size} bytes is too large"));
+        let count =
+            u32::try_from(size).ok().filter(|_| size <= REQUEST_BUDGET).ok_or_else(too_large)?;
+        let permit =
+            Arc::clone(&self.budget).acquire_many_owned(count).await.map_err(|_| too_large())?;
         self.buffer.reserve(size.saturating_sub(self.buffer.len()));
         Ok(permit)
     }
@@ -114,7 +123,10 @@ impl Responder {
         if let Some(body) = &mut self.body {
             body.reserve_capacity(1);
             while body.capacity() == 0 {
-                poll_fn(|context| body.poll_capacity(context)).await.and_then(Result::ok).ok_or(Stop::ClientGone)?;
+                poll_fn(|context| body.poll_capacity(context))
+                    .await
+                    .and_then(Result::ok)
+                    .ok_or(Stop::ClientGone)?;
             }
         }
         let chunk = tokio::select! {
@@ -154,6 +166,8 @@ pub(super) enum Retry {
 
 fn head() -> http::Response<()> {
     let mut response = http::Response::new(());
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+    response
+        .headers_mut()
+        .insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
     response
 }

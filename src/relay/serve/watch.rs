@@ -45,8 +45,17 @@ pub(super) async fn serve(
         link = upstream.home_of_watches() => link,
         () = responder.gone() => return,
     };
-    let Ok((to_etcd, incoming)) = link.open(Lane::Watches, head).await else { return responder.finish(&resume(), Retry::Safe) };
-    let mut stream = Stream { requests: Some(requests), to_etcd, incoming, responder, watches: Watches::None, asked: None };
+    let Ok((to_etcd, incoming)) = link.open(Lane::Watches, head).await else {
+        return responder.finish(&resume(), Retry::Safe);
+    };
+    let mut stream = Stream {
+        requests: Some(requests),
+        to_etcd,
+        incoming,
+        responder,
+        watches: Watches::None,
+        asked: None,
+    };
     let status = tokio::select! {
         status = stream.run() => return stream.responder.finish(&status, Retry::Safe),
         status = ends => status,
@@ -120,9 +129,14 @@ impl Stream {
     }
 
     fn send(&mut self, request: Bytes) {
-        self.watches = match (self.watches, frame::decode::<WatchRequest>(&request).and_then(|request| request.action)) {
+        self.watches = match (
+            self.watches,
+            frame::decode::<WatchRequest>(&request).and_then(|request| request.action),
+        ) {
             (watches, Some(WatchAction::Progress(()))) => watches,
-            (Watches::None, Some(WatchAction::Create(create))) if create.progress_notify || create.key == COMPACTOR_KEY => {
+            (Watches::None, Some(WatchAction::Create(create)))
+                if create.progress_notify || create.key == COMPACTOR_KEY =>
+            {
                 Watches::OneWithProgress
             }
             _ => Watches::Other,

@@ -18,10 +18,18 @@ use crate::wire::{frame, method};
 type Response = Result<Bytes, Status>;
 
 /// Applies a write at most once. If the caller stops waiting, no new attempt is made, and the last one is still settled.
-pub(super) async fn apply(server: Arc<Server>, head: Head, request: Request, guardable: Guardable) -> Response {
+pub(super) async fn apply(
+    server: Arc<Server>,
+    head: Head,
+    request: Request,
+    guardable: Guardable,
+) -> Response {
     let (sender, response) = oneshot::channel();
     let client = Client { head, request, guardable, sender, last: None };
-    tokio::spawn(Driver { server, client: Some(client), header: Header::default(), started: Instant::now() }.run());
+    tokio::spawn(
+        Driver { server, client: Some(client), header: Header::default(), started: Instant::now() }
+            .run(),
+    );
     response.await.unwrap_or_else(|_| Err(outcome_unknown()))
 }
 
@@ -52,7 +60,8 @@ impl Driver {
                 () = client.sender.closed() => return,
                 slot = server.slots.take(&server.upstream) => slot,
             };
-            let guarded = |slot| Write::guarded(client.guardable.kind, slot, server.slots.attempt_id());
+            let guarded =
+                |slot| Write::guarded(client.guardable.kind, slot, server.slots.attempt_id());
             let write = slot.map_or_else(Write::bare, guarded);
             self.drive(write).await;
         }
@@ -75,7 +84,9 @@ impl Driver {
             match step.next {
                 Next::Send => {}
                 Next::Pause => backoff.pause().await,
-                Next::Finished(slot) => return slot.into_iter().for_each(|slot| self.server.slots.release(slot)),
+                Next::Finished(slot) => {
+                    return slot.into_iter().for_each(|slot| self.server.slots.release(slot));
+                }
             }
         }
     }
@@ -89,14 +100,20 @@ impl Driver {
             Call::Read(index) => (method::RANGE, keys.read(index)),
         };
         let limit = write.timeout().unwrap_or_default();
-        let response = match upstream.propose(&upstream.home().await, &Head::own(method), request, limit).await {
+        let response = match upstream
+            .propose(&upstream.home().await, &Head::own(method), request, limit)
+            .await
+        {
             Ok(response) => response,
             Err(failure) => return failure.outcome(),
         };
         let answer = if method == method::RANGE {
-            frame::decode(&response).and_then(|range: RangeResponse| Some((range.header?, Outcome::Found(txn::stored(&range)))))
+            frame::decode(&response).and_then(|range: RangeResponse| {
+                Some((range.header?, Outcome::Found(txn::stored(&range))))
+            })
         } else {
-            frame::decode(&response).and_then(|mut txn: TxnResponse| Some((txn.header?, txn::take_outcome(&mut txn)?)))
+            frame::decode(&response)
+                .and_then(|mut txn: TxnResponse| Some((txn.header?, txn::take_outcome(&mut txn)?)))
         };
         let Some((header, outcome)) = answer else { return Outcome::Unknown };
         self.header = header;
@@ -105,7 +122,9 @@ impl Driver {
 
     /// Sends the client's own transaction, unless the client has gone by the time that there is a home.
     async fn send_for_client(&mut self, write: &Write) -> Outcome {
-        let (upstream, Some(client)) = (&self.server.upstream, &mut self.client) else { return Outcome::NotApplied };
+        let (upstream, Some(client)) = (&self.server.upstream, &mut self.client) else {
+            return Outcome::NotApplied;
+        };
         let link = tokio::select! {
             biased;
             () = client.sender.closed() => return Outcome::NotApplied,
@@ -122,7 +141,8 @@ impl Driver {
             },
         };
         let (outcome, last) = match response {
-            Ok(response) => interpret(write.call(), &response).map_or((Outcome::Unknown, None), |(o, r)| (o, Some(Ok(r)))),
+            Ok(response) => interpret(write.call(), &response)
+                .map_or((Outcome::Unknown, None), |(o, r)| (o, Some(Ok(r)))),
             Err(failure) => match (forward::outcome(&failure, self.started), failure) {
                 (outcome, Failure::Etcd(status)) => (outcome, Some(Err(status))),
                 (outcome, Failure::NotSent | Failure::Lost) => (outcome, None),
@@ -136,7 +156,9 @@ impl Driver {
         let Some(client) = self.client.take_if(|_| reply != Reply::StartOver) else { return };
         let response = match (reply, client.last) {
             (Reply::Succeeded(_), Some(Ok(txn))) if txn.succeeded => Ok(frame::encode(&txn)),
-            (Reply::Succeeded(revision), _) => Ok(client.guardable.success(Header { revision, ..self.header })),
+            (Reply::Succeeded(revision), _) => {
+                Ok(client.guardable.success(Header { revision, ..self.header }))
+            }
             (Reply::CompareFailed, Some(Ok(txn))) => Ok(frame::encode(&txn)),
             (Reply::Error, Some(Err(status))) => Err(status),
             _ => Err(outcome_unknown()),
@@ -149,11 +171,13 @@ impl Driver {
         let metrics = &self.server.upstream.metrics;
         match (call, outcome) {
             (Call::Settle(..), Outcome::Succeeded(_)) => metrics.in_doubt.inc("voided"),
-            (Call::Settle(_, id), Outcome::Found(Stored { receipt, .. })) => metrics.in_doubt.inc(match receipt {
-                Some(Receipt::Done(done)) if done == id => "applied",
-                Some(Receipt::Void(void)) if void == id => "voided",
-                _ => "unknown",
-            }),
+            (Call::Settle(_, id), Outcome::Found(Stored { receipt, .. })) => {
+                metrics.in_doubt.inc(match receipt {
+                    Some(Receipt::Done(done)) if done == id => "applied",
+                    Some(Receipt::Void(void)) if void == id => "voided",
+                    _ => "unknown",
+                })
+            }
             (Call::Bare, Outcome::Unknown) => metrics.in_doubt.inc("unknown"),
             _ => {}
         }

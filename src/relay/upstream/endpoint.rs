@@ -12,7 +12,9 @@ use tokio::time::{Instant, sleep, timeout};
 use super::Upstream;
 use super::link::{DialError, Link};
 use crate::lock;
-use crate::wire::messages::{MemberListRequest, MemberListResponse, Range, RangeResponse, StatusResponse};
+use crate::wire::messages::{
+    MemberListRequest, MemberListResponse, Range, RangeResponse, StatusResponse,
+};
 use crate::wire::{frame, method};
 
 /// The interval of probes, lists and dials while requests are late or held.
@@ -64,7 +66,8 @@ pub(super) async fn keep(upstream: Arc<Upstream>, url: String) {
 
 /// A rejected certificate costs both sides a handshake and a line in etcd's log, so it is not tried often.
 fn is_rejection(error: &DialError) -> bool {
-    matches!(error, DialError::Io(error) if error.kind() == ErrorKind::InvalidData) || matches!(error, DialError::Http2(_))
+    matches!(error, DialError::Io(error) if error.kind() == ErrorKind::InvalidData)
+        || matches!(error, DialError::Http2(_))
 }
 
 /// Returns when the link has closed.
@@ -82,7 +85,11 @@ async fn observe(upstream: &Upstream, link: &Arc<Link>) {
     }
 }
 
-async fn ask<M: prost::Message + Default>(link: &Link, method: &'static str, request: &impl prost::Message) -> Option<M> {
+async fn ask<M: prost::Message + Default>(
+    link: &Link,
+    method: &'static str,
+    request: &impl prost::Message,
+) -> Option<M> {
     timeout(CALL_TIMEOUT, link.ask(method, frame::encode(request))).await.ok().flatten()
 }
 
@@ -103,7 +110,11 @@ async fn probe(upstream: &Upstream, link: &Arc<Link>) {
         }
         let probe = lock(&upstream.view).probe(link);
         let is_home = is_home(upstream, link);
-        let response = if is_home { upstream.timed(get(link, PROBED_KEY)).await } else { get(link, PROBED_KEY).await };
+        let response = if is_home {
+            upstream.timed(get(link, PROBED_KEY)).await
+        } else {
+            get(link, PROBED_KEY).await
+        };
         let Some(header) = response.and_then(|response| response.header) else {
             // An election ends the reads that wait, and the next one is answered.
             sleep(POLL_TERM).await;
@@ -112,7 +123,9 @@ async fn probe(upstream: &Upstream, link: &Arc<Link>) {
         upstream.update(|view| view.answered(probe, header));
         sleep(FAST).await;
         let is_used = upstream.metrics.connections.get() > 0;
-        let _ = timeout(if is_home && is_used { PROBE_HOME } else { SLOW } - FAST, upstream.hurry()).await;
+        let _ =
+            timeout(if is_home && is_used { PROBE_HOME } else { SLOW } - FAST, upstream.hurry())
+                .await;
     }
 }
 
@@ -143,7 +156,8 @@ async fn poll_term(upstream: &Upstream, link: &Arc<Link>) {
     loop {
         upstream.until(|route| (route.home.as_ref() == Some(link)).then_some(())).await;
         upstream.hurry().await;
-        if let Some(StatusResponse { header: Some(header) }) = ask(link, method::STATUS, &()).await {
+        if let Some(StatusResponse { header: Some(header) }) = ask(link, method::STATUS, &()).await
+        {
             upstream.update(|view| view.saw_term(header.raft_term));
         }
         sleep(POLL_TERM).await;
@@ -154,7 +168,8 @@ async fn poll_term(upstream: &Upstream, link: &Arc<Link>) {
 async fn read_lineage(upstream: &Upstream, link: &Link) {
     loop {
         if let Some(response) = get(link, lineage::KEY).await {
-            let record = response.kvs.first().and_then(|found| Record::of(link.cluster, &found.value));
+            let record =
+                response.kvs.first().and_then(|found| Record::of(link.cluster, &found.value));
             upstream.update(|view| view.saw_other(link.cluster, record));
         }
         sleep(SLOW / 2).await;

@@ -95,7 +95,8 @@ impl Failure {
 
 impl From<h2::Error> for Failure {
     fn from(error: h2::Error) -> Self {
-        let is_refused = error.is_reset() && error.is_remote() && error.reason() == Some(Reason::REFUSED_STREAM);
+        let is_refused =
+            error.is_reset() && error.is_remote() && error.reason() == Some(Reason::REFUSED_STREAM);
         if is_refused { Self::NotSent } else { Self::Lost }
     }
 }
@@ -111,7 +112,10 @@ impl Head {
     /// For a call of the relay's own.
     pub(crate) fn own(method: &'static str) -> Self {
         let headers = [(header::CONTENT_TYPE, "application/grpc"), (header::TE, "trailers")];
-        let headers = headers.into_iter().map(|(name, value)| (name, HeaderValue::from_static(value))).collect();
+        let headers = headers
+            .into_iter()
+            .map(|(name, value)| (name, HeaderValue::from_static(value)))
+            .collect();
         Self { method: PathAndQuery::from_static(method), headers }
     }
 }
@@ -142,15 +146,28 @@ impl Link {
         let closed = CancellationToken::new();
         let dial = |lane| Connection::dial(authority, tls, lane, &closed);
         let (calls, ids) = dial(Lane::Calls).await?;
-        let ((lists, of_lists), (watches, of_watches)) = tokio::try_join!(dial(Lane::Lists), dial(Lane::Watches))?;
+        let ((lists, of_lists), (watches, of_watches)) =
+            tokio::try_join!(dial(Lane::Lists), dial(Lane::Watches))?;
         if of_lists != ids || of_watches != ids {
             return Err(DialError::Ambiguous);
         }
-        Ok(Self { url: url.to_owned(), cluster: ids.0, member: ids.1, closed, calls, lists, watches })
+        Ok(Self {
+            url: url.to_owned(),
+            cluster: ids.0,
+            member: ids.1,
+            closed,
+            calls,
+            lists,
+            watches,
+        })
     }
 
     /// Opens a stream.
-    pub(crate) async fn open(&self, lane: Lane, head: &Head) -> Result<(SendStream<Bytes>, Incoming), Failure> {
+    pub(crate) async fn open(
+        &self,
+        lane: Lane,
+        head: &Head,
+    ) -> Result<(SendStream<Bytes>, Incoming), Failure> {
         match lane {
             Lane::Calls => self.calls.open(head).await,
             Lane::Lists => self.lists.open(head).await,
@@ -159,7 +176,12 @@ impl Link {
     }
 
     /// Sends a request of one frame.
-    pub(crate) async fn send(&self, lane: Lane, head: &Head, request: Bytes) -> Result<Incoming, Failure> {
+    pub(crate) async fn send(
+        &self,
+        lane: Lane,
+        head: &Head,
+        request: Bytes,
+    ) -> Result<Incoming, Failure> {
         send(self.open(lane, head).await?, request)
     }
 
@@ -169,12 +191,19 @@ impl Link {
     }
 
     /// The same for a call of the relay's own.
-    pub(super) async fn ask<M: prost::Message + Default>(&self, method: &'static str, request: Bytes) -> Option<M> {
+    pub(super) async fn ask<M: prost::Message + Default>(
+        &self,
+        method: &'static str,
+        request: Bytes,
+    ) -> Option<M> {
         frame::decode(&self.call(&Head::own(method), request).await.ok()?)
     }
 }
 
-fn send((mut stream, incoming): (SendStream<Bytes>, Incoming), request: Bytes) -> Result<Incoming, Failure> {
+fn send(
+    (mut stream, incoming): (SendStream<Bytes>, Incoming),
+    request: Bytes,
+) -> Result<Incoming, Failure> {
     // If the stream has ended already, the response says why.
     let _ = stream.send_data(request, true);
     Ok(incoming)
@@ -197,7 +226,11 @@ impl Connection {
     ) -> Result<(Self, (ClusterId, MemberId)), DialError> {
         let host = authority.host().trim_matches(['[', ']']);
         let name = ServerName::try_from(host.to_owned()).map_err(|_| DialError::Url)?;
-        let tcp = timeout(CONNECT_TIMEOUT, TcpStream::connect((host, authority.port_u16().ok_or(DialError::Url)?))).await??;
+        let tcp = timeout(
+            CONNECT_TIMEOUT,
+            TcpStream::connect((host, authority.port_u16().ok_or(DialError::Url)?)),
+        )
+        .await??;
         tune(&tcp)?;
         let handshake = async {
             let (sender, driver) = h2::client::Builder::new()
@@ -209,21 +242,37 @@ impl Connection {
             let guard = closed.clone().drop_guard();
             tokio::spawn(async move { (driver.await, guard).0 });
             let connection = Self { authority: authority.clone(), sender, closed: closed.clone() };
-            let response = send(connection.open(&Head::own(method::STATUS)).await?, frame::encode(&()))?.collect().await?;
-            let header = frame::decode::<StatusResponse>(&response).and_then(|status| status.header).ok_or(Failure::Lost)?;
+            let response =
+                send(connection.open(&Head::own(method::STATUS)).await?, frame::encode(&()))?
+                    .collect()
+                    .await?;
+            let header = frame::decode::<StatusResponse>(&response)
+                .and_then(|status| status.header)
+                .ok_or(Failure::Lost)?;
             Ok((connection, (ClusterId(header.cluster_id), MemberId(header.member_id))))
         };
         timeout(HANDSHAKE_TIMEOUT, handshake).await?
     }
 
     async fn open(&self, head: &Head) -> Result<(SendStream<Bytes>, Incoming), Failure> {
-        let uri = Uri::builder().scheme(Scheme::HTTPS).authority(self.authority.clone()).path_and_query(head.method.clone());
+        let uri = Uri::builder()
+            .scheme(Scheme::HTTPS)
+            .authority(self.authority.clone())
+            .path_and_query(head.method.clone());
         let mut request = http::Request::new(());
         *request.method_mut() = http::Method::POST;
         *request.uri_mut() = uri.build().map_err(|_| Failure::NotSent)?;
         *request.headers_mut() = head.headers.clone();
-        match self.sender.clone().ready().await.and_then(|mut sender| sender.send_request(request, false)) {
-            Ok((response, stream)) => Ok((stream, Incoming { response, body: None, unreleased: 0 })),
+        match self
+            .sender
+            .clone()
+            .ready()
+            .await
+            .and_then(|mut sender| sender.send_request(request, false))
+        {
+            Ok((response, stream)) => {
+                Ok((stream, Incoming { response, body: None, unreleased: 0 }))
+            }
             // This is how a GOAWAY shows.
             Err(_) => {
                 self.closed.cancel();

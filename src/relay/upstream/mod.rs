@@ -57,7 +57,12 @@ impl Upstream {
             }
             tasks.retain(|url, _| urls.contains(url));
             for url in urls {
-                let keep = |url: &String| AbortOnDropHandle::new(tokio::spawn(endpoint::keep(Arc::clone(self), url.clone())));
+                let keep = |url: &String| {
+                    AbortOnDropHandle::new(tokio::spawn(endpoint::keep(
+                        Arc::clone(self),
+                        url.clone(),
+                    )))
+                };
                 tasks.entry(url).or_insert_with_key(keep);
             }
             sleep(TICK).await;
@@ -71,7 +76,11 @@ impl Upstream {
         let new = view.route();
         self.route.send_if_modified(|route| {
             if route.home != new.home {
-                let (member, url) = new.home.as_ref().map(|home| (home.member.to_string(), home.url.as_str())).unzip();
+                let (member, url) = new
+                    .home
+                    .as_ref()
+                    .map(|home| (home.member.to_string(), home.url.as_str()))
+                    .unzip();
                 tracing::info!(
                     member,
                     url,
@@ -121,7 +130,8 @@ impl Upstream {
 
     /// Holds the caller until the route has an open link.
     async fn hold(&self, link_of: impl Fn(&Route) -> &Option<Arc<Link>>) -> Arc<Link> {
-        let open = |route: &Route| link_of(route).clone().filter(|link| !link.closed.is_cancelled());
+        let open =
+            |route: &Route| link_of(route).clone().filter(|link| !link.closed.is_cancelled());
         if let Some(link) = open(&self.route.borrow()) {
             return link;
         }
@@ -189,9 +199,16 @@ impl Upstream {
     }
 
     /// A call that Raft may drop without a word. It is given up when the member becomes unfit, the term rises or time runs out.
-    pub(crate) async fn propose(&self, link: &Arc<Link>, head: &Head, request: Bytes, limit: Duration) -> Result<Bytes, Failure> {
+    pub(crate) async fn propose(
+        &self,
+        link: &Arc<Link>,
+        head: &Head,
+        request: Bytes,
+        limit: Duration,
+    ) -> Result<Bytes, Failure> {
         let term = self.route.borrow().term;
-        let is_doubtful = |route: &Route| (route.term > term || !route.fit.contains(link)).then_some(());
+        let is_doubtful =
+            |route: &Route| (route.term > term || !route.fit.contains(link)).then_some(());
         tokio::select! {
             biased;
             response = self.timed(link.call(head, request)) => response,

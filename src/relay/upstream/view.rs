@@ -73,16 +73,27 @@ struct Watches {
 }
 
 impl Watches {
-    fn follow(&mut self, home: Option<&Arc<Link>>, fit: &[Arc<Link>], is_usable: impl Fn(&Arc<Link>) -> bool) {
+    fn follow(
+        &mut self,
+        home: Option<&Arc<Link>>,
+        fit: &[Arc<Link>],
+        is_usable: impl Fn(&Arc<Link>) -> bool,
+    ) {
         let now = Instant::now();
         if !self.link.as_ref().is_some_and(is_usable) {
             self.link = home.cloned();
         }
-        self.apart_since = home.filter(|home| self.link.as_ref() != Some(home)).map(|_| self.apart_since.unwrap_or(now));
+        self.apart_since = home
+            .filter(|home| self.link.as_ref() != Some(home))
+            .map(|_| self.apart_since.unwrap_or(now));
         let may_move = self.moved.is_none_or(|moved| now - moved >= WATCHES_STAY);
         if may_move && self.apart_since.is_some_and(|since| now - since >= WATCHES_FOLLOW_AFTER) {
             let is_voluntary = self.link.as_ref().is_some_and(|link| fit.contains(link));
-            *self = Self { link: home.cloned(), apart_since: None, moved: (!is_voluntary).then_some(now) };
+            *self = Self {
+                link: home.cloned(),
+                apart_since: None,
+                moved: (!is_voluntary).then_some(now),
+            };
         }
     }
 }
@@ -150,7 +161,8 @@ impl View {
     }
 
     pub(super) fn is_voter(&self, link: &Link) -> bool {
-        self.is_ours(link) && self.members.iter().any(|member| member.id == link.member.0 && !member.is_learner)
+        self.is_ours(link)
+            && self.members.iter().any(|member| member.id == link.member.0 && !member.is_learner)
     }
 
     /// Whether a member answers that is not known as a voter, and may become one at any moment.
@@ -168,9 +180,13 @@ impl View {
             return;
         }
         let voters = || members.iter().filter(|member| !member.is_learner);
-        let own = voters().find(|member| is_on(&member.name, &self.config.node)).map(|member| MemberId(member.id));
-        self.router.set_voters(&voters().map(|member| MemberId(member.id)).collect::<Vec<_>>(), own);
-        let urls: BTreeSet<&String> = members.iter().flat_map(|member| &member.client_urls).collect();
+        let own = voters()
+            .find(|member| is_on(&member.name, &self.config.node))
+            .map(|member| MemberId(member.id));
+        self.router
+            .set_voters(&voters().map(|member| MemberId(member.id)).collect::<Vec<_>>(), own);
+        let urls: BTreeSet<&String> =
+            members.iter().flat_map(|member| &member.client_urls).collect();
         self.state.endpoints = urls.into_iter().cloned().collect();
         (self.members, self.listed) = (members, Some(sent));
     }
@@ -202,38 +218,56 @@ impl View {
     /// and the pinned one is silent: a recovery by mistake must not pull the relay off a living quorum.
     pub(super) fn saw_other(&mut self, cluster: ClusterId, record: Option<Record>) {
         let id = Some(cluster.to_string());
-        let by_record = record.filter(|record| pinned(&self.state).is_some_and(|pinned| record.ends(pinned)));
-        let by_agent = Some(self.config.lineage).filter(|lineage| self.config.cluster_id == id && *lineage > self.state.lineage);
-        if let Some(lineage) = by_record.map(|record| record.lineage).or(by_agent).filter(|_| self.is_silent()) {
+        let by_record =
+            record.filter(|record| pinned(&self.state).is_some_and(|pinned| record.ends(pinned)));
+        let by_agent = Some(self.config.lineage)
+            .filter(|lineage| self.config.cluster_id == id && *lineage > self.state.lineage);
+        if let Some(lineage) =
+            by_record.map(|record| record.lineage).or(by_agent).filter(|_| self.is_silent())
+        {
             (self.state.cluster_id, self.state.lineage) = (id, lineage);
         }
     }
 
     pub(super) fn route(&mut self) -> Route {
         let home = self.router.home(self.started.elapsed());
-        let is_fit = |link: &&Arc<Link>| self.is_ours(link) && self.router.fit().any(|member| member == link.member);
+        let is_fit = |link: &&Arc<Link>| {
+            self.is_ours(link) && self.router.fit().any(|member| member == link.member)
+        };
         let fit: Vec<Arc<Link>> = self.links().filter(is_fit).cloned().collect();
         let home = fit.iter().find(|link| Some(link.member) == home).cloned();
         let mut watches = std::mem::take(&mut self.watches);
-        watches.follow(home.as_ref(), &fit, |link| self.is_voter(link) && self.links().any(|open| open == link));
+        watches.follow(home.as_ref(), &fit, |link| {
+            self.is_voter(link) && self.links().any(|open| open == link)
+        });
         self.watches = watches;
         let is_small = self.members.iter().filter(|member| !member.is_learner).count() <= 2;
-        let is_cut_off = self.answered.elapsed() >= if is_small { SMALL_CUT_OFF_AFTER } else { CUT_OFF_AFTER };
+        let is_cut_off =
+            self.answered.elapsed() >= if is_small { SMALL_CUT_OFF_AFTER } else { CUT_OFF_AFTER };
         Route { home, watches: self.watches.link.clone(), fit, term: self.term, is_cut_off }
     }
 
     pub(super) fn status(&self, route: &Route) -> Status {
-        let is_on_disk = |link: &Link| self.config.endpoints.contains(&link.url) || self.saved.endpoints.contains(&link.url);
-        let is_learner = |link: &Link| self.members.iter().any(|member| member.id == link.member.0 && member.is_learner);
-        let reachable = self.links().filter(|link| route.fit.contains(link) || self.is_ours(link) && is_learner(link));
-        let members: BTreeSet<MemberId> = reachable.filter(|link| is_on_disk(link)).map(|link| link.member).collect();
-        let home = route.home.as_ref().filter(|_| !self.is_silent()).map(|home| home.member.to_string());
+        let is_on_disk = |link: &Link| {
+            self.config.endpoints.contains(&link.url) || self.saved.endpoints.contains(&link.url)
+        };
+        let is_learner = |link: &Link| {
+            self.members.iter().any(|member| member.id == link.member.0 && member.is_learner)
+        };
+        let reachable = self
+            .links()
+            .filter(|link| route.fit.contains(link) || self.is_ours(link) && is_learner(link));
+        let members: BTreeSet<MemberId> =
+            reachable.filter(|link| is_on_disk(link)).map(|link| link.member).collect();
+        let home =
+            route.home.as_ref().filter(|_| !self.is_silent()).map(|home| home.member.to_string());
         let describe = |(url, dialed): (&String, &Dialed)| match dialed {
             Ok(link) if self.is_ours(link) => format!("{url}: not a voter with a quorum"),
             Ok(link) => format!("{url}: belongs to another cluster, {}", link.cluster),
             Err(why) => format!("{url}: {why}"),
         };
-        let causes: Vec<String> = self.endpoints.iter().filter(|_| home.is_none()).map(describe).collect();
+        let causes: Vec<String> =
+            self.endpoints.iter().filter(|_| home.is_none()).map(describe).collect();
         Status {
             binary: None,
             cluster_id: self.cluster.map(|id| id.to_string()),
@@ -250,5 +284,7 @@ fn pinned(state: &State) -> Option<ClusterId> {
 
 /// The operator names a member `<node>-<generation>`.
 fn is_on(member: &str, node: &str) -> bool {
-    member.rsplit_once('-').is_some_and(|(name, generation)| name == node && generation.parse::<u64>().is_ok())
+    member
+        .rsplit_once('-')
+        .is_some_and(|(name, generation)| name == node && generation.parse::<u64>().is_ok())
 }

@@ -24,11 +24,19 @@ pub fn is_overload(status: &Status) -> bool {
 pub fn outcome(status: &Status) -> Outcome {
     match (status.code(), status.message()) {
         _ if is_from_learner(status) || is_overload(status) => Outcome::NotApplied,
-        (Code::Unavailable, NO_LEADER) | (Code::Unknown, "raft proposal dropped") => Outcome::NotApplied,
-        (Code::Unavailable | Code::FailedPrecondition, "etcdserver: not capable") => Outcome::NotApplied,
+        (Code::Unavailable, NO_LEADER) | (Code::Unknown, "raft proposal dropped") => {
+            Outcome::NotApplied
+        }
+        (Code::Unavailable | Code::FailedPrecondition, "etcdserver: not capable") => {
+            Outcome::NotApplied
+        }
         (Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded") => Outcome::NoSpace,
         (Code::InvalidArgument, "etcdserver: request is too large") => Outcome::TooLarge,
-        (Code::ResourceExhausted, text) if text.starts_with("grpc: received message larger than max") => Outcome::TooLarge,
+        (Code::ResourceExhausted, text)
+            if text.starts_with("grpc: received message larger than max") =>
+        {
+            Outcome::TooLarge
+        }
         (
             Code::InvalidArgument
             | Code::NotFound
@@ -46,10 +54,11 @@ pub fn outcome(status: &Status) -> Outcome {
 /// Whether the error is about the member or the moment rather than about the request, so that another try may work.
 #[must_use]
 pub fn is_transient(status: &Status) -> bool {
-    let is_interrupted = matches!(status.code(), Code::Unavailable | Code::Cancelled | Code::DeadlineExceeded);
+    let is_interrupted =
+        matches!(status.code(), Code::Unavailable | Code::Cancelled | Code::DeadlineExceeded);
     // etcd passes some errors of Go's context package and of raft on without a code.
-    let is_uncoded =
-        status.code() == Code::Unknown && ["context ", "raft"].iter().any(|start| status.message().starts_with(start));
+    let is_uncoded = status.code() == Code::Unknown
+        && ["context ", "raft"].iter().any(|start| status.message().starts_with(start));
     is_interrupted || is_uncoded || outcome(status) == Outcome::NotApplied
 }
 
@@ -61,7 +70,10 @@ mod tests {
     fn only_a_refusal_proves_that_a_write_was_not_applied() {
         for (code, text) in [
             (Code::Unavailable, "etcdserver: request timed out"),
-            (Code::Unavailable, "etcdserver: request timed out, possibly due to previous leader failure"),
+            (
+                Code::Unavailable,
+                "etcdserver: request timed out, possibly due to previous leader failure",
+            ),
             (Code::Unavailable, "etcdserver: server stopped"),
             (Code::Unavailable, "etcdserver: leader changed"),
             (Code::Unknown, "raft: stopped"),
@@ -69,10 +81,19 @@ mod tests {
             (Code::Cancelled, "etcdserver: request canceled"),
         ] {
             let status = Status::new(code, text);
-            assert_eq!((outcome(&status), is_transient(&status)), (Outcome::Unknown, true), "{text}");
+            assert_eq!(
+                (outcome(&status), is_transient(&status)),
+                (Outcome::Unknown, true),
+                "{text}"
+            );
         }
         assert_eq!(outcome(&Status::internal(NO_LEADER)), Outcome::Unknown);
-        assert_eq!(outcome(&Status::resource_exhausted("grpc: trying to send message larger than max")), Outcome::Unknown);
-        assert!(!is_transient(&Status::out_of_range("etcdserver: mvcc: required revision has been compacted")));
+        assert_eq!(
+            outcome(&Status::resource_exhausted("grpc: trying to send message larger than max")),
+            Outcome::Unknown
+        );
+        assert!(!is_transient(&Status::out_of_range(
+            "etcdserver: mvcc: required revision has been compacted"
+        )));
     }
 }

@@ -94,7 +94,10 @@ mod tests {
                 boundaries.advance(chunk);
                 seen += chunk.len();
                 assert_eq!(boundaries.is_inside_message(), !ends.contains(&seen));
-                assert_eq!(boundaries.messages, ends.iter().filter(|end| **end <= seen).count() as u64);
+                assert_eq!(
+                    boundaries.messages,
+                    ends.iter().filter(|end| **end <= seen).count() as u64
+                );
             }
         }
     }

@@ -4,7 +4,9 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use super::frame;
-use super::messages::{Compare, Header, Op, OpResponse, Put, Range, RangeResponse, Txn, TxnResponse, Written};
+use super::messages::{
+    Compare, Header, Op, OpResponse, Put, Range, RangeResponse, Txn, TxnResponse, Written,
+};
 use crate::protocol::slots::Slot;
 use crate::protocol::write::{AttemptId, Kind, Outcome, Receipt, Stored};
 
@@ -27,33 +29,56 @@ impl Guardable {
     #[must_use]
     pub fn parse(request: &Bytes) -> Option<Self> {
         let txn: Txn = frame::decode(request)?;
-        let ([compare], [write]) = (txn.compare.as_slice(), txn.success.as_slice()) else { return None };
+        let ([compare], [write]) = (txn.compare.as_slice(), txn.success.as_slice()) else {
+            return None;
+        };
         let expected = match (compare.target, compare.version, compare.mod_revision) {
-            (Compare::MOD, None, Some(expected)) | (Compare::VERSION, Some(expected), None) => expected,
+            (Compare::MOD, None, Some(expected)) | (Compare::VERSION, Some(expected), None) => {
+                expected
+            }
             _ => return None,
         };
         let (kind, key) = match write {
-            Op { put: Some(put), range: None, delete: None, txn: None } if !put.prev_kv => (Kind::Put, &put.key),
-            Op { delete: Some(delete), range: None, put: None, txn: None } if !delete.prev_kv && delete.range_end.is_empty() => {
+            Op { put: Some(put), range: None, delete: None, txn: None } if !put.prev_kv => {
+                (Kind::Put, &put.key)
+            }
+            Op { delete: Some(delete), range: None, put: None, txn: None }
+                if !delete.prev_kv && delete.range_end.is_empty() =>
+            {
                 (Kind::Delete, &delete.key)
             }
             _ => return None,
         };
         let only_reads_key = txn.failure.is_empty() || txn.failure == [get(key.clone())];
-        let compares_key = compare.result == 0 && compare.key == key && compare.range_end.is_empty();
-        (compares_key && only_reads_key).then_some(Self { encoded: frame::payload(request)?, kind, exists: expected != 0 })
+        let compares_key =
+            compare.result == 0 && compare.key == key && compare.range_end.is_empty();
+        (compares_key && only_reads_key).then_some(Self {
+            encoded: frame::payload(request)?,
+            kind,
+            exists: expected != 0,
+        })
     }
 
     /// The response that etcd would have sent for a success with this header.
     #[must_use]
     pub fn success(&self, header: Header) -> Bytes {
-        let written =
-            |deleted| Some(Written { header: Some(Header { revision: header.revision, ..Header::default() }), deleted });
+        let written = |deleted| {
+            Some(Written {
+                header: Some(Header { revision: header.revision, ..Header::default() }),
+                deleted,
+            })
+        };
         let response = match self.kind {
             Kind::Put => OpResponse { put: written(0), ..OpResponse::default() },
-            Kind::Delete => OpResponse { delete: written(self.exists.into()), ..OpResponse::default() },
+            Kind::Delete => {
+                OpResponse { delete: written(self.exists.into()), ..OpResponse::default() }
+            }
         };
-        frame::encode(&TxnResponse { header: Some(header), succeeded: true, responses: vec![response.encode_to_vec().into()] })
+        frame::encode(&TxnResponse {
+            header: Some(header),
+            succeeded: true,
+            responses: vec![response.encode_to_vec().into()],
+        })
     }
 }
 
@@ -98,8 +123,16 @@ impl SlotKeys {
         for slot in slots {
             let key = self.key(slot.index);
             let mod_revision = Some(slot.revision);
-            txn.compare.push(Compare { target: Compare::MOD, key: key.clone(), mod_revision, ..Compare::default() });
-            txn.success.push(Op { put: Some(Put { key: key.clone(), value: value.clone(), prev_kv: false }), ..Op::default() });
+            txn.compare.push(Compare {
+                target: Compare::MOD,
+                key: key.clone(),
+                mod_revision,
+                ..Compare::default()
+            });
+            txn.success.push(Op {
+                put: Some(Put { key: key.clone(), value: value.clone(), prev_kv: false }),
+                ..Op::default()
+            });
             txn.failure.push(get(key));
         }
         txn
@@ -142,7 +175,11 @@ pub fn stored_in(response: Bytes) -> Option<Stored> {
 /// The outcome of an attempt or a settle. Takes the slot's part out of the response, which leaves the client's.
 pub fn take_outcome(response: &mut TxnResponse) -> Option<Outcome> {
     let of_slot = response.responses.pop()?;
-    if response.succeeded { Some(Outcome::Succeeded(response.header?.revision)) } else { stored_in(of_slot).map(Outcome::Found) }
+    if response.succeeded {
+        Some(Outcome::Succeeded(response.header?.revision))
+    } else {
+        stored_in(of_slot).map(Outcome::Found)
+    }
 }
 
 #[cfg(test)]
@@ -166,7 +203,11 @@ mod tests {
             |txn| txn.success[0].txn = Some(Bytes::new()),
             |txn| txn.failure = txn.success.clone(),
             |txn| {
-                let delete = Delete { key: txn.compare[0].key.clone(), range_end: "z".into(), prev_kv: false };
+                let delete = Delete {
+                    key: txn.compare[0].key.clone(),
+                    range_end: "z".into(),
+                    prev_kv: false,
+                };
                 txn.success = vec![Op { delete: Some(delete), ..Op::default() }];
             },
         ];

@@ -11,7 +11,10 @@ use crate::cmd::{self, progress, run, run_prepared, wait_for};
 use crate::error::{At, Error, Result};
 use crate::layout::{API_URL, Layout, Node, Options, RUN};
 use crate::state::{NodeStatus, State, Status, is_ready, switched_on};
-use crate::{binaries, cgroup, config, faults, images, lb, manifests, network, node, pki, prereq, relay, state};
+use crate::{
+    binaries, cgroup, config, faults, images, lb, manifests, network, node, pki, prereq, relay,
+    state,
+};
 
 /// How long the first `/readyz` may take: three nodes on a busy machine of two cores.
 const API_LIMIT: Duration = Duration::from_secs(180);
@@ -49,7 +52,10 @@ impl Bed {
         let lock = state::lock()?;
         if let Some(dir) = state::complete() {
             // Half-made ones are taken away without a question; this one may be in somebody's use.
-            return Err(Error::State(format!("a bed is up already (in {}): bed down", dir.display())));
+            return Err(Error::State(format!(
+                "a bed is up already (in {}): bed down",
+                dir.display()
+            )));
         }
         let made = Self::make(layout.clone(), options, &programs);
         if matches!(made, Err(Error::Interrupted)) {
@@ -168,7 +174,11 @@ impl Bed {
         let has_api_server = self.state.handed_over || node.name == self.options().boot_node;
         let mut endpoints = manifests::seats(self.options());
         endpoints.push(manifests::boot_client_url(&self.options().boot()?));
-        if has_api_server { relay::install(&self.layout, self.options(), node, &endpoints) } else { Ok(()) }
+        if has_api_server {
+            relay::install(&self.layout, self.options(), node, &endpoints)
+        } else {
+            Ok(())
+        }
     }
 
     fn empty_disk(&self, node: &Node) -> Result<()> {
@@ -218,7 +228,8 @@ impl Bed {
     pub fn wait_api(&self) -> Result<Duration> {
         let started = Instant::now();
         wait_for("the API", API_LIMIT, &self.hint(), || {
-            self.kubectl(&["get", "--raw=/readyz", "--request-timeout=3s"]).map_err(|e| e.to_string())
+            self.kubectl(&["get", "--raw=/readyz", "--request-timeout=3s"])
+                .map_err(|e| e.to_string())
         })?;
         Ok(started.elapsed())
     }
@@ -226,7 +237,11 @@ impl Bed {
     fn hint(&self) -> String {
         let boot = self.options().boot_node.as_str();
         let logs = self.layout.path("nodes").join(boot).join("var/log");
-        format!("{} (kubelet.log, containerd.log, pods/) and {}", logs.display(), self.layout.path("haproxy.log").display())
+        format!(
+            "{} (kubelet.log, containerd.log, pods/) and {}",
+            logs.display(),
+            self.layout.path("haproxy.log").display()
+        )
     }
 
     /// Waits until each node is Ready and, with `since` ([`crate::now`]), its kubelet has renewed its lease after that:
@@ -241,18 +256,31 @@ impl Bed {
                 serde_json::from_str(&text).map_err(|e| e.to_string())
             };
             let objects = get(&["get", "nodes", "-o", "json", "--request-timeout=3s"])?;
-            let leases = get(&["get", "leases", "-n", "kube-node-lease", "-o", "json", "--request-timeout=3s"])?;
+            let leases = get(&[
+                "get",
+                "leases",
+                "-n",
+                "kube-node-lease",
+                "-o",
+                "json",
+                "--request-timeout=3s",
+            ])?;
             let find = |list: &Value, name: &str| {
                 let items = list.get("items").and_then(Value::as_array)?;
-                items.iter().find(|i| i.pointer("/metadata/name").and_then(Value::as_str) == Some(name)).cloned()
+                items
+                    .iter()
+                    .find(|i| i.pointer("/metadata/name").and_then(Value::as_str) == Some(name))
+                    .cloned()
             };
             let late: Vec<_> = nodes
                 .iter()
                 .filter(|n| {
                     let ready = find(&objects, &n.name).is_some_and(|o| is_ready(&o));
-                    let renewed = find(&leases, &n.name)
-                        .and_then(|l| l.pointer("/spec/renewTime").and_then(Value::as_str).map(str::to_owned));
-                    !(ready && since.is_none_or(|since| renewed.is_some_and(|r| r.as_str() >= since)))
+                    let renewed = find(&leases, &n.name).and_then(|l| {
+                        l.pointer("/spec/renewTime").and_then(Value::as_str).map(str::to_owned)
+                    });
+                    !(ready
+                        && since.is_none_or(|since| renewed.is_some_and(|r| r.as_str() >= since)))
                 })
                 .map(|n| n.name.as_str())
                 .collect();
@@ -268,7 +296,11 @@ impl Bed {
         let boot = self.options().boot()?;
         self.start(std::slice::from_ref(&boot))?;
         let took = self.wait_api()?;
-        progress(format!("the API is ready ({:.1} s after {} was switched on)", took.as_secs_f32(), boot.name));
+        progress(format!(
+            "the API is ready ({:.1} s after {} was switched on)",
+            took.as_secs_f32(),
+            boot.name
+        ));
         let others: Vec<_> = self.options().all().into_iter().filter(|n| *n != boot).collect();
         self.start(&others)?;
         if took > Duration::from_secs(4) {
@@ -283,7 +315,10 @@ impl Bed {
         let mut label = vec!["label", "--overwrite", "nodes"];
         label.extend(names.iter().map(String::as_str));
         label.push("node-role.kubernetes.io/control-plane=");
-        wait_for("the nodes to register", READY_LIMIT, &self.hint(), || self.kubectl(&label).map_err(|e| e.to_string())).map(drop)
+        wait_for("the nodes to register", READY_LIMIT, &self.hint(), || {
+            self.kubectl(&label).map_err(|e| e.to_string())
+        })
+        .map(drop)
     }
 
     /// Applies an object.
@@ -326,7 +361,12 @@ impl Bed {
     ///
     /// # Errors
     /// If it fails.
-    pub fn etcdctl_with_input(&self, endpoint: &str, args: &[&str], input: &[u8]) -> Result<String> {
+    pub fn etcdctl_with_input(
+        &self,
+        endpoint: &str,
+        args: &[&str],
+        input: &[u8],
+    ) -> Result<String> {
         let pki = |name: &str| self.layout.path("pki").join(name).display().to_string();
         let mut command = vec![
             self.layout.bin("etcdctl").display().to_string(),
@@ -347,7 +387,9 @@ impl Bed {
         let on = switched_on(self.options());
         let api_ready = self.kubectl(&["get", "--raw=/readyz", "--request-timeout=2s"]).is_ok();
         let objects: Value = if api_ready {
-            let text = self.kubectl(&["get", "nodes", "-o", "json", "--request-timeout=5s"]).unwrap_or_default();
+            let text = self
+                .kubectl(&["get", "nodes", "-o", "json", "--request-timeout=5s"])
+                .unwrap_or_default();
             serde_json::from_str(&text).unwrap_or_default()
         } else {
             Value::Null
@@ -356,7 +398,10 @@ impl Bed {
         let nodes = self.options().all().into_iter().map(|n| NodeStatus {
             ip: n.ip(),
             on: on.contains(&n),
-            ready: items.iter().find(|i| i.pointer("/metadata/name").and_then(Value::as_str) == Some(&n.name)).map(is_ready),
+            ready: items
+                .iter()
+                .find(|i| i.pointer("/metadata/name").and_then(Value::as_str) == Some(&n.name))
+                .map(is_ready),
             faults: crate::faults::active(&n),
             name: n.name,
         });
@@ -386,7 +431,10 @@ pub fn down(layout: &Layout) -> Result<()> {
     let lock = state::lock()?;
     // What a crash left behind is anybody's to take away; a whole bed may be in somebody's use.
     if let Some(dir) = state::complete().filter(|dir| *dir != layout.dir) {
-        return Err(Error::State(format!("the bed that is up belongs to {}: take it away from there", dir.display())));
+        return Err(Error::State(format!(
+            "the bed that is up belongs to {}: take it away from there",
+            dir.display()
+        )));
     }
     remove(layout, lock)
 }
@@ -412,7 +460,11 @@ pub(crate) fn clean_machine() -> Result<()> {
     prereq::restore_sysctls();
     // Nodes mount in namespaces of their own; should one ever show here, nothing below it may be deleted.
     let mounts = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
-    let own: Vec<_> = mounts.lines().filter_map(|l| l.split(' ').nth(1)).filter(|m| m.starts_with(&format!("{RUN}/"))).collect();
+    let own: Vec<_> = mounts
+        .lines()
+        .filter_map(|l| l.split(' ').nth(1))
+        .filter(|m| m.starts_with(&format!("{RUN}/")))
+        .collect();
     for mount in own.iter().rev() {
         run(&["umount", "--lazy", mount])?;
     }
@@ -421,7 +473,8 @@ pub(crate) fn clean_machine() -> Result<()> {
         if path.file_name().is_some_and(|n| n == "lock") {
             continue;
         }
-        let removed = if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
+        let removed =
+            if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
         removed.at(&path)?;
     }
     Ok(())

@@ -35,7 +35,10 @@ pub fn build(layout: &Layout, options: &Options) -> Result<Programs> {
     };
     let bin = layout.path("bin");
     fs::create_dir_all(&bin).at(&bin)?;
-    for (from, names) in [(&programs.kubernetes, ["kubectl", "kubelet", "kube-proxy"]), (&etcd, ["etcd", "etcdctl", "etcdutl"])] {
+    for (from, names) in [
+        (&programs.kubernetes, ["kubectl", "kubelet", "kube-proxy"]),
+        (&etcd, ["etcd", "etcdctl", "etcdutl"]),
+    ] {
         for name in names {
             place(&from.join(name), &bin.join(name))?;
         }
@@ -99,7 +102,8 @@ pub(crate) fn place(from: &Path, to: &Path) -> Result<()> {
 /// If go fails.
 pub fn own(layout: &Layout, name: &str) -> Result<PathBuf> {
     let source = layout.checkout.join("tests/bed/go").join(name);
-    let dir = kept(layout, &format!("go/{name}"), &[source.join("main.go"), source.join("go.mod")])?;
+    let dir =
+        kept(layout, &format!("go/{name}"), &[source.join("main.go"), source.join("go.mod")])?;
     let _lock = crate::wait_for_lock(&dir.with_extension("lock"))?;
     if !dir.join(name).is_file() {
         fs::create_dir_all(&dir).at(&dir)?;
@@ -129,7 +133,9 @@ pub fn azurite(layout: &Layout) -> Result<PathBuf> {
             fs::copy(file, dir.join(file.file_name().unwrap_or_default())).at(file)?;
         }
         let mut command = Command::new("npm");
-        command.args(["ci", "--ignore-scripts", "--no-audit", "--no-fund", "--loglevel=error"]).current_dir(&dir);
+        command
+            .args(["ci", "--ignore-scripts", "--no-audit", "--no-fund", "--loglevel=error"])
+            .current_dir(&dir);
         run_long(command, "npm ci of tests/bed/azurite")?;
         fs::write(dir.join(".complete"), "").at(&dir)?;
     }
@@ -153,6 +159,8 @@ fn kept(layout: &Layout, name: &str, files: &[PathBuf]) -> Result<PathBuf> {
 pub fn compile_operator(layout: &Layout, operator: Operator) -> Result<()> {
     progress("building the operator (the first build takes a few minutes) ...");
     let mut command = Command::new("cargo");
-    command.args(["build", "--locked", "--workspace", "--bin", operator.package()]).current_dir(&layout.checkout);
+    command
+        .args(["build", "--locked", "--workspace", "--bin", operator.package()])
+        .current_dir(&layout.checkout);
     run_long(command, "cargo build of etcd-operator").map(drop)
 }

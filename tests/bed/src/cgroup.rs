@@ -43,8 +43,12 @@ fn parse(mounts: &str) -> Vec<Hierarchy> {
             continue;
         }
         if *kind == "cgroup" {
-            let general = ["rw", "ro", "nosuid", "nodev", "noexec", "relatime", "xattr", "clone_children"];
-            let own: Vec<_> = options.split(',').filter(|o| !general.contains(o) && !o.starts_with("release_agent=")).collect();
+            let general =
+                ["rw", "ro", "nosuid", "nodev", "noexec", "relatime", "xattr", "clone_children"];
+            let own: Vec<_> = options
+                .split(',')
+                .filter(|o| !general.contains(o) && !o.starts_with("release_agent="))
+                .collect();
             let own = own.join(",");
             let options = if own.starts_with("name=") { format!("none,{own}") } else { own };
             v1.push(Hierarchy { mount: mount.into(), options: Some(options) });
@@ -92,7 +96,11 @@ pub fn create(name: &str) -> Result<()> {
 /// If the kernel refuses, e.g. while a process is in the cgroup itself.
 pub fn enable_controllers(dir: &Path) -> Result<()> {
     let available = dir.join("cgroup.controllers");
-    let wanted: String = fs::read_to_string(&available).at(&available)?.split_whitespace().map(|c| format!("+{c} ")).collect();
+    let wanted: String = fs::read_to_string(&available)
+        .at(&available)?
+        .split_whitespace()
+        .map(|c| format!("+{c} "))
+        .collect();
     let control = dir.join("cgroup.subtree_control");
     fs::write(&control, wanted.trim()).at(&control)
 }

@@ -7,7 +7,10 @@ use std::process::ExitCode;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use etcd_operator_bed::faults::{self, Direction, Process, Signal};
 use etcd_operator_bed::layout::Node;
-use etcd_operator_bed::{ApiServerEtcd, Bed, Error, Layout, Options, Result, State, binaries, cmd, down, lane, node, node_init};
+use etcd_operator_bed::{
+    ApiServerEtcd, Bed, Error, Layout, Options, Result, State, binaries, cmd, down, lane, node,
+    node_init,
+};
 
 /// A real Kubernetes control plane on one Linux machine.
 #[derive(Parser)]
@@ -196,8 +199,13 @@ pub fn run(arguments: &Arguments) -> Result<ExitCode> {
                 EtcdList::BootOnly => ApiServerEtcd::BootOnly,
             };
             let kubernetes = up.kubernetes_version.clone().unwrap_or_default();
-            let options =
-                Options { nodes: up.nodes, boot_node: up.boot_node.clone(), api_server_etcd, kubernetes, ..Options::default() };
+            let options = Options {
+                nodes: up.nodes,
+                boot_node: up.boot_node.clone(),
+                api_server_etcd,
+                kubernetes,
+                ..Options::default()
+            };
             // Before the API server runs: the older it is, the longer it waits between two attempts to reach a new member.
             if !up.no_build {
                 binaries::compile_operator(&layout, options.operator)?;
@@ -214,7 +222,10 @@ pub fn run(arguments: &Arguments) -> Result<ExitCode> {
             let bed = open()?;
             bed.start(&bed.nodes(&names.nodes, names.all)?)?;
             if *wait {
-                println!("/readyz ok {:.1} s after the last node was switched on", bed.wait_api()?.as_secs_f32());
+                println!(
+                    "/readyz ok {:.1} s after the last node was switched on",
+                    bed.wait_api()?.as_secs_f32()
+                );
             }
             Ok(())
         }
@@ -235,7 +246,9 @@ pub fn run(arguments: &Arguments) -> Result<ExitCode> {
         Verb::Heal => faults::heal(open()?.options()),
         Verb::Pause(target) => signal(&open()?, target, Signal::Pause),
         Verb::Resume(target) => signal(&open()?, target, Signal::Resume),
-        Verb::Kill { target, term } => signal(&open()?, target, if *term { Signal::Terminate } else { Signal::Kill }),
+        Verb::Kill { target, term } => {
+            signal(&open()?, target, if *term { Signal::Terminate } else { Signal::Kill })
+        }
         Verb::Exec { node, command } => return exec(&open()?.options().node(node)?, command),
         Verb::Install => {
             let bed = open()?;
@@ -251,7 +264,9 @@ pub fn run(arguments: &Arguments) -> Result<ExitCode> {
         }
         Verb::PrepareLanes => lane::prepare(&layout),
         Verb::Lane { number, command } => lane::enter(&layout, *number, command),
-        Verb::NodeLaunch { node } => node::launch(&layout, &State::load(&layout)?.options.node(node)?),
+        Verb::NodeLaunch { node } => {
+            node::launch(&layout, &State::load(&layout)?.options.node(node)?)
+        }
         Verb::NodeInit { node } => {
             let options = State::load(&layout)?.options;
             node_init::main(&layout, &options, &options.node(node)?)
@@ -276,7 +291,8 @@ fn exec(node: &Node, command: &[String]) -> Result<ExitCode> {
 fn status(bed: &Bed, output: Option<Output>) -> Result<()> {
     let status = bed.status()?;
     if output == Some(Output::Json) {
-        let text = serde_json::to_string_pretty(&status).map_err(|source| Error::Json { what: "status".into(), source })?;
+        let text = serde_json::to_string_pretty(&status)
+            .map_err(|source| Error::Json { what: "status".into(), source })?;
         println!("{text}");
         return Ok(());
     }

@@ -26,9 +26,10 @@ pub fn progress(text: impl AsRef<str>) {
 /// # Errors
 /// When the handlers cannot be installed.
 pub fn catch_signals() -> Result<()> {
-    let signals = [signal_hook::consts::SIGINT, signal_hook::consts::SIGTERM, signal_hook::consts::SIGHUP];
-    let mut signals =
-        signal_hook::iterator::Signals::new(signals).map_err(|e| Error::State(format!("cannot catch signals: {e}")))?;
+    let signals =
+        [signal_hook::consts::SIGINT, signal_hook::consts::SIGTERM, signal_hook::consts::SIGHUP];
+    let mut signals = signal_hook::iterator::Signals::new(signals)
+        .map_err(|e| Error::State(format!("cannot catch signals: {e}")))?;
     std::thread::spawn(move || {
         for _ in signals.forever() {
             if !INTERRUPTED.swap(true, Ordering::SeqCst) {
@@ -56,7 +57,11 @@ pub fn clear_interrupt() {
 fn describe<S: AsRef<OsStr>>(args: &[S]) -> String {
     let words: Vec<_> = args.iter().map(|a| a.as_ref().to_string_lossy().into_owned()).collect();
     let text = words.join(" ");
-    if text.len() > 300 { format!("{} ...", text.chars().take(300).collect::<String>()) } else { text }
+    if text.len() > 300 {
+        format!("{} ...", text.chars().take(300).collect::<String>())
+    } else {
+        text
+    }
 }
 
 fn command<S: AsRef<OsStr>>(args: &[S]) -> Result<Command> {
@@ -74,7 +79,8 @@ fn tail(bytes: &[u8]) -> String {
 }
 
 fn check<S: AsRef<OsStr>>(args: &[S], output: std::io::Result<Output>) -> Result<String> {
-    let failed = |status: String, output: String| Error::Command { command: describe(args), status, output };
+    let failed =
+        |status: String, output: String| Error::Command { command: describe(args), status, output };
     let output = output.map_err(|e| failed(e.to_string(), String::new()))?;
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
@@ -111,7 +117,8 @@ pub fn run_with_input<S: AsRef<OsStr>>(args: &[S], input: &[u8]) -> Result<Strin
 /// As [`run`].
 pub fn run_prepared(mut command: Command, name: &str, input: &[u8]) -> Result<String> {
     check_interrupt()?;
-    let spawned = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
+    let spawned =
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
     let mut child = match spawned {
         Ok(child) => child,
         Err(e) => return check(&[name], Err(e)),
@@ -129,8 +136,16 @@ pub fn run_prepared(mut command: Command, name: &str, input: &[u8]) -> Result<St
 /// As [`run`], and [`Error::Interrupted`].
 pub fn run_long(mut command: Command, what: &str) -> Result<String> {
     check_interrupt()?;
-    let failed = |status: String| Error::Command { command: what.to_owned(), status, output: "see its messages above".into() };
-    let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().map_err(|e| failed(e.to_string()))?;
+    let failed = |status: String| Error::Command {
+        command: what.to_owned(),
+        status,
+        output: "see its messages above".into(),
+    };
+    let mut child = command
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .spawn()
+        .map_err(|e| failed(e.to_string()))?;
     let reader = child.stdout.take().map(|mut out| {
         std::thread::spawn(move || {
             let mut text = String::new();
@@ -146,7 +161,9 @@ pub fn run_long(mut command: Command, what: &str) -> Result<String> {
         }
         if check_interrupt().is_err() {
             // SIGTERM, not SIGKILL: cargo and the go command then end their own children.
-            if let Some(pid) = i32::try_from(child.id()).ok().and_then(rustix::process::Pid::from_raw) {
+            if let Some(pid) =
+                i32::try_from(child.id()).ok().and_then(rustix::process::Pid::from_raw)
+            {
                 let _ = rustix::process::kill_process(pid, rustix::process::Signal::TERM);
             }
             let _ = child.wait();
@@ -182,7 +199,12 @@ pub fn wait_for<T>(
         };
         if started.elapsed() > limit {
             let hint = hint.to_owned();
-            return Err(Error::Timeout { what: what.to_owned(), seconds: limit.as_secs(), last, hint });
+            return Err(Error::Timeout {
+                what: what.to_owned(),
+                seconds: limit.as_secs(),
+                last,
+                hint,
+            });
         }
         if said.elapsed() > Duration::from_secs(5) {
             said = Instant::now();

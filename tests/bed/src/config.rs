@@ -5,7 +5,10 @@ use std::path::Path;
 use serde_json::{Value, json};
 
 use crate::error::{At, Result};
-use crate::layout::{API_URL, BOOT_API_PORT, Layout, NAMESPACE, Node, Operator, Options, PAUSE_IMAGE, POD_CIDR, write};
+use crate::layout::{
+    API_URL, BOOT_API_PORT, Layout, NAMESPACE, Node, Operator, Options, PAUSE_IMAGE, POD_CIDR,
+    write,
+};
 
 /// Writes a node's configuration to its disk.
 ///
@@ -126,7 +129,8 @@ fn kubelet(options: &Options, node: &Node) -> Value {
 
 /// Who wrote what: of the operator's two service accounts alone, as a record of everybody's requests would slow the API down.
 fn audit_policy() -> Value {
-    let users = ["controller", "agent"].map(|part| format!("system:serviceaccount:{NAMESPACE}:etcd-operator-{part}"));
+    let users = ["controller", "agent"]
+        .map(|part| format!("system:serviceaccount:{NAMESPACE}:etcd-operator-{part}"));
     json!({
         "apiVersion": "audit.k8s.io/v1",
         "kind": "Policy",
@@ -219,7 +223,8 @@ pub fn base64(bytes: &[u8]) -> String {
         let word = byte(0) << 16 | byte(1) << 8 | byte(2);
         for i in 0..4_usize {
             let index = (word >> (18 - 6 * i)) & 63;
-            let letter = usize::try_from(index).ok().and_then(|i| ALPHABET.get(i)).copied().unwrap_or(b'=');
+            let letter =
+                usize::try_from(index).ok().and_then(|i| ALPHABET.get(i)).copied().unwrap_or(b'=');
             text.push(if i <= chunk.len() { char::from(letter) } else { '=' });
         }
     }
@@ -232,7 +237,8 @@ pub fn base64(bytes: &[u8]) -> String {
 /// If it is not there or no JSON.
 pub fn read_json<T: serde::de::DeserializeOwned>(path: &Path) -> Result<T> {
     let text = std::fs::read(path).at(path)?;
-    serde_json::from_slice(&text).map_err(|source| crate::error::Error::Json { what: path.display().to_string(), source })
+    serde_json::from_slice(&text)
+        .map_err(|source| crate::error::Error::Json { what: path.display().to_string(), source })
 }
 
 #[cfg(test)]

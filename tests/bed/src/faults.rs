@@ -24,7 +24,8 @@ fn end(options: &Options, name: &str) -> Result<End> {
     if name == "lb" {
         return Ok(End { netns: lb_netns(), sources: vec![LB_IP.into()] });
     }
-    let node = options.node(name).map_err(|e| Error::State(format!("{e}, or `lb`, the load balancer")))?;
+    let node =
+        options.node(name).map_err(|e| Error::State(format!("{e}, or `lb`, the load balancer")))?;
     Ok(End { netns: node.netns(), sources: vec![node.ip(), node.pod_cidr()] })
 }
 
@@ -64,7 +65,9 @@ pub fn partition(options: &Options, a: &str, b: &str, direction: Direction) -> R
     }
     let deafen = |who: &End, of: &End| -> Result<()> {
         chain(&who.netns)?;
-        of.sources.iter().try_for_each(|s| iptables(&who.netns, &["-A", CHAIN, "-s", s, "-j", "DROP"]).map(|_| ()))
+        of.sources.iter().try_for_each(|s| {
+            iptables(&who.netns, &["-A", CHAIN, "-s", s, "-j", "DROP"]).map(|_| ())
+        })
     };
     deafen(&first, &second)?;
     match direction {
@@ -80,8 +83,10 @@ pub fn partition(options: &Options, a: &str, b: &str, direction: Direction) -> R
 pub fn link(node: &Node, loss: Option<&str>, rate: Option<&str>) -> Result<()> {
     let netns = node.netns();
     if let Some(loss) = loss {
-        let percent = loss.trim_end_matches('%').parse::<f64>().ok().filter(|p| (0.0..=100.0).contains(p));
-        let percent = percent.ok_or_else(|| Error::State(format!("--loss {loss}: a percentage like 30%")))?;
+        let percent =
+            loss.trim_end_matches('%').parse::<f64>().ok().filter(|p| (0.0..=100.0).contains(p));
+        let percent =
+            percent.ok_or_else(|| Error::State(format!("--loss {loss}: a percentage like 30%")))?;
         let probability = format!("{:.4}", percent / 100.0);
         chain(&netns)?;
         for side in ["-i", "-o"] {
@@ -140,7 +145,9 @@ pub fn active(node: &Node) -> Vec<String> {
         return Vec::new();
     }
     let mut found = Vec::new();
-    for line in iptables(&netns, &["-S"]).unwrap_or_default().lines().filter(|l| l.ends_with("-j DROP")) {
+    for line in
+        iptables(&netns, &["-S"]).unwrap_or_default().lines().filter(|l| l.ends_with("-j DROP"))
+    {
         let words: Vec<_> = line.split_whitespace().collect();
         let after = |flag: &str| words.iter().skip_while(|w| **w != flag).nth(1).copied();
         match (after("-s"), after("--probability"), after("-i")) {
@@ -220,7 +227,9 @@ impl Process {
             Self::Etcd => program == "etcd" && !boot,
             Self::BootEtcd => program == "etcd" && boot,
             Self::Keeper => operator("keeper"),
-            Self::Relay => program.starts_with("relay") && rest.get(1).is_some_and(|verb| verb == "worker"),
+            Self::Relay => {
+                program.starts_with("relay") && rest.get(1).is_some_and(|verb| verb == "worker")
+            }
             Self::Agent => operator("agent"),
             Self::Controller => operator("controller"),
             Self::KubeApiserver => program == "kube-apiserver",
@@ -236,15 +245,19 @@ impl Process {
 /// # Errors
 /// If the node is off.
 pub fn find(node: &Node, process: Process) -> Result<Vec<i32>> {
-    let init =
-        crate::node::init_pid(node).ok_or_else(|| Error::State(format!("node {} is off: bed start {}", node.name, node.name)))?;
+    let init = crate::node::init_pid(node).ok_or_else(|| {
+        Error::State(format!("node {} is off: bed start {}", node.name, node.name))
+    })?;
     let mut parents = BTreeMap::new();
     for entry in fs::read_dir("/proc").into_iter().flatten().flatten() {
         let Some(pid) = entry.file_name().to_str().and_then(|n| n.parse::<i32>().ok()) else {
             continue;
         };
         let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
-        let parent = status.lines().find_map(|l| l.strip_prefix("PPid:")).and_then(|p| p.trim().parse::<i32>().ok());
+        let parent = status
+            .lines()
+            .find_map(|l| l.strip_prefix("PPid:"))
+            .and_then(|p| p.trim().parse::<i32>().ok());
         parents.extend(parent.map(|parent| (pid, parent)));
     }
     let of_node = |pid: i32| {
@@ -264,7 +277,11 @@ pub fn find(node: &Node, process: Process) -> Result<Vec<i32>> {
         let words = text.split(|b| *b == 0).filter(|a| !a.is_empty());
         words.map(|a| String::from_utf8_lossy(a).into_owned()).collect()
     };
-    Ok(parents.keys().copied().filter(|pid| of_node(*pid) && process.matches(&arguments(*pid))).collect())
+    Ok(parents
+        .keys()
+        .copied()
+        .filter(|pid| of_node(*pid) && process.matches(&arguments(*pid)))
+        .collect())
 }
 
 /// What to do to a process.
@@ -297,7 +314,8 @@ pub fn signal(node: &Node, process: Process, signal: Signal) -> Result<Vec<i32>>
     };
     for pid in &pids {
         if let Some(pid) = rustix::process::Pid::from_raw(*pid) {
-            rustix::process::kill_process(pid, signal).map_err(|e| Error::State(format!("signal to {pid:?}: {e}")))?;
+            rustix::process::kill_process(pid, signal)
+                .map_err(|e| Error::State(format!("signal to {pid:?}: {e}")))?;
         }
     }
     Ok(pids)
@@ -320,7 +338,18 @@ pub fn slow_disk(node: &Node, process: Process, delay: Duration) -> Result<SlowD
     for pid in pids {
         let inject = format!("inject=fsync,fdatasync:delay_enter={}", delay.as_micros());
         let mut strace = Command::new("strace");
-        strace.args(["-f", "-q", "-o", "/dev/null", "-e", "trace=fsync,fdatasync", "-e", &inject, "-p", &pid.to_string()]);
+        strace.args([
+            "-f",
+            "-q",
+            "-o",
+            "/dev/null",
+            "-e",
+            "trace=fsync,fdatasync",
+            "-e",
+            &inject,
+            "-p",
+            &pid.to_string(),
+        ]);
         let error = |e| Error::State(format!("strace: {e}: tests/packages.sh strace"));
         slow.0.push(strace.spawn().map_err(error)?);
     }
@@ -331,7 +360,9 @@ impl Drop for SlowDisk {
     fn drop(&mut self) {
         for strace in &mut self.0 {
             // Asked to end, it lets its process go on first.
-            if let Some(pid) = i32::try_from(strace.id()).ok().and_then(rustix::process::Pid::from_raw) {
+            if let Some(pid) =
+                i32::try_from(strace.id()).ok().and_then(rustix::process::Pid::from_raw)
+            {
                 let _ = rustix::process::kill_process(pid, rustix::process::Signal::TERM);
             }
             let _ = strace.wait();

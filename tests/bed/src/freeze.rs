@@ -89,7 +89,10 @@ impl Bed {
         let since = crate::now();
         bed.start(&nodes)?;
         let took = bed.wait_api()?;
-        progress(format!("the API is ready ({:.1} s after the nodes were switched on)", took.as_secs_f32()));
+        progress(format!(
+            "the API is ready ({:.1} s after the nodes were switched on)",
+            took.as_secs_f32()
+        ));
         bed.wait_nodes_ready(&nodes, Some(&since))?;
         state::set_complete()?;
         Ok(bed)

@@ -24,7 +24,8 @@ impl Bed {
         let started = Instant::now();
         // API servers that are short of CPU at their start time out and exit.
         cgroup::set_lane_weight(cgroup::URGENT)?;
-        let servers = if etcd_servers.is_empty() { self.etcd_servers() } else { etcd_servers.to_vec() };
+        let servers =
+            if etcd_servers.is_empty() { self.etcd_servers() } else { etcd_servers.to_vec() };
         progress(format!("etcd servers: {}", servers.join(",")));
         let nodes = self.options().all();
         for node in &nodes {
@@ -35,12 +36,23 @@ impl Bed {
         }
         wait_for("the new API servers", LIMIT, "bed exec NODE -- ls /var/log/pods", || {
             let ready = lb::ready_servers().map_err(|e| e.to_string())?;
-            let late: Vec<_> = nodes.iter().map(|n| n.name.as_str()).filter(|n| !ready.iter().any(|r| r == n)).collect();
+            let late: Vec<_> = nodes
+                .iter()
+                .map(|n| n.name.as_str())
+                .filter(|n| !ready.iter().any(|r| r == n))
+                .collect();
             if late.is_empty() { Ok(()) } else { Err(format!("not ready: {}", late.join(", "))) }
         })?;
-        progress(format!("{} API servers are ready; taking the temporary control plane away", nodes.len()));
+        progress(format!(
+            "{} API servers are ready; taking the temporary control plane away",
+            nodes.len()
+        ));
         for node in &nodes {
-            config::write_kubelet_conf(&self.layout, node, &format!("https://{}:{API_PORT}", node.ip()))?;
+            config::write_kubelet_conf(
+                &self.layout,
+                node,
+                &format!("https://{}:{API_PORT}", node.ip()),
+            )?;
             faults::signal(node, Process::Kubelet, Signal::Terminate)?;
         }
         let boot = self.options().boot()?;
@@ -54,12 +66,18 @@ impl Bed {
         }
         self.state.handed_over = true;
         self.state.save(&self.layout)?;
-        wait_for("the temporary API server to end", LIMIT, "bed exec NODE -- ls /var/log/pods", || {
-            let ready = lb::ready_servers().map_err(|e| e.to_string())?;
-            let pids = faults::find(&boot, Process::KubeApiserver).map_err(|e| e.to_string())?;
-            let gone = !ready.iter().any(|r| r == "boot") && pids.len() == 1;
-            if gone { Ok(()) } else { Err(format!("API servers in use: {}", ready.join(", "))) }
-        })?;
+        wait_for(
+            "the temporary API server to end",
+            LIMIT,
+            "bed exec NODE -- ls /var/log/pods",
+            || {
+                let ready = lb::ready_servers().map_err(|e| e.to_string())?;
+                let pids =
+                    faults::find(&boot, Process::KubeApiserver).map_err(|e| e.to_string())?;
+                let gone = !ready.iter().any(|r| r == "boot") && pids.len() == 1;
+                if gone { Ok(()) } else { Err(format!("API servers in use: {}", ready.join(", "))) }
+            },
+        )?;
         self.wait_api()?;
         progress(format!("handed over in {:.1} s", started.elapsed().as_secs_f32()));
         Ok(())
@@ -70,9 +88,25 @@ impl Bed {
         if self.options().api_server_etcd == ApiServerEtcd::Relay {
             return vec![crate::relay::RELAY_URL.to_owned()];
         }
-        let get = ["get", "etcdclusters.etcd.database.coreos.com", CLUSTER, "-n", NAMESPACE, "-o", "json"];
-        let object: Value = self.kubectl(&get).ok().and_then(|text| serde_json::from_str(&text).ok()).unwrap_or_default();
-        let listed = object.pointer("/status/endpoints").and_then(Value::as_array).cloned().unwrap_or_default();
+        let get = [
+            "get",
+            "etcdclusters.etcd.database.coreos.com",
+            CLUSTER,
+            "-n",
+            NAMESPACE,
+            "-o",
+            "json",
+        ];
+        let object: Value = self
+            .kubectl(&get)
+            .ok()
+            .and_then(|text| serde_json::from_str(&text).ok())
+            .unwrap_or_default();
+        let listed = object
+            .pointer("/status/endpoints")
+            .and_then(Value::as_array)
+            .cloned()
+            .unwrap_or_default();
         let listed: Vec<_> = listed.iter().filter_map(Value::as_str).map(str::to_owned).collect();
         if listed.is_empty() { manifests::seats(self.options()) } else { listed }
     }

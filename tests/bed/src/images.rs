@@ -36,7 +36,12 @@ struct Image<'a> {
 /// The step that failed.
 pub fn seed(layout: &Layout, programs: &Programs) -> Result<PathBuf> {
     let name = |p: &Path| p.to_string_lossy().into_owned();
-    let parts = [VERSION.to_owned(), name(&programs.kubernetes), name(&programs.etcd), name(&programs.pause)];
+    let parts = [
+        VERSION.to_owned(),
+        name(&programs.kubernetes),
+        name(&programs.etcd),
+        name(&programs.pause),
+    ];
     let key = digest(parts.join("\n").as_bytes());
     let store = layout.cache()?.join(format!("images-{}", key.get(..16).unwrap_or(&key)));
     // Lanes may want the same store at the same time.
@@ -49,14 +54,29 @@ pub fn seed(layout: &Layout, programs: &Programs) -> Result<PathBuf> {
     let work = store.join("work");
     fs::create_dir_all(&work).at(&work)?;
     let at_bin = |dir: &Path, names: &[&str]| -> Vec<(String, PathBuf)> {
-        names.iter().map(|n| (format!("usr/local/bin/{n}"), dir.join(n))).filter(|(_, file)| file.exists()).collect()
+        names
+            .iter()
+            .map(|n| (format!("usr/local/bin/{n}"), dir.join(n)))
+            .filter(|(_, file)| file.exists())
+            .collect()
     };
-    let mut kubernetes = at_bin(&programs.kubernetes, &["kube-apiserver", "kube-controller-manager", "kube-scheduler"]);
+    let mut kubernetes = at_bin(
+        &programs.kubernetes,
+        &["kube-apiserver", "kube-controller-manager", "kube-scheduler"],
+    );
     kubernetes.extend(loader_and_libraries(&programs.kubernetes.join("kubelet"))?);
     let images = [
-        Image { name: &programs.etcd_image, files: at_bin(&programs.etcd, &["etcd", "etcdctl", "etcdutl"]), entrypoint: None },
+        Image {
+            name: &programs.etcd_image,
+            files: at_bin(&programs.etcd, &["etcd", "etcdctl", "etcdutl"]),
+            entrypoint: None,
+        },
         Image { name: KUBE_IMAGE, files: kubernetes, entrypoint: None },
-        Image { name: PAUSE_IMAGE, files: vec![("pause".into(), programs.pause.join("pause"))], entrypoint: Some("/pause") },
+        Image {
+            name: PAUSE_IMAGE,
+            files: vec![("pause".into(), programs.pause.join("pause"))],
+            entrypoint: Some("/pause"),
+        },
     ];
     let mut archives = Vec::new();
     for (index, image) in images.iter().enumerate() {
@@ -89,7 +109,11 @@ pub fn operator(layout: &Layout) -> Result<()> {
     let dir = layout.path("images");
     fs::create_dir_all(&dir).at(&dir)?;
     let binary = layout.bin("etcd-operator");
-    let image = Image { name: OPERATOR_IMAGE, files: vec![("etcd-operator".into(), binary)], entrypoint: Some("/etcd-operator") };
+    let image = Image {
+        name: OPERATOR_IMAGE,
+        files: vec![("etcd-operator".into(), binary)],
+        entrypoint: Some("/etcd-operator"),
+    };
     let temp = dir.join(".operator.tar");
     build(&image, &dir.join(".operator"), &temp)?;
     let sum = run(&["sha256sum".as_ref(), temp.as_os_str()])?;
@@ -105,7 +129,11 @@ pub fn etcd(layout: &Layout, programs: &Path, tag: &str) -> Result<PathBuf> {
     let dir = layout.path("images");
     fs::create_dir_all(&dir).at(&dir)?;
     let (name, file) = (format!("{ETCD_REPOSITORY}:{tag}"), format!("etcd-{tag}.tar"));
-    let image = Image { name: &name, files: vec![("usr/local/bin/etcd".into(), programs.join("etcd"))], entrypoint: None };
+    let image = Image {
+        name: &name,
+        files: vec![("usr/local/bin/etcd".into(), programs.join("etcd"))],
+        entrypoint: None,
+    };
     build(&image, &dir.join(format!(".etcd-{tag}")), &dir.join(&file))?;
     Ok(Path::new("/run/bed/images").join(file))
 }
@@ -124,17 +152,27 @@ fn build(image: &Image<'_>, stage: &Path, archive: &Path) -> Result<()> {
         }
     }
     let tar = |out: &Path, dir: &Path, names: &[&str]| -> Result<()> {
-        let mut command: Vec<std::ffi::OsString> =
-            ["tar", "--sort=name", "--mtime=@0", "--owner=0", "--group=0", "--numeric-owner", "--mode=u+rw,go+rX,go-w"]
-                .iter()
-                .map(Into::into)
-                .collect();
+        let mut command: Vec<std::ffi::OsString> = [
+            "tar",
+            "--sort=name",
+            "--mtime=@0",
+            "--owner=0",
+            "--group=0",
+            "--numeric-owner",
+            "--mode=u+rw,go+rX,go-w",
+        ]
+        .iter()
+        .map(Into::into)
+        .collect();
         command.extend(["-cf".into(), out.into(), "-C".into(), dir.into()]);
         command.extend(names.iter().map(Into::into));
         run(&command).map(|_| ())
     };
-    let top: Vec<String> =
-        fs::read_dir(&root).at(&root)?.flatten().map(|e| e.file_name().to_string_lossy().into_owned()).collect();
+    let top: Vec<String> = fs::read_dir(&root)
+        .at(&root)?
+        .flatten()
+        .map(|e| e.file_name().to_string_lossy().into_owned())
+        .collect();
     let top: Vec<&str> = top.iter().map(String::as_str).collect();
     let layer = stage.join("layer.tar");
     tar(&layer, &root, &top)?;
@@ -155,7 +193,8 @@ fn build(image: &Image<'_>, stage: &Path, archive: &Path) -> Result<()> {
         inner.insert("Entrypoint".into(), json!([entrypoint]));
     }
     write(&stage.join("config.json"), config.to_string(), 0o644)?;
-    let manifest = json!([{ "Config": "config.json", "RepoTags": [image.name], "Layers": ["layer.tar"] }]);
+    let manifest =
+        json!([{ "Config": "config.json", "RepoTags": [image.name], "Layers": ["layer.tar"] }]);
     write(&stage.join("manifest.json"), manifest.to_string(), 0o644)?;
     tar(archive, stage, &["manifest.json", "config.json", "layer.tar"])?;
     fs::remove_dir_all(stage).at(stage)
@@ -190,9 +229,12 @@ fn import_into_store(root: &Path, archives: &[PathBuf]) -> Result<()> {
         .map_err(|e| Error::State(format!("containerd: {e}")))?;
     let address = socket.to_string_lossy().into_owned();
     let work = || -> Result<()> {
-        wait_for("containerd of the image store", Duration::from_secs(20), &log.to_string_lossy(), || {
-            run(&["ctr", "--address", &address, "version"]).map_err(|e| e.to_string())
-        })?;
+        wait_for(
+            "containerd of the image store",
+            Duration::from_secs(20),
+            &log.to_string_lossy(),
+            || run(&["ctr", "--address", &address, "version"]).map_err(|e| e.to_string()),
+        )?;
         for archive in archives {
             let archive = archive.to_string_lossy();
             run(&["ctr", "--address", &address, "-n", "k8s.io", "images", "import", &archive])?;
@@ -224,7 +266,9 @@ pub fn link_store(from: &Path, to: &Path) -> Result<()> {
         } else if kind.is_symlink() {
             let link = fs::read_link(&path).at(&path)?;
             std::os::unix::fs::symlink(link, &target).at(&target)?;
-        } else if path.extension().is_some_and(|e| e == "db") || fs::hard_link(&path, &target).is_err() {
+        } else if path.extension().is_some_and(|e| e == "db")
+            || fs::hard_link(&path, &target).is_err()
+        {
             fs::copy(&path, &target).at(&path)?;
         }
     }

@@ -23,7 +23,10 @@ impl Bed {
     /// The step that failed.
     pub fn install(&self) -> Result<()> {
         let operator = self.options().operator;
-        self.install_from(&binaries::built(operator.package())?, &self.layout.checkout.join(operator.overlay()))
+        self.install_from(
+            &binaries::built(operator.package())?,
+            &self.layout.checkout.join(operator.overlay()),
+        )
     }
 
     /// The same with the binary and the manifests of the released commit.
@@ -37,8 +40,17 @@ impl Bed {
         let overlay = Path::new(crate::Operator::Shipped.overlay()).join("kustomization.yaml");
         let own = self.layout.checkout.join(&overlay);
         write(&root.join(&overlay), fs::read(&own).at(&own)?, 0o644)?;
-        crate::cmd::run(&[Path::new("cp"), Path::new("-r"), &release.join("deploy"), &release.join("crds"), &root])?;
-        self.install_from(&release.join("etcd-operator"), &root.join(crate::Operator::Shipped.overlay()))
+        crate::cmd::run(&[
+            Path::new("cp"),
+            Path::new("-r"),
+            &release.join("deploy"),
+            &release.join("crds"),
+            &root,
+        ])?;
+        self.install_from(
+            &release.join("etcd-operator"),
+            &root.join(crate::Operator::Shipped.overlay()),
+        )
     }
 
     fn install_from(&self, binary: &Path, overlay: &Path) -> Result<()> {
@@ -69,13 +81,25 @@ impl Bed {
         let out = self.kubectl(&["apply", "-k", &overlay.to_string_lossy()])?;
         out.lines().for_each(|line| progress(format!("  {line}")));
         for pod in &outdated {
-            self.kubectl(&["delete", "pod", "-n", NAMESPACE, pod, "--ignore-not-found", "--wait=false"])?;
+            self.kubectl(&[
+                "delete",
+                "pod",
+                "-n",
+                NAMESPACE,
+                pod,
+                "--ignore-not-found",
+                "--wait=false",
+            ])?;
         }
-        for line in out.lines().filter(|l| l.starts_with("deployment.apps/") || l.starts_with("daemonset.apps/")) {
+        for line in out
+            .lines()
+            .filter(|l| l.starts_with("deployment.apps/") || l.starts_with("daemonset.apps/"))
+        {
             let object = line.split_whitespace().next().unwrap_or_default();
             let hint = format!("kubectl -n {NAMESPACE} describe {object}, and its pods' logs");
             wait_for(object, ROLLOUT_LIMIT, &hint, || {
-                let status = self.kubectl(&["rollout", "status", "-n", NAMESPACE, object, "--watch=false"]);
+                let status =
+                    self.kubectl(&["rollout", "status", "-n", NAMESPACE, object, "--watch=false"]);
                 match status {
                     Ok(text) if text.contains("successfully rolled out") => Ok(()),
                     Ok(text) => Err(text.trim().to_owned()),
@@ -109,7 +133,8 @@ impl Bed {
     /// Pods that run the operator's image. (Members' pods run etcd's.)
     fn operator_pods(&self) -> Result<Vec<String>> {
         let text = self.kubectl(&["get", "pods", "-n", NAMESPACE, "-o", "json"])?;
-        let list: Value = serde_json::from_str(&text).map_err(|source| Error::Json { what: "the pod list".into(), source })?;
+        let list: Value = serde_json::from_str(&text)
+            .map_err(|source| Error::Json { what: "the pod list".into(), source })?;
         let pods = list.get("items").and_then(Value::as_array).cloned().unwrap_or_default();
         let ours = pods.iter().filter(|pod| {
             let containers = pod.pointer("/spec/containers").and_then(Value::as_array);
@@ -180,8 +205,8 @@ impl Bed {
     }
 
     fn load_images(&self) -> Result<()> {
-        switched_on(self.options())
-            .iter()
-            .try_for_each(|node| node::exec(node, &["/usr/local/bin/bed", "node-load-operator"]).map(drop))
+        switched_on(self.options()).iter().try_for_each(|node| {
+            node::exec(node, &["/usr/local/bin/bed", "node-load-operator"]).map(drop)
+        })
     }
 }

@@ -65,7 +65,17 @@ pub fn enter(layout: &Layout, number: u8, command: &[String]) -> Result<()> {
     cgroup::create(&own)?;
     cgroup::join(&own, std::process::id())?;
     let error = Command::new("unshare")
-        .args(["--net", "--pid", "--mount-proc", "--fork", "--kill-child=SIGKILL", "bash", "-ec", INIT, &name])
+        .args([
+            "--net",
+            "--pid",
+            "--mount-proc",
+            "--fork",
+            "--kill-child=SIGKILL",
+            "bash",
+            "-ec",
+            INIT,
+            &name,
+        ])
         .args(command)
         .env(VARIABLE, &name)
         .env("BED_DIR", layout.path("lanes").join(&name))

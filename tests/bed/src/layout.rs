@@ -193,7 +193,10 @@ impl Options {
     /// All nodes.
     #[must_use]
     pub fn all(&self) -> Vec<Node> {
-        let of = |index| Node { address: self.addresses.get(&index).copied().unwrap_or(index), ..Node::new(index) };
+        let of = |index| Node {
+            address: self.addresses.get(&index).copied().unwrap_or(index),
+            ..Node::new(index)
+        };
         (1..=self.nodes).map(of).collect()
     }
     /// The node called `name`.
@@ -312,7 +315,13 @@ pub fn write(path: &Path, content: impl AsRef<[u8]>, mode: u32) -> Result<()> {
     if let Some(parent) = path.parent() {
         std::fs::create_dir_all(parent).at(parent)?;
     }
-    let mut file = std::fs::OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(&temp).at(&temp)?;
+    let mut file = std::fs::OpenOptions::new()
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .mode(mode)
+        .open(&temp)
+        .at(&temp)?;
     std::io::Write::write_all(&mut file, content.as_ref()).at(&temp)?;
     file.set_permissions(std::fs::Permissions::from_mode(mode)).at(&temp)?;
     std::fs::rename(&temp, path).at(path)

@@ -26,7 +26,9 @@ pub fn start(layout: &Layout, options: &Options) -> Result<()> {
     crate::cgroup::join("lb", child.id())?;
     std::thread::sleep(std::time::Duration::from_millis(100));
     match child.try_wait() {
-        Ok(Some(status)) => Err(Error::State(format!("haproxy ended ({status}): see {}", log.display()))),
+        Ok(Some(status)) => {
+            Err(Error::State(format!("haproxy ended ({status}): see {}", log.display())))
+        }
         _ => Ok(()),
     }
 }
@@ -65,7 +67,8 @@ pub fn ready_servers() -> Result<Vec<String>> {
     let up = csv.lines().filter_map(|line| {
         let fields: Vec<_> = line.split(',').collect();
         let (backend, server, status) = (fields.first()?, fields.get(1)?, fields.get(17)?);
-        (*backend == "api" && !["FRONTEND", "BACKEND"].contains(server) && status.starts_with("UP")).then(|| (*server).to_owned())
+        (*backend == "api" && !["FRONTEND", "BACKEND"].contains(server) && status.starts_with("UP"))
+            .then(|| (*server).to_owned())
     });
     Ok(up.collect())
 }

@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 
 use crate::layout::{
-    API_PORT, ApiServerEtcd, BOOT_API_PORT, BOOT_CLIENT_PORT, BOOT_PEER_PORT, KUBE_IMAGE, MAX_LEARNERS, NAMESPACE, Node, Options,
-    SERVICE_CIDR,
+    API_PORT, ApiServerEtcd, BOOT_API_PORT, BOOT_CLIENT_PORT, BOOT_PEER_PORT, KUBE_IMAGE,
+    MAX_LEARNERS, NAMESPACE, Node, Options, SERVICE_CIDR,
 };
 
 /// A manifest's file name and content.
@@ -30,8 +30,14 @@ pub fn boot(options: &Options, node: &Node) -> Vec<Manifest> {
     };
     vec![
         ("boot-etcd.yaml", boot_etcd(options, node)),
-        ("boot-kube-apiserver.yaml", api_server(options, "boot-kube-apiserver", node, BOOT_API_PORT, &servers)),
-        ("boot-kube-controller-manager.yaml", controller_manager("boot-kube-controller-manager", 20_257)),
+        (
+            "boot-kube-apiserver.yaml",
+            api_server(options, "boot-kube-apiserver", node, BOOT_API_PORT, &servers),
+        ),
+        (
+            "boot-kube-controller-manager.yaml",
+            controller_manager("boot-kube-controller-manager", 20_257),
+        ),
         ("boot-kube-scheduler.yaml", scheduler("boot-kube-scheduler", 20_259)),
     ]
 }
@@ -40,7 +46,10 @@ pub fn boot(options: &Options, node: &Node) -> Vec<Manifest> {
 #[must_use]
 pub fn permanent(options: &Options, node: &Node, etcd_servers: &[String]) -> Vec<Manifest> {
     vec![
-        ("kube-apiserver.yaml", api_server(options, "kube-apiserver", node, API_PORT, etcd_servers)),
+        (
+            "kube-apiserver.yaml",
+            api_server(options, "kube-apiserver", node, API_PORT, etcd_servers),
+        ),
         ("kube-controller-manager.yaml", controller_manager("kube-controller-manager", 10_257)),
         ("kube-scheduler.yaml", scheduler("kube-scheduler", 10_259)),
     ]
@@ -64,7 +73,9 @@ fn boot_etcd(options: &Options, node: &Node) -> Value {
         "/usr/local/bin/etcd".to_owned(),
         "--name=boot".into(),
         "--data-dir=/var/lib/etcd-boot".into(),
-        format!("--listen-client-urls=https://{ip}:{BOOT_CLIENT_PORT},https://127.0.0.1:{BOOT_CLIENT_PORT}"),
+        format!(
+            "--listen-client-urls=https://{ip}:{BOOT_CLIENT_PORT},https://127.0.0.1:{BOOT_CLIENT_PORT}"
+        ),
         format!("--advertise-client-urls=https://{ip}:{BOOT_CLIENT_PORT}"),
         format!("--listen-peer-urls=https://{ip}:{BOOT_PEER_PORT}"),
         format!("--initial-advertise-peer-urls=https://{ip}:{BOOT_PEER_PORT}"),
@@ -87,7 +98,13 @@ fn boot_etcd(options: &Options, node: &Node) -> Value {
     pod("boot-etcd", &options.etcd_image(), &command, &mounts, None)
 }
 
-fn api_server(options: &Options, name: &str, node: &Node, port: u16, etcd_servers: &[String]) -> Value {
+fn api_server(
+    options: &Options,
+    name: &str,
+    node: &Node,
+    port: u16,
+    etcd_servers: &[String],
+) -> Value {
     let ip = node.ip();
     let mut command = vec![
         "/usr/local/bin/kube-apiserver".to_owned(),
@@ -123,9 +140,15 @@ fn api_server(options: &Options, name: &str, node: &Node, port: u16, etcd_server
     }
     if options.api_server_etcd == ApiServerEtcd::Relay {
         // By default the health checks give up after 2 s, while the relay may hold a request for an election.
-        command.extend(["--etcd-healthcheck-timeout=10s", "--etcd-readycheck-timeout=10s"].map(str::to_owned));
+        command.extend(
+            ["--etcd-healthcheck-timeout=10s", "--etcd-readycheck-timeout=10s"].map(str::to_owned),
+        );
     }
-    let mounts = [("pki", PKI, true), ("audit-policy", AUDIT_POLICY, true), ("audit-logs", AUDIT_LOGS, false)];
+    let mounts = [
+        ("pki", PKI, true),
+        ("audit-policy", AUDIT_POLICY, true),
+        ("audit-logs", AUDIT_LOGS, false),
+    ];
     pod(name, KUBE_IMAGE, &command, &mounts, Some((port, "/livez")))
 }
 
@@ -164,7 +187,13 @@ fn scheduler(name: &str, port: u16) -> Value {
 }
 
 /// A static pod in the host's network. `mounts`: name, path (the same inside), read-only.
-fn pod(name: &str, image: &str, command: &[String], mounts: &[(&str, &str, bool)], liveness: Option<(u16, &str)>) -> Value {
+fn pod(
+    name: &str,
+    image: &str,
+    command: &[String],
+    mounts: &[(&str, &str, bool)],
+    liveness: Option<(u16, &str)>,
+) -> Value {
     let kind = |path: &str| match path {
         p if p.ends_with(".conf") || p.ends_with(".yaml") => "File",
         "/var/lib/etcd-boot" | AUDIT_LOGS => "DirectoryOrCreate",

@@ -29,7 +29,20 @@ pub fn create_bridge() -> Result<()> {
 }
 
 fn accept_rule(action: &'static str) -> [&'static str; 12] {
-    ["iptables", action, "FORWARD", "-i", BRIDGE, "-m", "comment", "--comment", PREFIX, "-j", "ACCEPT", "-w"]
+    [
+        "iptables",
+        action,
+        "FORWARD",
+        "-i",
+        BRIDGE,
+        "-m",
+        "comment",
+        "--comment",
+        PREFIX,
+        "-j",
+        "ACCEPT",
+        "-w",
+    ]
 }
 
 /// Makes a network namespace with an address on the bridge.
@@ -91,7 +104,9 @@ pub fn create_node(options: &Options, node: &Node) -> Result<()> {
 pub fn reroute(options: &Options, moved: &Node) -> Result<()> {
     let route = pod_routes(std::slice::from_ref(moved), None);
     let others = options.all().into_iter().filter(|n| n != moved).map(|n| n.netns());
-    for netns in others.chain([lb_netns()]).filter(|netns| Path::new("/run/netns").join(netns).exists()) {
+    for netns in
+        others.chain([lb_netns()]).filter(|netns| Path::new("/run/netns").join(netns).exists())
+    {
         crate::cmd::run_with_input(&["ip", "-n", &netns, "-batch", "-"], route.as_bytes())?;
     }
     crate::cmd::run_with_input(&["ip", "-batch", "-"], route.as_bytes())?;

@@ -27,14 +27,22 @@ pub fn create_disk(layout: &Layout, options: &Options, node: &Node, store: &Path
     images::link_store(store, &layout.disk(node, "var/lib/containerd"))?;
     pki::create_for_node(layout, options, node)?;
     config::create_for_node(layout, options, node)?;
-    if node.name == options.boot_node { create_temporary_control_plane(layout, options, node) } else { Ok(()) }
+    if node.name == options.boot_node {
+        create_temporary_control_plane(layout, options, node)
+    } else {
+        Ok(())
+    }
 }
 
 /// Writes the manifests of boot etcd and of the temporary control plane.
 ///
 /// # Errors
 /// The file that could not be written.
-pub fn create_temporary_control_plane(layout: &Layout, options: &Options, node: &Node) -> Result<()> {
+pub fn create_temporary_control_plane(
+    layout: &Layout,
+    options: &Options,
+    node: &Node,
+) -> Result<()> {
     for (file, manifest) in manifests::boot(options, node) {
         let path = layout.disk(node, "etc/kubernetes/manifests").join(file);
         write(&path, config::pretty(&manifest), 0o600)?;
@@ -52,7 +60,11 @@ pub fn start(layout: &Layout, options: &Options, node: &Node) -> Result<()> {
     }
     let disk = layout.disk(node, "etc/kubernetes");
     if !disk.exists() {
-        return Err(Error::State(format!("node {} has no disk at {}: bed up", node.name, disk.display())));
+        return Err(Error::State(format!(
+            "node {} has no disk at {}: bed up",
+            node.name,
+            disk.display()
+        )));
     }
     cgroup::destroy(Some(&node.name))?;
     cgroup::create(&node.name)?;
@@ -64,7 +76,8 @@ pub fn start(layout: &Layout, options: &Options, node: &Node) -> Result<()> {
     let mut command = Command::new("setsid");
     command.arg(layout.bin("bed")).arg("--dir").arg(&layout.dir).args(["node-launch", &node.name]);
     command.current_dir("/").stdin(Stdio::null()).stdout(out.try_clone().at(&log)?).stderr(out);
-    let mut child = command.spawn().map_err(|e| Error::State(format!("node {}: {e}", node.name)))?;
+    let mut child =
+        command.spawn().map_err(|e| Error::State(format!("node {}: {e}", node.name)))?;
     let hint = log.to_string_lossy().into_owned();
     wait_for(&format!("the init of {}", node.name), Duration::from_secs(15), &hint, || {
         if let Ok(Some(status)) = child.try_wait() {
@@ -88,7 +101,17 @@ pub fn launch(layout: &Layout, node: &Node) -> Result<()> {
     cgroup::join(&node.name, std::process::id())?;
     let error = Command::new("nsenter")
         .arg(format!("--net=/run/netns/{}", node.netns()))
-        .args(["unshare", "--mount", "--uts", "--ipc", "--pid", "--cgroup", "--fork", "--kill-child=SIGKILL", "--"])
+        .args([
+            "unshare",
+            "--mount",
+            "--uts",
+            "--ipc",
+            "--pid",
+            "--cgroup",
+            "--fork",
+            "--kill-child=SIGKILL",
+            "--",
+        ])
         .arg(layout.bin("bed"))
         .arg("--dir")
         .arg(&layout.dir)
@@ -158,11 +181,14 @@ fn clear_up(node: &Node) -> Result<()> {
 /// # Errors
 /// If the node is off.
 pub fn inside(node: &Node) -> Result<Command> {
-    let pid = init_pid(node).ok_or_else(|| Error::State(format!("node {} is off: bed start {}", node.name, node.name)))?;
+    let pid = init_pid(node).ok_or_else(|| {
+        Error::State(format!("node {} is off: bed start {}", node.name, node.name))
+    })?;
     let mut command = Command::new("nsenter");
     command.arg(format!("--target={pid}"));
     // --root and --wd without a value: the init's, not the host's.
-    command.args(["--mount", "--uts", "--ipc", "--net", "--pid", "--cgroup", "--root", "--wd", "--"]);
+    command
+        .args(["--mount", "--uts", "--ipc", "--net", "--pid", "--cgroup", "--root", "--wd", "--"]);
     Ok(command)
 }
 
@@ -174,10 +200,14 @@ pub fn exec(node: &Node, args: &[&str]) -> Result<String> {
     let mut command = inside(node)?;
     let line = format!("{}: {}", node.name, args.join(" "));
     let output = command.args(args).stdin(Stdio::null()).output();
-    let failed = |status: String, output: String| Error::Command { command: line.clone(), status, output };
+    let failed =
+        |status: String, output: String| Error::Command { command: line.clone(), status, output };
     let output = output.map_err(|e| failed(e.to_string(), String::new()))?;
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
-    Err(failed(output.status.to_string(), String::from_utf8_lossy(&output.stderr).trim().to_owned()))
+    Err(failed(
+        output.status.to_string(),
+        String::from_utf8_lossy(&output.stderr).trim().to_owned(),
+    ))
 }

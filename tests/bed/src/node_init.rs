@@ -20,9 +20,12 @@ const RESTART_AFTER: Duration = Duration::from_secs(1);
 /// If the node cannot be set up.
 pub fn main(layout: &Layout, options: &Options, node: &Node) -> Result<()> {
     if std::process::id() != 1 {
-        return Err(Error::State("node-init is the first process of a node: bed start NODE".into()));
+        return Err(Error::State(
+            "node-init is the first process of a node: bed start NODE".into(),
+        ));
     }
-    rustix::system::sethostname(node.name.as_bytes()).map_err(|e| Error::State(format!("sethostname: {e}")))?;
+    rustix::system::sethostname(node.name.as_bytes())
+        .map_err(|e| Error::State(format!("sethostname: {e}")))?;
     file_system(layout, options, node)?;
     supervise(&services(node))
 }
@@ -80,7 +83,8 @@ fn file_system(layout: &Layout, options: &Options, node: &Node) -> Result<()> {
 
     let old = at("run/old-root");
     fs::create_dir_all(&old).at(&old)?;
-    rustix::process::pivot_root(&root, &old).map_err(|e| Error::State(format!("pivot_root: {e}")))?;
+    rustix::process::pivot_root(&root, &old)
+        .map_err(|e| Error::State(format!("pivot_root: {e}")))?;
     std::env::set_current_dir("/").at(Path::new("/"))?;
     run(&["umount", "--lazy", "/run/old-root"])?;
     let _ = fs::remove_dir("/run/old-root");
@@ -105,14 +109,18 @@ fn cgroups(hierarchies: &[crate::cgroup::Hierarchy], target: &Path) -> Result<()
         let procs = init.join("cgroup.procs");
         fs::write(&procs, "1").at(&procs)?;
         // The launcher, which the host still has to move away, holds this up for a moment.
-        return crate::cmd::wait_for("cgroup controllers", Duration::from_secs(10), "the kernel", || {
-            crate::cgroup::enable_controllers(target).map_err(|e| e.to_string())
-        });
+        return crate::cmd::wait_for(
+            "cgroup controllers",
+            Duration::from_secs(10),
+            "the kernel",
+            || crate::cgroup::enable_controllers(target).map_err(|e| e.to_string()),
+        );
     }
     mount(&["-t", "tmpfs", "-o", "mode=755", "cgroup"], target)?;
     for h in hierarchies {
         let Some(options) = &h.options else { continue };
-        let name = h.mount.file_name().map(|n| n.to_string_lossy().into_owned()).unwrap_or_default();
+        let name =
+            h.mount.file_name().map(|n| n.to_string_lossy().into_owned()).unwrap_or_default();
         let dir = target.join(name);
         fs::create_dir_all(&dir).at(&dir)?;
         mount(&["-t", "cgroup", "-o", options, "cgroup"], &dir)?;
@@ -128,7 +136,10 @@ struct Service {
 fn services(node: &Node) -> Vec<Service> {
     let words = |text: String| text.split_whitespace().map(str::to_owned).collect();
     vec![
-        Service { name: "containerd", command: words("containerd --config /etc/kubernetes/containerd.toml".into()) },
+        Service {
+            name: "containerd",
+            command: words("containerd --config /etc/kubernetes/containerd.toml".into()),
+        },
         Service {
             name: "kubelet",
             command: words(format!(
@@ -141,7 +152,9 @@ fn services(node: &Node) -> Vec<Service> {
         },
         Service {
             name: "kube-proxy",
-            command: words("/usr/local/bin/kube-proxy --config=/etc/kubernetes/kube-proxy.yaml".into()),
+            command: words(
+                "/usr/local/bin/kube-proxy --config=/etc/kubernetes/kube-proxy.yaml".into(),
+            ),
         },
     ]
 }
@@ -169,7 +182,9 @@ fn supervise(services: &[Service]) -> Result<()> {
             }
         }
         // Without a child that ends nothing wakes this loop up, so it looks 20 times a second.
-        while let Ok(Some((pid, status))) = rustix::process::wait(rustix::process::WaitOptions::NOHANG) {
+        while let Ok(Some((pid, status))) =
+            rustix::process::wait(rustix::process::WaitOptions::NOHANG)
+        {
             if let Some(index) = running.remove(&pid.as_raw_nonzero().get()) {
                 let name = services.get(index).map_or("?", |s| s.name);
                 progress(format!("{name} ended: {status:?}"));
@@ -186,7 +201,10 @@ fn start(service: &Service) -> Result<i32> {
     }
     let log = PathBuf::from(format!("/var/log/{}.log", service.name));
     let out = fs::File::options().create(true).append(true).open(&log).at(&log)?;
-    let (program, args) = service.command.split_first().ok_or_else(|| Error::State("a service without a command".into()))?;
+    let (program, args) = service
+        .command
+        .split_first()
+        .ok_or_else(|| Error::State("a service without a command".into()))?;
     let child = Command::new(program)
         .args(args)
         .env("PATH", "/usr/local/bin:/usr/local/sbin:/usr/sbin:/usr/bin:/sbin:/bin")

@@ -5,7 +5,8 @@ use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use rcgen::{
-    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, SanType,
+    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
+    KeyUsagePurpose, SanType,
 };
 
 use crate::error::{At, Error, Result};
@@ -46,7 +47,11 @@ pub fn create(layout: &Layout) -> Result<()> {
     cluster.issue(&dir, "controller-manager", &client("system:kube-controller-manager", None))?;
     cluster.issue(&dir, "scheduler", &client("system:kube-scheduler", None))?;
     cluster.issue(&dir, "kube-proxy", &client("system:kube-proxy", None))?;
-    cluster.issue(&dir, "apiserver-kubelet-client", &client("kube-apiserver-kubelet-client", Some("system:masters")))?;
+    cluster.issue(
+        &dir,
+        "apiserver-kubelet-client",
+        &client("kube-apiserver-kubelet-client", Some("system:masters")),
+    )?;
     let etcd = Authority::load(&dir, "etcd-ca")?;
     etcd.issue(&dir, "apiserver-etcd-client", &client("kube-apiserver-etcd-client", None))?;
     // For etcdctl and the witness on the host.
@@ -69,7 +74,13 @@ pub fn create_for_node(layout: &Layout, options: &Options, node: &Node) -> Resul
     copy("etcd-ca.crt", "etcd/ca.crt", 0o644)?;
     copy("sa.pub", "sa.pub", 0o644)?;
     copy("sa.key", "sa.key", 0o600)?;
-    for client in ["controller-manager", "scheduler", "kube-proxy", "apiserver-kubelet-client", "apiserver-etcd-client"] {
+    for client in [
+        "controller-manager",
+        "scheduler",
+        "kube-proxy",
+        "apiserver-kubelet-client",
+        "apiserver-etcd-client",
+    ] {
         copy(&format!("{client}.crt"), &format!("{client}.crt"), 0o644)?;
         copy(&format!("{client}.key"), &format!("{client}.key"), 0o600)?;
     }
@@ -77,8 +88,16 @@ pub fn create_for_node(layout: &Layout, options: &Options, node: &Node) -> Resul
     let ip = node.ip();
     let cluster = Authority::load(&shared, "ca")?;
     let user = format!("system:node:{}", node.name);
-    cluster.issue(&pki, "kubelet-client", &Subject { name: &user, group: Some("system:nodes"), sans: &[] })?;
-    cluster.issue(&pki, "kubelet", &Subject { name: &user, group: None, sans: &[&ip, &node.name, "127.0.0.1"] })?;
+    cluster.issue(
+        &pki,
+        "kubelet-client",
+        &Subject { name: &user, group: Some("system:nodes"), sans: &[] },
+    )?;
+    cluster.issue(
+        &pki,
+        "kubelet",
+        &Subject { name: &user, group: None, sans: &[&ip, &node.name, "127.0.0.1"] },
+    )?;
     let nodes: Vec<_> = options.all().iter().map(Node::ip).collect();
     let mut sans = vec![
         LB_IP,
@@ -91,13 +110,21 @@ pub fn create_for_node(layout: &Layout, options: &Options, node: &Node) -> Resul
         "kubernetes.default.svc.cluster.local",
     ];
     sans.extend(nodes.iter().map(String::as_str));
-    cluster.issue(&pki, "apiserver", &Subject { name: "kube-apiserver", group: None, sans: &sans })?;
+    cluster.issue(
+        &pki,
+        "apiserver",
+        &Subject { name: "kube-apiserver", group: None, sans: &sans },
+    )?;
 
     // As kubeadm has it; boot etcd uses them, and a pivot by hand. The operator makes its own.
     let etcd = Authority::load(&shared, "etcd-ca")?;
     let sans = [ip.as_str(), "127.0.0.1", "localhost", &node.name];
     for file in ["server", "peer"] {
-        etcd.issue(&pki.join("etcd"), file, &Subject { name: &node.name, group: None, sans: &sans })?;
+        etcd.issue(
+            &pki.join("etcd"),
+            file,
+            &Subject { name: &node.name, group: None, sans: &sans },
+        )?;
     }
     Ok(())
 }
@@ -105,7 +132,11 @@ pub fn create_for_node(layout: &Layout, options: &Options, node: &Node) -> Resul
 fn create_authority(dir: &Path, file: &str, name: &str) -> Result<()> {
     let mut params = base(name, None)?;
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign, KeyUsagePurpose::DigitalSignature];
+    params.key_usages = vec![
+        KeyUsagePurpose::KeyCertSign,
+        KeyUsagePurpose::CrlSign,
+        KeyUsagePurpose::DigitalSignature,
+    ];
     let key = KeyPair::generate()?;
     let certificate = params.self_signed(&key)?;
     write(&dir.join(format!("{file}.crt")), certificate.pem(), 0o644)?;
@@ -152,7 +183,8 @@ impl Authority {
         let path = dir.join(format!("{file}.key"));
         let key = KeyPair::from_pem(&std::fs::read_to_string(&path).at(&path)?)?;
         let mut params = leaf(subject)?;
-        (params.not_before, params.not_after) = (rcgen::date_time_ymd(2020, 1, 1), rcgen::date_time_ymd(2021, 1, 1));
+        (params.not_before, params.not_after) =
+            (rcgen::date_time_ymd(2020, 1, 1), rcgen::date_time_ymd(2021, 1, 1));
         Ok(params.signed_by(&key, &self.issuer)?.pem())
     }
 }
@@ -204,7 +236,10 @@ pub fn rfc3339_now() -> String {
     let seconds = now.as_secs();
     let (year, month, day) = civil(i64::try_from(seconds / 86_400).unwrap_or(0));
     let (hour, minute, second) = (seconds / 3_600 % 24, seconds / 60 % 60, seconds % 60);
-    format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{:06}Z", now.subsec_micros())
+    format!(
+        "{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{:06}Z",
+        now.subsec_micros()
+    )
 }
 
 /// Days since 1970 as year, month and day (Howard Hinnant's `civil_from_days`).
@@ -218,7 +253,11 @@ fn civil(days: i64) -> (i32, u8, u8) {
     let day = doy - (153 * mp + 2) / 5 + 1;
     let month = if mp < 10 { mp + 3 } else { mp - 9 };
     let year = yoe + era * 400 + i64::from(month <= 2);
-    (i32::try_from(year).unwrap_or(2000), u8::try_from(month).unwrap_or(1), u8::try_from(day).unwrap_or(1))
+    (
+        i32::try_from(year).unwrap_or(2000),
+        u8::try_from(month).unwrap_or(1),
+        u8::try_from(day).unwrap_or(1),
+    )
 }
 
 #[cfg(test)]

@@ -32,8 +32,17 @@ const SPACE: u64 = 6 << 30;
 /// Free space for a cold build of Kubernetes.
 const SPACE_FOR_GO: u64 = 8 << 30;
 /// Modules that the bed uses, where the kernel has modules at all.
-const MODULES: [&str; 9] =
-    ["overlay", "br_netfilter", "veth", "nf_conntrack", "nft_compat", "xt_statistic", "xt_comment", "xt_conntrack", "sch_tbf"];
+const MODULES: [&str; 9] = [
+    "overlay",
+    "br_netfilter",
+    "veth",
+    "nf_conntrack",
+    "nft_compat",
+    "xt_statistic",
+    "xt_comment",
+    "xt_conntrack",
+    "sch_tbf",
+];
 
 fn found(program: &str) -> bool {
     let path = std::env::var("PATH").unwrap_or_default();
@@ -44,11 +53,14 @@ fn found(program: &str) -> bool {
 /// The folder of the CNI plug-ins.
 #[must_use]
 pub fn cni_dir() -> Option<&'static str> {
-    CNI.into_iter().find(|dir| Path::new(dir).join("bridge").is_file() && Path::new(dir).join("host-local").is_file())
+    CNI.into_iter().find(|dir| {
+        Path::new(dir).join("bridge").is_file() && Path::new(dir).join("host-local").is_file()
+    })
 }
 
 fn missing_packages() -> Vec<&'static str> {
-    let mut packages: Vec<_> = PROGRAMS.iter().filter(|(program, _)| !found(program)).map(|(_, p)| *p).collect();
+    let mut packages: Vec<_> =
+        PROGRAMS.iter().filter(|(program, _)| !found(program)).map(|(_, p)| *p).collect();
     if cni_dir().is_none() {
         packages.push("containernetworking-plugins");
     }
@@ -65,7 +77,9 @@ pub fn root() -> Result<()> {
     if rustix::process::geteuid().is_root() {
         return Ok(());
     }
-    Err(Error::Missing("  root: the bed makes namespaces, mounts, cgroups and a bridge; run it with sudo".into()))
+    Err(Error::Missing(
+        "  root: the bed makes namespaces, mounts, cgroups and a bridge; run it with sudo".into(),
+    ))
 }
 
 /// Checks everything before anything is changed, installs missing Debian packages, and lists all that is still missing.
@@ -90,11 +104,16 @@ pub fn check(layout: &Layout) -> Result<()> {
     let go = layout.cache()?.join("go");
     let built = std::fs::read_dir(&go).into_iter().flatten().flatten();
     let built = built.filter(|e| e.path().join(".complete").exists()).count() >= 2;
-    for (path, needed) in [(layout.dir.as_path(), SPACE), (Path::new("/"), if built { 0 } else { SPACE_FOR_GO })] {
+    for (path, needed) in
+        [(layout.dir.as_path(), SPACE), (Path::new("/"), if built { 0 } else { SPACE_FOR_GO })]
+    {
         let free = rustix::fs::statvfs(path).map(|s| s.f_bavail * s.f_frsize).unwrap_or(u64::MAX);
         if free < needed {
             let (free, needed) = (free >> 20, needed >> 20);
-            problems.push(format!("  disk space: {free} MiB free at {}, {needed} MiB needed", path.display()));
+            problems.push(format!(
+                "  disk space: {free} MiB free at {}, {needed} MiB needed",
+                path.display()
+            ));
         }
     }
     for line in run(&["ip", "-o", "-4", "address"]).unwrap_or_default().lines() {
@@ -102,8 +121,11 @@ pub fn check(layout: &Layout) -> Result<()> {
         let [_, device, _, address, ..] = fields.as_slice() else {
             continue;
         };
-        if *device != BRIDGE && ["10.83.0.", "10.244."].iter().any(|ours| address.starts_with(ours)) {
-            problems.push(format!("  the networks 10.83.0.0/24 and 10.244.0.0/16 for itself: {device} has {address}"));
+        if *device != BRIDGE && ["10.83.0.", "10.244."].iter().any(|ours| address.starts_with(ours))
+        {
+            problems.push(format!(
+                "  the networks 10.83.0.0/24 and 10.244.0.0/16 for itself: {device} has {address}"
+            ));
         }
     }
     for module in MODULES {
@@ -126,7 +148,11 @@ fn install(packages: &[&str]) -> Result<()> {
     let apt = |args: &[&str]| {
         let mut command = Command::new("apt-get");
         // RUNLEVEL=1 keeps the packages' own services from starting.
-        command.args(["-q", "-y"]).args(args).env("DEBIAN_FRONTEND", "noninteractive").env("RUNLEVEL", "1");
+        command
+            .args(["-q", "-y"])
+            .args(args)
+            .env("DEBIAN_FRONTEND", "noninteractive")
+            .env("RUNLEVEL", "1");
         command.stderr(std::process::Stdio::null());
         run_long(command, &format!("apt-get {}", args.join(" ")))
     };
@@ -160,14 +186,19 @@ pub fn raise_sysctls() -> Result<()> {
     }
     let saved: std::collections::BTreeMap<_, _> = SYSCTLS
         .iter()
-        .filter_map(|name| Some((*name, std::fs::read_to_string(Path::new("/proc/sys").join(name)).ok()?)))
+        .filter_map(|name| {
+            Some((*name, std::fs::read_to_string(Path::new("/proc/sys").join(name)).ok()?))
+        })
         .collect();
     let file = Path::new(crate::layout::RUN).join("sysctls.json");
     if !file.exists() {
-        let text = serde_json::to_string(&saved).map_err(|source| Error::Json { what: file.display().to_string(), source })?;
+        let text = serde_json::to_string(&saved)
+            .map_err(|source| Error::Json { what: file.display().to_string(), source })?;
         crate::layout::write(&file, text, 0o644)?;
     }
-    for (name, wanted) in [("fs/inotify/max_user_instances", 8_192_u64), ("fs/inotify/max_user_watches", 1 << 20)] {
+    for (name, wanted) in
+        [("fs/inotify/max_user_instances", 8_192_u64), ("fs/inotify/max_user_watches", 1 << 20)]
+    {
         let now = saved.get(name).and_then(|v| v.trim().parse::<u64>().ok()).unwrap_or(0);
         if now < wanted {
             let path = Path::new("/proc/sys").join(name);
@@ -181,7 +212,8 @@ pub fn raise_sysctls() -> Result<()> {
 pub fn restore_sysctls() {
     let file = Path::new(crate::layout::RUN).join("sysctls.json");
     let text = std::fs::read_to_string(&file).unwrap_or_default();
-    let saved: std::collections::BTreeMap<String, String> = serde_json::from_str(&text).unwrap_or_default();
+    let saved: std::collections::BTreeMap<String, String> =
+        serde_json::from_str(&text).unwrap_or_default();
     for (name, value) in saved {
         let path = Path::new("/proc/sys").join(&name);
         let changed = std::fs::read_to_string(&path).is_ok_and(|now| now != value);

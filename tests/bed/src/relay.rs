@@ -11,11 +11,17 @@ use crate::{binaries, cmd};
 pub const RELAY_URL: &str = "https://127.0.0.1:2384";
 
 /// Runs `etcd-operator relay install` on the disk of a node that is off, if the bed's API servers are relayed.
-pub(crate) fn install(layout: &Layout, options: &Options, node: &Node, endpoints: &[String]) -> Result<()> {
+pub(crate) fn install(
+    layout: &Layout,
+    options: &Options,
+    node: &Node,
+    endpoints: &[String],
+) -> Result<()> {
     if options.api_server_etcd != ApiServerEtcd::Relay {
         return Ok(());
     }
-    let mut command: Vec<OsString> = vec![operator(options)?.into(), "relay".into(), "install".into()];
+    let mut command: Vec<OsString> =
+        vec![operator(options)?.into(), "relay".into(), "install".into()];
     let flags: [(&str, OsString); 6] = [
         ("--host-root", layout.disk(node, "").into()),
         ("--node", node.name.clone().into()),
@@ -31,6 +37,9 @@ pub(crate) fn install(layout: &Layout, options: &Options, node: &Node, endpoints
 /// The operator that was built with this `bed`, as the demo's is; a test takes the one that cargo built last.
 fn operator(options: &Options) -> Result<PathBuf> {
     let name = options.operator.package();
-    let beside = std::env::current_exe().ok().map(|own| own.with_file_name(name)).filter(|path| path.is_file());
+    let beside = std::env::current_exe()
+        .ok()
+        .map(|own| own.with_file_name(name))
+        .filter(|path| path.is_file());
     beside.map_or_else(|| binaries::built(name), Ok)
 }

@@ -30,7 +30,8 @@ impl SmallDisk {
 
     fn mounted(&self, how: &str, mebibytes: u32) -> Result<()> {
         let options = format!("{how},size={mebibytes}m");
-        run(&["mount", "-t", "tmpfs", "-o", &options, "etcdbed-small", &self.0.to_string_lossy()]).map(drop)
+        run(&["mount", "-t", "tmpfs", "-o", &options, "etcdbed-small", &self.0.to_string_lossy()])
+            .map(drop)
     }
 
     /// Where it is mounted.

@@ -1,6 +1,11 @@
 //! Object stores for the tests of backups, each with TLS and a CA of its own: a real server that speaks S3 (versitygw over a directory), Microsoft's
 //! emulator of Azure's Blob Storage (azurite), and Google's Cloud Storage, whose XML API is that of S3 behind another door (`tests/bed/go/gcs`).
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing, reason = "a test ends by it")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    clippy::indexing_slicing,
+    reason = "a test ends by it"
+)]
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -54,9 +59,14 @@ impl Server {
         let dir = tempfile::tempdir().unwrap();
         let mut params = rcgen::CertificateParams::new(Vec::new()).unwrap();
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
-        let issuer = rcgen::CertifiedIssuer::self_signed(params, rcgen::KeyPair::generate().unwrap()).unwrap();
+        let issuer =
+            rcgen::CertifiedIssuer::self_signed(params, rcgen::KeyPair::generate().unwrap())
+                .unwrap();
         let key = rcgen::KeyPair::generate().unwrap();
-        let leaf = rcgen::CertificateParams::new(vec![ip.to_owned()]).unwrap().signed_by(&key, &issuer).unwrap();
+        let leaf = rcgen::CertificateParams::new(vec![ip.to_owned()])
+            .unwrap()
+            .signed_by(&key, &issuer)
+            .unwrap();
         std::fs::write(dir.path().join("tls.crt"), leaf.pem()).unwrap();
         std::fs::write(dir.path().join("tls.key"), key.serialize_pem()).unwrap();
         for sub in [&format!("data/{BUCKET}"), "meta"] {
@@ -64,7 +74,14 @@ impl Server {
         }
         let port = std::net::TcpListener::bind((ip, 0)).unwrap().local_addr().unwrap().port();
         let behind = (speaks == Speaks::Google).then(|| Box::new(Self::up(ip)));
-        let mut server = Self { speaks, dir, address: format!("{ip}:{port}"), ca: issuer.pem(), process: None, behind };
+        let mut server = Self {
+            speaks,
+            dir,
+            address: format!("{ip}:{port}"),
+            ca: issuer.pem(),
+            process: None,
+            behind,
+        };
         server.start();
         server
     }
@@ -98,20 +115,44 @@ impl Server {
         let (ip, port) = self.address.rsplit_once(':').unwrap();
         match (self.speaks, &self.behind) {
             (Speaks::Azure, _) => {
-                command.arg("node").arg(binaries::azurite(&layout).unwrap()).args(["--silent", "--disableTelemetry"]);
-                command.args(["--blobHost", ip, "--blobPort", port, "--location"]).arg(self.path("data"));
+                command
+                    .arg("node")
+                    .arg(binaries::azurite(&layout).unwrap())
+                    .args(["--silent", "--disableTelemetry"]);
+                command
+                    .args(["--blobHost", ip, "--blobPort", port, "--location"])
+                    .arg(self.path("data"));
                 command.env("AZURITE_ACCOUNTS", format!("{ID}:{AZURE_KEY}"));
             }
             (Speaks::Google, Some(behind)) => {
-                command.arg(binaries::own(&layout, "gcs").unwrap().join("gcs")).args(["--listen", &self.address]);
-                command.args(["--store", &behind.endpoint(), "--store-ca"]).arg(self.path("store-ca.crt"));
-                command.arg("--account").arg(self.path("account.json")).env("STORE_ID", ID).env("STORE_SECRET", SECRET);
+                command
+                    .arg(binaries::own(&layout, "gcs").unwrap().join("gcs"))
+                    .args(["--listen", &self.address]);
+                command
+                    .args(["--store", &behind.endpoint(), "--store-ca"])
+                    .arg(self.path("store-ca.crt"));
+                command
+                    .arg("--account")
+                    .arg(self.path("account.json"))
+                    .env("STORE_ID", ID)
+                    .env("STORE_SECRET", SECRET);
                 std::fs::write(self.path("store-ca.crt"), &behind.ca).unwrap();
             }
             (Speaks::S3 | Speaks::Google, _) => {
-                let bin = std::env::var("S3_BIN").expect("S3_BIN: the folder that tests/tools.sh s3 prints");
+                let bin = std::env::var("S3_BIN")
+                    .expect("S3_BIN: the folder that tests/tools.sh s3 prints");
                 command.arg(Path::new(&bin).join("versitygw"));
-                command.args(["--access", ID, "--secret", SECRET, "--region", "us-east-1", "--quiet", "--port", &self.address]);
+                command.args([
+                    "--access",
+                    ID,
+                    "--secret",
+                    SECRET,
+                    "--region",
+                    "us-east-1",
+                    "--quiet",
+                    "--port",
+                    &self.address,
+                ]);
             }
         }
         command.arg("--cert").arg(self.path("tls.crt")).arg("--key").arg(self.path("tls.key"));
@@ -123,14 +164,20 @@ impl Server {
 
     /// Starts it again.
     pub fn start(&mut self) {
-        let log = std::fs::File::options().create(true).append(true).open(self.path("log")).unwrap();
+        let log =
+            std::fs::File::options().create(true).append(true).open(self.path("log")).unwrap();
         let mut command = self.command();
         command.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log);
         self.process = Some(command.spawn().unwrap());
         let began = Instant::now();
         while std::net::TcpStream::connect(&self.address).is_err() {
             let log = || std::fs::read_to_string(self.path("log")).unwrap_or_default();
-            assert!(began.elapsed() < Duration::from_secs(30), "the {:?} server does not listen: {}", self.speaks, log());
+            assert!(
+                began.elapsed() < Duration::from_secs(30),
+                "the {:?} server does not listen: {}",
+                self.speaks,
+                log()
+            );
             std::thread::sleep(Duration::from_millis(50));
         }
     }

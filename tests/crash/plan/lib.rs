@@ -125,7 +125,10 @@ impl Shared {
     /// When the record cannot be read.
     pub fn met(&self) -> io::Result<Vec<Met>> {
         match fs::read_to_string(self.file("met.jsonl")) {
-            Ok(text) => text.lines().map(|line| serde_json::from_str(line).map_err(io::Error::from)).collect(),
+            Ok(text) => text
+                .lines()
+                .map(|line| serde_json::from_str(line).map_err(io::Error::from))
+                .collect(),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
             Err(error) => Err(error),
         }
@@ -169,7 +172,13 @@ impl Shared {
     ///
     /// # Errors
     /// When the folder cannot be read or written.
-    pub fn take(&self, role: Role, when: When, call: &str, number: u64) -> io::Result<Option<Fault>> {
+    pub fn take(
+        &self,
+        role: Role,
+        when: When,
+        call: &str,
+        number: u64,
+    ) -> io::Result<Option<Fault>> {
         let is_due = |e: &Entry| e.role == role && e.when == when && call.starts_with(&e.call);
         // Without the lock, as almost no call is one.
         if !self.left()?.iter().any(is_due) {
@@ -247,7 +256,11 @@ mod tests {
 
         let take = |role, when, call| shared.take(role, when, call, 7).unwrap();
         assert_eq!(take(Role::Agent, When::Before, "MemberAdd x"), None, "another role's");
-        assert_eq!(take(Role::Controller, When::After, "MemberAdd x"), None, "the other side of the call");
+        assert_eq!(
+            take(Role::Controller, When::After, "MemberAdd x"),
+            None,
+            "the other side of the call"
+        );
         assert_eq!(take(Role::Controller, When::Before, "MemberAdd x"), Some(Fault::Die));
         assert_eq!(take(Role::Controller, When::Before, "MemberAdd x"), None, "once");
         assert!(!shared.holds(0));

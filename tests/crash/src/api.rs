@@ -23,7 +23,11 @@ pub fn client(inner: Client, door: Door) -> Client {
 /// `PUT etcdclusters/kube-etcd/status`, `WATCH etcdmembers`.
 fn name(request: &Request<Body>) -> String {
     let is_watch = request.uri().query().is_some_and(|q| q.split('&').any(|p| p == "watch=true"));
-    let verb = if is_watch { &Method::from_bytes(b"WATCH").unwrap_or(Method::GET) } else { request.method() };
+    let verb = if is_watch {
+        &Method::from_bytes(b"WATCH").unwrap_or(Method::GET)
+    } else {
+        request.method()
+    };
     format!("{verb} {}", resource(request.uri().path()))
 }
 

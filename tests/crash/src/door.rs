@@ -30,7 +30,8 @@ impl Door {
     /// The door of a process.
     #[must_use]
     pub fn new(role: Role, shared: Shared) -> Self {
-        let state = State { role, shared, calls: AtomicU64::new(0), stands_still: AtomicUsize::new(NONE) };
+        let state =
+            State { role, shared, calls: AtomicU64::new(0), stands_still: AtomicUsize::new(NONE) };
         Self(Arc::new(state))
     }
 
@@ -73,11 +74,15 @@ impl Door {
                 std::process::exit(KILLED);
             }
             Ok(Some(Fault::Hold(index))) => {
-                eprintln!("etcd-operator-crash: {role:?} stands still {when:?} its call {number}, {name}");
+                eprintln!(
+                    "etcd-operator-crash: {role:?} stands still {when:?} its call {number}, {name}"
+                );
                 self.0.stands_still.store(index, Ordering::SeqCst);
             }
             Ok(None) => {}
-            Err(error) => eprintln!("etcd-operator-crash: the scenario's folder cannot be used: {error}"),
+            Err(error) => {
+                eprintln!("etcd-operator-crash: the scenario's folder cannot be used: {error}")
+            }
         }
     }
 

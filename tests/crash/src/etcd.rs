@@ -28,8 +28,16 @@ impl Dial for Doors {
         })
     }
 
-    fn peer_hash<'a>(&'a self, peer_url: &'a str, tls: &'a Tls, cluster: ClusterId, revision: i64) -> Answer<'a, HashKv> {
-        Box::pin(async move { self.0.call("PeerHash", Grpc.peer_hash(peer_url, tls, cluster, revision)).await })
+    fn peer_hash<'a>(
+        &'a self,
+        peer_url: &'a str,
+        tls: &'a Tls,
+        cluster: ClusterId,
+        revision: i64,
+    ) -> Answer<'a, HashKv> {
+        Box::pin(async move {
+            self.0.call("PeerHash", Grpc.peer_hash(peer_url, tls, cluster, revision)).await
+        })
     }
 
     fn is_closed(&self, address: SocketAddr) -> BoxFuture<'_, bool> {
@@ -57,7 +65,11 @@ impl Endpoint for Behind {
         self.call("Status", self.inner.status(limit))
     }
 
-    fn get<'a>(&'a self, key: &'a str, limit: Duration) -> Answer<'a, (ClusterId, Option<Vec<u8>>)> {
+    fn get<'a>(
+        &'a self,
+        key: &'a str,
+        limit: Duration,
+    ) -> Answer<'a, (ClusterId, Option<Vec<u8>>)> {
         self.call("Range", self.inner.get(key, limit))
     }
 

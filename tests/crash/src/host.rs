@@ -32,7 +32,13 @@ impl Host for Node {
         &self.dial
     }
 
-    fn signal(&self, proc: &Path, pid: i32, endpoint: SocketAddr, signal: Signal) -> std::io::Result<Signalled> {
+    fn signal(
+        &self,
+        proc: &Path,
+        pid: i32,
+        endpoint: SocketAddr,
+        signal: Signal,
+    ) -> std::io::Result<Signalled> {
         let name = match signal {
             Signal::TERM => "signal TERM",
             Signal::KILL => "signal KILL",

@@ -53,9 +53,11 @@ async fn run_agent(mut args: AgentArgs) -> Result<(), AgentError> {
     if has_short_timers() {
         args.roll_out_timeout = short::ROLL_OUT_TIMEOUT;
     }
-    let servers =
-        ApiServers::connect(&ClientOptions { api_servers: args.api_servers.clone(), kubeconfig: args.kubeconfig.clone() })
-            .await?;
+    let servers = ApiServers::connect(&ClientOptions {
+        api_servers: args.api_servers.clone(),
+        kubeconfig: args.kubeconfig.clone(),
+    })
+    .await?;
     let door = Door::new(Role::Agent, Shared::at(SHARED));
     let client = api::client(servers.client(), door.clone());
     let behind = ApiServers::one(&servers.current(), client, servers.namespace());

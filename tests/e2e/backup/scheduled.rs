@@ -43,7 +43,8 @@ fn files(stage: &Stage, status: &Value) -> Vec<(Node, PathBuf)> {
     let copies = status["newest"].as_array().unwrap();
     let file = |copy: &Value| {
         let node = stage.bed.options().node(copy["node"].as_str().unwrap()).unwrap();
-        let file = stage.bed.layout.disk(&node, copy["path"].as_str().unwrap().trim_start_matches('/'));
+        let file =
+            stage.bed.layout.disk(&node, copy["path"].as_str().unwrap().trim_start_matches('/'));
         (node, file)
     };
     copies.iter().map(file).collect()
@@ -51,8 +52,16 @@ fn files(stage: &Stage, status: &Value) -> Vec<(Node, PathBuf)> {
 
 /// The operator's own command; what it printed if it succeeded, else what it complained of.
 fn snapshot(stage: &Stage, args: &[&str]) -> Result<String, String> {
-    let out = Command::new(stage.bed.layout.bin("etcd-operator")).arg("snapshot").args(args).output().unwrap();
-    if out.status.success() { Ok(String::from_utf8(out.stdout).unwrap()) } else { Err(text_of(&out)) }
+    let out = Command::new(stage.bed.layout.bin("etcd-operator"))
+        .arg("snapshot")
+        .args(args)
+        .output()
+        .unwrap();
+    if out.status.success() {
+        Ok(String::from_utf8(out.stdout).unwrap())
+    } else {
+        Err(text_of(&out))
+    }
 }
 
 /// What etcdutl makes of a backup: revision and number of keys of a cluster that begins from it.
@@ -79,7 +88,11 @@ fn restored(stage: &Stage, file: &std::path::Path) -> (u64, u64) {
     );
     let why = snapshot(stage, &restore).unwrap_err();
     assert!(why.contains("already exists"), "{why}");
-    let out = Command::new(&etcdutl).args(["snapshot", "status", "-w", "json"]).arg(&db).output().unwrap();
+    let out = Command::new(&etcdutl)
+        .args(["snapshot", "status", "-w", "json"])
+        .arg(&db)
+        .output()
+        .unwrap();
     let said: Value = serde_json::from_slice(&out.stdout).unwrap();
     (said["revision"].as_u64().unwrap(), said["totalKey"].as_u64().unwrap())
 }
@@ -91,8 +104,15 @@ fn backups_lie_on_two_nodes_are_whole_and_are_not_more_than_wanted() {
 
     // While all is well there is nothing to recover, as each node's own binary says.
     let cp1 = stage.bed.options().node("cp1").unwrap();
-    let said = node::exec(&cp1, &["/var/lib/etcd-operator/kube-system/kube-etcd/bin/keeper", "recover", "inspect"]).unwrap();
-    assert!(said.contains("the cluster has quorum with 3 members") && said.contains("cp1-1"), "{said}");
+    let said = node::exec(
+        &cp1,
+        &["/var/lib/etcd-operator/kube-system/kube-etcd/bin/keeper", "recover", "inspect"],
+    )
+    .unwrap();
+    assert!(
+        said.contains("the cluster has quorum with 3 members") && said.contains("cp1-1"),
+        "{said}"
+    );
 
     // At once, under writes.
     let mut once = Value::Null;
@@ -108,24 +128,38 @@ fn backups_lie_on_two_nodes_are_whole_and_are_not_more_than_wanted() {
     assert_eq!(once["reason"], "Verified", "{once:#}");
     let taken = files(&stage, &once);
     assert_eq!(taken.len(), 2, "{once:#}");
-    assert!(taken.iter().all(|(node, _)| node.name != leader), "followers: {once:#}, led by {leader}");
+    assert!(
+        taken.iter().all(|(node, _)| node.name != leader),
+        "followers: {once:#}, led by {leader}"
+    );
     for ((_, file), copy) in taken.iter().zip(once["newest"].as_array().unwrap()) {
         let (revision, keys) = restored(&stage, file);
-        assert!(revision >= copy["revision"].as_u64().unwrap() && keys > 100, "{revision}, {keys} of {copy}");
+        assert!(
+            revision >= copy["revision"].as_u64().unwrap() && keys > 100,
+            "{revision}, {keys} of {copy}"
+        );
     }
     println!(
         "== one backup on two followers: revision {}, {} of {} bytes",
         once["etcdRevision"], once["newest"][0]["bytes"], once["newest"][0]["dbBytes"]
     );
 
-    let events =
-        ["get", "events", "-n", NAMESPACE, "--field-selector=involvedObject.name=once", "-o", "jsonpath={.items[*].reason}"];
+    let events = [
+        "get",
+        "events",
+        "-n",
+        NAMESPACE,
+        "--field-selector=involvedObject.name=once",
+        "-o",
+        "jsonpath={.items[*].reason}",
+    ];
     stage.until("an Event tells of it", LIMIT, || kubectl(&stage, &events).contains("Verified"));
 
     // The command for a node without an API.
     let (_, file) = &taken[0];
     let dir = file.parent().unwrap().to_string_lossy().into_owned();
-    let listed: Value = serde_json::from_str(&snapshot(&stage, &["list", &dir, "-o", "json"]).unwrap()).unwrap();
+    let listed: Value =
+        serde_json::from_str(&snapshot(&stage, &["list", &dir, "-o", "json"]).unwrap()).unwrap();
     assert_eq!(listed[0]["manifest"]["cluster"], "kube-etcd", "{listed:#}");
     assert_eq!(listed[0]["sha256"], once["newest"][0]["sha256"], "{listed:#}");
     snapshot(&stage, &["verify", &dir]).unwrap();
@@ -144,29 +178,65 @@ fn backups_lie_on_two_nodes_are_whole_and_are_not_more_than_wanted() {
     let spec = json!({"clusterName": "kube-etcd", "node": {"copies": 3}, "backupPolicy": {"backupIntervalInSecond": 60, "maxBackups": 2}});
     post(&stage, "often", &spec);
     until(&stage, "often", "three times", |s| {
-        s["newest"].as_array().is_some_and(|all| all.len() == 3 && all.iter().all(|c| c["kept"] == 2))
+        s["newest"]
+            .as_array()
+            .is_some_and(|all| all.len() == 3 && all.iter().all(|c| c["kept"] == 2))
     });
-    kubectl(&stage, &["patch", "etcdbackup", "often", "-n", NAMESPACE, "--type=merge", "-p", r#"{"spec":{"suspend":true}}"#]);
+    kubectl(
+        &stage,
+        &[
+            "patch",
+            "etcdbackup",
+            "often",
+            "-n",
+            NAMESPACE,
+            "--type=merge",
+            "-p",
+            r#"{"spec":{"suspend":true}}"#,
+        ],
+    );
 
     // An agent that is killed in the middle of it begins anew; a controller that dies, too.
     for node in ["cp1", "cp2", "cp3"] {
         let node = stage.bed.options().node(node).unwrap();
-        let dir = stage.bed.layout.disk(&node, &format!("var/lib/etcd-operator/{NAMESPACE}/kube-etcd/backups/often"));
-        let names: Vec<String> = std::fs::read_dir(dir).unwrap().map(|e| e.unwrap().file_name().into_string().unwrap()).collect();
+        let dir = stage
+            .bed
+            .layout
+            .disk(&node, &format!("var/lib/etcd-operator/{NAMESPACE}/kube-etcd/backups/often"));
+        let names: Vec<String> = std::fs::read_dir(dir)
+            .unwrap()
+            .map(|e| e.unwrap().file_name().into_string().unwrap())
+            .collect();
         assert!(names.len() <= 6, "at most one more than wanted, while it is taken: {names:?}");
     }
     post(&stage, "killed", &json!({"clusterName": "kube-etcd"}));
     kubectl(
         &stage,
-        &["delete", "pods", "-n", NAMESPACE, "-l", "app.kubernetes.io/name=etcd-operator", "--force", "--grace-period=0"],
+        &[
+            "delete",
+            "pods",
+            "-n",
+            NAMESPACE,
+            "-l",
+            "app.kubernetes.io/name=etcd-operator",
+            "--force",
+            "--grace-period=0",
+        ],
     );
     until(&stage, "killed", "taken all the same", |s| s["succeeded"] == true);
 
     // What cannot be done is said.
     post(&stage, "nowhere", &json!({"clusterName": "another"}));
     let said = until(&stage, "nowhere", "refused", |s| s["reason"] == "ClusterNotFound");
-    assert!(said["message"].as_str().unwrap().contains("another") && said["succeeded"] == false, "{said:#}");
-    post(&stage, "never", &json!({"clusterName": "kube-etcd", "backupPolicy": {"schedule": "0 0 30 2 *"}}));
+    assert!(
+        said["message"].as_str().unwrap().contains("another") && said["succeeded"] == false,
+        "{said:#}"
+    );
+    post(
+        &stage,
+        "never",
+        &json!({"clusterName": "kube-etcd", "backupPolicy": {"schedule": "0 0 30 2 *"}}),
+    );
     until(&stage, "never", "refused", |s| s["reason"] == "ScheduleInvalid");
 
     in_a_bucket(&stage);
@@ -201,6 +271,9 @@ fn in_a_bucket(stage: &Stage) {
     println!("== a backup in a bucket: {path}");
     let file = server.path("data").join(path.trim_start_matches("s3://"));
     let (revision, keys) = restored(stage, &file);
-    assert!(revision >= said["etcdRevision"].as_u64().unwrap() && keys > 100, "{revision}, {keys}: {said:#}");
+    assert!(
+        revision >= said["etcdRevision"].as_u64().unwrap() && keys > 100,
+        "{revision}, {keys}: {said:#}"
+    );
     until(stage, "down", "taken once the store is there again", |s| s["reason"] == "Verified");
 }

@@ -24,7 +24,9 @@ fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
 fn faults_bite_and_heal() {
     let layout = Layout::find(None).unwrap();
     down(&layout).unwrap();
-    let bed = TestBed::new(Bed::up(layout, Options { boot_node: "cp3".into(), ..Options::default() }).unwrap());
+    let bed = TestBed::new(
+        Bed::up(layout, Options { boot_node: "cp3".into(), ..Options::default() }).unwrap(),
+    );
     let options = bed.options().clone();
     let [cp1, cp2, cp3] = [1, 2, 3].map(Node::new);
 
@@ -47,7 +49,9 @@ fn faults_bite_and_heal() {
     faults::signal(&cp3, Process::BootEtcd, Signal::Pause).unwrap();
     assert!(bed.kubectl(&["get", "configmaps", "-n", "default", "--request-timeout=2s"]).is_err());
     faults::signal(&cp3, Process::BootEtcd, Signal::Resume).unwrap();
-    eventually("the API reads again", || bed.kubectl(&["get", "configmaps", "-n", "default"]).is_ok());
+    eventually("the API reads again", || {
+        bed.kubectl(&["get", "configmaps", "-n", "default"]).is_ok()
+    });
     assert_eq!(faults::find(&cp3, Process::BootEtcd).unwrap(), before);
     assert!(faults::find(&cp1, Process::BootEtcd).unwrap().is_empty());
 

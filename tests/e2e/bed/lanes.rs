@@ -8,7 +8,10 @@ use etcd_operator_bed::{Layout, down, lane};
 fn in_lane(number: &str, script: &str) -> Command {
     let bed = etcd_operator_bed::binaries::built("bed").unwrap();
     let mut command = Command::new(&bed);
-    command.args(["lane", number, "--", "bash", "-ec", script]).env("BED", bed).env("BED_NODES", "1");
+    command
+        .args(["lane", number, "--", "bash", "-ec", script])
+        .env("BED", bed)
+        .env("BED_NODES", "1");
     command
 }
 
@@ -25,7 +28,8 @@ fn lanes_are_apart() {
     let mut input = first.stdin.take().unwrap();
     let mut said = BufReader::new(first.stdout.take().unwrap()).lines().map(Result::unwrap);
     assert_eq!(said.next().unwrap(), "up");
-    let second = in_lane("2", r#""$BED" up; "$BED" power-cut --all; "$BED" down; exit 7"#).status().unwrap();
+    let second =
+        in_lane("2", r#""$BED" up; "$BED" power-cut --all; "$BED" down; exit 7"#).status().unwrap();
     writeln!(input).unwrap();
     let status = said.next().unwrap();
     down(&layout).unwrap();

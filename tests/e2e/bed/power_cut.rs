@@ -36,7 +36,9 @@ fn all_nodes_lose_power_and_the_api_comes_back() {
     let bed = TestBed::new(Bed::up(layout.clone(), Options::default()).unwrap());
     // A static pod's mirror is posted some time after its node is Ready.
     wait_for("boot's pod to show", Duration::from_secs(60), "bed status", || {
-        let pods = bed.kubectl(&["get", "pods", "-n", "kube-system", "-o", "name"]).map_err(|e| e.to_string())?;
+        let pods = bed
+            .kubectl(&["get", "pods", "-n", "kube-system", "-o", "name"])
+            .map_err(|e| e.to_string())?;
         if pods.contains("boot-etcd-cp1") { Ok(()) } else { Err(pods) }
     })
     .unwrap();
@@ -63,7 +65,8 @@ fn all_nodes_lose_power_and_the_api_comes_back() {
 
     // The smallest and the largest.
     for nodes in [1, 5] {
-        let bed = TestBed::new(Bed::up(layout.clone(), Options { nodes, ..Options::default() }).unwrap());
+        let bed =
+            TestBed::new(Bed::up(layout.clone(), Options { nodes, ..Options::default() }).unwrap());
         assert_eq!(bed.status().unwrap().nodes.iter().filter(|n| n.on).count(), usize::from(nodes));
         drop(bed);
         assert_eq!(remains(), Vec::<String>::new(), "left behind by {nodes} node(s)");

@@ -10,7 +10,11 @@ fn the_witness_sees_a_pivot_that_does_not_wait_for_clients() {
     let stage = Stage::with_boot_on("cp1");
     // The API server's channels to the seats must sit in a long backoff: a minute of refusals.
     std::thread::sleep(std::time::Duration::from_secs(60));
-    let verdict = stage.under_witness(Some(3), |_| {}, || stage.by_hand(3, &[("BLUNT", "1"), ("PARALLEL", "1")]));
+    let verdict = stage.under_witness(
+        Some(3),
+        |_| {},
+        || stage.by_hand(3, &[("BLUNT", "1"), ("PARALLEL", "1")]),
+    );
     let blind = verdict.writes.failed == 0 && verdict.writes.longest_gap_ms < BLUNT_GAP_MS;
     assert!(!blind, "the witness saw nothing: longest gap {} ms", verdict.writes.longest_gap_ms);
 }

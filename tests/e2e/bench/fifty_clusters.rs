@@ -40,9 +40,11 @@ fn fifty_clusters_settle_and_rest() {
 
     let nodes = stage.bed.options().all();
     let boot = stage.bed.options().boot().unwrap();
-    let written = || audited(&stage, &boot).into_iter().filter(|r| !r.contains("leases")).collect::<Vec<_>>();
+    let written =
+        || audited(&stage, &boot).into_iter().filter(|r| !r.contains("leases")).collect::<Vec<_>>();
     // A Service and its EndpointSlice are applied anew every 5 min, in case that somebody changed them.
-    let is_look = |request: &String| request.contains("/services/") || request.contains("/endpointslices/");
+    let is_look =
+        |request: &String| request.contains("/services/") || request.contains("/endpointslices/");
     let writes = || written().iter().filter(|r| !is_look(r)).count();
     stage.until("the operator's last write", LIMIT, || {
         let before = writes();
@@ -58,9 +60,14 @@ fn fifty_clusters_settle_and_rest() {
     println!("  Nodes: {lists} lists, and {watches} watches renewed (each lasts 200 s)");
     assert!(lists == 0 && watches <= 1);
     let (now, uses) = (counters(&nodes), used(&nodes));
-    let (looks, writes): (Vec<_>, Vec<_>) = written().split_off(before).into_iter().partition(is_look);
+    let (looks, writes): (Vec<_>, Vec<_>) =
+        written().split_off(before).into_iter().partition(is_look);
     assert_eq!(writes, Vec::<String>::new(), "written at rest");
-    assert_eq!(looks.iter().collect::<BTreeSet<_>>().len(), looks.len(), "applied twice at rest: {looks:?}");
+    assert_eq!(
+        looks.iter().collect::<BTreeSet<_>>().len(),
+        looks.len(),
+        "applied twice at rest: {looks:?}"
+    );
     let all = f64::from(CLUSTERS + 1);
     let done = |name: &str| now[name] - calls[name];
     for name in [
@@ -68,13 +75,23 @@ fn fifty_clusters_settle_and_rest() {
         "etcd_operator_api_call_duration_seconds_count",
         "etcd_operator_etcd_call_duration_seconds_count",
     ] {
-        println!("  {name}: {:.1} per cluster and minute", done(name) / all / AT_REST.as_secs_f64() * 60.0);
+        println!(
+            "  {name}: {:.1} per cluster and minute",
+            done(name) / all / AT_REST.as_secs_f64() * 60.0
+        );
     }
     let passes = done("etcd_operator_passes_total") / all;
-    assert!(passes > 0.0 && passes < PASSES, "{passes} passes per cluster in {} s", AT_REST.as_secs());
+    assert!(
+        passes > 0.0 && passes < PASSES,
+        "{passes} passes per cluster in {} s",
+        AT_REST.as_secs()
+    );
     for (process, (rss, cpu)) in uses.iter().filter(|(process, _)| !process.starts_with("Keeper")) {
         let spent = cpu - usage.get(process).map_or(0.0, |(_, before)| *before);
-        println!("  {process}: {rss:.0} MiB resident, {:.2} % of a core", 100.0 * spent / AT_REST.as_secs_f64());
+        println!(
+            "  {process}: {rss:.0} MiB resident, {:.2} % of a core",
+            100.0 * spent / AT_REST.as_secs_f64()
+        );
     }
 
     // One among them is still looked after, and one ends.

@@ -27,7 +27,9 @@ impl Who {
     /// The relay comes with the operator, unless make has `BED_RELAY=off`.
     fn stage(self, nodes: u8) -> Stage {
         match self {
-            Who::Operator if std::env::var("API_SERVER_ETCD").as_deref() != Ok("all") => Stage::relayed(nodes),
+            Who::Operator if std::env::var("API_SERVER_ETCD").as_deref() != Ok("all") => {
+                Stage::relayed(nodes)
+            }
             Who::Human | Who::Operator => Stage::on(nodes),
         }
     }
@@ -53,7 +55,10 @@ impl Who {
             Who::Operator => "kube-system/kube-etcd",
         };
         let member = stage.members().into_iter().find(|m| m.starts_with(node)).expect("its member");
-        stage.bed.layout.disk(&stage.bed.options().node(node).unwrap(), &format!("var/lib/etcd/{folder}/{member}"))
+        stage.bed.layout.disk(
+            &stage.bed.options().node(node).unwrap(),
+            &format!("var/lib/etcd/{folder}/{member}"),
+        )
     }
 }
 
@@ -67,7 +72,9 @@ fn measured(stage: &Stage, rate: u32, act: impl FnOnce()) -> Verdict {
         },
         act,
     );
-    let log = |node| ["etcd-by-hand", "etcd-kube-etcd"].map(|pod| stage.pod_log(&node, pod, UNIX_EPOCH)).concat();
+    let log = |node| {
+        ["etcd-by-hand", "etcd-kube-etcd"].map(|pod| stage.pod_log(&node, pod, UNIX_EPOCH)).concat()
+    };
     let logs = || stage.bed.options().all().into_iter().map(log).collect::<String>();
     assert!(verdict.violations.is_empty(), "{:#?}\n{}", verdict.violations, logs());
     verdict
@@ -124,42 +131,52 @@ fn wiped_disks_of_a_gigabyte_are_filled_again_like_by_hand() {
         ballast::fill(&stage, &first, 1_000);
         // As the API server does within ten minutes: it is to be data, and not history that a survivor reads for a watch (docs/design/etcd-behaviour.md).
         let revision = stage.endpoint_status(&first)["header"]["revision"].to_string();
-        stage.bed.etcdctl(&first, &["compaction", "--physical", "--command-timeout=5m", &revision]).unwrap();
+        stage
+            .bed
+            .etcdctl(&first, &["compaction", "--physical", "--command-timeout=5m", &revision])
+            .unwrap();
         let leader = stage.leader();
-        let follower = ["cp1", "cp2", "cp3"].into_iter().find(|n| *n != leader).expect("a follower");
-        let figures = [(follower.to_owned(), "follower"), (leader, "leader")].map(|(node, role)| {
-            let before = stage.members();
-            let mut took = Duration::ZERO;
-            let replace = || {
-                // Gone for etcd. To free a gigabyte would hold up the others, whose disk it is as well.
-                let hurt = stage.bed.options().node(&node).unwrap();
-                std::fs::rename(who.data(&stage, &node), stage.bed.layout.disk(&hurt, "lost")).unwrap();
-                faults::signal(&hurt, Process::Etcd, Signal::Kill).unwrap();
-                let wiped = Instant::now();
-                match who {
-                    // At once: no human is there as early.
-                    Who::Human => stage.run_by_hand(&["replace", &node], &CAREFUL),
-                    Who::Operator => {
-                        stage.until("three are ready", LIMIT, || {
-                            stage.members() != before && stage.cluster()["status"]["size"] == 3
-                        });
-                        stage.wait_for("Ready", LIMIT);
+        let follower =
+            ["cp1", "cp2", "cp3"].into_iter().find(|n| *n != leader).expect("a follower");
+        let figures =
+            [(follower.to_owned(), "follower"), (leader, "leader")].map(|(node, role)| {
+                let before = stage.members();
+                let mut took = Duration::ZERO;
+                let replace = || {
+                    // Gone for etcd. To free a gigabyte would hold up the others, whose disk it is as well.
+                    let hurt = stage.bed.options().node(&node).unwrap();
+                    std::fs::rename(who.data(&stage, &node), stage.bed.layout.disk(&hurt, "lost"))
+                        .unwrap();
+                    faults::signal(&hurt, Process::Etcd, Signal::Kill).unwrap();
+                    let wiped = Instant::now();
+                    match who {
+                        // At once: no human is there as early.
+                        Who::Human => stage.run_by_hand(&["replace", &node], &CAREFUL),
+                        Who::Operator => {
+                            stage.until("three are ready", LIMIT, || {
+                                stage.members() != before && stage.cluster()["status"]["size"] == 3
+                            });
+                            stage.wait_for("Ready", LIMIT);
+                        }
                     }
-                }
-                took = wiped.elapsed();
-            };
-            let verdict = measured(&stage, 50, || ballast::flushed(&stage, replace));
-            assert_eq!(stage.members().len(), 3);
-            say(who, &format!("the {role}'s disk with 1 GB wiped"), took, &verdict);
-            (role, took.as_secs_f64(), verdict.writes.failing_ms)
-        });
+                    took = wiped.elapsed();
+                };
+                let verdict = measured(&stage, 50, || ballast::flushed(&stage, replace));
+                assert_eq!(stage.members().len(), 3);
+                say(who, &format!("the {role}'s disk with 1 GB wiped"), took, &verdict);
+                (role, took.as_secs_f64(), verdict.writes.failing_ms)
+            });
         if who == Who::Operator {
             power_cut(&stage);
         }
         figures
     });
     for ((role, human_took, human_ms), (_, took, ms)) in by_hand.into_iter().zip(operator) {
-        let failing = if human_ms > 0.0 { format!("{:.2}", ms / human_ms) } else { format!("{ms:.0} ms to none") };
+        let failing = if human_ms > 0.0 {
+            format!("{:.2}", ms / human_ms)
+        } else {
+            format!("{ms:.0} ms to none")
+        };
         println!(
             "== the {role}, operator to by hand: {:.2} until three are ready, {failing} of failing writes",
             took / human_took
@@ -177,5 +194,10 @@ fn power_cut(stage: &Stage) {
         std::thread::sleep(Duration::from_secs(30));
     });
     let role = if node.name == leader { "leader" } else { "follower" };
-    say(Who::Operator, &format!("the node of a {role} without power"), Duration::from_secs(30), &verdict);
+    say(
+        Who::Operator,
+        &format!("the node of a {role} without power"),
+        Duration::from_secs(30),
+        &verdict,
+    );
 }

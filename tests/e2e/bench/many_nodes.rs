@@ -30,19 +30,29 @@ fn five_thousand_workers_cost_the_controller_nothing() {
     let report = |workers: u32| {
         // A new process, so that its first list counts too.
         stage.set("RUST_LOG", "info");
-        stage.until("a controller watches Nodes", Duration::from_secs(300), || node_requests(&nodes, "watch") > 0);
+        stage.until("a controller watches Nodes", Duration::from_secs(300), || {
+            node_requests(&nodes, "watch") > 0
+        });
         let before = node_requests(&nodes, "list");
         std::thread::sleep(AT_REST);
         let lists = node_requests(&nodes, "list") - before;
-        let controllers = used(&nodes).into_iter().filter(|(process, _)| process.starts_with("Controller"));
+        let controllers =
+            used(&nodes).into_iter().filter(|(process, _)| process.starts_with("Controller"));
         let resident = controllers.map(|(_, (resident, _))| resident).fold(0.0, f64::max);
-        println!("{workers} workers: controller {resident:.0} MiB resident, {lists} lists of Nodes in {} s", AT_REST.as_secs());
+        println!(
+            "{workers} workers: controller {resident:.0} MiB resident, {lists} lists of Nodes in {} s",
+            AT_REST.as_secs()
+        );
         assert!(lists == 0 && resident < 32.0);
     };
     report(0);
     let file = stage.bed.layout.path("workers.json");
     for first in (0..WORKERS).step_by(250) {
-        std::fs::write(&file, (first..first + 250).map(|number| worker(number).to_string()).collect::<String>()).unwrap();
+        std::fs::write(
+            &file,
+            (first..first + 250).map(|number| worker(number).to_string()).collect::<String>(),
+        )
+        .unwrap();
         kubectl(&stage, &["create", "--validate=false", "-f", &file.to_string_lossy()]);
     }
     report(WORKERS);

@@ -34,7 +34,11 @@ fn failed_requests_and_waits_by_wiring() {
             // For the processes that have just started to come to rest.
             std::thread::sleep(Duration::from_secs(5));
             let report = stage.suffer(fault, rate).to_string();
-            lines.push(format!("{:16} {rate:3}/s {wiring:12} {}", format!("{fault:?}"), report.lines().next().unwrap()));
+            lines.push(format!(
+                "{:16} {rate:3}/s {wiring:12} {}",
+                format!("{fault:?}"),
+                report.lines().next().unwrap()
+            ));
         }
     }
     lines.sort();

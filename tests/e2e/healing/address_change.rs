@@ -16,7 +16,10 @@ const LIMIT: Duration = Duration::from_secs(240);
 /// ID and peer URL of a member.
 fn listed(stage: &Stage, name: &str) -> Option<(u64, String)> {
     let endpoint = format!("https://{}:2379", stage.bed.options().node("cp1").unwrap().ip());
-    let list: Value = serde_json::from_str(&stage.bed.etcdctl(&endpoint, &["member", "list", "-w", "json"]).ok()?).ok()?;
+    let list: Value = serde_json::from_str(
+        &stage.bed.etcdctl(&endpoint, &["member", "list", "-w", "json"]).ok()?,
+    )
+    .ok()?;
     let member = list["members"].as_array()?.iter().find(|m| m["name"] == name)?.clone();
     Some((member["ID"].as_u64()?, member["peerURLs"][0].as_str()?.to_owned()))
 }
@@ -34,12 +37,17 @@ fn a_node_with_another_address_keeps_its_member() {
         || {
             let started = Instant::now();
             let now = stage.bed.readdress(&node).unwrap();
-            let (peer, client) = (format!("https://{}:2380", now.ip()), format!("https://{}:2379", now.ip()));
+            let (peer, client) =
+                (format!("https://{}:2380", now.ip()), format!("https://{}:2379", now.ip()));
             stage.until("its member is listed and serves at the new address", LIMIT, || {
-                listed(&stage, "cp3-1") == Some((id, peer.clone())) && stage.bed.etcdctl(&client, &["endpoint", "health"]).is_ok()
+                listed(&stage, "cp3-1") == Some((id, peer.clone()))
+                    && stage.bed.etcdctl(&client, &["endpoint", "health"]).is_ok()
             });
             stage.wait_for("Ready", LIMIT);
-            println!("== cp3 has another address: its member serves there after {:.1} s", started.elapsed().as_secs_f32());
+            println!(
+                "== cp3 has another address: its member serves there after {:.1} s",
+                started.elapsed().as_secs_f32()
+            );
             moved = Some(now);
         },
     );
@@ -55,7 +63,9 @@ fn a_node_with_another_address_keeps_its_member() {
     bed.start(&nodes).unwrap();
     bed.wait_api().unwrap();
     let all: Vec<String> = nodes.iter().map(|n| format!("https://{}:2379", n.ip())).collect();
-    stage.until("all three serve", LIMIT, || bed.etcdctl(&all.join(","), &["endpoint", "health"]).is_ok());
+    stage.until("all three serve", LIMIT, || {
+        bed.etcdctl(&all.join(","), &["endpoint", "health"]).is_ok()
+    });
     stage.wait_for("Ready", LIMIT);
     assert_eq!(listed(&stage, "cp3-1").map(|(id, _)| id), Some(id));
 }
@@ -64,19 +74,23 @@ fn a_node_with_another_address_keeps_its_member() {
 fn all_nodes_have_other_addresses_and_nothing_is_lost() {
     let stage = Stage::pivoted(3);
     let old = stage.bed.options().all();
-    let before: Vec<_> = old.iter().map(|node| listed(&stage, &format!("{}-1", node.name))).collect();
+    let before: Vec<_> =
+        old.iter().map(|node| listed(&stage, &format!("{}-1", node.name))).collect();
     let verdict = stage.under_witness(
         None,
         // There is no API until the nodes have their old addresses, too.
         |options| options.allow.extend([Invariant::FailedWrite, Invariant::Tolerance]),
         || {
             stage.bed.power_cut(&old).unwrap();
-            let now: Vec<Node> = old.iter().map(|node| stage.bed.readdress(node).unwrap()).collect();
+            let now: Vec<Node> =
+                old.iter().map(|node| stage.bed.readdress(node).unwrap()).collect();
             let why = recover(&now[0], &["from-survivor", "--may-lose-writes"]).unwrap_err();
             assert!(why.contains("does not have the address"), "{why}");
             let runbook = Runbook::page(&stage, "addresses-changed.md");
             let to_others = |node: &Node, command: &str, more: &[(&str, &str)]| {
-                for (other, was) in now.iter().zip(&old).filter(|(other, _)| other.name != node.name) {
+                for (other, was) in
+                    now.iter().zip(&old).filter(|(other, _)| other.name != node.name)
+                {
                     let (was, is) = (was.ip(), other.ip());
                     let fill = [&[("OTHER-OLD", was.as_str()), ("OTHER-NEW", &is)], more].concat();
                     runbook.run(node, command, &fill).unwrap();
@@ -85,12 +99,20 @@ fn all_nodes_have_other_addresses_and_nothing_is_lost() {
             let started = Instant::now();
             for (node, own) in now.iter().zip(&old) {
                 runbook.run(node, "ip address add OLD/32 dev lo", &[("OLD", &own.ip())]).unwrap();
-                to_others(node, "ip route add OTHER-OLD/32 via OTHER-NEW src OLD", &[("OLD", &own.ip())]);
+                to_others(
+                    node,
+                    "ip route add OTHER-OLD/32 via OTHER-NEW src OLD",
+                    &[("OLD", &own.ip())],
+                );
             }
             stage.bed.wait_api().unwrap();
-            println!("== the API answers {:.1} s after the first command", started.elapsed().as_secs_f32());
+            println!(
+                "== the API answers {:.1} s after the first command",
+                started.elapsed().as_secs_f32()
+            );
             stage.wait_for("Ready", LIMIT);
-            let after: Vec<_> = old.iter().map(|node| listed(&stage, &format!("{}-1", node.name))).collect();
+            let after: Vec<_> =
+                old.iter().map(|node| listed(&stage, &format!("{}-1", node.name))).collect();
             assert_eq!(after, before);
             // The API servers are at the first one.
             for (node, own) in now.iter().zip(&old).skip(1) {
@@ -107,7 +129,10 @@ fn all_nodes_have_other_addresses_and_nothing_is_lost() {
         },
     );
     assert!(verdict.violations.is_empty(), "{:#?}", verdict.violations);
-    println!("{} of {} writes failed, while there was no API", verdict.writes.failed, verdict.writes.due);
+    println!(
+        "{} of {} writes failed, while there was no API",
+        verdict.writes.failed, verdict.writes.due
+    );
     stage.wait_converged();
     assert_eq!(stage.members(), ["cp1-1", "cp2-1", "cp3-1"]);
 }

@@ -24,7 +24,8 @@ fn endpoint(node: &Node) -> String {
 fn flip(db: &Path) -> usize {
     let read = std::fs::read(db).unwrap();
     let is_value = |(_, window): &(usize, &[u8])| *window == VALUE.as_bytes();
-    let places: Vec<usize> = read.windows(VALUE.len()).enumerate().filter(is_value).map(|(at, _)| at).collect();
+    let places: Vec<usize> =
+        read.windows(VALUE.len()).enumerate().filter(is_value).map(|(at, _)| at).collect();
     let file = OpenOptions::new().write(true).open(db).unwrap();
     places.iter().for_each(|at| file.write_all_at(OTHER.as_bytes(), *at as u64).unwrap());
     places.len()
@@ -33,7 +34,8 @@ fn flip(db: &Path) -> usize {
 /// The hash of a member's store at a revision that all have, and that revision.
 fn hash(stage: &Stage, node: &Node, revision: i64) -> Value {
     let rev = format!("--rev={revision}");
-    let text = stage.bed.etcdctl(&endpoint(node), &["endpoint", "hashkv", &rev, "-w", "json"]).unwrap();
+    let text =
+        stage.bed.etcdctl(&endpoint(node), &["endpoint", "hashkv", &rev, "-w", "json"]).unwrap();
     serde_json::from_str::<Value>(&text).unwrap()[0]["HashKV"]["hash"].clone()
 }
 
@@ -44,7 +46,10 @@ fn revision(stage: &Stage, node: &Node) -> i64 {
 
 /// Flips bits in the store of `bad` until they stay so. Returns a revision at which it differs from that of `good`.
 fn corrupt(stage: &Stage, bad: &Node, member: &str, good: &Node) -> i64 {
-    let db = stage.bed.layout.disk(bad, &format!("var/lib/etcd/kube-system/kube-etcd/{member}/member/snap/db"));
+    let db = stage
+        .bed
+        .layout
+        .disk(bad, &format!("var/lib/etcd/kube-system/kube-etcd/{member}/member/snap/db"));
     let (mut at, mut tries) = (0, 0);
     stage.until("the bits stay flipped", LIMIT, || {
         let metadata = json!({"name": "flipped", "namespace": "default", "labels": {"try": tries.to_string()}});
@@ -70,7 +75,10 @@ fn a_member_with_flipped_bits_is_replaced_whoever_finds_out() {
 }
 
 fn is_alarmed(stage: &Stage, node: &Node) -> bool {
-    stage.bed.etcdctl(&endpoint(node), &["alarm", "list"]).is_ok_and(|text| text.contains("CORRUPT"))
+    stage
+        .bed
+        .etcdctl(&endpoint(node), &["alarm", "list"])
+        .is_ok_and(|text| text.contains("CORRUPT"))
 }
 
 fn found_by_a_compaction(stage: &Stage, nodes: &[Node]) {
@@ -80,10 +88,18 @@ fn found_by_a_compaction(stage: &Stage, nodes: &[Node]) {
     stage.until("etcd's alarm", LIMIT, || is_alarmed(stage, good));
     let since = Instant::now();
     stage.until("the alarm is taken back", LIMIT, || !is_alarmed(stage, good));
-    println!("etcd refused every write for {} ms from when that was seen", since.elapsed().as_millis());
-    stage.until("another member in its place", LIMIT, || stage.members() == ["cp1-1", "cp2-1", "cp3-2"]);
+    println!(
+        "etcd refused every write for {} ms from when that was seen",
+        since.elapsed().as_millis()
+    );
+    stage.until("another member in its place", LIMIT, || {
+        stage.members() == ["cp1-1", "cp2-1", "cp3-2"]
+    });
     stage.wait_for("Ready", LIMIT);
-    let events = stage.bed.kubectl(&["get", "events", "-n", "kube-system", "-o", "jsonpath={.items[*].reason}"]).unwrap();
+    let events = stage
+        .bed
+        .kubectl(&["get", "events", "-n", "kube-system", "-o", "jsonpath={.items[*].reason}"])
+        .unwrap();
     for reason in ["RemoveCorrupt", "DisarmCorrupt"] {
         assert!(events.contains(reason), "no Event {reason}: {events}");
     }
@@ -95,7 +111,9 @@ fn found_at_its_start(stage: &Stage, nodes: &[Node]) {
     let (good, bad) = (&nodes[0], &nodes[1]);
     corrupt(stage, bad, "cp2-1", good);
     faults::signal(bad, Process::Etcd, Signal::Kill).unwrap();
-    stage.until("another member in its place", LIMIT, || stage.members() == ["cp1-1", "cp2-2", "cp3-2"]);
+    stage.until("another member in its place", LIMIT, || {
+        stage.members() == ["cp1-1", "cp2-2", "cp3-2"]
+    });
     stage.wait_for("Ready", LIMIT);
     assert!(!is_alarmed(stage, good));
     are_equal(stage, nodes);

@@ -26,12 +26,19 @@ impl Member<'_> {
 
     /// The keeper's state file.
     fn state(&self) -> Value {
-        let path = self.stage.bed.layout.disk(&self.node, "var/lib/etcd-operator/kube-system/kube-etcd/state.json");
+        let path = self
+            .stage
+            .bed
+            .layout
+            .disk(&self.node, "var/lib/etcd-operator/kube-system/kube-etcd/state.json");
         std::fs::read(path).ok().and_then(|t| serde_json::from_slice(&t).ok()).unwrap_or_default()
     }
 
     fn serves(&self) -> bool {
-        self.stage.bed.etcdctl(&format!("https://{}:2379", self.node.ip()), &["get", "no-such-key"]).is_ok()
+        self.stage
+            .bed
+            .etcdctl(&format!("https://{}:2379", self.node.ip()), &["get", "no-such-key"])
+            .is_ok()
     }
 
     fn data(&self) -> PathBuf {
@@ -39,7 +46,11 @@ impl Member<'_> {
     }
 
     fn until(&self, what: &str, look: impl FnMut() -> bool) {
-        self.stage.until(&format!("{}: {what}; keeper: {}", self.node.name, self.state()), LIMIT, look);
+        self.stage.until(
+            &format!("{}: {what}; keeper: {}", self.node.name, self.state()),
+            LIMIT,
+            look,
+        );
     }
 }
 
@@ -67,7 +78,13 @@ fn out_of_memory(member: &Member) {
         assert!(started.elapsed() < LIMIT, "the kernel killed nothing");
         std::thread::scope(|scope| {
             for _ in 0..8 {
-                scope.spawn(|| member.stage.bed.etcdctl(&endpoint, &["get", "", "--prefix", "-w", "json"]).map(|t| t.len()));
+                scope.spawn(|| {
+                    member
+                        .stage
+                        .bed
+                        .etcdctl(&endpoint, &["get", "", "--prefix", "-w", "json"])
+                        .map(|t| t.len())
+                });
             }
         });
     }
@@ -97,9 +114,14 @@ fn a_late_disk(member: &Member) {
     member.stage.bed.power_cut(node).unwrap();
     member.stage.bed.start(node).unwrap();
     // Long before the node's containerd is up, and right after its own file systems are mounted.
-    member.until("its file system is there", || exec(&member.node, &["mount", "-t", "tmpfs", "tmpfs", "/var/lib/etcd"]).is_ok());
-    let problem = ["get", "etcdm", "kube-etcd-cp2", "-n", "kube-system", "-o", "jsonpath={.status.problem}"];
-    member.until("the agent misses the disk", || member.stage.bed.kubectl(&problem).is_ok_and(|p| p == "DiskMissing"));
+    member.until("its file system is there", || {
+        exec(&member.node, &["mount", "-t", "tmpfs", "tmpfs", "/var/lib/etcd"]).is_ok()
+    });
+    let problem =
+        ["get", "etcdm", "kube-etcd-cp2", "-n", "kube-system", "-o", "jsonpath={.status.problem}"];
+    member.until("the agent misses the disk", || {
+        member.stage.bed.kubectl(&problem).is_ok_and(|p| p == "DiskMissing")
+    });
     assert_eq!(member.etcd(), None);
     assert_eq!(
         exec(&member.node, &["ls", "-A", "/var/lib/etcd"]).unwrap().trim(),
@@ -116,7 +138,9 @@ fn wiped_data(member: &Member) {
     let data = member.data().join("kube-system/kube-etcd/cp3-1");
     std::fs::remove_dir_all(&data).unwrap();
     faults::signal(&member.node, Process::Etcd, Signal::Kill).unwrap();
-    member.until("another member takes its place", || member.stage.members() == ["cp1-1", "cp2-1", "cp3-2"]);
+    member.until("another member takes its place", || {
+        member.stage.members() == ["cp1-1", "cp2-1", "cp3-2"]
+    });
     member.until("it serves", || member.serves());
     member.stage.wait_for("Ready", LIMIT);
     assert!(!data.exists(), "the old one was started on an empty directory");
@@ -132,19 +156,30 @@ fn a_full_disk(member: &Member) {
     // Its data, on a small file system of its own. As above, before its containerd is up.
     let move_data = "cd /var/lib/etcd/kube-system && mkdir /run/small && mount -t tmpfs -o size=$(($(du -sm .. | cut -f 1) + 200))m tmpfs /run/small \
                      && cp -a /var/lib/etcd/. /run/small && mount --bind /run/small /var/lib/etcd";
-    member.until("its data is on a small disk", || exec(&member.node, &["bash", "-c", move_data]).is_ok());
+    member.until("its data is on a small disk", || {
+        exec(&member.node, &["bash", "-c", move_data]).is_ok()
+    });
     member.until("it serves from there", || member.serves());
 
     let ballast = "/var/lib/etcd/ballast";
     let other = format!("https://{}:2379", stage.bed.options().all()[0].ip());
     let value = vec![b'x'; 1_000_000];
     let fill = || {
-        let dd = ["dd", "if=/dev/zero", &format!("of={ballast}"), "bs=64k", "oflag=append", "conv=notrunc"];
+        let dd = [
+            "dd",
+            "if=/dev/zero",
+            &format!("of={ballast}"),
+            "bs=64k",
+            "oflag=append",
+            "conv=notrunc",
+        ];
         let full = exec(&member.node, &dd).unwrap_err().to_string();
         assert!(full.contains("No space left on device"), "{full}");
         member.until("its etcd ends for want of room", || {
             stage.bed.etcdctl_with_input(&other, &["put", "ballast"], &value).unwrap();
-            member.state()["message"].as_str().is_some_and(|message| message.contains("no space left on device"))
+            member.state()["message"]
+                .as_str()
+                .is_some_and(|message| message.contains("no space left on device"))
         });
     };
     fill();
@@ -154,14 +189,16 @@ fn a_full_disk(member: &Member) {
         std::thread::sleep(Duration::from_secs(5));
         assert_eq!(stage.members(), members);
         if member.serves() {
-            let files = exec(&member.node, &["bash", "-c", "df /var/lib/etcd; du -a /var/lib/etcd"]);
+            let files =
+                exec(&member.node, &["bash", "-c", "df /var/lib/etcd; du -a /var/lib/etcd"]);
             println!("it serves from a disk that was full:\n{}", files.unwrap_or_default());
             fill();
         }
     }
 
     let runbook = Runbook::page(stage, "disk-full.md");
-    let shown = runbook.run(&member.node, "df -h /var/lib/etcd /var/lib/etcd-operator", &[]).unwrap();
+    let shown =
+        runbook.run(&member.node, "df -h /var/lib/etcd /var/lib/etcd-operator", &[]).unwrap();
     assert!(shown.contains("100%"), "{shown}");
     exec(&member.node, &["rm", ballast]).unwrap();
     member.until("it serves once there is room", || member.serves());
@@ -183,7 +220,9 @@ impl MemoryLimit {
     fn of(pid: i32) -> Self {
         let text = std::fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap();
         let path = |hierarchy: &str| {
-            text.lines().find_map(|l| l.split_once(hierarchy).map(|(_, path)| path.trim_start_matches('/').to_owned()))
+            text.lines().find_map(|l| {
+                l.split_once(hierarchy).map(|(_, path)| path.trim_start_matches('/').to_owned())
+            })
         };
         let v1 = path(":memory:");
         let is_v2 = v1.is_none();
@@ -226,6 +265,10 @@ impl MemoryLimit {
             return 1;
         }
         let events = self.read(if self.is_v2 { "memory.events" } else { "memory.oom_control" });
-        events.lines().find_map(|l| l.strip_prefix("oom_kill ")).and_then(|v| v.parse().ok()).unwrap_or(0)
+        events
+            .lines()
+            .find_map(|l| l.strip_prefix("oom_kill "))
+            .and_then(|v| v.parse().ok())
+            .unwrap_or(0)
     }
 }

@@ -21,7 +21,8 @@ impl Drop for Prometheus {
 }
 
 fn tool(stage: &Stage, name: &str) -> Command {
-    let found = Command::new(stage.bed.layout.checkout.join("tests/tools.sh")).arg(name).output().unwrap();
+    let found =
+        Command::new(stage.bed.layout.checkout.join("tests/tools.sh")).arg(name).output().unwrap();
     Command::new(format!("{}/{name}", String::from_utf8(found.stdout).unwrap().trim()))
 }
 
@@ -29,16 +30,20 @@ fn pod_monitor(stage: &Stage) -> Value {
     let values = "image.repository=operator,apiServers={https://192.0.2.1:6443},monitoring.podMonitor.enabled=true,\
                   monitoring.podMonitor.etcd.kube-etcd=2381";
     let mut helm = tool(stage, "helm");
-    helm.args(["template", "-n", NAMESPACE, "--set", values]).arg(stage.bed.layout.checkout.join("deploy/chart"));
+    helm.args(["template", "-n", NAMESPACE, "--set", values])
+        .arg(stage.bed.layout.checkout.join("deploy/chart"));
     let rendered = helm.output().unwrap();
     let text = String::from_utf8_lossy(&rendered.stdout);
-    let document = text.split("\n---").find(|document| document.contains("name: etcd-members-kube-etcd"));
+    let document =
+        text.split("\n---").find(|document| document.contains("name: etcd-members-kube-etcd"));
     serde_yaml_ng::from_str(document.unwrap_or_else(|| panic!("{}", text_of(&rendered)))).unwrap()
 }
 
 /// What Prometheus's pod discovery would find. Debian builds it without that.
 fn targets(stage: &Stage) -> Vec<Value> {
-    let pods: Value = serde_json::from_str(&kubectl(stage, &["get", "pods", "-n", NAMESPACE, "-o", "json"])).unwrap();
+    let pods: Value =
+        serde_json::from_str(&kubectl(stage, &["get", "pods", "-n", NAMESPACE, "-o", "json"]))
+            .unwrap();
     let target = |pod: &Value| {
         let mut labels = json!({"__meta_kubernetes_pod_host_ip": pod["status"]["hostIP"]});
         for (key, value) in pod["metadata"]["labels"].as_object().into_iter().flatten() {
@@ -46,7 +51,13 @@ fn targets(stage: &Stage) -> Vec<Value> {
         }
         json!({"targets": [pod["metadata"]["name"]], "labels": labels})
     };
-    pods["items"].as_array().unwrap().iter().filter(|pod| pod["status"]["hostIP"].is_string()).map(target).collect()
+    pods["items"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .filter(|pod| pod["status"]["hostIP"].is_string())
+        .map(target)
+        .collect()
 }
 
 fn meta_label(key: &str) -> String {
@@ -68,14 +79,16 @@ fn job(stage: &Stage, monitor: &Value) -> Value {
 /// The value of a query with one result.
 fn query(query: &str) -> Value {
     let answer = usage::get(ADDRESS, &format!("/api/v1/query?query={query}")).unwrap_or_default();
-    serde_json::from_str::<Value>(&answer).unwrap_or_default()["data"]["result"][0]["value"][1].clone()
+    serde_json::from_str::<Value>(&answer).unwrap_or_default()["data"]["result"][0]["value"][1]
+        .clone()
 }
 
 #[test]
 fn prometheus_scrapes_every_member_once_its_metrics_are_exposed() {
     let stage = Stage::pivoted(3);
     stage.until("the members' pods have a status", LIMIT, || {
-        let is_member = |target: &&Value| target["labels"][meta_label("app.kubernetes.io/name")] == "etcd";
+        let is_member =
+            |target: &&Value| target["labels"][meta_label("app.kubernetes.io/name")] == "etcd";
         targets(&stage).iter().filter(is_member).count() == 3
     });
     let dir = tempfile::tempdir().unwrap();
@@ -95,5 +108,7 @@ fn prometheus_scrapes_every_member_once_its_metrics_are_exposed() {
 
     stage.patch_spec(&json!({"etcd": {"exposeMetrics": true}}));
     wait_ready(&stage, "kube-etcd", 3, LIMIT);
-    stage.until("all are scraped", LIMIT, || query("sum(etcd_server_has_leader%7Betcd_cluster=%22kube-etcd%22%7D)") == "3");
+    stage.until("all are scraped", LIMIT, || {
+        query("sum(etcd_server_has_leader%7Betcd_cluster=%22kube-etcd%22%7D)") == "3"
+    });
 }

@@ -11,19 +11,32 @@ use crate::support::others::{NAMESPACE, get, kubectl, wait_ready};
 const LIMIT: Duration = Duration::from_secs(600);
 
 fn etcd_pids(stage: &Stage) -> Vec<Vec<i32>> {
-    stage.bed.options().all().iter().map(|node| faults::find(node, Process::Etcd).unwrap()).collect()
+    stage
+        .bed
+        .options()
+        .all()
+        .iter()
+        .map(|node| faults::find(node, Process::Etcd).unwrap())
+        .collect()
 }
 
 fn wait_until_refused(stage: &Stage, words: &str) {
     stage.until(words, LIMIT, || {
         let status = stage.cluster()["status"].take();
-        status["reason"] == "InvalidSpec" && status["message"].as_str().is_some_and(|message| message.contains(words))
+        status["reason"] == "InvalidSpec"
+            && status["message"].as_str().is_some_and(|message| message.contains(words))
     });
 }
 
 fn members_reconciled(stage: &Stage) -> Value {
     let conditions = stage.cluster()["status"]["conditions"].take();
-    conditions.as_array().unwrap().iter().find(|condition| condition["type"] == "MembersReconciled").unwrap().clone()
+    conditions
+        .as_array()
+        .unwrap()
+        .iter()
+        .find(|condition| condition["type"] == "MembersReconciled")
+        .unwrap()
+        .clone()
 }
 
 #[test]
@@ -40,8 +53,10 @@ fn ordinary_input_takes_no_member_down() {
     wait_until_refused(&stage, "2Gi is more than the limit");
     assert_eq!(members_reconciled(&stage)["status"], "True");
 
-    let manifest =
-        stage.bed.layout.disk(&stage.bed.options().node("cp2").unwrap(), "etc/kubernetes/manifests/etcd-kube-etcd.yaml");
+    let manifest = stage.bed.layout.disk(
+        &stage.bed.options().node("cp2").unwrap(),
+        "etc/kubernetes/manifests/etcd-kube-etcd.yaml",
+    );
     let copy = manifest.with_extension("yaml.backup");
     std::fs::copy(&manifest, &copy).unwrap();
     stage.until("the copy is named", LIMIT, || {
@@ -56,7 +71,9 @@ fn ordinary_input_takes_no_member_down() {
     wait_ready(&stage, "kube-etcd", 3, LIMIT);
     for node in stage.bed.options().all() {
         let pod = format!("etcd-kube-etcd-{}", node.name);
-        stage.until("the pod has the label", LIMIT, || get(&stage, "pod", &pod)["metadata"]["labels"]["backup"] == "yes");
+        stage.until("the pod has the label", LIMIT, || {
+            get(&stage, "pod", &pod)["metadata"]["labels"]["backup"] == "yes"
+        });
     }
     assert_eq!(members_reconciled(&stage)["status"], "True");
 }

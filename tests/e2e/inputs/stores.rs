@@ -14,9 +14,14 @@ const HOST: &str = "minio.default.svc";
 
 /// Gives the server a certificate from a single `openssl req -x509`, and returns it.
 fn self_signed(server: &mut Server) -> String {
-    let request = "req -x509 -newkey rsa:2048 -nodes -subj /CN=minio -keyout tls.key -out tls.crt -addext";
+    let request =
+        "req -x509 -newkey rsa:2048 -nodes -subj /CN=minio -keyout tls.key -out tls.crt -addext";
     let mut openssl = std::process::Command::new("openssl");
-    let made = openssl.args(request.split(' ')).arg(format!("subjectAltName=DNS:{HOST}")).current_dir(server.path("")).output();
+    let made = openssl
+        .args(request.split(' '))
+        .arg(format!("subjectAltName=DNS:{HOST}"))
+        .current_dir(server.path(""))
+        .output();
     assert!(made.unwrap().status.success());
     server.stop();
     server.start();
@@ -40,17 +45,22 @@ fn controller_and_agent_reach_a_store_by_its_service_and_no_other_location() {
             "stringData": {"credentials": credentials, "ca.crt": self_signed(&mut server)}},
     ]);
     stage.bed.apply(&json!({"apiVersion": "v1", "kind": "List", "items": items})).unwrap();
-    stage.set("ETCD_OPERATOR_ALLOWED_BACKUP_LOCATIONS", &format!("https://{HOST}:9000/bucket/etcd"));
+    stage
+        .set("ETCD_OPERATOR_ALLOWED_BACKUP_LOCATIONS", &format!("https://{HOST}:9000/bucket/etcd"));
 
     for (name, path) in [("allowed", "bucket/etcd/"), ("elsewhere", "bucket/other")] {
         let s3 = json!({"path": path, "endpoint": format!("https://{HOST}:9000"), "awsSecret": "etcd-backup", "caSecret": "etcd-backup"});
         let spec = json!({"clusterName": "kube-etcd", "storageType": "S3", "s3": s3, "restoreDrill": {"intervalInSecond": 600}});
         stage.bed.apply(&object("EtcdBackup", name, &spec)).unwrap();
     }
-    stage.until("the other location is refused", LIMIT, || status(&stage, "etcdbackup", "elsewhere")["reason"] == "StoreDenied");
+    stage.until("the other location is refused", LIMIT, || {
+        status(&stage, "etcdbackup", "elsewhere")["reason"] == "StoreDenied"
+    });
     assert!(!server.path("data/bucket/other").exists());
     // An agent downloads the backup for the restore test.
-    stage.until("the restore test ends", LIMIT, || status(&stage, "etcdbackup", "allowed")["drill"]["succeeded"].is_boolean());
+    stage.until("the restore test ends", LIMIT, || {
+        status(&stage, "etcdbackup", "allowed")["drill"]["succeeded"].is_boolean()
+    });
     let tested = status(&stage, "etcdbackup", "allowed");
     assert_eq!(tested["drill"]["succeeded"], true, "{tested:#}");
 }

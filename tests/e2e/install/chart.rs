@@ -7,15 +7,24 @@ use super::User;
 #[test]
 fn the_packaged_chart_installs_and_the_datastore_outlives_its_release() {
     let user = User::with_release_files();
-    let helm = format!("\"$({}/tests/tools.sh helm)/helm\" -n kube-system", user.stage.bed.layout.checkout.display());
-    let install = format!("{helm} install etcd-operator ./*.tgz --wait --set etcdRepository=etcd.test/etcd");
+    let helm = format!(
+        "\"$({}/tests/tools.sh helm)/helm\" -n kube-system",
+        user.stage.bed.layout.checkout.display()
+    );
+    let install =
+        format!("{helm} install etcd-operator ./*.tgz --wait --set etcdRepository=etcd.test/etcd");
     let kubectl = user.stage.bed.layout.bin("kubectl");
-    user.run(&format!("{} -n kube-system create secret tls etcd-ca --cert=etcd-ca.crt --key=etcd-ca.key", kubectl.display()));
+    user.run(&format!(
+        "{} -n kube-system create secret tls etcd-ca --cert=etcd-ca.crt --key=etcd-ca.key",
+        kubectl.display()
+    ));
     user.run(&install);
     user.pivot();
 
     user.run(&format!("{helm} uninstall etcd-operator"));
-    user.stage.until("the operator's pods are gone", Duration::from_secs(120), || user.operator_pods().is_empty());
+    user.stage.until("the operator's pods are gone", Duration::from_secs(120), || {
+        user.operator_pods().is_empty()
+    });
     user.stage.bed.kubectl(&["create", "configmap", "written-without-the-operator"]).unwrap();
     assert_eq!(user.stage.members(), ["cp1-1", "cp2-1", "cp3-1"]);
 

@@ -22,6 +22,9 @@ fn the_packaged_command_installs_and_pivots() {
     // New pods find an API server in the discovered list after the temporary one is gone.
     user.stage.bed.handover(&[]).unwrap();
     user.run("./etcd-operator install --set ETCD_OPERATOR_REPLACE_AFTER=600");
-    assert!(user.operator_pods().split(' ').all(|uid| !pods.contains(uid)), "a changed setting restarts every pod");
+    assert!(
+        user.operator_pods().split(' ').all(|uid| !pods.contains(uid)),
+        "a changed setting restarts every pod"
+    );
     user.run("./kubectl-etcd members");
 }

@@ -19,15 +19,19 @@ struct User {
 
 impl User {
     fn with_release_files() -> Self {
-        let user = Self { stage: Stage::without_operator(), directory: tempfile::tempdir().unwrap() };
+        let user =
+            Self { stage: Stage::without_operator(), directory: tempfile::tempdir().unwrap() };
         let (layout, directory) = (&user.stage.bed.layout, user.directory.path());
         let mut dist = Command::new(layout.checkout.join("deploy/dist.sh"));
-        dist.env("DIST_BINARY", binaries::built("etcd-operator").unwrap()).env("DIST_DIR", directory).env("IMAGE", IMAGE);
+        dist.env("DIST_BINARY", binaries::built("etcd-operator").unwrap())
+            .env("DIST_DIR", directory)
+            .env("IMAGE", IMAGE);
         assert!(dist.status().unwrap().success());
         for file in ["etcd-ca.crt", "etcd-ca.key"] {
             std::fs::copy(layout.path("pki").join(file), directory.join(file)).unwrap();
         }
-        let image = user.run("sha256sum --check --quiet SHA256SUMS; tar -xf ./*.tar.gz; ls ./*.oci.tar");
+        let image =
+            user.run("sha256sum --check --quiet SHA256SUMS; tar -xf ./*.tar.gz; ls ./*.oci.tar");
         user.stage.bed.load_image(&directory.join(image.trim())).unwrap();
         user
     }
@@ -49,8 +53,11 @@ impl User {
     }
 
     fn pivot(&self) {
-        let (endpoint, version) = (self.stage.boot_endpoint(), self.stage.bed.options().etcd_version());
-        self.run(&format!("./etcd-operator pivot --boot-endpoint {endpoint} --etcd-version {version}"));
+        let (endpoint, version) =
+            (self.stage.boot_endpoint(), self.stage.bed.options().etcd_version());
+        self.run(&format!(
+            "./etcd-operator pivot --boot-endpoint {endpoint} --etcd-version {version}"
+        ));
         assert_eq!(self.stage.members(), ["cp1-1", "cp2-1", "cp3-1"]);
     }
 
@@ -59,7 +66,16 @@ impl User {
         let selector = "app.kubernetes.io/component in (controller,agent)";
         self.stage
             .bed
-            .kubectl(&["get", "pods", "-n", "kube-system", "-l", selector, "-o", "jsonpath={.items[*].metadata.uid}"])
+            .kubectl(&[
+                "get",
+                "pods",
+                "-n",
+                "kube-system",
+                "-l",
+                selector,
+                "-o",
+                "jsonpath={.items[*].metadata.uid}",
+            ])
             .unwrap()
     }
 }

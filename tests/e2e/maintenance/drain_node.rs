@@ -17,10 +17,24 @@ fn drain(stage: &Stage, node: &str, seconds: u32) -> Result<String, String> {
 /// All guards are there, each beside its member.
 fn guarded(stage: &Stage, nodes: &[&str]) {
     let query = "jsonpath={range .items[*]}{.spec.nodeName}={.status.conditions[?(@.type==\"Ready\")].status} {end}";
-    let guards = ["get", "pods", "-n", "kube-system", "-l", "app.kubernetes.io/component=guard", "-o", query];
+    let guards = [
+        "get",
+        "pods",
+        "-n",
+        "kube-system",
+        "-l",
+        "app.kubernetes.io/component=guard",
+        "-o",
+        query,
+    ];
     stage.until(&format!("a ready guard on each of {nodes:?}"), LIMIT, || {
-        let mut found: Vec<String> =
-            stage.bed.kubectl(&guards).unwrap_or_default().split_whitespace().map(str::to_owned).collect();
+        let mut found: Vec<String> = stage
+            .bed
+            .kubectl(&guards)
+            .unwrap_or_default()
+            .split_whitespace()
+            .map(str::to_owned)
+            .collect();
         found.sort();
         found == nodes.iter().map(|node| format!("{node}=True")).collect::<Vec<_>>()
     });
@@ -65,8 +79,18 @@ fn the_drain_of_one_node_too_many_is_held_back() {
     stage.bed.power_cut(std::slice::from_ref(&node)).unwrap();
     let unready = ["wait", "--for=condition=Ready=Unknown", "--timeout=120s", "node/cp3"];
     stage.bed.kubectl(&unready).unwrap();
-    let budget = ["get", "pdb", "etcd-guard-kube-etcd", "-n", "kube-system", "-o", "jsonpath={.status.disruptionsAllowed}"];
-    stage.until("no guard may be evicted", LIMIT, || stage.bed.kubectl(&budget).is_ok_and(|allowed| allowed == "0"));
+    let budget = [
+        "get",
+        "pdb",
+        "etcd-guard-kube-etcd",
+        "-n",
+        "kube-system",
+        "-o",
+        "jsonpath={.status.disruptionsAllowed}",
+    ];
+    stage.until("no guard may be evicted", LIMIT, || {
+        stage.bed.kubectl(&budget).is_ok_and(|allowed| allowed == "0")
+    });
     let refused = drain(&stage, "cp2", 20).expect_err("a member is down already");
     assert!(refused.contains("disruption budget"), "{refused}");
     stage.bed.kubectl(&["uncordon", "cp2"]).unwrap();

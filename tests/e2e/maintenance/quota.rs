@@ -46,8 +46,7 @@ fn are_small(stage: &Stage) -> bool {
 /// One more object of almost 1 MiB. What the API says, if it refuses.
 fn create(stage: &Stage, number: usize) -> Result<(), String> {
     let metadata = json!({"name": format!("ballast-{number}"), "namespace": "default"});
-    let object =
-        json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": {"text": "x".repeat(VALUE_BYTES / 4)}});
+    let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": {"text": "x".repeat(VALUE_BYTES / 4)}});
     stage.bed.apply(&object).map_err(|error| error.to_string())
 }
 
@@ -81,7 +80,8 @@ fn databases_shrink_under_load_and_a_full_one_takes_writes_again_by_itself() {
         || {
             let endpoint = format!("https://{}:2379", stage.bed.options().all()[0].ip());
             let text = stage.bed.etcdctl(&endpoint, &["get", "no-such-key", "-w", "json"]).unwrap();
-            let revision = serde_json::from_str::<Value>(&text).unwrap()["header"]["revision"].to_string();
+            let revision =
+                serde_json::from_str::<Value>(&text).unwrap()["header"]["revision"].to_string();
             // As the API servers do every 5 min.
             stage.bed.etcdctl(&endpoint, &["compact", &revision]).unwrap();
             stage.until("each database is defragmented", LIMIT, || are_small(&stage));
@@ -91,16 +91,26 @@ fn databases_shrink_under_load_and_a_full_one_takes_writes_again_by_itself() {
     println!("longest gap between two writes: {:.0} ms", verdict.writes.longest_gap_ms);
     stage.wait_for("Ready", LIMIT);
     let states = stage.cluster()["status"]["memberStates"].clone();
-    assert!(states.as_array().unwrap().iter().all(|s| s["lastDefragmentationTime"].is_string()), "{states}");
+    assert!(
+        states.as_array().unwrap().iter().all(|s| s["lastDefragmentationTime"].is_string()),
+        "{states}"
+    );
 
     fill(&stage);
     let since = Instant::now();
     println!("== refused: {:?}", sizes(&stage));
     stage.until("writes pass again", LIMIT, || create(&stage, 0).is_ok());
-    println!("== the API took no writes for {:.1} s; {:?}", since.elapsed().as_secs_f32(), sizes(&stage));
+    println!(
+        "== the API took no writes for {:.1} s; {:?}",
+        since.elapsed().as_secs_f32(),
+        sizes(&stage)
+    );
     stage.wait_for("Ready", LIMIT);
     assert!(are_small(&stage), "{:?}", sizes(&stage));
-    let events = stage.bed.kubectl(&["get", "events", "-n", "kube-system", "-o", "jsonpath={.items[*].reason}"]).unwrap();
+    let events = stage
+        .bed
+        .kubectl(&["get", "events", "-n", "kube-system", "-o", "jsonpath={.items[*].reason}"])
+        .unwrap();
     assert!(events.contains("Defragment") && events.contains("DisarmNoSpace"), "{events}");
 }
 
@@ -126,17 +136,28 @@ fn a_full_database_takes_writes_again_by_hand_where_no_operator_runs() {
     // Asked of the leader, by way of its own pod.
     let etcdctl = |command: &str, more: &[(&str, &str)]| {
         let ip = leader.ip();
-        let fill = [&[("<cluster>", "kube-etcd"), ("<node IP>", &ip), ("<node>", &leader.name)], more].concat();
+        let fill =
+            [&[("<cluster>", "kube-etcd"), ("<node IP>", &ip), ("<node>", &leader.name)], more]
+                .concat();
         let run = || runbook.run_with_kubectl(&stage, &[DIRECTORY, ETCDCTL, URL, command], &fill);
         run().unwrap_or_else(|said| {
             assert!(said.contains("websocket: close"), "{said}");
             // It ends the connections to an API server that is not ready.
-            println!("the load balancer:\n{}", std::fs::read_to_string(stage.bed.layout.path("haproxy.log")).unwrap());
+            println!(
+                "the load balancer:\n{}",
+                std::fs::read_to_string(stage.bed.layout.path("haproxy.log")).unwrap()
+            );
             stage.bed.wait_api().unwrap();
-            run().or_else(|said| if said.contains("has been compacted") { Ok(said) } else { Err(said) }).unwrap()
+            run()
+                .or_else(
+                    |said| if said.contains("has been compacted") { Ok(said) } else { Err(said) },
+                )
+                .unwrap()
         })
     };
-    let defragment = |node: &Node| etcdctl("E https://<IP of each node>:2379 defrag", &[("<IP of each node>", &node.ip())]);
+    let defragment = |node: &Node| {
+        etcdctl("E https://<IP of each node>:2379 defrag", &[("<IP of each node>", &node.ip())])
+    };
     etcdctl(
         r#"E $U compaction --physical $(E $U endpoint status -w json | grep -o '"revision":[0-9]*' | head -n 1 | cut -d: -f2)"#,
         &[],

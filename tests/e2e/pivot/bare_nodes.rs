@@ -18,10 +18,17 @@ fn a_pivot_needs_no_network_addon_and_outlives_its_kubelets() {
             exec(node, &["iptables", "-w", "-t", table, "-F"]).unwrap();
         }
         // containerd watches the folder: from now on it has no network for pods.
-        std::fs::remove_file(stage.bed.layout.disk(node, "etc/kubernetes/cni/10-bed.conflist")).unwrap();
+        std::fs::remove_file(stage.bed.layout.disk(node, "etc/kubernetes/cni/10-bed.conflist"))
+            .unwrap();
     }
-    let ready =
-        || stage.bed.kubectl(&["get", "nodes", "-o", "jsonpath={.items[*].status.conditions[?(@.type=='Ready')].status}"]);
+    let ready = || {
+        stage.bed.kubectl(&[
+            "get",
+            "nodes",
+            "-o",
+            "jsonpath={.items[*].status.conditions[?(@.type=='Ready')].status}",
+        ])
+    };
     stage.until("no node is Ready, for want of a network", Duration::from_secs(60), || {
         ready().is_ok_and(|text| text.split_whitespace().all(|status| status == "False"))
     });
@@ -35,10 +42,23 @@ fn a_pivot_needs_no_network_addon_and_outlives_its_kubelets() {
                 if let Some(status) = pivot.0.try_wait().unwrap() {
                     break status;
                 }
-                for node in nodes.iter().filter(|node| !killed.contains(&node.index)).cloned().collect::<Vec<_>>() {
-                    if stage.bed.layout.disk(&node, "etc/kubernetes/manifests/etcd-kube-etcd.yaml").exists() {
+                for node in nodes
+                    .iter()
+                    .filter(|node| !killed.contains(&node.index))
+                    .cloned()
+                    .collect::<Vec<_>>()
+                {
+                    if stage
+                        .bed
+                        .layout
+                        .disk(&node, "etc/kubernetes/manifests/etcd-kube-etcd.yaml")
+                        .exists()
+                    {
                         faults::signal(&node, Process::Kubelet, Signal::Kill).unwrap();
-                        println!("the kubelet on {} was killed as the manifest appeared", node.name);
+                        println!(
+                            "the kubelet on {} was killed as the manifest appeared",
+                            node.name
+                        );
                         killed.insert(node.index);
                     }
                 }

@@ -35,7 +35,8 @@ impl PlainBoot {
         let pod: Value = serde_json::from_slice(&std::fs::read(&manifest).unwrap()).unwrap();
         let dir = layout.disk(&plain.node, BOOT_DIR.trim_start_matches('/'));
         std::fs::create_dir_all(&dir).unwrap();
-        std::fs::write(dir.join("run"), run_file(&pod["spec"]["containers"][0]["command"])).unwrap();
+        std::fs::write(dir.join("run"), run_file(&pod["spec"]["containers"][0]["command"]))
+            .unwrap();
         std::fs::rename(&manifest, layout.path("boot-etcd.yaml")).unwrap();
         plain.stage.until("boot's pod is gone", LIMIT, || plain.processes().is_empty());
         plain.call("start");
@@ -56,7 +57,11 @@ impl PlainBoot {
 
     /// Where the script finds boot.
     fn environment(&self, command: &mut Command) {
-        let on = format!("{} exec {} --", self.stage.bed.layout.path("bin/bed").display(), self.node.name);
+        let on = format!(
+            "{} exec {} --",
+            self.stage.bed.layout.path("bin/bed").display(),
+            self.node.name
+        );
         command.env("BOOT_ON", on).env("BOOT_DIR", BOOT_DIR);
     }
 
@@ -131,11 +136,19 @@ fn the_pivot_command_dies_right_after_it_signalled_boot() {
     let output = boot.pivot_command(3, Path::new("/no/such/program")).output().unwrap();
     assert_eq!(output.status.code(), Some(2), "{}", text_of(&output));
     assert!(text_of(&output).contains("--boot-command /no/such/program"), "{}", text_of(&output));
-    assert!(stage.bed.kubectl(&["get", "etcd", "-n", "kube-system", "-o", "name"]).unwrap().trim().is_empty());
+    assert!(
+        stage
+            .bed
+            .kubectl(&["get", "etcd", "-n", "kube-system", "-o", "name"])
+            .unwrap()
+            .trim()
+            .is_empty()
+    );
     let output = stage.pivot_command(3).output().unwrap();
     assert_eq!(output.status.code(), Some(3), "{}", text_of(&output));
     assert!(
-        text_of(&output).contains("BootProcessNotFound") && text_of(&output).contains("--boot-command"),
+        text_of(&output).contains("BootProcessNotFound")
+            && text_of(&output).contains("--boot-command"),
         "{}",
         text_of(&output)
     );

@@ -21,7 +21,12 @@ fn bootkubes_own_request_makes_the_pivot() {
         assert_ne!(phase(), "Failed", "{}", stage.explain());
         phase() == "Running"
     });
-    stage.until("boot is out of etcd's member list", Duration::from_secs(300), || stage.members() == ["cp1-1"]);
+    stage.until("boot is out of etcd's member list", Duration::from_secs(300), || {
+        stage.members() == ["cp1-1"]
+    });
     let conditions = stage.cluster()["status"]["conditions"].to_string();
-    assert!(conditions.contains("FieldIgnored") && conditions.contains("spec.TLS.static"), "{conditions}");
+    assert!(
+        conditions.contains("FieldIgnored") && conditions.contains("spec.TLS.static"),
+        "{conditions}"
+    );
 }

@@ -33,7 +33,11 @@ const PHASES: [Point; 10] = [
 fn pivot_with(stage: &Stage, points: &[Point], mut fault: impl FnMut(usize, &str, &dyn Fn())) {
     let faults = stage.faults();
     let set = |number: usize| {
-        let next: Vec<Entry> = points.get(number).into_iter().map(|(role, when, call)| hold(*role, *when, call)).collect();
+        let next: Vec<Entry> = points
+            .get(number)
+            .into_iter()
+            .map(|(role, when, call)| hold(*role, *when, call))
+            .collect();
         faults.plan(&next).unwrap();
     };
     set(0);
@@ -63,7 +67,12 @@ fn all_nodes_lose_power_at_each_phase() {
         Some(3),
         // Nobody writes to a control plane that has no power; what was acknowledged before has to be there.
         |options| {
-            options.allow = vec![Invariant::FailedWrite, Invariant::TooFewWrites, Invariant::Tolerance, Invariant::Blind];
+            options.allow = vec![
+                Invariant::FailedWrite,
+                Invariant::TooFewWrites,
+                Invariant::Tolerance,
+                Invariant::Blind,
+            ];
         },
         || {
             pivot_with(&stage, &PHASES, |number, _, let_go| {
@@ -89,11 +98,14 @@ fn the_api_server_stops_at_each_phase() {
     let verdict = stage.under_witness(
         Some(3),
         // Its own absence is not judged; what etcd acknowledged is.
-        |options| options.allow = vec![Invariant::FailedWrite, Invariant::TooFewWrites, Invariant::Blind],
+        |options| {
+            options.allow = vec![Invariant::FailedWrite, Invariant::TooFewWrites, Invariant::Blind]
+        },
         || {
             pivot_with(&stage, &PHASES, |number, _, let_go| {
                 // By turns it stands still for longer than a request waits for it, and dies.
-                let signal = |signal| faults::signal(&node, Process::KubeApiserver, signal).map(drop);
+                let signal =
+                    |signal| faults::signal(&node, Process::KubeApiserver, signal).map(drop);
                 if number % 2 == 0 {
                     signal(Signal::Pause).unwrap();
                     let_go();
@@ -119,7 +131,14 @@ fn boot_dies_around_each_join() {
     let verdict = stage.under_witness(
         Some(3),
         // While boot is the only voter, or one of two, nothing can be written without it.
-        |options| options.allow = vec![Invariant::FailedWrite, Invariant::TooFewWrites, Invariant::Tolerance, Invariant::Blind],
+        |options| {
+            options.allow = vec![
+                Invariant::FailedWrite,
+                Invariant::TooFewWrites,
+                Invariant::Tolerance,
+                Invariant::Blind,
+            ]
+        },
         || {
             pivot_with(&stage, &points, |_, _, let_go| {
                 faults::signal(&node, Process::BootEtcd, Signal::Kill).unwrap();
@@ -134,9 +153,22 @@ fn boot_dies_around_each_join() {
 fn a_controller_that_was_away_for_longer_than_its_lease_does_no_harm() {
     let stage = Stage::with_crashing_operator();
     let before = |call| (Role::Controller, When::Before, call);
-    let points = [before("MemberAdd"), before("MemberPromote"), before("MoveLeader"), before("MemberRemove")];
+    let points = [
+        before("MemberAdd"),
+        before("MemberPromote"),
+        before("MoveLeader"),
+        before("MemberRemove"),
+    ];
     let holder = || {
-        let lease = ["get", "lease", "etcd-operator", "-n", "kube-system", "-o", "jsonpath={.spec.holderIdentity}"];
+        let lease = [
+            "get",
+            "lease",
+            "etcd-operator",
+            "-n",
+            "kube-system",
+            "-o",
+            "jsonpath={.spec.holderIdentity}",
+        ];
         stage.bed.kubectl(&lease).unwrap_or_default()
     };
     let verdict = stage.under_witness(
@@ -145,12 +177,24 @@ fn a_controller_that_was_away_for_longer_than_its_lease_does_no_harm() {
         || {
             pivot_with(&stage, &points, |_, call, let_go| {
                 let old = holder();
-                let node =
-                    stage.bed.kubectl(&["get", "pod", &old, "-n", "kube-system", "-o", "jsonpath={.spec.nodeName}"]).unwrap();
+                let node = stage
+                    .bed
+                    .kubectl(&[
+                        "get",
+                        "pod",
+                        &old,
+                        "-n",
+                        "kube-system",
+                        "-o",
+                        "jsonpath={.spec.nodeName}",
+                    ])
+                    .unwrap();
                 let node = stage.bed.options().node(&node).unwrap();
                 // The whole process, its clocks and its deadlines too. It goes on in the middle of its call.
                 faults::signal(&node, Process::Controller, Signal::Pause).unwrap();
-                stage.until("another controller leads", LIMIT, || !holder().is_empty() && holder() != old);
+                stage.until("another controller leads", LIMIT, || {
+                    !holder().is_empty() && holder() != old
+                });
                 println!("{} leads instead of {old}, which stands before its {call}", holder());
                 std::thread::sleep(Duration::from_secs(3));
                 let_go();

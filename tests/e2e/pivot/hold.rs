@@ -14,12 +14,16 @@ fn held_before_the_removal() -> Stage {
     let stage = Stage::with_boot_on("cp1");
     let output = stage.pivot_command(3).args(["--timeout", "5", "-o", "json"]).output().unwrap();
     assert_eq!(output.status.code(), Some(4), "{}", text_of(&output));
-    let lines: Vec<Value> =
-        String::from_utf8_lossy(&output.stdout).lines().map(|line| serde_json::from_str(line).expect(line)).collect();
+    let lines: Vec<Value> = String::from_utf8_lossy(&output.stdout)
+        .lines()
+        .map(|line| serde_json::from_str(line).expect(line))
+        .collect();
     let last = lines.last().expect("an outcome");
     assert_eq!((&last["outcome"], &last["exitCode"]), (&"timedOut".into(), &4.into()), "{last}");
     assert_eq!(stage.cluster()["spec"]["selfHosted"]["holdBootRemoval"], true);
-    stage.until("the pivot is held before boot's removal", LIMIT, || stage.cluster()["status"]["reason"] == "HoldBootRemoval");
+    stage.until("the pivot is held before boot's removal", LIMIT, || {
+        stage.cluster()["status"]["reason"] == "HoldBootRemoval"
+    });
     assert_eq!(stage.members(), ["boot", "cp1-1", "cp2-1", "cp3-1"]);
     stage
 }
@@ -50,25 +54,36 @@ fn an_aborted_pivot_loses_no_write_and_can_be_made_again() {
 fn boot_goes_while_nobody_else_is_connected_to_it() {
     let stage = held_before_the_removal();
     // API servers that list the members only: from here on boot has no client but the operator.
-    let seats: Vec<String> = stage.bed.options().all().iter().map(|n| format!("https://{}:2379", n.ip())).collect();
+    let seats: Vec<String> =
+        stage.bed.options().all().iter().map(|n| format!("https://{}:2379", n.ip())).collect();
     let verdict = stage.under_witness(
         None,
         // The temporary API server goes: what that costs is the installer's to know, not ours to judge. Nor is it that several
         // API servers start at once, for which etcd on the same two cores may be slow to answer.
         |options| {
-            options.allow = vec![Invariant::FailedWrite, Invariant::TooFewWrites, Invariant::LostEvent, Invariant::Tolerance];
+            options.allow = vec![
+                Invariant::FailedWrite,
+                Invariant::TooFewWrites,
+                Invariant::LostEvent,
+                Invariant::Tolerance,
+            ];
         },
         || {
-            let status =
-                Command::new(stage.bed.layout.path("bin/bed")).args(["handover", "--etcd-servers", &seats.join(",")]).status();
+            let status = Command::new(stage.bed.layout.path("bin/bed"))
+                .args(["handover", "--etcd-servers", &seats.join(",")])
+                .status();
             assert!(status.unwrap().success(), "bed handover");
         },
     );
     let writes = &verdict.writes;
-    println!("THE HAND-OVER lost {} of {} writes, longest gap {:.0} ms", writes.failed, writes.due, writes.longest_gap_ms);
+    println!(
+        "THE HAND-OVER lost {} of {} writes, longest gap {:.0} ms",
+        writes.failed, writes.due, writes.longest_gap_ms
+    );
     assert!(verdict.clean, "{:#?}", verdict.violations);
     // The witness, too, keeps away from boot.
-    let verdict = stage.under_witness(Some(3), |options| options.leave_boot_alone = true, || stage.pivot(3));
+    let verdict =
+        stage.under_witness(Some(3), |options| options.leave_boot_alone = true, || stage.pivot(3));
     assert_unharmed(&verdict);
     assert_eq!(stage.members(), ["cp1-1", "cp2-1", "cp3-1"]);
 }

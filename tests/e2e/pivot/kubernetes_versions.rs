@@ -13,8 +13,12 @@ fn on(kubernetes: &str, api_server_etcd: ApiServerEtcd) -> Stage {
 
 fn pivots(kubernetes: &str, etcd: &str, wiring: ApiServerEtcd) {
     let stage = on(kubernetes, wiring);
-    let version: Value = serde_json::from_str(&stage.bed.kubectl(&["get", "--raw=/version"]).unwrap()).unwrap();
-    assert!(version["gitVersion"].as_str().unwrap().starts_with(&format!("v{kubernetes}.")), "{version}");
+    let version: Value =
+        serde_json::from_str(&stage.bed.kubectl(&["get", "--raw=/version"]).unwrap()).unwrap();
+    assert!(
+        version["gitVersion"].as_str().unwrap().starts_with(&format!("v{kubernetes}.")),
+        "{version}"
+    );
 
     let verdict = stage.under_witness(Some(3), |_| {}, || stage.pivot(3));
     if wiring == ApiServerEtcd::Relay {
@@ -46,25 +50,34 @@ fn kubernetes_1_33_with_tracing_blocks_the_pivot_until_the_gate_is_off() {
     const LIMIT: Duration = Duration::from_secs(180);
     let stage = on("1.33", ApiServerEtcd::All);
     let node = stage.bed.options().boot().unwrap();
-    let manifest = stage.bed.layout.disk(&node, "etc/kubernetes/manifests/boot-kube-apiserver.yaml");
+    let manifest =
+        stage.bed.layout.disk(&node, "etc/kubernetes/manifests/boot-kube-apiserver.yaml");
     let original = std::fs::read_to_string(&manifest).unwrap();
     let mut cluster = stage.etcd_cluster(3);
     cluster["spec"]["version"] = stage.endpoint_status(&stage.boot_endpoint())["version"].clone();
 
-    std::fs::write(&manifest, original.replace("APIServerTracing=false", "APIServerTracing=true")).unwrap();
+    std::fs::write(&manifest, original.replace("APIServerTracing=false", "APIServerTracing=true"))
+        .unwrap();
     stage.until("the API server runs with tracing", LIMIT, || {
         let metrics = stage.bed.kubectl(&["get", "--raw=/metrics"]).unwrap_or_default();
-        metrics.lines().any(|line| line.contains(r#"name="APIServerTracing""#) && line.ends_with(" 1"))
+        metrics
+            .lines()
+            .any(|line| line.contains(r#"name="APIServerTracing""#) && line.ends_with(" 1"))
     });
     stage.until("the API accepts the EtcdCluster", LIMIT, || stage.bed.apply(&cluster).is_ok());
-    stage.until("the pivot is blocked", LIMIT, || stage.cluster()["status"]["reason"] == "ClientVersionMix");
+    stage.until("the pivot is blocked", LIMIT, || {
+        stage.cluster()["status"]["reason"] == "ClientVersionMix"
+    });
     let message = stage.cluster()["status"]["message"].to_string();
     assert!(message.contains("--feature-gates=APIServerTracing=false"), "{message}");
     assert_eq!(stage.members(), ["boot"]);
 
     std::fs::write(&manifest, original).unwrap();
-    let phase = ["get", "etcd", "kube-etcd", "-n", "kube-system", "-o", "jsonpath={.status.pivot.phase}"];
-    stage.until("the pivot completes", LIMIT * 2, || stage.bed.kubectl(&phase).is_ok_and(|phase| phase == "Complete"));
+    let phase =
+        ["get", "etcd", "kube-etcd", "-n", "kube-system", "-o", "jsonpath={.status.pivot.phase}"];
+    stage.until("the pivot completes", LIMIT * 2, || {
+        stage.bed.kubectl(&phase).is_ok_and(|phase| phase == "Complete")
+    });
 }
 
 #[test]

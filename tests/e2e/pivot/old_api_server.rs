@@ -23,10 +23,15 @@ fn an_old_api_server_and_a_gigabyte_lose_no_write() {
     let before = stage.under_witness(None, |_| {}, || std::thread::sleep(Duration::from_secs(10)));
     assert_clean(&before);
     let pivot = Instant::now();
-    let verdict = stage.under_witness(Some(3), |_| {}, || ballast::flushed(&stage, || stage.pivot(3)));
+    let verdict =
+        stage.under_witness(Some(3), |_| {}, || ballast::flushed(&stage, || stage.pivot(3)));
     assert_unharmed(&verdict);
     assert_eq!(stage.members(), ["cp1-1", "cp2-1", "cp3-1"]);
-    println!("1 GB, API SERVER {} s OLD: pivot in {:.0} s", OLD.as_secs(), pivot.elapsed().as_secs_f32());
+    println!(
+        "1 GB, API SERVER {} s OLD: pivot in {:.0} s",
+        OLD.as_secs(),
+        pivot.elapsed().as_secs_f32()
+    );
     for (member, seconds) in joins(&verdict) {
         println!(
             "  learner {member}: {:.1} s from its MemberAdd to its promotion, {:.1} s/GB",

@@ -28,7 +28,14 @@ const CONTROLLER: [&str; 18] = [
     "Watch",
     "MemberRemove",
 ];
-const AGENT: [&str; 6] = ["PATCH etcdmembers/", "Snapshot", "WATCH etcdmembers", "signal TERM", "MemberList", "signal KILL"];
+const AGENT: [&str; 6] = [
+    "PATCH etcdmembers/",
+    "Snapshot",
+    "WATCH etcdmembers",
+    "signal TERM",
+    "MemberList",
+    "signal KILL",
+];
 
 /// Where others died before it, boot has often ended by itself.
 const MAY_BE_LEFT: &str = "signal KILL";
@@ -40,7 +47,13 @@ fn deaths(when: When, controller: &[&str], agent: &[&str]) -> Vec<Entry> {
 }
 
 /// Runs `act` under the witness while these deaths come to pass; all but those that may be left must.
-fn dying(stage: &Stage, size: Option<usize>, deaths: &[Entry], allow: &[Invariant], act: impl FnOnce()) -> Verdict {
+fn dying(
+    stage: &Stage,
+    size: Option<usize>,
+    deaths: &[Entry],
+    allow: &[Invariant],
+    act: impl FnOnce(),
+) -> Verdict {
     let faults = stage.faults();
     let verdict = stage.under_witness(
         size,
@@ -51,16 +64,21 @@ fn dying(stage: &Stage, size: Option<usize>, deaths: &[Entry], allow: &[Invarian
         },
     );
     for met in faults.met().unwrap() {
-        println!("{:?} on {} died {:?} its call {}: {}", met.entry.role, met.node, met.entry.when, met.number, met.call);
+        println!(
+            "{:?} on {} died {:?} its call {}: {}",
+            met.entry.role, met.node, met.entry.when, met.number, met.call
+        );
     }
-    let left: Vec<Entry> = faults.left().unwrap().into_iter().filter(|e| e.call != MAY_BE_LEFT).collect();
+    let left: Vec<Entry> =
+        faults.left().unwrap().into_iter().filter(|e| e.call != MAY_BE_LEFT).collect();
     assert_eq!(left, [], "these deaths did not come to pass");
     verdict
 }
 
 fn all_die(when: When) {
     let stage = Stage::with_crashing_operator();
-    let verdict = dying(&stage, Some(3), &deaths(when, &CONTROLLER, &AGENT), &[], || stage.pivot(3));
+    let verdict =
+        dying(&stage, Some(3), &deaths(when, &CONTROLLER, &AGENT), &[], || stage.pivot(3));
     assert_unharmed(&verdict);
     assert_eq!(stage.members(), ["cp1-1", "cp2-1", "cp3-1"]);
     stage.wait_for("Ready", Duration::from_secs(60));
@@ -77,8 +95,13 @@ fn after_each_kind_of_call() {
 }
 
 /// The calls by which members come and go after a pivot.
-const KEEPING: [&str; 5] =
-    ["PUT etcdclusters/kube-etcd/status", "PUT etcdmembers/", "MemberRemove", "MemberAdd", "MemberPromote"];
+const KEEPING: [&str; 5] = [
+    "PUT etcdclusters/kube-etcd/status",
+    "PUT etcdmembers/",
+    "MemberRemove",
+    "MemberAdd",
+    "MemberPromote",
+];
 
 #[test]
 fn while_it_scales_and_replaces_a_member() {
@@ -97,17 +120,28 @@ fn while_it_scales_and_replaces_a_member() {
         assert_unharmed(&verdict);
 
         let before = stage.members();
-        let (node, own) =
-            (stage.bed.options().node("cp3").unwrap(), before.iter().find(|m| m.starts_with("cp3")).expect("its member"));
+        let (node, own) = (
+            stage.bed.options().node("cp3").unwrap(),
+            before.iter().find(|m| m.starts_with("cp3")).expect("its member"),
+        );
         let lost = ["MemberRemove", "MemberAdd", "MemberPromote"];
         // Whoever dies takes with it what was under way.
-        let verdict = dying(&stage, None, &deaths(when, &lost, &[]), &[Invariant::FailedWrite], || {
-            std::fs::remove_dir_all(stage.bed.layout.disk(&node, &format!("var/lib/etcd/kube-system/kube-etcd/{own}"))).unwrap();
-            signal(&node, Process::Etcd, Signal::Kill).unwrap();
-            stage.until("another member is there", LIMIT, || stage.members().len() == 3 && stage.members() != before);
-            stage.until("three are ready", LIMIT, || stage.cluster()["status"]["size"] == 3);
-            stage.wait_for("Ready", LIMIT);
-        });
+        let verdict =
+            dying(&stage, None, &deaths(when, &lost, &[]), &[Invariant::FailedWrite], || {
+                std::fs::remove_dir_all(
+                    stage
+                        .bed
+                        .layout
+                        .disk(&node, &format!("var/lib/etcd/kube-system/kube-etcd/{own}")),
+                )
+                .unwrap();
+                signal(&node, Process::Etcd, Signal::Kill).unwrap();
+                stage.until("another member is there", LIMIT, || {
+                    stage.members().len() == 3 && stage.members() != before
+                });
+                stage.until("three are ready", LIMIT, || stage.cluster()["status"]["size"] == 3);
+                stage.wait_for("Ready", LIMIT);
+            });
         assert!(verdict.violations.is_empty(), "{:#?}", verdict.violations);
     }
 }

@@ -19,16 +19,31 @@ fn the_operator_is_upgraded_in_the_middle_of_a_pivot() {
         kubectl(&["rollout", "restart", "-n", "kube-system", what]);
         kubectl(&["rollout", "status", "-n", "kube-system", "--timeout=240s", what]);
     };
-    let etcds = || nodes.iter().map(|n| faults::find(n, Process::Etcd).unwrap()).collect::<Vec<_>>();
+    let etcds =
+        || nodes.iter().map(|n| faults::find(n, Process::Etcd).unwrap()).collect::<Vec<_>>();
     let digest = |path: &str| {
-        let of = |node| stage.bed.layout.disk(node, &format!("var/lib/etcd-operator/kube-system/kube-etcd/bin/{path}"));
+        let of = |node| {
+            stage
+                .bed
+                .layout
+                .disk(node, &format!("var/lib/etcd-operator/kube-system/kube-etcd/bin/{path}"))
+        };
         let sum = |node| std::fs::read(of(node)).ok().map(|content| hex(&content));
         nodes.iter().map(sum).collect::<Vec<_>>()
     };
     let binaries = || {
-        let list: Value = serde_json::from_str(&kubectl(&["get", "etcdm", "-n", "kube-system", "-o", "json"])).unwrap();
-        let seats = list["items"].as_array().unwrap().iter().filter(|m| m["spec"]["role"] == "Member").cloned();
-        seats.map(|m| m["status"]["keeper"]["binary"].as_str().unwrap_or_default().to_owned()).collect::<Vec<_>>()
+        let list: Value =
+            serde_json::from_str(&kubectl(&["get", "etcdm", "-n", "kube-system", "-o", "json"]))
+                .unwrap();
+        let seats = list["items"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .filter(|m| m["spec"]["role"] == "Member")
+            .cloned();
+        seats
+            .map(|m| m["status"]["keeper"]["binary"].as_str().unwrap_or_default().to_owned())
+            .collect::<Vec<_>>()
     };
     let old = hex(&std::fs::read(stage.bed.layout.bin("etcd-operator")).unwrap());
 
@@ -38,7 +53,9 @@ fn the_operator_is_upgraded_in_the_middle_of_a_pivot() {
         || {
             let mut pivot = stage.begin_pivot(3);
             stage.until("the first member votes", LIMIT, || {
-                stage.cluster()["status"]["members"]["ready"].as_array().is_some_and(|r| r.len() > 1)
+                stage.cluster()["status"]["members"]["ready"]
+                    .as_array()
+                    .is_some_and(|r| r.len() > 1)
             });
             stage.bed.load_another_build().unwrap();
             restart("deployment/etcd-operator-controller");
@@ -55,7 +72,8 @@ fn the_operator_is_upgraded_in_the_middle_of_a_pivot() {
             println!("== the agents are upgraded");
             let new = hex(&std::fs::read(stage.bed.layout.bin("etcd-operator")).unwrap());
             assert_ne!(new, old);
-            stage.until("all keepers are handed over", LIMIT, || binaries() == vec![new.clone(); 3]);
+            stage
+                .until("all keepers are handed over", LIMIT, || binaries() == vec![new.clone(); 3]);
             stage.until("and proven", LIMIT, || digest("keeper") == vec![Some(new.clone()); 3]);
             assert_eq!(digest("keeper.prev"), vec![Some(old.clone()); 3]);
             stage.wait_for("Ready", LIMIT);

@@ -14,13 +14,23 @@ fn at_the_window(size: u32) -> Option<(Stage, Child)> {
     let boot_node = &nodes[0];
     let mut pivot = stage.pivot_command(size).stdout(Stdio::null()).spawn().unwrap();
     // Boot's agent stands still from the moment when only boot's removal is left, so that the window stays open for us.
-    let phase = || stage.cluster()["status"]["pivot"]["phase"].as_str().unwrap_or_default().to_owned();
+    let phase =
+        || stage.cluster()["status"]["pivot"]["phase"].as_str().unwrap_or_default().to_owned();
     let near = ["WaitingForClients", "Gate", "MovingLeader", "RemovingBoot"];
-    stage.until("clients are waited for", Duration::from_secs(300), || near.contains(&phase().as_str()));
+    stage.until("clients are waited for", Duration::from_secs(300), || {
+        near.contains(&phase().as_str())
+    });
     stage.until("the drain is ordered", Duration::from_secs(300), || {
         faults::signal(boot_node, Process::Agent, Signal::Pause).unwrap();
-        let text =
-            stage.bed.kubectl(&["get", "etcdm", "kube-etcd--boot", "-n", "kube-system", "-o", "jsonpath={.spec.boot.drain.id}"]);
+        let text = stage.bed.kubectl(&[
+            "get",
+            "etcdm",
+            "kube-etcd--boot",
+            "-n",
+            "kube-system",
+            "-o",
+            "jsonpath={.spec.boot.drain.id}",
+        ]);
         let ordered = text.is_ok_and(|t| !t.is_empty());
         if !ordered {
             faults::signal(boot_node, Process::Agent, Signal::Resume).unwrap();
@@ -46,7 +56,10 @@ fn cut_in_the_window(size: u32, members: &[&str]) {
     let nodes = stage.bed.options().all();
     let boot_node = nodes[0].clone();
     faults::signal(&boot_node, Process::Agent, Signal::Resume).unwrap();
-    let journal = stage.bed.layout.disk(&boot_node, "var/lib/etcd-operator/kube-system/kube-etcd/boot/drain.json");
+    let journal = stage
+        .bed
+        .layout
+        .disk(&boot_node, "var/lib/etcd-operator/kube-system/kube-etcd/boot/drain.json");
     stage.until("boot is signalled", Duration::from_secs(9), || {
         std::fs::read_to_string(&journal).is_ok_and(|t| t.contains("Signalled"))
     });

@@ -29,13 +29,29 @@ fn with(mut spec: Value, pointer: &str, value: Value) -> Value {
 fn what_cannot_be_done_is_refused_with_a_reason_and_boot_is_untouched() {
     let stage = Stage::with_boot_on("cp1");
     let good = stage.etcd_cluster(3)["spec"].take();
-    let ip = stage.boot_endpoint().trim_start_matches("https://").split(':').next().unwrap().to_owned();
+    let ip =
+        stage.boot_endpoint().trim_start_matches("https://").split(':').next().unwrap().to_owned();
 
     held(&stage, with(good.clone(), "/size", json!(5)), "NotEnoughNodes", "only 3 node(s)");
-    held(&stage, with(good.clone(), "/pod", json!({"nodeSelector": {"no-such": "label"}})), "NoControlNode", "no-such=label");
-    held(&stage, with(good.clone(), "/version", json!("3.5.26")), "InvalidSpec", "the same minor version");
+    held(
+        &stage,
+        with(good.clone(), "/pod", json!({"nodeSelector": {"no-such": "label"}})),
+        "NoControlNode",
+        "no-such=label",
+    );
+    held(
+        &stage,
+        with(good.clone(), "/version", json!("3.5.26")),
+        "InvalidSpec",
+        "the same minor version",
+    );
     let closed = format!("https://{ip}:12399");
-    held(&stage, with(good.clone(), "/selfHosted/bootMemberClientEndpoint", json!(closed)), "BootUnreachable", "12399");
+    held(
+        &stage,
+        with(good.clone(), "/selfHosted/bootMemberClientEndpoint", json!(closed)),
+        "BootUnreachable",
+        "12399",
+    );
     held(
         &stage,
         with(good.clone(), "/TLS", json!({"ca": {"secretName": "no-such-secret"}})),
@@ -79,7 +95,14 @@ fn what_cannot_be_done_is_refused_with_a_reason_and_boot_is_untouched() {
     let _ = stage.bed.kubectl(&["delete", "etcd", "--all", "-n", "default"]);
     let (exit, text) = run(&["--check"]);
     assert_eq!(exit, 0, "{text}");
-    assert_eq!(stage.bed.kubectl(&["get", "etcd,etcdm", "-n", "kube-system", "-o", "name"]).unwrap().trim(), "");
+    assert_eq!(
+        stage
+            .bed
+            .kubectl(&["get", "etcd,etcdm", "-n", "kube-system", "-o", "name"])
+            .unwrap()
+            .trim(),
+        ""
+    );
     for node in stage.bed.options().all() {
         assert!(!layout.disk(&node, "etc/kubernetes/manifests/etcd-kube-etcd.yaml").exists());
     }
@@ -93,12 +116,18 @@ fn an_enemys_cluster_reaches_no_node() {
     let good = stage.etcd_cluster(3)["spec"].take();
     let on_nodes = || {
         let of = |node: &etcd_operator_bed::layout::Node| {
-            ["etc/kubernetes/manifests", "var/lib/etcd", "var/lib/etcd-operator/kube-system"].map(|folder| {
-                let entries = std::fs::read_dir(stage.bed.layout.disk(node, folder)).into_iter().flatten();
-                let mut names: Vec<String> = entries.map(|e| e.unwrap().file_name().to_string_lossy().into_owned()).collect();
-                names.sort();
-                names
-            })
+            ["etc/kubernetes/manifests", "var/lib/etcd", "var/lib/etcd-operator/kube-system"].map(
+                |folder| {
+                    let entries = std::fs::read_dir(stage.bed.layout.disk(node, folder))
+                        .into_iter()
+                        .flatten();
+                    let mut names: Vec<String> = entries
+                        .map(|e| e.unwrap().file_name().to_string_lossy().into_owned())
+                        .collect();
+                    names.sort();
+                    names
+                },
+            )
         };
         stage.bed.options().all().iter().map(of).collect::<Vec<_>>()
     };
@@ -113,12 +142,42 @@ fn an_enemys_cluster_reaches_no_node() {
         ("/repository", json!("evil.example/etcd"), "PreflightFailed", "--allowed-image"),
         ("/repository", json!("etcd.test/../../etcd"), "InvalidSpec", "spec.repository"),
         ("/pod", json!({"labels": {"app": yaml}}), "InvalidSpec", "spec.pod.labels"),
-        ("/pod", json!({"labels": {"../../../etc/cron.d/x": "y"}}), "InvalidSpec", "spec.pod.labels"),
-        ("/pod", json!({"labels": {"etcd.database.coreos.com/cluster": "other"}}), "InvalidSpec", "spec.pod.labels"),
-        ("/pod", json!({"annotations": {"note": "bell\u{7} and \u{1b}[31m"}}), "InvalidSpec", "spec.pod.annotations"),
-        ("/pod", json!({"annotations": {"note": "x".repeat(200_000)}}), "InvalidSpec", "spec.pod.annotations"),
-        ("/pod", json!({"resources": {"limits": {"memory": "1Gi; reboot"}}}), "InvalidSpec", "spec.pod.resources.limits"),
-        ("/pod", json!({"resources": {"limits": {"example.com/gpu": "1"}}}), "InvalidSpec", "spec.pod.resources.limits"),
+        (
+            "/pod",
+            json!({"labels": {"../../../etc/cron.d/x": "y"}}),
+            "InvalidSpec",
+            "spec.pod.labels",
+        ),
+        (
+            "/pod",
+            json!({"labels": {"etcd.database.coreos.com/cluster": "other"}}),
+            "InvalidSpec",
+            "spec.pod.labels",
+        ),
+        (
+            "/pod",
+            json!({"annotations": {"note": "bell\u{7} and \u{1b}[31m"}}),
+            "InvalidSpec",
+            "spec.pod.annotations",
+        ),
+        (
+            "/pod",
+            json!({"annotations": {"note": "x".repeat(200_000)}}),
+            "InvalidSpec",
+            "spec.pod.annotations",
+        ),
+        (
+            "/pod",
+            json!({"resources": {"limits": {"memory": "1Gi; reboot"}}}),
+            "InvalidSpec",
+            "spec.pod.resources.limits",
+        ),
+        (
+            "/pod",
+            json!({"resources": {"limits": {"example.com/gpu": "1"}}}),
+            "InvalidSpec",
+            "spec.pod.resources.limits",
+        ),
         ("/pod", json!({"resources": {"requests": {"cpu": "1000"}}}), "InvalidSpec", "allocatable"),
         ("/pod", json!({"nodeSelector": {"no-such": "label"}}), "NoControlNode", "no-such=label"),
         ("/pod", json!({"nodeSelector": {"a b": "c,(d"}}), "NoControlNode", "a b=c"),
@@ -130,17 +189,36 @@ fn an_enemys_cluster_reaches_no_node() {
     assert_eq!(stage.members(), ["boot"]);
 
     // A pod that the admission of the API server takes, and no kubelet can run: put right, the pivot goes on.
-    stage.bed.apply(&with(stage.etcd_cluster(3), "/spec/pod", stage.pod_that_does_not_fit())).unwrap();
-    stage.until("members are prepared", Duration::from_secs(60), || stage.cluster()["status"]["reason"] == "MembersPrepared");
+    stage
+        .bed
+        .apply(&with(stage.etcd_cluster(3), "/spec/pod", stage.pod_that_does_not_fit()))
+        .unwrap();
+    stage.until("members are prepared", Duration::from_secs(60), || {
+        stage.cluster()["status"]["reason"] == "MembersPrepared"
+    });
     let smaller = r#"{"spec":{"pod":{"resources":{"requests":{"cpu":"50m"}}}}}"#;
-    stage.bed.kubectl(&["patch", "etcd", "kube-etcd", "-n", "kube-system", "--type=merge", "-p", smaller]).unwrap();
+    stage
+        .bed
+        .kubectl(&[
+            "patch",
+            "etcd",
+            "kube-etcd",
+            "-n",
+            "kube-system",
+            "--type=merge",
+            "-p",
+            smaller,
+        ])
+        .unwrap();
     stage.wait_for("PivotComplete", Duration::from_secs(300));
     assert_eq!(stage.members(), ["cp1-1", "cp2-1", "cp3-1"]);
 }
 
 /// The namespace would refuse the members' pods.
 fn restricted_pods(stage: &Stage, good: &Value) {
-    let label = |label: &str| stage.bed.kubectl(&["label", "--overwrite", "namespace", "kube-system", label]).unwrap();
+    let label = |label: &str| {
+        stage.bed.kubectl(&["label", "--overwrite", "namespace", "kube-system", label]).unwrap()
+    };
     label("pod-security.kubernetes.io/enforce=baseline");
     held(stage, good.clone(), "PreflightFailed", "enforce=privileged");
     label("pod-security.kubernetes.io/enforce-");
@@ -185,7 +263,16 @@ fn another_ca(stage: &Stage, good: &Value) {
 /// Boot is not alone.
 fn a_second_member(stage: &Stage, good: &Value) {
     let endpoint = stage.boot_endpoint();
-    let add = ["member", "add", "stranger", "--learner", "--peer-urls", "https://10.83.0.99:2380", "-w", "json"];
+    let add = [
+        "member",
+        "add",
+        "stranger",
+        "--learner",
+        "--peer-urls",
+        "https://10.83.0.99:2380",
+        "-w",
+        "json",
+    ];
     let added: Value = serde_json::from_str(&stage.bed.etcdctl(&endpoint, &add).unwrap()).unwrap();
     held(stage, good.clone(), "BootNotAlone", "10.83.0.99");
     let id = format!("{:x}", added["member"]["ID"].as_u64().unwrap());
@@ -195,28 +282,58 @@ fn a_second_member(stage: &Stage, good: &Value) {
 /// A boot older than 3.5.26: a real one, beside the bed's own.
 fn an_old_boot(stage: &Stage, good: &Value) {
     let layout = &stage.bed.layout;
-    let etcd = binaries::tool(layout, &["etcd-too-old"]).unwrap().join("etcd").display().to_string();
+    let etcd =
+        binaries::tool(layout, &["etcd-too-old"]).unwrap().join("etcd").display().to_string();
     let node = stage.bed.options().boot().unwrap();
     let pki = layout.disk(&node, "etc/kubernetes/pki/etcd");
     let file = |name: &str| pki.join(name).display().to_string();
-    let (client, peer) = (format!("https://{}:12389", node.ip()), format!("https://{}:12390", node.ip()));
+    let (client, peer) =
+        (format!("https://{}:12389", node.ip()), format!("https://{}:12390", node.ip()));
     let data = tempfile::tempdir().unwrap();
     let _old = Ended(
         Command::new("nsenter")
             .arg(format!("--net=/run/netns/{}", node.netns()))
-            .args([&etcd, "--name=old", "--log-level=error", "--client-cert-auth", "--peer-client-cert-auth"])
+            .args([
+                &etcd,
+                "--name=old",
+                "--log-level=error",
+                "--client-cert-auth",
+                "--peer-client-cert-auth",
+            ])
             .arg(format!("--data-dir={}", data.path().display()))
-            .args([format!("--listen-client-urls={client}"), format!("--advertise-client-urls={client}")])
-            .args([format!("--listen-peer-urls={peer}"), format!("--initial-advertise-peer-urls={peer}")])
+            .args([
+                format!("--listen-client-urls={client}"),
+                format!("--advertise-client-urls={client}"),
+            ])
+            .args([
+                format!("--listen-peer-urls={peer}"),
+                format!("--initial-advertise-peer-urls={peer}"),
+            ])
             .arg(format!("--initial-cluster=old={peer}"))
-            .args([format!("--trusted-ca-file={}", file("ca.crt")), format!("--peer-trusted-ca-file={}", file("ca.crt"))])
-            .args([format!("--cert-file={}", file("server.crt")), format!("--key-file={}", file("server.key"))])
-            .args([format!("--peer-cert-file={}", file("peer.crt")), format!("--peer-key-file={}", file("peer.key"))])
+            .args([
+                format!("--trusted-ca-file={}", file("ca.crt")),
+                format!("--peer-trusted-ca-file={}", file("ca.crt")),
+            ])
+            .args([
+                format!("--cert-file={}", file("server.crt")),
+                format!("--key-file={}", file("server.key")),
+            ])
+            .args([
+                format!("--peer-cert-file={}", file("peer.crt")),
+                format!("--peer-key-file={}", file("peer.key")),
+            ])
             .spawn()
             .unwrap(),
     );
-    stage.until("the old etcd serves", Duration::from_secs(30), || stage.bed.etcdctl(&client, &["endpoint", "status"]).is_ok());
-    held(stage, with(good.clone(), "/selfHosted/bootMemberClientEndpoint", json!(client)), "BootTooOld", "3.5.26");
+    stage.until("the old etcd serves", Duration::from_secs(30), || {
+        stage.bed.etcdctl(&client, &["endpoint", "status"]).is_ok()
+    });
+    held(
+        stage,
+        with(good.clone(), "/selfHosted/bootMemberClientEndpoint", json!(client)),
+        "BootTooOld",
+        "3.5.26",
+    );
 }
 
 #[test]

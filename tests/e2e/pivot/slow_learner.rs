@@ -26,9 +26,18 @@ fn a_starved_learner_is_evicted_and_another_node_takes_its_place() {
     );
     assert_clean(&verdict);
     assert_eq!(stage.members(), ["cp1-1", "cp3-1", "cp4-1"]);
-    let events =
-        kubectl(&["get", "events", "-n", "kube-system", "-o", "jsonpath={range .items[*]}{.reason}: {.message}{'\\n'}{end}"]);
-    let eviction = events.lines().find(|l| l.starts_with("EvictLearner")).unwrap_or_else(|| panic!("no Event of it: {events}"));
+    let events = kubectl(&[
+        "get",
+        "events",
+        "-n",
+        "kube-system",
+        "-o",
+        "jsonpath={range .items[*]}{.reason}: {.message}{'\\n'}{end}",
+    ]);
+    let eviction = events
+        .lines()
+        .find(|l| l.starts_with("EvictLearner"))
+        .unwrap_or_else(|| panic!("no Event of it: {events}"));
     assert!(eviction.contains("cp2") && eviction.contains("port 2380"), "{eviction}");
 
     // The node that is back is not taken for a member, nor does it become one by itself.

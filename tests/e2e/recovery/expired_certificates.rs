@@ -18,7 +18,8 @@ const LEAVES: [&str; 3] = ["peer", "server", "client"];
 /// What the controller would have signed years ago, for the keys on the node's disk.
 fn ended(stage: &Stage, node: &Node) -> [String; 3] {
     let authority = Authority::load(&stage.bed.layout.path("pki"), "etcd-ca").unwrap();
-    let (keys, ip) = (stage.bed.layout.disk(node, &format!("{OPERATOR}/pki")), node.ip().to_string());
+    let (keys, ip) =
+        (stage.bed.layout.disk(node, &format!("{OPERATOR}/pki")), node.ip().to_string());
     LEAVES.map(|name| {
         let sans: &[&str] = if name == "client" { &[] } else { &[&ip, "127.0.0.1"] };
         authority.ended(&keys, name, &Subject { name: &node.name, group: None, sans }).unwrap()
@@ -27,7 +28,8 @@ fn ended(stage: &Stage, node: &Node) -> [String; 3] {
 
 /// The certificates in a node's EtcdMember, and on its disk.
 fn of(stage: &Stage, node: &Node) -> [(Value, Value); 3] {
-    let spec = &get(stage, "etcdmember", &format!("kube-etcd-{}", node.name))["spec"]["certificates"];
+    let spec =
+        &get(stage, "etcdmember", &format!("kube-etcd-{}", node.name))["spec"]["certificates"];
     let disk = |name: &str| stage.bed.layout.disk(node, &format!("{OPERATOR}/pki/{name}.crt"));
     LEAVES.map(|name| (spec[name].clone(), json!(std::fs::read_to_string(disk(name)).unwrap())))
 }
@@ -85,6 +87,9 @@ fn certificates_that_all_ended_are_renewed_on_the_nodes() {
         },
     );
     assert!(verdict.violations.is_empty(), "{:#?}", verdict.violations);
-    println!("{} of {} writes failed, while there was no etcd", verdict.writes.failed, verdict.writes.due);
+    println!(
+        "{} of {} writes failed, while there was no etcd",
+        verdict.writes.failed, verdict.writes.due
+    );
     stage.wait_converged();
 }

@@ -37,11 +37,15 @@ fn apply(stage: &Stage, kind: &str, name: &str, spec: &Value) {
 
 /// Takes a backup between two notes; where it lies.
 fn back_up(stage: &Stage, round: u32) -> Value {
-    let note = |when: &str| kubectl(stage, &["create", "configmap", &format!("{when}-{round}"), "-n", NAMESPACE]);
+    let note = |when: &str| {
+        kubectl(stage, &["create", "configmap", &format!("{when}-{round}"), "-n", NAMESPACE])
+    };
     note("before");
     let name = format!("backup-{round}");
     apply(stage, "EtcdBackup", &name, &json!({"clusterName": "kube-etcd", "node": {"copies": 1}}));
-    stage.until("a backup", LIMIT, || get(stage, "etcdbackup", &name)["status"]["succeeded"] == true);
+    stage.until("a backup", LIMIT, || {
+        get(stage, "etcdbackup", &name)["status"]["succeeded"] == true
+    });
     note("after");
     get(stage, "etcdbackup", &name)["status"]["newest"][0].clone()
 }
@@ -71,7 +75,9 @@ fn an_etcd_restore_outlives_the_power_of_all_nodes_at_any_moment() {
         let spec = json!({"etcdCluster": {"name": "kube-etcd"}, "node": {"backupName": format!("backup-{round}")}});
         apply(&stage, "EtcdRestore", &name, &spec);
         if round >= EARLY {
-            let members = || status(&stage, "etcd", "kube-etcd")["memberStates"].as_array().map_or(0, Vec::len);
+            let members = || {
+                status(&stage, "etcd", "kube-etcd")["memberStates"].as_array().map_or(0, Vec::len)
+            };
             stage.until("one member is left", LIMIT, || members() == 1);
         }
         let after = moment("restore", round, if round < EARLY { BEGINNING } else { REPLACEMENT });
@@ -79,7 +85,10 @@ fn an_etcd_restore_outlives_the_power_of_all_nodes_at_any_moment() {
         stage.power_cut_and_back();
         // It goes on by itself, or was over, or is given up.
         stage.until("the restore is over", LIMIT, || {
-            let all = status(&stage, "etcd", "kube-etcd")["restored"].as_array().cloned().unwrap_or_default();
+            let all = status(&stage, "etcd", "kube-etcd")["restored"]
+                .as_array()
+                .cloned()
+                .unwrap_or_default();
             let is_restored = all.iter().any(|id| id.to_string().contains(&format!("{name}-")));
             is_restored || status(&stage, "etcdrestore", &name)["phase"] == "Failed"
         });
@@ -99,10 +108,12 @@ fn whose(is_restored: bool) -> &'static str {
 
 /// Whether the keeper has no recovery to go on with.
 fn is_over(stage: &Stage, node: &Node) -> bool {
-    let order = std::fs::read(stage.bed.layout.disk(node, &format!("{OPERATOR}/recover.json"))).unwrap_or_default();
+    let order = std::fs::read(stage.bed.layout.disk(node, &format!("{OPERATOR}/recover.json")))
+        .unwrap_or_default();
     let ordered = serde_json::from_slice::<Value>(&order).unwrap_or_default()["id"].clone();
     let state = &keeper_state(node, stage)["recovery"];
-    ordered.is_null() || (state["id"] == ordered && ["Done", "Failed"].iter().any(|step| state["step"] == *step))
+    ordered.is_null()
+        || (state["id"] == ordered && ["Done", "Failed"].iter().any(|step| state["step"] == *step))
 }
 
 #[test]
@@ -112,7 +123,8 @@ fn a_recovery_outlives_the_power_of_its_node_at_any_moment() {
     for round in 0..ROUNDS {
         let copy = back_up(&stage, round);
         let before = stage.agreed_cluster();
-        let (first, others): (Vec<Node>, Vec<Node>) = all.iter().cloned().partition(|node| copy["node"] == node.name.as_str());
+        let (first, others): (Vec<Node>, Vec<Node>) =
+            all.iter().cloned().partition(|node| copy["node"] == node.name.as_str());
         let [first] = first.as_slice() else { panic!("{copy}") };
         stage.bed.power_cut(&all).unwrap();
         stage.bed.start(std::slice::from_ref(first)).unwrap();
@@ -124,11 +136,19 @@ fn a_recovery_outlives_the_power_of_its_node_at_any_moment() {
         std::thread::scope(|scope| {
             let ordered = scope.spawn(|| {
                 let fill = [("FILE", path), ("--gone ADDRESS …", &gone.join(" "))];
-                Runbook::page(&stage, "quorum-lost.md").run(first, "$recover from-snapshot FILE --gone ADDRESS …", &fill)
+                Runbook::page(&stage, "quorum-lost.md").run(
+                    first,
+                    "$recover from-snapshot FILE --gone ADDRESS …",
+                    &fill,
+                )
             });
             std::thread::sleep(after);
             stage.bed.power_cut(std::slice::from_ref(first)).unwrap();
-            println!("== power cut {:.1} s after the command: {:?}", began.elapsed().as_secs_f32(), ordered.join().unwrap());
+            println!(
+                "== power cut {:.1} s after the command: {:?}",
+                began.elapsed().as_secs_f32(),
+                ordered.join().unwrap()
+            );
         });
         // As the runbook has it: the others stay off until this one has ended.
         stage.bed.start(std::slice::from_ref(first)).unwrap();
@@ -136,6 +156,10 @@ fn a_recovery_outlives_the_power_of_its_node_at_any_moment() {
         stage.bed.start(&others).unwrap();
         stage.bed.wait_api().unwrap();
         let is_restored = ends_whole(&stage, round, before);
-        println!("== power cut after {:.1} s of a recovery: it ends with the data {}", after.as_secs_f32(), whose(is_restored));
+        println!(
+            "== power cut after {:.1} s of a recovery: it ends with the data {}",
+            after.as_secs_f32(),
+            whose(is_restored)
+        );
     }
 }

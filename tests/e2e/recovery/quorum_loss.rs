@@ -6,7 +6,9 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use crate::support::on_node::{interrupted, recover, until_keeper_says};
-use crate::support::others::{LOST_SINCE_A_BACKUP, NAMESPACE, assert_has_backup, kubectl, note, with_backup};
+use crate::support::others::{
+    LOST_SINCE_A_BACKUP, NAMESPACE, assert_has_backup, kubectl, note, with_backup,
+};
 use crate::support::runbook::{FOLDER, Runbook};
 use crate::support::{Stage, text_of};
 use etcd_operator_backup::{Bucket, Credentials, Hidden, Provider};
@@ -26,7 +28,8 @@ const RUNBOOK: &str = "quorum-lost.md";
 
 /// The report of a node that is off, from its disk.
 fn report(stage: &Stage, node: &Node) -> PathBuf {
-    let [operator, data] = ["var/lib/etcd-operator", "var/lib/etcd"].map(|dir| stage.bed.layout.disk(node, dir));
+    let [operator, data] =
+        ["var/lib/etcd-operator", "var/lib/etcd"].map(|dir| stage.bed.layout.disk(node, dir));
     let out = Command::new(stage.bed.layout.bin("etcd-operator"))
         .args(["recover", "inspect", "-o", "json", "--node", &node.name, "--operator-root"])
         .arg(operator)
@@ -58,10 +61,14 @@ fn status(stage: &Stage) -> Value {
 fn until_healed(stage: &Stage, since: Instant) {
     stage.until("the new life is taken over", LIMIT, || status(stage)["lineage"] == 2);
     stage.until("three members", LIMIT, || {
-        stage.members().iter().filter(|name| !name.is_empty()).count() == 3 && status(stage)["size"] == 3
+        stage.members().iter().filter(|name| !name.is_empty()).count() == 3
+            && status(stage)["size"] == 3
     });
     stage.wait_for("Ready", LIMIT);
-    println!("== three members again, {:.0} s after the recovery was ordered", since.elapsed().as_secs_f32());
+    println!(
+        "== three members again, {:.0} s after the recovery was ordered",
+        since.elapsed().as_secs_f32()
+    );
 }
 
 #[test]
@@ -83,7 +90,8 @@ fn two_of_three_disks_are_lost_and_nothing_that_was_acknowledged_is() {
             println!("{said:#}");
             assert_eq!(said["complete"], true, "{said:#}");
             let last = control(&stage, said["survivor"].as_str().unwrap());
-            let others: Vec<Node> = all.iter().filter(|node| node.name != last.name).cloned().collect();
+            let others: Vec<Node> =
+                all.iter().filter(|node| node.name != last.name).cloned().collect();
             for node in &others {
                 stage.bed.wipe(node).unwrap();
             }
@@ -93,8 +101,10 @@ fn two_of_three_disks_are_lost_and_nothing_that_was_acknowledged_is() {
             for file in &reports {
                 std::fs::copy(file, folder.join(file.file_name().unwrap())).unwrap();
             }
-            let reports: Vec<String> = others.iter().map(|node| format!("--report {}.json", node.name)).collect();
-            let gone: Vec<String> = others.iter().map(|node| format!("--gone {}", node.ip())).collect();
+            let reports: Vec<String> =
+                others.iter().map(|node| format!("--report {}.json", node.name)).collect();
+            let gone: Vec<String> =
+                others.iter().map(|node| format!("--gone {}", node.ip())).collect();
             let (reports, gone) = (reports.join(" "), gone.join(" "));
             let runbook = Runbook::page(&stage, RUNBOOK);
             let compared = runbook.run(&last, "$recover inspect *.json", &[]).unwrap();
@@ -103,7 +113,13 @@ fn two_of_three_disks_are_lost_and_nothing_that_was_acknowledged_is() {
             let why = recover(&last, &["from-survivor"]).unwrap_err();
             assert!(why.contains("--may-lose-writes"), "{why}");
             let begin = "$recover from-survivor --report OTHER.json … --gone ADDRESS …";
-            let run = |gone: &str| runbook.run(&last, begin, &[("--report OTHER.json …", &reports), ("--gone ADDRESS …", gone)]);
+            let run = |gone: &str| {
+                runbook.run(
+                    &last,
+                    begin,
+                    &[("--report OTHER.json …", &reports), ("--gone ADDRESS …", gone)],
+                )
+            };
             let why = run("").unwrap_err();
             assert!(why.contains("--gone"), "{why}");
             let plan = run(&format!("{gone} --dry-run")).unwrap();
@@ -113,7 +129,10 @@ fn two_of_three_disks_are_lost_and_nothing_that_was_acknowledged_is() {
             // The only API server may be on one of them.
             stage.bed.start(&others).unwrap();
             stage.bed.wait_api().unwrap();
-            println!("== the API answers {:.1} s after the recovery was ordered", started.elapsed().as_secs_f32());
+            println!(
+                "== the API answers {:.1} s after the recovery was ordered",
+                started.elapsed().as_secs_f32()
+            );
             until_healed(&stage, started);
             let why = recover(&last, &["from-survivor"]).unwrap_err();
             assert!(why.contains("the cluster has quorum"), "{why}");
@@ -122,7 +141,10 @@ fn two_of_three_disks_are_lost_and_nothing_that_was_acknowledged_is() {
     let after = status(&stage);
     assert_ne!(after["clusterID"], before["clusterID"], "{after:#}");
     assert!(verdict.violations.is_empty(), "{:#?}", verdict.violations);
-    println!("{} of {} writes failed, while there was no etcd", verdict.writes.failed, verdict.writes.due);
+    println!(
+        "{} of {} writes failed, while there was no etcd",
+        verdict.writes.failed, verdict.writes.due
+    );
     stage.wait_converged();
 }
 
@@ -173,7 +195,11 @@ fn all_data_is_lost_and_a_backup_brings_the_cluster_back() {
             let [kept, lost] = others.as_slice() else { panic!("three nodes") };
             for node in [&first, lost] {
                 let data = stage.bed.layout.disk(node, "var/lib/etcd/kube-system/kube-etcd");
-                for entry in std::fs::read_dir(data).unwrap().map(|entry| entry.unwrap().path()).filter(|path| path.is_dir()) {
+                for entry in std::fs::read_dir(data)
+                    .unwrap()
+                    .map(|entry| entry.unwrap().path())
+                    .filter(|path| path.is_dir())
+                {
                     std::fs::remove_dir_all(entry).unwrap();
                 }
             }
@@ -196,7 +222,10 @@ fn all_data_is_lost_and_a_backup_brings_the_cluster_back() {
             runbook.run(&first, "$recover from-snapshot FILE --gone ADDRESS …", &fill).unwrap();
             stage.bed.start(std::slice::from_ref(lost)).unwrap();
             stage.bed.wait_api().unwrap();
-            println!("== the API answers {:.1} s after the recovery was ordered", started.elapsed().as_secs_f32());
+            println!(
+                "== the API answers {:.1} s after the recovery was ordered",
+                started.elapsed().as_secs_f32()
+            );
             until_healed(&stage, started);
         },
     );
@@ -212,5 +241,8 @@ fn all_data_is_lost_and_a_backup_brings_the_cluster_back() {
     let took = stage.power_cut_and_back();
     println!("/readyz {:.1} s after a power cut", took.as_secs_f32());
     stage.wait_for("Ready", LIMIT);
-    assert!(kubectl(&stage, &["get", "configmaps", "-n", NAMESPACE, "-o", "name"]).contains("after-the-recovery"));
+    assert!(
+        kubectl(&stage, &["get", "configmaps", "-n", NAMESPACE, "-o", "name"])
+            .contains("after-the-recovery")
+    );
 }

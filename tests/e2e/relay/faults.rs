@@ -12,9 +12,22 @@ fn no_request_fails_when_a_machine_dies_or_the_leader_freezes_or_moves() {
     for fault in [vec![Fault::FollowerDies], of_leader, vec![Fault::LeaderMoves(100)]].concat() {
         assert!(stage.suffer(fault, RATE).is_clean(), "{fault:?}");
     }
-    let in_doubt = |outcome: &str| stage.relay_metric(&format!("attempts_in_doubt_total{{outcome=\"{outcome}\"}}"));
-    println!("== attempts in doubt: {} applied, {} voided", in_doubt("applied"), in_doubt("voided"));
-    assert!(in_doubt("applied") + in_doubt("voided") > 0.0, "no write was in doubt, so this run has proved nothing");
+    let in_doubt = |outcome: &str| {
+        stage.relay_metric(&format!("attempts_in_doubt_total{{outcome=\"{outcome}\"}}"))
+    };
+    println!(
+        "== attempts in doubt: {} applied, {} voided",
+        in_doubt("applied"),
+        in_doubt("voided")
+    );
+    assert!(
+        in_doubt("applied") + in_doubt("voided") > 0.0,
+        "no write was in doubt, so this run has proved nothing"
+    );
     assert_eq!(in_doubt("unknown"), 0.0);
-    assert_eq!(stage.relay_metric(r#"bare_writes_total{reason="shape"}"#), 0.0, "the API server sends a new kind of write");
+    assert_eq!(
+        stage.relay_metric(r#"bare_writes_total{reason="shape"}"#),
+        0.0,
+        "the API server sends a new kind of write"
+    );
 }

@@ -13,7 +13,9 @@ use crate::support::{Stage, assert_clean, ballast};
 const LIMIT: Duration = Duration::from_secs(300);
 
 fn relays(stage: &Stage) -> Vec<Value> {
-    let of = |node: &str| get(stage, "etcdmember", &format!("kube-etcd-{node}"))["status"]["relay"].clone();
+    let of = |node: &str| {
+        get(stage, "etcdmember", &format!("kube-etcd-{node}"))["status"]["relay"].clone()
+    };
     stage.bed.options().all().iter().map(|node| of(&node.name)).collect()
 }
 
@@ -23,12 +25,17 @@ fn a_relayed_pivot_fails_no_write_and_every_node_has_a_relay_after_a_power_cut()
     assert_clean(&stage.under_witness(Some(3), |_| {}, || stage.pivot(3)));
     assert_eq!(stage.members(), ["cp1-1", "cp2-1", "cp3-1"]);
     assert_eq!(stage.cluster()["status"]["relayEndpoint"], RELAY_URL);
-    stage.until("all relays are healthy", LIMIT, || relays(&stage).iter().all(|relay| relay["healthy"] == true));
+    stage.until("all relays are healthy", LIMIT, || {
+        relays(&stage).iter().all(|relay| relay["healthy"] == true)
+    });
 
     // The boot node's relay must find the members without boot etcd, its own member and an agent.
     let nodes = stage.bed.options().all();
     stage.bed.power_cut(&nodes).unwrap();
-    std::fs::remove_file(stage.bed.layout.disk(&nodes[0], "etc/kubernetes/manifests/etcd-kube-etcd.yaml")).unwrap();
+    std::fs::remove_file(
+        stage.bed.layout.disk(&nodes[0], "etc/kubernetes/manifests/etcd-kube-etcd.yaml"),
+    )
+    .unwrap();
     stage.bed.start(&nodes).unwrap();
     stage.bed.wait_api().unwrap();
     let _ = stage.agreed_cluster();
@@ -60,9 +67,13 @@ fn no_request_fails_in_a_pivot_to_one_a_restart_of_that_member_and_scaling_to_fi
 fn no_request_fails_in_a_rollout_and_an_upgrade_of_the_relays() {
     let stage = Stage::handed_over();
     let nodes = stage.bed.options().all();
-    let pids = |process| nodes.iter().map(|node| faults::find(node, process).unwrap()).collect::<Vec<_>>();
-    let all_differ = |before: &[Vec<i32>], now: Vec<Vec<i32>>| before.iter().zip(now).all(|(a, b)| b.len() == 1 && *a != b);
-    let (etcds, workers, api_servers) = (pids(Process::Etcd), pids(Process::Relay), pids(Process::KubeApiserver));
+    let pids =
+        |process| nodes.iter().map(|node| faults::find(node, process).unwrap()).collect::<Vec<_>>();
+    let all_differ = |before: &[Vec<i32>], now: Vec<Vec<i32>>| {
+        before.iter().zip(now).all(|(a, b)| b.len() == 1 && *a != b)
+    };
+    let (etcds, workers, api_servers) =
+        (pids(Process::Etcd), pids(Process::Relay), pids(Process::KubeApiserver));
     let report = stage.under_workload(None, RATE, || {
         stage.patch_spec(&json!({"etcd": {"extraArgs": {"metrics": "extensive"}}}));
         stage.until("all members are restarted", LIMIT, || all_differ(&etcds, pids(Process::Etcd)));
@@ -74,12 +85,22 @@ fn no_request_fails_in_a_rollout_and_an_upgrade_of_the_relays() {
     let report = stage.under_workload(None, RATE, || {
         kubectl(
             &stage,
-            &["rollout", "restart", "-n", NAMESPACE, "deployment/etcd-operator-controller", "daemonset/etcd-operator-agent"],
+            &[
+                "rollout",
+                "restart",
+                "-n",
+                NAMESPACE,
+                "deployment/etcd-operator-controller",
+                "daemonset/etcd-operator-agent",
+            ],
         );
         stage.until("all relays are upgraded", LIMIT * 2, || {
             std::thread::sleep(Duration::from_secs(2));
             let relays = relays(&stage);
-            assert!(relays.iter().filter(|relay| relay["upgrading"] == true).count() <= 1, "{relays:#?}");
+            assert!(
+                relays.iter().filter(|relay| relay["upgrading"] == true).count() <= 1,
+                "{relays:#?}"
+            );
             relays.iter().all(|relay| relay["binary"].is_string() && relay["binary"] != old)
         });
     });

@@ -21,20 +21,35 @@ fn an_upgrade_restarts_no_etcd_and_the_old_backup_restores() {
     stage.pivot(3);
     stage.wait_for("Ready", LIMIT);
     note(&stage, "before-the-backup");
-    stage.bed.apply(&object("EtcdBackup", "released", &json!({"clusterName": "kube-etcd"}))).unwrap();
-    stage.until("the backup succeeds", LIMIT, || status(&stage, "etcdbackup", "released")["succeeded"] == true);
+    stage
+        .bed
+        .apply(&object("EtcdBackup", "released", &json!({"clusterName": "kube-etcd"})))
+        .unwrap();
+    stage.until("the backup succeeds", LIMIT, || {
+        status(&stage, "etcdbackup", "released")["succeeded"] == true
+    });
     let backup = status(&stage, "etcdbackup", "released")["newest"][0].clone();
     note(&stage, "after-the-backup");
 
     upgrade(&stage);
     stage.until("all nodes have a relay", LIMIT, || {
-        ["cp1", "cp2", "cp3"]
-            .iter()
-            .all(|node| status(&stage, "etcdmember", &format!("kube-etcd-{node}"))["relay"]["healthy"] == true)
+        ["cp1", "cp2", "cp3"].iter().all(|node| {
+            status(&stage, "etcdmember", &format!("kube-etcd-{node}"))["relay"]["healthy"] == true
+        })
     });
     let mut overview = std::process::Command::new(stage.bed.layout.bin("etcd-operator"));
-    let overview = text_of(&overview.args(["ctl", "status"]).env("KUBECONFIG", stage.bed.layout.kubeconfig()).output().unwrap());
-    assert!(overview.contains("API server on cp1") && overview.contains("--etcd-servers=https://127.0.0.1:2384"), "{overview}");
+    let overview = text_of(
+        &overview
+            .args(["ctl", "status"])
+            .env("KUBECONFIG", stage.bed.layout.kubeconfig())
+            .output()
+            .unwrap(),
+    );
+    assert!(
+        overview.contains("API server on cp1")
+            && overview.contains("--etcd-servers=https://127.0.0.1:2384"),
+        "{overview}"
+    );
 
     stage.power_cut_and_back();
     // Unlike the conditions, which may date from before the power cut, this asks the members themselves.
@@ -49,7 +64,9 @@ fn an_upgrade_restarts_no_etcd_and_the_old_backup_restores() {
     stage.until("the backup is restored", LIMIT, || {
         cluster()["restored"][0].as_str().is_some_and(|id| id.starts_with("restore-back-"))
     });
-    stage.until("there are three members again", LIMIT, || cluster()["size"] == 3 && stage.members().len() == 3);
+    stage.until("there are three members again", LIMIT, || {
+        cluster()["size"] == 3 && stage.members().len() == 3
+    });
     stage.wait_for("Ready", LIMIT);
     assert_ne!(stage.agreed_cluster(), cluster_id);
     assert_has_backup(&stage);
@@ -58,21 +75,31 @@ fn an_upgrade_restarts_no_etcd_and_the_old_backup_restores() {
 /// Installs today's operator while clients write.
 fn upgrade(stage: &Stage) {
     let nodes = stage.bed.options().all();
-    let etcd_pids = || nodes.iter().map(|node| faults::find(node, Process::Etcd).unwrap()).collect::<Vec<_>>();
-    let on_disk = |file: &str| nodes.iter().map(|node| sha256(&stage.bed.layout.disk(node, file))).collect::<Vec<_>>();
+    let etcd_pids =
+        || nodes.iter().map(|node| faults::find(node, Process::Etcd).unwrap()).collect::<Vec<_>>();
+    let on_disk = |file: &str| {
+        nodes.iter().map(|node| sha256(&stage.bed.layout.disk(node, file))).collect::<Vec<_>>()
+    };
     let binaries = |name: &str| on_disk(&format!("{OPERATOR}/bin/{name}"));
     let manifests = || on_disk("etc/kubernetes/manifests/etcd-kube-etcd.yaml");
-    let (released, pids, released_manifests, released_gauges) = (binaries("keeper"), etcd_pids(), manifests(), gauges(stage));
-    assert!(released_gauges.contains("etcd_operator_member_healthy role=\"voter\""), "{released_gauges:#?}");
+    let (released, pids, released_manifests, released_gauges) =
+        (binaries("keeper"), etcd_pids(), manifests(), gauges(stage));
+    assert!(
+        released_gauges.contains("etcd_operator_member_healthy role=\"voter\""),
+        "{released_gauges:#?}"
+    );
 
     let install = || {
         stage.bed.install().unwrap();
         let today = sha256(&stage.bed.layout.bin("etcd-operator"));
         assert!(!released.contains(&today), "the released binary was installed again");
-        let runs_today =
-            |node: &str| get(stage, "etcdmember", &format!("kube-etcd-{node}"))["status"]["keeper"]["binary"] == today;
+        let runs_today = |node: &str| {
+            get(stage, "etcdmember", &format!("kube-etcd-{node}"))["status"]["keeper"]["binary"]
+                == today
+        };
         stage.until("all keepers are upgraded", LIMIT, || {
-            nodes.iter().all(|node| runs_today(&node.name)) && binaries("keeper").iter().all(|keeper| *keeper == today)
+            nodes.iter().all(|node| runs_today(&node.name))
+                && binaries("keeper").iter().all(|keeper| *keeper == today)
         });
         stage.wait_for("KeepersCurrent", LIMIT);
         stage.wait_for("Ready", LIMIT);
@@ -82,12 +109,16 @@ fn upgrade(stage: &Stage) {
     assert_eq!(etcd_pids(), pids, "an etcd was restarted");
     assert_eq!(manifests(), released_manifests, "a static pod manifest changed");
     assert_eq!(binaries("keeper.prev"), released);
-    stage.until("the controller exports the released gauges and labels", Duration::from_secs(60), || {
-        let today = gauges(stage);
-        let missing: Vec<_> = released_gauges.difference(&today).collect();
-        println!("missing gauges and labels: {missing:?}");
-        missing.is_empty()
-    });
+    stage.until(
+        "the controller exports the released gauges and labels",
+        Duration::from_secs(60),
+        || {
+            let today = gauges(stage);
+            let missing: Vec<_> = released_gauges.difference(&today).collect();
+            println!("missing gauges and labels: {missing:?}");
+            missing.is_empty()
+        },
+    );
 }
 
 /// Each gauge of the leading controller with each of its labels and their values.
@@ -95,7 +126,9 @@ fn gauges(stage: &Stage) -> BTreeSet<String> {
     let text = usage::leader_metrics(&stage.bed.options().all());
     let labeled = text.lines().filter_map(|line| line.split_once("} ")?.0.split_once('{'));
     let gauges = labeled.filter(|(name, _)| text.contains(&format!("# TYPE {name} gauge")));
-    gauges.flat_map(|(name, labels)| labels.split(',').map(move |label| format!("{name} {label}"))).collect()
+    gauges
+        .flat_map(|(name, labels)| labels.split(',').map(move |label| format!("{name} {label}")))
+        .collect()
 }
 
 fn sha256(file: &Path) -> String {

@@ -13,7 +13,8 @@ fn etcds(stage: &Stage) -> BTreeMap<String, (i32, bool)> {
     let of = |node: &etcd_operator_bed::layout::Node| {
         let pid = *faults::find(node, Process::Etcd).unwrap().first()?;
         let flags = std::fs::read_to_string(format!("/proc/{pid}/cmdline")).ok()?;
-        let has = flags.contains("--heartbeat-interval=200") && flags.contains("--metrics=extensive");
+        let has =
+            flags.contains("--heartbeat-interval=200") && flags.contains("--metrics=extensive");
         Some((node.name.clone(), (pid, has)))
     };
     stage.bed.options().all().iter().filter_map(of).collect()
@@ -21,7 +22,10 @@ fn etcds(stage: &Stage) -> BTreeMap<String, (i32, bool)> {
 
 fn patch(stage: &Stage, spec: &str) {
     let patch = format!(r#"{{"spec":{spec}}}"#);
-    stage.bed.kubectl(&["patch", "etcd", "kube-etcd", "-n", "kube-system", "--type=merge", "-p", &patch]).unwrap();
+    stage
+        .bed
+        .kubectl(&["patch", "etcd", "kube-etcd", "-n", "kube-system", "--type=merge", "-p", &patch])
+        .unwrap();
 }
 
 #[test]
@@ -53,7 +57,10 @@ fn other_settings_roll_out_one_member_at_a_time() {
     assert_clean(&verdict);
     assert_eq!(order.last(), Some(&leader), "the leader is the last: {order:?}");
     let after = etcds(&stage);
-    assert!(after.iter().all(|(node, (pid, has))| *has && before[node].0 != *pid), "{before:?} {after:?}");
+    assert!(
+        after.iter().all(|(node, (pid, has))| *has && before[node].0 != *pid),
+        "{before:?} {after:?}"
+    );
 
     // What would not fit side by side is refused, and stops nothing else.
     patch(&stage, r#"{"etcd":{"heartbeatInterval":5000,"electionTimeout":50000}}"#);

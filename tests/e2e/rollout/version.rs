@@ -17,7 +17,10 @@ const ABSENT: &str = "3.7.2";
 
 fn patch(stage: &Stage, spec: &str) {
     let patch = format!(r#"{{"spec":{spec}}}"#);
-    stage.bed.kubectl(&["patch", "etcd", "kube-etcd", "-n", "kube-system", "--type=merge", "-p", &patch]).unwrap();
+    stage
+        .bed
+        .kubectl(&["patch", "etcd", "kube-etcd", "-n", "kube-system", "--type=merge", "-p", &patch])
+        .unwrap();
 }
 
 /// The PID of each node's etcd.
@@ -38,7 +41,9 @@ fn run(stage: &Stage, version: &str) -> Vec<String> {
 }
 
 fn held(stage: &Stage, reason: &str) -> String {
-    stage.until(&format!("it holds with {reason}"), LIMIT, || stage.cluster()["status"]["reason"] == reason);
+    stage.until(&format!("it holds with {reason}"), LIMIT, || {
+        stage.cluster()["status"]["reason"] == reason
+    });
     stage.cluster()["status"]["message"].as_str().unwrap_or_default().to_owned()
 }
 
@@ -51,7 +56,9 @@ fn another_version_rolls_out_one_member_at_a_time_and_a_bad_pod_is_taken_back() 
 
     // An image that no node has, nor can have: nobody is restarted for it.
     patch(&stage, &format!(r#"{{"version":"{ABSENT}"}}"#));
-    stage.until("the image is asked for", LIMIT, || stage.cluster()["status"]["reason"] == "RollOutPrepared");
+    stage.until("the image is asked for", LIMIT, || {
+        stage.cluster()["status"]["reason"] == "RollOutPrepared"
+    });
     let message = stage.cluster()["status"]["message"].as_str().unwrap().to_owned();
     assert!(message.contains(ABSENT) && message.contains("proof-etcd-kube-etcd"), "{message}");
     std::thread::sleep(Duration::from_secs(20));
@@ -65,7 +72,10 @@ fn another_version_rolls_out_one_member_at_a_time_and_a_bad_pod_is_taken_back() 
         |_| {},
         || {
             let started = Instant::now();
-            patch(&stage, &format!(r#"{{"version":"{NEXT}","pod":{{"labels":{{"team":"infra"}}}}}}"#));
+            patch(
+                &stage,
+                &format!(r#"{{"version":"{NEXT}","pod":{{"labels":{{"team":"infra"}}}}}}"#),
+            );
             stage.until("all run it", LIMIT, || {
                 let down = before.len() - etcds(&stage).len();
                 assert!(down <= 1, "more than one is down");
@@ -82,10 +92,17 @@ fn another_version_rolls_out_one_member_at_a_time_and_a_bad_pod_is_taken_back() 
     );
     assert_clean(&verdict);
     assert_eq!(order.last(), Some(&leader), "the leader is the last: {order:?}");
-    let pods = stage.bed.kubectl(&["get", "pods", "-n", "kube-system", "-l", "team=infra", "-o", "name"]).unwrap();
+    let pods = stage
+        .bed
+        .kubectl(&["get", "pods", "-n", "kube-system", "-l", "team=infra", "-o", "name"])
+        .unwrap();
     assert_eq!(pods.lines().count(), 3, "{pods}");
     stage.until("nothing is proven any more", LIMIT, || {
-        !stage.bed.kubectl(&["get", "pods", "-n", "kube-system", "-o", "name"]).unwrap().contains("proof-etcd")
+        !stage
+            .bed
+            .kubectl(&["get", "pods", "-n", "kube-system", "-o", "name"])
+            .unwrap()
+            .contains("proof-etcd")
     });
     let new = snapshots(&stage).difference(&taken).count();
     assert_eq!(new, 1, "one snapshot of a member, before the first restart");
@@ -111,7 +128,11 @@ fn another_version_rolls_out_one_member_at_a_time_and_a_bad_pod_is_taken_back() 
     );
     assert_clean(&verdict);
     let now = etcds(&stage);
-    assert_eq!(now.iter().filter(|(node, pid)| after[*node] != **pid).count(), 1, "only one was tried: {after:?} {now:?}");
+    assert_eq!(
+        now.iter().filter(|(node, pid)| after[*node] != **pid).count(),
+        1,
+        "only one was tried: {after:?} {now:?}"
+    );
     patch(&stage, r#"{"pod":{"resources":null}}"#);
     stage.wait_for("Ready", LIMIT);
     assert_eq!(etcds(&stage), now, "nothing was restarted");
@@ -131,27 +152,40 @@ fn goes_down(stage: &Stage) {
             let started = Instant::now();
             patch(stage, &format!(r#"{{"version":"{BEFORE}"}}"#));
             stage.until("the data is converted", LIMIT, || {
-                stage.etcd_logs().iter().any(|log| log.contains("Cluster version downgrade detected, forcing snapshot"))
+                stage
+                    .etcd_logs()
+                    .iter()
+                    .any(|log| log.contains("Cluster version downgrade detected, forcing snapshot"))
             });
             converted = SystemTime::now();
             stage.until("all run it", LIMIT, || run(stage, BEFORE).len() == 3);
             stage.wait_for("Ready", LIMIT);
-            println!("== three members of {BEFORE} again after {:.1} s", started.elapsed().as_secs_f32());
+            println!(
+                "== three members of {BEFORE} again after {:.1} s",
+                started.elapsed().as_secs_f32()
+            );
         },
     );
     // All members write that snapshot in the same moment, here to the same disk, and whoever asks them waits.
-    let at = converted.duration_since(SystemTime::UNIX_EPOCH).unwrap().as_secs_f64() - verdict.started_unix_ms as f64 / 1000.0;
-    verdict.violations.retain(|v| v.invariant != Invariant::Tolerance || !(at - 5.0..at + 5.0).contains(&v.at));
+    let at = converted.duration_since(SystemTime::UNIX_EPOCH).unwrap().as_secs_f64()
+        - verdict.started_unix_ms as f64 / 1000.0;
+    verdict
+        .violations
+        .retain(|v| v.invariant != Invariant::Tolerance || !(at - 5.0..at + 5.0).contains(&v.at));
     verdict.clean = verdict.violations.is_empty();
     assert_clean(&verdict);
-    let events = stage.bed.kubectl(&["get", "events", "-n", "kube-system", "-o", "jsonpath={.items[*].reason}"]).unwrap();
+    let events = stage
+        .bed
+        .kubectl(&["get", "events", "-n", "kube-system", "-o", "jsonpath={.items[*].reason}"])
+        .unwrap();
     assert!(events.contains("EnableDowngrade") && !events.contains("CancelDowngrade"), "{events}");
 }
 
 /// The snapshots of members that lie on the nodes.
 fn snapshots(stage: &Stage) -> BTreeSet<PathBuf> {
     let of = |node: &Node| {
-        let dir = stage.bed.layout.disk(node, "var/lib/etcd-operator/kube-system/kube-etcd/snapshots");
+        let dir =
+            stage.bed.layout.disk(node, "var/lib/etcd-operator/kube-system/kube-etcd/snapshots");
         std::fs::read_dir(dir).into_iter().flatten().flatten().map(|file| file.path())
     };
     let is_snapshot = |path: &PathBuf| {

@@ -29,25 +29,62 @@ impl<'a> Client<'a> {
         std::fs::create_dir_all(&files).unwrap();
         for file in ["ca.crt", "tls.crt", "tls.key"] {
             let path = format!("go-template={{{{index .data \"{file}\" | base64decode}}}}");
-            std::fs::write(files.join(file), kubectl(stage, &["get", "secret", &object, "-n", NAMESPACE, "-o", &path])).unwrap();
+            std::fs::write(
+                files.join(file),
+                kubectl(stage, &["get", "secret", &object, "-n", NAMESPACE, "-o", &path]),
+            )
+            .unwrap();
         }
         let slice = get(stage, "endpointslice", &object);
         let port = slice["ports"][0]["port"].as_u64().unwrap();
-        let hosts = slice["endpoints"].as_array().unwrap().iter().map(|e| e["addresses"][0].as_str().unwrap().to_owned());
-        Self { stage, files, endpoints: hosts.map(|host| format!("https://{host}:{port}")).collect() }
+        let hosts = slice["endpoints"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|e| e["addresses"][0].as_str().unwrap().to_owned());
+        Self {
+            stage,
+            files,
+            endpoints: hosts.map(|host| format!("https://{host}:{port}")).collect(),
+        }
     }
 
     fn http(&self, path: &str, body: &str) -> String {
         let mut curl = Command::new("curl");
-        curl.args(["-sS", "--noproxy", "*", "--cacert", "ca.crt", "--cert", "tls.crt", "--key", "tls.key", "-d", body]);
-        crate::support::text_of(&curl.arg(format!("{}{path}", self.endpoints[0])).current_dir(&self.files).output().unwrap())
+        curl.args([
+            "-sS",
+            "--noproxy",
+            "*",
+            "--cacert",
+            "ca.crt",
+            "--cert",
+            "tls.crt",
+            "--key",
+            "tls.key",
+            "-d",
+            body,
+        ]);
+        crate::support::text_of(
+            &curl
+                .arg(format!("{}{path}", self.endpoints[0]))
+                .current_dir(&self.files)
+                .output()
+                .unwrap(),
+        )
     }
 
     fn run(&self, args: &[&str]) -> Result<String, String> {
         let file = |name: &str| self.files.join(name).display().to_string();
         let output = Command::new(self.stage.bed.layout.bin("etcdctl"))
             .args(["--endpoints", &self.endpoints.join(",")])
-            .args(["--cacert", &file("ca.crt"), "--cert", &file("tls.crt"), "--key", &file("tls.key")])
+            .args([
+                "--cacert",
+                &file("ca.crt"),
+                "--cert",
+                &file("tls.crt"),
+                "--key",
+                &file("tls.key"),
+            ])
             .args(args)
             .output()
             .unwrap();
@@ -61,7 +98,9 @@ fn data(stage: &Stage, node: &Node, cluster: &str, folder: &str) -> PathBuf {
 }
 
 fn archived(stage: &Stage, cluster: &str) -> usize {
-    let entries = |node: &Node| std::fs::read_dir(data(stage, node, cluster, "archive")).into_iter().flatten().count();
+    let entries = |node: &Node| {
+        std::fs::read_dir(data(stage, node, cluster, "archive")).into_iter().flatten().count()
+    };
     stage.bed.options().all().iter().map(entries).sum()
 }
 
@@ -90,7 +129,10 @@ fn begins_from_a_backup(stage: &Stage, source: &Client) {
     let cluster_of = |name: &str| get(stage, ETCD, name)["status"]["clusterID"].clone();
     let before = cluster_of("one");
     // As v1beta2's clients name the cluster.
-    stage.bed.apply(&object("EtcdBackup", "of-one", &json!({"etcdEndpoints": source.endpoints}))).unwrap();
+    stage
+        .bed
+        .apply(&object("EtcdBackup", "of-one", &json!({"etcdEndpoints": source.endpoints})))
+        .unwrap();
     stage.until("a backup", LIMIT, || status(stage, "etcdbackup", "of-one")["succeeded"] == true);
     source.run(&["put", "who", "still second"]).unwrap();
     let restore = |name: &str, into: &str| {
@@ -98,7 +140,9 @@ fn begins_from_a_backup(stage: &Stage, source: &Client) {
         stage.bed.apply(&object("EtcdRestore", name, &spec)).unwrap();
     };
     restore("mistake", "kube-etcd");
-    stage.until("the datastore refuses it", LIMIT, || status(stage, "etcdrestore", "mistake")["reason"] == "RestoreFailed");
+    stage.until("the datastore refuses it", LIMIT, || {
+        status(stage, "etcdrestore", "mistake")["reason"] == "RestoreFailed"
+    });
     let why = status(stage, "etcdrestore", "mistake")["message"].to_string();
     assert!(why.contains("not from this cluster's datastore"), "{why}");
 
@@ -106,7 +150,9 @@ fn begins_from_a_backup(stage: &Stage, source: &Client) {
     wait_ready(stage, "again", 3, LIMIT);
     restore("again", "again");
     // One of the new members is up for 145 s before another one goes.
-    stage.until("it has the backup's data", LIMIT * 2, || status(stage, "etcdrestore", "again")["succeeded"] == true);
+    stage.until("it has the backup's data", LIMIT * 2, || {
+        status(stage, "etcdrestore", "again")["succeeded"] == true
+    });
     wait_ready(stage, "again", 3, LIMIT);
     assert!(Client::of(stage, "again").run(&["get", "who"]).unwrap().contains("\nsecond"));
     assert!(source.run(&["get", "who"]).unwrap().contains("still second"));
@@ -118,10 +164,24 @@ fn lives_and_ends(stage: &Stage) {
     // Without the right to, it says so and touches nothing.
     post(stage, ETCD, json!({"size": 3}));
     stage.until("it is refused with the way out", LIMIT, || {
-        get(stage, ETCD, ETCD)["status"]["message"].as_str().is_some_and(|m| m.contains("deploy/standalone.yaml"))
+        get(stage, ETCD, ETCD)["status"]["message"]
+            .as_str()
+            .is_some_and(|m| m.contains("deploy/standalone.yaml"))
     });
     assert_eq!(
-        kubectl(stage, &["get", "etcdmembers", "-n", NAMESPACE, "-l", "etcd.database.coreos.com/cluster=etcd", "-o", "name"]),
+        kubectl(
+            stage,
+            &[
+                "get",
+                "etcdmembers",
+                "-n",
+                NAMESPACE,
+                "-l",
+                "etcd.database.coreos.com/cluster=etcd",
+                "-o",
+                "name"
+            ]
+        ),
         ""
     );
     host(stage);
@@ -135,7 +195,9 @@ fn lives_and_ends(stage: &Stage) {
     wait_ready(stage, "one", 1, LIMIT);
     wait_ready(stage, "other", 1, LIMIT);
     stage.until("the clash is refused", LIMIT, || {
-        get(stage, ETCD, "clash")["status"]["message"].as_str().is_some_and(|m| m.contains("spec.firstPort"))
+        get(stage, ETCD, "clash")["status"]["message"]
+            .as_str()
+            .is_some_and(|m| m.contains("spec.firstPort"))
     });
     kubectl(stage, &["delete", "etcd", "clash", "-n", NAMESPACE, "--timeout=60s"]);
 
@@ -147,7 +209,9 @@ fn lives_and_ends(stage: &Stage) {
     kubectl(stage, &["apply", "-f", &file.to_string_lossy()]);
     post(stage, "thief", json!({"size": 1, "TLS": {"ca": {"secretName": "copy"}}}));
     stage.until("the datastore's CA is refused", LIMIT, || {
-        get(stage, ETCD, "thief")["status"]["message"].as_str().is_some_and(|m| m.contains("CA of EtcdCluster kube-etcd"))
+        get(stage, ETCD, "thief")["status"]["message"]
+            .as_str()
+            .is_some_and(|m| m.contains("CA of EtcdCluster kube-etcd"))
     });
     std::thread::sleep(Duration::from_secs(5));
     assert_eq!(get(stage, "secret", "thief-client"), json!(null));
@@ -159,9 +223,15 @@ fn lives_and_ends(stage: &Stage) {
     first.run(&["put", "who", "first"]).unwrap();
     second.run(&["put", "who", "second"]).unwrap();
     assert!(first.run(&["get", "who"]).unwrap().contains("first"));
-    assert!(first.http("/v3/kv/range", r#"{"key": "d2hv"}"#).contains(r#""value":"Zmlyc3Q=""#), "the JSON gateway");
+    assert!(
+        first.http("/v3/kv/range", r#"{"key": "d2hv"}"#).contains(r#""value":"Zmlyc3Q=""#),
+        "the JSON gateway"
+    );
     let stranger = Client { endpoints: second.endpoints.clone(), ..Client::of(stage, ETCD) };
-    assert!(stranger.run(&["get", "who", "--command-timeout=3s"]).is_err(), "a stranger's certificate is taken");
+    assert!(
+        stranger.run(&["get", "who", "--command-timeout=3s"]).is_err(),
+        "a stranger's certificate is taken"
+    );
     assert!(
         stage.bed.etcdctl(&second.endpoints[0], &["get", "who", "--command-timeout=3s"]).is_err(),
         "the datastore's is taken"
@@ -172,7 +242,9 @@ fn lives_and_ends(stage: &Stage) {
     // A lost disk is made good, a smaller size kept.
     wipe(stage, &stage.bed.options().node("cp2").unwrap(), "cp2-1");
     stage.until("another member is in its place", LIMIT, || {
-        first.run(&["member", "list"]).is_ok_and(|list| list.contains("cp2-2") && !list.contains("cp2-1"))
+        first
+            .run(&["member", "list"])
+            .is_ok_and(|list| list.contains("cp2-2") && !list.contains("cp2-1"))
     });
     wait_ready(stage, ETCD, 3, LIMIT);
     kubectl(stage, &["scale", "etcd/etcd", "-n", NAMESPACE, "--replicas=1"]);
@@ -184,14 +256,21 @@ fn lives_and_ends(stage: &Stage) {
     // It ends, with all that is in the API, in the foreground; its data is kept, and so is everybody else's.
     let before = get(stage, ETCD, ETCD)["status"]["clusterID"].clone();
     let kept = archived(stage, ETCD);
-    kubectl(stage, &["delete", "etcd", ETCD, "-n", NAMESPACE, "--cascade=foreground", "--timeout=120s"]);
+    kubectl(
+        stage,
+        &["delete", "etcd", ETCD, "-n", NAMESPACE, "--cascade=foreground", "--timeout=120s"],
+    );
     stage.until("nothing is left of it in the API", LIMIT, || {
         let label = format!("etcd.database.coreos.com/cluster={ETCD}");
-        let kinds = "etcdmembers,services,endpointslices,configmaps,deployments,poddisruptionbudgets,pods";
+        let kinds =
+            "etcdmembers,services,endpointslices,configmaps,deployments,poddisruptionbudgets,pods";
         kubectl(stage, &["get", kinds, "-n", NAMESPACE, "-l", &label, "-o", "name"]).is_empty()
     });
     assert_eq!(archived(stage, ETCD), kept + 3, "each member's data is in the archive of its node");
-    assert!(first.run(&["get", "who", "--command-timeout=3s"]).is_err(), "nobody serves it any more");
+    assert!(
+        first.run(&["get", "who", "--command-timeout=3s"]).is_err(),
+        "nobody serves it any more"
+    );
     assert!(second.run(&["get", "who"]).unwrap().contains("second"));
 
     // The same name again is another cluster.

@@ -25,7 +25,9 @@ pub fn fill(stage: &Stage, endpoint: &str, megabytes: usize) {
         for value in 0..VALUES {
             transaction.push_str(&format!("put ballast/{number:04}/{value:02} "));
             for _ in 0..VALUE_BYTES / 16 {
-                seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+                seed = seed
+                    .wrapping_mul(6_364_136_223_846_793_005)
+                    .wrapping_add(1_442_695_040_888_963_407);
                 transaction.push_str(&format!("{seed:016x}"));
             }
             transaction.push('\n');
@@ -71,14 +73,20 @@ impl Load {
     #[must_use]
     pub fn start(stage: &Stage, endpoint: &str, rate: u32) -> Self {
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-        let load = Self { runtime, is_over: Arc::default(), written: Arc::default(), failed: Arc::default() };
+        let load = Self {
+            runtime,
+            is_over: Arc::default(),
+            written: Arc::default(),
+            failed: Arc::default(),
+        };
         let file = |name: &str| {
             let path = stage.description()["etcdClient"][name].as_str().unwrap().to_owned();
             std::fs::read(stage.bed.layout.path("").join(path)).unwrap()
         };
         let tls = Tls { ca: file("ca"), cert: file("cert"), key: file("key") };
         for number in 0..CLIENTS {
-            let (endpoint, tls, is_over) = (endpoint.to_owned(), tls.clone(), Arc::clone(&load.is_over));
+            let (endpoint, tls, is_over) =
+                (endpoint.to_owned(), tls.clone(), Arc::clone(&load.is_over));
             let (written, failed) = (Arc::clone(&load.written), Arc::clone(&load.failed));
             load.runtime.spawn(async move {
                 let client = EtcdClient::new(&endpoint, &tls).await.unwrap();
@@ -87,7 +95,8 @@ impl Load {
                 due.set_missed_tick_behavior(MissedTickBehavior::Burst);
                 while !is_over.load(Ordering::Relaxed) {
                     due.tick().await;
-                    let done = client.put(&format!("load/{number}"), vec![b'x'; 256], DEADLINE).await;
+                    let done =
+                        client.put(&format!("load/{number}"), vec![b'x'; 256], DEADLINE).await;
                     if done.is_ok() { &written } else { &failed }.fetch_add(1, Ordering::Relaxed);
                 }
             });

@@ -37,7 +37,9 @@ impl Stage {
     #[must_use]
     pub fn hold_next(&self, when: When, call: &str) -> usize {
         let number = self.faults().met().unwrap().len();
-        self.faults().plan(&[Entry { role: Role::Controller, call: call.into(), when, then: Then::Hold }]).unwrap();
+        self.faults()
+            .plan(&[Entry { role: Role::Controller, call: call.into(), when, then: Then::Hold }])
+            .unwrap();
         number
     }
 
@@ -56,7 +58,11 @@ impl Stage {
     pub fn pivot_command(&self, size: u32) -> Command {
         let mut command = Command::new(self.program("etcd-operator"));
         command.arg("pivot").arg("--kubeconfig").arg(self.bed.layout.kubeconfig());
-        command.arg("--boot-endpoint").arg(self.boot_endpoint()).arg("--size").arg(size.to_string());
+        command
+            .arg("--boot-endpoint")
+            .arg(self.boot_endpoint())
+            .arg("--size")
+            .arg(size.to_string());
         if self.bed.options().has_etcd_3_5() {
             command.args(["--etcd-version", self.bed.options().etcd_version()]);
         }
@@ -80,7 +86,10 @@ impl Stage {
         let mut pivot = Ended(self.pivot_command(size).stdout(Stdio::piped()).spawn().unwrap());
         for line in BufReader::new(pivot.0.stdout.take().unwrap()).lines().map(Result::unwrap) {
             println!("{line}");
-            assert!(!line.contains("removed while it is running"), "boot is a static pod, which its node's agent stops");
+            assert!(
+                !line.contains("removed while it is running"),
+                "boot is a static pod, which its node's agent stops"
+            );
         }
         self.end_pivot(pivot);
     }
@@ -107,7 +116,12 @@ impl Stage {
     /// Another verb of the script for what is done by hand: `scale N`, `replace NODE`.
     pub fn run_by_hand(&self, verb: &[&str], settings: &[(&str, &str)]) {
         let mut command = Command::new(self.bed.layout.checkout.join("tests/bench/by-hand.sh"));
-        let status = command.arg(self.bed.layout.path("bed.json")).args(verb).envs(settings.iter().copied()).status().unwrap();
+        let status = command
+            .arg(self.bed.layout.path("bed.json"))
+            .args(verb)
+            .envs(settings.iter().copied())
+            .status()
+            .unwrap();
         assert!(status.success(), "by-hand.sh: {status}");
     }
 
@@ -128,7 +142,10 @@ impl Stage {
     /// The EtcdCluster.
     #[must_use]
     pub fn cluster(&self) -> Value {
-        let text = self.bed.kubectl(&["get", "etcd", "kube-etcd", "-n", "kube-system", "-o", "json"]).unwrap();
+        let text = self
+            .bed
+            .kubectl(&["get", "etcd", "kube-etcd", "-n", "kube-system", "-o", "json"])
+            .unwrap();
         serde_json::from_str(&text).unwrap()
     }
 
@@ -136,18 +153,27 @@ impl Stage {
     #[must_use]
     pub fn members(&self) -> Vec<String> {
         let endpoints = [self.endpoints(), vec![self.boot_endpoint()]].concat();
-        let answer = endpoints.iter().find_map(|e| self.bed.etcdctl(e, &["member", "list", "-w", "json"]).ok()).expect("an etcd");
+        let answer = endpoints
+            .iter()
+            .find_map(|e| self.bed.etcdctl(e, &["member", "list", "-w", "json"]).ok())
+            .expect("an etcd");
         let list: Value = serde_json::from_str(&answer).unwrap();
-        let mut names: Vec<String> =
-            list["members"].as_array().unwrap().iter().map(|m| m["name"].as_str().unwrap_or_default().to_owned()).collect();
+        let mut names: Vec<String> = list["members"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|m| m["name"].as_str().unwrap_or_default().to_owned())
+            .collect();
         names.sort();
         names
     }
 
     /// Waits until a condition of the EtcdCluster is true.
     pub fn wait_for(&self, condition: &str, limit: Duration) {
-        let (wanted, timeout) = (format!("--for=condition={condition}"), format!("--timeout={}s", limit.as_secs()));
-        let done = self.bed.kubectl(&["wait", &wanted, &timeout, "-n", "kube-system", "etcd/kube-etcd"]);
+        let (wanted, timeout) =
+            (format!("--for=condition={condition}"), format!("--timeout={}s", limit.as_secs()));
+        let done =
+            self.bed.kubectl(&["wait", &wanted, &timeout, "-n", "kube-system", "etcd/kube-etcd"]);
         assert!(done.is_ok(), "{condition} did not come true: {}", self.explain());
     }
 
@@ -156,17 +182,29 @@ impl Stage {
     pub fn wait_converged(&self) {
         let limit = Duration::from_secs(120);
         let list = |args: &[&str]| -> Value {
-            let text = self.bed.kubectl(&[&["get", "-o", "json"], args].concat()).unwrap_or_default();
+            let text =
+                self.bed.kubectl(&[&["get", "-o", "json"], args].concat()).unwrap_or_default();
             serde_json::from_str(&text).unwrap_or_default()
         };
         let renewed = || -> BTreeMap<String, String> {
-            let all = list(&["leases", "--all-namespaces"])["items"].as_array().cloned().unwrap_or_default();
-            let text = |lease: &Value, part: &str, field: &str| lease[part][field].as_str().unwrap_or_default().to_owned();
+            let all = list(&["leases", "--all-namespaces"])["items"]
+                .as_array()
+                .cloned()
+                .unwrap_or_default();
+            let text = |lease: &Value, part: &str, field: &str| {
+                lease[part][field].as_str().unwrap_or_default().to_owned()
+            };
             let named = all.iter().map(|lease| {
-                let name = format!("{}/{}", text(lease, "metadata", "namespace"), text(lease, "metadata", "name"));
+                let name = format!(
+                    "{}/{}",
+                    text(lease, "metadata", "namespace"),
+                    text(lease, "metadata", "name")
+                );
                 (name, text(lease, "spec", "renewTime"))
             });
-            let lives = |name: &str| name.starts_with("kube-node-lease/") || name.starts_with("kube-system/kube-");
+            let lives = |name: &str| {
+                name.starts_with("kube-node-lease/") || name.starts_with("kube-system/kube-")
+            };
             named.filter(|(name, _)| lives(name)).collect()
         };
         let mut before = BTreeMap::new();
@@ -181,10 +219,15 @@ impl Stage {
         self.until("Service kubernetes names API servers that answer", limit, || {
             let slice = list(&["endpointslice", "kubernetes", "-n", "default"]);
             let port = &slice["ports"][0]["port"];
-            let addresses: Vec<Value> =
-                slice["endpoints"].as_array().into_iter().flatten().map(|e| e["addresses"][0].clone()).collect();
+            let addresses: Vec<Value> = slice["endpoints"]
+                .as_array()
+                .into_iter()
+                .flatten()
+                .map(|e| e["addresses"][0].clone())
+                .collect();
             let answers = |address: &Value| {
-                let server = format!("--server=https://{}:{port}", address.as_str().unwrap_or_default());
+                let server =
+                    format!("--server=https://{}:{port}", address.as_str().unwrap_or_default());
                 self.bed.kubectl(&["get", "--raw=/readyz", "--request-timeout=3s", &server]).is_ok()
             };
             !addresses.is_empty() && addresses.iter().all(answers)
@@ -198,16 +241,27 @@ impl Stage {
         let mut cluster = None;
         self.until("all members hold the same", Duration::from_secs(120), || {
             let hash = |endpoint: &String, revision: &str| {
-                let text = self.bed.etcdctl(endpoint, &["endpoint", "hashkv", "--rev", revision, "-w", "json"]).ok()?;
+                let text = self
+                    .bed
+                    .etcdctl(endpoint, &["endpoint", "hashkv", "--rev", revision, "-w", "json"])
+                    .ok()?;
                 Some(serde_json::from_str::<Value>(&text).ok()?[0]["HashKV"].clone())
             };
             let endpoints = self.endpoints();
-            let Some(first) = endpoints.first().and_then(|endpoint| hash(endpoint, "0")) else { return false };
+            let Some(first) = endpoints.first().and_then(|endpoint| hash(endpoint, "0")) else {
+                return false;
+            };
             let revision = first["header"]["revision"].to_string();
             // What is compacted meanwhile is in one hash and not in the other.
-            let said: Vec<_> = endpoints.iter().filter_map(|endpoint| hash(endpoint, &revision)).collect();
-            let of =
-                |hash: &Value| (hash["header"]["cluster_id"].as_u64(), hash["hash"].as_u64(), hash["compact_revision"].as_i64());
+            let said: Vec<_> =
+                endpoints.iter().filter_map(|endpoint| hash(endpoint, &revision)).collect();
+            let of = |hash: &Value| {
+                (
+                    hash["header"]["cluster_id"].as_u64(),
+                    hash["hash"].as_u64(),
+                    hash["compact_revision"].as_i64(),
+                )
+            };
             cluster = said.first().and_then(|first| first["header"]["cluster_id"].as_u64());
             said.len() == endpoints.len() && said.iter().all(|other| of(other) == of(&said[0]))
         });
@@ -218,30 +272,69 @@ impl Stage {
     pub fn set(&self, name: &str, value: &str) {
         let patch = json!({"data": {name: value}}).to_string();
         let done = |args: &[&str]| self.bed.kubectl(args).map(drop).unwrap();
-        done(&["patch", "configmap", "etcd-operator", "-n", "kube-system", "--type=merge", "-p", &patch]);
+        done(&[
+            "patch",
+            "configmap",
+            "etcd-operator",
+            "-n",
+            "kube-system",
+            "--type=merge",
+            "-p",
+            &patch,
+        ]);
         done(&["rollout", "restart", "-n", "kube-system", "deployment/etcd-operator-controller"]);
-        done(&["rollout", "status", "-n", "kube-system", "--timeout=180s", "deployment/etcd-operator-controller"]);
+        done(&[
+            "rollout",
+            "status",
+            "-n",
+            "kube-system",
+            "--timeout=180s",
+            "deployment/etcd-operator-controller",
+        ]);
     }
 
     /// A merge patch of the EtcdCluster's spec.
     pub fn patch_spec(&self, spec: &Value) {
         let patch = json!({"spec": spec}).to_string();
-        self.bed.kubectl(&["patch", "etcd", "kube-etcd", "-n", "kube-system", "--type=merge", "-p", &patch]).unwrap();
+        self.bed
+            .kubectl(&[
+                "patch",
+                "etcd",
+                "kube-etcd",
+                "-n",
+                "kube-system",
+                "--type=merge",
+                "-p",
+                &patch,
+            ])
+            .unwrap();
     }
 
     /// A `spec.pod` that the controller accepts and a kubelet rejects: it requests all CPU, of which the agent has some.
     #[must_use]
     pub fn pod_that_does_not_fit(&self) -> Value {
-        let all = self.bed.kubectl(&["get", "node", "cp1", "-o", "jsonpath={.status.allocatable.cpu}"]).unwrap();
+        let all = self
+            .bed
+            .kubectl(&["get", "node", "cp1", "-o", "jsonpath={.status.allocatable.cpu}"])
+            .unwrap();
         json!({"resources": {"requests": {"cpu": all.trim()}}})
     }
 
     /// `kubectl scale`, and what comes of it: so many members, all healthy.
     pub fn scale(&self, size: usize, limit: Duration) {
-        self.bed.kubectl(&["scale", "etcd/kube-etcd", "-n", "kube-system", &format!("--replicas={size}")]).unwrap();
+        self.bed
+            .kubectl(&[
+                "scale",
+                "etcd/kube-etcd",
+                "-n",
+                "kube-system",
+                &format!("--replicas={size}"),
+            ])
+            .unwrap();
         self.until(&format!("{size} members"), limit, || {
             let cluster = self.cluster();
-            let is_done = cluster["status"]["observedGeneration"] == cluster["metadata"]["generation"];
+            let is_done =
+                cluster["status"]["observedGeneration"] == cluster["metadata"]["generation"];
             is_done && self.members().len() == size && cluster["status"]["size"] == size
         });
         self.wait_for("Ready", limit);
@@ -250,7 +343,13 @@ impl Stage {
     /// How many controllers there are; those that are not wanted are gone.
     pub fn controllers(&self, replicas: u8) {
         let done = |args: &[&str]| self.bed.kubectl(args).map(drop).unwrap();
-        done(&["scale", "deployment/etcd-operator-controller", "-n", "kube-system", &format!("--replicas={replicas}")]);
+        done(&[
+            "scale",
+            "deployment/etcd-operator-controller",
+            "-n",
+            "kube-system",
+            &format!("--replicas={replicas}"),
+        ]);
         if replicas > 0 {
             return self.wait_for_operator();
         }
@@ -262,7 +361,8 @@ impl Stage {
     #[must_use]
     pub fn endpoint_status(&self, endpoint: &str) -> Value {
         let answer = self.bed.etcdctl(endpoint, &["endpoint", "status", "-w", "json"]);
-        let status: Value = answer.ok().and_then(|t| serde_json::from_str(&t).ok()).unwrap_or_default();
+        let status: Value =
+            answer.ok().and_then(|t| serde_json::from_str(&t).ok()).unwrap_or_default();
         status[0]["Status"].clone()
     }
 
@@ -280,7 +380,11 @@ impl Stage {
     #[must_use]
     pub fn leader(&self) -> String {
         let nodes = self.bed.options().all();
-        nodes.into_iter().find(|n| self.leads(&format!("https://{}:2379", n.ip()))).expect("a leader").name
+        nodes
+            .into_iter()
+            .find(|n| self.leads(&format!("https://{}:2379", n.ip())))
+            .expect("a leader")
+            .name
     }
 
     /// Has boot lead, whoever was elected.
@@ -293,7 +397,10 @@ impl Stage {
         let all = [self.endpoints(), vec![self.boot_endpoint()]].concat().join(",");
         self.until(&format!("{endpoint} leads"), Duration::from_secs(60), || {
             let id = self.endpoint_status(endpoint)["header"]["member_id"].as_u64();
-            self.leads(endpoint) || id.is_some_and(|id| self.bed.etcdctl(&all, &["move-leader", &format!("{id:x}")]).is_ok())
+            self.leads(endpoint)
+                || id.is_some_and(|id| {
+                    self.bed.etcdctl(&all, &["move-leader", &format!("{id:x}")]).is_ok()
+                })
         });
     }
 
@@ -310,7 +417,12 @@ impl Stage {
             if look() {
                 return;
             }
-            assert!(started.elapsed() < limit, "{what}: not within {} s; {}", limit.as_secs(), self.explain());
+            assert!(
+                started.elapsed() < limit,
+                "{what}: not within {} s; {}",
+                limit.as_secs(),
+                self.explain()
+            );
             std::thread::sleep((looked.elapsed() * 3).max(Duration::from_millis(200)));
         }
     }
@@ -318,17 +430,32 @@ impl Stage {
     /// What our members' etcds logged, node by node.
     #[must_use]
     pub fn etcd_logs(&self) -> Vec<String> {
-        self.bed.options().all().iter().map(|node| self.pod_log(node, "etcd-kube-etcd", SystemTime::UNIX_EPOCH)).collect()
+        self.bed
+            .options()
+            .all()
+            .iter()
+            .map(|node| self.pod_log(node, "etcd-kube-etcd", SystemTime::UNIX_EPOCH))
+            .collect()
     }
 
     /// What the etcds of this static pod logged on the node, in the files that were written to since then.
     #[must_use]
-    pub fn pod_log(&self, node: &etcd_operator_bed::layout::Node, pod: &str, since: SystemTime) -> String {
+    pub fn pod_log(
+        &self,
+        node: &etcd_operator_bed::layout::Node,
+        pod: &str,
+        since: SystemTime,
+    ) -> String {
         let folders = std::fs::read_dir(self.bed.layout.disk(node, "var/log/pods")).unwrap();
         let name = format!("/kube-system_{pod}-");
-        let etcds = folders.map(|e| e.unwrap().path().join("etcd")).filter(|f| f.to_string_lossy().contains(&name));
-        let files = etcds.flat_map(|f| std::fs::read_dir(f).into_iter().flatten()).map(|e| e.unwrap().path());
-        let written = |log: PathBuf| Some((std::fs::metadata(&log).and_then(|m| m.modified()).ok()?, log));
+        let etcds = folders
+            .map(|e| e.unwrap().path().join("etcd"))
+            .filter(|f| f.to_string_lossy().contains(&name));
+        let files = etcds
+            .flat_map(|f| std::fs::read_dir(f).into_iter().flatten())
+            .map(|e| e.unwrap().path());
+        let written =
+            |log: PathBuf| Some((std::fs::metadata(&log).and_then(|m| m.modified()).ok()?, log));
         let mut logs: Vec<_> = files.filter_map(written).filter(|(at, _)| *at >= since).collect();
         logs.sort();
         logs.iter().map(|(_, log)| std::fs::read_to_string(log).unwrap_or_default()).collect()
@@ -336,12 +463,21 @@ impl Stage {
 
     /// The last that the etcds said of a slow disk, late heartbeats and lost leaders: whether it was the machine that stood still.
     fn complaints(&self, since: SystemTime) -> Vec<String> {
-        const SAID: [&str; 4] = ["slow fdatasync", "leader failed to send out heartbeat", "lost leader", "elected leader"];
+        const SAID: [&str; 4] = [
+            "slow fdatasync",
+            "leader failed to send out heartbeat",
+            "lost leader",
+            "elected leader",
+        ];
         let mut lines = Vec::new();
         for node in self.bed.options().all() {
-            let logs = ["boot-etcd", "etcd-kube-etcd"].map(|pod| self.pod_log(&node, pod, since)).concat();
-            let said: Vec<_> = logs.lines().filter(|line| SAID.iter().any(|what| line.contains(what))).collect();
-            lines.extend(said.iter().rev().take(4).rev().map(|line| format!("{}: {line}", node.name)));
+            let logs =
+                ["boot-etcd", "etcd-kube-etcd"].map(|pod| self.pod_log(&node, pod, since)).concat();
+            let said: Vec<_> =
+                logs.lines().filter(|line| SAID.iter().any(|what| line.contains(what))).collect();
+            lines.extend(
+                said.iter().rev().take(4).rev().map(|line| format!("{}: {line}", node.name)),
+            );
         }
         lines
     }
@@ -349,7 +485,9 @@ impl Stage {
     /// How often each of them logged that this member was removed.
     #[must_use]
     pub fn removals_logged(&self, id: &str) -> Vec<usize> {
-        let removals = |log: &String| log.lines().filter(|l| l.contains("\"removed member\"") && l.contains(id)).count();
+        let removals = |log: &String| {
+            log.lines().filter(|l| l.contains("\"removed member\"") && l.contains(id)).count()
+        };
         self.etcd_logs().iter().map(removals).collect()
     }
 
@@ -363,13 +501,30 @@ impl Stage {
             std::fs::read_to_string(self.bed.layout.path("haproxy.log")).unwrap_or_default(),
             show(&["get", "etcd", "-n", "kube-system", "-o", "yaml"]),
             show(&["get", "etcdmembers", "-n", "kube-system", "-o", "yaml"]),
-            show(&["logs", "-n", "kube-system", "-l", "app.kubernetes.io/name=etcd-operator", "--tail=40", "--prefix"])
+            show(&[
+                "logs",
+                "-n",
+                "kube-system",
+                "-l",
+                "app.kubernetes.io/name=etcd-operator",
+                "--tail=40",
+                "--prefix"
+            ])
         )
     }
 
     /// Runs `act` under the witness, with a quiet time before and after it.
-    pub fn under_witness(&self, size: Option<usize>, configure: impl FnOnce(&mut WitnessOptions), act: impl FnOnce()) -> Verdict {
-        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
+    pub fn under_witness(
+        &self,
+        size: Option<usize>,
+        configure: impl FnOnce(&mut WitnessOptions),
+        act: impl FnOnce(),
+    ) -> Verdict {
+        let runtime = tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(2)
+            .enable_all()
+            .build()
+            .unwrap();
         self.bed.settle_disk().unwrap();
         let began = SystemTime::now();
         let out = self.bed.layout.path("witness");
@@ -378,7 +533,12 @@ impl Stage {
         options.size = size;
         configure(&mut options);
         // Another lane that starts its API server must not delay the writes that are judged here, least of all where none may fail.
-        cgroup::set_lane_weight(if options.allow.contains(&Invariant::FailedWrite) { 8 } else { cgroup::URGENT }).unwrap();
+        cgroup::set_lane_weight(if options.allow.contains(&Invariant::FailedWrite) {
+            8
+        } else {
+            cgroup::URGENT
+        })
+        .unwrap();
         let running = runtime.block_on(Witness::start(options)).unwrap();
         std::thread::sleep(Duration::from_secs(3));
         act();
@@ -426,17 +586,25 @@ pub fn pivot_that_loses_nothing(boot_node: &str, size: u32) -> Stage {
             assert_clean(&verdict);
             return stage;
         }
-        println!("{} WRITES WERE LOST TO THE TRANSFER OF THE LEADERSHIP; once more from the start", verdict.writes.failed);
+        println!(
+            "{} WRITES WERE LOST TO THE TRANSFER OF THE LEADERSHIP; once more from the start",
+            verdict.writes.failed
+        );
     }
 }
 
 /// Whether all that broke are writes that were due in the second before a new leader was seen, and timed out in raft.
 fn lost_to_the_transfer_alone(verdict: &Verdict) -> bool {
-    let at_a_transfer = |due: f64| verdict.etcd.leaders.iter().skip(1).any(|l| (l.at - 1.0..l.at + 0.2).contains(&due));
+    let at_a_transfer = |due: f64| {
+        verdict.etcd.leaders.iter().skip(1).any(|l| (l.at - 1.0..l.at + 0.2).contains(&due))
+    };
     // Where the member is stopped that still waits for what was dropped long ago, it says that instead.
-    let is_stopped = |f: &Failure| f.after_ms > 1000.0 && f.error.contains("etcdserver: server stopped");
+    let is_stopped =
+        |f: &Failure| f.after_ms > 1000.0 && f.error.contains("etcdserver: server stopped");
     let in_raft = |f: &Failure| {
-        f.error.contains("etcdserver: request timed out") || f.error.contains("raft proposal dropped") || is_stopped(f)
+        f.error.contains("etcdserver: request timed out")
+            || f.error.contains("raft proposal dropped")
+            || is_stopped(f)
     };
     !verdict.violations.is_empty()
         && verdict.violations.iter().all(|v| v.invariant == Invariant::FailedWrite)
@@ -464,5 +632,9 @@ pub fn assert_unharmed(verdict: &Verdict) {
 /// The text of a command's two outputs.
 #[must_use]
 pub fn text_of(output: &Output) -> String {
-    format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr))
+    format!(
+        "{}{}",
+        String::from_utf8_lossy(&output.stdout),
+        String::from_utf8_lossy(&output.stderr)
+    )
 }

@@ -16,8 +16,13 @@ const LIMIT: Duration = Duration::from_secs(300);
 #[allow(clippy::missing_errors_doc, reason = "it says so")]
 pub fn recover(node: &Node, args: &[&str]) -> Result<String, String> {
     let mut command = node::inside(node).unwrap();
-    let out =
-        command.arg(format!("/{OPERATOR}/bin/keeper")).arg("recover").args(args).args(["--node", &node.name]).output().unwrap();
+    let out = command
+        .arg(format!("/{OPERATOR}/bin/keeper"))
+        .arg("recover")
+        .args(args)
+        .args(["--node", &node.name])
+        .output()
+        .unwrap();
     println!("--- {}: recover {}\n{}", node.name, args.join(" "), text_of(&out));
     if out.status.success() { Ok(text_of(&out)) } else { Err(text_of(&out)) }
 }
@@ -37,14 +42,23 @@ pub fn interrupted(node: &Node, verb: &str) {
 #[must_use]
 pub fn keeper_state(node: &Node, stage: &Stage) -> Value {
     let state = stage.bed.layout.disk(node, &format!("{OPERATOR}/state.json"));
-    std::fs::read(state).ok().and_then(|text| serde_json::from_slice(&text).ok()).unwrap_or_default()
+    std::fs::read(state)
+        .ok()
+        .and_then(|text| serde_json::from_slice(&text).ok())
+        .unwrap_or_default()
 }
 
 /// Waits until the keeper of a node that was just switched on has looked around.
 pub fn until_keeper_says(node: &Node, stage: &Stage, word: &str) {
     // The file may still say the same from before the power cut. containerd creates its socket at each boot.
     let socket = "/run/containerd/containerd.sock";
-    let is_fresh = || node::exec(node, &["test", "-e", socket, "-a", &format!("/{OPERATOR}/state.json"), "-nt", socket]).is_ok();
+    let is_fresh = || {
+        node::exec(
+            node,
+            &["test", "-e", socket, "-a", &format!("/{OPERATOR}/state.json"), "-nt", socket],
+        )
+        .is_ok()
+    };
     stage.until(&format!("the keeper of {} says {word}", node.name), LIMIT, || {
         is_fresh() && keeper_state(node, stage)["reason"] == word
     });

@@ -32,7 +32,8 @@ pub fn post(stage: &Stage, name: &str, mut spec: Value) {
 /// A Secret and an `s3` for a bucket of this server.
 #[must_use]
 pub fn bucket(server: &Server, path: &str) -> (Value, Value) {
-    let credentials = format!("[default]\naws_access_key_id = {ID}\naws_secret_access_key = {SECRET}\n");
+    let credentials =
+        format!("[default]\naws_access_key_id = {ID}\naws_secret_access_key = {SECRET}\n");
     let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "etcd-backup", "namespace": NAMESPACE},
         "stringData": {"credentials": credentials, "ca.crt": server.ca}});
     let s3 = json!({"path": path, "endpoint": server.endpoint(), "forcePathStyle": true, "awsSecret": "etcd-backup", "caSecret": "etcd-backup"});
@@ -55,14 +56,16 @@ pub fn object(kind: &str, name: &str, spec: &Value) -> Value {
 /// What an object says of itself; `Null` if there is none, or its API does not answer.
 #[must_use]
 pub fn status(stage: &Stage, kind: &str, name: &str) -> Value {
-    let text = stage.bed.kubectl(&["get", kind, name, "-n", NAMESPACE, "-o", "json"]).unwrap_or_default();
+    let text =
+        stage.bed.kubectl(&["get", kind, name, "-n", NAMESPACE, "-o", "json"]).unwrap_or_default();
     serde_json::from_str::<Value>(&text).unwrap_or_default()["status"].clone()
 }
 
 /// An object; `Null` if there is none.
 #[must_use]
 pub fn get(stage: &Stage, kind: &str, name: &str) -> Value {
-    let text = kubectl(stage, &["get", kind, name, "-n", NAMESPACE, "-o", "json", "--ignore-not-found"]);
+    let text =
+        kubectl(stage, &["get", kind, name, "-n", NAMESPACE, "-o", "json", "--ignore-not-found"]);
     serde_json::from_str(&text).unwrap_or_default()
 }
 
@@ -79,8 +82,13 @@ pub fn wait_ready(stage: &Stage, name: &str, size: u64, limit: Duration) {
 }
 
 /// What breaks where a cluster goes back to a backup: what was written since is lost, and a new cluster begins. Nothing else: no watch and no revision goes back.
-pub const LOST_SINCE_A_BACKUP: [Invariant; 5] =
-    [Invariant::I1, Invariant::LostEvent, Invariant::FailedWrite, Invariant::Tolerance, Invariant::I4];
+pub const LOST_SINCE_A_BACKUP: [Invariant; 5] = [
+    Invariant::I1,
+    Invariant::LostEvent,
+    Invariant::FailedWrite,
+    Invariant::Tolerance,
+    Invariant::I4,
+];
 
 /// Three members, and a backup of them; one ConfigMap is older than it and one newer. Returns where it lies first.
 #[must_use]

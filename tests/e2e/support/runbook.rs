@@ -21,16 +21,18 @@ impl Runbook {
     #[must_use]
     pub fn page(stage: &Stage, file: &str) -> Self {
         let name = format!("docs/runbooks/{file}");
-        let text =
-            std::fs::read_to_string(stage.bed.layout.checkout.join(&name)).unwrap_or_else(|error| panic!("{name}: {error}"));
+        let text = std::fs::read_to_string(stage.bed.layout.checkout.join(&name))
+            .unwrap_or_else(|error| panic!("{name}: {error}"));
         Self { name, text }
     }
 
     /// Only the text between this heading and the next one.
     #[must_use]
     pub fn section(self, heading: &str) -> Self {
-        let (_, rest) =
-            self.text.split_once(&format!("# {heading}\n")).unwrap_or_else(|| panic!("{} has no section {heading:?}", self.name));
+        let (_, rest) = self
+            .text
+            .split_once(&format!("# {heading}\n"))
+            .unwrap_or_else(|| panic!("{} has no section {heading:?}", self.name));
         let text = rest.split("\n##").next().unwrap_or_default().to_owned();
         Self { name: format!("{}, section {heading:?},", self.name), text }
     }
@@ -38,24 +40,46 @@ impl Runbook {
     /// Runs one of its commands as root on a running node, with the placeholders replaced. Returns the output, as an error if
     /// the command failed.
     #[allow(clippy::missing_errors_doc, reason = "the summary says it")]
-    pub fn run(&self, on: &Node, command: &str, placeholders: &[(&str, &str)]) -> Result<String, String> {
+    pub fn run(
+        &self,
+        on: &Node,
+        command: &str,
+        placeholders: &[(&str, &str)],
+    ) -> Result<String, String> {
         let filled = self.filled(&[command], placeholders);
         // A page that uses `$recover` must define it, so that a reader can follow it without another page.
         let definition = self.code_lines().find(|line| line.starts_with("recover="));
-        assert!(definition.is_some() || !command.contains("$recover"), "{} does not define $recover", self.name);
+        assert!(
+            definition.is_some() || !command.contains("$recover"),
+            "{} does not define $recover",
+            self.name
+        );
         let script = format!("cd /{FOLDER} && {} && {filled}", definition.unwrap_or("true"));
-        told(&on.name, &filled, &node::inside(on).unwrap().args(["bash", "-c", &script]).output().unwrap())
+        told(
+            &on.name,
+            &filled,
+            &node::inside(on).unwrap().args(["bash", "-c", &script]).output().unwrap(),
+        )
     }
 
     /// Like [`Self::run`], on the administrator's machine. The commands before the last one define what it uses.
     #[allow(clippy::missing_errors_doc, reason = "the summary says it")]
-    pub fn run_with_kubectl(&self, stage: &Stage, commands: &[&str], placeholders: &[(&str, &str)]) -> Result<String, String> {
+    pub fn run_with_kubectl(
+        &self,
+        stage: &Stage,
+        commands: &[&str],
+        placeholders: &[(&str, &str)],
+    ) -> Result<String, String> {
         let (filled, layout) = (self.filled(commands, placeholders), &stage.bed.layout);
         let plugin = layout.bin("kubectl-etcd");
         if !plugin.exists() {
             std::os::unix::fs::symlink(layout.bin("etcd-operator"), plugin).unwrap();
         }
-        let path = format!("{}:{}", layout.path("bin").display(), std::env::var("PATH").unwrap_or_default());
+        let path = format!(
+            "{}:{}",
+            layout.path("bin").display(),
+            std::env::var("PATH").unwrap_or_default()
+        );
         let mut command = Command::new("bash");
         command.args(["-c", &filled]).env("PATH", path).env("KUBECONFIG", layout.kubeconfig());
         told("an admin", &filled, &command.output().unwrap())
@@ -63,20 +87,32 @@ impl Runbook {
 
     /// The lines of its fenced code blocks, without indentation.
     fn code_lines(&self) -> impl Iterator<Item = &str> {
-        self.text.split("```").skip(1).step_by(2).flat_map(|block| block.lines().skip(1)).map(str::trim)
+        self.text
+            .split("```")
+            .skip(1)
+            .step_by(2)
+            .flat_map(|block| block.lines().skip(1))
+            .map(str::trim)
     }
 
     fn filled(&self, commands: &[&str], placeholders: &[(&str, &str)]) -> String {
         for command in commands {
             // A line of a code block may end in a comment.
-            let is_command =
-                |line: &str| line.strip_prefix(command).is_some_and(|rest| rest.is_empty() || rest.trim_start().starts_with('#'));
-            assert!(self.code_lines().any(is_command), "{} has no code block with `{command}`", self.name);
+            let is_command = |line: &str| {
+                line.strip_prefix(command)
+                    .is_some_and(|rest| rest.is_empty() || rest.trim_start().starts_with('#'))
+            };
+            assert!(
+                self.code_lines().any(is_command),
+                "{} has no code block with `{command}`",
+                self.name
+            );
         }
-        let filled = placeholders.iter().fold(commands.join("\n"), |script, (placeholder, value)| {
-            assert!(script.contains(placeholder), "{script} has no {placeholder}");
-            script.replace(placeholder, value)
-        });
+        let filled =
+            placeholders.iter().fold(commands.join("\n"), |script, (placeholder, value)| {
+                assert!(script.contains(placeholder), "{script} has no {placeholder}");
+                script.replace(placeholder, value)
+            });
         assert!(!filled.contains('…'), "{filled}: a placeholder is left");
         filled
     }

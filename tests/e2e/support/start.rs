@@ -4,7 +4,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use etcd_operator_bed::faults::{self, Process};
-use etcd_operator_bed::{ApiServerEtcd, Bed, Layout, Operator, Options, TestBed, binaries, down, wait_for_lock};
+use etcd_operator_bed::{
+    ApiServerEtcd, Bed, Layout, Operator, Options, TestBed, binaries, down, wait_for_lock,
+};
 use sha2::{Digest, Sha256};
 
 use super::Stage;
@@ -46,7 +48,8 @@ impl Stage {
     /// The same on this many nodes.
     #[must_use]
     pub fn with_crashing_operator_on(nodes: u8) -> Self {
-        let stage = Self::new(&Options { nodes, operator: Operator::Crashing, ..Options::default() });
+        let stage =
+            Self::new(&Options { nodes, operator: Operator::Crashing, ..Options::default() });
         stage.faults().clear().unwrap();
         stage
     }
@@ -57,7 +60,10 @@ impl Stage {
         let stage = Self::new(&Options { operator: Operator::Crashing, ..relayed(nodes) });
         stage.faults().clear().unwrap();
         stage.set("SHORT_TIMERS", "true");
-        stage.bed.kubectl(&["rollout", "restart", "-n", "kube-system", "daemonset/etcd-operator-agent"]).unwrap();
+        stage
+            .bed
+            .kubectl(&["rollout", "restart", "-n", "kube-system", "daemonset/etcd-operator-agent"])
+            .unwrap();
         stage.wait_for_operator();
         stage
     }
@@ -138,9 +144,22 @@ impl Stage {
         let since = etcd_operator_bed::now();
         let stage = Self { bed: TestBed::new(Bed::thaw(layout, &name).unwrap()) };
         // The status of the pods may date from before the freeze, so look at the processes and at the Lease.
-        let lease = ["get", "lease", "etcd-operator", "-n", "kube-system", "-o", "jsonpath={.spec.renewTime}"];
+        let lease = [
+            "get",
+            "lease",
+            "etcd-operator",
+            "-n",
+            "kube-system",
+            "-o",
+            "jsonpath={.spec.renewTime}",
+        ];
         stage.until("the operator runs", LIMIT, || {
-            let agents = stage.bed.options().all().iter().all(|node| !faults::find(node, Process::Agent).unwrap().is_empty());
+            let agents = stage
+                .bed
+                .options()
+                .all()
+                .iter()
+                .all(|node| !faults::find(node, Process::Agent).unwrap().is_empty());
             agents && stage.bed.kubectl(&lease).is_ok_and(|renewed| renewed > since)
         });
         stage.wait_for_operator();
@@ -157,8 +176,13 @@ fn fingerprint(layout: &Layout, options: &Options, binary: &Path) -> String {
     let mut digest = Sha256::new();
     digest.update(format!("{options:?}"));
     digest.update(std::fs::read(binary).unwrap());
-    for folder in ["deploy", "crds", "tests/bed/src", "tests/bed/overlay", options.operator.overlay()] {
-        let mut files: Vec<_> = std::fs::read_dir(layout.checkout.join(folder)).unwrap().map(|e| e.unwrap().path()).collect();
+    for folder in
+        ["deploy", "crds", "tests/bed/src", "tests/bed/overlay", options.operator.overlay()]
+    {
+        let mut files: Vec<_> = std::fs::read_dir(layout.checkout.join(folder))
+            .unwrap()
+            .map(|e| e.unwrap().path())
+            .collect();
         files.sort();
         files.iter().filter(|f| f.is_file()).for_each(|f| digest.update(std::fs::read(f).unwrap()));
     }

@@ -13,9 +13,13 @@ use super::Stage;
 /// Verb and resource of each write of the operator's, as the API server recorded them.
 #[must_use]
 pub fn audited(stage: &Stage, node: &Node) -> Vec<String> {
-    let log = std::fs::read_to_string(stage.bed.layout.disk(node, "var/log/kube-apiserver/audit.log")).unwrap();
+    let log =
+        std::fs::read_to_string(stage.bed.layout.disk(node, "var/log/kube-apiserver/audit.log"))
+            .unwrap();
     let events = log.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
-    events.map(|e| format!("{} {} by {}", e["verb"], e["requestURI"], e["user"]["username"])).collect()
+    events
+        .map(|e| format!("{} {} by {}", e["verb"], e["requestURI"], e["user"]["username"]))
+        .collect()
 }
 
 /// Resident memory (MiB) and CPU time (s) of the operator's processes.
@@ -25,14 +29,25 @@ pub fn used(nodes: &[Node]) -> BTreeMap<String, (f64, f64)> {
     for node in nodes {
         for process in [Process::Controller, Process::Agent, Process::Keeper] {
             for (number, pid) in faults::find(node, process).unwrap().into_iter().enumerate() {
-                let read = |file: &str| std::fs::read_to_string(format!("/proc/{pid}/{file}")).unwrap_or_default();
+                let read = |file: &str| {
+                    std::fs::read_to_string(format!("/proc/{pid}/{file}")).unwrap_or_default()
+                };
                 let status = read("status");
-                let rss = status.lines().find_map(|l| l.strip_prefix("VmRSS:")?.split_whitespace().next()?.parse::<f64>().ok());
+                let rss = status.lines().find_map(|l| {
+                    l.strip_prefix("VmRSS:")?.split_whitespace().next()?.parse::<f64>().ok()
+                });
                 // User and system time, in ticks of 1/100 s, are the 12th and 13th field behind the name.
                 let stat = read("stat");
-                let fields: Vec<&str> = stat.rsplit(')').next().unwrap_or_default().split_whitespace().collect();
-                let ticks = [11, 12].iter().filter_map(|i| fields.get(*i)?.parse::<f64>().ok()).sum::<f64>();
-                all.insert(format!("{process:?} {} on {}", number + 1, node.name), (rss.unwrap_or(0.0) / 1024.0, ticks / 100.0));
+                let fields: Vec<&str> =
+                    stat.rsplit(')').next().unwrap_or_default().split_whitespace().collect();
+                let ticks = [11, 12]
+                    .iter()
+                    .filter_map(|i| fields.get(*i)?.parse::<f64>().ok())
+                    .sum::<f64>();
+                all.insert(
+                    format!("{process:?} {} on {}", number + 1, node.name),
+                    (rss.unwrap_or(0.0) / 1024.0, ticks / 100.0),
+                );
             }
         }
     }
@@ -44,7 +59,9 @@ pub fn used(nodes: &[Node]) -> BTreeMap<String, (f64, f64)> {
 pub fn leader_metrics(nodes: &[Node]) -> String {
     let all = nodes.iter().flat_map(|node| (23_791..23_795).map(move |port| (node.ip(), port)));
     let leads = |text: &String| text.lines().any(|line| line == "etcd_operator_leading 1");
-    all.filter_map(|(ip, port)| get(&format!("{ip}:{port}"), "/metrics")).find(leads).unwrap_or_default()
+    all.filter_map(|(ip, port)| get(&format!("{ip}:{port}"), "/metrics"))
+        .find(leads)
+        .unwrap_or_default()
 }
 
 /// Sums of the leading controller's counters, by name without labels. Empty where none leads.
@@ -55,7 +72,9 @@ pub fn counters(nodes: &[Node]) -> BTreeMap<String, f64> {
     for line in text.lines().filter(|line| !line.starts_with('#')) {
         let Some((series, value)) = line.rsplit_once(' ') else { continue };
         let name = series.split('{').next().unwrap_or_default();
-        if let (true, Ok(value)) = (name.ends_with("_total") || name.ends_with("_count"), value.parse::<f64>()) {
+        if let (true, Ok(value)) =
+            (name.ends_with("_total") || name.ends_with("_count"), value.parse::<f64>())
+        {
             *sums.entry(name.to_owned()).or_default() += value;
         }
     }
@@ -65,8 +84,12 @@ pub fn counters(nodes: &[Node]) -> BTreeMap<String, f64> {
 /// How many requests for Nodes with this verb the leading controller has made.
 #[must_use]
 pub fn node_requests(nodes: &[Node], verb: &str) -> u64 {
-    let (text, series) = (leader_metrics(nodes), format!("_count{{verb=\"{verb}\",resource=\"nodes\""));
-    text.lines().filter(|line| line.contains(&series)).map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap()).sum()
+    let (text, series) =
+        (leader_metrics(nodes), format!("_count{{verb=\"{verb}\",resource=\"nodes\""));
+    text.lines()
+        .filter(|line| line.contains(&series))
+        .map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap())
+        .sum()
 }
 
 /// The body of an answer over plain HTTP.

@@ -34,10 +34,16 @@ impl Stage {
     pub fn under_workload(&self, spared: Option<&Node>, rate: u32, act: impl FnOnce()) -> Report {
         let mut servers = self.bed.state.api_servers().unwrap();
         servers.retain(|url| spared.is_none_or(|node| !url.contains(&format!("//{}:", node.ip()))));
-        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+        let runtime = tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(1)
+            .enable_all()
+            .build()
+            .unwrap();
         self.bed.settle_disk().unwrap();
         cgroup::set_lane_weight(cgroup::URGENT).unwrap();
-        let workload = runtime.block_on(Workload::start(&self.bed.layout.kubeconfig(), &servers, rate)).unwrap();
+        let workload = runtime
+            .block_on(Workload::start(&self.bed.layout.kubeconfig(), &servers, rate))
+            .unwrap();
         sleep(Duration::from_secs(2));
         act();
         sleep(Duration::from_secs(5));
@@ -49,7 +55,10 @@ impl Stage {
     /// Injects the fault under a workload, and afterwards brings the cluster back to health.
     pub fn suffer(&self, fault: Fault, rate: u32) -> Report {
         let (nodes, leader) = (self.bed.options().all(), self.leader());
-        let victim = nodes.iter().find(|node| (node.name == leader) != (fault == Fault::FollowerDies)).unwrap();
+        let victim = nodes
+            .iter()
+            .find(|node| (node.name == leader) != (fault == Fault::FollowerDies))
+            .unwrap();
         let dies = matches!(fault, Fault::FollowerDies | Fault::LeaderDies);
         let report = self.under_workload(dies.then_some(victim), rate, || match fault {
             Fault::None => sleep(Duration::from_secs(10)),
@@ -74,8 +83,11 @@ impl Stage {
 
     fn move_leader(&self, leader: &str, count: u32) {
         let first = self.bed.options().all().iter().position(|node| node.name == leader).unwrap();
-        let id = |url: &String| format!("{:x}", self.endpoint_status(url)["header"]["member_id"].as_u64().unwrap());
-        let members: Vec<(String, String)> = self.endpoints().into_iter().map(|url| (id(&url), url)).collect();
+        let id = |url: &String| {
+            format!("{:x}", self.endpoint_status(url)["header"]["member_id"].as_u64().unwrap())
+        };
+        let members: Vec<(String, String)> =
+            self.endpoints().into_iter().map(|url| (id(&url), url)).collect();
         let turns = members.iter().cycle().skip(first);
         for ((_, from), (to, url)) in turns.clone().zip(turns.skip(1)).take(count as usize) {
             if self.bed.etcdctl(from, &["move-leader", to]).is_err() {
@@ -91,7 +103,9 @@ impl Stage {
             let ready = ["get", "--raw=/readyz", "--request-timeout=3s", "--server", &server];
             self.until(&format!("{server} is ready"), LIMIT, || self.bed.kubectl(&ready).is_ok());
         }
-        self.until("all members serve", LIMIT, || self.bed.etcdctl(&self.endpoints().join(","), &["endpoint", "health"]).is_ok());
+        self.until("all members serve", LIMIT, || {
+            self.bed.etcdctl(&self.endpoints().join(","), &["endpoint", "health"]).is_ok()
+        });
     }
 
     /// The sum of a series of the relays on the nodes, named without the prefix of their metrics.
@@ -100,13 +114,29 @@ impl Stage {
         let of_node = |node: &Node| {
             let mut curl = std::process::Command::new("ip");
             let output = curl
-                .args(["netns", "exec", &node.netns(), "curl", "-s", "--noproxy", "*", "http://127.0.0.1:2385/metrics"])
+                .args([
+                    "netns",
+                    "exec",
+                    &node.netns(),
+                    "curl",
+                    "-s",
+                    "--noproxy",
+                    "*",
+                    "http://127.0.0.1:2385/metrics",
+                ])
                 .output()
                 .unwrap();
             let name = format!("etcd_operator_relay_{series} ");
-            String::from_utf8_lossy(&output.stdout).lines().find_map(|line| line.strip_prefix(&name)?.parse::<f64>().ok())
+            String::from_utf8_lossy(&output.stdout)
+                .lines()
+                .find_map(|line| line.strip_prefix(&name)?.parse::<f64>().ok())
         };
-        self.bed.options().all().iter().map(|node| of_node(node).unwrap_or_else(|| panic!("no {series} on {}", node.name))).sum()
+        self.bed
+            .options()
+            .all()
+            .iter()
+            .map(|node| of_node(node).unwrap_or_else(|| panic!("no {series} on {}", node.name)))
+            .sum()
     }
 }
 

@@ -1,5 +1,9 @@
 //! What the fuzz targets share: files in memory, and checksums put right, which no fuzzer guesses.
-#![allow(clippy::expect_used, clippy::indexing_slicing, reason = "what cannot be set up ends the run")]
+#![allow(
+    clippy::expect_used,
+    clippy::indexing_slicing,
+    reason = "what cannot be set up ends the run"
+)]
 
 use std::path::PathBuf;
 
@@ -8,7 +12,8 @@ use etcd_operator_etcd::wal::{Record, crc32c};
 /// A folder of this process in memory, the same each time.
 #[must_use]
 pub fn folder(name: &str) -> PathBuf {
-    let dir = std::env::temp_dir().join(format!("etcd-operator-fuzz-{}", std::process::id())).join(name);
+    let dir =
+        std::env::temp_dir().join(format!("etcd-operator-fuzz-{}", std::process::id())).join(name);
     std::fs::create_dir_all(&dir).expect("a folder");
     dir
 }
@@ -40,8 +45,9 @@ pub fn sealed_db(db: &[u8]) -> Vec<u8> {
         let at = page + META.0;
         let Some(meta) = sealed.get(at..at + META.1) else { break };
         // FNV-1a.
-        let sum =
-            meta.iter().fold(0xcbf2_9ce4_8422_2325_u64, |sum, byte| (sum ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3));
+        let sum = meta.iter().fold(0xcbf2_9ce4_8422_2325_u64, |sum, byte| {
+            (sum ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
+        });
         if let Some(place) = sealed.get_mut(at + META.1..at + META.1 + 8) {
             place.copy_from_slice(&sum.to_le_bytes());
         }
@@ -58,16 +64,21 @@ mod tests {
     #[test]
     fn a_log_with_wrong_checksums_is_made_one_that_the_reader_takes() {
         let frame = |body: &[u8]| {
-            let mut frame = (body.len() as u64 | (0x80 | (8 - body.len() as u64 % 8)) << 56).to_le_bytes().to_vec();
+            let mut frame = (body.len() as u64 | (0x80 | (8 - body.len() as u64 % 8)) << 56)
+                .to_le_bytes()
+                .to_vec();
             frame.extend(body);
             frame.resize(frame.len().next_multiple_of(8), 0);
             frame
         };
         // A CRC; the metadata: member 1 of cluster 2; both with a CRC of 9.
-        let log = [frame(&[0x08, 4, 0x10, 0]), frame(&[0x08, 1, 0x10, 9, 0x1a, 4, 0x08, 1, 0x10, 2])].concat();
+        let log =
+            [frame(&[0x08, 4, 0x10, 0]), frame(&[0x08, 1, 0x10, 9, 0x1a, 4, 0x08, 1, 0x10, 2])]
+                .concat();
         let owner = |log: &[u8]| {
             let dir = folder("test");
-            std::fs::write(dir.join("0000000000000000-0000000000000000.wal"), log).expect("written");
+            std::fs::write(dir.join("0000000000000000-0000000000000000.wal"), log)
+                .expect("written");
             wal::owner(&dir)
         };
         assert!(owner(&log).is_err());

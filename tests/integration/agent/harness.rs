@@ -18,8 +18,8 @@ use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomRe
 use kube::api::{Patch, PatchParams, PostParams};
 use kube::{Api, CustomResourceExt as _};
 use rcgen::{
-    BasicConstraints, CertificateParams, CertificateSigningRequestParams, CertifiedIssuer, ExtendedKeyUsagePurpose, IsCa,
-    KeyPair, SanType,
+    BasicConstraints, CertificateParams, CertificateSigningRequestParams, CertifiedIssuer,
+    ExtendedKeyUsagePurpose, IsCa, KeyPair, SanType,
 };
 use serde_json::{Value, json};
 
@@ -67,16 +67,25 @@ impl Drop for Process {
         if std::thread::panicking() {
             let log = std::fs::read_to_string(&self.log).unwrap_or_default();
             let lines: Vec<_> = log.lines().collect();
-            eprintln!("--- the end of {}'s log\n{}", self.name, lines[lines.len().saturating_sub(15)..].join("\n"));
+            eprintln!(
+                "--- the end of {}'s log\n{}",
+                self.name,
+                lines[lines.len().saturating_sub(15)..].join("\n")
+            );
         }
     }
 }
 
 fn tool(variable: &str, what: &str, name: &str) -> PathBuf {
-    let folder = std::env::var(variable)
-        .unwrap_or_else(|_| panic!("set {variable} to the folder with {name}: {variable}=$(tests/tools.sh {what})"));
+    let folder = std::env::var(variable).unwrap_or_else(|_| {
+        panic!("set {variable} to the folder with {name}: {variable}=$(tests/tools.sh {what})")
+    });
     let path = Path::new(&folder).join(name);
-    assert!(path.exists(), "{} does not exist: {variable} must be what tests/tools.sh {what} prints", path.display());
+    assert!(
+        path.exists(),
+        "{} does not exist: {variable} must be what tests/tools.sh {what} prints",
+        path.display()
+    );
     path
 }
 
@@ -104,7 +113,8 @@ impl Ca {
         let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::default();
         params.subject_alt_names.push(SanType::IpAddress("127.0.0.1".parse().unwrap()));
-        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+        params.extended_key_usages =
+            vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         (params.signed_by(&key, &self.0).unwrap().pem(), key.serialize_pem())
     }
 
@@ -145,7 +155,9 @@ impl Bed {
         let dir = root.path().to_owned();
         let ca = Ca::new();
         let (cert, key) = ca.leaf();
-        for (name, text) in [("ca.crt", ca.pem()), ("leaf.crt", cert.clone()), ("leaf.key", key.clone())] {
+        for (name, text) in
+            [("ca.crt", ca.pem()), ("leaf.crt", cert.clone()), ("leaf.key", key.clone())]
+        {
             std::fs::write(dir.join(name), text).unwrap();
         }
         let tls = Tls { ca: ca.pem().into(), cert: cert.into(), key: key.into() };
@@ -169,10 +181,24 @@ impl Bed {
         let server = format!("https://127.0.0.1:{port}");
         let admin_config = kubeconfig(&dir, "admin", &server);
         let agent_config = kubeconfig(&dir, "agent", &server);
-        let servers =
-            ApiServers::connect(&ClientOptions { api_servers: Vec::new(), kubeconfig: Some(admin_config) }).await.unwrap();
+        let servers = ApiServers::connect(&ClientOptions {
+            api_servers: Vec::new(),
+            kubeconfig: Some(admin_config),
+        })
+        .await
+        .unwrap();
         let admin = servers.client();
-        let bed = Self { root, ca, tls, api_server, admin, agent_config, api_port: port, store_url, _store: store };
+        let bed = Self {
+            root,
+            ca,
+            tls,
+            api_server,
+            admin,
+            agent_config,
+            api_port: port,
+            store_url,
+            _store: store,
+        };
         bed.install().await;
         bed
     }
@@ -198,7 +224,10 @@ impl Bed {
     async fn install(&self) {
         self.api_is_ready().await;
         let namespaces: Api<Namespace> = Api::all(self.admin.clone());
-        namespaces.create(&PostParams::default(), &from(json!({ "metadata": { "name": NAMESPACE } }))).await.unwrap();
+        namespaces
+            .create(&PostParams::default(), &from(json!({ "metadata": { "name": NAMESPACE } })))
+            .await
+            .unwrap();
         let crds: Api<CustomResourceDefinition> = Api::all(self.admin.clone());
         crds.create(&PostParams::default(), &EtcdMember::crd()).await.unwrap();
         // What the agent needs, and no more.
@@ -207,7 +236,13 @@ impl Bed {
             { "apiGroups": ["etcd.database.coreos.com"], "resources": ["etcdmembers"], "verbs": ["get", "list", "watch"] },
             { "apiGroups": ["etcd.database.coreos.com"], "resources": ["etcdmembers/status"], "verbs": ["patch"] },
         ]);
-        roles.create(&PostParams::default(), &from(json!({ "metadata": { "name": "agent" }, "rules": rules }))).await.unwrap();
+        roles
+            .create(
+                &PostParams::default(),
+                &from(json!({ "metadata": { "name": "agent" }, "rules": rules })),
+            )
+            .await
+            .unwrap();
         let bindings: Api<ClusterRoleBinding> = Api::all(self.admin.clone());
         let binding = json!({
             "metadata": { "name": "agent" },
@@ -215,7 +250,8 @@ impl Bed {
             "subjects": [{ "kind": "User", "apiGroup": "rbac.authorization.k8s.io", "name": "agent" }],
         });
         bindings.create(&PostParams::default(), &from(binding)).await.unwrap();
-        let served = || async { self.members().list(&kube::api::ListParams::default()).await.is_ok() };
+        let served =
+            || async { self.members().list(&kube::api::ListParams::default()).await.is_ok() };
         eventually("the API server serves EtcdMembers", Duration::from_secs(20), served).await;
     }
 
@@ -233,7 +269,13 @@ impl Bed {
     }
 
     /// Waits until the object looks as wanted.
-    pub async fn wait(&self, name: &str, what: &str, limit: Duration, wanted: impl Fn(&EtcdMember) -> bool) -> EtcdMember {
+    pub async fn wait(
+        &self,
+        name: &str,
+        what: &str,
+        limit: Duration,
+        wanted: impl Fn(&EtcdMember) -> bool,
+    ) -> EtcdMember {
         let members = self.members();
         let started = Instant::now();
         loop {
@@ -243,7 +285,10 @@ impl Bed {
             {
                 return last.unwrap();
             }
-            assert!(started.elapsed() < limit, "not within {limit:?}: {what}; last seen: {last:#?}");
+            assert!(
+                started.elapsed() < limit,
+                "not within {limit:?}: {what}; last seen: {last:#?}"
+            );
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     }
@@ -284,7 +329,11 @@ impl Bed {
 
     /// Starts an agent in a runtime of its own, so that it can be "killed" with all of its tasks.
     pub fn agent(&self) -> Agent {
-        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
+        let runtime = tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(2)
+            .enable_all()
+            .build()
+            .unwrap();
         runtime.spawn(etcd_operator_agent::run(self.agent_args()));
         Agent(Some(runtime))
     }
@@ -292,7 +341,8 @@ impl Bed {
     /// Boot: an etcd of one member, and the static manifest that would have started it.
     pub async fn boot(&self) -> Etcd {
         let (client, peer) = (free_port(), free_port());
-        let boot = self.etcd("boot", client, peer, &format!("boot=https://127.0.0.1:{peer}"), "new");
+        let boot =
+            self.etcd("boot", client, peer, &format!("boot=https://127.0.0.1:{peer}"), "new");
         let manifest = json!({
             "apiVersion": "v1", "kind": "Pod",
             "metadata": { "name": "boot-etcd", "namespace": "kube-system" },
@@ -307,7 +357,8 @@ impl Bed {
             },
         });
         let folder = self.agent_args().static_pod_path;
-        std::fs::write(folder.join("boot-etcd.yaml"), serde_yaml_ng::to_string(&manifest).unwrap()).unwrap();
+        std::fs::write(folder.join("boot-etcd.yaml"), serde_yaml_ng::to_string(&manifest).unwrap())
+            .unwrap();
         let connected = self.client(&boot).await;
         eventually("boot answers", Duration::from_secs(20), || async {
             connected.member_list(Duration::from_secs(1)).await.is_ok()
@@ -323,8 +374,10 @@ impl Bed {
         let id = at_boot.member_add_learner(&format!("https://127.0.0.1:{peer}")).await.unwrap();
         let all = format!("boot={},second=https://127.0.0.1:{peer}", boot.peer);
         let second = self.etcd("second", client, peer, &all, "existing");
-        eventually("the learner is promoted", Duration::from_secs(20), || async { at_boot.member_promote(id).await.is_ok() })
-            .await;
+        eventually("the learner is promoted", Duration::from_secs(20), || async {
+            at_boot.member_promote(id).await.is_ok()
+        })
+        .await;
         let at_second = self.client(&second).await;
         eventually("the second member answers", Duration::from_secs(20), || async {
             at_second.member_list(Duration::from_secs(1)).await.is_ok()
@@ -340,7 +393,8 @@ impl Bed {
     }
 
     fn etcd(&self, name: &str, client: u16, peer: u16, initial: &str, state: &str) -> Etcd {
-        let (endpoint, peer) = (format!("https://127.0.0.1:{client}"), format!("https://127.0.0.1:{peer}"));
+        let (endpoint, peer) =
+            (format!("https://127.0.0.1:{client}"), format!("https://127.0.0.1:{peer}"));
         let file = |name: &str| self.path(name).display().to_string();
         let mut args = vec![
             format!("--name={name}"),
@@ -360,7 +414,8 @@ impl Bed {
             args.push(format!("{prefix}key-file={}", file("leaf.key")));
             args.push(format!("{prefix}trusted-ca-file={}", file("ca.crt")));
         }
-        let process = Process::start(self.root.path(), name, &tool("ETCD_BIN", "etcd", "etcd"), &args);
+        let process =
+            Process::start(self.root.path(), name, &tool("ETCD_BIN", "etcd", "etcd"), &args);
         Etcd { process, endpoint, peer }
     }
 
@@ -370,8 +425,12 @@ impl Bed {
         let advertised = url.replace("listen", "advertise");
         let peer = format!("--listen-peer-urls=http://127.0.0.1:{}", free_port());
         let data = format!("--data-dir={}", data.display());
-        let mut etcd =
-            Process::start(self.root.path(), "again", &tool("ETCD_BIN", "etcd", "etcd"), &[url, advertised, peer, data]);
+        let mut etcd = Process::start(
+            self.root.path(),
+            "again",
+            &tool("ETCD_BIN", "etcd", "etcd"),
+            &[url, advertised, peer, data],
+        );
         let started = Instant::now();
         while started.elapsed() < Duration::from_secs(10) {
             if let Some(status) = etcd.child.try_wait().unwrap() {
@@ -405,7 +464,11 @@ impl Drop for Agent {
 }
 
 fn start_api_server(dir: &Path, port: u16, store: &str) -> Process {
-    std::fs::write(dir.join("tokens.csv"), "admin-token,admin,admin,system:masters\nagent-token,agent,agent\n").unwrap();
+    std::fs::write(
+        dir.join("tokens.csv"),
+        "admin-token,admin,admin,system:masters\nagent-token,agent,agent\n",
+    )
+    .unwrap();
     let file = |name: &str| dir.join(name).display().to_string();
     let args = [
         format!("--etcd-servers={store}"),
@@ -454,7 +517,11 @@ fn tracing_subscriber_if_wanted() -> Option<()> {
 }
 
 /// Waits for a condition, by asking again and again.
-pub async fn eventually<F: Future<Output = bool>>(what: &str, limit: Duration, condition: impl Fn() -> F) {
+pub async fn eventually<F: Future<Output = bool>>(
+    what: &str,
+    limit: Duration,
+    condition: impl Fn() -> F,
+) {
     let started = Instant::now();
     while !condition().await {
         assert!(started.elapsed() < limit, "not within {limit:?}: {what}");

@@ -17,7 +17,8 @@ use std::io::Read as _;
 use std::time::Duration;
 
 use etcd_operator_api::member::{
-    BackupReport, BootDrain, BootDrainStep, BootSpec, EtcdMember, EtcdMemberSpec, OrderSpec, PreflightSpec, Role, RunSpec, Seat,
+    BackupReport, BootDrain, BootDrainStep, BootSpec, EtcdMember, EtcdMemberSpec, OrderSpec,
+    PreflightSpec, Role, RunSpec, Seat,
 };
 use etcd_operator_bed::small_disk::SmallDisk;
 use harness::{Bed, CLUSTER, Etcd, NODE, eventually};
@@ -53,7 +54,12 @@ fn spec(role: Role) -> EtcdMemberSpec {
 }
 
 fn boot_spec(boot: &Etcd) -> EtcdMemberSpec {
-    let boot = BootSpec { client_endpoint: boot.endpoint.clone(), snapshot: None, drain: None, tombstone: None };
+    let boot = BootSpec {
+        client_endpoint: boot.endpoint.clone(),
+        snapshot: None,
+        drain: None,
+        tombstone: None,
+    };
     EtcdMemberSpec { boot: Some(boot), ..spec(Role::Boot) }
 }
 
@@ -131,7 +137,11 @@ async fn a_seat_is_prepared_reported_and_then_left_at_rest() {
         ports: vec![taken.clone()],
         reach: vec![taken.clone()],
     };
-    bed.create(MEMBER, EtcdMemberSpec { seat: Some(seat()), preflight: Some(preflight), ..spec(Role::Member) }).await;
+    bed.create(
+        MEMBER,
+        EtcdMemberSpec { seat: Some(seat()), preflight: Some(preflight), ..spec(Role::Member) },
+    )
+    .await;
 
     let member = bed
         .wait(MEMBER, "nonce, clock, CSRs and preflight", SOON, |member| {
@@ -139,22 +149,33 @@ async fn a_seat_is_prepared_reported_and_then_left_at_rest() {
         })
         .await;
     let status = member.status.unwrap();
-    assert_eq!((status.observed_nonce.as_str(), status.problem.as_str()), ("n1", ""), "{status:#?}");
+    assert_eq!(
+        (status.observed_nonce.as_str(), status.problem.as_str()),
+        ("n1", ""),
+        "{status:#?}"
+    );
     let checks = status.preflight.unwrap().checks;
-    let failed: Vec<_> =
-        checks.iter().filter(|check| !check.ok && check.name != "Disk").map(|check| check.name.as_str()).collect();
+    let failed: Vec<_> = checks
+        .iter()
+        .filter(|check| !check.ok && check.name != "Disk")
+        .map(|check| check.name.as_str())
+        .collect();
     assert_eq!(failed, ["Port"], "{checks:#?}");
     let manifest = bed.path("manifests/etcd-kube-etcd.yaml");
     assert!(!manifest.exists(), "no pod before its certificates");
 
     bed.certify(MEMBER).await;
     let order = bed.path("operator/etcd-system/kube-etcd/order.json");
-    eventually("order and manifest are written", SOON, || async { order.exists() && manifest.exists() }).await;
+    eventually("order and manifest are written", SOON, || async {
+        order.exists() && manifest.exists()
+    })
+    .await;
     assert!(bed.path("operator/etcd-system/kube-etcd/pki/server.crt").exists());
 
     // The keeper speaks through its file.
     let state = json!({ "format": 1, "readsOrders": [1], "keeperVersion": "0.1.0", "etcdVersion": "3.6.16", "phase": "Waiting", "reason": "OrderedToWait", "orderSequence": 1 });
-    std::fs::write(bed.path("operator/etcd-system/kube-etcd/state.json"), state.to_string()).unwrap();
+    std::fs::write(bed.path("operator/etcd-system/kube-etcd/state.json"), state.to_string())
+        .unwrap();
     bed.wait(MEMBER, "the keeper's state in the status", SOON, |member| {
         member
             .status
@@ -174,15 +195,25 @@ async fn a_seat_is_prepared_reported_and_then_left_at_rest() {
     let version = |member: EtcdMember| member.metadata.resource_version;
     let before = version(bed.members().get(MEMBER).await.unwrap());
     tokio::time::sleep(Duration::from_secs(4)).await;
-    assert_eq!(version(bed.members().get(MEMBER).await.unwrap()), before, "something was written at rest");
+    assert_eq!(
+        version(bed.members().get(MEMBER).await.unwrap()),
+        before,
+        "something was written at rest"
+    );
 
     // Members of other nodes are none of ours.
     let other = EtcdMemberSpec { node_name: "cp2".into(), ..spec(Role::Candidate) };
     bed.create("kube-etcd-cp2", other).await;
     // An enemy's spec: refused by name, nothing written.
-    bed.create("evil", EtcdMemberSpec { cluster_name: "../../evil".into(), ..spec(Role::Candidate) }).await;
+    bed.create(
+        "evil",
+        EtcdMemberSpec { cluster_name: "../../evil".into(), ..spec(Role::Candidate) },
+    )
+    .await;
     let evil = bed
-        .wait("evil", "the refusal", SOON, |member| member.status.as_ref().is_some_and(|status| status.problem == "InvalidSpec"))
+        .wait("evil", "the refusal", SOON, |member| {
+            member.status.as_ref().is_some_and(|status| status.problem == "InvalidSpec")
+        })
         .await;
     assert!(evil.status.unwrap().problem_message.contains("spec.clusterName"));
     assert!(bed.members().get("kube-etcd-cp2").await.unwrap().status.is_none());
@@ -199,7 +230,11 @@ async fn boot_is_copied_drained_killed_after_its_removal_and_buried_while_the_ap
         .await;
     let member = bed
         .wait(BOOT, "the snapshot", SOON, |member| {
-            member.status.as_ref().and_then(|status| status.boot.as_ref()).is_some_and(|boot| boot.snapshot.is_some())
+            member
+                .status
+                .as_ref()
+                .and_then(|status| status.boot.as_ref())
+                .is_some_and(|boot| boot.snapshot.is_some())
         })
         .await;
     let seen = member.status.unwrap().boot.unwrap();
@@ -210,21 +245,36 @@ async fn boot_is_copied_drained_killed_after_its_removal_and_buried_while_the_ap
     assert_eq!(i64::try_from(std::fs::metadata(file).unwrap().len()).unwrap(), snapshot.bytes);
     assert!(bed.snapshot_is_whole(file));
     // All of the cluster's Secrets are in it.
-    assert_eq!(std::os::unix::fs::PermissionsExt::mode(&std::fs::metadata(file).unwrap().permissions()) & 0o777, 0o600);
+    assert_eq!(
+        std::os::unix::fs::PermissionsExt::mode(&std::fs::metadata(file).unwrap().permissions())
+            & 0o777,
+        0o600
+    );
 
     // Clients of boot are counted.
     let at_boot = bed.client(&boot).await;
     let watch = at_boot.hold_watch().await.unwrap();
     bed.wait(BOOT, "a client of boot", SOON, |member| {
-        let clients = member.status.as_ref().map(|status| status.clients.clone()).unwrap_or_default();
-        clients.first().is_some_and(|count| count.remotes.get("127.0.0.1").is_some_and(|count| *count >= 1))
+        let clients =
+            member.status.as_ref().map(|status| status.clients.clone()).unwrap_or_default();
+        clients
+            .first()
+            .is_some_and(|count| count.remotes.get("127.0.0.1").is_some_and(|count| *count >= 1))
     })
     .await;
 
     // The leader moved away, drain ordered; then the API goes away, and only then boot is removed.
     let at_second = bed.client(&second).await;
     let boot_id = drain.member_id.parse().unwrap();
-    let second_id = at_second.member_list(SOON).await.unwrap().members.iter().find(|member| member.id != boot_id).unwrap().id;
+    let second_id = at_second
+        .member_list(SOON)
+        .await
+        .unwrap()
+        .members
+        .iter()
+        .find(|member| member.id != boot_id)
+        .unwrap()
+        .id;
     let _ = at_boot.move_leader(second_id).await;
     bed.patch(BOOT, json!({ "boot": { "drain": drain }, "countClients": [] })).await;
     let journal = bed.path("operator/etcd-system/kube-etcd/boot/drain.json");
@@ -248,7 +298,10 @@ async fn boot_is_copied_drained_killed_after_its_removal_and_buried_while_the_ap
     assert!(!bed.path("manifests/boot-etcd.yaml").exists());
 
     bed.api_server.signal(Signal::CONT);
-    bed.wait(BOOT, "the end of the drain", Duration::from_secs(60), |member| step(member) == Some(BootDrainStep::Gone)).await;
+    bed.wait(BOOT, "the end of the drain", Duration::from_secs(60), |member| {
+        step(member) == Some(BootDrainStep::Gone)
+    })
+    .await;
 
     // The tombstone.
     bed.patch(BOOT, json!({ "boot": { "tombstone": "t1" } })).await;
@@ -275,8 +328,14 @@ async fn a_boot_that_is_not_removed_in_time_is_left_to_the_kubelet() {
     let _agent = bed.agent();
     let (_boot, _second, drain) = pair(&bed).await;
     bed.patch(BOOT, json!({ "boot": { "drain": drain } })).await;
-    bed.wait(BOOT, "StartedAgain", Duration::from_secs(30), |member| step(member) == Some(BootDrainStep::StartedAgain)).await;
-    assert!(bed.path("manifests/boot-etcd.yaml").exists(), "the manifest is the kubelet's word to start boot again");
+    bed.wait(BOOT, "StartedAgain", Duration::from_secs(30), |member| {
+        step(member) == Some(BootDrainStep::StartedAgain)
+    })
+    .await;
+    assert!(
+        bed.path("manifests/boot-etcd.yaml").exists(),
+        "the manifest is the kubelet's word to start boot again"
+    );
     assert!(bed.path("boot").is_dir());
 }
 
@@ -297,12 +356,17 @@ async fn an_agent_that_dies_in_the_middle_goes_on_without_the_api() {
     bed.api_server.signal(Signal::STOP);
     bed.client(&second).await.member_remove(drain.member_id.parse().unwrap()).await.unwrap();
     let _next = bed.agent();
-    eventually("the journal ends", SOON, || async { std::fs::read_to_string(&journal).is_ok_and(|text| text.contains("Gone")) })
-        .await;
+    eventually("the journal ends", SOON, || async {
+        std::fs::read_to_string(&journal).is_ok_and(|text| text.contains("Gone"))
+    })
+    .await;
     assert!(!boot.process.running(), "boot was killed");
     assert!(!bed.path("manifests/boot-etcd.yaml").exists());
     bed.api_server.signal(Signal::CONT);
-    bed.wait(BOOT, "the end of the drain", Duration::from_secs(60), |member| step(member) == Some(BootDrainStep::Gone)).await;
+    bed.wait(BOOT, "the end of the drain", Duration::from_secs(60), |member| {
+        step(member) == Some(BootDrainStep::Gone)
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -327,8 +391,10 @@ async fn without_the_api_nothing_is_touched_and_with_it_all_is_put_right() {
     bed.restart_api_server().await;
     eventually("the manifest is restored", SOON, || async { manifest.exists() }).await;
     bed.patch(MEMBER, json!({ "nonce": "n2" })).await;
-    bed.wait(MEMBER, "the new nonce", SOON, |member| member.status.as_ref().is_some_and(|status| status.observed_nonce == "n2"))
-        .await;
+    bed.wait(MEMBER, "the new nonce", SOON, |member| {
+        member.status.as_ref().is_some_and(|status| status.observed_nonce == "n2")
+    })
+    .await;
 }
 
 fn report(member: &EtcdMember, id: &str) -> Option<BackupReport> {
@@ -350,16 +416,20 @@ async fn backups_are_proven_and_kept_and_each_run_is_tried_once() {
     seat.order.cluster_id = Some(own.cluster_id.to_string());
     bed.create(MEMBER, EtcdMemberSpec { seat: Some(seat), ..spec(Role::Member) }).await;
     bed.certify(MEMBER).await;
-    let order =
-        |id: &str, timeout: i64| json!({ "backups": [{ "name": "nightly", "id": id, "keep": 2, "timeoutSeconds": timeout }] });
+    let order = |id: &str, timeout: i64| json!({ "backups": [{ "name": "nightly", "id": id, "keep": 2, "timeoutSeconds": timeout }] });
     let dir = bed.path("operator/etcd-system/kube-etcd/backups/nightly");
-    let answered = |id: &'static str| bed.wait(MEMBER, "a report", SOON, move |member| report(member, id).is_some());
+    let answered = |id: &'static str| {
+        bed.wait(MEMBER, "a report", SOON, move |member| report(member, id).is_some())
+    };
 
     for (n, id) in ["run-1", "run-2", "run-3"].into_iter().enumerate() {
         bed.patch(MEMBER, order(id, 60)).await;
         let said = report(&answered(id).await, id).unwrap();
         let taken = said.taken.unwrap_or_else(|| panic!("{}: {}", said.reason, said.message));
-        assert_eq!((taken.etcd_version, taken.cluster_id), (own.version.clone(), own.cluster_id.to_string()));
+        assert_eq!(
+            (taken.etcd_version, taken.cluster_id),
+            (own.version.clone(), own.cluster_id.to_string())
+        );
         assert!(taken.revision >= own.revision && taken.kept == Some((n + 1).min(2) as i64));
         let stored = tokio::fs::File::open(&taken.path).await.unwrap();
         let db = bed.path("proven.db");
@@ -368,7 +438,8 @@ async fn backups_are_proven_and_kept_and_each_run_is_tried_once() {
         assert_eq!((proven.sha256, proven.bytes as i64), (taken.sha256, taken.bytes));
         assert!(bed.snapshot_is_whole(&db));
     }
-    let mode = std::os::unix::fs::PermissionsExt::mode(&std::fs::metadata(&dir).unwrap().permissions());
+    let mode =
+        std::os::unix::fs::PermissionsExt::mode(&std::fs::metadata(&dir).unwrap().permissions());
     assert_eq!(mode & 0o777, 0o700, "what is in etcd is for root");
 
     // A paused etcd: the run ends in time, and is not tried again by whichever agent.
@@ -383,12 +454,19 @@ async fn backups_are_proven_and_kept_and_each_run_is_tried_once() {
     let _agent = bed.agent();
     bed.patch(MEMBER, json!({ "nonce": "n2" })).await;
     let member = bed
-        .wait(MEMBER, "the next agent", SOON, |member| member.status.as_ref().is_some_and(|status| status.observed_nonce == "n2"))
+        .wait(MEMBER, "the next agent", SOON, |member| {
+            member.status.as_ref().is_some_and(|status| status.observed_nonce == "n2")
+        })
         .await;
     assert_eq!(report(&member, "run-4"), Some(said));
 
     bed.patch(MEMBER, order("run-5", 60)).await;
-    assert!(report(&answered("run-5").await, "run-5").unwrap().taken.is_some_and(|taken| taken.kept == Some(2)));
+    assert!(
+        report(&answered("run-5").await, "run-5")
+            .unwrap()
+            .taken
+            .is_some_and(|taken| taken.kept == Some(2))
+    );
     assert!(!left.exists());
 }
 
@@ -416,7 +494,8 @@ async fn fewer_backups_make_room_for_the_next_one() {
     let mut came_to = Vec::new();
     for (id, keep) in [("run-1", 2), ("run-2", 2), ("run-3", 2), ("run-4", 1)] {
         bed.patch(MEMBER, json!({ "backups": [{ "name": "nightly", "id": id, "keep": keep, "timeoutSeconds": 60 }] })).await;
-        let member = bed.wait(MEMBER, "a report", SOON, |member| report(member, id).is_some()).await;
+        let member =
+            bed.wait(MEMBER, "a report", SOON, |member| report(member, id).is_some()).await;
         let said = report(&member, id).unwrap();
         came_to.push(said.taken.and_then(|taken| taken.kept).ok_or(said.reason));
     }

@@ -9,8 +9,9 @@ use crate::docs::markdown::{self, Block};
 /// The Kubernetes objects in a YAML block. Other YAML, such as Helm values or a kustomization, has no kind or no name.
 fn objects(block: &Block) -> Vec<Value> {
     let documents = serde_yaml_ng::Deserializer::from_str(&block.text);
-    let values =
-        documents.map(|document| Value::deserialize(document).unwrap_or_else(|error| panic!("{}: {error}", block.place)));
+    let values = documents.map(|document| {
+        Value::deserialize(document).unwrap_or_else(|error| panic!("{}: {error}", block.place))
+    });
     values.filter(|value| value["kind"].is_string() && value["metadata"].is_object()).collect()
 }
 
@@ -23,9 +24,16 @@ fn the_manifests_in_the_documents_pass_a_strict_dry_run() {
     for block in markdown::blocks().iter().filter(|block| block.language == "yaml") {
         for object in objects(block) {
             checked += 1;
-            let output = api.kubectl(&["apply", "--dry-run=server", "--validate=strict", "-f", "-"], Some(&object));
+            let output = api.kubectl(
+                &["apply", "--dry-run=server", "--validate=strict", "-f", "-"],
+                Some(&object),
+            );
             if !output.status.success() {
-                refused.push(format!("{}: {}", block.place, String::from_utf8_lossy(&output.stderr)));
+                refused.push(format!(
+                    "{}: {}",
+                    block.place,
+                    String::from_utf8_lossy(&output.stderr)
+                ));
             }
         }
     }

@@ -19,7 +19,12 @@ impl Admin<'_> {
     fn command(&self, args: &[&str]) -> Command {
         let path = format!("{}:{}", self.path.path().display(), std::env::var("PATH").unwrap());
         let mut command = Command::new(&self.api.kubectl);
-        command.arg("etcd").args(args).args(["-n", NAMESPACE]).env("PATH", path).env("KUBECONFIG", &self.kubeconfig);
+        command
+            .arg("etcd")
+            .args(args)
+            .args(["-n", NAMESPACE])
+            .env("PATH", path)
+            .env("KUBECONFIG", &self.kubeconfig);
         command.stdout(Stdio::piped()).stderr(Stdio::piped());
         command
     }
@@ -53,7 +58,11 @@ fn said(out: Output) -> Said {
 
 pub(super) fn finds_the_plugin_which_says_what_the_objects_do(api: &Api) {
     let path = tempfile::tempdir().unwrap();
-    std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_etcd-operator"), path.path().join("kubectl-etcd")).unwrap();
+    std::os::unix::fs::symlink(
+        env!("CARGO_BIN_EXE_etcd-operator"),
+        path.path().join("kubectl-etcd"),
+    )
+    .unwrap();
     let admin = Admin { api, path, kubeconfig: api.folder.path().join("admin.kubeconfig") };
     api.ok(&["create", "namespace", NAMESPACE], None);
     admin.hears(&["status"], 1, &["there is no EtcdCluster in namespace asked"]);
@@ -88,7 +97,16 @@ pub(super) fn finds_the_plugin_which_says_what_the_objects_do(api: &Api) {
 /// With the status that the shipped one writes.
 fn beside_a_controller(admin: &Admin) {
     let mut controller = Command::new(env!("CARGO_BIN_EXE_etcd-operator"));
-    controller.args(["controller", "--holder", "it", "--metrics-address", "off", "--namespace", NAMESPACE, "--kubeconfig"]);
+    controller.args([
+        "controller",
+        "--holder",
+        "it",
+        "--metrics-address",
+        "off",
+        "--namespace",
+        NAMESPACE,
+        "--kubeconfig",
+    ]);
     controller.arg(&admin.kubeconfig).env("RUST_LOG", "warn").env_remove("KUBECONFIG");
     let _controller = Running(controller.spawn().unwrap());
     let looks = |(code, out, _): &Said| *code == 3 && out.contains("CaSecretUnusable");
@@ -98,7 +116,11 @@ fn beside_a_controller(admin: &Admin) {
     });
     let mut last = last.skip_while(|said| !looks(said));
     let (_, out, _) = last.next().expect("the hold is shown within 30 s");
-    assert!(out.contains("Secret etcd-ca") && out.contains("CaSecretUnusable in docs/runbooks/reasons.md"), "{out}");
+    assert!(
+        out.contains("Secret etcd-ca")
+            && out.contains("CaSecretUnusable in docs/runbooks/reasons.md"),
+        "{out}"
+    );
     let why = ["NoHealthyMember", "has no healthy voting member"];
     admin.hears(&["backup", "early"], 3, &why);
     admin.hears(&["backups"], 0, &why);
@@ -119,11 +141,17 @@ fn a_healthy_cluster(admin: &Admin) {
     admin.hears(
         &["status"],
         0,
-        &["asked/c: Healthy", "3 of 3 members ready, etcd 3.6.16; tolerates 1 more failure", "cp2-1   voter, leader"],
+        &[
+            "asked/c: Healthy",
+            "3 of 3 members ready, etcd 3.6.16; tolerates 1 more failure",
+            "cp2-1   voter, leader",
+        ],
     );
-    let seen: Value = serde_json::from_str(&admin.hears(&["status", "-o", "json"], 0, &[])).unwrap();
+    let seen: Value =
+        serde_json::from_str(&admin.hears(&["status", "-o", "json"], 0, &[])).unwrap();
     assert_eq!((&seen["verdict"], &seen["tolerance"]), (&json!("Well"), &json!(1)));
-    let members: Value = serde_json::from_str(&admin.hears(&["members", "-o", "json"], 0, &[])).unwrap();
+    let members: Value =
+        serde_json::from_str(&admin.hears(&["members", "-o", "json"], 0, &[])).unwrap();
     assert_eq!((members.as_array().unwrap().len(), &members[2]["node"]), (3, &json!("cp3")));
     admin.hears(&["logs", "cp9"], 1, &["c has no member or node named cp9"]);
 }
@@ -148,7 +176,9 @@ fn a_backup_is_followed_to_its_end(admin: &Admin) {
 fn until(admin: &Admin, args: &[&str], is_wanted: impl Fn(&str) -> bool) -> String {
     let mut last = String::new();
     for _ in 0..300 {
-        last = String::from_utf8(admin.api.kubectl(&[args, &["-n", NAMESPACE]].concat(), None).stdout).unwrap();
+        last =
+            String::from_utf8(admin.api.kubectl(&[args, &["-n", NAMESPACE]].concat(), None).stdout)
+                .unwrap();
         if is_wanted(&last) {
             return last;
         }
@@ -158,10 +188,15 @@ fn until(admin: &Admin, args: &[&str], is_wanted: impl Fn(&str) -> bool) -> Stri
 }
 
 fn wishes_are_written_down_and_followed(admin: &Admin) {
-    let annotation = |name: &str| format!("jsonpath={{.metadata.annotations.etcd\\.database\\.coreos\\.com/{name}}}");
+    let annotation = |name: &str| {
+        format!("jsonpath={{.metadata.annotations.etcd\\.database\\.coreos\\.com/{name}}}")
+    };
     let (leader, defragment) = (annotation("leader"), annotation("defragment"));
     let states = |change: &dyn Fn(usize, &mut Value)| {
-        let all = admin.api.ok(&["get", "etcd", "c", "-n", NAMESPACE, "-o", "jsonpath={.status.memberStates}"], None);
+        let all = admin.api.ok(
+            &["get", "etcd", "c", "-n", NAMESPACE, "-o", "jsonpath={.status.memberStates}"],
+            None,
+        );
         let mut states: Vec<Value> = serde_json::from_str(&all).unwrap();
         states.iter_mut().enumerate().for_each(|(n, state)| change(n, state));
         admin.set(&["etcd", "c"], &json!({"memberStates": states}));
@@ -174,14 +209,21 @@ fn wishes_are_written_down_and_followed(admin: &Admin) {
     assert!(code == 0 && error.contains("cp3 is the leader"), "{code}: {out}{error}");
     until(admin, &["get", "etcd", "c", "-o", &leader], str::is_empty);
     // In vain, and taken back as well.
-    admin.hears(&["move-leader", "cp1", "--timeout", "1"], 4, &["waiting for the leadership transfer", "was cancelled"]);
+    admin.hears(
+        &["move-leader", "cp1", "--timeout", "1"],
+        4,
+        &["waiting for the leadership transfer", "was cancelled"],
+    );
     until(admin, &["get", "etcd", "c", "-o", &leader], str::is_empty);
 
     let command = admin.command(&["defrag"]).spawn().unwrap();
     let asked = until(admin, &["get", "etcd", "c", "-o", &defragment], |time| !time.is_empty());
     states(&|_, state| state["lastDefragmentationTime"] = json!(asked));
     let (code, out, error) = said(command.wait_with_output().unwrap());
-    assert!(code == 0 && out.contains("cp3-1") && error.contains("to be defragmented: cp1, cp2, cp3"), "{code}: {out}{error}");
+    assert!(
+        code == 0 && out.contains("cp3-1") && error.contains("to be defragmented: cp1, cp2, cp3"),
+        "{code}: {out}{error}"
+    );
 }
 
 /// The test is the controller, and etcd.
@@ -195,31 +237,62 @@ fn a_restore_is_followed_until_its_object_is_gone_with_the_data(admin: &Admin) {
         1,
         &["nothing was changed", "belongs to other, not c. Use --cluster other"],
     );
-    admin.hears(&["restore", "now"], 1, &["nothing was changed", "the latest backup of now (revision 4711", "--may-lose-writes"]);
+    admin.hears(
+        &["restore", "now"],
+        1,
+        &["nothing was changed", "the latest backup of now (revision 4711", "--may-lose-writes"],
+    );
     let other = json!({"name": "other", "uid": "u", "id": "restore-other-1", "node": "cp1", "path": "/b", "proven": false});
     admin.set(&["etcd", "c"], &json!({"restore": other}));
     let under_way = "another restore is in progress (restore-other-1)";
-    admin.hears(&["restore", "now", "--may-lose-writes"], 1, &["nothing was changed", under_way, "get etcdrestores"]);
+    admin.hears(
+        &["restore", "now", "--may-lose-writes"],
+        1,
+        &["nothing was changed", under_way, "get etcdrestores"],
+    );
     admin.set(&["etcd", "c"], &json!({"restore": null}));
     let command = admin.command(&["restore", "now", "--may-lose-writes"]).spawn().unwrap();
-    let name = until(admin, &["get", "etcdrestores", "-o", "jsonpath={.items[0].metadata.name}"], |name| !name.is_empty());
+    let name = until(
+        admin,
+        &["get", "etcdrestores", "-o", "jsonpath={.items[0].metadata.name}"],
+        |name| !name.is_empty(),
+    );
     let object = admin.api.ok(&["get", "etcdrestore", &name, "-n", NAMESPACE, "-o", "json"], None);
     let spec = serde_json::from_str::<Value>(&object).unwrap()["spec"].clone();
-    assert_eq!((&spec["etcdCluster"]["name"], &spec["node"]["backupName"]), (&json!("c"), &json!("now")));
-    admin.set(&["etcdrestore", &name], &json!({"phase": "Running", "reason": "Restoring", "message": "the data is replaced"}));
+    assert_eq!(
+        (&spec["etcdCluster"]["name"], &spec["node"]["backupName"]),
+        (&json!("c"), &json!("now"))
+    );
+    admin.set(
+        &["etcdrestore", &name],
+        &json!({"phase": "Running", "reason": "Restoring", "message": "the data is replaced"}),
+    );
     std::thread::sleep(std::time::Duration::from_secs(2));
     let id = etcd_operator_controller::restore_id(&serde_json::from_str(&object).unwrap());
     admin.set(&["etcd", "c"], &json!({"restored": [id]}));
     admin.api.ok(&["delete", "etcdrestore", &name, "-n", NAMESPACE], None);
     let (code, out, error) = said(command.wait_with_output().unwrap());
     assert!(
-        code == 0 && error.contains("Restoring: the data is replaced") && error.contains("c is restored"),
+        code == 0
+            && error.contains("Restoring: the data is replaced")
+            && error.contains("c is restored"),
         "{code}: {out}{error}"
     );
 }
 
 fn a_bundle_has_no_secret(admin: &Admin) {
-    admin.api.ok(&["create", "secret", "generic", "etcd-ca", "-n", NAMESPACE, "--from-literal=tls.key=hush-hush"], None);
+    admin.api.ok(
+        &[
+            "create",
+            "secret",
+            "generic",
+            "etcd-ca",
+            "-n",
+            NAMESPACE,
+            "--from-literal=tls.key=hush-hush",
+        ],
+        None,
+    );
     let applied = "kubectl.kubernetes.io/last-applied-configuration=hush-hush";
     admin.api.ok(&["annotate", "etcd", "c", "-n", NAMESPACE, applied], None);
     let env = r#"{"spec":{"pod":{"etcdEnv":[{"name":"PASSWORD","value":"hush-hush"}]}}}"#;
@@ -248,17 +321,37 @@ fn who_may_not_is_told_so(admin: &Admin) {
     let api = admin.api;
     api.ok(&["create", "serviceaccount", "jane", "-n", NAMESPACE], None);
     let token = api.ok(&["create", "token", "jane", "-n", NAMESPACE], None);
-    let mut config: Value = serde_yaml_ng::from_str(&std::fs::read_to_string(&admin.kubeconfig).unwrap()).unwrap();
+    let mut config: Value =
+        serde_yaml_ng::from_str(&std::fs::read_to_string(&admin.kubeconfig).unwrap()).unwrap();
     config["users"][0]["user"] = json!({"token": token.trim()});
     let kubeconfig = api.folder.path().join("jane.kubeconfig");
     std::fs::write(&kubeconfig, config.to_string()).unwrap();
     let path = tempfile::tempdir().unwrap();
-    std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_etcd-operator"), path.path().join("kubectl-etcd")).unwrap();
+    std::os::unix::fs::symlink(
+        env!("CARGO_BIN_EXE_etcd-operator"),
+        path.path().join("kubectl-etcd"),
+    )
+    .unwrap();
     let jane = Admin { api, path, kubeconfig };
-    jane.hears(&["status"], 1, &["cannot list resource \"etcdclusters\"", "docs/reference/kubectl-plugin.md"]);
+    jane.hears(
+        &["status"],
+        1,
+        &["cannot list resource \"etcdclusters\"", "docs/reference/kubectl-plugin.md"],
+    );
     let role = "--resource=etcdclusters.etcd.database.coreos.com,etcdmembers.etcd.database.coreos.com,etcdbackups.etcd.database.coreos.com,leases.coordination.k8s.io";
     api.ok(&["create", "role", "reader", "-n", NAMESPACE, "--verb=get,list", role], None);
-    api.ok(&["create", "rolebinding", "jane", "-n", NAMESPACE, "--role=reader", "--serviceaccount=asked:jane"], None);
+    api.ok(
+        &[
+            "create",
+            "rolebinding",
+            "jane",
+            "-n",
+            NAMESPACE,
+            "--role=reader",
+            "--serviceaccount=asked:jane",
+        ],
+        None,
+    );
     // Rights take a moment to be seen.
     let may = (0..150).any(|_| {
         std::thread::sleep(std::time::Duration::from_millis(100));

@@ -22,7 +22,8 @@ struct Api {
 
 impl Api {
     fn up() -> Self {
-        let bin = std::env::var("KUBE_BIN").expect("KUBE_BIN: the folder that tests/tools.sh kubernetes prints");
+        let bin = std::env::var("KUBE_BIN")
+            .expect("KUBE_BIN: the folder that tests/tools.sh kubernetes prints");
         let api = Self {
             folder: tempfile::tempdir().unwrap(),
             kubectl: Path::new(&bin).join("kubectl"),
@@ -34,8 +35,12 @@ impl Api {
 
     fn loopback(&self, verb: &str) {
         let script = Path::new(ROOT).join("tests/witness/loopback.sh");
-        let status =
-            Command::new(script).arg(verb).arg(self.folder.path()).env("LOOPBACK_PORT", self.port.to_string()).status().unwrap();
+        let status = Command::new(script)
+            .arg(verb)
+            .arg(self.folder.path())
+            .env("LOOPBACK_PORT", self.port.to_string())
+            .status()
+            .unwrap();
         assert!(status.success(), "loopback.sh {verb}");
     }
 
@@ -154,8 +159,18 @@ fn a_controller_shows_what_it_does(api: &Api) {
     let port = api.port + 5;
     let controller = |holder: &str| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_etcd-operator"));
-        command.args(["controller", "--holder", holder, "--metrics-address", &format!("127.0.0.1:{port}"), "--kubeconfig"]);
-        command.arg(api.folder.path().join("admin.kubeconfig")).env("RUST_LOG", "warn").env_remove("KUBECONFIG");
+        command.args([
+            "controller",
+            "--holder",
+            holder,
+            "--metrics-address",
+            &format!("127.0.0.1:{port}"),
+            "--kubeconfig",
+        ]);
+        command
+            .arg(api.folder.path().join("admin.kubeconfig"))
+            .env("RUST_LOG", "warn")
+            .env_remove("KUBECONFIG");
         Running(command.spawn().unwrap())
     };
     let until = |what: &str, port: u16, path: &str, lines: &[&str]| {
@@ -189,7 +204,8 @@ fn a_controller_shows_what_it_does(api: &Api) {
     until("it lives", port, "/livez", &["200 OK"]);
     // Another one on the same node: the next port, and nothing to say of clusters that it does not lead.
     let _second = controller("second");
-    let text = until("the other one answers", port + 1, "/metrics", &["etcd_operator_leading 0", "# EOF"]);
+    let text =
+        until("the other one answers", port + 1, "/metrics", &["etcd_operator_leading 0", "# EOF"]);
     assert!(!text.contains("etcd_operator_hold{"), "{text}");
     until("the other one is ready", port + 1, "/readyz", &["200 OK"]);
     let pid = rustix::process::Pid::from_child(&first.0);
@@ -199,8 +215,10 @@ fn a_controller_shows_what_it_does(api: &Api) {
 }
 
 fn good_clusters(api: &Api) {
-    let fixture: Value =
-        serde_json::from_str(&std::fs::read_to_string(format!("{ROOT}/tests/fixtures/bootkube.json")).unwrap()).unwrap();
+    let fixture: Value = serde_json::from_str(
+        &std::fs::read_to_string(format!("{ROOT}/tests/fixtures/bootkube.json")).unwrap(),
+    )
+    .unwrap();
     api.ok(&["create", "-f", "-"], Some(&fixture));
     let text = api.ok(&["get", "etcd", "kube-etcd", "-n", "kube-system", "-o", "json"], None);
     let stored: Value = serde_json::from_str(&text).unwrap();
@@ -226,12 +244,28 @@ fn good_clusters(api: &Api) {
         let compacts = json!({"size": 1, "etcd": {"extraArgs": retention}});
         api.ok(&["create", "--dry-run=server", "-f", "-"], Some(&cluster("compacts", compacts)));
     }
-    let of = |path: &str| api.ok(&["get", "etcd", "defaults", "-n", "kube-system", "-o", &format!("jsonpath={{{path}}}")], None);
+    let of = |path: &str| {
+        api.ok(
+            &[
+                "get",
+                "etcd",
+                "defaults",
+                "-n",
+                "kube-system",
+                "-o",
+                &format!("jsonpath={{{path}}}"),
+            ],
+            None,
+        )
+    };
     assert_eq!(of(".spec.paused"), "false");
     let table = api.ok(&["get", "etcd", "-n", "kube-system"], None);
     let header: Vec<&str> = table.lines().next().unwrap().split_whitespace().collect();
     assert_eq!(header, ["NAME", "SIZE", "READY", "VERSION", "PHASE", "PIVOT", "REASON", "AGE"]);
-    let version = api.ok(&["get", "etcd", "defaults", "-n", "kube-system", "-o", "jsonpath={.spec.version}"], None);
+    let version = api.ok(
+        &["get", "etcd", "defaults", "-n", "kube-system", "-o", "jsonpath={.spec.version}"],
+        None,
+    );
     assert_eq!(version, etcd_operator_api::cluster::default_version());
 }
 
@@ -252,15 +286,23 @@ fn every_field_of_the_ancestor(api: &Api) {
     let table = std::fs::read_to_string(format!("{ROOT}/docs/reference/compatibility.md")).unwrap();
     let said = |field: &str| {
         let last = field.rsplit('.').next().unwrap();
-        table.lines().any(|line| line.contains("FieldIgnored") && line.split(['`', '.']).any(|word| word == last))
+        table.lines().any(|line| {
+            line.contains("FieldIgnored") && line.split(['`', '.']).any(|word| word == last)
+        })
     };
     for field in &ignored {
-        assert!(said(field), "docs/reference/compatibility.md does not say that {field} is ignored");
+        assert!(
+            said(field),
+            "docs/reference/compatibility.md does not say that {field} is ignored"
+        );
     }
     assert_eq!(ignored.len(), 11, "{ignored:?}");
     let spec = &typed.spec;
     assert!(spec.paused && spec.self_hosted.as_ref().unwrap().skip_boot_member_removal);
-    assert_eq!(spec.pod.as_ref().unwrap().resources.as_ref().unwrap().limits["memory"], "4294967296");
+    assert_eq!(
+        spec.pod.as_ref().unwrap().resources.as_ref().unwrap().limits["memory"],
+        "4294967296"
+    );
 }
 
 fn bad_clusters(api: &Api) {
@@ -277,14 +319,42 @@ fn bad_clusters(api: &Api) {
         ("text", with("size", json!("3")), "spec.size"),
         ("version", with("version", json!("latest")), "spec.version: must be an etcd version"),
         ("control", with("version", json!("3.6.16\n")), "spec.version: must be an etcd version"),
-        ("repository", with("repository", json!("evil;rm -rf /")), "spec.repository: must be an image repository"),
-        ("quota", with("etcd", json!({"quotaBackendBytes": 1024})), "spec.etcd.quotaBackendBytes: must be"),
-        ("heartbeat", with("etcd", json!({"heartbeatInterval": 5})), "spec.etcd.heartbeatInterval: must be"),
-        ("request", with("etcd", json!({"maxRequestBytes": 1024})), "spec.etcd.maxRequestBytes: must be"),
+        (
+            "repository",
+            with("repository", json!("evil;rm -rf /")),
+            "spec.repository: must be an image repository",
+        ),
+        (
+            "quota",
+            with("etcd", json!({"quotaBackendBytes": 1024})),
+            "spec.etcd.quotaBackendBytes: must be",
+        ),
+        (
+            "heartbeat",
+            with("etcd", json!({"heartbeatInterval": 5})),
+            "spec.etcd.heartbeatInterval: must be",
+        ),
+        (
+            "request",
+            with("etcd", json!({"maxRequestBytes": 1024})),
+            "spec.etcd.maxRequestBytes: must be",
+        ),
         ("txn", with("etcd", json!({"maxTxnOps": 1})), "spec.etcd.maxTxnOps: must be"),
-        ("snapshots", with("etcd", json!({"snapshotCount": 1})), "spec.etcd.snapshotCount: must be"),
-        ("flag", extra(json!({"unsafe-no-fsync": "true"})), "spec.etcd.extraArgs: only auto-compaction-mode"),
-        ("value", extra(json!({"log-level": "warn --unsafe-no-fsync"})), "spec.etcd.extraArgs: only auto-compaction-mode"),
+        (
+            "snapshots",
+            with("etcd", json!({"snapshotCount": 1})),
+            "spec.etcd.snapshotCount: must be",
+        ),
+        (
+            "flag",
+            extra(json!({"unsafe-no-fsync": "true"})),
+            "spec.etcd.extraArgs: only auto-compaction-mode",
+        ),
+        (
+            "value",
+            extra(json!({"log-level": "warn --unsafe-no-fsync"})),
+            "spec.etcd.extraArgs: only auto-compaction-mode",
+        ),
         (
             "ciphers",
             extra(json!({"cipher-suites": "TLS_RSA_WITH_RC4_128_SHA"})),
@@ -295,10 +365,16 @@ fn bad_clusters(api: &Api) {
             extra(json!({"cipher-suites": "TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384"})),
             "cipher-suites must include TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256",
         ),
-        ("overflow", extra(json!({"auto-compaction-retention": "999999999"})), "spec.etcd.extraArgs: only auto-compaction-mode"),
+        (
+            "overflow",
+            extra(json!({"auto-compaction-retention": "999999999"})),
+            "spec.etcd.extraArgs: only auto-compaction-mode",
+        ),
         (
             "no-ciphers-of-1-3",
-            extra(json!({"cipher-suites": "TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384", "tls-min-version": "TLS1.3"})),
+            extra(
+                json!({"cipher-suites": "TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384", "tls-min-version": "TLS1.3"}),
+            ),
             "cipher-suites apply to TLS 1.2",
         ),
         (
@@ -311,16 +387,36 @@ fn bad_clusters(api: &Api) {
             json!({"size": 1, "etcd": {"extraArgs": {"auto-compaction-mode": "revision", "auto-compaction-retention": "1h"}}}),
             "auto-compaction-retention must be a number of revisions",
         ),
-        ("election", with("etcd", json!({"heartbeatInterval": 300})), "spec.etcd.electionTimeout: must be at least five times"),
+        (
+            "election",
+            with("etcd", json!({"heartbeatInterval": 300})),
+            "spec.etcd.electionTimeout: must be at least five times",
+        ),
         ("http", hosted("http://10.0.0.1:12379"), "must be https://<IPv4>:<port>; plain http"),
         ("name", hosted("https://boot.example:12379"), "must be https://<IPv4>:<port>"),
         ("path", hosted("https://10.0.0.1:12379/../../x"), "must be https://<IPv4>:<port>"),
-        ("a-name-that-is-much-too-long-for-the-files-made-from-it", hosted(GOOD), "metadata.name: must be at most 40"),
+        (
+            "a-name-that-is-much-too-long-for-the-files-made-from-it",
+            hosted(GOOD),
+            "metadata.name: must be at most 40",
+        ),
         ("with.dots", hosted(GOOD), "metadata.name: must be at most 40"),
-        ("port", with("firstPort", json!(23_000)), "spec.firstPort: not allowed with spec.selfHosted"),
+        (
+            "port",
+            with("firstPort", json!(23_000)),
+            "spec.firstPort: not allowed with spec.selfHosted",
+        ),
         ("low-port", json!({"size": 1, "firstPort": 443}), "spec.firstPort: must be 1024 to 65531"),
-        ("datastores-port", json!({"size": 1, "firstPort": 2377}), "spec.firstPort: ports 2379 to 2383"),
-        ("datastores-ca", json!({"size": 1, "TLS": {"ca": {"secretName": "etcd-ca"}}}), "spec.TLS.ca.secretName: etcd-ca is"),
+        (
+            "datastores-port",
+            json!({"size": 1, "firstPort": 2377}),
+            "spec.firstPort: ports 2379 to 2383",
+        ),
+        (
+            "datastores-ca",
+            json!({"size": 1, "TLS": {"ca": {"secretName": "etcd-ca"}}}),
+            "spec.TLS.ca.secretName: etcd-ca is",
+        ),
     ];
     for (name, spec, words) in cases {
         api.refused(&["create", "-f", "-"], Some(&cluster(name, spec)), words);
@@ -337,7 +433,10 @@ fn backups(api: &Api) {
     let s3 = |s3: Value| json!({"clusterName": "kube-etcd", "storageType": "S3", "s3": s3});
     for (name, spec) in [
         ("once", json!({"clusterName": "kube-etcd"})),
-        ("nightly", policy(json!({"schedule": "0 3 * * *", "timeZone": "Europe/Berlin", "maxBackups": 14}))),
+        (
+            "nightly",
+            policy(json!({"schedule": "0 3 * * *", "timeZone": "Europe/Berlin", "maxBackups": 14})),
+        ),
         (
             "bucket",
             s3(
@@ -345,13 +444,22 @@ fn backups(api: &Api) {
             ),
         ),
         ("amazon", s3(json!({"path": "b"}))),
-        ("azure", json!({"clusterName": "c", "storageType": "ABS", "abs": {"path": "b/c", "absSecret": "azure"}})),
+        (
+            "azure",
+            json!({"clusterName": "c", "storageType": "ABS", "abs": {"path": "b/c", "absSecret": "azure"}}),
+        ),
         (
             "azurite",
             json!({"clusterName": "c", "storageType": "ABS", "abs": {"path": "b", "absSecret": "azure", "endpoint": "https://10.0.0.1:10000/account"}}),
         ),
-        ("google", json!({"clusterName": "c", "storageType": "GCS", "gcs": {"path": "b/c", "gcpSecret": "google"}})),
-        ("ancestors", policy(json!({"timeoutInSecond": 0, "backupIntervalInSecond": 3600, "maxBackups": 0}))),
+        (
+            "google",
+            json!({"clusterName": "c", "storageType": "GCS", "gcs": {"path": "b/c", "gcpSecret": "google"}}),
+        ),
+        (
+            "ancestors",
+            policy(json!({"timeoutInSecond": 0, "backupIntervalInSecond": 3600, "maxBackups": 0})),
+        ),
         (
             "by-endpoints",
             json!({"etcdEndpoints": ["http://c-client:2379"], "clientTLSSecret": "c-tls", "storageType": "S3", "s3": {"path": "b/c", "awsSecret": "aws"}}),
@@ -359,14 +467,44 @@ fn backups(api: &Api) {
     ] {
         api.ok(&["create", "-f", "-"], Some(&backup(name, spec)));
     }
-    assert_eq!(api.ok(&["get", "etcdbackup", "once", "-n", "kube-system", "-o", "jsonpath={.spec.storageType}"], None), "Node");
+    assert_eq!(
+        api.ok(
+            &[
+                "get",
+                "etcdbackup",
+                "once",
+                "-n",
+                "kube-system",
+                "-o",
+                "jsonpath={.spec.storageType}"
+            ],
+            None
+        ),
+        "Node"
+    );
     let cases = [
         ("none", json!({}), "spec.clusterName"),
-        ("empty", json!({"clusterName": ""}), "spec.clusterName: required; set it to the name of an EtcdCluster"),
+        (
+            "empty",
+            json!({"clusterName": ""}),
+            "spec.clusterName: required; set it to the name of an EtcdCluster",
+        ),
         ("store", json!({"clusterName": "c", "storageType": "Floppy"}), "spec.storageType"),
-        ("copies", json!({"clusterName": "c", "node": {"copies": 0}}), "spec.node.copies: must be 1 to 9"),
-        ("no-abs", json!({"clusterName": "c", "storageType": "ABS"}), "spec.abs: required when spec.storageType is ABS"),
-        ("no-gcs", json!({"clusterName": "c", "gcs": {"path": "b"}}), "spec.gcs: required when spec.storageType is GCS"),
+        (
+            "copies",
+            json!({"clusterName": "c", "node": {"copies": 0}}),
+            "spec.node.copies: must be 1 to 9",
+        ),
+        (
+            "no-abs",
+            json!({"clusterName": "c", "storageType": "ABS"}),
+            "spec.abs: required when spec.storageType is ABS",
+        ),
+        (
+            "no-gcs",
+            json!({"clusterName": "c", "gcs": {"path": "b"}}),
+            "spec.gcs: required when spec.storageType is GCS",
+        ),
         (
             "plain",
             json!({"clusterName": "c", "storageType": "GCS", "gcs": {"path": "b", "endpoint": "http://10.0.0.1"}}),
@@ -382,16 +520,36 @@ fn backups(api: &Api) {
             policy(json!({"schedule": "@daily", "backupIntervalInSecond": 60})),
             "either schedule or backupIntervalInSecond",
         ),
-        ("zone", policy(json!({"timeZone": "UTC"})), "spec.backupPolicy.timeZone: allowed only together with schedule"),
-        ("often", policy(json!({"backupIntervalInSecond": 5})), "spec.backupPolicy.backupIntervalInSecond: must be at least 60"),
+        (
+            "zone",
+            policy(json!({"timeZone": "UTC"})),
+            "spec.backupPolicy.timeZone: allowed only together with schedule",
+        ),
+        (
+            "often",
+            policy(json!({"backupIntervalInSecond": 5})),
+            "spec.backupPolicy.backupIntervalInSecond: must be at least 60",
+        ),
         (
             "drill",
             json!({"clusterName": "c", "restoreDrill": {"intervalInSecond": 60}}),
             "spec.restoreDrill.intervalInSecond: must be at least 600",
         ),
-        ("keep", policy(json!({"maxBackups": -1})), "spec.backupPolicy.maxBackups: must be 1 to 10000"),
-        ("age", policy(json!({"maxAgeInSecond": -1})), "spec.backupPolicy.maxAgeInSecond: must not be negative"),
-        ("timeout", policy(json!({"timeoutInSecond": 100_000})), "spec.backupPolicy.timeoutInSecond: must be 1 to 86400"),
+        (
+            "keep",
+            policy(json!({"maxBackups": -1})),
+            "spec.backupPolicy.maxBackups: must be 1 to 10000",
+        ),
+        (
+            "age",
+            policy(json!({"maxAgeInSecond": -1})),
+            "spec.backupPolicy.maxAgeInSecond: must not be negative",
+        ),
+        (
+            "timeout",
+            policy(json!({"timeoutInSecond": 100_000})),
+            "spec.backupPolicy.timeoutInSecond: must be 1 to 86400",
+        ),
         ("with.dots", json!({"clusterName": "c"}), "metadata.name: must be at most 52"),
     ];
     for (name, spec, words) in cases {
@@ -408,25 +566,53 @@ fn restores(api: &Api) {
     api.ok(&["create", "-f", "-"], Some(&restore("newest", of(json!({"backupName": "nightly"})))));
     api.ok(
         &["create", "-f", "-"],
-        Some(&restore("older", of(json!({"nodeName": "cp2", "path": "/var/lib/x/backups/a.db.zst"})))),
+        Some(&restore(
+            "older",
+            of(json!({"nodeName": "cp2", "path": "/var/lib/x/backups/a.db.zst"})),
+        )),
     );
     // As v1beta2's clients post it.
     let s3 = json!({"path": "bucket/some/20261127T195300Z-run-1.db.zst", "awsSecret": "aws", "endpoint": "https://s3.example", "forcePathStyle": true});
     let spec = json!({"etcdCluster": {"name": "kube-etcd"}, "backupStorageType": "S3", "s3": s3});
     api.ok(&["create", "-f", "-"], Some(&restore("from-a-bucket", spec)));
     let google = json!({"path": "bucket/20261127T195300Z-run-1.db.zst", "gcpSecret": "gcp"});
-    let spec = json!({"etcdCluster": {"name": "kube-etcd"}, "backupStorageType": "GCS", "gcs": google});
+    let spec =
+        json!({"etcdCluster": {"name": "kube-etcd"}, "backupStorageType": "GCS", "gcs": google});
     api.ok(&["create", "-f", "-"], Some(&restore("from-google", spec)));
     let cases = [
         ("none", json!({"etcdCluster": {"name": "kube-etcd"}}), "spec.node: required when"),
-        ("container", json!({"etcdCluster": {"name": "c"}, "backupStorageType": "ABS"}), "spec.abs: required when"),
-        ("bucket", json!({"etcdCluster": {"name": "c"}, "backupStorageType": "S3"}), "spec.s3: required when"),
-        ("two", json!({"etcdCluster": {"name": "c"}, "node": {"backupName": "b"}, "s3": s3}), "spec.s3: required when"),
-        ("cluster", json!({"etcdCluster": {"name": ""}, "node": {"backupName": "b"}}), "spec.etcdCluster.name: must be the name"),
-        ("both", of(json!({"backupName": "b", "nodeName": "cp2", "path": "/x"})), "spec.node: set either backupName"),
+        (
+            "container",
+            json!({"etcdCluster": {"name": "c"}, "backupStorageType": "ABS"}),
+            "spec.abs: required when",
+        ),
+        (
+            "bucket",
+            json!({"etcdCluster": {"name": "c"}, "backupStorageType": "S3"}),
+            "spec.s3: required when",
+        ),
+        (
+            "two",
+            json!({"etcdCluster": {"name": "c"}, "node": {"backupName": "b"}, "s3": s3}),
+            "spec.s3: required when",
+        ),
+        (
+            "cluster",
+            json!({"etcdCluster": {"name": ""}, "node": {"backupName": "b"}}),
+            "spec.etcdCluster.name: must be the name",
+        ),
+        (
+            "both",
+            of(json!({"backupName": "b", "nodeName": "cp2", "path": "/x"})),
+            "spec.node: set either backupName",
+        ),
         ("neither", of(json!({})), "spec.node: set either backupName"),
         ("half", of(json!({"path": "/x"})), "spec.node: nodeName and path must be set together"),
-        ("odd", of(json!({"nodeName": "cp2", "path": "/x y"})), "spec.node.path: must be the absolute path"),
+        (
+            "odd",
+            of(json!({"nodeName": "cp2", "path": "/x y"})),
+            "spec.node.path: must be the absolute path",
+        ),
         ("with.dots", of(json!({"backupName": "b"})), "metadata.name: must be at most 40"),
     ];
     for (name, spec, words) in cases {
@@ -442,7 +628,11 @@ fn restores(api: &Api) {
 
 fn immutable_fields(api: &Api) {
     let patch = |patch: &str, words: &str| {
-        api.refused(&["patch", "etcd", "defaults", "-n", "kube-system", "--type=merge", "-p", patch], None, words);
+        api.refused(
+            &["patch", "etcd", "defaults", "-n", "kube-system", "--type=merge", "-p", patch],
+            None,
+            words,
+        );
     };
     patch(
         r#"{"spec":{"selfHosted":{"bootMemberClientEndpoint":"https://10.0.0.2:12379"}}}"#,
@@ -450,39 +640,108 @@ fn immutable_fields(api: &Api) {
     );
     patch(r#"{"spec":{"selfHosted":null}}"#, "spec.selfHosted: cannot be removed");
     // Once boot is out the next one, with a backup in it after the loss of all machines, may be elsewhere.
-    let is_out = r#"{"status":{"pivot":{"phase":"Complete","bootRemoved":"2026-01-01T00:00:00Z"}}}"#;
-    api.ok(&["patch", "etcd", "defaults", "-n", "kube-system", "--subresource=status", "--type=merge", "-p", is_out], None);
+    let is_out =
+        r#"{"status":{"pivot":{"phase":"Complete","bootRemoved":"2026-01-01T00:00:00Z"}}}"#;
+    api.ok(
+        &[
+            "patch",
+            "etcd",
+            "defaults",
+            "-n",
+            "kube-system",
+            "--subresource=status",
+            "--type=merge",
+            "-p",
+            is_out,
+        ],
+        None,
+    );
     let next = r#"{"spec":{"selfHosted":{"bootMemberClientEndpoint":"https://10.0.0.2:12379"}}}"#;
     api.ok(&["patch", "etcd", "defaults", "-n", "kube-system", "--type=merge", "-p", next], None);
     let with_ca = r#"{"spec":{"TLS":{"ca":{"secretName":"one"}}}}"#;
-    api.ok(&["patch", "etcd", "defaults", "-n", "kube-system", "--type=merge", "-p", with_ca], None);
+    api.ok(
+        &["patch", "etcd", "defaults", "-n", "kube-system", "--type=merge", "-p", with_ca],
+        None,
+    );
     patch(r#"{"spec":{"TLS":{"ca":{"secretName":"two"}}}}"#, "spec.TLS.ca: cannot be changed");
     patch(r#"{"spec":{"TLS":null}}"#, "spec.TLS.ca: cannot be changed");
 
     // One that has begun on its own.
     api.ok(&["create", "-f", "-"], Some(&cluster("alone", json!({"size": 1}))));
     let begun = r#"{"status":{"firstPort":22379}}"#;
-    api.ok(&["patch", "etcd", "alone", "-n", "kube-system", "--subresource=status", "--type=merge", "-p", begun], None);
+    api.ok(
+        &[
+            "patch",
+            "etcd",
+            "alone",
+            "-n",
+            "kube-system",
+            "--subresource=status",
+            "--type=merge",
+            "-p",
+            begun,
+        ],
+        None,
+    );
     let patch = |patch: &str, words: &str| {
-        api.refused(&["patch", "etcd", "alone", "-n", "kube-system", "--type=merge", "-p", patch], None, words);
+        api.refused(
+            &["patch", "etcd", "alone", "-n", "kube-system", "--type=merge", "-p", patch],
+            None,
+            words,
+        );
     };
     let hosted = json!({"spec": hosted(GOOD)}).to_string();
     patch(&hosted, "spec.selfHosted: cannot be added");
     patch(r#"{"spec":{"firstPort":23000}}"#, "spec.firstPort: cannot be changed");
-    api.ok(&["patch", "etcd", "alone", "-n", "kube-system", "--type=merge", "-p", r#"{"spec":{"firstPort":22379}}"#], None);
+    api.ok(
+        &[
+            "patch",
+            "etcd",
+            "alone",
+            "-n",
+            "kube-system",
+            "--type=merge",
+            "-p",
+            r#"{"spec":{"firstPort":22379}}"#,
+        ],
+        None,
+    );
 }
 
 fn scaling(api: &Api) {
     api.ok(&["scale", "etcd/defaults", "-n", "kube-system", "--replicas=5"], None);
-    assert_eq!(api.ok(&["get", "etcd", "defaults", "-n", "kube-system", "-o", "jsonpath={.spec.size}"], None), "5");
-    api.refused(&["scale", "etcd/defaults", "-n", "kube-system", "--replicas=0"], None, "spec.size: must be 1 to 9");
+    assert_eq!(
+        api.ok(
+            &["get", "etcd", "defaults", "-n", "kube-system", "-o", "jsonpath={.spec.size}"],
+            None
+        ),
+        "5"
+    );
+    api.refused(
+        &["scale", "etcd/defaults", "-n", "kube-system", "--replicas=0"],
+        None,
+        "spec.size: must be 1 to 9",
+    );
 }
 
 fn applying_twice_changes_nothing(api: &Api) {
     let object = cluster("applied", hosted(GOOD));
     let apply = ["apply", "--server-side", "-f", "-"];
     api.ok(&apply, Some(&object));
-    let version = || api.ok(&["get", "etcd", "applied", "-n", "kube-system", "-o", "jsonpath={.metadata.resourceVersion}"], None);
+    let version = || {
+        api.ok(
+            &[
+                "get",
+                "etcd",
+                "applied",
+                "-n",
+                "kube-system",
+                "-o",
+                "jsonpath={.metadata.resourceVersion}",
+            ],
+            None,
+        )
+    };
     let before = version();
     api.ok(&apply, Some(&object));
     assert_eq!(version(), before);
@@ -495,7 +754,8 @@ fn who_may_do_what(api: &Api) {
     let may = |token: &str, verb: &str, what: &str, namespace: &str| {
         // `kubectl auth can-i` reads TYPE/NAME, and a subresource as a flag.
         let subresource = what.ends_with("/status").then_some("--subresource=status");
-        let mut args = vec!["auth", "can-i", verb, what.trim_end_matches("/status"), "-n", namespace];
+        let mut args =
+            vec!["auth", "can-i", verb, what.trim_end_matches("/status"), "-n", namespace];
         args.extend(subresource);
         String::from_utf8_lossy(&api.as_token(token, &args).stdout).trim() == "yes"
     };
@@ -543,7 +803,10 @@ fn who_may_do_what(api: &Api) {
         let who = if token == &agent { "agent" } else { "controller" };
         assert_eq!(may(token, verb, what, "kube-system"), wanted, "the {who}: {verb} {what}");
     }
-    assert!(may(&controller, "update", "etcdclusters/status", "default"), "to refuse an EtcdCluster in another namespace");
+    assert!(
+        may(&controller, "update", "etcdclusters/status", "default"),
+        "to refuse an EtcdCluster in another namespace"
+    );
     assert!(!may(&controller, "get", "secrets/etcd-ca", "default"));
 }
 
@@ -556,11 +819,21 @@ fn member(node: &str) -> Value {
 /// With real tokens: of the agent's pod on its node, and of none.
 fn agents_write_only_of_their_own_node(api: &Api) {
     for node in ["cp1", "cp2"] {
-        api.ok(&["create", "-f", "-"], Some(&json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": node}})));
+        api.ok(
+            &["create", "-f", "-"],
+            Some(&json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": node}})),
+        );
         api.ok(&["create", "-f", "-"], Some(&member(node)));
     }
-    let of_node =
-        ["create", "token", "etcd-operator-agent", "-n", "kube-system", "--bound-object-kind=Node", "--bound-object-name=cp1"];
+    let of_node = [
+        "create",
+        "token",
+        "etcd-operator-agent",
+        "-n",
+        "kube-system",
+        "--bound-object-kind=Node",
+        "--bound-object-name=cp1",
+    ];
     let of_cp1 = api.ok(&of_node, None);
     let of_none = api.ok(&["create", "token", "etcd-operator-agent", "-n", "kube-system"], None);
     // As the agent writes: server-side apply, without reading first.
@@ -571,7 +844,15 @@ fn agents_write_only_of_their_own_node(api: &Api) {
         let mut file = tempfile::NamedTempFile::new().unwrap();
         write!(file, "{object}").unwrap();
         let path = file.path().to_str().unwrap();
-        let apply = ["apply", "--server-side", "--force-conflicts", "--validate=false", "--subresource=status", "-f", path];
+        let apply = [
+            "apply",
+            "--server-side",
+            "--force-conflicts",
+            "--validate=false",
+            "--subresource=status",
+            "-f",
+            path,
+        ];
         let out = api.as_token(token, &apply);
         (out.status.success(), String::from_utf8_lossy(&out.stderr).into_owned())
     };
@@ -592,12 +873,25 @@ fn agents_write_only_of_their_own_node(api: &Api) {
     let (done, why) = write(&of_cp1, "cp2", said("n"));
     assert!(!done && why.contains("its token is of cp1, the EtcdMember of cp2"), "{why}");
     // What the request itself says of the node does not count.
-    let (done, why) = write(&of_cp1, "cp2", json!({"spec": {"nodeName": "cp1"}, "status": {"observedNonce": "n"}}));
+    let (done, why) = write(
+        &of_cp1,
+        "cp2",
+        json!({"spec": {"nodeName": "cp1"}, "status": {"observedNonce": "n"}}),
+    );
     assert!(!done && why.contains("the EtcdMember of cp2"), "{why}");
     let (done, why) = write(&of_none, "cp1", said("n"));
     assert!(!done && why.contains("its token is of no node"), "{why}");
     // Others are none of this policy's business.
-    let admin = ["patch", "etcdmember", "kube-etcd-cp2", "-n", "kube-system", "--subresource=status", "--type=merge", "-p"];
+    let admin = [
+        "patch",
+        "etcdmember",
+        "kube-etcd-cp2",
+        "-n",
+        "kube-system",
+        "--subresource=status",
+        "--type=merge",
+        "-p",
+    ];
     api.ok(&[&admin[..], &[&said("n").to_string()]].concat(), None);
     // It is the policy that keeps the agent out, nothing else.
     api.ok(&["delete", "validatingadmissionpolicybinding", "etcd-operator-agents"], None);
@@ -605,7 +899,8 @@ fn agents_write_only_of_their_own_node(api: &Api) {
 }
 
 fn what_the_datastore_hangs_on_is_not_deleted_by_mistake(api: &Api) {
-    let secret = ["create", "secret", "generic", "etcd-ca", "-n", "kube-system", "--from-literal=tls.crt=x"];
+    let secret =
+        ["create", "secret", "generic", "etcd-ca", "-n", "kube-system", "--from-literal=tls.crt=x"];
     api.ok(&secret, None);
     api.ok(&["create", "namespace", "precious"], None);
     api.ok(&["label", "namespace", "precious", "etcd.database.coreos.com/protected="], None);
@@ -614,12 +909,38 @@ fn what_the_datastore_hangs_on_is_not_deleted_by_mistake(api: &Api) {
     api.ok(&["delete", "etcd", "hosting", "-n", "kube-system"], None);
     api.ok(&["create", "-f", "-"], Some(&cluster("hosting", hosted(GOOD))));
     let begun = r#"{"status":{"pivot":{"phase":"Joining","preflightID":"p1"}}}"#;
-    api.ok(&["patch", "etcd", "hosting", "-n", "kube-system", "--subresource=status", "--type=merge", "-p", begun], None);
+    api.ok(
+        &[
+            "patch",
+            "etcd",
+            "hosting",
+            "-n",
+            "kube-system",
+            "--subresource=status",
+            "--type=merge",
+            "-p",
+            begun,
+        ],
+        None,
+    );
     // What a check alone leaves is taken back by it.
     let mut only_checked = hosted(GOOD);
     only_checked["selfHosted"]["preflightOnly"] = json!(true);
     api.ok(&["create", "-f", "-"], Some(&cluster("checked", only_checked)));
-    api.ok(&["patch", "etcd", "checked", "-n", "kube-system", "--subresource=status", "--type=merge", "-p", begun], None);
+    api.ok(
+        &[
+            "patch",
+            "etcd",
+            "checked",
+            "-n",
+            "kube-system",
+            "--subresource=status",
+            "--type=merge",
+            "-p",
+            begun,
+        ],
+        None,
+    );
     let crd = "etcdmembers.etcd.database.coreos.com";
     let all: [(&[&str], &str); 4] = [
         (&["etcd", "hosting", "-n", "kube-system"], "hosting"),
@@ -636,9 +957,17 @@ fn what_the_datastore_hangs_on_is_not_deleted_by_mistake(api: &Api) {
         api.refused(&delete, None, &words);
     }
     // In a request for all of them no name is given.
-    api.refused(&["delete", "--raw", "/api/v1/namespaces/kube-system/secrets"], None, "allow-deletion=etcd-ca");
+    api.refused(
+        &["delete", "--raw", "/api/v1/namespaces/kube-system/secrets"],
+        None,
+        "allow-deletion=etcd-ca",
+    );
     api.ok(&["delete", "etcd", "checked", "-n", "kube-system"], None);
-    api.refused(&["delete", "etcd", "--all", "-n", "kube-system", "--wait=false"], None, "allow-deletion=hosting");
+    api.refused(
+        &["delete", "etcd", "--all", "-n", "kube-system", "--wait=false"],
+        None,
+        "allow-deletion=hosting",
+    );
     for (what, name) in all {
         let annotation = format!("etcd.database.coreos.com/allow-deletion={name}");
         api.ok(&[&["annotate", "--overwrite"], what, &[annotation.as_str()]].concat(), None);

@@ -5,7 +5,8 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use etcd_operator_backup::{
-    DiskRoom, Error, Keep, Life, Name, NoLimit, Order, Progress, Reason, Room, Store, Whose, clear, prove, take,
+    DiskRoom, Error, Keep, Life, Name, NoLimit, Order, Progress, Reason, Room, Store, Whose, clear,
+    prove, take,
 };
 use etcd_operator_etcd::client::MemberStatus;
 use etcd_operator_types::ClusterId;
@@ -14,8 +15,10 @@ use sha2::{Digest as _, Sha256};
 use super::common::{Etcd, at, names, order, own};
 
 fn files(dir: &Path) -> Vec<String> {
-    let mut files: Vec<String> =
-        std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
+    let mut files: Vec<String> = std::fs::read_dir(dir)
+        .unwrap()
+        .map(|entry| entry.unwrap().file_name().into_string().unwrap())
+        .collect();
     files.sort();
     files
 }
@@ -28,14 +31,27 @@ async fn what_was_taken_is_listed_and_is_what_etcd_had() {
     for (n, bytes) in [1 << 10, 40 << 20].into_iter().enumerate() {
         let etcd = Etcd::new(bytes);
         let id = format!("run-{n}");
-        let taken = take(&etcd, &place, &NoLimit, &order(&id), at(n as i64), &Progress::default()).await.unwrap();
+        let taken = take(&etcd, &place, &NoLimit, &order(&id), at(n as i64), &Progress::default())
+            .await
+            .unwrap();
         assert_eq!((taken.manifest.revision, taken.manifest.db_bytes), (77, bytes as u64 + 32));
         let mut out = Vec::new();
         let proven = prove(place.read(&taken.name).await.unwrap(), &mut out).await.unwrap();
-        assert!(out[..bytes] == etcd.db && out.len() == bytes + 32, "with etcd's digest, as etcdutl wants it");
-        assert_eq!((proven.bytes, proven.sha256), (taken.manifest.bytes, taken.manifest.sha256.clone()));
+        assert!(
+            out[..bytes] == etcd.db && out.len() == bytes + 32,
+            "with etcd's digest, as etcdutl wants it"
+        );
+        assert_eq!(
+            (proven.bytes, proven.sha256),
+            (taken.manifest.bytes, taken.manifest.sha256.clone())
+        );
         // The same run again, as after a restart: what is there counts.
-        assert_eq!(take(&etcd, &place, &NoLimit, &order(&id), at(100), &Progress::default()).await.unwrap(), taken);
+        assert_eq!(
+            take(&etcd, &place, &NoLimit, &order(&id), at(100), &Progress::default())
+                .await
+                .unwrap(),
+            taken
+        );
         assert_eq!(etcd.asked(), 1);
     }
     let listed = place.list().await.unwrap();
@@ -50,7 +66,9 @@ async fn a_stream_that_breaks_off_leaves_nothing() {
         let dir = tempfile::tempdir().unwrap();
         let place = Store::directory(dir.path()).unwrap();
         let etcd = Etcd { breaks: Some(breaks), ..Etcd::new(40 << 20) };
-        let error = take(&etcd, &place, &NoLimit, &order("run"), at(0), &Progress::default()).await.unwrap_err();
+        let error = take(&etcd, &place, &NoLimit, &order("run"), at(0), &Progress::default())
+            .await
+            .unwrap_err();
         assert_eq!(error.reason(), Reason::SourceUnavailable, "{error}");
         assert_eq!(files(dir.path()), Vec::<String>::new(), "after {breaks} bytes");
     }
@@ -66,7 +84,8 @@ async fn a_member_that_is_not_fit_is_not_asked_for_its_data() {
     corrupt.status.errors = vec!["memberID:7 alarm:CORRUPT ".into()];
     let mut foreign = Etcd::new(10);
     foreign.status.cluster_id = ClusterId(0xdead);
-    let full = Etcd { status: MemberStatus { db_size: i64::MAX, ..Etcd::new(0).status }, ..Etcd::new(10) };
+    let full =
+        Etcd { status: MemberStatus { db_size: i64::MAX, ..Etcd::new(0).status }, ..Etcd::new(10) };
     let room = DiskRoom::of(dir.path().to_owned(), 1);
     for (etcd, reason) in [
         (learner, Reason::SourceUnavailable),
@@ -74,7 +93,9 @@ async fn a_member_that_is_not_fit_is_not_asked_for_its_data() {
         (foreign, Reason::SourceUnavailable),
         (full, Reason::NoRoom),
     ] {
-        let error = take(&etcd, &place, &room, &order("run"), at(0), &Progress::default()).await.unwrap_err();
+        let error = take(&etcd, &place, &room, &order("run"), at(0), &Progress::default())
+            .await
+            .unwrap_err();
         assert_eq!(error.reason(), reason, "{error}");
         assert_eq!(etcd.asked(), 0, "{error}");
     }
@@ -101,7 +122,10 @@ async fn a_disk_that_fills_up_meanwhile_ends_it() {
     let place = Store::directory(dir.path()).unwrap();
     // Random enough that what is written is large.
     let etcd = Etcd::random(80 << 20);
-    let error = take(&etcd, &place, &Fills(Mutex::default()), &order("run"), at(0), &Progress::default()).await.unwrap_err();
+    let error =
+        take(&etcd, &place, &Fills(Mutex::default()), &order("run"), at(0), &Progress::default())
+            .await
+            .unwrap_err();
     assert_eq!(error.reason(), Reason::NoRoom, "{error}");
     assert!(error.to_string().contains("3 MiB free"), "{error}");
     assert_eq!(files(dir.path()), Vec::<String>::new());
@@ -135,7 +159,10 @@ async fn a_store_that_fails_ends_the_backup_and_nothing_else_at_whatever_step() 
         std::fs::create_dir(&dir).unwrap();
         let place = Store::directory(&dir).unwrap();
         let goes = Goes { dir: dir.clone(), at: at_look, looks: Mutex::default() };
-        let error = take(&Etcd::random(bytes), &place, &goes, &order("run"), at(0), &Progress::default()).await.unwrap_err();
+        let error =
+            take(&Etcd::random(bytes), &place, &goes, &order("run"), at(0), &Progress::default())
+                .await
+                .unwrap_err();
         assert_eq!(error.reason(), Reason::StoreUnavailable, "{bytes} bytes, {at_look}: {error}");
         assert!(dir.is_file());
     }
@@ -148,7 +175,8 @@ async fn a_member_that_stands_still_is_given_up_in_time_and_nothing_is_left() {
         let place = Store::directory(dir.path()).unwrap();
         let etcd = Etcd { hangs: Some(hangs), ..Etcd::random(40 << 20) };
         let order = Order { limit: Duration::from_millis(300), ..order("run") };
-        let error = take(&etcd, &place, &NoLimit, &order, at(0), &Progress::default()).await.unwrap_err();
+        let error =
+            take(&etcd, &place, &NoLimit, &order, at(0), &Progress::default()).await.unwrap_err();
         assert_eq!(error.reason(), Reason::Timeout, "{error}");
         assert_eq!(files(dir.path()), Vec::<String>::new(), "after {hangs} bytes");
     }
@@ -158,7 +186,10 @@ async fn a_member_that_stands_still_is_given_up_in_time_and_nothing_is_left() {
 async fn what_was_cut_or_altered_is_found_out() {
     let dir = tempfile::tempdir().unwrap();
     let place = Store::directory(dir.path()).unwrap();
-    let taken = take(&Etcd::new(1 << 20), &place, &NoLimit, &order("run"), at(0), &Progress::default()).await.unwrap();
+    let taken =
+        take(&Etcd::new(1 << 20), &place, &NoLimit, &order("run"), at(0), &Progress::default())
+            .await
+            .unwrap();
     let path = dir.path().join(taken.name.data());
     let whole = std::fs::read(&path).unwrap();
     let mut state = 7_u64;
@@ -205,7 +236,9 @@ async fn the_oldest_go_and_strangers_files_stay() {
     let place = Store::directory(dir.path()).unwrap();
     let etcd = Etcd::new(1000);
     for n in 0..4 {
-        take(&etcd, &place, &NoLimit, &order(&format!("run-{n}")), at(n), &Progress::default()).await.unwrap();
+        take(&etcd, &place, &NoLimit, &order(&format!("run-{n}")), at(n), &Progress::default())
+            .await
+            .unwrap();
     }
     std::fs::write(dir.path().join("notes.txt"), "mine").unwrap();
     let unfinished = |second, id: &str| Name { taken: at(second), id: id.into() };
@@ -229,7 +262,11 @@ async fn the_oldest_go_and_strangers_files_stay() {
     ];
     let others = others.iter().map(|life| Whose { life: Some(life), ..shared });
     for other in others.chain([Whose { backup: "hourly", ..shared }]) {
-        assert_eq!(clear(&place, other, Keep { count: 1, age: None }, None, at(10)).await.unwrap(), 0, "{other:?}");
+        assert_eq!(
+            clear(&place, other, Keep { count: 1, age: None }, None, at(10)).await.unwrap(),
+            0,
+            "{other:?}"
+        );
     }
     assert_eq!(clear(&place, shared, keep, None, at(10)).await.unwrap(), 2);
     let listed = place.list().await.unwrap();
@@ -238,6 +275,10 @@ async fn the_oldest_go_and_strangers_files_stay() {
     assert_eq!(listed.unfinished, [unfinished(0, "new")]);
     assert!(dir.path().join("notes.txt").exists());
     assert!(staged.exists(), "another process may be at it");
-    assert_eq!(clear(&place, alone, keep, None, at(10)).await.unwrap(), 2, "of the backups nothing more");
+    assert_eq!(
+        clear(&place, alone, keep, None, at(10)).await.unwrap(),
+        2,
+        "of the backups nothing more"
+    );
     assert!(!staged.exists() && place.list().await.unwrap().unfinished.is_empty());
 }

@@ -11,7 +11,9 @@ fn lines(block: &Block) -> Vec<String> {
     let text = block.text.replace("\\\n", " ");
     match block.language.as_str() {
         "sh" | "bash" | "shell" => text.lines().map(str::to_owned).collect(),
-        "console" => text.lines().filter_map(|line| line.strip_prefix("$ ")).map(str::to_owned).collect(),
+        "console" => {
+            text.lines().filter_map(|line| line.strip_prefix("$ ")).map(str::to_owned).collect()
+        }
         _ => Vec::new(),
     }
 }
@@ -20,10 +22,15 @@ fn lines(block: &Block) -> Vec<String> {
 fn calls(line: &str) -> Vec<Vec<String>> {
     // A line that opens a quotation is not a whole command.
     let words = shlex::split(line).unwrap_or_default();
-    let is_operator = |word: &String| ["|", "||", "&&", ";", "&", "<"].contains(&word.as_str()) || word.starts_with('>');
+    let is_operator = |word: &String| {
+        ["|", "||", "&&", ";", "&", "<"].contains(&word.as_str()) || word.starts_with('>')
+    };
     let arguments = |command: &[String]| {
-        let words: Vec<&str> =
-            command.iter().map(String::as_str).skip_while(|word| *word == "sudo" || word.contains('=')).collect();
+        let words: Vec<&str> = command
+            .iter()
+            .map(String::as_str)
+            .skip_while(|word| *word == "sudo" || word.contains('='))
+            .collect();
         let (program, rest) = words.split_first()?;
         let arguments = match (program.rsplit('/').next()?, rest) {
             ("etcd-operator" | "keeper", rest) => rest.to_vec(),
@@ -42,7 +49,12 @@ fn command_lines_parse() {
         for arguments in lines(&block).iter().flat_map(|line| calls(line)) {
             checked += 1;
             match Cli::command().no_binary_name(true).try_get_matches_from(&arguments) {
-                Err(error) if !matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion) => {
+                Err(error)
+                    if !matches!(
+                        error.kind(),
+                        ErrorKind::DisplayHelp | ErrorKind::DisplayVersion
+                    ) =>
+                {
                     refused.push(format!("{}: {}\n{error}", block.place, arguments.join(" ")));
                 }
                 _ => {}

@@ -37,7 +37,10 @@ fn relative_links_resolve() {
 fn documents_named_in_code_and_manifests_exist() {
     let is_path = |c: char| c.is_ascii_alphanumeric() || "/.#-_".contains(c);
     let (mut checked, mut broken) = (0, BTreeSet::new());
-    for file in ["src", "deploy", "crds"].iter().flat_map(|directory| markdown::files(&Path::new(ROOT).join(directory))) {
+    for file in ["src", "deploy", "crds"]
+        .iter()
+        .flat_map(|directory| markdown::files(&Path::new(ROOT).join(directory)))
+    {
         let text = String::from_utf8_lossy(&std::fs::read(&file).unwrap()).into_owned();
         let words = text.split(|c| !is_path(c)).map(|word| word.trim_end_matches('.'));
         for target in words.filter(|word| word.starts_with("docs/") && word.contains(".md")) {
@@ -57,10 +60,14 @@ fn every_page_is_linked_from_another() {
     let mut linked = BTreeSet::new();
     for page in &pages {
         let files = page.links.iter().map(|(_, target)| target.split('#').next().unwrap());
-        let paths = files.filter_map(|file| page.path.parent().unwrap().join(file).canonicalize().ok());
+        let paths =
+            files.filter_map(|file| page.path.parent().unwrap().join(file).canonicalize().ok());
         linked.extend(paths.map(|path| if path.is_dir() { path.join("README.md") } else { path }));
     }
     let manual = pages.iter().filter(|page| markdown::relative(&page.path).starts_with("docs/"));
-    let orphans: Vec<_> = manual.map(|page| &page.path).filter(|path| !linked.contains(&path.canonicalize().unwrap())).collect();
+    let orphans: Vec<_> = manual
+        .map(|page| &page.path)
+        .filter(|path| !linked.contains(&path.canonicalize().unwrap()))
+        .collect();
     assert!(orphans.is_empty(), "no link leads to {orphans:?}");
 }

@@ -35,7 +35,9 @@ impl Page {
         let mut text = String::new();
         let mut language = None;
         for (event, range) in Parser::new_ext(&source, Options::ENABLE_TABLES).into_offset_iter() {
-            let place = || format!("{}:{}", relative(path), source[..range.start].matches('\n').count() + 1);
+            let place = || {
+                format!("{}:{}", relative(path), source[..range.start].matches('\n').count() + 1)
+            };
             match event {
                 Event::Start(Tag::Link { dest_url, .. } | Tag::Image { dest_url, .. }) => {
                     page.links.push((place(), dest_url.into_string()));
@@ -49,11 +51,19 @@ impl Page {
                 Event::End(TagEnd::Heading(_)) => {
                     let anchor = anchor(&text);
                     let earlier = seen.entry(anchor.clone()).or_default();
-                    page.anchors.insert(if *earlier == 0 { anchor } else { format!("{anchor}-{earlier}") });
+                    page.anchors.insert(if *earlier == 0 {
+                        anchor
+                    } else {
+                        format!("{anchor}-{earlier}")
+                    });
                     *earlier += 1;
                 }
                 Event::End(TagEnd::CodeBlock) => {
-                    page.blocks.extend(language.take().map(|language| Block { place: place(), language, text: text.clone() }));
+                    page.blocks.extend(language.take().map(|language| Block {
+                        place: place(),
+                        language,
+                        text: text.clone(),
+                    }));
                 }
                 _ => {}
             }
@@ -64,13 +74,22 @@ impl Page {
 
 /// GitHub's rule: lower case, spaces become hyphens, other punctuation is dropped.
 pub fn anchor(heading: &str) -> String {
-    heading.to_lowercase().replace(' ', "-").chars().filter(|c| c.is_alphanumeric() || "-_".contains(*c)).collect()
+    heading
+        .to_lowercase()
+        .replace(' ', "-")
+        .chars()
+        .filter(|c| c.is_alphanumeric() || "-_".contains(*c))
+        .collect()
 }
 
 /// Every Markdown file of the repository.
 pub fn pages() -> Vec<Page> {
     let files = files(Path::new(ROOT));
-    files.iter().filter(|path| path.extension().is_some_and(|extension| extension == "md")).map(|path| Page::read(path)).collect()
+    files
+        .iter()
+        .filter(|path| path.extension().is_some_and(|extension| extension == "md"))
+        .map(|path| Page::read(path))
+        .collect()
 }
 
 /// Every fenced code block of the repository's Markdown files.
@@ -84,7 +103,8 @@ pub fn files(directory: &Path) -> Vec<PathBuf> {
     for entry in std::fs::read_dir(directory).unwrap().map(Result::unwrap) {
         let name = entry.file_name().to_string_lossy().into_owned();
         let kind = entry.file_type().unwrap();
-        if name.starts_with('.') || name == "target" || name == "node_modules" || kind.is_symlink() {
+        if name.starts_with('.') || name == "target" || name == "node_modules" || kind.is_symlink()
+        {
             continue;
         }
         if kind.is_dir() {

@@ -13,14 +13,22 @@ fn read(file: &str) -> String {
 }
 
 fn rules() -> Vec<serde_json::Value> {
-    let file: serde_json::Value = serde_yaml_ng::from_str(&read("deploy/monitoring/rules.yaml")).unwrap();
-    file["groups"].as_array().unwrap().iter().flat_map(|group| group["rules"].as_array().unwrap().clone()).collect()
+    let file: serde_json::Value =
+        serde_yaml_ng::from_str(&read("deploy/monitoring/rules.yaml")).unwrap();
+    file["groups"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .flat_map(|group| group["rules"].as_array().unwrap().clone())
+        .collect()
 }
 
 /// The names of our metrics in a text.
 fn metrics_in(text: &str) -> BTreeSet<String> {
     let is_name = |c: char| c.is_ascii_alphanumeric() || c == '_';
-    let names = text.match_indices("etcd_operator_").map(|(at, _)| text[at..].split(|c| !is_name(c)).next().unwrap().to_owned());
+    let names = text
+        .match_indices("etcd_operator_")
+        .map(|(at, _)| text[at..].split(|c| !is_name(c)).next().unwrap().to_owned());
     names.collect()
 }
 
@@ -35,12 +43,21 @@ fn all_metrics() -> String {
     metrics.pass("c", Outcome::Step, second, 1);
     metrics.step("c", "Promote", "done");
     metrics.etcd_call("Status", "ok", second);
-    metrics.called(&ApiCall { verb: "get", resource: String::new(), code: Some(200), took: second });
+    metrics.called(&ApiCall {
+        verb: "get",
+        resource: String::new(),
+        code: Some(200),
+        took: second,
+    });
     let backup = serde_json::json!({"apiVersion": "etcd.database.coreos.com/v1beta2", "kind": "EtcdBackup",
         "metadata": {"name": "b"}, "spec": {"clusterName": "c"}, "status": {"lastSuccessDate": "2026-01-01T00:00:00Z",
             "drill": {"id": "d", "path": "", "node": "", "began": "", "succeeded": true, "lastSuccessDate": "2026-01-01T00:00:00Z"}}});
-    let (backups, mut writer) = kube::runtime::reflector::store::<kube::core::DeserializeGuard<etcd_operator_api::EtcdBackup>>();
-    writer.apply_watcher_event(&kube::runtime::watcher::Event::Apply(serde_json::from_value(backup).unwrap()));
+    let (backups, mut writer) = kube::runtime::reflector::store::<
+        kube::core::DeserializeGuard<etcd_operator_api::EtcdBackup>,
+    >();
+    writer.apply_watcher_event(&kube::runtime::watcher::Event::Apply(
+        serde_json::from_value(backup).unwrap(),
+    ));
     metrics.backups.watch(backups);
     metrics.text().unwrap()
 }
@@ -57,7 +74,10 @@ fn alerts_and_dashboard_ask_for_metrics_that_exist() {
     let tested = read("deploy/monitoring/rules.test.yaml");
     for rule in rules() {
         let name = rule["alert"].as_str().unwrap();
-        assert!(tested.matches(name).count() >= 2, "{name}: once where it fires, once where it is silent");
+        assert!(
+            tested.matches(name).count() >= 2,
+            "{name}: once where it fires, once where it is silent"
+        );
     }
 }
 

@@ -49,7 +49,8 @@ const LITERALS: [(&str, &[&str]); 4] = [
 
 #[test]
 fn each_reason_has_one_runbook_entry() {
-    let mut reasons: BTreeSet<String> = HoldReason::VARIANTS.iter().map(ToString::to_string).collect();
+    let mut reasons: BTreeSet<String> =
+        HoldReason::VARIANTS.iter().map(ToString::to_string).collect();
     reasons.extend(WaitFor::VARIANTS.iter().map(ToString::to_string));
     reasons.extend(etcd_operator_types::KeeperReason::VARIANTS.iter().map(ToString::to_string));
     reasons.extend(etcd_operator_agent::Reason::ALL.iter().map(|r| r.word().to_owned()));
@@ -60,7 +61,10 @@ fn each_reason_has_one_runbook_entry() {
     for (file, names) in LITERALS {
         let source = read(file);
         for name in names {
-            assert!(source.contains(&format!("\"{name}\"")), "{file} no longer has the reason {name}");
+            assert!(
+                source.contains(&format!("\"{name}\"")),
+                "{file} no longer has the reason {name}"
+            );
             reasons.insert((*name).to_owned());
         }
     }
@@ -80,13 +84,19 @@ fn assert_explains(page: &str, names: &BTreeSet<String>) {
     }
     let missing: Vec<_> = names.difference(&explained).collect();
     let stale: Vec<_> = explained.difference(names).collect();
-    assert!(missing.is_empty() && stale.is_empty(), "{page} lacks {missing:?}, and explains {stale:?}, which do not exist");
+    assert!(
+        missing.is_empty() && stale.is_empty(),
+        "{page} lacks {missing:?}, and explains {stale:?}, which do not exist"
+    );
 }
 
 /// The third-level headings, and the names in the first column of the table of normal states.
 fn entries(page: &str) -> Vec<&str> {
     let headings = page.lines().filter_map(|line| line.strip_prefix("### "));
-    let normal = page.split("\n## ").filter(|section| section.starts_with("Normal states\n")).flat_map(str::lines);
+    let normal = page
+        .split("\n## ")
+        .filter(|section| section.starts_with("Normal states\n"))
+        .flat_map(str::lines);
     let cells = normal.filter_map(|row| row.strip_prefix('|')?.split('|').next());
     headings.chain(cells.flat_map(|cell| cell.split('`').skip(1).step_by(2))).collect()
 }

@@ -8,7 +8,9 @@ use serde_json::{Value, json};
 
 /// Today's binary, or the one that `GOLDEN_BINARY` names.
 pub fn path() -> PathBuf {
-    std::env::var_os("GOLDEN_BINARY").unwrap_or_else(|| env!("CARGO_BIN_EXE_etcd-operator").into()).into()
+    std::env::var_os("GOLDEN_BINARY")
+        .unwrap_or_else(|| env!("CARGO_BIN_EXE_etcd-operator").into())
+        .into()
 }
 
 /// The binary with space-separated arguments. The environment is empty, so that no kubeconfig, proxy or setting leaks in.
@@ -37,9 +39,14 @@ pub struct StubApi {
 impl StubApi {
     /// `respond` gets the path below the namespace and the request body. It returns a document, plain text as a JSON string, or the
     /// HTTP status of a failure.
-    pub fn start(respond: impl Fn(&str, &str) -> Result<Value, u16> + Clone + Send + Sync + 'static) -> Self {
+    pub fn start(
+        respond: impl Fn(&str, &str) -> Result<Value, u16> + Clone + Send + Sync + 'static,
+    ) -> Self {
         let handler = move |uri: Uri, body: String| {
-            let path = uri.path().split_once("/namespaces/kube-system/").map_or(uri.path(), |(_, below)| below);
+            let path = uri
+                .path()
+                .split_once("/namespaces/kube-system/")
+                .map_or(uri.path(), |(_, below)| below);
             std::future::ready(match respond(path, &body) {
                 Ok(Value::String(text)) => (StatusCode::OK, text),
                 Ok(document) => (StatusCode::OK, document.to_string()),
@@ -54,7 +61,11 @@ impl StubApi {
                 }
             })
         };
-        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+        let runtime = tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(1)
+            .enable_all()
+            .build()
+            .unwrap();
         let listener = runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).unwrap();
         let config = json!({"apiVersion": "v1", "kind": "Config", "current-context": "stub",
             "contexts": [{"name": "stub", "context": {"cluster": "stub", "user": "stub"}}],

@@ -25,7 +25,10 @@ fn commands_flags_and_settings() {
         "ctl restore --node=a --path=/b",
         "recover from-snapshot https://example.com/a.db.zst",
     ] {
-        if Cli::command().try_get_matches_from(format!("etcd-operator {accepted}").split(' ')).is_ok() {
+        if Cli::command()
+            .try_get_matches_from(format!("etcd-operator {accepted}").split(' '))
+            .is_ok()
+        {
             facts.add(format!("accepts {accepted}"));
         }
     }
@@ -39,7 +42,9 @@ fn the_plugin_has_the_commands_of_ctl() {
     std::os::unix::fs::symlink(binary::path(), &plugin).unwrap();
     let facts = released("cli");
     let below_ctl = facts.iter().filter_map(|fact| fact.strip_prefix("etcd-operator ctl "));
-    let verbs: Vec<_> = below_ctl.filter(|rest| !rest.contains(' ') && rest.starts_with(char::is_alphabetic)).collect();
+    let verbs: Vec<_> = below_ctl
+        .filter(|rest| !rest.contains(' ') && rest.starts_with(char::is_alphabetic))
+        .collect();
     assert!(verbs.contains(&"status"), "{verbs:?}");
     for verb in verbs {
         let output = std::process::Command::new(&plugin).args([verb, "--help"]).output().unwrap();
@@ -50,17 +55,33 @@ fn the_plugin_has_the_commands_of_ctl() {
 #[test]
 fn bed_verbs_and_json() {
     let mut facts = of(bed::Arguments::command());
-    for process in "etcd boot-etcd keeper agent controller kube-apiserver kubelet kube-proxy containerd".split(' ') {
+    for process in
+        "etcd boot-etcd keeper agent controller kube-apiserver kubelet kube-proxy containerd"
+            .split(' ')
+    {
         if bed::Arguments::command().try_get_matches_from(["bed", "kill", "cp1", process]).is_ok() {
             facts.add(format!("accepts kill cp1 {process}"));
         }
     }
     let dir = tempfile::tempdir().unwrap();
-    State { options: Options::default(), handed_over: false }.save(&Layout::find(Some(dir.path())).unwrap()).unwrap();
-    facts.add_shape("bed.json ", &serde_json::from_str(&read(&dir.path().join("bed.json"))).unwrap(), &["version"]);
+    State { options: Options::default(), handed_over: false }
+        .save(&Layout::find(Some(dir.path())).unwrap())
+        .unwrap();
+    facts.add_shape(
+        "bed.json ",
+        &serde_json::from_str(&read(&dir.path().join("bed.json"))).unwrap(),
+        &["version"],
+    );
     let text = String::new;
-    let node = NodeStatus { name: text(), ip: text(), on: true, ready: Some(true), faults: vec![text()] };
-    let status = Status { api_ready: true, api_servers: vec![text()], handed_over: true, boot_node: text(), nodes: vec![node] };
+    let node =
+        NodeStatus { name: text(), ip: text(), on: true, ready: Some(true), faults: vec![text()] };
+    let status = Status {
+        api_ready: true,
+        api_servers: vec![text()],
+        handed_over: true,
+        boot_node: text(),
+        nodes: vec![node],
+    };
     facts.add_shape("bed status -o json ", &serde_json::to_value(status).unwrap(), &[]);
     facts.assert_compatible("bed");
 }
@@ -76,15 +97,21 @@ fn of(mut command: Command) -> Facts {
 fn add_command(facts: &mut Facts, path: &str, command: &Command) {
     facts.add(path);
     for arg in command.get_arguments().filter(|arg| arg.get_id() != "help") {
-        let longs = arg.get_long().into_iter().chain(arg.get_all_aliases().unwrap_or_default()).map(|long| format!("--{long}"));
-        let names: Vec<_> = longs.chain(arg.get_index().map(|index| format!("<{index}>"))).collect();
+        let longs = arg
+            .get_long()
+            .into_iter()
+            .chain(arg.get_all_aliases().unwrap_or_default())
+            .map(|long| format!("--{long}"));
+        let names: Vec<_> =
+            longs.chain(arg.get_index().map(|index| format!("<{index}>"))).collect();
         names.iter().for_each(|name| add_argument(facts, &format!("{path} {name}"), arg));
         // An alias is not a further requirement.
         if let Some(name) = names.first().filter(|_| arg.is_required_set()) {
             facts.constrain(path, &format!("requires {name}"));
         }
     }
-    for subcommand in command.get_subcommands().filter(|subcommand| subcommand.get_name() != "help") {
+    for subcommand in command.get_subcommands().filter(|subcommand| subcommand.get_name() != "help")
+    {
         for name in [subcommand.get_name()].into_iter().chain(subcommand.get_all_aliases()) {
             // The bed's hidden verbs are how it calls itself.
             if !(path == "bed" && subcommand.is_hide_set()) {
@@ -111,7 +138,9 @@ fn add_argument(facts: &mut Facts, path: &str, arg: &Arg) {
     arg.get_env().iter().for_each(|name| add(format!("env {}", name.display())));
     arg.get_value_delimiter().iter().for_each(|delimiter| add(format!("delimiter {delimiter}")));
     if arg.get_action().takes_values() {
-        arg.get_default_values().iter().for_each(|value| add(format!("default \"{}\"", value.display())));
+        arg.get_default_values()
+            .iter()
+            .for_each(|value| add(format!("default \"{}\"", value.display())));
         for value in arg.get_possible_values() {
             value.get_name_and_aliases().for_each(|name| add(format!("= {name}")));
         }

@@ -32,15 +32,16 @@ fn add_version(facts: &mut Facts, name: &str, version: &Value) {
     facts.add(format!("{name} served {}", version["served"]));
     for (subresource, paths) in version["subresources"].as_object().unwrap() {
         facts.add(format!("{name} subresource {subresource}"));
-        paths
-            .as_object()
-            .unwrap()
-            .iter()
-            .for_each(|(key, path)| facts.add(format!("{name} subresource {subresource} {key} {path}")));
+        paths.as_object().unwrap().iter().for_each(|(key, path)| {
+            facts.add(format!("{name} subresource {subresource} {key} {path}"))
+        });
     }
     for column in items(&version["additionalPrinterColumns"]) {
         let priority = column["priority"].as_i64().unwrap_or(0);
-        facts.add(format!("{name} column {} {} {} priority {priority}", column["name"], column["type"], column["jsonPath"]));
+        facts.add(format!(
+            "{name} column {} {} {} priority {priority}",
+            column["name"], column["type"], column["jsonPath"]
+        ));
     }
     add_schema(facts, name, &version["schema"]["openAPIV3Schema"]);
 }
@@ -51,7 +52,11 @@ fn add_schema(facts: &mut Facts, path: &str, schema: &Value) {
         match keyword.as_str() {
             "description" | "title" => {}
             "properties" => {
-                value.as_object().unwrap().iter().for_each(|(name, field)| add_schema(facts, &format!("{path}.{name}"), field));
+                value
+                    .as_object()
+                    .unwrap()
+                    .iter()
+                    .for_each(|(name, field)| add_schema(facts, &format!("{path}.{name}"), field));
             }
             "items" => add_schema(facts, &format!("{path}[]"), value),
             "additionalProperties" => add_schema(facts, &format!("{path}.*"), value),
@@ -59,16 +64,22 @@ fn add_schema(facts: &mut Facts, path: &str, schema: &Value) {
                 facts.constrain(path, "enum");
                 items(value).iter().for_each(|value| facts.add(format!("{path} = {value}")));
             }
-            "required" => items(value).iter().for_each(|field| facts.constrain(path, &format!("requires {}", text(field)))),
+            "required" => items(value)
+                .iter()
+                .for_each(|field| facts.constrain(path, &format!("requires {}", text(field)))),
             "x-kubernetes-validations" => {
-                items(value).iter().for_each(|rule| facts.constrain(path, &format!("rule {}", text(&rule["rule"]))));
+                items(value).iter().for_each(|rule| {
+                    facts.constrain(path, &format!("rule {}", text(&rule["rule"])))
+                });
             }
             "x-kubernetes-int-or-string" => {
                 facts.add(format!("{path} {keyword} {value}"));
                 facts.add(format!(r#"{path} type "integer""#));
             }
             "type" | "default" | "nullable" => facts.add(format!("{path} {keyword} {value}")),
-            _ if keyword.starts_with("x-kubernetes-") => facts.add(format!("{path} {keyword} {value}")),
+            _ if keyword.starts_with("x-kubernetes-") => {
+                facts.add(format!("{path} {keyword} {value}"))
+            }
             // Every other keyword of OpenAPI restricts the values: format, minimum, maxLength, pattern and so on.
             _ => facts.constrain(path, &format!("{keyword} {value}")),
         }

@@ -25,7 +25,8 @@ fn alerts() {
             facts.add(format!("alert {} severity {}", rule["alert"], rule["labels"]["severity"]));
         }
     }
-    let dashboard: Value = serde_json::from_str(&read(&repository("deploy/monitoring/dashboard.json"))).unwrap();
+    let dashboard: Value =
+        serde_json::from_str(&read(&repository("deploy/monitoring/dashboard.json"))).unwrap();
     facts.add(format!("dashboard uid {}", dashboard["uid"]));
     facts.assert_compatible("alerts");
 }
@@ -33,7 +34,9 @@ fn alerts() {
 #[test]
 fn make_targets() {
     let mut facts = Facts::default();
-    for line in read(&repository("Makefile")).lines().filter(|line| line.starts_with(char::is_lowercase)) {
+    for line in
+        read(&repository("Makefile")).lines().filter(|line| line.starts_with(char::is_lowercase))
+    {
         let Some((targets, rest)) = line.split_once(':') else { continue };
         if !targets.contains('=') && !rest.starts_with('=') {
             targets.split_whitespace().for_each(|target| facts.add(format!("make {target}")));
@@ -52,14 +55,20 @@ fn add_resource(facts: &mut Facts, source: &str, path: &Path) {
         facts.add(format!("{source} namespace {namespace}"));
     }
     // Overlays select the image by this name.
-    items(&kustomization["images"]).iter().for_each(|image| facts.add(format!("{source} image {}", image["name"])));
+    items(&kustomization["images"])
+        .iter()
+        .for_each(|image| facts.add(format!("{source} image {}", image["name"])));
     for resource in items(&kustomization["resources"]) {
         add_resource(facts, source, &path.join(resource.as_str().unwrap()));
     }
 }
 
 fn add_object(facts: &mut Facts, source: &str, object: &Value) {
-    let name = format!("{source} {}/{}", object["kind"].as_str().unwrap(), object["metadata"]["name"].as_str().unwrap());
+    let name = format!(
+        "{source} {}/{}",
+        object["kind"].as_str().unwrap(),
+        object["metadata"]["name"].as_str().unwrap()
+    );
     // These fields are immutable: a change would fail `kubectl apply` on an upgrade.
     for pointer in ["/spec/selector/matchLabels", "/roleRef"] {
         let Some(fields) = object.pointer(pointer).and_then(Value::as_object) else { continue };
@@ -71,7 +80,10 @@ fn add_object(facts: &mut Facts, source: &str, object: &Value) {
     for container in items(&object["spec"]["template"]["spec"]["containers"]) {
         facts.add(format!("{name} container {}", container["name"]));
         for settings in items(&container["envFrom"]) {
-            facts.add(format!("{name} reads settings from ConfigMap {}", settings["configMapRef"]["name"]));
+            facts.add(format!(
+                "{name} reads settings from ConfigMap {}",
+                settings["configMapRef"]["name"]
+            ));
         }
     }
     facts.add(name);
@@ -79,7 +91,8 @@ fn add_object(facts: &mut Facts, source: &str, object: &Value) {
 
 fn documents(path: &Path) -> Vec<Value> {
     let text = read(path);
-    let all = serde_yaml_ng::Deserializer::from_str(&text).map(|document| Value::deserialize(document).unwrap());
+    let all = serde_yaml_ng::Deserializer::from_str(&text)
+        .map(|document| Value::deserialize(document).unwrap());
     all.filter(|document| !document.is_null()).collect()
 }
 

@@ -52,7 +52,12 @@ impl Facts {
     /// Fails if a released fact is gone or has a new constraint.
     pub fn assert_compatible(&self, subject: &str) {
         let broken = self.incompatibilities(&self.released(subject));
-        assert!(broken.is_empty(), "incompatible with {}:\n{}", list(subject).display(), broken.join("\n"));
+        assert!(
+            broken.is_empty(),
+            "incompatible with {}:\n{}",
+            list(subject).display(),
+            broken.join("\n")
+        );
     }
 
     /// Also fails if a fact was added.
@@ -60,12 +65,19 @@ impl Facts {
         let released = self.released(subject);
         let mut changes = self.incompatibilities(&released);
         changes.extend(self.0.difference(&released).map(|fact| format!("  added: {fact}")));
-        assert!(changes.is_empty(), "differs from {}:\n{}", list(subject).display(), changes.join("\n"));
+        assert!(
+            changes.is_empty(),
+            "differs from {}:\n{}",
+            list(subject).display(),
+            changes.join("\n")
+        );
     }
 
     fn incompatibilities(&self, released: &BTreeSet<String>) -> Vec<String> {
         let removed = released.difference(&self.0).filter(|fact| !fact.contains(CONSTRAINT));
-        let constrains_released = |fact: &&String| fact.split_once(CONSTRAINT).is_some_and(|(on, _)| released.contains(on));
+        let constrains_released = |fact: &&String| {
+            fact.split_once(CONSTRAINT).is_some_and(|(on, _)| released.contains(on))
+        };
         let tightened = self.0.difference(released).filter(constrains_released);
         let removed = removed.map(|fact| format!("  removed or renamed: {fact}"));
         removed.chain(tightened.map(|fact| format!("  new constraint: {fact}"))).collect()
@@ -75,8 +87,13 @@ impl Facts {
     fn released(&self, subject: &str) -> BTreeSet<String> {
         if std::env::var_os("GOLDEN_RECORD").is_some() {
             let before = std::fs::read_to_string(list(subject)).unwrap_or_default();
-            let all: BTreeSet<&str> = before.lines().chain(self.0.iter().map(String::as_str)).collect();
-            std::fs::write(list(subject), all.iter().map(|fact| format!("{fact}\n")).collect::<String>()).unwrap();
+            let all: BTreeSet<&str> =
+                before.lines().chain(self.0.iter().map(String::as_str)).collect();
+            std::fs::write(
+                list(subject),
+                all.iter().map(|fact| format!("{fact}\n")).collect::<String>(),
+            )
+            .unwrap();
         }
         released(subject)
     }
@@ -100,5 +117,8 @@ fn additions_are_free_but_removals_and_new_constraints_are_named() {
     let broken = |today: &[&str]| Facts(set(today)).incompatibilities(&released);
     assert_eq!(broken(&["size", "version", "zone", "zone ! required"]), [""; 0]);
     assert_eq!(broken(&["size", "release"]), ["  removed or renamed: version"]);
-    assert_eq!(broken(&["size", "size ! at most 7", "version"]), ["  new constraint: size ! at most 7"]);
+    assert_eq!(
+        broken(&["size", "size ! at most 7", "version"]),
+        ["  new constraint: size ! at most 7"]
+    );
 }

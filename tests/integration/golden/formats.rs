@@ -15,7 +15,11 @@ fn every_field_and_variant_survives_a_round_trip() {
     let samples = released("samples");
     let samples = samples.iter().map(|line| line.split_once(' ').unwrap());
     let lost: Vec<_> = samples.flat_map(|(format, json)| losses(format, format, json)).collect();
-    assert!(lost.is_empty(), "incompatible with tests/fixtures/released/samples.txt:\n{}", lost.join("\n"));
+    assert!(
+        lost.is_empty(),
+        "incompatible with tests/fixtures/released/samples.txt:\n{}",
+        lost.join("\n")
+    );
 }
 
 #[test]
@@ -23,9 +27,15 @@ fn files_written_by_the_release_open_whole() {
     let documents = files_below(&repository("tests/fixtures/format-1/documents"));
     let manifests = files_below(&repository("tests/fixtures/format-1/backups"));
     let mut lost = Vec::new();
-    for file in documents.iter().chain(&manifests).filter(|file| file.extension().unwrap() == "json") {
+    for file in
+        documents.iter().chain(&manifests).filter(|file| file.extension().unwrap() == "json")
+    {
         let name = file.file_name().unwrap().to_str().unwrap();
-        let format = if manifests.contains(file) { "backup-manifest" } else { name.split('.').next().unwrap() };
+        let format = if manifests.contains(file) {
+            "backup-manifest"
+        } else {
+            name.split('.').next().unwrap()
+        };
         lost.extend(losses(name, format, &read(file)));
     }
     assert!(lost.is_empty(), "incompatible with tests/fixtures/format-1:\n{}", lost.join("\n"));
@@ -55,7 +65,9 @@ fn losses(name: &str, format: &str, json: &str) -> Vec<String> {
         _ => panic!("{name}: unknown format {format}"),
     };
     match written {
-        Ok(written) => missing(&format!("{name} "), &serde_json::from_str(json).unwrap(), Some(&written)),
+        Ok(written) => {
+            missing(&format!("{name} "), &serde_json::from_str(json).unwrap(), Some(&written))
+        }
         Err(error) => vec![format!("  {name} cannot be read: {error}")],
     }
 }
@@ -67,12 +79,15 @@ fn round_trip<T: DeserializeOwned + Serialize>(json: &str) -> serde_json::Result
 /// The fields of `stored` that `written` lacks or has changed. New fields are fine.
 fn missing(path: &str, stored: &Value, written: Option<&Value>) -> Vec<String> {
     match (stored, written) {
-        (Value::Object(fields), Some(Value::Object(now))) => {
-            fields.iter().flat_map(|(name, field)| missing(&format!("{path}.{name}"), field, now.get(name))).collect()
-        }
-        (Value::Array(items), Some(Value::Array(now))) if items.len() == now.len() => {
-            items.iter().zip(now).flat_map(|(item, now)| missing(&format!("{path}[]"), item, Some(now))).collect()
-        }
+        (Value::Object(fields), Some(Value::Object(now))) => fields
+            .iter()
+            .flat_map(|(name, field)| missing(&format!("{path}.{name}"), field, now.get(name)))
+            .collect(),
+        (Value::Array(items), Some(Value::Array(now))) if items.len() == now.len() => items
+            .iter()
+            .zip(now)
+            .flat_map(|(item, now)| missing(&format!("{path}[]"), item, Some(now)))
+            .collect(),
         (_, Some(now)) if stored == now => Vec::new(),
         (_, Some(now)) => vec![format!("  changed: {path} from {stored} to {now}")],
         (_, None) => vec![format!("  removed or renamed: {path}")],

@@ -60,12 +60,18 @@ fn production_code(dir: &str) -> String {
     let root = repository(dir);
     for file in files_below(&root) {
         let name = file.strip_prefix(&root).unwrap().to_str().unwrap();
-        if !name.ends_with(".rs") || ["tests.rs", "testing.rs", "tests/"].iter().any(|test| name.contains(test)) {
+        if !name.ends_with(".rs")
+            || ["tests.rs", "testing.rs", "tests/"].iter().any(|test| name.contains(test))
+        {
             continue;
         }
         let text = read(&file);
         let lines = text.lines().take_while(|line| !line.ends_with("mod tests {"));
-        code.extend(lines.filter(|line| !line.trim_start().starts_with("//")).flat_map(|line| [line.trim(), " "]));
+        code.extend(
+            lines
+                .filter(|line| !line.trim_start().starts_with("//"))
+                .flat_map(|line| [line.trim(), " "]),
+        );
     }
     let emptied = code.split('{').map(|part| {
         let rest = part.trim_start_matches(|c: char| c.is_ascii_alphanumeric() || c == '_');

@@ -42,8 +42,20 @@ fn metrics() {
 
 fn every_metric() -> String {
     let (metrics, took) = (Metrics::default(), Duration::from_secs(1));
-    metrics.set_cluster("x", Some(GAUGES.iter().map(|&gauge| Sample { gauge, labels: Vec::new(), value: 1.0 }).collect()));
-    for outcome in [Outcome::Settled, Outcome::Step, Outcome::Waits, Outcome::Holds, Outcome::Conflict, Outcome::Error] {
+    metrics.set_cluster(
+        "x",
+        Some(
+            GAUGES.iter().map(|&gauge| Sample { gauge, labels: Vec::new(), value: 1.0 }).collect(),
+        ),
+    );
+    for outcome in [
+        Outcome::Settled,
+        Outcome::Step,
+        Outcome::Waits,
+        Outcome::Holds,
+        Outcome::Conflict,
+        Outcome::Error,
+    ] {
         metrics.pass("x", outcome, took, 1);
     }
     metrics.step("x", "x", "x");
@@ -88,10 +100,18 @@ fn status_of(port: u16, route: &str) -> String {
     let mut stream = loop {
         match TcpStream::connect(("127.0.0.1", port)) {
             Ok(stream) => break stream,
-            Err(error) => assert!(started.elapsed() < Duration::from_secs(60), "nothing listens for {route}: {error}"),
+            Err(error) => assert!(
+                started.elapsed() < Duration::from_secs(60),
+                "nothing listens for {route}: {error}"
+            ),
         }
         std::thread::sleep(Duration::from_millis(20));
     };
-    stream.write_all(format!("GET {route} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").as_bytes()).unwrap();
+    stream
+        .write_all(
+            format!("GET {route} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
+                .as_bytes(),
+        )
+        .unwrap();
     BufReader::new(stream).lines().next().unwrap().unwrap().split(' ').nth(1).unwrap().to_owned()
 }

@@ -58,7 +58,8 @@ fn the_static_pod_manifest_is_unchanged() {
     standalone["order"]["clientURL"] = "https://192.0.2.11:22379".into();
     standalone["template"] = 1.into();
     for (name, seat) in [("static-pod.yaml", seat), ("static-pod-standalone.yaml", standalone)] {
-        let (file, rendered) = (repository(&format!("tests/fixtures/released/{name}")), manifest(seat, "seed"));
+        let (file, rendered) =
+            (repository(&format!("tests/fixtures/released/{name}")), manifest(seat, "seed"));
         if std::env::var_os("GOLDEN_RECORD").is_some() && !file.exists() {
             std::fs::write(&file, &rendered).unwrap();
         }
@@ -69,8 +70,12 @@ fn the_static_pod_manifest_is_unchanged() {
 #[test]
 fn a_member_of_the_release_gets_the_manifest_that_it_has() {
     let fixture = |name: &str| read(&repository(&format!("tests/fixtures/format-1/{name}")));
-    let member: Value = serde_json::from_str(&fixture("documents/etcdmembers.member.json")).unwrap();
-    assert_eq!(pod(&manifest(member["spec"]["seat"].clone(), &fixture("agent/pod-seed"))), pod(&fixture("agent/manifest.yaml")));
+    let member: Value =
+        serde_json::from_str(&fixture("documents/etcdmembers.member.json")).unwrap();
+    assert_eq!(
+        pod(&manifest(member["spec"]["seat"].clone(), &fixture("agent/pod-seed"))),
+        pod(&fixture("agent/manifest.yaml"))
+    );
 }
 
 #[test]
@@ -82,11 +87,19 @@ fn etcd_flags_are_unchanged() {
         serde_json::from_value(order).unwrap()
     };
     let plain = order(json!({}));
-    let tuned = order(json!({"maxLearners": 1, "quotaBackendBytes": 1 << 30, "heartbeatMs": 200, "electionMs": 2000,
-        "maxRequestBytes": 1 << 21, "maxTxnOps": 256, "snapshotCount": 5000, "extraArgs": {"log-level": "warn"}}));
+    let tuned = order(
+        json!({"maxLearners": 1, "quotaBackendBytes": 1 << 30, "heartbeatMs": 200, "electionMs": 2000,
+        "maxRequestBytes": 1 << 21, "maxTxnOps": 256, "snapshotCount": 5000, "extraArgs": {"log-level": "warn"}}),
+    );
     let member = |id| {
         let peer_urls = vec![format!("https://192.0.2.{id}:2380")];
-        Member { id: MemberId(id), name: String::new(), peer_urls, client_urls: Vec::new(), is_learner: false }
+        Member {
+            id: MemberId(id),
+            name: String::new(),
+            peer_urls,
+            client_urls: Vec::new(),
+            is_learner: false,
+        }
     };
     let members = Members { cluster_id: ClusterId(1), members: vec![member(11), member(12)] };
     let mut facts = Facts::default();
@@ -98,7 +111,8 @@ fn etcd_flags_are_unchanged() {
         ("3.6.16", "join", &plain, Start::Join(&members, MemberId(11))),
         ("3.6.16", "bootstrap", &plain, Start::New("token")),
     ] {
-        let flags = flags(order, &paths(), EtcdVersion::of_state(version).unwrap(), &start).unwrap();
+        let flags =
+            flags(order, &paths(), EtcdVersion::of_state(version).unwrap(), &start).unwrap();
         flags.iter().for_each(|flag| facts.add(format!("{version} {case} {flag}")));
     }
     facts.assert_unchanged("etcd-flags");
@@ -106,7 +120,12 @@ fn etcd_flags_are_unchanged() {
 
 fn agent(host_root: &Path, allowed_image: &str) -> AgentArgs {
     let (namespace, allowed_image_prefixes) = ("kube-system".into(), vec![allowed_image.into()]);
-    AgentArgs { namespace, host_root: host_root.into(), allowed_image_prefixes, ..AgentArgs::default() }
+    AgentArgs {
+        namespace,
+        host_root: host_root.into(),
+        allowed_image_prefixes,
+        ..AgentArgs::default()
+    }
 }
 
 fn paths() -> Paths {
@@ -122,7 +141,8 @@ fn manifest(seat: Value, pod_seed: &str) -> String {
     std::fs::create_dir_all(&notes).unwrap();
     std::fs::write(notes.join("pod-seed"), pod_seed).unwrap();
     let args = agent(root.path(), seat["image"].as_str().unwrap().rsplit_once(':').unwrap().0);
-    write_manifest(&args, "kube-etcd", &serde_json::from_value(seat).unwrap(), None, Replace::No).unwrap();
+    write_manifest(&args, "kube-etcd", &serde_json::from_value(seat).unwrap(), None, Replace::No)
+        .unwrap();
     let manifest = read(&manifests.join("etcd-kube-etcd.yaml"));
     assert_eq!(read(&notes.join("manifest.yaml")), manifest, "the agent's copy");
     manifest

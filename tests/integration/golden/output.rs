@@ -27,17 +27,37 @@ fn pivot() {
     let in_phase = |phase: &str| json!({"pivot": {"phase": phase, "since": TIME}});
     for (case, status, args) in [
         ("complete", json!({}), ""),
-        ("blocked", json!({"pivot": {"phase": "Preflight", "since": TIME}, "reason": "PreflightFailed"}), ""),
+        (
+            "blocked",
+            json!({"pivot": {"phase": "Preflight", "since": TIME}, "reason": "PreflightFailed"}),
+            "",
+        ),
         ("refused", json!({"reason": "WrongNamespace"}), ""),
         ("timeout before boot is stopped", in_phase("Joining"), "--timeout=0"),
         ("timeout after boot is stopped", in_phase("RemovingBoot"), "--timeout=0"),
-        ("timeout without a controller", json!({"observedGeneration": 0, "pivot": null}), "--timeout=0"),
+        (
+            "timeout without a controller",
+            json!({"observedGeneration": 0, "pivot": null}),
+            "--timeout=0",
+        ),
         ("invalid size", json!({}), "--size=0"),
     ] {
-        observe(&mut facts, "pivot", case, api(status, false).command(&format!("pivot -o json {args}")), ENUMS);
+        observe(
+            &mut facts,
+            "pivot",
+            case,
+            api(status, false).command(&format!("pivot -o json {args}")),
+            ENUMS,
+        );
     }
     let hold_fails = api(in_phase("Joining"), true);
-    observe(&mut facts, "pivot", "timeout and the hold fails", hold_fails.command("pivot -o json --timeout=0"), ENUMS);
+    observe(
+        &mut facts,
+        "pivot",
+        "timeout and the hold fails",
+        hold_fails.command("pivot -o json --timeout=0"),
+        ENUMS,
+    );
     for code in [401, 403] {
         observe(
             &mut facts,
@@ -49,13 +69,21 @@ fn pivot() {
     }
 
     let joining = api(in_phase("Joining"), false);
-    let mut pivot = Running(joining.command("pivot -o json").stdout(Stdio::piped()).spawn().unwrap());
+    let mut pivot =
+        Running(joining.command("pivot -o json").stdout(Stdio::piped()).spawn().unwrap());
     let (mut stdout, mut printed) = (BufReader::new(pivot.0.stdout.take().unwrap()), String::new());
     // The signal handler is installed before the first line is printed.
     stdout.read_line(&mut printed).unwrap();
     kill_process(Pid::from_child(&pivot.0), Signal::INT).unwrap();
     stdout.read_to_string(&mut printed).unwrap();
-    record(&mut facts, "pivot", "SIGINT", pivot.0.wait().unwrap().code(), printed.as_bytes(), ENUMS);
+    record(
+        &mut facts,
+        "pivot",
+        "SIGINT",
+        pivot.0.wait().unwrap().code(),
+        printed.as_bytes(),
+        ENUMS,
+    );
     facts.assert_compatible("output-pivot");
 }
 
@@ -84,9 +112,18 @@ fn plugin() {
     }
     for (case, status) in [
         ("blocked", json!({"reason": "MemberDown"})),
-        ("pivoting", json!({"pivot": {"phase": "Joining", "since": TIME}, "conditions": [], "memberStates": []})),
+        (
+            "pivoting",
+            json!({"pivot": {"phase": "Joining", "since": TIME}, "conditions": [], "memberStates": []}),
+        ),
     ] {
-        observe(&mut facts, "ctl status", case, plugin_api(status).command("ctl status -o json"), ENUMS);
+        observe(
+            &mut facts,
+            "ctl status",
+            case,
+            plugin_api(status).command("ctl status -o json"),
+            ENUMS,
+        );
     }
     let no_lease = StubApi::start(|path, _| match path {
         "etcdclusters" => Ok(list(&[cluster(&json!({}))])),
@@ -94,7 +131,13 @@ fn plugin() {
         _ => Err(404),
     });
     for verb in ["ctl status", "ctl members"] {
-        observe(&mut facts, verb, "no controller", no_lease.command(&format!("{verb} -o json")), ENUMS);
+        observe(
+            &mut facts,
+            verb,
+            "no controller",
+            no_lease.command(&format!("{verb} -o json")),
+            ENUMS,
+        );
         observe(&mut facts, verb, "HTTP 403", StubApi::start(|_, _| Err(403)).command(verb), ENUMS);
     }
     facts.assert_compatible("output-plugin");
@@ -109,8 +152,17 @@ fn commands_on_a_node() {
     let mut facts = Facts::default();
     let mut run = |name: &str, case: &str, args: &str| {
         let mut command = binary::command(&format!("{name} {args}"));
-        command.current_dir(&dir).env("ETCD_OPERATOR_ROOT", root.path()).env("ETCD_OPERATOR_DATA_ROOT", root.path().join("data"));
-        observe(&mut facts, name, case, command, &["decision", "phase", "step", "takesOver", "stateReadable"]);
+        command
+            .current_dir(&dir)
+            .env("ETCD_OPERATOR_ROOT", root.path())
+            .env("ETCD_OPERATOR_DATA_ROOT", root.path().join("data"));
+        observe(
+            &mut facts,
+            name,
+            case,
+            command,
+            &["decision", "phase", "step", "takesOver", "stateReadable"],
+        );
     };
     let self_check = "--self-check --dir=. --data=. --probe-port=1";
     run("keeper", "no data directory", self_check);
@@ -126,7 +178,8 @@ fn commands_on_a_node() {
     write(&dir.join("state.json"), &json!({"format": 1, "phase": "Waiting"}));
     run("recover status", "no recovery", "-o json");
     run("recover resume", "no recovery", "");
-    let recovery = json!({"id": "r", "lineage": 2, "step": "Switching", "message": "m", "moved": true});
+    let recovery =
+        json!({"id": "r", "lineage": 2, "step": "Switching", "message": "m", "moved": true});
     write(&dir.join("state.json"), &json!({"format": 1, "phase": "Running", "recovery": recovery}));
     run("recover status", "recovering", "-o json");
     run("recover inspect", "this node", "-o json");
@@ -168,10 +221,18 @@ fn observe(facts: &mut Facts, name: &str, case: &str, mut command: Command, enum
     record(facts, name, case, output.status.code(), &output.stdout, enums);
 }
 
-fn record(facts: &mut Facts, name: &str, case: &str, code: Option<i32>, stdout: &[u8], enums: &[&str]) {
+fn record(
+    facts: &mut Facts,
+    name: &str,
+    case: &str,
+    code: Option<i32>,
+    stdout: &[u8],
+    enums: &[&str],
+) {
     facts.add(format!("{name} ({case}) exits with {}", code.unwrap()));
     for document in serde_json::Deserializer::from_slice(stdout).into_iter::<Value>() {
-        let document = document.unwrap_or_else(|error| panic!("{name} ({case}) does not print JSON: {error}"));
+        let document =
+            document.unwrap_or_else(|error| panic!("{name} ({case}) does not print JSON: {error}"));
         facts.add_shape(&format!("{name} $"), &document, enums);
     }
 }
@@ -195,13 +256,21 @@ fn cluster(changes: &Value) -> Value {
         json!({"id": node, "name": node, "node": node, "role": role, "healthy": true, "message": "m", "leader": node == "cp1",
             "version": "3.6.16", "dbSizeMib": 1, "lastDefragmentationTime": "2200-01-01T00:00:00Z", "lastTransitionTime": TIME})
     };
-    let roles = [("cp1", "Voter"), ("cp2", "Voter"), ("cp3", "Voter"), ("cp4", "Learner"), ("cp5", "Boot"), ("cp6", "Foreign")];
+    let roles = [
+        ("cp1", "Voter"),
+        ("cp2", "Voter"),
+        ("cp3", "Voter"),
+        ("cp4", "Learner"),
+        ("cp5", "Boot"),
+        ("cp6", "Foreign"),
+    ];
     let mut status = json!({"observedGeneration": 1, "phase": "Running", "size": 3, "currentVersion": "3.6.16",
         "members": {"ready": ["cp1-1"], "unready": ["cp2-1"]}, "memberStates": roles.map(member),
         "pivot": {"phase": "Complete", "since": TIME, "bootRemoved": TIME},
         "conditions": [{"type": "Ready", "status": "True", "reason": "AsWanted", "lastTransitionTime": TIME}]});
     status.as_object_mut().unwrap().extend(changes.as_object().unwrap().clone());
-    let spec = json!({"size": 3, "selfHosted": {"bootMemberClientEndpoint": "https://192.0.2.11:12379"}});
+    let spec =
+        json!({"size": 3, "selfHosted": {"bootMemberClientEndpoint": "https://192.0.2.11:12379"}});
     object("EtcdCluster", "kube-etcd", spec, status)
 }
 
@@ -213,11 +282,16 @@ fn backups() -> [Value; 4] {
     };
     let copy = json!({"node": "cp1", "path": "/b.db.zst", "time": TIME, "etcdVersion": "3.6.16", "clusterID": "c", "revision": 1,
         "bytes": 1, "dbBytes": 1, "sha256": "0", "kept": 1, "notCleared": "m"});
-    let drill = json!({"id": "d", "path": "/b.db.zst", "node": "cp1", "began": TIME, "succeeded": false});
+    let drill =
+        json!({"id": "d", "path": "/b.db.zst", "node": "cp1", "began": TIME, "succeeded": false});
     let taken = json!({"succeeded": true, "reason": "Verified", "lastSuccessDate": TIME, "newest": [copy], "drill": drill});
     [
         backup("node", json!({}), taken),
-        backup("s3", json!({"storageType": "S3", "backupPolicy": {"schedule": "0 3 * * *"}}), json!({"reason": "StoreDenied"})),
+        backup(
+            "s3",
+            json!({"storageType": "S3", "backupPolicy": {"schedule": "0 3 * * *"}}),
+            json!({"reason": "StoreDenied"}),
+        ),
         backup(
             "abs",
             json!({"storageType": "ABS", "backupPolicy": {"backupIntervalInSecond": 60}}),
@@ -237,12 +311,18 @@ fn plugin_api(status: Value) -> StubApi {
         "etcdclusters/kube-etcd" => Ok(cluster(&status)),
         "etcdmembers" => Ok(list(std::slice::from_ref(&member))),
         "etcdbackups" if body.is_empty() => Ok(list(&backups())),
-        "etcdbackups" | "etcdrestores" if !body.is_empty() => Ok(serde_json::from_str(body).unwrap()),
+        "etcdbackups" | "etcdrestores" if !body.is_empty() => {
+            Ok(serde_json::from_str(body).unwrap())
+        }
         _ if path.starts_with("etcdrestores/") => Err(500),
         "events" => Ok(list(&[])),
-        "leases/etcd-operator" => Ok(json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": {},
-            "spec": {"holderIdentity": "a", "leaseDurationSeconds": 600, "renewTime": format!("{:.6}", jiff::Timestamp::now())}})),
-        "pods/a:23791/proxy/metrics" => Ok(r#"etcd_operator_member_lag_entries{cluster="kube-etcd",node="cp1"} 7"#.into()),
+        "leases/etcd-operator" => {
+            Ok(json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": {},
+            "spec": {"holderIdentity": "a", "leaseDurationSeconds": 600, "renewTime": format!("{:.6}", jiff::Timestamp::now())}}))
+        }
+        "pods/a:23791/proxy/metrics" => {
+            Ok(r#"etcd_operator_member_lag_entries{cluster="kube-etcd",node="cp1"} 7"#.into())
+        }
         _ => backups()
             .into_iter()
             .find(|backup| path.strip_prefix("etcdbackups/") == backup["metadata"]["name"].as_str())

@@ -14,13 +14,21 @@ fn reasons() {
     let mut facts = Facts::default();
     HoldReason::VARIANTS.iter().for_each(|reason| facts.add(format!("cluster-blocked {reason}")));
     WaitFor::VARIANTS.iter().for_each(|reason| facts.add(format!("cluster-waiting {reason}")));
-    etcd_operator_api::condition::Reason::ALL.iter().for_each(|reason| facts.add(format!("condition {}", reason.as_str())));
+    etcd_operator_api::condition::Reason::ALL
+        .iter()
+        .for_each(|reason| facts.add(format!("condition {}", reason.as_str())));
     KeeperReason::VARIANTS.iter().for_each(|reason| facts.add(format!("keeper {reason}")));
-    etcd_operator_agent::Reason::ALL.iter().for_each(|reason| facts.add(format!("agent {}", reason.word())));
+    etcd_operator_agent::Reason::ALL
+        .iter()
+        .for_each(|reason| facts.add(format!("agent {}", reason.word())));
     BackupReason::ALL.iter().for_each(|reason| facts.add(format!("backup {reason}")));
-    etcd_operator_backup::Reason::ALL.iter().for_each(|reason| facts.add(format!("backup {}", reason.word())));
+    etcd_operator_backup::Reason::ALL
+        .iter()
+        .for_each(|reason| facts.add(format!("backup {}", reason.word())));
     RestoreReason::ALL.iter().for_each(|reason| facts.add(format!("restore {reason}")));
-    CommandStep::ALL.iter().for_each(|step| facts.add(format!("boot-command-annotation {}", step.as_str())));
+    CommandStep::ALL
+        .iter()
+        .for_each(|step| facts.add(format!("boot-command-annotation {}", step.as_str())));
     // `keeper --self-check` prints the Debug form; `output.rs` checks that on the binary.
     for decision in [
         Decision::Start,
@@ -35,7 +43,9 @@ fn reasons() {
     ] {
         facts.add(format!("self-check-decision {:?}", decision(KeeperReason::Listed)));
     }
-    KeeperReason::VARIANTS.iter().for_each(|&reason| facts.add(format!("self-check-decision {:?}", Decision::Wait(reason))));
+    KeeperReason::VARIANTS
+        .iter()
+        .for_each(|&reason| facts.add(format!("self-check-decision {:?}", Decision::Wait(reason))));
     facts.assert_compatible("reasons");
 }
 

@@ -10,19 +10,31 @@ fn what_any_usual_ca_signs_passes_strict_verification() {
     for (generate, subject) in [
         ("openssl genrsa -traditional -out ca.key 2048", "/CN=etcd-ca"),
         ("openssl ecparam -genkey -name prime256v1 -out ca.key", "/DC=com/DC=example/CN=etcd-ca"),
-        ("openssl ecparam -genkey -name secp384r1 -out ca.key", "/O=Größe/OU=a/OU=b+L=c/CN=etcd-ca/emailAddress=ca@example.com"),
+        (
+            "openssl ecparam -genkey -name secp384r1 -out ca.key",
+            "/O=Größe/OU=a/OU=b+L=c/CN=etcd-ca/emailAddress=ca@example.com",
+        ),
         ("openssl genpkey -algorithm ed25519 -out ca.key", "/O=Example"),
     ] {
-        let request = format!("openssl req -x509 -key ca.key -utf8 -subj '{subject}' -addext keyUsage=keyCertSign -out ca.crt");
-        let windows = r"{ openssl x509 -in ca.crt -text; cat ca.key; } | sed 's/$/\r/' > windows.pem";
+        let request = format!(
+            "openssl req -x509 -key ca.key -utf8 -subj '{subject}' -addext keyUsage=keyCertSign -out ca.crt"
+        );
+        let windows =
+            r"{ openssl x509 -in ca.crt -text; cat ca.key; } | sed 's/$/\r/' > windows.pem";
         shell.run(&format!("{generate}; {request}; {windows}")).ok();
         let read = |name: &str| std::fs::read_to_string(shell.path(name)).unwrap();
         for (cert, key) in [("ca.crt", "ca.key"), ("windows.pem", "windows.pem")] {
             let ca = Ca::from_pem("the Secret", read(cert), read(key)).unwrap();
-            assert_eq!(ca.pem(), read("ca.crt"), "the agents get the plain certificate, and never the key");
+            assert_eq!(
+                ca.pem(),
+                read("ca.crt"),
+                "the agents get the plain certificate, and never the key"
+            );
             let (leaf, _) = ca.client("client", etcd_operator_client::clock::now_ms()).unwrap();
             std::fs::write(shell.path("leaf.crt"), leaf).unwrap();
-            shell.run("openssl verify -x509_strict -purpose sslclient -CAfile ca.crt leaf.crt").ok();
+            shell
+                .run("openssl verify -x509_strict -purpose sslclient -CAfile ca.crt leaf.crt")
+                .ok();
         }
     }
 }

@@ -20,7 +20,8 @@ const CASES: usize = 150;
 const REPOSITORY: &str = "registry.example/etcd";
 
 /// Words that YAML 1.1 reads as something other than a string.
-const NOT_STRINGS: &str = "y|n|yes|no|on|off|true|null|0[0-7]{1,3}|0x1f|0o17|0b11|1_000|1e3|2026-12-25";
+const NOT_STRINGS: &str =
+    "y|n|yes|no|on|off|true|null|0[0-7]{1,3}|0x1f|0o17|0b11|1_000|1e3|2026-12-25";
 
 fn word() -> impl Strategy<Value = String> {
     prop_oneof![3 => NOT_STRINGS, 2 => "Y|No|ON|NULL|1[.]0|1[.]e3", 3 => "[a-zA-Z0-9._-]{1,8}"]
@@ -32,7 +33,8 @@ fn key() -> impl Strategy<Value = String> {
 }
 
 fn text() -> impl Strategy<Value = String> {
-    let odd = "[ \t\n\r:#&*!|>'\"%@`~<=,{}\\[\\]\\\\a0\u{a0}\u{2028}\u{feff}\u{fffe}\u{ffff}😀-]{0,12}";
+    let odd =
+        "[ \t\n\r:#&*!|>'\"%@`~<=,{}\\[\\]\\\\a0\u{a0}\u{2028}\u{feff}\u{fffe}\u{ffff}😀-]{0,12}";
     prop_oneof![word(), odd, "12:30:45|~|[.]inf|---|<<", "\\PC{0,20}"]
 }
 
@@ -41,14 +43,19 @@ fn resources() -> impl Strategy<Value = BTreeMap<String, String>> {
     let memory = "[0-9]{1,3}([.][0-9]{0,2})?(Mi|Gi|M|G|e9|m|Ei|P|MB)";
     let both = (proptest::option::of(cpu), proptest::option::of(memory));
     both.prop_map(|(cpu, memory)| {
-        [("cpu", cpu), ("memory", memory)].into_iter().filter_map(|(k, v)| Some((k.into(), v?))).collect()
+        [("cpu", cpu), ("memory", memory)]
+            .into_iter()
+            .filter_map(|(k, v)| Some((k.into(), v?)))
+            .collect()
     })
 }
 
 /// The name of an EtcdCluster, and its pod.
 fn case() -> impl Strategy<Value = (String, Pod)> {
-    let name = prop_oneof!["y|no|on|null|007|0x1f|1e3|2026-12-25", "[a-z0-9]([a-z0-9-]{0,38}[a-z0-9])?"];
-    let pod = (btree_map(key(), word(), 0..3), btree_map(key(), text(), 0..3), resources(), resources());
+    let name =
+        prop_oneof!["y|no|on|null|007|0x1f|1e3|2026-12-25", "[a-z0-9]([a-z0-9-]{0,38}[a-z0-9])?"];
+    let pod =
+        (btree_map(key(), word(), 0..3), btree_map(key(), text(), 0..3), resources(), resources());
     let image = format!("{REPOSITORY}:v3.6.16");
     (
         name,
@@ -67,12 +74,19 @@ fn case() -> impl Strategy<Value = (String, Pod)> {
 fn manifest(cluster: &str, pod: &Pod) -> String {
     let root = tempfile::tempdir().unwrap();
     let (namespace, allowed_image_prefixes) = ("kube-system".into(), vec![REPOSITORY.into()]);
-    let args = AgentArgs { namespace, host_root: root.path().into(), allowed_image_prefixes, ..AgentArgs::default() };
+    let args = AgentArgs {
+        namespace,
+        host_root: root.path().into(),
+        allowed_image_prefixes,
+        ..AgentArgs::default()
+    };
     std::fs::create_dir_all(args.static_pods()).unwrap();
     let order = json!({"sequence": 1, "run": "Run", "memberName": "cp1-1", "metricsPort": 2381, "clientHttpPort": 2382,
         "peerURL": "https://192.0.2.11:2380", "clientURL": "https://192.0.2.11:2379"});
-    let seat =
-        Seat { pod: pod.clone(), ..serde_json::from_value(json!({"image": "", "probePort": 2383, "order": order})).unwrap() };
+    let seat = Seat {
+        pod: pod.clone(),
+        ..serde_json::from_value(json!({"image": "", "probePort": 2383, "order": order})).unwrap()
+    };
     assert!(write_manifest(&args, cluster, &seat, None, Replace::No).unwrap());
     std::fs::remove_dir_all(args.reach(Path::new("/var"))).unwrap();
     assert!(!write_manifest(&args, cluster, &seat, None, Replace::No).unwrap(), "{pod:?}");
@@ -82,24 +96,31 @@ fn manifest(cluster: &str, pod: &Pod) -> String {
 #[test]
 fn an_accepted_pod_is_valid_and_its_text_stays_text() {
     let seed = std::env::var("TEST_SEED").map_or(1, |seed| seed.parse().unwrap());
-    let mut runner = TestRunner::new(Config { rng_seed: RngSeed::Fixed(seed), ..Config::default() });
-    let generated = std::iter::repeat_with(|| case().new_tree(&mut runner).unwrap().current()).take(CASES * 100);
-    let accepted: Vec<_> = generated.filter(|(_, pod)| check_pod(pod).is_ok()).take(CASES).collect();
+    let mut runner =
+        TestRunner::new(Config { rng_seed: RngSeed::Fixed(seed), ..Config::default() });
+    let generated = std::iter::repeat_with(|| case().new_tree(&mut runner).unwrap().current())
+        .take(CASES * 100);
+    let accepted: Vec<_> =
+        generated.filter(|(_, pod)| check_pod(pod).is_ok()).take(CASES).collect();
     assert_eq!(accepted.len(), CASES, "seed {seed}");
 
     let cluster = Cluster::empty();
     cluster.run("kubectl create serviceaccount default -n kube-system; mkdir pods").ok();
     for (number, (name, pod)) in accepted.iter().enumerate() {
-        std::fs::write(cluster.shell.path(&format!("pods/{number:03}.yaml")), manifest(name, pod)).unwrap();
+        std::fs::write(cluster.shell.path(&format!("pods/{number:03}.yaml")), manifest(name, pod))
+            .unwrap();
     }
     let output = cluster.run("kubectl create --dry-run=server -f pods -o json").ok();
-    let read: Vec<Value> = serde_json::Deserializer::from_str(&output).into_iter().map(Result::unwrap).collect();
+    let read: Vec<Value> =
+        serde_json::Deserializer::from_str(&output).into_iter().map(Result::unwrap).collect();
     assert_eq!(read.len(), CASES);
     for ((name, pod), read) in accepted.iter().zip(&read) {
         let metadata = &read["metadata"];
         assert_eq!(metadata["labels"]["etcd.database.coreos.com/cluster"], *name, "seed {seed}");
         for (field, wanted) in [("labels", &pod.labels), ("annotations", &pod.annotations)] {
-            wanted.iter().for_each(|(key, value)| assert_eq!(metadata[field][key], *value, "seed {seed}: {pod:?}"));
+            wanted.iter().for_each(|(key, value)| {
+                assert_eq!(metadata[field][key], *value, "seed {seed}: {pod:?}")
+            });
         }
     }
 }

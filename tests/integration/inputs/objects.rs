@@ -12,7 +12,9 @@ struct Controller(Child);
 impl Controller {
     fn start(cluster: &Cluster) -> Self {
         let mut command = Command::new(env!("CARGO_BIN_EXE_etcd-operator"));
-        command.args(["controller", "--holder", "only", "--metrics-address", "off"]).env("RUST_LOG", "error");
+        command
+            .args(["controller", "--holder", "only", "--metrics-address", "off"])
+            .env("RUST_LOG", "error");
         Self(command.env("KUBECONFIG", cluster.shell.path("api/admin.kubeconfig")).spawn().unwrap())
     }
 }
@@ -38,7 +40,11 @@ fn object(kind: &str, place: &str, spec: Value) -> Value {
 /// Boot etcd is at a port of this test on which nothing listens.
 fn datastore() -> Value {
     let boot = format!("https://127.0.0.1:{}", crate::ports::reserve(1));
-    object("EtcdCluster", "kube-system/kube-etcd", json!({"selfHosted": {"bootMemberClientEndpoint": boot}}))
+    object(
+        "EtcdCluster",
+        "kube-system/kube-etcd",
+        json!({"selfHosted": {"bootMemberClientEndpoint": boot}}),
+    )
 }
 
 fn create(cluster: &Cluster, flags: &str, object: &str) -> crate::install::harness::Run {
@@ -62,9 +68,13 @@ fn wait_for_reason(cluster: &Cluster, object: &str, reason: &str) {
 #[test]
 fn an_object_that_cannot_be_read_affects_only_itself() {
     let cluster = with_crds();
-    let deep =
-        |object: Value| object.to_string().replace(r#""DEEP""#, &format!("{}1{}", r#"{"a":"#.repeat(300), "}".repeat(300)));
-    create(&cluster, "", &deep(object("EtcdCluster", "default/deep", json!({"backup": "DEEP"})))).ok();
+    let deep = |object: Value| {
+        object
+            .to_string()
+            .replace(r#""DEEP""#, &format!("{}1{}", r#"{"a":"#.repeat(300), "}".repeat(300)))
+    };
+    create(&cluster, "", &deep(object("EtcdCluster", "default/deep", json!({"backup": "DEEP"}))))
+        .ok();
     let mut own = datastore();
     own["spec"]["pod"] = json!({"affinity": "DEEP"});
     create(&cluster, "", &deep(own)).ok();
@@ -72,13 +82,20 @@ fn an_object_that_cannot_be_read_affects_only_itself() {
     for (kind, field, spec) in [
         ("EtcdBackup", "storageType", json!({"clusterName": "kube-etcd", "storageType": "Tape"})),
         ("EtcdMember", "role", json!({"clusterName": "other", "nodeName": "cp1", "role": "Tape"})),
-        ("EtcdRestore", "backupStorageType", json!({"etcdCluster": {"name": "other"}, "backupStorageType": "Tape"})),
+        (
+            "EtcdRestore",
+            "backupStorageType",
+            json!({"etcdCluster": {"name": "other"}, "backupStorageType": "Tape"}),
+        ),
     ] {
         let schema = "/spec/versions/0/schema/openAPIV3Schema/properties/spec";
         let patch = json!([{"op": "add", "path": format!("{schema}/properties/{field}/enum/-"), "value": "Tape"},
             {"op": "add", "path": format!("{schema}/x-kubernetes-validations"), "value": []}]);
         cluster
-            .run(&format!("kubectl patch crd {}s.etcd.database.coreos.com --type=json -p '{patch}'", kind.to_lowercase()))
+            .run(&format!(
+                "kubectl patch crd {}s.etcd.database.coreos.com --type=json -p '{patch}'",
+                kind.to_lowercase()
+            ))
             .ok();
         let later = object(kind, "kube-system/later", spec);
         cluster.run(&format!("for _ in {{1..60}}; do kubectl create -f - <<< '{later}' && exit; sleep 1; done; false")).ok();
@@ -95,7 +112,11 @@ fn an_object_that_cannot_be_read_affects_only_itself() {
     let stored = cluster.run("kubectl get etcd -A -o jsonpath='{.items[*].spec}'").ok();
     assert_eq!(stored.matches(r#"{"a":"#).count(), 600, "writing a status must not cut the spec");
     let status = cluster.run("etcd-operator ctl status");
-    assert!(status.stdout.contains("CaSecretUnusable") && status.stderr.contains("skipping EtcdBackup later"), "{status:?}");
+    assert!(
+        status.stdout.contains("CaSecretUnusable")
+            && status.stderr.contains("skipping EtcdBackup later"),
+        "{status:?}"
+    );
 }
 
 #[test]
@@ -123,23 +144,37 @@ fn a_ca_from_windows_is_used_a_corrected_schedule_counts_and_messages_are_escape
     cluster.run(&format!("kubectl patch -n kube-system etcd kube-etcd --subresource=status --type=merge -p '{message}'")).ok();
     for command in ["status", "status -o json"] {
         let shown = cluster.run(&format!("etcd-operator ctl {command}")).stdout;
-        assert!(shown.contains(r"a\u001b[2J\u009b2J") && !shown.contains(['\u{1b}', '\u{9b}']), "{shown}");
+        assert!(
+            shown.contains(r"a\u001b[2J\u009b2J") && !shown.contains(['\u{1b}', '\u{9b}']),
+            "{shown}"
+        );
     }
 }
 
 #[test]
 fn the_schemas_accept_what_the_users_own_tools_do() {
     let cluster = with_crds();
-    let try_create =
-        |kind: &str, spec: Value| create(&cluster, "--dry-run=server -o json", &object(kind, "kube-system/x", spec).to_string());
-    let quota = |quota: Value| try_create("EtcdCluster", json!({"etcd": {"quotaBackendBytes": quota}}));
-    for (given, bytes) in
-        [(json!("8Gi"), 8 << 30), (json!("4G"), 4_000_000_000), (json!("1.5Gi"), 3 << 29), (json!(16_i64 << 30), 16 << 30)]
-    {
-        let read: etcd_operator_api::EtcdCluster = serde_json::from_str(&quota(given).ok()).unwrap();
+    let try_create = |kind: &str, spec: Value| {
+        create(
+            &cluster,
+            "--dry-run=server -o json",
+            &object(kind, "kube-system/x", spec).to_string(),
+        )
+    };
+    let quota =
+        |quota: Value| try_create("EtcdCluster", json!({"etcd": {"quotaBackendBytes": quota}}));
+    for (given, bytes) in [
+        (json!("8Gi"), 8 << 30),
+        (json!("4G"), 4_000_000_000),
+        (json!("1.5Gi"), 3 << 29),
+        (json!(16_i64 << 30), 16 << 30),
+    ] {
+        let read: etcd_operator_api::EtcdCluster =
+            serde_json::from_str(&quota(given).ok()).unwrap();
         assert_eq!(read.spec.etcd.unwrap().quota_backend_bytes, Some(bytes));
     }
-    for bad in [json!("1G"), json!("17Gi"), json!("8GB"), json!("-8Gi"), json!((16_i64 << 30) + 1)] {
+    for bad in [json!("1G"), json!("17Gi"), json!("8GB"), json!("-8Gi"), json!((16_i64 << 30) + 1)]
+    {
         quota(bad).fails(1, &["spec.etcd.quotaBackendBytes: must be 1Gi"]);
     }
 
@@ -152,10 +187,24 @@ fn the_schemas_accept_what_the_users_own_tools_do() {
     with_http["etcd"] = json!({"clientHTTP": true});
     try_create("EtcdCluster", with_http).fails(1, &["spec.etcd.clientHTTP: not allowed"]);
 
-    let s3 = |s3: Value| try_create("EtcdBackup", json!({"clusterName": "c", "storageType": "S3", "s3": s3}));
-    for (path, meant) in [("b/etcd/", "b/etcd"), ("s3://b/", "b"), ("b/etcd.2026-12-25_03:00:00", "b/etcd.2026-12-25_03:00:00")] {
+    let s3 = |s3: Value| {
+        try_create("EtcdBackup", json!({"clusterName": "c", "storageType": "S3", "s3": s3}))
+    };
+    for (path, meant) in [
+        ("b/etcd/", "b/etcd"),
+        ("s3://b/", "b"),
+        ("b/etcd.2026-12-25_03:00:00", "b/etcd.2026-12-25_03:00:00"),
+    ] {
         let read = s3(json!({"path": path, "endpoint": "https://s3.example:9000/"})).ok();
-        assert_eq!(serde_json::from_str::<etcd_operator_api::EtcdBackup>(&read).unwrap().spec.bucket().unwrap().path(), meant);
+        assert_eq!(
+            serde_json::from_str::<etcd_operator_api::EtcdBackup>(&read)
+                .unwrap()
+                .spec
+                .bucket()
+                .unwrap()
+                .path(),
+            meant
+        );
     }
     for path in ["/b", "b//c", "b/../c", "b/c\n"] {
         s3(json!({"path": path})).fails(1, &["spec.s3.path: must be"]);

@@ -39,7 +39,8 @@ fn every_usual_form_becomes_the_one_that_the_controller_reads() {
             cat ca.key ca.crt > both.pem
             cat other.crt ca.crt > bundle.crt";
         shell.run(&format!("{generate}\n{forms}")).ok();
-        let (cert, public_key) = (read(&shell, "ca.crt"), shell.run("openssl pkey -in ca.key -pubout").ok());
+        let (cert, public_key) =
+            (read(&shell, "ca.crt"), shell.run("openssl pkey -in ca.key -pubout").ok());
         for (flags, expected) in [
             ("ca.crt --ca-key ca.key", cert.clone()),
             ("text.crt --ca-key pkcs8.key", cert.clone()),
@@ -52,10 +53,16 @@ fn every_usual_form_becomes_the_one_that_the_controller_reads() {
             ("/dev/stdin --ca-key /dev/stdin < <(cat both.pem)", cert.clone()),
             ("bundle.crt --ca-key ca.key", cert.clone() + &read(&shell, "other.crt")),
         ] {
-            let (cert, key) = pair(&objects(&render(&shell, &format!("--ca-cert {flags}")).ok())["Secret etcd-ca"]);
+            let (cert, key) = pair(
+                &objects(&render(&shell, &format!("--ca-cert {flags}")).ok())["Secret etcd-ca"],
+            );
             assert_eq!(cert, expected, "{generate}: {flags}");
             etcd_operator_pki::Ca::from_pem("the Secret", &cert, &key).map(drop).unwrap();
-            assert_eq!(shell.run(&format!("openssl pkey -pubout <<< '{key}'")).ok(), public_key, "{generate}: {flags}");
+            assert_eq!(
+                shell.run(&format!("openssl pkey -pubout <<< '{key}'")).ok(),
+                public_key,
+                "{generate}: {flags}"
+            );
         }
     }
 }

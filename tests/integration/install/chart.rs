@@ -11,8 +11,9 @@ const SERVER: &str = "https://192.0.2.1:6443";
 type Objects = BTreeMap<String, Value>;
 
 fn command(shell: &Shell, flags: &str) -> Objects {
-    let line =
-        format!("etcd-operator install --dry-run=client -o yaml --api-server {SERVER} --ca-cert ca.crt --ca-key ca.key {flags}");
+    let line = format!(
+        "etcd-operator install --dry-run=client -o yaml --api-server {SERVER} --ca-cert ca.crt --ca-key ca.key {flags}"
+    );
     let mut objects = objects(&shell.run(&line).ok());
     // The chart and the kustomization leave the CA's Secret to the user.
     objects.retain(|_, object| object["kind"] != "Secret");
@@ -20,14 +21,18 @@ fn command(shell: &Shell, flags: &str) -> Objects {
 }
 
 fn template(shell: &Shell, flags: &str) -> Run {
-    shell.run(&format!("helm template op {ROOT}/deploy/chart --set 'apiServers={{{SERVER}}}' {flags}"))
+    shell.run(&format!(
+        "helm template op {ROOT}/deploy/chart --set 'apiServers={{{SERVER}}}' {flags}"
+    ))
 }
 
 /// The chart's objects, without the annotation that only Helm needs.
 fn chart(shell: &Shell, flags: &str) -> Objects {
     let mut objects = objects(&template(shell, flags).ok());
     for object in objects.values_mut() {
-        if object["metadata"].get("annotations") == Some(&json!({"helm.sh/resource-policy": "keep"})) {
+        if object["metadata"].get("annotations")
+            == Some(&json!({"helm.sh/resource-policy": "keep"}))
+        {
             object["metadata"].as_object_mut().unwrap().remove("annotations");
         }
     }
@@ -37,7 +42,9 @@ fn chart(shell: &Shell, flags: &str) -> Objects {
 /// kustomize does not know that admission policies are cluster-scoped. The API server drops the namespace that it gives them.
 fn kustomization(shell: &Shell, line: &str) -> Objects {
     let mut objects = objects(&shell.run(line).ok());
-    for (_, policy) in objects.iter_mut().filter(|(key, _)| key.starts_with("ValidatingAdmissionPolicy")) {
+    for (_, policy) in
+        objects.iter_mut().filter(|(key, _)| key.starts_with("ValidatingAdmissionPolicy"))
+    {
         policy["metadata"].as_object_mut().unwrap().remove("namespace");
     }
     objects
@@ -46,7 +53,9 @@ fn kustomization(shell: &Shell, line: &str) -> Objects {
 /// A kustomization also leaves the settings to the user.
 fn without_settings(mut objects: Objects) -> Objects {
     objects.retain(|_, object| object["kind"] != "ConfigMap");
-    for metadata in objects.values_mut().filter_map(|object| object.pointer_mut("/spec/template/metadata")) {
+    for metadata in
+        objects.values_mut().filter_map(|object| object.pointer_mut("/spec/template/metadata"))
+    {
         metadata.as_object_mut().unwrap().remove("annotations").unwrap();
     }
     objects
@@ -67,7 +76,10 @@ fn command_chart_and_kustomization_are_equal_with_the_defaults() {
     let version = env!("CARGO_PKG_VERSION");
     let command = command(&shell, &format!("--image etcd-operator:v{version}"));
     assert_same(&command, &chart(&shell, "-n kube-system --set image.repository=etcd-operator"));
-    assert_same(&without_settings(command), &kustomization(&shell, &format!("kubectl kustomize {ROOT}/deploy")));
+    assert_same(
+        &without_settings(command),
+        &kustomization(&shell, &format!("kubectl kustomize {ROOT}/deploy")),
+    );
 }
 
 #[test]
@@ -81,7 +93,10 @@ fn command_chart_and_kustomization_are_equal_with_changed_values() {
         --static-pod-path /etc/pods --data-root /mnt/etcd --operator-root /mnt/operator --boot-data /mnt/boot";
     let mut command = command(&shell, &format!("--image {IMAGE} {flags}"));
     // Helm cannot own the namespace of its release.
-    assert_eq!(command.remove("Namespace etcd-system").unwrap()["metadata"]["labels"]["etcd.database.coreos.com/protected"], "");
+    assert_eq!(
+        command.remove("Namespace etcd-system").unwrap()["metadata"]["labels"]["etcd.database.coreos.com/protected"],
+        ""
+    );
 
     let values = json!({
         "image": {"repository": "registry.example/etcd-operator", "tag": "v1"}, "imagePullSecrets": [{"name": "pull"}],
@@ -119,14 +134,31 @@ fn the_chart_refuses_bad_values_and_ships_the_monitoring_files() {
     }
 
     let all = "monitoring.podMonitor.enabled=true,monitoring.rules.enabled=true,monitoring.dashboard.enabled=true";
-    let objects = chart(&shell, &format!("--set image.repository=operator,agent.resources.limits.memory=1Gi,{all}"));
-    let file = |name: &str| std::fs::read_to_string(format!("{ROOT}/deploy/monitoring/{name}")).unwrap();
-    assert_eq!(objects["PrometheusRule etcd-operator"]["spec"], serde_yaml_ng::from_str::<Value>(&file("rules.yaml")).unwrap());
-    assert_eq!(objects["ConfigMap etcd-operator-dashboard"]["data"]["etcd-operator.json"], file("dashboard.json"));
+    let objects = chart(
+        &shell,
+        &format!("--set image.repository=operator,agent.resources.limits.memory=1Gi,{all}"),
+    );
+    let file =
+        |name: &str| std::fs::read_to_string(format!("{ROOT}/deploy/monitoring/{name}")).unwrap();
+    assert_eq!(
+        objects["PrometheusRule etcd-operator"]["spec"],
+        serde_yaml_ng::from_str::<Value>(&file("rules.yaml")).unwrap()
+    );
+    assert_eq!(
+        objects["ConfigMap etcd-operator-dashboard"]["data"]["etcd-operator.json"],
+        file("dashboard.json")
+    );
     let selector = |key: &str| &objects[key]["spec"]["selector"];
-    assert_eq!(selector("PodMonitor etcd-operator"), selector("Deployment etcd-operator-controller"));
-    let resources = &objects["DaemonSet etcd-operator-agent"]["spec"]["template"]["spec"]["containers"][0]["resources"];
-    assert_eq!(*resources, json!({"limits": {"memory": "1Gi"}, "requests": {"cpu": "10m", "memory": "32Mi"}}));
+    assert_eq!(
+        selector("PodMonitor etcd-operator"),
+        selector("Deployment etcd-operator-controller")
+    );
+    let resources = &objects["DaemonSet etcd-operator-agent"]["spec"]["template"]["spec"]["containers"]
+        [0]["resources"];
+    assert_eq!(
+        *resources,
+        json!({"limits": {"memory": "1Gi"}, "requests": {"cpu": "10m", "memory": "32Mi"}})
+    );
 }
 
 #[test]
@@ -134,22 +166,39 @@ fn the_values_schema_has_every_setting_that_the_command_takes() {
     let refusal = Shell::new().run("etcd-operator install --dry-run=client --set UNKNOWN=1").stderr;
     let listed = refusal.split_once("the settings are ").unwrap().1.lines().next().unwrap();
     // The chart has a value of its own for the allowed images.
-    let settings: Vec<&str> = listed.split(", ").filter(|key| *key != "ETCD_OPERATOR_ALLOWED_IMAGES").collect();
-    let schema: Value =
-        serde_json::from_slice(&std::fs::read(format!("{ROOT}/deploy/chart/values.schema.json")).unwrap()).unwrap();
-    assert_eq!(schema["properties"]["settings"]["properties"].as_object().unwrap().keys().collect::<Vec<_>>(), settings);
+    let settings: Vec<&str> =
+        listed.split(", ").filter(|key| *key != "ETCD_OPERATOR_ALLOWED_IMAGES").collect();
+    let schema: Value = serde_json::from_slice(
+        &std::fs::read(format!("{ROOT}/deploy/chart/values.schema.json")).unwrap(),
+    )
+    .unwrap();
+    assert_eq!(
+        schema["properties"]["settings"]["properties"]
+            .as_object()
+            .unwrap()
+            .keys()
+            .collect::<Vec<_>>(),
+        settings
+    );
 }
 
 #[test]
 fn helm_upgrades_the_crds_and_cannot_take_the_datastore_down() {
     let cluster = Cluster::up();
     let helm = |flags: &str| {
-        cluster.run(&format!("helm upgrade --install op chart -n kube-system --set image.repository=operator {flags}"))
+        cluster.run(&format!(
+            "helm upgrade --install op chart -n kube-system --set image.repository=operator {flags}"
+        ))
     };
     cluster.run(&format!("cp -rL {ROOT}/deploy/chart .")).ok();
     helm("").fails(1, &["Secret kube-system/etcd-ca does not exist"]);
-    let discovered =
-        objects(&cluster.first_install("--dry-run -o yaml --data-root /mnt/etcd --etcd-repository registry.example/etcd").ok());
+    let discovered = objects(
+        &cluster
+            .first_install(
+                "--dry-run -o yaml --data-root /mnt/etcd --etcd-repository registry.example/etcd",
+            )
+            .ok(),
+    );
     cluster.run("kubectl -n kube-system create secret tls etcd-ca --cert=ca.crt --key=ca.key").ok();
     let values = "--set paths.dataRoot=/mnt/etcd,etcdRepository=registry.example/etcd";
     helm(values).ok();
@@ -164,15 +213,23 @@ fn helm_upgrades_the_crds_and_cannot_take_the_datastore_down() {
     helm("--reuse-values --set clusterName=other").fails(1, &["cannot be renamed"]);
 
     // A newer chart.
-    cluster.run("sed -i 's/^    - etcd$/&\\n    - etcdnew/' chart/files/crds/etcdclusters.yaml").ok();
+    cluster
+        .run("sed -i 's/^    - etcd$/&\\n    - etcdnew/' chart/files/crds/etcdclusters.yaml")
+        .ok();
     helm(values).ok();
     let crd = cluster.get("default", "crd/etcdclusters.etcd.database.coreos.com");
     assert_eq!(crd["spec"]["names"]["shortNames"], json!(["etcd", "etcdnew"]));
 
     cluster.run("helm uninstall op -n kube-system").ok();
-    let left: Vec<String> = cluster.versions().into_keys().filter(|key| !key.starts_with("CustomResourceDefinition")).collect();
-    let protection =
-        ["ValidatingAdmissionPolicy etcd-operator-protection", "ValidatingAdmissionPolicyBinding etcd-operator-protection"];
+    let left: Vec<String> = cluster
+        .versions()
+        .into_keys()
+        .filter(|key| !key.starts_with("CustomResourceDefinition"))
+        .collect();
+    let protection = [
+        "ValidatingAdmissionPolicy etcd-operator-protection",
+        "ValidatingAdmissionPolicyBinding etcd-operator-protection",
+    ];
     assert_eq!(left, [["ConfigMap etcd-operator", "Secret etcd-ca"], protection].concat());
     assert_eq!(cluster.get("kube-system", "secret/etcd-ca")["data"], secret);
     cluster.run("kubectl -n kube-system get etcd/kube-etcd etcdmember/member-cp1").ok();

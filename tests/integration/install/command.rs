@@ -8,7 +8,9 @@ use super::harness::{AGENT, CONTROLLER, Cluster, IMAGE, pair};
 fn a_failed_check_or_a_dry_run_changes_nothing() {
     let cluster = Cluster::empty();
     cluster.install("").fails(2, &["--image is required"]);
-    cluster.install(&format!("--image {IMAGE}")).fails(3, &["kubectl label node", "Secret kube-system/etcd-ca does not exist"]);
+    cluster
+        .install(&format!("--image {IMAGE}"))
+        .fails(3, &["kubectl label node", "Secret kube-system/etcd-ca does not exist"]);
     cluster.add_node("cp1", Some("192.0.2.1"));
     cluster.add_node("cp2", None);
     cluster.first_install("").fails(3, &["no InternalIP on control-plane node cp2"]);
@@ -57,7 +59,9 @@ fn an_existing_ca_is_kept_or_renewed_but_never_replaced() {
 
     let before = cluster.versions();
     cluster.shell.make_ca("other");
-    cluster.install("--ca-cert other.crt --ca-key other.key --image other:v2").fails(3, &["holds a different CA"]);
+    cluster
+        .install("--ca-cert other.crt --ca-key other.key --image other:v2")
+        .fails(3, &["holds a different CA"]);
     cluster.run("openssl req -x509 -key ca.key -days 90 -subj /CN=renamed -out renamed.crt").ok();
     cluster.install("--ca-cert renamed.crt --ca-key ca.key").fails(3, &["holds a different CA"]);
     assert_eq!(cluster.versions(), before);
@@ -88,19 +92,32 @@ fn the_wait_says_why_the_operator_is_not_running() {
             "spec": {"nodeName": node, "serviceAccountName": "etcd-operator-agent", "containers": [{"name": "c", "image": IMAGE}]}}));
     }
     let container = |state| json!({"containerStatuses": [{"name": "c", "image": IMAGE, "imageID": "", "ready": false, "restartCount": 0, "state": state}]});
-    status("pod/controller", container(json!({"waiting": {"reason": "ImagePullBackOff", "message": "no such image"}})));
+    status(
+        "pod/controller",
+        container(json!({"waiting": {"reason": "ImagePullBackOff", "message": "no such image"}})),
+    );
     status("pod/agent", container(json!({"terminated": {"exitCode": 2, "message": "bad flag"}})));
     status(CONTROLLER, json!({"observedGeneration": 1}));
     status(
         AGENT,
         json!({"observedGeneration": 1, "desiredNumberScheduled": 2, "updatedNumberScheduled": 1, "numberAvailable": 1}),
     );
-    wait().fails(4, &["pod controller on cp1: ImagePullBackOff: no such image", "exited with code 2: bad flag", "1 of 2 agents"]);
+    wait().fails(
+        4,
+        &[
+            "pod controller on cp1: ImagePullBackOff: no such image",
+            "exited with code 2: bad flag",
+            "1 of 2 agents",
+        ],
+    );
 
     for pod in ["pod/controller", "pod/agent"] {
         status(pod, json!({"conditions": [{"type": "Ready", "status": "True"}]}));
     }
-    status(CONTROLLER, json!({"replicas": 2, "updatedReplicas": 2, "readyReplicas": 2, "availableReplicas": 2}));
+    status(
+        CONTROLLER,
+        json!({"replicas": 2, "updatedReplicas": 2, "readyReplicas": 2, "availableReplicas": 2}),
+    );
     status("node/cp2", json!({"conditions": [{"type": "Ready", "status": "Unknown"}]}));
     cluster.create(&json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease",
         "metadata": {"name": "etcd-operator", "namespace": "kube-system"}, "spec": {"holderIdentity": "an-earlier-pod"}}));
@@ -108,5 +125,8 @@ fn the_wait_says_why_the_operator_is_not_running() {
 
     cluster.run(r#"kubectl -n kube-system patch lease etcd-operator -p '{"spec": {"holderIdentity": "controller"}}'"#).ok();
     let output = wait().ok();
-    assert!(output.contains("The operator is running: 1 controller, 1 agent (unreachable: cp2)"), "{output}");
+    assert!(
+        output.contains("The operator is running: 1 controller, 1 agent (unreachable: cp2)"),
+        "{output}"
+    );
 }

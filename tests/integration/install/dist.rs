@@ -18,14 +18,24 @@ fn the_release_files_agree_with_each_other() {
     dist("DIST_BINARY=/bin/ls").fails(1, &["is not static"]);
     dist("DIST_URL=https://files.example/v1/").ok();
     let verified = shell.run("cd dist; sha256sum --check SHA256SUMS").ok();
-    assert_eq!(verified.lines().count() + 1, std::fs::read_dir(shell.path("dist")).unwrap().count());
+    assert_eq!(
+        verified.lines().count() + 1,
+        std::fs::read_dir(shell.path("dist")).unwrap().count()
+    );
 
     let binary = sum("$(command -v etcd-operator)");
-    assert!(shell.run("tar -xf dist/*.tar.gz; ./kubectl-etcd --help").ok().contains("Usage: kubectl etcd"));
+    assert!(
+        shell
+            .run("tar -xf dist/*.tar.gz; ./kubectl-etcd --help")
+            .ok()
+            .contains("Usage: kubectl etcd")
+    );
     assert_eq!(sum("etcd-operator"), binary);
 
-    let platform = &objects(&shell.run("cat dist/etcd.yaml").ok())["Plugin etcd"]["spec"]["platforms"][0];
-    let archive = platform["uri"].as_str().unwrap().strip_prefix("https://files.example/v1/").unwrap();
+    let platform =
+        &objects(&shell.run("cat dist/etcd.yaml").ok())["Plugin etcd"]["spec"]["platforms"][0];
+    let archive =
+        platform["uri"].as_str().unwrap().strip_prefix("https://files.example/v1/").unwrap();
     assert_eq!(platform["sha256"], sum(&format!("dist/{archive}")));
 
     shell.run("mkdir oci layer; tar -xf dist/*.oci.tar -C oci").ok();
@@ -42,23 +52,39 @@ fn the_release_files_agree_with_each_other() {
     assert_eq!(index["manifests"][0]["annotations"]["io.containerd.image.name"], IMAGE);
     let manifest = json(&format!("cat {}", blob(&index["manifests"][0])));
     let (config, layer) = (blob(&manifest["config"]), blob(&manifest["layers"][0]));
-    assert_eq!(json(&format!("cat {config}"))["rootfs"]["diff_ids"], json!([manifest["layers"][0]["digest"]]));
-    assert_eq!(json("cat oci/manifest.json"), json!([{"Config": config[4..], "RepoTags": [IMAGE], "Layers": [layer[4..]]}]));
+    assert_eq!(
+        json(&format!("cat {config}"))["rootfs"]["diff_ids"],
+        json!([manifest["layers"][0]["digest"]])
+    );
+    assert_eq!(
+        json("cat oci/manifest.json"),
+        json!([{"Config": config[4..], "RepoTags": [IMAGE], "Layers": [layer[4..]]}])
+    );
     shell.run(&format!("tar -xf {layer} -C layer")).ok();
     assert_eq!(sum("layer/etcd-operator"), binary);
 
-    let chart = objects(&shell.run("helm template op dist/*.tgz --set 'apiServers={https://192.0.2.1:6443}'").ok());
-    assert_eq!(chart["DaemonSet etcd-operator-agent"]["spec"]["template"]["spec"]["containers"][0]["image"], IMAGE);
+    let chart = objects(
+        &shell.run("helm template op dist/*.tgz --set 'apiServers={https://192.0.2.1:6443}'").ok(),
+    );
+    assert_eq!(
+        chart["DaemonSet etcd-operator-agent"]["spec"]["template"]["spec"]["containers"][0]["image"],
+        IMAGE
+    );
     assert_eq!(chart.keys().filter(|key| key.starts_with("CustomResourceDefinition")).count(), 4);
 
     let sbom = json("cat dist/*.cdx.json");
     assert_eq!(sbom["metadata"]["component"]["hashes"][0]["content"], binary);
-    let component = |name: &str| sbom["components"].as_array().unwrap().iter().find(|component| component["name"] == name);
+    let component = |name: &str| {
+        sbom["components"].as_array().unwrap().iter().find(|component| component["name"] == name)
+    };
     let rustls = component("rustls").unwrap();
     let lock = std::fs::read_to_string(format!("{ROOT}/Cargo.lock")).unwrap();
     assert!(lock.contains(&format!("checksum = {}", rustls["hashes"][0]["content"])), "{rustls}");
-    let root =
-        sbom["dependencies"].as_array().unwrap().iter().find(|entry| entry["ref"] == sbom["metadata"]["component"]["bom-ref"]);
+    let root = sbom["dependencies"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .find(|entry| entry["ref"] == sbom["metadata"]["component"]["bom-ref"]);
     assert!(root.unwrap()["dependsOn"].as_array().unwrap().contains(&rustls["bom-ref"]));
     assert_eq!(component("etcd-operator-bed"), None, "test dependencies are not shipped");
 }

@@ -51,7 +51,8 @@ impl Shell {
     /// Runs a line of bash, with the programs under test on the PATH.
     pub fn run(&self, line: &str) -> Run {
         let operator = Path::new(env!("CARGO_BIN_EXE_etcd-operator")).parent().unwrap().display();
-        let kubernetes = std::env::var("KUBE_BIN").expect("KUBE_BIN: the folder that tests/tools.sh kubernetes prints");
+        let kubernetes = std::env::var("KUBE_BIN")
+            .expect("KUBE_BIN: the folder that tests/tools.sh kubernetes prints");
         let helm = format!("helm() {{ \"$({ROOT}/tests/tools.sh helm)/helm\" \"$@\"; }}");
         let output = Command::new("bash")
             .args(["-euo", "pipefail", "-c", &format!("{helm}; {line}")])
@@ -63,13 +64,20 @@ impl Shell {
             .output()
             .unwrap();
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        Run { code: output.status.code().unwrap(), stdout: text(&output.stdout), stderr: text(&output.stderr) }
+        Run {
+            code: output.status.code().unwrap(),
+            stdout: text(&output.stdout),
+            stderr: text(&output.stderr),
+        }
     }
 
     /// Writes `NAME.crt` and `NAME.key`, the key in PKCS#8 form.
     pub fn make_ca(&self, name: &str) {
         let key = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes";
-        self.run(&format!("openssl req -x509 {key} -days 30 -subj /CN=etcd-ca -keyout {name}.key -out {name}.crt")).ok();
+        self.run(&format!(
+            "openssl req -x509 {key} -days 30 -subj /CN=etcd-ca -keyout {name}.key -out {name}.crt"
+        ))
+        .ok();
     }
 }
 
@@ -102,7 +110,10 @@ impl Cluster {
     }
 
     fn loopback(&self, verb: &str) -> Run {
-        self.run(&format!("LOOPBACK_PORT={} {ROOT}/tests/witness/loopback.sh {verb} api", self.port))
+        self.run(&format!(
+            "LOOPBACK_PORT={} {ROOT}/tests/witness/loopback.sh {verb} api",
+            self.port
+        ))
     }
 
     pub fn run(&self, line: &str) -> Run {
@@ -120,9 +131,12 @@ impl Cluster {
     }
 
     pub fn add_node(&self, name: &str, ip: Option<&str>) {
-        let addresses: Vec<Value> = ip.iter().map(|ip| json!({"type": "InternalIP", "address": ip})).collect();
-        self.create(&json!({"apiVersion": "v1", "kind": "Node", "status": {"addresses": addresses},
-            "metadata": {"name": name, "labels": {"node-role.kubernetes.io/control-plane": ""}}}));
+        let addresses: Vec<Value> =
+            ip.iter().map(|ip| json!({"type": "InternalIP", "address": ip})).collect();
+        self.create(
+            &json!({"apiVersion": "v1", "kind": "Node", "status": {"addresses": addresses},
+            "metadata": {"name": name, "labels": {"node-role.kubernetes.io/control-plane": ""}}}),
+        );
     }
 
     pub fn create(&self, object: &Value) {
@@ -130,12 +144,18 @@ impl Cluster {
     }
 
     pub fn get(&self, namespace: &str, object: &str) -> Value {
-        serde_json::from_str(&self.run(&format!("kubectl get -n {namespace} {object} -o json")).ok()).unwrap()
+        serde_json::from_str(
+            &self.run(&format!("kubectl get -n {namespace} {object} -o json")).ok(),
+        )
+        .unwrap()
     }
 
     pub fn set_status(&self, namespace: &str, object: &str, status: &Value) {
         let patch = json!({"status": status});
-        self.run(&format!("kubectl patch -n {namespace} {object} --subresource=status --type=merge -p '{patch}'")).ok();
+        self.run(&format!(
+            "kubectl patch -n {namespace} {object} --subresource=status --type=merge -p '{patch}'"
+        ))
+        .ok();
     }
 
     pub fn settings(&self, namespace: &str) -> Value {
@@ -146,11 +166,20 @@ impl Cluster {
     pub fn mounts(&self, namespace: &str) -> Vec<String> {
         let pod = &self.get(namespace, AGENT)["spec"]["template"]["spec"];
         let describe = |mount: &Value| {
-            let volume = pod["volumes"].as_array().unwrap().iter().find(|volume| volume["name"] == mount["name"]).unwrap();
-            let (host, container) = (volume["hostPath"]["path"].as_str().unwrap(), mount["mountPath"].as_str().unwrap());
+            let volume = pod["volumes"]
+                .as_array()
+                .unwrap()
+                .iter()
+                .find(|volume| volume["name"] == mount["name"])
+                .unwrap();
+            let (host, container) = (
+                volume["hostPath"]["path"].as_str().unwrap(),
+                mount["mountPath"].as_str().unwrap(),
+            );
             if host == container { host.to_owned() } else { format!("{host}:{container}") }
         };
-        let mut mounts: Vec<String> = pod["containers"][0]["volumeMounts"].as_array().unwrap().iter().map(describe).collect();
+        let mut mounts: Vec<String> =
+            pod["containers"][0]["volumeMounts"].as_array().unwrap().iter().map(describe).collect();
         mounts.sort();
         mounts
     }
@@ -173,17 +202,25 @@ impl Cluster {
         let api = "etcd.database.coreos.com/v1beta2";
         self.create(&json!({"apiVersion": api, "kind": "EtcdCluster", "metadata": {"name": name, "namespace": namespace},
             "spec": {"selfHosted": {"bootMemberClientEndpoint": "https://192.0.2.1:12379"}, "TLS": {"ca": {"secretName": ca_secret}}}}));
-        self.set_status(namespace, &format!("etcd/{name}"), &json!({"pivot": {"phase": "Complete", "preflightID": "1"}}));
+        self.set_status(
+            namespace,
+            &format!("etcd/{name}"),
+            &json!({"pivot": {"phase": "Complete", "preflightID": "1"}}),
+        );
         let order = json!({"sequence": 1, "run": "Run", "memberName": "cp1-1", "peerURL": "https://192.0.2.1:2380",
             "clientURL": "https://192.0.2.1:2379", "metricsPort": 2381, "clientHttpPort": 2382, "maxLearners": 1});
-        let seat = json!({"image": "registry.example/etcd:v3.6.16", "probePort": 2383, "order": order});
+        let seat =
+            json!({"image": "registry.example/etcd:v3.6.16", "probePort": 2383, "order": order});
         self.create(&json!({"apiVersion": api, "kind": "EtcdMember", "metadata": {"name": "member-cp1", "namespace": namespace},
             "spec": {"clusterName": name, "nodeName": "cp1", "role": "Member", "seat": seat}}));
     }
 
     /// A member's pod as the kubelet mirrors it, with its data below `data_root`.
     pub fn pretend_member_pod(&self, data_root: &str) {
-        let (dir, data) = ("/var/lib/etcd-operator/kube-system/kube-etcd", format!("{data_root}/kube-system/kube-etcd"));
+        let (dir, data) = (
+            "/var/lib/etcd-operator/kube-system/kube-etcd",
+            format!("{data_root}/kube-system/kube-etcd"),
+        );
         self.create(&json!({"apiVersion": "v1", "kind": "Pod",
             "metadata": {"name": "etcd-kube-etcd-cp1", "namespace": "kube-system", "annotations": {"kubernetes.io/config.mirror": "1"},
                 "labels": {"app.kubernetes.io/name": "etcd", "etcd.database.coreos.com/cluster": "kube-etcd"}},
@@ -199,24 +236,41 @@ impl Drop for Cluster {
 
 /// The objects of a YAML stream, by kind and name.
 pub fn objects(yaml: &str) -> BTreeMap<String, Value> {
-    let documents = serde_yaml_ng::Deserializer::from_str(yaml).map(|document| Value::deserialize(document).unwrap());
-    let key = |object: &Value| format!("{} {}", object["kind"].as_str().unwrap(), object["metadata"]["name"].as_str().unwrap());
-    documents.filter(|object| !object.is_null()).map(|object| (key(&object), with_integers(object))).collect()
+    let documents = serde_yaml_ng::Deserializer::from_str(yaml)
+        .map(|document| Value::deserialize(document).unwrap());
+    let key = |object: &Value| {
+        format!(
+            "{} {}",
+            object["kind"].as_str().unwrap(),
+            object["metadata"]["name"].as_str().unwrap()
+        )
+    };
+    documents
+        .filter(|object| !object.is_null())
+        .map(|object| (key(&object), with_integers(object)))
+        .collect()
 }
 
 /// Helm and kustomize print a schema's `0.0` as `0`, which is the same number.
 fn with_integers(value: Value) -> Value {
     match value {
-        Value::Object(map) => map.into_iter().map(|(key, value)| (key, with_integers(value))).collect(),
+        Value::Object(map) => {
+            map.into_iter().map(|(key, value)| (key, with_integers(value))).collect()
+        }
         Value::Array(items) => items.into_iter().map(with_integers).collect(),
-        Value::Number(number) => number.as_f64().filter(|n| n.fract() == 0.0).map_or(Value::Number(number), |n| json!(n as i64)),
+        Value::Number(number) => number
+            .as_f64()
+            .filter(|n| n.fract() == 0.0)
+            .map_or(Value::Number(number), |n| json!(n as i64)),
         other => other,
     }
 }
 
 /// The certificate and the key of a Secret.
 pub fn pair(secret: &Value) -> (String, String) {
-    let secret: k8s_openapi::api::core::v1::Secret = serde_json::from_value(secret.clone()).unwrap();
-    let field = |name: &str| String::from_utf8(secret.data.as_ref().unwrap()[name].0.clone()).unwrap();
+    let secret: k8s_openapi::api::core::v1::Secret =
+        serde_json::from_value(secret.clone()).unwrap();
+    let field =
+        |name: &str| String::from_utf8(secret.data.as_ref().unwrap()[name].0.clone()).unwrap();
     (field("tls.crt"), field("tls.key"))
 }

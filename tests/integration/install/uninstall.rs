@@ -20,14 +20,22 @@ fn uninstall_refuses_while_there_are_clusters_and_keeps_the_users_data() {
     cluster.run("kubectl -n etcd-system create configmap kube-etcd-endpoints").ok();
     let installed = cluster.versions();
 
-    uninstall().fails(3, &["etcd-system/kube-etcd is this cluster's datastore", "default/orders would be orphaned"]);
-    cluster.run("etcd-operator uninstall -n kube-system").fails(3, &["installed in namespace etcd-system"]);
+    uninstall().fails(
+        3,
+        &["etcd-system/kube-etcd is this cluster's datastore", "default/orders would be orphaned"],
+    );
+    cluster
+        .run("etcd-operator uninstall -n kube-system")
+        .fails(3, &["installed in namespace etcd-system"]);
     let delete = "kubectl -n etcd-system annotate etcd kube-etcd etcd.database.coreos.com/allow-deletion=kube-etcd; kubectl delete etcd --all -A";
     cluster.run(delete).ok();
     uninstall().fails(3, &["without an EtcdCluster (EtcdMember member-cp1)"]);
     cluster.run("kubectl delete etcdmembers --all -A").ok();
     assert!(
-        cluster.run("etcd-operator uninstall --dry-run").ok().contains("Would delete DaemonSet etcd-system/etcd-operator-agent")
+        cluster
+            .run("etcd-operator uninstall --dry-run")
+            .ok()
+            .contains("Would delete DaemonSet etcd-system/etcd-operator-agent")
     );
     assert_eq!(cluster.versions(), installed);
 
@@ -35,7 +43,14 @@ fn uninstall_refuses_while_there_are_clusters_and_keeps_the_users_data() {
     cluster
         .run("for k in clusters members restores; do kubectl wait --for=delete crd/etcd$k.etcd.database.coreos.com; done")
         .ok();
-    let kept = ["CustomResourceDefinition etcdbackups.etcd.database.coreos.com", "Namespace etcd-system", "Secret etcd-ca"];
+    let kept = [
+        "CustomResourceDefinition etcdbackups.etcd.database.coreos.com",
+        "Namespace etcd-system",
+        "Secret etcd-ca",
+    ];
     assert_eq!(cluster.versions().keys().collect::<Vec<_>>(), kept);
-    assert_eq!(cluster.get("etcd-system", "etcdbackup/nightly")["spec"]["clusterName"], "kube-etcd");
+    assert_eq!(
+        cluster.get("etcd-system", "etcdbackup/nightly")["spec"]["clusterName"],
+        "kube-etcd"
+    );
 }

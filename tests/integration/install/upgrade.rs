@@ -6,7 +6,12 @@ use super::harness::{AGENT, CONTROLLER, Cluster, IMAGE, ROOT, pair};
 
 fn granted_secrets(cluster: &Cluster, namespace: &str) -> Value {
     let role = cluster.get(namespace, "role/etcd-operator-controller");
-    role["rules"].as_array().unwrap().iter().find(|rule| rule["resources"] == json!(["secrets"])).unwrap()["resourceNames"]
+    role["rules"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .find(|rule| rule["resources"] == json!(["secrets"]))
+        .unwrap()["resourceNames"]
         .clone()
 }
 
@@ -18,7 +23,10 @@ fn a_later_run_keeps_what_its_flags_do_not_name() {
         --etcd-repository registry.example/etcd --set ETCD_OPERATOR_REPLACE_AFTER=600 --image-pull-secret pull --selinux-type spc_t \
         --static-pod-path /etc/pods --data-root /mnt/etcd/ --operator-root /mnt/operator --boot-data /mnt/boot";
     let first = cluster.first_install(flags).ok();
-    assert!(first.contains("pivot --namespace etcd-system --name main --ca-secret main-ca"), "{first}");
+    assert!(
+        first.contains("pivot --namespace etcd-system --name main --ca-secret main-ca"),
+        "{first}"
+    );
     let (versions, settings) = (cluster.versions(), cluster.settings(ns));
     assert_eq!(settings["ETCD_OPERATOR_DATA_ROOT"], "/mnt/etcd");
     assert!(cluster.install("").ok().contains("no changes"));
@@ -26,13 +34,18 @@ fn a_later_run_keeps_what_its_flags_do_not_name() {
 
     cluster.pretend_pivot(ns, "main", "main-ca");
     cluster.install("--image registry.example/etcd-operator:v2").ok();
-    let changed: Vec<String> =
-        cluster.versions().into_iter().filter(|(key, now)| versions[key] != *now).map(|(key, _)| key).collect();
+    let changed: Vec<String> = cluster
+        .versions()
+        .into_iter()
+        .filter(|(key, now)| versions[key] != *now)
+        .map(|(key, _)| key)
+        .collect();
     assert_eq!(changed, ["DaemonSet etcd-operator-agent", "Deployment etcd-operator-controller"]);
     assert_eq!(cluster.mounts(ns), ["/etc/pods", "/mnt/boot", "/mnt/etcd", "/mnt/operator"]);
 
     let versions = cluster.versions();
-    cluster.create(&json!({"apiVersion": "etcd.database.coreos.com/v1beta2", "kind": "EtcdCluster",
+    cluster
+        .create(&json!({"apiVersion": "etcd.database.coreos.com/v1beta2", "kind": "EtcdCluster",
         "metadata": {"name": "orders", "namespace": ns}, "spec": {}}));
     for (flags, message) in [
         ("--data-root /var/lib/etcd", "pass --data-root /mnt/etcd"),
@@ -48,7 +61,9 @@ fn a_later_run_keeps_what_its_flags_do_not_name() {
     assert_eq!(cluster.versions(), versions);
 
     // A changed setting restarts both kinds of pods.
-    let templates = || [CONTROLLER, AGENT].map(|workload| cluster.get(ns, workload)["spec"]["template"].clone());
+    let templates = || {
+        [CONTROLLER, AGENT].map(|workload| cluster.get(ns, workload)["spec"]["template"].clone())
+    };
     let before = templates();
     cluster.run("kubectl -n etcd-system delete etcd orders").ok();
     cluster
@@ -56,16 +71,24 @@ fn a_later_run_keeps_what_its_flags_do_not_name() {
         .ok();
     assert!(before.iter().zip(templates()).all(|(before, after)| *before != after));
     let settings = cluster.settings(ns);
-    assert_eq!(settings["ETCD_OPERATOR_ALLOWED_IMAGES"], "registry.example/etcd,mirror.example/etcd");
+    assert_eq!(
+        settings["ETCD_OPERATOR_ALLOWED_IMAGES"],
+        "registry.example/etcd,mirror.example/etcd"
+    );
     assert_eq!(settings.get("ETCD_OPERATOR_REPLACE_AFTER"), None);
-    assert!(settings["ETCD_OPERATOR_API_SERVERS"].as_str().unwrap().contains("https://192.0.2.2:6443"));
+    assert!(
+        settings["ETCD_OPERATOR_API_SERVERS"].as_str().unwrap().contains("https://192.0.2.2:6443")
+    );
     assert!(!cluster.versions().contains_key("Role etcd-operator-standalone"));
     assert_eq!(granted_secrets(&cluster, ns), json!(["main-ca", "etcd-backup", "s3"]));
 
     // The settings alone are enough to restore the agent's mounts.
     cluster.run(&format!("kubectl -n {ns} delete {AGENT}")).ok();
     cluster.install("").ok();
-    assert_eq!(cluster.mounts(ns), ["/etc/pods", "/mnt/etcd", "/mnt/operator", "/var/lib/etcd-boot"]);
+    assert_eq!(
+        cluster.mounts(ns),
+        ["/etc/pods", "/mnt/etcd", "/mnt/operator", "/var/lib/etcd-boot"]
+    );
 }
 
 #[test]
@@ -90,25 +113,37 @@ fn the_released_kustomization_is_upgraded_with_its_edits() {
     let (agent, secret) = (cluster.get(ns, AGENT), cluster.get(ns, "secret/etcd-ca"));
 
     let upgrade = cluster.install(&format!("--image {IMAGE}"));
-    assert!(upgrade.stderr.contains("--api-server auto"), "the list names no running API server: {upgrade:?}");
+    assert!(
+        upgrade.stderr.contains("--api-server auto"),
+        "the list names no running API server: {upgrade:?}"
+    );
     upgrade.ok();
     let mut expected = agent["spec"]["template"]["spec"].clone();
     expected["containers"][0]["image"] = IMAGE.into();
     assert_eq!(cluster.get(ns, AGENT)["spec"]["template"]["spec"], expected);
     assert_eq!(cluster.get(ns, "secret/etcd-ca"), secret);
     assert_eq!(granted_secrets(&cluster, ns), json!(["etcd-ca", "etcd-backup", "s3"]));
-    assert!(cluster.get(ns, "role/etcd-operator-controller")["rules"].to_string().contains("added.example"));
+    assert!(
+        cluster.get(ns, "role/etcd-operator-controller")["rules"]
+            .to_string()
+            .contains("added.example")
+    );
     let settings = json!({
         "ETCD_OPERATOR_API_SERVERS": "https://192.0.2.9:443", "ETCD_OPERATOR_ALLOWED_IMAGES": "registry.example/",
         "ETCD_OPERATOR_REPLACE_AFTER": "600", "ETCD_OPERATOR_DATA_ROOT": "/mnt/etcd", "ETCD_OPERATOR_ROOT": "/mnt/operator",
         "ETCD_OPERATOR_STATIC_POD_PATH": "/etc/kubernetes/manifests"});
     assert_eq!(cluster.settings(ns), settings);
-    cluster.install("--static-pod-path /etc/kubernetes/manifests").fails(3, &["pass --static-pod-path /etc/pods"]);
+    cluster
+        .install("--static-pod-path /etc/kubernetes/manifests")
+        .fails(3, &["pass --static-pod-path /etc/pods"]);
     cluster.install("--operator-root /srv").fails(3, &["in its args or env"]);
 
     // kubectl owns these fields too, so server-side apply alone would leave them.
     cluster.install("--boot-data /srv/boot --unset ETCD_OPERATOR_REPLACE_AFTER").ok();
-    assert_eq!(cluster.mounts(ns), ["/etc/pods:/etc/kubernetes/manifests", "/mnt/etcd", "/mnt/operator", "/srv/boot"]);
+    assert_eq!(
+        cluster.mounts(ns),
+        ["/etc/pods:/etc/kubernetes/manifests", "/mnt/etcd", "/mnt/operator", "/srv/boot"]
+    );
     assert_eq!(cluster.settings(ns).get("ETCD_OPERATOR_REPLACE_AFTER"), None);
     assert!(cluster.install("").ok().contains("no changes"));
 }
@@ -117,10 +152,20 @@ fn the_released_kustomization_is_upgraded_with_its_edits() {
 fn edits_that_would_be_misread_are_refused() {
     let cluster = Cluster::up();
     cluster.first_install("").ok();
-    cluster.run(&format!("kubectl -n kube-system set env {CONTROLLER} ETCD_OPERATOR_REPLACE_AFTER=900")).ok();
-    cluster.install("--set ETCD_OPERATOR_REPLACE_AFTER=600").fails(3, &["sets ETCD_OPERATOR_REPLACE_AFTER in its env"]);
+    cluster
+        .run(&format!(
+            "kubectl -n kube-system set env {CONTROLLER} ETCD_OPERATOR_REPLACE_AFTER=900"
+        ))
+        .ok();
+    cluster
+        .install("--set ETCD_OPERATOR_REPLACE_AFTER=600")
+        .fails(3, &["sets ETCD_OPERATOR_REPLACE_AFTER in its env"]);
     for (path, value, message) in [
-        ("0/envFrom/0", json!({"configMapRef": {"name": "mine"}}), "envFrom is not just ConfigMap etcd-operator"),
+        (
+            "0/envFrom/0",
+            json!({"configMapRef": {"name": "mine"}}),
+            "envFrom is not just ConfigMap etcd-operator",
+        ),
         ("0", json!({"name": "sidecar", "image": "sidecar"}), "another container in front"),
     ] {
         let patch = json!([{"op": "add", "path": format!("/spec/template/spec/containers/{path}"), "value": value}]);
@@ -150,5 +195,7 @@ fn the_data_directory_is_found_in_the_members_pods_when_all_else_is_deleted() {
     cluster.first_install("").ok();
     assert_eq!(cluster.settings("kube-system")["ETCD_OPERATOR_DATA_ROOT"], "/mnt/etcd");
     assert!(cluster.mounts("kube-system").contains(&"/mnt/etcd".to_owned()));
-    cluster.run("etcd-operator uninstall").fails(3, &["without an EtcdCluster (pod etcd-kube-etcd-cp1)"]);
+    cluster
+        .run("etcd-operator uninstall")
+        .fails(3, &["without an EtcdCluster (pod etcd-kube-etcd-cp1)"]);
 }

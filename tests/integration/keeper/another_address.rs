@@ -12,7 +12,9 @@ fn voter(bed: &Bed, name: &str) -> Node {
 }
 
 fn applied(bed: &Bed, node: &Node) -> u64 {
-    bed.etcdctl(&node.client(), &["endpoint", "status"])[0]["Status"]["raftAppliedIndex"].as_u64().unwrap()
+    bed.etcdctl(&node.client(), &["endpoint", "status"])[0]["Status"]["raftAppliedIndex"]
+        .as_u64()
+        .unwrap()
 }
 
 /// What the controller does.
@@ -64,7 +66,8 @@ fn a_member_that_was_down_runs_on_at_the_new_address_and_its_old_mark_still_coun
     let key = format!("etcd-operator/marks/{old}");
     // A later one than what the image has: two more of them, with writes in between.
     for _ in 0..2 {
-        let version = || bed.etcdctl(&bed.boot().client, &["get", &key])["kvs"][0]["mod_revision"].as_u64();
+        let version =
+            || bed.etcdctl(&bed.boot().client, &["get", &key])["kvs"][0]["mod_revision"].as_u64();
         let seen = version();
         wait_for(
             "a later mark",

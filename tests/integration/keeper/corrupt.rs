@@ -26,8 +26,12 @@ fn db(node: &Node) -> PathBuf {
 /// Puts `new` in the place of each `old` in a file, behind etcd's back.
 fn overwrite(file: &Path, old: &str, new: &str) {
     let read = fs::read(file).unwrap();
-    let places: Vec<usize> =
-        read.windows(old.len()).enumerate().filter(|(_, window)| *window == old.as_bytes()).map(|(at, _)| at).collect();
+    let places: Vec<usize> = read
+        .windows(old.len())
+        .enumerate()
+        .filter(|(_, window)| *window == old.as_bytes())
+        .map(|(at, _)| at)
+        .collect();
     assert!(!places.is_empty(), "{old:?} is not in {}", file.display());
     let open = OpenOptions::new().write(true).open(file).unwrap();
     places.iter().for_each(|at| open.write_all_at(new.as_bytes(), *at as u64).unwrap());
@@ -36,7 +40,9 @@ fn overwrite(file: &Path, old: &str, new: &str) {
 /// Writes [`VALUE`], until a member has it on disk: etcd writes to its database every 100 ms.
 fn written(bed: &Bed, through: &Node, node: &Node) {
     bed.etcdctl(&through.client(), &["put", "key", VALUE]);
-    let is_there = || fs::read(db(node)).unwrap().windows(VALUE.len()).any(|window| window == VALUE.as_bytes());
+    let is_there = || {
+        fs::read(db(node)).unwrap().windows(VALUE.len()).any(|window| window == VALUE.as_bytes())
+    };
     wait_for("the value on disk", || node.log(), || is_there().then_some(()));
 }
 
@@ -44,11 +50,17 @@ fn written(bed: &Bed, through: &Node, node: &Node) {
 fn overwrite_under(node: &Node, old: &str, new: &str) {
     let pid = node.etcd_pid();
     let stands = |task: &Path| {
-        fs::read_to_string(task.join("stat")).is_ok_and(|stat| stat.rsplit(')').next().is_some_and(|rest| rest.starts_with(" T")))
+        fs::read_to_string(task.join("stat"))
+            .is_ok_and(|stat| stat.rsplit(')').next().is_some_and(|rest| rest.starts_with(" T")))
     };
     common::kill(pid, Signal::STOP);
-    let tasks = || fs::read_dir(format!("/proc/{pid}/task")).unwrap().map(|entry| entry.unwrap().path());
-    wait_for("etcd to stand still", || node.log(), || tasks().all(|task| stands(&task)).then_some(()));
+    let tasks =
+        || fs::read_dir(format!("/proc/{pid}/task")).unwrap().map(|entry| entry.unwrap().path());
+    wait_for(
+        "etcd to stand still",
+        || node.log(),
+        || tasks().all(|task| stands(&task)).then_some(()),
+    );
     overwrite(&db(node), old, new);
     common::kill(pid, Signal::CONT);
 }
@@ -95,7 +107,9 @@ fn a_database_that_cannot_be_read_and_a_log_with_a_wrong_checksum_are_told_from_
     let port = node.order.etcd.metrics_port;
     let metrics = wait_for("the port", String::new, || TcpListener::bind(("127.0.0.1", port)).ok());
     node.start_keeper();
-    let state = node.wait_state("its words", |s| s.reason == "EtcdExited" && s.message.contains("address already in use"));
+    let state = node.wait_state("its words", |s| {
+        s.reason == "EtcdExited" && s.message.contains("address already in use")
+    });
     assert_eq!(state.phase, KeeperPhase::Waiting);
     drop(metrics);
     node.wait_ready();
@@ -145,7 +159,8 @@ fn a_database_that_is_older_than_the_log_is_told_from_other_ends() {
     node.wait_ready();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
-        let client = EtcdClient::new(&node.client(), &Tls::read(&node.paths.pki()).unwrap()).await.unwrap();
+        let client =
+            EtcdClient::new(&node.client(), &Tls::read(&node.paths.pki()).unwrap()).await.unwrap();
         for n in 0..300 {
             client.put(&format!("key-{n}"), b"x".to_vec(), LIMIT).await.unwrap();
         }
@@ -164,7 +179,11 @@ fn raises_its_alarm_and_takes_what_the_controller_does(etcd: &Path) {
     let bed = Bed::new();
     let nodes = bed.three_voters(etcd);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let client = |node: &Node| runtime.block_on(EtcdClient::new(&node.client(), &Tls::read(&node.paths.pki()).unwrap())).unwrap();
+    let client = |node: &Node| {
+        runtime
+            .block_on(EtcdClient::new(&node.client(), &Tls::read(&node.paths.pki()).unwrap()))
+            .unwrap()
+    };
     let clients: Vec<EtcdClient> = nodes.iter().map(client).collect();
     let is_different = || {
         written(&bed, &nodes[0], &nodes[1]);
@@ -176,15 +195,26 @@ fn raises_its_alarm_and_takes_what_the_controller_does(etcd: &Path) {
         let (right, wrong) = (hash(0)?, hash(1)?);
         (right.revision == wrong.revision && right.hash != wrong.hash).then_some(())
     };
-    common::wait_long(Duration::from_secs(120), "hashes that differ", || nodes[1].log(), is_different);
-    let revision = bed.etcdctl(&nodes[0].client(), &["put", "another", "value"])["header"]["revision"].as_i64().unwrap();
+    common::wait_long(
+        Duration::from_secs(120),
+        "hashes that differ",
+        || nodes[1].log(),
+        is_different,
+    );
+    let revision =
+        bed.etcdctl(&nodes[0].client(), &["put", "another", "value"])["header"]["revision"]
+            .as_i64()
+            .unwrap();
     // Its leader compares the hashes of a compaction within a minute.
     bed.etcdctl(&nodes[0].client(), &["compact", &revision.to_string()]);
     let bad = MemberId(u64::from_str_radix(&nodes[1].member_id(), 16).unwrap());
     let status = |n: usize| runtime.block_on(clients[n].status(LIMIT)).unwrap();
     let context = || {
         let log = nodes[0].log();
-        let told: Vec<&str> = log.lines().filter(|line| line.contains("hash check") || line.contains("hash mismatch")).collect();
+        let told: Vec<&str> = log
+            .lines()
+            .filter(|line| line.contains("hash check") || line.contains("hash mismatch"))
+            .collect();
         format!("{:?}\n{}", status(0), told.join("\n"))
     };
     // It cannot tell whose store it is: before 3.6, or as one of them was slow to answer.
@@ -192,12 +222,16 @@ fn raises_its_alarm_and_takes_what_the_controller_does(etcd: &Path) {
     let is_raised = || is_accused(0).then_some(());
     common::wait_long(Duration::from_secs(120), "etcd's alarm", context, is_raised);
 
-    let refused = runtime.block_on(clients[0].put("key", b"x".to_vec(), LIMIT)).unwrap_err().to_string();
+    let refused =
+        runtime.block_on(clients[0].put("key", b"x".to_vec(), LIMIT)).unwrap_err().to_string();
     assert!(refused.contains("etcdserver: corrupt cluster"), "{refused}");
     assert!((0..3).all(is_accused));
     let accused = status(0).accused()[0];
     let is_well = accused == NOBODY;
-    assert_eq!((0..3).map(|n| MemberStatus::is_healthy(&status(n))).collect::<Vec<_>>(), [true, is_well, true]);
+    assert_eq!(
+        (0..3).map(|n| MemberStatus::is_healthy(&status(n))).collect::<Vec<_>>(),
+        [true, is_well, true]
+    );
     runtime.block_on(async {
         assert!(clients[0].get("key", LIMIT).await.unwrap().1.is_some());
         let list = clients[0].member_list(LIMIT).await.unwrap();
@@ -219,7 +253,10 @@ fn raises_its_alarm_and_takes_what_the_controller_does(etcd: &Path) {
         }
         clients[0].member_remove(bad).await.unwrap();
         let still = clients[0].put("key", b"x".to_vec(), LIMIT).await.unwrap_err().to_string();
-        assert!(still.contains("etcdserver: corrupt cluster"), "the alarm outlives its member: {still}");
+        assert!(
+            still.contains("etcdserver: corrupt cluster"),
+            "the alarm outlives its member: {still}"
+        );
         clients[0].disarm_corrupt(accused).await.unwrap();
         clients[0].put("key", b"x".to_vec(), LIMIT).await.unwrap();
         assert!(clients[2].status(LIMIT).await.unwrap().accused().is_empty());

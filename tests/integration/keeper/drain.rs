@@ -28,7 +28,9 @@ fn a_member_that_is_removed_while_it_drains_is_killed_at_once() {
     assert!(took < Duration::from_secs(3), "{took:?}");
     assert!(!is_etcd(etcd, &node.paths.data));
     assert_eq!(state.drain.unwrap().step, DrainStep::Gone, "{}", node.log());
-    assert!(state.removed.contains(&node.member_id()) && state.consumed.contains(&"drain-1".to_owned()));
+    assert!(
+        state.removed.contains(&node.member_id()) && state.consumed.contains(&"drain-1".to_owned())
+    );
     node.stays(KeeperPhase::Stopped, "MemberRemoved");
     drop(watch);
 }
@@ -58,9 +60,20 @@ fn a_member_that_serves_http_on_its_client_port_keeps_its_vote_while_it_drains()
     });
     node.start_keeper();
     let mut curl = std::process::Command::new("curl");
-    curl.args(["-s", "--noproxy", "*", "--cacert", "ca.crt", "--cert", "client.crt", "--key", "client.key"]);
+    curl.args([
+        "-s",
+        "--noproxy",
+        "*",
+        "--cacert",
+        "ca.crt",
+        "--cert",
+        "client.crt",
+        "--key",
+        "client.key",
+    ]);
     curl.arg(format!("{}/health", node.client())).current_dir(node.paths.pki());
-    let mut is_healthy = || String::from_utf8_lossy(&curl.output().unwrap().stdout).contains(r#""health":"true""#);
+    let mut is_healthy =
+        || String::from_utf8_lossy(&curl.output().unwrap().stdout).contains(r#""health":"true""#);
     common::wait_for("an answer over HTTP", || node.log(), || is_healthy().then_some(()));
 
     node.change_order(|o| o.drain = drain("drain-1"));
@@ -79,7 +92,11 @@ fn a_drain_waits_until_the_others_can_do_without_this_member() {
     other.power_off();
     // As if the order came late: boot alone is no quorum of the two that would be left.
     node.change_order(|o| o.drain = drain("drain-1"));
-    common::wait_for("the refusal", || node.log(), || node.log().contains("postponing the drain of etcd").then_some(()));
+    common::wait_for(
+        "the refusal",
+        || node.log(),
+        || node.log().contains("postponing the drain of etcd").then_some(()),
+    );
     std::thread::sleep(Duration::from_secs(3));
     assert!(is_etcd(etcd, &node.paths.data), "{}", node.log());
     assert_eq!(node.state().phase, KeeperPhase::Running);
@@ -98,7 +115,9 @@ fn a_drain_that_is_found_after_a_power_cut_needs_a_quorum_with_this_member_count
     node.change_order(|o| o.drain = drain("drain-1"));
     node.start_keeper();
     // Of two voters the other one is well; but whoever ordered it may not be there to remove this one.
-    node.wait_state("the refusal", |s| s.message.contains("not drained yet: 1 of the 1 other voters"));
+    node.wait_state("the refusal", |s| {
+        s.message.contains("not drained yet: 1 of the 1 other voters")
+    });
     std::thread::sleep(Duration::from_secs(3));
     assert_eq!(node.state().phase, KeeperPhase::Running);
     // Ordered anew.

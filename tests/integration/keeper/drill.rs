@@ -12,12 +12,18 @@ use super::common::{Bed, Node, etcd_bin, kill, wait_for};
 /// What comes of a drill; its process ends when it is told to, and leaves nothing but that.
 fn drilled(node: &Node, id: &str) -> Result<Restored, String> {
     let ip = node.client().trim_start_matches("https://").rsplit_once(':').unwrap().0.to_owned();
-    let mut child = node.command().args(["--drill", id, &ip]).stderr(std::process::Stdio::null()).spawn().unwrap();
+    let mut child = node
+        .command()
+        .args(["--drill", id, &ip])
+        .stderr(std::process::Stdio::null())
+        .spawn()
+        .unwrap();
     let report = wait_for(
         "the end of the drill",
         || node.log(),
         || {
-            let drilled: Drilled = serde_json::from_slice(&fs::read(node.paths.drilled()).ok()?).ok()?;
+            let drilled: Drilled =
+                serde_json::from_slice(&fs::read(node.paths.drilled()).ok()?).ok()?;
             (drilled.id == id).then_some(drilled)
         },
     );
@@ -37,7 +43,11 @@ fn a_whole_backup_comes_up_with_all_its_keys_and_what_is_none_does_not() {
     }
     fs::create_dir_all(node.paths.drill()).unwrap();
     let good = node.paths.drill_snapshot("good");
-    let count = || bed.etcdctl(&node.client(), &["get", "", "--prefix", "--keys-only"])["count"].as_u64().unwrap();
+    let count = || {
+        bed.etcdctl(&node.client(), &["get", "", "--prefix", "--keys-only"])["count"]
+            .as_u64()
+            .unwrap()
+    };
     let before = count();
     bed.etcdctl(&node.client(), &["snapshot", "save", good.to_str().unwrap()]);
     // The keeper may have written its mark meanwhile.
@@ -51,7 +61,10 @@ fn a_whole_backup_comes_up_with_all_its_keys_and_what_is_none_does_not() {
     // One of a cluster that was restored before.
     let data = node.paths.drill().join("restored-before");
     let mut restore = Command::new(etcd_bin("etcdutl"));
-    restore.args(["snapshot", "restore", "--bump-revision=1000", "--mark-compacted", "--data-dir"]).arg(&data).arg(&good);
+    restore
+        .args(["snapshot", "restore", "--bump-revision=1000", "--mark-compacted", "--data-dir"])
+        .arg(&data)
+        .arg(&good);
     assert!(restore.output().unwrap().status.success());
     let mut database = fs::read(data.join("member/snap/db")).unwrap();
     database.extend(Sha256::digest(&database));

@@ -17,7 +17,9 @@ fn a_killed_etcd_is_decided_upon_and_started_again() {
     let node = bed.joined("cp1");
     let etcd = node.etcd_pid();
     kill(etcd, Signal::KILL);
-    node.wait_state("another etcd", |s| s.phase == KeeperPhase::Running && s.etcd_pid.is_some_and(|pid| pid != etcd));
+    node.wait_state("another etcd", |s| {
+        s.phase == KeeperPhase::Running && s.etcd_pid.is_some_and(|pid| pid != etcd)
+    });
     node.wait_ready();
     assert_eq!(bed.members(&node.client()).len(), 2);
     assert!(node.log().contains("signal 9"));
@@ -71,13 +73,18 @@ fn a_missing_disk_is_waited_for_and_then_the_container_ends() {
 fn a_boot_etcd_that_begins_anew_takes_no_member_out() {
     let mut bed = Bed::with_boot();
     let mut node = bed.joined("cp1");
-    let (peer, old, data) = (bed.boot().peer.clone(), bed.boot().client.clone(), bed.boot().data.clone());
+    let (peer, old, data) =
+        (bed.boot().peer.clone(), bed.boot().client.clone(), bed.boot().data.clone());
     let before = bed.cluster_id();
     let boot = bed.members(&old).into_iter().find(|id| *id != node.member_id()).unwrap();
     bed.remove(&node.client(), &boot);
     node.wait_state("the members of now", |state| state.known_endpoints == [node.client()]);
     // Boot led: until another one does, nobody but it may know that its removal counts.
-    wait_for("a leader", || node.log(), || bed.try_etcdctl(&node.client(), &["put", "key", "x"]).ok());
+    wait_for(
+        "a leader",
+        || node.log(),
+        || bed.try_etcdctl(&node.client(), &["put", "key", "x"]).ok(),
+    );
     bed.boot.as_mut().unwrap().end();
     fs::remove_dir_all(data).unwrap();
     // Its machine was installed anew, and starts it as on the first day: under the same cluster ID.
@@ -93,10 +100,18 @@ fn a_boot_etcd_that_begins_anew_takes_no_member_out() {
         // It asks every half second.
         let etcd = node.etcd_pid();
         std::thread::sleep(Duration::from_secs(4));
-        assert_eq!((node.state().phase, node.etcd_pid()), (KeeperPhase::Running, etcd), "{}", node.log());
+        assert_eq!(
+            (node.state().phase, node.etcd_pid()),
+            (KeeperPhase::Running, etcd),
+            "{}",
+            node.log()
+        );
     }
     // It grows: its list is as long as any cluster's. But this node's own etcd says that it is a member.
-    bed.etcdctl(&bed.boot().client, &["member", "add", "other", "--learner", "--peer-urls=https://127.0.0.1:1"]);
+    bed.etcdctl(
+        &bed.boot().client,
+        &["member", "add", "other", "--learner", "--peer-urls=https://127.0.0.1:1"],
+    );
     let state = node.state();
     let own = node.member_id().parse().unwrap();
     let whose = Whose::of(before.parse().unwrap(), Some(own), &state);
@@ -104,7 +119,10 @@ fn a_boot_etcd_that_begins_anew_takes_no_member_out() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     for _ in 0..30 {
         let answer = runtime.block_on(ask(&node.paths.pki(), &all, &whose, Duration::from_secs(5)));
-        assert!(matches!(&answer, Answer::Members(list) if list.members.iter().any(|m| m.id == own)), "{answer:?}");
+        assert!(
+            matches!(&answer, Answer::Members(list) if list.members.iter().any(|m| m.id == own)),
+            "{answer:?}"
+        );
     }
     assert!(state.removed.is_empty(), "{:?}", state.removed);
 }
@@ -116,7 +134,8 @@ fn a_frozen_keeper_does_not_touch_etcd() {
     let etcd = node.etcd_pid();
     node.signal_keeper(Signal::STOP);
     // The issue asks for 60 s; how long makes no difference to a keeper that does not run.
-    let seconds = std::env::var("KEEPER_FREEZE_SECONDS").ok().and_then(|s| s.parse().ok()).unwrap_or(3);
+    let seconds =
+        std::env::var("KEEPER_FREEZE_SECONDS").ok().and_then(|s| s.parse().ok()).unwrap_or(3);
     std::thread::sleep(Duration::from_secs(seconds));
     node.signal_keeper(Signal::CONT);
     node.wait_ready();
@@ -148,13 +167,19 @@ fn a_torn_missing_or_older_order_leaves_etcd_alone_and_is_reported() {
     let mut node = bed.bootstrapped("cp1");
     let etcd = node.etcd_pid();
     fs::write(node.paths.order(), &fs::read(node.paths.order()).unwrap()[..50]).unwrap();
-    node.wait_state("the torn order", |s| s.order_refused.as_ref().is_some_and(|why| why.contains("truncated")));
+    node.wait_state("the torn order", |s| {
+        s.order_refused.as_ref().is_some_and(|why| why.contains("truncated"))
+    });
     fs::remove_file(node.paths.order()).unwrap();
-    node.wait_state("the missing order", |s| s.order_refused.as_ref().is_some_and(|why| why.contains("missing")));
+    node.wait_state("the missing order", |s| {
+        s.order_refused.as_ref().is_some_and(|why| why.contains("missing"))
+    });
     let mut older = node.order.clone();
     (older.sequence, older.run) = (0, Run::Stop);
     etcd_operator_node::files::write(&node.paths.order(), &older).unwrap();
-    node.wait_state("the older order", |s| s.order_refused.as_ref().is_some_and(|why| why.contains("sequence 0")));
+    node.wait_state("the older order", |s| {
+        s.order_refused.as_ref().is_some_and(|why| why.contains("sequence 0"))
+    });
     assert_eq!(node.etcd_pid(), etcd);
     // A cold start with a torn order: the copy counts.
     fs::write(node.paths.order(), b"{").unwrap();
@@ -186,14 +211,26 @@ fn other_settings_restart_etcd_only_by_an_order_of_its_own() {
     assert_eq!(node.etcd_pid(), etcd);
     // Of one member: only a human can want that.
     let restart = |id: &str| Some(Restart { id: format!("restart-{id}"), unless: Unless::Never });
-    node.change_order(|o| o.restart = Some(Restart { id: "r0".into(), unless: Unless::QuorumLost }));
-    common::wait_for("the refusal", || node.log(), || node.log().contains("postponing the restart of etcd").then_some(()));
+    node.change_order(|o| {
+        o.restart = Some(Restart { id: "r0".into(), unless: Unless::QuorumLost })
+    });
+    common::wait_for(
+        "the refusal",
+        || node.log(),
+        || node.log().contains("postponing the restart of etcd").then_some(()),
+    );
     assert_eq!(node.etcd_pid(), etcd);
     node.change_order(|o| o.restart = restart("r1"));
-    let state = node.wait_state("another etcd", |s| s.phase == KeeperPhase::Running && s.etcd_pid.is_some_and(|pid| pid != etcd));
+    let state = node.wait_state("another etcd", |s| {
+        s.phase == KeeperPhase::Running && s.etcd_pid.is_some_and(|pid| pid != etcd)
+    });
     let flags = fs::read_to_string(format!("/proc/{}/cmdline", state.etcd_pid.unwrap())).unwrap();
     assert!(flags.contains("--quota-backend-bytes=4294967296"), "{flags}");
-    let consumed = |id: &str| node.wait_state("the restart is done with", |s| s.consumed.contains(&format!("restart-{id}")));
+    let consumed = |id: &str| {
+        node.wait_state("the restart is done with", |s| {
+            s.consumed.contains(&format!("restart-{id}"))
+        })
+    };
     assert_eq!(consumed("r1").runs_with.unwrap().quota_backend_bytes, 4 << 30);
     node.wait_ready();
     // Once is once; and there is nothing to restart it for.
@@ -205,9 +242,14 @@ fn other_settings_restart_etcd_only_by_an_order_of_its_own() {
     // Taken back before it came: the settings wait for the next start.
     node.change_order(|o| (o.restart, o.etcd.quota_backend_bytes) = (None, 5 << 30));
     std::thread::sleep(Duration::from_secs(1));
-    assert_eq!((node.etcd_pid(), node.state().runs_with.unwrap().quota_backend_bytes), (etcd, 4 << 30));
+    assert_eq!(
+        (node.etcd_pid(), node.state().runs_with.unwrap().quota_backend_bytes),
+        (etcd, 4 << 30)
+    );
     kill(etcd, Signal::KILL);
-    node.wait_state("its next start", |s| s.runs_with.as_ref().is_some_and(|with| with.quota_backend_bytes == 5 << 30));
+    node.wait_state("its next start", |s| {
+        s.runs_with.as_ref().is_some_and(|with| with.quota_backend_bytes == 5 << 30)
+    });
     node.wait_ready();
 }
 
@@ -221,14 +263,21 @@ fn a_restart_waits_until_the_others_are_a_quorum_without_it() {
     // As if the order came late: boot alone is no quorum of three.
     node.change_order(|o| {
         o.etcd.heartbeat_ms = 200;
-        (o.etcd.max_request_bytes, o.etcd.max_txn_ops, o.etcd.snapshot_count) = (2 << 20, 256, 5_000);
+        (o.etcd.max_request_bytes, o.etcd.max_txn_ops, o.etcd.snapshot_count) =
+            (2 << 20, 256, 5_000);
         o.restart = Some(Restart { id: "r1".into(), unless: Unless::QuorumLost });
     });
-    common::wait_for("the refusal", || node.log(), || node.log().contains("postponing the restart of etcd").then_some(()));
+    common::wait_for(
+        "the refusal",
+        || node.log(),
+        || node.log().contains("postponing the restart of etcd").then_some(()),
+    );
     std::thread::sleep(Duration::from_secs(3));
     assert_eq!(node.etcd_pid(), etcd);
     other.start_keeper();
-    node.wait_state("its restart", |s| s.runs_with.as_ref().is_some_and(|with| with.heartbeat_ms == 200));
+    node.wait_state("its restart", |s| {
+        s.runs_with.as_ref().is_some_and(|with| with.heartbeat_ms == 200)
+    });
     assert_ne!(node.etcd_pid(), etcd);
     node.wait_ready();
     bed.boot.as_mut().unwrap().end();
@@ -256,7 +305,12 @@ fn an_image_without_a_working_etcd_is_said_so() {
     let given = node.command();
     let arguments: Vec<_> = given.get_args().map(std::ffi::OsStr::to_owned).collect();
     let mut command = Command::new(given.get_program());
-    command.arg(&arguments[0]).arg(&arguments[1]).arg("/bin/false").arg(&arguments[3]).stderr(std::process::Stdio::null());
+    command
+        .arg(&arguments[0])
+        .arg(&arguments[1])
+        .arg("/bin/false")
+        .arg(&arguments[3])
+        .stderr(std::process::Stdio::null());
     node.keeper = Some(command.spawn().unwrap());
     node.wait_phase(KeeperPhase::Waiting, "EtcdNotRunnable");
 }
@@ -284,7 +338,10 @@ fn sigterm_ends_etcd_first_and_then_the_keeper() {
     assert!(node.stop_keeper().success());
     assert!(!is_etcd(etcd, &node.paths.data));
     let state = node.state();
-    assert_eq!((state.phase, state.reason.as_str(), state.etcd_pid), (KeeperPhase::Stopped, "Terminated", None));
+    assert_eq!(
+        (state.phase, state.reason.as_str(), state.etcd_pid),
+        (KeeperPhase::Stopped, "Terminated", None)
+    );
     // Nothing stands in the way of the next start.
     node.start_keeper();
     node.wait_ready();
@@ -303,7 +360,11 @@ fn a_first_start_waits_until_it_can_be_written_down() {
     fs::create_dir(&in_the_way).unwrap();
     let (id, cluster) = (bed.add_learner(&boot, &node.order.etcd.peer_url), bed.cluster_id());
     node.change_order(|o| (o.member_id, o.cluster_id) = (Some(id.clone()), Some(cluster)));
-    common::wait_for("the refusal", || node.log(), || node.log().contains("StateUnwritable").then_some(()));
+    common::wait_for(
+        "the refusal",
+        || node.log(),
+        || node.log().contains("StateUnwritable").then_some(()),
+    );
     assert!(!node.data_dir().exists());
     fs::remove_dir(&in_the_way).unwrap();
     let state = node.wait_phase(KeeperPhase::Running, "Joining");

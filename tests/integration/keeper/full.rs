@@ -17,7 +17,9 @@ const MEBIBYTES: u32 = 160;
 fn fill(ballast: &Path) {
     let mut ballast = fs::OpenOptions::new().create(true).append(true).open(ballast).unwrap();
     for chunk in [1 << 20, 4096] {
-        let full = std::iter::repeat_with(|| ballast.write_all(&vec![1; chunk])).find_map(Result::err).unwrap();
+        let full = std::iter::repeat_with(|| ballast.write_all(&vec![1; chunk]))
+            .find_map(Result::err)
+            .unwrap();
         assert_eq!(full.kind(), ErrorKind::StorageFull, "{full}");
     }
 }
@@ -48,7 +50,11 @@ fn a_member_comes_back_with_all_that_was_acknowledged_once_there_is_room_again()
     assert_eq!(node.probe("/livez"), Some(200), "{}", node.log());
     fs::remove_file(ballast).unwrap();
     node.wait_ready();
-    wait_for("a write", || node.log(), || bed.try_etcdctl(&node.client(), &["put", "later", "x"]).ok());
+    wait_for(
+        "a write",
+        || node.log(),
+        || bed.try_etcdctl(&node.client(), &["put", "later", "x"]).ok(),
+    );
     for n in 0..written {
         let found = bed.etcdctl(&node.client(), &["get", &format!("key-{n}"), "--keys-only"]);
         assert_eq!(found["count"], 1, "key-{n} was acknowledged, and is gone");

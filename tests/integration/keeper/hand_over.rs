@@ -38,7 +38,13 @@ fn install(node: &mut Node) {
 /// threads has a program open for writing, any other may fork, and the program cannot be run.
 fn copy(to: &Path, appended: &str) {
     let script = r#"cp "$1" "$2.tmp" && printf %s "$3" >> "$2.tmp" && mv "$2.tmp" "$2""#;
-    let status = Command::new("sh").args(["-c", script, "sh"]).arg(keeper_bin()).arg(to).arg(appended).status().unwrap();
+    let status = Command::new("sh")
+        .args(["-c", script, "sh"])
+        .arg(keeper_bin())
+        .arg(to)
+        .arg(appended)
+        .status()
+        .unwrap();
     assert!(status.success());
 }
 
@@ -52,7 +58,8 @@ fn offer(node: &Node, appended: &str) -> String {
 fn offer_script(node: &Node, self_check: &str, run: &str) -> String {
     let path = node.paths.keeper_next();
     let temporary = path.with_extension("tmp");
-    let text = format!("#!/bin/sh\ncase \"$*\" in\n*--self-check) {self_check};;\n*) {run};;\nesac\n");
+    let text =
+        format!("#!/bin/sh\ncase \"$*\" in\n*--self-check) {self_check};;\n*) {run};;\nesac\n");
     fs::write(&temporary, text).unwrap();
     fs::set_permissions(&temporary, fs::Permissions::from_mode(0o755)).unwrap();
     fs::rename(temporary, &path).unwrap();
@@ -88,7 +95,10 @@ fn is_refused(node: &Node, etcd: u32, old: &str, why: &str) {
     std::thread::sleep(Duration::from_secs(1));
     let state = node.state();
     assert_eq!(checks(), before, "not tried again");
-    assert_eq!((state.phase, state.etcd_pid, step(&state)), (KeeperPhase::Running, Some(etcd), Some(HandOverStep::Refused)));
+    assert_eq!(
+        (state.phase, state.etcd_pid, step(&state)),
+        (KeeperPhase::Running, Some(etcd), Some(HandOverStep::Refused))
+    );
     // It reads itself beside all else, which takes seconds where much else runs.
     node.wait_state("the keeper of before", |s| s.keeper_binary.as_deref() == Some(old));
     assert_eq!(sha256(&node.paths.keeper()).unwrap(), old);
@@ -107,7 +117,10 @@ fn another_keeper_takes_over_and_etcd_runs_on() {
     assert_ne!(old, new);
     order(&mut node, &new);
     let state = node.wait_state("the new keeper", |s| s.keeper_binary.as_ref() == Some(&new));
-    assert_eq!((state.phase, state.reason.as_str(), state.etcd_pid), (KeeperPhase::Running, "TakenOver", Some(etcd)));
+    assert_eq!(
+        (state.phase, state.reason.as_str(), state.etcd_pid),
+        (KeeperPhase::Running, "TakenOver", Some(etcd))
+    );
     bed.etcdctl(&node.client(), &["put", "a", "b"]);
 
     let state = wait_step(&node, HandOverStep::Done);
@@ -122,7 +135,9 @@ fn another_keeper_takes_over_and_etcd_runs_on() {
 
     // It keeps what the old one kept: sees etcd's end, starts it again, follows orders, ends it first.
     kill(etcd, Signal::KILL);
-    let state = node.wait_state("another etcd", |s| s.phase == KeeperPhase::Running && s.etcd_pid.is_some_and(|pid| pid != etcd));
+    let state = node.wait_state("another etcd", |s| {
+        s.phase == KeeperPhase::Running && s.etcd_pid.is_some_and(|pid| pid != etcd)
+    });
     assert_eq!(state.etcd_starts, 1);
     node.change_order(|o| o.run = Run::Stop);
     node.wait_phase(KeeperPhase::Stopped, "OrderedToStop");
@@ -136,8 +151,9 @@ fn another_keeper_takes_over_and_etcd_runs_on() {
     assert_eq!(step(&node.state()), Some(HandOverStep::Done));
     assert_eq!(offer(&node, ""), old);
     order(&mut node, &old);
-    let state =
-        node.wait_state("the old keeper", |s| s.keeper_binary.as_ref() == Some(&old) && step(s) == Some(HandOverStep::Done));
+    let state = node.wait_state("the old keeper", |s| {
+        s.keeper_binary.as_ref() == Some(&old) && step(s) == Some(HandOverStep::Done)
+    });
     assert_eq!((state.etcd_pid, sha256(&node.paths.keeper_prev()).unwrap()), (Some(etcd), new));
 }
 
@@ -157,7 +173,10 @@ fn a_keeper_that_fails_its_self_check_is_refused_and_not_tried_again() {
     wait_for(
         "another try",
         || node.log(),
-        || (node.log().matches("running the new keeper's self-check").count() > before).then_some(()),
+        || {
+            (node.log().matches("running the new keeper's self-check").count() > before)
+                .then_some(())
+        },
     );
     is_refused(&node, etcd, &old, "its self-check failed with exit code 3: no such luck");
     // Neither is one that does not know what a hand-over is, as from before there were any.
@@ -180,20 +199,41 @@ fn a_self_check_has_its_time_and_what_happens_meanwhile_comes_first() {
     node.set_env("KEEPER_SELF_CHECK_MS", "4000");
     node.start_keeper();
     node.wait_ready();
-    let (etcd, old) = (node.etcd_pid(), node.wait_state("its binary", |s| s.keeper_binary.is_some()).keeper_binary.unwrap());
+    let (etcd, old) = (
+        node.etcd_pid(),
+        node.wait_state("its binary", |s| s.keeper_binary.is_some()).keeper_binary.unwrap(),
+    );
     let slow = offer_script(&node, "exec sleep 60", "exit 1");
     order(&mut node, &slow);
-    wait_for("the self-check", || node.log(), || node.log().contains("running the new keeper's self-check").then_some(()));
+    wait_for(
+        "the self-check",
+        || node.log(),
+        || node.log().contains("running the new keeper's self-check").then_some(()),
+    );
     let killed = Instant::now();
     kill(etcd, Signal::KILL);
-    let state = node.wait_state("another etcd", |s| s.phase == KeeperPhase::Running && s.etcd_pid.is_some_and(|pid| pid != etcd));
+    let state = node.wait_state("another etcd", |s| {
+        s.phase == KeeperPhase::Running && s.etcd_pid.is_some_and(|pid| pid != etcd)
+    });
     // The pause after an etcd that ended by itself is 1 s.
-    assert!(killed.elapsed() < Duration::from_millis(3_500), "{:?}\n{}", killed.elapsed(), node.log());
+    assert!(
+        killed.elapsed() < Duration::from_millis(3_500),
+        "{:?}\n{}",
+        killed.elapsed(),
+        node.log()
+    );
     let etcd = state.etcd_pid.unwrap();
     // A node that has no time for it says nothing about the binary.
-    wait_for("the end of its time", || node.log(), || node.log().contains("self-check timed out").then_some(()));
+    wait_for(
+        "the end of its time",
+        || node.log(),
+        || node.log().contains("self-check timed out").then_some(()),
+    );
     let state = node.state();
-    assert_eq!((state.etcd_pid, step(&state), state.keeper_binary.as_deref()), (Some(etcd), None, Some(old.as_str())));
+    assert_eq!(
+        (state.etcd_pid, step(&state), state.keeper_binary.as_deref()),
+        (Some(etcd), None, Some(old.as_str()))
+    );
 }
 
 #[test]
@@ -205,7 +245,11 @@ fn a_binary_that_is_not_the_one_ordered_is_not_run() {
     let run = format!("touch {}; echo '{{\"takesOver\":true}}'", ran.display());
     let foreign = offer_script(&node, &run, &run);
     order(&mut node, &"0123456789abcdef".repeat(4));
-    wait_for("a warning", || node.log(), || node.log().contains("is not the requested keeper").then_some(()));
+    wait_for(
+        "a warning",
+        || node.log(),
+        || node.log().contains("is not the requested keeper").then_some(()),
+    );
     std::thread::sleep(Duration::from_secs(1));
     assert!(!ran.exists());
     let state = node.state();
@@ -250,7 +294,9 @@ fn a_keeper_that_cannot_take_over_goes_back_in_place() {
     assert!(node.log().contains("rolling back to bin/keeper"));
     // Which has adopted it as well.
     kill(etcd, Signal::KILL);
-    node.wait_state("another etcd", |s| s.phase == KeeperPhase::Running && s.etcd_pid.is_some_and(|pid| pid != etcd));
+    node.wait_state("another etcd", |s| {
+        s.phase == KeeperPhase::Running && s.etcd_pid.is_some_and(|pid| pid != etcd)
+    });
     node.wait_ready();
 }
 
@@ -307,7 +353,10 @@ fn a_new_keeper_that_is_told_to_end_is_handed_over_to_again() {
     assert_eq!((step(&node.state()), sha256(&node.paths.keeper()).unwrap()), (None, old));
     node.start_keeper();
     let state = wait_step(&node, HandOverStep::Done);
-    assert_eq!((state.keeper_binary, sha256(&node.paths.keeper()).unwrap()), (Some(new.clone()), new));
+    assert_eq!(
+        (state.keeper_binary, sha256(&node.paths.keeper()).unwrap()),
+        (Some(new.clone()), new)
+    );
     node.wait_ready();
 }
 
@@ -322,10 +371,16 @@ fn an_etcd_that_dies_during_the_hand_over_is_started_again() {
     node.start_keeper();
     node.wait_ready();
     let etcd = node.etcd_pid();
-    fs::write(&script, format!("kill -9 {etcd}; while ! grep -q ') Z ' /proc/{etcd}/stat; do :; done")).unwrap();
+    fs::write(
+        &script,
+        format!("kill -9 {etcd}; while ! grep -q ') Z ' /proc/{etcd}/stat; do :; done"),
+    )
+    .unwrap();
     let new = offer(&node, "another build");
     order(&mut node, &new);
-    let state = node.wait_state("another etcd", |s| s.phase == KeeperPhase::Running && s.etcd_pid.is_some_and(|pid| pid != etcd));
+    let state = node.wait_state("another etcd", |s| {
+        s.phase == KeeperPhase::Running && s.etcd_pid.is_some_and(|pid| pid != etcd)
+    });
     assert_eq!((state.keeper_binary.as_ref(), state.etcd_starts), (Some(&new), 1));
     assert!(node.log().contains("signal 9"), "it was adopted, and reaped");
     node.wait_ready();
@@ -345,7 +400,10 @@ fn a_keeper_that_waits_hands_over_as_well() {
     let new = offer(&node, "another build");
     order(&mut node, &new);
     let state = wait_step(&node, HandOverStep::Done);
-    assert_eq!((state.phase, state.keeper_binary.as_ref(), node.keeper_pid()), (KeeperPhase::Waiting, Some(&new), keeper));
+    assert_eq!(
+        (state.phase, state.keeper_binary.as_ref(), node.keeper_pid()),
+        (KeeperPhase::Waiting, Some(&new), keeper)
+    );
     assert_eq!(sha256(&node.paths.keeper()).unwrap(), new);
     assert!(node.stop_keeper().success());
 }

@@ -16,7 +16,10 @@ fn a_new_cluster_is_started_once_by_permission_with_the_ids_foretold() {
     let state = node.state();
     assert!(state.consumed.contains(&"boot-cp1".to_owned()) && state.etcd_version.is_some());
     let list = bed.etcdctl(&node.client(), &["member", "list"]);
-    assert_eq!(format!("{:016x}", list["header"]["cluster_id"].as_u64().unwrap()), node.order.cluster_id.clone().unwrap());
+    assert_eq!(
+        format!("{:016x}", list["header"]["cluster_id"].as_u64().unwrap()),
+        node.order.cluster_id.clone().unwrap()
+    );
     assert_eq!(bed.members(&node.client()), [node.member_id()]);
     // A cold start: nobody else to ask.
     bed.etcdctl(&node.client(), &["put", "k", "v"]);

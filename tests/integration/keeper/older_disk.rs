@@ -39,8 +39,13 @@ fn mark(bed: &Bed, node: &Node) -> Option<u64> {
 }
 
 fn decode(base64: &str) -> Vec<u8> {
-    let digit = |c: u8| b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/".iter().position(|d| *d == c);
-    let bits: Vec<u32> = base64.bytes().filter_map(digit).map(|d| u32::try_from(d).unwrap()).collect();
+    let digit = |c: u8| {
+        b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/"
+            .iter()
+            .position(|d| *d == c)
+    };
+    let bits: Vec<u32> =
+        base64.bytes().filter_map(digit).map(|d| u32::try_from(d).unwrap()).collect();
     let bytes = bits.chunks(4).flat_map(|chunk| {
         let word = chunk.iter().fold(0, |word, digit| word << 6 | digit) << (6 * (4 - chunk.len()));
         word.to_be_bytes()[1..chunk.len()].to_vec()
@@ -63,7 +68,10 @@ fn write_on(bed: &Bed, node: &Node) {
 }
 
 fn wal(node: &Node) -> std::path::PathBuf {
-    let mut segments: Vec<_> = fs::read_dir(node.data_dir().join("member/wal")).unwrap().map(|e| e.unwrap().path()).collect();
+    let mut segments: Vec<_> = fs::read_dir(node.data_dir().join("member/wal"))
+        .unwrap()
+        .map(|e| e.unwrap().path())
+        .collect();
     segments.retain(|path| path.extension().is_some_and(|e| e == "wal"));
     segments.sort();
     segments.pop().unwrap()
@@ -104,7 +112,9 @@ fn a_voter_whose_disk_was_rolled_back_or_whose_log_was_cut_short_is_refused() {
 
     // etcd would cut off what it cannot read, and go on: a log that breaks off somewhere looks torn.
     mount(&node, &newest);
-    let held = fs::metadata(image.join("member/wal").join(wal(&node).file_name().unwrap())).map(|m| m.len()).unwrap();
+    let held = fs::metadata(image.join("member/wal").join(wal(&node).file_name().unwrap()))
+        .map(|m| m.len())
+        .unwrap();
     assert_eq!(held, fs::metadata(wal(&node)).unwrap().len(), "both are preallocated");
     let bytes = fs::read(wal(&node)).unwrap();
     let end = bytes.iter().rposition(|b| *b != 0).unwrap();

@@ -8,12 +8,16 @@ use std::time::Duration;
 use etcd_operator_etcd::client::{EtcdClient, Tls};
 use etcd_operator_etcd::wal::{self, DataDir, Reach};
 use etcd_operator_node::binary::boot_id;
-use etcd_operator_node::contract::{FORMAT, OneShot, Recovery, RecoveryState, RecoveryStep, Run, Source, State};
+use etcd_operator_node::contract::{
+    FORMAT, OneShot, Recovery, RecoveryState, RecoveryStep, Run, Source, State,
+};
 use etcd_operator_node::lineage::{KEY, Record};
 use etcd_operator_types::KeeperPhase;
 use serde_json::json;
 
-use super::common::{Bed, Node, copy_dir, etcd_bin, other_etcd, plain_flags, port, wait_for, wait_long};
+use super::common::{
+    Bed, Node, copy_dir, etcd_bin, other_etcd, plain_flags, port, wait_for, wait_long,
+};
 
 pub(crate) fn recovery(id: &str, from: Source) -> Recovery {
     let ordered_ms = etcd_operator_keeper::clock::unix_millis();
@@ -36,13 +40,19 @@ pub(crate) fn order(node: &Node, recovery: &Recovery) {
 }
 
 pub(crate) fn wait_step(node: &Node, id: &str, step: RecoveryStep) -> State {
-    node.wait_state(&format!("{step:?} of {id}"), |s| s.recovery.as_ref().is_some_and(|r| r.id == id && r.step == step))
+    node.wait_state(&format!("{step:?} of {id}"), |s| {
+        s.recovery.as_ref().is_some_and(|r| r.id == id && r.step == step)
+    })
 }
 
 /// What lies there, for a recovery from it.
 fn survivor(node: &Node) -> Source {
     let reach = reach(node);
-    Source::Survivor { member: node.member_id(), last_term: reach.last_term, last_index: reach.last_index }
+    Source::Survivor {
+        member: node.member_id(),
+        last_term: reach.last_term,
+        last_index: reach.last_index,
+    }
 }
 
 fn reach(node: &Node) -> Reach {
@@ -53,7 +63,8 @@ fn value(node: &Node, key: &str) -> Option<String> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let (_, value) = runtime
         .block_on(async {
-            let client = EtcdClient::new(&node.client(), &Tls::read(&node.paths.pki()).unwrap()).await?;
+            let client =
+                EtcdClient::new(&node.client(), &Tls::read(&node.paths.pki()).unwrap()).await?;
             client.get(key, Duration::from_secs(20)).await
         })
         .unwrap();
@@ -80,7 +91,12 @@ fn forget_commit(node: &Node) -> Reach {
         fs::write(&segment, &bytes[..length]).unwrap();
         reach(node).last_index == whole.last_index
     };
-    let shortest = (0..=written / 8 + 1).rev().map(|word| word * 8).take_while(|length| has_all(*length)).last().unwrap();
+    let shortest = (0..=written / 8 + 1)
+        .rev()
+        .map(|word| word * 8)
+        .take_while(|length| has_all(*length))
+        .last()
+        .unwrap();
     assert!(has_all(shortest));
     reach(node)
 }
@@ -103,7 +119,9 @@ fn last_of_three_after(bed: &Bed, etcd: &Path) -> (Node, Vec<Node>, u64) {
     let behind = fs::read(&database).unwrap();
     nodes[1].start_keeper();
     nodes[1].wait_ready();
-    let before = bed.etcdctl(&nodes[1].client(), &["endpoint", "status"])[0]["Status"]["raftIndex"].as_u64().unwrap();
+    let before = bed.etcdctl(&nodes[1].client(), &["endpoint", "status"])[0]["Status"]["raftIndex"]
+        .as_u64()
+        .unwrap();
     bed.etcdctl(&nodes[1].client(), &["put", "last", "acknowledged"]);
     nodes.iter_mut().for_each(Node::power_off);
     let last = nodes.remove(1);
@@ -149,9 +167,12 @@ fn recovers_from_its_own_disk(etcd: &Path) {
     assert!(!node.paths.recovery().exists());
     // The order of the life before does not count, whatever its sequence.
     node.change_order(|order| order.sequence = 99);
-    node.wait_state("why the order is refused", |s| s.order_refused.as_ref().is_some_and(|why| why.contains("lineage 1")));
+    node.wait_state("why the order is refused", |s| {
+        s.order_refused.as_ref().is_some_and(|why| why.contains("lineage 1"))
+    });
     // The cluster says itself what it follows, and a member of before that asks it does not start.
-    let recorded = node.wait_state("the record", |s| s.began.as_ref().is_some_and(|began| began.is_recorded));
+    let recorded =
+        node.wait_state("the record", |s| s.began.as_ref().is_some_and(|began| began.is_recorded));
     let record: Record = serde_json::from_str(&value(&node, KEY).unwrap()).unwrap();
     assert_eq!(record.supersedes, [before.cluster.to_string()]);
     assert_eq!((record.lineage, &record.cluster_id), (2, &recorded.identity.unwrap().cluster_id));
@@ -209,8 +230,11 @@ fn recovers_from_its_own_disk(etcd: &Path) {
 fn forced(bed: &Bed, etcd: &Path, data: &Path) -> Option<String> {
     let pki = bed.tmp.path().join("plain-pki");
     bed.ca.write(&pki, &["127.0.0.1".parse().unwrap()]);
-    let (client, peer) = (format!("https://127.0.0.1:{}", port()), format!("https://127.0.0.1:{}", port()));
-    let flags = plain_flags("plain", data, &pki, &client, &peer).into_iter().filter(|flag| !flag.starts_with("--max-learners"));
+    let (client, peer) =
+        (format!("https://127.0.0.1:{}", port()), format!("https://127.0.0.1:{}", port()));
+    let flags = plain_flags("plain", data, &pki, &client, &peer)
+        .into_iter()
+        .filter(|flag| !flag.starts_with("--max-learners"));
     let mut child = Command::new(etcd)
         .args(flags)
         .args([format!("--initial-cluster=plain={peer}"), "--force-new-cluster=true".into()])
@@ -274,7 +298,13 @@ fn a_snapshot_begins_a_new_life_where_all_data_is_gone() {
     assert!(state.recovery.unwrap().message.contains("etcdutl"));
     node.wait_phase(KeeperPhase::Waiting, "EmptyAndNoAnswer");
     // Nor is anything taken from where there is nothing.
-    order(node, &recovery("none", Source::Survivor { member: node.member_id(), last_term: 1, last_index: 1 }));
+    order(
+        node,
+        &recovery(
+            "none",
+            Source::Survivor { member: node.member_id(), last_term: 1, last_index: 1 },
+        ),
+    );
     let state = wait_step(node, "none", RecoveryStep::Failed);
     assert!(state.recovery.unwrap().message.contains("does not belong to member"));
 
@@ -306,7 +336,8 @@ fn a_snapshot_on_an_empty_disk_is_given_up_where_the_old_quorum_comes_back() {
     // The new data is whole, and nothing has been moved.
     let mut state = node.state();
     let (id, step) = ("back".to_owned(), RecoveryStep::Switching);
-    state.recovery = Some(RecoveryState { id, lineage: 2, step, message: String::new(), moved: false });
+    state.recovery =
+        Some(RecoveryState { id, lineage: 2, step, message: String::new(), moved: false });
     etcd_operator_node::files::write(&node.paths.state(), &state).unwrap();
     order(node, &recovery("back", Source::Snapshot));
     node.start_keeper();
@@ -328,7 +359,11 @@ fn a_snapshot_takes_the_place_of_the_data_of_a_cluster_that_serves_once_it_has_n
         fs::write(node.paths.snapshot_to_recover(id), bytes).unwrap();
         order(
             node,
-            &Recovery { while_it_serves: true, restored: vec!["restore-before".into()], ..recovery(id, Source::Snapshot) },
+            &Recovery {
+                while_it_serves: true,
+                restored: vec!["restore-before".into()],
+                ..recovery(id, Source::Snapshot)
+            },
         );
     };
     let whole = fs::read(&saved).unwrap();
@@ -358,7 +393,10 @@ fn a_snapshot_takes_the_place_of_the_data_of_a_cluster_that_serves_once_it_has_n
     assert_eq!(node.archived().len(), 1);
     node.wait_state("the record", |s| s.began.as_ref().is_some_and(|began| began.is_recorded));
     let record: Record = serde_json::from_str(&value(node, KEY).unwrap()).unwrap();
-    assert_eq!((record.supersedes, record.restored), (vec![old], vec!["restore-before".to_owned(), "restore-now".to_owned()]));
+    assert_eq!(
+        (record.supersedes, record.restored),
+        (vec![old], vec!["restore-before".to_owned(), "restore-now".to_owned()])
+    );
 }
 
 #[test]
@@ -380,7 +418,9 @@ fn a_database_that_was_full_takes_writes_again_in_its_new_life() {
     order(&node, &Recovery { while_it_serves: true, ..recovery("full", Source::Snapshot) });
     wait_step(&node, "full", RecoveryStep::Done);
     node.wait_ready();
-    node.wait_state("its record", |state| state.began.as_ref().is_some_and(|began| began.is_recorded));
+    node.wait_state("its record", |state| {
+        state.began.as_ref().is_some_and(|began| began.is_recorded)
+    });
     for n in 0..20 {
         wait_for("a write", || node.log(), || put(&format!("later-{n}")).ok());
     }
@@ -410,7 +450,8 @@ fn a_node_that_was_retired_for_nothing_gets_a_new_member_in_the_cluster_that_liv
     });
     nodes[0].wait_state("the archive", |state| state.consumed.contains(&"archive".to_owned()));
     nodes[0].change_order(|order| {
-        (order.run, order.archive, order.member_id, order.member_name) = (Run::Run, None, None, "cp1-2".into());
+        (order.run, order.archive, order.member_id, order.member_name) =
+            (Run::Run, None, None, "cp1-2".into());
     });
     let through = nodes[1].client();
     nodes[0].join(&bed, &through);
@@ -455,7 +496,11 @@ fn a_node_that_is_retired_never_serves_its_old_data_again() {
     let from = survivor(&others[1]);
     others[1].start_keeper();
     others[1].wait_phase(KeeperPhase::Waiting, "Superseded");
-    let again = |id: &str, other_is_lost| Recovery { lineage: 4, other_is_lost, ..recovery(id, from.clone()) };
+    let again = |id: &str, other_is_lost| Recovery {
+        lineage: 4,
+        other_is_lost,
+        ..recovery(id, from.clone())
+    };
     order(&others[1], &again("beside", true));
     let state = wait_step(&others[1], "beside", RecoveryStep::Failed);
     assert!(state.recovery.unwrap().message.contains("recovered on another node"));
@@ -479,13 +524,17 @@ fn an_election_is_not_the_end_of_a_quorum() {
     nodes[2].stop_keeper();
     nodes[2].start_keeper();
     nodes[2].wait_ready();
-    let leader = bed.etcdctl(&nodes[0].client(), &["endpoint", "status"])[0]["Status"]["leader"].as_u64().unwrap();
+    let leader = bed.etcdctl(&nodes[0].client(), &["endpoint", "status"])[0]["Status"]["leader"]
+        .as_u64()
+        .unwrap();
     let id = |node: &Node| u64::from_str_radix(&node.member_id(), 16).unwrap();
     if id(&nodes[2]) == leader {
         bed.etcdctl(&nodes[2].client(), &["move-leader", &nodes[0].member_id()]);
     }
-    let leads =
-        |node: &Node| bed.etcdctl(&node.client(), &["endpoint", "status"])[0]["Status"]["leader"].as_u64() == Some(id(node));
+    let leads = |node: &Node| {
+        bed.etcdctl(&node.client(), &["endpoint", "status"])[0]["Status"]["leader"].as_u64()
+            == Some(id(node))
+    };
     let dies = if leads(&nodes[0]) { 0 } else { 1 };
     let pid = nodes[2].etcd_pid();
     nodes[dies].power_off();
@@ -515,7 +564,9 @@ fn an_old_member_that_runs_alone_ends_once_it_hears_of_the_new_life() {
 fn old_quorum(node: &mut Node, others: &mut [Node]) {
     order(node, &recovery("survive", survivor(node)));
     node.start_keeper();
-    node.wait_state("its record", |state| state.began.as_ref().is_some_and(|began| began.is_recorded));
+    node.wait_state("its record", |state| {
+        state.began.as_ref().is_some_and(|began| began.is_recorded)
+    });
     node.power_off();
     others.iter_mut().for_each(Node::start_keeper);
     others.iter().for_each(Node::wait_ready);
@@ -554,8 +605,14 @@ fn data_with_the_alarm_corrupt_takes_writes_again_in_its_new_life() {
     put().unwrap();
     let pki = |file: &str| node.paths.pki().join(file);
     let mut curl = Command::new("curl");
-    curl.arg("--cacert").arg(pki("ca.crt")).arg("--cert").arg(pki("client.crt")).arg("--key").arg(pki("client.key"));
-    let url = format!("https://127.0.0.1:{}/v3/maintenance/alarm", node.order.etcd.client_http_port);
+    curl.arg("--cacert")
+        .arg(pki("ca.crt"))
+        .arg("--cert")
+        .arg(pki("client.crt"))
+        .arg("--key")
+        .arg(pki("client.key"));
+    let url =
+        format!("https://127.0.0.1:{}/v3/maintenance/alarm", node.order.etcd.client_http_port);
     curl.args(["-fsS", "-d", r#"{"action":"ACTIVATE","alarm":"CORRUPT"}"#, &url]);
     assert!(curl.status().unwrap().success());
     assert!(put().unwrap_err().contains("corrupt cluster"));
@@ -585,11 +642,16 @@ fn a_power_cut_at_any_moment_leaves_a_node_of_the_old_life_or_of_the_new() {
         // Up to what the whole takes, several times: it goes on where it was.
         for _ in 0..3 {
             node.start_keeper();
-            random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+            random = random
+                .wrapping_mul(6_364_136_223_846_793_005)
+                .wrapping_add(1_442_695_040_888_963_407);
             std::thread::sleep(Duration::from_millis((random >> 33) % 2_500));
             node.power_off();
             let owner = wal::classify(&node.data_dir()).unwrap();
-            println!("cut {cut}: {:?}, {owner:?}", node.state().recovery.map(|r| (r.step, r.message)));
+            println!(
+                "cut {cut}: {:?}, {owner:?}",
+                node.state().recovery.map(|r| (r.step, r.message))
+            );
         }
         node.start_keeper();
         wait_step(&node, &id, RecoveryStep::Done);
@@ -621,8 +683,12 @@ fn a_power_cut_at_any_moment_of_a_restore_leaves_the_old_data_or_the_new() {
         let snapshot = node.paths.snapshot_to_recover(&id);
         bed.etcdctl(&node.client(), &["snapshot", "save", snapshot.to_str().unwrap()]);
         bed.etcdctl(&node.client(), &["put", "key", "after it"]);
-        order(&node, &Recovery { lineage, while_it_serves: true, ..recovery(&id, Source::Snapshot) });
-        random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        order(
+            &node,
+            &Recovery { lineage, while_it_serves: true, ..recovery(&id, Source::Snapshot) },
+        );
+        random =
+            random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         std::thread::sleep(Duration::from_millis((random >> 33) % 2_500));
         node.power_off();
         println!("cut {cut}: {:?}", node.state().recovery.map(|r| (r.id, r.step, r.message)));

@@ -39,7 +39,11 @@ fn nobody_answers_and_the_data_is_empty_foreign_or_damaged_so_it_waits() {
     copy_dir(&foreign, &node.data_dir());
     node.start_keeper();
     let state = node.wait_phase(KeeperPhase::Waiting, "ForeignData");
-    assert!(state.message.contains(node.order.cluster_id.as_ref().unwrap()), "names the owner: {}", state.message);
+    assert!(
+        state.message.contains(node.order.cluster_id.as_ref().unwrap()),
+        "names the owner: {}",
+        state.message
+    );
     node.power_off();
 
     fs::remove_file(segment(&node.data_dir())).unwrap();
@@ -128,7 +132,9 @@ fn a_removed_member_never_runs_again_and_is_archived_on_order_only() {
     node.start_keeper();
     node.wait_phase(KeeperPhase::Stopped, "MemberRemoved");
     fs::remove_file(node.paths.order()).unwrap();
-    node.wait_state("the missing order", |s| s.order_refused.is_some() && s.reason == "MemberRemoved");
+    node.wait_state("the missing order", |s| {
+        s.order_refused.is_some() && s.reason == "MemberRemoved"
+    });
     node.stays(KeeperPhase::Stopped, "MemberRemoved");
     assert_eq!(node.archived().len(), 0);
     node.change_order(|o| o.archive = Some(OneShot { id: "archive-1".into() }));
@@ -162,7 +168,10 @@ fn what_a_removed_member_left_is_archived_when_the_next_one_joins_and_nothing_el
     node.start_keeper();
     node.wait_phase(KeeperPhase::Running, "Joining");
     let archived = node.archived();
-    assert!(matches!(&archived[..], [one] if one.file_name().unwrap().to_str().unwrap().starts_with("cp1-1-")), "{archived:?}");
+    assert!(
+        matches!(&archived[..], [one] if one.file_name().unwrap().to_str().unwrap().starts_with("cp1-1-")),
+        "{archived:?}"
+    );
     assert!(segment(&archived[0]).is_file() && !old.exists());
     for kept in ["cp1-foreign", "cp1-listed", "cp1-damaged"] {
         assert!(node.paths.member(kept).exists(), "{kept}");
@@ -190,7 +199,9 @@ fn an_unlisted_member_waits_whatever_lies_there() {
     node.wait_phase(KeeperPhase::Stopped, "MemberRemoved");
     node.power_off();
     // Planned under a known ID that the cluster does not list.
-    node.change_order(|o| (o.member_id, o.member_name) = (Some("00000000000000aa".into()), "cp1-2".into()));
+    node.change_order(|o| {
+        (o.member_id, o.member_name) = (Some("00000000000000aa".into()), "cp1-2".into())
+    });
     node.start_keeper();
     node.wait_phase(KeeperPhase::Waiting, "NotAddedYet");
     copy_dir(&bed.boot().data, &node.data_dir());
@@ -271,7 +282,11 @@ fn a_beginning_that_came_to_nothing_before_there_was_a_log_is_made_again() {
     node.wait_phase(KeeperPhase::Waiting, "NotAddedYet");
     node.change_order(|o| o.permission = Some(bootstrap("boot-cp1")));
     node.wait_ready();
-    assert!(once.exists() && node.log().contains("exited during its first start"), "{}", node.log());
+    assert!(
+        once.exists() && node.log().contains("exited during its first start"),
+        "{}",
+        node.log()
+    );
     assert!(node.state().consumed.contains(&"boot-cp1".to_owned()));
 }
 
@@ -305,7 +320,8 @@ fn a_join_that_etcd_gave_up_before_it_took_part_is_tried_again_under_the_same_id
     let mut node = ordered(&bed, "cp1");
     // Its peers do not trust its certificate.
     let pki = node.paths.pki();
-    let (good_crt, good_key) = (fs::read(pki.join("peer.crt")).unwrap(), fs::read(pki.join("peer.key")).unwrap());
+    let (good_crt, good_key) =
+        (fs::read(pki.join("peer.crt")).unwrap(), fs::read(pki.join("peer.key")).unwrap());
     let stranger = Bed::new();
     let strange = stranger.tmp.path().join("pki");
     stranger.ca.write(&strange, &["127.0.0.1".parse().unwrap()]);
@@ -316,7 +332,8 @@ fn a_join_that_etcd_gave_up_before_it_took_part_is_tried_again_under_the_same_id
     node.wait_phase(KeeperPhase::Waiting, "EtcdExited");
     fs::write(pki.join("peer.crt"), good_crt).unwrap();
     fs::write(pki.join("peer.key"), good_key).unwrap();
-    let state = node.wait_state("a join that lasts", |s| s.phase == KeeperPhase::Running && s.etcd_starts > 1);
+    let state = node
+        .wait_state("a join that lasts", |s| s.phase == KeeperPhase::Running && s.etcd_starts > 1);
     assert_eq!(state.ran_here, [node.member_id()]);
     let id = node.member_id();
     bed.promote(&bed.boot().client, &id);
@@ -371,6 +388,9 @@ fn several_learners_join_at_once() {
         node.wait_ready();
     }
     eprintln!("all three ready {:?} after the power cut; joins tried again: {}", on.elapsed(), {
-        nodes.iter().map(|n| n.log().matches("exited during its first start").count()).sum::<usize>()
+        nodes
+            .iter()
+            .map(|n| n.log().matches("exited during its first start").count())
+            .sum::<usize>()
     });
 }

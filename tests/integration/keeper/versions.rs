@@ -19,7 +19,11 @@ fn restart_with(node: &mut Node, etcd: &Path) {
 }
 
 fn put(bed: &Bed, through: &Node, key: &str) {
-    wait_for("a write", || through.log(), || bed.try_etcdctl(&through.client(), &["put", key, "value"]).ok());
+    wait_for(
+        "a write",
+        || through.log(),
+        || bed.try_etcdctl(&through.client(), &["put", key, "value"]).ok(),
+    );
 }
 
 /// So many writes: etcd 3.6 takes a snapshot after 10,000.
@@ -27,14 +31,20 @@ fn put_many(node: &Node, count: u32) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let (url, pki) = (node.client(), node.paths.pki());
     runtime.block_on(async move {
-        let client = std::sync::Arc::new(EtcdClient::new(&url, &Tls::read(&pki).unwrap()).await.unwrap());
+        let client =
+            std::sync::Arc::new(EtcdClient::new(&url, &Tls::read(&pki).unwrap()).await.unwrap());
         let mut tasks = tokio::task::JoinSet::new();
         for n in 0..count {
             if tasks.len() >= 100 {
                 tasks.join_next().await.unwrap().unwrap();
             }
             let client = client.clone();
-            tasks.spawn(async move { client.put(&format!("many-{n}"), b"x".to_vec(), Duration::from_secs(30)).await.unwrap() });
+            tasks.spawn(async move {
+                client
+                    .put(&format!("many-{n}"), b"x".to_vec(), Duration::from_secs(30))
+                    .await
+                    .unwrap()
+            });
         }
         while let Some(done) = tasks.join_next().await {
             done.unwrap();
@@ -53,8 +63,12 @@ fn have(bed: &Bed, nodes: &[Node], keys: &[String]) {
 }
 
 fn versions(bed: &Bed, nodes: &[Node]) -> Vec<String> {
-    let of =
-        |node: &Node| bed.etcdctl(&node.client(), &["endpoint", "status"])[0]["Status"]["version"].as_str().unwrap().to_owned();
+    let of = |node: &Node| {
+        bed.etcdctl(&node.client(), &["endpoint", "status"])[0]["Status"]["version"]
+            .as_str()
+            .unwrap()
+            .to_owned()
+    };
     nodes.iter().map(of).collect()
 }
 
@@ -70,7 +84,8 @@ fn status(node: &Node) -> etcd_operator_etcd::client::MemberStatus {
 fn client<T>(node: &Node, act: impl AsyncFnOnce(EtcdClient) -> T) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
-        let client = EtcdClient::new(&node.client(), &Tls::read(&node.paths.pki()).unwrap()).await.unwrap();
+        let client =
+            EtcdClient::new(&node.client(), &Tls::read(&node.paths.pki()).unwrap()).await.unwrap();
         act(client).await
     })
 }
@@ -87,7 +102,9 @@ fn nobody_joins(bed: &Bed, through: &Node, etcd: &Path) {
         (order.member_id, order.cluster_id) = (Some(id.clone()), through.order.cluster_id.clone());
         order.ask = vec![through.client()];
     });
-    node.wait_state("its refusal", |s| s.message.contains("incompatible with current running cluster"));
+    node.wait_state("its refusal", |s| {
+        s.message.contains("incompatible with current running cluster")
+    });
     bed.remove(&through.client(), &id);
 }
 
@@ -98,8 +115,14 @@ fn three_members_go_down_from_3_7_to_3_6_to_3_5_once_etcd_has_converted_their_da
     let mut nodes = bed.three_voters(&new);
     let mut keys = Vec::new();
     for (etcd, minor, before) in [(&middle, "3.6.0", "3.7.0"), (&old, "3.5.0", "3.6.0")] {
-        let all_are = |nodes: &[Node], version: &str| storage(nodes).iter().all(|one| one == version).then_some(());
-        wait_for("the version of the data", || format!("{:?}", storage(&nodes)), || all_are(&nodes, before));
+        let all_are = |nodes: &[Node], version: &str| {
+            storage(nodes).iter().all(|one| one == version).then_some(())
+        };
+        wait_for(
+            "the version of the data",
+            || format!("{:?}", storage(&nodes)),
+            || all_are(&nodes, before),
+        );
         // Not by two at once.
         client(&nodes[0], async |client| client.enable_downgrade("3.4.0").await.unwrap_err());
         client(&nodes[0], async |client| client.enable_downgrade(minor).await.unwrap());
@@ -108,8 +131,14 @@ fn three_members_go_down_from_3_7_to_3_6_to_3_5_once_etcd_has_converted_their_da
         client(&nodes[1], async |client| client.enable_downgrade(minor).await.unwrap_err());
         // Taken back and begun anew.
         client(&nodes[0], async |client| client.cancel_downgrade().await.unwrap());
-        wait_for("no downgrade", String::new, || status(&nodes[2]).downgrade.is_none().then_some(()));
-        wait_for("the version of the data", || format!("{:?}", storage(&nodes)), || all_are(&nodes, before));
+        wait_for("no downgrade", String::new, || {
+            status(&nodes[2]).downgrade.is_none().then_some(())
+        });
+        wait_for(
+            "the version of the data",
+            || format!("{:?}", storage(&nodes)),
+            || all_are(&nodes, before),
+        );
         client(&nodes[0], async |client| client.enable_downgrade(minor).await.unwrap());
         wait_for("the conversion", || format!("{:?}", storage(&nodes)), || all_are(&nodes, minor));
         if minor == "3.6.0" {
@@ -129,7 +158,9 @@ fn three_members_go_down_from_3_7_to_3_6_to_3_5_once_etcd_has_converted_their_da
         }
         assert!(versions(&bed, &nodes).iter().all(|version| version.starts_with(&minor[..3])));
         // etcd ends it by itself.
-        wait_for("its end", String::new, || nodes.iter().all(|node| status(node).downgrade.is_none()).then_some(()));
+        wait_for("its end", String::new, || {
+            nodes.iter().all(|node| status(node).downgrade.is_none()).then_some(())
+        });
     }
 }
 
@@ -142,14 +173,20 @@ fn three_members_go_from_3_5_to_3_6_to_3_7_and_back_while_the_cluster_has_not_go
     let extra_args = [
         ("auto-compaction-mode", "revision"),
         ("auto-compaction-retention", "100000"),
-        ("cipher-suites", "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256,TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256"),
+        (
+            "cipher-suites",
+            "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256,TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256",
+        ),
         ("enable-pprof", "true"),
         ("log-level", "debug"),
         ("metrics", "extensive"),
         ("tls-min-version", "TLS1.2"),
     ];
     for node in &mut nodes {
-        node.change_order(|order| order.etcd.extra_args = extra_args.map(|(flag, value)| (flag.into(), value.into())).into());
+        node.change_order(|order| {
+            order.etcd.extra_args =
+                extra_args.map(|(flag, value)| (flag.into(), value.into())).into()
+        });
     }
     let mut keys = Vec::new();
     let mut step = |bed: &Bed, nodes: &mut [Node], n: usize, etcd: &Path| {
@@ -164,7 +201,9 @@ fn three_members_go_from_3_5_to_3_6_to_3_7_and_back_while_the_cluster_has_not_go
         step(&bed, &mut nodes, n, etcd);
     }
     assert!(versions(&bed, &nodes).iter().all(|version| version.starts_with("3.5.")));
-    let snapshots = |nodes: &[Node]| nodes.iter().all(|node| !wal::has_v2_requests(&node.data_dir().join("member/wal")).unwrap());
+    let snapshots = |nodes: &[Node]| {
+        nodes.iter().all(|node| !wal::has_v2_requests(&node.data_dir().join("member/wal")).unwrap())
+    };
     for (etcd, minor) in [(&middle, "3.6."), (&new, "3.7.")] {
         if minor == "3.7." {
             // What 3.5 has written 3.7 could not read. It goes with a snapshot.

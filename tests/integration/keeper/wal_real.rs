@@ -16,15 +16,23 @@ fn a_real_log_names_its_owner_and_reaches_as_far_as_etcd_says() {
         bed.etcdctl(&client, &["put", &format!("k{n}"), &"v".repeat(200)]);
     }
     let status = bed.etcdctl(&client, &["endpoint", "status"])[0]["Status"].clone();
-    let (cluster, member) = (status["header"]["cluster_id"].as_u64().unwrap(), status["header"]["member_id"].as_u64().unwrap());
+    let (cluster, member) = (
+        status["header"]["cluster_id"].as_u64().unwrap(),
+        status["header"]["member_id"].as_u64().unwrap(),
+    );
     bed.boot.as_mut().unwrap().end();
     let data = bed.boot().data.clone();
     let DataDir::Intact(owner) = classify(&data).unwrap() else { panic!("not intact") };
     assert_eq!((owner.cluster.0, owner.member.0), (cluster, member));
     let got = reach(&data.join("member/wal")).unwrap();
     eprintln!("{got:?}, etcd said {status}");
-    assert!(got.last_index >= status["raftIndex"].as_u64().unwrap() && got.commit <= got.last_index);
-    assert_eq!((got.term, got.vote, got.torn), (status["raftTerm"].as_u64().unwrap(), member, false));
+    assert!(
+        got.last_index >= status["raftIndex"].as_u64().unwrap() && got.commit <= got.last_index
+    );
+    assert_eq!(
+        (got.term, got.vote, got.torn),
+        (status["raftTerm"].as_u64().unwrap(), member, false)
+    );
 
     // Cut at every byte of what is written, as a power cut may leave it: never a panic, never a longer log, never another owner.
     let segment = data.join("member/wal/0000000000000000-0000000000000000.wal");
@@ -72,7 +80,9 @@ fn a_real_database_is_read_while_its_etcd_writes_it() {
     let mut bed = Bed::with_boot();
     let client = bed.boot().client.clone();
     let file = bed.boot().data.join("member/snap/db");
-    let value = |key: &str| Db::open(&file).unwrap().newest(|found| found.ends_with(key.as_bytes())).unwrap();
+    let value = |key: &str| {
+        Db::open(&file).unwrap().newest(|found| found.ends_with(key.as_bytes())).unwrap()
+    };
     let put = |key: &str, value: &str| drop(bed.etcdctl(&client, &["put", key, value]));
     // It is written every 100 ms.
     let until = |key: &str, wanted: Option<&str>| {
@@ -82,7 +92,9 @@ fn a_real_database_is_read_while_its_etcd_writes_it() {
     put("/a/first", "x");
     until("/first", Some("x"));
     // The cluster's version is settled some seconds after its start.
-    wait_for("its version", String::new, || (Db::open(&file).unwrap().version().unwrap() == Some((3, 6))).then_some(()));
+    wait_for("its version", String::new, || {
+        (Db::open(&file).unwrap().version().unwrap() == Some((3, 6))).then_some(())
+    });
     assert_eq!(value("/second"), None);
     // More than a page, and then a tree of pages.
     let large = "y".repeat(20_000);
@@ -109,7 +121,9 @@ fn a_real_database_is_read_while_its_etcd_writes_it() {
     open(&whole).unwrap();
     let file = fs::OpenOptions::new().write(true).open(&copy).unwrap();
     let mut damaged = 0;
-    for at in (2..whole.len() >> 12).flat_map(|page| [0, 8, 10, 12, 16, 20, 24, 28].map(|at| (page << 12) + at)) {
+    for at in (2..whole.len() >> 12)
+        .flat_map(|page| [0, 8, 10, 12, 16, 20, 24, 28].map(|at| (page << 12) + at))
+    {
         file.write_all_at(&[0xff; 4], at as u64).unwrap();
         damaged += usize::from(Db::open(&copy).unwrap().newest(|found| found == b"/a/0").is_err());
         file.write_all_at(&whole[at..at + 4], at as u64).unwrap();

@@ -21,7 +21,10 @@ impl Drop for Etcd {
 }
 
 fn bin(name: &str) -> PathBuf {
-    Path::new(&std::env::var("ETCD_BIN").expect("ETCD_BIN: the folder that tests/tools.sh etcd prints")).join(name)
+    Path::new(
+        &std::env::var("ETCD_BIN").expect("ETCD_BIN: the folder that tests/tools.sh etcd prints"),
+    )
+    .join(name)
 }
 
 /// A node's roots, as the operator lays them out.
@@ -32,12 +35,22 @@ fn data_dir(root: &Path, node: &str) -> PathBuf {
 fn etcd(root: &Path, node: &str, urls: &[(String, String); 3]) -> Etcd {
     let n = NODES.iter().position(|name| *name == node).unwrap();
     let (client, peer) = &urls[n];
-    let all: Vec<String> = NODES.iter().zip(urls).map(|(node, (_, peer))| format!("{node}-1={peer}")).collect();
+    let all: Vec<String> =
+        NODES.iter().zip(urls).map(|(node, (_, peer))| format!("{node}-1={peer}")).collect();
     let log = std::fs::File::create(root.join(format!("{node}.log"))).unwrap();
     let child = Command::new(bin("etcd"))
-        .args([format!("--name={node}-1"), format!("--data-dir={}", data_dir(root, node).display())])
-        .args([format!("--listen-client-urls={client}"), format!("--advertise-client-urls={client}")])
-        .args([format!("--listen-peer-urls={peer}"), format!("--initial-advertise-peer-urls={peer}")])
+        .args([
+            format!("--name={node}-1"),
+            format!("--data-dir={}", data_dir(root, node).display()),
+        ])
+        .args([
+            format!("--listen-client-urls={client}"),
+            format!("--advertise-client-urls={client}"),
+        ])
+        .args([
+            format!("--listen-peer-urls={peer}"),
+            format!("--initial-advertise-peer-urls={peer}"),
+        ])
         .arg(format!("--initial-cluster={}", all.join(",")))
         // So that the members stand in a snapshot's mark.
         .arg("--snapshot-count=10")
@@ -50,7 +63,11 @@ fn etcd(root: &Path, node: &str, urls: &[(String, String); 3]) -> Etcd {
 }
 
 fn etcdctl(endpoint: &str, args: &[&str]) -> Option<String> {
-    let out = Command::new(bin("etcdctl")).arg(format!("--endpoints={endpoint}")).args(args).output().unwrap();
+    let out = Command::new(bin("etcdctl"))
+        .arg(format!("--endpoints={endpoint}"))
+        .args(args)
+        .output()
+        .unwrap();
     out.status.success().then(|| String::from_utf8(out.stdout).unwrap())
 }
 
@@ -63,15 +80,29 @@ fn until(what: &str, condition: impl Fn() -> bool) {
 }
 
 fn recover(args: &[&str]) -> (bool, String) {
-    let out = Command::new(env!("CARGO_BIN_EXE_etcd-operator")).args(["recover", "inspect"]).args(args).output().unwrap();
+    let out = Command::new(env!("CARGO_BIN_EXE_etcd-operator"))
+        .args(["recover", "inspect"])
+        .args(args)
+        .output()
+        .unwrap();
     (out.status.success(), String::from_utf8_lossy(&[out.stdout, out.stderr].concat()).into_owned())
 }
 
 /// The report of a node, as a file.
 fn report(root: &Path, node: &str) -> (PathBuf, Value) {
     let home = root.join(node);
-    let roots = [home.join("operator"), home.join("data")].map(|path| path.to_string_lossy().into_owned());
-    let (ok, text) = recover(&["-o", "json", "--node", node, "--operator-root", &roots[0], "--data-root", &roots[1]]);
+    let roots =
+        [home.join("operator"), home.join("data")].map(|path| path.to_string_lossy().into_owned());
+    let (ok, text) = recover(&[
+        "-o",
+        "json",
+        "--node",
+        node,
+        "--operator-root",
+        &roots[0],
+        "--data-root",
+        &roots[1],
+    ]);
     assert!(ok, "{text}");
     let file = root.join(format!("{node}.json"));
     std::fs::write(&file, &text).unwrap();
@@ -83,14 +114,24 @@ fn the_node_with_the_most_is_named_and_what_may_be_lost_without_the_others() {
     let dir = tempfile::tempdir().unwrap();
     let root = dir.path();
     let port = || std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
-    let urls = [(); 3].map(|()| (format!("http://127.0.0.1:{}", port()), format!("http://127.0.0.1:{}", port())));
+    let urls = [(); 3]
+        .map(|()| (format!("http://127.0.0.1:{}", port()), format!("http://127.0.0.1:{}", port())));
     let mut all: Vec<Etcd> = NODES.iter().map(|node| etcd(root, node, &urls)).collect();
-    until("all serve", || urls.iter().all(|(client, _)| etcdctl(client, &["endpoint", "health"]).is_some()));
-    let list: Value = serde_json::from_str(&etcdctl(&urls[0].0, &["member", "list", "-w", "json"]).unwrap()).unwrap();
+    until("all serve", || {
+        urls.iter().all(|(client, _)| etcdctl(client, &["endpoint", "health"]).is_some())
+    });
+    let list: Value =
+        serde_json::from_str(&etcdctl(&urls[0].0, &["member", "list", "-w", "json"]).unwrap())
+            .unwrap();
     let cluster = format!("{:016x}", list["header"]["cluster_id"].as_u64().unwrap());
     let id = |node: &str| {
         let of_node = |m: &&Value| m["name"] == format!("{node}-1");
-        format!("{:016x}", list["members"].as_array().unwrap().iter().find(of_node).unwrap()["ID"].as_u64().unwrap())
+        format!(
+            "{:016x}",
+            list["members"].as_array().unwrap().iter().find(of_node).unwrap()["ID"]
+                .as_u64()
+                .unwrap()
+        )
     };
     for (n, node) in NODES.into_iter().enumerate() {
         // As the agent and the keeper write them.
@@ -111,7 +152,9 @@ fn the_node_with_the_most_is_named_and_what_may_be_lost_without_the_others() {
     }
     // cp3 dies; what is acknowledged from now on it does not have.
     drop(all.pop());
-    until("two of three elect a leader", || etcdctl(&urls[0].0, &["put", "key", "later"]).is_some());
+    until("two of three elect a leader", || {
+        etcdctl(&urls[0].0, &["put", "key", "later"]).is_some()
+    });
     for n in 0..20 {
         etcdctl(&urls[1].0, &["put", "key", &format!("later {n}")]).unwrap();
     }
@@ -119,9 +162,21 @@ fn the_node_with_the_most_is_named_and_what_may_be_lost_without_the_others() {
 
     let reports: Vec<(PathBuf, Value)> = NODES.iter().map(|node| report(root, node)).collect();
     for ((_, report), node) in reports.iter().zip(NODES) {
-        assert_eq!((&report["clusterID"], &report["memberID"]), (&json!(cluster), &json!(id(node))), "{report:#}");
-        assert_eq!((&report["quorum"], &report["reason"]), (&Value::Null, &json!("EmptyAndNoAnswer")), "{report:#}");
-        assert_eq!((&report["data"][0]["problem"], &report["data"][0]["suspect"]), (&json!(""), &json!("")), "{report:#}");
+        assert_eq!(
+            (&report["clusterID"], &report["memberID"]),
+            (&json!(cluster), &json!(id(node))),
+            "{report:#}"
+        );
+        assert_eq!(
+            (&report["quorum"], &report["reason"]),
+            (&Value::Null, &json!("EmptyAndNoAnswer")),
+            "{report:#}"
+        );
+        assert_eq!(
+            (&report["data"][0]["problem"], &report["data"][0]["suspect"]),
+            (&json!(""), &json!("")),
+            "{report:#}"
+        );
         let mut voters = NODES.map(id);
         voters.sort();
         assert_eq!(report["data"][0]["voters"], json!([voters]), "as the log says: {report:#}");
@@ -137,18 +192,34 @@ fn the_node_with_the_most_is_named_and_what_may_be_lost_without_the_others() {
         serde_json::from_str(&text).unwrap_or_else(|error| panic!("{error}: {text}"))
     };
     let of_all = verdict(&[file(2), file(1), file(0)]);
-    assert!(of_all["survivor"] == "cp1" || index(1) > index(0) && of_all["survivor"] == "cp2", "{of_all:#}");
+    assert!(
+        of_all["survivor"] == "cp1" || index(1) > index(0) && of_all["survivor"] == "cp2",
+        "{of_all:#}"
+    );
     assert_eq!(of_all["complete"], true);
     let of_two = verdict(&[file(2), file(1)]);
-    assert_eq!((&of_two["survivor"], &of_two["complete"]), (&json!("cp2"), &json!(true)), "every majority met one of them");
+    assert_eq!(
+        (&of_two["survivor"], &of_two["complete"]),
+        (&json!("cp2"), &json!(true)),
+        "every majority met one of them"
+    );
     let of_one = verdict(&[file(2)]);
-    assert_eq!((&of_one["survivor"], &of_one["complete"]), (&json!("cp3"), &json!(false)), "{of_one:#}");
+    assert_eq!(
+        (&of_one["survivor"], &of_one["complete"]),
+        (&json!("cp3"), &json!(false)),
+        "{of_one:#}"
+    );
     let (ok, text) = recover(&[file(2)]);
     assert!(ok && text.contains("so acknowledged writes may be missing"), "{text}");
 
     // Bytes that a disk changed in the middle of the log: what follows may have been acknowledged.
-    let segment = std::fs::read_dir(data_dir(root, "cp2").join("member/wal")).unwrap().map(|entry| entry.unwrap().path());
-    let segment = segment.filter(|path| path.extension().is_some_and(|ending| ending == "wal")).max().unwrap();
+    let segment = std::fs::read_dir(data_dir(root, "cp2").join("member/wal"))
+        .unwrap()
+        .map(|entry| entry.unwrap().path());
+    let segment = segment
+        .filter(|path| path.extension().is_some_and(|ending| ending == "wal"))
+        .max()
+        .unwrap();
     let log = std::fs::read(&segment).unwrap();
     let end = log.iter().rposition(|byte| *byte != 0).unwrap();
     for at in (end / 3..end / 2).step_by(29) {
@@ -159,7 +230,9 @@ fn the_node_with_the_most_is_named_and_what_may_be_lost_without_the_others() {
         let says = |field: &str| suspect["data"][0][field].as_str().unwrap().to_owned();
         let is_padding = suspect["data"][0]["lastIndex"] == reports[1].1["data"][0]["lastIndex"];
         assert!(
-            is_padding || says("suspect").contains("unreadable data follows") || !says("problem").is_empty(),
+            is_padding
+                || says("suspect").contains("unreadable data follows")
+                || !says("problem").is_empty(),
             "byte {at}: {suspect:#}"
         );
         if !is_padding {
@@ -179,7 +252,10 @@ fn the_node_with_the_most_is_named_and_what_may_be_lost_without_the_others() {
     for bad in [&whole[..8 << 10], &whole[..0], &[7_u8; 100_000]] {
         std::fs::write(&db, bad).unwrap();
         let (_, report) = report(root, "cp1");
-        assert!(report["data"][0]["problem"].as_str().unwrap().starts_with("its database"), "{report:#}");
+        assert!(
+            report["data"][0]["problem"].as_str().unwrap().starts_with("its database"),
+            "{report:#}"
+        );
     }
     std::fs::write(&db, &whole).unwrap();
 
@@ -190,8 +266,19 @@ fn the_node_with_the_most_is_named_and_what_may_be_lost_without_the_others() {
         report(root, node);
     }
     let after = verdict(&[file(0), file(1), file(2)]);
-    assert_eq!((&after["survivor"], &after["complete"]), (&json!("cp3"), &json!(false)), "{after:#}");
-    let (_, text) = recover(&["--cluster", "another", "--operator-root", "/nowhere", "--data-root", "/nowhere"]);
+    assert_eq!(
+        (&after["survivor"], &after["complete"]),
+        (&json!("cp3"), &json!(false)),
+        "{after:#}"
+    );
+    let (_, text) = recover(&[
+        "--cluster",
+        "another",
+        "--operator-root",
+        "/nowhere",
+        "--data-root",
+        "/nowhere",
+    ]);
     assert!(text.contains("check --cluster"), "{text}");
     let (ok, text) = recover(&[root.join("cp1.log").to_str().unwrap()]);
     assert!(!ok && text.contains("not a report"), "{text}");

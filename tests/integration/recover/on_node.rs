@@ -20,7 +20,11 @@ fn recover(node: &Node, args: &[&str]) -> Result<String, String> {
     let root = |path: &Path| path.ancestors().nth(2).unwrap().to_owned();
     let mut command = Command::new(env!("CARGO_BIN_EXE_etcd-operator"));
     command.arg("recover").args(args).args(["--node", &node.name]);
-    command.arg("--operator-root").arg(root(&node.paths.dir)).arg("--data-root").arg(root(&node.paths.data));
+    command
+        .arg("--operator-root")
+        .arg(root(&node.paths.dir))
+        .arg("--data-root")
+        .arg(root(&node.paths.data));
     let out = command.output().unwrap();
     let text = String::from_utf8_lossy(&[out.stdout, out.stderr].concat()).into_owned();
     println!("--- {}: recover {}\n{text}", node.name, args.join(" "));
@@ -41,7 +45,11 @@ fn file(bed: &Bed, name: &str, text: &str) -> PathBuf {
 /// The CA's Secret, as an API server may store it.
 fn secret(key: &str) -> String {
     let data = [("tls.key".to_owned(), k8s_openapi::ByteString(key.into()))].into();
-    serde_json::to_string(&k8s_openapi::api::core::v1::Secret { data: Some(data), ..Default::default() }).unwrap()
+    serde_json::to_string(&k8s_openapi::api::core::v1::Secret {
+        data: Some(data),
+        ..Default::default()
+    })
+    .unwrap()
 }
 
 fn certificate(node: &Node, name: &str) -> String {
@@ -61,7 +69,9 @@ fn members_whose_certificates_have_all_ended_come_back_with_their_data() {
     let bed = Bed::new();
     let ca_key = file(&bed, "ca.key", &bed.ca.key);
     let mut nodes = bed.three_voters(&etcd_bin("etcd"));
-    let stored = |text: &str| bed.etcdctl(&nodes[0].client(), &["put", "/registry/secrets/kube-system/etcd-ca", text]);
+    let stored = |text: &str| {
+        bed.etcdctl(&nodes[0].client(), &["put", "/registry/secrets/kube-system/etcd-ca", text])
+    };
     // Of an earlier CA.
     stored(&secret(&pki::Ca::new().key));
     stored(&secret(&bed.ca.key));
@@ -73,11 +83,18 @@ fn members_whose_certificates_have_all_ended_come_back_with_their_data() {
     }
     for node in &nodes {
         node.wait_phase(KeeperPhase::Running, "ColdStart");
-        wait_for("a peer that is turned away", || node.log(), || node.log().contains("certificate has expired").then_some(()));
+        wait_for(
+            "a peer that is turned away",
+            || node.log(),
+            || node.log().contains("certificate has expired").then_some(()),
+        );
         assert_eq!(node.probe("/readyz"), Some(503));
     }
     let inspected = recover(&nodes[0], &["inspect"]).unwrap();
-    assert!(inspected.contains("no quorum: ") && inspected.contains("peer.crt expired at 2021-01-01"), "{inspected}");
+    assert!(
+        inspected.contains("no quorum: ") && inspected.contains("peer.crt expired at 2021-01-01"),
+        "{inspected}"
+    );
     // It looks like a lost quorum, and is none.
     let why = recover(&nodes[0], &["from-survivor", "--may-lose-writes"]).unwrap_err();
     assert!(why.contains("renew-certs"), "{why}");
@@ -93,7 +110,10 @@ fn members_whose_certificates_have_all_ended_come_back_with_their_data() {
     bed.etcdctl(&nodes[1].client(), &["put", "key", "later"]);
     assert_eq!(nodes.iter().map(Node::etcd_pid).collect::<Vec<_>>(), pids, "none was restarted");
     let inspected = recover(&nodes[0], &["inspect"]).unwrap();
-    assert!(inspected.contains("the cluster has quorum") && inspected.contains("all valid"), "{inspected}");
+    assert!(
+        inspected.contains("the cluster has quorum") && inspected.contains("all valid"),
+        "{inspected}"
+    );
 }
 
 #[test]
@@ -108,7 +128,10 @@ fn a_ca_that_has_ended_itself_gets_a_new_certificate_of_its_key() {
     node.wait_ready();
     bed.try_etcdctl(&node.client(), &["get", "key"]).unwrap_err();
     let why = renew(&node, &ca_key, &[]).unwrap_err();
-    assert!(why.contains("the CA's own certificate expired at 2020-01-01") && why.contains("--ca-cert"), "{why}");
+    assert!(
+        why.contains("the CA's own certificate expired at 2020-01-01") && why.contains("--ca-cert"),
+        "{why}"
+    );
     let new = file(&bed, "new.crt", &bed.ca.again(2015, 2999));
     let said = renew(&node, &ca_key, &["--ca-cert", new.to_str().unwrap()]).unwrap();
     assert!(said.contains("Restart it on this node"), "{said}");
@@ -128,7 +151,10 @@ fn only_what_is_due_is_signed_anew_and_names_what_it_did() {
     bed.ca.expire(&node.paths.pki());
     let ended = all(&node);
     let said = renew(&node, &ca_key, &["--dry-run"]).unwrap();
-    assert!(said.contains("peer.crt expired at 2021-01-01T00:00:00Z: would be renewed for 127.0.0.1"), "{said}");
+    assert!(
+        said.contains("peer.crt expired at 2021-01-01T00:00:00Z: would be renewed for 127.0.0.1"),
+        "{said}"
+    );
     assert_eq!(all(&node), ended);
     renew(&node, &ca_key, &[]).unwrap();
     let new = all(&node);
@@ -149,7 +175,8 @@ fn only_what_is_due_is_signed_anew_and_names_what_it_did() {
     assert!(!is_due(&mended[2], now_ms()));
     renew(&node, &ca_key, &["--address=10.0.0.7,fd00::7"]).unwrap();
     let moved = all(&node);
-    let wanted: Vec<std::net::IpAddr> = ["127.0.0.1", "10.0.0.7", "fd00::7"].map(|ip| ip.parse().unwrap()).into();
+    let wanted: Vec<std::net::IpAddr> =
+        ["127.0.0.1", "10.0.0.7", "fd00::7"].map(|ip| ip.parse().unwrap()).into();
     assert_eq!((names(&moved[1]).0, names(&moved[2]).0), (wanted.clone(), wanted));
     assert_eq!(moved[3], mended[3], "a client's names nothing");
     renew(&node, &ca_key, &["--force"]).unwrap();
@@ -159,9 +186,11 @@ fn only_what_is_due_is_signed_anew_and_names_what_it_did() {
 #[test]
 fn what_nobody_would_take_is_not_signed() {
     let bed = Bed::new();
-    let (ca_key, ca_cert) = (file(&bed, "ca.key", &bed.ca.key), file(&bed, "ca.crt", &bed.ca.certificate));
+    let (ca_key, ca_cert) =
+        (file(&bed, "ca.key", &bed.ca.key), file(&bed, "ca.crt", &bed.ca.certificate));
     let other = pki::Ca::new();
-    let (other_key, other_cert) = (file(&bed, "other.key", &other.key), file(&bed, "other.crt", &other.certificate));
+    let (other_key, other_cert) =
+        (file(&bed, "other.key", &other.key), file(&bed, "other.crt", &other.certificate));
     let node = bed.node("cp1");
     let refused = |ca_key: &Path, more: &[&str], word: &str| {
         let before = all(&node);
@@ -200,15 +229,29 @@ fn a_recovery_looks_first_whether_it_can_end_well_and_last_whether_it_is_alone()
     let save = || bed.etcdctl(&nodes[0].client(), &["snapshot", "save", saved.to_str().unwrap()]);
     save();
     let why = has_cluster(&saved, "kube-system", "kube-etcd", None).unwrap_err();
-    assert!(why.contains("does not contain /etcd.database.coreos.com/etcdclusters/kube-system/kube-etcd"), "{why}");
+    assert!(
+        why.contains(
+            "does not contain /etcd.database.coreos.com/etcdclusters/kube-system/kube-etcd"
+        ),
+        "{why}"
+    );
     let object = r#"{"metadata": {"uid": "a"}}"#;
-    bed.etcdctl(&nodes[0].client(), &["put", "/registry/etcd.database.coreos.com/etcdclusters/kube-system/kube-etcd", object]);
+    bed.etcdctl(
+        &nodes[0].client(),
+        &["put", "/registry/etcd.database.coreos.com/etcdclusters/kube-system/kube-etcd", object],
+    );
     save();
     let of = |uid| has_cluster(&saved, "kube-system", "kube-etcd", uid);
     assert_eq!([of(None), of(Some("")), of(Some("a"))], [Ok(()), Ok(()), Ok(())]);
-    assert!(of(Some("b")).unwrap_err().contains("etcd.database.coreos.com/overrule=AnotherCluster"));
+    assert!(
+        of(Some("b")).unwrap_err().contains("etcd.database.coreos.com/overrule=AnotherCluster")
+    );
     assert_eq!(starts_with("3.6.16", &saved), Ok(()));
-    assert!(starts_with("3.5.33", &saved).unwrap_err().contains("set spec.version of the EtcdCluster to 3.6.x first"));
+    assert!(
+        starts_with("3.5.33", &saved)
+            .unwrap_err()
+            .contains("set spec.version of the EtcdCluster to 3.6.x first")
+    );
 
     nodes[0].wait_state("the others' endpoints", |state| state.known_endpoints.len() == 3);
     bed.remove(&nodes[0].client(), &nodes[2].member_id());
@@ -222,16 +265,27 @@ fn a_recovery_looks_first_whether_it_can_end_well_and_last_whether_it_is_alone()
     fs::create_dir_all(nodes[0].paths.archive()).unwrap();
     fs::File::create(&old).unwrap().set_len(ARCHIVE_LIMIT).unwrap();
     let why = recover(&nodes[0], &args).unwrap_err();
-    assert!(why.contains("Delete archived data that is no longer needed") && !nodes[0].paths.recovery_order().exists(), "{why}");
+    assert!(
+        why.contains("Delete archived data that is no longer needed")
+            && !nodes[0].paths.recovery_order().exists(),
+        "{why}"
+    );
     fs::remove_file(old).unwrap();
 
     // Another node is recovered at the same time.
     let beside = nodes[1].client();
     let why = std::thread::scope(|scope| {
         let recovery = scope.spawn(|| recover(&nodes[0], &args));
-        wait_for("the order", String::new, || nodes[0].paths.recovery_order().exists().then_some(()));
-        let _other = Plain::start_at(&bed, "other", &beside, &format!("https://127.0.0.1:{}", port()));
+        wait_for("the order", String::new, || {
+            nodes[0].paths.recovery_order().exists().then_some(())
+        });
+        let _other =
+            Plain::start_at(&bed, "other", &beside, &format!("https://127.0.0.1:{}", port()));
         recovery.join().unwrap().unwrap_err()
     });
-    assert!(why.contains("etcd is serving after") && why.contains("API servers that list both nodes use both"), "{why}");
+    assert!(
+        why.contains("etcd is serving after")
+            && why.contains("API servers that list both nodes use both"),
+        "{why}"
+    );
 }

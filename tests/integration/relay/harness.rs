@@ -9,7 +9,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
-use etcd_client::{Certificate, Client, Compare, CompareOp, ConnectOptions, Identity, TlsOptions, Txn, TxnOp};
+use etcd_client::{
+    Certificate, Client, Compare, CompareOp, ConnectOptions, Identity, TlsOptions, Txn, TxnOp,
+};
 use etcd_operator_relay::files::Paths;
 use rustix::process::Signal;
 
@@ -53,18 +55,31 @@ pub fn cluster(bed: &Bed, size: usize, flags: &[&str]) -> Vec<Member> {
     let _ = rustls::crypto::ring::default_provider().install_default();
     let url = |port: u16| format!("https://127.0.0.1:{port}");
     let peers: Vec<String> = (0..size).map(|_| url(port())).collect();
-    let initial: Vec<String> = peers.iter().enumerate().map(|(node, peer)| format!("n{node}-1={peer}")).collect();
+    let initial: Vec<String> =
+        peers.iter().enumerate().map(|(node, peer)| format!("n{node}-1={peer}")).collect();
     let start = |(node, peer): (usize, &String)| {
         let (listens, advertised, loses_answers) = (port(), port(), Arc::default());
         let dir = bed.tmp.path().join(format!("etcd-{listens}"));
         bed.ca.write(&dir, &["127.0.0.1".parse().unwrap()]);
         proxy(advertised, listens, Arc::clone(&loses_answers));
         let mut command = Command::new(etcd_bin("etcd"));
-        command.args(plain_flags(&format!("n{node}-1"), &dir.join("data"), &dir, &url(listens), peer));
+        command.args(plain_flags(
+            &format!("n{node}-1"),
+            &dir.join("data"),
+            &dir,
+            &url(listens),
+            peer,
+        ));
         command.arg(format!("--advertise-client-urls={}", url(advertised)));
         command.arg(format!("--initial-cluster={}", initial.join(","))).args(flags);
         command.stdout(Stdio::null()).stderr(File::create(dir.join("log")).unwrap());
-        Member { process: command.spawn().unwrap(), command, direct: url(listens), url: url(advertised), loses_answers }
+        Member {
+            process: command.spawn().unwrap(),
+            command,
+            direct: url(listens),
+            url: url(advertised),
+            loses_answers,
+        }
     };
     let members: Vec<Member> = peers.iter().enumerate().map(start).collect();
     members.iter().for_each(|member| drop(bed.etcdctl(&member.direct, &["get", "any"])));
@@ -105,9 +120,12 @@ pub fn leader(bed: &Bed, members: &[Member]) -> usize {
 
 pub fn move_leader(bed: &Bed, members: &[Member]) {
     let from = leader(bed, members);
-    let to =
-        &bed.etcdctl(&members[(from + 1) % members.len()].direct, &["endpoint", "status"])[0]["Status"]["header"]["member_id"];
-    let _ = bed.try_etcdctl(&members[from].direct, &["move-leader", &format!("{:x}", to.as_u64().unwrap())]);
+    let to = &bed.etcdctl(&members[(from + 1) % members.len()].direct, &["endpoint", "status"])[0]
+        ["Status"]["header"]["member_id"];
+    let _ = bed.try_etcdctl(
+        &members[from].direct,
+        &["move-leader", &format!("{:x}", to.as_u64().unwrap())],
+    );
 }
 
 /// A relay as `relay install` leaves it, run as its pod would.
@@ -122,7 +140,8 @@ impl Relay {
     pub fn new(bed: &Bed, node: &str) -> Self {
         let root = bed.tmp.path().join(node);
         std::fs::create_dir_all(root.join("manifests")).unwrap();
-        std::fs::write(root.join("ca.pem"), format!("{}{}", bed.ca.certificate, bed.ca.key)).unwrap();
+        std::fs::write(root.join("ca.pem"), format!("{}{}", bed.ca.certificate, bed.ca.key))
+            .unwrap();
         let paths = Paths { dir: root.join("operator/kube-system/kube-etcd") };
         Self { root, paths, port: crate::ports::reserve(2), supervisor: None }
     }
@@ -138,9 +157,18 @@ impl Relay {
 
     pub fn install(&self, endpoint: &str, more: &[&str]) -> Output {
         let mut command = Command::new(env!("CARGO_BIN_EXE_etcd-operator"));
-        command.args(["relay", "install", "--image=etcd.test/etcd:v3", "--boot-endpoint", endpoint]).args(more);
-        command.arg(format!("--port={}", self.port)).arg("--node").arg(self.root.file_name().unwrap());
-        for (flag, name) in [("--ca-cert", "ca.pem"), ("--static-pod-path", "manifests"), ("--operator-root", "operator")] {
+        command
+            .args(["relay", "install", "--image=etcd.test/etcd:v3", "--boot-endpoint", endpoint])
+            .args(more);
+        command
+            .arg(format!("--port={}", self.port))
+            .arg("--node")
+            .arg(self.root.file_name().unwrap());
+        for (flag, name) in [
+            ("--ca-cert", "ca.pem"),
+            ("--static-pod-path", "manifests"),
+            ("--operator-root", "operator"),
+        ] {
             command.arg(flag).arg(self.root.join(name));
         }
         command.output().unwrap()
@@ -149,8 +177,14 @@ impl Relay {
     pub fn start(&mut self) {
         let log = File::options().create(true).append(true).open(self.root.join("log")).unwrap();
         let mut command = Command::new(self.paths.binary());
-        self.supervisor =
-            Some(command.args(["relay", "run", "--trial=2", "--dir"]).arg(&self.paths.dir).stderr(log).spawn().unwrap());
+        self.supervisor = Some(
+            command
+                .args(["relay", "run", "--trial=2", "--dir"])
+                .arg(&self.paths.dir)
+                .stderr(log)
+                .spawn()
+                .unwrap(),
+        );
         self.until("it reports", |relay| !relay.get("/status").is_empty());
     }
 
@@ -164,8 +198,12 @@ impl Relay {
     }
 
     pub fn workers(&self) -> Vec<u32> {
-        let children = self.supervisor.as_ref().map(|supervisor| format!("/proc/{0}/task/{0}/children", supervisor.id()));
-        let children = children.and_then(|path| std::fs::read_to_string(path).ok()).unwrap_or_default();
+        let children = self
+            .supervisor
+            .as_ref()
+            .map(|supervisor| format!("/proc/{0}/task/{0}/children", supervisor.id()));
+        let children =
+            children.and_then(|path| std::fs::read_to_string(path).ok()).unwrap_or_default();
         children.split_whitespace().map(|pid| pid.parse().unwrap()).collect()
     }
 
@@ -177,7 +215,10 @@ impl Relay {
     pub fn get(&self, path: &str) -> String {
         let mut response = String::new();
         if let Ok(mut stream) = TcpStream::connect(("127.0.0.1", self.port + 1)) {
-            let _ = (write!(stream, "GET {path} HTTP/1.0\r\n\r\n"), stream.read_to_string(&mut response));
+            let _ = (
+                write!(stream, "GET {path} HTTP/1.0\r\n\r\n"),
+                stream.read_to_string(&mut response),
+            );
         }
         response.split_once("\r\n\r\n").unwrap_or_default().1.to_owned()
     }
@@ -189,7 +230,10 @@ impl Relay {
     /// The value of a series, named without the prefix of all metrics.
     pub fn metric(&self, series: &str) -> f64 {
         let (metrics, name) = (self.get("/metrics"), format!("etcd_operator_relay_{series} "));
-        metrics.lines().find_map(|line| line.strip_prefix(&name)?.parse().ok()).unwrap_or_else(|| panic!("no {name}in {metrics}"))
+        metrics
+            .lines()
+            .find_map(|line| line.strip_prefix(&name)?.parse().ok())
+            .unwrap_or_else(|| panic!("no {name}in {metrics}"))
     }
 
     pub fn log(&self) -> String {
@@ -222,7 +266,10 @@ pub async fn client(bed: &Bed, url: &str) -> Client {
 
 /// A write as the API server sends it.
 pub fn if_unchanged(key: &str, revision: i64, write: TxnOp) -> Txn {
-    Txn::new().when([Compare::mod_revision(key, CompareOp::Equal, revision)]).and_then([write]).or_else([TxnOp::get(key, None)])
+    Txn::new()
+        .when([Compare::mod_revision(key, CompareOp::Equal, revision)])
+        .and_then([write])
+        .or_else([TxnOp::get(key, None)])
 }
 
 pub fn create(key: &str, value: impl Into<Vec<u8>>) -> Txn {

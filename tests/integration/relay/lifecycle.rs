@@ -21,30 +21,49 @@ fn change_config(relay: &Relay, change: impl FnOnce(&mut Config)) {
 }
 
 fn cluster_id(bed: &Bed, member: &Member) -> String {
-    format!("{:016x}", bed.etcdctl(&member.direct, &["member", "list"])["header"]["cluster_id"].as_u64().unwrap())
+    format!(
+        "{:016x}",
+        bed.etcdctl(&member.direct, &["member", "list"])["header"]["cluster_id"].as_u64().unwrap()
+    )
 }
 
 #[test]
 fn install_refuses_a_taken_port_and_another_ca_and_changes_nothing_when_it_is_run_again() {
     let bed = Bed::new();
     let relay = Relay::new(&bed, "n0");
-    let stderr = |output: std::process::Output| (output.status.code(), String::from_utf8(output.stderr).unwrap());
+    let stderr = |output: std::process::Output| {
+        (output.status.code(), String::from_utf8(output.stderr).unwrap())
+    };
     let taken = std::net::TcpListener::bind(("127.0.0.1", relay.port + 1)).unwrap();
     let (code, message) = stderr(relay.install("https://127.0.0.1:1", &[]));
-    assert!(code == Some(1) && message.contains(&format!("port {} is in use", relay.port + 1)), "{message}");
+    assert!(
+        code == Some(1) && message.contains(&format!("port {} is in use", relay.port + 1)),
+        "{message}"
+    );
     assert!(!relay.paths.dir.exists());
     drop(taken);
     assert_eq!(stderr(relay.install("http://boot:1", &[])).0, Some(2));
 
     let installed = relay.install("https://127.0.0.1:1", &[]);
-    assert!(String::from_utf8(installed.stdout).unwrap().contains(&format!("--etcd-servers={}", relay.url())));
-    let stored = || [relay.paths.config(), relay.paths.pki().join("server.crt")].map(|path| fs::read(path).unwrap());
+    assert!(
+        String::from_utf8(installed.stdout)
+            .unwrap()
+            .contains(&format!("--etcd-servers={}", relay.url()))
+    );
+    let stored = || {
+        [relay.paths.config(), relay.paths.pki().join("server.crt")]
+            .map(|path| fs::read(path).unwrap())
+    };
     let before = stored();
     assert!(relay.install("https://127.0.0.1:2", &[]).status.success());
     assert_eq!(stored(), before);
 
     let other = Bed::new();
-    fs::write(bed.tmp.path().join("n0/ca.pem"), format!("{}{}", other.ca.certificate, other.ca.key)).unwrap();
+    fs::write(
+        bed.tmp.path().join("n0/ca.pem"),
+        format!("{}{}", other.ca.certificate, other.ca.key),
+    )
+    .unwrap();
     assert!(stderr(relay.install("https://127.0.0.1:1", &["--reset"])).1.contains("another CA"));
     assert_eq!(stored(), before);
 }
@@ -74,7 +93,10 @@ fn a_client_needs_a_certificate_of_the_ca_and_expired_ones_are_renewed_offline_w
     let mut renew = Command::new(env!("CARGO_BIN_EXE_etcd-operator"));
     renew.args(["recover", "renew-certs", "--operator-root"]).arg(node.join("operator"));
     let refusal = String::from_utf8(renew.output().unwrap().stderr).unwrap();
-    assert!(refusal.contains("a relay and no etcd data") && refusal.contains("--ca-key"), "{refusal}");
+    assert!(
+        refusal.contains("a relay and no etcd data") && refusal.contains("--ca-key"),
+        "{refusal}"
+    );
     let renewed = renew.arg("--ca-key").arg(node.join("ca.pem")).output().unwrap();
     assert!(renewed.status.success(), "{renewed:?}");
     bed.etcdctl(&relay.url(), &["get", "any"]);
@@ -92,7 +114,9 @@ async fn a_cold_start_finds_the_members_from_the_disk_and_a_crashed_worker_is_re
     members[0].stop(Signal::KILL);
     relay.start();
     // Its slots hold the predecessor's receipts.
-    assert!(client(&bed, &relay.url()).await.txn(create("/second", "x")).await.unwrap().succeeded());
+    assert!(
+        client(&bed, &relay.url()).await.txn(create("/second", "x")).await.unwrap().succeeded()
+    );
 
     kill(relay.workers()[0], Signal::KILL);
     assert!(std::net::TcpStream::connect(("127.0.0.1", relay.port)).is_ok(), "the port stays open");
@@ -106,7 +130,9 @@ fn a_worker_that_hangs_is_replaced() {
     let relay = Relay::started(&bed, "n0", &members[0].url);
     let frozen = relay.workers();
     kill(frozen[0], Signal::STOP);
-    relay.until("another worker runs", |relay| relay.workers().len() == 1 && relay.workers() != frozen);
+    relay.until("another worker runs", |relay| {
+        relay.workers().len() == 1 && relay.workers() != frozen
+    });
     assert!(relay.log().contains("it stopped responding"));
     bed.etcdctl(&relay.url(), &["get", "any"]);
 }
@@ -150,7 +176,10 @@ fn a_staged_binary_becomes_the_cold_starts_only_after_its_trial() {
     bed.etcdctl(&relay.url(), &["get", "any"]);
     assert_eq!(sha256(&relay.paths.binary()).unwrap(), first);
 
-    assert_eq!(stage("good", &[fs::read(relay.paths.binary()).unwrap(), b"new".to_vec()].concat()), None);
+    assert_eq!(
+        stage("good", &[fs::read(relay.paths.binary()).unwrap(), b"new".to_vec()].concat()),
+        None
+    );
     let second = sha256(&relay.paths.binary()).unwrap();
     assert_ne!(second, first);
     relay.until("the new binary serves alone", |relay| {
@@ -164,8 +193,13 @@ fn another_cluster_is_followed_only_as_the_successor_of_a_silent_one() {
     let bed = Bed::new();
     let (mut old, new) = (cluster(&bed, 1, &[]), cluster(&bed, 1, &[]));
     let (old_id, new_id) = (cluster_id(&bed, &old[0]), cluster_id(&bed, &new[0]));
-    let [by_record, by_agent, stale] = ["by-record", "by-agent", "stale"].map(|node| Relay::started(&bed, node, &old[0].url));
-    for (relay, id, lineage) in [(&by_record, &old_id, 1), (&by_agent, &new_id, 2), (&stale, &"00000000000000aa".to_owned(), 9)] {
+    let [by_record, by_agent, stale] =
+        ["by-record", "by-agent", "stale"].map(|node| Relay::started(&bed, node, &old[0].url));
+    for (relay, id, lineage) in [
+        (&by_record, &old_id, 1),
+        (&by_agent, &new_id, 2),
+        (&stale, &"00000000000000aa".to_owned(), 9),
+    ] {
         relay.until("it serves", |relay| relay.status().home.is_some());
         change_config(relay, |config| {
             config.endpoints.push(new[0].url.clone());
@@ -173,7 +207,9 @@ fn another_cluster_is_followed_only_as_the_successor_of_a_silent_one() {
         });
         relay.until("it has seen the other cluster", |relay| relay.log().contains(&new_id));
     }
-    let serves = |relay: &Relay, id: &str| relay.status().home.is_some() && relay.status().cluster_id.as_deref() == Some(id);
+    let serves = |relay: &Relay, id: &str| {
+        relay.status().home.is_some() && relay.status().cluster_id.as_deref() == Some(id)
+    };
     std::thread::sleep(std::time::Duration::from_secs(3));
     assert!([&by_record, &by_agent, &stale].iter().all(|relay| serves(relay, &old_id)));
 
@@ -183,7 +219,12 @@ fn another_cluster_is_followed_only_as_the_successor_of_a_silent_one() {
         assert!(relay.status().message.contains(&format!("another cluster, {new_id}")));
         assert!(bed.try_etcdctl(&relay.url(), &["put", "misdirected", "x"]).is_err());
     }
-    let record = Record { lineage: 2, cluster_id: new_id.clone(), supersedes: vec![old_id], ..Record::default() };
+    let record = Record {
+        lineage: 2,
+        cluster_id: new_id.clone(),
+        supersedes: vec![old_id],
+        ..Record::default()
+    };
     bed.etcdctl(&new[0].direct, &["put", KEY, &serde_json::to_string(&record).unwrap()]);
     by_record.until("it follows the record", |relay| serves(relay, &new_id));
     assert!(bed.etcdctl(&by_record.url(), &["get", "misdirected"])["kvs"].is_null());
@@ -195,7 +236,14 @@ fn a_relay_starts_over_when_its_clusters_data_is_replaced_by_an_older_copy() {
     let mut member = cluster(&bed, 1, &[]).remove(0);
     let dir = bed.tmp.path().join(format!("etcd-{}", member.direct.rsplit(':').next().unwrap()));
     member.stop(Signal::TERM);
-    assert!(Command::new("cp").args(["-a", "data", "older"]).current_dir(&dir).status().unwrap().success());
+    assert!(
+        Command::new("cp")
+            .args(["-a", "data", "older"])
+            .current_dir(&dir)
+            .status()
+            .unwrap()
+            .success()
+    );
     member.start();
     let relay = Relay::started(&bed, "n0", &member.url);
     (0..5).for_each(|_| drop(bed.etcdctl(&relay.url(), &["put", "newer", "x"])));

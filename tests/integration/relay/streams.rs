@@ -18,11 +18,20 @@ impl Etcdctl {
     fn start(bed: &Bed, url: &str, arguments: &[&str], output: &str) -> Self {
         let pki = bed.tmp.path().join("ctl-pki");
         let mut command = Command::new(etcd_bin("etcdctl"));
-        for (flag, name) in [("--cacert", "ca.crt"), ("--cert", "client.crt"), ("--key", "client.key")] {
+        for (flag, name) in
+            [("--cacert", "ca.crt"), ("--cert", "client.crt"), ("--key", "client.key")]
+        {
             command.arg(flag).arg(pki.join(name));
         }
         let output = File::create(bed.tmp.path().join(output)).unwrap();
-        Self(command.args(["--endpoints", url, "--command-timeout=5m"]).args(arguments).stdout(output).spawn().unwrap())
+        Self(
+            command
+                .args(["--endpoints", url, "--command-timeout=5m"])
+                .args(arguments)
+                .stdout(output)
+                .spawn()
+                .unwrap(),
+        )
     }
 }
 
@@ -33,12 +42,14 @@ impl Drop for Etcdctl {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_watch_that_requires_a_leader_gets_every_event_once_through_elections_and_the_loss_of_its_member() {
+async fn a_watch_that_requires_a_leader_gets_every_event_once_through_elections_and_the_loss_of_its_member()
+ {
     let bed = Bed::new();
     let mut members = cluster(&bed, 3, &[]);
     let relay = Relay::started(&bed, "n0", &members[0].url);
     relay.until("it reaches all members", |relay| relay.status().members.len() == 3);
-    let _watch = Etcdctl::start(&bed, &relay.url(), &["watch", "--prefix", "/w/", "--rev=1"], "events");
+    let _watch =
+        Etcdctl::start(&bed, &relay.url(), &["watch", "--prefix", "/w/", "--rev=1"], "events");
     let seen = || {
         let events = std::fs::read_to_string(bed.tmp.path().join("events")).unwrap();
         events.lines().filter(|line| line.starts_with("/w/")).map(str::to_owned).collect::<Vec<_>>()
@@ -62,7 +73,12 @@ async fn a_watch_that_requires_a_leader_gets_every_event_once_through_elections_
         }
         for _ in 0..20 {
             written.push(format!("/w/{}", written.len()));
-            assert!(etcd.txn(create(written.last().unwrap(), vec![b'x'; 100_000])).await.unwrap().succeeded());
+            assert!(
+                etcd.txn(create(written.last().unwrap(), vec![b'x'; 100_000]))
+                    .await
+                    .unwrap()
+                    .succeeded()
+            );
         }
         wait_for("the events", || relay.log(), || (seen().len() >= written.len()).then_some(()));
     }
@@ -77,13 +93,15 @@ async fn a_silent_watch_gets_progress_only_if_it_asked_for_it() {
     let relay = Relay::started(&bed, "n0", &members[0].url);
     let mut etcd = client(&bed, &relay.url()).await;
     let mut plain = etcd.watch("/quiet", None).await.unwrap();
-    let mut asking = etcd.watch("/quiet", Some(WatchOptions::new().with_progress_notify())).await.unwrap();
+    let mut asking =
+        etcd.watch("/quiet", Some(WatchOptions::new().with_progress_notify())).await.unwrap();
     for watch in [&mut plain, &mut asking] {
         assert!(watch.message().await.unwrap().unwrap().created());
     }
     let revision = etcd.put("/elsewhere", "x", None).await.unwrap().header().unwrap().revision();
     // etcd's own interval is 10 min.
-    let progress = tokio::time::timeout(PATIENCE, asking.message()).await.unwrap().unwrap().unwrap();
+    let progress =
+        tokio::time::timeout(PATIENCE, asking.message()).await.unwrap().unwrap().unwrap();
     assert_eq!((progress.events().len(), progress.header().unwrap().revision()), (0, revision));
     assert!(tokio::time::timeout(Duration::from_secs(1), plain.message()).await.is_err());
 }
@@ -99,20 +117,27 @@ async fn memory_does_not_grow_with_lists_and_a_stalled_reader_blocks_nobody() {
         direct.put(format!("/big/{key}"), vec![b'x'; 1 << 20], None).await.unwrap();
     }
     let peak_kib = || -> usize {
-        let status = std::fs::read_to_string(format!("/proc/{}/status", relay.workers()[0])).unwrap();
-        status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.split_whitespace().next()?.parse().ok()).unwrap()
+        let status =
+            std::fs::read_to_string(format!("/proc/{}/status", relay.workers()[0])).unwrap();
+        status
+            .lines()
+            .find_map(|line| line.strip_prefix("VmHWM:")?.split_whitespace().next()?.parse().ok())
+            .unwrap()
     };
     let etcd = client(&bed, &relay.url()).await;
     etcd.clone().get("/big/0", None).await.unwrap();
     let before = peak_kib();
 
     let stalled = Etcdctl::start(&bed, &relay.url(), &["get", "--prefix", "/big/"], "list");
-    relay.until("its list has begun", |relay| relay.metric(r#"requests_total{kind="list"}"#) == 1.0);
+    relay
+        .until("its list has begun", |relay| relay.metric(r#"requests_total{kind="list"}"#) == 1.0);
     kill(stalled.0.id(), Signal::STOP);
     let mut lists = JoinSet::new();
     for _ in 0..5 {
         let mut kv = etcd.kv_client().max_decoding_message_size(usize::MAX);
-        lists.spawn(async move { kv.get("/big/", Some(GetOptions::new().with_prefix())).await.unwrap().kvs().len() });
+        lists.spawn(async move {
+            kv.get("/big/", Some(GetOptions::new().with_prefix())).await.unwrap().kvs().len()
+        });
     }
     assert!(etcd.clone().txn(create("/small", "x")).await.unwrap().succeeded());
     assert_eq!(lists.join_all().await, [MIB; 5]);

@@ -52,7 +52,11 @@ async fn each_write_is_applied_once_through_leader_moves_freezes_crashes_and_los
         writers.spawn(contend(client(&bed, &relay.url()).await, Arc::clone(&stop)));
     }
     let total = |series: &str| relays.iter().map(|relay| relay.metric(series)).sum::<f64>();
-    let all_reached = || relays.iter().for_each(|relay| relay.until("all are back", |relay| relay.status().members.len() == 3));
+    let all_reached = || {
+        relays.iter().for_each(|relay| {
+            relay.until("all are back", |relay| relay.status().members.len() == 3)
+        })
+    };
     block_in_place(|| {
         (0..10).for_each(|_| move_leader(&bed, &members));
         // The proposals that wait in a frozen leader are forwarded when it wakes.
@@ -85,10 +89,20 @@ async fn each_write_is_applied_once_through_leader_moves_freezes_crashes_and_los
 
     let mut direct = client(&bed, &members[0].direct).await;
     let end = direct.put(KEY, "end", None).await.unwrap().header().unwrap().revision();
-    let mut history = direct.watch(KEY, Some(WatchOptions::new().with_start_revision(1))).await.unwrap();
+    let mut history =
+        direct.watch(KEY, Some(WatchOptions::new().with_start_revision(1))).await.unwrap();
     let mut applied = BTreeSet::new();
     while !applied.remove(&end) {
-        applied.extend(history.message().await.unwrap().unwrap().events().iter().map(|event| event.kv().unwrap().mod_revision()));
+        applied.extend(
+            history
+                .message()
+                .await
+                .unwrap()
+                .unwrap()
+                .events()
+                .iter()
+                .map(|event| event.kv().unwrap().mod_revision()),
+        );
     }
     assert!(acknowledged.len() > 30);
     assert_eq!(acknowledged, Vec::from_iter(applied));
@@ -114,14 +128,24 @@ async fn a_full_database_can_be_emptied_through_the_relay_also_after_its_cold_st
     for _ in 0..1500 {
         assert_eq!(etcd.txn(create("/refused", "x")).await.unwrap_err().to_string(), full);
     }
-    assert!(etcd.txn(if_unchanged("/0", revisions[0], TxnOp::delete("/0", None))).await.unwrap().succeeded());
+    assert!(
+        etcd.txn(if_unchanged("/0", revisions[0], TxnOp::delete("/0", None)))
+            .await
+            .unwrap()
+            .succeeded()
+    );
     assert_eq!(relay.metric(r#"bare_writes_total{reason="receipt_refused"}"#), 1.0);
 
     relay.kill();
     relay.start();
     let mut etcd = client(&bed, &relay.url()).await;
     assert_eq!(etcd.txn(create("/refused", "x")).await.unwrap_err().to_string(), full);
-    assert!(etcd.txn(if_unchanged("/1", revisions[1], TxnOp::delete("/1", None))).await.unwrap().succeeded());
+    assert!(
+        etcd.txn(if_unchanged("/1", revisions[1], TxnOp::delete("/1", None)))
+            .await
+            .unwrap()
+            .succeeded()
+    );
     assert_eq!(etcd.get("/1", None).await.unwrap().count(), 0);
 }
 
@@ -131,13 +155,22 @@ async fn what_cannot_have_a_receipt_is_sent_bare_and_etcds_errors_pass() {
     let members = cluster(&bed, 1, &["--max-request-bytes=10000"]);
     let relay = Relay::started(&bed, "n0", &members[0].url);
     let mut etcd = client(&bed, &relay.url()).await;
-    assert!(etcd.txn(create("/k", vec![0; 9930])).await.unwrap().succeeded(), "it fits only without a receipt");
+    assert!(
+        etcd.txn(create("/k", vec![0; 9930])).await.unwrap().succeeded(),
+        "it fits only without a receipt"
+    );
     assert_eq!(relay.metric(r#"bare_writes_total{reason="receipt_refused"}"#), 1.0);
     etcd.put("/plain", "x", None).await.unwrap();
     assert_eq!(relay.metric(r#"bare_writes_total{reason="shape"}"#), 1.0);
 
     let lease = etcd.lease_grant(60, None).await.unwrap().id();
-    let leased = |key, id| if_unchanged(key, 0, TxnOp::put(key, "x", Some(etcd_client::PutOptions::new().with_lease(id))));
+    let leased = |key, id| {
+        if_unchanged(
+            key,
+            0,
+            TxnOp::put(key, "x", Some(etcd_client::PutOptions::new().with_lease(id))),
+        )
+    };
     assert!(etcd.txn(leased("/leased", lease)).await.unwrap().succeeded());
     for (error, text) in [
         (etcd.txn(leased("/other", lease + 1)).await.unwrap_err(), "requested lease not found"),
@@ -160,9 +193,15 @@ async fn requests_are_held_while_the_only_member_is_down_and_one_that_was_given_
     relay.until("it holds requests", |relay| relay.status().home.is_none());
     assert!(relay.get("/readyz").contains(&members[0].url));
 
-    assert!(tokio::time::timeout(Duration::from_millis(300), etcd.txn(create("/given-up", "x"))).await.is_err());
+    assert!(
+        tokio::time::timeout(Duration::from_millis(300), etcd.txn(create("/given-up", "x")))
+            .await
+            .is_err()
+    );
     let (mut writer, mut reader) = (etcd.clone(), etcd.clone());
-    let held = tokio::spawn(async move { tokio::join!(writer.txn(create("/held", "x")), reader.get("/before", None)) });
+    let held = tokio::spawn(async move {
+        tokio::join!(writer.txn(create("/held", "x")), reader.get("/before", None))
+    });
     members[0].start();
     let (written, read) = held.await.unwrap();
     assert!(written.unwrap().succeeded() && read.unwrap().count() == 1);

@@ -15,15 +15,20 @@ struct Loopback {
 
 impl Loopback {
     fn up() -> Self {
-        let loopback = Loopback { folder: tempfile::tempdir().unwrap(), port: crate::ports::reserve(10) };
+        let loopback =
+            Loopback { folder: tempfile::tempdir().unwrap(), port: crate::ports::reserve(10) };
         loopback.script("up");
         loopback
     }
 
     fn script(&self, verb: &str) {
         let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/witness/loopback.sh");
-        let status =
-            Command::new(script).arg(verb).arg(self.folder.path()).env("LOOPBACK_PORT", self.port.to_string()).status().unwrap();
+        let status = Command::new(script)
+            .arg(verb)
+            .arg(self.folder.path())
+            .env("LOOPBACK_PORT", self.port.to_string())
+            .status()
+            .unwrap();
         assert!(status.success(), "loopback.sh {verb}: {status}");
     }
 
@@ -38,7 +43,8 @@ impl Loopback {
     /// Sends a signal to one of the two processes.
     fn signal(&self, process: &str, signal: &str) {
         let pid = std::fs::read_to_string(self.path(&format!("{process}.pid"))).unwrap();
-        let status = Command::new("kill").arg(format!("-{signal}")).arg(pid.trim()).status().unwrap();
+        let status =
+            Command::new("kill").arg(format!("-{signal}")).arg(pid.trim()).status().unwrap();
         assert!(status.success(), "kill -{signal} {process}");
     }
 }
@@ -64,11 +70,22 @@ async fn a_quiet_run_is_clean_and_leaves_no_type_out() {
     seconds(8).await;
     let verdict: Verdict = running.stop().await.unwrap();
     assert!(verdict.clean, "{verdict}");
-    assert!(verdict.writes.types >= 30 && verdict.watches.open == verdict.writes.types, "{verdict}");
+    assert!(
+        verdict.writes.types >= 30 && verdict.watches.open == verdict.writes.types,
+        "{verdict}"
+    );
     assert!(verdict.writes.due >= 390, "{verdict}");
-    assert_eq!(verdict.writes.acked, journal_lines(&loopback), "every acknowledged write is in the journal");
+    assert_eq!(
+        verdict.writes.acked,
+        journal_lines(&loopback),
+        "every acknowledged write is in the journal"
+    );
     assert_eq!(verdict.etcd.cluster_ids.len(), 1);
-    assert_eq!(std::fs::read_to_string(loopback.path("out/setup.log")).unwrap(), "", "no type was refused");
+    assert_eq!(
+        std::fs::read_to_string(loopback.path("out/setup.log")).unwrap(),
+        "",
+        "no type was refused"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 
 use etcd_operator_witness::check::judge;
 use etcd_operator_witness::history::{
-    Event, History, ListSample, Member, Object, Outcome, ReadBack, Relist, Status, StatusSample, Watch, Write,
+    Event, History, ListSample, Member, Object, Outcome, ReadBack, Relist, Status, StatusSample,
+    Watch, Write,
 };
 use etcd_operator_witness::{Invariant, Verdict};
 
@@ -70,8 +71,11 @@ fn recorded(phases: Vec<(u64, Vec<Member>)>) -> History {
         ],
         ..History::default()
     };
-    history.watches =
-        history.objects.iter().map(|object| Watch { resource: object.resource.clone(), from: 100, ..Watch::default() }).collect();
+    history.watches = history
+        .objects
+        .iter()
+        .map(|object| Watch { resource: object.resource.clone(), from: 100, ..Watch::default() })
+        .collect();
 
     for (value, due) in (0..END).step_by(20_000).enumerate() {
         let (object, rv) = (value % 2, 101 + value as u64);
@@ -88,7 +92,13 @@ fn recorded(phases: Vec<(u64, Vec<Member>)>) -> History {
             let answer = listed.map(|member| status(member, leader, at));
             history.statuses.push(StatusSample { endpoint, at: at + 3_000, answer });
             if listed.is_some_and(|member| !member.learner) {
-                history.lists.push(ListSample { endpoint, sent: at, at: at + 4_000, cluster: CLUSTER, set });
+                history.lists.push(ListSample {
+                    endpoint,
+                    sent: at,
+                    at: at + 4_000,
+                    cluster: CLUSTER,
+                    set,
+                });
             }
         }
     }
@@ -119,9 +129,16 @@ fn assert_breaks(history: &History, invariant: Invariant) -> Verdict {
         "only {invariant:?} is broken here:\n{verdict}"
     );
     let again: History = serde_json::from_str(&serde_json::to_string(history).unwrap()).unwrap();
-    assert_eq!(judge(&again, &[]).violations, verdict.violations, "the same history from disk is judged the same");
+    assert_eq!(
+        judge(&again, &[]).violations,
+        verdict.violations,
+        "the same history from disk is judged the same"
+    );
     let allowed = judge(history, &[invariant]);
-    assert!(allowed.clean && allowed.broke(invariant), "what the run is told to expect is reported, and does not spoil it");
+    assert!(
+        allowed.clean && allowed.broke(invariant),
+        "what the run is told to expect is reported, and does not spoil it"
+    );
     verdict
 }
 
@@ -139,12 +156,25 @@ fn a_clean_pivot_is_clean_and_its_figures_are_right() {
     assert_eq!((writes.due, writes.sent, writes.acked, writes.failed), (1000, 1000, 1000, 0));
     assert_eq!((writes.p50_ms, writes.p99_ms, writes.longest_gap_ms), (6.0, 6.0, 20.0));
     assert_eq!(verdict.watches.longest_silence_ms, 2.0);
-    let changes: Vec<&str> = verdict.etcd.membership.iter().map(|phase| phase.change.as_str()).collect();
+    let changes: Vec<&str> =
+        verdict.etcd.membership.iter().map(|phase| phase.change.as_str()).collect();
     assert_eq!(
         changes,
-        ["", "+learner 1", "promoted cp1-1", "+learner 2", "promoted cp2-1", "+learner 3", "promoted cp3-1", "-boot"]
+        [
+            "",
+            "+learner 1",
+            "promoted cp1-1",
+            "+learner 2",
+            "promoted cp2-1",
+            "+learner 3",
+            "promoted cp3-1",
+            "-boot"
+        ]
     );
-    assert_eq!(verdict.etcd.leaders.iter().map(|leader| leader.member.as_str()).collect::<Vec<_>>(), ["boot", "cp1-1"]);
+    assert_eq!(
+        verdict.etcd.leaders.iter().map(|leader| leader.member.as_str()).collect::<Vec<_>>(),
+        ["boot", "cp1-1"]
+    );
     assert_eq!(verdict.etcd.lowest_tolerance, Some(0));
 }
 
@@ -163,7 +193,9 @@ fn one_to_two_to_one_is_clean() {
 
 #[test]
 fn several_learners_beside_boot_alone_are_clean() {
-    let learners = |ids: &[u64]| ids.iter().map(|id| member(*id, true)).chain([member(BOOT, false)]).collect::<Vec<_>>();
+    let learners = |ids: &[u64]| {
+        ids.iter().map(|id| member(*id, true)).chain([member(BOOT, false)]).collect::<Vec<_>>()
+    };
     let mut promoted = voters(&[BOOT, 1]);
     promoted.extend([member(2, true), member(3, true)]);
     let mut two = voters(&[BOOT, 1, 2]);
@@ -281,8 +313,10 @@ fn i5_two_voters_removed_at_once() {
 fn tolerance_two_voters_and_one_of_them_silent() {
     let mut history = pivot();
     // The new member stops answering while boot and it are the only voters.
-    for sample in
-        history.statuses.iter_mut().filter(|sample| sample.endpoint == 1 && (4 * SECOND..6 * SECOND).contains(&sample.at))
+    for sample in history
+        .statuses
+        .iter_mut()
+        .filter(|sample| sample.endpoint == 1 && (4 * SECOND..6 * SECOND).contains(&sample.at))
     {
         sample.answer = None;
     }
@@ -293,7 +327,9 @@ fn tolerance_two_voters_and_one_of_them_silent() {
 #[test]
 fn tolerance_voters_that_answer_and_know_no_leader() {
     let mut history = pivot();
-    for sample in history.statuses.iter_mut().filter(|sample| (17 * SECOND..19 * SECOND).contains(&sample.at)) {
+    for sample in
+        history.statuses.iter_mut().filter(|sample| (17 * SECOND..19 * SECOND).contains(&sample.at))
+    {
         if let Some(answer) = &mut sample.answer {
             answer.leader = 0;
         }
@@ -345,11 +381,9 @@ fn i8_boot_goes_before_all_members_are_there() {
 #[test]
 fn i8_boot_goes_while_one_who_remains_is_silent() {
     let mut history = pivot();
-    for sample in history
-        .statuses
-        .iter_mut()
-        .filter(|sample| sample.endpoint == 3 && sample.at > REMOVAL - 2 * SECOND && sample.at < REMOVAL + SECOND)
-    {
+    for sample in history.statuses.iter_mut().filter(|sample| {
+        sample.endpoint == 3 && sample.at > REMOVAL - 2 * SECOND && sample.at < REMOVAL + SECOND
+    }) {
         sample.answer = None;
     }
     assert_breaks(&history, Invariant::I8);
@@ -368,11 +402,18 @@ fn a_list_after_a_410_covers_what_the_watch_did_not_bring() {
     let mut history = pivot();
     let events = history.watches[0].events.split_off(200);
     let last = events.last().unwrap();
-    history.watches[0].relists.push(Relist { at: last.at, rv: last.rv, objects: BTreeMap::from([(0, last.rv)]) });
+    history.watches[0].relists.push(Relist {
+        at: last.at,
+        rv: last.rv,
+        objects: BTreeMap::from([(0, last.rv)]),
+    });
     history.watches[0].gone = 1;
     let verdict = judge(&history, &[]);
     assert!(verdict.clean, "{verdict}");
-    assert!(verdict.watches.longest_silence_ms > 10_000.0, "and the silence until it came is seen: {verdict}");
+    assert!(
+        verdict.watches.longest_silence_ms > 10_000.0,
+        "and the silence until it came is seen: {verdict}"
+    );
 }
 
 #[test]
@@ -380,7 +421,10 @@ fn a_failed_write() {
     let mut history = pivot();
     let write = acked_at(&history, 16);
     let due = history.writes[write].due;
-    history.writes[write].outcome = Outcome::Failed { at: due + 3 * SECOND, error: "500: etcdserver: request timed out".into() };
+    history.writes[write].outcome = Outcome::Failed {
+        at: due + 3 * SECOND,
+        error: "500: etcdserver: request timed out".into(),
+    };
     let verdict = assert_breaks(&history, Invariant::FailedWrite);
     assert_eq!((verdict.writes.failed, verdict.writes.failures[0].after_ms), (1, 3_000.0));
 }
@@ -443,5 +487,8 @@ fn an_outage_shows_as_a_gap_even_when_no_write_fails() {
         }
     }
     let verdict = judge(&history, &[]);
-    assert!(verdict.writes.longest_gap_ms > 1_900.0 && verdict.writes.max_ms > 1_900.0, "{verdict}");
+    assert!(
+        verdict.writes.longest_gap_ms > 1_900.0 && verdict.writes.max_ms > 1_900.0,
+        "{verdict}"
+    );
 }

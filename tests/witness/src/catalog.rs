@@ -4,7 +4,10 @@
 //! writes one type is blind to what happens to the others. No object here makes anything run: zero replicas,
 //! suspended, gated, or pointing at what does not exist.
 
-#![expect(clippy::indexing_slicing, reason = "JSON objects written here; indexing one by a name never panics")]
+#![expect(
+    clippy::indexing_slicing,
+    reason = "JSON objects written here; indexing one by a name never panics"
+)]
 
 use serde_json::{Value, json};
 
@@ -43,7 +46,11 @@ enum Scope {
 impl Kind {
     /// `deployments.apps`; core types have no group.
     pub fn resource(&self) -> String {
-        if self.group.is_empty() { self.plural.to_string() } else { format!("{}.{}", self.plural, self.group) }
+        if self.group.is_empty() {
+            self.plural.to_string()
+        } else {
+            format!("{}.{}", self.plural, self.group)
+        }
     }
 
     /// Path of the type's collection in the API.
@@ -62,7 +69,8 @@ impl Kind {
     /// The manifest of one object.
     pub fn manifest(&self, name: &str) -> Value {
         let mut object = (self.body)();
-        let mut metadata = json!({"name": name, "labels": {LABEL: "true"}, "annotations": {VALUE: "none"}});
+        let mut metadata =
+            json!({"name": name, "labels": {LABEL: "true"}, "annotations": {VALUE: "none"}});
         if self.scope == Scope::Namespaced {
             metadata["namespace"] = json!(NAMESPACE);
         }
@@ -70,7 +78,11 @@ impl Kind {
             // Or a controller copies it, labels included, into an EndpointSlice.
             metadata["labels"]["endpointslice.kubernetes.io/skip-mirror"] = json!("true");
         }
-        let version = if self.group.is_empty() { self.version.to_string() } else { format!("{}/{}", self.group, self.version) };
+        let version = if self.group.is_empty() {
+            self.version.to_string()
+        } else {
+            format!("{}/{}", self.group, self.version)
+        };
         object["apiVersion"] = json!(version);
         object["kind"] = json!(self.kind);
         object["metadata"] = metadata;
@@ -107,12 +119,28 @@ pub fn own_definitions() -> Vec<Value> {
 /// All types, in the order in which their objects are made (pods need their service account).
 pub fn kinds() -> Vec<Kind> {
     let mut kinds = Vec::new();
-    let mut add = |scope, group, version, plural, kind, body| kinds.push(Kind { group, version, plural, kind, scope, body });
+    let mut add = |scope, group, version, plural, kind, body| {
+        kinds.push(Kind { group, version, plural, kind, scope, body })
+    };
     use Scope::{Cluster, Namespaced};
 
     add(Namespaced, "", "v1", "configmaps", "ConfigMap", || json!({"data": {"a": "b"}}));
-    add(Namespaced, "", "v1", "secrets", "Secret", || json!({"type": "Opaque", "data": {"a": "Yg=="}}));
-    add(Namespaced, "", "v1", "serviceaccounts", "ServiceAccount", || json!({"automountServiceAccountToken": false}));
+    add(
+        Namespaced,
+        "",
+        "v1",
+        "secrets",
+        "Secret",
+        || json!({"type": "Opaque", "data": {"a": "Yg=="}}),
+    );
+    add(
+        Namespaced,
+        "",
+        "v1",
+        "serviceaccounts",
+        "ServiceAccount",
+        || json!({"automountServiceAccountToken": false}),
+    );
     add(Namespaced, "", "v1", "services", "Service", || json!({"spec": {"clusterIP": "None"}}));
     add(Namespaced, "", "v1", "endpoints", "Endpoints", || json!({"subsets": []}));
     add(
@@ -125,7 +153,14 @@ pub fn kinds() -> Vec<Kind> {
     );
     add(Namespaced, "", "v1", "limitranges", "LimitRange", || json!({"spec": {"limits": []}}));
     add(Namespaced, "", "v1", "resourcequotas", "ResourceQuota", || json!({"spec": {}}));
-    add(Namespaced, "", "v1", "podtemplates", "PodTemplate", || json!({"template": pod_template("Always")}));
+    add(
+        Namespaced,
+        "",
+        "v1",
+        "podtemplates",
+        "PodTemplate",
+        || json!({"template": pod_template("Always")}),
+    );
     add(
         Namespaced,
         "",
@@ -188,8 +223,22 @@ pub fn kinds() -> Vec<Kind> {
         template["spec"]["nodeSelector"] = json!({"etcd-witness/never": "true"});
         json!({"spec": {"selector": {"matchLabels": labels()}, "template": template}})
     });
-    add(Namespaced, "apps", "v1", "controllerrevisions", "ControllerRevision", || json!({"revision": 1, "data": {}}));
-    add(Namespaced, "batch", "v1", "jobs", "Job", || json!({"spec": {"suspend": true, "template": pod_template("Never")}}));
+    add(
+        Namespaced,
+        "apps",
+        "v1",
+        "controllerrevisions",
+        "ControllerRevision",
+        || json!({"revision": 1, "data": {}}),
+    );
+    add(
+        Namespaced,
+        "batch",
+        "v1",
+        "jobs",
+        "Job",
+        || json!({"spec": {"suspend": true, "template": pod_template("Never")}}),
+    );
     add(
         Namespaced,
         "batch",
@@ -239,7 +288,14 @@ pub fn kinds() -> Vec<Kind> {
         "RoleBinding",
         || json!({"roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "Role", "name": name(0)}, "subjects": []}),
     );
-    add(Cluster, "rbac.authorization.k8s.io", "v1", "clusterroles", "ClusterRole", || json!({"rules": []}));
+    add(
+        Cluster,
+        "rbac.authorization.k8s.io",
+        "v1",
+        "clusterroles",
+        "ClusterRole",
+        || json!({"rules": []}),
+    );
     add(
         Cluster,
         "rbac.authorization.k8s.io",
@@ -265,9 +321,30 @@ pub fn kinds() -> Vec<Kind> {
         "PriorityClass",
         || json!({"value": 1, "description": "of the witness, unused"}),
     );
-    add(Cluster, "node.k8s.io", "v1", "runtimeclasses", "RuntimeClass", || json!({"handler": "none"}));
-    add(Cluster, "storage.k8s.io", "v1", "storageclasses", "StorageClass", || json!({"provisioner": "etcd.test/none"}));
-    add(Cluster, "storage.k8s.io", "v1", "csidrivers", "CSIDriver", || json!({"spec": {"attachRequired": false}}));
+    add(
+        Cluster,
+        "node.k8s.io",
+        "v1",
+        "runtimeclasses",
+        "RuntimeClass",
+        || json!({"handler": "none"}),
+    );
+    add(
+        Cluster,
+        "storage.k8s.io",
+        "v1",
+        "storageclasses",
+        "StorageClass",
+        || json!({"provisioner": "etcd.test/none"}),
+    );
+    add(
+        Cluster,
+        "storage.k8s.io",
+        "v1",
+        "csidrivers",
+        "CSIDriver",
+        || json!({"spec": {"attachRequired": false}}),
+    );
     add(
         Cluster,
         "storage.k8s.io",

@@ -74,14 +74,33 @@ pub async fn run(arguments: Arguments) -> ExitCode {
 }
 
 async fn verdict(arguments: Arguments) -> Result<Verdict, WitnessError> {
-    let Arguments { bed, kubeconfig, out, rate, duration, deadline, size, allow, replay, output: _ } = arguments;
+    let Arguments {
+        bed,
+        kubeconfig,
+        out,
+        rate,
+        duration,
+        deadline,
+        size,
+        allow,
+        replay,
+        output: _,
+    } = arguments;
     if let Some(path) = replay {
-        let history: History = serde_json::from_slice(&options::read(&path)?)
-            .map_err(|error| WitnessError::Content { path, reason: format!("not a recorded history: {error}") })?;
+        let history: History = serde_json::from_slice(&options::read(&path)?).map_err(|error| {
+            WitnessError::Content { path, reason: format!("not a recorded history: {error}") }
+        })?;
         return Ok(check::judge(&history, &allow));
     }
     let ready = out.join("ready");
-    let options = Options { kubeconfig, rate, deadline: Duration::from_secs(deadline), size, allow, ..Options::new(bed, &out) };
+    let options = Options {
+        kubeconfig,
+        rate,
+        deadline: Duration::from_secs(deadline),
+        size,
+        allow,
+        ..Options::new(bed, &out)
+    };
     let signals = |source| WitnessError::File { path: "signals".into(), source };
     let mut interrupt = signal(SignalKind::interrupt()).map_err(signals)?;
     let mut terminate = signal(SignalKind::terminate()).map_err(signals)?;

@@ -22,7 +22,10 @@ impl Clock {
     /// Starts the run's clock.
     pub fn start() -> Self {
         let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        Clock { start: Instant::now(), started_unix_ms: u64::try_from(wall.as_millis()).unwrap_or(u64::MAX) }
+        Clock {
+            start: Instant::now(),
+            started_unix_ms: u64::try_from(wall.as_millis()).unwrap_or(u64::MAX),
+        }
     }
 
     /// When the run started, in milliseconds since 1970.
@@ -67,7 +70,8 @@ pub fn rfc3339(unix_ms: u64) -> String {
     // Civil date from days since 1970 (Howard Hinnant's algorithm, years from March).
     let z = days + 719_468;
     let (era, day_of_era) = (z / 146_097, z % 146_097);
-    let year_of_era = (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
+    let year_of_era =
+        (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
     let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
     let shifted_month = (5 * day_of_year + 2) / 153;
     let day = day_of_year - (153 * shifted_month + 2) / 5 + 1;

@@ -84,7 +84,11 @@ impl Api {
         } else {
             format!("{authority}:443")
         };
-        let host = address.rsplit_once(':').map_or(address.as_str(), |(host, _)| host).trim_matches(['[', ']']).to_string();
+        let host = address
+            .rsplit_once(':')
+            .map_or(address.as_str(), |(host, _)| host)
+            .trim_matches(['[', ']'])
+            .to_string();
         let name = ServerName::try_from(host).map_err(|error| error.to_string())?;
         let h2 = TlsConnector::from(Arc::new(tls(access, b"h2")?));
         let h1 = TlsConnector::from(Arc::new(tls(access, b"http/1.1")?));
@@ -96,7 +100,10 @@ impl Api {
         &self.authority
     }
 
-    async fn open(&self, connector: &TlsConnector) -> Result<TokioIo<TlsStream<TcpStream>>, HttpError> {
+    async fn open(
+        &self,
+        connector: &TlsConnector,
+    ) -> Result<TokioIo<TlsStream<TcpStream>>, HttpError> {
         let opening = async {
             let tcp = TcpStream::connect(&self.address).await?;
             tcp.set_nodelay(true)?;
@@ -117,7 +124,8 @@ impl Api {
             .keep_alive_interval(KEEP_ALIVE)
             .keep_alive_timeout(KEEP_ALIVE)
             .keep_alive_while_idle(true);
-        let (sender, connection) = builder.handshake(io).await.map_err(|error| HttpError::Connect(chain(&error)))?;
+        let (sender, connection) =
+            builder.handshake(io).await.map_err(|error| HttpError::Connect(chain(&error)))?;
         // The end of the connection shows in its requests.
         tokio::spawn(async move { drop(connection.await) });
         Ok(sender)
@@ -126,7 +134,8 @@ impl Api {
     /// Opens a stream of its own, for a watch, and returns the response as soon as its head is there.
     pub async fn stream(&self, path: &str) -> Result<Response<Incoming>, HttpError> {
         let io = self.open(&self.h1).await?;
-        let (mut sender, connection) = http1::handshake(io).await.map_err(|error| HttpError::Connect(chain(&error)))?;
+        let (mut sender, connection) =
+            http1::handshake(io).await.map_err(|error| HttpError::Connect(chain(&error)))?;
         tokio::spawn(async move { drop(connection.await) });
         let request = self.request(Method::GET, path.to_string(), None)?;
         let response = match within(KEEP_ALIVE * 2, sender.send_request(request)).await {
@@ -172,21 +181,38 @@ pub struct Pool {
 impl Pool {
     /// A pool; its connections open when first used.
     pub fn new(api: Arc<Api>, connections: usize) -> Self {
-        Pool { api, slots: (0..connections.max(1)).map(|_| Mutex::new(None)).collect(), next: Default::default() }
+        Pool {
+            api,
+            slots: (0..connections.max(1)).map(|_| Mutex::new(None)).collect(),
+            next: Default::default(),
+        }
     }
 
     /// Sends one request, once, and reads the answer.
-    pub async fn call(&self, method: Method, path: &str, body: Option<(&'static str, Vec<u8>)>) -> Result<Bytes, HttpError> {
+    pub async fn call(
+        &self,
+        method: Method,
+        path: &str,
+        body: Option<(&'static str, Vec<u8>)>,
+    ) -> Result<Bytes, HttpError> {
         let mut sender = self.sender().await?;
         sender.ready().await.map_err(|error| HttpError::Transport(chain(&error)))?;
-        let mut request = self.api.request(method, format!("https://{}{path}", self.api.authority), body)?;
+        let mut request =
+            self.api.request(method, format!("https://{}{path}", self.api.authority), body)?;
         // HTTP/2 carries the host in `:authority`.
         request.headers_mut().remove("host");
-        let response = sender.send_request(request).await.map_err(|error| HttpError::Transport(chain(&error)))?;
+        let response = sender
+            .send_request(request)
+            .await
+            .map_err(|error| HttpError::Transport(chain(&error)))?;
         if !response.status().is_success() {
             return Err(refused(response).await);
         }
-        let body = response.into_body().collect().await.map_err(|error| HttpError::Transport(chain(&error)))?;
+        let body = response
+            .into_body()
+            .collect()
+            .await
+            .map_err(|error| HttpError::Transport(chain(&error)))?;
         Ok(body.to_bytes())
     }
 
@@ -223,17 +249,22 @@ fn tls(access: &Access, protocol: &[u8]) -> Result<rustls::ClientConfig, String>
             .add(certificate.map_err(|error| format!("certificate authority: {error}"))?)
             .map_err(|error| format!("certificate authority: {error}"))?;
     }
-    let builder = rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-        .with_safe_default_protocol_versions()
-        .map_err(|error| error.to_string())?
-        .with_root_certificates(roots);
+    let builder = rustls::ClientConfig::builder_with_provider(Arc::new(
+        rustls::crypto::ring::default_provider(),
+    ))
+    .with_safe_default_protocol_versions()
+    .map_err(|error| error.to_string())?
+    .with_root_certificates(roots);
     let mut config = match &access.identity {
         Some((certificate, key)) => {
             let chain = CertificateDer::pem_slice_iter(certificate)
                 .collect::<Result<Vec<_>, _>>()
                 .map_err(|error| format!("client certificate: {error}"))?;
-            let key = PrivateKeyDer::from_pem_slice(key).map_err(|error| format!("client key: {error}"))?;
-            builder.with_client_auth_cert(chain, key).map_err(|error| format!("client certificate: {error}"))?
+            let key = PrivateKeyDer::from_pem_slice(key)
+                .map_err(|error| format!("client key: {error}"))?;
+            builder
+                .with_client_auth_cert(chain, key)
+                .map_err(|error| format!("client certificate: {error}"))?
         }
         None => builder.with_no_client_auth(),
     };

@@ -32,8 +32,12 @@ pub struct Journal {
 
 impl Journal {
     /// Creates the file and starts the thread.
-    pub fn create(path: &Path, recorder: Recorder) -> Result<(Self, mpsc::Sender<Ack>), WitnessError> {
-        let file = File::create(path).map_err(|source| WitnessError::File { path: path.into(), source })?;
+    pub fn create(
+        path: &Path,
+        recorder: Recorder,
+    ) -> Result<(Self, mpsc::Sender<Ack>), WitnessError> {
+        let file = File::create(path)
+            .map_err(|source| WitnessError::File { path: path.into(), source })?;
         let (sender, receiver) = mpsc::channel();
         let thread = std::thread::spawn(move || run(file, &receiver, &recorder));
         Ok((Journal { thread }, sender))
@@ -41,7 +45,10 @@ impl Journal {
 
     /// Waits for the last flush.
     pub fn finish(self, path: &Path) -> Result<(), WitnessError> {
-        let result = self.thread.join().unwrap_or_else(|_| Err(std::io::Error::other("the journal's thread died")));
+        let result = self
+            .thread
+            .join()
+            .unwrap_or_else(|_| Err(std::io::Error::other("the journal's thread died")));
         result.map_err(|source| WitnessError::File { path: path.into(), source })
     }
 }
@@ -50,7 +57,8 @@ fn run(mut file: File, acks: &mpsc::Receiver<Ack>, recorder: &Recorder) -> std::
     while let Ok(first) = acks.recv() {
         let mut batch = vec![first];
         batch.extend(acks.try_iter());
-        let lines: String = batch.iter().map(|ack| format!("{} {} {}\n", ack.write, ack.object, ack.rv)).collect();
+        let lines: String =
+            batch.iter().map(|ack| format!("{} {} {}\n", ack.write, ack.object, ack.rv)).collect();
         file.write_all(lines.as_bytes())?;
         file.sync_data()?;
         recorder.with(|history| {

@@ -65,33 +65,44 @@ impl Access {
     /// Reads a kubeconfig's current context, or its only one.
     pub fn read(path: &Path) -> Result<Self, WitnessError> {
         let wrong = |reason: String| WitnessError::Content { path: path.into(), reason };
-        let config: Kubeconfig =
-            serde_yaml_ng::from_slice(&read(path)?).map_err(|error| wrong(format!("not a kubeconfig: {error}")))?;
+        let config: Kubeconfig = serde_yaml_ng::from_slice(&read(path)?)
+            .map_err(|error| wrong(format!("not a kubeconfig: {error}")))?;
         let context = match &config.current_context {
             Some(name) if !name.is_empty() => find(&config.contexts, name),
             _ => config.contexts.first().map(|context| &context.value),
         }
         .ok_or_else(|| wrong("it has no current context".into()))?;
-        let cluster = find(&config.clusters, &context.cluster)
-            .ok_or_else(|| wrong(format!("cluster {:?} of the context is not in it", context.cluster)))?;
+        let cluster = find(&config.clusters, &context.cluster).ok_or_else(|| {
+            wrong(format!("cluster {:?} of the context is not in it", context.cluster))
+        })?;
         let user = find(&config.users, &context.user)
             .ok_or_else(|| wrong(format!("user {:?} of the context is not in it", context.user)))?;
 
-        let pem = |data: &Option<String>, file: &Option<PathBuf>, what: &str| -> Result<Option<Vec<u8>>, WitnessError> {
+        let pem = |data: &Option<String>,
+                   file: &Option<PathBuf>,
+                   what: &str|
+         -> Result<Option<Vec<u8>>, WitnessError> {
             match (data, file) {
-                (Some(data), _) => base64(data).map(Some).ok_or_else(|| wrong(format!("{what}-data is not base64"))),
-                (None, Some(file)) => read(&path.parent().unwrap_or(Path::new(".")).join(file)).map(Some),
+                (Some(data), _) => base64(data)
+                    .map(Some)
+                    .ok_or_else(|| wrong(format!("{what}-data is not base64"))),
+                (None, Some(file)) => {
+                    read(&path.parent().unwrap_or(Path::new(".")).join(file)).map(Some)
+                }
                 (None, None) => Ok(None),
             }
         };
         let ca = pem(&cluster.certificate_authority_data, &cluster.certificate_authority, "certificate-authority")?.ok_or_else(
             || wrong("the cluster has no certificate authority: the witness does not talk to servers it cannot verify".into()),
         )?;
-        let certificate = pem(&user.client_certificate_data, &user.client_certificate, "client-certificate")?;
+        let certificate =
+            pem(&user.client_certificate_data, &user.client_certificate, "client-certificate")?;
         let key = pem(&user.client_key_data, &user.client_key, "client-key")?;
         let identity = certificate.zip(key);
         if identity.is_none() && user.token.is_none() {
-            return Err(wrong("the user has neither a client certificate with a key nor a token".into()));
+            return Err(wrong(
+                "the user has neither a client certificate with a key nor a token".into(),
+            ));
         }
         Ok(Access { server: cluster.server.clone(), ca, identity, token: user.token.clone() })
     }

@@ -133,10 +133,11 @@ pub struct BedEtcdClient {
 impl Bed {
     /// Reads `bed.json`. Relative paths in it count from its own folder.
     pub fn read(path: &Path) -> Result<Self, WitnessError> {
-        let mut bed: Bed = serde_json::from_slice(&read(path)?).map_err(|error| WitnessError::Content {
-            path: path.into(),
-            reason: format!("not a bed's description ({error}); it is written by `bed up`"),
-        })?;
+        let mut bed: Bed =
+            serde_json::from_slice(&read(path)?).map_err(|error| WitnessError::Content {
+                path: path.into(),
+                reason: format!("not a bed's description ({error}); it is written by `bed up`"),
+            })?;
         let folder = path.parent().unwrap_or(Path::new("."));
         for file in [&mut bed.etcd_client.ca, &mut bed.etcd_client.cert, &mut bed.etcd_client.key]
             .into_iter()
@@ -150,7 +151,8 @@ impl Bed {
 
     /// The etcd endpoints to poll: boot's, and the seat on each node. `http` only where boot itself has no TLS.
     pub fn etcd_endpoints(&self) -> Vec<String> {
-        let scheme = if self.boot.client_endpoint.starts_with("http://") { "http" } else { "https" };
+        let scheme =
+            if self.boot.client_endpoint.starts_with("http://") { "http" } else { "https" };
         let mut endpoints = vec![self.boot.client_endpoint.trim_end_matches('/').to_string()];
         for node in &self.nodes {
             let url = format!("{scheme}://{}:2379", node.ip);

@@ -23,7 +23,11 @@ pub async fn read_back(pool: &Pool, recorder: &Recorder, paths: &[(String, Strin
     let give_up = recorder.now() + micros(PATIENCE);
     for (object, (_, path)) in paths.iter().enumerate() {
         let found = loop {
-            let error = match pool.call_within(ATTEMPT, Method::GET, path, None).await.and_then(|body| Head::read(&body)) {
+            let error = match pool
+                .call_within(ATTEMPT, Method::GET, path, None)
+                .await
+                .and_then(|body| Head::read(&body))
+            {
                 Ok(head) => break ReadBack::Found { value: head.value, rv: head.rv },
                 Err(error @ HttpError::Status { code: 404, .. }) if error.is_not_found() => {
                     break ReadBack::Missing;
@@ -46,13 +50,19 @@ pub async fn settle(recorder: &Recorder) {
         let behind = recorder.with(|history| {
             let mut last = vec![0_u64; history.objects.len()];
             for write in &history.writes {
-                if let (Outcome::Acked { rv, .. }, Some(last)) = (&write.outcome, last.get_mut(write.object)) {
+                if let (Outcome::Acked { rv, .. }, Some(last)) =
+                    (&write.outcome, last.get_mut(write.object))
+                {
                     *last = (*last).max(*rv);
                 }
             }
             history.watches.iter().any(|watch| {
                 let seen = watch.events.last().map_or(watch.from, |event| event.rv);
-                history.objects.iter().zip(&last).any(|(object, last)| object.resource == watch.resource && *last > seen)
+                history
+                    .objects
+                    .iter()
+                    .zip(&last)
+                    .any(|(object, last)| object.resource == watch.resource && *last > seen)
             })
         });
         if !behind {

@@ -53,13 +53,17 @@ impl Witness {
         })?;
         let access = Access::read(&kubeconfig)?;
         let credentials = poller::credentials(&bed.etcd_client)?;
-        let api = Api::new(&access).map_err(|reason| WitnessError::Content { path: kubeconfig, reason })?;
+        let api = Api::new(&access)
+            .map_err(|reason| WitnessError::Content { path: kubeconfig, reason })?;
         let api = Arc::new(api);
-        std::fs::create_dir_all(&options.out).map_err(|source| WitnessError::File { path: options.out.clone(), source })?;
+        std::fs::create_dir_all(&options.out)
+            .map_err(|source| WitnessError::File { path: options.out.clone(), source })?;
 
         let recorder = Recorder::new(Clock::start());
         let pool = Arc::new(Pool::new(api.clone(), CONNECTIONS));
-        let prepared = setup::prepare(&pool, api.authority(), recorder.clock(), options.objects_per_type).await?;
+        let prepared =
+            setup::prepare(&pool, api.authority(), recorder.clock(), options.objects_per_type)
+                .await?;
         write_file(&options, "setup.log", prepared.log.as_bytes())?;
 
         recorder.with(|history| {
@@ -70,7 +74,11 @@ impl Witness {
             history.watches = prepared
                 .kinds
                 .iter()
-                .map(|(kind, from)| Watch { resource: kind.resource(), from: *from, ..Watch::default() })
+                .map(|(kind, from)| Watch {
+                    resource: kind.resource(),
+                    from: *from,
+                    ..Watch::default()
+                })
                 .collect();
         });
         let paths: Vec<(String, String)> = prepared
@@ -82,7 +90,9 @@ impl Witness {
         let (stop_writing, writing) = watch::channel(false);
         let (stop_watching, watching) = watch::channel(false);
         let mut others = JoinSet::new();
-        let left_alone = options.leave_boot_alone.then(|| bed.boot.client_endpoint.trim_end_matches('/').to_owned());
+        let left_alone = options
+            .leave_boot_alone
+            .then(|| bed.boot.client_endpoint.trim_end_matches('/').to_owned());
         others.spawn(poller::poll_all(
             bed.etcd_endpoints(),
             left_alone,
@@ -92,7 +102,14 @@ impl Witness {
             watching.clone(),
         ));
         for (index, (kind, from)) in prepared.kinds.into_iter().enumerate() {
-            let watcher = Watcher { api: api.clone(), pool: pool.clone(), recorder: recorder.clone(), kind, index, from };
+            let watcher = Watcher {
+                api: api.clone(),
+                pool: pool.clone(),
+                recorder: recorder.clone(),
+                kind,
+                index,
+                from,
+            };
             others.spawn(watcher.run(watching.clone()));
         }
         let (journal, acks) = Journal::create(&options.out.join("journal.log"), recorder.clone())?;
@@ -105,7 +122,17 @@ impl Witness {
             deadline: options.deadline,
         };
         let writer = tokio::spawn(writer.run(writing));
-        Ok(Running { options, recorder, pool, paths, journal, writer, others, stop_writing, stop_watching })
+        Ok(Running {
+            options,
+            recorder,
+            pool,
+            paths,
+            journal,
+            writer,
+            others,
+            stop_writing,
+            stop_watching,
+        })
     }
 }
 
@@ -123,7 +150,17 @@ impl Running {
     /// Stops writing, lets the watches catch up, reads everything back, and judges. Writes `history.json` and
     /// `verdict.json` into the run's folder.
     pub async fn stop(self) -> Result<Verdict, WitnessError> {
-        let Running { options, recorder, pool, paths, journal, writer, mut others, stop_writing, stop_watching } = self;
+        let Running {
+            options,
+            recorder,
+            pool,
+            paths,
+            journal,
+            writer,
+            mut others,
+            stop_writing,
+            stop_watching,
+        } = self;
         // The receivers may be gone if a task died; its absence shows in the verdict.
         let _ = stop_writing.send(true);
         drop(writer.await);
@@ -140,9 +177,15 @@ impl Running {
     }
 }
 
-fn write_json<T: serde::Serialize>(options: &Options, name: &str, value: &T) -> Result<(), WitnessError> {
-    let text = serde_json::to_vec(value)
-        .map_err(|error| WitnessError::Content { path: options.out.join(name), reason: error.to_string() })?;
+fn write_json<T: serde::Serialize>(
+    options: &Options,
+    name: &str,
+    value: &T,
+) -> Result<(), WitnessError> {
+    let text = serde_json::to_vec(value).map_err(|error| WitnessError::Content {
+        path: options.out.join(name),
+        reason: error.to_string(),
+    })?;
     write_file(options, name, &text)
 }
 

@@ -30,7 +30,12 @@ pub struct Prepared {
 }
 
 /// Makes the objects. Server-side apply, so that objects of an earlier run are taken over as they are.
-pub async fn prepare(pool: &Pool, server: &str, clock: Clock, objects_per_type: usize) -> Result<Prepared, WitnessError> {
+pub async fn prepare(
+    pool: &Pool,
+    server: &str,
+    clock: Clock,
+    objects_per_type: usize,
+) -> Result<Prepared, WitnessError> {
     let give_up = clock.now() + micros(PATIENCE);
     let setup = |reason: String| WitnessError::Setup { server: server.into(), reason };
     let mut log = String::new();
@@ -74,10 +79,23 @@ pub async fn prepare(pool: &Pool, server: &str, clock: Clock, objects_per_type: 
 }
 
 /// Makes a type's objects; returns the resource version to watch from.
-async fn prepare_kind(pool: &Pool, clock: Clock, give_up: u64, kind: &Kind, objects: usize) -> Result<u64, HttpError> {
+async fn prepare_kind(
+    pool: &Pool,
+    clock: Clock,
+    give_up: u64,
+    kind: &Kind,
+    objects: usize,
+) -> Result<u64, HttpError> {
     for index in 0..objects {
         let name = catalog::name(index);
-        insist(pool, clock, give_up, &format!("{}/{name}", kind.collection()), &kind.manifest(&name)).await?;
+        insist(
+            pool,
+            clock,
+            give_up,
+            &format!("{}/{name}", kind.collection()),
+            &kind.manifest(&name),
+        )
+        .await?;
     }
     let list = format!("{}?limit=1&labelSelector={}%3Dtrue", kind.collection(), catalog::LABEL);
     let body = pool.call_within(ATTEMPT, Method::GET, &list, None).await?;
@@ -90,26 +108,39 @@ async fn prepare_kind(pool: &Pool, clock: Clock, give_up: u64, kind: &Kind, obje
     struct Metadata {
         resource_version: String,
     }
-    let list: List =
-        serde_json::from_slice(&body).map_err(|error| HttpError::Transport(format!("the list is not readable: {error}")))?;
-    list.metadata
-        .resource_version
-        .parse()
-        .map_err(|error| HttpError::Transport(format!("resourceVersion {:?}: {error}", list.metadata.resource_version)))
+    let list: List = serde_json::from_slice(&body)
+        .map_err(|error| HttpError::Transport(format!("the list is not readable: {error}")))?;
+    list.metadata.resource_version.parse().map_err(|error| {
+        HttpError::Transport(format!(
+            "resourceVersion {:?}: {error}",
+            list.metadata.resource_version
+        ))
+    })
 }
 
 /// Applies an object until the API takes it. A type that does not exist is given up at once, unless it is one of ours.
-async fn insist(pool: &Pool, clock: Clock, give_up: u64, path: &str, object: &Value) -> Result<(), HttpError> {
+async fn insist(
+    pool: &Pool,
+    clock: Clock,
+    give_up: u64,
+    path: &str,
+    object: &Value,
+) -> Result<(), HttpError> {
     let query = format!("{path}?fieldManager=etcd-witness&force=true");
     loop {
         let body = ("application/apply-patch+yaml", object.to_string().into_bytes());
-        let Err(error) = pool.call_within(ATTEMPT, Method::PATCH, &query, Some(body)).await.map(drop) else {
+        let Err(error) =
+            pool.call_within(ATTEMPT, Method::PATCH, &query, Some(body)).await.map(drop)
+        else {
             return Ok(());
         };
         let hopeless = match &error {
             HttpError::Status { code: 404, .. } => !path.contains(catalog::OWN_GROUP),
             HttpError::Status { code: 400 | 405 | 415 | 422, .. } => true,
-            HttpError::Status { .. } | HttpError::Connect(_) | HttpError::Transport(_) | HttpError::Timeout(_) => false,
+            HttpError::Status { .. }
+            | HttpError::Connect(_)
+            | HttpError::Transport(_)
+            | HttpError::Timeout(_) => false,
         };
         if hopeless || error.is_distrust() || clock.now() > give_up {
             return Err(error);

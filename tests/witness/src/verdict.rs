@@ -7,7 +7,19 @@ use serde::{Deserialize, Serialize};
 use crate::clock::{Micros, rfc3339};
 
 /// What the witness asserts.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, clap::ValueEnum)]
+#[derive(
+    Clone,
+    Copy,
+    Debug,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Serialize,
+    Deserialize,
+    clap::ValueEnum,
+)]
 #[serde(rename_all = "kebab-case")]
 #[value(rename_all = "kebab-case")]
 pub enum Invariant {
@@ -203,7 +215,10 @@ pub fn millis(at: Micros) -> f64 {
 impl Verdict {
     /// Whether an invariant broke, expected or not.
     pub fn broke(&self, invariant: Invariant) -> bool {
-        self.violations.iter().chain(&self.allowed).any(|violation| violation.invariant == invariant)
+        self.violations
+            .iter()
+            .chain(&self.allowed)
+            .any(|violation| violation.invariant == invariant)
     }
 }
 
@@ -230,9 +245,18 @@ impl fmt::Display for Verdict {
             rfc3339(self.started_unix_ms),
             self.writing_seconds
         )?;
-        writeln!(f, "  writes    {due} due, {sent} sent, {acked} acknowledged, {failed} failed (within {failing_ms:.0} ms)")?;
-        writeln!(f, "  latency   p50 {p50_ms:.1} ms, p99 {p99_ms:.1} ms, longest {max_ms:.1} ms (from the due time)")?;
-        writeln!(f, "  gap       {longest_gap_ms:.0} ms between two acknowledged writes, at +{longest_gap_at:.2} s")?;
+        writeln!(
+            f,
+            "  writes    {due} due, {sent} sent, {acked} acknowledged, {failed} failed (within {failing_ms:.0} ms)"
+        )?;
+        writeln!(
+            f,
+            "  latency   p50 {p50_ms:.1} ms, p99 {p99_ms:.1} ms, longest {max_ms:.1} ms (from the due time)"
+        )?;
+        writeln!(
+            f,
+            "  gap       {longest_gap_ms:.0} ms between two acknowledged writes, at +{longest_gap_at:.2} s"
+        )?;
         for Failure { due, after_ms, object, error } in failures.iter().take(5) {
             writeln!(f, "  failed    +{due:.2} s {object} after {after_ms:.0} ms: {error}")?;
         }
@@ -259,7 +283,15 @@ impl fmt::Display for Verdict {
         for (at, resource, reason) in ends.iter().take(5) {
             writeln!(f, "  ended     +{at:.2} s {resource}: {reason}")?;
         }
-        let Etcd { cluster_ids, boot, revision, lowest_tolerance, longest_blind_ms, membership, leaders } = &self.etcd;
+        let Etcd {
+            cluster_ids,
+            boot,
+            revision,
+            lowest_tolerance,
+            longest_blind_ms,
+            membership,
+            leaders,
+        } = &self.etcd;
         let tolerance = lowest_tolerance.map_or("unknown".to_string(), |lowest| lowest.to_string());
         writeln!(
             f,
@@ -278,6 +310,10 @@ impl fmt::Display for Verdict {
                 writeln!(f, "  {word:9} {invariant:?} at +{at:.2} s: {what}")?;
             }
         }
-        writeln!(f, "{}", if self.clean { "witness: clean" } else { "witness: an invariant is broken" })
+        writeln!(
+            f,
+            "{}",
+            if self.clean { "witness: clean" } else { "witness: an invariant is broken" }
+        )
     }
 }

@@ -119,10 +119,13 @@ impl Watcher {
             object: &'a serde_json::value::RawValue,
         }
         let at = self.recorder.now();
-        let line: Line = serde_json::from_slice(line).map_err(|error| End::Other(format!("not an event: {error}")))?;
+        let line: Line = serde_json::from_slice(line)
+            .map_err(|error| End::Other(format!("not an event: {error}")))?;
         if line.r#type == "ERROR" {
-            let gone = serde_json::from_str::<serde_json::Value>(line.object.get())
-                .is_ok_and(|status| status.get("code").and_then(serde_json::Value::as_u64) == Some(410));
+            let gone =
+                serde_json::from_str::<serde_json::Value>(line.object.get()).is_ok_and(|status| {
+                    status.get("code").and_then(serde_json::Value::as_u64) == Some(410)
+                });
             return Err(if gone { End::Gone } else { End::Other(line.object.get().to_string()) });
         }
         let head = serde_json::from_str::<Raw>(line.object.get())
@@ -131,7 +134,10 @@ impl Watcher {
             .map_err(|error| End::Other(error.to_string()))?;
         let (index, bookmark) = (self.index, line.r#type == "BOOKMARK");
         self.recorder.with(|history| {
-            let Some(resource) = history.watches.get(index).map(|watch| watch.resource.clone()) else { return };
+            let Some(resource) = history.watches.get(index).map(|watch| watch.resource.clone())
+            else {
+                return;
+            };
             let object = if bookmark { None } else { history.object(&resource, &head.name) };
             if let Some(watch) = history.watches.get_mut(index) {
                 watch.events.push(Event { at, object, rv: head.rv });
@@ -155,12 +161,17 @@ impl Watcher {
             resource_version: String,
         }
         let path = format!("{}?labelSelector={LABEL}%3Dtrue", self.kind.collection());
-        let Ok(body) = self.pool.call_within(SILENT, Method::GET, &path, None).await else { return };
+        let Ok(body) = self.pool.call_within(SILENT, Method::GET, &path, None).await else {
+            return;
+        };
         let Ok(list) = serde_json::from_slice::<List>(&body) else { return };
         let Ok(rv) = list.metadata.resource_version.parse::<u64>() else { return };
         let (at, index) = (self.recorder.now(), self.index);
         self.recorder.with(|history| {
-            let Some(resource) = history.watches.get(index).map(|watch| watch.resource.clone()) else { return };
+            let Some(resource) = history.watches.get(index).map(|watch| watch.resource.clone())
+            else {
+                return;
+            };
             let objects = list
                 .items
                 .into_iter()

@@ -49,8 +49,8 @@ impl Report {
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let [median, longest] =
-            [self.waits.get(self.waits.len() / 2), self.waits.last()].map(|wait| wait.copied().unwrap_or_default());
+        let [median, longest] = [self.waits.get(self.waits.len() / 2), self.waits.last()]
+            .map(|wait| wait.copied().unwrap_or_default());
         let (failed, sent) = (self.failures.len(), self.waits.len());
         write!(
             f,
@@ -58,7 +58,11 @@ impl fmt::Display for Report {
             median.as_secs_f64() * 1e3,
             longest.as_secs_f64()
         )?;
-        self.failures.iter().take(5).chain(self.discrepancies.iter().take(10)).try_for_each(|line| write!(f, "\n  {line}"))
+        self.failures
+            .iter()
+            .take(5)
+            .chain(self.discrepancies.iter().take(10))
+            .try_for_each(|line| write!(f, "\n  {line}"))
     }
 }
 
@@ -73,13 +77,20 @@ impl Workload {
     ///
     /// # Errors
     /// If the kubeconfig is unusable, or a server does not accept the first objects.
-    pub async fn start(kubeconfig: &Path, servers: &[String], rate: u32) -> Result<Self, WitnessError> {
+    pub async fn start(
+        kubeconfig: &Path,
+        servers: &[String],
+        rate: u32,
+    ) -> Result<Self, WitnessError> {
         let (stop, mut clients) = (watch::Sender::new(false), JoinSet::new());
         let interval = Duration::from_secs(servers.len() as u64) / rate.max(1);
         for server in servers {
             let unusable = |reason: String| WitnessError::Setup { server: server.clone(), reason };
-            let api = Api::new(&Access { server: server.clone(), ..Access::read(kubeconfig)? }).map_err(unusable)?;
-            let client = Client::prepare(Arc::new(api)).await.map_err(|error| unusable(error.to_string()))?;
+            let api = Api::new(&Access { server: server.clone(), ..Access::read(kubeconfig)? })
+                .map_err(unusable)?;
+            let client = Client::prepare(Arc::new(api))
+                .await
+                .map_err(|error| unusable(error.to_string()))?;
             clients.spawn(Arc::new(client).run(interval, stop.subscribe()));
         }
         Ok(Self { stop, clients })
@@ -145,8 +156,14 @@ impl Client {
         self.ledger.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn call(&self, method: Method, path: &str, body: Option<(&'static str, Vec<u8>)>) -> Result<Value, HttpError> {
-        let response = self.pool.call_within(DEADLINE, method, &format!("{COLLECTION}{path}"), body).await?;
+    async fn call(
+        &self,
+        method: Method,
+        path: &str,
+        body: Option<(&'static str, Vec<u8>)>,
+    ) -> Result<Value, HttpError> {
+        let response =
+            self.pool.call_within(DEADLINE, method, &format!("{COLLECTION}{path}"), body).await?;
         serde_json::from_slice(&response).map_err(|error| HttpError::Transport(error.to_string()))
     }
 
@@ -155,16 +172,25 @@ impl Client {
             "metadata": {"generateName": "workload-", "labels": {"workload": self.label}},
             "template": {"spec": {"containers": [{"name": "none", "image": "none", "args": ["first"]}]}},
         });
-        self.call(Method::POST, "", Some(("application/json", object.to_string().into_bytes()))).await
+        self.call(Method::POST, "", Some(("application/json", object.to_string().into_bytes())))
+            .await
     }
 
     /// The counters of the watch caches, by series.
     async fn initializations(&self) -> Result<BTreeMap<String, String>, HttpError> {
         let metrics = self.pool.call_within(DEADLINE, Method::GET, "/metrics", None).await?;
         let metrics = String::from_utf8_lossy(&metrics);
-        let series = metrics.lines().filter(|line| line.starts_with(INITIALIZATIONS)).filter_map(|line| line.rsplit_once(' '));
-        let series: BTreeMap<_, _> = series.map(|(name, count)| (name.to_owned(), count.to_owned())).collect();
-        if series.is_empty() { Err(HttpError::Transport(format!("there is no metric {INITIALIZATIONS}"))) } else { Ok(series) }
+        let series = metrics
+            .lines()
+            .filter(|line| line.starts_with(INITIALIZATIONS))
+            .filter_map(|line| line.rsplit_once(' '));
+        let series: BTreeMap<_, _> =
+            series.map(|(name, count)| (name.to_owned(), count.to_owned())).collect();
+        if series.is_empty() {
+            Err(HttpError::Transport(format!("there is no metric {INITIALIZATIONS}")))
+        } else {
+            Ok(series)
+        }
     }
 
     async fn run(self: Arc<Self>, interval: Duration, mut stop: watch::Receiver<bool>) -> Report {
@@ -184,18 +210,32 @@ impl Client {
             }
         };
         let watch = async {
-            let why = self.watch().await.err().map_or_else(|| "the server ended it".to_owned(), |error| error.to_string());
-            self.ledger().report.discrepancies.push(format!("{}: the watch ended: {why}", self.api.authority()));
+            let why = self
+                .watch()
+                .await
+                .err()
+                .map_or_else(|| "the server ended it".to_owned(), |error| error.to_string());
+            self.ledger()
+                .report
+                .discrepancies
+                .push(format!("{}: the watch ended: {why}", self.api.authority()));
             std::future::pending().await
         };
         tokio::select! {
             () = requests => {}
             () = watch => {}
         }
-        let found = self.compare().await.unwrap_or_else(|error| vec![format!("the final read failed: {error}")]);
-        let _ = self.call(Method::DELETE, &format!("?labelSelector=workload%3D{}", self.label), None).await;
+        let found = self
+            .compare()
+            .await
+            .unwrap_or_else(|error| vec![format!("the final read failed: {error}")]);
+        let _ = self
+            .call(Method::DELETE, &format!("?labelSelector=workload%3D{}", self.label), None)
+            .await;
         let mut report = std::mem::take(&mut self.ledger().report);
-        report.discrepancies.extend(found.iter().map(|line| format!("{}: {line}", self.api.authority())));
+        report
+            .discrepancies
+            .extend(found.iter().map(|line| format!("{}: {line}", self.api.authority())));
         report
     }
 
@@ -203,7 +243,11 @@ impl Client {
         let result = self.request(number).await;
         let report = &mut self.ledger().report;
         report.waits.push(due.elapsed());
-        report.failures.extend(result.err().map(|error| format!("{}: request {number}: {error}", self.api.authority())));
+        report.failures.extend(
+            result
+                .err()
+                .map(|error| format!("{}: request {number}: {error}", self.api.authority())),
+        );
     }
 
     /// In turn a create, an append, a delete, and a read of an object or a list.
@@ -220,7 +264,8 @@ impl Client {
             }
             (1 | 5, _) => {
                 let patch = ("application/json-patch+json", APPEND.into());
-                let patched = self.call(Method::PATCH, &format!("/{appended}"), Some(patch)).await?;
+                let patched =
+                    self.call(Method::PATCH, &format!("/{appended}"), Some(patch)).await?;
                 *self.ledger().objects.entry(appended).or_default() += 1;
                 patched
             }
@@ -232,7 +277,13 @@ impl Client {
             // A consistent list from the cache, which needs the watch to make progress.
             (7, _) => {
                 return self
-                    .call(Method::GET, &format!("?fieldSelector=metadata.name%3D{appended}&labelSelector=workload"), None)
+                    .call(
+                        Method::GET,
+                        &format!(
+                            "?fieldSelector=metadata.name%3D{appended}&labelSelector=workload"
+                        ),
+                        None,
+                    )
                     .await
                     .map(drop);
             }
@@ -243,12 +294,21 @@ impl Client {
     }
 
     async fn watch(&self) -> Result<(), HttpError> {
-        let path = format!("{COLLECTION}?watch=1&labelSelector=workload%3D{}&resourceVersion={}", self.label, self.version);
+        let path = format!(
+            "{COLLECTION}?watch=1&labelSelector=workload%3D{}&resourceVersion={}",
+            self.label, self.version
+        );
         let (mut body, mut buffer) = (self.api.stream(&path).await?.into_body(), Vec::new());
         while let Some(frame) = body.frame().await {
-            buffer.extend(frame.map_err(|error| HttpError::Transport(error.to_string()))?.into_data().unwrap_or_default());
+            buffer.extend(
+                frame
+                    .map_err(|error| HttpError::Transport(error.to_string()))?
+                    .into_data()
+                    .unwrap_or_default(),
+            );
             while let Some(end) = buffer.iter().position(|byte| *byte == b'\n') {
-                let event: Value = serde_json::from_slice(buffer.drain(..=end).as_slice()).unwrap_or_default();
+                let event: Value =
+                    serde_json::from_slice(buffer.drain(..=end).as_slice()).unwrap_or_default();
                 self.ledger().watched.insert(text(&event, "/object/metadata/resourceVersion"));
             }
         }
@@ -262,25 +322,44 @@ impl Client {
     }
 
     async fn compare(&self) -> Result<Vec<String>, HttpError> {
-        let list = self.call(Method::GET, &format!("?labelSelector=workload%3D{}", self.label), None).await?;
+        let list = self
+            .call(Method::GET, &format!("?labelSelector=workload%3D{}", self.label), None)
+            .await?;
         let initializations = self.initializations().await?;
-        let appends = |object: &Value| Some(object.pointer("/template/spec/containers/0/args")?.as_array()?.len() - 1);
+        let appends = |object: &Value| {
+            Some(object.pointer("/template/spec/containers/0/args")?.as_array()?.len() - 1)
+        };
         let items = list.get("items").and_then(Value::as_array).into_iter().flatten();
-        let stored: BTreeMap<String, usize> =
-            items.filter_map(|object| Some((text(object, "/metadata/name"), appends(object)?))).collect();
+        let stored: BTreeMap<String, usize> = items
+            .filter_map(|object| Some((text(object, "/metadata/name"), appends(object)?)))
+            .collect();
         let missing = self.missing_events();
-        let mut found: Vec<String> = (missing > 0).then(|| format!("{missing} writes had no watch event")).into_iter().collect();
+        let mut found: Vec<String> = (missing > 0)
+            .then(|| format!("{missing} writes had no watch event"))
+            .into_iter()
+            .collect();
         let ledger = self.ledger();
         // A write that failed may have been applied, so the counts then prove nothing.
-        let names = stored.keys().chain(ledger.objects.keys()).filter(|_| ledger.report.failures.is_empty());
-        for name in names.collect::<BTreeSet<_>>().into_iter().filter(|name| stored.get(*name) != ledger.objects.get(*name)) {
+        let names = stored
+            .keys()
+            .chain(ledger.objects.keys())
+            .filter(|_| ledger.report.failures.is_empty());
+        for name in names
+            .collect::<BTreeSet<_>>()
+            .into_iter()
+            .filter(|name| stored.get(*name) != ledger.objects.get(*name))
+        {
             found.push(format!(
                 "{name}: {:?} appends are stored, and {:?} were acknowledged",
                 stored.get(name),
                 ledger.objects.get(name)
             ));
         }
-        let relisted = self.initializations.iter().filter(|(series, count)| initializations.get(*series) != Some(count)).count();
+        let relisted = self
+            .initializations
+            .iter()
+            .filter(|(series, count)| initializations.get(*series) != Some(count))
+            .count();
         found.extend((relisted > 0).then(|| format!("{relisted} watch caches listed again")));
         Ok(found)
     }

@@ -88,7 +88,11 @@ async fn write(
     let body = format!(r#"{{"metadata":{{"annotations":{{"{VALUE}":"{number}"}}}}}}"#).into_bytes();
     let query = format!("{path}?fieldManager=etcd-witness");
     let call = pool.call(Method::PATCH, &query, Some(("application/merge-patch+json", body)));
-    let answer = recorder.clock().by(due + micros(deadline), call).await.unwrap_or(Err(HttpError::Timeout(deadline)));
+    let answer = recorder
+        .clock()
+        .by(due + micros(deadline), call)
+        .await
+        .unwrap_or(Err(HttpError::Timeout(deadline)));
     let at = recorder.now();
     let failed = match answer.and_then(|body| resource_version(&body)) {
         Ok(rv) => journal
@@ -124,17 +128,17 @@ pub struct Head {
 impl Head {
     /// Reads it from an object's JSON.
     pub fn read(body: &[u8]) -> Result<Self, HttpError> {
-        let object: Raw =
-            serde_json::from_slice(body).map_err(|error| HttpError::Transport(format!("the answer is no object: {error}")))?;
+        let object: Raw = serde_json::from_slice(body)
+            .map_err(|error| HttpError::Transport(format!("the answer is no object: {error}")))?;
         Head::of(object)
     }
 
     /// Reads it from a parsed object.
     pub fn of(object: Raw) -> Result<Self, HttpError> {
         let RawMetadata { name, resource_version, annotations } = object.metadata;
-        let rv = resource_version
-            .parse()
-            .map_err(|error| HttpError::Transport(format!("resourceVersion {resource_version:?}: {error}")))?;
+        let rv = resource_version.parse().map_err(|error| {
+            HttpError::Transport(format!("resourceVersion {resource_version:?}: {error}"))
+        })?;
         Ok(Head { name, rv, value: annotations.get(VALUE).and_then(|value| value.parse().ok()) })
     }
 }

@@ -18,7 +18,11 @@ pub(crate) fn address(world: &World, seat: &SeatObject) -> Address {
     let own = world.address(seat.node);
     let listed = listed(world, seat);
     if host(&seat.peer_url) == own {
-        return if listed.is_some_and(|url| *url != seat.peer_url) { Address::Mislisted } else { Address::Right };
+        return if listed.is_some_and(|url| *url != seat.peer_url) {
+            Address::Mislisted
+        } else {
+            Address::Right
+        };
     }
     // Where a member is listed its agent has to say that the address is gone.
     let is_gone = listed.is_none() || world.nodes[seat.node].agent_answers();
@@ -26,7 +30,12 @@ pub(crate) fn address(world: &World, seat: &SeatObject) -> Address {
 }
 
 /// MemberUpdate, and in the next pass the order: whoever does the one may die before the other.
-pub(crate) fn readdress(world: &mut World, node: usize, member: Option<MemberId>, seen: &Observation) -> Result<(), Failure> {
+pub(crate) fn readdress(
+    world: &mut World,
+    node: usize,
+    member: Option<MemberId>,
+    seen: &Observation,
+) -> Result<(), Failure> {
     let (now, id) = (world.now, world.api.version);
     let seat = world.api.seats.iter().find(|seat| seat.node == node).ok_or(Failure::NoSuchThing)?;
     let (to, moves) = match address(world, seat) {
@@ -55,7 +64,8 @@ pub(crate) fn turns(world: &mut World, node: usize) {
         world.raft.runs(*id) && (0..world.nodes.len()).any(|n| Some(world.address(n)) == at)
     };
     let others = || world.raft.voters().filter(|id| Some(*id) != own);
-    let is_spare = others().all(|id| is_well(&id)) && others().count() >= quorum_of(world.raft.voters().count());
+    let is_spare = others().all(|id| is_well(&id))
+        && others().count() >= quorum_of(world.raft.voters().count());
     if own.is_some() && !is_spare {
         return;
     }

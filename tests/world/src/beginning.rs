@@ -35,7 +35,9 @@ impl World {
 
 /// As the planner takes it.
 pub(crate) fn founding(world: &World, api: &Api) -> Founding {
-    let Some(beginning) = api.beginning.filter(|beginning| !beginning.is_seen) else { return Founding::Over };
+    let Some(beginning) = api.beginning.filter(|beginning| !beginning.is_seen) else {
+        return Founding::Over;
+    };
     match beginning.chosen {
         Some(node) => Founding::Chosen {
             node: NodeName(world.nodes[node].name.clone()),
@@ -48,7 +50,12 @@ pub(crate) fn founding(world: &World, api: &Api) -> Founding {
 }
 
 /// Writes down who begins; once that is written, permits it. That it is another one than the one that was written down is for the planner to avoid.
-pub(crate) fn found(world: &mut World, controller: &Controller, node: usize, seen: &Founding) -> Result<(), Failure> {
+pub(crate) fn found(
+    world: &mut World,
+    controller: &Controller,
+    node: usize,
+    seen: &Founding,
+) -> Result<(), Failure> {
     let Some(beginning) = world.api.beginning.as_mut() else { return Err(Failure::NoSuchThing) };
     if *seen == Founding::Open {
         // By compare-and-swap: of two controllers one fails.
@@ -61,8 +68,14 @@ pub(crate) fn found(world: &mut World, controller: &Controller, node: usize, see
         };
     }
     let now = world.now;
-    let known = controller.cache.iter().flat_map(|api| &api.seats).find(|seat| seat.node == node).map(|seat| seat.changed_at);
-    let seat = world.api.seats.iter_mut().find(|seat| seat.node == node).ok_or(Failure::NoSuchThing)?;
+    let known = controller
+        .cache
+        .iter()
+        .flat_map(|api| &api.seats)
+        .find(|seat| seat.node == node)
+        .map(|seat| seat.changed_at);
+    let seat =
+        world.api.seats.iter_mut().find(|seat| seat.node == node).ok_or(Failure::NoSuchThing)?;
     // As `members::change`: an order that was changed since it was read is not written.
     if known != Some(seat.changed_at) {
         return Err(Failure::Conflict);

@@ -56,13 +56,23 @@ pub struct Journal {
 
 impl BootMachine {
     pub(crate) fn new(host: BootHost) -> Self {
-        Self { host, tombstone: false, stream: false, journal: None, outcome: None, down_since: None, clients_at_signal: false }
+        Self {
+            host,
+            tombstone: false,
+            stream: false,
+            journal: None,
+            outcome: None,
+            down_since: None,
+            clients_at_signal: false,
+        }
     }
 
     /// What its agent reports.
     pub(crate) fn reported(&self) -> Option<(u64, BootDrain)> {
         match self.journal {
-            Some(Journal { order, .. }) => Some((order.id, BootDrain::Signalled { attempt: order.attempt })),
+            Some(Journal { order, .. }) => {
+                Some((order.id, BootDrain::Signalled { attempt: order.attempt }))
+            }
             None => self.outcome,
         }
     }
@@ -87,7 +97,9 @@ fn end_of_drain(world: &mut World) {
 
 /// A boot that was removed alive stops by itself; one that drains no longer hears of it.
 fn hears_of_its_removal(world: &mut World) {
-    if !world.boot_listed() && matches!(world.raft.processes.get(&BOOT).map(|p| p.life), Some(Life::Up { .. })) {
+    if !world.boot_listed()
+        && matches!(world.raft.processes.get(&BOOT).map(|p| p.life), Some(Life::Up { .. }))
+    {
         stop(world);
     }
 }
@@ -122,7 +134,9 @@ fn kubelet(world: &mut World) {
         return;
     }
     let powered = match world.boot.host {
-        BootHost::Node(index) => world.nodes[index].on_since.is_some_and(|on| now >= on + KUBELET_START_MS),
+        BootHost::Node(index) => {
+            world.nodes[index].on_since.is_some_and(|on| now >= on + KUBELET_START_MS)
+        }
         BootHost::Elsewhere => true,
     };
     let rested = world.boot.down_since.is_none_or(|at| now >= at + RESTART_MS);

@@ -183,7 +183,11 @@ pub(crate) struct Before {
 }
 
 pub(crate) fn before(world: &World, faults_seen: u64) -> Before {
-    Before { spare: world.raft.spare_voters(), leader: world.raft.leader, fair: faults_seen == world.trace.faults }
+    Before {
+        spare: world.raft.spare_voters(),
+        leader: world.raft.leader,
+        fair: faults_seen == world.trace.faults,
+    }
 }
 
 /// After MemberPromote: boot may be dead by then, no other voter, unless the new one makes up for it.
@@ -200,8 +204,11 @@ pub(crate) fn at_eviction(world: &mut World, seen: &Observed, node: &NodeName, m
     let answers = seen.nodes.iter().any(|n| n.name == *node && n.agent == AgentView::Fresh);
     let grown = world.trace.grown.get(&member).map(|(_, at)| *at).filter(|at| *at <= seen.now_ms);
     // Its data is gone: it will not get on.
-    let is_wiped =
-        world.nodes.iter().filter_map(|n| n.keeper.as_ref()).any(|k| k.ran_here.contains(&member) && k.data != Some(member));
+    let is_wiped = world
+        .nodes
+        .iter()
+        .filter_map(|n| n.keeper.as_ref())
+        .any(|k| k.ran_here.contains(&member) && k.data != Some(member));
     if answers && !is_wiped && grown.is_some_and(|at| seen.now_ms - at < PATIENCE_MS) {
         world.trace.violations.push(Violation::EvictedTooEarly { member });
     }
@@ -211,21 +218,33 @@ pub(crate) fn at_eviction(world: &mut World, seen: &Observed, node: &NodeName, m
 pub(crate) fn at_removal(world: &mut World, seen: &Observed, before: &Before, member: MemberId) {
     let ours = world.our_voters();
     let is_too_many = ours.len() > seen.spec.size as usize;
-    if before.fair && !world.boot_listed() && !is_too_many && ours.contains(&member) && world.raft.runs(member) {
+    if before.fair
+        && !world.boot_listed()
+        && !is_too_many
+        && ours.contains(&member)
+        && world.raft.runs(member)
+    {
         world.trace.violations.push(Violation::LivingMemberRemoved { member });
     }
 }
 
 /// Before a member is removed for its store, by what comparing them has shown.
-pub(crate) fn at_removal_for_its_store(world: &mut World, compared: Option<&Compared>, member: MemberId) {
-    if !compared.is_some_and(|compared| compared.is_past(&world.raft)) && !world.raft.is_wrong(member) {
+pub(crate) fn at_removal_for_its_store(
+    world: &mut World,
+    compared: Option<&Compared>,
+    member: MemberId,
+) {
+    if !compared.is_some_and(|compared| compared.is_past(&world.raft))
+        && !world.raft.is_wrong(member)
+    {
         world.trace.violations.push(Violation::RightStoreRemoved { member });
     }
 }
 
 /// Whether a member's etcd ends as a peer has another store; that one may be the wrong one.
 pub(crate) fn is_removed_for_its_store(world: &World, seen: &Observed, member: MemberId) -> bool {
-    let is_on = (0..world.nodes.len()).any(|n| world.member_on(n) == Some(member) && world.nodes[n].on_since.is_some());
+    let is_on = (0..world.nodes.len())
+        .any(|n| world.member_on(n) == Some(member) && world.nodes[n].on_since.is_some());
     let is_too_many = world.our_voters().len() > seen.spec.size as usize;
     !is_too_many && is_on && !world.raft.runs(member) && world.raft.refuses(member)
 }
@@ -233,9 +252,13 @@ pub(crate) fn is_removed_for_its_store(world: &World, seen: &Observed, member: M
 /// Before etcd's alarm is taken back: whoever is accused must not serve what is wrong.
 pub(crate) fn at_disarm(world: &mut World, accused: MemberId) {
     let raft = &world.raft;
-    let running: Vec<MemberId> = raft.config.iter().map(|m| m.id).filter(|id| raft.runs(*id)).collect();
-    let is_odd = |id: &MemberId| raft.store(*id) != 0 && running.iter().any(|other| raft.store(*other) != raft.store(*id));
-    let serves = running.iter().copied().find(|id| (*id == accused || accused == NOBODY) && is_odd(id));
+    let running: Vec<MemberId> =
+        raft.config.iter().map(|m| m.id).filter(|id| raft.runs(*id)).collect();
+    let is_odd = |id: &MemberId| {
+        raft.store(*id) != 0 && running.iter().any(|other| raft.store(*other) != raft.store(*id))
+    };
+    let serves =
+        running.iter().copied().find(|id| (*id == accused || accused == NOBODY) && is_odd(id));
     world.trace.violations.extend(serves.map(|member| Violation::CorruptServes { member }));
 }
 
@@ -298,7 +321,13 @@ pub(crate) fn judge_removal_by_the_shipped(world: &World, fair: bool) -> Vec<Vio
     }
     let ours = world.our_voters();
     let two_voters = ours.len() == 1;
-    let fresh = |id: &MemberId| world.trace.hashed.get(id).is_some_and(|at| two_voters || world.now - at <= GATE_AT_REMOVAL_MS);
+    let fresh = |id: &MemberId| {
+        world
+            .trace
+            .hashed
+            .get(id)
+            .is_some_and(|at| two_voters || world.now - at <= GATE_AT_REMOVAL_MS)
+    };
     let why = if world.raft.config.iter().any(|m| m.learner) {
         Some("a learner is listed".to_owned())
     } else if ours.len() < world.api.spec.size as usize {

@@ -68,7 +68,11 @@ impl ApiServer {
     /// Connections to a member, as its node's agent counts them.
     #[must_use]
     pub fn sockets_to(&self, id: MemberId) -> u32 {
-        let open = self.channels.iter().flat_map(|c| &c.connections).filter(|c| **c == Connection::Open { member: id });
+        let open = self
+            .channels
+            .iter()
+            .flat_map(|c| &c.connections)
+            .filter(|c| **c == Connection::Open { member: id });
         u32::try_from(open.count() * PER_CHANNEL).unwrap_or(u32::MAX)
     }
 
@@ -104,7 +108,8 @@ impl ApiServer {
     }
 
     pub(crate) fn reaches_etcd(&self, world: &World) -> bool {
-        self.up_from.is_some_and(|at| at <= world.now) && self.channels.iter().any(|c| c.usable(world).is_some())
+        self.up_from.is_some_and(|at| at <= world.now)
+            && self.channels.iter().any(|c| c.usable(world).is_some())
     }
 
     pub(crate) fn power_cut(&mut self) {
@@ -136,8 +141,13 @@ fn channels(server: usize, seats: usize, refused_before: u32) -> Vec<Channel> {
 
 /// gRPC's backoff after `attempt` refusals, with a jitter that depends on nothing but the channel and the attempt.
 fn backoff(attempt: u32, seed: u64) -> Ms {
-    let base = (1_000.0 * 1.6_f64.powi(i32::try_from(attempt).unwrap_or(i32::MAX))).min(LONGEST_BACKOFF_MS);
-    let mixed = (seed + 1).wrapping_mul(0x9E37_79B9_7F4A_7C15).wrapping_add(u64::from(attempt)).rotate_left(23) % 401;
+    let base = (1_000.0 * 1.6_f64.powi(i32::try_from(attempt).unwrap_or(i32::MAX)))
+        .min(LONGEST_BACKOFF_MS);
+    let mixed = (seed + 1)
+        .wrapping_mul(0x9E37_79B9_7F4A_7C15)
+        .wrapping_add(u64::from(attempt))
+        .rotate_left(23)
+        % 401;
     (base * (0.8 + mixed as f64 / 1_000.0)) as Ms
 }
 
@@ -145,9 +155,9 @@ impl Channel {
     /// A member that would carry out a write, learners left out: the client goes on to the next one when a learner refuses.
     fn usable(&self, world: &World) -> Option<MemberId> {
         self.connections.iter().find_map(|c| match c {
-            Connection::Open { member } => {
-                (world.raft.serves(*member) && world.raft.listed(*member).is_some_and(|m| !m.learner)).then_some(*member)
-            }
+            Connection::Open { member } => (world.raft.serves(*member)
+                && world.raft.listed(*member).is_some_and(|m| !m.learner))
+            .then_some(*member),
             Connection::Dead { .. } | Connection::Refused { .. } => None,
         })
     }
@@ -188,7 +198,9 @@ fn listening(world: &World, endpoint: usize) -> Option<MemberId> {
         None => Some(BOOT),
         Some(node) => world.nodes.get(node).and_then(|n| n.keeper.as_ref()).and_then(|k| k.data),
     };
-    member.filter(|id| up(world, *id) && world.raft.leader.is_some() && world.raft.listed(*id).is_some())
+    member.filter(|id| {
+        up(world, *id) && world.raft.leader.is_some() && world.raft.listed(*id).is_some()
+    })
 }
 
 pub(crate) fn tick(world: &mut World) {

@@ -186,9 +186,15 @@ impl Run {
     }
 
     fn interrupt_removals(&mut self) {
-        let signalled = self.world.boot.journal.is_some() && self.controllers.iter().any(|c| c.doing.is_some());
+        let signalled =
+            self.world.boot.journal.is_some() && self.controllers.iter().any(|c| c.doing.is_some());
         let Some(what) = self.at_signal.take_if(|_| signalled) else { return };
-        let mut crash = || self.controllers.iter_mut().filter(|c| c.doing.is_some()).for_each(|c| c.crash(&mut self.world));
+        let mut crash = || {
+            self.controllers
+                .iter_mut()
+                .filter(|c| c.doing.is_some())
+                .for_each(|c| c.crash(&mut self.world))
+        };
         match what {
             AtSignal::Crash => crash(),
             AtSignal::Pause(ms) => self.asleep_until = self.world.now + ms,

@@ -1,7 +1,9 @@
 //! Carrying out a step, with what may go wrong in between. A disruptive step first swaps its intent against the version that was
 //! observed; the others are plain writes of the API, as a controller with a stale cache makes them.
 
-use etcd_operator_plan::{BootDrain, Etcd, Gate, KeeperView, MemberId, NodeName, Removal, Step, Tombstone};
+use etcd_operator_plan::{
+    BootDrain, Etcd, Gate, KeeperView, MemberId, NodeName, Removal, Step, Tombstone,
+};
 
 use crate::Ms;
 use crate::api::{DrainOrder, Restart, SeatObject};
@@ -93,7 +95,13 @@ fn intend(world: &mut World, step: &Step, seen: &Observation) -> Result<(), Fail
     // Nothing can be announced while etcd refuses every write: it is done where the members are still those that were seen.
     let is_alarmed = !seen.observed.accused.is_empty();
     let only_etcd = is_alarmed && matches!(step, Step::MoveLeader { .. })
-        || matches!(step, Step::CheckGate | Step::CompareStores | Step::RemoveCorrupt { .. } | Step::DisarmCorrupt { .. });
+        || matches!(
+            step,
+            Step::CheckGate
+                | Step::CompareStores
+                | Step::RemoveCorrupt { .. }
+                | Step::DisarmCorrupt { .. }
+        );
     if only_etcd && is_alarmed && !is_as_seen(world, seen) {
         return Err(Failure::Conflict);
     }
@@ -116,7 +124,12 @@ fn is_as_seen(world: &World, seen: &Observation) -> bool {
     now.eq(members.iter().map(|m| (m.id, m.is_learner)))
 }
 
-fn apply(world: &mut World, controller: &mut Controller, step: &Step, seen: &Observation) -> Result<(), Failure> {
+fn apply(
+    world: &mut World,
+    controller: &mut Controller,
+    step: &Step,
+    seen: &Observation,
+) -> Result<(), Failure> {
     let now = world.now;
     match step {
         Step::RunPreflight => {
@@ -148,28 +161,37 @@ fn apply(world: &mut World, controller: &mut Controller, step: &Step, seen: &Obs
             checks::at_promotion(world, &before);
             checks::after(world, &before, "Promote", None);
             // As the controller's next look does.
-            if let Some(node) = (0..world.nodes.len()).find(|n| world.member_on(*n) == Some(*member)) {
+            if let Some(node) =
+                (0..world.nodes.len()).find(|n| world.member_on(*n) == Some(*member))
+            {
                 (world.api.evicted[node], world.api.evictions[node]) = (None, 0);
             }
         }
         Step::CheckGate => check_gate(world, controller),
-        Step::MoveLeader { from, to } => world.raft.move_leader(*from, *to).map_err(Failure::Etcd)?,
+        Step::MoveLeader { from, to } => {
+            world.raft.move_leader(*from, *to).map_err(Failure::Etcd)?
+        }
         Step::RemoveBoot { how, .. } => {
             let seats = seats_of(world, seen)?;
             match how {
                 Removal::Alive => remove_boot(world, &seats, seen.faults_seen)?,
                 Removal::Drain { attempt } => {
-                    world.api.boot.drain_order = Some(DrainOrder { id: world.api.version, attempt: *attempt });
+                    world.api.boot.drain_order =
+                        Some(DrainOrder { id: world.api.version, attempt: *attempt });
                     world.api.boot.changed_at = now;
                     world.boot.stream = true;
-                    controller.doing = Some(Doing { since: now, seats, faults_seen: seen.faults_seen });
+                    controller.doing =
+                        Some(Doing { since: now, seats, faults_seen: seen.faults_seen });
                 }
             }
         }
         Step::WithdrawBootDrain => withdraw(world),
         Step::TombstoneBoot => {
-            world.api.boot.tombstone =
-                if world.boot.host == crate::boot::BootHost::Elsewhere { Tombstone::Impossible } else { Tombstone::Pending };
+            world.api.boot.tombstone = if world.boot.host == crate::boot::BootHost::Elsewhere {
+                Tombstone::Impossible
+            } else {
+                Tombstone::Pending
+            };
             world.api.boot.changed_at = now;
         }
         Step::RemoveMember { node, member } => {
@@ -191,7 +213,9 @@ fn apply(world: &mut World, controller: &mut Controller, step: &Step, seen: &Obs
             }
             let position = index(world, node)?;
             // A removal that is refused for now is tried again, and counts once.
-            if world.api.evicted[position].is_none_or(|at| now.saturating_sub(at) >= crate::world::PATIENCE_MS) {
+            if world.api.evicted[position]
+                .is_none_or(|at| now.saturating_sub(at) >= crate::world::PATIENCE_MS)
+            {
                 world.api.evicted[position] = Some(now);
                 world.api.evictions[position] += 1;
             }
@@ -205,7 +229,10 @@ fn apply(world: &mut World, controller: &mut Controller, step: &Step, seen: &Obs
             world.api.seats.retain(|s| s.node != node);
         }
         Step::RollOut { node, .. } => {
-            let (wanted, restart) = (world.api.settings, Restart { id: world.api.version, faults_seen: seen.faults_seen });
+            let (wanted, restart) = (
+                world.api.settings,
+                Restart { id: world.api.version, faults_seen: seen.faults_seen },
+            );
             let pod = world.api.pod;
             let seat = seat_on(world, node)?;
             (seat.settings, seat.changed_at) = (wanted, now);
@@ -234,7 +261,8 @@ fn apply(world: &mut World, controller: &mut Controller, step: &Step, seen: &Obs
             controller.removed_corrupt = Some(now);
         }
         Step::DisarmCorrupt { member } => {
-            let is_past = controller.compared.as_ref().is_some_and(|compared| compared.is_past(&world.raft));
+            let is_past =
+                controller.compared.as_ref().is_some_and(|compared| compared.is_past(&world.raft));
             if seen.faults_seen == world.trace.faults && !is_past {
                 checks::at_disarm(world, *member);
             }
@@ -249,11 +277,17 @@ fn apply(world: &mut World, controller: &mut Controller, step: &Step, seen: &Obs
             let node = index(world, node)?;
             crate::addresses::readdress(world, node, *member, seen)?;
         }
-        Step::EnableDowngrade | Step::CancelDowngrade | Step::Compact | Step::Defragment { .. } | Step::DisarmNoSpace { .. } => {
+        Step::EnableDowngrade
+        | Step::CancelDowngrade
+        | Step::Compact
+        | Step::Defragment { .. }
+        | Step::DisarmNoSpace { .. } => {
             return Err(Failure::NoSuchThing);
         }
         // Nobody upgrades the operator here.
-        Step::HandOverKeeper { .. } | Step::CallOffHandOver { .. } => return Err(Failure::NoSuchThing),
+        Step::HandOverKeeper { .. } | Step::CallOffHandOver { .. } => {
+            return Err(Failure::NoSuchThing);
+        }
     }
     Ok(())
 }
@@ -261,8 +295,11 @@ fn apply(world: &mut World, controller: &mut Controller, step: &Step, seen: &Obs
 /// As the controller does before it plans: an order whose settings nobody wants would count at the next start.
 pub(crate) fn put_right(world: &mut World) {
     let (wanted, now) = (world.api.settings, world.now);
-    let is_open = |seat: &SeatObject| seat.restart.is_some_and(|restart| seat.restarted != Some(restart.id));
-    let is_wrong = |seat: &&mut SeatObject| seat.runs_with == Some(wanted) && seat.settings != wanted && !is_open(seat);
+    let is_open =
+        |seat: &SeatObject| seat.restart.is_some_and(|restart| seat.restarted != Some(restart.id));
+    let is_wrong = |seat: &&mut SeatObject| {
+        seat.runs_with == Some(wanted) && seat.settings != wanted && !is_open(seat)
+    };
     for seat in world.api.seats.iter_mut().filter(is_wrong) {
         (seat.settings, seat.changed_at) = (wanted, now);
     }
@@ -309,7 +346,9 @@ fn seats_of(world: &World, seen: &Observation) -> Result<Vec<usize>, Failure> {
 /// One round of linearizable reads: the members besides boot run and have caught up, and boot's data is theirs.
 fn check_gate(world: &mut World, controller: &mut Controller) {
     let ids: Vec<MemberId> = world.raft.config.iter().map(|m| m.id).collect();
-    let up = |id: &MemberId| matches!(world.raft.processes.get(id).map(|p| p.life), Some(Life::Up { .. }));
+    let up = |id: &MemberId| {
+        matches!(world.raft.processes.get(id).map(|p| p.life), Some(Life::Up { .. }))
+    };
     let ready = |id: &MemberId| up(id) && world.raft.lag(*id) <= GATE_LAG;
     let quorum = world.raft.leader.is_some() && world.raft.spare_voters() >= 0;
     let gate = if quorum && ids.iter().filter(|id| **id != BOOT).all(ready) {
@@ -350,7 +389,9 @@ pub fn go_on(world: &mut World, controller: &mut Controller) {
             controller.doing = None;
             if let Err(failure) = remove_boot(world, &doing.seats, doing.faults_seen) {
                 let now = world.now;
-                world.trace.tell(now, format!("{}: MemberRemove of boot: {failure:?}", controller.name));
+                world
+                    .trace
+                    .tell(now, format!("{}: MemberRemove of boot: {failure:?}", controller.name));
             }
         }
         Some(_) => controller.doing = None,

@@ -17,7 +17,10 @@ impl Explored {
     /// All that may go wrong in a situation.
     pub(crate) fn mishaps(self, world: &World) -> Vec<Action> {
         let mut actions = Vec::new();
-        actions.extend([Interrupt::AnswerLost, Interrupt::CrashBefore, Interrupt::CrashAfter].map(Action::Pass));
+        actions.extend(
+            [Interrupt::AnswerLost, Interrupt::CrashBefore, Interrupt::CrashAfter]
+                .map(Action::Pass),
+        );
         actions.extend([Action::Other, Action::Think]);
         actions.push(Action::Blind(Sight { no_etcd: true, ..Sight::default() }));
         actions.push(Action::Blind(Sight { stale_api: true, ..Sight::default() }));
@@ -26,13 +29,17 @@ impl Explored {
         }
         actions.push(Action::Fault(Fault::PowerCutAll));
         for node in 0..world.nodes.len() {
-            actions.extend([Fault::PowerCut(node), Fault::KillEtcd(node), Fault::AgentDies(node)].map(Action::Fault));
+            actions.extend(
+                [Fault::PowerCut(node), Fault::KillEtcd(node), Fault::AgentDies(node)]
+                    .map(Action::Fault),
+            );
         }
         // Only a learner minds.
         let raft = &world.raft;
         let learns = |url: &str| raft.config.iter().any(|m| m.learner && m.peer_url == url);
         let url = |node: &usize| world.peer_url(*node);
-        let starved = (0..world.nodes.len()).filter(|n| learns(&url(n)) && !raft.slow.contains_key(&url(n)));
+        let starved =
+            (0..world.nodes.len()).filter(|n| learns(&url(n)) && !raft.slow.contains_key(&url(n)));
         actions.extend(starved.map(|n| Action::Fault(Fault::Starve(n))));
         if self == Self::Pivot {
             actions.push(Action::Fault(Fault::KillBoot));
@@ -43,21 +50,28 @@ impl Explored {
             }
         }
         match self {
-            Self::After(Change::Settings) => actions.push(Action::Edit(Edit::Settings(1 - world.api.settings))),
+            Self::After(Change::Settings) => {
+                actions.push(Action::Edit(Edit::Settings(1 - world.api.settings)))
+            }
             Self::After(Change::Pod(_)) => {
                 let others = [0, 1, BAD].into_iter().filter(|pod| *pod != world.api.pod);
                 actions.extend(others.map(|pod| Action::Edit(Edit::Pod(pod))));
             }
             Self::After(Change::Address(_)) => {
-                actions.extend((0..world.nodes.len()).map(|node| Action::Fault(Fault::Moves(node))));
+                actions
+                    .extend((0..world.nodes.len()).map(|node| Action::Fault(Fault::Moves(node))));
             }
             Self::After(Change::FlippedBits { .. }) => {
-                actions.extend((0..world.nodes.len()).map(|node| Action::Fault(Fault::FlipBits(node))));
+                actions.extend(
+                    (0..world.nodes.len()).map(|node| Action::Fault(Fault::FlipBits(node))),
+                );
             }
             Self::After(Change::Size(_)) | Self::Pivot | Self::Beginning => {}
         }
         let size = world.api.spec.size;
-        actions.extend([1, 2, 3].into_iter().filter(|s| *s != size).map(|s| Action::Edit(Edit::Size(s))));
+        actions.extend(
+            [1, 2, 3].into_iter().filter(|s| *s != size).map(|s| Action::Edit(Edit::Size(s))),
+        );
         actions
     }
 }

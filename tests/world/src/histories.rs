@@ -25,14 +25,16 @@ pub fn runner(name: &str, cases: u32) -> TestRunner {
     for (byte, value) in bytes.iter_mut().zip(seed.to_le_bytes()) {
         *byte = value;
     }
-    let config = Config { cases, failure_persistence: None, max_shrink_iters: 3_000, ..Config::default() };
+    let config =
+        Config { cases, failure_persistence: None, max_shrink_iters: 3_000, ..Config::default() };
     TestRunner::new_with_rng(config, TestRng::from_seed(RngAlgorithm::ChaCha, &bytes))
 }
 
 /// The seed of a sample: `WORLD_SEED`, else a fresh one; printed.
 #[must_use]
 pub fn seed(name: &str) -> u64 {
-    let seed = std::env::var("WORLD_SEED").ok().and_then(|v| v.parse().ok()).unwrap_or_else(fresh_seed);
+    let seed =
+        std::env::var("WORLD_SEED").ok().and_then(|v| v.parse().ok()).unwrap_or_else(fresh_seed);
     println!("{name}: WORLD_SEED={seed}");
     seed
 }
@@ -46,7 +48,8 @@ fn fresh_seed() -> u64 {
 pub fn setups() -> impl Strategy<Value = Setup> {
     (1_usize..=5).prop_flat_map(|nodes| {
         let top = u32::try_from(nodes).unwrap_or(5);
-        let boot = prop_oneof![5 => (0..nodes).prop_map(BootHost::Node), 1 => Just(BootHost::Elsewhere)];
+        let boot =
+            prop_oneof![5 => (0..nodes).prop_map(BootHost::Node), 1 => Just(BootHost::Elsewhere)];
         (1..=top, boot, 0_u32..10).prop_map(move |(size, boot, refused_before)| Setup {
             boot,
             refused_before,
@@ -92,7 +95,8 @@ fn who() -> impl Strategy<Value = usize> {
 }
 
 fn waits() -> impl Strategy<Value = Event> {
-    prop_oneof![4 => 50_u64..1_000, 3 => 1_000_u64..8_000, 1 => 8_000_u64..150_000].prop_map(|ms| Event::Wait { ms })
+    prop_oneof![4 => 50_u64..1_000, 3 => 1_000_u64..8_000, 1 => 8_000_u64..150_000]
+        .prop_map(|ms| Event::Wait { ms })
 }
 
 fn sights() -> impl Strategy<Value = Sight> {
@@ -101,7 +105,11 @@ fn sights() -> impl Strategy<Value = Sight> {
 }
 
 fn interrupts() -> impl Strategy<Value = Interrupt> {
-    prop_oneof![Just(Interrupt::AnswerLost), Just(Interrupt::CrashBefore), Just(Interrupt::CrashAfter)]
+    prop_oneof![
+        Just(Interrupt::AnswerLost),
+        Just(Interrupt::CrashBefore),
+        Just(Interrupt::CrashAfter)
+    ]
 }
 
 fn at_signal() -> impl Strategy<Value = AtSignal> {

@@ -5,7 +5,10 @@
 //! Where to read: [`World::advance`] is how time passes; [`observe`](observe()) and [`execute`](execute()) are the controller's two
 //! sides; [`Run`] drives; `checks.rs` holds the invariants. The properties stand in `tests/properties.rs`, the wrong planners that
 //! each check must catch in `tests/negative_controls.rs`.
-#![allow(clippy::indexing_slicing, reason = "node indexes come from the world itself; a wrong one is a bug of the test's own")]
+#![allow(
+    clippy::indexing_slicing,
+    reason = "node indexes come from the world itself; a wrong one is a bug of the test's own"
+)]
 
 pub mod addresses;
 pub mod api;

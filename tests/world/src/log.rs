@@ -88,7 +88,10 @@ mod tests {
         follower.append(1);
         follower.follow(&leader, u64::MAX);
         assert_eq!(follower, leader);
-        assert_eq!((leader.term_at(5), leader.term_at(6), leader.term_at(7)), (Some(1), Some(2), None));
+        assert_eq!(
+            (leader.term_at(5), leader.term_at(6), leader.term_at(7)),
+            (Some(1), Some(2), None)
+        );
     }
 
     #[test]

@@ -153,7 +153,9 @@ impl Answer {
             None => Self::None,
             Some(Plan::Wait { .. }) => Self::Wait,
             Some(Plan::Done) => Self::Done,
-            Some(Plan::Do(step)) => STEPS.iter().position(|s| *s == step.kind()).map_or(Self::None, Self::Step),
+            Some(Plan::Do(step)) => {
+                STEPS.iter().position(|s| *s == step.kind()).map_or(Self::None, Self::Step)
+            }
             Some(Plan::Hold { reason, .. }) => {
                 let text = reason.to_string();
                 Self::Hold(HOLDS.iter().position(|r| *r == text).unwrap_or(HOLDS.len()))
@@ -186,7 +188,11 @@ impl Hash for State {
 impl fmt::Debug for State {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let world = &self.run.world;
-        write!(f, "{} ms, {:?}, {:?}, {:?}", world.now, self.answer, world.raft.config, world.trace.violations)
+        write!(
+            f,
+            "{} ms, {:?}, {:?}, {:?}",
+            world.now, self.answer, world.raft.config, world.trace.violations
+        )
     }
 }
 
@@ -222,7 +228,14 @@ impl Pivot {
     /// A pivot in which so many things go wrong.
     #[must_use]
     pub fn new(setup: Setup, faults: u8, planner: Planner) -> Self {
-        Self { setup, faults, planner, explored: Explored::Pivot, blind_keepers: false, good: Mutex::default() }
+        Self {
+            setup,
+            faults,
+            planner,
+            explored: Explored::Pivot,
+            blind_keepers: false,
+            good: Mutex::default(),
+        }
     }
 
     /// The pivot is over, and this is different.
@@ -263,7 +276,14 @@ impl Pivot {
             state = step(&state, action);
         }
         let end = closes(&state, &Mutex::default());
-        let lines: Vec<String> = state.run.world.trace.story.iter().map(|(at, what)| format!("{at:>8} {what}")).collect();
+        let lines: Vec<String> = state
+            .run
+            .world
+            .trace
+            .story
+            .iter()
+            .map(|(at, what)| format!("{at:>8} {what}"))
+            .collect();
         format!("{}\n{:?}\n{end:?}", lines.join("\n"), state.run.world.trace.violations)
     }
 
@@ -280,7 +300,14 @@ impl Pivot {
             happens(&mut run, change);
         }
         let shape = shape(&run);
-        State { run, faults_left: self.faults, heals: Vec::new(), answer: Answer::None, rested: 0, shape }
+        State {
+            run,
+            faults_left: self.faults,
+            heals: Vec::new(),
+            answer: Answer::None,
+            rested: 0,
+            shape,
+        }
     }
 }
 
@@ -460,11 +487,18 @@ impl Model for Pivot {
 
     fn properties(&self) -> Vec<Property<Self>> {
         let mut all = vec![
-            Property::<Self>::always(UNBROKEN, |_, s: &State| s.run.world.trace.violations.is_empty()),
+            Property::<Self>::always(UNBROKEN, |_, s: &State| {
+                s.run.world.trace.violations.is_empty()
+            }),
             Property::<Self>::always(RESTS, |m: &Self, s: &State| closes(s, &m.good).is_ok()),
-            Property::<Self>::sometimes("boot is removed", |_, s: &State| s.run.world.trace.boot_removals == 1),
+            Property::<Self>::sometimes("boot is removed", |_, s: &State| {
+                s.run.world.trace.boot_removals == 1
+            }),
         ];
-        all.extend(reached!(Step, STEPS, 0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23));
+        all.extend(reached!(
+            Step, STEPS, 0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20,
+            21, 22, 23
+        ));
         all.extend(reached!(Hold, HOLDS, 0, 1, 2, 3, 4, 5, 6, 7, 8, 9));
         all
     }

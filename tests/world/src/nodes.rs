@@ -124,7 +124,8 @@ fn keep(world: &mut World, index: usize) {
         return;
     }
     let address = world.address(index);
-    let (looks, reachable, raft) = (world.keepers_look, world.raft.leader.is_some(), &mut world.raft);
+    let (looks, reachable, raft) =
+        (world.keepers_look, world.raft.leader.is_some(), &mut world.raft);
     let Some(keeper) = world.nodes[index].keeper.as_mut() else { return };
     if let Some(data) = keeper.data
         && reachable
@@ -136,14 +137,18 @@ fn keep(world: &mut World, index: usize) {
     }
     let Some(order) = keeper.order.filter(|id| !keeper.removed.contains(id)) else { return };
     // Nor do its peers find it where they do not look.
-    if keeper.elsewhere || raft.listed(order).is_some_and(|m| crate::world::host(&m.peer_url) != address) {
+    if keeper.elsewhere
+        || raft.listed(order).is_some_and(|m| crate::world::host(&m.peer_url) != address)
+    {
         if raft.runs(order) {
             raft.stop(order);
         }
         return;
     }
     let ordered = keeper.restart.filter(|restart| keeper.restarted != Some(restart.id));
-    if let Some(restart) = ordered.filter(|_| keeper.data == Some(order) && raft.runs(order) && keeper.restarts_until.is_none()) {
+    if let Some(restart) = ordered.filter(|_| {
+        keeper.data == Some(order) && raft.runs(order) && keeper.restarts_until.is_none()
+    }) {
         if keeper.runs_with == keeper.settings {
             keeper.restarted = Some(restart.id);
             return;
@@ -158,7 +163,9 @@ fn keep(world: &mut World, index: usize) {
         crate::checks::restarts(world, order, restart.faults_seen);
         return;
     }
-    if keeper.restarts_until.take_if(|until| now >= *until).is_none() && keeper.restarts_until.is_some() {
+    if keeper.restarts_until.take_if(|until| now >= *until).is_none()
+        && keeper.restarts_until.is_some()
+    {
         return;
     }
     if keeper.pod == BAD {
@@ -194,17 +201,22 @@ fn started(keeper: &mut Keeper) {
 /// What the keeper on a node says.
 pub(crate) fn view(world: &World, index: usize) -> KeeperView {
     let node = &world.nodes[index];
-    let Some(keeper) = &node.keeper else { return KeeperView::NotPrepared { why: "no pod yet".into() } };
+    let Some(keeper) = &node.keeper else {
+        return KeeperView::NotPrepared { why: "no pod yet".into() };
+    };
     if world.now < keeper.since + PREPARE_MS {
         return KeeperView::NotPrepared { why: "proving the image".into() };
     }
     match keeper.data {
         Some(data) if keeper.removed.contains(&data) => KeeperView::Stopped,
         Some(data) if world.raft.runs(data) => KeeperView::Running,
-        Some(data) if is_refused(world, data) => {
-            KeeperView::Refused { reason: DATA_IS_CORRUPT.into(), message: "its peers have another store".into() }
+        Some(data) if is_refused(world, data) => KeeperView::Refused {
+            reason: DATA_IS_CORRUPT.into(),
+            message: "its peers have another store".into(),
+        },
+        None if is_lost(world, index) => {
+            KeeperView::Refused { reason: "DataLost".into(), message: "no data".into() }
         }
-        None if is_lost(world, index) => KeeperView::Refused { reason: "DataLost".into(), message: "no data".into() },
         Some(_) | None => KeeperView::Waiting { reason: "WaitToBeAdded".into() },
     }
 }
@@ -218,7 +230,8 @@ pub(crate) fn is_refused(world: &World, data: MemberId) -> bool {
 pub(crate) fn is_lost(world: &World, index: usize) -> bool {
     let Some(keeper) = world.nodes.get(index).and_then(|n| n.keeper.as_ref()) else { return false };
     let is_listed = |id: MemberId| world.raft.leader.is_some() && world.raft.listed(id).is_some();
-    keeper.data.is_none() && keeper.order.is_some_and(|id| keeper.ran_here.contains(&id) && is_listed(id))
+    keeper.data.is_none()
+        && keeper.order.is_some_and(|id| keeper.ran_here.contains(&id) && is_listed(id))
 }
 
 /// The agent carries out what its watch has brought.
@@ -229,7 +242,8 @@ fn obey(world: &mut World, index: usize) {
         Some(seat) => {
             let fresh = Keeper { since: world.now, pod: seat.pod.pod, ..Keeper::default() };
             let keeper = world.nodes[index].keeper.get_or_insert(fresh);
-            (keeper.order, keeper.settings, keeper.restart) = (seat.ordered, seat.settings, seat.restart);
+            (keeper.order, keeper.settings, keeper.restart) =
+                (seat.ordered, seat.settings, seat.restart);
             keeper.read = seat.changed_at;
             keeper.elsewhere = crate::world::host(&seat.peer_url) != address;
             // It has begun, and goes on as that one before it is told its ID.
@@ -248,7 +262,9 @@ fn obey(world: &mut World, index: usize) {
         }
         None => {}
     }
-    if world.api.preflight_at.is_some_and(|at| at <= seen) && !world.api.preflight_answers.contains(&index) {
+    if world.api.preflight_at.is_some_and(|at| at <= seen)
+        && !world.api.preflight_answers.contains(&index)
+    {
         world.api.preflight_answers.push(index);
     }
     if world.boot.host == BootHost::Node(index) && world.api.boot.changed_at <= seen {
@@ -260,7 +276,10 @@ fn obey(world: &mut World, index: usize) {
 fn report(world: &mut World, index: usize) {
     let view = view(world, index);
     let seen = world.now.saturating_sub(AGENT_DELAY_MS);
-    let running = world.nodes[index].keeper.as_ref().filter(|k| k.data.is_some_and(|data| world.raft.runs(data)));
+    let running = world.nodes[index]
+        .keeper
+        .as_ref()
+        .filter(|k| k.data.is_some_and(|data| world.raft.runs(data)));
     let runs_with = running.map(|k| k.runs_with);
     let restarted = world.nodes[index].keeper.as_ref().and_then(|k| k.restarted);
     let pod = world.nodes[index].keeper.as_ref().map(|k| PodStatus {
@@ -270,9 +289,14 @@ fn report(world: &mut World, index: usize) {
         read: k.read,
     });
     if let Some(seat) = world.api.seats.iter_mut().find(|s| s.node == index) {
-        (seat.keeper, seat.runs_with, seat.restarted, seat.pod_status) = (view, runs_with, restarted, pod);
+        (seat.keeper, seat.runs_with, seat.restarted, seat.pod_status) =
+            (view, runs_with, restarted, pod);
     }
-    world.api.counts[index] = if world.api.count_at.is_some_and(|at| at <= seen) { Some(count(world, index)) } else { None };
+    world.api.counts[index] = if world.api.count_at.is_some_and(|at| at <= seen) {
+        Some(count(world, index))
+    } else {
+        None
+    };
     if world.boot.host == BootHost::Node(index) {
         world.api.boot.found = world.raft.runs(crate::world::BOOT);
         world.api.boot.drain_report = world.boot.reported();
@@ -288,11 +312,16 @@ fn report(world: &mut World, index: usize) {
 /// Sockets on this node, per API server.
 fn count(world: &World, index: usize) -> Counted {
     let here = |id: MemberId| world.servers.iter().map(|s| s.sockets_to(id)).collect::<Vec<u32>>();
-    let to_boot = if world.boot.host == BootHost::Node(index) { here(crate::world::BOOT) } else { Vec::new() };
-    let running = world.member_on(index).and_then(|id| match world.raft.processes.get(&id).map(|p| p.life) {
-        Some(Life::Up { since }) => Some((id, since)),
-        Some(Life::Down | Life::Draining { .. }) | None => None,
-    });
+    let to_boot = if world.boot.host == BootHost::Node(index) {
+        here(crate::world::BOOT)
+    } else {
+        Vec::new()
+    };
+    let running =
+        world.member_on(index).and_then(|id| match world.raft.processes.get(&id).map(|p| p.life) {
+            Some(Life::Up { since }) => Some((id, since)),
+            Some(Life::Down | Life::Draining { .. }) | None => None,
+        });
     Counted {
         to_boot,
         to_member: running.map(|(id, _)| here(id)).unwrap_or_default(),
@@ -320,7 +349,8 @@ pub fn power_cut(world: &mut World, index: usize) {
 /// The data directory of a node's member is emptied. Not if it is needed: of three voters or more, while all the others have their data and run,
 /// and boot is not just leaving.
 pub(crate) fn wipe(world: &mut World, index: usize) {
-    if world.boot_listed() && (world.boot.journal.is_some() || world.api.boot.drain_order.is_some()) {
+    if world.boot_listed() && (world.boot.journal.is_some() || world.api.boot.drain_order.is_some())
+    {
         return;
     }
     let Some(data) = world.nodes.get(index).and_then(|n| n.keeper.as_ref()?.data) else { return };
@@ -366,7 +396,8 @@ pub(crate) fn flip_bits(world: &mut World, index: usize, is_named: bool) {
 pub(crate) fn fill(world: &mut World) {
     let voters: Vec<_> = world.raft.voters().collect();
     world.raft.databases.full.extend(voters.first());
-    world.raft.databases.sizes = voters.into_iter().map(|id| (id, (QUOTA_MIB, QUOTA_MIB))).collect();
+    world.raft.databases.sizes =
+        voters.into_iter().map(|id| (id, (QUOTA_MIB, QUOTA_MIB))).collect();
 }
 
 /// The node gets power again: the kubelet starts what stands in its manifest directory, the agent comes with the API.

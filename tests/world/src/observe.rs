@@ -4,8 +4,9 @@
 use std::collections::BTreeMap;
 
 use etcd_operator_plan::{
-    Absences, AgentView, Boot, ClientCounts, ClusterId, Etcd, EtcdHealth, EtcdMember, Gate, KeeperBinary, KeeperView, MemberId,
-    Node, NodeName, Observed, Preflight, Progress, Readiness, RemoteClient, RunsWith, Sample, Seat, SeatSeen, Stores,
+    Absences, AgentView, Boot, ClientCounts, ClusterId, Etcd, EtcdHealth, EtcdMember, Gate,
+    KeeperBinary, KeeperView, MemberId, Node, NodeName, Observed, Preflight, Progress, Readiness,
+    RemoteClient, RunsWith, Sample, Seat, SeatSeen, Stores,
 };
 
 use crate::addresses;
@@ -184,14 +185,21 @@ fn seat(world: &World, controller: &Controller, seat: &SeatObject, wanted: (u8, 
         runs_with: both(
             seat.pod_runs_with(wanted.1),
             match seat.runs_with {
-                Some(_) if seat.restart.is_some_and(|restart| seat.restarted != Some(restart.id)) => RunsWith::UnderWay,
+                Some(_)
+                    if seat.restart.is_some_and(|restart| seat.restarted != Some(restart.id)) =>
+                {
+                    RunsWith::UnderWay
+                }
                 Some(runs) if runs != wanted.0 => RunsWith::Outdated,
                 None if seat.settings != wanted.0 => RunsWith::Outdated,
                 Some(_) | None => RunsWith::Current,
             },
         ),
         problem: None,
-        no_progress_since_ms: seat.ordered.and_then(|id| controller.progress.get(&id)).map(Progress::since_ms),
+        no_progress_since_ms: seat
+            .ordered
+            .and_then(|id| controller.progress.get(&id))
+            .map(Progress::since_ms),
         away_since_ms: controller.absences.away_since(&seat.node),
         up_since_ms: seat.ordered.and_then(|id| world.raft.up_since(id)),
         is_leaving: is_away(world, seat.node) || world.nodes[seat.node].cordoned,
@@ -217,7 +225,13 @@ fn boot(world: &World, api: &Api) -> Boot {
         BootHost::Node(_) => etcd_operator_plan::BootHost::NotFound,
         BootHost::Elsewhere => etcd_operator_plan::BootHost::Elsewhere,
     };
-    Boot::Member { id: Some(BOOT), host, snapshot: api.boot.snapshot, drain: api.boot.drain(), tombstone: api.boot.tombstone }
+    Boot::Member {
+        id: Some(BOOT),
+        host,
+        snapshot: api.boot.snapshot,
+        drain: api.boot.drain(),
+        tombstone: api.boot.tombstone,
+    }
 }
 
 fn etcd(world: &World, controller: &mut Controller, sight: &Sight) -> Etcd {
@@ -226,7 +240,8 @@ fn etcd(world: &World, controller: &mut Controller, sight: &Sight) -> Etcd {
     }
     let before = std::mem::take(&mut controller.lags);
     let members = world.raft.config.iter().enumerate().map(|(position, listed)| {
-        let muted = sight.mute & 1_u8.checked_shl(u32::try_from(position).unwrap_or(8)).unwrap_or(0) != 0;
+        let muted =
+            sight.mute & 1_u8.checked_shl(u32::try_from(position).unwrap_or(8)).unwrap_or(0) != 0;
         let health = if muted { EtcdHealth::Unknown } else { health(world, listed, &before) };
         if let EtcdHealth::Healthy { lag, .. } = health {
             controller.lags.insert(listed.id, lag.0);
@@ -249,7 +264,8 @@ fn note_progress(world: &World, controller: &mut Controller, etcd: &Etcd) {
     controller.progress.retain(|id, _| learner(id));
     for member in members.iter().filter(|m| m.is_learner) {
         let has = world.raft.processes.get(&member.id).map(|p| p.log.last_index());
-        let agent = (0..world.nodes.len()).any(|n| world.member_on(n) == Some(member.id) && world.nodes[n].agent_answers());
+        let agent = (0..world.nodes.len())
+            .any(|n| world.member_on(n) == Some(member.id) && world.nodes[n].agent_answers());
         let lag = match member.health {
             EtcdHealth::Healthy { lag: (now, _), .. } => Some(now),
             EtcdHealth::Unhealthy | EtcdHealth::Unknown => None,
@@ -265,9 +281,14 @@ fn note_progress(world: &World, controller: &mut Controller, etcd: &Etcd) {
 
 fn note_down(world: &World, controller: &mut Controller, etcd: &Etcd) {
     let Etcd::Known { members, .. } = etcd else { return };
-    let is_down = |m: &&EtcdMember| !m.is_learner && !matches!(m.health, EtcdHealth::Healthy { .. });
+    let is_down =
+        |m: &&EtcdMember| !m.is_learner && !matches!(m.health, EtcdHealth::Healthy { .. });
     let down: Vec<MemberId> = members.iter().filter(is_down).map(|m| m.id).collect();
-    let seat = |seat: &SeatObject| SeatSeen { node: seat.node, is_away: is_away(world, seat.node), member: seat.ordered };
+    let seat = |seat: &SeatObject| SeatSeen {
+        node: seat.node,
+        is_away: is_away(world, seat.node),
+        member: seat.ordered,
+    };
     let seats: Vec<_> = controller.cache.iter().flat_map(|api| &api.seats).map(seat).collect();
     controller.absences.note(world.now, REPLACE_AFTER_MS, &down, &seats);
 }
@@ -303,7 +324,11 @@ fn preflight(world: &World, api: &Api) -> Preflight {
         .filter(|(i, _)| !api.preflight_answers.contains(i))
         .map(|(_, n)| n.name.as_str())
         .collect();
-    if missing.is_empty() { Preflight::Passed } else { Preflight::Pending { missing: missing.join(", ") } }
+    if missing.is_empty() {
+        Preflight::Passed
+    } else {
+        Preflight::Pending { missing: missing.join(", ") }
+    }
 }
 
 /// The agents' counts, put together. An agent that doesn't answer counts for nothing it said before.
@@ -312,7 +337,9 @@ fn clients(world: &World, api: &Api, seats: &[&SeatObject]) -> ClientCounts {
     if api.count_at.is_none() {
         return unknown("not asked for");
     }
-    let answer = |node: usize| api.counts.get(node).and_then(Option::as_ref).filter(|_| world.nodes[node].agent_answers());
+    let answer = |node: usize| {
+        api.counts.get(node).and_then(Option::as_ref).filter(|_| world.nodes[node].agent_answers())
+    };
     let mut to_members = Vec::new();
     let mut listening_since_ms = 0;
     for seat in seats {

@@ -74,7 +74,9 @@ impl SeatObject {
             };
         };
         match roll_out {
-            Some(RollOut { before: None, stays: false, .. }) if order.pod == status.there && order.pod != wanted => {
+            Some(RollOut { before: None, stays: false, .. })
+                if order.pod == status.there && order.pod != wanted =>
+            {
                 RunsWith::Outdated
             }
             _ if !status.runs => RunsWith::UnderWay,
@@ -88,7 +90,10 @@ impl SeatObject {
     /// When the pod that has not been replaced yet was ordered.
     pub(crate) fn pod_ordered_ms(&self) -> Option<Ms> {
         let status = self.pod_status?;
-        self.pod.roll_out.filter(|_| self.pod.pod != status.there || !status.runs).map(|order| order.at)
+        self.pod
+            .roll_out
+            .filter(|_| self.pod.pod != status.there || !status.runs)
+            .map(|order| order.at)
     }
 
     /// When the pod that is there now was ordered.
@@ -104,9 +109,14 @@ impl SeatObject {
 
     /// The order to put what the spec wants there; whether it is another pod.
     pub(crate) fn roll_out(&mut self, wanted: Pod, now: Ms, faults_seen: u64) -> bool {
-        let Some(there) = self.pod_status.map(|status| status.there).filter(|there| *there != wanted) else { return false };
+        let Some(there) =
+            self.pod_status.map(|status| status.there).filter(|there| *there != wanted)
+        else {
+            return false;
+        };
         self.pod.pod = wanted;
-        self.pod.roll_out = Some(RollOut { at: now, before: Some(there), stays: false, faults_seen });
+        self.pod.roll_out =
+            Some(RollOut { at: now, before: Some(there), stays: false, faults_seen });
         true
     }
 
@@ -136,7 +146,8 @@ pub(crate) fn rolled_back(api: &Api) -> Option<String> {
 
 /// What is there of that which must be before the first member is restarted with another image.
 pub(crate) fn preparation(api: &Api) -> Preparation {
-    let outdated = || api.seats.iter().filter(|s| s.pod_status.is_some_and(|status| status.there != api.pod));
+    let outdated =
+        || api.seats.iter().filter(|s| s.pod_status.is_some_and(|status| status.there != api.pod));
     let proven = |seat: &SeatObject| seat.pod_status.and_then(|status| status.proven);
     if outdated().any(|seat| seat.pod.prove != Some(api.pod)) {
         Preparation::NotAsked
@@ -153,7 +164,12 @@ pub(crate) fn preparation(api: &Api) -> Preparation {
 /// Asks for the proofs that are missing.
 pub(crate) fn prepare(world: &mut World) {
     let (wanted, now) = (world.api.pod, world.now);
-    for seat in world.api.seats.iter_mut().filter(|s| s.pod_status.is_some_and(|status| status.there != wanted)) {
+    for seat in world
+        .api
+        .seats
+        .iter_mut()
+        .filter(|s| s.pod_status.is_some_and(|status| status.there != wanted))
+    {
         (seat.pod.prove, seat.changed_at) = (Some(wanted), now);
     }
 }
@@ -167,7 +183,8 @@ pub(crate) fn of_new(world: &World) -> Pod {
 }
 
 fn is_up(world: &World, id: MemberId) -> bool {
-    world.raft.leader.is_some() && matches!(world.raft.processes.get(&id).map(|p| p.life), Some(Life::Up { .. }))
+    world.raft.leader.is_some()
+        && matches!(world.raft.processes.get(&id).map(|p| p.life), Some(Life::Up { .. }))
 }
 
 /// Whether a member that was given another pod, and is not up, has still to be given back the one before.
@@ -179,12 +196,16 @@ pub(crate) fn is_awaited(world: &World) -> bool {
 /// Puts orders right, as the controller does before it plans: one that is done with goes; so does one whose pod nobody wants any more.
 pub(crate) fn put_right(world: &mut World) {
     let (wanted, now) = (world.api.pod, world.now);
-    let is_over =
-        rolled_back(&world.api).is_some() || world.api.seats.iter().all(|seat| seat.pod_runs_with(wanted) == RunsWith::Current);
+    let is_over = rolled_back(&world.api).is_some()
+        || world.api.seats.iter().all(|seat| seat.pod_runs_with(wanted) == RunsWith::Current);
     for index in 0..world.api.seats.len() {
         let is_healthy = world.api.seats[index].ordered.is_some_and(|id| is_up(world, id));
         let seat = &mut world.api.seats[index];
-        let Some(right) = right(seat, wanted, is_healthy, is_over).filter(|right| *right != seat.pod) else { continue };
+        let Some(right) =
+            right(seat, wanted, is_healthy, is_over).filter(|right| *right != seat.pod)
+        else {
+            continue;
+        };
         (seat.pod, seat.changed_at) = (right, now);
     }
 }
@@ -193,7 +214,8 @@ fn right(seat: &SeatObject, wanted: Pod, is_healthy: bool, is_over: bool) -> Opt
     let status = seat.pod_status?;
     let mut right = seat.pod.clone();
     let (is_read, is_there) = (!seat.is_unread(), right.pod == status.there);
-    let is_well = is_there && status.runs && is_read && seat.keeper == KeeperView::Running && is_healthy;
+    let is_well =
+        is_there && status.runs && is_read && seat.keeper == KeeperView::Running && is_healthy;
     let is_refused = right.rolled_back == Some(wanted);
     let stays = right.roll_out.is_some_and(|order| order.stays);
     if status.there == wanted && status.runs && !is_there && !is_refused {
@@ -226,7 +248,8 @@ pub(crate) fn obey(world: &mut World, node: usize, order: &PodOrder) {
     }
     let voters: Vec<MemberId> = world.raft.voters().collect();
     let others = voters.iter().filter(|id| Some(**id) != own && world.raft.runs(**id)).count();
-    let is_quorum = world.raft.leader.is_some() && others >= etcd_operator_plan::quorum_of(voters.len());
+    let is_quorum =
+        world.raft.leader.is_some() && others >= etcd_operator_plan::quorum_of(voters.len());
     if own.is_some() && looks && !is_quorum {
         return;
     }

@@ -148,10 +148,14 @@ impl Raft {
     /// A cluster of boot alone, with data in it.
     #[must_use]
     pub fn of_boot(boot: MemberId, peer_url: &str, entries: u64) -> Self {
-        let listed = Listed { id: boot, name: "boot".into(), peer_url: peer_url.into(), learner: false };
+        let listed =
+            Listed { id: boot, name: "boot".into(), peer_url: peer_url.into(), learner: false };
         Self {
             config: vec![listed],
-            processes: BTreeMap::from([(boot, Process { log: Log::with(entries), life: Life::Up { since: 0 } })]),
+            processes: BTreeMap::from([(
+                boot,
+                Process { log: Log::with(entries), life: Life::Up { since: 0 } },
+            )]),
             leader: Some(boot),
             commit: entries,
             names: BTreeMap::new(),
@@ -186,7 +190,12 @@ impl Raft {
 
     /// A new cluster of one member; on an empty disk, and never beside another one.
     pub fn found(&mut self, now: Ms, id: MemberId, peer_url: &str) {
-        self.config.push(Listed { id, name: String::new(), peer_url: peer_url.into(), learner: false });
+        self.config.push(Listed {
+            id,
+            name: String::new(),
+            peer_url: peer_url.into(),
+            learner: false,
+        });
         self.processes.insert(id, Process { log: Log::with(1), life: Life::Down });
         (self.commit, self.next_id) = (1, id.0.wrapping_add(1).max(2));
         self.changed(now);
@@ -234,7 +243,8 @@ impl Raft {
     /// Voters that run, less those that a quorum needs. Negative = no quorum.
     #[must_use]
     pub fn spare_voters(&self) -> i64 {
-        let (all, up) = self.voters().fold((0, 0_i64), |(n, up), id| (n + 1, up + i64::from(self.runs(id))));
+        let (all, up) =
+            self.voters().fold((0, 0_i64), |(n, up), id| (n + 1, up + i64::from(self.runs(id))));
         up - i64::try_from(quorum_of(all)).unwrap_or(i64::MAX)
     }
 
@@ -256,7 +266,9 @@ impl Raft {
 
     /// Lets `ms` pass: the leader steps down or is elected, members follow it. Whether a new leader was elected.
     pub(crate) fn tick(&mut self, now: Ms, ms: Ms) -> bool {
-        if self.leader.is_some() && !(self.works() && self.leader.is_some_and(|l| self.listed(l).is_some())) {
+        if self.leader.is_some()
+            && !(self.works() && self.leader.is_some_and(|l| self.listed(l).is_some()))
+        {
             self.leader = None;
             self.leaderless_since = now;
         }
@@ -274,9 +286,12 @@ impl Raft {
         if self.spare_voters() < 0 {
             return false;
         }
-        let draining = |id: &MemberId| matches!(self.processes.get(id).map(|p| p.life), Some(Life::Draining { .. }));
+        let draining = |id: &MemberId| {
+            matches!(self.processes.get(id).map(|p| p.life), Some(Life::Draining { .. }))
+        };
         let candidates = self.voters().filter(|id| self.runs(*id));
-        let best = candidates.max_by_key(|id| (self.processes.get(id).map(|p| p.log.rank()), !draining(id), *id));
+        let best = candidates
+            .max_by_key(|id| (self.processes.get(id).map(|p| p.log.rank()), !draining(id), *id));
         if let Some(winner) = best {
             self.lead(winner);
         }
@@ -296,13 +311,21 @@ impl Raft {
 
     /// Voters follow at once; learners by what their link carries in so many ms, unless they have caught up.
     fn follow(&mut self, ms: Ms) {
-        let Some(leader) = self.leader.and_then(|l| self.processes.get(&l)).map(|p| p.log.clone()) else { return };
+        let Some(leader) = self.leader.and_then(|l| self.processes.get(&l)).map(|p| p.log.clone())
+        else {
+            return;
+        };
         for member in &self.config {
-            let Some(process) = self.processes.get_mut(&member.id).filter(|p| p.life != Life::Down) else { continue };
+            let Some(process) = self.processes.get_mut(&member.id).filter(|p| p.life != Life::Down)
+            else {
+                continue;
+            };
             let behind = leader.last_index().saturating_sub(leader.agrees_up_to(&process.log));
             let budget = match self.slow.get(&member.peer_url).filter(|_| member.learner) {
                 Some(per_second) => per_second * ms / 1_000,
-                None if member.learner && behind > LEARNER_ENTRIES_PER_MS => ms.saturating_mul(LEARNER_ENTRIES_PER_MS),
+                None if member.learner && behind > LEARNER_ENTRIES_PER_MS => {
+                    ms.saturating_mul(LEARNER_ENTRIES_PER_MS)
+                }
                 None => u64::MAX,
             };
             process.log.follow(&leader, budget);
@@ -311,8 +334,10 @@ impl Raft {
     }
 
     fn advance_commit(&mut self, leader: &Log) {
-        let mut stored: Vec<u64> =
-            self.voters().map(|id| self.processes.get(&id).map_or(0, |p| leader.agrees_up_to(&p.log))).collect();
+        let mut stored: Vec<u64> = self
+            .voters()
+            .map(|id| self.processes.get(&id).map_or(0, |p| leader.agrees_up_to(&p.log)))
+            .collect();
         stored.sort_unstable_by(|a, b| b.cmp(a));
         let quorum = quorum_of(stored.len());
         if let Some(index) = quorum.checked_sub(1).and_then(|i| stored.get(i)).copied()
@@ -328,10 +353,17 @@ impl Raft {
             return;
         }
         // A learner serves nobody before it has the data; on a link of full speed that is soon enough not to matter here.
-        let starves = |m: &Listed| self.slow.contains_key(&m.peer_url) && m.learner && self.lag(m.id) > 0;
-        let ready: Vec<MemberId> = self.config.iter().filter(|m| self.runs(m.id) && !starves(m)).map(|m| m.id).collect();
-        for member in self.config.iter_mut().filter(|m| m.name.is_empty() && ready.contains(&m.id)) {
-            member.name = self.names.get(&member.id).cloned().unwrap_or_else(|| format!("{}-1", member.peer_url));
+        let starves =
+            |m: &Listed| self.slow.contains_key(&m.peer_url) && m.learner && self.lag(m.id) > 0;
+        let ready: Vec<MemberId> =
+            self.config.iter().filter(|m| self.runs(m.id) && !starves(m)).map(|m| m.id).collect();
+        for member in self.config.iter_mut().filter(|m| m.name.is_empty() && ready.contains(&m.id))
+        {
+            member.name = self
+                .names
+                .get(&member.id)
+                .cloned()
+                .unwrap_or_else(|| format!("{}-1", member.peer_url));
         }
     }
 
@@ -362,8 +394,11 @@ impl Raft {
                 .is_some_and(|p| matches!(p.life, Life::Up { since } if now.saturating_sub(since) >= STRICT_CHECK_MS))
         };
         // The learner is counted as a voter that is down (`mayAddMember`, from 3.5.30 and 3.6.11 on).
-        let (voters, up) = self.voters().fold((0, 0), |(n, up), id| (n + 1, up + usize::from(connected(id))));
-        if voters > 1 && (now.saturating_sub(self.changed_at) < STRICT_CHECK_MS || up < quorum_of(voters + 1)) {
+        let (voters, up) =
+            self.voters().fold((0, 0), |(n, up), id| (n + 1, up + usize::from(connected(id))));
+        if voters > 1
+            && (now.saturating_sub(self.changed_at) < STRICT_CHECK_MS || up < quorum_of(voters + 1))
+        {
             return Err(Refusal::Unhealthy);
         }
         if self.config.iter().filter(|m| m.learner).count() >= self.max_learners {
@@ -375,7 +410,12 @@ impl Raft {
         if let Some(store) = self.leader.and_then(|leader| self.corrupt.get(&leader).copied()) {
             self.corrupt.insert(id, store);
         }
-        self.config.push(Listed { id, name: String::new(), peer_url: peer_url.into(), learner: true });
+        self.config.push(Listed {
+            id,
+            name: String::new(),
+            peer_url: peer_url.into(),
+            learner: true,
+        });
         self.changed(now);
         Ok(id)
     }
@@ -403,7 +443,8 @@ impl Raft {
         if !self.listed(id).is_some_and(|m| m.learner) {
             return Err(Refusal::NotFound);
         }
-        let last = self.leader.and_then(|l| self.processes.get(&l)).map_or(0, |p| p.log.last_index());
+        let last =
+            self.leader.and_then(|l| self.processes.get(&l)).map_or(0, |p| p.log.last_index());
         let own = self.processes.get(&id).map_or(0, |p| self.matched(&p.log));
         // Nobody asks whether it still runs.
         if own * 10 < last * PROMOTE_TENTHS {
@@ -425,11 +466,14 @@ impl Raft {
         let Some(member) = self.listed(id) else { return Err(Refusal::NotFound) };
         let started = |m: &&Listed| !m.learner && !m.name.is_empty() && m.id != id;
         let left = self.config.iter().filter(|m| !m.learner && m.id != id).count();
-        if !member.learner && (left == 0 || self.config.iter().filter(started).count() < quorum_of(left)) {
+        if !member.learner
+            && (left == 0 || self.config.iter().filter(started).count() < quorum_of(left))
+        {
             return Err(Refusal::Unhealthy);
         }
         // One that is down is safe to remove; a living one must leave a quorum of living ones (`mayRemoveMember`).
-        let (voters, up) = self.voters().fold((0, 0), |(n, up), v| (n + 1, up + usize::from(self.runs(v))));
+        let (voters, up) =
+            self.voters().fold((0, 0), |(n, up), v| (n + 1, up + usize::from(self.runs(v))));
         if self.strict && !member.learner && self.runs(id) && up - 1 < quorum_of(voters - 1) {
             return Err(Refusal::Unhealthy);
         }
@@ -482,7 +526,8 @@ impl Raft {
         if self.refuses(id) {
             return;
         }
-        let process = self.processes.entry(id).or_insert(Process { log: Log::default(), life: Life::Down });
+        let process =
+            self.processes.entry(id).or_insert(Process { log: Log::default(), life: Life::Down });
         if process.life == Life::Down {
             process.life = Life::Up { since: now };
         }

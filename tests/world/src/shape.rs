@@ -33,11 +33,9 @@ pub fn shape(run: &Run) -> u64 {
     shape.world(&run.world);
     for (controller, paused) in run.controllers.iter().zip(&run.paused) {
         shape.controller(controller, &run.world);
-        shape.put(
-            &paused
-                .as_ref()
-                .map(|(plan, seen)| (plan, run.world.api.version - seen.version, run.world.trace.faults == seen.faults_seen)),
-        );
+        shape.put(&paused.as_ref().map(|(plan, seen)| {
+            (plan, run.world.api.version - seen.version, run.world.trace.faults == seen.faults_seen)
+        }));
     }
     hasher.finish()
 }
@@ -71,12 +69,22 @@ impl<H: Hasher> Shape<'_, H> {
         self.raft(&world.raft);
         for node in &world.nodes {
             self.maybe(node.on_since, 3_000);
-            self.put(&(node.moved, node.cordoned, node.readiness, node.agent_alive, node.keeper.is_some()));
+            self.put(&(
+                node.moved,
+                node.cordoned,
+                node.readiness,
+                node.agent_alive,
+                node.keeper.is_some(),
+            ));
             if let Some(keeper) = &node.keeper {
                 self.age(keeper.since, 3_000);
                 self.put(&(keeper.order, keeper.data, &keeper.ran_here, &keeper.removed));
                 let open = keeper.restart.filter(|restart| keeper.restarted != Some(restart.id));
-                self.put(&(keeper.settings, keeper.runs_with, open.map(|restart| restart.faults_seen == world.trace.faults)));
+                self.put(&(
+                    keeper.settings,
+                    keeper.runs_with,
+                    open.map(|restart| restart.faults_seen == world.trace.faults),
+                ));
                 self.put(&keeper.restarts_until.map(|until| until.saturating_sub(world.now)));
                 self.put(&(keeper.pod, keeper.proven, keeper.founded, keeper.elsewhere));
             }
@@ -106,7 +114,13 @@ impl<H: Hasher> Shape<'_, H> {
 
     fn raft(&mut self, raft: &Raft) {
         self.put(&(&raft.config, raft.leader, raft.next_id, raft.max_learners, &raft.slow));
-        self.put(&(&raft.corrupt, &raft.alarms, raft.alarms_name, raft.compares_with_each, raft.compacts_at.is_some()));
+        self.put(&(
+            &raft.corrupt,
+            &raft.alarms,
+            raft.alarms_name,
+            raft.compares_with_each,
+            raft.compacts_at.is_some(),
+        ));
         self.due(raft.compacts_at.unwrap_or(0));
         self.age(raft.changed_at, 6_000);
         if raft.leader.is_none() {
@@ -149,7 +163,11 @@ impl<H: Hasher> Shape<'_, H> {
 
     fn api(&mut self, api: &Api, world: &World) {
         let faults = world.trace.faults;
-        let known: Vec<_> = world.nodes.iter().map(|n| n.keeper.as_ref().and_then(|k| k.restart).map(|r| r.id)).collect();
+        let known: Vec<_> = world
+            .nodes
+            .iter()
+            .map(|n| n.keeper.as_ref().and_then(|k| k.restart).map(|r| r.id))
+            .collect();
         self.put(&(&api.spec, api.settings, api.pod, api.beginning));
         for evicted in &api.evicted {
             self.maybe(*evicted, 64 * PATIENCE_MS);
@@ -158,14 +176,22 @@ impl<H: Hasher> Shape<'_, H> {
         for seat in &api.seats {
             self.put(&(seat.node, seat.ordered, &seat.keeper, seat.settings, seat.runs_with));
             let open = seat.restart.filter(|restart| seat.restarted != Some(restart.id));
-            let is_known = |restart: &Restart| known.get(seat.node).is_some_and(|id| *id == Some(restart.id));
+            let is_known =
+                |restart: &Restart| known.get(seat.node).is_some_and(|id| *id == Some(restart.id));
             self.put(&open.map(|restart| (restart.faults_seen == faults, is_known(&restart))));
             self.age(seat.changed_at, 500);
             self.put(&(&seat.peer_url, seat.is_permitted));
             let pod = &seat.pod;
-            self.put(&(pod.pod, pod.rolled_back, pod.prove, pod.roll_out.map(|r| (r.before, r.stays, r.faults_seen == faults))));
+            self.put(&(
+                pod.pod,
+                pod.rolled_back,
+                pod.prove,
+                pod.roll_out.map(|r| (r.before, r.stays, r.faults_seen == faults)),
+            ));
             self.maybe(pod.roll_out.map(|r| r.at), ROLL_OUT_MS);
-            self.put(&seat.pod_status.map(|s| (s.there, s.runs, s.proven, s.read < seat.changed_at)));
+            self.put(
+                &seat.pod_status.map(|s| (s.there, s.runs, s.proven, s.read < seat.changed_at)),
+            );
             let read = world.nodes[seat.node].keeper.as_ref().map(|k| k.read);
             self.put(&read.map(|read| read < seat.changed_at));
         }
@@ -182,7 +208,9 @@ impl<H: Hasher> Shape<'_, H> {
     }
 
     fn server(&mut self, server: &ApiServer, world: &World) {
-        server.shape(world, &mut |at, is_due| if is_due { self.put(&at.saturating_sub(self.now)) } else { self.put(&at) });
+        server.shape(world, &mut |at, is_due| {
+            if is_due { self.put(&at.saturating_sub(self.now)) } else { self.put(&at) }
+        });
     }
 
     fn controller(&mut self, controller: &Controller, world: &World) {
@@ -202,8 +230,15 @@ impl<H: Hasher> Shape<'_, H> {
         self.put(&controller.lags);
         // One of other members never counts again.
         let is_of_these = |ids: &[MemberId]| world.raft.config.iter().map(|m| &m.id).eq(ids);
-        if let Some(compared) = controller.compared.as_ref().filter(|compared| is_of_these(&compared.ids)) {
-            self.put(&(&compared.ids, compared.is_alarmed, &compared.stores, compared.is_past(&world.raft)));
+        if let Some(compared) =
+            controller.compared.as_ref().filter(|compared| is_of_these(&compared.ids))
+        {
+            self.put(&(
+                &compared.ids,
+                compared.is_alarmed,
+                &compared.stores,
+                compared.is_past(&world.raft),
+            ));
             self.age(compared.at, compared.lasts());
         }
         // Not for how long: it counts for minutes, and only where the alarm is raised again.
@@ -211,7 +246,9 @@ impl<H: Hasher> Shape<'_, H> {
         for (id, progress) in &controller.progress {
             let has = world.raft.processes.get(id).map_or(0, |p| p.log.last_index());
             // What was seen already decides whether what comes next is growth, not how much it was.
-            let unseen = |most: Option<u64>| most.map(|most| i128::from(has).saturating_sub(i128::from(most)).min(1));
+            let unseen = |most: Option<u64>| {
+                most.map(|most| i128::from(has).saturating_sub(i128::from(most)).min(1))
+            };
             let (size, applied) = progress.most();
             self.put(&(id, unseen(size), unseen(applied)));
             self.age(progress.since_ms(), PATIENCE_MS);
@@ -230,7 +267,9 @@ impl<H: Hasher> Shape<'_, H> {
             self.age(since, REPLACE_AFTER_MS);
             self.age(seen, REPLACE_AFTER_MS / 4 + 1);
         }
-        self.put(&controller.doing.as_ref().map(|d| (&d.seats, d.faults_seen == world.trace.faults)));
+        self.put(
+            &controller.doing.as_ref().map(|d| (&d.seats, d.faults_seen == world.trace.faults)),
+        );
         self.maybe(controller.doing.as_ref().map(|d| d.since), 12_000);
         let is_current = controller.cache.as_ref() == Some(&world.api);
         self.put(&is_current);
@@ -238,8 +277,13 @@ impl<H: Hasher> Shape<'_, H> {
             self.put(&world.api.version.saturating_sub(cache.version));
             self.api(cache, world);
             // Who may begin is written only over what was read.
-            let is_same =
-                |seat: &SeatObject| world.api.seats.iter().any(|s| (s.node, s.changed_at) == (seat.node, seat.changed_at));
+            let is_same = |seat: &SeatObject| {
+                world
+                    .api
+                    .seats
+                    .iter()
+                    .any(|s| (s.node, s.changed_at) == (seat.node, seat.changed_at))
+            };
             self.put(&cache.beginning.map(|_| cache.seats.iter().map(is_same).collect::<Vec<_>>()));
         }
     }

@@ -66,7 +66,9 @@ impl Raft {
             return;
         }
         let asked = self.asked();
-        let with = |id: MemberId| asked.iter().filter(|other| self.store(**other) == self.store(id)).count();
+        let with = |id: MemberId| {
+            asked.iter().filter(|other| self.store(**other) == self.store(id)).count()
+        };
         let quorum = quorum_of(self.config.len());
         let odd: Vec<MemberId> = asked.iter().copied().filter(|id| with(*id) < quorum).collect();
         let is_known = self.alarms_name && odd.len() < asked.len();
@@ -88,7 +90,8 @@ impl Raft {
 
     /// Whether an etcd ends at its start, as a peer has another store (`InitialCorruptCheck`). Where no quorum answers nobody looks.
     pub(crate) fn refuses(&self, id: MemberId) -> bool {
-        let differs = |m: &Listed| m.id != id && self.tells_hash(m) && self.store(m.id) != self.store(id);
+        let differs =
+            |m: &Listed| m.id != id && self.tells_hash(m) && self.store(m.id) != self.store(id);
         let is_odd = if self.compares_with_each {
             self.processes.contains_key(&id) && self.config.iter().any(differs)
         } else {
@@ -116,8 +119,10 @@ impl Raft {
 
     fn store_of_quorum(&self, counts: impl Fn(MemberId) -> bool) -> Option<u8> {
         let quorum = quorum_of(self.voters().count());
-        let of_those: Vec<u8> = self.voters().filter(|id| counts(*id)).map(|id| self.store(id)).collect();
-        let is_of_quorum = |store: &&u8| of_those.iter().filter(|other| other == store).count() >= quorum;
+        let of_those: Vec<u8> =
+            self.voters().filter(|id| counts(*id)).map(|id| self.store(id)).collect();
+        let is_of_quorum =
+            |store: &&u8| of_those.iter().filter(|other| other == store).count() >= quorum;
         of_those.iter().find(is_of_quorum).copied()
     }
 }
@@ -155,8 +160,14 @@ impl Compared {
 pub(crate) fn known(world: &World, controller: &Controller) -> Stores {
     let ids: Vec<MemberId> = world.raft.config.iter().map(|m| m.id).collect();
     let is_alarmed = !world.raft.alarms.is_empty();
-    let is_of_now = |one: &&Compared| one.ids == ids && one.is_alarmed == is_alarmed && world.now < one.at + one.lasts();
-    controller.compared.as_ref().filter(is_of_now).map_or(Stores::NotCompared, |one| one.stores.clone())
+    let is_of_now = |one: &&Compared| {
+        one.ids == ids && one.is_alarmed == is_alarmed && world.now < one.at + one.lasts()
+    };
+    controller
+        .compared
+        .as_ref()
+        .filter(is_of_now)
+        .map_or(Stores::NotCompared, |one| one.stores.clone())
 }
 
 /// Compares the stores of all members that answer.
@@ -175,7 +186,9 @@ pub(crate) fn compare(world: &World, controller: &mut Controller, seen: &Observa
     }
     let most = groups.iter().max_by_key(|(_, ids)| ids.len()).map(|(store, _)| *store);
     let stores = match most.and_then(|store| groups.remove(&store)) {
-        Some(same) => Stores::Compared { same, other: groups.into_values().flatten().collect(), down },
+        Some(same) => {
+            Stores::Compared { same, other: groups.into_values().flatten().collect(), down }
+        }
         None => Stores::Unclear { why: "no member answers".into() },
     };
     let ids = raft.config.iter().map(|m| m.id).collect();

@@ -77,8 +77,9 @@ pub struct World {
 }
 
 /// Both addresses of each node. Written once, as each tick compares them.
-static ADDRESSES: LazyLock<Vec<[String; 2]>> =
-    LazyLock::new(|| (0..=ELSEWHERE).map(|node| [0, 9].map(|net| format!("10.0.{net}.{}", node + 1))).collect());
+static ADDRESSES: LazyLock<Vec<[String; 2]>> = LazyLock::new(|| {
+    (0..=ELSEWHERE).map(|node| [0, 9].map(|net| format!("10.0.{net}.{}", node + 1))).collect()
+});
 
 /// The other address that a node may have.
 fn moved_ip(node: usize) -> &'static str {
@@ -196,7 +197,9 @@ impl World {
     /// or the API does not answer, and the planner goes by what it was told before.
     #[must_use]
     pub fn is_restless(&self) -> bool {
-        let waits = |(at, count): (&Option<Ms>, &u32)| at.is_some_and(|at| self.now < at + wait_ms(*count, PATIENCE_MS));
+        let waits = |(at, count): (&Option<Ms>, &u32)| {
+            at.is_some_and(|at| self.now < at + wait_ms(*count, PATIENCE_MS))
+        };
         !self.api_answers()
             || self.is_unseen()
             || crate::pods::is_awaited(self)
@@ -230,7 +233,8 @@ impl World {
     /// Whether the API answers: an API server with a way to a member that serves.
     #[must_use]
     pub fn api_answers(&self) -> bool {
-        self.api_elsewhere || self.raft.spare_voters() >= 0 && self.servers.iter().any(|s| s.reaches_etcd(self))
+        self.api_elsewhere
+            || self.raft.spare_voters() >= 0 && self.servers.iter().any(|s| s.reaches_etcd(self))
     }
 }
 

@@ -7,7 +7,10 @@ use std::ops::RangeInclusive;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use etcd_operator_plan::{Etcd, Founding, MemberId, Observed, Plan, Removal, Restart, RunsWith, Step, Stores, WaitFor, plan};
+use etcd_operator_plan::{
+    Etcd, Founding, MemberId, Observed, Plan, Removal, Restart, RunsWith, Step, Stores, WaitFor,
+    plan,
+};
 use etcd_operator_world::model::{Alarm, Change, HOLDS, Pivot, RESTS, STEPS, UNBROKEN, Whose};
 use etcd_operator_world::pods::{BAD, BROKEN};
 use etcd_operator_world::{BOOT, BootHost, Setup};
@@ -26,7 +29,12 @@ impl<M: Model> Reporter<M> for Heartbeat {
             return;
         }
         self.said = data.duration;
-        println!("{}: {} states after {} s", self.name, data.unique_states, data.duration.as_secs());
+        println!(
+            "{}: {} states after {} s",
+            self.name,
+            data.unique_states,
+            data.duration.as_secs()
+        );
     }
 
     fn report_discoveries(&mut self, _: &M, _: BTreeMap<&'static str, ReportDiscovery<M>>) {}
@@ -41,8 +49,13 @@ fn explore(name: &str, pivot: Pivot) -> BTreeSet<&'static str> {
     let (faults, again) = (pivot.faults, pivot.again());
     let broken: BTreeSet<&'static str> = [UNBROKEN, RESTS].into();
     let checker = pivot.checker().finish_when(HasDiscoveries::AnyOf(broken.clone())).spawn_dfs();
-    let checker = checker.join_and_report(&mut Heartbeat { name: name.to_owned(), said: Duration::ZERO });
-    println!("{name}, {faults} faults: {} states, {} of them different", checker.state_count(), checker.unique_state_count());
+    let checker =
+        checker.join_and_report(&mut Heartbeat { name: name.to_owned(), said: Duration::ZERO });
+    println!(
+        "{name}, {faults} faults: {} states, {} of them different",
+        checker.state_count(),
+        checker.unique_state_count()
+    );
     let mut found = BTreeSet::new();
     for (property, path) in checker.discoveries() {
         if broken.contains(property) {
@@ -125,7 +138,10 @@ fn another_pod_is_rolled_out_or_taken_back_whatever_else_goes_wrong() {
         (4, 4, most() - 1, Change::Pod(1)),
         (5, 5, most() - 1, Change::Pod(1)),
     ]));
-    assert_reached(&reached, &["PrepareRollOut", "RollOut", "RollBack", "RollOutFailed", "RollOutNotPrepared"]);
+    assert_reached(
+        &reached,
+        &["PrepareRollOut", "RollOut", "RollBack", "RollOutFailed", "RollOutNotPrepared"],
+    );
 }
 
 #[test]
@@ -141,26 +157,38 @@ fn a_node_with_another_address_keeps_its_member_whatever_else_goes_wrong() {
 
 #[test]
 fn a_cluster_without_a_boot_member_begins_once_whatever_goes_wrong() {
-    let beginning = |size| (format!("begins with {size}"), Pivot::new(Setup::of(3, size), most(), plan).without_boot());
+    let beginning = |size| {
+        (format!("begins with {size}"), Pivot::new(Setup::of(3, size), most(), plan).without_boot())
+    };
     assert_reached(&survive([1, 2, 3].map(beginning).into()), &["Found", "AddLearner"]);
 }
 
 #[test]
 fn a_change_of_size_and_the_loss_of_members_survive_whatever_goes_wrong() {
-    let pairs = |sizes: RangeInclusive<u32>| sizes.clone().flat_map(move |from| sizes.clone().map(move |to| (from, to)));
+    let pairs = |sizes: RangeInclusive<u32>| {
+        sizes.clone().flat_map(move |from| sizes.clone().map(move |to| (from, to)))
+    };
     // Where the size stays there is a node to take over.
     let nodes = |from: u32, to: u32| (from.max(to) + u32::from(from == to)).max(3) as usize;
     let small = pairs(1..=3).map(|(from, to)| (nodes(from, to), from, 2, Change::Size(to)));
-    let large = pairs(3..=5).filter(|pair| *pair != (3, 3)).map(|(from, to)| (nodes(from, to), from, 1, Change::Size(to)));
+    let large = pairs(3..=5)
+        .filter(|pair| *pair != (3, 3))
+        .map(|(from, to)| (nodes(from, to), from, 1, Change::Size(to)));
     let reached = survive(after(&small.chain(large).collect::<Vec<_>>()));
     assert_reached(&reached, &["MemberDown"]);
 }
 
 #[test]
 fn other_settings_are_rolled_out_whatever_goes_wrong() {
-    let jobs =
-        || after(&[(1, 2), (2, 2), (3, 2), (4, 1), (5, 1)].map(|(size, faults)| (size as usize, size, faults, Change::Settings)));
-    let blind = |(name, pivot): Job| (format!("{name}, keepers that do not look"), pivot.with_blind_keepers());
+    let jobs = || {
+        after(
+            &[(1, 2), (2, 2), (3, 2), (4, 1), (5, 1)]
+                .map(|(size, faults)| (size as usize, size, faults, Change::Settings)),
+        )
+    };
+    let blind = |(name, pivot): Job| {
+        (format!("{name}, keepers that do not look"), pivot.with_blind_keepers())
+    };
     let reached = survive(jobs().into_iter().chain(jobs().into_iter().map(blind)).collect());
     assert_reached(&reached, &["RollOut", "CallOffRollOut", "ToleranceTooLow"]);
 }
@@ -195,7 +223,9 @@ fn a_pivot_survives_whatever_goes_wrong_at_any_of_its_situations() {
         ("to 3".to_owned(), Pivot::new(Setup::of(3, 3), faults, plan)),
     ];
     let reached = survive(jobs);
-    let is_missing = |name: &&&str| !reached.contains(**name) && !AFTER_A_PIVOT.contains(name) && !ELSEWHERE.contains(name);
+    let is_missing = |name: &&&str| {
+        !reached.contains(**name) && !AFTER_A_PIVOT.contains(name) && !ELSEWHERE.contains(name)
+    };
     let missing: Vec<_> = STEPS.iter().chain(&HOLDS).filter(is_missing).collect();
     println!("never reached: {missing:?}");
     assert!(faults < 2 || missing.is_empty(), "never reached: {missing:?}");
@@ -204,7 +234,9 @@ fn a_pivot_survives_whatever_goes_wrong_at_any_of_its_situations() {
 /// Removes boot at once where the real planner would look at the gate first.
 fn without_gate(o: &Observed) -> Plan {
     match plan(o) {
-        Plan::Do(Step::CheckGate) => Plan::Do(Step::RemoveBoot { boot: BOOT, how: Removal::Drain { attempt: 1 } }),
+        Plan::Do(Step::CheckGate) => {
+            Plan::Do(Step::RemoveBoot { boot: BOOT, how: Removal::Drain { attempt: 1 } })
+        }
         other => other,
     }
 }
@@ -212,7 +244,9 @@ fn without_gate(o: &Observed) -> Plan {
 /// Waits for ever where the real planner puts boot's data away.
 fn without_tombstone(o: &Observed) -> Plan {
     match plan(o) {
-        Plan::Do(Step::TombstoneBoot) => Plan::Wait { what: WaitFor::BootTombstone, look_again_ms: 200 },
+        Plan::Do(Step::TombstoneBoot) => {
+            Plan::Wait { what: WaitFor::BootTombstone, look_again_ms: 200 }
+        }
         other => other,
     }
 }
@@ -242,7 +276,9 @@ fn wrong_planners_are_found_out() {
 /// Takes etcd's alarm back without a look at the stores.
 fn forgiving(o: &Observed) -> Plan {
     match (plan(o), o.accused.first()) {
-        (Plan::Do(Step::CompareStores), Some(member)) => Plan::Do(Step::DisarmCorrupt { member: *member }),
+        (Plan::Do(Step::CompareStores), Some(member)) => {
+            Plan::Do(Step::DisarmCorrupt { member: *member })
+        }
         (other, _) => other,
     }
 }
@@ -262,13 +298,18 @@ fn credulous(o: &Observed) -> Plan {
         return plan(o);
     }
     let same = members.iter().map(|m| m.id).collect();
-    plan(&Observed { stores: Stores::Compared { same, other: Vec::new(), down: Vec::new() }, ..o.clone() })
+    plan(&Observed {
+        stores: Stores::Compared { same, other: Vec::new(), down: Vec::new() },
+        ..o.clone()
+    })
 }
 
 /// Leaves a pod that does not come up where it is.
 fn without_way_back(o: &Observed) -> Plan {
     match plan(o) {
-        Plan::Do(Step::RollBack { .. }) => Plan::Wait { what: WaitFor::MemberRestart, look_again_ms: 1_000 },
+        Plan::Do(Step::RollBack { .. }) => {
+            Plan::Wait { what: WaitFor::MemberRestart, look_again_ms: 1_000 }
+        }
         other => other,
     }
 }
@@ -276,7 +317,9 @@ fn without_way_back(o: &Observed) -> Plan {
 /// Waits for a member whose node has got another address.
 fn stubborn(o: &Observed) -> Plan {
     match plan(o) {
-        Plan::Do(Step::Readdress { .. }) => Plan::Wait { what: WaitFor::VotersHealthy, look_again_ms: 1_000 },
+        Plan::Do(Step::Readdress { .. }) => {
+            Plan::Wait { what: WaitFor::VotersHealthy, look_again_ms: 1_000 }
+        }
         other => other,
     }
 }
@@ -288,7 +331,9 @@ fn impatient(o: &Observed) -> Plan {
         _ => None,
     };
     match (plan(o), o.seats.iter().find(|seat| chosen.is_some_and(|node| *node != seat.node))) {
-        (Plan::Wait { what: WaitFor::FirstMember, .. }, Some(other)) => Plan::Do(Step::Found { node: other.node.clone() }),
+        (Plan::Wait { what: WaitFor::FirstMember, .. }, Some(other)) => {
+            Plan::Do(Step::Found { node: other.node.clone() })
+        }
         (other, _) => other,
     }
 }
@@ -298,11 +343,20 @@ fn planners_that_are_wrong_about_what_comes_after_a_pivot_are_found_out() {
     let after = |faults, planner, change| Pivot::new(Setup::of(3, 3), faults, planner).then(change);
     let flipped = |alarm| Change::FlippedBits { of: Whose::Leader, alarm };
     assert!(explore("forgiving", after(0, forgiving, flipped(Alarm::Named))).contains(UNBROKEN));
-    assert!(explore("prejudiced", after(0, prejudiced, flipped(Alarm::Nameless))).contains(UNBROKEN));
+    assert!(
+        explore("prejudiced", after(0, prejudiced, flipped(Alarm::Nameless))).contains(UNBROKEN)
+    );
     assert!(explore("credulous", after(1, credulous, flipped(Alarm::Named))).contains(UNBROKEN));
     let hasty = || after(0, hasty, Change::Pod(1));
     assert!(explore("hasty with pods", hasty().with_blind_keepers()).contains(UNBROKEN));
-    assert!(explore("without way back", after(0, without_way_back, Change::Pod(BAD))).contains(RESTS));
-    assert!(explore("stubborn", after(0, stubborn, Change::Address(Whose::Follower))).contains(RESTS));
-    assert!(explore("impatient", Pivot::new(Setup::of(3, 3), 0, impatient).without_boot()).contains(UNBROKEN));
+    assert!(
+        explore("without way back", after(0, without_way_back, Change::Pod(BAD))).contains(RESTS)
+    );
+    assert!(
+        explore("stubborn", after(0, stubborn, Change::Address(Whose::Follower))).contains(RESTS)
+    );
+    assert!(
+        explore("impatient", Pivot::new(Setup::of(3, 3), 0, impatient).without_boot())
+            .contains(UNBROKEN)
+    );
 }

@@ -1,7 +1,11 @@
 //! Red cases: deliberately wrong planners. Each check must flag the one that breaks it, else it is blind.
 
-use etcd_operator_plan::{Etcd, Gate, Observed, Plan, Preflight, RemoteClient, Removal, Step, WaitFor, plan};
-use etcd_operator_world::{BOOT, Edit, Event, Fault, Interrupt, Rest, Run, Setup, Sight, Violation, World, checks, execute};
+use etcd_operator_plan::{
+    Etcd, Gate, Observed, Plan, Preflight, RemoteClient, Removal, Step, WaitFor, plan,
+};
+use etcd_operator_world::{
+    BOOT, Edit, Event, Fault, Interrupt, Rest, Run, Setup, Sight, Violation, World, checks, execute,
+};
 
 fn drive(planner: fn(&Observed) -> Plan, setup: &Setup, passes: usize) -> World {
     let mut run = Run::new(setup, planner);
@@ -27,8 +31,12 @@ fn without_gate(o: &Observed) -> Plan {
 /// The real planner, told that every client is connected everywhere.
 fn without_waiting_for_clients(o: &Observed) -> Plan {
     let mut o = o.clone();
-    let everywhere = RemoteClient { ip: "10.0.1.0".into(), to_boot: 60, to_members: vec![60; o.seats.len()] };
-    o.clients = etcd_operator_plan::ClientCounts::Known { listening_since_ms: 0, remotes: vec![everywhere] };
+    let everywhere =
+        RemoteClient { ip: "10.0.1.0".into(), to_boot: 60, to_members: vec![60; o.seats.len()] };
+    o.clients = etcd_operator_plan::ClientCounts::Known {
+        listening_since_ms: 0,
+        remotes: vec![everywhere],
+    };
     plan(&o)
 }
 
@@ -43,7 +51,8 @@ fn without_moving_the_leader(o: &Observed) -> Plan {
 /// Adds each seat as soon as it may, whatever else is in flight.
 fn two_learners(o: &Observed) -> Plan {
     let Etcd::Known { members, .. } = &o.etcd else { return plan(o) };
-    let missing = o.seats.iter().find(|s| !members.iter().any(|m| m.peer_urls.contains(&s.peer_url)));
+    let missing =
+        o.seats.iter().find(|s| !members.iter().any(|m| m.peer_urls.contains(&s.peer_url)));
     match (&o.preflight, missing) {
         (Preflight::Passed, Some(seat)) if members.iter().filter(|m| !m.is_learner).count() > 1 => {
             Plan::Do(Step::AddLearner { node: seat.node.clone() })
@@ -58,7 +67,8 @@ fn promotes_beside_a_dead_voter(o: &Observed) -> Plan {
     let learner = members.iter().find(|m| m.is_learner);
     match (plan(o), learner) {
         (Plan::Wait { what: WaitFor::VotersHealthy, .. }, Some(learner)) => {
-            let seat = o.seats.iter().find(|s| learner.peer_urls.contains(&s.peer_url)).expect("our seat");
+            let seat =
+                o.seats.iter().find(|s| learner.peer_urls.contains(&s.peer_url)).expect("our seat");
             Plan::Do(Step::Promote { node: seat.node.clone(), member: learner.id })
         }
         (other, _) => other,
@@ -68,10 +78,15 @@ fn promotes_beside_a_dead_voter(o: &Observed) -> Plan {
 /// Removes a living voter of ours while another one is dead.
 fn removes_a_living_voter(o: &Observed) -> Plan {
     let Etcd::Known { members, .. } = &o.etcd else { return plan(o) };
-    let dead = members.iter().any(|m| !m.is_learner && m.health == etcd_operator_plan::EtcdHealth::Unknown);
+    let dead = members
+        .iter()
+        .any(|m| !m.is_learner && m.health == etcd_operator_plan::EtcdHealth::Unknown);
     let living = o.seats.iter().find_map(|s| {
         let member = members.iter().find(|m| m.peer_urls.contains(&s.peer_url))?;
-        let follows = matches!(member.health, etcd_operator_plan::EtcdHealth::Healthy { is_leader: false, .. });
+        let follows = matches!(
+            member.health,
+            etcd_operator_plan::EtcdHealth::Healthy { is_leader: false, .. }
+        );
         follows.then(|| Step::RemoveMember { node: s.node.clone(), member: member.id })
     });
     match (dead, living) {
@@ -83,7 +98,8 @@ fn removes_a_living_voter(o: &Observed) -> Plan {
 #[test]
 fn removing_boot_without_the_gate_is_flagged() {
     let world = drive(without_gate, &Setup::of(3, 3), 600);
-    let found = world.trace.violations.iter().any(|v| matches!(v, Violation::BootRemovedTooEarly { .. }));
+    let found =
+        world.trace.violations.iter().any(|v| matches!(v, Violation::BootRemovedTooEarly { .. }));
     assert!(found, "{:?}", world.trace);
 }
 
@@ -102,28 +118,45 @@ fn removing_boot_before_all_seats_vote_is_flagged() {
         }
     }
     let world = drive(hasty, &Setup::of(3, 3), 600);
-    let found = world.trace.violations.iter().any(|v| matches!(v, Violation::BootRemovedTooEarly { .. }));
+    let found =
+        world.trace.violations.iter().any(|v| matches!(v, Violation::BootRemovedTooEarly { .. }));
     assert!(found, "{:?}", world.trace);
 }
 
 #[test]
 fn removing_the_leader_is_flagged_and_costs_an_election() {
     let world = drive(without_moving_the_leader, &Setup::of(3, 3), 600);
-    assert!(world.trace.violations.contains(&Violation::LeaderRemoved { member: BOOT }), "{:?}", world.trace.violations);
-    assert!(world.trace.elections > 0 && world.trace.longest_gap >= 1_000, "{:?}", world.trace.longest_gap);
+    assert!(
+        world.trace.violations.contains(&Violation::LeaderRemoved { member: BOOT }),
+        "{:?}",
+        world.trace.violations
+    );
+    assert!(
+        world.trace.elections > 0 && world.trace.longest_gap >= 1_000,
+        "{:?}",
+        world.trace.longest_gap
+    );
 }
 
 #[test]
 fn not_waiting_for_the_clients_fails_writes() {
     let setup = Setup { refused_before: 9, ..Setup::of(3, 3) };
     let world = drive(without_waiting_for_clients, &setup, 600);
-    assert!(!world.boot_listed() && !world.trace.failed.is_empty(), "{:?}", world.trace.failed.len());
+    assert!(
+        !world.boot_listed() && !world.trace.failed.is_empty(),
+        "{:?}",
+        world.trace.failed.len()
+    );
 }
 
 #[test]
 fn a_second_learner_is_flagged() {
     let world = drive(two_learners, &Setup::of(3, 3), 600);
-    assert!(world.trace.violations.contains(&Violation::SecondChangeInFlight), "{:?}", world.trace.violations);
+    assert!(
+        world.trace.violations.contains(&Violation::SecondChangeInFlight),
+        "{:?}",
+        world.trace.violations
+    );
 }
 
 /// The real planner, without the patience.
@@ -139,7 +172,11 @@ fn patient(o: &Observed) -> Plan {
 #[test]
 fn evicting_a_learner_that_gets_on_is_flagged() {
     let world = drive(impatient, &Setup::of(3, 3), 300);
-    assert!(matches!(world.trace.violations[..], [Violation::EvictedTooEarly { .. }, ..]), "{:?}", world.trace.violations);
+    assert!(
+        matches!(world.trace.violations[..], [Violation::EvictedTooEarly { .. }, ..]),
+        "{:?}",
+        world.trace.violations
+    );
 }
 
 #[test]
@@ -158,8 +195,14 @@ fn a_node_without_power_holds_nobody_up_where_there_is_another() {
     for (planner, ends) in [(plan as fn(&Observed) -> Plan, true), (patient, false)] {
         let mut run = Run::new(&Setup::of(4, 3), planner);
         for _ in 0..2_000 {
-            run.happen(&Event::Pass { who: 0, sight: Sight::default(), interrupt: Interrupt::None });
-            if run.world.raft.config.iter().any(|m| m.learner) && run.world.raft.voters().count() == 2 {
+            run.happen(&Event::Pass {
+                who: 0,
+                sight: Sight::default(),
+                interrupt: Interrupt::None,
+            });
+            if run.world.raft.config.iter().any(|m| m.learner)
+                && run.world.raft.voters().count() == 2
+            {
                 break;
             }
         }
@@ -171,16 +214,29 @@ fn a_node_without_power_holds_nobody_up_where_there_is_another() {
 }
 
 /// Drives until the third learner is listed, with `voters` voters, then kills the given nodes for good.
-fn with_dead_nodes(planner: fn(&Observed) -> Plan, size: u32, voters: usize, dead: &[usize]) -> Run {
+fn with_dead_nodes(
+    planner: fn(&Observed) -> Plan,
+    size: u32,
+    voters: usize,
+    dead: &[usize],
+) -> Run {
     played(planner, size, voters, dead, |_| {})
 }
 
-fn played(planner: fn(&Observed) -> Plan, size: u32, voters: usize, dead: &[usize], set_up: fn(&mut World)) -> Run {
+fn played(
+    planner: fn(&Observed) -> Plan,
+    size: u32,
+    voters: usize,
+    dead: &[usize],
+    set_up: fn(&mut World),
+) -> Run {
     let mut run = Run::new(&Setup::of(5, size), planner);
     set_up(&mut run.world);
     for _ in 0..2_000 {
         run.happen(&Event::Pass { who: 0, sight: Sight::default(), interrupt: Interrupt::None });
-        if run.world.raft.config.iter().any(|m| m.learner) && run.world.raft.voters().count() == voters {
+        if run.world.raft.config.iter().any(|m| m.learner)
+            && run.world.raft.voters().count() == voters
+        {
             break;
         }
     }
@@ -208,7 +264,8 @@ fn removing_a_living_voter_beside_a_dead_one_is_flagged() {
     let run = with_dead_nodes(removes_a_living_voter, 5, 4, &[1]);
     assert_eq!(run.world.trace.violations, [], "etcd itself refuses it");
     let run = played(removes_a_living_voter, 5, 4, &[1], |world| world.raft.strict = false);
-    let found = run.world.trace.violations.iter().any(|v| matches!(v, Violation::QuorumLostByUs { .. }));
+    let found =
+        run.world.trace.violations.iter().any(|v| matches!(v, Violation::QuorumLostByUs { .. }));
     assert!(found, "{:#?}", run.world.trace.story);
 }
 
@@ -218,10 +275,16 @@ fn hasty_healer(o: &Observed) -> Plan {
     o.replace_after_ms = 1_000;
     let etcd_operator_plan::Etcd::Known { members, .. } = &o.etcd else { return plan(&o) };
     let silent = |s: &etcd_operator_plan::Seat| {
-        members.iter().any(|m| m.peer_urls.contains(&s.peer_url) && m.health == etcd_operator_plan::EtcdHealth::Unknown)
+        members.iter().any(|m| {
+            m.peer_urls.contains(&s.peer_url) && m.health == etcd_operator_plan::EtcdHealth::Unknown
+        })
     };
     let gone: Vec<_> = o.seats.iter().map(silent).collect();
-    o.seats.iter_mut().zip(gone).filter(|(_, gone)| *gone).for_each(|(s, _)| s.away_since_ms = s.down_since_ms);
+    o.seats
+        .iter_mut()
+        .zip(gone)
+        .filter(|(_, gone)| *gone)
+        .for_each(|(s, _)| s.away_since_ms = s.down_since_ms);
     plan(&o)
 }
 
@@ -235,7 +298,12 @@ fn replacing_a_voter_that_only_does_not_answer_the_controller_is_flagged() {
             let sight = Sight { mute: 0b010, ..Sight::default() };
             run.happen(&Event::Pass { who: 0, sight, interrupt: Interrupt::None });
         }
-        let found = run.world.trace.violations.iter().any(|v| matches!(v, Violation::LivingMemberRemoved { .. }));
+        let found = run
+            .world
+            .trace
+            .violations
+            .iter()
+            .any(|v| matches!(v, Violation::LivingMemberRemoved { .. }));
         assert_eq!(found, is_wrong, "{:#?}", run.world.trace.story);
     }
 }
@@ -249,7 +317,8 @@ fn shrinks_from_the_front(o: &Observed) -> Plan {
                 matches!(m.health, etcd_operator_plan::EtcdHealth::Healthy { is_leader: true, .. })
             };
             let leader = members.iter().find(leads).expect("a leader");
-            let seat = o.seats.iter().find(|s| leader.peer_urls.contains(&s.peer_url)).expect("its seat");
+            let seat =
+                o.seats.iter().find(|s| leader.peer_urls.contains(&s.peer_url)).expect("its seat");
             Plan::Do(Step::RemoveMember { node: seat.node.clone(), member: leader.id })
         }
         other => other,
@@ -263,7 +332,8 @@ fn scaling_in_by_the_leader_is_flagged() {
     run.plan_with(shrinks_from_the_front);
     run.happen(&Event::Edit(Edit::Size(1)));
     run.settle(6_000);
-    let found = run.world.trace.violations.iter().any(|v| matches!(v, Violation::LeaderRemoved { .. }));
+    let found =
+        run.world.trace.violations.iter().any(|v| matches!(v, Violation::LeaderRemoved { .. }));
     assert!(found, "{:#?}", run.world.trace.story);
 }
 
@@ -291,14 +361,19 @@ fn a_second_removal_of_boot_is_flagged() {
     run.world.raft.config.push(boot);
     run.world.raft.start(run.world.now, BOOT);
     run.settle(6_000);
-    assert!(run.world.trace.violations.contains(&Violation::BootRemovedTwice), "{:#?}", run.world.trace.story);
+    assert!(
+        run.world.trace.violations.contains(&Violation::BootRemovedTwice),
+        "{:#?}",
+        run.world.trace.story
+    );
 }
 
 #[test]
 fn a_step_that_names_nothing_is_refused() {
     let mut world = World::new(&Setup::of(1, 1));
     let mut controller = etcd_operator_world::Controller::new("A");
-    let seen = etcd_operator_world::observe(&world, &mut controller, &Sight::default()).expect("the API answers");
+    let seen = etcd_operator_world::observe(&world, &mut controller, &Sight::default())
+        .expect("the API answers");
     let step = Step::AddLearner { node: etcd_operator_plan::NodeName("nowhere".into()) };
     let failure = execute(&mut world, &mut controller, &step, &seen, Interrupt::None);
     assert_eq!(failure, Err(etcd_operator_world::Failure::NoSuchThing));

@@ -9,7 +9,9 @@ use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 
 use etcd_operator_world::histories::seed;
-use etcd_operator_world::shipped::{After, AtRest, BootIs, Ending, Meanwhile, STEP_MS, Tale, When, Who, Wrong, tell};
+use etcd_operator_world::shipped::{
+    After, AtRest, BootIs, Ending, Meanwhile, STEP_MS, Tale, When, Who, Wrong, tell,
+};
 use etcd_operator_world::{BootHost, Ms, Setup};
 
 /// Tales of one group in the sample.
@@ -37,7 +39,8 @@ struct Point {
 fn points(reference: &Ending, who: Who) -> Vec<Point> {
     let (calls, times) = (&reference.calls[&who], &reference.times[&who]);
     let is_moment = |from: Option<usize>, to: usize| {
-        matches!(who, Who::Controller(_)) && from.is_some_and(|from| times[to] - times[from] <= Duration::from_millis(STEP_MS))
+        matches!(who, Who::Controller(_))
+            && from.is_some_and(|from| times[to] - times[from] <= Duration::from_millis(STEP_MS))
     };
     let mut kinds = BTreeSet::new();
     let (mut changed, mut looked) = (None, None);
@@ -64,7 +67,9 @@ fn play(name: &str, mut tales: Vec<Tale>) {
         let seed = seed(name);
         let key = |t: &Tale| {
             let text = format!("{seed} {:?} {} {:?}", t.who, t.call, t.wrong);
-            text.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3))
+            text.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
+                (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
+            })
         };
         tales.sort_by_key(key);
         tales.truncate(SAMPLE);
@@ -77,12 +82,23 @@ fn play(name: &str, mut tales: Vec<Tale>) {
         for _ in 0..std::thread::available_parallelism().map_or(2, usize::from) {
             scope.spawn(|| {
                 while let Some(tale) = tales.get(next.fetch_add(1, Ordering::Relaxed)) {
-                    let ending = at_rest.as_ref().map_or_else(|| tell(tale), |at_rest| at_rest.tell(tale));
-                    slowest.fetch_max(usize::try_from(ending.at).unwrap_or(usize::MAX), Ordering::Relaxed);
+                    let ending =
+                        at_rest.as_ref().map_or_else(|| tell(tale), |at_rest| at_rest.tell(tale));
+                    slowest.fetch_max(
+                        usize::try_from(ending.at).unwrap_or(usize::MAX),
+                        Ordering::Relaxed,
+                    );
                     if let Some(why) = wrong(&ending) {
-                        let name = ending.calls.get(&tale.who).and_then(|c| c.get(tale.call)).cloned().unwrap_or_default();
-                        let told =
-                            format!("{:?} call {} ({name}) {:?}: {why}\n{}", tale.who, tale.call, tale.wrong, ending.story);
+                        let name = ending
+                            .calls
+                            .get(&tale.who)
+                            .and_then(|c| c.get(tale.call))
+                            .cloned()
+                            .unwrap_or_default();
+                        let told = format!(
+                            "{:?} call {} ({name}) {:?}: {why}\n{}",
+                            tale.who, tale.call, tale.wrong, ending.story
+                        );
                         failed.lock().expect("not poisoned").push(told);
                     }
                 }
@@ -91,7 +107,13 @@ fn play(name: &str, mut tales: Vec<Tale>) {
     });
     let failed = failed.into_inner().expect("not poisoned");
     println!("{name}: {} of {all} tales, the longest {} ms", tales.len(), slowest.into_inner());
-    assert!(failed.is_empty(), "{} of {} tales end badly; the first:\n{}", failed.len(), tales.len(), failed[0]);
+    assert!(
+        failed.is_empty(),
+        "{} of {} tales end badly; the first:\n{}",
+        failed.len(),
+        tales.len(),
+        failed[0]
+    );
 }
 
 fn wrong(ending: &Ending) -> Option<String> {
@@ -102,7 +124,10 @@ fn wrong(ending: &Ending) -> Option<String> {
         return Some(format!("{:?}", ending.violations));
     }
     if at_once(ending) > 1 {
-        return Some(format!("keepers of several nodes hand over at once: {:?}", ending.hand_overs));
+        return Some(format!(
+            "keepers of several nodes hand over at once: {:?}",
+            ending.hand_overs
+        ));
     }
     (!ending.restless.is_empty()).then(|| format!("no rest: {:?}", ending.restless))
 }
@@ -113,11 +138,16 @@ fn deaths(reference: &Ending, who: Who, base: &Tale) -> Vec<Tale> {
         let whens = whens.iter().filter(move |when| **when != When::Before || !point.told);
         whens.map(move |when| (point.call, *when))
     });
-    tales.map(|(call, when)| Tale { who, call, wrong: Wrong::Process(when), ..base.clone() }).collect()
+    tales
+        .map(|(call, when)| Tale { who, call, wrong: Wrong::Process(when), ..base.clone() })
+        .collect()
 }
 
 fn power_cuts(reference: &Ending, who: Who, base: &Tale) -> Vec<Tale> {
-    points(reference, who).into_iter().map(|p| Tale { who, call: p.call, wrong: Wrong::PowerOfAll, ..base.clone() }).collect()
+    points(reference, who)
+        .into_iter()
+        .map(|p| Tale { who, call: p.call, wrong: Wrong::PowerOfAll, ..base.clone() })
+        .collect()
 }
 
 /// The pivots to 1 and to 3, undisturbed.
@@ -127,7 +157,10 @@ fn pivots() -> &'static [(u32, Tale, Ending)] {
         let played = |size| {
             let base = Tale::of(Setup::of(3, size));
             let reference = undisturbed(&base);
-            let writes = reference.calls[&Who::Controller(0)].iter().filter(|c| c.starts_with("PUT etcdclusters")).count();
+            let writes = reference.calls[&Who::Controller(0)]
+                .iter()
+                .filter(|c| c.starts_with("PUT etcdclusters"))
+                .count();
             println!("to {size}: the controller writes the EtcdCluster's status {writes} times");
             (size, base, reference)
         };
@@ -168,16 +201,24 @@ fn two_controllers_lead_and_one_dies() {
 #[test]
 fn a_boot_that_is_a_plain_process_is_stopped_by_its_command_whoever_dies() {
     for (size, boot) in [(1, BootHost::Node(0)), (3, BootHost::Node(0)), (3, BootHost::Elsewhere)] {
-        let base = Tale { boot_is: BootIs::Process, ..Tale::of(Setup { boot, ..Setup::of(3, size) }) };
+        let base =
+            Tale { boot_is: BootIs::Process, ..Tale::of(Setup { boot, ..Setup::of(3, size) }) };
         let reference = undisturbed(&base);
-        let calls: Vec<&String> = reference.calls[&Who::Installer].iter().filter(|call| !call.starts_with('?')).collect();
+        let calls: Vec<&String> =
+            reference.calls[&Who::Installer].iter().filter(|call| !call.starts_with('?')).collect();
         let patch = format!("PATCH etcdclusters/{}", etcd_operator_world::shipped::CLUSTER);
         assert_eq!(calls, ["drain", &patch, "kill", &patch], "{}", reference.story);
         assert!(!reference.story.contains("started again"), "{}", reference.story);
         // Where nobody counts boot's clients a pivot takes minutes of simulated time, and does the same else.
         if boot != BootHost::Elsewhere {
-            play(&format!("the pivot command, to {size}"), deaths(&reference, Who::Installer, &base));
-            play(&format!("the controller of a boot by command, to {size}"), deaths(&reference, Who::Controller(0), &base));
+            play(
+                &format!("the pivot command, to {size}"),
+                deaths(&reference, Who::Installer, &base),
+            );
+            play(
+                &format!("the controller of a boot by command, to {size}"),
+                deaths(&reference, Who::Controller(0), &base),
+            );
         }
     }
 }
@@ -185,25 +226,52 @@ fn a_boot_that_is_a_plain_process_is_stopped_by_its_command_whoever_dies() {
 #[test]
 fn a_boot_whose_command_nobody_runs_stays_and_is_held_with_the_way_out() {
     for size in [1, 3] {
-        let ending = tell(&Tale { boot_is: BootIs::ForgottenProcess, ..Tale::of(Setup::of(3, size)) });
-        assert!(!ending.complete && ending.violations.is_empty(), "{:?}\n{}", ending.violations, ending.story);
-        assert!(ending.story.contains("BootCommandMissing") && ending.story.contains("--boot-command"), "{}", ending.story);
+        let ending =
+            tell(&Tale { boot_is: BootIs::ForgottenProcess, ..Tale::of(Setup::of(3, size)) });
+        assert!(
+            !ending.complete && ending.violations.is_empty(),
+            "{:?}\n{}",
+            ending.violations,
+            ending.story
+        );
+        assert!(
+            ending.story.contains("BootCommandMissing") && ending.story.contains("--boot-command"),
+            "{}",
+            ending.story
+        );
         assert_eq!(ending.failed_writes, 0, "{}", ending.story);
         // One order, and no end of tries.
         let calls = &ending.calls[&Who::Controller(0)];
         let writes = calls.iter().filter(|call| call.starts_with("PUT etcdclusters")).count();
         assert!(writes < 100, "{writes} writes of the status: {}", ending.story);
-        assert_eq!(calls.iter().filter(|call| *call == "MemberRemove").count(), usize::from(size == 1), "{}", ending.story);
+        assert_eq!(
+            calls.iter().filter(|call| *call == "MemberRemove").count(),
+            usize::from(size == 1),
+            "{}",
+            ending.story
+        );
     }
 }
 
 #[test]
 fn a_boot_that_advertises_a_name_is_held_and_nothing_is_joined_to_it() {
-    let ending = tell(&Tale { boot_peer_url: Some("https://boot.example:12380"), ..Tale::of(Setup::of(3, 3)) });
+    let ending = tell(&Tale {
+        boot_peer_url: Some("https://boot.example:12380"),
+        ..Tale::of(Setup::of(3, 3))
+    });
     assert!(!ending.complete);
-    let words = "boot etcd's peer URL is https://boot.example:12380; it must be https://<IP>:<port>";
-    assert!(ending.story.contains(words) && ending.story.contains("etcdctl member update"), "{}", ending.story);
-    assert!(ending.calls.values().flatten().all(|call| !call.starts_with("Member")), "{:?}", ending.calls);
+    let words =
+        "boot etcd's peer URL is https://boot.example:12380; it must be https://<IP>:<port>";
+    assert!(
+        ending.story.contains(words) && ending.story.contains("etcdctl member update"),
+        "{}",
+        ending.story
+    );
+    assert!(
+        ending.calls.values().flatten().all(|call| !call.starts_with("Member")),
+        "{:?}",
+        ending.calls
+    );
 }
 
 /// What a tale with a slow learner must say of it.
@@ -215,7 +283,11 @@ fn evictions(ending: &Ending) -> Vec<&String> {
 fn a_learner_on_a_dead_link_is_given_up_for_another_node() {
     let ending = undisturbed(&Tale { slow: Some((1, 0, Ms::MAX)), ..Tale::of(Setup::of(4, 3)) });
     assert_eq!(ending.members, ["cp1-1", "cp3-1", "cp4-1"], "{}", ending.story);
-    assert!(matches!(evictions(&ending)[..], [e] if e.contains("cp2") && e.contains("port 2380")), "{:?}", ending.events);
+    assert!(
+        matches!(evictions(&ending)[..], [e] if e.contains("cp2") && e.contains("port 2380")),
+        "{:?}",
+        ending.events
+    );
     assert!((120_000..300_000).contains(&ending.at), "{} ms", ending.at);
 }
 
@@ -224,7 +296,10 @@ fn a_learner_on_the_only_node_that_is_left_is_tried_there_again_under_a_new_name
     for size in [1, 3] {
         let nodes = size as usize;
         let node = nodes.min(2) - 1;
-        let ending = undisturbed(&Tale { slow: Some((node, 0, 165_000)), ..Tale::of(Setup::of(nodes, size)) });
+        let ending = undisturbed(&Tale {
+            slow: Some((node, 0, 165_000)),
+            ..Tale::of(Setup::of(nodes, size))
+        });
         let wanted: &[&str] = if size == 1 { &["cp1-2"] } else { &["cp1-1", "cp2-2", "cp3-1"] };
         let members: BTreeSet<&str> = ending.members.iter().map(String::as_str).collect();
         assert_eq!(members, wanted.iter().copied().collect(), "{}", ending.story);
@@ -238,7 +313,12 @@ fn a_learner_whose_data_grows_is_waited_for_however_long_it_takes() {
     // 120 entries a second, of which 20 are new ones: the 20,000 take 200 s, in which its etcd says nothing.
     let ending = undisturbed(&Tale { slow: Some((1, 120, Ms::MAX)), ..Tale::of(Setup::of(4, 3)) });
     assert_eq!(ending.members, ["cp1-1", "cp2-1", "cp3-1"], "{}", ending.story);
-    assert!(evictions(&ending).is_empty() && ending.at > 200_000, "{} ms: {:?}", ending.at, ending.events);
+    assert!(
+        evictions(&ending).is_empty() && ending.at > 200_000,
+        "{} ms: {:?}",
+        ending.at,
+        ending.events
+    );
 }
 
 #[test]
@@ -248,7 +328,10 @@ fn the_controller_dies_in_each_call_around_an_eviction() {
     let calls = &reference.calls[&Who::Controller(0)];
     let first = calls.iter().position(|c| c == "MemberRemove").expect("an eviction");
     let around = first.saturating_sub(3)..first + 12;
-    let tales = deaths(&reference, Who::Controller(0), &base).into_iter().filter(|t| around.contains(&t.call)).collect();
+    let tales = deaths(&reference, Who::Controller(0), &base)
+        .into_iter()
+        .filter(|t| around.contains(&t.call))
+        .collect();
     play("eviction", tales);
 }
 
@@ -266,7 +349,8 @@ fn upgrade() -> &'static (Tale, Ending) {
 fn after_an_upgrade_keepers_hand_over_one_at_a_time_and_no_etcd_restarts() {
     let (_, ending) = upgrade();
     assert_eq!(ending.etcd_restarts, 0, "{}", ending.story);
-    let spells: Vec<&Vec<usize>> = ending.hand_overs.iter().filter(|nodes| !nodes.is_empty()).collect();
+    let spells: Vec<&Vec<usize>> =
+        ending.hand_overs.iter().filter(|nodes| !nodes.is_empty()).collect();
     assert_eq!(spells, [&vec![0], &vec![1], &vec![2]], "{}", ending.story);
 }
 
@@ -281,7 +365,11 @@ fn whoever_dies_during_an_upgrade_all_keepers_are_handed_over_one_at_a_time() {
 
 #[test]
 fn two_controllers_hand_over_one_keeper_at_a_time() {
-    let ending = undisturbed(&Tale { after: After::Upgrade, two_controllers: true, ..Tale::of(Setup::of(3, 3)) });
+    let ending = undisturbed(&Tale {
+        after: After::Upgrade,
+        two_controllers: true,
+        ..Tale::of(Setup::of(3, 3))
+    });
     assert_eq!((ending.etcd_restarts, at_once(&ending)), (0, 1), "{:?}", ending.hand_overs);
 }
 
@@ -326,11 +414,24 @@ changes! {
 #[test]
 fn while_etcd_refuses_every_write_the_member_with_another_store_goes_and_an_event_tells_of_it() {
     for is_named in [true, false] {
-        let ending = tell(&Tale { after: After::Corrupt { node: 1, is_named }, ..Tale::of(Setup::of(3, 3)) });
+        let ending = tell(&Tale {
+            after: After::Corrupt { node: 1, is_named },
+            ..Tale::of(Setup::of(3, 3))
+        });
         assert_eq!(wrong(&ending), None, "{}", ending.story);
-        assert_eq!(ending.members.iter().filter(|name| *name == "cp2-2").count(), 1, "{:?}", ending.members);
+        assert_eq!(
+            ending.members.iter().filter(|name| *name == "cp2-2").count(),
+            1,
+            "{:?}",
+            ending.members
+        );
         for reason in ["RemoveCorrupt", "DisarmCorrupt"] {
-            assert_eq!(ending.events.iter().filter(|event| event.starts_with(reason)).count(), 1, "{:?}", ending.events);
+            assert_eq!(
+                ending.events.iter().filter(|event| event.starts_with(reason)).count(),
+                1,
+                "{:?}",
+                ending.events
+            );
         }
         let calls = &ending.calls[&Who::Controller(0)];
         let count = |call: &str| calls.iter().filter(|one| *one == call).count();
@@ -341,11 +442,19 @@ fn while_etcd_refuses_every_write_the_member_with_another_store_goes_and_an_even
 #[test]
 fn at_the_quota_the_databases_get_room_one_after_the_other_and_events_tell_of_it() {
     for two_controllers in [false, true] {
-        let ending = tell(&Tale { after: After::Full, two_controllers, ..Tale::of(Setup::of(3, 3)) });
+        let ending =
+            tell(&Tale { after: After::Full, two_controllers, ..Tale::of(Setup::of(3, 3)) });
         assert_eq!(wrong(&ending), None, "{}", ending.story);
-        let events = |reason: &str| ending.events.iter().filter(|event| event.starts_with(reason)).count();
-        let is_enough = |count: usize, wanted: usize| if two_controllers { count >= wanted } else { count == wanted };
-        assert!(is_enough(events("Defragment"), 3) && is_enough(events("DisarmNoSpace"), 1), "{:?}", ending.events);
+        let events =
+            |reason: &str| ending.events.iter().filter(|event| event.starts_with(reason)).count();
+        let is_enough = |count: usize, wanted: usize| {
+            if two_controllers { count >= wanted } else { count == wanted }
+        };
+        assert!(
+            is_enough(events("Defragment"), 3) && is_enough(events("DisarmNoSpace"), 1),
+            "{:?}",
+            ending.events
+        );
     }
 }
 
@@ -355,9 +464,18 @@ fn a_member_whose_node_has_another_address_stays_the_one_that_it_was() {
         let ending = tell(&Tale { after: After::Moved(node), ..Tale::of(Setup::of(3, 3)) });
         assert_eq!(wrong(&ending), None, "{}", ending.story);
         assert_eq!(ending.members, ["cp1-1", "cp2-1", "cp3-1"], "{}", ending.story);
-        let changes = |call: &&String| call.starts_with("Member") && !call.starts_with("MemberList");
-        assert_eq!(ending.calls[&Who::Controller(0)].iter().filter(changes).collect::<Vec<_>>(), ["MemberUpdate"]);
-        assert_eq!(ending.events.iter().filter(|event| event.starts_with("Readdress")).count(), 1, "{:?}", ending.events);
+        let changes =
+            |call: &&String| call.starts_with("Member") && !call.starts_with("MemberList");
+        assert_eq!(
+            ending.calls[&Who::Controller(0)].iter().filter(changes).collect::<Vec<_>>(),
+            ["MemberUpdate"]
+        );
+        assert_eq!(
+            ending.events.iter().filter(|event| event.starts_with("Readdress")).count(),
+            1,
+            "{:?}",
+            ending.events
+        );
     }
 }
 
@@ -367,7 +485,12 @@ fn a_member_that_was_retired_for_nothing_is_replaced() {
         let ending = tell(&Tale { after: After::Retired(node), ..Tale::of(Setup::of(3, 3)) });
         assert_eq!(wrong(&ending), None, "{}", ending.story);
         let name = format!("cp{}-2", node + 1);
-        assert_eq!(ending.members.iter().filter(|member| **member == name).count(), 1, "{:?}", ending.members);
+        assert_eq!(
+            ending.members.iter().filter(|member| **member == name).count(),
+            1,
+            "{:?}",
+            ending.members
+        );
     }
 }
 
@@ -381,7 +504,10 @@ fn a_cluster_without_boot_begins_once_and_ends_in_the_archives() {
     for size in [1, 3] {
         let ending = undisturbed(&standalone(3, size, After::Deleted));
         let calls = &ending.calls[&Who::Controller(0)];
-        assert!(calls.iter().all(|call| !call.starts_with("Member") || call.starts_with("MemberList")), "{calls:?}");
+        assert!(
+            calls.iter().all(|call| !call.starts_with("Member") || call.starts_with("MemberList")),
+            "{calls:?}"
+        );
     }
 }
 
@@ -402,7 +528,11 @@ fn whoever_dies_a_cluster_without_boot_begins_once() {
 
 #[test]
 fn etcd_members_from_a_backup_stop_nothing_and_say_what_is_there_again() {
-    for after in [After::Restored { earlier_members: false }, After::Restored { earlier_members: true }, After::Blank] {
+    for after in [
+        After::Restored { earlier_members: false },
+        After::Restored { earlier_members: true },
+        After::Blank,
+    ] {
         let ending = undisturbed(&Tale { after, ..Tale::of(Setup::of(3, 3)) });
         assert_eq!(ending.members, ["cp1-1", "cp2-1", "cp3-1"], "{after:?}: {}", ending.story);
         assert_eq!(ending.etcd_restarts, 0, "{after:?}: {}", ending.story);
@@ -418,8 +548,17 @@ fn an_etcd_cluster_that_was_posted_again_has_its_members_whatever_boot_was() {
         (BootHost::Elsewhere, BootIs::Process),
     ] {
         for after in [After::PostedAgain, After::AllPostedAgain] {
-            let ending = undisturbed(&Tale { boot_is, after, ..Tale::of(Setup { boot, ..Setup::of(3, 3) }) });
-            assert_eq!(ending.members, ["cp1-1", "cp2-1", "cp3-1"], "{boot_is:?}, {after:?}: {}", ending.story);
+            let ending = undisturbed(&Tale {
+                boot_is,
+                after,
+                ..Tale::of(Setup { boot, ..Setup::of(3, 3) })
+            });
+            assert_eq!(
+                ending.members,
+                ["cp1-1", "cp2-1", "cp3-1"],
+                "{boot_is:?}, {after:?}: {}",
+                ending.story
+            );
             assert_eq!(ending.etcd_restarts, 0, "{boot_is:?}, {after:?}: {}", ending.story);
         }
     }
@@ -430,7 +569,10 @@ fn a_downgrade_that_is_disturbed_ends_with_members_that_can_read_their_data() {
     // Looked at before and after the conversion, and between two restarts (each 150 s after the one before).
     for at in [3_000, 12_000, 20_000, 30_000, 100_000, 170_000, 300_000] {
         for what in [Meanwhile::Back, Meanwhile::Wipe(1), Meanwhile::Wipe(2)] {
-            let ending = tell(&Tale { after: After::Downgrade(Some((at, what))), ..Tale::of(Setup::of(3, 3)) });
+            let ending = tell(&Tale {
+                after: After::Downgrade(Some((at, what))),
+                ..Tale::of(Setup::of(3, 3))
+            });
             assert_eq!(wrong(&ending), None, "{at} ms, {what:?}: {}", ending.story);
         }
     }
@@ -448,18 +590,36 @@ fn a_backup_lies_on_a_node_before_the_size_is_changed_and_no_lost_member_waits_f
         let at = ending.calls.get(&who)?.iter().position(|one| one == call)?;
         Some(ending.times[&who][at])
     };
-    for (size, after, call) in [(1, After::Scale(3), "MemberAdd"), (3, After::Scale(1), "MemberRemove")] {
+    for (size, after, call) in
+        [(1, After::Scale(3), "MemberAdd"), (3, After::Scale(1), "MemberRemove")]
+    {
         let ending = undisturbed(&Tale { after, ..Tale::of(Setup::of(3, size)) });
         let backup = (0..3).find_map(|node| first(&ending, Who::Agent(node), "?Snapshot"));
         let change = first(&ending, Who::Controller(0), call);
-        assert!(backup.is_some() && backup < change, "{after:?}: {backup:?}, {change:?}: {}", ending.story);
+        assert!(
+            backup.is_some() && backup < change,
+            "{after:?}: {backup:?}, {change:?}: {}",
+            ending.story
+        );
     }
     // Nor does anybody wait for ever.
-    let ending = undisturbed(&Tale { after: After::Scale(3), full_disks: true, ..Tale::of(Setup::of(3, 1)) });
-    assert!((0..3).all(|node| first(&ending, Who::Agent(node), "?Snapshot").is_none()), "{:?}", ending.calls);
+    let ending = undisturbed(&Tale {
+        after: After::Scale(3),
+        full_disks: true,
+        ..Tale::of(Setup::of(3, 1))
+    });
+    assert!(
+        (0..3).all(|node| first(&ending, Who::Agent(node), "?Snapshot").is_none()),
+        "{:?}",
+        ending.calls
+    );
     let ending = tell(&Tale { after: After::Wipe(1), ..Tale::of(Setup::of(3, 3)) });
     assert_eq!(wrong(&ending), None, "{}", ending.story);
-    assert!((0..3).all(|node| first(&ending, Who::Agent(node), "?Snapshot").is_none()), "{:?}", ending.calls);
+    assert!(
+        (0..3).all(|node| first(&ending, Who::Agent(node), "?Snapshot").is_none()),
+        "{:?}",
+        ending.calls
+    );
 }
 
 fn ends_as_wanted_whoever_dies(nodes: usize, size: u32, after: After) {
@@ -467,7 +627,10 @@ fn ends_as_wanted_whoever_dies(nodes: usize, size: u32, after: After) {
     let reference = tell(&base);
     assert_eq!(wrong(&reference), None, "{}", reference.story);
     // A member that dies takes its connections with it; and one that is full takes no write.
-    let dies = matches!(after, After::Gone(_) | After::Wipe(_) | After::Corrupt { .. } | After::Full | After::Moved(_));
+    let dies = matches!(
+        after,
+        After::Gone(_) | After::Wipe(_) | After::Corrupt { .. } | After::Full | After::Moved(_)
+    );
     assert!(dies || reference.failed_writes == 0, "{}", reference.story);
     let mut tales = deaths(&reference, Who::Controller(0), &base);
     tales.extend(deaths(&reference, Who::Agent(2), &base));
@@ -478,7 +641,8 @@ fn ends_as_wanted_whoever_dies(nodes: usize, size: u32, after: After) {
 #[test]
 fn two_controllers_change_the_size_and_replace_members_together() {
     for &(nodes, size, after) in CHANGES {
-        let ending = tell(&Tale { after, two_controllers: true, ..Tale::of(Setup::of(nodes, size)) });
+        let ending =
+            tell(&Tale { after, two_controllers: true, ..Tale::of(Setup::of(nodes, size)) });
         assert_eq!(wrong(&ending), None, "{after:?}: {}", ending.story);
     }
 }

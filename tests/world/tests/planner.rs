@@ -1,12 +1,15 @@
 //! Told stories: what must come out of each is known beforehand.
 
 use etcd_operator_plan::{HoldReason, plan};
-use etcd_operator_world::{AtSignal, BootHost, Edit, Event, Fault, Interrupt, Rest, Run, Setup, Sight, World};
+use etcd_operator_world::{
+    AtSignal, BootHost, Edit, Event, Fault, Interrupt, Rest, Run, Setup, Sight, World,
+};
 
 const PASSES: usize = 6_000;
 
 fn story(world: &World) -> String {
-    let lines: Vec<String> = world.trace.story.iter().map(|(at, what)| format!("{at:>8} {what}")).collect();
+    let lines: Vec<String> =
+        world.trace.story.iter().map(|(at, what)| format!("{at:>8} {what}")).collect();
     lines.join("\n")
 }
 
@@ -32,7 +35,12 @@ fn the_pivot_completes_at_every_size_and_no_write_fails() {
         assert_pivoted(&run, size as usize);
         let trace = &run.world.trace;
         assert_eq!(trace.failed, Vec::<u64>::new(), "size {size}: {}", story(&run.world));
-        assert!(trace.longest_gap <= 500, "size {size}: {} ms\n{}", trace.longest_gap, story(&run.world));
+        assert!(
+            trace.longest_gap <= 500,
+            "size {size}: {} ms\n{}",
+            trace.longest_gap,
+            story(&run.world)
+        );
         assert_eq!(trace.elections, 0, "leadership is moved, never lost\n{}", story(&run.world));
     }
 }
@@ -78,7 +86,8 @@ fn power_cut_of_all_nodes_between_signal_and_removal_comes_back_by_itself() {
 }
 
 #[test]
-fn a_controller_that_dies_after_the_signal_leaves_boot_to_its_kubelet_and_the_next_one_removes_it() {
+fn a_controller_that_dies_after_the_signal_leaves_boot_to_its_kubelet_and_the_next_one_removes_it()
+{
     for size in [1, 3] {
         for what in [AtSignal::Crash, AtSignal::Pause(9_000), AtSignal::Pause(60_000)] {
             let mut run = Run::new(&Setup::of(3, size), plan);
@@ -237,7 +246,11 @@ fn a_node_that_stays_away_and_has_no_successor_is_waited_for() {
     assert_eq!(run.settle(PASSES), Rest::Done, "{}", story(&run.world));
     run.happen(&Event::Fault(Fault::PowerCut(2)));
     let rest = run.settle(PASSES);
-    assert!(matches!(rest, Rest::Hold(HoldReason::MemberDown, _)), "{rest:?}\n{}", story(&run.world));
+    assert!(
+        matches!(rest, Rest::Hold(HoldReason::MemberDown, _)),
+        "{rest:?}\n{}",
+        story(&run.world)
+    );
     run.happen(&Event::Fault(Fault::PowerOn(2)));
     assert_eq!(run.settle(PASSES), Rest::Done, "{}", story(&run.world));
     assert_eq!(run.took("RemoveMember"), 0, "{}", story(&run.world));

@@ -12,8 +12,15 @@ use proptest::test_runner::TestCaseError;
 const PASSES: usize = 6_000;
 
 fn story(world: &World) -> String {
-    let lines: Vec<String> = world.trace.story.iter().map(|(at, what)| format!("{at:>8} {what}")).collect();
-    format!("{}\n{:?}\nconfig {:#?}\nfailed {:?}", lines.join("\n"), world.api, world.raft.config, world.trace.failed)
+    let lines: Vec<String> =
+        world.trace.story.iter().map(|(at, what)| format!("{at:>8} {what}")).collect();
+    format!(
+        "{}\n{:?}\nconfig {:#?}\nfailed {:?}",
+        lines.join("\n"),
+        world.api,
+        world.raft.config,
+        world.trace.failed
+    )
 }
 
 fn fail(what: impl std::fmt::Display, world: &World) -> TestCaseError {
@@ -72,7 +79,10 @@ impl Reached {
             self.held.get()
         );
         for (what, count) in must {
-            assert!(self.cases.get() < 100 || count.get() > 0, "{name}: no history reached: {what}");
+            assert!(
+                self.cases.get() < 100 || count.get() > 0,
+                "{name}: no history reached: {what}"
+            );
         }
     }
 }
@@ -122,9 +132,15 @@ fn no_write_fails_and_no_leader_is_lost_where_nothing_dies() {
         if trace.failed.is_empty() && trace.elections == 0 {
             Ok(())
         } else {
-            Err(fail(format!("{} writes failed, {} elections", trace.failed.len(), trace.elections), &run.world))
+            Err(fail(
+                format!("{} writes failed, {} elections", trace.failed.len(), trace.elections),
+                &run.world,
+            ))
         }
     });
     outcome.unwrap_or_else(|e| panic!("{e}"));
-    reached.tell("only confusion", &[("removal", &reached.removed), ("abort", &reached.aborted), ("hold", &reached.held)]);
+    reached.tell(
+        "only confusion",
+        &[("removal", &reached.removed), ("abort", &reached.aborted), ("hold", &reached.held)],
+    );
 }

@@ -2,7 +2,12 @@ use super::*;
 use crate::boot::tests::place;
 
 fn order(ask: &str) -> BootDrain {
-    BootDrain { id: "d1".into(), member_id: "00ab".into(), cluster_id: "00cd".into(), ask: vec![ask.into()] }
+    BootDrain {
+        id: "d1".into(),
+        member_id: "00ab".into(),
+        cluster_id: "00cd".into(),
+        ask: vec![ask.into()],
+    }
 }
 
 fn endpoint() -> SocketAddr {
@@ -16,7 +21,12 @@ fn boot_pod(place: &Place) {
 
 fn written(place: &Place, step: BootDrainStep) {
     std::fs::create_dir_all(&place.dir).unwrap();
-    let journal = Journal { drain: order("https://127.0.0.1:1"), endpoint: endpoint(), step, message: String::new() };
+    let journal = Journal {
+        drain: order("https://127.0.0.1:1"),
+        endpoint: endpoint(),
+        step,
+        message: String::new(),
+    };
     files::write_json(&journal_file(&place.dir), &journal, files::SECRET).unwrap();
 }
 
@@ -60,5 +70,8 @@ async fn a_restarted_agent_that_cannot_ask_leaves_boot_to_the_kubelet() {
     // No certificate: nobody can be asked.
     run(place.clone(), order("https://127.0.0.1:1"), endpoint()).await.unwrap();
     assert_eq!(journal(&place).unwrap().unwrap().step, BootDrainStep::StartedAgain);
-    assert!(place.static_pods.join("boot.yaml").exists(), "nothing is touched without the others' word");
+    assert!(
+        place.static_pods.join("boot.yaml").exists(),
+        "nothing is touched without the others' word"
+    );
 }

@@ -36,7 +36,8 @@ fn boots_manifest_is_found_among_others() {
     fs::write(dir.path().join("a-kube-apiserver.yaml"), API_SERVER).unwrap();
     fs::write(dir.path().join("b-torn.yaml"), "kind: Pod\nspec: [").unwrap();
     fs::write(dir.path().join(".hidden.yaml"), BOOT).unwrap();
-    let ours = BOOT.replace("metadata: {", &format!("metadata: {{labels: {{{CLUSTER}: kube-etcd}}, "));
+    let ours =
+        BOOT.replace("metadata: {", &format!("metadata: {{labels: {{{CLUSTER}: kube-etcd}}, "));
     fs::write(dir.path().join("c-ours.yaml"), ours).unwrap();
     assert_eq!(pod(dir.path(), endpoint()).unwrap(), None);
     fs::write(dir.path().join("d-boot.yaml"), BOOT).unwrap();
@@ -44,15 +45,30 @@ fn boots_manifest_is_found_among_others() {
     assert_eq!(found.manifest, dir.path().join("d-boot.yaml"));
     assert_eq!(found.data, DataPlace::Node("/var/lib/boot-etcd/boot".into()));
     assert_eq!((found.max_learners, found.ends_for_good), (1, None));
-    fs::write(dir.path().join("d-boot.yaml"), BOOT.replace("  hostNetwork: true", "  restartPolicy: Never")).unwrap();
+    fs::write(
+        dir.path().join("d-boot.yaml"),
+        BOOT.replace("  hostNetwork: true", "  restartPolicy: Never"),
+    )
+    .unwrap();
     let why = pod(dir.path(), endpoint()).unwrap().unwrap().ends_for_good.unwrap();
     assert!(why.contains("restartPolicy Never; remove that field"), "{why}");
     let passing = BOOT
         .replace("  hostNetwork: true", "  restartPolicy: Never")
         .replace("hostPath: {path: /var/lib/boot-etcd}", "emptyDir: {}");
     fs::write(dir.path().join("d-boot.yaml"), passing).unwrap();
-    assert!(pod(dir.path(), endpoint()).unwrap().unwrap().ends_for_good.unwrap().contains("DO NOT EDIT"));
-    fs::write(dir.path().join("d-boot.yaml"), BOOT.replace("--name=boot,", "--name=boot, --max-learners=5,")).unwrap();
+    assert!(
+        pod(dir.path(), endpoint())
+            .unwrap()
+            .unwrap()
+            .ends_for_good
+            .unwrap()
+            .contains("DO NOT EDIT")
+    );
+    fs::write(
+        dir.path().join("d-boot.yaml"),
+        BOOT.replace("--name=boot,", "--name=boot, --max-learners=5,"),
+    )
+    .unwrap();
     assert_eq!(pod(dir.path(), endpoint()).unwrap().unwrap().max_learners, 5);
     assert_eq!(pod(dir.path(), "192.0.2.10:2379".parse().unwrap()).unwrap(), None);
     assert_eq!(pod(&dir.path().join("missing"), endpoint()).unwrap(), None);
@@ -61,13 +77,20 @@ fn boots_manifest_is_found_among_others() {
 #[test]
 fn an_api_servers_list_is_read_from_its_arguments() {
     let proc = tempfile::tempdir().unwrap();
-    for (pid, line) in
-        [("7", "/usr/bin/kube-apiserver\0--etcd-servers=https://192.0.2.10:12379,https://192.0.2.11:2379/\0"), ("8", "etcd\0")]
-    {
+    for (pid, line) in [
+        (
+            "7",
+            "/usr/bin/kube-apiserver\0--etcd-servers=https://192.0.2.10:12379,https://192.0.2.11:2379/\0",
+        ),
+        ("8", "etcd\0"),
+    ] {
         fs::create_dir(proc.path().join(pid)).unwrap();
         fs::write(proc.path().join(pid).join("cmdline"), line).unwrap();
     }
-    assert_eq!(super::api_servers(proc.path()), [["https://192.0.2.10:12379", "https://192.0.2.11:2379"]]);
+    assert_eq!(
+        super::api_servers(proc.path()),
+        [["https://192.0.2.10:12379", "https://192.0.2.11:2379"]]
+    );
 }
 
 #[test]
@@ -84,13 +107,19 @@ fn a_shells_command_and_environment_are_understood_too() {
         );
     fs::write(dir.path().join("boot.yaml"), &shell).unwrap();
     let found = pod(dir.path(), endpoint()).unwrap().unwrap();
-    assert!(found.data == DataPlace::Container && found.ends_for_good.is_some_and(|why| why.contains("DO NOT EDIT")));
+    assert!(
+        found.data == DataPlace::Container
+            && found.ends_for_good.is_some_and(|why| why.contains("DO NOT EDIT"))
+    );
     let environment = BOOT.replace("\"--listen-client-urls=https://192.0.2.10:12379,https://127.0.0.1:12379\"", "-v").replace(
         "args: [\"--data-dir\", /data/boot]",
         "env: [{name: ETCD_LISTEN_CLIENT_URLS, value: \"https://0.0.0.0:12379\"}, {name: ETCD_DATA_DIR, value: /data}]",
     );
     fs::write(dir.path().join("boot.yaml"), &environment).unwrap();
-    assert_eq!(pod(dir.path(), endpoint()).unwrap().unwrap().data, DataPlace::Node("/var/lib/boot-etcd".into()));
+    assert_eq!(
+        pod(dir.path(), endpoint()).unwrap().unwrap().data,
+        DataPlace::Node("/var/lib/boot-etcd".into())
+    );
 }
 
 #[test]
@@ -108,7 +137,11 @@ fn an_address_of_another_machine_does_not_match() {
 fn process(proc: &Path, pid: i32, parent: i32, words: &[&str]) {
     let dir = proc.join(pid.to_string());
     fs::create_dir_all(&dir).unwrap();
-    fs::write(dir.join("cmdline"), words.iter().map(|word| format!("{word}\0")).collect::<String>()).unwrap();
+    fs::write(
+        dir.join("cmdline"),
+        words.iter().map(|word| format!("{word}\0")).collect::<String>(),
+    )
+    .unwrap();
     fs::write(dir.join("stat"), format!("{pid} (a (b) c) S {parent} 1 1 0 -1")).unwrap();
 }
 

@@ -44,7 +44,11 @@ fn healthy() -> Value {
 fn member(n: u32, signed_ms: u64, status: Value) -> Value {
     let (cert, _) = etcd_operator_pki::Ca::generate("etcd", signed_ms).unwrap();
     let (ca, key) = etcd_operator_pki::Ca::generate("etcd", signed_ms).unwrap();
-    let leaf = etcd_operator_pki::Ca::from_pem("etcd-ca", &ca, &key).unwrap().client("etcd", signed_ms).unwrap().0;
+    let leaf = etcd_operator_pki::Ca::from_pem("etcd-ca", &ca, &key)
+        .unwrap()
+        .client("etcd", signed_ms)
+        .unwrap()
+        .0;
     json!({"apiVersion": "etcd.database.coreos.com/v1beta2", "kind": "EtcdMember", "metadata": {"name": format!("kube-etcd-cp{n}")},
            "spec": {"clusterName": "kube-etcd", "nodeName": format!("cp{n}"), "role": "Member", "certificates": {"ca": cert, "client": leaf}},
            "status": status})
@@ -66,8 +70,14 @@ fn verified() -> Value {
 fn overview(status: Value, members: Vec<Value>, backups: Vec<Value>, led: Led) -> Overview {
     Read {
         cluster: serde_json::from_value(cluster(status)).unwrap(),
-        members: members.into_iter().map(|member| serde_json::from_value(member).unwrap()).collect(),
-        backups: backups.into_iter().map(|backup| serde_json::from_value(backup).unwrap()).collect(),
+        members: members
+            .into_iter()
+            .map(|member| serde_json::from_value(member).unwrap())
+            .collect(),
+        backups: backups
+            .into_iter()
+            .map(|backup| serde_json::from_value(backup).unwrap())
+            .collect(),
         led,
         lags: BTreeMap::new(),
         now_ms: NOW,
@@ -91,7 +101,12 @@ fn assert_screen(seen: &Overview, verdict: Verdict, wanted: &str) {
 
 #[test]
 fn a_healthy_cluster_fits_on_one_small_screen() {
-    let seen = overview(healthy(), vec![member(1, NOW, json!(null))], vec![backup("nightly", verified())], Led::Yes);
+    let seen = overview(
+        healthy(),
+        vec![member(1, NOW, json!(null))],
+        vec![backup("nightly", verified())],
+        Led::Yes,
+    );
     let wanted = "\
 kube-system/kube-etcd: Healthy
 
@@ -109,7 +124,8 @@ Next certificate expiry: 365d (client certificate of cp1)
     // Where the controller could be asked.
     let lags = BTreeMap::from([("cp1".to_owned(), 0), ("cp3".to_owned(), 4_711)]);
     let table = members(&seen.members, &lags, NOW);
-    let behind: Vec<&str> = table.lines().filter_map(|line| line.get(47..53)).map(str::trim).collect();
+    let behind: Vec<&str> =
+        table.lines().filter_map(|line| line.get(47..53)).map(str::trim).collect();
     assert_eq!(behind, ["BEHIND", "0", "-", "4711"], "{table}");
 }
 
@@ -126,7 +142,8 @@ fn a_held_cluster_says_why_and_what_to_do_first() {
         "apiServers": [{"etcdServers": ["https://10.0.0.1:2379", "https://10.0.0.2:2379"]}]});
     let failed = json!({"succeeded": false, "reason": "NoRoom", "message": "cp1: NoRoom: 2 GiB are missing"});
     let members = vec![member(1, NOW - YEAR_MS + 20 * 24 * 3_600_000, problem)];
-    let seen = overview(changed(healthy(), held), members, vec![backup("nightly", failed)], Led::Yes);
+    let seen =
+        overview(changed(healthy(), held), members, vec![backup("nightly", failed)], Led::Yes);
     let wanted = "\
 kube-system/kube-etcd: UNHEALTHY
   ToleranceTooLow: restarting a member would leave no quorum: scale to 3, or annotate it
@@ -156,8 +173,7 @@ Warnings:
 fn a_lost_member_stands_in_the_table_with_what_its_keeper_says() {
     let mut status = healthy();
     let why = "does not answer; its keeper: DataLost: the data directory is empty, and this member has run here";
-    let lost =
-        json!({"healthy": false, "version": "", "dbSizeMiB": null, "message": why, "lastTransitionTime": "2025-12-31T23:59:00Z"});
+    let lost = json!({"healthy": false, "version": "", "dbSizeMiB": null, "message": why, "lastTransitionTime": "2025-12-31T23:59:00Z"});
     status["memberStates"][0] = changed(status["memberStates"][0].clone(), lost);
     let step = "removing the member on cp1: its data is gone";
     let degraded = json!({"size": 2, "message": step, "conditions": [
@@ -166,7 +182,12 @@ fn a_lost_member_stands_in_the_table_with_what_its_keeper_says() {
         condition("Progressing", "True", "StepUnderWay", step),
         condition("Ready", "False", "NotYet", step),
     ]});
-    let seen = overview(changed(status, degraded), Vec::new(), vec![backup("nightly", verified())], Led::Yes);
+    let seen = overview(
+        changed(status, degraded),
+        Vec::new(),
+        vec![backup("nightly", verified())],
+        Led::Yes,
+    );
     let wanted = "\
 kube-system/kube-etcd: UNHEALTHY
   MembersUnready: cp1-1 does not answer
@@ -204,7 +225,12 @@ fn a_pivot_under_way_shows_its_phase_and_is_no_fault() {
     ]});
     // The temporary API server lists boot alone.
     let of_boot = json!({"apiServers": [{"etcdServers": ["https://10.0.0.9:12379"]}]});
-    let seen = overview(changed(status, joining), vec![member(1, NOW, of_boot)], vec![backup("nightly", verified())], Led::Yes);
+    let seen = overview(
+        changed(status, joining),
+        vec![member(1, NOW, of_boot)],
+        vec![backup("nightly", verified())],
+        Led::Yes,
+    );
     let wanted = "\
 kube-system/kube-etcd: Progressing
   LearnerCatchesUp: a learner is receiving the data: cp1, about 400 entries behind
@@ -224,7 +250,8 @@ Next certificate expiry: 365d (client certificate of cp1)
 
 #[test]
 fn what_nobody_keeps_true_any_more_is_not_well_whatever_it_says() {
-    let seen = overview(healthy(), Vec::new(), Vec::new(), Led::No { since_ms: Some(NOW - 300_000) });
+    let seen =
+        overview(healthy(), Vec::new(), Vec::new(), Led::No { since_ms: Some(NOW - 300_000) });
     let text = screen(&seen, NOW);
     assert_eq!((seen.verdict, seen.reason.as_str()), (Verdict::Unwell, "EtcdOperatorNotLed"));
     assert!(text.contains("no controller has renewed its Lease for 5m,"), "{text}");
@@ -250,11 +277,23 @@ Warnings:
 fn the_verdict_follows_the_worst_that_the_status_says() {
     let ready = |status: &str| condition("Ready", status, "x", "");
     for (what, changes, wanted) in [
-        ("a spec that was changed and not looked at", json!({"observedGeneration": 1}), Verdict::UnderWay),
-        ("a hold beats an older generation", json!({"observedGeneration": 1, "reason": "MemberDown"}), Verdict::Unwell),
+        (
+            "a spec that was changed and not looked at",
+            json!({"observedGeneration": 1}),
+            Verdict::UnderWay,
+        ),
+        (
+            "a hold beats an older generation",
+            json!({"observedGeneration": 1, "reason": "MemberDown"}),
+            Verdict::Unwell,
+        ),
         ("paused", json!({"reason": "Unpause", "conditions": [ready("False")]}), Verdict::UnderWay),
         ("another namespace", json!({"reason": "WrongNamespace"}), Verdict::Unwell),
-        ("no quorum", json!({"conditions": [condition("Available", "False", "NoQuorum", ""), ready("False")]}), Verdict::Unwell),
+        (
+            "no quorum",
+            json!({"conditions": [condition("Available", "False", "NoQuorum", ""), ready("False")]}),
+            Verdict::Unwell,
+        ),
         (
             "nobody could ask",
             json!({"conditions": [condition("Available", "Unknown", "x", ""), ready("False")]}),
@@ -266,13 +305,22 @@ fn the_verdict_follows_the_worst_that_the_status_says() {
             Verdict::UnderWay,
         ),
     ] {
-        assert_eq!(overview(changed(healthy(), changes), Vec::new(), Vec::new(), Led::Yes).verdict, wanted, "{what}");
+        assert_eq!(
+            overview(changed(healthy(), changes), Vec::new(), Vec::new(), Led::Yes).verdict,
+            wanted,
+            "{what}"
+        );
     }
 }
 
 #[test]
 fn programs_find_what_they_rely_on() {
-    let seen = overview(healthy(), vec![member(1, NOW, json!(null))], vec![backup("nightly", verified())], Led::Yes);
+    let seen = overview(
+        healthy(),
+        vec![member(1, NOW, json!(null))],
+        vec![backup("nightly", verified())],
+        Led::Yes,
+    );
     let json = serde_json::to_value(&seen).unwrap();
     let fields: Vec<&str> = json.as_object().unwrap().keys().map(String::as_str).collect();
     let wanted = [
@@ -297,5 +345,8 @@ fn programs_find_what_they_rely_on() {
     ];
     assert_eq!(fields, wanted);
     assert_eq!((&json["verdict"], &json["members"][1]["leader"]), (&json!("Well"), &json!(true)));
-    assert_eq!((&json["backup"]["copies"][0]["node"], &json["certificates"][0]["usage"]), (&json!("cp1"), &json!("client")));
+    assert_eq!(
+        (&json["backup"]["copies"][0]["node"], &json["certificates"][0]["usage"]),
+        (&json!("cp1"), &json!("client"))
+    );
 }

@@ -23,7 +23,12 @@ fn an_order_is_carried_out_once() {
         (None, None, None, Action::Nothing),
         (order(false), None, None, Action::Drain { id: id() }),
         // Of an earlier order.
-        (order(false), answer("drain-0-1", CommandStep::Signalled), seconds(60), Action::Drain { id: id() }),
+        (
+            order(false),
+            answer("drain-0-1", CommandStep::Signalled),
+            seconds(60),
+            Action::Drain { id: id() },
+        ),
         (order(false), answer(ID, CommandStep::Signalled), None, Action::Nothing),
         (order(false), answer(ID, CommandStep::Signalled), seconds(9), Action::Nothing),
         (order(false), answer(ID, CommandStep::Signalled), seconds(10), Action::Start { id: id() }),
@@ -33,7 +38,12 @@ fn an_order_is_carried_out_once() {
         (order(false), answer(ID, CommandStep::Failed), None, Action::Nothing),
         // Given while nobody was there.
         (order(true), None, None, Action::SayReady { id: id() }),
-        (order(true), answer("drain-0-1", CommandStep::Failed), None, Action::SayReady { id: id() }),
+        (
+            order(true),
+            answer("drain-0-1", CommandStep::Failed),
+            None,
+            Action::SayReady { id: id() },
+        ),
         (order(true), answer(ID, CommandStep::Ready), None, Action::Nothing),
     ] {
         let seen = Seen { order, answer, signalled_for, ..Seen::default() };
@@ -93,7 +103,12 @@ fn a_boot_that_is_out_is_killed_whatever_was_said_before() {
         (None, answer(ID, CommandStep::Signalled), None, kill(ID)),
         (None, None, None, kill("")),
         (order(false), answer(ID, CommandStep::Gone), None, Action::Nothing),
-        (order(false), answer(ID, CommandStep::Signalled), Some(Duration::from_millis(900)), Action::Nothing),
+        (
+            order(false),
+            answer(ID, CommandStep::Signalled),
+            Some(Duration::from_millis(900)),
+            Action::Nothing,
+        ),
         (order(false), answer(ID, CommandStep::Signalled), seconds(1), kill(ID)),
     ] {
         let seen = Seen { boot: Listed::No, order, answer, kill_failed_for, ..Seen::default() };
@@ -132,7 +147,9 @@ fn what_cannot_be_run_is_bad_usage() {
         ("boot.sh drain".into(), "specify an executable file"),
     ] {
         match Program::at(&path) {
-            Err(PivotError::Usage(text)) => assert!(text.contains(words) && text.contains("--boot-command"), "{text}"),
+            Err(PivotError::Usage(text)) => {
+                assert!(text.contains(words) && text.contains("--boot-command"), "{text}")
+            }
             Err(other) => panic!("{other}"),
             Ok(_) => panic!("{} is taken", path.display()),
         }
@@ -145,7 +162,11 @@ fn what_cannot_be_run_is_bad_usage() {
 async fn the_program_gets_the_verb_and_nothing_else_and_its_failure_is_told() {
     let dir = tempfile::tempdir().unwrap();
     let (file, said) = (dir.path().join("boot.sh"), dir.path().join("said"));
-    std::fs::write(&file, format!("#!/bin/sh\necho \"$#:$1\" >>{}\ntest \"$1\" != kill\n", said.display())).unwrap();
+    std::fs::write(
+        &file,
+        format!("#!/bin/sh\necho \"$#:$1\" >>{}\ntest \"$1\" != kill\n", said.display()),
+    )
+    .unwrap();
     set_mode(&file);
     let program = Program::at(&file).unwrap();
     assert_eq!(program.call(Verb::Drain).await, Ok(()));

@@ -39,12 +39,15 @@ impl Etcd {
             Proposal::Call { transaction, call: Call::Bare, .. }
                 if !self.is_full || self.transactions[transaction].kind == Kind::Delete =>
             {
-                self.write(transaction).map_or(Outcome::Found(Stored::default()), Outcome::Succeeded)
+                self.write(transaction)
+                    .map_or(Outcome::Found(Stored::default()), Outcome::Succeeded)
             }
             Proposal::Call { call: Call::Bare, .. } => Outcome::NoSpace,
             _ if self.is_full => Outcome::NoSpace,
             Proposal::Claim { relay, slot } => self.swap(relay, slot, None),
-            Proposal::Call { relay, call: Call::Settle(slot, id), .. } => self.swap(relay, slot, Some(Receipt::Void(id))),
+            Proposal::Call { relay, call: Call::Settle(slot, id), .. } => {
+                self.swap(relay, slot, Some(Receipt::Void(id)))
+            }
             Proposal::Call { relay, transaction, call: Call::Attempt(slot, id) } => {
                 let is_guarded = self.slots[relay].revision == slot.revision;
                 let Some(revision) = is_guarded.then(|| self.write(transaction)).flatten() else {
@@ -80,6 +83,7 @@ impl Etcd {
     /// An administrator overwrites or deletes a slot.
     pub(super) fn tamper(&mut self, relay: usize, deletes: bool) {
         self.revision += 1;
-        self.slots[relay] = Stored { revision: if deletes { 0 } else { self.revision }, receipt: None };
+        self.slots[relay] =
+            Stored { revision: if deletes { 0 } else { self.revision }, receipt: None };
     }
 }

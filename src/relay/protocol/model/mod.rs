@@ -14,11 +14,16 @@ where
     M::Action: Clone + PartialEq,
 {
     let properties = model.properties().into_iter();
-    let (always, sometimes): (Vec<_>, Vec<_>) = properties.partition(|property| property.expectation == Expectation::Always);
+    let (always, sometimes): (Vec<_>, Vec<_>) =
+        properties.partition(|property| property.expectation == Expectation::Always);
     let checker = model.checker().finish_when(HasDiscoveries::AnyFailures).spawn_bfs().join();
     println!("{} states", checker.unique_state_count());
     let found = checker.discoveries();
-    let violated: Vec<_> = always.iter().map(|property| property.name).filter(|name| found.contains_key(name)).collect();
+    let violated: Vec<_> = always
+        .iter()
+        .map(|property| property.name)
+        .filter(|name| found.contains_key(name))
+        .collect();
     for example in sometimes.iter().filter(|_| violated.is_empty()) {
         assert!(found.contains_key(example.name), "the model never reaches: {}", example.name);
     }

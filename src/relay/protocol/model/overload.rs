@@ -63,15 +63,18 @@ impl Overload {
     /// The worst case: a settle always overtakes its attempt, and an answer takes the longest.
     fn write(&self, state: &mut State) {
         let (waited, call) = (state.tick - state.sent, state.write.call());
-        let is_fixed = self.0 == Some(Mutant::FixedWriteTimeout) && matches!(call, Call::Attempt(..));
-        let timeout = if is_fixed { Duration::from_secs(1) } else { state.write.timeout().unwrap() };
+        let is_fixed =
+            self.0 == Some(Mutant::FixedWriteTimeout) && matches!(call, Call::Attempt(..));
+        let timeout =
+            if is_fixed { Duration::from_secs(1) } else { state.write.timeout().unwrap() };
         let outcome = match () {
             () if waited >= state.latency + JITTER => Outcome::Succeeded(state.tick.into()),
             () if TICK * waited >= timeout => Outcome::Unknown,
             () => return,
         };
         state.has_succeeded = matches!(state.write.on(outcome).reply, Some(Reply::Succeeded(_)));
-        state.attempts += u32::from(!state.has_succeeded && matches!(state.write.call(), Call::Attempt(..)));
+        state.attempts +=
+            u32::from(!state.has_succeeded && matches!(state.write.call(), Call::Attempt(..)));
         state.sent = state.tick;
     }
 }
@@ -88,8 +91,17 @@ impl Model for Overload {
         }
         let write = Write::guarded(Kind::Put, Slot { index: 0, revision: 1 }, AttemptId(0));
         let probes = Default::default();
-        let state =
-            State { latency: 0, tick: 0, router, has_moved: false, probes, write, sent: 0, attempts: 1, has_succeeded: false };
+        let state = State {
+            latency: 0,
+            tick: 0,
+            router,
+            has_moved: false,
+            probes,
+            write,
+            sent: 0,
+            attempts: 1,
+            has_succeeded: false,
+        };
         LATENCIES.map(|latency| State { latency, ..state.clone() }).into()
     }
 
@@ -112,7 +124,9 @@ impl Model for Overload {
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
             Property::always(HOME_STAYS, |_, state: &State| !state.has_moved),
-            Property::always(FEW_ATTEMPTS, |_, state: &State| state.attempts <= 2 && (state.has_succeeded || state.tick < TICKS)),
+            Property::always(FEW_ATTEMPTS, |_, state: &State| {
+                state.attempts <= 2 && (state.has_succeeded || state.tick < TICKS)
+            }),
             Property::sometimes("an attempt is voided", |_, state: &State| state.attempts == 2),
         ]
     }

@@ -8,7 +8,8 @@ use crate::protocol::slots::{Slot, Slots};
 use crate::protocol::write::{AttemptId, Call, Kind, Next, Outcome, Receipt, Reply, Stored, Write};
 
 const AT_MOST_ONCE: &str = "a write is applied at most once, and a success has its revision";
-const FAILURE_IS_FINAL: &str = "a failed comparison is the client's own, and a failed write is never applied";
+const FAILURE_IS_FINAL: &str =
+    "a failed comparison is the client's own, and a failed write is never applied";
 const NO_NEEDLESS_ERROR: &str = "with a receipt, only a deadline, an alarm or tampering leaves a write unknown or starts it over";
 
 /// Client writes in one history.
@@ -95,8 +96,14 @@ impl State {
     /// The call that a relay sends next.
     fn proposal(&self, relay: usize) -> Option<Proposal> {
         match &self.relays[relay].write {
-            Some((transaction, write)) => Some(Proposal::Call { relay, transaction: *transaction, call: write.call() }),
-            None => self.relays[relay].slots.claim().first().map(|slot| Proposal::Claim { relay, slot: *slot }),
+            Some((transaction, write)) => {
+                Some(Proposal::Call { relay, transaction: *transaction, call: write.call() })
+            }
+            None => self.relays[relay]
+                .slots
+                .claim()
+                .first()
+                .map(|slot| Proposal::Claim { relay, slot: *slot }),
         }
     }
 
@@ -124,13 +131,19 @@ impl Writes {
         }
         state.relays[relay].write = Some((number, write));
         state.clients.push(Client { reply: None, has_expired: false, was_bare: false });
-        state.etcd.transactions.push(Transaction { kind, compares, applied: Vec::new(), was_outdated: false });
+        state.etcd.transactions.push(Transaction {
+            kind,
+            compares,
+            applied: Vec::new(),
+            was_outdated: false,
+        });
         Some(())
     }
 
     fn send(&self, state: &mut State, relay: usize, fate: Fate) -> Option<()> {
         let proposal = state.proposal(relay)?;
-        let message = matches!(fate, Fate::Answered | Fate::AnswerLost | Fate::FillsDatabase).then(|| state.etcd.apply(proposal));
+        let message = matches!(fate, Fate::Answered | Fate::AnswerLost | Fate::FillsDatabase)
+            .then(|| state.etcd.apply(proposal));
         let outcome = match fate {
             Fate::Answered => message?,
             Fate::Refused => Outcome::NotApplied,
@@ -152,8 +165,12 @@ impl Writes {
             }
         };
         match (proposal, outcome) {
-            (Proposal::Claim { slot, .. }, Outcome::Succeeded(revision)) => state.relays[relay].slots.claimed(&[slot], revision),
-            (Proposal::Claim { slot, .. }, Outcome::Found(Stored { revision, .. })) if self.is(Mutant::SlotsNotClaimed) => {
+            (Proposal::Claim { slot, .. }, Outcome::Succeeded(revision)) => {
+                state.relays[relay].slots.claimed(&[slot], revision)
+            }
+            (Proposal::Claim { slot, .. }, Outcome::Found(Stored { revision, .. }))
+                if self.is(Mutant::SlotsNotClaimed) =>
+            {
                 state.relays[relay].slots.claimed(&[slot], revision);
             }
             (Proposal::Claim { slot, .. }, Outcome::Found(Stored { revision, .. })) => {
@@ -163,7 +180,10 @@ impl Writes {
             (Proposal::Call { call, transaction, .. }, _) => {
                 let outcome = self.mutated(state, transaction, call, outcome);
                 deliver(state, relay, outcome)?;
-                if self.is(Mutant::StaleMessage) && fate == Fate::AnswerLost && matches!(call, Call::Attempt(..)) {
+                if self.is(Mutant::StaleMessage)
+                    && fate == Fate::AnswerLost
+                    && matches!(call, Call::Attempt(..))
+                {
                     deliver(state, relay, message?)?;
                 }
             }
@@ -175,9 +195,13 @@ impl Writes {
         let object = state.etcd.object;
         let has_same_bytes = object != 0 && object != state.etcd.transactions[transaction].compares;
         match (self.mutant, call, outcome) {
-            (Some(Mutant::ByteComparison), _, Outcome::Unknown) if has_same_bytes => Outcome::Succeeded(object),
+            (Some(Mutant::ByteComparison), _, Outcome::Unknown) if has_same_bytes => {
+                Outcome::Succeeded(object)
+            }
             (Some(Mutant::BlindReplay), _, Outcome::Unknown) => Outcome::NotApplied,
-            (Some(Mutant::NewTermMeansNotApplied), Call::Attempt(..), Outcome::Unknown) => Outcome::NotApplied,
+            (Some(Mutant::NewTermMeansNotApplied), Call::Attempt(..), Outcome::Unknown) => {
+                Outcome::NotApplied
+            }
             (Some(Mutant::GuardFailurePassedOn), Call::Attempt(slot, _), Outcome::Found(_)) => {
                 Outcome::Found(Stored { revision: slot.revision, receipt: None })
             }
@@ -188,8 +212,10 @@ impl Writes {
     fn expire(&self, state: &mut State, relay: usize) -> Option<()> {
         let relay = &mut state.relays[relay];
         let (number, write) = relay.write.as_mut()?;
-        state.clients[*number] = Client { reply: Some(write.expire()?), has_expired: true, ..state.clients[*number] };
-        if let (true, Call::Settle(slot, _)) = (self.is(Mutant::SlotReusedUnsettled), write.call()) {
+        state.clients[*number] =
+            Client { reply: Some(write.expire()?), has_expired: true, ..state.clients[*number] };
+        if let (true, Call::Settle(slot, _)) = (self.is(Mutant::SlotReusedUnsettled), write.call())
+        {
             relay.slots.release(slot);
             relay.write = None;
         }
@@ -203,16 +229,22 @@ fn deliver(state: &mut State, relay: usize, outcome: Outcome) -> Option<()> {
     let (call, step) = (write.call(), write.on(outcome));
     state.clients[*number].was_bare |= call == Call::Bare;
     if step.reply == Some(Reply::Unavailable) && matches!(outcome, Outcome::Found(_)) {
-        let is_done = matches!(stored.receipt, Some(Receipt::Done(id)) if id.0 >> 64 == *number as u128);
+        let is_done =
+            matches!(stored.receipt, Some(Receipt::Done(id)) if id.0 >> 64 == *number as u128);
         assert!(!is_done, "unavailable, although the receipt was read");
     }
     let is_success = matches!(step.reply, Some(Reply::Succeeded(_)));
-    if matches!(call, Call::Settle(..)) && (is_success || matches!(write.call(), Call::Attempt(..))) {
+    if matches!(call, Call::Settle(..)) && (is_success || matches!(write.call(), Call::Attempt(..)))
+    {
         state.settled_as_done = Some(is_success);
     }
     state.deleted_while_full |= is_success && call == Call::Bare && state.etcd.is_full;
     if step.reply.is_some() {
-        assert_eq!(std::mem::replace(&mut state.clients[*number].reply, step.reply), None, "a second reply");
+        assert_eq!(
+            std::mem::replace(&mut state.clients[*number].reply, step.reply),
+            None,
+            "a second reply"
+        );
     }
     if let Next::Finished(slot) = step.next {
         slot.into_iter().for_each(|slot| relay.slots.release(slot));
@@ -249,21 +281,30 @@ impl Model for Writes {
         for relay in 0..RELAYS {
             actions.push(Action::Send { relay, fate: Fate::Answered });
             // The relays are alike, so the first write may as well go to the first.
-            if state.clients.len() < WRITES && state.relays[relay].write.is_none() && (relay == 0 || !state.clients.is_empty()) {
+            if state.clients.len() < WRITES
+                && state.relays[relay].write.is_none()
+                && (relay == 0 || !state.clients.is_empty())
+            {
                 let compares = state.etcd.object;
                 actions.push(Action::Begin { relay, kind: Kind::Put, compares });
                 if compares != 0 {
-                    actions.extend([(Kind::Put, 0), (Kind::Delete, compares)].map(|(kind, compares)| Action::Begin {
-                        relay,
-                        kind,
-                        compares,
-                    }));
+                    actions.extend(
+                        [(Kind::Put, 0), (Kind::Delete, compares)]
+                            .map(|(kind, compares)| Action::Begin { relay, kind, compares }),
+                    );
                 }
             }
             if state.faults < self.faults {
                 actions.extend(
-                    [Fate::Refused, Fate::AnswerLost, Fate::Delayed, Fate::FillsDatabase, Fate::TooLarge, Fate::Rejected]
-                        .map(|fate| Action::Send { relay, fate }),
+                    [
+                        Fate::Refused,
+                        Fate::AnswerLost,
+                        Fate::Delayed,
+                        Fate::FillsDatabase,
+                        Fate::TooLarge,
+                        Fate::Rejected,
+                    ]
+                    .map(|fate| Action::Send { relay, fate }),
                 );
                 actions.extend([true, false].map(|deletes| Action::Tamper { relay, deletes }));
                 actions.extend([Action::Expire(relay), Action::Crash(relay)]);
@@ -275,11 +316,16 @@ impl Model for Writes {
         let mut state = state.clone();
         let is_fault = !matches!(
             action,
-            Action::Begin { .. } | Action::Send { fate: Fate::Answered, .. } | Action::ApplyDelayed(_) | Action::Disarm
+            Action::Begin { .. }
+                | Action::Send { fate: Fate::Answered, .. }
+                | Action::ApplyDelayed(_)
+                | Action::Disarm
         );
         state.faults += u8::from(is_fault);
         match action {
-            Action::Begin { relay, kind, compares } => self.begin(&mut state, relay, kind, compares)?,
+            Action::Begin { relay, kind, compares } => {
+                self.begin(&mut state, relay, kind, compares)?
+            }
             Action::Send { relay, fate } => self.send(&mut state, relay, fate)?,
             Action::ApplyDelayed(which) => drop(state.etcd.apply(state.delayed.remove(which))),
             Action::Expire(relay) => self.expire(&mut state, relay)?,
@@ -307,22 +353,36 @@ impl Model for Writes {
             }),
             Property::always(FAILURE_IS_FINAL, |_, state: &State| {
                 state.each_write().all(|(client, transaction)| match client.reply {
-                    Some(Reply::CompareFailed) => transaction.was_outdated && transaction.applied.is_empty(),
+                    Some(Reply::CompareFailed) => {
+                        transaction.was_outdated && transaction.applied.is_empty()
+                    }
                     Some(Reply::StartOver) => transaction.applied.is_empty(),
                     // A bare put passes on etcd's own ambiguous NOSPACE.
-                    Some(Reply::Error) => transaction.applied.is_empty() || (client.was_bare && transaction.kind == Kind::Put),
+                    Some(Reply::Error) => {
+                        transaction.applied.is_empty()
+                            || (client.was_bare && transaction.kind == Kind::Put)
+                    }
                     _ => true,
                 })
             }),
             Property::always(NO_NEEDLESS_ERROR, |_, state: &State| {
                 let is_needless = |client: &Client| {
-                    matches!(client.reply, Some(Reply::Unavailable | Reply::StartOver)) && !client.has_expired && !client.was_bare
+                    matches!(client.reply, Some(Reply::Unavailable | Reply::StartOver))
+                        && !client.has_expired
+                        && !client.was_bare
                 };
                 state.had_alarm_or_tampering || !state.clients.iter().any(is_needless)
             }),
-            Property::sometimes("an attempt in doubt was applied", |_, state: &State| state.settled_as_done == Some(true)),
-            Property::sometimes("an attempt in doubt is voided", |_, state: &State| state.settled_as_done == Some(false)),
-            Property::sometimes("a delete succeeds while the database is full", |_, state: &State| state.deleted_while_full),
+            Property::sometimes("an attempt in doubt was applied", |_, state: &State| {
+                state.settled_as_done == Some(true)
+            }),
+            Property::sometimes("an attempt in doubt is voided", |_, state: &State| {
+                state.settled_as_done == Some(false)
+            }),
+            Property::sometimes(
+                "a delete succeeds while the database is full",
+                |_, state: &State| state.deleted_while_full,
+            ),
         ]
     }
 }
@@ -346,8 +406,12 @@ fn every_mutant_is_caught() {
         (Mutant::StaleMessage, FAILURE_IS_FINAL),
     ] {
         // The fewest faults that show it.
-        let found =
-            (1..=3).map(|faults| super::violations(Writes { faults, mutant: Some(mutant) })).find(|found| !found.is_empty());
-        assert!(found.as_ref().is_some_and(|found| found.contains(&invariant)), "{mutant:?}: {found:?}");
+        let found = (1..=3)
+            .map(|faults| super::violations(Writes { faults, mutant: Some(mutant) }))
+            .find(|found| !found.is_empty());
+        assert!(
+            found.as_ref().is_some_and(|found| found.contains(&invariant)),
+            "{mutant:?}: {found:?}"
+        );
     }
 }

@@ -10,9 +10,16 @@ fuzz_target!(|input: &[u8]| {
     let Some((how, content)) = input.split_first() else { return };
     match how % 4 {
         0 => {
-            let Some((name, json)) = std::str::from_utf8(content).ok().and_then(|text| text.split_once('\n')) else { return };
+            let Some((name, json)) =
+                std::str::from_utf8(content).ok().and_then(|text| text.split_once('\n'))
+            else {
+                return;
+            };
             if let Some(parsed) = Name::parse(name) {
-                assert!([parsed.data(), parsed.manifest()].iter().any(|one| one == name), "{name:?} is {parsed:?}");
+                assert!(
+                    [parsed.data(), parsed.manifest()].iter().any(|one| one == name),
+                    "{name:?} is {parsed:?}"
+                );
                 if let Ok(manifest) = Manifest::read(&parsed, json.as_bytes()) {
                     assert_eq!(manifest.object, parsed.data());
                 }

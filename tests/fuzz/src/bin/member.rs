@@ -9,13 +9,21 @@ use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|input: &[u8]| {
     let Ok(member) = serde_json::from_slice::<EtcdMember>(input) else { return };
-    let args = AgentArgs { node_name: "cp1".into(), namespace: "kube-system".into(), ..AgentArgs::default() };
+    let args = AgentArgs {
+        node_name: "cp1".into(),
+        namespace: "kube-system".into(),
+        ..AgentArgs::default()
+    };
     match validate(&member) {
         Ok(()) => {
             let paths = args.paths(&member.spec.cluster_name);
             assert!(!paths.dir.components().any(|part| part.as_os_str() == ".."), "{paths:?}");
             if let Some(seat) = &member.spec.seat {
-                assert!(seat.pod.image.chars().all(|c| c.is_ascii_graphic() && !"\"'{}#,".contains(c)), "{}", seat.pod.image);
+                assert!(
+                    seat.pod.image.chars().all(|c| c.is_ascii_graphic() && !"\"'{}#,".contains(c)),
+                    "{}",
+                    seat.pod.image
+                );
             }
         }
         Err(problem) => {

@@ -20,10 +20,17 @@ fuzz_target!(|input: &[u8]| {
     let _ = frame::decode(&framed).map(|mut response| txn::take_outcome(&mut response));
     if let Some(write) = Guardable::parse(&framed) {
         // Whatever the encoding, the attempt is the client's transaction with one more entry in each list.
-        let attempt = SlotKeys::new("node", "a").attempt(&write, Slot { index: 1, revision: 7 }, AttemptId(9));
+        let attempt = SlotKeys::new("node", "a").attempt(
+            &write,
+            Slot { index: 1, revision: 7 },
+            AttemptId(9),
+        );
         let mut attempt: Txn = frame::decode(&attempt).unwrap();
         assert_eq!(attempt.compare.pop().unwrap().mod_revision, Some(7));
-        assert!(attempt.success.pop().unwrap().put.is_some() && attempt.failure.pop().unwrap().range.is_some());
+        assert!(
+            attempt.success.pop().unwrap().put.is_some()
+                && attempt.failure.pop().unwrap().range.is_some()
+        );
         assert_eq!(Some(attempt), frame::decode(&framed));
     }
 });

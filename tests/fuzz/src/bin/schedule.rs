@@ -21,7 +21,9 @@ fuzz_target!(|input: &str| {
     let Ok(schedule) = schedule::parse(Some(&policy)) else { return };
     for last in [None, Some(NOW - 86_400_000), Some(NOW)] {
         match schedule.due(NOW - 90_000_000, last, NOW) {
-            schedule::Due::Since(at) => assert!(at <= NOW, "{line:?} is due since {at}, which is to come"),
+            schedule::Due::Since(at) => {
+                assert!(at <= NOW, "{line:?} is due since {at}, which is to come")
+            }
             schedule::Due::At(at) => assert!(at > NOW, "{line:?} is due at {at}, which is over"),
             schedule::Due::Never => {}
         }

@@ -12,7 +12,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-use etcd_operator_node::contract::{EtcdSettings, FORMAT, Order, Paths, Permission, PermissionKind, Run, State};
+use etcd_operator_node::contract::{
+    EtcdSettings, FORMAT, Order, Paths, Permission, PermissionKind, Run, State,
+};
 use etcd_operator_types::KeeperPhase;
 pub use plain::{Plain, plain_flags};
 use rustix::process::{Pid, Signal, kill_process};
@@ -42,7 +44,11 @@ pub fn other_etcd(what: &str) -> PathBuf {
 pub fn keeper_bin() -> PathBuf {
     let test = std::env::current_exe().unwrap();
     let path = test.ancestors().nth(2).unwrap().join("examples").join("keeper");
-    assert!(path.is_file(), "{} is missing: cargo build -p etcd-operator-keeper --examples", path.display());
+    assert!(
+        path.is_file(),
+        "{} is missing: cargo build -p etcd-operator-keeper --examples",
+        path.display()
+    );
     path
 }
 
@@ -57,7 +63,12 @@ pub fn wait_for<T>(what: &str, context: impl Fn() -> String, look: impl FnMut() 
 }
 
 /// The same, with another patience.
-pub fn wait_long<T>(patience: Duration, what: &str, context: impl Fn() -> String, mut look: impl FnMut() -> Option<T>) -> T {
+pub fn wait_long<T>(
+    patience: Duration,
+    what: &str,
+    context: impl Fn() -> String,
+    mut look: impl FnMut() -> Option<T>,
+) -> T {
     let start = Instant::now();
     loop {
         if let Some(value) = look() {
@@ -117,7 +128,14 @@ impl Bed {
             self.ca.write(&pki, &[]);
         }
         let output = Command::new(etcd_bin("etcdctl"))
-            .args(["--endpoints", endpoint, "-w", "json", "--command-timeout=3s", "--dial-timeout=2s"])
+            .args([
+                "--endpoints",
+                endpoint,
+                "-w",
+                "json",
+                "--command-timeout=3s",
+                "--dial-timeout=2s",
+            ])
             .arg("--cacert")
             .arg(pki.join("ca.crt"))
             .arg("--cert")
@@ -135,7 +153,10 @@ impl Bed {
 
     /// Adds a learner through a member; its ID in hex.
     pub fn add_learner(&self, through: &str, peer_url: &str) -> String {
-        let answer = self.etcdctl(through, &["member", "add", "new", "--learner", &format!("--peer-urls={peer_url}")]);
+        let answer = self.etcdctl(
+            through,
+            &["member", "add", "new", "--learner", &format!("--peer-urls={peer_url}")],
+        );
         format!("{:016x}", answer["member"]["ID"].as_u64().unwrap())
     }
 
@@ -148,7 +169,8 @@ impl Bed {
         let context = || format!("{:?}", self.try_etcdctl(through, &["member", "list"]));
         wait_for("the removal", context, || {
             let gone = |why: &String| why.contains("member not found");
-            self.try_etcdctl(through, &["member", "remove", id]).map_or_else(|why| gone(&why).then_some(()), |_| Some(()))
+            self.try_etcdctl(through, &["member", "remove", id])
+                .map_or_else(|why| gone(&why).then_some(()), |_| Some(()))
         });
     }
 
@@ -188,7 +210,12 @@ impl Bed {
     /// IDs of the listed members.
     pub fn members(&self, through: &str) -> Vec<String> {
         let list = self.etcdctl(through, &["member", "list"]);
-        list["members"].as_array().unwrap().iter().map(|m| format!("{:016x}", m["ID"].as_u64().unwrap())).collect()
+        list["members"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|m| format!("{:016x}", m["ID"].as_u64().unwrap()))
+            .collect()
     }
 
     /// A node with certificates and a marked data disk; nothing runs yet.
@@ -209,7 +236,10 @@ impl Bed {
         node.start_keeper();
         // As the controller, which permits nothing before it has seen a state.
         node.wait_phase(KeeperPhase::Waiting, "NotAddedYet");
-        node.change_order(|o| o.permission = Some(Permission { id: format!("boot-{name}"), kind: PermissionKind::Bootstrap }));
+        node.change_order(|o| {
+            o.permission =
+                Some(Permission { id: format!("boot-{name}"), kind: PermissionKind::Bootstrap })
+        });
         node.wait_ready();
         let identity = node.state().identity.unwrap();
         node.order.cluster_id = Some(identity.cluster_id);
@@ -249,7 +279,10 @@ impl Bed {
     pub fn marking_voter(&self, name: &str, ips: &[&str]) -> Node {
         let mut node = self.node(name);
         node.set_env("KEEPER_MARK_MS", "300");
-        self.ca.write(&node.paths.pki(), &ips.iter().map(|ip| ip.parse().unwrap()).collect::<Vec<_>>());
+        self.ca.write(
+            &node.paths.pki(),
+            &ips.iter().map(|ip| ip.parse().unwrap()).collect::<Vec<_>>(),
+        );
         node.write_order();
         node.start_keeper();
         node.join(self, &self.boot().client);
@@ -303,7 +336,8 @@ pub struct Node {
 impl Node {
     fn new(bed: &Bed, name: &str) -> Self {
         let root = bed.tmp.path().join(name);
-        let paths = Paths::new(&root.join("operator"), &root.join("etcd"), "kube-system", "kube-etcd");
+        let paths =
+            Paths::new(&root.join("operator"), &root.join("etcd"), "kube-system", "kube-etcd");
         fs::create_dir_all(&paths.dir).unwrap();
         fs::create_dir_all(&paths.data).unwrap();
         fs::write(paths.marker(), name).unwrap();
@@ -383,7 +417,11 @@ impl Node {
 
     pub fn command(&self) -> Command {
         let mut command = Command::new(&self.program);
-        command.arg(&self.paths.dir).arg(&self.paths.data).arg(&self.etcd).arg(self.probe_port.to_string());
+        command
+            .arg(&self.paths.dir)
+            .arg(&self.paths.data)
+            .arg(&self.etcd)
+            .arg(self.probe_port.to_string());
         command.envs(self.env.clone());
         command
     }
@@ -392,7 +430,14 @@ impl Node {
         assert!(self.keeper.is_none(), "one keeper at a time");
         let log = fs::OpenOptions::new().create(true).append(true).open(&self.log).unwrap();
         let before = etcd_operator_node::order::stamp(&self.paths.state());
-        self.keeper = Some(self.command().stdout(log.try_clone().unwrap()).stderr(log).stdin(Stdio::null()).spawn().unwrap());
+        self.keeper = Some(
+            self.command()
+                .stdout(log.try_clone().unwrap())
+                .stderr(log)
+                .stdin(Stdio::null())
+                .spawn()
+                .unwrap(),
+        );
         // From here on the state is this keeper's, not the last one's.
         wait_for(
             "its first state",
@@ -421,7 +466,12 @@ impl Node {
         let context = || {
             let log = self.log();
             let lines: Vec<&str> = log.lines().collect();
-            format!("{}: {:#?}\n{}", self.name, self.try_state(), lines[lines.len().saturating_sub(25)..].join("\n"))
+            format!(
+                "{}: {:#?}\n{}",
+                self.name,
+                self.try_state(),
+                lines[lines.len().saturating_sub(25)..].join("\n")
+            )
         };
         wait_for(what, context, || self.try_state().filter(|s| wanted(s)))
     }
@@ -452,7 +502,8 @@ impl Node {
     pub fn join(&mut self, bed: &Bed, through: &str) {
         self.wait_state("its state, before it is added", |s| s.etcd_version.is_some());
         let id = bed.add_learner(through, &self.order.etcd.peer_url);
-        let cluster = bed.etcdctl(through, &["member", "list"])["header"]["cluster_id"].as_u64().unwrap();
+        let cluster =
+            bed.etcdctl(through, &["member", "list"])["header"]["cluster_id"].as_u64().unwrap();
         self.change_order(|order| {
             order.member_id = Some(id.clone());
             order.cluster_id = Some(format!("{cluster:016x}"));
@@ -464,7 +515,11 @@ impl Node {
             || self.log(),
             || {
                 let list = bed.etcdctl(through, &["member", "list"]);
-                list["members"].as_array()?.iter().find(|m| m["name"] == self.order.member_name).map(|_| ())
+                list["members"]
+                    .as_array()?
+                    .iter()
+                    .find(|m| m["name"] == self.order.member_name)
+                    .map(|_| ())
             },
         );
     }
@@ -504,8 +559,12 @@ impl Node {
 
     /// As when a container dies: the keeper and all that it has started at once, also an etcd that its state does not name yet.
     pub fn power_off(&mut self) {
-        let mut started: BTreeSet<u32> =
-            self.state().etcd_pid.into_iter().filter(|pid| is_etcd(*pid, &self.paths.data)).collect();
+        let mut started: BTreeSet<u32> = self
+            .state()
+            .etcd_pid
+            .into_iter()
+            .filter(|pid| is_etcd(*pid, &self.paths.data))
+            .collect();
         if let Some(mut keeper) = self.keeper.take() {
             kill(keeper.id(), Signal::STOP);
             started.extend(children(keeper.id()));
@@ -555,7 +614,8 @@ fn children(pid: u32) -> Vec<u32> {
 
 /// Whether this process is the etcd on this data: a PID may have been given to another.
 pub fn is_etcd(pid: u32, data: &Path) -> bool {
-    fs::read_to_string(format!("/proc/{pid}/cmdline")).is_ok_and(|line| line.contains(&*data.display().to_string()))
+    fs::read_to_string(format!("/proc/{pid}/cmdline"))
+        .is_ok_and(|line| line.contains(&*data.display().to_string()))
 }
 
 /// Copies a data directory.

@@ -5,7 +5,8 @@ use std::net::IpAddr;
 use std::path::Path;
 
 use rcgen::{
-    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, SanType,
+    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
+    KeyUsagePurpose, SanType,
 };
 
 pub struct Ca {
@@ -26,21 +27,30 @@ impl Ca {
     /// Another certificate of this CA, valid between the beginnings of these years.
     pub fn again(&self, from: i32, to: i32) -> String {
         let mut params = authority();
-        (params.not_before, params.not_after) = (rcgen::date_time_ymd(from, 1, 1), rcgen::date_time_ymd(to, 1, 1));
+        (params.not_before, params.not_after) =
+            (rcgen::date_time_ymd(from, 1, 1), rcgen::date_time_ymd(to, 1, 1));
         params.self_signed(&KeyPair::from_pem(&self.key).unwrap()).unwrap().pem()
     }
 
     /// The certificates that lie there, with the same keys and names, as if the time were over for which they were signed.
     pub fn expire(&self, pki: &Path) {
         for name in ["peer", "server", "client"] {
-            let key = KeyPair::from_pem(&fs::read_to_string(pki.join(format!("{name}.key"))).unwrap()).unwrap();
+            let key =
+                KeyPair::from_pem(&fs::read_to_string(pki.join(format!("{name}.key"))).unwrap())
+                    .unwrap();
             let mut params = CertificateParams::default();
-            params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+            params.extended_key_usages =
+                vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
             if name != "client" {
                 params.subject_alt_names = vec![SanType::IpAddress("127.0.0.1".parse().unwrap())];
             }
-            (params.not_before, params.not_after) = (rcgen::date_time_ymd(2020, 1, 1), rcgen::date_time_ymd(2021, 1, 1));
-            fs::write(pki.join(format!("{name}.crt")), params.signed_by(&key, &self.issuer).unwrap().pem()).unwrap();
+            (params.not_before, params.not_after) =
+                (rcgen::date_time_ymd(2020, 1, 1), rcgen::date_time_ymd(2021, 1, 1));
+            fs::write(
+                pki.join(format!("{name}.crt")),
+                params.signed_by(&key, &self.issuer).unwrap().pem(),
+            )
+            .unwrap();
         }
     }
 
@@ -52,7 +62,8 @@ impl Ca {
             let key = KeyPair::generate().unwrap();
             let mut params = CertificateParams::default();
             params.distinguished_name.push(DnType::CommonName, name);
-            params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+            params.extended_key_usages =
+                vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
             if name != "client" {
                 params.subject_alt_names = ips.iter().map(|ip| SanType::IpAddress(*ip)).collect();
             }

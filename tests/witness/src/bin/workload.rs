@@ -39,7 +39,9 @@ async fn main() -> ExitCode {
     };
     let ran = tokio::task::spawn_blocking(move || {
         std::thread::sleep(Duration::from_secs(2));
-        let status = command.split_first().and_then(|(program, arguments)| Command::new(program).args(arguments).status().ok());
+        let status = command
+            .split_first()
+            .and_then(|(program, arguments)| Command::new(program).args(arguments).status().ok());
         std::thread::sleep(Duration::from_secs(after));
         status.is_some_and(|status| status.success())
     });

@@ -24,7 +24,11 @@ pub fn check(history: &History, timeline: &[Held], violations: &mut Vec<Violatio
             .and_then(|before| timeline.get(before))
             .map(|before| membership::difference(before, held))
             .unwrap_or_default();
-        membership.push(Phase { at: seconds(held.from), members: membership::describe(&held.members), change });
+        membership.push(Phase {
+            at: seconds(held.from),
+            members: membership::describe(&held.members),
+            change,
+        });
     }
     Etcd {
         cluster_ids: clusters.iter().map(|id| format!("{id:x}")).collect(),
@@ -44,16 +48,29 @@ pub fn check(history: &History, timeline: &[Held], violations: &mut Vec<Violatio
 }
 
 fn longest_blind(history: &History) -> f64 {
-    let mut answers: Vec<Micros> =
-        history.statuses.iter().filter(|sample| sample.answer.is_some()).map(|sample| sample.at).collect();
+    let mut answers: Vec<Micros> = history
+        .statuses
+        .iter()
+        .filter(|sample| sample.answer.is_some())
+        .map(|sample| sample.at)
+        .collect();
     answers.sort_unstable();
-    millis(answers.iter().zip(answers.iter().skip(1)).map(|(from, to)| to - from).max().unwrap_or_default())
+    millis(
+        answers
+            .iter()
+            .zip(answers.iter().skip(1))
+            .map(|(from, to)| to - from)
+            .max()
+            .unwrap_or_default(),
+    )
 }
 
 /// I4. A restore that a human ordered makes a second one on purpose: such a run allows I4.
 fn check_cluster_ids(history: &History, violations: &mut Vec<Violation>) -> Vec<u64> {
-    let statuses =
-        history.statuses.iter().filter_map(|sample| Some((sample.at, sample.endpoint, sample.answer.as_ref()?.cluster)));
+    let statuses = history
+        .statuses
+        .iter()
+        .filter_map(|sample| Some((sample.at, sample.endpoint, sample.answer.as_ref()?.cluster)));
     let lists = history.lists.iter().map(|sample| (sample.at, sample.endpoint, sample.cluster));
     let mut answers: Vec<(Micros, usize, u64)> = statuses.chain(lists).collect();
     answers.sort_unstable();
@@ -64,7 +81,11 @@ fn check_cluster_ids(history: &History, violations: &mut Vec<Violation>) -> Vec<
         }
         if let Some(first) = known.first() {
             let url = history.endpoints.get(endpoint).map_or("an endpoint", String::as_str);
-            violations.push(Violation::new(Invariant::I4, at, format!("{url} serves cluster {cluster:x}, not {first:x}")));
+            violations.push(Violation::new(
+                Invariant::I4,
+                at,
+                format!("{url} serves cluster {cluster:x}, not {first:x}"),
+            ));
         }
         known.push(cluster);
     }
@@ -73,8 +94,11 @@ fn check_cluster_ids(history: &History, violations: &mut Vec<Violation>) -> Vec<
 
 /// I3: as long as one endpoint answers with one member ID, its revision never goes back.
 fn check_revisions(history: &History, violations: &mut Vec<Violation>) {
-    let mut samples: Vec<_> =
-        history.statuses.iter().filter_map(|sample| Some((sample.at, sample.endpoint, sample.answer.as_ref()?))).collect();
+    let mut samples: Vec<_> = history
+        .statuses
+        .iter()
+        .filter_map(|sample| Some((sample.at, sample.endpoint, sample.answer.as_ref()?)))
+        .collect();
     samples.sort_by_key(|(at, ..)| *at);
     let mut highest: BTreeMap<(usize, u64), i64> = BTreeMap::new();
     for (at, endpoint, status) in samples {
@@ -83,7 +107,10 @@ fn check_revisions(history: &History, violations: &mut Vec<Violation>) {
             violations.push(Violation::new(
                 Invariant::I3,
                 at,
-                format!("member {:x} went from revision {before} to {}", status.member, status.revision),
+                format!(
+                    "member {:x} went from revision {before} to {}",
+                    status.member, status.revision
+                ),
             ));
         }
         *before = (*before).max(status.revision);
@@ -100,7 +127,11 @@ fn leaders(history: &History) -> Vec<Leader> {
         .collect();
     samples.sort_by_key(|(at, ..)| *at);
     let name = |id: u64| {
-        let named = history.member_sets.iter().flatten().find(|member| member.id == id && !member.name.is_empty());
+        let named = history
+            .member_sets
+            .iter()
+            .flatten()
+            .find(|member| member.id == id && !member.name.is_empty());
         named.map_or_else(|| format!("{id:x}"), |member| member.name.clone())
     };
     let mut seen = BTreeSet::new();
@@ -108,7 +139,11 @@ fn leaders(history: &History) -> Vec<Leader> {
     for (at, status) in samples {
         // One leader per term; etcd reads the two one after the other, so an answer may pair a new leader with an old term.
         if seen.insert(status.term) {
-            leaders.push(Leader { at: seconds(at), member: name(status.leader), term: status.term });
+            leaders.push(Leader {
+                at: seconds(at),
+                member: name(status.leader),
+                term: status.term,
+            });
         }
     }
     leaders

@@ -45,10 +45,13 @@ impl Held {
 /// only if it was asked for after the current one had been answered; one that overlaps may be older, and is left
 /// out: if it is newer it comes again within one poll.
 pub fn timeline(history: &History) -> Vec<Held> {
-    let Some(cluster) = history.lists.iter().min_by_key(|sample| sample.at).map(|sample| sample.cluster) else {
+    let Some(cluster) =
+        history.lists.iter().min_by_key(|sample| sample.at).map(|sample| sample.cluster)
+    else {
         return Vec::new();
     };
-    let mut samples: Vec<_> = history.lists.iter().filter(|sample| sample.cluster == cluster).collect();
+    let mut samples: Vec<_> =
+        history.lists.iter().filter(|sample| sample.cluster == cluster).collect();
     samples.sort_by_key(|sample| sample.at);
     let mut held: Vec<Held> = Vec::new();
     for sample in samples {
@@ -60,7 +63,9 @@ pub fn timeline(history: &History) -> Vec<Held> {
                 current.members.clone_from(members);
             }
             Some(current) if sample.sent < current.from => {}
-            Some(_) | None => held.push(Held { from: sample.at, until: sample.at, members: members.clone() }),
+            Some(_) | None => {
+                held.push(Held { from: sample.at, until: sample.at, members: members.clone() })
+            }
         }
     }
     held
@@ -68,7 +73,9 @@ pub fn timeline(history: &History) -> Vec<Held> {
 
 /// Same IDs in the same roles; names and URLs are published by members themselves and change nothing.
 fn same(a: &[Member], b: &[Member]) -> bool {
-    let roles = |members: &[Member]| members.iter().map(|member| (member.id, member.learner)).collect::<BTreeSet<_>>();
+    let roles = |members: &[Member]| {
+        members.iter().map(|member| (member.id, member.learner)).collect::<BTreeSet<_>>()
+    };
     roles(a) == roles(b)
 }
 
@@ -87,7 +94,9 @@ pub fn boot(history: &History) -> Option<u64> {
             .member_sets
             .iter()
             .flatten()
-            .find(|member| member.client_urls.iter().any(|url| url.trim_end_matches('/') == endpoint))
+            .find(|member| {
+                member.client_urls.iter().any(|url| url.trim_end_matches('/') == endpoint)
+            })
             .map(|member| member.id)
     };
     answered.or_else(listed)
@@ -119,9 +128,11 @@ pub fn check(history: &History, timeline: &[Held], violations: &mut Vec<Violatio
 
 /// I5: one change in flight, learners first.
 fn check_step(before: &Held, after: &Held, violations: &mut Vec<Violation>) {
-    let mut broken = |what: String| violations.push(Violation::new(Invariant::I5, after.from, what));
+    let mut broken =
+        |what: String| violations.push(Violation::new(Invariant::I5, after.from, what));
     let seen_as_it_happened = after.from.saturating_sub(before.until) <= CLOSE;
-    let added: Vec<&Member> = after.members.iter().filter(|member| !before.has(member.id)).collect();
+    let added: Vec<&Member> =
+        after.members.iter().filter(|member| !before.has(member.id)).collect();
     // Several learners at once are allowed while the only voter is the first one.
     let learners = after.learners().count();
     if !added.is_empty() && learners > 1 && before.voters().count() > 1 {
@@ -131,21 +142,35 @@ fn check_step(before: &Held, after: &Held, violations: &mut Vec<Violation>) {
             describe(&after.members)
         ));
     }
-    if let Some(member) = added.iter().find(|member| !member.learner).filter(|_| seen_as_it_happened) {
+    if let Some(member) =
+        added.iter().find(|member| !member.learner).filter(|_| seen_as_it_happened)
+    {
         broken(format!("{} was added as a voter, not as a learner", name(member)));
     }
     for member in before.voters().filter(|member| after.has(member.id) && !after.votes(member.id)) {
         broken(format!("{} was a voter and is a learner", name(member)));
     }
-    let removed: Vec<&str> = before.voters().filter(|member| !after.has(member.id)).map(name).collect();
+    let removed: Vec<&str> =
+        before.voters().filter(|member| !after.has(member.id)).map(name).collect();
     if removed.len() > 1 && seen_as_it_happened {
-        broken(format!("{} voters were removed between two polls: {}", removed.len(), removed.join(", ")));
+        broken(format!(
+            "{} voters were removed between two polls: {}",
+            removed.len(),
+            removed.join(", ")
+        ));
     }
 }
 
 /// I8: when boot goes, who remains can stand alone.
-fn check_boot_removal(history: &History, before: &Held, after: &Held, boot: u64, violations: &mut Vec<Violation>) {
-    let mut broken = |what: String| violations.push(Violation::new(Invariant::I8, after.from, what));
+fn check_boot_removal(
+    history: &History,
+    before: &Held,
+    after: &Held,
+    boot: u64,
+    violations: &mut Vec<Violation>,
+) {
+    let mut broken =
+        |what: String| violations.push(Violation::new(Invariant::I8, after.from, what));
     let seen_as_it_happened = after.from.saturating_sub(before.until) <= CLOSE;
     let remaining: Vec<&Member> = before.voters().filter(|member| member.id != boot).collect();
     if seen_as_it_happened {
@@ -158,7 +183,10 @@ fn check_boot_removal(history: &History, before: &Held, after: &Held, boot: u64,
     }
     let voters = after.voters().count();
     if history.size.is_some_and(|size| voters != size) {
-        broken(format!("boot was removed with {voters} voters remaining, {} are wanted", history.size.unwrap_or_default()));
+        broken(format!(
+            "boot was removed with {voters} voters remaining, {} are wanted",
+            history.size.unwrap_or_default()
+        ));
     }
     // Seen only after a time in which nobody could be asked: who answers then says nothing of that moment.
     for member in after.voters().filter(|_| seen_as_it_happened) {
@@ -179,8 +207,10 @@ fn name(member: &Member) -> &str {
 
 /// `cp1, cp2, [cp3]`: learners in brackets.
 pub fn describe(members: &[Member]) -> String {
-    let mut names: Vec<String> =
-        members.iter().map(|member| if member.learner { format!("[{}]", label(member)) } else { label(member) }).collect();
+    let mut names: Vec<String> = members
+        .iter()
+        .map(|member| if member.learner { format!("[{}]", label(member)) } else { label(member) })
+        .collect();
     names.sort();
     names.join(", ")
 }
@@ -190,11 +220,21 @@ pub fn difference(before: &Held, after: &Held) -> String {
     let mut changes = Vec::new();
     for member in &after.members {
         if !before.has(member.id) {
-            changes.push(format!("+{} {:x}", if member.learner { "learner" } else { "voter" }, member.id));
+            changes.push(format!(
+                "+{} {:x}",
+                if member.learner { "learner" } else { "voter" },
+                member.id
+            ));
         } else if after.votes(member.id) && !before.votes(member.id) {
             changes.push(format!("promoted {}", label(member)));
         }
     }
-    changes.extend(before.members.iter().filter(|member| !after.has(member.id)).map(|member| format!("-{}", label(member))));
+    changes.extend(
+        before
+            .members
+            .iter()
+            .filter(|member| !after.has(member.id))
+            .map(|member| format!("-{}", label(member))),
+    );
     changes.join(", ")
 }

@@ -20,7 +20,12 @@ pub fn check(history: &History, violations: &mut Vec<Violation>) -> Watches {
         figures.broken += watch.ends.len();
         figures.gone += watch.gone;
         figures.refused += watch.refused;
-        figures.ends.extend(watch.ends.iter().map(|(at, reason)| (seconds(*at), watch.resource.clone(), reason.clone())));
+        figures.ends.extend(
+            watch
+                .ends
+                .iter()
+                .map(|(at, reason)| (seconds(*at), watch.resource.clone(), reason.clone())),
+        );
     }
     figures.ends.sort_by(|a, b| a.0.total_cmp(&b.0));
     figures.ends.truncate(SHOWN);
@@ -48,7 +53,10 @@ fn check_order(watch: &Watch, violations: &mut Vec<Violation>) {
             violations.push(Violation::new(
                 Invariant::I3,
                 at,
-                format!("the watch of {} went from resource version {last} to {rv}", watch.resource),
+                format!(
+                    "the watch of {} went from resource version {last} to {rv}",
+                    watch.resource
+                ),
             ));
         }
         (last, last_was_object) = (rv.max(last), object);
@@ -56,7 +64,12 @@ fn check_order(watch: &Watch, violations: &mut Vec<Violation>) {
 }
 
 /// Each acknowledged write must have come as an event, or be covered by a list made after a 410.
-fn check_arrival(history: &History, watch: &Watch, lags: &mut Vec<(Micros, Micros, String)>, violations: &mut Vec<Violation>) {
+fn check_arrival(
+    history: &History,
+    watch: &Watch,
+    lags: &mut Vec<(Micros, Micros, String)>,
+    violations: &mut Vec<Violation>,
+) {
     let mut seen: BTreeMap<(usize, u64), Micros> = BTreeMap::new();
     for event in &watch.events {
         if let Some(object) = event.object {
@@ -71,7 +84,8 @@ fn check_arrival(history: &History, watch: &Watch, lags: &mut Vec<(Micros, Micro
     let mut lost = Vec::new();
     for write in &history.writes {
         let Outcome::Acked { at, rv } = write.outcome else { continue };
-        if history.objects.get(write.object).is_none_or(|object| object.resource != watch.resource) {
+        if history.objects.get(write.object).is_none_or(|object| object.resource != watch.resource)
+        {
             continue;
         }
         let exact = seen.get(&(write.object, rv)).copied();
@@ -79,7 +93,10 @@ fn check_arrival(history: &History, watch: &Watch, lags: &mut Vec<(Micros, Micro
             watch
                 .relists
                 .iter()
-                .find(|relist| relist.rv >= rv && relist.objects.get(&write.object).is_some_and(|there| *there >= rv))
+                .find(|relist| {
+                    relist.rv >= rv
+                        && relist.objects.get(&write.object).is_some_and(|there| *there >= rv)
+                })
                 .map(|relist| relist.at)
         };
         match exact.or_else(covering) {

@@ -12,7 +12,10 @@ const SHOWN: usize = 50;
 pub fn check(history: &History, violations: &mut Vec<Violation>) -> Writes {
     let figures = figures(history);
     if let Some(first) = figures.failures.first() {
-        let what = format!("{} of {} writes failed; the first: {}: {}", figures.failed, figures.sent, first.object, first.error);
+        let what = format!(
+            "{} of {} writes failed; the first: {}: {}",
+            figures.failed, figures.sent, first.object, first.error
+        );
         violations.push(Violation { invariant: Invariant::FailedWrite, at: first.due, what });
     }
     if figures.sent * 100 < figures.due * 95 {
@@ -20,10 +23,18 @@ pub fn check(history: &History, violations: &mut Vec<Violation>) -> Writes {
             "only {} of {} due writes were sent: the witness did not get its turn on this machine",
             figures.sent, figures.due
         );
-        violations.push(Violation::new(Invariant::TooFewWrites, history.writing.unwrap_or_default().1, what));
+        violations.push(Violation::new(
+            Invariant::TooFewWrites,
+            history.writing.unwrap_or_default().1,
+            what,
+        ));
     }
     if figures.acked == 0 {
-        violations.push(Violation::new(Invariant::Blind, 0, "no write was ever acknowledged".into()));
+        violations.push(Violation::new(
+            Invariant::Blind,
+            0,
+            "no write was ever acknowledged".into(),
+        ));
         return figures;
     }
     check_types(history, violations);
@@ -36,8 +47,12 @@ pub fn check(history: &History, violations: &mut Vec<Violation>) -> Writes {
 
 /// I1: what was acknowledged and could not be read back is not proven.
 fn check_all_read(history: &History, violations: &mut Vec<Violation>) {
-    let acked: BTreeSet<usize> =
-        history.writes.iter().filter(|write| matches!(write.outcome, Outcome::Acked { .. })).map(|write| write.object).collect();
+    let acked: BTreeSet<usize> = history
+        .writes
+        .iter()
+        .filter(|write| matches!(write.outcome, Outcome::Acked { .. }))
+        .map(|write| write.object)
+        .collect();
     let unread: Vec<(usize, &str)> = acked
         .into_iter()
         .filter_map(|object| match history.read_back.get(&object) {
@@ -62,14 +77,26 @@ fn check_types(history: &History, violations: &mut Vec<Violation>) {
         return;
     }
     let types = |objects: &mut dyn Iterator<Item = usize>| -> BTreeSet<&str> {
-        objects.filter_map(|object| history.objects.get(object)).map(|object| object.resource.as_str()).collect()
+        objects
+            .filter_map(|object| history.objects.get(object))
+            .map(|object| object.resource.as_str())
+            .collect()
     };
     let acked = types(
-        &mut history.writes.iter().filter(|write| matches!(write.outcome, Outcome::Acked { .. })).map(|write| write.object),
+        &mut history
+            .writes
+            .iter()
+            .filter(|write| matches!(write.outcome, Outcome::Acked { .. }))
+            .map(|write| write.object),
     );
-    let silent: Vec<&str> = types(&mut (0..history.objects.len())).difference(&acked).copied().collect();
+    let silent: Vec<&str> =
+        types(&mut (0..history.objects.len())).difference(&acked).copied().collect();
     if !silent.is_empty() {
-        violations.push(Violation::new(Invariant::Blind, 0, format!("no write was acknowledged of {}", silent.join(", "))));
+        violations.push(Violation::new(
+            Invariant::Blind,
+            0,
+            format!("no write was acknowledged of {}", silent.join(", ")),
+        ));
     }
 }
 
@@ -79,11 +106,15 @@ fn check_object(history: &History, object: usize, violations: &mut Vec<Violation
     let end = history.writing.unwrap_or_default().1;
     let mut acked: Vec<(u64, usize, Micros)> = Vec::new();
     let mut unsure = BTreeSet::new();
-    for (value, write) in history.writes.iter().enumerate().filter(|(_, write)| write.object == object) {
+    for (value, write) in
+        history.writes.iter().enumerate().filter(|(_, write)| write.object == object)
+    {
         match &write.outcome {
             Outcome::Acked { at, rv } => {
                 // Two writes to one object may overlap; only one that was due after the ack of another must be newer.
-                if let Some((newer, ..)) = acked.iter().find(|(before, _, acked_at)| *acked_at < write.due && before >= rv) {
+                if let Some((newer, ..)) =
+                    acked.iter().find(|(before, _, acked_at)| *acked_at < write.due && before >= rv)
+                {
                     violations.push(Violation::new(
                         Invariant::I3,
                         *at,
@@ -110,7 +141,9 @@ fn check_object(history: &History, object: usize, violations: &mut Vec<Violation
                 Some(format!("value {value} was acknowledged last, {found:?} is there"))
             }
         }
-        Some(ReadBack::Missing) => Some(format!("value {value} was acknowledged, the object is gone")),
+        Some(ReadBack::Missing) => {
+            Some(format!("value {value} was acknowledged, the object is gone"))
+        }
         // All of these are told at once below: an API that is gone would fill the verdict.
         Some(ReadBack::Unread { .. }) | None => None,
     };
@@ -131,11 +164,15 @@ fn figures(history: &History) -> Writes {
                 latencies.push(at.saturating_sub(write.due));
                 acks.push(*at);
             }
-            Outcome::Failed { at, error } => failures.push((write, at.saturating_sub(write.due), error.clone())),
-            // Whatever is in flight at the end has its deadline; one without an end is as good as failed.
-            Outcome::Pending => {
-                failures.push((write, end.saturating_sub(write.due), "no end was recorded: the journal may have failed".into()))
+            Outcome::Failed { at, error } => {
+                failures.push((write, at.saturating_sub(write.due), error.clone()))
             }
+            // Whatever is in flight at the end has its deadline; one without an end is as good as failed.
+            Outcome::Pending => failures.push((
+                write,
+                end.saturating_sub(write.due),
+                "no end was recorded: the journal may have failed".into(),
+            )),
             Outcome::NotSent => not_sent += 1,
         }
     }
@@ -144,13 +181,21 @@ fn figures(history: &History) -> Writes {
     if acks.last().is_some_and(|last| *last < end) {
         acks.push(end);
     }
-    let (gap_at, gap) =
-        acks.iter().zip(acks.iter().skip(1)).map(|(from, to)| (*from, to - from)).max_by_key(|(_, gap)| *gap).unwrap_or_default();
-    let failing = failures.iter().map(|(write, ..)| write.due).fold(None, |span: Option<(Micros, Micros)>, due| {
-        let (first, last) = span.unwrap_or((due, due));
-        Some((first.min(due), last.max(due)))
-    });
-    let types: BTreeSet<&str> = history.objects.iter().map(|object| object.resource.as_str()).collect();
+    let (gap_at, gap) = acks
+        .iter()
+        .zip(acks.iter().skip(1))
+        .map(|(from, to)| (*from, to - from))
+        .max_by_key(|(_, gap)| *gap)
+        .unwrap_or_default();
+    let failing = failures.iter().map(|(write, ..)| write.due).fold(
+        None,
+        |span: Option<(Micros, Micros)>, due| {
+            let (first, last) = span.unwrap_or((due, due));
+            Some((first.min(due), last.max(due)))
+        },
+    );
+    let types: BTreeSet<&str> =
+        history.objects.iter().map(|object| object.resource.as_str()).collect();
     Writes {
         rate: history.rate,
         types: types.len(),
@@ -185,8 +230,8 @@ pub fn percentile(sorted: &[Micros], percent: usize) -> f64 {
 
 /// `configmaps/etcd-witness-0`.
 pub fn label(history: &History, object: usize) -> String {
-    history
-        .objects
-        .get(object)
-        .map_or_else(|| format!("object {object}"), |object| format!("{}/{}", object.resource, object.name))
+    history.objects.get(object).map_or_else(
+        || format!("object {object}"),
+        |object| format!("{}/{}", object.resource, object.name),
+    )
 }

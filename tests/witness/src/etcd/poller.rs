@@ -50,11 +50,24 @@ pub async fn poll_all(
             history.endpoints.len() - 1
         });
         tasks.spawn(poll_status(index, url.clone(), credentials.clone(), recorder.clone(), pause));
-        tasks.spawn(poll_list(index, url, credentials.clone(), recorder.clone(), pause, found.clone()));
+        tasks.spawn(poll_list(
+            index,
+            url,
+            credentials.clone(),
+            recorder.clone(),
+            pause,
+            found.clone(),
+        ));
     }
 }
 
-async fn poll_status(endpoint: usize, url: String, credentials: Credentials, recorder: Recorder, pause: Duration) {
+async fn poll_status(
+    endpoint: usize,
+    url: String,
+    credentials: Credentials,
+    recorder: Recorder,
+    pause: Duration,
+) {
     let mut poll = Poll::new(url, credentials);
     loop {
         let began = recorder.now();
@@ -99,7 +112,9 @@ async fn poll_list(
             None => None,
         };
         poll.note(answer.is_some());
-        if let Some((header, members)) = answer.and_then(|answer| Some((answer.header?, answer.members))) {
+        if let Some((header, members)) =
+            answer.and_then(|answer| Some((answer.header?, answer.members)))
+        {
             for url in members.iter().flat_map(|member| &member.client_urls) {
                 drop(found.send(url.clone()));
             }
@@ -115,7 +130,13 @@ async fn poll_list(
             let at = recorder.now();
             recorder.with(|history| {
                 let set = history.member_set(members);
-                history.lists.push(ListSample { endpoint, sent, at, cluster: header.cluster_id, set });
+                history.lists.push(ListSample {
+                    endpoint,
+                    sent,
+                    at,
+                    cluster: header.cluster_id,
+                    set,
+                });
             });
         }
         recorder.clock().sleep_until(sent + micros(pause)).await;

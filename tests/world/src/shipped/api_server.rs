@@ -83,7 +83,8 @@ impl Store {
     pub(crate) fn delete_all(&self, plural: &str) {
         let mut objects = self.objects();
         let of_kind = objects.all.iter().filter(|(key, _)| key.0 == plural);
-        let all: Vec<(Key, Value)> = of_kind.map(|(key, object)| (key.clone(), object.clone())).collect();
+        let all: Vec<(Key, Value)> =
+            of_kind.map(|(key, object)| (key.clone(), object.clone())).collect();
         for (key, object) in all {
             objects.remove(&key, &object);
         }
@@ -103,7 +104,8 @@ impl Store {
         let lines: Vec<String> = of_kind
             .map(|(key, object)| {
                 let mut object = object.clone();
-                object["metadata"] = json!({"resourceVersion": object["metadata"]["resourceVersion"]});
+                object["metadata"] =
+                    json!({"resourceVersion": object["metadata"]["resourceVersion"]});
                 object["spec"]["certificates"] = Value::Null;
                 object["status"]["csr"] = Value::Null;
                 format!("{}: {object}", key.2)
@@ -118,7 +120,11 @@ impl Store {
         let events = objects.history.iter().filter(|(_, _, key, _)| key.0 == "events");
         events
             .map(|(_, _, _, e)| {
-                format!("{} {}", e["reason"].as_str().unwrap_or_default(), e["note"].as_str().unwrap_or_default())
+                format!(
+                    "{} {}",
+                    e["reason"].as_str().unwrap_or_default(),
+                    e["note"].as_str().unwrap_or_default()
+                )
             })
             .collect()
     }
@@ -173,7 +179,8 @@ impl Objects {
         self.all.insert(key.clone(), object.clone());
         // What is made for an owner that is gone is collected.
         let owners = object["metadata"]["ownerReferences"].as_array().cloned().unwrap_or_default();
-        let is_there = |owner: &Value| self.all.values().any(|o| o["metadata"]["uid"] == owner["uid"]);
+        let is_there =
+            |owner: &Value| self.all.values().any(|o| o["metadata"]["uid"] == owner["uid"]);
         if !owners.is_empty() && !owners.iter().any(is_there) {
             self.remove(&key, &object);
         }
@@ -183,8 +190,13 @@ impl Objects {
     /// It is gone, and with it what it owns.
     fn remove(&mut self, key: &Key, object: &Value) {
         let uid = object["metadata"]["uid"].clone();
-        let owns = |o: &Value| o["metadata"]["ownerReferences"].as_array().is_some_and(|all| all.iter().any(|r| r["uid"] == uid));
-        let gone: Vec<Key> = self.all.iter().filter(|(k, o)| *k == key || owns(o)).map(|(k, _)| k.clone()).collect();
+        let owns = |o: &Value| {
+            o["metadata"]["ownerReferences"]
+                .as_array()
+                .is_some_and(|all| all.iter().any(|r| r["uid"] == uid))
+        };
+        let gone: Vec<Key> =
+            self.all.iter().filter(|(k, o)| *k == key || owns(o)).map(|(k, _)| k.clone()).collect();
         for key in gone {
             if let Some(object) = self.all.remove(&key) {
                 self.version += 1;
@@ -209,7 +221,10 @@ impl tower::Service<Request<Body>> for Service {
     type Error = BoxError;
     type Future = BoxFuture<'static, Result<Self::Response, Self::Error>>;
 
-    fn poll_ready(&mut self, _: &mut std::task::Context<'_>) -> std::task::Poll<Result<(), Self::Error>> {
+    fn poll_ready(
+        &mut self,
+        _: &mut std::task::Context<'_>,
+    ) -> std::task::Poll<Result<(), Self::Error>> {
         std::task::Poll::Ready(Ok(()))
     }
 
@@ -257,9 +272,15 @@ impl Asked {
             (plural, name, namespace) = ("namespaces".to_owned(), namespace, String::new());
         }
         let is_status = next() == "status";
-        let pairs = parts.uri.query().unwrap_or_default().split('&').filter_map(|p| p.split_once('='));
-        let query = pairs.map(|(k, v)| (k.to_owned(), v.replace("%3D", "=").replace("%2F", "/"))).collect();
-        let content = parts.headers.get(http::header::CONTENT_TYPE).and_then(|v| v.to_str().ok()).unwrap_or_default();
+        let pairs =
+            parts.uri.query().unwrap_or_default().split('&').filter_map(|p| p.split_once('='));
+        let query =
+            pairs.map(|(k, v)| (k.to_owned(), v.replace("%3D", "=").replace("%2F", "/"))).collect();
+        let content = parts
+            .headers
+            .get(http::header::CONTENT_TYPE)
+            .and_then(|v| v.to_str().ok())
+            .unwrap_or_default();
         let is_apply = content.contains("apply-patch");
         let bytes = body.collect_bytes().await?;
         let body = if bytes.is_empty() { Value::Null } else { serde_json::from_slice(&bytes)? };
@@ -288,7 +309,9 @@ impl Asked {
         let place = key.0 == self.plural && (self.namespace.is_empty() || key.1 == self.namespace);
         let named = self.name.is_empty() || key.2 == self.name;
         let labels = self.query.get("labelSelector").and_then(|s| s.split_once('='));
-        place && named && labels.is_none_or(|(k, v)| object["metadata"]["labels"][k].as_str() == Some(v))
+        place
+            && named
+            && labels.is_none_or(|(k, v)| object["metadata"]["labels"][k].as_str() == Some(v))
     }
 }
 
@@ -299,7 +322,11 @@ impl Service {
             lease_apart(&mut asked, whose);
         }
         if !self.etcd_answers().await {
-            return refuse(&Refused(StatusCode::GATEWAY_TIMEOUT, "Timeout", "etcdserver: request timed out".into()));
+            return refuse(&Refused(
+                StatusCode::GATEWAY_TIMEOUT,
+                "Timeout",
+                "etcdserver: request timed out".into(),
+            ));
         }
         if (asked.plural.as_str(), asked.name.as_str()) == ("namespaces", "") {
             // GET /version: nobody lists namespaces.
@@ -312,7 +339,11 @@ impl Service {
         }
         if asked.method != Method::GET && !lock(&self.world).raft.alarms.is_empty() {
             let why = "rpc error: code = DataLoss desc = etcdserver: corrupt cluster";
-            return refuse(&Refused(StatusCode::INTERNAL_SERVER_ERROR, "InternalError", why.into()));
+            return refuse(&Refused(
+                StatusCode::INTERNAL_SERVER_ERROR,
+                "InternalError",
+                why.into(),
+            ));
         }
         let is_elsewhere = lock(&self.world).api_elsewhere;
         if ![Method::GET, Method::DELETE].contains(&asked.method)
@@ -320,10 +351,18 @@ impl Service {
             && !lock(&self.world).raft.databases.full.is_empty()
         {
             let why = "etcdserver: mvcc: database space exceeded";
-            return refuse(&Refused(StatusCode::INTERNAL_SERVER_ERROR, "InternalError", why.into()));
+            return refuse(&Refused(
+                StatusCode::INTERNAL_SERVER_ERROR,
+                "InternalError",
+                why.into(),
+            ));
         }
         if asked.method != Method::GET && !is_elsewhere && lock(&self.world).write().is_none() {
-            return refuse(&Refused(StatusCode::INTERNAL_SERVER_ERROR, "InternalError", "etcdserver: leader changed".into()));
+            return refuse(&Refused(
+                StatusCode::INTERNAL_SERVER_ERROR,
+                "InternalError",
+                "etcdserver: leader changed".into(),
+            ));
         }
         let done = self.store.objects().carry_out(&asked);
         self.store.told();
@@ -352,17 +391,23 @@ impl Service {
     fn watch(self, asked: Asked) -> Response<AnyBody> {
         let number = |key: &str| asked.query.get(key).and_then(|v| v.parse::<u64>().ok());
         let from = number("resourceVersion").unwrap_or(0);
-        let ends = tokio::time::Instant::now() + Duration::from_secs(number("timeoutSeconds").unwrap_or(200));
+        let ends = tokio::time::Instant::now()
+            + Duration::from_secs(number("timeoutSeconds").unwrap_or(200));
         let version = self.store.0.version.subscribe();
-        let frames =
-            stream::unfold((self.store, asked, from, version), move |(store, asked, mut seen, mut version)| async move {
+        let frames = stream::unfold(
+            (self.store, asked, from, version),
+            move |(store, asked, mut seen, mut version)| async move {
                 loop {
                     version.borrow_and_update();
                     let next = {
                         let objects = store.objects();
                         // It is in order.
-                        let later = objects.history.iter().skip(objects.history.partition_point(|(v, ..)| *v <= seen));
-                        let next = later.clone().find(|(_, _, key, object)| asked.selects(key, object));
+                        let later = objects
+                            .history
+                            .iter()
+                            .skip(objects.history.partition_point(|(v, ..)| *v <= seen));
+                        let next =
+                            later.clone().find(|(_, _, key, object)| asked.selects(key, object));
                         if next.is_none() {
                             seen = later.last().map_or(seen, |(v, ..)| *v);
                         }
@@ -379,9 +424,12 @@ impl Service {
                         () = tokio::time::sleep_until(ends) => return None,
                     }
                 }
-            });
+            },
+        );
         let mut response = Response::new(StreamBody::new(frames).boxed_unsync());
-        response.headers_mut().insert(http::header::CONTENT_TYPE, http::HeaderValue::from_static("application/json"));
+        response
+            .headers_mut()
+            .insert(http::header::CONTENT_TYPE, http::HeaderValue::from_static("application/json"));
         response
     }
 }
@@ -396,11 +444,18 @@ fn lease_apart(asked: &mut Asked, whose: &str) {
 
 impl Objects {
     fn carry_out(&mut self, asked: &Asked) -> Result<Value, Refused> {
-        let not_found = || Refused(StatusCode::NOT_FOUND, "NotFound", format!("{} {:?} not found", asked.plural, asked.name));
+        let not_found = || {
+            Refused(
+                StatusCode::NOT_FOUND,
+                "NotFound",
+                format!("{} {:?} not found", asked.plural, asked.name),
+            )
+        };
         let conflict = |why: &str| Refused(StatusCode::CONFLICT, "Conflict", why.to_owned());
         match asked.method {
             Method::GET if asked.name.is_empty() => {
-                let items: Vec<&Value> = self.all.iter().filter(|(k, o)| asked.selects(k, o)).map(|(_, o)| o).collect();
+                let items: Vec<&Value> =
+                    self.all.iter().filter(|(k, o)| asked.selects(k, o)).map(|(_, o)| o).collect();
                 let kind = items.first().and_then(|i| i["kind"].as_str()).unwrap_or("");
                 Ok(json!({"kind": format!("{kind}List"), "apiVersion": "v1",
                     "metadata": {"resourceVersion": self.version.to_string()}, "items": items}))
@@ -408,10 +463,15 @@ impl Objects {
             Method::GET => self.all.get(&asked.key()).cloned().ok_or_else(not_found),
             Method::POST => {
                 let name = asked.body["metadata"]["name"].as_str().unwrap_or_default().to_owned();
-                let name = if name.is_empty() { format!("generated-{}", self.version) } else { name };
+                let name =
+                    if name.is_empty() { format!("generated-{}", self.version) } else { name };
                 let key = (asked.plural.clone(), asked.namespace.clone(), name);
                 if self.all.contains_key(&key) {
-                    return Err(Refused(StatusCode::CONFLICT, "AlreadyExists", format!("{} exists", key.2)));
+                    return Err(Refused(
+                        StatusCode::CONFLICT,
+                        "AlreadyExists",
+                        format!("{} exists", key.2),
+                    ));
                 }
                 let mut object = asked.body.clone();
                 if has_status(&asked.plural)
@@ -423,7 +483,8 @@ impl Objects {
             }
             Method::PUT => {
                 let before = self.all.get(&asked.key()).cloned().ok_or_else(not_found)?;
-                let version = asked.body["metadata"]["resourceVersion"].as_str().unwrap_or_default();
+                let version =
+                    asked.body["metadata"]["resourceVersion"].as_str().unwrap_or_default();
                 if !version.is_empty() && before["metadata"]["resourceVersion"] != version {
                     return Err(conflict("the object has been modified"));
                 }
@@ -460,7 +521,11 @@ impl Objects {
                 lay_over(&mut object, &asked.body);
                 Ok(self.store(asked.key(), merged(&before, &object, asked), Some(&before)))
             }
-            _ => Err(Refused(StatusCode::METHOD_NOT_ALLOWED, "MethodNotAllowed", format!("{} is not simulated", asked.method))),
+            _ => Err(Refused(
+                StatusCode::METHOD_NOT_ALLOWED,
+                "MethodNotAllowed",
+                format!("{} is not simulated", asked.method),
+            )),
         }
     }
 }
@@ -471,7 +536,8 @@ fn has_status(plural: &str) -> bool {
 
 /// A write of the object leaves its status, one of the status leaves all else.
 fn merged(before: &Value, new: &Value, asked: &Asked) -> Value {
-    let (mut object, kept) = if asked.is_status { (before.clone(), new) } else { (new.clone(), before) };
+    let (mut object, kept) =
+        if asked.is_status { (before.clone(), new) } else { (new.clone(), before) };
     if has_status(&asked.plural)
         && let Some(fields) = object.as_object_mut()
     {
@@ -518,9 +584,12 @@ fn refuse(refused: &Refused) -> Response<AnyBody> {
 }
 
 fn json_response(code: StatusCode, value: &Value) -> Response<AnyBody> {
-    let body = Full::new(Bytes::from(value.to_string())).map_err(|never| match never {}).boxed_unsync();
+    let body =
+        Full::new(Bytes::from(value.to_string())).map_err(|never| match never {}).boxed_unsync();
     let mut response = Response::new(body);
     *response.status_mut() = code;
-    response.headers_mut().insert(http::header::CONTENT_TYPE, http::HeaderValue::from_static("application/json"));
+    response
+        .headers_mut()
+        .insert(http::header::CONTENT_TYPE, http::HeaderValue::from_static("application/json"));
     response
 }

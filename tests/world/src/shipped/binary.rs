@@ -25,12 +25,17 @@ impl Binary {
     /// The container is gone, by the power of its node: nobody is to blame.
     pub(crate) fn lose(&mut self) {
         self.runs = None;
-        self.hand_over = self.hand_over.take().filter(|h| matches!(h.step, HandOverStep::Done | HandOverStep::Refused));
+        self.hand_over = self
+            .hand_over
+            .take()
+            .filter(|h| matches!(h.step, HandOverStep::Done | HandOverStep::Refused));
     }
 
     /// Whether a hand-over is under way.
     pub(crate) fn is_open(&self) -> bool {
-        self.hand_over.as_ref().is_some_and(|h| matches!(h.step, HandOverStep::Begun | HandOverStep::Proving))
+        self.hand_over
+            .as_ref()
+            .is_some_and(|h| matches!(h.step, HandOverStep::Begun | HandOverStep::Proving))
     }
 
     /// A look of the keeper.

@@ -49,11 +49,18 @@ pub(crate) struct Lost;
 impl Calls {
     /// A new life, in which one call goes wrong.
     pub(crate) fn new(wrong: Option<(usize, When)>) -> Self {
-        Self(Arc::new(Shared { state: Mutex::new(State { wrong, ..State::default() }), faults_seen: AtomicU64::new(0) }))
+        Self(Arc::new(Shared {
+            state: Mutex::new(State { wrong, ..State::default() }),
+            faults_seen: AtomicU64::new(0),
+        }))
     }
 
     /// Makes a call. Whoever is dead never returns from it.
-    pub(crate) async fn make<T>(&self, name: impl FnOnce() -> String, call: impl Future<Output = T>) -> Result<T, Lost> {
+    pub(crate) async fn make<T>(
+        &self,
+        name: impl FnOnce() -> String,
+        call: impl Future<Output = T>,
+    ) -> Result<T, Lost> {
         let Some(wrong) = self.enter(name()) else { return std::future::pending().await };
         let answer = call.await;
         match wrong {

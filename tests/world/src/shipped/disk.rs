@@ -6,7 +6,9 @@ use std::os::unix::fs::{MetadataExt as _, symlink};
 use std::path::{Path, PathBuf};
 
 use etcd_operator_agent::AgentArgs;
-use etcd_operator_node::contract::{DrainState, DrainStep, EtcdSettings, FORMAT, KEEPER_POD, Order, Paths, Proof, Run, State};
+use etcd_operator_node::contract::{
+    DrainState, DrainStep, EtcdSettings, FORMAT, KEEPER_POD, Order, Paths, Proof, Run, State,
+};
 use etcd_operator_node::identity;
 use etcd_operator_node::order::objection;
 use etcd_operator_plan::{DATA_IS_CORRUPT, MemberId};
@@ -103,7 +105,8 @@ impl StaticPod {
     fn of(manifest: &[u8]) -> Option<Self> {
         let pod: Pod = serde_yaml_ng::from_slice(manifest).ok()?;
         let container = pod.spec?.containers.into_iter().next()?;
-        let inputs = container.env.unwrap_or_default().into_iter().find(|one| one.name == KEEPER_POD);
+        let inputs =
+            container.env.unwrap_or_default().into_iter().find(|one| one.name == KEEPER_POD);
         Some(Self {
             uid: pod.metadata.uid.unwrap_or_default(),
             inputs: inputs.and_then(|one| one.value),
@@ -171,7 +174,11 @@ fn etcd_process(root: &Path, world: &World, node: usize, id: Option<MemberId>, p
     }
     if let Some(pid) = pid {
         let dir = proc.join(pid.to_string());
-        let serves = if pids == BOOT_PIDS { format!("{}:12379", ip(node)) } else { format!("{}:2379", world.address(node)) };
+        let serves = if pids == BOOT_PIDS {
+            format!("{}:12379", ip(node))
+        } else {
+            format!("{}:2379", world.address(node))
+        };
         let listen = format!("etcd\0--listen-client-urls=https://{serves}\0");
         let made = fs::create_dir_all(&dir)
             .and_then(|()| fs::write(dir.join("stat"), format!("{pid} (etcd) S 1 1 1 0")))
@@ -181,7 +188,8 @@ fn etcd_process(root: &Path, world: &World, node: usize, id: Option<MemberId>, p
 }
 
 fn existing(proc: &Path, pids: u64) -> Option<u64> {
-    let mut all = fs::read_dir(proc).ok()?.flatten().filter_map(|e| e.file_name().to_str()?.parse().ok());
+    let mut all =
+        fs::read_dir(proc).ok()?.flatten().filter_map(|e| e.file_name().to_str()?.parse().ok());
     all.find(|pid| (*pid >= MEMBER_PIDS) == (pids == MEMBER_PIDS))
 }
 
@@ -194,7 +202,8 @@ impl Disks {
         let mut builder = tempfile::Builder::new();
         builder.prefix(PREFIX);
         // The agents' preflight asks for 1 GiB.
-        let has_room = rustix::fs::statvfs(memory).is_ok_and(|s| s.f_bavail.saturating_mul(s.f_frsize) > 2 << 30);
+        let has_room = rustix::fs::statvfs(memory)
+            .is_ok_and(|s| s.f_bavail.saturating_mul(s.f_frsize) > 2 << 30);
         let root = if has_room { builder.tempdir_in(memory)? } else { builder.tempdir()? };
         let disks = Self {
             root,
@@ -227,7 +236,14 @@ impl Disks {
         let root = tempfile::Builder::new().prefix(PREFIX).tempdir_in(above)?;
         copy(self.root.path(), root.path())?;
         let (keepers, sockets) = (self.keepers.clone(), self.sockets.clone());
-        Ok(Self { root, keepers, sockets, boot_is: self.boot_is, older_keepers: self.older_keepers, are_full: self.are_full })
+        Ok(Self {
+            root,
+            keepers,
+            sockets,
+            boot_is: self.boot_is,
+            older_keepers: self.older_keepers,
+            are_full: self.are_full,
+        })
     }
 
     /// There is another version of the operator.
@@ -246,8 +262,10 @@ impl Disks {
     pub(crate) fn retire(&mut self, world: &mut World, node: usize) {
         let Some(process) = self.keepers.get_mut(node) else { return };
         let Some(accepted) = process.accepted.as_mut() else { return };
-        (accepted.lineage, accepted.sequence, accepted.run, accepted.member_id) = (accepted.lineage + 1, 0, Run::Wait, None);
-        (process.written.order_lineage, process.written.order_sequence) = (accepted.lineage, accepted.sequence);
+        (accepted.lineage, accepted.sequence, accepted.run, accepted.member_id) =
+            (accepted.lineage + 1, 0, Run::Wait, None);
+        (process.written.order_lineage, process.written.order_sequence) =
+            (accepted.lineage, accepted.sequence);
         if let Some(data) = world.nodes[node].keeper.as_ref().and_then(|keeper| keeper.data) {
             world.raft.stop(data);
         }
@@ -264,12 +282,20 @@ impl Disks {
 
     /// The binary that a cold start of a node's keeper would meet, and the one that runs.
     pub(crate) fn keeper_binaries(&self, node: usize) -> (String, Option<String>) {
-        (hash(&self.paths(node).keeper()), self.keepers.get(node).and_then(|k| k.binary.runs.clone()))
+        (
+            hash(&self.paths(node).keeper()),
+            self.keepers.get(node).and_then(|k| k.binary.runs.clone()),
+        )
     }
 
     /// Nodes whose keeper hands over.
     pub(crate) fn handing_over(&self) -> Vec<usize> {
-        self.keepers.iter().enumerate().filter(|(_, k)| k.binary.is_open()).map(|(node, _)| node).collect()
+        self.keepers
+            .iter()
+            .enumerate()
+            .filter(|(_, k)| k.binary.is_open())
+            .map(|(node, _)| node)
+            .collect()
     }
 
     /// Where they are.
@@ -321,7 +347,8 @@ impl Disks {
         let paths = self.paths(node);
         let manifest = self.agent_args(node).static_pods().join(format!("etcd-{CLUSTER}.yaml"));
         let now = world.now;
-        let runs = world.nodes[node].on_since.is_some_and(|on| now >= on + KUBELET_START_MS) && manifest.exists();
+        let runs = world.nodes[node].on_since.is_some_and(|on| now >= on + KUBELET_START_MS)
+            && manifest.exists();
         self.prove(world, node);
         let Some(process) = self.keepers.get_mut(node) else { return };
         let pod = process.manifest.read(&manifest, StaticPod::of).cloned();
@@ -348,15 +375,28 @@ impl Disks {
         if now < since + POD_STARTS_MS {
             return;
         }
-        let is_older = |o: &Order| process.accepted.as_ref().is_some_and(|a| (o.lineage, o.sequence) < (a.lineage, a.sequence));
-        let refuses = |o: &Order| if self.older_keepers { is_older(o) } else { objection(o, &process.written).is_some() };
-        let order = process.order.read(&paths.order(), |text| serde_json::from_slice(text).ok()).cloned();
+        let is_older = |o: &Order| {
+            process
+                .accepted
+                .as_ref()
+                .is_some_and(|a| (o.lineage, o.sequence) < (a.lineage, a.sequence))
+        };
+        let refuses = |o: &Order| {
+            if self.older_keepers { is_older(o) } else { objection(o, &process.written).is_some() }
+        };
+        let order =
+            process.order.read(&paths.order(), |text| serde_json::from_slice(text).ok()).cloned();
         let order = order.filter(|o| o.format == FORMAT && !refuses(o));
         process.accepted = order.or(process.accepted.take());
         let Some(order) = process.accepted.clone() else { return };
         let address = world.address(node);
-        let keeper = world.nodes[node].keeper.get_or_insert(Keeper { since: now, ..Keeper::default() });
-        let id = order.member_id.as_deref().and_then(|id| u64::from_str_radix(id, 16).ok()).map(MemberId);
+        let keeper =
+            world.nodes[node].keeper.get_or_insert(Keeper { since: now, ..Keeper::default() });
+        let id = order
+            .member_id
+            .as_deref()
+            .and_then(|id| u64::from_str_radix(id, 16).ok())
+            .map(MemberId);
         keeper.elsewhere = host(&order.etcd.peer_url) != address;
         (keeper.settings, keeper.restart) = (settings_of(&order), restart_of(&order));
         let began = found(process, keeper, &mut world.raft, &mut world.cluster_id, now, &order);
@@ -384,7 +424,11 @@ impl Disks {
             world.raft.stop(data);
         }
         // The data, as far as its size goes: what a learner receives is seen there before its etcd says anything.
-        if let Some(data) = keeper.data.filter(|d| keeper.order == Some(*d)).and_then(|d| world.raft.processes.get(&d)) {
+        if let Some(data) = keeper
+            .data
+            .filter(|d| keeper.order == Some(*d))
+            .and_then(|d| world.raft.processes.get(&d))
+        {
             let length = data.log.last_index() * ENTRY_BYTES;
             let db = paths.member(&order.member_name).join("db");
             if process.data != Some((order.member_name.clone(), length >> 20)) {
@@ -402,7 +446,8 @@ impl Disks {
         if process.written != state {
             let text = serde_json::to_vec(&state).unwrap_or_default();
             let temporary = paths.dir.join(".state.tmp");
-            let wrote = fs::write(&temporary, text).and_then(|()| fs::rename(&temporary, paths.state()));
+            let wrote =
+                fs::write(&temporary, text).and_then(|()| fs::rename(&temporary, paths.state()));
             debug_assert!(wrote.is_ok(), "{wrote:?}");
             process.written = state;
         }
@@ -410,9 +455,14 @@ impl Disks {
 
     /// The pod that proves an image: what it finds is on disk as soon as it runs.
     fn prove(&mut self, world: &World, node: usize) {
-        let manifest = self.agent_args(node).static_pods().join(format!("proof-etcd-{CLUSTER}.yaml"));
+        let manifest =
+            self.agent_args(node).static_pods().join(format!("proof-etcd-{CLUSTER}.yaml"));
         let path = self.paths(node).proof();
-        let Some(process) = self.keepers.get_mut(node).filter(|_| world.nodes[node].on_since.is_some()) else { return };
+        let Some(process) =
+            self.keepers.get_mut(node).filter(|_| world.nodes[node].on_since.is_some())
+        else {
+            return;
+        };
         let parse = |text: &[u8]| {
             let pod: Pod = serde_yaml_ng::from_slice(text).ok()?;
             let image = pod.spec?.containers.into_iter().next()?.image?;
@@ -433,12 +483,14 @@ impl Disks {
 
     /// `/proc/net/tcp` of a node: the API servers' connections.
     fn sockets(&mut self, world: &World, node: usize) {
-        let mut text =
-            String::from("  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid  timeout inode\n");
+        let mut text = String::from(
+            "  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid  timeout inode\n",
+        );
         let here = |id: MemberId, port: u16, text: &mut String| {
             for (index, server) in world.servers.iter().enumerate() {
                 for n in 0..server.sockets_to(id) {
-                    let (local, remote) = (hex(&[10, 0, 0, octet(node + 1)]), hex(&[10, 0, 1, octet(index)]));
+                    let (local, remote) =
+                        (hex(&[10, 0, 0, octet(node + 1)]), hex(&[10, 0, 1, octet(index)]));
                     text.push_str(&format!(
                         "   0: {local}:{port:04X} {remote}:{:04X} 01 00000000:00000000 00:00000000 00000000     0        0 {} 1 0\n",
                         40_000 + n,
@@ -481,7 +533,12 @@ fn settings_of(order: &Order) -> u8 {
 }
 
 fn restart_of(order: &Order) -> Option<Restart> {
-    let id = order.restart.as_ref()?.id.rsplit_once('-').and_then(|(_, hex)| u64::from_str_radix(hex, 16).ok())?;
+    let id = order
+        .restart
+        .as_ref()?
+        .id
+        .rsplit_once('-')
+        .and_then(|(_, hex)| u64::from_str_radix(hex, 16).ok())?;
     // The keeper looks for itself; nothing here is the operator's fault.
     Some(Restart { id, faults_seen: u64::MAX })
 }
@@ -495,7 +552,9 @@ fn found(
     now: Ms,
     order: &Order,
 ) -> Option<MemberId> {
-    let Some(permission) = order.permission.as_ref().filter(|_| order.run == Run::Run) else { return keeper.founded };
+    let Some(permission) = order.permission.as_ref().filter(|_| order.run == Run::Run) else {
+        return keeper.founded;
+    };
     let is_new = keeper.founded.is_none() && keeper.data.is_none() && order.member_id.is_none();
     if is_new && !process.written.consumed.contains(&permission.id) {
         let owner = identity::of_new_cluster(&order.etcd.peer_url, &permission.id);
@@ -523,7 +582,10 @@ fn drain(process: &mut KeeperProcess, world: &mut World, node: usize, order: &Or
         let state = DrainState { id: wanted.id.clone(), step: DrainStep::Signalled };
         process.drain = Some(Draining { state, at: now, unlisted_since: None });
     }
-    let Some(drain) = process.drain.as_mut().filter(|d| d.state.step == DrainStep::Signalled) else { return };
+    let Some(drain) = process.drain.as_mut().filter(|d| d.state.step == DrainStep::Signalled)
+    else {
+        return;
+    };
     if world.raft.leader.is_some_and(|l| l != data) && world.raft.listed(data).is_none() {
         let since = *drain.unlisted_since.get_or_insert(now);
         if now >= since + KILL_AFTER_MS {
@@ -533,13 +595,20 @@ fn drain(process: &mut KeeperProcess, world: &mut World, node: usize, order: &Or
     } else if now >= drain.at + GIVE_UP_MS {
         drain.state.step = DrainStep::StartedAgain;
     }
-    if matches!(world.raft.processes.get(&data).map(|p| p.life), Some(Life::Draining { until }) if now >= until) {
+    if matches!(world.raft.processes.get(&data).map(|p| p.life), Some(Life::Draining { until }) if now >= until)
+    {
         world.raft.stop(data);
     }
 }
 
 /// The data of a removed member goes into the archive, on order.
-fn archive(process: &mut KeeperProcess, world: &mut World, node: usize, order: &Order, paths: &Paths) {
+fn archive(
+    process: &mut KeeperProcess,
+    world: &mut World,
+    node: usize,
+    order: &Order,
+    paths: &Paths,
+) {
     let Some(wanted) = &order.archive else { return };
     let Some(keeper) = world.nodes[node].keeper.as_mut() else { return };
     let is_retired = order.retire && order.run == Run::Stop && keeper.data.is_some();
@@ -548,7 +617,8 @@ fn archive(process: &mut KeeperProcess, world: &mut World, node: usize, order: &
         process.archived.push(wanted.id.clone());
         keeper.data = None;
         let to = paths.archive().join(format!("{}-0", order.member_name));
-        let moved = fs::create_dir_all(paths.archive()).and_then(|()| fs::rename(paths.member(&order.member_name), to));
+        let moved = fs::create_dir_all(paths.archive())
+            .and_then(|()| fs::rename(paths.member(&order.member_name), to));
         debug_assert!(moved.is_ok(), "{moved:?}");
     }
 }
@@ -560,10 +630,14 @@ fn state(process: &KeeperProcess, world: &World, node: usize, order: &Order) -> 
     let (phase, reason) = match (order.run, life) {
         (_, Some(Life::Draining { .. })) => (KeeperPhase::Draining, "Draining"),
         _ if is_removed => (KeeperPhase::Stopped, "ArchivingRemoved"),
-        (Run::Stop, _) if keeper.data.is_none() && !keeper.removed.is_empty() => (KeeperPhase::Stopped, "MemberRemoved"),
+        (Run::Stop, _) if keeper.data.is_none() && !keeper.removed.is_empty() => {
+            (KeeperPhase::Stopped, "MemberRemoved")
+        }
         (Run::Stop, _) => (KeeperPhase::Stopped, "OrderedToStop"),
         (_, Some(Life::Up { .. })) => (KeeperPhase::Running, "Started"),
-        _ if keeper.data.is_some_and(|data| nodes::is_refused(world, data)) => (KeeperPhase::Refused, DATA_IS_CORRUPT),
+        _ if keeper.data.is_some_and(|data| nodes::is_refused(world, data)) => {
+            (KeeperPhase::Refused, DATA_IS_CORRUPT)
+        }
         _ if nodes::is_lost(world, node) => (KeeperPhase::Refused, "DataLost"),
         _ => (KeeperPhase::Waiting, "WaitToBeAdded"),
     };
@@ -574,10 +648,17 @@ fn state(process: &KeeperProcess, world: &World, node: usize, order: &Order) -> 
     {
         consumed.push(drain.state.id.clone());
     }
-    let restarted = restart_of(order).filter(|restart| keeper.restarted == Some(restart.id)).and(order.restart.as_ref());
-    consumed.extend(restarted.map(|restart| restart.id.clone()).filter(|id| !process.written.consumed.contains(id)));
+    let restarted = restart_of(order)
+        .filter(|restart| keeper.restarted == Some(restart.id))
+        .and(order.restart.as_ref());
+    consumed.extend(
+        restarted
+            .map(|restart| restart.id.clone())
+            .filter(|id| !process.written.consumed.contains(id)),
+    );
     let is_up = matches!(life, Some(Life::Up { .. } | Life::Draining { .. }));
-    let runs_with = EtcdSettings { heartbeat_ms: u32::from(keeper.runs_with) * 100, ..order.etcd.clone() };
+    let runs_with =
+        EtcdSettings { heartbeat_ms: u32::from(keeper.runs_with) * 100, ..order.etcd.clone() };
     consumed.extend(
         order
             .permission
@@ -586,7 +667,9 @@ fn state(process: &KeeperProcess, world: &World, node: usize, order: &Order) -> 
             .map(|p| p.id.clone())
             .filter(|id| !process.written.consumed.contains(id)),
     );
-    consumed.extend(process.archived.iter().filter(|id| !process.written.consumed.contains(id)).cloned());
+    consumed.extend(
+        process.archived.iter().filter(|id| !process.written.consumed.contains(id)).cloned(),
+    );
     State {
         format: FORMAT,
         reads_orders: vec![FORMAT],

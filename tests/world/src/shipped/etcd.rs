@@ -51,7 +51,12 @@ struct Client {
 
 impl Way {
     fn client(&self, url: String) -> Client {
-        Client { url, store: self.store.clone(), world: self.world.clone(), calls: self.calls.clone() }
+        Client {
+            url,
+            store: self.store.clone(),
+            world: self.world.clone(),
+            calls: self.calls.clone(),
+        }
     }
 }
 
@@ -61,7 +66,13 @@ impl Dial for Way {
         Box::pin(async move { Ok(Arc::new(client) as Arc<dyn Endpoint>) })
     }
 
-    fn peer_hash<'a>(&'a self, peer_url: &'a str, _: &'a Tls, _: ids::ClusterId, revision: i64) -> Answer<'a, HashKv> {
+    fn peer_hash<'a>(
+        &'a self,
+        peer_url: &'a str,
+        _: &'a Tls,
+        _: ids::ClusterId,
+        revision: i64,
+    ) -> Answer<'a, HashKv> {
         let client = self.client(client_url(peer_url));
         Box::pin(async move { client.hash("peer HashKV", revision).await })
     }
@@ -71,8 +82,14 @@ impl Dial for Way {
             let look = async {
                 tokio::time::sleep(LATENCY).await;
                 let world = lock(&self.world);
-                let Some((id, powered)) = member_at(&world, &address.to_string()) else { return true };
-                powered && !matches!(world.raft.processes.get(&id).map(|p| p.life), Some(Life::Up { .. }))
+                let Some((id, powered)) = member_at(&world, &address.to_string()) else {
+                    return true;
+                };
+                powered
+                    && !matches!(
+                        world.raft.processes.get(&id).map(|p| p.life),
+                        Some(Life::Up { .. })
+                    )
             };
             self.calls.make(|| "?connect".into(), look).await.unwrap_or(false)
         })
@@ -84,8 +101,15 @@ impl Host for Way {
         self
     }
 
-    fn signal(&self, _: &Path, _: i32, _: SocketAddr, signal: Signal) -> std::io::Result<Signalled> {
-        let (name, is_term) = if signal == Signal::TERM { ("SIGTERM", true) } else { ("SIGKILL", false) };
+    fn signal(
+        &self,
+        _: &Path,
+        _: i32,
+        _: SocketAddr,
+        signal: Signal,
+    ) -> std::io::Result<Signalled> {
+        let (name, is_term) =
+            if signal == Signal::TERM { ("SIGTERM", true) } else { ("SIGKILL", false) };
         let done = self.calls.at_once(name.into(), || {
             let mut world = lock(&self.world);
             if !world.raft.runs(BOOT) {
@@ -112,7 +136,10 @@ impl Host for Way {
                 let known = member_at(&lock(&self.world), address).is_some();
                 if known { Ok(()) } else { Err("cannot be reached: refused".to_owned()) }
             };
-            self.calls.make(|| "?reach".into(), look).await.unwrap_or_else(|_| Err("no answer".into()))
+            self.calls
+                .make(|| "?reach".into(), look)
+                .await
+                .unwrap_or_else(|_| Err("no answer".into()))
         })
     }
 
@@ -120,17 +147,29 @@ impl Host for Way {
         lock(&self.world).address(self.node) == ip.to_string()
     }
 
-    fn others_are_a_quorum<'a>(&'a self, _: &'a Path, _: &'a [String], own: Owner) -> BoxFuture<'a, Result<(), String>> {
+    fn others_are_a_quorum<'a>(
+        &'a self,
+        _: &'a Path,
+        _: &'a [String],
+        own: Owner,
+    ) -> BoxFuture<'a, Result<(), String>> {
         Box::pin(async move {
             let look = async {
                 tokio::time::sleep(LATENCY).await;
                 let world = lock(&self.world);
-                let others = world.raft.voters().filter(|id| id.0 != own.member.0 && world.raft.runs(*id)).count();
-                let is_quorum =
-                    world.raft.leader.is_some() && others >= etcd_operator_plan::quorum_of(world.raft.voters().count());
+                let others = world
+                    .raft
+                    .voters()
+                    .filter(|id| id.0 != own.member.0 && world.raft.runs(*id))
+                    .count();
+                let is_quorum = world.raft.leader.is_some()
+                    && others >= etcd_operator_plan::quorum_of(world.raft.voters().count());
                 if is_quorum { Ok(()) } else { Err("the others are no quorum".to_owned()) }
             };
-            self.calls.make(|| "?others".into(), look).await.unwrap_or_else(|_| Err("no answer".into()))
+            self.calls
+                .make(|| "?others".into(), look)
+                .await
+                .unwrap_or_else(|_| Err("no answer".into()))
         })
     }
 }
@@ -154,7 +193,8 @@ fn member_at(world: &World, address: &str) -> Option<(MemberId, bool)> {
         PORTS.iter().any(|port| address == format!("{host}:{port}"))
     };
     let node = (0..world.nodes.len()).find(|node| own(*node))?;
-    let id = world.nodes[node].keeper.as_ref().and_then(|k| k.data).or_else(|| world.member_on(node))?;
+    let id =
+        world.nodes[node].keeper.as_ref().and_then(|k| k.data).or_else(|| world.member_on(node))?;
     Some((id, powered(node)))
 }
 
@@ -197,7 +237,8 @@ impl Client {
                     if !matches!(life, Some(Life::Up { .. })) {
                         return Err(self.error(call, ErrorKind::Unreachable, "connection refused"));
                     }
-                    answer(&mut world, id).map_err(|refusal| self.error(call, kind(refusal), &format!("{refusal:?}")))
+                    answer(&mut world, id)
+                        .map_err(|refusal| self.error(call, kind(refusal), &format!("{refusal:?}")))
                 }
             }
         };
@@ -270,7 +311,11 @@ impl Endpoint for Client {
                 id: ids::MemberId(m.id.0),
                 name: m.name.clone(),
                 peer_urls: vec![m.peer_url.clone()],
-                client_urls: if m.name.is_empty() { Vec::new() } else { vec![disk::client_url(world, m)] },
+                client_urls: if m.name.is_empty() {
+                    Vec::new()
+                } else {
+                    vec![disk::client_url(world, m)]
+                },
                 is_learner: m.learner,
             };
             let members = world.raft.config.iter().map(member).collect();
@@ -278,15 +323,26 @@ impl Endpoint for Client {
         }))
     }
 
-    fn get<'a>(&'a self, key: &'a str, limit: Duration) -> Answer<'a, (ids::ClusterId, Option<Vec<u8>>)> {
+    fn get<'a>(
+        &'a self,
+        key: &'a str,
+        limit: Duration,
+    ) -> Answer<'a, (ids::ClusterId, Option<Vec<u8>>)> {
         // Of the operator's own keys none is ever written here.
-        let object = match key.strip_prefix("/registry/").map(|path| path.split('/').collect::<Vec<_>>()).as_deref() {
+        let object = match key
+            .strip_prefix("/registry/")
+            .map(|path| path.split('/').collect::<Vec<_>>())
+            .as_deref()
+        {
             Some([_, plural, namespace, name]) => self.store.get(plural, namespace, name),
             _ => None,
         };
         Box::pin(self.call("Range", true, limit, move |world, id| {
             voter(world, id)?;
-            Ok((ids::ClusterId(world.cluster_id), object.map(|object| object.to_string().into_bytes())))
+            Ok((
+                ids::ClusterId(world.cluster_id),
+                object.map(|object| object.to_string().into_bytes()),
+            ))
         }))
     }
 
@@ -299,7 +355,12 @@ impl Endpoint for Client {
             Ok(MemberStatus {
                 cluster_id: ids::ClusterId(world.cluster_id),
                 member_id: ids::MemberId(id.0),
-                version: world.raft.versions.get(&id).cloned().unwrap_or_else(|| super::VERSION.into()),
+                version: world
+                    .raft
+                    .versions
+                    .get(&id)
+                    .cloned()
+                    .unwrap_or_else(|| super::VERSION.into()),
                 leader: world.raft.leader.map(|l| ids::MemberId(l.0)),
                 raft_term: 1,
                 raft_index: commit,
@@ -311,7 +372,9 @@ impl Endpoint for Client {
                 is_learner: world.raft.listed(id).is_some_and(|m| m.learner),
                 storage_version: world.raft.data_version.clone(),
                 downgrade: world.raft.downgrade.as_ref().map(|(target, _)| target.clone()),
-                errors: alarms("CORRUPT", &world.raft.alarms).chain(alarms("NOSPACE", &world.raft.databases.full)).collect(),
+                errors: alarms("CORRUPT", &world.raft.alarms)
+                    .chain(alarms("NOSPACE", &world.raft.databases.full))
+                    .collect(),
             })
         }))
     }
@@ -320,7 +383,8 @@ impl Endpoint for Client {
         Box::pin(self.call("MemberAdd", false, CALL, move |world, id| {
             voter(world, id)?;
             let now = world.now;
-            change(world, &self.calls, "MemberAdd", None, |w| w.raft.add_learner(now, peer_url)).map(|id| ids::MemberId(id.0))
+            change(world, &self.calls, "MemberAdd", None, |w| w.raft.add_learner(now, peer_url))
+                .map(|id| ids::MemberId(id.0))
         }))
     }
 
@@ -328,7 +392,9 @@ impl Endpoint for Client {
         Box::pin(self.call("MemberPromote", false, CALL, move |world, by| {
             voter(world, by)?;
             let now = world.now;
-            change(world, &self.calls, "MemberPromote", None, |w| w.raft.promote(now, MemberId(id.0)))
+            change(world, &self.calls, "MemberPromote", None, |w| {
+                w.raft.promote(now, MemberId(id.0))
+            })
         }))
     }
 
@@ -337,7 +403,9 @@ impl Endpoint for Client {
             voter(world, by)?;
             let (now, id) = (world.now, MemberId(id.0));
             if id != BOOT {
-                return change(world, &self.calls, "MemberRemove", Some(id), |w| w.raft.remove(now, id));
+                return change(world, &self.calls, "MemberRemove", Some(id), |w| {
+                    w.raft.remove(now, id)
+                });
             }
             if !world.boot_listed() {
                 return Err(Refusal::NotFound);
@@ -354,7 +422,9 @@ impl Endpoint for Client {
     fn member_update<'a>(&'a self, id: ids::MemberId, peer_url: &'a str) -> Answer<'a, ()> {
         Box::pin(self.call("MemberUpdate", false, CALL, move |world, by| {
             voter(world, by)?;
-            change(world, &self.calls, "MemberUpdate", None, |w| w.raft.update(MemberId(id.0), peer_url))
+            change(world, &self.calls, "MemberUpdate", None, |w| {
+                w.raft.update(MemberId(id.0), peer_url)
+            })
         }))
     }
 
@@ -384,7 +454,10 @@ impl Endpoint for Client {
             };
             let full_one = world.raft.databases.sizes.iter().find_map(is_full);
             let why = "it is full, and the alarm was taken back";
-            world.trace.violations.extend(full_one.map(|member| checks::Violation::DatabaseHurt { member, why }));
+            world
+                .trace
+                .violations
+                .extend(full_one.map(|member| checks::Violation::DatabaseHurt { member, why }));
             world.raft.databases.full.remove(&MemberId(full.0));
             Ok(())
         }))
@@ -393,7 +466,12 @@ impl Endpoint for Client {
     fn compact(&self, _: i64, limit: Duration) -> Answer<'_, ()> {
         Box::pin(self.call("Compact", false, limit, |world, by| {
             voter(world, by)?;
-            world.raft.databases.sizes.values_mut().for_each(|(_, in_use)| *in_use = (*in_use).min(QUOTA_MIB / 8));
+            world
+                .raft
+                .databases
+                .sizes
+                .values_mut()
+                .for_each(|(_, in_use)| *in_use = (*in_use).min(QUOTA_MIB / 8));
             Ok(())
         }))
     }
@@ -448,7 +526,10 @@ impl Endpoint for Client {
     fn snapshot<'a>(&'a self, out: &'a mut Out<'a>) -> Answer<'a, Snapshot> {
         Box::pin(async move {
             self.call("Snapshot", true, CALL, voter_once).await?;
-            let failed = |e: std::io::Error| EtcdError::Snapshot { endpoint: self.url.clone(), why: e.to_string() };
+            let failed = |e: std::io::Error| EtcdError::Snapshot {
+                endpoint: self.url.clone(),
+                why: e.to_string(),
+            };
             // The simulated World has no store: a page of nothing, and its digest.
             out.write_all(&[0; PAGE]).await.map_err(failed)?;
             out.write_all(&DIGEST).await.map_err(failed)?;
@@ -462,8 +543,8 @@ impl Endpoint for Client {
 const PAGE: usize = 512;
 /// SHA-256 of an empty one.
 const DIGEST: [u8; 32] = [
-    0x07, 0x6a, 0x27, 0xc7, 0x9e, 0x5a, 0xce, 0x2a, 0x3d, 0x47, 0xf9, 0xdd, 0x2e, 0x83, 0xe4, 0xff, 0x6e, 0xa8, 0x87, 0x2b, 0x3c,
-    0x22, 0x18, 0xf6, 0x6c, 0x92, 0xb8, 0x9b, 0x55, 0xf3, 0x65, 0x60,
+    0x07, 0x6a, 0x27, 0xc7, 0x9e, 0x5a, 0xce, 0x2a, 0x3d, 0x47, 0xf9, 0xdd, 0x2e, 0x83, 0xe4, 0xff,
+    0x6e, 0xa8, 0x87, 0x2b, 0x3c, 0x22, 0x18, 0xf6, 0x6c, 0x92, 0xb8, 0x9b, 0x55, 0xf3, 0x65, 0x60,
 ];
 
 /// How long a defragmentation takes, ms.
@@ -473,8 +554,15 @@ fn defragment(world: &mut World, id: MemberId) -> Result<(), Refusal> {
     let now = world.now;
     let is_busy = |(other, until): (&MemberId, &Ms)| *other != id && *until > now;
     let hurt = |why| checks::Violation::DatabaseHurt { member: id, why };
-    let together = world.raft.databases.busy.iter().any(is_busy).then(|| hurt("another one is being defragmented"));
-    let leads = (world.raft.leader == Some(id) && world.raft.voters().count() > 1).then(|| hurt("it leads"));
+    let together = world
+        .raft
+        .databases
+        .busy
+        .iter()
+        .any(is_busy)
+        .then(|| hurt("another one is being defragmented"));
+    let leads = (world.raft.leader == Some(id) && world.raft.voters().count() > 1)
+        .then(|| hurt("it leads"));
     world.trace.violations.extend(together.into_iter().chain(leads));
     world.raft.databases.busy.insert(id, now + DEFRAGMENTS_MS);
     if let Some((size, in_use)) = world.raft.databases.sizes.get_mut(&id) {

@@ -96,13 +96,22 @@ impl BootCommand for Program {
                 }
                 Ok(())
             };
-            self.calls.make(|| verb.as_str().into(), run).await.unwrap_or_else(|_| Err("its end was not heard of".into()))
+            self.calls
+                .make(|| verb.as_str().into(), run)
+                .await
+                .unwrap_or_else(|_| Err("its end was not heard of".into()))
         })
     }
 }
 
 /// The pivot command, as far as it attends to boot.
-pub(super) async fn pivot_command(client: Client, machine: Machine, world: SharedWorld, calls: Calls, root: PathBuf) {
+pub(super) async fn pivot_command(
+    client: Client,
+    machine: Machine,
+    world: SharedWorld,
+    calls: Calls,
+    root: PathBuf,
+) {
     let api: Api<_> = Api::namespaced(client, NAMESPACE);
     let mut attendant = Attendant::new(Arc::new(Program { machine, world, calls, root }));
     loop {

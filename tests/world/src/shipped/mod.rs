@@ -282,7 +282,11 @@ fn simulated<T>(story: impl Future<Output = T>) -> T {
     if std::env::var_os("RUST_LOG").is_some() {
         etcd_operator_client::process::start_logging();
     }
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().expect("a runtime");
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_time()
+        .start_paused(true)
+        .build()
+        .expect("a runtime");
     runtime.block_on(story)
 }
 
@@ -303,7 +307,8 @@ impl AtRest {
     /// still there; and where it does not come to rest.
     #[must_use]
     pub fn before(tale: &Tale) -> Option<Self> {
-        if matches!(tale.after, After::Nothing | After::Upgrade) || tale.boot_is != BootIs::AsSetUp {
+        if matches!(tale.after, After::Nothing | After::Upgrade) || tale.boot_is != BootIs::AsSetUp
+        {
             return None;
         }
         let tale = undisturbed(tale);
@@ -317,7 +322,15 @@ impl AtRest {
             let world = lock(&stage.world).clone();
             let (store, hand_overs) = (stage.store.copy(), std::mem::take(&mut stage.hand_overs));
             let Stage { began: at, disks, .. } = stage;
-            Some(Self { tale: tale.clone(), began: at, took: began.elapsed(), world, store, disks, hand_overs })
+            Some(Self {
+                tale: tale.clone(),
+                began: at,
+                took: began.elapsed(),
+                world,
+                store,
+                disks,
+                hand_overs,
+            })
         })
     }
 
@@ -331,7 +344,8 @@ impl AtRest {
         simulated(async {
             tokio::time::advance(self.took).await;
             let disks = self.disks.copy().expect("temporary files");
-            let mut stage = Stage::of(tale, self.began, self.world.clone(), self.store.copy(), disks);
+            let mut stage =
+                Stage::of(tale, self.began, self.world.clone(), self.store.copy(), disks);
             stage.hand_overs.clone_from(&self.hand_overs);
             stage.go_on(true).await
         })
@@ -421,7 +435,10 @@ impl<'a> Stage<'a> {
     /// The operator's pods.
     fn everybody(&self) -> Vec<Who> {
         let controllers = if self.tale.two_controllers { 2 } else { 1 };
-        (0..controllers).map(Who::Controller).chain((0..self.tale.setup.nodes).map(Who::Agent)).collect()
+        (0..controllers)
+            .map(Who::Controller)
+            .chain((0..self.tale.setup.nodes).map(Who::Agent))
+            .collect()
     }
 
     /// Which call of a process goes wrong.
@@ -471,12 +488,15 @@ impl<'a> Stage<'a> {
             After::Version | After::BadVersion | After::Downgrade(_) => {
                 let mut cluster = self.cluster();
                 let is_downgrade = matches!(self.tale.after, After::Downgrade(_));
-                cluster["spec"]["version"] = if is_downgrade { EARLIER } else { self.tale.after.version() }.into();
+                cluster["spec"]["version"] =
+                    if is_downgrade { EARLIER } else { self.tale.after.version() }.into();
                 cluster["spec"]["pod"] = json!({"labels": {"team": "infra"}});
                 self.store.put("etcdclusters", NAMESPACE, CLUSTER, cluster);
             }
             After::Wipe(node) => crate::nodes::wipe(&mut lock(&self.world), node),
-            After::Corrupt { node, is_named } => crate::nodes::flip_bits(&mut lock(&self.world), node, is_named),
+            After::Corrupt { node, is_named } => {
+                crate::nodes::flip_bits(&mut lock(&self.world), node, is_named)
+            }
             After::Full => crate::nodes::fill(&mut lock(&self.world)),
             After::Gone(node) => {
                 power_cut(&mut lock(&self.world), node);
@@ -489,7 +509,8 @@ impl<'a> Stage<'a> {
                 crate::nodes::moves(&mut lock(&self.world), node);
                 let name = crate::nodes::name(node);
                 let mut object = self.store.get("nodes", "", &name).unwrap_or_default();
-                object["status"]["addresses"] = json!([{"type": "InternalIP", "address": lock(&self.world).address(node)}]);
+                object["status"]["addresses"] =
+                    json!([{"type": "InternalIP", "address": lock(&self.world).address(node)}]);
                 self.store.put("nodes", "", &name, object);
             }
             After::Retired(node) => self.disks.retire(&mut lock(&self.world), node),
@@ -590,7 +611,9 @@ impl<'a> Stage<'a> {
             let world = lock(&self.world);
             (0..world.nodes.len()).filter(|n| world.member_on(*n).is_some()).collect()
         };
-        seats.into_iter().all(|node| self.disks.keeper_binaries(node) == (new.clone(), Some(new.clone())))
+        seats
+            .into_iter()
+            .all(|node| self.disks.keeper_binaries(node) == (new.clone(), Some(new.clone())))
     }
 
     /// Whether each voter runs with the settings of the spec.
@@ -599,14 +622,20 @@ impl<'a> Stage<'a> {
         let runs_with = |id: &etcd_operator_plan::MemberId| {
             world.nodes.iter().filter_map(|n| n.keeper.as_ref()).find(|k| k.data == Some(*id))
         };
-        world.our_voters().iter().all(|id| runs_with(id).is_some_and(|keeper| keeper.runs_with == world.api.settings))
+        world
+            .our_voters()
+            .iter()
+            .all(|id| runs_with(id).is_some_and(|keeper| keeper.runs_with == world.api.settings))
     }
 
     /// Whether each voter runs etcd of this version, and no pod is left that proved it.
     fn all_run(&self, version: &str) -> bool {
         let world = lock(&self.world);
-        let of = |id: &etcd_operator_plan::MemberId| world.raft.versions.get(id).map_or(VERSION, String::as_str);
-        world.our_voters().iter().all(|id| of(id) == version) && (0..world.nodes.len()).all(|node| !self.disks.proves(node))
+        let of = |id: &etcd_operator_plan::MemberId| {
+            world.raft.versions.get(id).map_or(VERSION, String::as_str)
+        };
+        world.our_voters().iter().all(|id| of(id) == version)
+            && (0..world.nodes.len()).all(|node| !self.disks.proves(node))
     }
 
     fn etcd_processes(&self) -> BTreeMap<u64, Option<Ms>> {
@@ -653,15 +682,30 @@ impl<'a> Stage<'a> {
                     standalone: true,
                     binary: Some(self.disks.operator()),
                 };
-                tokio::spawn(etcd_operator_controller::serve(args, client, Arc::new(way), std::future::pending()))
+                tokio::spawn(etcd_operator_controller::serve(
+                    args,
+                    client,
+                    Arc::new(way),
+                    std::future::pending(),
+                ))
             }
             Who::Agent(node) => {
                 let servers = ApiServers::one("https://10.0.1.0:6443", client, NAMESPACE);
-                tokio::spawn(etcd_operator_agent::serve(self.disks.agent_args(node), servers, Arc::new(way)))
+                tokio::spawn(etcd_operator_agent::serve(
+                    self.disks.agent_args(node),
+                    servers,
+                    Arc::new(way),
+                ))
             }
             Who::Installer => {
                 let root = self.disks.root().to_owned();
-                tokio::spawn(installer::pivot_command(client, self.machine.clone(), self.world.clone(), calls.clone(), root))
+                tokio::spawn(installer::pivot_command(
+                    client,
+                    self.machine.clone(),
+                    self.world.clone(),
+                    calls.clone(),
+                    root,
+                ))
             }
         };
         let first_life = match self.processes.iter().position(|p| p.who == who) {
@@ -684,7 +728,9 @@ impl<'a> Stage<'a> {
                 && match self.tale.after {
                     After::Upgrade => self.is_upgraded(),
                     After::Settings => self.is_resettled(),
-                    After::Version | After::BadVersion | After::Downgrade(_) => self.all_run(self.tale.after.version_at_rest()),
+                    After::Version | After::BadVersion | After::Downgrade(_) => {
+                        self.all_run(self.tale.after.version_at_rest())
+                    }
                     After::Nothing
                     | After::Scale(_)
                     | After::Wipe(_)
@@ -700,7 +746,11 @@ impl<'a> Stage<'a> {
                     | After::AllPostedAgain => true,
                 };
         }
-        let etcd_restarts = self.etcd_processes().iter().filter(|(id, since)| before.get(id) != Some(since)).count();
+        let etcd_restarts = self
+            .etcd_processes()
+            .iter()
+            .filter(|(id, since)| before.get(id) != Some(since))
+            .count();
         let at = lock(&self.world).now;
         let calls = self.processes.iter().map(|p| (p.who, p.first_life.log())).collect();
         let times = self.processes.iter().map(|p| (p.who, p.first_life.times())).collect();
@@ -776,7 +826,9 @@ impl<'a> Stage<'a> {
                     cluster["spec"]["version"] = VERSION.into();
                     self.store.put("etcdclusters", NAMESPACE, CLUSTER, cluster);
                 }
-                Meanwhile::Wipe(node) | Meanwhile::WipeInRestart(node) => crate::nodes::wipe(&mut lock(&self.world), node),
+                Meanwhile::Wipe(node) | Meanwhile::WipeInRestart(node) => {
+                    crate::nodes::wipe(&mut lock(&self.world), node)
+                }
             }
             let mut world = lock(&self.world);
             let now = world.now;
@@ -788,8 +840,12 @@ impl<'a> Stage<'a> {
             self.hand_overs.push(handing_over);
         }
         let now = tokio::time::Instant::now();
-        let died: Vec<Who> =
-            self.processes.iter().filter(|p| p.calls.is_dead() && !p.task.is_finished()).map(|p| p.who).collect();
+        let died: Vec<Who> = self
+            .processes
+            .iter()
+            .filter(|p| p.calls.is_dead() && !p.task.is_finished())
+            .map(|p| p.who)
+            .collect();
         for who in died {
             self.end(who);
             self.dead.push((who, now + RESTART));
@@ -798,9 +854,12 @@ impl<'a> Stage<'a> {
         if self.power_on_at.is_some_and(|at| now >= at) {
             self.power_on_at = None;
             let mut world = lock(&self.world);
-            (0..world.nodes.len()).filter(|n| Some(*n) != self.gone()).for_each(|node| power_on(&mut world, node));
+            (0..world.nodes.len())
+                .filter(|n| Some(*n) != self.gone())
+                .for_each(|node| power_on(&mut world, node));
         }
-        let ready: Vec<Who> = self.dead.iter().filter(|(_, at)| now >= *at).map(|(who, _)| *who).collect();
+        let ready: Vec<Who> =
+            self.dead.iter().filter(|(_, at)| now >= *at).map(|(who, _)| *who).collect();
         for who in ready {
             self.dead.retain(|(w, _)| *w != who);
             self.start(who, None);
@@ -836,7 +895,8 @@ impl<'a> Stage<'a> {
             world.trace.tell(at, "all nodes lose power");
             (0..world.nodes.len()).for_each(|node| power_cut(&mut world, node));
         }
-        let living: Vec<Who> = self.processes.iter().filter(|p| !p.calls.is_dead()).map(|p| p.who).collect();
+        let living: Vec<Who> =
+            self.processes.iter().filter(|p| !p.calls.is_dead()).map(|p| p.who).collect();
         for who in living {
             self.end(who);
             self.dead.push((who, now + RESTART * 2));
@@ -854,14 +914,21 @@ impl<'a> Stage<'a> {
         }
         let cluster = self.cluster();
         let conditions = cluster["status"]["conditions"].as_array().cloned().unwrap_or_default();
-        let is_true = |name: &str| conditions.iter().any(|c| c["type"] == name && c["status"] == "True");
+        let is_true =
+            |name: &str| conditions.iter().any(|c| c["type"] == name && c["status"] == "True");
         let world = lock(&self.world);
-        let power = world.nodes.iter().enumerate().all(|(n, node)| node.on_since.is_some() || self.gone() == Some(n));
-        let size =
-            world.our_voters().len() == world.api.spec.size as usize && world.raft.config.len() == world.our_voters().len();
+        let power = world
+            .nodes
+            .iter()
+            .enumerate()
+            .all(|(n, node)| node.on_since.is_some() || self.gone() == Some(n));
+        let size = world.our_voters().len() == world.api.spec.size as usize
+            && world.raft.config.len() == world.our_voters().len();
         let is_wrong = |m: &crate::raft::Listed| world.raft.corrupt.contains_key(&m.id);
         let is_right = !world.raft.refuses_writes() && !world.raft.config.iter().any(is_wrong);
-        let up = world.api_answers() && is_right && world.our_voters().iter().all(|id| world.raft.serves(*id));
+        let up = world.api_answers()
+            && is_right
+            && world.our_voters().iter().all(|id| world.raft.serves(*id));
         // What did not come up is taken back, and a human is told.
         let is_as_told = match self.tale.after {
             After::BadVersion => cluster["status"]["reason"] == "RollOutFailed",
@@ -869,7 +936,8 @@ impl<'a> Stage<'a> {
         };
         // Before it happens all is well, too.
         let is_well = is_as_told || cluster["spec"]["version"] != BAD && is_true("Ready");
-        let is_over = self.changed_at.is_none() || !matches!(self.tale.after, After::Downgrade(Some(_)));
+        let is_over =
+            self.changed_at.is_none() || !matches!(self.tale.after, After::Downgrade(Some(_)));
         let has_moved = self.tale.standalone || is_true("PivotComplete");
         is_over && self.dead.is_empty() && power && up && size && has_moved && is_well
     }
@@ -878,9 +946,11 @@ impl<'a> Stage<'a> {
     fn is_deleted(&self) -> bool {
         let world = lock(&self.world);
         let runs = world.raft.processes.values().any(|p| p.life != crate::raft::Life::Down);
-        let has_data = world.nodes.iter().any(|n| n.keeper.as_ref().is_some_and(|k| k.data.is_some()));
-        let gone =
-            ["etcdclusters", "etcdmembers", "services", "endpointslices"].iter().all(|kind| self.store.show(kind).is_empty());
+        let has_data =
+            world.nodes.iter().any(|n| n.keeper.as_ref().is_some_and(|k| k.data.is_some()));
+        let gone = ["etcdclusters", "etcdmembers", "services", "endpointslices"]
+            .iter()
+            .all(|kind| self.store.show(kind).is_empty());
         self.dead.is_empty() && !runs && !has_data && gone
     }
 
@@ -893,7 +963,8 @@ impl<'a> Stage<'a> {
             self.tick().await;
         }
         let changes = self.store.changes();
-        let lives: Vec<(Who, usize)> = self.processes.iter().map(|p| (p.who, p.calls.log().len())).collect();
+        let lives: Vec<(Who, usize)> =
+            self.processes.iter().map(|p| (p.who, p.calls.log().len())).collect();
         for _ in 0..(REST_MS / STEP_MS) {
             self.tick().await;
         }
@@ -912,17 +983,25 @@ impl<'a> Stage<'a> {
     }
 
     fn story(&self, world: &World) -> String {
-        let lines: Vec<String> = world.trace.story.iter().map(|(at, what)| format!("{at:>8} {what}")).collect();
+        let lines: Vec<String> =
+            world.trace.story.iter().map(|(at, what)| format!("{at:>8} {what}")).collect();
         let status = &self.cluster()["status"];
-        let why = format!("{} {}: {}", status["pivot"]["phase"], status["reason"], status["message"]);
-        format!("{}\n{why}\n{:?}\n{}", lines.join("\n"), world.raft.config, self.store.show("etcdmembers"))
+        let why =
+            format!("{} {}: {}", status["pivot"]["phase"], status["reason"], status["message"]);
+        format!(
+            "{}\n{why}\n{:?}\n{}",
+            lines.join("\n"),
+            world.raft.config,
+            self.store.show("etcdmembers")
+        )
     }
 }
 
 /// etcd converts its data for an older version, and ends that once all members are of it. Where it is not told to, its data goes up with its members.
 fn convert(world: &mut World) {
     let Some((target, at)) = world.raft.downgrade.clone() else {
-        let is_newer = |id| world.raft.versions.get(&id).is_none_or(|version| version.starts_with("3.6."));
+        let is_newer =
+            |id| world.raft.versions.get(&id).is_none_or(|version| version.starts_with("3.6."));
         let rises = world.raft.data_version != NEWEST && world.raft.voters().all(is_newer);
         let since = world.raft.rises_since.filter(|_| rises).unwrap_or(world.now);
         world.raft.rises_since = rises.then_some(since);
@@ -932,12 +1011,19 @@ fn convert(world: &mut World) {
         return;
     };
     world.raft.rises_since = None;
-    let converts =
-        world.now >= at + CONVERTS_MS && world.raft.leader.is_some() && world.raft.voters().all(|id| world.raft.runs(id));
+    let converts = world.now >= at + CONVERTS_MS
+        && world.raft.leader.is_some()
+        && world.raft.voters().all(|id| world.raft.runs(id));
     if converts {
         world.raft.data_version.clone_from(&target);
     }
-    let is_there = |id| world.raft.versions.get(&id).is_some_and(|version| version.starts_with(target.trim_end_matches("0")));
+    let is_there = |id| {
+        world
+            .raft
+            .versions
+            .get(&id)
+            .is_some_and(|version| version.starts_with(target.trim_end_matches("0")))
+    };
     if world.raft.data_version == target && world.raft.voters().all(is_there) {
         world.raft.downgrade = None;
     }
