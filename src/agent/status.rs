@@ -1,5 +1,6 @@
 //! Writes the status, and only if it differs from what is there: at rest nothing is written.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -7,7 +8,7 @@ use etcd_operator_api::member::{EtcdMember, EtcdMemberStatus};
 use etcd_operator_client::clock;
 use kube::api::{Patch, PatchParams};
 use kube::{Api, Resource as _, ResourceExt as _};
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::sync::watch;
 
 /// Owner of the fields in server-side apply.
@@ -23,6 +24,7 @@ pub(crate) async fn write(
 ) {
     // What was sent last, and the object that came back.
     let mut last: Option<(EtcdMemberStatus, EtcdMember)> = None;
+    let mut undeclared = BTreeSet::new();
     let mut pause = PAUSE.0;
     loop {
         let wish = wishes.borrow_and_update().clone();
@@ -31,7 +33,7 @@ pub(crate) async fn write(
         if let Some(wish) = wish
             && differs(&wish, &seen, last.as_ref())
         {
-            match apply(&api, &seen, &wish).await {
+            match apply(&api, &seen, &wish, &mut undeclared).await {
                 Ok(answer) => {
                     last = Some((wish, answer));
                     pause = PAUSE.0;
@@ -76,8 +78,8 @@ fn differs(
     if newest.status.as_ref() == Some(wish) {
         return false;
     }
-    // A server that keeps less than it was sent: writing the same again and again would not help. (One with an older CRD refuses fields that it does
-    // not know, and the status stays what it was: see `docs/upgrades.md`.)
+    // A server with an older CRD stores less than the full status. Writing the same status again
+    // would not help.
     !last.is_some_and(|(sent, answer)| {
         sent == wish && answer.uid() == newest.uid() && answer.status == newest.status
     })
@@ -87,20 +89,84 @@ fn version(member: &EtcdMember) -> u64 {
     member.resource_version().and_then(|version| version.parse().ok()).unwrap_or(0)
 }
 
+/// Applies the status, without the fields that the installed CRD does not declare.
+///
+/// Restoring a backup also restores the CRDs in it, which may be older than this agent. Server-side
+/// apply then rejects the whole patch, and the controller would take the agent for unresponsive.
+/// `undeclared` holds the fields that were already logged.
 async fn apply(
     api: &Api<EtcdMember>,
-    seen: &EtcdMember,
-    wish: &EtcdMemberStatus,
+    member: &EtcdMember,
+    status: &EtcdMemberStatus,
+    undeclared: &mut BTreeSet<String>,
 ) -> kube::Result<EtcdMember> {
-    let name = seen.name_any();
-    let patch = json!({
+    let name = member.name_any();
+    let mut patch = json!({
         "apiVersion": EtcdMember::api_version(&()),
         "kind": EtcdMember::kind(&()),
-        // The UID: a status must never land on an object of the same name that was made anew.
-        "metadata": { "name": name, "uid": seen.uid() },
-        "status": wish,
+        // The UID keeps the status off a re-created object of the same name.
+        "metadata": { "name": name, "uid": member.uid() },
+        "status": status,
     });
-    api.patch_status(&name, &PatchParams::apply(MANAGER).force(), &Patch::Apply(&patch)).await
+    let params = PatchParams::apply(MANAGER).force();
+    let mut removed = BTreeSet::new();
+    loop {
+        let error = match api.patch_status(&name, &params, &Patch::Apply(&patch)).await {
+            Ok(response) => {
+                *undeclared = removed;
+                return Ok(response);
+            }
+            Err(kube::Error::Api(error)) => error,
+            Err(error) => return Err(error),
+        };
+        let mut fields = undeclared_fields(&error.message);
+        fields.retain(|field| remove_field(&mut patch, field));
+        if fields.is_empty() {
+            return Err(kube::Error::Api(error));
+        }
+        for field in fields {
+            removed.insert(field.to_owned());
+            if undeclared.insert(field.to_owned()) {
+                tracing::warn!(
+                    member = %name,
+                    field,
+                    "the installed EtcdMember CRD lacks a status field, which is left out; apply \
+                     the current CRDs (`etcd-operator install`, or `kubectl apply -k crds`)"
+                );
+            }
+        }
+    }
+}
+
+/// The status fields that a server-side apply error names, such as `.status.relay`. The API server
+/// reports them only as text: one after a prefix, or several on indented lines.
+fn undeclared_fields(message: &str) -> Vec<&str> {
+    message
+        .lines()
+        .filter_map(|line| {
+            let line = line.trim_end().strip_suffix(": field not declared in schema")?;
+            line.get(line.rfind(" .status.")? + 1..)
+        })
+        .collect()
+}
+
+/// Removes the field at a path such as `.status.backups[0].taken`, and returns whether it existed.
+/// All items of a list have one schema, so the field is removed from each of them.
+fn remove_field(value: &mut Value, path: &str) -> bool {
+    if path.starts_with('[') {
+        let (Some((_, rest)), Some(items)) = (path.split_once(']'), value.as_array_mut()) else {
+            return false;
+        };
+        return items.iter_mut().map(|item| usize::from(remove_field(item, rest))).sum::<usize>()
+            > 0;
+    }
+    let (Some(path), Some(object)) = (path.strip_prefix('.'), value.as_object_mut()) else {
+        return false;
+    };
+    match path.find(['.', '[']).map(|end| path.split_at(end)) {
+        Some((name, rest)) => object.get_mut(name).is_some_and(|child| remove_field(child, rest)),
+        None => object.remove(path).is_some(),
+    }
 }
 
 #[cfg(test)]
@@ -134,5 +200,33 @@ mod tests {
     fn a_server_that_drops_fields_is_not_written_to_again_and_again() {
         assert!(!differs(&status("b"), &object("6", ""), Some(&(status("b"), object("6", "")))));
         assert!(differs(&status("c"), &object("6", ""), Some(&(status("b"), object("6", "")))));
+    }
+
+    #[test]
+    fn undeclared_fields_are_parsed_from_one_error_and_from_several() {
+        let prefix = "failed to create typed patch object (/kube-etcd-cp1; \
+                      etcd.database.coreos.com/v1beta2, Kind=EtcdMember):";
+        let one = format!("{prefix} .status.relay: field not declared in schema");
+        assert_eq!(undeclared_fields(&one), [".status.relay"]);
+        let several = format!(
+            "{prefix} errors:\n  .status.directClients: field not declared in schema\n  \
+             .status.clockMs: expected numeric\n  .status.pod.runs: field not declared in schema"
+        );
+        assert_eq!(undeclared_fields(&several), [".status.directClients", ".status.pod.runs"]);
+        let in_spec = format!("{prefix} .spec.relay: field not declared in schema");
+        assert!(undeclared_fields(&in_spec).is_empty());
+        assert!(undeclared_fields("etcdserver: request timed out").is_empty());
+    }
+
+    #[test]
+    fn only_the_named_field_is_removed() {
+        let mut patch = json!({ "status": {
+            "relay": {}, "pod": { "runs": true, "image": "i" }, "backups": [{ "a": 1 }, { "a": 2 }],
+        } });
+        for field in [".status.relay", ".status.pod.runs", ".status.backups[0].a"] {
+            assert!(remove_field(&mut patch, field), "{field}");
+            assert!(!remove_field(&mut patch, field), "{field} was already removed");
+        }
+        assert_eq!(patch, json!({ "status": { "pod": { "image": "i" }, "backups": [{}, {}] } }));
     }
 }

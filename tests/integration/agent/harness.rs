@@ -255,6 +255,16 @@ impl Bed {
         eventually("the API server serves EtcdMembers", Duration::from_secs(20), served).await;
     }
 
+    /// Applies a JSON patch to the EtcdMember CRD.
+    pub async fn patch_crd(&self, operations: Value) {
+        let crds = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+        let request = http::Request::patch(format!("{crds}/{}", EtcdMember::crd_name()))
+            .header(http::header::CONTENT_TYPE, "application/json-patch+json")
+            .body(operations.to_string().into_bytes())
+            .unwrap();
+        self.admin.request_text(request).await.unwrap();
+    }
+
     pub fn members(&self) -> Api<EtcdMember> {
         Api::namespaced(self.admin.clone(), NAMESPACE)
     }

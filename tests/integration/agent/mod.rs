@@ -397,6 +397,39 @@ async fn without_the_api_nothing_is_touched_and_with_it_all_is_put_right() {
     .await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn the_nonce_is_echoed_while_the_crd_lacks_status_fields() {
+    const FIELDS: &str = "/spec/versions/0/schema/openAPIV3Schema/properties/status/properties";
+    let bed = Bed::up().await;
+    let _agent = bed.agent();
+    let has_csr = |member: &EtcdMember| member.status.as_ref().is_some_and(|s| s.csr.is_some());
+    bed.create(MEMBER, spec(Role::Candidate)).await;
+    bed.wait(MEMBER, "the full status", SOON, has_csr).await;
+
+    // The restore of an old backup has the same effect.
+    let remove = |field: &str| json!({ "op": "remove", "path": format!("{FIELDS}/{field}") });
+    bed.patch_crd(json!([remove("csr"), remove("offers")])).await;
+    bed.wait(MEMBER, "the API server prunes the field", SOON, |member| !has_csr(member)).await;
+    bed.patch(MEMBER, json!({ "nonce": "n2" })).await;
+    let member = bed
+        .wait(MEMBER, "the new nonce", SOON, |member| {
+            member.status.as_ref().is_some_and(|status| status.observed_nonce == "n2")
+        })
+        .await;
+    assert!(!has_csr(&member));
+
+    // The API server loads a CRD asynchronously, so the nonce changes until it has.
+    let crd = serde_json::to_value(<EtcdMember as kube::CustomResourceExt>::crd()).unwrap();
+    bed.patch_crd(json!([{ "op": "replace", "path": FIELDS, "value": crd.pointer(FIELDS) }])).await;
+    let nonce = std::sync::atomic::AtomicU32::new(3);
+    eventually("the next change sends the full status", SOON, || async {
+        let nonce = nonce.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+        bed.patch(MEMBER, json!({ "nonce": format!("n{nonce}") })).await;
+        bed.members().get(MEMBER).await.is_ok_and(|member| has_csr(&member))
+    })
+    .await;
+}
+
 fn report(member: &EtcdMember, id: &str) -> Option<BackupReport> {
     member.status.as_ref()?.backups.iter().find(|report| report.id == id).cloned()
 }
