@@ -1,4 +1,5 @@
-//! What a keeper is doing, and why. The variants' names are in its state file and in the EtcdMember's status.
+//! The phases and reasons of a keeper. The variants' names appear in its state file and in the
+//! EtcdMember's status.
 
 use serde::{Deserialize, Serialize};
 use strum::{Display, EnumString, IntoStaticStr, VariantArray};
@@ -19,22 +20,22 @@ use strum::{Display, EnumString, IntoStaticStr, VariantArray};
     VariantArray,
 )]
 pub enum KeeperPhase {
-    /// Looking at order, disk and peers.
+    /// The keeper is checking the order, the disk and the peers.
     #[default]
     Deciding,
-    /// Waiting for something; etcd is not running.
+    /// The keeper is waiting, and etcd is not running.
     Waiting,
     /// etcd is running.
     Running,
-    /// Stopped on order, or because the member was removed.
+    /// etcd is stopped because the order says so, or because the member was removed.
     Stopped,
-    /// etcd must not start on this data: a human or the controller has to act.
+    /// etcd must not start on this data. An administrator or the controller has to act.
     Refused,
     /// etcd was told to stop because the member is being removed.
     Draining,
 }
 
-/// Why, as one word for the state file. Each is described in `docs/runbooks/reasons.md`.
+/// Why the keeper is in its phase. Each reason is described in `docs/runbooks/reasons.md`.
 #[derive(
     Clone,
     Copy,
@@ -49,55 +50,55 @@ pub enum KeeperPhase {
     VariantArray,
 )]
 pub enum KeeperReason {
-    /// Data is this member's, nobody answers.
+    /// The data is this member's, and no quorum responds.
     ColdStart,
-    /// Data is this member's, and it is listed.
+    /// The data is this member's, and the cluster lists the member.
     Listed,
-    /// First start of a new member.
+    /// A new member starts for the first time.
     Joining,
-    /// First start of a new cluster.
+    /// A new cluster starts for the first time.
     Bootstrapping,
-    /// No order yet.
+    /// There is no order yet.
     NoOrder,
-    /// The order says wait.
+    /// The order says to wait.
     OrderedToWait,
-    /// The order says stop.
+    /// The order says to stop.
     OrderedToStop,
-    /// Not a member yet.
+    /// The cluster does not list the member yet.
     NotAddedYet,
-    /// No data, nobody answers.
+    /// The node has no data, and no quorum responds.
     EmptyAndNoAnswer,
-    /// Another member's data.
+    /// The data belongs to another member.
     ForeignData,
-    /// Incomplete data.
+    /// The data is incomplete.
     DamagedData,
-    /// A listed member without its data.
+    /// The member is listed, but its data is missing.
     DataLost,
-    /// A listed member, no data, no state.
+    /// The member is listed, but its data and the state file are missing.
     StateLost,
-    /// A listed member whose log lacks entries that it had.
+    /// The member is listed, but its log lacks entries that it once had.
     LogBehind,
-    /// etcd says that it cannot run on the data here, or that it differs from its peers'.
+    /// etcd reports that it cannot run on the data, or that the data differs from its peers'.
     DataCorrupt,
-    /// How far the log should reach could not be read.
+    /// The member's high-water mark could not be read.
     MarkUnread,
     /// The cluster was recovered on another node.
     Superseded,
-    /// A recovery that a human ordered is under way.
+    /// A recovery that an administrator requested is in progress.
     Recovering,
     /// The member was removed.
     MemberRemoved,
-    /// Another member's data is moved away.
+    /// Another member's data is being archived.
     ArchivingForeign,
-    /// A removed member's data is moved away.
+    /// A removed member's data is being archived.
     ArchivingRemoved,
-    /// Its cluster is deleted: its data is moved into the archive.
+    /// The cluster is being deleted, and the member's data is being archived.
     Retiring,
-    /// Its cluster is deleted, and what lies here is not its member's.
+    /// The cluster is being deleted, and the data on this node is not its member's.
     OthersDataStays,
-    /// The data disk is not there.
+    /// The data disk is not mounted.
     DiskMissing,
-    /// The archive has reached its bound.
+    /// The archive has reached its size limit.
     ArchiveFull,
     /// Moving data into the archive failed.
     ArchiveFailed,
@@ -111,19 +112,19 @@ pub enum KeeperReason {
     EtcdNotRunnable,
     /// A certificate or key is missing.
     CertificatesMissing,
-    /// The list has another peer URL than the order.
+    /// The member list has a different peer URL than the order.
     PeerUrlDiffers,
-    /// etcd ended by itself.
+    /// etcd exited unexpectedly.
     EtcdExited,
-    /// etcd is being stopped for other settings.
+    /// etcd is being restarted with new settings.
     SettingsChanged,
     /// etcd is being stopped because its member is being removed.
     Removing,
-    /// The keeper was told to end.
+    /// The keeper was told to shut down.
     Terminated,
     /// The keeper has just started.
     KeeperStarted,
-    /// Another keeper took over; etcd went on.
+    /// The keeper was upgraded in place while etcd kept running.
     TakenOver,
 }
 
@@ -132,7 +133,7 @@ impl KeeperReason {
     pub const OF_A_START: [Self; 5] =
         [Self::ColdStart, Self::Listed, Self::Joining, Self::Bootstrapping, Self::TakenOver];
 
-    /// What it means and what comes next, for a human.
+    /// Explains the reason and the next step to an administrator.
     #[must_use]
     pub fn message(self) -> &'static str {
         match self {
@@ -141,69 +142,80 @@ impl KeeperReason {
             Self::Joining => "started to join the cluster as a new member",
             Self::Bootstrapping => "started as the first member of a new cluster",
             Self::NoOrder => {
-                "no desired state yet: the agent writes order.json once the controller has assigned a member to this node"
+                "no desired state yet: the agent writes order.json once the controller has \
+                 assigned a member to this node"
             }
             Self::OrderedToWait => "prepared; waiting for the controller to add this member",
             Self::OrderedToStop => "stopped at the controller's request",
             Self::NotAddedYet => "waiting to be added: the cluster does not list this member yet",
             Self::EmptyAndNoAnswer => {
-                "this node has no data and no quorum responds: waiting for the other members. The keeper never bootstraps a new \
-                 cluster on its own; if the others are permanently lost, see EmptyAndNoAnswer in docs/runbooks/reasons.md"
+                "this node has no data and no quorum responds: waiting for the other members. The \
+                 keeper never bootstraps a new cluster on its own; if the others are permanently \
+                 lost, see EmptyAndNoAnswer in docs/runbooks/reasons.md"
             }
             Self::ForeignData => {
-                "the data on this node belongs to another member or cluster, and the cluster is not waiting for this member; \
-                 the data is left untouched. Mount the correct disk, or let the controller assign this node a new member"
+                "the data on this node belongs to another member or cluster, and the cluster is \
+                 not waiting for this member; the data is left untouched. Mount the correct disk, \
+                 or let the controller assign this node a new member"
             }
             Self::DamagedData => {
-                "the data on this node is incomplete, and no cluster lists this member; the data is left untouched. Mount the \
-                 correct disk, or let the controller assign this node a new member"
+                "the data on this node is incomplete, and no cluster lists this member; the data \
+                 is left untouched. Mount the correct disk, or let the controller assign this node \
+                 a new member"
             }
             Self::DataLost => {
-                "the cluster lists this member, but its data is missing or damaged. It must not rejoin under its old ID, \
-                 because it may have lost acknowledged writes: the controller must remove the member and add a new one"
+                "the cluster lists this member, but its data is missing or damaged. It must not \
+                 rejoin under its old ID, because it may have lost acknowledged writes: the \
+                 controller must remove the member and add a new one"
             }
             Self::StateLost => {
-                "the cluster lists this member, but both its data and the keeper's state file are missing, so it is unknown \
-                 whether it ran on this node: the controller must remove the member and add a new one"
+                "the cluster lists this member, but both its data and the keeper's state file are \
+                 missing, so it is unknown whether it ran on this node: the controller must remove \
+                 the member and add a new one"
             }
             Self::LogBehind => {
-                "the log lacks entries that this member had: the disk is an older copy, or was truncated. It must not rejoin \
-                 under its old ID, because it has lost acknowledged writes: the controller must remove the member and add a new \
-                 one"
+                "the log lacks entries that this member had: the disk is an older copy, or was \
+                 truncated. It must not rejoin under its old ID, because it has lost acknowledged \
+                 writes: the controller must remove the member and add a new one"
             }
             Self::DataCorrupt => {
-                "etcd cannot run on this node's data: the controller replaces this member once it has verified that all other \
-                 members have equal hashes. The start is retried every 10 min and whenever the desired state changes"
+                "etcd cannot run on this node's data: the controller replaces this member once it \
+                 has verified that all other members have equal hashes. The start is retried every \
+                 10 min and whenever the desired state changes"
             }
             Self::MarkUnread => {
-                "the members respond, but this member's high-water mark could not be read from them; retrying"
+                "the members respond, but this member's high-water mark could not be read from \
+                 them; retrying"
             }
             Self::Superseded => {
-                "the cluster was recovered on another node, and this member belongs to the previous lineage, so it will not \
-                 start. Its data is kept; the controller assigns this node a new member"
+                "the cluster was recovered on another node, and this member belongs to the \
+                 previous lineage, so it will not start. Its data is kept; the controller assigns \
+                 this node a new member"
             }
             Self::Recovering => {
                 "the recovery requested on this node is in progress; it resumes after a restart"
             }
             Self::MemberRemoved => {
-                "the member was removed from the cluster and will not be started again. Its data is kept until the controller \
-                 requests that it be archived"
+                "the member was removed from the cluster and will not be started again. Its data \
+                 is kept until the controller requests that it be archived"
             }
             Self::ArchivingForeign => {
                 "archiving another member's data, because the cluster is waiting for this member"
             }
             Self::Retiring => "the cluster is being deleted; archiving its member's data",
             Self::OthersDataStays => {
-                "the cluster is being deleted; the data on this node belongs to another member or is damaged, and is left in \
-                 place"
+                "the cluster is being deleted; the data on this node belongs to another member or \
+                 is damaged, and is left in place"
             }
             Self::ArchivingRemoved => "archiving the data of the removed member",
             Self::DiskMissing => {
-                "the data directory is not on its disk (no marker file, or a different file system); mount the disk. The \
-                 container exits after a minute so that the kubelet mounts the directory again"
+                "the data directory is not on its disk (no marker file, or a different file \
+                 system); mount the disk. The container exits after a minute so that the kubelet \
+                 mounts the directory again"
             }
             Self::ArchiveFull => {
-                "the archive has reached its size limit; delete archived data that is no longer needed"
+                "the archive has reached its size limit; delete archived data that is no longer \
+                 needed"
             }
             Self::ArchiveFailed => "cannot move the data into the archive",
             Self::DataInUse => {
@@ -211,18 +223,21 @@ impl KeeperReason {
             }
             Self::DiskUnreadable => "cannot read the data directory",
             Self::StateUnwritable => {
-                "cannot write the state file, which is required before etcd's first start; free disk space or repair the file \
-                 system"
+                "cannot write the state file, which is required before etcd's first start; free \
+                 disk space or repair the file system"
             }
             Self::EtcdNotRunnable => "cannot run etcd from the image",
             Self::CertificatesMissing => {
-                "a certificate or key is missing; the agent writes it once the controller has signed it"
+                "a certificate or key is missing; the agent writes it once the controller has \
+                 signed it"
             }
             Self::PeerUrlDiffers => {
-                "the cluster lists a different peer URL than the desired state has; the controller must update the member first"
+                "the cluster lists a different peer URL than the desired state has; the controller \
+                 must update the member first"
             }
             Self::EtcdExited => {
-                "etcd exited unexpectedly; checking the desired state, the data and the peers before restarting it"
+                "etcd exited unexpectedly; checking the desired state, the data and the peers \
+                 before restarting it"
             }
             Self::SettingsChanged => "restarting etcd with new settings",
             Self::Removing => "the member is being removed; etcd finishes its requests and exits",

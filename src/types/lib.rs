@@ -18,10 +18,10 @@ pub use reason::{HoldReason, WaitFor};
 pub use time::Timestamp;
 pub use version::{EtcdVersion, MinorVersion};
 
-/// How long a member may take to come up with a new pod. The controller and the agent both apply it.
+/// How long a member may take to start with a new pod. Both the controller and the agent apply it.
 pub const ROLL_OUT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(300);
 
-/// Votes needed among `voters`.
+/// The number of votes that form a quorum among `voters`.
 #[must_use]
 pub fn quorum_of(voters: usize) -> usize {
     voters / 2 + 1

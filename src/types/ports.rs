@@ -26,6 +26,12 @@ impl Ports {
     /// The ports from `first` on, which must be at most [`Self::LAST`].
     #[must_use]
     pub const fn starting_at(first: u16) -> Self {
-        Self { client: first, peer: first + 1, metrics: first + 2, client_http: first + 3, probe: first + 4 }
+        Self {
+            client: first,
+            peer: first + 1,
+            metrics: first + 2,
+            client_http: first + 3,
+            probe: first + 4,
+        }
     }
 }
