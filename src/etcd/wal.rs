@@ -28,11 +28,11 @@ const SNAPSHOT: i64 = 5;
 
 mod frame;
 mod history;
-mod settle;
+mod commit;
 
 pub use frame::{Record, crc32c};
 pub use history::{History, history};
-pub use settle::settle;
+pub use commit::settle;
 
 /// What lies in a member's data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
