@@ -1,4 +1,4 @@
-//! Which binary is which: by the SHA-256 of its content, as versions do not tell one build from another.
+//! Identifies binaries by their SHA-256, because different builds can have the same version.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -7,12 +7,12 @@ use std::path::{Path, PathBuf};
 use sha2::{Digest, Sha256};
 use tokio::task::JoinHandle;
 
-use crate::order::{Stamp, stamp};
+use crate::files::{Stamp, stamp};
 
-/// This process's binary, also after its file was renamed or replaced.
+/// This process's binary, even after its file has been renamed or replaced.
 pub const OWN: &str = "/proc/self/exe";
 
-/// SHA-256 of a file, lower-case hex.
+/// The SHA-256 of a file, in lower-case hex.
 ///
 /// # Errors
 /// When it cannot be read.
@@ -29,23 +29,24 @@ pub fn sha256(path: &Path) -> io::Result<String> {
     Ok(hash.finalize().iter().map(|byte| format!("{byte:02x}")).collect())
 }
 
-/// The hash of a file, made beside the loop (a slow disk must not hold it up), and again only when the file has changed.
-pub struct Hashed {
+/// A file's hash, which is recomputed only when the file changes. It is computed on another thread,
+/// so that a slow disk does not block the caller.
+pub struct HashedFile {
     path: PathBuf,
     stamp: Stamp,
     hashing: Option<JoinHandle<io::Result<String>>>,
     hash: Option<String>,
 }
 
-impl Hashed {
+impl HashedFile {
     /// Does not read the file yet.
     #[must_use]
     pub fn new(path: PathBuf) -> Self {
         Self { path, stamp: None, hashing: None, hash: None }
     }
 
-    /// The hash, once it is known. `None` = not yet, or there is no such file.
-    pub async fn look(&mut self) -> Option<&str> {
+    /// Returns the hash, or `None` if it is still being computed or the file is missing.
+    pub async fn poll(&mut self) -> Option<&str> {
         if self.is_changed() {
             let path = self.path.clone();
             self.stamp = stamp(&path);
@@ -55,26 +56,27 @@ impl Hashed {
         if self.hashing.as_ref().is_some_and(JoinHandle::is_finished)
             && let Some(done) = self.hashing.take()
         {
+            let path = self.path.display();
             match done.await {
                 Ok(Ok(hash)) => self.hash = Some(hash),
                 Ok(Err(error)) => {
-                    tracing::error!(path = %self.path.display(), %error, "cannot read the binary")
+                    tracing::error!(%path, %error, "cannot read the binary")
                 }
                 Err(error) => {
-                    tracing::error!(path = %self.path.display(), %error, "hashing the binary was interrupted")
+                    tracing::error!(%path, %error, "hashing the binary was interrupted")
                 }
             }
         }
         self.hash.as_deref()
     }
 
-    /// Whether the file is another one than that which was hashed.
+    /// Whether the file has changed since it was hashed.
     pub fn is_changed(&self) -> bool {
         stamp(&self.path) != self.stamp
     }
 }
 
-/// The kernel's ID of this boot of the machine; empty if it has none.
+/// The kernel's boot ID, which changes at each reboot. It is empty if the kernel has none.
 #[must_use]
 pub fn boot_id() -> String {
     std::fs::read_to_string("/proc/sys/kernel/random/boot_id")
@@ -84,24 +86,23 @@ pub fn boot_id() -> String {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use super::*;
 
     #[tokio::test]
     async fn a_file_is_hashed_once_and_again_when_it_changed() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("keeper.next");
-        let mut hashed = Hashed::new(path.clone());
-        assert_eq!(hashed.look().await, None);
+        let mut hashed = HashedFile::new(path.clone());
+        assert_eq!(hashed.poll().await, None);
         for (text, hash) in [
             ("abc", "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad"),
             ("", "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855"),
         ] {
             std::fs::write(&path, text).unwrap();
-            while hashed.look().await.is_none() {
+            while hashed.poll().await.is_none() {
                 tokio::task::yield_now().await;
             }
-            assert_eq!(hashed.look().await, Some(hash));
+            assert_eq!(hashed.poll().await, Some(hash));
             assert!(!hashed.is_changed());
         }
         assert!(sha256(&dir.path().join("none")).is_err());

@@ -1,4 +1,5 @@
-//! The data disk: is it there, is it in use, and moving data away instead of deleting it.
+//! The data disk: checks that it is mounted and not in use, and archives data instead of deleting
+//! it.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -8,14 +9,15 @@ use etcd_operator_etcd::wal;
 use rustix::fs::{FlockOperation, fcntl_lock, flock, statvfs};
 use rustix::io::Errno;
 
-use crate::clock::unix_millis;
+use crate::clock;
 use crate::contract::Paths;
 use crate::files::sync_dir;
 
-/// What the data directory lies on: the file system's ID, and what the marker file in it says.
+/// Identifies the data directory's file system by its ID and by the content of the marker file.
 ///
-/// Either alone is not enough: some file systems (XFS) derive the ID from the device number, which may change at a reboot, and a
-/// marker may be empty. A disk is another one if both differ.
+/// Neither is enough alone. Some file systems (XFS) derive the ID from the device number, which may
+/// change at a reboot, and the marker may be empty. A disk counts as another one only if both
+/// differ.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FileSystem {
     id: String,
@@ -23,19 +25,15 @@ pub struct FileSystem {
 }
 
 impl FileSystem {
-    /// Looks at it. `None` if there is no marker: then nothing is mounted here.
+    /// Inspects the data directory. Returns `None` if it has no marker, which means that the disk
+    /// is not mounted.
     ///
     /// # Errors
     /// When the file system fails.
     pub fn of(paths: &Paths) -> io::Result<Option<Self>> {
         let marker = match fs::read(paths.marker()) {
             Ok(marker) => marker,
-            Err(error)
-                if matches!(
-                    error.kind(),
-                    io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
-                ) =>
-            {
+            Err(error) if is_missing(&error) => {
                 return Ok(None);
             }
             Err(error) => return Err(error),
@@ -51,15 +49,15 @@ impl FileSystem {
         Ok(Some(Self { id, marker }))
     }
 
-    /// As it is recorded in the state.
+    /// The form in which the state file records it.
     #[must_use]
     pub fn record(&self) -> String {
         format!("{} {}", self.id, self.marker).trim_end().to_owned()
     }
 
-    /// Whether it is the one recorded.
+    /// Whether this is the recorded file system.
     #[must_use]
-    pub fn is(&self, recorded: &str) -> bool {
+    pub fn matches(&self, recorded: &str) -> bool {
         let (id, marker) = recorded.split_once(' ').unwrap_or((recorded, ""));
         self.id == id || (!marker.is_empty() && self.marker == marker)
     }
@@ -68,43 +66,45 @@ impl FileSystem {
 /// Why data cannot be locked or moved.
 #[derive(Debug, thiserror::Error)]
 pub enum ArchiveError {
-    /// Another process works on it.
+    /// Another process is using the data.
     #[error("another process holds a lock on {0}")]
     InUse(PathBuf),
-    /// The archive would exceed its bound.
+    /// The archive would exceed its size limit.
     #[error(
-        "the old data does not fit in the archive: {archive} holds {held} bytes, the data has {more}, and the limit is {limit}. \
-         Delete archived data that is no longer needed"
+        "the old data does not fit in the archive: {archive} holds {held} bytes, the data \
+         has {more}, and the limit is {limit}. Delete archived data that is no longer needed"
     )]
     Full {
-        /// The archive.
+        /// The archive's directory.
         archive: PathBuf,
         /// Bytes in the archive.
         held: u64,
         /// Bytes that would be added.
         more: u64,
-        /// The bound.
+        /// The size limit, in bytes.
         limit: u64,
     },
     /// The file system failed.
     #[error("{path}: {source}")]
     Io {
-        /// Where.
+        /// The file or directory.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         source: io::Error,
     },
 }
 
-/// etcd's own two locks on a data directory: flock on the database and a record lock on the last log segment. While they are held no
-/// etcd works on it. (etcd takes an open-file-description lock on the segment; rustix has the process-wide kind, which conflicts with
-/// it just as well, in both directions.)
+/// etcd's two locks on a data directory: a flock on the database and a record lock on the last log
+/// segment. No etcd can use the data while they are held.
+///
+/// etcd takes an open file description lock on the segment. rustix only has the process-wide kind,
+/// but the two conflict in both directions.
 #[derive(Debug)]
 pub struct Locks {
     _held: Vec<File>,
 }
 
-/// Takes both locks, of those files that exist.
+/// Locks the database and the last log segment, as far as they exist.
 ///
 /// # Errors
 /// [`ArchiveError::InUse`] if another process holds one.
@@ -118,11 +118,7 @@ pub fn lock(member: &Path) -> Result<Locks, ArchiveError> {
     let wal_dir = member.join("member").join("wal");
     let segment = match wal::last_segment(&wal_dir) {
         Ok(segment) => segment,
-        Err(error)
-            if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) =>
-        {
-            None
-        }
+        Err(error) if is_missing(&error) => None,
         Err(source) => return Err(ArchiveError::Io { path: wal_dir, source }),
     };
     if let Some(segment) = segment
@@ -134,14 +130,14 @@ pub fn lock(member: &Path) -> Result<Locks, ArchiveError> {
     Ok(Locks { _held: held })
 }
 
+fn is_missing(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory)
+}
+
 fn open(path: &Path) -> Result<Option<File>, ArchiveError> {
     match OpenOptions::new().read(true).write(true).open(path) {
         Ok(file) => Ok(Some(file)),
-        Err(error)
-            if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) =>
-        {
-            Ok(None)
-        }
+        Err(error) if is_missing(&error) => Ok(None),
         Err(source) => Err(ArchiveError::Io { path: path.to_owned(), source }),
     }
 }
@@ -154,26 +150,27 @@ fn locked(path: &Path, file: File, result: Result<(), Errno>) -> Result<File, Ar
     }
 }
 
-/// Whether a member's data, if there is any, has room in the archive.
+/// Checks that a member's data, if there is any, fits in the archive.
 ///
 /// # Errors
 /// When the archive would hold more than `limit` bytes, or the file system fails.
 pub fn fits_archive(paths: &Paths, member_name: &str, limit: u64) -> Result<(), ArchiveError> {
-    let taken = |path: PathBuf| match size(&path) {
+    let size_of = |path: PathBuf| match size(&path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
             Err(ArchiveError::Io { path, source: error })
         }
         size => Ok(size.unwrap_or(0)),
     };
     let archive = paths.archive();
-    let (held, more) = (taken(archive.clone())?, taken(paths.member(member_name))?);
+    let (held, more) = (size_of(archive.clone())?, size_of(paths.member(member_name))?);
     if held.saturating_add(more) > limit {
         return Err(ArchiveError::Full { archive, held, more, limit });
     }
     Ok(())
 }
 
-/// Moves a member's data into the archive, holding etcd's locks. Never deletes, never copies. Returns where it went.
+/// Moves a member's data into the archive while holding etcd's locks, and returns its new path. The
+/// data is never deleted or copied.
 ///
 /// # Errors
 /// When it is in use, the archive would hold more than `limit` bytes, or the file system fails.
@@ -187,7 +184,7 @@ pub fn archive(paths: &Paths, member_name: &str, limit: u64) -> Result<PathBuf, 
     let _locks = lock(&from)?;
     fs::create_dir_all(&archive).map_err(io(&archive))?;
     fits_archive(paths, member_name, limit)?;
-    let mut number = unix_millis();
+    let mut number = clock::now().as_millis();
     let to = loop {
         let to = archive.join(format!("{member_name}-{number}"));
         match fs::symlink_metadata(&to) {
@@ -202,7 +199,7 @@ pub fn archive(paths: &Paths, member_name: &str, limit: u64) -> Result<PathBuf, 
     Ok(to)
 }
 
-/// Bytes of all files below.
+/// The total size of the files under a directory, in bytes.
 ///
 /// # Errors
 /// When the file system fails.
@@ -222,7 +219,6 @@ pub fn size(path: &Path) -> io::Result<u64> {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use super::*;
 
     fn paths(dir: &Path) -> Paths {
@@ -239,23 +235,23 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_is_another_one_if_both_its_id_and_its_marker_differ() {
+    fn a_disk_is_a_different_one_only_if_both_its_id_and_its_marker_differ() {
         let dir = tempfile::tempdir().unwrap();
         let paths = paths(dir.path());
         assert_eq!(FileSystem::of(&paths).unwrap(), None);
         fs::write(paths.marker(), "7f3a\n").unwrap();
         let here = FileSystem::of(&paths).unwrap().unwrap();
-        assert!(here.is(&here.record()));
-        assert!(here.is(&here.id), "recorded when the marker was empty");
-        assert!(here.is("0000000000000bad 7f3a"), "the device number changed");
-        assert!(!here.is("0000000000000bad 7f3b") && !here.is("0000000000000bad"));
+        assert!(here.matches(&here.record()));
+        assert!(here.matches(&here.id), "recorded when the marker was empty");
+        assert!(here.matches("0000000000000bad 7f3a"), "the device number changed");
+        assert!(!here.matches("0000000000000bad 7f3b") && !here.matches("0000000000000bad"));
         fs::write(paths.marker(), "").unwrap();
         let unmarked = FileSystem::of(&paths).unwrap().unwrap();
-        assert!(unmarked.is(&unmarked.record()) && !unmarked.is("0000000000000bad"));
+        assert!(unmarked.matches(&unmarked.record()) && !unmarked.matches("0000000000000bad"));
     }
 
     #[test]
-    fn data_is_moved_not_deleted_and_only_up_to_the_bound() {
+    fn data_is_moved_not_deleted_and_only_up_to_the_limit() {
         let dir = tempfile::tempdir().unwrap();
         let paths = paths(dir.path());
         assert!(matches!(

@@ -1,4 +1,4 @@
-//! Whose data this node is to serve, and the IDs that etcd gives to a new cluster.
+//! The member whose data this node should serve, and the IDs that etcd gives a new cluster.
 
 use etcd_operator_etcd::wal::Owner;
 use etcd_operator_types::{ClusterId, MemberId};
@@ -6,7 +6,8 @@ use sha1::{Digest, Sha1};
 
 use crate::contract::{Identity, Order, State};
 
-/// The newest identity record: the order's, or the keeper's own (of this lineage and member name), whichever has the higher sequence.
+/// The identity in effect: the order's or the keeper's own, whichever has the higher sequence. The
+/// keeper's own only applies to the order's lineage and member name.
 #[must_use]
 pub fn newest(order: &Order, state: &State) -> Option<Owner> {
     let ordered = owner(order.cluster_id.as_deref(), order.member_id.as_deref());
@@ -25,13 +26,14 @@ pub fn newest(order: &Order, state: &State) -> Option<Owner> {
     }
 }
 
-/// The IDs of a record.
+/// Parses the IDs of an identity.
 #[must_use]
 pub fn of(record: &Identity) -> Option<Owner> {
     owner(Some(&record.cluster_id), Some(&record.member_id))
 }
 
-/// The cluster that the order or the identity names: only its answers count.
+/// The cluster that the identity or else the order names. Responses from other clusters are
+/// ignored.
 #[must_use]
 pub fn cluster(order: &Order, identity: Option<Owner>) -> Option<ClusterId> {
     identity.map(|i| i.cluster).or_else(|| order.cluster_id.as_deref()?.parse().ok())
@@ -41,22 +43,22 @@ fn owner(cluster: Option<&str>, member: Option<&str>) -> Option<Owner> {
     Some(Owner { cluster: cluster?.parse().ok()?, member: member?.parse().ok()? })
 }
 
-/// The IDs that etcd gives to a new cluster of one member (`computeMemberID`, `genID`): they must be on disk before it starts, so
-/// that a power cut cannot leave data that nobody owns.
+/// The IDs that etcd gives a new cluster of one member (its `computeMemberID` and `genID`). They
+/// must be on disk before etcd starts, so that a power loss cannot leave data without a known
+/// owner.
 #[must_use]
 pub fn of_new_cluster(peer_url: &str, token: &str) -> Owner {
-    let member = first_eight(&Sha1::digest(format!("{peer_url}{token}")));
-    let cluster = first_eight(&Sha1::digest(member.to_be_bytes()));
+    let member = leading_u64(&Sha1::digest(format!("{peer_url}{token}")));
+    let cluster = leading_u64(&Sha1::digest(member.to_be_bytes()));
     Owner { cluster: ClusterId(cluster), member: MemberId(member) }
 }
 
-fn first_eight(digest: &[u8]) -> u64 {
+fn leading_u64(digest: &[u8]) -> u64 {
     digest.iter().take(8).fold(0, |number, byte| (number << 8) | u64::from(*byte))
 }
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::order::tests::order;
 
@@ -72,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn the_record_with_the_higher_sequence_of_the_same_lineage_and_member_counts() {
+    fn the_identity_with_the_higher_sequence_applies_within_a_lineage_and_member_name() {
         let ordered = Owner { cluster: ClusterId(0xc1), member: MemberId(0xa1) };
         let mine = Owner { cluster: ClusterId(0xc2), member: MemberId(0xa2) };
         let order = order(2, 5);

@@ -1,6 +1,6 @@
-//! What the agent, the keeper, the relay, the controller and the `recover` command share about a node and its files. No Kubernetes here.
+//! The files on a node, and the rules about them that the agent, the keeper, the relay, the
+//! controller and the `recover` command share. Nothing here talks to Kubernetes.
 
-pub mod ask;
 pub mod binary;
 pub mod clock;
 pub mod contract;
@@ -10,8 +10,12 @@ pub mod host;
 pub mod identity;
 pub mod lineage;
 pub mod order;
+pub mod peers;
+pub mod quorum;
 pub mod recover;
 pub mod render;
+pub mod state_file;
 
-/// Bound of the archive unless set otherwise: some full-size databases (etcd's quota is 2 to 8 GiB).
+/// The default size limit of the archive, in bytes. It holds several full databases, since etcd's
+/// quota is 2 to 8 GiB.
 pub const ARCHIVE_LIMIT: u64 = 32 << 30;

@@ -1,57 +1,64 @@
-//! The record of a cluster's lineage, kept in etcd itself. The keeper writes it after a recovery.
+//! The lineage record, which is stored in etcd itself. The keeper writes it after a recovery.
 
-use etcd_operator_types::ClusterId;
+use etcd_operator_types::{ClusterId, Timestamp};
 use serde::{Deserialize, Serialize};
 
-/// Where the record lies, beside the API server's `/registry`.
+/// The record's key. It is outside the API server's `/registry`.
 pub const KEY: &str = "etcd-operator/lineage";
 
-/// What the recovered member leaves.
+/// Says which earlier clusters a recovered cluster supersedes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Record {
-    /// This life.
+    /// The cluster's lineage.
     pub lineage: u64,
-    /// When it was ordered, ms since 1970.
+    /// When the recovery was requested, in milliseconds since 1970. 0 means unknown.
     #[serde(default)]
     pub ordered_ms: u64,
-    /// Its cluster ID, hex. In a store that was restored once more the record is the old one, and is no word of that cluster.
+    /// The cluster's ID, in hex. Data that was restored again still has the old record, which does
+    /// not apply to the new cluster.
     pub cluster_id: String,
-    /// IDs of the clusters before it, hex.
+    /// The IDs of the superseded clusters, in hex.
     pub supersedes: Vec<String>,
-    /// A revision that the cluster had when this was written: far above all of the lives before, so that it can be told on which of them an API server stands.
+    /// The cluster's revision when the record was written. It is far above those of all earlier
+    /// lineages, so it tells which lineage an API server has read from.
     pub revision: i64,
-    /// IDs of the restores that the data has gone through. What asks for one of them again, as a tool that keeps objects as they stand in files, gets none.
+    /// The IDs of the restores that the data has gone through. They are not repeated when their
+    /// EtcdRestore is applied again, as a GitOps tool would do.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub restored: Vec<String>,
 }
 
 impl Record {
-    /// Reads one that a cluster gave out. `None` if it is not of that cluster.
+    /// Parses the value that `cluster` has under [`KEY`]. Returns `None` if it is malformed or
+    /// belongs to another cluster.
     #[must_use]
     pub fn of(cluster: ClusterId, value: &[u8]) -> Option<Self> {
         let record: Self = serde_json::from_slice(value).ok()?;
         (record.cluster_id == cluster.to_string()).then_some(record)
     }
 
-    /// Whether it ends the life of a cluster: each has an ID of its own.
+    /// Whether this lineage supersedes that cluster. Each lineage has its own cluster ID.
     #[must_use]
-    pub fn ends(&self, cluster: ClusterId) -> bool {
+    pub fn is_successor_of(&self, cluster: ClusterId) -> bool {
         self.supersedes.contains(&cluster.to_string())
     }
 
-    /// Whether a member that started then is one that was off while the cluster was recovered. One that served at that time is not: the recovery was a mistake, which
-    /// must not cost what a quorum has written.
+    /// Whether the recovery was requested before a member's start, which means that the member was
+    /// down at the time.
+    ///
+    /// If the member was serving, the recovery was a mistake and must not discard what a quorum has
+    /// written.
     #[must_use]
-    pub fn is_before(&self, started_ms: u64) -> bool {
-        self.ordered_ms != 0 && self.ordered_ms < started_ms
+    pub fn predates(&self, started: Timestamp) -> bool {
+        self.ordered_ms != 0 && self.ordered_ms < started.as_millis()
     }
 
-    /// The record of a life that follows the one of `before`, if that left one.
+    /// Adds the history from the record that the recovered data contained, if it had one.
     #[must_use]
-    pub fn after(self, before: Option<Self>) -> Self {
+    pub fn merged_with(self, before: Option<Self>) -> Self {
         let (mut supersedes, mut restored) = (self.supersedes, self.restored);
-        // In the store that was recovered, whatever its lineage.
+        // The earlier record is merged whatever its lineage is.
         if let Some(before) = before {
             supersedes.extend(before.supersedes);
             supersedes.push(before.cluster_id);
@@ -71,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_record_ends_the_lives_before_it_and_is_the_word_of_its_own_cluster_only() {
+    fn a_record_supersedes_earlier_lineages_and_applies_only_to_its_own_cluster() {
         let (one, two, three) = (ClusterId(1), ClusterId(2), ClusterId(3));
         let new = |lineage, of: ClusterId, before: ClusterId| Record {
             lineage,
@@ -81,19 +88,28 @@ mod tests {
             revision: 7,
             restored: vec![format!("restore-{lineage}")],
         };
-        let second = new(2, two, one).after(None);
-        assert!(second.ends(one) && !second.ends(two) && !second.ends(three));
-        // Its store recovered once more: the first life is still over.
-        let third = new(3, three, two).after(Some(second.clone()));
-        assert!(third.ends(one) && third.ends(two) && !third.ends(three));
+        let second = new(2, two, one).merged_with(None);
+        assert!(
+            second.is_successor_of(one)
+                && !second.is_successor_of(two)
+                && !second.is_successor_of(three)
+        );
+        // After a second recovery the first cluster is still superseded.
+        let third = new(3, three, two).merged_with(Some(second.clone()));
+        assert!(
+            third.is_successor_of(one)
+                && third.is_successor_of(two)
+                && !third.is_successor_of(three)
+        );
         assert_eq!(third.restored, ["restore-2", "restore-3"]);
-        // Written again, it stays as it is.
-        assert_eq!(new(3, three, two).after(Some(third.clone())), third);
+        // Writing the record again does not change it.
+        assert_eq!(new(3, three, two).merged_with(Some(third.clone())), third);
         let value = serde_json::to_vec(&second).unwrap();
         assert_eq!(Record::of(two, &value), Some(second.clone()));
         assert_eq!(Record::of(three, &value), None);
         assert_eq!(Record::of(three, b"{"), None);
-        assert!(second.is_before(2_001) && !second.is_before(1_999));
-        assert!(!Record::default().is_before(1), "nobody knows when");
+        let at = Timestamp::from_millis;
+        assert!(second.predates(at(2_001)) && !second.predates(at(1_999)));
+        assert!(!Record::default().predates(at(1)), "the time is unknown");
     }
 }

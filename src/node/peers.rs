@@ -1,309 +1,311 @@
-//! Asking the cluster's members who is a member: linearizable, in parallel, and only the right cluster's answer counts.
+//! Queries the cluster's members for the member list. The queries are linearizable and run in
+//! parallel, and only a response from the expected cluster is accepted.
 
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::io;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use etcd_operator_etcd::client::{EtcdClient, Member, Members, Tls};
-use etcd_operator_etcd::wal::Owner;
+use etcd_operator_etcd::error::EtcdError;
 use etcd_operator_types::{ClusterId, MemberId};
 use tokio::sync::mpsc;
-use tokio::task::{AbortHandle, JoinSet};
+use tokio::task::JoinSet;
 
 use crate::clock::sleep;
 use crate::contract::{Order, State};
 
-/// Pause before each look whether a member knows a leader. An answer that is under way arrives in a tenth of that.
-const LEADERLESS_PAUSE: Duration = Duration::from_millis(300);
+/// The pause before each check whether a member has a leader. A pending response arrives within a
+/// tenth of it.
+const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(300);
 
-/// Whose list counts. etcd makes a cluster's ID from the first member's name and URLs: a boot etcd that starts anew, on a machine that was installed or set back, has the
-/// one of the cluster that once grew from it, and lists nobody but itself.
+/// The cluster whose member list is accepted.
+///
+/// The ID alone does not identify it, because etcd derives the ID from the first member's name and
+/// URLs. A boot etcd on a reinstalled or rolled-back machine has the ID of the cluster that once
+/// grew from it, and lists only itself.
 #[derive(Clone, Debug)]
-pub struct Whose {
-    cluster: ClusterId,
-    /// Who asks.
-    member: Option<MemberId>,
-    /// Client URLs of the members as they were listed last; `None` = any list counts.
-    known: Option<Vec<String>>,
+pub struct ExpectedCluster {
+    pub(crate) cluster: ClusterId,
+    /// This node's member.
+    pub(crate) member: Option<MemberId>,
+    /// The client URLs in the last member list. With `None` any list is accepted.
+    pub(crate) known_endpoints: Option<Vec<String>>,
 }
 
-impl Whose {
-    /// As this node knows the cluster.
+impl ExpectedCluster {
+    /// The cluster as this node last saw it.
     #[must_use]
-    pub fn of(cluster: ClusterId, member: Option<MemberId>, state: &State) -> Self {
-        let known = (!state.known_endpoints.is_empty()).then(|| state.known_endpoints.clone());
-        Self { cluster, member, known }
+    pub fn new(cluster: ClusterId, member: Option<MemberId>, state: &State) -> Self {
+        let known_endpoints = Some(state.known_endpoints.clone()).filter(|known| !known.is_empty());
+        Self { cluster, member, known_endpoints }
     }
 
-    /// A longer list is the cluster's, whoever has come and gone since this node heard of it last.
-    fn counts(&self, members: &[Member]) -> bool {
-        let (Some(known), [only]) = (&self.known, members) else { return true };
+    /// Only a list of one member is suspect. A longer one is accepted even if all its members are
+    /// new to this node.
+    fn accepts(&self, members: &[Member]) -> bool {
+        let (Some(known), [only]) = (&self.known_endpoints, members) else { return true };
         Some(only.id) == self.member || only.client_urls.iter().any(|url| known.contains(url))
     }
 }
 
-/// What came back.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Answer {
-    /// A list that a quorum of the right cluster agreed on.
-    Members(Members),
-    /// None; why, per endpoint.
-    Nothing(String),
+/// The node's client certificate, its key or the CA is unreadable.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot read the client certificate: {0}")]
+pub struct CertificateError(#[source] io::Error);
+
+/// Why no member list was obtained.
+#[derive(Debug, thiserror::Error)]
+pub enum MemberListError {
+    /// No member can be queried.
+    #[error(transparent)]
+    Certificate(#[from] CertificateError),
+    /// There is no member to query.
+    #[error("no endpoint of another member is known")]
+    NoEndpoint,
+    /// The query failed at each endpoint.
+    #[error("{}", join_sorted(.0))]
+    AllFailed(Vec<EndpointError>),
 }
 
-/// Whom to ask: the order's endpoints and those last seen, without this member's own.
+/// Why one endpoint gave no acceptable member list.
+#[derive(Debug, thiserror::Error)]
+pub enum EndpointError {
+    /// The request failed.
+    #[error(transparent)]
+    Etcd(#[from] EtcdError),
+    /// The member at this endpoint has no leader.
+    #[error("{0}: is up but has no leader")]
+    NoLeader(String),
+    /// The response has another cluster ID.
+    #[error("{endpoint}: belongs to cluster {found}, not {expected}")]
+    OtherCluster {
+        /// The endpoint.
+        endpoint: String,
+        /// The ID in the response.
+        found: ClusterId,
+        /// The ID of this node's cluster.
+        expected: ClusterId,
+    },
+    /// The member at this endpoint belongs to another cluster with the same ID.
+    #[error(
+        "{0}: lists only itself and was not in the last member list that this node saw: it is \
+         another cluster with the same ID"
+    )]
+    SameClusterId(String),
+}
+
+/// The failures arrive in any order. Sorting keeps the message in the state file stable.
+fn join_sorted(errors: &[EndpointError]) -> String {
+    let messages: BTreeSet<String> = errors.iter().map(ToString::to_string).collect();
+    Vec::from_iter(messages).join("; ")
+}
+
+/// Reads the node's client certificate.
+///
+/// # Errors
+/// When a file is unreadable.
+pub fn client_tls(pki: &Path) -> Result<Tls, CertificateError> {
+    Tls::read(pki).map_err(CertificateError)
+}
+
+/// The client URLs of the other members, from the order and from the last member list.
 #[must_use]
-pub fn others(order: &Order, state: &State) -> Vec<String> {
-    let all: BTreeSet<&String> = order.ask.iter().chain(&state.known_endpoints).collect();
+pub fn other_endpoints(order: &Order, state: &State) -> Vec<String> {
+    let all: BTreeSet<&String> = order.peers.iter().chain(&state.known_endpoints).collect();
     all.into_iter().filter(|url| **url != order.etcd.client_url).cloned().collect()
 }
 
-/// Why an endpoint's answer is not the one.
-enum Not {
-    /// It does not list who asks: it counts if nobody does.
-    Listed(Members),
-    Answered(String),
+/// A response that does not end the wait for the other endpoints.
+enum Inconclusive {
+    NotListed(Members),
+    Failed(EndpointError),
 }
 
-/// Asks all endpoints at once. The first good answer wins, but for one that does not list who asks: another cluster with the same ID may be the fastest, and who is
-/// removed never runs again. When all have answered or failed it does not wait for the rest of `limit`.
-pub async fn ask(pki: &Path, endpoints: &[String], whose: &Whose, limit: Duration) -> Answer {
-    let tls = match Tls::read(pki) {
-        Ok(tls) => tls,
-        Err(error) => {
-            return Answer::Nothing(format!("cannot read the client certificate: {error}"));
-        }
-    };
+/// Queries all endpoints in parallel, and returns the first list that includes this node's member.
+///
+/// A list without that member is only returned if no endpoint lists it. Another cluster with the
+/// same ID may respond first, and a member that is considered removed never runs again.
+///
+/// # Errors
+/// When no endpoint gives an acceptable list. The call returns as soon as all have failed.
+pub async fn member_list(
+    pki: &Path,
+    endpoints: &[String],
+    expected: &ExpectedCluster,
+    timeout: Duration,
+) -> Result<Members, MemberListError> {
+    let tls = client_tls(pki)?;
     if endpoints.is_empty() {
-        return Answer::Nothing("no endpoint of another member is known".to_owned());
+        return Err(MemberListError::NoEndpoint);
     }
-    let first = first(endpoints, |endpoint| {
-        let (tls, whose) = (tls.clone(), whose.clone());
+    let query = |endpoint: String| {
+        let (tls, expected) = (tls.clone(), expected.clone());
         async move {
-            let members = ask_one(&endpoint, &tls, &whose, limit).await.map_err(Not::Answered)?;
-            let is_listed = whose
-                .member
-                .is_none_or(|own| members.members.iter().any(|member| member.id == own));
-            if is_listed { Ok(members) } else { Err(Not::Listed(members)) }
+            let list = query_endpoint(&endpoint, &tls, &expected, timeout)
+                .await
+                .map_err(Inconclusive::Failed)?;
+            let is_listed =
+                expected.member.is_none_or(|own| list.members.iter().any(|m| m.id == own));
+            if is_listed { Ok(list) } else { Err(Inconclusive::NotListed(list)) }
         }
-    });
-    let others = match first.await {
-        Ok(members) => return Answer::Members(members),
-        Err(others) => others,
     };
-    let mut failures = BTreeSet::new();
-    for other in others {
-        match other {
-            Not::Listed(members) => return Answer::Members(members),
-            Not::Answered(why) => drop(failures.insert(why)),
+    let responses = match first_success(endpoints, query).await {
+        Ok(list) => return Ok(list),
+        Err(responses) => responses,
+    };
+    let mut failures = Vec::new();
+    for response in responses {
+        match response {
+            Inconclusive::NotListed(list) => return Ok(list),
+            Inconclusive::Failed(error) => failures.push(error),
         }
     }
-    Answer::Nothing(failures.into_iter().collect::<Vec<_>>().join("; "))
+    Err(MemberListError::AllFailed(failures))
 }
 
-/// Asks all endpoints at once. The first good answer wins.
-pub async fn first<T, E, F>(endpoints: &[String], one: impl Fn(String) -> F) -> Result<T, Vec<E>>
+/// Runs `request` for all endpoints in parallel, and returns the first success.
+///
+/// # Errors
+/// All failures, when no request succeeds.
+pub async fn first_success<T, E, F>(
+    endpoints: &[String],
+    request: impl Fn(String) -> F,
+) -> Result<T, Vec<E>>
 where
     T: Send + 'static,
     E: Send + 'static,
     F: Future<Output = Result<T, E>> + Send + 'static,
 {
-    let mut tasks: JoinSet<_> = endpoints.iter().cloned().map(one).collect();
+    let mut tasks: JoinSet<_> = endpoints.iter().cloned().map(request).collect();
     let mut failures = Vec::new();
-    while let Some(result) = tasks.join_next().await {
+    while let Some(joined) = tasks.join_next().await {
+        // The tasks are not aborted here, so a join error is a panic, which has been logged.
+        let Ok(result) = joined else { continue };
         match result {
-            Ok(Ok(answer)) => return Ok(answer),
-            Ok(Err(why)) => failures.push(why),
-            // Nobody aborts them: it panicked, and has said so.
-            Err(_) => {}
+            Ok(response) => return Ok(response),
+            Err(error) => failures.push(error),
         }
     }
     Err(failures)
 }
 
-/// Has another member write: etcd syncs what it knows to be committed only with its next entry, and one that lost its power before that would still need the vote of
-/// whoever was removed.
-pub async fn settle(pki: &Path, endpoints: &[String], limit: Duration) {
-    let Ok(tls) = Tls::read(pki) else { return };
-    let one = |url: String| {
+/// Makes a removal durable by writing through another member.
+///
+/// etcd only syncs its commit index together with the next entry. A member that lost power before
+/// that would still need the vote of the removed member.
+pub async fn persist_removal(pki: &Path, endpoints: &[String], timeout: Duration) {
+    let Ok(tls) = client_tls(pki) else { return };
+    let write = |url: String| {
         let tls = tls.clone();
         async move { EtcdClient::new(&url, &tls).await?.write_and_read("removal").await }
     };
-    if tokio::time::timeout(limit, first(endpoints, one)).await.is_ok_and(|done| done.is_ok()) {
-        return;
+    let written = tokio::time::timeout(timeout, first_success(endpoints, write)).await;
+    if !written.is_ok_and(|result| result.is_ok()) {
+        tracing::warn!("no member has committed a write since the removal");
     }
-    tracing::warn!("no member has committed a write since the removal");
 }
 
-/// What becomes of this member.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Without {
-    /// It is away for a while, and counts as a voter.
-    Down,
-    /// It is removed: the others need a quorum of their own number only.
-    Removed,
-}
-
-/// Whether the other voters are a quorum without this member: each of them says itself that it takes part.
-///
-/// # Errors
-/// Why not, as far as is known.
-pub async fn others_are_a_quorum(
-    pki: &Path,
-    endpoints: &[String],
-    own: Owner,
-    without: Without,
-    limit: Duration,
-) -> Result<(), String> {
-    // Who is to be away for a while is a member.
-    let known = match without {
-        Without::Down => Some(Vec::new()),
-        Without::Removed => None,
-    };
-    let whose = Whose { cluster: own.cluster, member: Some(own.member), known };
-    let members = match ask(pki, endpoints, &whose, limit).await {
-        Answer::Members(members) => members.members,
-        Answer::Nothing(why) => return Err(why),
-    };
-    let tls =
-        Tls::read(pki).map_err(|error| format!("cannot read the client certificate: {error}"))?;
-    let voters: Vec<_> = members.into_iter().filter(|m| !m.is_learner).collect();
-    let mut tasks = JoinSet::new();
-    for member in voters.iter().filter(|m| m.id != own.member).cloned() {
-        let tls = tls.clone();
-        tasks.spawn(async move {
-            let says = first(&member.client_urls, |url| {
-                let tls = tls.clone();
-                async move {
-                    let client = EtcdClient::new(&url, &tls).await.map_err(drop)?;
-                    let status = client.status(limit).await.map_err(drop)?;
-                    let is_it = (status.member_id, status.cluster_id) == (member.id, own.cluster);
-                    if is_it && status.is_healthy() { Ok(()) } else { Err(()) }
-                }
-            });
-            says.await.is_ok()
-        });
-    }
-    let mut well = 0;
-    while let Some(answer) = tasks.join_next().await {
-        well += usize::from(answer.unwrap_or(false));
-    }
-    let others = voters.iter().filter(|m| m.id != own.member).count();
-    let of = match without {
-        Without::Down => voters.len(),
-        Without::Removed => others,
-    };
-    if well > of / 2 {
-        return Ok(());
-    }
-    Err(format!("{well} of the {others} other voters are healthy, which is not a quorum of {of}"))
-}
-
-async fn ask_one(
+async fn query_endpoint(
     endpoint: &str,
     tls: &Tls,
-    whose: &Whose,
-    limit: Duration,
-) -> Result<Members, String> {
-    let client = EtcdClient::new(endpoint, tls).await.map_err(|e| e.to_string())?;
+    expected: &ExpectedCluster,
+    timeout: Duration,
+) -> Result<Members, EndpointError> {
+    let client = EtcdClient::new(endpoint, tls).await?;
     tokio::select! {
-        answer = list(&client, whose, limit) => answer,
-        () = leaderless(&client, limit) => Err(format!("{endpoint}: is up but has no leader")),
+        list = checked_list(&client, expected, timeout) => list,
+        () = until_leaderless(&client, timeout) => Err(EndpointError::NoLeader(endpoint.into())),
     }
 }
 
-/// Returns when a member said at two looks in a row that it knows no leader: then no linearizable answer is under way. Members that
-/// start together after a power cut would otherwise wait for each other until `limit`.
-async fn leaderless(client: &EtcdClient, limit: Duration) {
-    let mut seen = 0;
-    while seen < 2 {
-        sleep(LEADERLESS_PAUSE).await;
-        seen = match client.status(limit).await {
-            Ok(status) if status.leader.is_none() => seen + 1,
+/// Returns once a member has reported twice in a row that it has no leader, which means that no
+/// linearizable response is pending. Without this, members that start together after a power loss
+/// would wait for each other until the timeout.
+async fn until_leaderless(client: &EtcdClient, timeout: Duration) {
+    let mut in_a_row = 0;
+    while in_a_row < 2 {
+        sleep(LEADER_CHECK_INTERVAL).await;
+        in_a_row = match client.status(timeout).await {
+            Ok(status) if status.leader.is_none() => in_a_row + 1,
             Ok(_) | Err(_) => 0,
         };
     }
 }
 
-async fn list(client: &EtcdClient, whose: &Whose, limit: Duration) -> Result<Members, String> {
-    let members = client.member_list(limit).await.map_err(|e| e.to_string())?;
-    if members.cluster_id != whose.cluster {
-        return Err(format!(
-            "{}: belongs to cluster {}, not {}",
-            client.endpoint(),
-            members.cluster_id,
-            whose.cluster
-        ));
+async fn checked_list(
+    client: &EtcdClient,
+    expected: &ExpectedCluster,
+    timeout: Duration,
+) -> Result<Members, EndpointError> {
+    let list = client.member_list(timeout).await?;
+    if list.cluster_id != expected.cluster {
+        return Err(EndpointError::OtherCluster {
+            endpoint: client.endpoint().to_owned(),
+            found: list.cluster_id,
+            expected: expected.cluster,
+        });
     }
-    if !whose.counts(&members.members) {
-        return Err(format!(
-            "{}: lists only itself and was not in the last member list that this node saw: it is another cluster with the same \
-             ID",
-            client.endpoint()
-        ));
+    if !expected.accepts(&list.members) {
+        return Err(EndpointError::SameClusterId(client.endpoint().to_owned()));
     }
-    Ok(members)
+    Ok(list)
 }
 
-/// Asks again and again until it is dropped, each endpoint on a connection that stays open.
-pub struct Poll {
-    answers: mpsc::Receiver<Members>,
-    tasks: Vec<AbortHandle>,
+/// Polls each endpoint for the member list on a persistent connection, until it is dropped.
+pub struct MemberListPoller {
+    lists: mpsc::Receiver<Members>,
+    _tasks: JoinSet<()>,
 }
 
-impl Poll {
-    /// Starts asking.
+impl MemberListPoller {
+    /// Starts polling.
     #[must_use]
     pub fn start(
         pki: &Path,
         endpoints: &[String],
-        whose: &Whose,
-        every: Duration,
-        limit: Duration,
+        expected: &ExpectedCluster,
+        interval: Duration,
+        timeout: Duration,
     ) -> Self {
-        let (sender, answers) = mpsc::channel(16);
-        let pki = pki.to_owned();
-        let tasks = endpoints
-            .iter()
-            .cloned()
-            .map(|endpoint| {
-                let (sender, pki, whose) = (sender.clone(), pki.clone(), whose.clone());
-                let task = async move {
-                    loop {
-                        // Read anew each time it is connected: certificates are renewed in place.
-                        if let Ok(tls) = Tls::read(&pki)
-                            && let Ok(client) = EtcdClient::new(&endpoint, &tls).await
-                        {
-                            while let Ok(members) = list(&client, &whose, limit).await {
-                                if sender.send(members).await.is_err() {
-                                    return;
-                                }
-                                sleep(every).await;
-                            }
-                        }
-                        sleep(every).await;
-                    }
-                };
-                tokio::spawn(task).abort_handle()
-            })
-            .collect();
-        Self { answers, tasks }
+        let (sender, lists) = mpsc::channel(16);
+        let poll = |endpoint: &String| {
+            let (pki, endpoint, expected) = (pki.to_owned(), endpoint.clone(), expected.clone());
+            poll_endpoint(pki, endpoint, expected, interval, timeout, sender.clone())
+        };
+        Self { lists, _tasks: endpoints.iter().map(poll).collect() }
     }
 
-    /// The next good answer. Never returns if there is nobody to ask.
+    /// The next acceptable list. Never returns if there is no endpoint.
     pub async fn next(&mut self) -> Members {
-        match self.answers.recv().await {
-            Some(members) => members,
+        match self.lists.recv().await {
+            Some(list) => list,
             None => std::future::pending().await,
         }
     }
 }
 
-impl Drop for Poll {
-    fn drop(&mut self) {
-        for task in &self.tasks {
-            task.abort();
+async fn poll_endpoint(
+    pki: PathBuf,
+    endpoint: String,
+    expected: ExpectedCluster,
+    interval: Duration,
+    timeout: Duration,
+    sender: mpsc::Sender<Members>,
+) {
+    loop {
+        // The certificate is read for each connection, because it is renewed in place.
+        if let Ok(tls) = client_tls(&pki)
+            && let Ok(client) = EtcdClient::new(&endpoint, &tls).await
+        {
+            while let Ok(list) = checked_list(&client, &expected, timeout).await {
+                if sender.send(list).await.is_err() {
+                    return;
+                }
+                sleep(interval).await;
+            }
         }
+        sleep(interval).await;
     }
 }
 
@@ -312,7 +314,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stranger_that_lists_only_itself_says_nothing_of_the_others() {
+    fn a_list_with_only_an_unknown_member_is_not_accepted() {
         let member = |id: u64| Member {
             id: MemberId(id),
             name: String::new(),
@@ -324,11 +326,14 @@ mod tests {
             known_endpoints: vec!["https://10.0.0.1:2379".into(), "https://10.0.0.2:2379".into()],
             ..State::default()
         };
-        let whose = Whose::of(ClusterId(1), Some(MemberId(9)), &known);
-        assert!(!whose.counts(&[member(7)]));
-        assert!(whose.counts(&[member(2)]) && whose.counts(&[member(9)]));
-        // All machines were replaced while this one was off.
-        assert!(whose.counts(&[member(5), member(6), member(7)]));
-        assert!(Whose::of(ClusterId(1), Some(MemberId(9)), &State::default()).counts(&[member(7)]));
+        let expected = ExpectedCluster::new(ClusterId(1), Some(MemberId(9)), &known);
+        assert!(!expected.accepts(&[member(7)]));
+        assert!(expected.accepts(&[member(2)]) && expected.accepts(&[member(9)]));
+        // All machines were replaced while this one was powered off.
+        assert!(expected.accepts(&[member(5), member(6), member(7)]));
+        assert!(
+            ExpectedCluster::new(ClusterId(1), Some(MemberId(9)), &State::default())
+                .accepts(&[member(7)])
+        );
     }
 }

@@ -1,77 +1,58 @@
-//! etcd's flags, rendered at each start: what is not baked in cannot go stale.
+//! etcd's flags. They are rendered at each start and not stored in the manifest, so they cannot
+//! become stale.
 
-use std::fmt;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::path::PathBuf;
+use std::path::Path;
 
 use etcd_operator_etcd::client::Members;
-use etcd_operator_types::MemberId;
 use etcd_operator_types::url::strict_address;
+use etcd_operator_types::{EtcdVersion, MemberId, MinorVersion};
 
 use crate::contract::{EtcdSettings, MAX_LEARNERS, Order, Paths};
 
-/// etcd's version, from `etcd --version`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct EtcdVersion {
-    /// 3 in 3.6.16.
-    pub major: u32,
-    /// 6 in 3.6.16.
-    pub minor: u32,
-    /// 16 in 3.6.16.
-    pub patch: u32,
+/// The oldest version whose flags are supported: `--listen-client-http-urls` was added in 3.5.10,
+/// and `/readyz` in 3.5.11. The controller requires 3.5.26, but a cold start does not.
+pub const OLDEST: EtcdVersion = EtcdVersion::new(3, 5, 11);
+
+/// Parses a version such as `3.6.16`. A pre-release or build suffix is dropped, because it has no
+/// effect on the flags.
+#[must_use]
+pub fn parse_version(text: &str) -> Option<EtcdVersion> {
+    let mut numbers = text.trim().split(['-', '+']).next()?.split('.');
+    let mut next = || numbers.next()?.parse().ok();
+    Some(EtcdVersion::new(next()?, next()?, next()?))
 }
 
-impl fmt::Display for EtcdVersion {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{}.{}", self.major, self.minor, self.patch)
-    }
+/// Parses the output of `etcd --version`.
+#[must_use]
+pub fn parse_version_output(output: &str) -> Option<EtcdVersion> {
+    parse_version(output.lines().find_map(|line| line.strip_prefix("etcd Version: "))?)
 }
 
-/// Oldest version whose flags are known: `--listen-client-http-urls` came with 3.5.10, `/readyz` with 3.5.11. The controller asks for
-/// more (3.5.26); a cold start does not.
-pub const OLDEST: EtcdVersion = EtcdVersion { major: 3, minor: 5, patch: 11 };
-
-impl EtcdVersion {
-    /// Reads `3.6.16`, as the state has it.
-    #[must_use]
-    pub fn of_state(version: &str) -> Option<Self> {
-        Self::parse(&format!("etcd Version: {version}"))
-    }
-
-    /// Reads what `etcd --version` prints.
-    #[must_use]
-    pub fn parse(output: &str) -> Option<Self> {
-        let text = output.lines().find_map(|line| line.strip_prefix("etcd Version: "))?;
-        let mut numbers = text.trim().split(['-', '+']).next()?.split('.').map(str::parse);
-        let (major, minor, patch) =
-            (numbers.next()?.ok()?, numbers.next()?.ok()?, numbers.next()?.ok()?);
-        Some(Self { major, minor, patch })
-    }
-}
-
-/// What etcd may do when it starts.
+/// How etcd starts.
 #[derive(Clone, Debug)]
 pub enum Start<'a> {
-    /// Go on with its data. Its initial cluster could never join: if the data vanishes in between, etcd ends instead of joining.
+    /// On its existing data. The initial cluster is one that it cannot join, so if the data
+    /// disappears in the meantime, etcd exits instead of joining.
     Data(InitialCheck),
-    /// Join the cluster of this list, under this ID.
+    /// By joining the cluster with this member list, under this ID.
     Join(&'a Members, MemberId),
-    /// Start a new cluster with this token.
+    /// By bootstrapping a new cluster with this token.
     New(&'a str),
 }
 
 /// Whether etcd compares its data with its peers' before it serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum InitialCheck {
-    /// It does. For a start while a quorum is up.
+    /// It does. This is for a start while a quorum is up.
     On,
-    /// It does not. etcd asks its peers one after the other, with 7 s for each, and meanwhile accepts connections of its own peers
-    /// without answering them: members that start together would wait for each other until all these times are over (seen: 21 s with
-    /// three peers). And a member that is new has nothing to compare.
+    /// It does not. etcd queries its peers one after the other with a timeout of 7 s each, and does
+    /// not answer them in the meantime. Members that start together would wait for each other until
+    /// all timeouts expire, which is 21 s with three peers. A new member has nothing to compare.
     Off,
 }
 
-/// Why an initial cluster cannot be rendered.
+/// The member that should join is listed with another peer URL than its order has.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the cluster lists this member with {listed}, but the desired state has {ordered}")]
 pub struct PeerUrlDiffers {
@@ -79,76 +60,43 @@ pub struct PeerUrlDiffers {
     ordered: String,
 }
 
-/// As kubeadm has it; etcd's default is 10 min. The watches of a member that died go on at the others from the last revision that they heard of,
-/// and etcd takes no write while it reads all that came since (mvcc's `syncWatchers`).
+/// This is kubeadm's value, and etcd's default is 10 min. The watches of a failed member resume on
+/// the others from the last revision that they saw, and etcd accepts no writes while it reads
+/// everything since then (mvcc's `syncWatchers`).
 const WATCH_PROGRESS: &str = "watch-progress-notify-interval=5s";
 
 /// Renders etcd's flags.
 ///
 /// # Errors
-/// When the member to join is listed with another peer URL: etcd would refuse to start.
+/// When the joining member is listed with another peer URL, because etcd would refuse to start.
 pub fn flags(
     order: &Order,
     paths: &Paths,
-    version: EtcdVersion,
+    version: &EtcdVersion,
     start: &Start<'_>,
 ) -> Result<Vec<String>, PeerUrlDiffers> {
     let etcd = &order.etcd;
     let name = &order.member_name;
-    let pki = |file: &str| paths.pki().join(file);
     let mut flags = vec![
         format!("--name={name}"),
-        flag("data-dir", paths.member(name)),
+        format!("--data-dir={}", paths.member(name).display()),
         format!("--listen-peer-urls={}", etcd.peer_url),
         format!("--initial-advertise-peer-urls={}", etcd.peer_url),
         format!("--listen-client-urls={}", listen_clients(&etcd.client_url)),
         format!("--advertise-client-urls={}", etcd.client_url),
         format!("--listen-metrics-urls={}", listen_metrics(etcd)),
-        "--client-cert-auth=true".to_owned(),
-        flag("trusted-ca-file", pki("ca.crt")),
-        flag("cert-file", pki("server.crt")),
-        flag("key-file", pki("server.key")),
-        "--peer-client-cert-auth=true".to_owned(),
-        flag("peer-trusted-ca-file", pki("ca.crt")),
-        flag("peer-cert-file", pki("peer.crt")),
-        flag("peer-key-file", pki("peer.key")),
-        "--strict-reconfig-check=true".to_owned(),
-        "--logger=zap".to_owned(),
-        "--log-outputs=stderr".to_owned(),
     ];
+    flags.extend(tls_flags(&paths.pki()));
+    flags.extend(
+        ["--strict-reconfig-check=true", "--logger=zap", "--log-outputs=stderr"].map(str::to_owned),
+    );
     // Without this flag etcd serves HTTP on the client port.
     if !etcd.client_http {
-        flags
-            .push(format!("--listen-client-http-urls=https://127.0.0.1:{}", etcd.client_http_port));
+        let port = etcd.client_http_port;
+        flags.push(format!("--listen-client-http-urls=https://127.0.0.1:{port}"));
     }
-    let check = match start {
-        Start::Data(InitialCheck::On) => "true",
-        Start::Data(InitialCheck::Off) | Start::Join(..) | Start::New(_) => "false",
-    };
-    if (version.major, version.minor) >= (3, 6) {
-        let learners = if etcd.max_learners == 0 { MAX_LEARNERS } else { etcd.max_learners };
-        flags.push(format!("--max-learners={learners}"));
-        flags.push(format!("--feature-gates=InitialCorruptCheck={check},CompactHashCheck=true"));
-        flags.push(format!("--{WATCH_PROGRESS}"));
-    } else {
-        // 3.5 has a constant of one learner, and these names; 3.7 has them no more.
-        flags.push(format!("--experimental-initial-corrupt-check={check}"));
-        flags.push("--experimental-compact-hash-check-enabled=true".to_owned());
-        flags.push(format!("--experimental-{WATCH_PROGRESS}"));
-    }
-    for (flag, value) in [
-        ("quota-backend-bytes", etcd.quota_backend_bytes),
-        ("heartbeat-interval", u64::from(etcd.heartbeat_ms)),
-        ("election-timeout", u64::from(etcd.election_ms)),
-        ("max-request-bytes", u64::from(etcd.max_request_bytes)),
-        ("max-txn-ops", u64::from(etcd.max_txn_ops)),
-        ("snapshot-count", u64::from(etcd.snapshot_count)),
-    ] {
-        if value != 0 {
-            flags.push(format!("--{flag}={value}"));
-        }
-    }
-    flags.extend(etcd.extra_args.iter().map(|(flag, value)| format!("--{flag}={value}")));
+    flags.extend(version_flags(etcd, version, start));
+    flags.extend(tuning_flags(etcd));
     match start {
         Start::Data(_) => {
             flags.push(format!("--initial-cluster={name}={}", etcd.peer_url));
@@ -167,11 +115,65 @@ pub fn flags(
     Ok(flags)
 }
 
-fn flag(name: &str, path: PathBuf) -> String {
-    format!("--{name}={}", path.display())
+/// The flags for mutual TLS with clients and peers.
+#[must_use]
+pub fn tls_flags(pki: &Path) -> Vec<String> {
+    let file = |flag: &str, name: &str| format!("--{flag}={}", pki.join(name).display());
+    vec![
+        "--client-cert-auth=true".to_owned(),
+        file("trusted-ca-file", "ca.crt"),
+        file("cert-file", "server.crt"),
+        file("key-file", "server.key"),
+        "--peer-client-cert-auth=true".to_owned(),
+        file("peer-trusted-ca-file", "ca.crt"),
+        file("peer-cert-file", "peer.crt"),
+        file("peer-key-file", "peer.key"),
+    ]
 }
 
-/// The node's address, and loopback for those on the node itself.
+/// The flags whose names depend on etcd's minor version.
+fn version_flags(etcd: &EtcdSettings, version: &EtcdVersion, start: &Start<'_>) -> [String; 3] {
+    let check = match start {
+        Start::Data(InitialCheck::On) => "true",
+        Start::Data(InitialCheck::Off) | Start::Join(..) | Start::New(_) => "false",
+    };
+    if version.minor() >= MinorVersion(3, 6) {
+        let learners = if etcd.max_learners == 0 { MAX_LEARNERS } else { etcd.max_learners };
+        [
+            format!("--max-learners={learners}"),
+            format!("--feature-gates=InitialCorruptCheck={check},CompactHashCheck=true"),
+            format!("--{WATCH_PROGRESS}"),
+        ]
+    } else {
+        // 3.5 has a fixed limit of one learner. These names were removed in 3.7.
+        [
+            format!("--experimental-initial-corrupt-check={check}"),
+            "--experimental-compact-hash-check-enabled=true".to_owned(),
+            format!("--experimental-{WATCH_PROGRESS}"),
+        ]
+    }
+}
+
+/// The settings that override etcd's defaults.
+fn tuning_flags(etcd: &EtcdSettings) -> Vec<String> {
+    let mut flags = Vec::new();
+    for (flag, value) in [
+        ("quota-backend-bytes", etcd.quota_backend_bytes),
+        ("heartbeat-interval", u64::from(etcd.heartbeat_ms)),
+        ("election-timeout", u64::from(etcd.election_ms)),
+        ("max-request-bytes", u64::from(etcd.max_request_bytes)),
+        ("max-txn-ops", u64::from(etcd.max_txn_ops)),
+        ("snapshot-count", u64::from(etcd.snapshot_count)),
+    ] {
+        if value != 0 {
+            flags.push(format!("--{flag}={value}"));
+        }
+    }
+    flags.extend(etcd.extra_args.iter().map(|(flag, value)| format!("--{flag}={value}")));
+    flags
+}
+
+/// The node's address, and loopback for clients on the node itself.
 fn listen_clients(client_url: &str) -> String {
     match strict_address(client_url) {
         Some(address) if address.ip().is_loopback() && address.ip().to_string() == "127.0.0.1" => {
@@ -183,7 +185,7 @@ fn listen_clients(client_url: &str) -> String {
     }
 }
 
-/// Loopback, where the keeper asks for readiness, and the node's address if that is wanted.
+/// Loopback for the keeper's readiness check, and the node's address if the metrics are exposed.
 fn listen_metrics(etcd: &EtcdSettings) -> String {
     let loopback = SocketAddr::from((Ipv4Addr::LOCALHOST, etcd.metrics_port));
     let own = strict_address(&etcd.client_url)
@@ -194,8 +196,8 @@ fn listen_metrics(etcd: &EtcdSettings) -> String {
     }
 }
 
-/// etcd compares the peer URLs of all members, also of those that have no name yet, with what its peers tell it; of names it needs
-/// only its own.
+/// etcd compares the peer URLs of all members, including unnamed ones, with its peers' member list.
+/// Only its own name has to be correct.
 fn initial_cluster(
     order: &Order,
     members: &Members,
@@ -219,7 +221,6 @@ fn initial_cluster(
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use etcd_operator_etcd::client::Member;
     use etcd_operator_types::ClusterId;
 
@@ -229,8 +230,8 @@ mod tests {
     fn rendered(version: &str, start: &Start<'_>) -> Vec<String> {
         let paths = Paths { dir: "/op".into(), data: "/data".into() };
         let version =
-            EtcdVersion::parse(&format!("etcd Version: {version}\nGit SHA: x\n")).unwrap();
-        flags(&order(1, 1), &paths, version, start).unwrap()
+            parse_version_output(&format!("etcd Version: {version}\nGit SHA: x\n")).unwrap();
+        flags(&order(1, 1), &paths, &version, start).unwrap()
     }
 
     fn member(id: u64, name: &str, urls: &[&str]) -> Member {
@@ -244,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn a_start_on_data_could_never_join_or_make_a_cluster() {
+    fn a_start_on_existing_data_can_neither_join_nor_bootstrap() {
         let flags = rendered("3.6.16", &Start::Data(InitialCheck::On));
         assert!(flags.contains(&"--initial-cluster=cp1-1=https://10.0.0.1:2380".to_owned()));
         assert!(flags.contains(&"--initial-cluster-state=existing".to_owned()));
@@ -252,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn a_join_names_every_member_also_without_a_name_and_with_two_urls() {
+    fn a_join_lists_every_member_including_unnamed_ones_and_all_their_urls() {
         let members = Members {
             cluster_id: ClusterId(0xc1),
             members: vec![
@@ -270,15 +271,15 @@ mod tests {
         let paths = Paths { dir: "/op".into(), data: "/data".into() };
         let moved =
             Members { members: vec![member(0xa1, "", &["https://10.0.0.7:2380"])], ..members };
-        let version = EtcdVersion { major: 3, minor: 6, patch: 16 };
+        let version = EtcdVersion::new(3, 6, 16);
         assert!(
-            super::flags(&order(1, 1), &paths, version, &Start::Join(&moved, MemberId(0xa1)))
+            super::flags(&order(1, 1), &paths, &version, &Start::Join(&moved, MemberId(0xa1)))
                 .is_err()
         );
     }
 
     #[test]
-    fn each_minor_version_has_its_own_names_of_flags() {
+    fn each_minor_version_has_its_own_flag_names() {
         let old = rendered("3.5.26", &Start::Data(InitialCheck::On));
         assert!(old.iter().any(|f| f.starts_with("--experimental-initial-corrupt-check")));
         assert!(
@@ -298,6 +299,6 @@ mod tests {
                 &"--feature-gates=InitialCorruptCheck=false,CompactHashCheck=true".to_owned()
             ));
         }
-        assert_eq!(EtcdVersion::parse("etcd: not found"), None);
+        assert_eq!(parse_version_output("etcd: not found"), None);
     }
 }

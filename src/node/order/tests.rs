@@ -1,12 +1,9 @@
-//! Orders that must not be followed.
-
-#![allow(clippy::unwrap_used)]
+//! Which orders are accepted, and what applies when one is refused.
 
 use std::collections::BTreeMap;
 use std::fs;
 
 use super::*;
-use crate::contract::{EtcdSettings, Run};
 
 pub(crate) fn order(lineage: u64, sequence: u64) -> Order {
     Order {
@@ -33,11 +30,11 @@ pub(crate) fn order(lineage: u64, sequence: u64) -> Order {
             snapshot_count: 0,
             extra_args: BTreeMap::new(),
         },
-        ask: vec!["https://[fd00::1]:2379".into()],
+        peers: vec!["https://[fd00::1]:2379".into()],
         permission: None,
         drain: None,
         archive: None,
-        retire: false,
+        finalize: false,
         restart: None,
         keeper: None,
     }
@@ -74,62 +71,68 @@ fn an_older_order_is_refused_and_a_newer_one_accepted() {
 }
 
 #[test]
-fn an_order_that_takes_back_that_a_member_runs_is_refused() {
-    let told = |run: Run, id: Option<&str>, name: &str, sequence: u64| Order {
+fn an_order_that_reverts_a_running_member_is_refused() {
+    let order_for = |run: Run, id: Option<&str>, name: &str, sequence: u64| Order {
         run,
         member_id: id.map(str::to_owned),
         cluster_id: id.map(|_| "c1".into()),
         member_name: name.into(),
         ..order(1, sequence)
     };
-    let runs = told(Run::Run, Some("a1"), "cp1-2", 1);
+    let runs = order_for(Run::Run, Some("a1"), "cp1-2", 1);
     let refused = |new: &Order, state: &State| {
         load_text(&serde_json::to_vec(new).unwrap(), state).refused.is_some()
     };
-    let after = |new: Order| refused(&new, &accepted(&runs));
-    assert!(after(told(Run::Wait, None, "cp1-2", 9)), "as before it was added");
-    assert!(after(told(Run::Run, Some("a1"), "cp1-1", 9)), "its data is under another name");
-    assert!(!after(told(Run::Run, Some("a1"), "cp1-2", 9)));
-    assert!(!after(told(Run::Stop, Some("a1"), "cp1-2", 9)));
-    assert!(!after(told(Run::Wait, None, "cp1-3", 9)), "the node's next member");
-    assert!(!after(Order { lineage: 2, ..told(Run::Wait, None, "cp1-2", 1) }), "another life");
+    let refused_after_run = |new: Order| refused(&new, &accepted(&runs));
+    assert!(refused_after_run(order_for(Run::Wait, None, "cp1-2", 9)), "as before it was added");
+    assert!(
+        refused_after_run(order_for(Run::Run, Some("a1"), "cp1-1", 9)),
+        "its data is under another name"
+    );
+    assert!(!refused_after_run(order_for(Run::Run, Some("a1"), "cp1-2", 9)));
+    assert!(!refused_after_run(order_for(Run::Stop, Some("a1"), "cp1-2", 9)));
+    assert!(!refused_after_run(order_for(Run::Wait, None, "cp1-3", 9)), "the node's next member");
+    assert!(
+        !refused_after_run(Order { lineage: 2, ..order_for(Run::Wait, None, "cp1-2", 1) }),
+        "a new lineage"
+    );
     let removed = State { removed: vec!["a1".into()], ..accepted(&runs) };
     assert!(
-        !refused(&told(Run::Wait, None, "cp1-2", 9), &removed),
-        "its member is gone, and its name is given again"
+        !refused(&order_for(Run::Wait, None, "cp1-2", 9), &removed),
+        "the member was removed, and its name is reused"
     );
-    let waits = accepted(&told(Run::Wait, None, "cp1-2", 1));
-    assert!(!refused(&told(Run::Wait, None, "cp1-2", 2), &waits));
+    let waits = accepted(&order_for(Run::Wait, None, "cp1-2", 1));
+    assert!(!refused(&order_for(Run::Wait, None, "cp1-2", 2), &waits));
 }
 
 #[test]
-fn a_missing_or_torn_order_leaves_the_last_one_in_force() {
+fn a_missing_or_truncated_order_leaves_the_last_one_in_effect() {
     let state = accepted(&order(1, 1));
     let text = serde_json::to_vec(&order(1, 2)).unwrap();
     for length in 0..text.len() {
         let loaded = load_text(&text[..length], &state);
         assert_eq!(loaded.order, Some(order(1, 1)));
-        assert!(loaded.refused.unwrap().contains("truncated"));
+        assert!(loaded.refused.unwrap().to_string().contains("truncated"));
         assert_eq!(load_text(&text[..length], &State::default()).order, None);
     }
     let gone = load(std::path::Path::new("/nowhere/order.json"), &state);
     assert_eq!(gone.order, Some(order(1, 1)));
-    assert!(gone.refused.unwrap().contains("missing"));
+    assert!(gone.refused.unwrap().to_string().contains("missing"));
     let never = load(std::path::Path::new("/nowhere/order.json"), &State::default());
-    assert_eq!(never, Loaded { order: None, refused: None });
+    assert!(matches!(never, Loaded { order: None, refused: None }), "{never:?}");
 }
 
 #[test]
-fn an_unknown_format_is_refused_whatever_else_it_holds() {
-    let loaded = load_text(br#"{"format": 2, "life": "new"}"#, &accepted(&order(1, 1)));
+fn an_unknown_format_is_refused_regardless_of_the_other_fields() {
+    let loaded = load_text(br#"{"format": 2, "other": "new"}"#, &accepted(&order(1, 1)));
     assert_eq!(loaded.order, Some(order(1, 1)));
-    assert!(loaded.refused.unwrap().contains("format 2"));
+    assert!(loaded.refused.unwrap().to_string().contains("format 2"));
 }
 
 #[test]
-fn what_an_enemy_may_write_is_refused_and_named() {
-    type Spoil = fn(&mut Order);
-    let cases: [(&str, Spoil); 12] = [
+fn a_malicious_order_is_refused_and_the_field_is_named() {
+    type Corrupt = fn(&mut Order);
+    let cases: [(&str, Corrupt); 12] = [
         ("memberName", |o| o.member_name = "../../etc".into()),
         ("memberName", |o| o.member_name = "archive".into()),
         ("memberName", |o| o.member_name = ".hidden".into()),
@@ -138,16 +141,20 @@ fn what_an_enemy_may_write_is_refused_and_named() {
         ("memberName", |o| o.member_name = String::new()),
         ("etcd.peerUrl", |o| o.etcd.peer_url = "https://10.0.0.1:2380,https://6.6.6.6:1".into()),
         ("etcd.clientUrl", |o| o.etcd.client_url = "http://10.0.0.1:2379".into()),
-        ("ask", |o| o.ask.push("https://name:2379".into())),
+        ("ask", |o| o.peers.push("https://name:2379".into())),
         ("clusterId", |o| o.cluster_id = Some("xyz".into())),
         ("memberId", |o| o.cluster_id = None),
         ("etcd.electionMs", |o| o.etcd.heartbeat_ms = 400),
     ];
-    for (field, spoil) in cases {
+    for (field, corrupt) in cases {
         let mut bad = order(1, 2);
-        spoil(&mut bad);
+        corrupt(&mut bad);
         let loaded = load_text(&serde_json::to_vec(&bad).unwrap(), &accepted(&order(1, 1)));
         assert_eq!(loaded.order, Some(order(1, 1)), "{field}");
-        assert!(loaded.refused.as_ref().unwrap().contains(field), "{:?}", loaded.refused);
+        assert!(
+            loaded.refused.as_ref().unwrap().to_string().contains(field),
+            "{:?}",
+            loaded.refused
+        );
     }
 }
