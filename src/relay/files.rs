@@ -1,4 +1,5 @@
-//! The relay's files on a node, in the cluster's directory `/var/lib/etcd-operator/NAMESPACE/CLUSTER`.
+//! The relay's files on a node, in the cluster's directory
+//! `/var/lib/etcd-operator/NAMESPACE/CLUSTER`.
 
 use std::path::{Path, PathBuf};
 
@@ -65,7 +66,8 @@ impl Paths {
     }
 }
 
-/// The file that says why the upgrade to a staged binary failed. While it exists, that binary is not staged again.
+/// The file that says why the upgrade to a staged binary failed. While it exists, that binary is
+/// not staged again.
 #[must_use]
 pub fn failure_of(staged: &Path) -> PathBuf {
     staged.with_extension("failed")
@@ -77,7 +79,8 @@ pub fn failure_of(staged: &Path) -> PathBuf {
 pub struct Config {
     /// See [`FORMAT`].
     pub format: u32,
-    /// The node's name. No two relays of a cluster may have the same, because it is part of their keys in etcd.
+    /// The node's name. No two relays of a cluster may have the same, because it is part of their
+    /// keys in etcd.
     pub node: String,
     /// The loopback port for API servers. It is read when the pod starts.
     pub port: u16,
@@ -87,7 +90,8 @@ pub struct Config {
     /// The cluster's ID, in hex. Without one, the first cluster that answers is pinned.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster_id: Option<String>,
-    /// The cluster's lineage. A higher one replaces the pinned cluster, once that has stopped answering.
+    /// The cluster's lineage. A higher one replaces the pinned cluster, once that has stopped
+    /// answering.
     #[serde(default)]
     pub lineage: u64,
     /// Client URLs at which there is a member, or may be one later.
@@ -115,8 +119,8 @@ pub struct State {
 }
 
 impl State {
-    /// The state as this configuration leaves it. It never replaces a pinned cluster of the same installation, because an
-    /// EtcdMember may come from a backup.
+    /// The state as this configuration leaves it. It never replaces a pinned cluster of the same
+    /// installation, because an EtcdMember may come from a backup.
     #[must_use]
     pub fn under(&self, config: &Config) -> Self {
         let is_kept = self.format == FORMAT && self.installation == config.installation;

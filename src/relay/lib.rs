@@ -1,5 +1,6 @@
-//! The relay: a proxy on each control-plane node, between its API server and etcd's members, through which no request fails when
-//! a member dies, the leader changes or the membership changes. It needs only the disk. `docs/design/relay.md` explains it.
+//! The relay: a proxy on each control-plane node, between its API server and etcd's members,
+//! through which no request fails when a member dies, the leader changes or the membership changes.
+//! It needs only the disk. `docs/design/relay.md` explains it.
 //!
 //! - [`protocol`]: the decisions, free of IO.
 //! - [`wire`]: gRPC's framing, and the few etcd messages that the relay reads or writes.
@@ -20,7 +21,8 @@ pub mod wire;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// The loopback port for API servers, unless another one is set. Status and metrics are on the next port.
+/// The loopback port for API servers, unless another one is set. Status and metrics are on the next
+/// port.
 pub const DEFAULT_PORT: u16 = 2384;
 
 /// The value for `--etcd-servers` of an API server whose relay has this port.

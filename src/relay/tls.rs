@@ -1,5 +1,5 @@
-//! TLS in both directions, from the node's certificates. Clients need a certificate of etcd's CA, because any pod on the host's
-//! network reaches loopback.
+//! TLS in both directions, from the node's certificates. Clients need a certificate of etcd's CA,
+//! because any pod on the host's network reaches loopback.
 
 use std::io;
 use std::path::{Path, PathBuf};

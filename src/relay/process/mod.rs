@@ -1,9 +1,11 @@
-//! The relay's two processes. The supervisor owns the listening socket and gives it to a worker as its standard input, so
-//! connections queue instead of being refused while a worker is replaced, and gRPC's reconnect backoff never starts.
+//! The relay's two processes. The supervisor owns the listening socket and gives it to a worker as
+//! its standard input, so connections queue instead of being refused while a worker is replaced,
+//! and gRPC's reconnect backoff never starts.
 //!
-//! A supervisor runs until its pod restarts, and starts the workers of later releases. Their contract therefore never changes:
-//! the command line `relay worker --dir DIR --slots a|b [--standby]`, the socket, a byte on standard output every
-//! second from the moment that the worker accepts connections, and SIGTERM to make it finish its calls and exit.
+//! A supervisor runs until its pod restarts, and starts the workers of later releases. Their
+//! contract therefore never changes: the command line `relay worker --dir DIR --slots a|b
+//! [--standby]`, the socket, a byte on standard output every second from the moment that the worker
+//! accepts connections, and SIGTERM to make it finish its calls and exit.
 
 mod http;
 mod supervisor;
@@ -13,7 +15,7 @@ use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
-use etcd_operator_node::files::{self, Found};
+use etcd_operator_node::files;
 pub use supervisor::supervise;
 use tokio::net::{TcpListener, TcpSocket};
 pub use worker::{WorkerArgs, work};
@@ -32,7 +34,10 @@ pub enum RelayError {
     #[error("cannot listen on 127.0.0.1:{0}: {1}; stop the process that uses this port")]
     Listen(u16, #[source] io::Error),
     /// `relay.json` is missing or unusable.
-    #[error("{} {why}; run `etcd-operator relay install`, or wait for the agent to write it", path.display())]
+    #[error(
+        "{} {why}; run `etcd-operator relay install`, or wait for the agent to write it",
+        path.display()
+    )]
     Config {
         /// The file.
         path: PathBuf,
@@ -44,7 +49,8 @@ pub enum RelayError {
     Tls(#[from] TlsError),
     /// A new binary cannot serve a client.
     #[error(
-        "a call through this worker failed: {0}; check the node's certificates with `etcd-operator recover inspect`"
+        "a call through this worker failed: {0}; check the node's certificates with \
+         `etcd-operator recover inspect`"
     )]
     SelfCheck(String),
     /// The supervisor is to start a new worker.
@@ -66,12 +72,12 @@ fn listen(port: u16, is_shared: bool) -> io::Result<TcpListener> {
 
 fn read_config(paths: &Paths) -> Result<Config, RelayError> {
     let why = match files::read::<Config>(&paths.config()) {
-        Found::Whole(config) if config.format == FORMAT => return Ok(config),
-        Found::Whole(config) => {
+        Ok(Some(config)) if config.format == FORMAT => return Ok(config),
+        Ok(Some(config)) => {
             format!("has format {}, and this release reads {FORMAT}", config.format)
         }
-        Found::Missing => "does not exist".to_owned(),
-        Found::Unusable(why) => why,
+        Ok(None) => "does not exist".to_owned(),
+        Err(error) => error.to_string(),
     };
     Err(RelayError::Config { path: paths.config(), why })
 }

@@ -1,7 +1,8 @@
-//! PID 1 of the relay's pod: keeps a worker running, and upgrades it to a staged binary without closing the port.
+//! PID 1 of the relay's pod: keeps a worker running, and upgrades it to a staged binary without
+//! closing the port.
 //!
-//! A staged binary replaces the one that the pod starts only after it has served for a while, so a cold start never meets a
-//! binary that has not run on this node.
+//! A staged binary replaces the one that the pod starts only after it has served for a while, so a
+//! cold start never meets a binary that has not run on this node.
 
 use std::io;
 use std::net::TcpListener;
@@ -22,7 +23,8 @@ use super::RelayError;
 use crate::files::{Paths, failure_of};
 
 const TICK: Duration = Duration::from_secs(1);
-/// A worker is killed after so many ticks without a heartbeat. Ticks are counted, so that a paused machine does not count.
+/// A worker is killed after so many ticks without a heartbeat. Ticks are counted, so that a paused
+/// machine does not count.
 const SILENT_TICKS: u32 = 30;
 /// Only a worker that exits again and again is restarted with a delay.
 const RESTART_DELAY: Duration = Duration::from_millis(500);
@@ -156,7 +158,8 @@ impl Supervisor {
         }
     }
 
-    /// Upgrades the worker whenever a binary is staged. Returns when no worker is serving, and says why.
+    /// Upgrades the worker whenever a binary is staged. Returns when no worker is serving, and says
+    /// why.
     async fn serve(&mut self) -> String {
         while let Some(worker) = &mut self.worker {
             let slots = if worker.slots == SlotSet::A { SlotSet::B } else { SlotSet::A };
@@ -192,7 +195,8 @@ async fn successor(launcher: &Launcher, slots: SlotSet) -> (PathBuf, Worker) {
                 continue;
             }
         };
-        // etcd may be down, so there is no time limit. The agent removes a binary that is no longer wanted.
+        // etcd may be down, so there is no time limit. The agent removes a binary that is no longer
+        // wanted.
         while staged.exists() {
             match timeout(TICK, worker.beats()).await {
                 Ok(true) => return (staged, worker),
@@ -207,9 +211,11 @@ async fn successor(launcher: &Launcher, slots: SlotSet) -> (PathBuf, Worker) {
 }
 
 async fn refuse(staged: PathBuf, why: &str) {
-    tracing::error!(binary = %staged.display(), why, "the upgrade failed; the previous binary stays");
+    let binary = staged.display();
+    tracing::error!(%binary, why, "the upgrade failed; the previous binary stays");
     let why = why.to_owned();
-    // The note comes first, or the agent would stage the binary again. On a full disk only the removal works.
+    // The note comes first, or the agent would stage the binary again. On a full disk only the
+    // removal works.
     on_disk(move || {
         files::write_text(&failure_of(&staged), why.as_bytes()).and(std::fs::remove_file(&staged))
     })

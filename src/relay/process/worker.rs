@@ -5,7 +5,7 @@ use std::os::fd::AsFd as _;
 use std::sync::Arc;
 use std::time::Duration;
 
-use etcd_operator_node::files::{self, Found};
+use etcd_operator_node::files;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::{JoinSet, spawn_blocking};
@@ -35,7 +35,8 @@ pub struct WorkerArgs {
     pub paths: Paths,
     /// Its set of slots.
     pub slots: String,
-    /// Whether another worker is serving, so that this one accepts connections only once it has served a call of its own.
+    /// Whether another worker is serving, so that this one accepts connections only once it has
+    /// served a call of its own.
     pub is_standby: bool,
 }
 
@@ -46,10 +47,7 @@ pub struct WorkerArgs {
 pub async fn work(args: WorkerArgs) -> Result<(), RelayError> {
     let mut terminate = signal(SignalKind::terminate())?;
     let (config, pem) = (read_config(&args.paths)?, Pem::read(&args.paths.pki())?);
-    let state = match files::read::<State>(&args.paths.state()) {
-        Found::Whole(state) => state,
-        Found::Missing | Found::Unusable(_) => State::default(),
-    };
+    let state = files::read::<State>(&args.paths.state()).ok().flatten().unwrap_or_default();
     let slots = SlotKeys::new(&config.node, &args.slots);
     let upstream = Arc::new(Upstream::new(config, &state, pem.parse()?));
     let server = Arc::new(Server::new(Arc::clone(&upstream), slots));
@@ -88,7 +86,8 @@ pub async fn work(args: WorkerArgs) -> Result<(), RelayError> {
     }
 }
 
-/// Makes calls through this worker on a port of its own, so that a binary that cannot serve never replaces one that can.
+/// Makes calls through this worker on a port of its own, so that a binary that cannot serve never
+/// replaces one that can.
 async fn self_check(server: &Arc<Server>, upstream: &Upstream) -> Result<(), RelayError> {
     let (listener, mut connections) = (super::listen(0, false)?, JoinSet::new());
     let url = crate::url(listener.local_addr()?.port());
@@ -133,7 +132,8 @@ async fn heartbeat() {
     }
 }
 
-/// Takes up a new configuration and renewed certificates, and saves the state. A disk that stalls or fails stops no request.
+/// Takes up a new configuration and renewed certificates, and saves the state. A disk that stalls
+/// or fails stops no request.
 async fn follow_files(paths: &Paths, upstream: &Arc<Upstream>, mut pem: Pem) {
     let mut logged = None;
     loop {

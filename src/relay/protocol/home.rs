@@ -1,8 +1,9 @@
 //! The choice of the *home*: the one member that gets all of a relay's requests.
 //!
-//! A member is *fit* once it answers a probe, a linearizable read, with a revision that is not behind. It becomes unfit on an
-//! error, or when it is silent while another member keeps answering. Slowness alone is no reason: moving voids the writes in
-//! flight, which would only add to an overload. Times are measured from any fixed moment.
+//! A member is *fit* once it answers a probe, a linearizable read, with a revision that is not
+//! behind. It becomes unfit on an error, or when it is silent while another member keeps answering.
+//! Slowness alone is no reason: moving voids the writes in flight, which would only add to an
+//! overload. Times are measured from any fixed moment.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -27,7 +28,8 @@ pub struct Probe {
 }
 
 impl Probe {
-    /// Whether a higher revision had been seen before the probe was sent, so that this answer cannot be linearizable.
+    /// Whether a higher revision had been seen before the probe was sent, so that this answer
+    /// cannot be linearizable.
     #[must_use]
     pub fn is_ahead_of(&self, revision: i64) -> bool {
         revision < self.floor
@@ -42,7 +44,8 @@ struct Voter {
     last_sent: Duration,
     /// When the newest probe that it answered was sent.
     answered: Option<Duration>,
-    /// Since this time it has made two round trips in a row. Answers that come at once, as after an election, count as one.
+    /// Since this time it has made two round trips in a row. Answers that come at once, as after an
+    /// election, count as one.
     answered_twice: Option<Duration>,
     /// An answer to a probe from before this time does not make it fit again.
     failed: Option<Duration>,
@@ -59,7 +62,8 @@ pub struct Router {
 }
 
 impl Router {
-    /// For the relay on this node. A restored cluster needs a new router, because its revisions start elsewhere.
+    /// For the relay on this node. A restored cluster needs a new router, because its revisions
+    /// start elsewhere.
     #[must_use]
     pub fn new(node: &str) -> Self {
         Self { node: node.to_owned(), own: None, voters: BTreeMap::new(), home: None, revision: 0 }

@@ -1,7 +1,9 @@
-//! Slots: the keys in etcd in which a relay's writes leave their receipts. A slot serves one write at a time.
+//! Slots: the keys in etcd in which a relay's writes leave their receipts. A slot serves one write
+//! at a time.
 //!
-//! A slot is claimed before its first use, by a transaction that overwrites it. That fences whatever a crashed predecessor
-//! still has in flight. The claim is itself a compare-and-swap, so that a delayed copy of it cannot overwrite a receipt.
+//! A slot is claimed before its first use, by a transaction that overwrites it. That fences
+//! whatever a crashed predecessor still has in flight. The claim is itself a compare-and-swap, so
+//! that a delayed copy of it cannot overwrite a receipt.
 
 use std::collections::BTreeMap;
 
@@ -49,8 +51,8 @@ impl Slots {
         }
     }
 
-    /// The next claim: `if each mod_revision is as given, put each, else get each`. Empty if all slots are claimed. Without a
-    /// definite answer, send it again.
+    /// The next claim: `if each mod_revision is as given, put each, else get each`. Empty if all
+    /// slots are claimed. Without a definite answer, send it again.
     #[must_use]
     pub fn claim(&self) -> Vec<Slot> {
         self.unclaimed

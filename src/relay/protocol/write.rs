@@ -1,8 +1,8 @@
 //! One client write, from its first attempt until its slot is free.
 //!
-//! An attempt is the client's transaction, guarded by the slot's revision and extended by a receipt in the slot. If its outcome
-//! is unknown, a settle competes with it for the same compare-and-swap. Raft orders the two, so at most one succeeds, and the
-//! slot then says which.
+//! An attempt is the client's transaction, guarded by the slot's revision and extended by a receipt
+//! in the slot. If its outcome is unknown, a settle competes with it for the same compare-and-swap.
+//! Raft orders the two, so at most one succeeds, and the slot then says which.
 //!
 //! The caller has one call open at a time and reports exactly one [`Outcome`] for it.
 
@@ -40,7 +40,8 @@ pub struct Stored {
 /// A request to etcd.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Call {
-    /// The client's transaction, which also compares the slot's revision; on success puts `Done`, and on failure gets the slot.
+    /// The client's transaction, which also compares the slot's revision; on success puts `Done`,
+    /// and on failure gets the slot.
     Attempt(Slot, AttemptId),
     /// If the slot's revision is unchanged, put `Void`; else get the slot.
     Settle(Slot, AttemptId),
@@ -50,22 +51,28 @@ pub enum Call {
     Bare,
 }
 
-/// How a call ended. A response counts only if the call also ended with status OK; otherwise its message is discarded.
+/// How a call ended. A response counts only if the call also ended with status OK; otherwise its
+/// message is discarded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Outcome {
     /// The transaction's comparisons held, and it was applied at this revision.
     Succeeded(i64),
-    /// Nothing was written: a comparison failed, or it was a read. With the slot, where the call gets one.
+    /// Nothing was written: a comparison failed, or it was a read. With the slot, where the call
+    /// gets one.
     Found(Stored),
-    /// It was certainly not applied, and another try may work: never sent, or refused by a learner or for lack of a leader.
+    /// It was certainly not applied, and another try may work: never sent, or refused by a learner
+    /// or for lack of a leader.
     NotApplied,
     /// It was not applied because it is too large.
     TooLarge,
-    /// It was not applied, and another try would end the same way: an unknown lease, or the CORRUPT alarm.
+    /// It was not applied, and another try would end the same way: an unknown lease, or the CORRUPT
+    /// alarm.
     Rejected,
-    /// "database space exceeded". It is no longer in flight, but it may have been applied: etcd checks the quota afterwards.
+    /// "database space exceeded". It is no longer in flight, but it may have been applied: etcd
+    /// checks the quota afterwards.
     NoSpace,
-    /// Anything else, and a call that the caller stopped waiting for. It may be applied at any later time, even in another term.
+    /// Anything else, and a call that the caller stopped waiting for. It may be applied at any
+    /// later time, even in another term.
     Unknown,
 }
 
@@ -95,7 +102,8 @@ pub enum Next {
     Finished(Option<Slot>),
 }
 
-/// The result of an outcome. A write replies at most once, and may go on afterwards to free its slot.
+/// The result of an outcome. A write replies at most once, and may go on afterwards to free its
+/// slot.
 #[must_use]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Step {
@@ -144,7 +152,8 @@ impl Write {
         Self { kind, phase: Phase::Attempting, slot: Some(slot), id, doubts: 0, has_replied: false }
     }
 
-    /// A write of an unknown shape, or one for which an alarm leaves no slot. It is repeated only if it was certainly not applied.
+    /// A write of an unknown shape, or one for which an alarm leaves no slot. It is repeated only
+    /// if it was certainly not applied.
     #[must_use]
     pub fn bare() -> Self {
         Self {
@@ -170,14 +179,15 @@ impl Write {
         }
     }
 
-    /// After how long the call's outcome counts as unknown. It doubles, or an overloaded etcd would have every attempt voided.
-    /// A bare call has none, because nothing can be done about it.
+    /// After how long the call's outcome counts as unknown. It doubles, or an overloaded etcd would
+    /// have every attempt voided. A bare call has none, because nothing can be done about it.
     #[must_use]
     pub fn timeout(&self) -> Option<Duration> {
         (self.phase != Phase::Bare).then_some(FIRST_TIMEOUT * (1 << self.doubts))
     }
 
-    /// The client's deadline has passed, or the client is gone. The open call still needs its outcome, and no new attempt follows.
+    /// The client's deadline has passed, or the client is gone. The open call still needs its
+    /// outcome, and no new attempt follows.
     pub fn expire(&mut self) -> Option<Reply> {
         self.reply(Reply::Unavailable)
     }
@@ -229,7 +239,8 @@ impl Write {
         }
     }
 
-    /// The slot has changed, so the attempt is no longer in doubt, unless another writer has replaced the receipt.
+    /// The slot has changed, so the attempt is no longer in doubt, unless another writer has
+    /// replaced the receipt.
     fn settled(&mut self, stored: Stored) -> Step {
         if stored.receipt == Some(Receipt::Void(self.id)) {
             self.slot_is_at(stored.revision);
@@ -247,7 +258,8 @@ impl Write {
     fn after_read_of_attempt(&mut self, outcome: Outcome) -> Step {
         match (outcome, self.kind) {
             (Outcome::Found(stored), _) if !self.is_unchanged(stored) => self.settled(stored),
-            // The receipt is a put, which etcd refuses; but deleting is the way out of a full database.
+            // The receipt is a put, which etcd refuses; but deleting is the way out of a full
+            // database.
             (Outcome::Found(_), Kind::Delete) => self.write_again(Phase::Bare, Next::Send),
             (Outcome::Found(_), Kind::Put) => self.finish(Reply::Error),
             _ => self.go(Phase::ReadingAfterAttempt, Next::Pause),
@@ -257,7 +269,8 @@ impl Write {
     fn after_read_of_settle(&mut self, outcome: Outcome) -> Step {
         match outcome {
             Outcome::Found(stored) if !self.is_unchanged(stored) => self.settled(stored),
-            // The attempt may still be applied when the alarm ends, so the slot stays in use until a settle succeeds.
+            // The attempt may still be applied when the alarm ends, so the slot stays in use until
+            // a settle succeeds.
             Outcome::Found(_) | Outcome::Rejected => {
                 Step { reply: self.expire(), ..self.go(Phase::Settling, Next::Pause) }
             }

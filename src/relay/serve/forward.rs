@@ -1,4 +1,5 @@
-//! Calls that are passed on unchanged: reads, idempotent writes, and writes that cannot have a receipt.
+//! Calls that are passed on unchanged: reads, idempotent writes, and writes that cannot have a
+//! receipt.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +22,8 @@ const STALLED_AFTER: Duration = Duration::from_millis(300);
 const FIRST_TIMEOUT: Duration = Duration::from_secs(1);
 const LONGEST_TIMEOUT: Duration = Duration::from_secs(32);
 
-/// Sends a request, and streams the response. It is sent again if that is safe and nothing has gone to the client.
+/// Sends a request, and streams the response. It is sent again if that is safe and nothing has gone
+/// to the client.
 pub(super) async fn stream(
     upstream: &Upstream,
     lane: Lane,
@@ -79,7 +81,8 @@ async fn begin(
             upstream.unfit(&link).await;
             sleep(grace).await;
         };
-        // A read never runs twice for mere slowness, and a bare write gains nothing from being given up.
+        // A read never runs twice for mere slowness, and a bare write gains nothing from being
+        // given up.
         let result = tokio::select! {
             biased;
             result = upstream.timed(first) => result,

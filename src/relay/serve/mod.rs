@@ -30,7 +30,8 @@ use crate::wire::{frame, method};
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Each list may hold 1 MiB.
 const MOST_LISTS: usize = 64;
-/// A worker that stops spreads its GOAWAYs over this time, so that the clients do not all reconnect at once.
+/// A worker that stops spreads its GOAWAYs over this time, so that the clients do not all reconnect
+/// at once.
 const DRAIN_SPREAD_MS: u64 = 2000;
 /// A watch that ends sooner after the GOAWAY might resume on the same connection.
 const WATCHES_END_AFTER: Duration = Duration::from_millis(100);
@@ -57,7 +58,8 @@ enum Handler {
 }
 
 impl Handler {
-    /// `None` for what an API server does not call. Much of that is meant for one particular member.
+    /// `None` for what an API server does not call. Much of that is meant for one particular
+    /// member.
     fn of(path: &str, request: &Bytes) -> Option<Self> {
         let is_list =
             || frame::decode::<Range>(request).is_none_or(|range| !range.range_end.is_empty());
@@ -98,11 +100,15 @@ impl Server {
         let tls = match timeout(HANDSHAKE_TIMEOUT, acceptor.accept(tcp)).await {
             Ok(Ok(tls)) => tls,
             Ok(Err(error)) if error.kind() == std::io::ErrorKind::InvalidData => {
-                return tracing::warn!(%error, "a TLS handshake failed; clients need a certificate that etcd's CA has signed");
+                return tracing::warn!(
+                    %error,
+                    "a TLS handshake failed; clients need a certificate that etcd's CA has signed"
+                );
             }
             Ok(Err(_)) | Err(_) => return,
         };
-        // The client is authenticated, so h2's limits against floods would only close the connections of a busy API server.
+        // The client is authenticated, so h2's limits against floods would only close the
+        // connections of a busy API server.
         let handshake = h2::server::Builder::new()
             .initial_connection_window_size(CONNECTION_WINDOW)
             .max_pending_accept_reset_streams(usize::MAX)
@@ -138,7 +144,8 @@ impl Server {
     ) {
         let (http::request::Parts { uri, mut headers, .. }, body) = request.into_parts();
         let Some(method) = uri.into_parts().path_and_query else { return };
-        // With `hasleader`, etcd would end a watch for good during an election. The client enforces its own deadline.
+        // With `hasleader`, etcd would end a watch for good during an election. The client enforces
+        // its own deadline.
         let [wants_leader, has_deadline] =
             ["hasleader", "grpc-timeout"].map(|name| headers.remove(name).is_some());
         let head = Head { method, headers };
@@ -155,7 +162,9 @@ impl Server {
         }
         let request = tokio::select! {
             biased;
-            request = requests.next() => request.and_then(|request| request.ok_or_else(|| Status::internal("relay: no request"))),
+            request = requests.next() => request.and_then(|request| {
+                request.ok_or_else(|| Status::internal("relay: no request"))
+            }),
             () = responder.gone() => return,
         };
         match request {

@@ -48,7 +48,8 @@ impl Pool {
         )
     }
 
-    /// A free slot. `None` if all are in use, or etcd accepts no puts. Cancel safe, because a claim is a compare-and-swap.
+    /// A free slot. `None` if all are in use, or etcd accepts no puts. Cancel safe, because a claim
+    /// is a compare-and-swap.
     pub(super) async fn take(&self, upstream: &Upstream) -> Option<Slot> {
         if let Some(slot) = lock(&self.slots).take() {
             return Some(slot);

@@ -98,7 +98,8 @@ impl Responder {
         Self { respond, body: None, sent: Boundaries::default() }
     }
 
-    /// Resolves when the client has cancelled the call, as it does at its deadline, or has lost its connection.
+    /// Resolves when the client has cancelled the call, as it does at its deadline, or has lost its
+    /// connection.
     pub(super) async fn gone(&mut self) {
         let _ = match &mut self.body {
             Some(body) => poll_fn(|context| body.poll_reset(context)).await,
@@ -118,7 +119,8 @@ impl Responder {
         }
     }
 
-    /// Passes on the next bytes from etcd, once the client has taken the previous ones. Cancel safe.
+    /// Passes on the next bytes from etcd, once the client has taken the previous ones. Cancel
+    /// safe.
     pub(super) async fn pass(&mut self, incoming: &mut Incoming) -> Result<(), Stop> {
         if let Some(body) = &mut self.body {
             body.reserve_capacity(1);
@@ -138,7 +140,8 @@ impl Responder {
         Ok(())
     }
 
-    /// Ends the call. Trailers inside a message would become the error Internal, so the stream is reset instead.
+    /// Ends the call. Trailers inside a message would become the error Internal, so the stream is
+    /// reset instead.
     pub(super) fn finish(mut self, status: &Status, retry: Retry) {
         let mut trailers = HeaderMap::new();
         let _ = status.add_header(&mut trailers);

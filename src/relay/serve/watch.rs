@@ -1,6 +1,7 @@
 //! Watch streams, one towards etcd for each of the client's.
 //!
-//! A stream is never continued on another member: the relay ends it, and etcd's client resumes from what it has received.
+//! A stream is never continued on another member: the relay ends it, and etcd's client resumes from
+//! what it has received.
 
 use std::time::Duration;
 
@@ -15,10 +16,11 @@ use crate::upstream::link::{Failure, Head, Incoming, Lane};
 use crate::wire::messages::{WatchAction, WatchRequest};
 use crate::wire::{errors, frame};
 
-/// A watch that resumes from an old revision stalls its new member, so a silent one is brought up to date. The operator's members
-/// do that themselves every 5 s, but boot etcd does not.
+/// A watch that resumes from an old revision stalls its new member, so a silent one is brought up
+/// to date. The operator's members do that themselves every 5 s, but boot etcd does not.
 const PROGRESS_AFTER: Duration = Duration::from_secs(6);
-/// How long the answer to a progress request is waited for. etcd sends none while a watch is catching up.
+/// How long the answer to a progress request is waited for. etcd sends none while a watch is
+/// catching up.
 const PROGRESS_TIMEOUT: Duration = Duration::from_millis(100);
 /// The API server's compactor watches this key without asking for progress.
 const COMPACTOR_KEY: &str = "compact_rev_key";
@@ -75,8 +77,8 @@ fn resume() -> Status {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Watches {
     None,
-    /// Progress goes to all watches of a stream, and the API server makes a bookmark of it whether it asked or not. So the relay
-    /// asks only for a single watch that expects it.
+    /// Progress goes to all watches of a stream, and the API server makes a bookmark of it whether
+    /// it asked or not. So the relay asks only for a single watch that expects it.
     OneWithProgress,
     Other,
 }
@@ -98,13 +100,16 @@ impl Stream {
         let mut active = Instant::now();
         let mut timer = std::pin::pin!(sleep_until(active + PROGRESS_AFTER));
         loop {
-            // The answer to the relay's own request must not reach a watch that is created after it.
+            // The answer to the relay's own request must not reach a watch that is created after
+            // it.
             let may_read = self.asked.is_none() && self.requests.is_some();
             let request = async { self.requests.as_mut()?.next().await.transpose() };
             tokio::select! {
                 passed = self.responder.pass(&mut self.incoming) => match passed {
                     Ok(()) => active = Instant::now(),
-                    Err(Stop::Failed(failure)) => return Failure::permanent(failure).unwrap_or_else(resume),
+                    Err(Stop::Failed(failure)) => {
+                        return Failure::permanent(failure).unwrap_or_else(resume);
+                    }
                     Err(Stop::Complete | Stop::ClientGone) => return resume(),
                 },
                 request = request, if may_read => match request {
@@ -122,7 +127,8 @@ impl Stream {
                         active = now;
                         self.ask_for_progress();
                     }
-                    timer.as_mut().reset(self.asked.map_or(active + PROGRESS_AFTER, |asked| asked + PROGRESS_TIMEOUT));
+                    let deadline = self.asked.map(|asked| asked + PROGRESS_TIMEOUT);
+                    timer.as_mut().reset(deadline.unwrap_or(active + PROGRESS_AFTER));
                 }
             }
         }
@@ -153,7 +159,8 @@ impl Stream {
         }
     }
 
-    /// Before a voluntary move: brings the watch up to date, and completes the message that has begun.
+    /// Before a voluntary move: brings the watch up to date, and completes the message that has
+    /// begun.
     async fn wind_up(&mut self) {
         self.ask_for_progress();
         let awaited = self.responder.sent.messages + u64::from(self.asked.is_some());

@@ -17,7 +17,8 @@ use crate::wire::{frame, method};
 
 type Response = Result<Bytes, Status>;
 
-/// Applies a write at most once. If the caller stops waiting, no new attempt is made, and the last one is still settled.
+/// Applies a write at most once. If the caller stops waiting, no new attempt is made, and the last
+/// one is still settled.
 pub(super) async fn apply(
     server: Arc<Server>,
     head: Head,
@@ -120,7 +121,8 @@ impl Driver {
         outcome
     }
 
-    /// Sends the client's own transaction, unless the client has gone by the time that there is a home.
+    /// Sends the client's own transaction, unless the client has gone by the time that there is a
+    /// home.
     async fn send_for_client(&mut self, write: &Write) -> Outcome {
         let (upstream, Some(client)) = (&self.server.upstream, &mut self.client) else {
             return Outcome::NotApplied;
@@ -136,7 +138,9 @@ impl Driver {
                 upstream.propose(&link, &client.head, attempt, limit).await
             }
             _ => tokio::select! {
-                response = upstream.timed(link.call(&client.head, client.request.frame.clone())) => response,
+                response = upstream.timed(
+                    link.call(&client.head, client.request.frame.clone())
+                ) => response,
                 () = client.sender.closed() => Err(Failure::Lost),
             },
         };

@@ -1,4 +1,5 @@
-//! The task for one endpoint: it dials, probes and lists the members, and dials again when the link closes.
+//! The task for one endpoint: it dials, probes and lists the members, and dials again when the link
+//! closes.
 //!
 //! Each loop has at most one call open, so a slow member gets fewer of them.
 
@@ -64,7 +65,8 @@ pub(super) async fn keep(upstream: Arc<Upstream>, url: String) {
     }
 }
 
-/// A rejected certificate costs both sides a handshake and a line in etcd's log, so it is not tried often.
+/// A rejected certificate costs both sides a handshake and a line in etcd's log, so it is not tried
+/// often.
 fn is_rejection(error: &DialError) -> bool {
     matches!(error, DialError::Io(error) if error.kind() == ErrorKind::InvalidData)
         || matches!(error, DialError::Http2(_))
@@ -101,7 +103,8 @@ fn is_home(upstream: &Upstream, link: &Arc<Link>) -> bool {
     upstream.route.borrow().home.as_ref() == Some(link)
 }
 
-/// A linearizable read shows that a member is a voter, has a quorum and applies its log. Status shows none of that.
+/// A linearizable read shows that a member is a voter, has a quorum and applies its log. Status
+/// shows none of that.
 async fn probe(upstream: &Upstream, link: &Arc<Link>) {
     loop {
         if !lock(&upstream.view).is_voter(link) {

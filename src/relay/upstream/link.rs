@@ -25,12 +25,14 @@ use crate::wire::{errors, frame, method};
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Without a quorum, etcd accepts connections and serves nothing on them.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long sent data may stay unacknowledged. etcd answers frequent HTTP/2 PINGs with GOAWAY, so none are sent.
+/// How long sent data may stay unacknowledged. etcd answers frequent HTTP/2 PINGs with GOAWAY, so
+/// none are sent.
 const TCP_TIMEOUT: Duration = Duration::from_secs(10);
 /// More than the windows of all streams together, or one stalled reader would block the others.
 pub(crate) const CONNECTION_WINDOW: u32 = 1 << 30;
 
-/// Each kind of traffic has a connection of its own, so that writes and watches never wait behind a list.
+/// Each kind of traffic has a connection of its own, so that writes and watches never wait behind a
+/// list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Lane {
     Calls,
@@ -120,7 +122,8 @@ impl Head {
     }
 }
 
-/// One connection for each [`Lane`], all known to reach the same member. If one fails, the link is closed.
+/// One connection for each [`Lane`], all known to reach the same member. If one fails, the link is
+/// closed.
 #[derive(Debug)]
 pub(crate) struct Link {
     pub(crate) url: String,
@@ -298,8 +301,8 @@ pub(crate) struct Incoming {
 }
 
 impl Incoming {
-    /// The next bytes, or `None` once the call has ended with status OK. etcd may send more only as this is called, which bounds
-    /// the relay's memory. Cancel safe.
+    /// The next bytes, or `None` once the call has ended with status OK. etcd may send more only as
+    /// this is called, which bounds the relay's memory. Cancel safe.
     pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, Failure> {
         let body = match &mut self.body {
             Some(body) => body,

@@ -1,4 +1,5 @@
-//! The relay's side towards etcd: a link to every endpoint, and the route that says which link gets the requests.
+//! The relay's side towards etcd: a link to every endpoint, and the route that says which link gets
+//! the requests.
 
 mod endpoint;
 pub(crate) mod link;
@@ -198,7 +199,8 @@ impl Upstream {
         let _ = self.late.subscribe().wait_for(|count| *count > 0).await;
     }
 
-    /// A call that Raft may drop without a word. It is given up when the member becomes unfit, the term rises or time runs out.
+    /// A call that Raft may drop without a word. It is given up when the member becomes unfit, the
+    /// term rises or time runs out.
     pub(crate) async fn propose(
         &self,
         link: &Arc<Link>,

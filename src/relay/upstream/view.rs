@@ -14,7 +14,8 @@ use crate::protocol::home::{Probe, Router};
 use crate::status::Status;
 use crate::wire::messages::{Header, Member};
 
-/// Without an answer from any voter for this long, the relay is cut off or the cluster has lost its quorum.
+/// Without an answer from any voter for this long, the relay is cut off or the cluster has lost its
+/// quorum.
 const CUT_OFF_AFTER: Duration = Duration::from_secs(10);
 /// With one or two voters, a restart is an outage of all.
 const SMALL_CUT_OFF_AFTER: Duration = Duration::from_secs(30);
@@ -33,7 +34,8 @@ pub(super) struct Route {
     pub(super) is_cut_off: bool,
 }
 
-/// Why the worker starts over. That fails the held writes, closes all connections and claims the slots again.
+/// Why the worker starts over. That fails the held writes, closes all connections and claims the
+/// slots again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Restart {
     #[error("the cluster was recovered, restored or installed again")]
@@ -214,12 +216,14 @@ impl View {
         self.answered.elapsed() >= CUT_OFF_AFTER
     }
 
-    /// Another cluster answers, with this lineage record. It is pinned if the record or the agent says that it is the successor,
-    /// and the pinned one is silent: a recovery by mistake must not pull the relay off a living quorum.
+    /// Another cluster answers, with this lineage record. It is pinned if the record or the agent
+    /// says that it is the successor, and the pinned one is silent: a recovery by mistake must not
+    /// pull the relay off a living quorum.
     pub(super) fn saw_other(&mut self, cluster: ClusterId, record: Option<Record>) {
         let id = Some(cluster.to_string());
-        let by_record =
-            record.filter(|record| pinned(&self.state).is_some_and(|pinned| record.ends(pinned)));
+        let by_record = record.filter(|record| {
+            pinned(&self.state).is_some_and(|pinned| record.is_successor_of(pinned))
+        });
         let by_agent = Some(self.config.lineage)
             .filter(|lineage| self.config.cluster_id == id && *lineage > self.state.lineage);
         if let Some(lineage) =

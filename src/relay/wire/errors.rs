@@ -1,4 +1,5 @@
-//! What an error from etcd proves. The texts are those of `api/v3rpc/rpctypes/error.go` and of raft, in etcd 3.5 to 3.7.
+//! What an error from etcd proves. The texts are those of `api/v3rpc/rpctypes/error.go` and of
+//! raft, in etcd 3.5 to 3.7.
 
 use tonic::{Code, Status};
 
@@ -19,7 +20,8 @@ pub fn is_overload(status: &Status) -> bool {
     status.code() == Code::ResourceExhausted && status.message() == "etcdserver: too many requests"
 }
 
-/// What the error says about a write. Anything that is not known to be safe leaves the outcome unknown.
+/// What the error says about a write. Anything that is not known to be safe leaves the outcome
+/// unknown.
 #[must_use]
 pub fn outcome(status: &Status) -> Outcome {
     match (status.code(), status.message()) {
@@ -51,7 +53,8 @@ pub fn outcome(status: &Status) -> Outcome {
     }
 }
 
-/// Whether the error is about the member or the moment rather than about the request, so that another try may work.
+/// Whether the error is about the member or the moment rather than about the request, so that
+/// another try may work.
 #[must_use]
 pub fn is_transient(status: &Status) -> bool {
     let is_interrupted =

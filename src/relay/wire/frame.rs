@@ -31,7 +31,8 @@ pub fn encode(message: &impl Message) -> Bytes {
     merge(&[], message)
 }
 
-/// The frame of an encoded message to which the fields of `more` are added; protobuf appends to repeated fields.
+/// The frame of an encoded message to which the fields of `more` are added; protobuf appends to
+/// repeated fields.
 #[must_use]
 pub fn merge(encoded: &[u8], more: &impl Message) -> Bytes {
     let length = encoded.len() + more.encoded_len();

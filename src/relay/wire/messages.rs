@@ -1,4 +1,5 @@
-//! The parts of etcd's `rpc.proto` that the relay needs. Nested messages that it only passes on stay encoded.
+//! The parts of etcd's `rpc.proto` that the relay needs. Nested messages that it only passes on
+//! stay encoded.
 
 #![allow(missing_docs, reason = "the fields are those of etcd's API")]
 

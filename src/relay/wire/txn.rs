@@ -1,4 +1,5 @@
-//! The transactions of the write protocol: a client's write with a receipt added, a settle, and a claim of slots.
+//! The transactions of the write protocol: a client's write with a receipt added, a settle, and a
+//! claim of slots.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -13,8 +14,9 @@ use crate::protocol::write::{AttemptId, Kind, Outcome, Receipt, Stored};
 const DONE: u8 = b'd';
 const VOID: u8 = b'v';
 
-/// A client's transaction of the shape that the API server sends: if one key has this revision or version, put or delete it;
-/// else get it, or do nothing. Its response after a success can be built from the revision alone.
+/// A client's transaction of the shape that the API server sends: if one key has this revision or
+/// version, put or delete it; else get it, or do nothing. Its response after a success can be built
+/// from the revision alone.
 #[derive(Clone, Debug)]
 pub struct Guardable {
     encoded: Bytes,
@@ -172,7 +174,8 @@ pub fn stored_in(response: Bytes) -> Option<Stored> {
     Some(stored(&OpResponse::decode(response).ok()?.range?))
 }
 
-/// The outcome of an attempt or a settle. Takes the slot's part out of the response, which leaves the client's.
+/// The outcome of an attempt or a settle. Takes the slot's part out of the response, which leaves
+/// the client's.
 pub fn take_outcome(response: &mut TxnResponse) -> Option<Outcome> {
     let of_slot = response.responses.pop()?;
     if response.succeeded {

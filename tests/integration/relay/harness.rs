@@ -1,4 +1,5 @@
-//! Real etcd members on loopback, each behind a proxy that can lose its answers, and relays in front of them.
+//! Real etcd members on loopback, each behind a proxy that can lose its answers, and relays in
+//! front of them.
 
 use std::fs::File;
 use std::io::{Read as _, Write as _};

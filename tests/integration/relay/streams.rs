@@ -42,8 +42,7 @@ impl Drop for Etcdctl {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_watch_that_requires_a_leader_gets_every_event_once_through_elections_and_the_loss_of_its_member()
- {
+async fn a_watch_requiring_a_leader_gets_each_event_once_through_elections_and_member_loss() {
     let bed = Bed::new();
     let mut members = cluster(&bed, 3, &[]);
     let relay = Relay::started(&bed, "n0", &members[0].url);

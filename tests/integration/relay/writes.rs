@@ -17,7 +17,8 @@ const KEY: &str = "/registry/contended";
 const APPLIED: &str = r#"attempts_in_doubt_total{outcome="applied"}"#;
 const VOIDED: &str = r#"attempts_in_doubt_total{outcome="voided"}"#;
 
-/// Creates, updates and deletes one key with identical bytes. Returns the revisions of its successes.
+/// Creates, updates and deletes one key with identical bytes. Returns the revisions of its
+/// successes.
 async fn contend(mut client: Client, stop: Arc<AtomicBool>) -> Vec<i64> {
     let (mut known, mut successes) = (0, Vec::new());
     while !stop.load(Ordering::Relaxed) {

@@ -1,4 +1,5 @@
-//! etcd with one object and one slot for each relay. Every put of the object has the same bytes, so only revisions are kept.
+//! etcd with one object and one slot for each relay. Every put of the object has the same bytes, so
+//! only revisions are kept.
 
 use crate::protocol::slots::Slot;
 use crate::protocol::write::{Call, Kind, Outcome, Receipt, Stored};

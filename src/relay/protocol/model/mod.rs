@@ -1,4 +1,5 @@
-//! Model checks of the real state machines. Each mistake that the design rules out is a mutant, which the checker must catch.
+//! Model checks of the real state machines. Each mistake that the design rules out is a mutant,
+//! which the checker must catch.
 
 mod etcd;
 mod overload;

@@ -1,4 +1,5 @@
-//! All members answer every call, but slowly, and not equally slowly. The home must stay, and a write must get through.
+//! All members answer every call, but slowly, and not equally slowly. The home must stay, and a
+//! write must get through.
 
 use std::time::Duration;
 
@@ -13,7 +14,8 @@ const HOME_STAYS: &str = "the home does not move";
 const FEW_ATTEMPTS: &str = "a write is voided only until its timeout has caught up";
 
 const VOTERS: [MemberId; 2] = [MemberId(1), MemberId(2)];
-/// The interval of probes. The number of states doubles with each probe in flight, so it is a long one.
+/// The interval of probes. The number of states doubles with each probe in flight, so it is a long
+/// one.
 const TICK: Duration = Duration::from_millis(300);
 /// Long enough for a timeout of 1 s to expire three times.
 const TICKS: u32 = 24;

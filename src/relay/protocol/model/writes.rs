@@ -1,5 +1,6 @@
-//! Two relays create, update and delete one object with identical bytes. Proposals are delayed without bound or lost, answers
-//! are lost, clients give up, relays crash, the database fills up, and slots are tampered with.
+//! Two relays create, update and delete one object with identical bytes. Proposals are delayed
+//! without bound or lost, answers are lost, clients give up, relays crash, the database fills up,
+//! and slots are tampered with.
 
 use stateright::{Model, Property};
 
@@ -10,7 +11,8 @@ use crate::protocol::write::{AttemptId, Call, Kind, Next, Outcome, Receipt, Repl
 const AT_MOST_ONCE: &str = "a write is applied at most once, and a success has its revision";
 const FAILURE_IS_FINAL: &str =
     "a failed comparison is the client's own, and a failed write is never applied";
-const NO_NEEDLESS_ERROR: &str = "with a receipt, only a deadline, an alarm or tampering leaves a write unknown or starts it over";
+const NO_NEEDLESS_ERROR: &str = "with a receipt, only a deadline, an alarm or tampering leaves \
+                                 a write unknown or starts it over";
 
 /// Client writes in one history.
 const WRITES: usize = 3;
@@ -29,7 +31,8 @@ enum Mutant {
     SlotReusedUnsettled,
     /// Reads its slots after a restart, instead of writing them.
     SlotsNotClaimed,
-    /// Keeps the message of a call that ended in an error, and takes it for the answer to the next one.
+    /// Keeps the message of a call that ended in an error, and takes it for the answer to the next
+    /// one.
     StaleMessage,
 }
 
