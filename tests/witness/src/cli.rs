@@ -8,12 +8,14 @@ use clap::{Parser, ValueEnum};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::clock::sleep;
+use crate::error::read;
 use crate::history::History;
-use crate::{Invariant, Options, Verdict, Witness, WitnessError, check, options};
+use crate::{Invariant, Options, Verdict, Witness, WitnessError, check};
 
-/// Writes, watches and polls from outside the operator until SIGINT or SIGTERM, and says which invariant broke.
+/// Writes, watches and polls from outside the operator until SIGINT or SIGTERM, and reports
+/// violated invariants.
 ///
-/// Exit code: 0 clean, 1 an invariant is broken, 2 it could not run.
+/// Exit code: 0 if the run is clean, 1 if an invariant is violated, 2 if the witness could not run.
 #[derive(Parser)]
 #[command(name = "witness", version)]
 pub struct Arguments {
@@ -23,7 +25,7 @@ pub struct Arguments {
     /// Kubeconfig of an admin [default: the one that the bed names]
     #[arg(long)]
     kubeconfig: Option<PathBuf>,
-    /// Folder for journal.log, history.json, verdict.json, and `ready` once it writes
+    /// Directory for journal.log, history.json, verdict.json, and `ready` once writing has started
     #[arg(long, default_value = "target/witness")]
     out: PathBuf,
     /// Writes per second
@@ -32,16 +34,16 @@ pub struct Arguments {
     /// Seconds to run [default: until SIGINT or SIGTERM]
     #[arg(long)]
     duration: Option<u64>,
-    /// Seconds after which a write without an answer has failed
+    /// Seconds after which a write without a response has failed
     #[arg(long, default_value_t = 10)]
     deadline: u64,
-    /// Voters that must be there when boot goes
+    /// Number of voters that must remain when boot etcd is removed
     #[arg(long)]
     size: Option<usize>,
-    /// Invariants that this run breaks on purpose
+    /// Invariants that this run violates on purpose
     #[arg(long, value_enum, value_delimiter = ',')]
     allow: Vec<Invariant>,
-    /// Judge a history.json of an earlier run instead
+    /// Check the history.json of an earlier run instead
     #[arg(long, value_name = "FILE")]
     replay: Option<PathBuf>,
     /// What to print to standard output; the table goes to standard error in any case
@@ -55,7 +57,7 @@ enum Output {
     Json,
 }
 
-/// Does what the command line says.
+/// Runs the command and returns its exit code.
 pub async fn run(arguments: Arguments) -> ExitCode {
     let json = arguments.output == Output::Json;
     match verdict(arguments).await {
@@ -87,7 +89,7 @@ async fn verdict(arguments: Arguments) -> Result<Verdict, WitnessError> {
         output: _,
     } = arguments;
     if let Some(path) = replay {
-        let history: History = serde_json::from_slice(&options::read(&path)?).map_err(|error| {
+        let history: History = serde_json::from_slice(&read(&path)?).map_err(|error| {
             WitnessError::Content { path, reason: format!("not a recorded history: {error}") }
         })?;
         return Ok(check::judge(&history, &allow));
@@ -104,10 +106,10 @@ async fn verdict(arguments: Arguments) -> Result<Verdict, WitnessError> {
     let signals = |source| WitnessError::File { path: "signals".into(), source };
     let mut interrupt = signal(SignalKind::interrupt()).map_err(signals)?;
     let mut terminate = signal(SignalKind::terminate()).map_err(signals)?;
-    // Left over from an earlier run, it would tell a script to go on too early.
+    // A file left by an earlier run would let a waiting script continue too early.
     drop(std::fs::remove_file(&ready));
     let running = Witness::start(options).await?;
-    let (types, objects) = running.extent();
+    let (types, objects) = running.counts();
     eprintln!("witness: writing {rate}/s to {objects} objects of {types} resource types");
     std::fs::write(&ready, b"").map_err(|source| WitnessError::File { path: ready, source })?;
     let limit = async {

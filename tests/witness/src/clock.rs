@@ -1,7 +1,7 @@
-//! The only place that reads a clock or sleeps.
+//! Clocks, sleeps and timeouts.
 //!
-//! Everything the witness records is in microseconds since its start, on the monotonic clock: a clock that jumps
-//! during a run must not turn into a gap between two writes.
+//! The witness records microseconds since its start on the monotonic clock, so that a jump of the
+//! wall clock does not appear as a gap between two writes.
 
 use std::future::Future;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -33,7 +33,7 @@ impl Clock {
         self.started_unix_ms
     }
 
-    /// Now.
+    /// The time since the start of the run.
     pub fn now(&self) -> Micros {
         micros(self.start.elapsed())
     }
@@ -43,8 +43,8 @@ impl Clock {
         tokio::time::sleep_until(self.start + Duration::from_micros(at)).await;
     }
 
-    /// The future's result, or nothing if the moment passes first.
-    pub async fn by<F: Future>(&self, at: Micros, future: F) -> Option<F::Output> {
+    /// Returns the future's result, or `None` if the deadline `at` passes first.
+    pub async fn timeout_at<F: Future>(&self, at: Micros, future: F) -> Option<F::Output> {
         tokio::time::timeout_at(self.start + Duration::from_micros(at), future).await.ok()
     }
 }
@@ -54,17 +54,16 @@ pub fn micros(duration: Duration) -> Micros {
     u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// Sleeps.
 pub async fn sleep(duration: Duration) {
     tokio::time::sleep(duration).await;
 }
 
-/// The future's result, or nothing if it takes longer.
+/// Returns the future's result, or `None` after the timeout.
 pub async fn within<F: Future>(duration: Duration, future: F) -> Option<F::Output> {
     tokio::time::timeout(duration, future).await.ok()
 }
 
-/// Milliseconds since 1970 as `2026-01-02T03:04:05.678Z`, to lay the witness's times beside logs.
+/// Formats Unix milliseconds as `2026-01-02T03:04:05.678Z`, for comparison with logs.
 pub fn rfc3339(unix_ms: u64) -> String {
     let (days, in_day) = (unix_ms / 86_400_000, unix_ms % 86_400_000);
     // Civil date from days since 1970 (Howard Hinnant's algorithm, years from March).
@@ -85,7 +84,7 @@ pub fn rfc3339(unix_ms: u64) -> String {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn a_time_stamp_reads_as_the_date_it_is() {
+    fn timestamps_are_formatted_as_rfc3339() {
         assert_eq!(super::rfc3339(0), "1970-01-01T00:00:00.000Z");
         assert_eq!(super::rfc3339(951_782_400_123), "2000-02-29T00:00:00.123Z");
         assert_eq!(super::rfc3339(1_735_689_599_999), "2024-12-31T23:59:59.999Z");

@@ -1,7 +1,8 @@
-//! What a run recorded: plain data, without a verdict.
+//! The data that a run records.
 //!
-//! The checks (`crate::check`) are functions of this alone, so that each invariant has a red case: a history that
-//! breaks it and must be flagged. It is also written to `history.json`, so that a failed run can be judged again.
+//! The checks in [`crate::check`] depend only on this data, so each invariant can be tested with a
+//! history that violates it. The history is also written to `history.json`, so that a failed run
+//! can be checked again.
 
 use std::collections::BTreeMap;
 
@@ -9,39 +10,39 @@ use serde::{Deserialize, Serialize};
 
 use crate::clock::Micros;
 
-/// Everything that one run saw. Times are microseconds since its start.
+/// Everything that one run observed. Times are microseconds since its start.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct History {
     /// When the run started, in milliseconds since 1970.
     pub started_unix_ms: u64,
-    /// Due writes per second.
+    /// Scheduled writes per second.
     pub rate: u32,
-    /// When writing began and ended.
+    /// When writing started and stopped.
     pub writing: Option<(Micros, Micros)>,
-    /// The client URL of boot etcd, as in `bed.json`; how the witness knows which member is boot.
+    /// The client URL of boot etcd from `bed.json`, which identifies its member.
     pub boot_endpoint: Option<String>,
-    /// Voters that must be there when boot goes, if the caller knows.
+    /// Number of voters that must remain when boot etcd is removed, if known.
     pub size: Option<usize>,
-    /// The objects written to; records name them by index.
+    /// The objects that are written. Records refer to them by index.
     pub objects: Vec<Object>,
-    /// One record per due write, in order of due time; its index is the value written.
+    /// One record per scheduled write, ordered by due time. Its index is the value written.
     pub writes: Vec<Write>,
     /// One per resource type.
     pub watches: Vec<Watch>,
     /// What the API returned for each object at the end, by object index.
     pub read_back: BTreeMap<usize, ReadBack>,
-    /// The polled etcd endpoints; samples name them by index.
+    /// The polled etcd endpoints. Samples refer to them by index.
     pub endpoints: Vec<String>,
-    /// Answers to `Status`, failures included.
+    /// Results of `Status` calls, including failures.
     pub statuses: Vec<StatusSample>,
-    /// Answers to linearizable member lists.
+    /// Responses to linearizable `MemberList` calls.
     pub lists: Vec<ListSample>,
-    /// The distinct member lists; samples name them by index.
+    /// The distinct member lists. Samples refer to them by index.
     pub member_sets: Vec<Vec<Member>>,
 }
 
-/// An object of the API that is written to.
+/// A Kubernetes object that the witness writes.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Object {
     /// Resource type, as `deployments.apps`.
@@ -50,57 +51,57 @@ pub struct Object {
     pub name: String,
 }
 
-/// One due write.
+/// One scheduled write.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Write {
     /// Index into `objects`.
     pub object: usize,
-    /// When it was due; latency counts from here, whatever delayed the sending.
+    /// When it was due. Latency is measured from here, even if sending was delayed.
     pub due: Micros,
-    /// How it ended.
+    /// Its outcome.
     pub outcome: Outcome,
 }
 
-/// How a write ended.
+/// The outcome of a write.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(tag = "is", rename_all = "camelCase")]
 pub enum Outcome {
-    /// Still on its way.
+    /// The write is in flight.
     Pending,
-    /// Never sent: the witness itself was too late.
+    /// The write was skipped because the witness was stalled.
     NotSent,
-    /// Acknowledged, and in the journal.
+    /// The write was acknowledged and is in the journal.
     Acked {
-        /// When the answer arrived.
+        /// When the response arrived.
         at: Micros,
-        /// The resource version of the answer.
+        /// The resource version in the response.
         rv: u64,
     },
-    /// Sent, and not acknowledged. It may have been applied all the same.
+    /// The write was sent but not acknowledged. It may still have been applied.
     Failed {
-        /// When it was given up.
+        /// When it failed.
         at: Micros,
-        /// Why.
+        /// The error message.
         error: String,
     },
 }
 
-/// What one watch saw.
+/// What one watch observed.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Watch {
     /// Resource type.
     pub resource: String,
-    /// Resource version that the watch began at.
+    /// The resource version at which the watch started.
     pub from: u64,
     /// Events in order of arrival.
     pub events: Vec<Event>,
-    /// Lists made anew after a 410; an event that one of them covers is not lost.
+    /// Lists made after a 410. An event that one of them covers is not lost.
     pub relists: Vec<Relist>,
-    /// Ends of the stream, with the reason.
+    /// When and why streams terminated.
     pub ends: Vec<(Micros, String)>,
-    /// How many of the ends were a 410.
+    /// How many streams terminated with 410 Gone.
     pub gone: u32,
-    /// Attempts to open it that failed.
+    /// Failed attempts to open a stream.
     #[serde(default)]
     pub refused: u32,
 }
@@ -110,13 +111,13 @@ pub struct Watch {
 pub struct Event {
     /// When it arrived.
     pub at: Micros,
-    /// Index into `objects`; nothing for bookmarks and for objects of others.
+    /// Index into `objects`; `None` for bookmarks and foreign objects.
     pub object: Option<usize>,
     /// Its resource version.
     pub rv: u64,
 }
 
-/// A list made anew after a watch was told that its resource version is gone.
+/// A list made after a watch failed with 410 Gone.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Relist {
     /// When it arrived.
@@ -131,18 +132,18 @@ pub struct Relist {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(tag = "is", rename_all = "camelCase")]
 pub enum ReadBack {
-    /// It is there.
+    /// The object exists.
     Found {
         /// Index of the write that it carries, if any.
         value: Option<usize>,
         /// Its resource version.
         rv: u64,
     },
-    /// The API says that it does not exist.
+    /// The API server returned 404.
     Missing,
-    /// The API did not say.
+    /// The object could not be read.
     Unread {
-        /// Why.
+        /// The error message.
         error: String,
     },
 }
@@ -152,9 +153,9 @@ pub enum ReadBack {
 pub struct StatusSample {
     /// Index into `endpoints`.
     pub endpoint: usize,
-    /// When the answer or the failure arrived.
+    /// When the call returned or failed.
     pub at: Micros,
-    /// The answer.
+    /// The response, or `None` if the call failed.
     pub answer: Option<Status>,
 }
 
@@ -163,7 +164,7 @@ pub struct StatusSample {
 pub struct Status {
     /// Cluster ID.
     pub cluster: u64,
-    /// ID of the member that answered.
+    /// ID of the responding member.
     pub member: u64,
     /// Its revision.
     pub revision: i64,
@@ -181,12 +182,12 @@ pub struct Status {
     pub errors: Vec<String>,
 }
 
-/// One linearizable member list. It was true at some moment between `sent` and `at`.
+/// One linearizable member list. It was current at some moment between `sent` and `at`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ListSample {
     /// Index into `endpoints`.
     pub endpoint: usize,
-    /// When it was asked for.
+    /// When the request was sent.
     pub sent: Micros,
     /// When it arrived.
     pub at: Micros,

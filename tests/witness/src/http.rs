@@ -1,7 +1,7 @@
-//! The witness's own HTTP client: TLS connections to the API server, and requests that are sent once.
+//! The HTTP client for the API server, which sends each request exactly once.
 //!
-//! No retry, no redirect, no hidden reconnect inside a request: what the API server does to a request is what is
-//! recorded. A connection that is known to be closed is opened anew *before* a request, never for the same one.
+//! It does not retry, follow redirects or reconnect during a request, so the history shows what the
+//! API server did. A closed connection is reopened only before the next request.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,21 +21,20 @@ use tokio_rustls::client::TlsStream;
 use crate::clock::within;
 use crate::kubeconfig::Access;
 
-/// Longest that opening a connection may take.
-const CONNECT: Duration = Duration::from_secs(3);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// A connection whose peer does not answer a ping for this long is dead.
 const KEEP_ALIVE: Duration = Duration::from_secs(5);
 
-/// Why a request has no good answer.
+/// Why a request failed.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum HttpError {
-    /// No connection.
+    /// The connection could not be opened.
     #[error("connect: {0}")]
     Connect(String),
-    /// The connection broke, or the answer could not be read.
+    /// The connection broke, or the response could not be read.
     #[error("transport: {0}")]
     Transport(String),
-    /// The server answered with an error.
+    /// The server returned an error status.
     #[error("{code}: {message}")]
     Status {
         /// HTTP status.
@@ -43,24 +42,24 @@ pub enum HttpError {
         /// The message of the `Status` object, or the start of the body.
         message: String,
     },
-    /// No answer in time.
+    /// The request timed out.
     #[error("no answer within {0:?}")]
     Timeout(Duration),
 }
 
 impl HttpError {
-    /// Whether trying again is useless: one of the two does not trust the other.
-    pub fn is_distrust(&self) -> bool {
+    /// Whether one side rejected the other's certificate, which makes a retry useless.
+    pub fn is_certificate_error(&self) -> bool {
         matches!(self, HttpError::Connect(reason) if reason.contains("certificate"))
     }
 
-    /// Whether the server said that the thing, or the type, does not exist.
+    /// Whether the object or its type does not exist.
     pub fn is_not_found(&self) -> bool {
         matches!(self, HttpError::Status { code: 404, .. })
     }
 }
 
-/// The API server and how to talk to it.
+/// The address, TLS configuration and credentials of an API server.
 pub struct Api {
     authority: String,
     address: String,
@@ -71,7 +70,7 @@ pub struct Api {
 }
 
 impl Api {
-    /// Prepares TLS; opens no connection.
+    /// Prepares TLS without opening a connection.
     pub fn new(access: &Access) -> Result<Self, String> {
         let authority = access
             .server
@@ -109,10 +108,10 @@ impl Api {
             tcp.set_nodelay(true)?;
             connector.connect(self.name.clone(), tcp).await
         };
-        match within(CONNECT, opening).await {
+        match within(CONNECT_TIMEOUT, opening).await {
             Some(Ok(stream)) => Ok(TokioIo::new(stream)),
             Some(Err(error)) => Err(HttpError::Connect(error.to_string())),
-            None => Err(HttpError::Connect(format!("not open after {CONNECT:?}"))),
+            None => Err(HttpError::Connect(format!("not open after {CONNECT_TIMEOUT:?}"))),
         }
     }
 
@@ -125,24 +124,28 @@ impl Api {
             .keep_alive_timeout(KEEP_ALIVE)
             .keep_alive_while_idle(true);
         let (sender, connection) =
-            builder.handshake(io).await.map_err(|error| HttpError::Connect(chain(&error)))?;
-        // The end of the connection shows in its requests.
+            builder.handshake(io).await.map_err(|error| HttpError::Connect(with_causes(&error)))?;
+        // A connection error is reported by the requests that use the connection.
         tokio::spawn(async move { drop(connection.await) });
         Ok(sender)
     }
 
-    /// Opens a stream of its own, for a watch, and returns the response as soon as its head is there.
+    /// Opens a dedicated connection for a watch, and returns once the response headers arrive.
     pub async fn stream(&self, path: &str) -> Result<Response<Incoming>, HttpError> {
         let io = self.open(&self.h1).await?;
         let (mut sender, connection) =
-            http1::handshake(io).await.map_err(|error| HttpError::Connect(chain(&error)))?;
+            http1::handshake(io).await.map_err(|error| HttpError::Connect(with_causes(&error)))?;
         tokio::spawn(async move { drop(connection.await) });
         let request = self.request(Method::GET, path.to_string(), None)?;
         let response = match within(KEEP_ALIVE * 2, sender.send_request(request)).await {
-            Some(answer) => answer.map_err(|error| HttpError::Transport(chain(&error)))?,
+            Some(answer) => answer.map_err(|error| HttpError::Transport(with_causes(&error)))?,
             None => return Err(HttpError::Timeout(KEEP_ALIVE * 2)),
         };
-        if response.status().is_success() { Ok(response) } else { Err(refused(response).await) }
+        if response.status().is_success() {
+            Ok(response)
+        } else {
+            Err(status_error(response).await)
+        }
     }
 
     fn request(
@@ -171,7 +174,7 @@ impl Api {
     }
 }
 
-/// A handful of HTTP/2 connections that requests go over in turn.
+/// HTTP/2 connections that are used in round-robin order.
 pub struct Pool {
     api: Arc<Api>,
     slots: Vec<Mutex<Option<http2::SendRequest<Full<Bytes>>>>>,
@@ -179,7 +182,7 @@ pub struct Pool {
 }
 
 impl Pool {
-    /// A pool; its connections open when first used.
+    /// Creates a pool whose connections open on first use.
     pub fn new(api: Arc<Api>, connections: usize) -> Self {
         Pool {
             api,
@@ -188,7 +191,7 @@ impl Pool {
         }
     }
 
-    /// Sends one request, once, and reads the answer.
+    /// Sends a request once and reads the response.
     pub async fn call(
         &self,
         method: Method,
@@ -196,7 +199,7 @@ impl Pool {
         body: Option<(&'static str, Vec<u8>)>,
     ) -> Result<Bytes, HttpError> {
         let mut sender = self.sender().await?;
-        sender.ready().await.map_err(|error| HttpError::Transport(chain(&error)))?;
+        sender.ready().await.map_err(|error| HttpError::Transport(with_causes(&error)))?;
         let mut request =
             self.api.request(method, format!("https://{}{path}", self.api.authority), body)?;
         // HTTP/2 carries the host in `:authority`.
@@ -204,19 +207,19 @@ impl Pool {
         let response = sender
             .send_request(request)
             .await
-            .map_err(|error| HttpError::Transport(chain(&error)))?;
+            .map_err(|error| HttpError::Transport(with_causes(&error)))?;
         if !response.status().is_success() {
-            return Err(refused(response).await);
+            return Err(status_error(response).await);
         }
         let body = response
             .into_body()
             .collect()
             .await
-            .map_err(|error| HttpError::Transport(chain(&error)))?;
+            .map_err(|error| HttpError::Transport(with_causes(&error)))?;
         Ok(body.to_bytes())
     }
 
-    /// The same, with a time limit.
+    /// Like [`Self::call`], with a timeout.
     pub async fn call_within(
         &self,
         limit: Duration,
@@ -272,7 +275,7 @@ fn tls(access: &Access, protocol: &[u8]) -> Result<rustls::ClientConfig, String>
     Ok(config)
 }
 
-async fn refused(response: Response<Incoming>) -> HttpError {
+async fn status_error(response: Response<Incoming>) -> HttpError {
     let code = response.status().as_u16();
     let body = response.into_body().collect().await.map(|body| body.to_bytes()).unwrap_or_default();
     let message = serde_json::from_slice::<serde_json::Value>(&body)
@@ -282,8 +285,8 @@ async fn refused(response: Response<Incoming>) -> HttpError {
     HttpError::Status { code, message }
 }
 
-/// An error with its causes: hyper's own text hides them.
-pub fn chain(error: &dyn std::error::Error) -> String {
+/// Formats an error with its causes, which hyper's own message omits.
+pub fn with_causes(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
     while let Some(inner) = cause {
@@ -295,6 +298,6 @@ pub fn chain(error: &dyn std::error::Error) -> String {
         }
         cause = inner.source();
     }
-    // rustls ends some texts with the address of its manual.
+    // rustls appends a link to its manual to some messages.
     text.split(": https://docs.rs").next().unwrap_or_default().to_string()
 }

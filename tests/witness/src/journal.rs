@@ -1,6 +1,8 @@
-//! The journal of acknowledged writes, outside the cluster, on disk before a write counts as acknowledged.
+//! The journal of acknowledged writes. A write counts as acknowledged only once it is on disk here,
+//! outside the cluster.
 //!
-//! One line per ack: `value object rv`. Acks that arrive while a flush runs share the next one.
+//! Each acknowledgement is one line, `value object rv`. Those that arrive during a flush share the
+//! next flush.
 
 use std::fs::File;
 use std::io::Write as _;
@@ -9,23 +11,23 @@ use std::sync::mpsc;
 use std::thread::JoinHandle;
 
 use crate::clock::Micros;
+use crate::error::WitnessError;
 use crate::history::Outcome;
-use crate::options::WitnessError;
 use crate::recorder::Recorder;
 
-/// An acknowledgement on its way to the disk.
+/// An acknowledgement that is queued for the journal.
 pub struct Ack {
     /// Index of the write, which is its value.
     pub write: usize,
     /// Resource and name of the object.
     pub object: String,
-    /// When the answer arrived.
+    /// When the response arrived.
     pub at: Micros,
     /// Its resource version.
     pub rv: u64,
 }
 
-/// The journal's thread. It ends when every sender is gone.
+/// The journal's thread, which exits when all senders are dropped.
 pub struct Journal {
     thread: JoinHandle<std::io::Result<()>>,
 }

@@ -4,9 +4,9 @@ use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
 
-use crate::options::{WitnessError, read};
+use crate::error::{WitnessError, read};
 
-/// What a kubeconfig's current context says.
+/// The settings of a kubeconfig's current context.
 pub struct Access {
     /// URL of the API server.
     pub server: String,
@@ -64,19 +64,20 @@ struct User {
 impl Access {
     /// Reads a kubeconfig's current context, or its only one.
     pub fn read(path: &Path) -> Result<Self, WitnessError> {
-        let wrong = |reason: String| WitnessError::Content { path: path.into(), reason };
+        let invalid = |reason: String| WitnessError::Content { path: path.into(), reason };
         let config: Kubeconfig = serde_yaml_ng::from_slice(&read(path)?)
-            .map_err(|error| wrong(format!("not a kubeconfig: {error}")))?;
+            .map_err(|error| invalid(format!("not a kubeconfig: {error}")))?;
         let context = match &config.current_context {
             Some(name) if !name.is_empty() => find(&config.contexts, name),
             _ => config.contexts.first().map(|context| &context.value),
         }
-        .ok_or_else(|| wrong("it has no current context".into()))?;
+        .ok_or_else(|| invalid("it has no current context".into()))?;
         let cluster = find(&config.clusters, &context.cluster).ok_or_else(|| {
-            wrong(format!("cluster {:?} of the context is not in it", context.cluster))
+            invalid(format!("cluster {:?} of the context is not in it", context.cluster))
         })?;
-        let user = find(&config.users, &context.user)
-            .ok_or_else(|| wrong(format!("user {:?} of the context is not in it", context.user)))?;
+        let user = find(&config.users, &context.user).ok_or_else(|| {
+            invalid(format!("user {:?} of the context is not in it", context.user))
+        })?;
 
         let pem = |data: &Option<String>,
                    file: &Option<PathBuf>,
@@ -85,22 +86,31 @@ impl Access {
             match (data, file) {
                 (Some(data), _) => base64(data)
                     .map(Some)
-                    .ok_or_else(|| wrong(format!("{what}-data is not base64"))),
+                    .ok_or_else(|| invalid(format!("{what}-data is not base64"))),
                 (None, Some(file)) => {
                     read(&path.parent().unwrap_or(Path::new(".")).join(file)).map(Some)
                 }
                 (None, None) => Ok(None),
             }
         };
-        let ca = pem(&cluster.certificate_authority_data, &cluster.certificate_authority, "certificate-authority")?.ok_or_else(
-            || wrong("the cluster has no certificate authority: the witness does not talk to servers it cannot verify".into()),
-        )?;
+        let ca = pem(
+            &cluster.certificate_authority_data,
+            &cluster.certificate_authority,
+            "certificate-authority",
+        )?
+        .ok_or_else(|| {
+            invalid(
+                "the cluster has no certificate authority: the witness does not talk to \
+                servers it cannot verify"
+                    .into(),
+            )
+        })?;
         let certificate =
             pem(&user.client_certificate_data, &user.client_certificate, "client-certificate")?;
         let key = pem(&user.client_key_data, &user.client_key, "client-key")?;
         let identity = certificate.zip(key);
         if identity.is_none() && user.token.is_none() {
-            return Err(wrong(
+            return Err(invalid(
                 "the user has neither a client certificate with a key nor a token".into(),
             ));
         }
@@ -115,7 +125,7 @@ fn find<'a, T>(list: &'a [Named<T>], name: &str) -> Option<&'a T> {
 /// Decodes base64 with the standard alphabet.
 fn base64(text: &str) -> Option<Vec<u8>> {
     let mut out = Vec::with_capacity(text.len() / 4 * 3);
-    let (mut bits, mut held) = (0_u32, 0_u32);
+    let (mut bits, mut bit_count) = (0_u32, 0_u32);
     for byte in text.bytes().filter(|byte| !byte.is_ascii_whitespace() && *byte != b'=') {
         let six = match byte {
             b'A'..=b'Z' => byte - b'A',
@@ -126,10 +136,10 @@ fn base64(text: &str) -> Option<Vec<u8>> {
             _ => return None,
         };
         bits = bits << 6 | u32::from(six);
-        held += 6;
-        if held >= 8 {
-            held -= 8;
-            out.push(u8::try_from(bits >> held & 0xff).ok()?);
+        bit_count += 6;
+        if bit_count >= 8 {
+            bit_count -= 8;
+            out.push(u8::try_from(bits >> bit_count & 0xff).ok()?);
         }
     }
     Some(out)

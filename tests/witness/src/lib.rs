@@ -1,5 +1,5 @@
-//! Watches the invariants from outside the operator: writes, watches and polls while something else changes the
-//! cluster underneath, then says what broke.
+//! Checks the invariants from outside the operator. The witness writes, watches and polls while
+//! something else changes the cluster, and then reports the violations.
 //!
 //! ```text
 //! start ─▶ setup ─▶ writer ─▶ journal          ┐
@@ -8,32 +8,38 @@
 //! stop  ─▶ settle ─▶ readback                  ┘
 //! ```
 //!
-//! Collecting and judging are apart: [`check::judge`] is a pure function of the recorded [`history::History`].
+//! Recording is separate from checking: [`check::judge`] is a pure function of the recorded
+//! [`history::History`].
 
+mod bed;
 mod catalog;
 pub mod check;
 pub mod cli;
 mod clock;
+mod error;
 mod etcd;
 pub mod history;
 mod http;
 mod journal;
 mod kubeconfig;
+mod metadata;
 pub mod options;
 mod readback;
 mod recorder;
 mod run;
 mod setup;
+mod summary;
 pub mod verdict;
 mod watcher;
 pub mod workload;
 mod writer;
 
-pub use options::{Options, WitnessError};
+pub use error::WitnessError;
+pub use options::Options;
 pub use run::{Running, Witness};
 pub use verdict::{Invariant, Verdict, Violation};
 
-/// Sleeps; for callers that limit a run's time.
+/// Sleeps, for callers that limit the duration of a run.
 pub async fn sleep(duration: std::time::Duration) {
     clock::sleep(duration).await;
 }

@@ -1,4 +1,4 @@
-//! `witness`: see `etcd_operator_witness`.
+//! The `witness` command.
 
 use std::process::ExitCode;
 

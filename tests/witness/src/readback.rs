@@ -1,7 +1,7 @@
-//! At the end: reads every object back through the API.
+//! Reads every object back through the API at the end of a run.
 //!
-//! A read without a resource version is a quorum read, so what it returns is what the cluster holds. It may retry:
-//! the question here is what is there, not how fast it is told.
+//! A read without a resource version is a quorum read, so it returns what the cluster has stored.
+//! It may retry because only the content matters here, not the latency.
 
 use std::time::Duration;
 
@@ -10,21 +10,20 @@ use hyper::Method;
 use crate::clock::{micros, sleep};
 use crate::history::{Outcome, ReadBack};
 use crate::http::{HttpError, Pool};
+use crate::metadata::Head;
 use crate::recorder::Recorder;
-use crate::writer::Head;
 
-/// Longest that the whole read-back may take. An API that does not come back in this time leaves objects unread,
-/// and unread is not verified.
-const PATIENCE: Duration = Duration::from_secs(120);
-const ATTEMPT: Duration = Duration::from_secs(10);
+/// The limit for reading all objects. Objects that are still unread by then count as unverified.
+const READ_BACK_TIMEOUT: Duration = Duration::from_secs(120);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Reads all objects.
 pub async fn read_back(pool: &Pool, recorder: &Recorder, paths: &[(String, String)]) {
-    let give_up = recorder.now() + micros(PATIENCE);
+    let deadline = recorder.now() + micros(READ_BACK_TIMEOUT);
     for (object, (_, path)) in paths.iter().enumerate() {
         let found = loop {
             let error = match pool
-                .call_within(ATTEMPT, Method::GET, path, None)
+                .call_within(REQUEST_TIMEOUT, Method::GET, path, None)
                 .await
                 .and_then(|body| Head::read(&body))
             {
@@ -34,7 +33,7 @@ pub async fn read_back(pool: &Pool, recorder: &Recorder, paths: &[(String, Strin
                 }
                 Err(error) => error,
             };
-            if recorder.now() > give_up || error.is_distrust() {
+            if recorder.now() > deadline || error.is_certificate_error() {
                 break ReadBack::Unread { error: error.to_string() };
             }
             sleep(Duration::from_millis(200)).await;
@@ -43,10 +42,10 @@ pub async fn read_back(pool: &Pool, recorder: &Recorder, paths: &[(String, Strin
     }
 }
 
-/// Waits until the watches have brought what was acknowledged, 15 s at most.
+/// Waits up to 15 s for the watches to deliver all acknowledged writes.
 pub async fn settle(recorder: &Recorder) {
-    let give_up = recorder.now() + micros(Duration::from_secs(15));
-    while recorder.now() < give_up {
+    let deadline = recorder.now() + micros(Duration::from_secs(15));
+    while recorder.now() < deadline {
         let behind = recorder.with(|history| {
             let mut last = vec![0_u64; history.objects.len()];
             for write in &history.writes {

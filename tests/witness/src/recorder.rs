@@ -1,4 +1,4 @@
-//! Where the collecting tasks put what they see.
+//! Shared access to the history of a run.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -13,7 +13,7 @@ pub struct Recorder {
 }
 
 impl Recorder {
-    /// An empty history.
+    /// Starts with an empty history.
     pub fn new(clock: Clock) -> Self {
         let history = History { started_unix_ms: clock.started_unix_ms(), ..History::default() };
         Recorder { clock, history: Arc::new(Mutex::new(history)) }
@@ -24,12 +24,12 @@ impl Recorder {
         self.clock
     }
 
-    /// Now.
+    /// The time since the start of the run.
     pub fn now(&self) -> Micros {
         self.clock.now()
     }
 
-    /// Reads or changes the history. Never held across an await.
+    /// Reads or changes the history. The closure keeps the lock from being held across an await.
     pub fn with<T>(&self, act: impl FnOnce(&mut History) -> T) -> T {
         act(&mut self.history.lock().unwrap_or_else(PoisonError::into_inner))
     }

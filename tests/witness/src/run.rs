@@ -1,4 +1,4 @@
-//! Starts the tasks of a run, and ends them in order.
+//! Starts the tasks of a run and stops them in order.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -6,22 +6,24 @@ use std::sync::Arc;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 
+use crate::bed::Bed;
 use crate::check;
 use crate::clock::Clock;
+use crate::error::WitnessError;
 use crate::etcd::poller;
 use crate::history::{History, Watch};
 use crate::http::{Api, Pool};
 use crate::journal::Journal;
 use crate::kubeconfig::Access;
-use crate::options::{Bed, Options, WitnessError};
+use crate::options::Options;
 use crate::readback;
 use crate::recorder::Recorder;
-use crate::setup;
+use crate::setup::{self, Prepared};
 use crate::verdict::Verdict;
 use crate::watcher::Watcher;
 use crate::writer::Writer;
 
-/// Connections that writes go over: a handful, so that one that breaks is seen and does not stop the rest.
+/// Writes use several connections, so that a broken one is noticed without stopping all writes.
 const CONNECTIONS: usize = 4;
 
 /// The witness.
@@ -35,27 +37,19 @@ pub struct Running {
     paths: Vec<(String, String)>,
     journal: Journal,
     writer: JoinHandle<()>,
-    others: JoinSet<()>,
+    observers: JoinSet<()>,
     stop_writing: watch::Sender<bool>,
     stop_watching: watch::Sender<bool>,
 }
 
 impl Witness {
-    /// Prepares the objects, opens the watches, and starts to write. Returns when writing has begun.
+    /// Creates the objects, opens the watches and starts writing.
     pub async fn start(options: Options) -> Result<Running, WitnessError> {
-        // Another part of the process may have installed it; either way there is one.
+        // This fails only if the process already has a provider.
         drop(rustls::crypto::ring::default_provider().install_default());
         let bed = Bed::read(&options.bed)?;
-        let kubeconfig = options.kubeconfig.clone().or_else(|| bed.kubeconfig.clone());
-        let kubeconfig = kubeconfig.ok_or_else(|| WitnessError::Content {
-            path: options.bed.clone(),
-            reason: "it names no kubeconfig: give --kubeconfig".into(),
-        })?;
-        let access = Access::read(&kubeconfig)?;
+        let api = Arc::new(api_server(&options, &bed)?);
         let credentials = poller::credentials(&bed.etcd_client)?;
-        let api = Api::new(&access)
-            .map_err(|reason| WitnessError::Content { path: kubeconfig, reason })?;
-        let api = Arc::new(api);
         std::fs::create_dir_all(&options.out)
             .map_err(|source| WitnessError::File { path: options.out.clone(), source })?;
 
@@ -66,51 +60,27 @@ impl Witness {
                 .await?;
         write_file(&options, "setup.log", prepared.log.as_bytes())?;
 
-        recorder.with(|history| {
-            history.rate = options.rate;
-            history.size = options.size;
-            history.boot_endpoint = Some(bed.boot.client_endpoint.clone());
-            history.objects = prepared.objects.iter().map(|(object, _)| object.clone()).collect();
-            history.watches = prepared
-                .kinds
-                .iter()
-                .map(|(kind, from)| Watch {
-                    resource: kind.resource(),
-                    from: *from,
-                    ..Watch::default()
-                })
-                .collect();
-        });
-        let paths: Vec<(String, String)> = prepared
-            .objects
-            .iter()
-            .map(|(object, path)| (format!("{}/{}", object.resource, object.name), path.clone()))
-            .collect();
+        record_setup(&recorder, &options, &bed, &prepared);
+        let paths = prepared.paths();
 
         let (stop_writing, writing) = watch::channel(false);
         let (stop_watching, watching) = watch::channel(false);
-        let mut others = JoinSet::new();
-        let left_alone = options
+        let mut observers = JoinSet::new();
+        let excluded = options
             .leave_boot_alone
             .then(|| bed.boot.client_endpoint.trim_end_matches('/').to_owned());
-        others.spawn(poller::poll_all(
+        observers.spawn(poller::poll_all(
             bed.etcd_endpoints(),
-            left_alone,
+            excluded,
             credentials,
             recorder.clone(),
             options.poll,
             watching.clone(),
         ));
         for (index, (kind, from)) in prepared.kinds.into_iter().enumerate() {
-            let watcher = Watcher {
-                api: api.clone(),
-                pool: pool.clone(),
-                recorder: recorder.clone(),
-                kind,
-                index,
-                from,
-            };
-            others.spawn(watcher.run(watching.clone()));
+            let (api, pool, recorder) = (api.clone(), pool.clone(), recorder.clone());
+            let watcher = Watcher { api, pool, recorder, kind, index, from };
+            observers.spawn(watcher.run(watching.clone()));
         }
         let (journal, acks) = Journal::create(&options.out.join("journal.log"), recorder.clone())?;
         let writer = Writer {
@@ -129,7 +99,7 @@ impl Witness {
             paths,
             journal,
             writer,
-            others,
+            observers,
             stop_writing,
             stop_watching,
         })
@@ -137,18 +107,18 @@ impl Witness {
 }
 
 impl Running {
-    /// How many resource types and objects are written to.
-    pub fn extent(&self) -> (usize, usize) {
+    /// The number of resource types and of objects that are written.
+    pub fn counts(&self) -> (usize, usize) {
         self.recorder.with(|history| (history.watches.len(), history.objects.len()))
     }
 
-    /// What was recorded so far.
-    pub fn so_far(&self) -> History {
+    /// A copy of the history recorded so far.
+    pub fn history(&self) -> History {
         self.recorder.with(|history| history.clone())
     }
 
-    /// Stops writing, lets the watches catch up, reads everything back, and judges. Writes `history.json` and
-    /// `verdict.json` into the run's folder.
+    /// Stops writing, reads all objects back, lets the watches catch up, and checks the history.
+    /// Writes `history.json` and `verdict.json` to the output directory.
     pub async fn stop(self) -> Result<Verdict, WitnessError> {
         let Running {
             options,
@@ -157,24 +127,52 @@ impl Running {
             paths,
             journal,
             writer,
-            mut others,
+            mut observers,
             stop_writing,
             stop_watching,
         } = self;
-        // The receivers may be gone if a task died; its absence shows in the verdict.
+        // Sending fails if a task has died. The verdict then shows its missing records.
         let _ = stop_writing.send(true);
         drop(writer.await);
         journal.finish(&options.out.join("journal.log"))?;
         readback::read_back(&pool, &recorder, &paths).await;
         readback::settle(&recorder).await;
         let _ = stop_watching.send(true);
-        while others.join_next().await.is_some() {}
+        while observers.join_next().await.is_some() {}
         let history = recorder.with(std::mem::take);
         write_json(&options, "history.json", &history)?;
         let verdict = check::judge(&history, &options.allow);
         write_json(&options, "verdict.json", &verdict)?;
         Ok(verdict)
     }
+}
+
+fn api_server(options: &Options, bed: &Bed) -> Result<Api, WitnessError> {
+    let kubeconfig = options.kubeconfig.clone().or_else(|| bed.kubeconfig.clone());
+    let kubeconfig = kubeconfig.ok_or_else(|| WitnessError::Content {
+        path: options.bed.clone(),
+        reason: "it names no kubeconfig: give --kubeconfig".into(),
+    })?;
+    let access = Access::read(&kubeconfig)?;
+    Api::new(&access).map_err(|reason| WitnessError::Content { path: kubeconfig, reason })
+}
+
+fn record_setup(recorder: &Recorder, options: &Options, bed: &Bed, prepared: &Prepared) {
+    recorder.with(|history| {
+        history.rate = options.rate;
+        history.size = options.size;
+        history.boot_endpoint = Some(bed.boot.client_endpoint.clone());
+        history.objects = prepared.objects.iter().map(|(object, _)| object.clone()).collect();
+        history.watches = prepared
+            .kinds
+            .iter()
+            .map(|(kind, from)| Watch {
+                resource: kind.resource(),
+                from: *from,
+                ..Watch::default()
+            })
+            .collect();
+    });
 }
 
 fn write_json<T: serde::Serialize>(

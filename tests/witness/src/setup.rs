@@ -1,6 +1,6 @@
-//! Before the run: the namespace, the two types of our own, and the objects that are written to.
+//! Creates the namespace, the witness's two CRDs and the objects that it writes.
 //!
-//! This part may retry: nothing is measured yet.
+//! Setup may retry because nothing is measured yet.
 
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -11,54 +11,74 @@ use serde_json::{Value, json};
 
 use crate::catalog::{self, FEWEST_TYPES, Kind, NAMESPACE};
 use crate::clock::{Clock, micros, sleep};
+use crate::error::WitnessError;
 use crate::history::Object;
 use crate::http::{HttpError, Pool};
-use crate::options::WitnessError;
 
-/// Longest that the API may take to accept the objects.
-const PATIENCE: Duration = Duration::from_secs(90);
-const ATTEMPT: Duration = Duration::from_secs(10);
+/// How long the API server may take to accept all objects.
+const SETUP_TIMEOUT: Duration = Duration::from_secs(90);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What is written to.
+/// The result of the setup.
 pub struct Prepared {
-    /// Types that the API server serves, with the resource version that their watch begins at.
+    /// The served types, each with the resource version at which its watch starts.
     pub kinds: Vec<(Kind, u64)>,
-    /// Objects, round robin over the types, with their path in the API.
+    /// The objects and their API paths, in round-robin order over the types.
     pub objects: Vec<(Object, String)>,
-    /// What was refused, for `setup.log`.
+    /// The rejected types, for `setup.log`.
     pub log: String,
 }
 
-/// Makes the objects. Server-side apply, so that objects of an earlier run are taken over as they are.
+impl Prepared {
+    /// The `resource/name` and the API path of each object.
+    pub fn paths(&self) -> Vec<(String, String)> {
+        self.objects
+            .iter()
+            .map(|(object, path)| (format!("{}/{}", object.resource, object.name), path.clone()))
+            .collect()
+    }
+}
+
+/// Creates the objects. Server-side apply also adopts those of an earlier run.
 pub async fn prepare(
     pool: &Pool,
     server: &str,
     clock: Clock,
     objects_per_type: usize,
 ) -> Result<Prepared, WitnessError> {
-    let give_up = clock.now() + micros(PATIENCE);
+    let deadline = clock.now() + micros(SETUP_TIMEOUT);
     let setup = |reason: String| WitnessError::Setup { server: server.into(), reason };
     let mut log = String::new();
 
-    let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": NAMESPACE, "labels": {
-        // Its pods never run; the label keeps a strict default from refusing them.
-        "pod-security.kubernetes.io/enforce": "privileged"}}});
-    insist(pool, clock, give_up, &format!("/api/v1/namespaces/{NAMESPACE}"), &namespace)
-        .await
-        .map_err(|error| setup(format!("namespace {NAMESPACE}: {error}")))?;
+    // The pods never run, but a strict default level would reject them.
+    let labels = json!({"pod-security.kubernetes.io/enforce": "privileged"});
+    let namespace = json!({
+        "apiVersion": "v1",
+        "kind": "Namespace",
+        "metadata": {"name": NAMESPACE, "labels": labels},
+    });
+    apply_with_retries(
+        pool,
+        clock,
+        deadline,
+        &format!("/api/v1/namespaces/{NAMESPACE}"),
+        &namespace,
+    )
+    .await
+    .map_err(|error| setup(format!("namespace {NAMESPACE}: {error}")))?;
     for definition in catalog::own_definitions() {
         let name = definition.pointer("/metadata/name").and_then(Value::as_str).unwrap_or_default();
         let path = format!("/apis/apiextensions.k8s.io/v1/customresourcedefinitions/{name}");
-        insist(pool, clock, give_up, &path, &definition)
+        apply_with_retries(pool, clock, deadline, &path, &definition)
             .await
             .map_err(|error| setup(format!("CustomResourceDefinition {name}: {error}")))?;
     }
 
     let mut kinds = Vec::new();
     for kind in catalog::kinds() {
-        match prepare_kind(pool, clock, give_up, &kind, objects_per_type).await {
+        match prepare_kind(pool, clock, deadline, &kind, objects_per_type).await {
             Ok(from) => kinds.push((kind, from)),
-            // An API server of another version may lack a type; whether too many are missing is judged below.
+            // Another Kubernetes version may lack a type. The minimum is checked below.
             Err(error) => drop(writeln!(log, "{}: {error}", kind.resource())),
         }
     }
@@ -78,27 +98,27 @@ pub async fn prepare(
     Ok(Prepared { kinds, objects, log })
 }
 
-/// Makes a type's objects; returns the resource version to watch from.
+/// Creates the objects of one type and returns the resource version to watch from.
 async fn prepare_kind(
     pool: &Pool,
     clock: Clock,
-    give_up: u64,
+    deadline: u64,
     kind: &Kind,
     objects: usize,
 ) -> Result<u64, HttpError> {
     for index in 0..objects {
         let name = catalog::name(index);
-        insist(
+        apply_with_retries(
             pool,
             clock,
-            give_up,
+            deadline,
             &format!("{}/{name}", kind.collection()),
             &kind.manifest(&name),
         )
         .await?;
     }
     let list = format!("{}?limit=1&labelSelector={}%3Dtrue", kind.collection(), catalog::LABEL);
-    let body = pool.call_within(ATTEMPT, Method::GET, &list, None).await?;
+    let body = pool.call_within(REQUEST_TIMEOUT, Method::GET, &list, None).await?;
     #[derive(Deserialize)]
     struct List {
         metadata: Metadata,
@@ -118,11 +138,12 @@ async fn prepare_kind(
     })
 }
 
-/// Applies an object until the API takes it. A type that does not exist is given up at once, unless it is one of ours.
-async fn insist(
+/// Applies an object until the API server accepts it. A 404 is retried only for the witness's own
+/// types, whose CRDs take a moment to be served.
+async fn apply_with_retries(
     pool: &Pool,
     clock: Clock,
-    give_up: u64,
+    deadline: u64,
     path: &str,
     object: &Value,
 ) -> Result<(), HttpError> {
@@ -130,11 +151,11 @@ async fn insist(
     loop {
         let body = ("application/apply-patch+yaml", object.to_string().into_bytes());
         let Err(error) =
-            pool.call_within(ATTEMPT, Method::PATCH, &query, Some(body)).await.map(drop)
+            pool.call_within(REQUEST_TIMEOUT, Method::PATCH, &query, Some(body)).await.map(drop)
         else {
             return Ok(());
         };
-        let hopeless = match &error {
+        let is_permanent = match &error {
             HttpError::Status { code: 404, .. } => !path.contains(catalog::OWN_GROUP),
             HttpError::Status { code: 400 | 405 | 415 | 422, .. } => true,
             HttpError::Status { .. }
@@ -142,7 +163,7 @@ async fn insist(
             | HttpError::Transport(_)
             | HttpError::Timeout(_) => false,
         };
-        if hopeless || error.is_distrust() || clock.now() > give_up {
+        if is_permanent || error.is_certificate_error() || clock.now() > deadline {
             return Err(error);
         }
         sleep(Duration::from_millis(200)).await;

@@ -1,10 +1,8 @@
-//! What a run showed: figures, and each broken invariant by name.
-
-use std::fmt;
+//! The result of a run: statistics and violated invariants.
 
 use serde::{Deserialize, Serialize};
 
-use crate::clock::{Micros, rfc3339};
+use crate::clock::Micros;
 
 /// What the witness asserts.
 #[derive(
@@ -23,38 +21,38 @@ use crate::clock::{Micros, rfc3339};
 #[serde(rename_all = "kebab-case")]
 #[value(rename_all = "kebab-case")]
 pub enum Invariant {
-    /// I1: each acknowledged write, or a later one, is there at the end.
+    /// I1: each acknowledged write, or a later one, is stored at the end.
     I1,
-    /// I3: no revision goes back: of an etcd, of a watch, of the writes to an object.
+    /// I3: the revisions of a member, of a watch and of an object's writes never decrease.
     I3,
-    /// I4: one cluster ID.
+    /// I4: there is only one cluster ID.
     I4,
-    /// I5: at most one membership change in flight, learners first.
+    /// I5: at most one membership change is in flight, and members join as learners.
     I5,
-    /// I5, its second half: healthy voters never below quorum.
+    /// I5, second part: the healthy voters never fall below quorum.
     Tolerance,
-    /// I7: a member ID that left the list never comes back.
+    /// I7: a removed member never returns.
     I7,
-    /// I8: boot is removed once, and only when the others can stand alone.
+    /// I8: boot etcd is removed once, and only when the other members can run without it.
     I8,
-    /// A watch brings every acknowledged write.
+    /// A watch delivers every acknowledged write.
     LostEvent,
     /// Every write is acknowledged.
     FailedWrite,
-    /// At least 95 % of the due writes were sent: fewer means that the witness was not looking.
+    /// At least 95 % of the scheduled writes were sent. Otherwise the witness was stalled.
     TooFewWrites,
-    /// The witness saw what it must see: acks on every type, etcd's answers. A blind run is no clean run.
+    /// Every type had an acknowledged write and etcd responded. Otherwise the run proves nothing.
     Blind,
 }
 
-/// A broken invariant.
+/// A violation of an invariant.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Violation {
-    /// Which.
+    /// The violated invariant.
     pub invariant: Invariant,
     /// When, in seconds since the start of the run.
     pub at: f64,
-    /// What was seen.
+    /// What was observed.
     pub what: String,
 }
 
@@ -69,11 +67,11 @@ impl Violation {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Verdict {
-    /// Whether no invariant broke, save those that the run was told to expect.
+    /// Whether all violations, if any, were allowed.
     pub clean: bool,
-    /// Broken invariants.
+    /// Violations that fail the run.
     pub violations: Vec<Violation>,
-    /// Broken invariants that the run was told to expect (`--allow`).
+    /// Violations that `--allow` permits.
     pub allowed: Vec<Violation>,
     /// When the run started, in milliseconds since 1970.
     pub started_unix_ms: u64,
@@ -83,19 +81,19 @@ pub struct Verdict {
     pub writes: Writes,
     /// The watches.
     pub watches: Watches,
-    /// The etcds.
+    /// The etcd members.
     pub etcd: Etcd,
 }
 
-/// Figures of the writes.
+/// Statistics of the writes.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Writes {
-    /// Due per second.
+    /// Scheduled writes per second.
     pub rate: u32,
     /// Resource types written to.
     pub types: usize,
-    /// Due in all.
+    /// Scheduled writes in total.
     pub due: usize,
     /// Sent in time.
     pub sent: usize,
@@ -105,15 +103,15 @@ pub struct Writes {
     pub failed: usize,
     /// Time from the first write that failed to the last one, by when they were due.
     pub failing_ms: f64,
-    /// Median latency from the due time, of the acknowledged ones.
+    /// Median latency of the acknowledged writes, from their due time.
     pub p50_ms: f64,
     /// 99th percentile.
     pub p99_ms: f64,
-    /// Longest.
+    /// Maximum latency.
     pub max_ms: f64,
-    /// Longest time between two acknowledgements in a row, of whatever objects.
+    /// Longest time between two consecutive acknowledgements, across all objects.
     pub longest_gap_ms: f64,
-    /// When that gap began, in seconds since the start of the run.
+    /// When that gap started, in seconds since the start of the run.
     pub longest_gap_at: f64,
     /// The first failures.
     pub failures: Vec<Failure>,
@@ -129,49 +127,49 @@ pub struct Failure {
     pub after_ms: f64,
     /// Resource and name.
     pub object: String,
-    /// Why.
+    /// The error message.
     pub error: String,
 }
 
-/// Figures of the watches.
+/// Statistics of the watches.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Watches {
-    /// How many.
+    /// Number of watches.
     pub open: usize,
     /// Events of our objects.
     pub events: usize,
-    /// Longest time from an acknowledgement to its event: how long a watch was silent while it had something to say.
+    /// Longest time from an acknowledgement to its watch event.
     pub longest_silence_ms: f64,
-    /// When that silence began, in seconds since the start of the run.
+    /// When that delay started, in seconds since the start of the run.
     pub longest_silence_at: f64,
-    /// Whose.
+    /// The resource type with that delay.
     pub longest_silence_of: String,
     /// 99th percentile of the time from acknowledgement to event.
     pub p99_lag_ms: f64,
-    /// Streams that ended before the run did.
+    /// Streams that terminated during the run.
     pub broken: usize,
-    /// How many of them with 410.
+    /// How many of them terminated with 410 Gone.
     pub gone: u32,
-    /// Attempts to open one that failed.
+    /// Failed attempts to open a stream.
     pub refused: u32,
-    /// The first ends, as time, type and reason.
+    /// Time, resource type and reason of the first terminations.
     pub ends: Vec<(f64, String, String)>,
 }
 
-/// What etcd did.
+/// Observations of the etcd cluster.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Etcd {
     /// Cluster IDs seen, in hex.
     pub cluster_ids: Vec<String>,
-    /// Member ID of boot, in hex, if it answered.
+    /// Member ID of boot etcd in hex, if known.
     pub boot: Option<String>,
     /// Highest revision seen.
     pub revision: i64,
     /// Lowest tolerance seen: healthy voters − quorum.
     pub lowest_tolerance: Option<i64>,
-    /// Longest time without an answer to `Status` from any member: what happened in it was not seen.
+    /// Longest time in which no member responded to `Status`, so that nothing was observed.
     pub longest_blind_ms: f64,
     /// Member lists in order.
     pub membership: Vec<Phase>,
@@ -179,7 +177,7 @@ pub struct Etcd {
     pub leaders: Vec<Leader>,
 }
 
-/// A member list and when it held.
+/// A member list and when it first appeared.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Phase {
     /// When it was first read, in seconds since the start of the run.
@@ -190,7 +188,7 @@ pub struct Phase {
     pub change: String,
 }
 
-/// A leader and since when.
+/// A leader and when it first appeared.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Leader {
     /// When it was first reported, in seconds since the start of the run.
@@ -213,107 +211,11 @@ pub fn millis(at: Micros) -> f64 {
 }
 
 impl Verdict {
-    /// Whether an invariant broke, expected or not.
+    /// Whether the invariant was violated, allowed or not.
     pub fn broke(&self, invariant: Invariant) -> bool {
         self.violations
             .iter()
             .chain(&self.allowed)
             .any(|violation| violation.invariant == invariant)
-    }
-}
-
-impl fmt::Display for Verdict {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Writes {
-            rate,
-            types,
-            due,
-            sent,
-            acked,
-            failed,
-            failing_ms,
-            p50_ms,
-            p99_ms,
-            max_ms,
-            longest_gap_ms,
-            longest_gap_at,
-            failures,
-        } = &self.writes;
-        writeln!(
-            f,
-            "witness: started {}, wrote {:.1} s at {rate}/s to {types} resource types",
-            rfc3339(self.started_unix_ms),
-            self.writing_seconds
-        )?;
-        writeln!(
-            f,
-            "  writes    {due} due, {sent} sent, {acked} acknowledged, {failed} failed (within {failing_ms:.0} ms)"
-        )?;
-        writeln!(
-            f,
-            "  latency   p50 {p50_ms:.1} ms, p99 {p99_ms:.1} ms, longest {max_ms:.1} ms (from the due time)"
-        )?;
-        writeln!(
-            f,
-            "  gap       {longest_gap_ms:.0} ms between two acknowledged writes, at +{longest_gap_at:.2} s"
-        )?;
-        for Failure { due, after_ms, object, error } in failures.iter().take(5) {
-            writeln!(f, "  failed    +{due:.2} s {object} after {after_ms:.0} ms: {error}")?;
-        }
-        let Watches {
-            open,
-            events,
-            longest_silence_ms,
-            longest_silence_at,
-            longest_silence_of,
-            p99_lag_ms,
-            broken,
-            gone,
-            refused,
-            ends,
-        } = &self.watches;
-        writeln!(
-            f,
-            "  watches   {open} open, {events} events, {broken} broken ({gone} with 410), {refused} attempts to open one refused"
-        )?;
-        writeln!(
-            f,
-            "  silence   {longest_silence_ms:.0} ms ({longest_silence_of}, at +{longest_silence_at:.2} s), p99 {p99_lag_ms:.1} ms from ack to event"
-        )?;
-        for (at, resource, reason) in ends.iter().take(5) {
-            writeln!(f, "  ended     +{at:.2} s {resource}: {reason}")?;
-        }
-        let Etcd {
-            cluster_ids,
-            boot,
-            revision,
-            lowest_tolerance,
-            longest_blind_ms,
-            membership,
-            leaders,
-        } = &self.etcd;
-        let tolerance = lowest_tolerance.map_or("unknown".to_string(), |lowest| lowest.to_string());
-        writeln!(
-            f,
-            "  etcd      cluster {}, boot {}, revision {revision}, lowest tolerance {tolerance}, no answer for {longest_blind_ms:.0} ms at most",
-            cluster_ids.join(" and "),
-            boot.as_deref().unwrap_or("not seen")
-        )?;
-        for Phase { at, members, change } in membership {
-            writeln!(f, "  members   +{at:.2} s {members}  {change}")?;
-        }
-        for Leader { at, member, term } in leaders {
-            writeln!(f, "  leader    +{at:.2} s {member} in term {term}")?;
-        }
-        for (word, list) in [("allowed", &self.allowed), ("BROKEN", &self.violations)] {
-            for Violation { invariant, at, what } in list {
-                writeln!(f, "  {word:9} {invariant:?} at +{at:.2} s: {what}")?;
-            }
-        }
-        writeln!(
-            f,
-            "{}",
-            if self.clean { "witness: clean" } else { "witness: an invariant is broken" }
-        )
     }
 }

@@ -1,4 +1,5 @@
-//! One watch per resource type, on a connection of its own, resumed from its last resource version when it ends.
+//! Watches one resource type on its own connection, and resumes from the last resource version when
+//! the stream terminates.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,15 +12,15 @@ use tokio::sync::watch;
 use crate::catalog::{Kind, LABEL};
 use crate::clock::{sleep, within};
 use crate::history::{Event, Relist, Watch};
-use crate::http::{Api, HttpError, Pool, chain};
+use crate::http::{Api, HttpError, Pool, with_causes};
+use crate::metadata::{Head, Raw};
 use crate::recorder::Recorder;
-use crate::writer::{Head, Raw};
 
-/// A stream that brings nothing for this long, while each type is written about once a second, is taken for dead:
-/// a peer that lost power sends no end.
-const SILENT: Duration = Duration::from_secs(20);
-/// Pause before a watch is opened anew.
-const PAUSE: Duration = Duration::from_millis(100);
+/// A stream without data for this long is considered dead: each type is written about once a
+/// second, and a peer that lost power does not close its connections.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
+/// Delay before a watch is reopened.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The watch of one type.
 pub struct Watcher {
@@ -27,52 +28,50 @@ pub struct Watcher {
     pub api: Arc<Api>,
     /// For lists.
     pub pool: Arc<Pool>,
-    /// Records.
     pub recorder: Recorder,
-    /// The type.
     pub kind: Kind,
     /// Index into `History::watches`.
     pub index: usize,
-    /// Resource version to begin at.
+    /// The resource version at which the next stream starts.
     pub from: u64,
 }
 
-/// Why a stream ended.
-enum End {
-    /// Gone: the resource version is too old.
+/// Why a stream terminated.
+enum Termination {
+    /// The resource version is too old (410 Gone).
     Gone,
-    /// It never began.
+    /// The stream could not be opened.
     Refused,
-    /// Anything else.
+    /// Any other cause.
     Other(String),
 }
 
 impl Watcher {
-    /// Watches until told to stop.
+    /// Watches until `stop` changes.
     pub async fn run(mut self, mut stop: watch::Receiver<bool>) {
         tokio::select! {
             biased;
             _ = stop.changed() => {}
-            () = self.forever() => {}
+            () = self.watch_forever() => {}
         }
     }
 
-    async fn forever(&mut self) {
+    async fn watch_forever(&mut self) {
         loop {
             let end = self.stream().await;
             let at = self.recorder.now();
             self.record(|watch| match &end {
-                End::Refused => watch.refused += 1,
-                End::Gone => {
+                Termination::Refused => watch.refused += 1,
+                Termination::Gone => {
                     watch.gone += 1;
                     watch.ends.push((at, "410: the resource version is gone".into()));
                 }
-                End::Other(reason) => watch.ends.push((at, reason.clone())),
+                Termination::Other(reason) => watch.ends.push((at, reason.clone())),
             });
-            if matches!(end, End::Gone) {
+            if matches!(end, Termination::Gone) {
                 self.relist().await;
             }
-            sleep(PAUSE).await;
+            sleep(RETRY_DELAY).await;
         }
     }
 
@@ -81,7 +80,7 @@ impl Watcher {
     }
 
     /// Reads one stream to its end.
-    async fn stream(&mut self) -> End {
+    async fn stream(&mut self) -> Termination {
         let path = format!(
             "{}?watch=1&allowWatchBookmarks=true&labelSelector={LABEL}%3Dtrue&resourceVersion={}",
             self.kind.collection(),
@@ -89,15 +88,15 @@ impl Watcher {
         );
         let mut body = match self.api.stream(&path).await {
             Ok(response) => response.into_body(),
-            Err(HttpError::Status { code: 410, .. }) => return End::Gone,
-            Err(_) => return End::Refused,
+            Err(HttpError::Status { code: 410, .. }) => return Termination::Gone,
+            Err(_) => return Termination::Refused,
         };
         let mut buffer = Vec::new();
         loop {
-            let frame = match within(SILENT, body.frame()).await {
-                None => return End::Other(format!("silent for {SILENT:?}")),
-                Some(None) => return End::Other("ended by the server".into()),
-                Some(Some(Err(error))) => return End::Other(chain(&error)),
+            let frame = match within(IDLE_TIMEOUT, body.frame()).await {
+                None => return Termination::Other(format!("silent for {IDLE_TIMEOUT:?}")),
+                Some(None) => return Termination::Other("ended by the server".into()),
+                Some(Some(Err(error))) => return Termination::Other(with_causes(&error)),
                 Some(Some(Ok(frame))) => frame,
             };
             let Ok(data) = frame.into_data() else { continue };
@@ -111,7 +110,7 @@ impl Watcher {
         }
     }
 
-    fn event(&mut self, line: &[u8]) -> Result<(), End> {
+    fn event(&mut self, line: &[u8]) -> Result<(), Termination> {
         #[derive(Deserialize)]
         struct Line<'a> {
             r#type: &'a str,
@@ -120,18 +119,22 @@ impl Watcher {
         }
         let at = self.recorder.now();
         let line: Line = serde_json::from_slice(line)
-            .map_err(|error| End::Other(format!("not an event: {error}")))?;
+            .map_err(|error| Termination::Other(format!("not an event: {error}")))?;
         if line.r#type == "ERROR" {
             let gone =
                 serde_json::from_str::<serde_json::Value>(line.object.get()).is_ok_and(|status| {
                     status.get("code").and_then(serde_json::Value::as_u64) == Some(410)
                 });
-            return Err(if gone { End::Gone } else { End::Other(line.object.get().to_string()) });
+            return Err(if gone {
+                Termination::Gone
+            } else {
+                Termination::Other(line.object.get().to_string())
+            });
         }
         let head = serde_json::from_str::<Raw>(line.object.get())
             .map_err(|error| HttpError::Transport(error.to_string()))
             .and_then(Head::of)
-            .map_err(|error| End::Other(error.to_string()))?;
+            .map_err(|error| Termination::Other(error.to_string()))?;
         let (index, bookmark) = (self.index, line.r#type == "BOOKMARK");
         self.recorder.with(|history| {
             let Some(resource) = history.watches.get(index).map(|watch| watch.resource.clone())
@@ -147,7 +150,7 @@ impl Watcher {
         Ok(())
     }
 
-    /// After a 410: a list, as any client would make, to watch on from.
+    /// Lists after a 410, as any client would, to get a resource version to resume from.
     async fn relist(&mut self) {
         #[derive(Deserialize)]
         struct List {
@@ -161,7 +164,7 @@ impl Watcher {
             resource_version: String,
         }
         let path = format!("{}?labelSelector={LABEL}%3Dtrue", self.kind.collection());
-        let Ok(body) = self.pool.call_within(SILENT, Method::GET, &path, None).await else {
+        let Ok(body) = self.pool.call_within(IDLE_TIMEOUT, Method::GET, &path, None).await else {
             return;
         };
         let Ok(list) = serde_json::from_slice::<List>(&body) else { return };

@@ -1,7 +1,8 @@
-//! Requests that are not idempotent, sent to API servers directly: open loop, and never retried.
+//! Sends non-idempotent requests directly to API servers, in an open loop and without retries.
 //!
-//! Creates use `generateName` and appends repeat one value, so a write that is applied twice shows in the final count. Each server
-//! has its own PodTemplates, which nothing in a cluster acts on, and one watch of them.
+//! Creates use `generateName` and appends repeat one value, so a write that is applied twice shows
+//! in the final count. Each server has its own PodTemplates, which nothing in a cluster acts on,
+//! and one watch of them.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
@@ -21,7 +22,7 @@ use crate::http::{Api, HttpError, Pool};
 use crate::kubeconfig::Access;
 
 const COLLECTION: &str = "/api/v1/namespaces/default/podtemplates";
-/// Appends are spread over so many objects, because those that wait together conflict with each other.
+/// Appends are spread over this many objects, because concurrent ones to one object conflict.
 const APPENDED: usize = 16;
 const APPEND: &str = r#"[{"op":"add","path":"/template/spec/containers/0/args/-","value":"x"}]"#;
 /// The API server's own limit for a write is 34 s.
@@ -170,7 +171,9 @@ impl Client {
     async fn create(&self) -> Result<Value, HttpError> {
         let object = json!({
             "metadata": {"generateName": "workload-", "labels": {"workload": self.label}},
-            "template": {"spec": {"containers": [{"name": "none", "image": "none", "args": ["first"]}]}},
+            "template": {
+                "spec": {"containers": [{"name": "none", "image": "none", "args": ["first"]}]},
+            },
         });
         self.call(Method::POST, "", Some(("application/json", object.to_string().into_bytes())))
             .await
@@ -195,15 +198,15 @@ impl Client {
 
     async fn run(self: Arc<Self>, interval: Duration, mut stop: watch::Receiver<bool>) -> Report {
         let requests = async {
-            let (mut due, mut flights) = (Instant::now(), JoinSet::new());
+            let (mut due, mut in_flight) = (Instant::now(), JoinSet::new());
             for number in 0.. {
                 tokio::select! {
-                    () = sleep_until(due) => flights.spawn(Arc::clone(&self).timed(number, due)),
+                    () = sleep_until(due) => in_flight.spawn(Arc::clone(&self).timed(number, due)),
                     _ = stop.changed() => break,
                 };
                 due += interval;
             }
-            flights.join_all().await;
+            in_flight.join_all().await;
             let limit = Instant::now() + DEADLINE;
             while self.missing_events() > 0 && Instant::now() < limit {
                 sleep(interval).await;
@@ -250,7 +253,7 @@ impl Client {
         );
     }
 
-    /// In turn a create, an append, a delete, and a read of an object or a list.
+    /// Cycles through a create, an append, a delete, and a get or list.
     async fn request(&self, number: usize) -> Result<(), HttpError> {
         let appended = self.appended.get(number / 4 % APPENDED).cloned().unwrap_or_default();
         let deleted = if number % 4 == 2 { self.ledger().deletable.pop_front() } else { None };
@@ -274,7 +277,7 @@ impl Client {
                 self.ledger().objects.remove(&name);
                 deleted
             }
-            // A consistent list from the cache, which needs the watch to make progress.
+            // A consistent list is served from the cache, which needs its watch to make progress.
             (7, _) => {
                 return self
                     .call(
@@ -315,7 +318,8 @@ impl Client {
         Ok(())
     }
 
-    /// An event carries the resource version of its write, so this also shows a response with a wrong one.
+    /// An event carries the resource version of its write, so this also shows a response with a
+    /// wrong one.
     fn missing_events(&self) -> usize {
         let ledger = self.ledger();
         ledger.written.difference(&ledger.watched).count()

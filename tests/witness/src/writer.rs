@@ -1,11 +1,11 @@
-//! The open loop: a write every 20 ms whatever became of the ones before, each timed from the moment it was due.
+//! The open-loop writer. It sends writes at a fixed rate without waiting for earlier ones, and
+//! times each from when it was due.
 
 use std::sync::Arc;
 use std::sync::mpsc::Sender;
 use std::time::Duration;
 
 use hyper::Method;
-use serde::Deserialize;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
@@ -14,35 +14,33 @@ use crate::clock::{Micros, micros};
 use crate::history::{Outcome, Write};
 use crate::http::{HttpError, Pool};
 use crate::journal::Ack;
+use crate::metadata::resource_version;
 use crate::recorder::Recorder;
 
-/// A write that could not be handed to a connection this long after it was due is dropped and counts as not sent:
-/// the witness itself was stalled, and says so instead of measuring itself.
+/// A write that is this far behind schedule is recorded as not sent. The witness itself was
+/// stalled, and must not report that as the cluster's latency.
 const TOO_LATE: Duration = Duration::from_secs(1);
 
-/// What the writer needs.
+/// Sends the writes of a run.
 pub struct Writer {
-    /// Connections.
     pub pool: Arc<Pool>,
-    /// Records.
     pub recorder: Recorder,
-    /// To the journal.
     pub journal: Sender<Ack>,
     /// Names and API paths of the objects, in the order of `History::objects`.
     pub objects: Vec<(String, String)>,
     /// Writes per second.
     pub rate: u32,
-    /// Longest wait for an answer, from the due time.
+    /// How long after its due time a write may be acknowledged.
     pub deadline: Duration,
 }
 
 impl Writer {
-    /// Writes until told to stop, then waits for what is in flight.
+    /// Writes until `stop` changes, then waits for the writes in flight.
     pub async fn run(self, mut stop: watch::Receiver<bool>) {
         let clock = self.recorder.clock();
         let begin = clock.now();
         let interval = 1_000_000 / u64::from(self.rate.max(1));
-        let mut flights = JoinSet::new();
+        let mut in_flight = JoinSet::new();
         for number in 0_usize.. {
             let due = begin + interval * u64::try_from(number).unwrap_or(u64::MAX);
             tokio::select! {
@@ -55,7 +53,7 @@ impl Writer {
             let outcome = if late { Outcome::NotSent } else { Outcome::Pending };
             self.recorder.with(|history| history.writes.push(Write { object, due, outcome }));
             if let (false, Some((name, path))) = (late, self.objects.get(object)) {
-                flights.spawn(write(
+                in_flight.spawn(write(
                     self.pool.clone(),
                     self.recorder.clone(),
                     self.journal.clone(),
@@ -66,11 +64,11 @@ impl Writer {
                     path.clone(),
                 ));
             }
-            while flights.try_join_next().is_some() {}
+            while in_flight.try_join_next().is_some() {}
         }
         let end = clock.now();
         self.recorder.with(|history| history.writing = Some((begin, end)));
-        while flights.join_next().await.is_some() {}
+        while in_flight.join_next().await.is_some() {}
     }
 }
 
@@ -90,7 +88,7 @@ async fn write(
     let call = pool.call(Method::PATCH, &query, Some(("application/merge-patch+json", body)));
     let answer = recorder
         .clock()
-        .by(due + micros(deadline), call)
+        .timeout_at(due + micros(deadline), call)
         .await
         .unwrap_or(Err(HttpError::Timeout(deadline)));
     let at = recorder.now();
@@ -108,53 +106,4 @@ async fn write(
             }
         });
     }
-}
-
-/// Resource version of an object of the API.
-pub fn resource_version(body: &[u8]) -> Result<u64, HttpError> {
-    Ok(Head::read(body)?.rv)
-}
-
-/// The part of an object that the witness reads.
-pub struct Head {
-    /// Its name.
-    pub name: String,
-    /// Its resource version.
-    pub rv: u64,
-    /// The value written, if the witness wrote one.
-    pub value: Option<usize>,
-}
-
-impl Head {
-    /// Reads it from an object's JSON.
-    pub fn read(body: &[u8]) -> Result<Self, HttpError> {
-        let object: Raw = serde_json::from_slice(body)
-            .map_err(|error| HttpError::Transport(format!("the answer is no object: {error}")))?;
-        Head::of(object)
-    }
-
-    /// Reads it from a parsed object.
-    pub fn of(object: Raw) -> Result<Self, HttpError> {
-        let RawMetadata { name, resource_version, annotations } = object.metadata;
-        let rv = resource_version.parse().map_err(|error| {
-            HttpError::Transport(format!("resourceVersion {resource_version:?}: {error}"))
-        })?;
-        Ok(Head { name, rv, value: annotations.get(VALUE).and_then(|value| value.parse().ok()) })
-    }
-}
-
-/// An object's JSON.
-#[derive(Deserialize)]
-pub struct Raw {
-    metadata: RawMetadata,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct RawMetadata {
-    #[serde(default)]
-    name: String,
-    resource_version: String,
-    #[serde(default)]
-    annotations: std::collections::BTreeMap<String, String>,
 }

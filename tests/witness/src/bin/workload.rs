@@ -7,7 +7,8 @@ use std::time::Duration;
 use clap::Parser;
 use etcd_operator_witness::workload::Workload;
 
-/// Sends creates, appends, deletes and reads to API servers while a command runs. Exit code: 0 clean, 1 not, 2 it could not run.
+/// Sends creates, appends, deletes and reads to API servers while a command runs. Exit code: 0 if
+/// the run is clean, 1 if not, 2 if it could not run.
 #[derive(Parser)]
 struct Arguments {
     /// Kubeconfig of an admin
@@ -19,7 +20,7 @@ struct Arguments {
     /// Requests per second, to all servers together
     #[arg(long, default_value_t = 50)]
     rate: u32,
-    /// Seconds to go on after the command has ended
+    /// Seconds to continue after the command has exited
     #[arg(long, default_value_t = 10)]
     after: u64,
     /// The command

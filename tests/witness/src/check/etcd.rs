@@ -1,32 +1,34 @@
-//! I4, I3 as etcd's own revisions show it, and the figures of etcd.
+//! Checks cluster IDs (I4) and etcd's revisions (I3), and summarizes the cluster's history.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::membership::{self, Held};
+use super::membership::{self, Membership};
 use crate::clock::Micros;
 use crate::history::History;
 use crate::verdict::{Etcd, Invariant, Leader, Phase, Violation, millis, seconds};
 
-pub fn check(history: &History, timeline: &[Held], violations: &mut Vec<Violation>) -> Etcd {
+pub fn check(history: &History, timeline: &[Membership], violations: &mut Vec<Violation>) -> Etcd {
     if history.lists.is_empty() {
         violations.push(Violation::new(
             Invariant::Blind,
             0,
-            "no etcd ever answered with a member list: look at the client certificate and the endpoints in bed.json".into(),
+            "no etcd ever answered with a member list: look at the client certificate and the \
+             endpoints in bed.json"
+                .into(),
         ));
     }
     let clusters = check_cluster_ids(history, violations);
     check_revisions(history, violations);
     let mut membership = Vec::new();
-    for (index, held) in timeline.iter().enumerate() {
+    for (index, current) in timeline.iter().enumerate() {
         let change = index
             .checked_sub(1)
             .and_then(|before| timeline.get(before))
-            .map(|before| membership::difference(before, held))
+            .map(|before| membership::difference(before, current))
             .unwrap_or_default();
         membership.push(Phase {
-            at: seconds(held.from),
-            members: membership::describe(&held.members),
+            at: seconds(current.from),
+            members: membership::describe(&current.members),
             change,
         });
     }
@@ -65,7 +67,7 @@ fn longest_blind(history: &History) -> f64 {
     )
 }
 
-/// I4. A restore that a human ordered makes a second one on purpose: such a run allows I4.
+/// I4. A restore creates a second cluster on purpose, so a run with one must allow I4.
 fn check_cluster_ids(history: &History, violations: &mut Vec<Violation>) -> Vec<u64> {
     let statuses = history
         .statuses
@@ -92,7 +94,7 @@ fn check_cluster_ids(history: &History, violations: &mut Vec<Violation>) -> Vec<
     known
 }
 
-/// I3: as long as one endpoint answers with one member ID, its revision never goes back.
+/// I3: the revision of one member at one endpoint never decreases.
 fn check_revisions(history: &History, violations: &mut Vec<Violation>) {
     let mut samples: Vec<_> = history
         .statuses
@@ -117,7 +119,7 @@ fn check_revisions(history: &History, violations: &mut Vec<Violation>) {
     }
 }
 
-/// Leaders, by term: the first report of each.
+/// The first reported leader of each term.
 fn leaders(history: &History) -> Vec<Leader> {
     let mut samples: Vec<_> = history
         .statuses
@@ -137,7 +139,8 @@ fn leaders(history: &History) -> Vec<Leader> {
     let mut seen = BTreeSet::new();
     let mut leaders = Vec::new();
     for (at, status) in samples {
-        // One leader per term; etcd reads the two one after the other, so an answer may pair a new leader with an old term.
+        // etcd reads leader and term separately, so a response may pair a new leader with an old
+        // term. Only the first leader of a term is kept.
         if seen.insert(status.term) {
             leaders.push(Leader {
                 at: seconds(at),

@@ -1,45 +1,48 @@
-//! Tolerance: healthy voters − quorum, which must never be negative.
+//! Checks that the failure tolerance, healthy voters minus quorum, is never negative.
 
 use std::collections::BTreeMap;
 
-use super::membership::{Held, describe};
+use super::membership::{Membership, describe};
 use crate::clock::Micros;
 use crate::history::{History, StatusSample};
 use crate::verdict::{Invariant, Violation};
 
-/// A member is healthy if it answered within this time and knew a leader.
+/// A member is healthy if it responded within this time and had a leader.
 const FRESH: Micros = 1_000_000;
-/// How often the tolerance is worked out.
+/// The interval at which the tolerance is computed.
 const TICK: Micros = 100_000;
-/// A negative tolerance shorter than this is noise of the polling.
+/// A negative tolerance that lasts less than this is polling noise.
 const NOISE: Micros = 300_000;
 
-pub fn check(history: &History, timeline: &[Held], violations: &mut Vec<Violation>) -> Option<i64> {
+pub fn check(
+    history: &History,
+    timeline: &[Membership],
+    violations: &mut Vec<Violation>,
+) -> Option<i64> {
     let end = history.statuses.iter().map(|sample| sample.at).max()?;
     let polls = Polls::new(history);
-    // The tolerance at each tick, in stretches of the same sign.
-    let mut stretches: Vec<Stretch> = Vec::new();
+    // Consecutive ticks whose tolerance has the same sign form one period.
+    let mut periods: Vec<Period> = Vec::new();
     let mut at = timeline.first()?.from + FRESH;
     while at <= end {
-        let kindest = possible(timeline, at)
-            .map(|held| (tolerance(&polls, held, at), held))
+        let best = possible(timeline, at)
+            .map(|membership| (tolerance(&polls, membership, at), membership))
             .max_by_key(|(tolerance, _)| *tolerance);
-        if let Some((tolerance, held)) = kindest {
-            match stretches.last_mut().filter(|last| (last.lowest < 0) == (tolerance < 0)) {
+        if let Some((tolerance, membership)) = best {
+            match periods.last_mut().filter(|last| (last.lowest < 0) == (tolerance < 0)) {
                 Some(last) => (last.until, last.lowest) = (at, last.lowest.min(tolerance)),
-                None => stretches.push(Stretch {
+                None => periods.push(Period {
                     from: at,
                     until: at,
                     lowest: tolerance,
-                    members: describe(&held.members),
+                    members: describe(&membership.members),
                 }),
             }
         }
         at += TICK;
     }
-    stretches.retain(|stretch| stretch.lowest >= 0 || stretch.until - stretch.from >= NOISE);
-    for Stretch { from, until, lowest, members } in
-        stretches.iter().filter(|stretch| stretch.lowest < 0)
+    periods.retain(|period| period.lowest >= 0 || period.until - period.from >= NOISE);
+    for Period { from, until, lowest, members } in periods.iter().filter(|period| period.lowest < 0)
     {
         let what = format!(
             "tolerance was {lowest} for {} ms with members {members}",
@@ -47,37 +50,38 @@ pub fn check(history: &History, timeline: &[Held], violations: &mut Vec<Violatio
         );
         violations.push(Violation::new(Invariant::Tolerance, *from, what));
     }
-    stretches.iter().map(|stretch| stretch.lowest).min()
+    periods.iter().map(|period| period.lowest).min()
 }
 
-/// A time in which the tolerance was negative throughout, or not at all.
-struct Stretch {
+/// A period in which the tolerance was either always or never negative.
+struct Period {
     from: Micros,
     until: Micros,
     lowest: i64,
     members: String,
 }
 
-/// The lists that may have held at a moment: between the last read of one and the first of the next either may, and
-/// the kinder one counts.
-fn possible(timeline: &[Held], at: Micros) -> impl Iterator<Item = &Held> {
-    let current = timeline.iter().rposition(|held| held.from <= at);
+/// The member lists that may have been current at a moment. Between the last read of one list and
+/// the first read of the next, both are possible, and the higher tolerance counts.
+fn possible(timeline: &[Membership], at: Micros) -> impl Iterator<Item = &Membership> {
+    let current = timeline.iter().rposition(|membership| membership.from <= at);
     let next = current
-        .filter(|index| timeline.get(*index).is_some_and(|held| held.until < at))
+        .filter(|index| timeline.get(*index).is_some_and(|membership| membership.until < at))
         .map(|index| index + 1);
     [current, next].into_iter().flatten().filter_map(|index| timeline.get(index))
 }
 
-fn tolerance(polls: &Polls, held: &Held, at: Micros) -> i64 {
-    let voters = held.voters().count();
-    let healthy = held.voters().filter(|member| polls.healthy(held, member.id, at)).count();
-    // Nine voters at most: the casts cannot fail.
+fn tolerance(polls: &Polls, membership: &Membership, at: Micros) -> i64 {
+    let voters = membership.voters().count();
+    let healthy =
+        membership.voters().filter(|member| polls.healthy(membership, member.id, at)).count();
+    // The conversions cannot fail because there are at most nine voters.
     i64::try_from(healthy).unwrap_or(0) - i64::try_from(voters / 2 + 1).unwrap_or(0)
 }
 
 /// Whether a member was healthy at a moment.
-pub fn healthy(history: &History, held: &Held, id: u64, at: Micros) -> bool {
-    Polls::new(history).healthy(held, id, at)
+pub fn healthy(history: &History, membership: &Membership, id: u64, at: Micros) -> bool {
+    Polls::new(history).healthy(membership, id, at)
 }
 
 /// The polls, by endpoint and in order of time.
@@ -108,7 +112,7 @@ impl<'a> Polls<'a> {
         }
     }
 
-    fn healthy(&self, held: &Held, id: u64, at: Micros) -> bool {
+    fn healthy(&self, membership: &Membership, id: u64, at: Micros) -> bool {
         for (index, samples) in self.by_endpoint.iter().enumerate() {
             let end = samples.partition_point(|sample| sample.at <= at);
             let begin = samples.partition_point(|sample| sample.at + FRESH <= at);
@@ -126,7 +130,7 @@ impl<'a> Polls<'a> {
                 .iter()
                 .rev()
                 .find_map(|sample| sample.answer.as_ref());
-            let listed = held.members.iter().any(|member| {
+            let listed = membership.members.iter().any(|member| {
                 member.id == id
                     && member
                         .client_urls
@@ -134,12 +138,12 @@ impl<'a> Polls<'a> {
                         .any(|url| self.endpoints.get(url.trim_end_matches('/')) == Some(&index))
             });
             let belongs = listed || last.is_some_and(|status| status.member == id);
-            // A window without any poll says that the witness stalled, not that the member did.
+            // A window without any poll means that the witness stalled, not the member.
             if belongs && window.is_empty() && begin > 0 {
                 return true;
             }
         }
-        // Never polled under any address: a voter that has not started, or that nobody can reach.
+        // The voter has not started or is unreachable at every polled address.
         false
     }
 }

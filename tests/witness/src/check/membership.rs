@@ -1,4 +1,4 @@
-//! The membership over time, and I5, I7, I8.
+//! Reconstructs the membership over time and checks I5, I7 and I8.
 
 use std::collections::BTreeSet;
 
@@ -6,21 +6,21 @@ use crate::clock::Micros;
 use crate::history::{History, Member};
 use crate::verdict::{Invariant, Violation};
 
-/// A change between two lists this close together was seen as it happened: no step in between was missed.
-const CLOSE: Micros = 400_000;
+/// If two lists are at most this far apart, no intermediate change was missed.
+const MAX_POLL_GAP: Micros = 400_000;
 
-/// A member list and the time for which it is known to have held.
+/// A member list and the period in which it is known to have been current.
 #[derive(Clone, Debug)]
-pub struct Held {
+pub struct Membership {
     /// When it was first read.
     pub from: Micros,
-    /// When it was asked for last and still held.
+    /// When the last request that returned it was sent.
     pub until: Micros,
     /// The members.
     pub members: Vec<Member>,
 }
 
-impl Held {
+impl Membership {
     /// Members that vote.
     pub fn voters(&self) -> impl Iterator<Item = &Member> {
         self.members.iter().filter(|member| !member.learner)
@@ -39,12 +39,12 @@ impl Held {
     }
 }
 
-/// Puts the lists of all endpoints in one order.
+/// Merges the member lists of all endpoints into one sequence.
 ///
-/// A linearizable list was true at some moment between question and answer. A different list is newer for certain
-/// only if it was asked for after the current one had been answered; one that overlaps may be older, and is left
-/// out: if it is newer it comes again within one poll.
-pub fn timeline(history: &History) -> Vec<Held> {
+/// A linearizable list was current at some moment between request and response. A different list is
+/// certainly newer only if it was requested after the current one arrived. An overlapping list may
+/// be older and is skipped; if it is newer, the next poll returns it again.
+pub fn timeline(history: &History) -> Vec<Membership> {
     let Some(cluster) =
         history.lists.iter().min_by_key(|sample| sample.at).map(|sample| sample.cluster)
     else {
@@ -53,33 +53,35 @@ pub fn timeline(history: &History) -> Vec<Held> {
     let mut samples: Vec<_> =
         history.lists.iter().filter(|sample| sample.cluster == cluster).collect();
     samples.sort_by_key(|sample| sample.at);
-    let mut held: Vec<Held> = Vec::new();
+    let mut timeline: Vec<Membership> = Vec::new();
     for sample in samples {
         let Some(members) = history.member_sets.get(sample.set) else { continue };
-        match held.last_mut() {
-            Some(current) if same(&current.members, members) => {
+        match timeline.last_mut() {
+            Some(current) if same_roles(&current.members, members) => {
                 current.until = current.until.max(sample.sent);
-                // A name and URLs that came later say more than none.
+                // A later list may include names and URLs that were not published before.
                 current.members.clone_from(members);
             }
             Some(current) if sample.sent < current.from => {}
-            Some(_) | None => {
-                held.push(Held { from: sample.at, until: sample.at, members: members.clone() })
-            }
+            Some(_) | None => timeline.push(Membership {
+                from: sample.at,
+                until: sample.at,
+                members: members.clone(),
+            }),
         }
     }
-    held
+    timeline
 }
 
-/// Same IDs in the same roles; names and URLs are published by members themselves and change nothing.
-fn same(a: &[Member], b: &[Member]) -> bool {
+/// Compares IDs and roles only, because publishing a name or URLs is not a membership change.
+fn same_roles(a: &[Member], b: &[Member]) -> bool {
     let roles = |members: &[Member]| {
         members.iter().map(|member| (member.id, member.learner)).collect::<BTreeSet<_>>()
     };
     roles(a) == roles(b)
 }
 
-/// Member ID of boot: who answers at boot's endpoint.
+/// The ID of the member at boot etcd's endpoint.
 pub fn boot(history: &History) -> Option<u64> {
     let endpoint = history.boot_endpoint.as_deref()?.trim_end_matches('/');
     let index = history.endpoints.iter().position(|url| url == endpoint);
@@ -102,13 +104,13 @@ pub fn boot(history: &History) -> Option<u64> {
     answered.or_else(listed)
 }
 
-pub fn check(history: &History, timeline: &[Held], violations: &mut Vec<Violation>) {
+pub fn check(history: &History, timeline: &[Membership], violations: &mut Vec<Violation>) {
     let boot = boot(history);
-    let mut gone = BTreeSet::new();
+    let mut removed = BTreeSet::new();
     for (before, after) in timeline.iter().zip(timeline.iter().skip(1)) {
         check_step(before, after, violations);
         for member in &after.members {
-            if gone.contains(&member.id) {
+            if removed.contains(&member.id) {
                 let invariant = if Some(member.id) == boot { Invariant::I8 } else { Invariant::I7 };
                 violations.push(Violation::new(
                     invariant,
@@ -118,7 +120,7 @@ pub fn check(history: &History, timeline: &[Held], violations: &mut Vec<Violatio
             }
         }
         for member in before.members.iter().filter(|member| !after.has(member.id)) {
-            gone.insert(member.id);
+            removed.insert(member.id);
             if Some(member.id) == boot {
                 check_boot_removal(history, before, after, member.id, violations);
             }
@@ -126,34 +128,32 @@ pub fn check(history: &History, timeline: &[Held], violations: &mut Vec<Violatio
     }
 }
 
-/// I5: one change in flight, learners first.
-fn check_step(before: &Held, after: &Held, violations: &mut Vec<Violation>) {
-    let mut broken =
+/// I5: at most one change is in flight, and members join as learners.
+fn check_step(before: &Membership, after: &Membership, violations: &mut Vec<Violation>) {
+    let mut report =
         |what: String| violations.push(Violation::new(Invariant::I5, after.from, what));
-    let seen_as_it_happened = after.from.saturating_sub(before.until) <= CLOSE;
+    let is_gapless = after.from.saturating_sub(before.until) <= MAX_POLL_GAP;
     let added: Vec<&Member> =
         after.members.iter().filter(|member| !before.has(member.id)).collect();
-    // Several learners at once are allowed while the only voter is the first one.
+    // Several learners are allowed while the cluster has only one voter.
     let learners = after.learners().count();
     if !added.is_empty() && learners > 1 && before.voters().count() > 1 {
-        broken(format!(
+        report(format!(
             "{learners} learners at once in a cluster of {} voters: {}",
             before.voters().count(),
             describe(&after.members)
         ));
     }
-    if let Some(member) =
-        added.iter().find(|member| !member.learner).filter(|_| seen_as_it_happened)
-    {
-        broken(format!("{} was added as a voter, not as a learner", name(member)));
+    if let Some(member) = added.iter().find(|member| !member.learner).filter(|_| is_gapless) {
+        report(format!("{} was added as a voter, not as a learner", name(member)));
     }
     for member in before.voters().filter(|member| after.has(member.id) && !after.votes(member.id)) {
-        broken(format!("{} was a voter and is a learner", name(member)));
+        report(format!("{} was a voter and is a learner", name(member)));
     }
     let removed: Vec<&str> =
         before.voters().filter(|member| !after.has(member.id)).map(name).collect();
-    if removed.len() > 1 && seen_as_it_happened {
-        broken(format!(
+    if removed.len() > 1 && is_gapless {
+        report(format!(
             "{} voters were removed between two polls: {}",
             removed.len(),
             removed.join(", ")
@@ -161,37 +161,37 @@ fn check_step(before: &Held, after: &Held, violations: &mut Vec<Violation>) {
     }
 }
 
-/// I8: when boot goes, who remains can stand alone.
+/// I8: when boot etcd is removed, the remaining members can run without it.
 fn check_boot_removal(
     history: &History,
-    before: &Held,
-    after: &Held,
+    before: &Membership,
+    after: &Membership,
     boot: u64,
     violations: &mut Vec<Violation>,
 ) {
-    let mut broken =
+    let mut report =
         |what: String| violations.push(Violation::new(Invariant::I8, after.from, what));
-    let seen_as_it_happened = after.from.saturating_sub(before.until) <= CLOSE;
+    let is_gapless = after.from.saturating_sub(before.until) <= MAX_POLL_GAP;
     let remaining: Vec<&Member> = before.voters().filter(|member| member.id != boot).collect();
-    if seen_as_it_happened {
+    if is_gapless {
         if let Some(learner) = before.learners().next() {
-            broken(format!("boot was removed while {} was a learner", name(learner)));
+            report(format!("boot was removed while {} was a learner", name(learner)));
         }
         if remaining.is_empty() {
-            broken("boot was removed while it was the only voter".into());
+            report("boot was removed while it was the only voter".into());
         }
     }
     let voters = after.voters().count();
     if history.size.is_some_and(|size| voters != size) {
-        broken(format!(
+        report(format!(
             "boot was removed with {voters} voters remaining, {} are wanted",
             history.size.unwrap_or_default()
         ));
     }
-    // Seen only after a time in which nobody could be asked: who answers then says nothing of that moment.
-    for member in after.voters().filter(|_| seen_as_it_happened) {
+    // After a gap in the polls, current health says nothing about the moment of the removal.
+    for member in after.voters().filter(|_| is_gapless) {
         if !super::health::healthy(history, after, member.id, after.from) {
-            broken(format!("boot was removed while {} did not answer", name(member)));
+            report(format!("boot was removed while {} did not answer", name(member)));
         }
     }
 }
@@ -216,7 +216,7 @@ pub fn describe(members: &[Member]) -> String {
 }
 
 /// What changed between two lists.
-pub fn difference(before: &Held, after: &Held) -> String {
+pub fn difference(before: &Membership, after: &Membership) -> String {
     let mut changes = Vec::new();
     for member in &after.members {
         if !before.has(member.id) {

@@ -1,4 +1,4 @@
-//! The judgement: pure functions from a recorded history to figures and broken invariants.
+//! Pure functions that derive statistics and violations from a recorded history.
 
 mod etcd;
 mod health;
@@ -9,7 +9,7 @@ mod writes;
 use crate::history::History;
 use crate::verdict::{Invariant, Verdict, seconds};
 
-/// Judges a run. Invariants in `allow` are reported apart and don't spoil it.
+/// Checks a run. Violations of the invariants in `allow` are listed separately and do not fail it.
 pub fn judge(history: &History, allow: &[Invariant]) -> Verdict {
     let mut violations = Vec::new();
     let timeline = membership::timeline(history);

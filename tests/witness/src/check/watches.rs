@@ -1,4 +1,4 @@
-//! Lost events, watches whose resource version goes back, and the figures of the watches.
+//! Checks the watches for lost events and decreasing resource versions.
 
 use std::collections::BTreeMap;
 
@@ -7,40 +7,40 @@ use crate::clock::Micros;
 use crate::history::{History, Outcome, Watch};
 use crate::verdict::{Invariant, Violation, Watches, millis, seconds};
 
-/// Ends shown in the verdict; all are in the history.
+/// How many terminations the verdict lists. The history has all of them.
 const SHOWN: usize = 50;
 
 pub fn check(history: &History, violations: &mut Vec<Violation>) -> Watches {
     let mut lags: Vec<(Micros, Micros, String)> = Vec::new();
-    let mut figures = Watches { open: history.watches.len(), ..Watches::default() };
+    let mut stats = Watches { open: history.watches.len(), ..Watches::default() };
     for watch in &history.watches {
         check_order(watch, violations);
         check_arrival(history, watch, &mut lags, violations);
-        figures.events += watch.events.iter().filter(|event| event.object.is_some()).count();
-        figures.broken += watch.ends.len();
-        figures.gone += watch.gone;
-        figures.refused += watch.refused;
-        figures.ends.extend(
+        stats.events += watch.events.iter().filter(|event| event.object.is_some()).count();
+        stats.broken += watch.ends.len();
+        stats.gone += watch.gone;
+        stats.refused += watch.refused;
+        stats.ends.extend(
             watch
                 .ends
                 .iter()
                 .map(|(at, reason)| (seconds(*at), watch.resource.clone(), reason.clone())),
         );
     }
-    figures.ends.sort_by(|a, b| a.0.total_cmp(&b.0));
-    figures.ends.truncate(SHOWN);
+    stats.ends.sort_by(|a, b| a.0.total_cmp(&b.0));
+    stats.ends.truncate(SHOWN);
     if let Some((lag, at, resource)) = lags.iter().max() {
-        figures.longest_silence_ms = millis(*lag);
-        figures.longest_silence_at = seconds(*at);
-        figures.longest_silence_of.clone_from(resource);
+        stats.longest_silence_ms = millis(*lag);
+        stats.longest_silence_at = seconds(*at);
+        stats.longest_silence_of.clone_from(resource);
     }
     let mut sorted: Vec<Micros> = lags.iter().map(|(lag, ..)| *lag).collect();
     sorted.sort_unstable();
-    figures.p99_lag_ms = percentile(&sorted, 99);
-    figures
+    stats.p99_lag_ms = percentile(&sorted, 99);
+    stats
 }
 
-/// I3: what a watch brings never goes back, across reconnects too, nor does a list made after a 410.
+/// I3: resource versions never decrease, including across reconnects and lists after a 410.
 fn check_order(watch: &Watch, violations: &mut Vec<Violation>) {
     let mut steps: Vec<(Micros, u64, bool)> =
         watch.events.iter().map(|event| (event.at, event.rv, event.object.is_some())).collect();
@@ -63,7 +63,7 @@ fn check_order(watch: &Watch, violations: &mut Vec<Violation>) {
     }
 }
 
-/// Each acknowledged write must have come as an event, or be covered by a list made after a 410.
+/// Each acknowledged write must arrive as an event, or be covered by a list after a 410.
 fn check_arrival(
     history: &History,
     watch: &Watch,
@@ -95,7 +95,7 @@ fn check_arrival(
                 .iter()
                 .find(|relist| {
                     relist.rv >= rv
-                        && relist.objects.get(&write.object).is_some_and(|there| *there >= rv)
+                        && relist.objects.get(&write.object).is_some_and(|listed| *listed >= rv)
                 })
                 .map(|relist| relist.at)
         };
@@ -106,7 +106,8 @@ fn check_arrival(
     }
     if let Some((at, rv, object)) = lost.first() {
         let what = format!(
-            "{} acknowledged writes never came as an event of {}; the first: {} at resource version {rv}",
+            "{} acknowledged writes never came as an event of {}; the first: {} at resource \
+             version {rv}",
             lost.len(),
             watch.resource,
             label(history, *object)

@@ -1,4 +1,4 @@
-//! I1, failed writes, writes not sent, and the figures of the writes.
+//! Checks for lost (I1), failed and unsent writes, and computes their statistics.
 
 use std::collections::BTreeSet;
 
@@ -6,22 +6,22 @@ use crate::clock::Micros;
 use crate::history::{History, Outcome, ReadBack};
 use crate::verdict::{Failure, Invariant, Violation, Writes, millis, seconds};
 
-/// Failures shown in the verdict; all are in the history.
+/// How many failures the verdict lists. The history has all of them.
 const SHOWN: usize = 50;
 
 pub fn check(history: &History, violations: &mut Vec<Violation>) -> Writes {
-    let figures = figures(history);
-    if let Some(first) = figures.failures.first() {
+    let stats = statistics(history);
+    if let Some(first) = stats.failures.first() {
         let what = format!(
             "{} of {} writes failed; the first: {}: {}",
-            figures.failed, figures.sent, first.object, first.error
+            stats.failed, stats.sent, first.object, first.error
         );
         violations.push(Violation { invariant: Invariant::FailedWrite, at: first.due, what });
     }
-    if figures.sent * 100 < figures.due * 95 {
+    if stats.sent * 100 < stats.due * 95 {
         let what = format!(
             "only {} of {} due writes were sent: the witness did not get its turn on this machine",
-            figures.sent, figures.due
+            stats.sent, stats.due
         );
         violations.push(Violation::new(
             Invariant::TooFewWrites,
@@ -29,23 +29,23 @@ pub fn check(history: &History, violations: &mut Vec<Violation>) -> Writes {
             what,
         ));
     }
-    if figures.acked == 0 {
+    if stats.acked == 0 {
         violations.push(Violation::new(
             Invariant::Blind,
             0,
             "no write was ever acknowledged".into(),
         ));
-        return figures;
+        return stats;
     }
     check_types(history, violations);
     for object in 0..history.objects.len() {
         check_object(history, object, violations);
     }
     check_all_read(history, violations);
-    figures
+    stats
 }
 
-/// I1: what was acknowledged and could not be read back is not proven.
+/// I1: an acknowledged write that cannot be read back counts as a violation.
 fn check_all_read(history: &History, violations: &mut Vec<Violation>) {
     let acked: BTreeSet<usize> = history
         .writes
@@ -63,7 +63,8 @@ fn check_all_read(history: &History, violations: &mut Vec<Violation>) {
         .collect();
     if let Some((object, error)) = unread.first() {
         let what = format!(
-            "{} objects could not be read back, so nothing is proven of them; the first: {}: {error}",
+            "{} objects could not be read back, so nothing is proven of them; the first: {}: \
+             {error}",
             unread.len(),
             label(history, *object)
         );
@@ -71,7 +72,8 @@ fn check_all_read(history: &History, violations: &mut Vec<Violation>) {
     }
 }
 
-/// A type of which nothing was acknowledged was not watched: its channel may have been broken all the time.
+/// A type without any acknowledged write was not covered: its etcd connection may have been broken
+/// for the whole run.
 fn check_types(history: &History, violations: &mut Vec<Violation>) {
     if history.writes.len() < history.objects.len() {
         return;
@@ -105,26 +107,30 @@ fn check_object(history: &History, object: usize, violations: &mut Vec<Violation
     let label = label(history, object);
     let end = history.writing.unwrap_or_default().1;
     let mut acked: Vec<(u64, usize, Micros)> = Vec::new();
-    let mut unsure = BTreeSet::new();
+    let mut indeterminate = BTreeSet::new();
     for (value, write) in
         history.writes.iter().enumerate().filter(|(_, write)| write.object == object)
     {
         match &write.outcome {
             Outcome::Acked { at, rv } => {
-                // Two writes to one object may overlap; only one that was due after the ack of another must be newer.
+                // Writes to one object may overlap. A write must have the higher resource version
+                // only if it was due after the other was acknowledged.
                 if let Some((newer, ..)) =
                     acked.iter().find(|(before, _, acked_at)| *acked_at < write.due && before >= rv)
                 {
                     violations.push(Violation::new(
                         Invariant::I3,
                         *at,
-                        format!("{label}: a write was acknowledged at resource version {rv}, and one before it at {newer}"),
+                        format!(
+                            "{label}: a write was acknowledged at resource version {rv}, and \
+                            one before it at {newer}"
+                        ),
                     ));
                 }
                 acked.push((*rv, value, *at));
             }
             Outcome::Failed { .. } | Outcome::Pending => {
-                unsure.insert(value);
+                indeterminate.insert(value);
             }
             Outcome::NotSent => {}
         }
@@ -134,8 +140,11 @@ fn check_object(history: &History, object: usize, violations: &mut Vec<Violation
         Some(ReadBack::Found { value: found, rv: found_rv }) => {
             if *found_rv < rv {
                 Some(format!("acknowledged at resource version {rv}, read back at {found_rv}"))
-            } else if *found == Some(value) || found.is_some_and(|found| unsure.contains(&found)) {
-                // A write that was not acknowledged may have been applied after the last one that was.
+            } else if *found == Some(value)
+                || found.is_some_and(|found| indeterminate.contains(&found))
+            {
+                // A write that was not acknowledged may have been applied after the last one that
+                // was.
                 None
             } else {
                 Some(format!("value {value} was acknowledged last, {found:?} is there"))
@@ -144,7 +153,7 @@ fn check_object(history: &History, object: usize, violations: &mut Vec<Violation
         Some(ReadBack::Missing) => {
             Some(format!("value {value} was acknowledged, the object is gone"))
         }
-        // All of these are told at once below: an API that is gone would fill the verdict.
+        // `check_all_read` reports these together, so that an outage does not flood the verdict.
         Some(ReadBack::Unread { .. }) | None => None,
     };
     if let Some(what) = lost {
@@ -152,7 +161,7 @@ fn check_object(history: &History, object: usize, violations: &mut Vec<Violation
     }
 }
 
-fn figures(history: &History) -> Writes {
+fn statistics(history: &History) -> Writes {
     let (begin, end) = history.writing.unwrap_or_default();
     let mut latencies = Vec::new();
     let mut acks = vec![begin];
@@ -167,7 +176,7 @@ fn figures(history: &History) -> Writes {
             Outcome::Failed { at, error } => {
                 failures.push((write, at.saturating_sub(write.due), error.clone()))
             }
-            // Whatever is in flight at the end has its deadline; one without an end is as good as failed.
+            // Every write has a deadline, so one that is still pending counts as failed.
             Outcome::Pending => failures.push((
                 write,
                 end.saturating_sub(write.due),
@@ -177,23 +186,9 @@ fn figures(history: &History) -> Writes {
         }
     }
     latencies.sort_unstable();
-    acks.sort_unstable();
-    if acks.last().is_some_and(|last| *last < end) {
-        acks.push(end);
-    }
-    let (gap_at, gap) = acks
-        .iter()
-        .zip(acks.iter().skip(1))
-        .map(|(from, to)| (*from, to - from))
-        .max_by_key(|(_, gap)| *gap)
-        .unwrap_or_default();
-    let failing = failures.iter().map(|(write, ..)| write.due).fold(
-        None,
-        |span: Option<(Micros, Micros)>, due| {
-            let (first, last) = span.unwrap_or((due, due));
-            Some((first.min(due), last.max(due)))
-        },
-    );
+    let (gap_at, gap) = longest_gap(acks, end);
+    let due_times = || failures.iter().map(|(write, ..)| write.due);
+    let failing = due_times().min().zip(due_times().max());
     let types: BTreeSet<&str> =
         history.objects.iter().map(|object| object.resource.as_str()).collect();
     Writes {
@@ -220,6 +215,19 @@ fn figures(history: &History) -> Writes {
             })
             .collect(),
     }
+}
+
+/// The start and length of the longest interval between acknowledgements, up to `end`.
+fn longest_gap(mut acks: Vec<Micros>, end: Micros) -> (Micros, Micros) {
+    acks.sort_unstable();
+    if acks.last().is_some_and(|last| *last < end) {
+        acks.push(end);
+    }
+    acks.iter()
+        .zip(acks.iter().skip(1))
+        .map(|(from, to)| (*from, to - from))
+        .max_by_key(|(_, gap)| *gap)
+        .unwrap_or_default()
 }
 
 /// A percentile of sorted values, in milliseconds (nearest rank).

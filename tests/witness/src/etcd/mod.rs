@@ -1,4 +1,4 @@
-//! The etcd side: every member polled directly, beside the API server.
+//! Polls every etcd member directly, bypassing the API server.
 
 pub mod poller;
 mod wire;

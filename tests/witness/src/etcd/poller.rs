@@ -1,5 +1,5 @@
-//! Polls each etcd for its status and for the linearizable member list, in two loops, so that a lost quorum, which
-//! holds up the second, does not hide what the first still says.
+//! Polls each member for its status and for the linearizable member list. The two loops are
+//! separate because a lost quorum blocks the list, while the status is still served.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -7,25 +7,28 @@ use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
-use super::wire::{CALL, Connection, Credentials};
+use super::wire::{CALL_TIMEOUT, Connection, Credentials};
+use crate::bed::BedEtcdClient;
 use crate::clock::{micros, within};
+use crate::error::WitnessError;
 use crate::history::{ListSample, Member, Status, StatusSample};
-use crate::options::{BedEtcdClient, WitnessError};
 use crate::recorder::Recorder;
 
-/// Failures in a row after which a connection is opened anew: one to a node that lost power gets no end.
-const FAILURES: u32 = 3;
+/// Consecutive failures after which a connection is reopened. A node that lost power does not close
+/// its connections.
+const MAX_FAILURES: u32 = 3;
 
-/// Polls the given endpoints, and those that member lists name, until told to stop; one of them may be left alone.
+/// Polls the given endpoints and those found in member lists, except `excluded`, until `stop`
+/// changes.
 pub async fn poll_all(
     endpoints: Vec<String>,
-    left_alone: Option<String>,
+    excluded: Option<String>,
     credentials: Credentials,
     recorder: Recorder,
-    pause: Duration,
+    interval: Duration,
     mut stop: watch::Receiver<bool>,
 ) {
-    let (found, mut founds) = mpsc::unbounded_channel();
+    let (found, mut discovered) = mpsc::unbounded_channel();
     for endpoint in endpoints {
         drop(found.send(endpoint));
     }
@@ -35,13 +38,13 @@ pub async fn poll_all(
         let url = tokio::select! {
             biased;
             _ = stop.changed() => return,
-            url = founds.recv() => url,
+            url = discovered.recv() => url,
         };
         let Some(url) = url.map(|url| url.trim_end_matches('/').to_string()) else { return };
-        if left_alone.as_ref() == Some(&url) {
+        if excluded.as_ref() == Some(&url) {
             continue;
         }
-        // Boot may advertise its loopback address; that one is polled by the address in bed.json.
+        // Boot etcd may advertise a loopback address. It is polled at its address in bed.json.
         if url.contains("//127.0.0.1") && !known.is_empty() || !known.insert(url.clone()) {
             continue;
         }
@@ -49,13 +52,19 @@ pub async fn poll_all(
             history.endpoints.push(url.clone());
             history.endpoints.len() - 1
         });
-        tasks.spawn(poll_status(index, url.clone(), credentials.clone(), recorder.clone(), pause));
+        tasks.spawn(poll_status(
+            index,
+            url.clone(),
+            credentials.clone(),
+            recorder.clone(),
+            interval,
+        ));
         tasks.spawn(poll_list(
             index,
             url,
             credentials.clone(),
             recorder.clone(),
-            pause,
+            interval,
             found.clone(),
         ));
     }
@@ -66,16 +75,18 @@ async fn poll_status(
     url: String,
     credentials: Credentials,
     recorder: Recorder,
-    pause: Duration,
+    interval: Duration,
 ) {
     let mut poll = Poll::new(url, credentials);
     loop {
-        let began = recorder.now();
+        let started = recorder.now();
         let answer = match poll.connection() {
-            Some(connection) => within(CALL, connection.status()).await.and_then(Result::ok),
+            Some(connection) => {
+                within(CALL_TIMEOUT, connection.status()).await.and_then(Result::ok)
+            }
             None => None,
         };
-        poll.note(answer.is_some());
+        poll.count_failures(answer.as_ref());
         let answer = answer.and_then(|status| {
             let header = status.header?;
             Some(Status {
@@ -92,7 +103,7 @@ async fn poll_status(
         });
         let at = recorder.now();
         recorder.with(|history| history.statuses.push(StatusSample { endpoint, at, answer }));
-        recorder.clock().sleep_until(began + micros(pause)).await;
+        recorder.clock().sleep_until(started + micros(interval)).await;
     }
 }
 
@@ -101,17 +112,19 @@ async fn poll_list(
     url: String,
     credentials: Credentials,
     recorder: Recorder,
-    pause: Duration,
+    interval: Duration,
     found: mpsc::UnboundedSender<String>,
 ) {
     let mut poll = Poll::new(url, credentials);
     loop {
         let sent = recorder.now();
         let answer = match poll.connection() {
-            Some(connection) => within(CALL, connection.member_list()).await.and_then(Result::ok),
+            Some(connection) => {
+                within(CALL_TIMEOUT, connection.member_list()).await.and_then(Result::ok)
+            }
             None => None,
         };
-        poll.note(answer.is_some());
+        poll.count_failures(answer.as_ref());
         if let Some((header, members)) =
             answer.and_then(|answer| Some((answer.header?, answer.members)))
         {
@@ -139,7 +152,7 @@ async fn poll_list(
                 });
             });
         }
-        recorder.clock().sleep_until(sent + micros(pause)).await;
+        recorder.clock().sleep_until(sent + micros(interval)).await;
     }
 }
 
@@ -163,9 +176,9 @@ impl Poll {
         self.connection.clone()
     }
 
-    fn note(&mut self, answered: bool) {
-        self.failures = if answered { 0 } else { self.failures + 1 };
-        if self.failures >= FAILURES {
+    fn count_failures<T>(&mut self, answer: Option<&T>) {
+        self.failures = if answer.is_some() { 0 } else { self.failures + 1 };
+        if self.failures >= MAX_FAILURES {
             (self.connection, self.failures) = (None, 0);
         }
     }

@@ -9,10 +9,11 @@ use prost::Message;
 use tonic::client::Grpc;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 
-use crate::options::{BedEtcdClient, WitnessError, read};
+use crate::bed::BedEtcdClient;
+use crate::error::{WitnessError, read};
 
-/// Longest that one call may take. A member that needs longer is not serving anyone.
-pub const CALL: Duration = Duration::from_secs(1);
+/// A member that takes longer than this to respond is considered unavailable.
+pub const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Clone, PartialEq, Message)]
 pub struct Header {
@@ -90,7 +91,7 @@ impl Credentials {
     }
 }
 
-/// A connection to one member; opened when first used, and again when it broke.
+/// A connection to one member. It opens on first use and reconnects when it breaks.
 #[derive(Clone)]
 pub struct Connection(Channel);
 
@@ -98,8 +99,8 @@ impl Connection {
     /// Prepares the connection.
     pub fn lazy(url: &str, credentials: &Credentials) -> Result<Self, tonic::transport::Error> {
         let mut endpoint = Endpoint::from_shared(url.to_string())?
-            .connect_timeout(CALL)
-            .timeout(CALL)
+            .connect_timeout(CALL_TIMEOUT)
+            .timeout(CALL_TIMEOUT)
             .tcp_nodelay(true);
         if url.starts_with("https://") {
             let tls = ClientTlsConfig::new()
@@ -110,12 +111,12 @@ impl Connection {
         Ok(Connection(endpoint.connect_lazy()))
     }
 
-    /// `Status` of this member: served without quorum, and by learners.
+    /// Returns the member's status, which learners and members without quorum also serve.
     pub async fn status(&self) -> Result<StatusResponse, tonic::Status> {
         self.call("/etcdserverpb.Maintenance/Status", StatusRequest {}).await
     }
 
-    /// The member list as the quorum has it.
+    /// Returns the linearizable member list.
     pub async fn member_list(&self) -> Result<MemberListResponse, tonic::Status> {
         self.call("/etcdserverpb.Cluster/MemberList", MemberListRequest { linearizable: true })
             .await
