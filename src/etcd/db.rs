@@ -1,7 +1,9 @@
-//! Reading etcd's database without etcd: what it holds is needed where no etcd serves it.
+//! Reads etcd's database directly, for the cases in which no etcd serves it.
 //!
-//! It is a bbolt file: pages of one size, the first two with a meta record each, of which the later whole one counts. Pages are never changed in place: what a
-//! meta record reaches stays as it is until the next one is written, so that an etcd may run meanwhile. Bucket `key` has a record for each revision, in their order.
+//! The database is a bbolt file of equally sized pages. The first two are meta pages, and the newer
+//! valid one applies. bbolt never changes a page in place: the pages of a transaction stay intact
+//! until the next meta page is written, so etcd may run during a read. The bucket `key` has one
+//! record for each revision, in order.
 
 use std::collections::HashSet;
 use std::fs::File;
@@ -10,67 +12,69 @@ use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
+use etcd_operator_types::MinorVersion;
 use prost::Message as _;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 
-/// `mvcc`'s bucket of revisions.
-const KEYS: &[u8] = b"key";
-/// Main and sub revision with a `_` between them; the record of a deletion has a `t` behind it.
-const REVISION: usize = 17;
+/// The bucket in which `mvcc` stores the revisions.
+const KEY_BUCKET: &[u8] = b"key";
+/// The length of a record's name: main revision, `_`, sub revision. A tombstone has an additional
+/// `t`.
+const REVISION_LEN: usize = 17;
 const MAGIC: u32 = 0xed0c_daed;
 const BRANCH: u16 = 1;
 const LEAF: u16 = 2;
-/// Of a page, before its elements; these have 16 bytes, too.
+/// The size of a page header. Each element after it has 16 bytes too.
 const HEADER: usize = 16;
-/// No tree of pages is deeper.
-const DEPTH: u32 = 64;
-/// How often it is read anew where an etcd writes meanwhile.
-const TRIES: u32 = 5;
+/// The maximum depth of a tree of pages.
+const MAX_DEPTH: u32 = 64;
+/// How often a read is attempted while etcd writes to the file.
+const ATTEMPTS: u32 = 5;
 
-/// Why it cannot be read. Each goes on from the name of the file.
+/// Why a database cannot be read. Each message is meant to follow the file's name.
 #[derive(Debug, thiserror::Error)]
 pub enum DbError {
-    /// The disk.
+    /// The file cannot be read.
     #[error("cannot be read: {0}")]
     Io(#[from] io::Error),
-    /// No meta record is whole.
+    /// Neither meta page is valid.
     #[error("has no readable meta page")]
-    NoHead,
-    /// It ends too soon.
-    #[error("is truncated: it has {length} of {reaches} bytes")]
-    CutShort {
-        /// Its length in bytes.
+    NoMetaPage,
+    /// The file is shorter than its meta page says.
+    #[error("is truncated: it has {length} of {expected} bytes")]
+    Truncated {
+        /// The file's length in bytes.
         length: u64,
-        /// What its head says.
-        reaches: u64,
+        /// The length according to the meta page.
+        expected: u64,
     },
-    /// A page is not what it should be.
+    /// The page with this ID is invalid.
     #[error("is damaged: page {0}")]
     Damaged(u64),
-    /// An etcd writes too fast for it to be read.
+    /// etcd wrote to the file during every attempt to read it.
     #[error("is being written to by a running etcd; query that etcd instead")]
     Busy,
 }
 
-/// A database.
+/// An open database file.
 pub struct Db {
     file: File,
     meta: Meta,
 }
 
-/// What there is.
+/// A summary of a keyspace.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Keys {
-    /// The newest revision of a record: etcd's own may be a little higher.
+    /// The revision of the newest record. etcd's own revision may be slightly higher.
     pub revision: i64,
-    /// Keys that were not deleted.
+    /// The number of keys that exist.
     pub keys: u64,
-    /// A hash of what is in them, in whatever order they were read.
+    /// A hash of the keys and values that does not depend on their order.
     pub content: u64,
 }
 
 impl Keys {
-    /// One more, as it was last written.
+    /// Adds the latest version of a key.
     pub(crate) fn add(&mut self, key: &[u8], revision: i64, value: &[u8]) {
         let mut hasher = DefaultHasher::new();
         (key, revision, value).hash(&mut hasher);
@@ -79,52 +83,54 @@ impl Keys {
     }
 }
 
-/// What is read of a meta record.
+/// The fields of a meta page that are needed here.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Meta {
     page_size: u64,
-    /// Page of the bucket of buckets.
+    /// The page of the root bucket, which holds the other buckets.
     root: u64,
-    /// Up to which page it reaches.
+    /// The high-water mark: the number of pages in use.
     end: u64,
     transaction: u64,
 }
 
 impl Db {
-    /// Opens a database whose head is whole, and which reaches as far as that says.
+    /// Opens a database.
     ///
     /// # Errors
-    /// When it is none.
+    /// When the file cannot be read, has no valid meta page, or is truncated.
     pub fn open(path: &Path) -> Result<Self, DbError> {
         let file = File::open(path)?;
         let meta = meta(&file)?;
-        let (length, reaches) = (file.metadata()?.len(), meta.page_size.saturating_mul(meta.end));
-        if length < reaches {
-            return Err(DbError::CutShort { length, reaches });
+        let (length, expected) = (file.metadata()?.len(), meta.page_size.saturating_mul(meta.end));
+        if length < expected {
+            return Err(DbError::Truncated { length, expected });
         }
         Ok(Self { file, meta })
     }
 
-    /// The newest value of the key that `is_wanted`; `None` = there is none, or it was deleted.
+    /// The newest value of a key for which `is_wanted` holds. Returns `None` if there is no such
+    /// key, or if it was deleted.
     ///
     /// # Errors
-    /// When a page on the way is damaged.
+    /// When a page is damaged.
     pub fn newest(
         &mut self,
         is_wanted: impl Fn(&[u8]) -> bool,
     ) -> Result<Option<Vec<u8>>, DbError> {
-        self.settled(|db| db.look(&is_wanted))
+        self.read_consistently(|db| db.find_newest(&is_wanted))
     }
 
-    /// The revision of the newest record; 0 = there is none. What etcd has in its log only is not in it yet.
+    /// The revision of the newest record, or 0 if there is none. Writes that are only in etcd's log
+    /// are not included.
     ///
     /// # Errors
-    /// When a page on the way is damaged.
+    /// When a page is damaged.
     pub fn revision(&mut self) -> Result<i64, DbError> {
-        self.settled(|db| {
+        self.read_consistently(|db| {
             let Some(page) = db.revisions()? else { return Ok(0) };
             let mut newest = 0;
-            db.walk(&page, DEPTH, &mut |revision, _| {
+            db.walk(&page, MAX_DEPTH, &mut |revision, _| {
                 newest = bytes_at(revision, 0).map_or(0, i64::from_be_bytes);
                 true
             })?;
@@ -132,28 +138,29 @@ impl Db {
         })
     }
 
-    /// The minor version of etcd that this is data of, `(3, 6)`: an older one does not start on it. `None` = it says none, as before 3.6 until all members had the same.
+    /// The minor version of the data. An older etcd does not start on it. Returns `None` if no
+    /// version is recorded, as before 3.6 until all members ran the same version.
     ///
     /// # Errors
-    /// When a page on the way is damaged.
-    pub fn version(&mut self) -> Result<Option<(u32, u32)>, DbError> {
-        // `schema.UnsafeDetectSchemaVersion` and `version.MustDetectDowngrade` look there.
-        let both = self.settled(|db| {
+    /// When a page is damaged.
+    pub fn version(&mut self) -> Result<Option<MinorVersion>, DbError> {
+        // `schema.UnsafeDetectSchemaVersion` and `version.MustDetectDowngrade` read these keys.
+        let both = self.read_consistently(|db| {
             Ok([db.value(b"cluster", b"clusterVersion")?, db.value(b"meta", b"storageVersion")?])
         })?;
         let minor = |text: Vec<u8>| {
             let text = String::from_utf8(text).ok()?;
-            let mut parts = text.split('.').map_while(|part| part.parse().ok());
-            Some((parts.next()?, parts.next()?))
+            let mut parts = text.split('.').map_while(|part| part.parse::<u32>().ok());
+            Some(MinorVersion(parts.next()?.into(), parts.next()?.into()))
         };
         Ok(both.into_iter().flatten().filter_map(minor).max())
     }
 
-    /// What a bucket has under a name.
+    /// The value of a key in a bucket.
     fn value(&self, bucket: &[u8], wanted: &[u8]) -> Result<Option<Vec<u8>>, DbError> {
         let Some(page) = self.bucket(bucket)? else { return Ok(None) };
         let mut found = None;
-        self.walk(&page, DEPTH, &mut |name, value| {
+        self.walk(&page, MAX_DEPTH, &mut |name, value| {
             if name == wanted {
                 found = Some(value.to_owned());
             }
@@ -162,10 +169,13 @@ impl Db {
         Ok(found)
     }
 
-    /// What is found while nobody writes.
-    fn settled<T>(&mut self, look: impl Fn(&Self) -> Result<T, DbError>) -> Result<T, DbError> {
-        for _ in 0..TRIES {
-            let found = look(self);
+    /// Repeats `read` until no transaction was committed during it.
+    fn read_consistently<T>(
+        &mut self,
+        read: impl Fn(&Self) -> Result<T, DbError>,
+    ) -> Result<T, DbError> {
+        for _ in 0..ATTEMPTS {
+            let found = read(self);
             let now = meta(&self.file)?;
             if now == self.meta {
                 return found;
@@ -175,13 +185,13 @@ impl Db {
         Err(DbError::Busy)
     }
 
-    fn look(&self, is_wanted: &dyn Fn(&[u8]) -> bool) -> Result<Option<Vec<u8>>, DbError> {
+    fn find_newest(&self, is_wanted: &dyn Fn(&[u8]) -> bool) -> Result<Option<Vec<u8>>, DbError> {
         let Some(page) = self.revisions()? else { return Ok(None) };
         let mut found = None;
-        self.walk(&page, DEPTH, &mut |revision, record| {
+        self.walk(&page, MAX_DEPTH, &mut |revision, record| {
             let record = KeyValue::decode(record).unwrap_or_default();
             if is_wanted(&record.key) {
-                found = (revision.len() == REVISION).then_some(record.value);
+                found = (revision.len() == REVISION_LEN).then_some(record.value);
                 return true;
             }
             false
@@ -189,7 +199,7 @@ impl Db {
         Ok(found)
     }
 
-    /// The newest revision, and the keys that were not deleted. Of a database to which nobody writes.
+    /// Counts and hashes the keys. The database must not be written to meanwhile.
     ///
     /// # Errors
     /// When a page is damaged.
@@ -197,14 +207,15 @@ impl Db {
         let mut all = Keys::default();
         let Some(page) = self.revisions()? else { return Ok(all) };
         let (mut seen, hasher) = (HashSet::new(), RandomState::new());
-        self.walk(&page, DEPTH, &mut |revision, record| {
+        self.walk(&page, MAX_DEPTH, &mut |revision, record| {
             let written = bytes_at(revision, 0).map_or(0, i64::from_be_bytes);
             all.revision = all.revision.max(written);
             let part = |number| field(record, number).first().copied().unwrap_or_default();
-            // The newest record of a key comes first; that of a deletion has no more than the key. One without a key is what `--bump-revision` leaves.
+            // The newest record of a key comes first. A tombstone has only the key, and
+            // `--bump-revision` leaves a record without a key.
             if !part(1).is_empty()
                 && seen.insert(hasher.hash_one(part(1)))
-                && revision.len() == REVISION
+                && revision.len() == REVISION_LEN
             {
                 all.add(part(1), written, part(5));
             }
@@ -214,13 +225,13 @@ impl Db {
     }
 
     fn revisions(&self) -> Result<Option<Vec<u8>>, DbError> {
-        self.bucket(KEYS)
+        self.bucket(KEY_BUCKET)
     }
 
-    /// The uppermost page of a bucket; `None` = there is none.
+    /// The root page of a bucket, if the bucket exists.
     fn bucket(&self, wanted: &[u8]) -> Result<Option<Vec<u8>>, DbError> {
         let mut found = None;
-        self.walk(&self.page(self.meta.root)?, DEPTH, &mut |name, value| {
+        self.walk(&self.page(self.meta.root)?, MAX_DEPTH, &mut |name, value| {
             if name == wanted {
                 found = Some(value.to_owned());
             }
@@ -228,7 +239,7 @@ impl Db {
         })?;
         let Some(bucket) = found else { return Ok(None) };
         let root = u64_at(&bucket, 0).ok_or(DbError::Damaged(self.meta.root))?;
-        // A small one lies in its parent, behind its own head.
+        // A small bucket is stored inline in its parent, after its header.
         Ok(Some(if root == 0 {
             bucket.get(HEADER..).unwrap_or_default().to_owned()
         } else {
@@ -236,12 +247,13 @@ impl Db {
         }))
     }
 
-    /// Shows all records below a page, the last first, until one is the right one. Returns whether one was.
+    /// Visits the records under a page in reverse order until `visit` returns true. Returns whether
+    /// it did.
     fn walk(
         &self,
         page: &[u8],
         depth: u32,
-        is_last: &mut dyn FnMut(&[u8], &[u8]) -> bool,
+        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
     ) -> Result<bool, DbError> {
         let id = u64_at(page, 0).unwrap_or_default();
         let damaged = || DbError::Damaged(id);
@@ -250,7 +262,7 @@ impl Db {
         for element in (0..usize::from(count)).rev().map(|n| HEADER + n * 16) {
             if flags == BRANCH {
                 let child = u64_at(page, element + 8).filter(|_| depth > 0).ok_or_else(damaged)?;
-                if self.walk(&self.page(child)?, depth - 1, is_last)? {
+                if self.walk(&self.page(child)?, depth - 1, visit)? {
                     return Ok(true);
                 }
             } else if flags == LEAF {
@@ -263,7 +275,7 @@ impl Db {
                 let value = key + key_size;
                 let bytes =
                     |from: usize, size: usize| page.get(from..from + size).ok_or_else(damaged);
-                if is_last(bytes(key, key_size)?, bytes(value, size)?) {
+                if visit(bytes(key, key_size)?, bytes(value, size)?) {
                     return Ok(true);
                 }
             } else {
@@ -273,7 +285,7 @@ impl Db {
         Ok(false)
     }
 
-    /// A page, with those that it flows over into.
+    /// Reads a page together with its overflow pages.
     fn page(&self, id: u64) -> Result<Vec<u8>, DbError> {
         let damaged = || DbError::Damaged(id);
         let at = id
@@ -293,7 +305,7 @@ impl Db {
     }
 }
 
-/// The later of the whole ones. Where the second one lies depends on the size of the pages.
+/// Reads the newer valid meta page. The offset of the second one depends on the page size.
 fn meta(file: &File) -> Result<Meta, DbError> {
     let mut head = vec![0; 128 << 10];
     let mut length = 0;
@@ -304,13 +316,14 @@ fn meta(file: &File) -> Result<Meta, DbError> {
         }
     }
     head.truncate(length);
-    let places = (0..=16).map(|page| if page == 0 { 0 } else { 2048 << (page - 1) });
-    let whole = places.filter_map(|at| {
+    let offsets = (0..=16).map(|page| if page == 0 { 0 } else { 2048 << (page - 1) });
+    let valid = offsets.filter_map(|at| {
         let meta = head.get(at + HEADER..at + HEADER + 64)?;
         let sum = meta.get(..56)?.iter().fold(0xcbf2_9ce4_8422_2325_u64, |sum, byte| {
             (sum ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
         });
-        // magic, version, page size, flags, root (16), free list, high-water mark, transaction, checksum
+        // The fields are: magic, version, page size, flags, root (16 bytes), free list, high-water
+        // mark, transaction and checksum.
         (u32_at(meta, 0)? == MAGIC && u64_at(meta, 56)? == sum).then_some(Meta {
             page_size: u64::from(u32_at(meta, 8)?),
             root: u64_at(meta, 16)?,
@@ -318,7 +331,7 @@ fn meta(file: &File) -> Result<Meta, DbError> {
             transaction: u64_at(meta, 48)?,
         })
     });
-    whole.max_by_key(|meta| meta.transaction).ok_or(DbError::NoHead)
+    valid.max_by_key(|meta| meta.transaction).ok_or(DbError::NoMetaPage)
 }
 
 fn bytes_at<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {
@@ -346,7 +359,8 @@ struct KeyValue {
     value: Vec<u8>,
 }
 
-/// The texts, bytes or messages of a field in any protobuf message, as those in which an API server stores objects.
+/// All values of a length-delimited field in a protobuf message, such as an object that an API
+/// server has stored.
 #[must_use]
 pub fn field(mut message: &[u8], wanted: u32) -> Vec<&[u8]> {
     let mut all = Vec::new();

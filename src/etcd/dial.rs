@@ -1,4 +1,5 @@
-//! What the controller and the agent ask of etcd, apart from how it is reached: over gRPC, or in the simulated World. Only what they use.
+//! The calls that the controller and the agent make to etcd. They are traits so that the simulator
+//! can replace gRPC.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -10,61 +11,62 @@ use futures::future::BoxFuture;
 use crate::client::{EtcdClient, HashKv, HeldWatch, MemberStatus, Members, Snapshot, Tls};
 use crate::error::EtcdError;
 use crate::peer;
+pub use crate::snapshot::Out;
 
-/// Where a snapshot goes.
-pub type Out<'a> = dyn tokio::io::AsyncWrite + Send + Unpin + 'a;
-
-/// What a call comes to.
+/// The future result of a call.
 pub type Answer<'a, T> = BoxFuture<'a, Result<T, EtcdError>>;
 
 /// One etcd endpoint. Its calls and their errors are those of [`EtcdClient`].
 pub trait Endpoint: Send + Sync {
-    /// Its URL.
+    /// The endpoint's URL.
     fn url(&self) -> &str;
-    /// The member list, linearizable.
-    fn member_list(&self, limit: Duration) -> Answer<'_, Members>;
-    /// What the member says of itself.
-    fn status(&self, limit: Duration) -> Answer<'_, MemberStatus>;
-    /// A key's value, linearizable, and the cluster that gave it.
-    fn get<'a>(&'a self, key: &'a str, limit: Duration)
-    -> Answer<'a, (ClusterId, Option<Vec<u8>>)>;
-    /// MemberAdd as learner.
+    /// Reads the member list linearizably.
+    fn member_list(&self, timeout: Duration) -> Answer<'_, Members>;
+    /// Reads the member's own status.
+    fn status(&self, timeout: Duration) -> Answer<'_, MemberStatus>;
+    /// Reads a key linearizably. Also returns the ID of the cluster that responded.
+    fn get<'a>(
+        &'a self,
+        key: &'a str,
+        timeout: Duration,
+    ) -> Answer<'a, (ClusterId, Option<Vec<u8>>)>;
+    /// Adds a learner.
     fn member_add_learner<'a>(&'a self, peer_url: &'a str) -> Answer<'a, MemberId>;
-    /// MemberPromote.
+    /// Promotes a learner to a voter.
     fn member_promote(&self, id: MemberId) -> Answer<'_, ()>;
-    /// MemberRemove.
+    /// Removes a member.
     fn member_remove(&self, id: MemberId) -> Answer<'_, ()>;
-    /// MemberUpdate.
+    /// Changes a voter's peer URL.
     fn member_update<'a>(&'a self, id: MemberId, peer_url: &'a str) -> Answer<'a, ()>;
-    /// MoveLeader.
+    /// Transfers the leadership.
     fn move_leader(&self, to: MemberId) -> Answer<'_, ()>;
-    /// Takes back the alarm CORRUPT that accuses a member.
-    fn disarm_corrupt(&self, accused: MemberId) -> Answer<'_, ()>;
-    /// Takes back the alarm NOSPACE that names a member.
-    fn disarm_no_space(&self, full: MemberId) -> Answer<'_, ()>;
+    /// Disarms a member's CORRUPT alarm.
+    fn disarm_corrupt(&self, member: MemberId) -> Answer<'_, ()>;
+    /// Disarms a member's NOSPACE alarm.
+    fn disarm_no_space(&self, member: MemberId) -> Answer<'_, ()>;
     /// Removes the revisions before this one, and waits until this member has done so.
-    fn compact(&self, revision: i64, limit: Duration) -> Answer<'_, ()>;
+    fn compact(&self, revision: i64, timeout: Duration) -> Answer<'_, ()>;
     /// Defragments this member's database.
-    fn defragment(&self, limit: Duration) -> Answer<'_, ()>;
-    /// Lets the cluster go down by a minor version.
+    fn defragment(&self, timeout: Duration) -> Answer<'_, ()>;
+    /// Enables a downgrade to the previous minor version.
     fn enable_downgrade<'a>(&'a self, version: &'a str) -> Answer<'a, ()>;
-    /// Takes that back.
+    /// Cancels a downgrade.
     fn cancel_downgrade(&self) -> Answer<'_, ()>;
-    /// HashKV.
+    /// Hashes the keyspace at a revision.
     fn hash_kv(&self, revision: i64) -> Answer<'_, HashKv>;
-    /// A write and a read through this member.
+    /// Writes and reads a key through this member.
     fn write_and_read<'a>(&'a self, token: &'a str) -> Answer<'a, ()>;
-    /// A watch, held open until the answer is dropped.
+    /// Opens a watch that stays open until the result is dropped.
     fn hold_watch(&self) -> Answer<'_, HeldWatch>;
-    /// A snapshot, streamed into a file or wherever it goes.
+    /// Streams a snapshot into `out`.
     fn snapshot<'a>(&'a self, out: &'a mut Out<'a>) -> Answer<'a, Snapshot>;
 }
 
-/// The way to etcd.
+/// Connects to etcd members.
 pub trait Dial: Send + Sync {
-    /// A client of one endpoint; it connects when first used.
+    /// Creates a client for one endpoint. It connects on first use.
     fn etcd<'a>(&'a self, url: &'a str, tls: &'a Tls) -> Answer<'a, Arc<dyn Endpoint>>;
-    /// A member's hash by its peer URL ([`peer::hash_kv`]).
+    /// Reads a member's hash through its peer URL ([`peer::hash_kv`]).
     fn peer_hash<'a>(
         &'a self,
         peer_url: &'a str,
@@ -72,14 +74,14 @@ pub trait Dial: Send + Sync {
         cluster: ClusterId,
         revision: i64,
     ) -> Answer<'a, HashKv>;
-    /// Whether nobody listens at an address: refused at once, not merely silent.
+    /// Whether a connection to the address is refused. A timeout does not count.
     fn is_closed(&self, address: SocketAddr) -> BoxFuture<'_, bool>;
 }
 
-/// How long a connection to see whether somebody listens may take.
-const LISTENS_WITHIN: Duration = Duration::from_secs(1);
+/// The timeout of the connection attempt in [`Dial::is_closed`].
+const PORT_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// By gRPC and TCP.
+/// Connects through gRPC and TCP.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Grpc;
 
@@ -100,7 +102,7 @@ impl Dial for Grpc {
 
     fn is_closed(&self, address: SocketAddr) -> BoxFuture<'_, bool> {
         Box::pin(async move {
-            match tokio::time::timeout(LISTENS_WITHIN, tokio::net::TcpStream::connect(address))
+            match tokio::time::timeout(PORT_PROBE_TIMEOUT, tokio::net::TcpStream::connect(address))
                 .await
             {
                 Ok(Err(error)) => error.kind() == std::io::ErrorKind::ConnectionRefused,
@@ -115,20 +117,20 @@ impl Endpoint for EtcdClient {
         self.endpoint()
     }
 
-    fn member_list(&self, limit: Duration) -> Answer<'_, Members> {
-        Box::pin(Self::member_list(self, limit))
+    fn member_list(&self, timeout: Duration) -> Answer<'_, Members> {
+        Box::pin(Self::member_list(self, timeout))
     }
 
-    fn status(&self, limit: Duration) -> Answer<'_, MemberStatus> {
-        Box::pin(Self::status(self, limit))
+    fn status(&self, timeout: Duration) -> Answer<'_, MemberStatus> {
+        Box::pin(Self::status(self, timeout))
     }
 
     fn get<'a>(
         &'a self,
         key: &'a str,
-        limit: Duration,
+        timeout: Duration,
     ) -> Answer<'a, (ClusterId, Option<Vec<u8>>)> {
-        Box::pin(Self::get(self, key, limit))
+        Box::pin(Self::get(self, key, timeout))
     }
 
     fn member_add_learner<'a>(&'a self, peer_url: &'a str) -> Answer<'a, MemberId> {
@@ -151,20 +153,20 @@ impl Endpoint for EtcdClient {
         Box::pin(Self::move_leader(self, to))
     }
 
-    fn disarm_corrupt(&self, accused: MemberId) -> Answer<'_, ()> {
-        Box::pin(Self::disarm_corrupt(self, accused))
+    fn disarm_corrupt(&self, member: MemberId) -> Answer<'_, ()> {
+        Box::pin(Self::disarm_corrupt(self, member))
     }
 
-    fn disarm_no_space(&self, full: MemberId) -> Answer<'_, ()> {
-        Box::pin(Self::disarm_no_space(self, full))
+    fn disarm_no_space(&self, member: MemberId) -> Answer<'_, ()> {
+        Box::pin(Self::disarm_no_space(self, member))
     }
 
-    fn compact(&self, revision: i64, limit: Duration) -> Answer<'_, ()> {
-        Box::pin(Self::compact(self, revision, limit))
+    fn compact(&self, revision: i64, timeout: Duration) -> Answer<'_, ()> {
+        Box::pin(Self::compact(self, revision, timeout))
     }
 
-    fn defragment(&self, limit: Duration) -> Answer<'_, ()> {
-        Box::pin(Self::defragment(self, limit))
+    fn defragment(&self, timeout: Duration) -> Answer<'_, ()> {
+        Box::pin(Self::defragment(self, timeout))
     }
 
     fn enable_downgrade<'a>(&'a self, version: &'a str) -> Answer<'a, ()> {

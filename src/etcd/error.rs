@@ -1,8 +1,10 @@
-//! One classifier for etcd's untyped errors. The texts are etcd's own (`api/v3rpc/rpctypes/error.go`, 3.5 to 3.7).
+//! Classifies etcd's untyped errors. The texts are etcd's own (`api/v3rpc/rpctypes/error.go`, 3.5
+//! to 3.7).
 
+use strum::IntoStaticStr;
 use tonic::{Code, Status};
 
-/// What a call to etcd ended with.
+/// Why a call to etcd failed.
 #[derive(Debug, thiserror::Error)]
 pub enum EtcdError {
     /// Certificates or the endpoint's URL cannot be used.
@@ -13,19 +15,19 @@ pub enum EtcdError {
         /// What is wrong.
         why: String,
     },
-    /// etcd answered with an error, or not at all.
+    /// etcd returned an error, or did not respond.
     #[error("{endpoint}: {call}: {message}")]
     Call {
         /// The endpoint.
         endpoint: String,
-        /// The call.
+        /// The name of the call.
         call: &'static str,
         /// What kind of error it is.
         kind: ErrorKind,
-        /// etcd's or gRPC's own words.
+        /// The message from etcd or gRPC.
         message: String,
     },
-    /// A snapshot did not arrive whole, or could not be written.
+    /// A snapshot was incomplete, or could not be written.
     #[error("{endpoint}: snapshot: {why}")]
     Snapshot {
         /// The endpoint.
@@ -36,7 +38,7 @@ pub enum EtcdError {
 }
 
 impl EtcdError {
-    /// The kind, where the error came from a call.
+    /// The kind of a failed call. All other errors are [`ErrorKind::Other`].
     #[must_use]
     pub fn kind(&self) -> ErrorKind {
         match self {
@@ -44,24 +46,69 @@ impl EtcdError {
             Self::Config { .. } | Self::Snapshot { .. } => ErrorKind::Other,
         }
     }
+
+    /// Whether a failed membership call only has to be retried later.
+    #[must_use]
+    pub fn is_transient(&self) -> bool {
+        match self.kind() {
+            ErrorKind::UnhealthyCluster
+            | ErrorKind::LearnerNotReady
+            | ErrorKind::TooManyLearners
+            | ErrorKind::PeerUrlExists
+            | ErrorKind::NotLearner
+            | ErrorKind::NotLeader
+            | ErrorKind::NoLeader
+            | ErrorKind::MemberNotFound
+            | ErrorKind::Timeout
+            | ErrorKind::Unreachable => true,
+            ErrorKind::LearnerCannotServe
+            | ErrorKind::Compacted
+            | ErrorKind::Denied
+            | ErrorKind::Other => false,
+        }
+    }
+
+    /// Whether the two sides do not trust each other's certificates, or one does not speak TLS.
+    #[must_use]
+    pub fn is_distrust(&self) -> bool {
+        let text = self.to_string();
+        TLS_FAILURES.iter().any(|failure| text.contains(failure))
+    }
+
+    /// Whether etcd rejected a downgrade request because of its current state: another client has
+    /// already made the same request, or the cluster's version is still changing.
+    #[must_use]
+    pub fn is_downgrade_conflict(&self) -> bool {
+        self.to_string().contains("downgrade")
+    }
 }
 
+/// How rustls describes a failed handshake. The typed error does not survive the gRPC layers.
+const TLS_FAILURES: [&str; 5] = [
+    "invalid peer certificate",
+    "received fatal alert",
+    "UnknownIssuer",
+    "InvalidContentType",
+    "CertificateRequired",
+];
+
 /// What an error means for the caller.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum ErrorKind {
-    /// No connection, or the server went away: says nothing about whether the call was applied.
+    /// The connection failed or broke. The call may have been applied.
     Unreachable,
-    /// No answer in time: the call may have been applied.
+    /// The call timed out. It may have been applied.
     Timeout,
     /// The member (or the ID) is not in the cluster.
     MemberNotFound,
-    /// A member with this peer URL is listed already: list before adding again.
+    /// A member already has this peer URL. List the members before adding it again.
     PeerUrlExists,
     /// The learner has not caught up.
     LearnerNotReady,
     /// The member is a voter already.
     NotLearner,
-    /// The strict check: a voter has not been connected for 5 s.
+    /// etcd's strict reconfiguration check failed: a voter has not been connected for 5 s.
     UnhealthyCluster,
     /// `--max-learners` is reached.
     TooManyLearners,
@@ -73,36 +120,21 @@ pub enum ErrorKind {
     LearnerCannotServe,
     /// The revision was compacted already.
     Compacted,
-    /// Whoever asks may not: etcd's own authentication is on.
+    /// The caller lacks permission, because etcd's own authentication is enabled.
     Denied,
-    /// Anything else, see the message.
+    /// Any other error. The message has the details.
     Other,
 }
 
 impl ErrorKind {
-    /// As a label of metrics.
+    /// The value of the metric label.
     #[must_use]
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Unreachable => "unreachable",
-            Self::Timeout => "timeout",
-            Self::MemberNotFound => "member_not_found",
-            Self::PeerUrlExists => "peer_url_exists",
-            Self::LearnerNotReady => "learner_not_ready",
-            Self::NotLearner => "not_learner",
-            Self::UnhealthyCluster => "unhealthy_cluster",
-            Self::TooManyLearners => "too_many_learners",
-            Self::NotLeader => "not_leader",
-            Self::NoLeader => "no_leader",
-            Self::LearnerCannotServe => "learner_cannot_serve",
-            Self::Compacted => "compacted",
-            Self::Denied => "denied",
-            Self::Other => "other",
-        }
+        self.into()
     }
 }
 
-/// Kind of a gRPC status.
+/// Classifies a gRPC status.
 #[must_use]
 pub fn classify(status: &Status) -> ErrorKind {
     let text = status.message();
@@ -127,7 +159,7 @@ pub fn classify(status: &Status) -> ErrorKind {
         Code::DeadlineExceeded | Code::Cancelled => ErrorKind::Timeout,
         Code::Unavailable => ErrorKind::Unreachable,
         Code::PermissionDenied | Code::Unauthenticated => ErrorKind::Denied,
-        // tonic reports a broken transport as Unknown or Internal, with its own words.
+        // tonic reports a broken transport as Unknown or Internal, with a message of its own.
         Code::Unknown | Code::Internal
             if text.contains("transport error") || text.contains("h2 protocol error") =>
         {
@@ -142,7 +174,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn texts_of_etcd_are_told_apart() {
+    fn etcd_messages_are_classified() {
         let cases = [
             (Code::NotFound, "etcdserver: member not found", ErrorKind::MemberNotFound),
             (
@@ -182,5 +214,20 @@ mod tests {
         for (code, text, kind) in cases {
             assert_eq!(classify(&Status::new(code, text)), kind, "{text}");
         }
+    }
+
+    #[test]
+    fn tls_failures_and_downgrade_conflicts_are_recognised() {
+        let error = |call, message: &str| EtcdError::Call {
+            endpoint: "https://192.0.2.1:2379".into(),
+            call,
+            kind: ErrorKind::Other,
+            message: message.into(),
+        };
+        assert!(error("Status", "invalid peer certificate: UnknownIssuer").is_distrust());
+        assert!(!error("Status", "tcp connect error").is_distrust());
+        let conflict = error("Downgrade", "etcdserver: cluster has a downgrade job in progress");
+        assert!(conflict.is_downgrade_conflict());
+        assert!(!error("Downgrade", "etcdserver: no leader").is_downgrade_conflict());
     }
 }

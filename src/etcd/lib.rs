@@ -1,4 +1,5 @@
-//! A narrow client of etcd, and readers of its log and its database. No Kubernetes here.
+//! A narrow etcd client, and readers of etcd's write-ahead log and database. This crate knows
+//! nothing about Kubernetes.
 
 pub mod client;
 pub mod db;

@@ -1,10 +1,9 @@
-//! A member's hash by the way in which members ask each other: also a learner answers there, which tells clients nothing but its status.
+//! Reads a member's hash through the peer API. Unlike the client API, it also works for a learner.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use etcd_operator_types::ClusterId;
+use etcd_operator_types::{ClusterId, url};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::Bytes;
 use hyper_util::rt::TokioIo;
@@ -17,12 +16,38 @@ use crate::client::{HashKv, Tls};
 use crate::error::{ErrorKind, EtcdError};
 
 /// Hashing takes about 0.9 s per GB.
-const LIMIT: Duration = Duration::from_secs(60);
-/// Longest answer: it is a small JSON object, or a line of text.
-const ANSWER_BYTES: usize = 16 * 1024;
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// The limit for a response, which is a small JSON object or a line of text.
+const MAX_RESPONSE_BYTES: usize = 16 * 1024;
+
+#[derive(Debug, thiserror::Error)]
+enum PeerError {
+    #[error("no response within {} s", TIMEOUT.as_secs())]
+    Timeout,
+    #[error("the peer URL is not https://<IP>:<port>")]
+    Url,
+    #[error("{status}: {body}")]
+    Status { status: http::StatusCode, body: String },
+    #[error("the connection closed early: {0:?}")]
+    Closed(hyper::Result<()>),
+    #[error(transparent)]
+    Io(#[from] std::io::Error),
+    #[error(transparent)]
+    Pem(#[from] rustls::pki_types::pem::Error),
+    #[error(transparent)]
+    Tls(#[from] rustls::Error),
+    #[error(transparent)]
+    Request(#[from] http::Error),
+    #[error(transparent)]
+    Http(#[from] hyper::Error),
+    #[error(transparent)]
+    Body(Box<dyn std::error::Error + Send + Sync>),
+    #[error(transparent)]
+    Json(#[from] serde_json::Error),
+}
 
 #[derive(serde::Deserialize)]
-struct Answer {
+struct HashResponse {
     #[serde(default)]
     hash: u32,
     #[serde(default)]
@@ -31,93 +56,80 @@ struct Answer {
     hash_revision: i64,
 }
 
-/// The hash of the store of the member at `peer_url` (`https://ip:port`) at a revision that it has applied. Asked with a certificate of the
-/// peers' CA (etcd: `GET /members/hashkv`, `server/etcdserver/corrupt.go`).
+/// Hashes the keyspace of the member at `peer_url` (`https://ip:port`) at a revision that it has
+/// applied. `tls` must be signed by the peers' CA. See `GET /members/hashkv` in etcd's
+/// `server/etcdserver/corrupt.go`.
 ///
 /// # Errors
-/// When it does not answer within a minute, with another status, or for another cluster.
+/// When the member does not respond within a minute, returns an error status, or belongs to another
+/// cluster.
 pub async fn hash_kv(
     peer_url: &str,
     tls: &Tls,
     cluster: ClusterId,
     revision: i64,
 ) -> Result<HashKv, EtcdError> {
-    let failed = |message: String| EtcdError::Call {
-        endpoint: peer_url.to_owned(),
-        call: "HashKV via the peer URL",
-        kind: ErrorKind::Other,
-        message,
-    };
-    let answer = tokio::time::timeout(LIMIT, ask(peer_url, tls, cluster, revision));
-    let answer = answer
-        .await
-        .map_err(|_| failed(format!("no response within {} s", LIMIT.as_secs())))?
-        .map_err(failed)?;
+    let request = tokio::time::timeout(TIMEOUT, request_hash(peer_url, tls, cluster, revision));
+    let response =
+        request.await.unwrap_or(Err(PeerError::Timeout)).map_err(|error| EtcdError::Call {
+            endpoint: peer_url.to_owned(),
+            call: "HashKV via the peer URL",
+            kind: ErrorKind::Other,
+            message: error.to_string(),
+        })?;
     Ok(HashKv {
-        hash: answer.hash,
-        revision: answer.hash_revision,
-        compact_revision: answer.compact_revision,
+        hash: response.hash,
+        revision: response.hash_revision,
+        compact_revision: response.compact_revision,
     })
 }
 
-async fn ask(
+async fn request_hash(
     peer_url: &str,
     tls: &Tls,
     cluster: ClusterId,
     revision: i64,
-) -> Result<Answer, String> {
-    let text = |error: &dyn std::fmt::Display| error.to_string();
-    let address: SocketAddr = peer_url
-        .strip_prefix("https://")
-        .and_then(|a| a.parse().ok())
-        .ok_or("the peer URL is not https://<IP>:<port>")?;
-    let stream = TcpStream::connect(address).await.map_err(|e| text(&e))?;
-    let connector = TlsConnector::from(Arc::new(config(tls)?));
-    let stream = connector
-        .connect(ServerName::IpAddress(address.ip().into()), stream)
-        .await
-        .map_err(|e| text(&e))?;
+) -> Result<HashResponse, PeerError> {
+    let address = url::strict_address(peer_url).ok_or(PeerError::Url)?;
+    let stream = TcpStream::connect(address).await?;
+    let connector = TlsConnector::from(Arc::new(tls_config(tls)?));
+    let stream = connector.connect(ServerName::IpAddress(address.ip().into()), stream).await?;
     let (mut sender, connection) =
-        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(|e| text(&e))?;
+        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
     let request = hyper::Request::get("/members/hashkv")
         .header("Host", address.to_string())
-        // It refuses a request for another cluster. In etcd's spelling: hex without leading zeros.
+        // etcd rejects a request for another cluster. It expects hex without leading zeros.
         .header("X-Etcd-Cluster-ID", format!("{:x}", cluster.0))
-        .body(Full::new(Bytes::from(format!("{{\"revision\":{revision}}}"))))
-        .map_err(|e| text(&e))?;
+        .body(Full::new(Bytes::from(format!("{{\"revision\":{revision}}}"))))?;
     let exchange = async {
-        let response = sender.send_request(request).await.map_err(|e| text(&e))?;
+        let response = sender.send_request(request).await?;
         let status = response.status();
-        let body = Limited::new(response.into_body(), ANSWER_BYTES)
-            .collect()
-            .await
-            .map_err(|e| text(&e))?
-            .to_bytes();
+        let body = Limited::new(response.into_body(), MAX_RESPONSE_BYTES);
+        let body = body.collect().await.map_err(PeerError::Body)?.to_bytes();
         if !status.is_success() {
-            return Err(format!("{status}: {}", String::from_utf8_lossy(&body).trim()));
+            let body = String::from_utf8_lossy(&body).trim().to_owned();
+            return Err(PeerError::Status { status, body });
         }
-        serde_json::from_slice(&body).map_err(|e| text(&e))
+        Ok(serde_json::from_slice(&body)?)
     };
     tokio::select! {
-        answer = exchange => answer,
-        ended = connection => Err(format!("the connection closed early: {ended:?}")),
+        response = exchange => response,
+        closed = connection => Err(PeerError::Closed(closed)),
     }
 }
 
-fn config(tls: &Tls) -> Result<rustls::ClientConfig, String> {
+fn tls_config(tls: &Tls) -> Result<rustls::ClientConfig, PeerError> {
     let mut roots = rustls::RootCertStore::empty();
     for certificate in CertificateDer::pem_slice_iter(&tls.ca) {
-        roots.add(certificate.map_err(|e| e.to_string())?).map_err(|e| e.to_string())?;
+        roots.add(certificate?)?;
     }
-    let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&tls.cert).collect();
-    let key = PrivateKeyDer::from_pem_slice(&tls.key).map_err(|e| e.to_string())?;
-    rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-        .with_safe_default_protocol_versions()
-        .and_then(|builder| {
-            builder.with_root_certificates(roots).with_client_auth_cert(
-                chain.map_err(|_| rustls::Error::NoCertificatesPresented)?,
-                key,
-            )
-        })
-        .map_err(|e| e.to_string())
+    let key = PrivateKeyDer::from_pem_slice(&tls.key)?;
+    let chain = CertificateDer::pem_slice_iter(&tls.cert)
+        .collect::<Result<Vec<_>, _>>()
+        .map_err(|_| rustls::Error::NoCertificatesPresented)?;
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    Ok(rustls::ClientConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()?
+        .with_root_certificates(roots)
+        .with_client_auth_cert(chain, key)?)
 }

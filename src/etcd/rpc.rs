@@ -1,4 +1,5 @@
-//! `etcdserverpb.Cluster/MemberList` with `linearizable`, which etcd-client leaves out. Field numbers from etcd's `rpc.proto`.
+//! `etcdserverpb.Cluster/MemberList` with the `linearizable` field, which etcd-client omits. The
+//! field numbers are from etcd's `rpc.proto`.
 
 #![allow(missing_docs, reason = "the fields are those of etcd's API")]
 

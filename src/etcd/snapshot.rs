@@ -1,49 +1,60 @@
-//! etcd ends a snapshot with the SHA-256 of all that came before it (32 bytes): verified while it streams by.
+//! Verifies a snapshot while it streams. etcd appends the SHA-256 of the database (32 bytes).
 
 use sha2::{Digest, Sha256};
 
 const TRAILER: usize = 32;
 
+/// The destination of a snapshot.
+pub type Out<'a> = dyn tokio::io::AsyncWrite + Send + Unpin + 'a;
+
+/// A snapshot does not end in the digest of its content.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "received {bytes} bytes whose SHA-256 does not match the trailing digest: the snapshot is \
+     truncated or damaged"
+)]
+pub struct DigestMismatch {
+    /// The length of the stream.
+    pub bytes: u64,
+}
+
 /// Hashes all but the last 32 bytes of a stream.
 #[derive(Default)]
 pub struct TrailingDigest {
     hasher: Sha256,
-    held: Vec<u8>,
+    tail: Vec<u8>,
     bytes: u64,
 }
 
 impl TrailingDigest {
-    /// An empty one.
+    /// Creates a digest that has seen no data.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// The next chunk.
+    /// Adds the next chunk of the stream.
     pub fn update(&mut self, chunk: &[u8]) {
         self.bytes += chunk.len() as u64;
-        self.held.extend_from_slice(chunk);
-        let surplus = self.held.len().saturating_sub(TRAILER);
-        self.hasher.update(self.held.drain(..surplus).as_slice());
+        self.tail.extend_from_slice(chunk);
+        let surplus = self.tail.len().saturating_sub(TRAILER);
+        self.hasher.update(self.tail.drain(..surplus).as_slice());
     }
 
-    /// Size with the trailer, and the digest as hex, if the trailer is right.
+    /// Verifies the trailer. Returns the size including the trailer, and the digest in hex.
     ///
     /// # Errors
-    /// When the stream was cut short or altered.
-    pub fn finish(self) -> Result<(u64, String), String> {
+    /// When the stream was truncated or altered.
+    pub fn finish(self) -> Result<(u64, String), DigestMismatch> {
         let digest = self.hasher.finalize();
-        if self.held.as_slice() == digest.as_slice() {
+        if self.tail.as_slice() == digest.as_slice() {
             return Ok((self.bytes, hex(&digest)));
         }
-        Err(format!(
-            "received {} bytes whose SHA-256 does not match the trailing digest: the snapshot is truncated or damaged",
-            self.bytes
-        ))
+        Err(DigestMismatch { bytes: self.bytes })
     }
 }
 
-/// Lower-case hex.
+/// Formats bytes as lower-case hex.
 #[must_use]
 pub fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
@@ -60,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn a_whole_snapshot_passes_in_any_chunking() {
+    fn a_complete_snapshot_is_accepted_in_any_chunking() {
         let all = stream(b"some database");
         for size in 1..all.len() {
             let mut digest = TrailingDigest::new();
@@ -70,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_or_altered_snapshot_is_refused() {
+    fn a_truncated_or_altered_snapshot_is_rejected() {
         let all = stream(b"some database");
         for cut in 0..all.len() {
             let mut digest = TrailingDigest::new();

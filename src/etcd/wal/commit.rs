@@ -1,4 +1,4 @@
-//! Says in a log that all of it is committed: for a copy that a new cluster of one is made of.
+//! Marks all entries of a log as committed, in a copy from which a one-member cluster is recovered.
 
 use std::fs::OpenOptions;
 use std::io::{Seek as _, SeekFrom, Write as _};
@@ -6,38 +6,45 @@ use std::path::Path;
 
 use prost::Message as _;
 
-use super::{HARD_STATE, HardState, Reach, Record, Segment, WalError, crc32c, list, reach};
+use super::error::WalError;
+use super::frame::{Record, crc32c};
+use super::position::{LogPosition, position};
+use super::proto::{HARD_STATE, HardState};
+use super::segment::{Segment, list};
 
-/// Appends a state to the log whose commit index is that of its last entry, and cuts off what a power cut left torn behind that.
+/// Truncates a torn record at the end of the log, and appends a hard state whose commit index is
+/// that of the last entry.
 ///
-/// etcd's `--force-new-cluster` throws away what lies above the commit index that was saved, and what was acknowledged last often does: a member writes
-/// an entry before it is told that it is committed. Only for a copy: the entries that are settled with this may never have been committed at all.
+/// etcd's `--force-new-cluster` discards the entries above the saved commit index. These often
+/// include the last acknowledged writes, because a member writes an entry before it learns that the
+/// entry is committed. Use this only on a copy: the entries may never have been committed.
 ///
 /// # Errors
-/// When the log cannot be read, is damaged before its end, ends below what it says was committed, or cannot be written.
-pub fn settle(wal_dir: &Path) -> Result<Reach, WalError> {
-    let before = reach(wal_dir)?;
+/// When the log cannot be read or written, is damaged before its end, or ends below its commit
+/// index.
+pub fn commit_all(wal_dir: &Path) -> Result<LogPosition, WalError> {
+    let before = position(wal_dir)?;
     let list = list(wal_dir)?;
-    let (_, path) = list.last().ok_or_else(|| WalError::NoSegment(wal_dir.to_owned()))?;
-    let mut segment = Segment::open(path, None)?;
-    while segment.record(true)?.is_some() {}
+    let last = list.last().ok_or_else(|| WalError::NoSegment(wal_dir.to_owned()))?;
+    let mut segment = Segment::open(last, None)?;
+    while segment.record()?.is_some() {}
     if !segment.crc_known {
         return Err(segment.corrupt("it has no header"));
     }
     if before.commit > before.last_index {
         return Err(segment.corrupt("the log ends before an entry that it records as committed"));
     }
-    // The term of an entry that was saved before the state that goes with it.
+    // An entry may have been saved before the hard state of its term.
     let term = before.term.max(before.last_term);
     let vote = if term == before.term { before.vote } else { 0 };
-    let settled = Reach { term, vote, commit: before.last_index, torn: false, ..before };
-    let data = HardState { term, vote, commit: settled.commit }.encode_to_vec();
+    let after = LogPosition { term, vote, commit: before.last_index, torn: false, ..before };
+    let data = HardState { term, vote, commit: after.commit }.encode_to_vec();
     let frame = Record { kind: HARD_STATE, crc: crc32c(segment.crc, &data), data }.frame();
-    let io = |source| WalError::Io { path: path.clone(), source };
-    let mut file = OpenOptions::new().write(true).open(path).map_err(io)?;
+    let io = |source| WalError::Io { path: last.path.clone(), source };
+    let mut file = OpenOptions::new().write(true).open(&last.path).map_err(io)?;
     file.set_len(segment.offset).map_err(io)?;
     file.seek(SeekFrom::Start(segment.offset)).map_err(io)?;
     file.write_all(&frame).map_err(io)?;
     file.sync_all().map_err(io)?;
-    Ok(settled)
+    Ok(after)
 }

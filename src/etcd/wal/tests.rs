@@ -1,9 +1,13 @@
-//! Logs written here byte by byte. Against directories of a real etcd the reader is tested with the keeper.
+//! Tests with synthetic logs. The keeper's integration tests cover the logs of a real etcd.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
 use std::fs;
 
+use etcd_operator_types::{ClusterId, MemberId};
+use prost::Message;
+
+use super::proto::*;
 use super::*;
 
 const OWNER: Owner = Owner { cluster: ClusterId(0xc1), member: MemberId(0xa1) };
@@ -40,7 +44,7 @@ impl Writer {
 
 fn two_segments() -> (Vec<u8>, Vec<u8>) {
     let mut first = Writer::after(0);
-    first.record(SNAPSHOT, &SnapshotMark { index: 0, term: 0 });
+    first.record(SNAPSHOT, &SnapshotRecord { index: 0, term: 0 });
     first.entry(1, 1);
     first.record(HARD_STATE, &HardState { term: 1, vote: 0xa1, commit: 1 });
     let mut second = Writer::after(first.crc);
@@ -70,73 +74,73 @@ fn crc_is_castagnoli_and_can_be_continued() {
 }
 
 #[test]
-fn reads_owner_and_reach_across_segments_and_overwritten_entries() {
+fn reads_owner_and_position_across_segments_and_overwritten_entries() {
     let (first, second) = two_segments();
     let dir = data_dir(&first, &second);
     assert_eq!(classify(dir.path()).unwrap(), DataDir::Intact(OWNER));
     let expected =
-        Reach { term: 2, vote: 0xa2, commit: 1, last_term: 2, last_index: 2, torn: false };
-    assert_eq!(reach(&dir.path().join("member/wal")).unwrap(), expected);
+        LogPosition { term: 2, vote: 0xa2, commit: 1, last_term: 2, last_index: 2, torn: false };
+    assert_eq!(position(&dir.path().join("member/wal")).unwrap(), expected);
 }
 
 #[test]
-fn the_last_index_is_that_of_the_last_entry_or_of_a_later_snapshot_in_whichever_segment() {
+fn the_last_index_is_that_of_the_last_entry_or_a_later_snapshot() {
     let index = |first: &[u8], second: &[u8]| {
         last_index(&data_dir(first, second).path().join("member/wal")).unwrap()
     };
     let (first, second) = two_segments();
-    // Raft overwrote its tail.
+    // Raft overwrote the tail of the log.
     assert_eq!(index(&first, &second), 2);
-    // A new segment without an entry, whose snapshot is older than the last one before it.
-    let mut begun = Writer::after(7);
-    begun.record(SNAPSHOT, &SnapshotMark { index: 1, term: 1 });
+    // The new segment has no entry, and its snapshot is older than the last entry.
+    let mut no_entries = Writer::after(7);
+    no_entries.record(SNAPSHOT, &SnapshotRecord { index: 1, term: 1 });
     let mut long = Writer::after(0);
     long.entry(1, 8);
     long.entry(1, 9);
-    assert_eq!(index(&long.bytes, &begun.preallocated()), 9);
-    // One that was received from the leader.
+    assert_eq!(index(&long.bytes, &no_entries.preallocated()), 9);
+    // This snapshot was received from the leader.
     let mut received = Writer::after(7);
-    received.record(SNAPSHOT, &SnapshotMark { index: 50, term: 2 });
+    received.record(SNAPSHOT, &SnapshotRecord { index: 50, term: 2 });
     assert_eq!(index(&long.bytes, &received.preallocated()), 50);
-    // Cut short: what was read before counts.
+    // In a truncated segment, the last complete entry counts.
     let mut cut = Writer::after(7);
     cut.entry(1, 10);
-    let whole = cut.bytes.len();
+    let complete = cut.bytes.len();
     cut.entry(1, 11);
-    assert_eq!(index(&long.bytes, &cut.bytes[..whole + 20]), 10);
+    assert_eq!(index(&long.bytes, &cut.bytes[..complete + 20]), 10);
     assert_eq!(index(&long.bytes, &cut.bytes), 11);
-    // Nothing but heads.
+    // The segments have only headers.
     assert_eq!(index(&Writer::after(0).bytes, &Writer::after(7).bytes), 0);
 }
 
 #[test]
-fn a_log_cut_at_any_byte_is_read_or_refused_but_never_panics() {
+fn a_log_truncated_at_any_byte_is_read_or_rejected_without_a_panic() {
     let (first, second) = two_segments();
     let dir = data_dir(&first, &second);
     let wal = dir.path().join("member/wal");
     let last = wal.join("0000000000000001-0000000000000002.wal");
     for length in 0..second.len() {
         fs::write(&last, &second[..length]).unwrap();
-        // A tail may be torn; what was read before it is a prefix of the whole.
-        let got = reach(&wal).unwrap();
+        // The tail may be torn, but the records before it are a prefix of the complete log.
+        let got = position(&wal).unwrap();
         assert!(got.last_index <= 3 && got.term <= 2, "{length}: {got:?}");
     }
     let path = wal.join("0000000000000000-0000000000000000.wal");
     for length in 0..first.len() {
         fs::write(&path, &first[..length]).unwrap();
-        let whole_head = owner(&wal).is_ok();
-        assert_eq!(matches!(classify(dir.path()).unwrap(), DataDir::Intact(_)), whole_head);
-        assert!(length > 16 || !whole_head, "an owner from {length} bytes");
+        let has_header = owner(&wal).is_ok();
+        assert_eq!(matches!(classify(dir.path()).unwrap(), DataDir::Intact(_)), has_header);
+        assert!(length > 16 || !has_header, "an owner from {length} bytes");
         fs::write(&last, &second).unwrap();
         assert!(
-            reach(&wal).is_err(),
-            "a cut first segment does not continue in the second: {length}"
+            position(&wal).is_err(),
+            "the second segment must not continue a truncated first one: {length}"
         );
     }
 }
 
 #[test]
-fn a_flipped_bit_anywhere_in_the_head_never_yields_another_owner() {
+fn a_flipped_bit_never_yields_another_owner() {
     let (first, second) = two_segments();
     let dir = data_dir(&first, &second);
     let wal = dir.path().join("member/wal");
@@ -149,22 +153,22 @@ fn a_flipped_bit_anywhere_in_the_head_never_yields_another_owner() {
             if let Ok(got) = owner(&wal) {
                 assert_eq!(got, OWNER, "byte {at}, bit {bit}");
             }
-            let _ = reach(&wal);
+            let _ = position(&wal);
         }
     }
 }
 
 #[test]
-fn a_log_whose_first_segments_were_purged_begins_with_a_crc_of_its_own() {
+fn a_log_whose_first_segments_were_purged_is_intact() {
     let (_, second) = two_segments();
     let dir = data_dir(&second, &second);
     fs::remove_file(dir.path().join("member/wal/0000000000000000-0000000000000000.wal")).unwrap();
     assert_eq!(classify(dir.path()).unwrap(), DataDir::Intact(OWNER));
-    assert_eq!(reach(&dir.path().join("member/wal")).unwrap().last_index, 2);
+    assert_eq!(position(&dir.path().join("member/wal")).unwrap().last_index, 2);
 }
 
 #[test]
-fn a_missing_segment_is_found() {
+fn a_missing_segment_is_detected() {
     let (first, second) = two_segments();
     let dir = data_dir(&first, &second);
     let wal = dir.path().join("member/wal");
@@ -173,11 +177,11 @@ fn a_missing_segment_is_found() {
         wal.join("0000000000000003-0000000000000002.wal"),
     )
     .unwrap();
-    assert!(matches!(reach(&wal), Err(WalError::Gap(1))));
+    assert!(matches!(position(&wal), Err(WalError::Gap(1))));
 }
 
 #[test]
-fn a_database_or_a_log_alone_is_damage_not_emptiness() {
+fn a_database_or_a_log_alone_is_damaged() {
     let (first, second) = two_segments();
     let dir = data_dir(&first, &second);
     fs::remove_file(dir.path().join("member/snap/db")).unwrap();
@@ -193,7 +197,7 @@ fn a_database_or_a_log_alone_is_damage_not_emptiness() {
 }
 
 #[test]
-fn empty_is_what_holds_no_file() {
+fn a_directory_without_data_files_is_empty() {
     let dir = tempfile::tempdir().unwrap();
     assert_eq!(classify(&dir.path().join("nothing")).unwrap(), DataDir::Empty);
     assert_eq!(classify(dir.path()).unwrap(), DataDir::Empty);
@@ -204,58 +208,59 @@ fn empty_is_what_holds_no_file() {
     fs::write(dir.path().join("member/.touch"), b"").unwrap();
     assert_eq!(classify(dir.path()).unwrap(), DataDir::Empty);
     fs::write(dir.path().join("member/snap/0000000000000002-0000000000000005.snap"), b"x").unwrap();
-    assert!(matches!(classify(dir.path()).unwrap(), DataDir::Damaged(Damage::Strange(_))));
+    assert!(matches!(classify(dir.path()).unwrap(), DataDir::Damaged(Damage::UnexpectedFile(_))));
 }
 
 #[test]
-fn a_settled_log_has_all_of_its_entries_committed_and_nothing_torn_behind_them() {
+fn commit_all_commits_every_entry_and_removes_a_torn_tail() {
     let (first, second) = two_segments();
     let written = second.len() - 512;
-    let whole = reach(&data_dir(&first, &second).path().join("member/wal")).unwrap();
+    let complete = position(&data_dir(&first, &second).path().join("member/wal")).unwrap();
     for length in 0..=written {
         let dir = data_dir(&first, &second[..length]);
         let wal = dir.path().join("member/wal");
-        let Ok(before) = reach(&wal) else { continue };
-        match settle(&wal) {
-            // The segment breaks off in its head.
+        let Ok(before) = position(&wal) else { continue };
+        match commit_all(&wal) {
+            // The segment is truncated within its header.
             Err(WalError::Corrupt { .. }) => assert!(length < 64, "{length}"),
             Err(error) => panic!("{length}: {error}"),
-            Ok(settled) => {
-                assert_eq!(settled, reach(&wal).unwrap(), "{length}");
+            Ok(committed) => {
+                assert_eq!(committed, position(&wal).unwrap(), "{length}");
                 assert_eq!(
-                    (settled.last_term, settled.last_index),
+                    (committed.last_term, committed.last_index),
                     (before.last_term, before.last_index)
                 );
-                assert_eq!(settled.commit, settled.last_index);
-                assert!(settled.term >= settled.last_term && !settled.torn);
+                assert_eq!(committed.commit, committed.last_index);
+                assert!(committed.term >= committed.last_term && !committed.torn);
             }
         }
     }
     let dir = data_dir(&first, &second);
     let wal = dir.path().join("member/wal");
-    assert_eq!(settle(&wal).unwrap(), Reach { commit: 2, ..whole });
-    // What was committed is not there: nothing to begin anew with.
+    assert_eq!(commit_all(&wal).unwrap(), LogPosition { commit: 2, ..complete });
+    // A log that lacks a committed entry cannot be recovered from.
     let mut log = Writer::after(0);
     log.entry(1, 1);
     log.record(HARD_STATE, &HardState { term: 1, vote: 0xa1, commit: 2 });
     let next = Writer::after(log.crc);
     let dir = data_dir(&log.bytes, &next.bytes);
-    assert!(settle(&dir.path().join("member/wal")).is_err());
+    assert!(commit_all(&dir.path().join("member/wal")).is_err());
 }
 
 #[test]
 fn requests_of_the_v2_api_are_found_after_the_last_snapshot_only() {
-    let request = |index, data: &[u8]| Request { kind: 0, index, data: data.to_vec() };
-    // `etcdserverpb.Request { ID: 7, Method: "PUT", Path: "/0" }`; `InternalRaftRequest { header: { ID: 7 }, put: {} }`.
+    let request = |index, data: &[u8]| PayloadEntry { kind: 0, index, data: data.to_vec() };
+    // `etcdserverpb.Request { ID: 7, Method: "PUT", Path: "/0" }`; `InternalRaftRequest { header: {
+    // ID: 7 }, put: {} }`.
     let v2 = [&[0x08, 7, 0x12, 3][..], b"PUT", &[0x1a, 2], b"/0"].concat();
     let v3 = [0x22, 0, 0xa2, 0x06, 2, 0x08, 7];
     let wal = |entries: &[(u64, &[u8])], snapshot| {
         let mut writer = Writer::after(0);
-        writer.record(SNAPSHOT, &SnapshotMark { index: 0, term: 0 });
+        writer.record(SNAPSHOT, &SnapshotRecord { index: 0, term: 0 });
         for (index, data) in entries {
             writer.record(ENTRY, &request(*index, data));
         }
-        writer.record(SNAPSHOT, &SnapshotMark { index: snapshot, term: 1 });
+        writer.record(SNAPSHOT, &SnapshotRecord { index: snapshot, term: 1 });
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(
             dir.path().join("0000000000000000-0000000000000000.wal"),
@@ -267,9 +272,9 @@ fn requests_of_the_v2_api_are_found_after_the_last_snapshot_only() {
     assert!(wal(&[(1, &v2), (2, &v3)], 0));
     assert!(!wal(&[(1, &v2), (2, &v3)], 1));
     assert!(!wal(&[(1, &v3), (2, &[])], 0));
-    // A change of the membership holds no request.
+    // A membership change holds no request.
     let mut writer = Writer::after(0);
-    writer.record(ENTRY, &Request { kind: 1, index: 1, data: v2.clone() });
+    writer.record(ENTRY, &PayloadEntry { kind: 1, index: 1, data: v2.clone() });
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("0000000000000000-0000000000000000.wal"), writer.preallocated())
         .unwrap();

@@ -1,0 +1,120 @@
+//! The calls that read, write and watch keys.
+
+use std::time::Duration;
+
+use etcd_client::{GetOptions, WatchOptions};
+use etcd_operator_types::ClusterId;
+
+use super::{CALL_TIMEOUT, EtcdClient};
+use crate::db::Keys;
+use crate::error::{ErrorKind, EtcdError};
+
+/// The bounds of a page's key count in [`EtcdClient::keys`], which aims for [`PAGE_BYTES`]. Pages
+/// must not be too small, because etcd counts all remaining keys for each one.
+const PAGE_KEYS: std::ops::RangeInclusive<i64> = 100..=2000;
+const PAGE_BYTES: i64 = 32 << 20;
+/// The prefix of the keys with which the operator probes a member. They are deleted immediately.
+const PROBE_KEY_PREFIX: &str = "etcd-operator/probe/";
+
+impl EtcdClient {
+    /// Checks that writes and linearizable reads work through this member, by writing, reading and
+    /// deleting a probe key.
+    ///
+    /// # Errors
+    /// When one of the three calls fails, or the value read differs from the value written.
+    pub async fn write_and_read(&self, token: &str) -> Result<(), EtcdError> {
+        let key = format!("{PROBE_KEY_PREFIX}{token}");
+        let mut client = self.client.clone();
+        self.call("Put", CALL_TIMEOUT, client.put(key.clone(), token, None)).await?;
+        let read = self
+            .call("Range", CALL_TIMEOUT, client.get(key.clone(), Some(GetOptions::new())))
+            .await?;
+        let same = read.kvs().first().is_some_and(|kv| kv.value() == token.as_bytes());
+        self.call("DeleteRange", CALL_TIMEOUT, client.delete(key, None)).await?;
+        if same {
+            return Ok(());
+        }
+        Err(EtcdError::Call {
+            endpoint: self.endpoint.clone(),
+            call: "Range",
+            kind: ErrorKind::Other,
+            message: "a key just written through this member could not be read back".into(),
+        })
+    }
+
+    /// Reads a key linearizably. Returns the ID of the cluster that responded, and the value if the
+    /// key exists.
+    ///
+    /// # Errors
+    /// When there is no quorum, no connection, or no response within `timeout`. `Denied` if etcd's
+    /// own authentication is enabled.
+    pub async fn get(
+        &self,
+        key: &str,
+        timeout: Duration,
+    ) -> Result<(ClusterId, Option<Vec<u8>>), EtcdError> {
+        let mut client = self.client.clone();
+        let read = self.call("Range", timeout, client.get(key, None)).await?;
+        let cluster = ClusterId(read.header().map_or(0, etcd_client::ResponseHeader::cluster_id));
+        Ok((cluster, read.kvs().first().map(|kv| kv.value().to_vec())))
+    }
+
+    /// Counts and hashes all keys at a revision. `timeout` applies to each page.
+    ///
+    /// # Errors
+    /// As for [`Self::get`], and when the revision is compacted or in the future.
+    pub async fn keys(&self, revision: i64, timeout: Duration) -> Result<Keys, EtcdError> {
+        let mut client = self.client.kv_client().max_decoding_message_size(usize::MAX);
+        let mut all = Keys { revision, ..Keys::default() };
+        let (mut from, mut page) = (vec![0], *PAGE_KEYS.start());
+        loop {
+            let options =
+                GetOptions::new().with_from_key().with_revision(revision).with_limit(page);
+            let read = self.call("Range", timeout, client.get(from, Some(options))).await?;
+            let mut bytes = 1;
+            for kv in read.kvs() {
+                all.add(kv.key(), kv.mod_revision(), kv.value());
+                bytes += i64::try_from(kv.value().len()).unwrap_or(PAGE_BYTES);
+            }
+            page = (page * PAGE_BYTES / bytes).clamp(*PAGE_KEYS.start(), *PAGE_KEYS.end());
+            let Some(last) = read.kvs().last().filter(|_| read.more()) else { return Ok(all) };
+            // This is the smallest key after the last one.
+            from = [last.key(), &[0]].concat();
+        }
+    }
+
+    /// Writes a key.
+    ///
+    /// # Errors
+    /// As for [`Self::get`]. After `Timeout` the key may have been written.
+    pub async fn put(&self, key: &str, value: Vec<u8>, timeout: Duration) -> Result<(), EtcdError> {
+        let mut client = self.client.clone();
+        self.call("Put", timeout, client.put(key, value, None)).await.map(drop)
+    }
+
+    /// Opens a watch that lasts until the handle is dropped. An open stream prolongs the member's
+    /// drain after SIGTERM; without one, the member stops voting immediately.
+    ///
+    /// # Errors
+    /// When the member does not confirm the watch in time.
+    pub async fn hold_watch(&self) -> Result<HeldWatch, EtcdError> {
+        let mut client = self.client.clone();
+        let key = format!("{PROBE_KEY_PREFIX}drain");
+        let stream =
+            self.call("Watch", CALL_TIMEOUT, client.watch(key, Some(WatchOptions::new()))).await?;
+        Ok(HeldWatch::new(stream))
+    }
+}
+
+/// Keeps a watch open until it is dropped.
+pub struct HeldWatch {
+    _stream: Box<dyn Send>,
+}
+
+impl HeldWatch {
+    /// Wraps a stream that closes when it is dropped.
+    #[must_use]
+    pub fn new(stream: impl Send + 'static) -> Self {
+        Self { _stream: Box::new(stream) }
+    }
+}
