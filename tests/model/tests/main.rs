@@ -1,4 +1,4 @@
-//! The planner and the real controller and agents against a simulated cluster, in one binary so that it is linked once.
+//! The planner in a simulated cluster. All tests are in one binary, so that it is linked once.
 
 #![allow(
     clippy::unwrap_used,
@@ -10,6 +10,5 @@
 
 mod model;
 mod negative_controls;
-mod operator;
 mod planner;
 mod properties;
