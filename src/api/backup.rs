@@ -1,12 +1,17 @@
-//! EtcdBackup: what is backed up, when, where to, and how much is retained. Field names of v1beta2 are kept
-//! (`docs/reference/compatibility.md`).
+//! EtcdBackup: what is backed up, when, where to, and how much is retained. Field names of v1beta2
+//! are kept (`docs/reference/compatibility.md`).
+
+mod store;
 
 use kube::{CustomResource, KubeSchema};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::condition::Condition;
-use crate::member::{BackupTaken, is_zero};
+use crate::member::BackupTaken;
+use crate::serde_helpers::is_zero;
+
+pub use store::{AbsStore, Bucket, GcsStore, S3Store};
 
 /// Specification of the backup: the cluster, the schedule, the storage and the retention.
 #[derive(CustomResource, KubeSchema, Clone, Debug, PartialEq, Deserialize, Serialize)]
@@ -16,13 +21,15 @@ use crate::member::{BackupTaken, is_zero};
     kind = "EtcdBackup",
     plural = "etcdbackups",
     shortname = "etcdb",
-    doc = "EtcdBackup takes backups of an EtcdCluster, once or on a schedule, and stores them on nodes or in an object store. \
-           Deleting an EtcdBackup does not delete its backups.",
+    doc = "EtcdBackup takes backups of an EtcdCluster, once or on a schedule, and stores them on \
+           nodes or in an object store. Deleting an EtcdBackup does not delete its backups.",
     namespaced,
     status = "EtcdBackupStatus",
     derive = "PartialEq",
-    validation = Rule::new("self.metadata.name.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$') && self.metadata.name.size() <= 52")
-        .message("metadata.name: must be at most 52 lowercase letters, digits or '-', because it is used as a directory name"),
+    validation = Rule::new("self.metadata.name.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$') && \
+            self.metadata.name.size() <= 52")
+        .message("metadata.name: must be at most 52 lowercase letters, digits or '-', because it \
+                  is used as a directory name"),
     printcolumn = r#"{"name":"Cluster","type":"string","jsonPath":".spec.clusterName"}"#,
     printcolumn = r#"{"name":"Store","type":"string","jsonPath":".spec.storageType"}"#,
     printcolumn = r#"{"name":"Schedule","type":"string","jsonPath":".spec.backupPolicy.schedule"}"#,
@@ -41,10 +48,13 @@ use crate::member::{BackupTaken, is_zero};
     .message("spec.abs: required when spec.storageType is ABS, and not allowed otherwise"))]
 #[x_kube(validation = Rule::new("has(self.gcs) == (self.storageType == 'GCS')")
     .message("spec.gcs: required when spec.storageType is GCS, and not allowed otherwise"))]
-#[x_kube(validation = Rule::new("(has(self.clusterName) && self.clusterName != '') || (has(self.etcdEndpoints) && self.etcdEndpoints.size() > 0)")
+#[x_kube(validation = Rule::new("(has(self.clusterName) && self.clusterName != '') || \
+        (has(self.etcdEndpoints) && self.etcdEndpoints.size() > 0)")
     .message("spec.clusterName: required; set it to the name of an EtcdCluster in this namespace"))]
-#[x_kube(validation = Rule::new("!has(oldSelf.clusterName) || oldSelf.clusterName == '' || (has(self.clusterName) && self.clusterName == oldSelf.clusterName)")
-    .message("spec.clusterName: cannot be changed, because the existing backups belong to that cluster; create another EtcdBackup"))]
+#[x_kube(validation = Rule::new("!has(oldSelf.clusterName) || oldSelf.clusterName == '' || \
+        (has(self.clusterName) && self.clusterName == oldSelf.clusterName)")
+    .message("spec.clusterName: cannot be changed, because the existing backups belong to that \
+              cluster; create another EtcdBackup"))]
 pub struct EtcdBackupSpec {
     /// Name of the EtcdCluster to back up, in the same namespace. If unset, the operator fills in the cluster that serves at
     /// `etcdEndpoints`. Immutable once set.
@@ -90,7 +100,7 @@ pub struct EtcdBackupSpec {
 }
 
 impl EtcdBackupSpec {
-    /// Where that is, unless on nodes.
+    /// The location in an object store, or `None` if the backups are stored on nodes.
     #[must_use]
     pub fn bucket(&self) -> Option<Bucket> {
         Bucket::of(self.s3.as_ref(), self.abs.as_ref(), self.gcs.as_ref())
@@ -98,24 +108,26 @@ impl EtcdBackupSpec {
 }
 
 /// Type of storage that holds backups.
-#[allow(clippy::upper_case_acronyms, reason = "v1beta2's words")]
+#[allow(clippy::upper_case_acronyms, reason = "the names are those of v1beta2")]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 pub enum StorageType {
-    /// A directory on nodes that carry members: `/var/lib/etcd-operator/<namespace>/<cluster>/backups/<name>`.
+    /// A directory on nodes that run members:
+    /// `/var/lib/etcd-operator/<namespace>/<cluster>/backups/<name>`.
     #[default]
     Node,
-    /// A bucket of a store that speaks S3.
+    /// A bucket in an S3-compatible store.
     S3,
-    /// A container of Azure's Blob Storage.
+    /// A container in Azure Blob Storage.
     ABS,
-    /// A bucket of Google's Cloud Storage.
+    /// A bucket in Google Cloud Storage.
     GCS,
 }
 
 /// Schedule and retention of backups.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, KubeSchema)]
 #[serde(rename_all = "camelCase")]
-#[x_kube(validation = Rule::new("!has(self.schedule) || !has(self.backupIntervalInSecond) || self.backupIntervalInSecond == 0")
+#[x_kube(validation = Rule::new("!has(self.schedule) || !has(self.backupIntervalInSecond) || \
+        self.backupIntervalInSecond == 0")
     .message("spec.backupPolicy: set either schedule or backupIntervalInSecond, not both"))]
 #[x_kube(validation = Rule::new("!has(self.timeZone) || has(self.schedule)")
     .message("spec.backupPolicy.timeZone: allowed only together with schedule"))]
@@ -123,31 +135,37 @@ pub struct BackupPolicy {
     /// Timeout of one backup in seconds, applied to each node separately. Defaults to 600 if unset or 0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[x_kube(validation = Rule::new("self >= 0 && self <= 86400")
-        .message("spec.backupPolicy.timeoutInSecond: must be 1 to 86400, or 0 for the default of 600"))]
+        .message("spec.backupPolicy.timeoutInSecond: must be 1 to 86400, or 0 for the default of \
+                  600"))]
     pub timeout_in_second: Option<i64>,
     /// Interval between backups in seconds, at least 60. Mutually exclusive with `schedule`. If neither is set, a single backup
     /// is taken; 0 counts as unset.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[x_kube(validation = Rule::new("self == 0 || self >= 60")
-        .message("spec.backupPolicy.backupIntervalInSecond: must be at least 60, or 0 for a single backup"))]
+        .message("spec.backupPolicy.backupIntervalInSecond: must be at least 60, or 0 for a single \
+                  backup"))]
     pub backup_interval_in_second: Option<i64>,
     /// Schedule in cron format (minute, hour, day of month, month, day of week), or a macro such as `@daily`. Missed runs are
     /// caught up with a single backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[x_kube(validation = Rule::new("self.size() <= 128").message("spec.backupPolicy.schedule: must be at most 128 characters"))]
+    #[x_kube(validation = Rule::new("self.size() <= 128")
+        .message("spec.backupPolicy.schedule: must be at most 128 characters"))]
     pub schedule: Option<String>,
     /// IANA time zone of the schedule, such as `Europe/Berlin`. Defaults to UTC.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[x_kube(validation = Rule::new("self.size() <= 64").message("spec.backupPolicy.timeZone: must be at most 64 characters"))]
+    #[x_kube(validation = Rule::new("self.size() <= 64")
+        .message("spec.backupPolicy.timeZone: must be at most 64 characters"))]
     pub time_zone: Option<String>,
     /// Number of backups to retain in each location; 0 retains all. Defaults to 10 on nodes and to all in an object store. The
     /// newest backup of each etcd cluster is always retained.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[x_kube(validation = Rule::new("self >= 0 && self <= 10000").message("spec.backupPolicy.maxBackups: must be 1 to 10000, or 0 to retain all backups"))]
+    #[x_kube(validation = Rule::new("self >= 0 && self <= 10000")
+        .message("spec.backupPolicy.maxBackups: must be 1 to 10000, or 0 to retain all backups"))]
     pub max_backups: Option<i64>,
     /// Maximum age of a backup in seconds; unset or 0 means no limit. The newest backup of each etcd cluster is always retained.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[x_kube(validation = Rule::new("self >= 0").message("spec.backupPolicy.maxAgeInSecond: must not be negative; use 0 for no limit"))]
+    #[x_kube(validation = Rule::new("self >= 0")
+        .message("spec.backupPolicy.maxAgeInSecond: must not be negative; use 0 for no limit"))]
     pub max_age_in_second: Option<i64>,
 }
 
@@ -156,7 +174,8 @@ pub struct BackupPolicy {
 #[serde(rename_all = "camelCase")]
 pub struct RestoreDrill {
     /// Interval between restore tests in seconds, at least 600.
-    #[x_kube(validation = Rule::new("self >= 600").message("spec.restoreDrill.intervalInSecond: must be at least 600; a week is 604800"))]
+    #[x_kube(validation = Rule::new("self >= 600")
+        .message("spec.restoreDrill.intervalInSecond: must be at least 600; a week is 604800"))]
     pub interval_in_second: i64,
 }
 
@@ -167,7 +186,8 @@ pub struct NodeStore {
     /// Number of nodes that each store a backup of their own member, from 1 to 9. Fewer copies are taken if fewer members are
     /// healthy. Defaults to 2.
     #[serde(default = "default_copies")]
-    #[x_kube(validation = Rule::new("self >= 1 && self <= 9").message("spec.node.copies: must be 1 to 9"))]
+    #[x_kube(validation = Rule::new("self >= 1 && self <= 9")
+        .message("spec.node.copies: must be 1 to 9"))]
     pub copies: i32,
 }
 
@@ -177,167 +197,9 @@ impl Default for NodeStore {
     }
 }
 
-/// A node that is lost takes its backup with it.
+/// A single copy would be lost with its node.
 fn default_copies() -> i32 {
     2
-}
-
-/// A path in a bucket, as the stores' own command lines take it: optionally with a scheme, and with a slash at its end.
-const IS_PATH: &str = "self.matches('^((s3|gs|abs)://)?[a-zA-Z0-9][a-zA-Z0-9._-]*(/[^/[:cntrl:]]+)*/?$') && self.size() <= 512 \
-                       && !self.matches('(^|/)[.][.]?(/|$)')";
-/// The URL of a store. It may have a path, such as an account of Azure.
-const IS_URL: &str = "self == '' || (self.matches('^https://[^?#@ ]+$') && self.size() <= 255)";
-
-/// A location in an S3-compatible store.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, KubeSchema)]
-#[serde(rename_all = "camelCase")]
-pub struct S3Store {
-    /// Location in the store. In an EtcdBackup it is `<bucket>/<prefix>`, which several EtcdBackups may share; in an EtcdRestore
-    /// it also includes the file name.
-    #[x_kube(validation = Rule::new(IS_PATH).message("spec.s3.path: must be <bucket>/<prefix>, without empty, . or .. segments"))]
-    pub path: String,
-    /// HTTPS URL of the store. Its host may be a Service, as `<name>.<namespace>.svc`. Defaults to `endpoint_url` in the Secret,
-    /// or to Amazon S3.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    #[x_kube(validation = Rule::new(IS_URL)
-        .message("spec.s3.endpoint: must be https://<host>[:<port>]; TLS is required because a backup contains every Secret of the cluster"))]
-    pub endpoint: String,
-    /// Region of the bucket. Defaults to the region in the Secret, or to `us-east-1`.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    #[x_kube(validation = Rule::new("self.matches('^[a-zA-Z0-9-]*$') && self.size() <= 64").message("spec.s3.region: must consist of letters, digits and '-'"))]
-    pub region: String,
-    /// Addresses the bucket as `https://<endpoint>/<bucket>` instead of `https://<bucket>.<endpoint>`. That is done anyway if the
-    /// bucket's name has a dot, or the endpoint is an IP address or a Service.
-    #[serde(default)]
-    pub force_path_style: bool,
-    /// Server-side encryption to request for each object, for buckets whose policy demands it: `AES256`, `aws:kms` or
-    /// `aws:kms:dsse`. Defaults to the bucket's own setting.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    #[x_kube(validation = Rule::new("self in ['', 'AES256', 'aws:kms', 'aws:kms:dsse']")
-        .message("spec.s3.serverSideEncryption: must be AES256, aws:kms or aws:kms:dsse"))]
-    pub server_side_encryption: String,
-    /// ID, ARN or alias of the KMS key. It implies `serverSideEncryption: aws:kms`. Defaults to the key that Amazon manages.
-    #[serde(default, rename = "kmsKeyID", skip_serializing_if = "String::is_empty")]
-    #[x_kube(validation = Rule::new("self.matches('^[!-~]*$') && self.size() <= 2048").message("spec.s3.kmsKeyID: must be the ID, ARN or alias of a KMS key"))]
-    pub kms_key_id: String,
-    /// Name of a Secret with the key `credentials` and optionally `config`, in the format of the AWS CLI files (profile
-    /// `default`). If unset, the workload identity of the controller's pod is used. The controller may read the Secret
-    /// `etcd-backup`; add any other name to its Role.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    #[x_kube(validation = Rule::new("self.size() <= 253").message("spec.s3.awsSecret: must be the name of a Secret"))]
-    pub aws_secret: String,
-    /// Name of a Secret whose `ca.crt` signs the store's certificate. It may be the same Secret as `awsSecret`. Defaults to the
-    /// public root CAs.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    #[x_kube(validation = Rule::new("self.size() <= 253").message("spec.s3.caSecret: must be the name of a Secret"))]
-    pub ca_secret: String,
-}
-
-/// A location in Azure Blob Storage.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, KubeSchema)]
-#[serde(rename_all = "camelCase")]
-pub struct AbsStore {
-    /// Location in the store. In an EtcdBackup it is `<container>/<prefix>`, which several EtcdBackups may share; in an
-    /// EtcdRestore it also includes the file name.
-    #[x_kube(validation = Rule::new(IS_PATH).message("spec.abs.path: must be <container>/<prefix>, without empty, . or .. segments"))]
-    pub path: String,
-    /// Name of a Secret with the keys `storage-account` and `storage-key`. Without `storage-key`, the workload identity of the
-    /// controller's pod is used. The controller may read the Secret `etcd-backup`; add any other name to its Role.
-    #[x_kube(validation = Rule::new("self.size() >= 1 && self.size() <= 253").message("spec.abs.absSecret: must be the name of a Secret"))]
-    pub abs_secret: String,
-    /// HTTPS URL of the storage account. Defaults to `https://<account>.blob.core.windows.net`.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    #[x_kube(validation = Rule::new(IS_URL)
-        .message("spec.abs.endpoint: must be https://<host>[:<port>][/<account>]; TLS is required because a backup contains every Secret of the cluster"))]
-    pub endpoint: String,
-    /// Name of a Secret whose `ca.crt` signs the store's certificate. It may be the same Secret as `absSecret`. Defaults to the
-    /// public root CAs.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    #[x_kube(validation = Rule::new("self.size() <= 253").message("spec.abs.caSecret: must be the name of a Secret"))]
-    pub ca_secret: String,
-}
-
-/// A location in Google Cloud Storage.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, KubeSchema)]
-#[serde(rename_all = "camelCase")]
-pub struct GcsStore {
-    /// Location in the store. In an EtcdBackup it is `<bucket>/<prefix>`, which several EtcdBackups may share; in an EtcdRestore
-    /// it also includes the file name.
-    #[x_kube(validation = Rule::new(IS_PATH).message("spec.gcs.path: must be <bucket>/<prefix>, without empty, . or .. segments"))]
-    pub path: String,
-    /// Name of a Secret with either `credentials.json` (a service account key) or `access-token`. An access token expires after
-    /// an hour and cannot sign the URLs from which nodes download a backup to restore it. If unset, the workload identity of the
-    /// controller's pod is used. The controller may read the Secret `etcd-backup`; add any other name to its Role.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    #[x_kube(validation = Rule::new("self.size() <= 253").message("spec.gcs.gcpSecret: must be the name of a Secret"))]
-    pub gcp_secret: String,
-    /// HTTPS URL of the store. Defaults to Google Cloud Storage.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    #[x_kube(validation = Rule::new(IS_URL)
-        .message("spec.gcs.endpoint: must be https://<host>[:<port>]; TLS is required because a backup contains every Secret of the cluster"))]
-    pub endpoint: String,
-    /// Name of a Secret whose `ca.crt` signs the store's certificate. It may be the same Secret as `gcpSecret`. Defaults to the
-    /// public root CAs.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    #[x_kube(validation = Rule::new("self.size() <= 253").message("spec.gcs.caSecret: must be the name of a Secret"))]
-    pub ca_secret: String,
-}
-
-/// A place in an object store.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Bucket {
-    /// One that speaks S3.
-    S3(S3Store),
-    /// Azure's.
-    Abs(AbsStore),
-    /// Google's.
-    Gcs(GcsStore),
-}
-
-impl Bucket {
-    /// The one that is there.
-    pub(crate) fn of(
-        s3: Option<&S3Store>,
-        abs: Option<&AbsStore>,
-        gcs: Option<&GcsStore>,
-    ) -> Option<Self> {
-        let s3 = s3.cloned().map(Self::S3);
-        s3.or_else(|| abs.cloned().map(Self::Abs)).or_else(|| gcs.cloned().map(Self::Gcs))
-    }
-
-    fn scheme(&self) -> &'static str {
-        match self {
-            Self::S3(_) => "s3://",
-            Self::Abs(_) => "abs://",
-            Self::Gcs(_) => "gs://",
-        }
-    }
-
-    /// `<bucket>/<prefix>`, without a scheme or a slash at the end.
-    #[must_use]
-    pub fn path(&self) -> &str {
-        let (Self::S3(S3Store { path, .. })
-        | Self::Abs(AbsStore { path, .. })
-        | Self::Gcs(GcsStore { path, .. })) = self;
-        path.strip_prefix(self.scheme()).unwrap_or(path).trim_end_matches('/')
-    }
-
-    /// As `status.newest` names it: `s3://<bucket>/<prefix>`.
-    #[must_use]
-    pub fn url(&self) -> String {
-        format!("{}{}", self.scheme(), self.path())
-    }
-
-    /// Another place in the same store, as [`Self::url`] names it.
-    #[must_use]
-    pub fn at(mut self, url: &str) -> Self {
-        let wanted = url.strip_prefix(self.scheme()).unwrap_or(url).to_owned();
-        let (Self::S3(S3Store { path, .. })
-        | Self::Abs(AbsStore { path, .. })
-        | Self::Gcs(GcsStore { path, .. })) = &mut self;
-        *path = wanted;
-        self
-    }
 }
 
 /// Observed state of the backups.
@@ -395,7 +257,7 @@ pub struct Copy {
     /// Name of the node that stores the copy. Empty if the copy is in an object store.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub node: String,
-    /// What was taken.
+    /// The backup.
     #[serde(flatten)]
     pub taken: BackupTaken,
 }

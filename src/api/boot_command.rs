@@ -1,60 +1,55 @@
-//! What the pivot command says of boot's command: an annotation of the EtcdCluster, as the status is the controller's and the EtcdMembers'
-//! status the agents'.
+//! The progress of `pivot --boot-command`. It is an annotation of the EtcdCluster, because only the
+//! controller and the agents write a status.
 
 use std::fmt;
 use std::str::FromStr;
 
 use kube::ResourceExt as _;
+use strum::{EnumString, IntoStaticStr};
 
-use crate::EtcdCluster;
+use crate::cluster::EtcdCluster;
 
-/// The annotation; its value is `<id of the order>/<step>`.
+/// The annotation. Its value is `<request ID>/<step>`.
 pub const BOOT_COMMAND: &str = "etcd.database.coreos.com/boot-command";
 
-/// How far the command is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The progress of the command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, EnumString, IntoStaticStr)]
 pub enum CommandStep {
-    /// The order was withdrawn before anybody ran the command; now somebody would.
+    /// The request was withdrawn before the command ran, and a `pivot` is now ready to run it.
     Ready,
-    /// Boot was sent SIGTERM.
+    /// Boot etcd was sent SIGTERM.
     Signalled,
-    /// Boot was still a member 10 s after the signal, and was started again.
+    /// Boot etcd was still a member 10 s after the signal, and was restarted.
     StartedAgain,
     /// The command failed.
     Failed,
-    /// Boot was removed, and killed.
+    /// Boot etcd was removed and killed.
     Gone,
 }
 
 impl CommandStep {
-    /// All of them.
+    /// All steps.
     pub const ALL: [Self; 5] =
         [Self::Ready, Self::Signalled, Self::StartedAgain, Self::Failed, Self::Gone];
 
-    /// The word in the annotation.
+    /// The step's name in the annotation.
     #[must_use]
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Ready => "Ready",
-            Self::Signalled => "Signalled",
-            Self::StartedAgain => "StartedAgain",
-            Self::Failed => "Failed",
-            Self::Gone => "Gone",
-        }
+        self.into()
     }
 }
 
-/// An answer to an order.
+/// The response to a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CommandAnswer {
-    /// The order's ID; empty where boot was removed without one.
+    /// The request's ID. It is empty if boot etcd was removed without a request.
     pub id: String,
-    /// How far.
+    /// The progress.
     pub step: CommandStep,
 }
 
 impl CommandAnswer {
-    /// The answer that stands in an EtcdCluster.
+    /// Reads the response from an EtcdCluster's annotation.
     #[must_use]
     pub fn of(cluster: &EtcdCluster) -> Option<Self> {
         cluster.annotations().get(BOOT_COMMAND)?.parse().ok()
@@ -67,7 +62,7 @@ impl fmt::Display for CommandAnswer {
     }
 }
 
-/// The annotation's value is none of ours.
+/// The annotation's value cannot be parsed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NoAnswer;
 
@@ -75,21 +70,18 @@ impl FromStr for CommandAnswer {
     type Err = NoAnswer;
 
     fn from_str(text: &str) -> Result<Self, NoAnswer> {
-        let (id, word) = text.rsplit_once('/').ok_or(NoAnswer)?;
-        let step =
-            CommandStep::ALL.into_iter().find(|step| step.as_str() == word).ok_or(NoAnswer)?;
+        let (id, step) = text.rsplit_once('/').ok_or(NoAnswer)?;
+        let step = step.parse().map_err(|_| NoAnswer)?;
         Ok(Self { id: id.to_owned(), step })
     }
 }
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used, reason = "a test ends where something fails")]
-
     use super::*;
 
     #[test]
-    fn an_answer_is_read_as_it_was_written_and_nothing_else_is() {
+    fn a_response_round_trips_and_other_text_is_rejected() {
         for step in CommandStep::ALL {
             let answer = CommandAnswer { id: "drain-1f-2".into(), step };
             assert_eq!(answer.to_string().parse(), Ok(answer));

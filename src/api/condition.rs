@@ -1,7 +1,8 @@
-//! Conditions, as Kubernetes' API conventions want them.
+//! Conditions that follow the Kubernetes API conventions.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use strum::{Display, EnumString, IntoStaticStr, VariantArray};
 
 /// One aspect of the current state of an object.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
@@ -25,77 +26,72 @@ pub struct Condition {
     pub observed_generation: i64,
 }
 
-/// Reasons that conditions carry besides the planner's. Each is described in `docs/runbooks/reasons.md`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reason {
-    /// Available.
+/// The types of the conditions that the controller writes.
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, Hash, Display, EnumString, IntoStaticStr, VariantArray,
+)]
+pub enum ConditionType {
+    /// The EtcdCluster matches its spec.
+    Ready,
+    /// etcd has a healthy quorum.
+    Available,
+    /// The operator is working towards the spec.
+    Progressing,
+    /// The cluster is unhealthy, or the operator is blocked.
+    Degraded,
+    /// The pivot has finished.
+    PivotComplete,
+    /// The agents and keepers have applied their EtcdMembers.
+    MembersReconciled,
+    /// The spec has fields that have no effect.
+    FieldIgnored,
+    /// All keepers run the operator's version.
+    KeepersCurrent,
+    /// The last run of an EtcdBackup produced a backup.
+    Succeeded,
+}
+
+/// The reasons of conditions, in addition to the planner's. Each is described in
+/// `docs/runbooks/reasons.md`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Display, IntoStaticStr, VariantArray)]
+pub enum ConditionReason {
+    /// The cluster is available.
     QuorumHealthy,
-    /// Not available: etcd was asked, and has no healthy majority.
+    /// The cluster is unavailable, because etcd has no healthy majority.
     NoQuorum,
-    /// Degraded: voters that do not answer, or complain.
+    /// The cluster is degraded, because some voters do not respond or report errors.
     MembersUnready,
-    /// The pivot is not complete: boot is a member.
+    /// The pivot is not complete, because boot etcd is still a member.
     BootIsMember,
     /// The pivot is complete.
     BootRemoved,
-    /// Progressing.
+    /// A step is in progress.
     StepUnderWay,
-    /// Not ready yet, and nothing is wrong.
+    /// The cluster is not ready yet, but nothing has failed.
     NotYet,
-    /// Neither degraded nor progressing.
+    /// The cluster is neither degraded nor progressing.
     AsExpected,
-    /// Ready.
+    /// The cluster matches its spec.
     AsWanted,
-    /// Keepers that are not of the operator's version.
+    /// Some keepers do not run the operator's version.
     KeepersOutdated,
-    /// An agent or a keeper cannot apply what it was given.
+    /// An agent or a keeper cannot apply its desired state.
     NodeProblem,
-    /// Fields without effect.
+    /// The spec has fields that have no effect.
     FieldIgnored,
-    /// Not in the operator's namespace.
+    /// The object is not in the operator's namespace.
     WrongNamespace,
 }
 
-impl Reason {
-    /// All of them.
-    pub const ALL: [Self; 13] = [
-        Self::QuorumHealthy,
-        Self::NoQuorum,
-        Self::MembersUnready,
-        Self::BootIsMember,
-        Self::BootRemoved,
-        Self::StepUnderWay,
-        Self::NotYet,
-        Self::AsExpected,
-        Self::AsWanted,
-        Self::KeepersOutdated,
-        Self::NodeProblem,
-        Self::FieldIgnored,
-        Self::WrongNamespace,
-    ];
-
-    /// The word in the condition.
-    #[must_use]
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::QuorumHealthy => "QuorumHealthy",
-            Self::NoQuorum => "NoQuorum",
-            Self::MembersUnready => "MembersUnready",
-            Self::BootIsMember => "BootIsMember",
-            Self::BootRemoved => "BootRemoved",
-            Self::StepUnderWay => "StepUnderWay",
-            Self::NotYet => "NotYet",
-            Self::AsExpected => "AsExpected",
-            Self::AsWanted => "AsWanted",
-            Self::KeepersOutdated => "KeepersOutdated",
-            Self::NodeProblem => "NodeProblem",
-            Self::FieldIgnored => "FieldIgnored",
-            Self::WrongNamespace => "WrongNamespace",
-        }
-    }
+/// Whether the condition of this type exists and has the status True.
+#[must_use]
+pub fn is_true(conditions: &[Condition], type_: ConditionType) -> bool {
+    let name: &str = type_.into();
+    conditions.iter().any(|condition| condition.type_ == name && condition.status == "True")
 }
 
-/// Sets a condition; its time changes only when its status does. Returns whether anything changed.
+/// Sets a condition. Its transition time changes only with its status. Returns whether anything
+/// changed.
 pub fn set(conditions: &mut Vec<Condition>, new: Condition) -> bool {
     match conditions.iter_mut().find(|c| c.type_ == new.type_) {
         Some(old) => {
@@ -139,5 +135,12 @@ mod tests {
         assert_eq!(all[0].last_transition_time, "1");
         assert!(set(&mut all, condition("True", "3")));
         assert_eq!(all[0].last_transition_time, "3");
+    }
+
+    #[test]
+    fn a_missing_or_false_condition_is_not_true() {
+        assert!(is_true(&[condition("True", "1")], ConditionType::Ready));
+        assert!(!is_true(&[condition("False", "1")], ConditionType::Ready));
+        assert!(!is_true(&[condition("True", "1")], ConditionType::Available));
     }
 }

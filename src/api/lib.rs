@@ -9,20 +9,20 @@ pub mod member;
 pub mod quantity;
 pub mod relay;
 pub mod restore;
+mod serde_helpers;
 pub mod validate;
+
+use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
+use kube::CustomResourceExt as _;
 
 pub use backup::{EtcdBackup, EtcdBackupSpec, EtcdBackupStatus};
 pub use cluster::{EtcdCluster, EtcdClusterSpec, EtcdClusterStatus};
 pub use member::{EtcdMember, EtcdMemberSpec, EtcdMemberStatus};
 pub use restore::{EtcdRestore, EtcdRestoreSpec, EtcdRestoreStatus};
 
-/// The CRDs as YAML, by file name under `crds/`.
+/// The CRDs, each with the name of its file under `crds/`.
 #[must_use]
-pub fn crds() -> Vec<(
-    &'static str,
-    k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition,
-)> {
-    use kube::CustomResourceExt;
+pub fn crds() -> Vec<(&'static str, CustomResourceDefinition)> {
     vec![
         ("etcdbackups.yaml", EtcdBackup::crd()),
         ("etcdclusters.yaml", EtcdCluster::crd()),

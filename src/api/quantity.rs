@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Deserializer};
 
 /// Longer texts are not parsed.
-const LONGEST: usize = 32;
+const MAX_LENGTH: usize = 32;
 
-/// The value of a quantity that is not negative, in billionths and rounded up as Kubernetes rounds.
+/// Parses a non-negative quantity into billionths, rounded up as in Kubernetes.
 #[must_use]
 pub fn nano(text: &str) -> Option<u128> {
     let unsigned =
-        Some(text.strip_prefix('+').unwrap_or(text)).filter(|_| text.len() <= LONGEST)?;
+        Some(text.strip_prefix('+').unwrap_or(text)).filter(|_| text.len() <= MAX_LENGTH)?;
     let (number, suffix) = unsigned.split_at(
         unsigned.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(unsigned.len()),
     );
@@ -24,13 +24,13 @@ pub fn nano(text: &str) -> Option<u128> {
     if exponent < 0 { Some(value.div_ceil(power)) } else { value.checked_mul(power) }
 }
 
-/// The same in whole units, such as bytes.
+/// Parses a non-negative quantity into whole units such as bytes, rounded up.
 #[must_use]
 pub fn whole(text: &str) -> Option<i64> {
     i64::try_from(nano(text)?.div_ceil(1_000_000_000)).ok()
 }
 
-/// A binary factor and a decimal exponent.
+/// The binary factor and the decimal exponent of a suffix.
 fn scale(suffix: &str) -> Option<(u128, i32)> {
     let binary =
         ["Ki", "Mi", "Gi", "Ti", "Pi", "Ei"].into_iter().zip(1..).find(|(name, _)| *name == suffix);
@@ -78,7 +78,10 @@ pub(crate) fn deserialize_bytes<'de, D: Deserializer<'de>>(
 }
 
 pub(crate) fn map_schema(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
-    schemars::json_schema!({ "type": "object", "additionalProperties": { "x-kubernetes-int-or-string": true } })
+    schemars::json_schema!({
+        "type": "object",
+        "additionalProperties": { "x-kubernetes-int-or-string": true }
+    })
 }
 
 pub(crate) fn bytes_schema(_: &mut schemars::SchemaGenerator) -> schemars::Schema {

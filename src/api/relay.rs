@@ -49,7 +49,8 @@ pub struct RelayStatus {
 }
 
 impl RelayStatus {
-    /// Whether an API server on the same node with this `--etcd-servers` uses the relay, and nothing else.
+    /// Whether an API server on the same node with this `--etcd-servers` uses the relay, and
+    /// nothing else.
     #[must_use]
     pub fn is_used_by(&self, etcd_servers: &[String]) -> bool {
         matches!(etcd_servers, [only] if *only == self.endpoint)

@@ -8,10 +8,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::backup::{AbsStore, Bucket, GcsStore, S3Store, StorageType};
 
-/// Value of the annotation [`etcd_operator_types::names::OVERRULE`] of an EtcdRestore where the backup may be of another Kubernetes cluster.
+/// The value of an EtcdRestore's [`etcd_operator_types::names::OVERRULE`] annotation that allows a
+/// backup from another Kubernetes cluster.
 pub const ANOTHER_CLUSTER: &str = "AnotherCluster";
 
-/// What the IDs of restores begin with.
+/// The prefix of the IDs of restores.
 pub const PREFIX: &str = "restore-";
 
 /// Specification of the restore: the target cluster and the backup to restore. Immutable.
@@ -22,12 +23,14 @@ pub const PREFIX: &str = "restore-";
     kind = "EtcdRestore",
     plural = "etcdrestores",
     shortname = "etcdr",
-    doc = "EtcdRestore replaces the data of an EtcdCluster with a backup, once. Everything written after the backup is \
-           discarded from the cluster; the previous data is kept in the archive of one node.",
+    doc = "EtcdRestore replaces the data of an EtcdCluster with a backup, once. Everything written \
+           after the backup is discarded from the cluster; the previous data is kept in the \
+           archive of one node.",
     namespaced,
     status = "EtcdRestoreStatus",
     derive = "PartialEq",
-    validation = Rule::new("self.metadata.name.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$') && self.metadata.name.size() <= 40")
+    validation = Rule::new("self.metadata.name.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$') && \
+            self.metadata.name.size() <= 40")
         .message("metadata.name: must be at most 40 lowercase letters, digits or '-'"),
     validation = Rule::new("self.spec == oldSelf.spec")
         .message("spec: cannot be changed; create another EtcdRestore"),
@@ -71,7 +74,7 @@ pub struct EtcdRestoreSpec {
 }
 
 impl EtcdRestoreSpec {
-    /// Where the backup is, unless on a node.
+    /// The location in an object store, or `None` if the backup is on a node.
     #[must_use]
     pub fn bucket(&self) -> Option<Bucket> {
         Bucket::of(self.s3.as_ref(), self.abs.as_ref(), self.gcs.as_ref())
@@ -100,11 +103,13 @@ pub struct NodeBackup {
     pub backup_name: String,
     /// Name of the node that stores `path`.
     #[serde(default)]
-    #[x_kube(validation = Rule::new("self.size() <= 63").message("spec.node.nodeName: must be the name of a node"))]
+    #[x_kube(validation = Rule::new("self.size() <= 63")
+        .message("spec.node.nodeName: must be the name of a node"))]
     pub node_name: String,
     /// Path of the backup on that node, as shown by an EtcdBackup's `status.newest` or by `etcd-operator snapshot list`.
     #[serde(default)]
-    #[x_kube(validation = Rule::new("self == '' || (self.matches('^/[a-zA-Z0-9._/-]+$') && self.size() <= 512)")
+    #[x_kube(validation = Rule::new("self == '' || (self.matches('^/[a-zA-Z0-9._/-]+$') && \
+            self.size() <= 512)")
         .message("spec.node.path: must be the absolute path of a backup on that node"))]
     pub path: String,
 }

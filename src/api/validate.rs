@@ -5,16 +5,17 @@ use std::collections::BTreeMap;
 use crate::member::{ENTRIES, Pod};
 use crate::quantity;
 
-/// Longest name: a label's value must hold it.
+/// The maximum length of a name, which must fit into a label's value.
 pub const NAME: usize = 63;
 
-/// Longest annotation.
-const ANNOTATION: usize = 32 << 10;
+/// The maximum size of an annotation's value in bytes.
+const MAX_ANNOTATION_BYTES: usize = 32 << 10;
 
 /// A field of an EtcdMember that no agent accepts.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{field}: {why}; nothing was written to the node; correct the EtcdMember, or the EtcdCluster from which it is derived"
+    "{field}: {why}; nothing was written to the node; correct the EtcdMember, or the EtcdCluster \
+     from which it is derived"
 )]
 pub struct InvalidField {
     /// The field's path in the EtcdMember.
@@ -31,25 +32,25 @@ impl InvalidField {
     }
 }
 
-/// Checks what a pod is made of, apart from whose image it is: that each agent has to know for itself.
+/// Validates a pod's inputs. Whether the image's repository is allowed is for each agent to decide.
 ///
 /// # Errors
 /// Names the field and what is expected.
 pub fn validate_pod(pod: &Pod) -> Result<(), InvalidField> {
     if pod.template > Pod::TEMPLATE {
-        let what = format!(
-            "is {}, but this agent supports templates up to {}: it is older than the controller; make sure that its DaemonSet \
-             rolls out",
+        let why = format!(
+            "is {}, but this agent supports templates up to {}: it is older than the controller; \
+             make sure that its DaemonSet rolls out",
             pod.template,
             Pod::TEMPLATE
         );
-        return Err(InvalidField::new("spec.seat.template", &what));
+        return Err(InvalidField::new("spec.seat.template", &why));
     }
     check_image("spec.seat.image", &pod.image)?;
     check_labels(&pod.labels)?;
     check_annotations(&pod.annotations)?;
-    resources("spec.seat.requests", &pod.requests)?;
-    resources("spec.seat.limits", &pod.limits)
+    check_resources("spec.seat.requests", &pod.requests)?;
+    check_resources("spec.seat.limits", &pod.limits)
 }
 
 /// Checks the form of an image's name.
@@ -78,9 +79,9 @@ fn check_labels(labels: &BTreeMap<String, String>) -> Result<(), InvalidField> {
     let field = "spec.seat.labels";
     count(field, labels.len())?;
     for (key, value) in labels {
-        label_key(field, key)?;
+        check_label_key(field, key)?;
         if !value.is_empty() {
-            label_word(field, value)?;
+            check_label_name(field, value)?;
         }
     }
     Ok(())
@@ -90,14 +91,15 @@ fn check_annotations(annotations: &BTreeMap<String, String>) -> Result<(), Inval
     let field = "spec.seat.annotations";
     count(field, annotations.len())?;
     for (key, value) in annotations {
-        label_key(field, key)?;
-        if value.len() > ANNOTATION
+        check_label_key(field, key)?;
+        if value.len() > MAX_ANNOTATION_BYTES
             || value.chars().any(|c| c.is_control() && !c.is_ascii_whitespace())
         {
             return Err(InvalidField::new(
                 field,
                 &format!(
-                    "the value of {key:?} must have at most {ANNOTATION} bytes, and no control characters but line breaks and tabs"
+                    "the value of {key:?} must have at most {MAX_ANNOTATION_BYTES} bytes, and no \
+                     control characters but line breaks and tabs"
                 ),
             ));
         }
@@ -105,13 +107,14 @@ fn check_annotations(annotations: &BTreeMap<String, String>) -> Result<(), Inval
     Ok(())
 }
 
-/// Keys as Kubernetes allows them; the prefixes that mean something to the kubelet or to us are refused.
-fn label_key(field: &str, key: &str) -> Result<(), InvalidField> {
-    let (prefix, word) = match key.split_once('/') {
-        Some((prefix, word)) => (Some(prefix), word),
+/// Accepts the keys that Kubernetes accepts, except for the prefixes of the kubelet and the
+/// operator.
+fn check_label_key(field: &str, key: &str) -> Result<(), InvalidField> {
+    let (prefix, name) = match key.split_once('/') {
+        Some((prefix, name)) => (Some(prefix), name),
         None => (None, key),
     };
-    label_word(field, word)?;
+    check_label_name(field, name)?;
     let Some(prefix) = prefix else { return Ok(()) };
     if prefix.len() > 253 || !prefix.split('.').all(is_name) {
         return Err(InvalidField::new(field, &format!("{} is not a valid key", shown(key))));
@@ -133,14 +136,14 @@ fn label_key(field: &str, key: &str) -> Result<(), InvalidField> {
     Ok(())
 }
 
-fn label_word(field: &str, word: &str) -> Result<(), InvalidField> {
+fn check_label_name(field: &str, name: &str) -> Result<(), InvalidField> {
     let inner = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
-    let ends = |byte: Option<u8>| byte.is_some_and(|byte| byte.is_ascii_alphanumeric());
-    let bytes = word.as_bytes();
-    if word.len() <= NAME
-        && word.bytes().all(inner)
-        && ends(bytes.first().copied())
-        && ends(bytes.last().copied())
+    let is_alphanumeric = |byte: Option<u8>| byte.is_some_and(|byte| byte.is_ascii_alphanumeric());
+    let bytes = name.as_bytes();
+    if name.len() <= NAME
+        && name.bytes().all(inner)
+        && is_alphanumeric(bytes.first().copied())
+        && is_alphanumeric(bytes.last().copied())
     {
         return Ok(());
     }
@@ -148,12 +151,12 @@ fn label_word(field: &str, word: &str) -> Result<(), InvalidField> {
         field,
         &format!(
             "{} is not valid: use at most {NAME} letters and digits, with -_. between them",
-            shown(word)
+            shown(name)
         ),
     ))
 }
 
-fn resources(field: &str, quantities: &BTreeMap<String, String>) -> Result<(), InvalidField> {
+fn check_resources(field: &str, quantities: &BTreeMap<String, String>) -> Result<(), InvalidField> {
     for (resource, quantity) in quantities {
         if !["cpu", "memory"].contains(&resource.as_str()) {
             return Err(InvalidField::new(field, "only cpu and memory can be set"));
@@ -197,7 +200,7 @@ pub fn count(field: &str, entries: usize) -> Result<(), InvalidField> {
     }
 }
 
-/// An enemy's string, safe to print: escaped and cut.
+/// Escapes and truncates an untrusted string, so that it is safe to print.
 #[must_use]
 pub fn shown(value: &str) -> String {
     let text: String = value.chars().take(80).collect();

@@ -1,0 +1,19 @@
+//! EtcdCluster: the resource that the installer creates and the administrator scales. It keeps the
+//! field names of v1beta2. `docs/reference/compatibility.md` says which fields are honoured,
+//! translated, ignored or rejected.
+
+mod etcd;
+mod pod;
+mod spec;
+mod status;
+
+pub use etcd::{Defragment, EtcdPolicy};
+pub use pod::{PodPolicy, Resources};
+pub use spec::{
+    CONTROL_PLANE_LABEL, CaRef, DEFAULT_CA_SECRET, DEFAULT_REPOSITORY, EtcdCluster,
+    EtcdClusterSpec, SelfHosted, StopBoot, TlsPolicy, default_version,
+};
+pub use status::{
+    CommandOrder, EtcdClusterStatus, Founding, Intent, MemberRole, MemberState, Members,
+    PivotStatus,
+};

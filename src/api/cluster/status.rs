@@ -1,0 +1,245 @@
+//! The status of an EtcdCluster.
+
+use etcd_operator_types::{ClusterPhase, PivotPhase};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::condition::Condition;
+use crate::restore::Restore;
+
+/// Observed state of the etcd cluster.
+#[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct EtcdClusterStatus {
+    /// Phase of the cluster: Creating, Running (from the promotion of the first new member on) or Failed (user action is
+    /// required).
+    #[serde(default)]
+    pub phase: String,
+    /// Machine-readable reason why the operator is waiting or blocked, in CamelCase. Empty when the cluster matches its spec.
+    #[serde(default)]
+    pub reason: String,
+    /// Human-readable description of what the operator is doing or waiting for, with the action to take, if any.
+    #[serde(default)]
+    pub message: String,
+    /// Number of ready voting members.
+    #[serde(default)]
+    pub size: i32,
+    /// Label selector of the members' pods, for the scale subresource.
+    #[serde(default)]
+    pub selector: String,
+    /// Names of the members, grouped by readiness.
+    #[serde(default)]
+    pub members: Members,
+    /// Last observed state of each member that etcd lists.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["id"]))]
+    pub member_states: Vec<MemberState>,
+    /// Version of etcd that all members run.
+    #[serde(default)]
+    pub current_version: String,
+    /// Version of etcd that the spec requests.
+    #[serde(default)]
+    pub target_version: String,
+    /// ID of the etcd cluster, in hexadecimal.
+    #[serde(default, rename = "clusterID", skip_serializing_if = "Option::is_none")]
+    pub cluster_id: Option<String>,
+    /// Incarnation of the cluster's data. Each recovery or restore increments it.
+    #[serde(default)]
+    pub lineage: i64,
+    /// First of the five ports that each member uses. Set only for clusters without `selfHosted`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub first_port: Option<i32>,
+    /// Record of the bootstrap of a cluster without `selfHosted`. It ensures that the cluster is bootstrapped only once.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub founding: Option<Founding>,
+    /// Client URLs of the ready voting members. Once set, the list never becomes empty.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub endpoints: Vec<String>,
+    /// The `--etcd-servers` of the API servers, while every one of them reaches etcd through a healthy relay on its node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub relay_endpoint: Option<String>,
+    /// Progress of the pivot from boot etcd to the members that the operator manages.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pivot: Option<PivotStatus>,
+    /// The EtcdRestore in progress, if any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restore: Option<Restore>,
+    /// IDs of the EtcdRestores that have been applied to this cluster's data. None of them is applied again.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub restored: Vec<String>,
+    /// IDs of the last 50 EtcdRestores that failed or were cancelled. None of them starts again if its object is re-created.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub given_up_restores: Vec<String>,
+    /// The disruptive step that a controller has announced, which keeps other controllers from taking one. It is ignored if its
+    /// cluster ID or lineage is not the current one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub intent: Option<Intent>,
+    /// The `metadata.generation` from which this status was computed.
+    #[serde(default)]
+    pub observed_generation: i64,
+    /// Conditions of the cluster: Available, Progressing, Degraded, PivotComplete, Ready, KeepersCurrent, MembersReconciled and
+    /// FieldIgnored.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
+    pub conditions: Vec<Condition>,
+}
+
+impl EtcdClusterStatus {
+    /// The phase, unless it is empty or from a newer release.
+    #[must_use]
+    pub fn phase(&self) -> Option<ClusterPhase> {
+        self.phase.parse().ok()
+    }
+
+    /// Whether the pivot's preflight checks have passed.
+    #[must_use]
+    pub fn has_passed_preflight(&self) -> bool {
+        self.pivot.as_ref().is_some_and(|pivot| pivot.preflight_id.is_some())
+    }
+}
+
+/// Bootstrap of a cluster without `selfHosted`.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Founding {
+    /// Name of the node of the first member.
+    pub node: String,
+    /// Token from which etcd derives the cluster ID (`--initial-cluster-token`). It is also the ID of the permission to
+    /// bootstrap.
+    pub token: String,
+    /// Expected ID of the first member, in hexadecimal.
+    #[serde(rename = "memberID")]
+    pub member_id: String,
+    /// Expected ID of the cluster, in hexadecimal.
+    #[serde(rename = "clusterID")]
+    pub cluster_id: String,
+}
+
+/// Names of the members as etcd lists them, grouped by readiness.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
+pub struct Members {
+    /// Names of the voting members that respond and have a leader.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ready: Vec<String>,
+    /// Names of all other members.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unready: Vec<String>,
+}
+
+/// State of a member that etcd lists.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct MemberState {
+    /// ID of the member, in hexadecimal.
+    pub id: String,
+    /// Name of the member. Empty until the member has started.
+    #[serde(default)]
+    pub name: String,
+    /// Name of the node that runs the member. Empty if it is none of this cluster's nodes.
+    #[serde(default)]
+    pub node: String,
+    /// Role of the member: Voter, Learner, Boot (the temporary boot etcd) or Foreign (not added by the operator).
+    pub role: MemberRole,
+    /// Whether the member responds, has a leader and raises no alarm.
+    pub healthy: bool,
+    /// Human-readable reason why the member is unhealthy.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub message: String,
+    /// Whether the member is the leader.
+    #[serde(default)]
+    pub leader: bool,
+    /// Version of etcd that the member runs. Empty while the member does not respond.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub version: String,
+    /// Size of the member's database in MiB, as of the last change to another field of this entry. The metrics have the current
+    /// size.
+    #[serde(default, rename = "dbSizeMiB", skip_serializing_if = "Option::is_none")]
+    pub db_size_mib: Option<i64>,
+    /// Time at which the operator last defragmented the member, in RFC 3339 format.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_defragmentation_time: Option<String>,
+    /// Time at which the member's role or health last changed, in RFC 3339 format.
+    pub last_transition_time: String,
+}
+
+/// Role of a member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
+pub enum MemberRole {
+    /// The member votes.
+    Voter,
+    /// The member has no vote yet.
+    Learner,
+    /// The installer's temporary etcd.
+    Boot,
+    /// The operator did not add it.
+    Foreign,
+}
+
+/// Progress of the pivot.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct PivotStatus {
+    /// Phase of the pivot: Preflight, Snapshot, Preparing, Joining, WaitingForClients, Gate, MovingLeader, RemovingBoot,
+    /// Tombstone, Complete, Aborting, Aborted or PreflightPassed.
+    #[serde(default)]
+    pub phase: String,
+    /// Time at which the current phase started, in RFC 3339 format.
+    #[serde(default)]
+    pub since: String,
+    /// Member ID of boot etcd as first observed, in hexadecimal.
+    #[serde(default, rename = "bootMemberID", skip_serializing_if = "Option::is_none")]
+    pub boot_member_id: Option<String>,
+    /// ID of the preflight that passed, which is then not repeated. The value is `found` if boot etcd had already been removed
+    /// when this status was first written.
+    #[serde(default, rename = "preflightID", skip_serializing_if = "Option::is_none")]
+    pub preflight_id: Option<String>,
+    /// Time since which all new members have been listening, in RFC 3339 format.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub listening_since: Option<String>,
+    /// Location of the snapshot of boot etcd, as `<node>:<path>`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub snapshot: Option<String>,
+    /// Time at which boot etcd was first observed to be absent from the member list, in RFC 3339 format.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub boot_removed: Option<String>,
+    /// Request to `etcd-operator pivot --boot-command` to stop boot etcd; see `spec.selfHosted.stopBoot`. The command responds in
+    /// the annotation `etcd.database.coreos.com/boot-command`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub boot_drain: Option<CommandOrder>,
+}
+
+impl PivotStatus {
+    /// The phase, unless it is empty or from a newer release.
+    #[must_use]
+    pub fn phase(&self) -> Option<PivotPhase> {
+        self.phase.parse().ok()
+    }
+}
+
+/// Request to stop boot etcd by its command.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct CommandOrder {
+    /// Unique ID of the request. It ends with the number of the attempt.
+    pub id: String,
+    /// Whether the request has timed out and must no longer be started.
+    #[serde(default)]
+    pub withdrawn: bool,
+}
+
+/// A disruptive step that a controller has announced before taking it.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Intent {
+    /// Description of the step.
+    pub step: String,
+    /// Identity of the controller that announced the step.
+    pub holder: String,
+    /// Time until which no other controller may take a disruptive step, in RFC 3339 format.
+    pub expires: String,
+    /// ID of the etcd cluster to which the step applies, in hexadecimal.
+    #[serde(rename = "clusterID")]
+    pub cluster_id: String,
+    /// Lineage of the cluster to which the step applies.
+    pub lineage: i64,
+}

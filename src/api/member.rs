@@ -1,0 +1,24 @@
+//! EtcdMember: the contract between the controller (spec) and the agent of one node (status).
+
+mod backup;
+mod boot;
+mod keeper;
+mod preflight;
+mod seat;
+mod spec;
+mod status;
+
+pub use backup::{
+    BackupReport, BackupRequest, BackupTaken, DrillReport, DrillRequest, RemoteBackup,
+    RestoreReport, RestoreRequest, RestoreStep, SnapshotStatus,
+};
+pub use boot::{BootDrain, BootDrainStep, BootSpec, BootStatus};
+pub use keeper::{HandOverStatus, KeeperHandOverStep, KeeperStatus, ORDER_REJECTED};
+pub use preflight::{Check, PreflightSpec, PreflightStatus};
+pub use seat::{OrderSpec, Pod, RestartSpec, RollOut, RunSpec, Seat, Settings};
+pub use spec::{Certificates, ENTRIES, EtcdMember, EtcdMemberSpec, Role, boot_name, lists_url};
+pub use status::{
+    ApiServerStatus, ClientCount, Csr, DataSize, EtcdMemberStatus, OwnCount, PodStatus, ProofStatus,
+};
+
+pub use crate::serde_helpers::is_zero;

@@ -1,0 +1,192 @@
+//! The status of an EtcdMember, which its node's agent writes.
+
+use std::collections::BTreeMap;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::backup::{BackupReport, DrillReport, RestoreReport, SnapshotStatus};
+use super::boot::BootStatus;
+use super::keeper::KeeperStatus;
+use super::preflight::PreflightStatus;
+use super::seat::Pod;
+use crate::relay::RelayStatus;
+use crate::serde_helpers::is_zero;
+
+/// Observed state of the member on its node. Only the agent of that node writes it.
+#[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct EtcdMemberStatus {
+    /// The `spec.nonce` that the agent last observed.
+    #[serde(default)]
+    pub observed_nonce: String,
+    /// The `metadata.generation` from which this status was computed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub observed_generation: Option<i64>,
+    /// Version of the agent.
+    #[serde(default)]
+    pub agent_version: String,
+    /// SHA-256 (hexadecimal) of the agent's binary, which it can install as the keeper.
+    #[serde(default, rename = "offers", skip_serializing_if = "Option::is_none")]
+    pub agent_binary: Option<String>,
+    /// The node's clock when the nonce was echoed, in milliseconds since the Unix epoch.
+    #[serde(default)]
+    pub clock_ms: i64,
+    /// Certificate signing requests for the private keys generated on this node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub csr: Option<Csr>,
+    /// Earliest expiry of the certificates installed on this node, in seconds since the Unix epoch. These may differ from the
+    /// certificates in the spec. Unset if none are installed.
+    #[serde(default, rename = "certificatesEnd", skip_serializing_if = "Option::is_none")]
+    pub certificates_expire_at: Option<i64>,
+    /// Machine-readable reason why the agent could not apply the spec, in CamelCase. Empty if it was applied.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub problem: String,
+    /// Human-readable explanation of `problem`, with the action to take.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub problem_message: String,
+    /// Names the files if the static pod directory has a second manifest of the member's pod. That blocks rollouts.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub duplicate_manifest: String,
+    /// ID of the file system that holds the data directory (`f_fsid`), in hexadecimal.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub file_system: Option<String>,
+    /// State reported by the keeper, the process that supervises etcd in the member's pod.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keeper: Option<KeeperStatus>,
+    /// The static pod installed on this node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pod: Option<PodStatus>,
+    /// Result of the image check requested in `spec.seat.prove`, or else of the last one.
+    #[serde(default, rename = "proof", skip_serializing_if = "Option::is_none")]
+    pub image_check: Option<ProofStatus>,
+    /// The snapshot requested in `spec.seat.snapshot`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub snapshot: Option<SnapshotStatus>,
+    /// Results of the backups requested in `spec.backups`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub backups: Vec<BackupReport>,
+    /// Progress of the restore requested in `spec.restore`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restore: Option<RestoreReport>,
+    /// Result of the restore test requested in `spec.drill`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub drill: Option<DrillReport>,
+    /// State of boot etcd, and results of the operations requested in `spec.boot`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub boot: Option<BootStatus>,
+    /// Client connections of each listener in `spec.countClients`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub clients: Vec<ClientCount>,
+    /// Connections from the operator's own processes on this node to each address in `spec.countOwn`.
+    #[serde(default, rename = "own", skip_serializing_if = "Vec::is_empty")]
+    pub operator_connections: Vec<OwnCount>,
+    /// Results of the checks requested in `spec.preflight`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub preflight: Option<PreflightStatus>,
+    /// The API servers that run on this node.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub api_servers: Vec<ApiServerStatus>,
+    /// State of the node's relay. Absent if the node has none and none is requested.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub relay: Option<RelayStatus>,
+    /// IP addresses that have as many connections to this node's member as an API server without a relay has. Absent if the
+    /// member's port is not open on the node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub direct_clients: Option<Vec<String>>,
+    /// Size of the member's data. Reported only while `spec.seat.measureData` is true.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub data: Option<DataSize>,
+    /// Size in GiB, rounded down, of the data that earlier members of this cluster left on the node. Unset below 1 GiB.
+    #[serde(default, rename = "leftoverGiB", skip_serializing_if = "is_zero")]
+    pub leftover_gib: i64,
+    /// Whether the address in the member's URLs is missing from all of the node's interfaces, so that etcd cannot listen on it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub address_gone: bool,
+}
+
+/// The static pod on a node.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct PodStatus {
+    /// The inputs from which the manifest was rendered.
+    #[serde(flatten)]
+    pub pod: Pod,
+    /// Whether the running keeper was started from this manifest. Absent if the keeper does not report it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub runs: Option<bool>,
+    /// Human-readable reason why the rollout in `spec.seat.rollOut` has not been performed yet.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub message: String,
+    /// ID of the last `spec.seat.rollOut` that this node rolled back on its own, because it was forced without a quorum of the
+    /// other members and etcd did not stay up.
+    #[serde(default, rename = "takenBack", skip_serializing_if = "Option::is_none")]
+    pub rolled_back: Option<String>,
+    /// Whether the manifest is absent, so that the kubelet does not run the pod.
+    #[serde(default, rename = "putAway", skip_serializing_if = "std::ops::Not::not")]
+    pub removed: bool,
+}
+
+/// The result of an image check on a node.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
+pub struct ProofStatus {
+    /// The image that was checked.
+    pub image: String,
+    /// Version that etcd in the image reported. Empty if it could not be run.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub version: String,
+    /// Human-readable reason why the image could not be run.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub message: String,
+    /// Whether etcd in the image can read the write-ahead log of this node's member. Absent until that has been checked.
+    #[serde(default, rename = "readsLog", skip_serializing_if = "Option::is_none")]
+    pub reads_log: Option<bool>,
+}
+
+/// An API server that runs on a node.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ApiServerStatus {
+    /// Value of the API server's `--etcd-servers` flag.
+    pub etcd_servers: Vec<String>,
+}
+
+/// The size of a member's data.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
+pub struct DataSize {
+    /// Name of the member whose data was measured, `<node>-<generation>`.
+    pub member: String,
+    /// Size of the member's files in MiB, rounded down. It includes a snapshot that is still being received.
+    pub mib: i64,
+}
+
+/// Certificate signing requests in PEM format.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
+pub struct Csr {
+    /// Request for the peer certificate, in PEM format. Absent for boot etcd.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub peer: Option<String>,
+    /// Request for the server certificate, in PEM format. Absent for boot etcd.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub server: Option<String>,
+    /// Request for the client certificate, in PEM format.
+    pub client: String,
+}
+
+/// Client connections of one listener, counted on the listener's node.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
+pub struct ClientCount {
+    /// Address (`ip:port`) of the listener.
+    pub listener: String,
+    /// Number of established connections for each remote IP address, including those of the operator itself.
+    pub remotes: BTreeMap<String, i64>,
+}
+
+/// Established connections of the operator's own processes on this node.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
+pub struct OwnCount {
+    /// Destination (`ip:port`) of the connections.
+    pub to: String,
+    /// Number of connections for each local IP address.
+    pub locals: BTreeMap<String, i64>,
+}
