@@ -1,4 +1,5 @@
-//! The only place that reads a clock or waits, for controller, agent and pivot command.
+//! The only module through which the controller, the agent and the pivot command read a clock or
+//! wait.
 
 use std::future::Future;
 use std::sync::OnceLock;
@@ -7,33 +8,26 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use etcd_operator_types::Timestamp;
 pub use tokio::time::Instant;
 
-/// When a simulated story began, on the monotonic clock.
-static STORY: OnceLock<std::time::Instant> = OnceLock::new();
-/// The wall clock at that moment, ms since 1970: 2026-01-01.
-const STORY_BEGINS_MS: u64 = 1_767_225_600_000;
+/// The start of the simulation on the monotonic clock.
+static SIMULATION_STARTED: OnceLock<std::time::Instant> = OnceLock::new();
+/// The wall clock at the start of a simulation: 2026-01-01.
+const SIMULATED_START: Timestamp = Timestamp::from_millis(1_767_225_600_000);
 
-/// From here on the wall clock follows tokio's, which a simulation pauses and moves; for the whole process, and not to be undone.
+/// Makes the wall clock follow tokio's clock, which a simulation pauses and advances. This affects
+/// the whole process and cannot be undone.
 pub fn simulate() {
-    let _ = STORY.get_or_init(std::time::Instant::now);
-}
-
-/// Milliseconds since 1970.
-#[must_use]
-pub fn now_ms() -> u64 {
-    let since = match STORY.get() {
-        Some(began) => {
-            Instant::now().into_std().saturating_duration_since(*began)
-                + Duration::from_millis(STORY_BEGINS_MS)
-        }
-        None => SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default(),
-    };
-    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+    let _ = SIMULATION_STARTED.get_or_init(std::time::Instant::now);
 }
 
 /// The time on the wall clock.
 #[must_use]
 pub fn now() -> Timestamp {
-    Timestamp::from_millis(now_ms())
+    match SIMULATION_STARTED.get() {
+        Some(started) => {
+            SIMULATED_START + Instant::now().into_std().saturating_duration_since(*started)
+        }
+        None => Timestamp::EPOCH + SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default(),
+    }
 }
 
 /// A monotonic instant.
@@ -42,12 +36,12 @@ pub fn instant() -> Instant {
     Instant::now()
 }
 
-/// Waits.
+/// Waits for `duration`.
 pub async fn sleep(duration: Duration) {
     tokio::time::sleep(duration).await;
 }
 
-/// The future's outcome, or none if it takes longer.
+/// Awaits a future. Returns `None` if it takes longer than `limit`.
 pub async fn within<F: Future>(limit: Duration, future: F) -> Option<F::Output> {
     tokio::time::timeout(limit, future).await.ok()
 }

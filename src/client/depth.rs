@@ -1,10 +1,11 @@
 //! Limits how deeply a JSON response is nested.
 //!
-//! The API server stores objects up to 10,000 levels deep, in fields without a schema and in `managedFields`. serde_json gives up
-//! at 128, and one such object would fail a whole list or watch. Nothing that we read is that deep, so it is dropped unread.
+//! The API server stores objects up to 10,000 levels deep, in fields without a schema and in
+//! `managedFields`. serde_json gives up at 128, and one such object would fail a whole list or
+//! watch. Nothing that we read is that deep, so it is dropped unread.
 
 /// Arrays and objects below this level are emptied.
-const DEEPEST: usize = 100;
+const MAX_DEPTH: usize = 100;
 
 /// The state between the chunks of one response.
 #[derive(Default)]
@@ -15,7 +16,7 @@ pub(crate) struct DepthLimit {
 }
 
 impl DepthLimit {
-    /// The next chunk, without what is too deep.
+    /// Removes the too deeply nested parts from the next chunk.
     pub(crate) fn apply(&mut self, chunk: bytes::Bytes) -> bytes::Bytes {
         let mut chunk = Vec::from(chunk);
         chunk.retain(|byte| self.keeps(*byte));
@@ -32,7 +33,7 @@ impl DepthLimit {
             b']' | b'}' if !self.in_string => self.depth = self.depth.saturating_sub(1),
             _ => {}
         }
-        before.min(self.depth) <= DEEPEST
+        before.min(self.depth) <= MAX_DEPTH
     }
 }
 
@@ -45,9 +46,9 @@ mod tests {
     }
 
     #[test]
-    fn only_what_is_too_deep_is_dropped_in_any_chunking() {
+    fn only_too_deep_values_are_dropped_in_any_chunking() {
         let text = format!(r#""\\\"{}\\""#, "[".repeat(200));
-        let response = format!("{}\n{}\n", nested(9000, &text), nested(DEEPEST, &text));
+        let response = format!("{}\n{}\n", nested(9000, &text), nested(MAX_DEPTH, &text));
         for size in [1, 7, response.len()] {
             let mut limit = DepthLimit::default();
             let kept: Vec<u8> = response
@@ -57,7 +58,7 @@ mod tests {
                 .collect();
             assert_eq!(
                 String::from_utf8(kept).unwrap(),
-                format!("{}\n{}\n", nested(DEEPEST, "{}"), nested(DEEPEST, &text))
+                format!("{}\n{}\n", nested(MAX_DEPTH, "{}"), nested(MAX_DEPTH, &text))
             );
         }
     }

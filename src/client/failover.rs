@@ -1,4 +1,4 @@
-//! The choice among several API servers, below kube's client.
+//! Failover among several API servers, below kube's client.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -13,20 +13,15 @@ use kube::client::Body;
 use tokio::sync::{Notify, watch};
 use tower::BoxError;
 
-use crate::REQUEST_TIMEOUT;
 use crate::clock;
 use crate::depth::DepthLimit;
 use crate::observer::{self, ApiCall, CallObserver};
+use crate::request::{copy, is_streaming, timeout};
 
-/// For what may come at any time.
-const NO_LIMIT: Duration = Duration::from_secs(365 * 86_400);
-/// For its metrics, the API server asks one of its etcd endpoints for the database's size, and dials one that is down for 20 s.
-const METRICS_TIMEOUT: Duration = Duration::from_secs(45);
-
-/// How often a command repeats a request for which the server asked it to wait; kubectl's number.
+/// How often a command retries a request after `Retry-After`. kubectl uses the same number.
 const RETRIES: u32 = 10;
-/// A server that asks for a longer wait is not waited for.
-const LONGEST_RETRY_AFTER: Duration = Duration::from_secs(30);
+/// A request is not retried if the server asks for a longer wait.
+const MAX_RETRY_AFTER: Duration = Duration::from_secs(30);
 
 type AnyBody = UnsyncBoxBody<Bytes, BoxError>;
 
@@ -36,74 +31,78 @@ pub(crate) struct Server {
     pub(crate) client: Client,
 }
 
-/// Which server is in use. `round` goes up with each move, and when what waits for a server should be cut off.
+/// The current server. `epoch` increases with each failover, and whenever pending requests must be
+/// aborted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Choice {
     index: usize,
-    round: u64,
+    epoch: u64,
 }
 
-pub(crate) struct Shared {
+pub(crate) struct Failover {
     servers: Vec<Server>,
     choice: watch::Sender<Choice>,
-    kick: Arc<Notify>,
+    probe_trigger: Arc<Notify>,
     observer: OnceLock<Arc<dyn CallObserver>>,
 }
 
-/// Why a request got no answer. The text goes to logs and conditions.
+/// Why a request got no response. The text appears in logs and conditions.
 #[derive(Debug, thiserror::Error)]
-enum NoAnswer {
+enum NoResponse {
     #[error("API server {url} did not respond within {} s", limit.as_secs())]
     Timeout { url: String, limit: Duration },
     #[error(
-        "failed over from API server {url} while the request was waiting; the next request goes to another server"
+        "failed over from API server {url} while the request was waiting; the next request goes to \
+         another server"
     )]
-    GivenUp { url: String },
+    Abandoned { url: String },
 }
 
-impl Shared {
+impl Failover {
     /// `servers` must not be empty.
     pub(crate) fn new(servers: Vec<Server>) -> Self {
-        let (choice, _) = watch::channel(Choice { index: 0, round: 0 });
-        Self { servers, choice, kick: Arc::new(Notify::new()), observer: OnceLock::new() }
+        let (choice, _) = watch::channel(Choice { index: 0, epoch: 0 });
+        Self { servers, choice, probe_trigger: Arc::new(Notify::new()), observer: OnceLock::new() }
     }
 
     pub(crate) fn servers(&self) -> &[Server] {
         &self.servers
     }
 
-    /// Wakes the probe: somebody got no answer.
-    pub(crate) fn kick(&self) -> Arc<Notify> {
-        Arc::clone(&self.kick)
+    /// Wakes the probe after a request got no response.
+    pub(crate) fn probe_trigger(&self) -> Arc<Notify> {
+        Arc::clone(&self.probe_trigger)
     }
 
     #[allow(
         clippy::indexing_slicing,
-        reason = "the index is always taken modulo the number of servers, of which there is one at least"
+        reason = "the index is always taken modulo the number of servers, of which there is one at \
+                  least"
     )]
     pub(crate) fn current(&self) -> (usize, &Server) {
         let index = self.choice.borrow().index % self.servers.len();
         (index, &self.servers[index])
     }
 
-    pub(crate) fn after(&self, index: usize) -> usize {
+    pub(crate) fn next_index(&self, index: usize) -> usize {
         (index + 1) % self.servers.len()
     }
 
-    /// Moves to `to` if `from` is still the server in use: of several callers that saw one server fail, one moves.
-    pub(crate) fn move_from(&self, from: usize, to: usize) {
+    /// Switches to `to` if `from` is still the current server. If several callers see one server
+    /// fail, only the first one switches.
+    pub(crate) fn switch_from(&self, from: usize, to: usize) {
         self.choice.send_if_modified(|choice| {
             if choice.index != from {
                 return false;
             }
-            *choice = Choice { index: to, round: choice.round + 1 };
+            *choice = Choice { index: to, epoch: choice.epoch + 1 };
             true
         });
     }
 
-    /// Ends all that waits for a server, without moving: the next attempts make new connections.
-    pub(crate) fn cut(&self) {
-        self.choice.send_modify(|choice| choice.round += 1);
+    /// Aborts all pending requests without switching servers, so that retries open new connections.
+    pub(crate) fn abort_requests(&self) {
+        self.choice.send_modify(|choice| choice.epoch += 1);
     }
 
     pub(crate) fn observe(&self, observer: Arc<dyn CallObserver>) {
@@ -112,7 +111,7 @@ impl Shared {
 
     async fn observed_call(&self, request: Request<Body>) -> Result<Response<AnyBody>, BoxError> {
         let Some(observer) = self.observer.get() else { return self.call(request).await };
-        let (verb, resource) = observer::kind(&request, is_watch(&request));
+        let (verb, resource) = observer::verb_and_resource(&request);
         let since = clock::instant();
         let result = self.call(request).await;
         let code = result.as_ref().ok().map(|response| response.status().as_u16());
@@ -120,66 +119,72 @@ impl Shared {
         result
     }
 
-    async fn call(&self, request: Request<Body>) -> Result<Response<AnyBody>, BoxError> {
-        let mut request = request;
-        let mut left = self.servers.len();
+    async fn call(&self, mut request: Request<Body>) -> Result<Response<AnyBody>, BoxError> {
+        let mut untried = self.servers.len();
         loop {
             let mut choice = self.choice.subscribe();
             let (index, server) = self.current();
             let spare = copy(&request);
-            let is_watch = is_watch(&request);
-            let limit = limit(&request);
-            let answer = async {
-                // A watch's answer begins within this time too; only its body lasts.
-                let response = limit_depth(server.client.send(request).await?);
-                if is_watch {
-                    return Ok(Answer::Watch(response));
-                }
-                let (parts, body) = response.into_parts();
-                Ok::<_, kube::Error>(Answer::Whole(
-                    parts,
-                    body.collect().await.map_err(kube::Error::Service)?.to_bytes(),
-                ))
-            };
+            let limit = timeout(&request);
             let outcome = tokio::select! {
-                outcome = clock::within(limit, answer) => outcome,
-                _ = choice.changed() => return Err(NoAnswer::GivenUp { url: server.url.clone() }.into()),
+                outcome = clock::within(limit, server.send(request)) => outcome,
+                _ = choice.changed() => {
+                    return Err(NoResponse::Abandoned { url: server.url.clone() }.into());
+                }
             };
-            match outcome {
-                Some(Ok(Answer::Watch(response))) => {
-                    return Ok(response.map(|body| until_given_up(body, choice)));
-                }
-                Some(Ok(Answer::Whole(parts, bytes))) => {
-                    return Ok(Response::from_parts(
-                        parts,
-                        Full::new(bytes).map_err(|never| match never {}).boxed_unsync(),
-                    ));
-                }
-                Some(Err(error)) => {
-                    self.kick.notify_one();
-                    left -= 1;
-                    match spare {
-                        // Nothing was sent, so that even a write is safe to send elsewhere.
-                        Some(again) if left > 0 && could_not_connect(&error) => {
-                            tracing::debug!(server = %server.url, "could not connect to the API server, trying the next");
-                            self.move_from(index, self.after(index));
-                            request = again;
-                        }
-                        _ => return Err(error.into()),
-                    }
-                }
+            let error = match outcome {
+                Some(Ok(reply)) => return Ok(reply.into_response(choice)),
+                Some(Err(error)) => error,
                 None => {
-                    self.kick.notify_one();
-                    return Err(NoAnswer::Timeout { url: server.url.clone(), limit }.into());
+                    self.probe_trigger.notify_one();
+                    return Err(NoResponse::Timeout { url: server.url.clone(), limit }.into());
                 }
-            }
+            };
+            self.probe_trigger.notify_one();
+            untried -= 1;
+            // Without a connection nothing was sent, so even a write can go to another server.
+            let Some(retry) = spare.filter(|_| untried > 0 && could_not_connect(&error)) else {
+                return Err(error.into());
+            };
+            tracing::debug!(
+                server = %server.url,
+                "could not connect to the API server, trying the next"
+            );
+            self.switch_from(index, self.next_index(index));
+            request = retry;
         }
     }
 }
 
-enum Answer {
-    Watch(Response<AnyBody>),
-    Whole(http::response::Parts, Bytes),
+impl Server {
+    /// Sends a request and reads the body, unless that is streamed. The request's timeout therefore
+    /// covers only the start of a stream.
+    async fn send(&self, request: Request<Body>) -> kube::Result<Reply> {
+        let is_streaming = is_streaming(&request);
+        let response = limit_depth(self.client.send(request).await?);
+        if is_streaming {
+            return Ok(Reply::Streaming(response));
+        }
+        let (parts, body) = response.into_parts();
+        Ok(Reply::Complete(parts, body.collect().await.map_err(kube::Error::Service)?.to_bytes()))
+    }
+}
+
+enum Reply {
+    Streaming(Response<AnyBody>),
+    Complete(http::response::Parts, Bytes),
+}
+
+impl Reply {
+    fn into_response(self, choice: watch::Receiver<Choice>) -> Response<AnyBody> {
+        match self {
+            Self::Streaming(response) => response.map(|body| until_abandoned(body, choice)),
+            Self::Complete(parts, bytes) => {
+                let body = Full::new(bytes).map_err(|never| match never {}).boxed_unsync();
+                Response::from_parts(parts, body)
+            }
+        }
+    }
 }
 
 fn limit_depth(mut response: Response<Body>) -> Response<AnyBody> {
@@ -199,87 +204,57 @@ fn limit_depth(mut response: Response<Body>) -> Response<AnyBody> {
     })
 }
 
-/// The client on top.
-pub(crate) fn client(shared: &Arc<Shared>, namespace: &str) -> Client {
-    let shared = Arc::clone(shared);
+/// Creates a kube client that sends its requests through `failover`.
+pub(crate) fn client(failover: &Arc<Failover>, namespace: &str) -> Client {
+    let failover = Arc::clone(failover);
     let service = tower::service_fn(move |request: Request<Body>| {
-        let shared = Arc::clone(&shared);
-        async move { shared.observed_call(request).await }
+        let failover = Arc::clone(&failover);
+        async move { failover.observed_call(request).await }
     });
     Client::new(service, namespace)
 }
 
-/// The same for a command, which has no loop of its own around its requests: it waits as `Retry-After` says.
-pub(crate) fn retrying_client(shared: &Arc<Shared>, namespace: &str) -> Client {
-    let shared = Arc::clone(shared);
+/// Like [`client`], but obeys `Retry-After`, because a command has no retry loop of its own.
+pub(crate) fn retrying_client(failover: &Arc<Failover>, namespace: &str) -> Client {
+    let failover = Arc::clone(failover);
     let service = tower::service_fn(move |mut request: Request<Body>| {
-        let shared = Arc::clone(&shared);
+        let failover = Arc::clone(&failover);
         async move {
             for _ in 0..RETRIES {
                 let Some(spare) = copy(&request) else { break };
-                let response = shared.observed_call(request).await?;
+                let response = failover.observed_call(request).await?;
                 let Some(wait) = retry_after(&response, spare.method()) else {
                     return Ok(response);
                 };
                 clock::sleep(wait).await;
                 request = spare;
             }
-            shared.observed_call(request).await
+            failover.observed_call(request).await
         }
     });
     Client::new(service, namespace)
 }
 
-/// A request that got 429 was not carried out. After a server error that is not known, so only a read is repeated.
+/// How long to wait before a retry, if one is safe. A request that got 429 was not executed. After
+/// a server error that is unknown, so only a read is retried.
 fn retry_after<B>(response: &Response<B>, method: &Method) -> Option<Duration> {
     let status = response.status();
     let is_safe = status == StatusCode::TOO_MANY_REQUESTS
         || (status.is_server_error() && method == Method::GET);
     let seconds = response.headers().get(RETRY_AFTER)?.to_str().ok()?.parse().ok()?;
-    Some(Duration::from_secs(seconds)).filter(|wait| is_safe && *wait <= LONGEST_RETRY_AFTER)
+    Some(Duration::from_secs(seconds)).filter(|wait| is_safe && *wait <= MAX_RETRY_AFTER)
 }
 
-/// A watch's body that ends with an error when its server was given up (a dead server sends no FIN).
-fn until_given_up(body: AnyBody, mut choice: watch::Receiver<Choice>) -> AnyBody {
-    let given_up = async move {
+/// Cuts off a streaming body when its server is abandoned, because a dead server sends no FIN.
+fn until_abandoned(body: AnyBody, mut choice: watch::Receiver<Choice>) -> AnyBody {
+    let abandoned = async move {
         if choice.changed().await.is_err() {
-            // The sender is gone with the last client; the body may still be read to its end.
+            // The sender was dropped with the last client. The body may still be read to its end.
             std::future::pending::<()>().await;
         }
     };
-    let frames = BodyStream::new(body).take_until(given_up);
+    let frames = BodyStream::new(body).take_until(abandoned);
     StreamBody::new(frames).boxed_unsync()
-}
-
-/// Whether the answer may last: a watch, or a log, which may be long.
-fn is_watch(request: &Request<Body>) -> bool {
-    let uri = request.uri();
-    uri.path().ends_with("/log")
-        || uri.query().is_some_and(|query| {
-            query.split('&').any(|pair| matches!(pair, "watch=true" | "watch=1"))
-        })
-}
-
-/// How long the head of an answer may take. That of a log which is followed comes with the first line.
-fn limit(request: &Request<Body>) -> Duration {
-    let uri = request.uri();
-    let is_followed =
-        uri.query().is_some_and(|query| query.split('&').any(|pair| pair == "follow=true"));
-    match uri.path() {
-        path if path.ends_with("/log") && is_followed => NO_LIMIT,
-        "/metrics" => METRICS_TIMEOUT,
-        _ => REQUEST_TIMEOUT,
-    }
-}
-
-fn copy(request: &Request<Body>) -> Option<Request<Body>> {
-    let mut copy = Request::new(request.body().try_clone()?);
-    *copy.method_mut() = request.method().clone();
-    *copy.uri_mut() = request.uri().clone();
-    *copy.version_mut() = request.version();
-    *copy.headers_mut() = request.headers().clone();
-    *copy.extensions_mut() = request.extensions().clone();
-    Some(copy)
 }
 
 fn could_not_connect(error: &kube::Error) -> bool {
@@ -299,7 +274,8 @@ pub(crate) mod tests {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::TcpListener;
 
-    /// An HTTP server that answers each request with `body`; `None` = reads and never answers.
+    /// An HTTP server that responds to each request with `body`, or never responds if that is
+    /// `None`.
     pub(crate) async fn server(body: Option<&'static str>) -> Server {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
@@ -309,7 +285,7 @@ pub(crate) mod tests {
                     let mut buffer = [0_u8; 4096];
                     while let Ok(read @ 1..) = socket.read(&mut buffer).await {
                         let Some(body) = body else { continue };
-                        // A watch gets one line and then silence.
+                        // A watch gets one line and then nothing more.
                         let head = String::from_utf8_lossy(&buffer[..read]).into_owned();
                         let length =
                             if head.contains("watch=true") { 1_000_000 } else { body.len() };
@@ -320,10 +296,10 @@ pub(crate) mod tests {
                 });
             }
         });
-        of(url)
+        server_at(url)
     }
 
-    fn of(url: String) -> Server {
+    fn server_at(url: String) -> Server {
         let _ = rustls::crypto::ring::default_provider().install_default();
         let mut config = kube::Config::new(url.parse().unwrap());
         config.default_retry = false;
@@ -331,43 +307,31 @@ pub(crate) mod tests {
     }
 
     /// An address where nothing listens.
-    pub(crate) async fn nobody() -> Server {
+    pub(crate) async fn closed_port() -> Server {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        of(format!("http://{}", listener.local_addr().unwrap()))
+        server_at(format!("http://{}", listener.local_addr().unwrap()))
     }
 
     fn get(path: &str) -> Request<Vec<u8>> {
         Request::get(path).body(Vec::new()).unwrap()
     }
 
-    #[test]
-    fn a_log_that_is_followed_may_be_silent() {
-        let limit = |path: &str| limit(&Request::get(path).body(Body::empty()).unwrap());
-        assert_eq!(limit("/api/v1/namespaces/a/pods/b/log?&container=etcd&follow=true"), NO_LIMIT);
-        for path in [
-            "/api/v1/namespaces/a/pods/b/log?&container=etcd",
-            "/api/v1/namespaces/a/pods?follow=true",
-        ] {
-            assert_eq!(limit(path), REQUEST_TIMEOUT);
-        }
-    }
-
     #[tokio::test]
     async fn a_write_that_cannot_connect_goes_to_the_next_server() {
-        let shared = Arc::new(Shared::new(vec![
-            nobody().await,
-            nobody().await,
+        let failover = Arc::new(Failover::new(vec![
+            closed_port().await,
+            closed_port().await,
             server(Some("\"here\"")).await,
         ]));
-        let client = client(&shared, "default");
+        let client = client(&failover, "default");
         let request = Request::post("/x").body(b"{}".to_vec()).unwrap();
         assert_eq!(client.request::<String>(request).await.unwrap(), "here");
-        assert_eq!(shared.current().0, 2);
-        // And stays there.
+        assert_eq!(failover.current().0, 2);
+        // Later requests use that server too.
         assert_eq!(client.request::<String>(get("/x")).await.unwrap(), "here");
     }
 
-    /// A server that answers with this status and `Retry-After` so many times, and then with 200.
+    /// A server that responds `times` times with this status and `Retry-After`, and then with 200.
     fn busy(status: u16, times: u32) -> Client {
         let calls = Arc::new(std::sync::atomic::AtomicU32::new(0));
         let service = tower::service_fn(move |_: Request<Body>| {
@@ -379,11 +343,11 @@ pub(crate) mod tests {
         });
         let server =
             Server { url: "https://192.0.2.1".into(), client: Client::new(service, "default") };
-        retrying_client(&Arc::new(Shared::new(vec![server])), "default")
+        retrying_client(&Arc::new(Failover::new(vec![server])), "default")
     }
 
     #[tokio::test]
-    async fn a_command_waits_as_retry_after_says_but_repeats_no_write_that_may_have_happened() {
+    async fn a_command_obeys_retry_after_but_repeats_no_write_that_may_have_happened() {
         let post = || Request::post("/x").body(b"{}".to_vec()).unwrap();
         assert_eq!(busy(429, 3).request_text(get("/x")).await.unwrap(), "3");
         assert_eq!(busy(429, 3).request_text(post()).await.unwrap(), "3");
@@ -393,22 +357,22 @@ pub(crate) mod tests {
     }
 
     #[tokio::test]
-    async fn with_no_server_at_all_the_call_ends_with_an_error() {
-        let shared = Arc::new(Shared::new(vec![nobody().await, nobody().await]));
-        assert!(client(&shared, "default").request_text(get("/x")).await.is_err());
+    async fn a_call_fails_if_no_server_is_reachable() {
+        let failover = Arc::new(Failover::new(vec![closed_port().await, closed_port().await]));
+        assert!(client(&failover, "default").request_text(get("/x")).await.is_err());
     }
 
     #[tokio::test]
-    async fn what_waits_for_a_server_that_is_given_up_ends() {
-        let shared =
-            Arc::new(Shared::new(vec![server(None).await, server(Some("\"here\"")).await]));
-        let client = client(&shared, "default");
+    async fn a_failover_aborts_pending_requests() {
+        let failover =
+            Arc::new(Failover::new(vec![server(None).await, server(Some("\"here\"")).await]));
+        let client = client(&failover, "default");
         let waiting = tokio::spawn({
             let client = client.clone();
             async move { client.request_text(get("/x")).await }
         });
         tokio::time::sleep(Duration::from_millis(100)).await;
-        shared.move_from(0, 1);
+        failover.switch_from(0, 1);
         assert!(
             tokio::time::timeout(Duration::from_secs(5), waiting).await.unwrap().unwrap().is_err()
         );
@@ -416,13 +380,13 @@ pub(crate) mod tests {
     }
 
     #[tokio::test]
-    async fn a_watch_ends_when_its_server_is_given_up() {
-        let shared = Arc::new(Shared::new(vec![server(Some("{}\n")).await]));
-        let client = client(&shared, "default");
+    async fn a_watch_stops_when_its_server_is_abandoned() {
+        let failover = Arc::new(Failover::new(vec![server(Some("{}\n")).await]));
+        let client = client(&failover, "default");
         let request = Request::get("/x?watch=true").body(Body::empty()).unwrap();
         let mut body = BodyStream::new(client.send(request).await.unwrap().into_body());
         assert!(body.next().await.is_some());
-        shared.cut();
+        failover.abort_requests();
         let rest = tokio::time::timeout(Duration::from_secs(5), body.next()).await.unwrap();
         assert!(rest.is_none() || rest.is_some_and(|frame| frame.is_err()));
     }

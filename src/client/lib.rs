@@ -1,9 +1,11 @@
-//! The connection to the API servers, for agent, controller and pivot command.
+//! The connection to the API servers, for the agent, the controller and the commands.
 //!
-//! One [`kube::Client`] that outlives any single API server: below it sits a choice among all servers of `--api-server`. A request that
-//! cannot connect goes to the next server at once (nothing was sent yet); a server that stops answering is noticed by a probe, and then
-//! all that still waits for it, watches included, ends with an error, so that callers' ordinary retries land on a living server.
-//! kube's own retry layer is off: it would try a write 15 times inside one call, and hide an API that is down.
+//! [`ApiServers`] provides one [`kube::Client`] that fails over among all servers of
+//! `--api-server`. A request that cannot connect goes to the next server immediately, because
+//! nothing was sent yet. A probe detects a server that stops responding. All pending requests and
+//! watches of that server then fail, so that the callers' ordinary retries reach a live server.
+//! kube's own retry layer is disabled, because it would attempt a write 15 times within one call
+//! and hide an outage.
 
 pub mod clock;
 mod depth;
@@ -13,6 +15,7 @@ pub mod list;
 mod observer;
 mod probe;
 pub mod process;
+mod request;
 pub mod retry;
 
 use std::path::{Path, PathBuf};
@@ -22,33 +25,36 @@ use std::time::Duration;
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use kube::{Client, Config};
 
-use failover::{Server, Shared};
+use failover::{Failover, Server};
 
 pub use observer::{ApiCall, CallObserver};
+pub use request::REQUEST_TIMEOUT;
 
 /// How long to wait for a TCP and TLS connection.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a request other than a watch may take in all.
-pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long a watch lives before the server ends it, in seconds: shorter than the 290 s default so that a watch that hears nothing
-/// is renewed within the time in which people look.
+/// The server-side timeout of a watch, in seconds. It is shorter than the default of 290 s, so that
+/// a silent watch is renewed sooner.
 pub const WATCH_SECONDS: u32 = 200;
 
-/// Where the API servers are and who we are.
+/// The addresses of the API servers, and the credentials for them.
 #[derive(Clone, Debug, Default)]
 pub struct ClientOptions {
-    /// URLs of the API servers, by IP; empty = the address that the kubeconfig or the cluster's environment names.
+    /// The URLs of the API servers, with IP addresses. If empty, the server comes from the
+    /// kubeconfig or the pod's environment.
     pub api_servers: Vec<String>,
-    /// A kubeconfig with the credentials; none = the service account of this pod, or `~/.kube/config` where there is none.
+    /// A kubeconfig with the credentials. Defaults to the pod's service account, or else to
+    /// `~/.kube/config`.
     pub kubeconfig: Option<PathBuf>,
 }
 
-/// Why there is no connection to set up (not: why a server does not answer, which is waited out).
+/// Why a client cannot be set up. An unresponsive server is not such an error, because callers wait
+/// for it.
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
-    /// Neither a kubeconfig nor a service account.
+    /// There is neither a kubeconfig nor a service account.
     #[error(
-        "no credentials for the Kubernetes API: {0}; specify a kubeconfig (KUBECONFIG), or run in a pod with a service account"
+        "no credentials for the Kubernetes API: {0}; specify a kubeconfig (KUBECONFIG), or run in \
+         a pod with a service account"
     )]
     InCluster(#[from] kube::config::InClusterError),
     /// The kubeconfig cannot be used.
@@ -59,15 +65,15 @@ pub enum ClientError {
         /// What is wrong with it.
         source: kube::config::KubeconfigError,
     },
-    /// A server's URL.
+    /// A server's URL is invalid.
     #[error("--api-server {url:?}: {why}; expected https://<IP>:<port>")]
     Url {
-        /// As given.
+        /// The URL as it was given.
         url: String,
         /// What is wrong with it.
         why: String,
     },
-    /// kube refuses the configuration (certificates, for the most part).
+    /// kube rejects the configuration, usually because of the certificates.
     #[error("client for {url}: {source}")]
     Build {
         /// The server.
@@ -77,19 +83,20 @@ pub enum ClientError {
     },
 }
 
-/// The API servers and the choice among them.
+/// A set of API servers with failover.
 #[derive(Clone)]
 pub struct ApiServers {
-    shared: Arc<Shared>,
+    failover: Arc<Failover>,
     client: Client,
     namespace: String,
 }
 
 impl ApiServers {
-    /// Sets the connection up; talks to no server yet. Must be called within a tokio runtime, after a rustls provider was installed.
+    /// Sets up the client without contacting a server. This needs a tokio runtime and an installed
+    /// rustls provider.
     ///
     /// # Errors
-    /// If the credentials or URLs cannot be used. A server that does not answer is no error here.
+    /// If the credentials or URLs cannot be used.
     pub async fn connect(options: &ClientOptions) -> Result<Self, ClientError> {
         let base = base_config(options).await?;
         let namespace = base.default_namespace.clone();
@@ -98,13 +105,18 @@ impl ApiServers {
         } else {
             with_urls(&base, &options.api_servers)?
         };
-        let servers = Self::of(configs, namespace)?;
-        tokio::spawn(probe::run(Arc::downgrade(&servers.shared), servers.shared.kick()));
+        let servers = Self::from_configs(configs, namespace)?;
+        tokio::spawn(probe::run(
+            Arc::downgrade(&servers.failover),
+            servers.failover.probe_trigger(),
+        ));
         Ok(servers)
     }
 
-    /// The server that kubectl would talk to: of this kubeconfig, else of those that `$KUBECONFIG` names, else of `~/.kube/config`; in this context, else
-    /// in the current one. It is not probed, as there is no other to fail over to, and requests are repeated as `Retry-After` says.
+    /// Sets up a client for the server that kubectl would use. `kubeconfig` defaults to the files
+    /// in `$KUBECONFIG` or to `~/.kube/config`, and `context` to the current context. The server is
+    /// not probed, because there is no other to fail over to. Requests are retried according to
+    /// `Retry-After`.
     ///
     /// # Errors
     /// If there is no kubeconfig, or it cannot be used.
@@ -122,17 +134,18 @@ impl ApiServers {
         };
         let config = kubeconfig::config(read, &options).await.map_err(wrap)?;
         let namespace = config.default_namespace.clone();
-        let servers = Self::of(vec![config], namespace)?;
+        let servers = Self::from_configs(vec![config], namespace)?;
         Ok(Self {
-            client: failover::retrying_client(&servers.shared, &servers.namespace),
+            client: failover::retrying_client(&servers.failover, &servers.namespace),
             ..servers
         })
     }
 
-    fn of(configs: Vec<Config>, namespace: String) -> Result<Self, ClientError> {
+    fn from_configs(configs: Vec<Config>, namespace: String) -> Result<Self, ClientError> {
         let mut servers = Vec::with_capacity(configs.len());
         for mut config in configs {
-            // The timeouts live above: kube's read timeout would also end quiet watches.
+            // The failover layer applies the timeouts, because kube's read timeout would also cut
+            // off quiet watches.
             config.connect_timeout = Some(CONNECT_TIMEOUT);
             config.read_timeout = None;
             config.write_timeout = Some(REQUEST_TIMEOUT);
@@ -142,28 +155,28 @@ impl ApiServers {
                 .map_err(|source| ClientError::Build { url: url.clone(), source })?;
             servers.push(Server { url, client });
         }
-        let shared = Arc::new(Shared::new(servers));
-        let client = failover::client(&shared, &namespace);
-        Ok(Self { shared, client, namespace })
+        let failover = Arc::new(Failover::new(servers));
+        let client = failover::client(&failover, &namespace);
+        Ok(Self { failover, client, namespace })
     }
 
-    /// One server that is reached by a client of the caller's; nobody probes it.
+    /// Wraps the caller's client for a single server, which is not probed.
     #[must_use]
     pub fn one(url: &str, client: Client, namespace: &str) -> Self {
-        let shared = Arc::new(Shared::new(vec![Server { url: url.to_owned(), client }]));
-        let client = failover::client(&shared, namespace);
-        Self { shared, client, namespace: namespace.to_owned() }
+        let failover = Arc::new(Failover::new(vec![Server { url: url.to_owned(), client }]));
+        let client = failover::client(&failover, namespace);
+        Self { failover, client, namespace: namespace.to_owned() }
     }
 
-    /// The client: clone it freely, it never needs to be replaced.
+    /// The client. It is cheap to clone and never has to be replaced.
     #[must_use]
     pub fn client(&self) -> Client {
         self.client.clone()
     }
 
-    /// Has each call told to somebody; once.
+    /// Reports each call to `observer`. Only the first observer is used.
     pub fn observe(&self, observer: Arc<dyn CallObserver>) {
-        self.shared.observe(observer);
+        self.failover.observe(observer);
     }
 
     /// The namespace of the service account or of the kubeconfig's context.
@@ -172,33 +185,33 @@ impl ApiServers {
         &self.namespace
     }
 
-    /// URL of the server in use.
+    /// The URL of the current server.
     #[must_use]
     pub fn current(&self) -> String {
-        self.shared.current().1.url.clone()
+        self.failover.current().1.url.clone()
     }
 
-    /// URLs of all servers.
+    /// The URLs of all servers.
     #[must_use]
     pub fn urls(&self) -> Vec<String> {
-        self.shared.servers().iter().map(|server| server.url.clone()).collect()
+        self.failover.servers().iter().map(|server| server.url.clone()).collect()
     }
 
-    /// One client per server, for callers that must look at a certain one (is it ready, what does it list?). No failover, and no
-    /// timeout but that for connecting: bring your own.
+    /// One client per server, for callers that must query a particular one. These clients have no
+    /// failover and only a connect timeout, so the caller must limit its requests.
     #[must_use]
     pub fn each(&self) -> Vec<(String, Client)> {
-        self.shared
+        self.failover
             .servers()
             .iter()
             .map(|server| (server.url.clone(), server.client.clone()))
             .collect()
     }
 
-    /// Moves on to the next server of the list; what still waits for the old one ends with an error.
+    /// Fails over to the next server. Pending requests to the previous one fail.
     pub fn next(&self) {
-        let (index, _) = self.shared.current();
-        self.shared.move_from(index, self.shared.after(index));
+        let (index, _) = self.failover.current();
+        self.failover.switch_from(index, self.failover.next_index(index));
     }
 }
 
@@ -211,7 +224,7 @@ impl std::fmt::Debug for ApiServers {
     }
 }
 
-/// The settings for every watch of ours: ends by itself after [`WATCH_SECONDS`].
+/// The settings of all watches, which time out after [`WATCH_SECONDS`].
 #[must_use]
 pub fn watch_config() -> kube::runtime::watcher::Config {
     kube::runtime::watcher::Config::default().timeout(WATCH_SECONDS).page_size(list::PAGE)
@@ -220,29 +233,30 @@ pub fn watch_config() -> kube::runtime::watcher::Config {
 async fn base_config(options: &ClientOptions) -> Result<Config, ClientError> {
     if let Some(path) = &options.kubeconfig {
         let wrap = |source| ClientError::Kubeconfig { path: path.clone(), source };
-        // The variable may list several files, which count together.
+        // The variable may list several files, which are merged.
         let is_variable =
             std::env::var_os("KUBECONFIG").is_some_and(|listed| listed == path.as_os_str());
         let kubeconfig = if is_variable { kubeconfig::read() } else { Kubeconfig::read_from(path) }
             .map_err(wrap)?;
         return kubeconfig::config(kubeconfig, &KubeConfigOptions::default()).await.map_err(wrap);
     }
-    // With a list of servers the environment's address is not needed; this variant only reads the service account's files.
-    let of_pod = if options.api_servers.is_empty() {
+    // With a list of servers, the address in the environment is not needed. `incluster_dns` reads
+    // only the service account's files.
+    let in_cluster = if options.api_servers.is_empty() {
         Config::incluster_env()
     } else {
         Config::incluster_dns()
     };
-    match of_pod {
+    match in_cluster {
         Ok(config) => Ok(config),
-        // No pod, but perhaps the machine of somebody who uses kubectl.
-        Err(none) => match kubeconfig::read() {
+        // This is not a pod, but it may be a machine with kubectl's configuration.
+        Err(error) => match kubeconfig::read() {
             Ok(kubeconfig) => {
                 kubeconfig::config(kubeconfig, &KubeConfigOptions::default()).await.map_err(
                     |source| ClientError::Kubeconfig { path: "~/.kube/config".into(), source },
                 )
             }
-            Err(_) => Err(none.into()),
+            Err(_) => Err(error.into()),
         },
     }
 }
@@ -255,7 +269,7 @@ fn with_urls(base: &Config, urls: &[String]) -> Result<Vec<Config>, ClientError>
                 url.parse().map_err(|error: http::uri::InvalidUri| bad(&error.to_string()))?;
             match (uri.scheme_str(), uri.host()) {
                 (Some("https"), Some(_)) => {}
-                // Credentials would travel in the clear.
+                // The credentials would be sent unencrypted.
                 (Some(_), Some(_)) => return Err(bad("not https")),
                 _ => return Err(bad("no scheme or no host")),
             }
@@ -269,11 +283,12 @@ fn with_urls(base: &Config, urls: &[String]) -> Result<Vec<Config>, ClientError>
         .collect()
 }
 
-/// A short unique ID: the process's random seed and the clock; unique among the few that a cluster ever sees.
+/// A short random ID, derived from the process's random seed and the clock. That is unique enough
+/// for the few IDs that a cluster ever uses.
 #[must_use]
 pub fn unique_id(prefix: &str) -> String {
     use std::hash::{BuildHasher, RandomState};
-    let random = RandomState::new().hash_one(clock::now_ms());
+    let random = RandomState::new().hash_one(clock::now());
     format!("{prefix}-{random:016x}")
 }
 

@@ -1,4 +1,4 @@
-//! Lists in which an object that cannot be read affects no other.
+//! List requests in which an undecodable object does not affect the others.
 
 use std::fmt::Debug;
 
@@ -8,7 +8,8 @@ use kube::core::error_boundary::InvalidObject;
 use kube::{Api, Resource};
 use serde::de::DeserializeOwned;
 
-/// Objects in one response. An object has up to 1.5 MiB, so this bounds the memory that a response takes.
+/// The number of objects in a response. An object has up to 1.5 MiB, so this bounds a response's
+/// memory.
 pub const PAGE: u32 = 25;
 
 /// Lists page by page, and passes each object through `keep`.
@@ -34,7 +35,7 @@ where
     }
 }
 
-/// The same API, with a result of its own for each object.
+/// The same API, but each object is decoded separately.
 #[must_use]
 pub fn guarded<K>(api: &Api<K>) -> Api<DeserializeGuard<K>>
 where
@@ -47,7 +48,7 @@ where
     }
 }
 
-/// The objects that can be read. The others go to `skipped`.
+/// Lists the objects that can be decoded, and passes the others to `skipped`.
 ///
 /// # Errors
 /// When a request fails.

@@ -1,30 +1,33 @@
-//! Each call to the API, told to whoever counts.
+//! Reports calls to the API, for metrics.
 
 use std::time::Duration;
 
 use http::{Method, Request};
 
-/// A call that was answered, or was not.
+use crate::request::is_streaming;
+
+/// A finished call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ApiCall {
-    /// As in the API server's audit log: get, list, watch, create, update, patch, delete.
+    /// The verb as in the API server's audit log: get, list, watch, create, update, patch or
+    /// delete.
     pub verb: &'static str,
-    /// `etcdclusters/status`, `leases`; empty for what is no resource.
+    /// The resource, such as `leases` or `etcdclusters/status`. It is empty for other paths.
     pub resource: String,
-    /// The HTTP status; `None` = no answer.
+    /// The HTTP status, or `None` if there was no response.
     pub code: Option<u16>,
-    /// How long it took; of a watch: until it began.
+    /// The duration of the call. For a watch, it is the time until the watch started.
     pub took: Duration,
 }
 
-/// Counts calls.
+/// A receiver of reports about calls.
 pub trait CallObserver: Send + Sync {
-    /// A call has ended; a watch has begun.
+    /// Reports that a call has finished, or that a watch has started.
     fn called(&self, call: &ApiCall);
 }
 
-/// Verb and resource of a request.
-pub(crate) fn kind<B>(request: &Request<B>, is_watch: bool) -> (&'static str, String) {
+/// The verb and the resource of a request.
+pub(crate) fn verb_and_resource<B>(request: &Request<B>) -> (&'static str, String) {
     let parts: Vec<&str> =
         request.uri().path().split('/').filter(|part| !part.is_empty()).collect();
     // /api/v1/… and /apis/<group>/<version>/…
@@ -43,7 +46,7 @@ pub(crate) fn kind<B>(request: &Request<B>, is_watch: bool) -> (&'static str, St
         [resource, _, sub, ..] => (format!("{resource}/{sub}"), true),
     };
     let verb = match *request.method() {
-        _ if is_watch => "watch",
+        _ if is_streaming(request) => "watch",
         Method::GET if is_named || resource.is_empty() => "get",
         Method::GET => "list",
         Method::POST => "create",
@@ -76,7 +79,7 @@ mod tests {
             (Method::GET, "/readyz", ("get", "")),
         ] {
             let request = Request::builder().method(method).uri(path).body(()).unwrap();
-            let (verb, resource) = kind(&request, false);
+            let (verb, resource) = verb_and_resource(&request);
             assert_eq!((verb, resource.as_str()), expected, "{path}");
         }
     }

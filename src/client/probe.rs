@@ -1,4 +1,5 @@
-//! Notices a server that stopped answering, also one that died without a FIN, and moves to one that answers.
+//! Detects a server that has stopped responding, even without a FIN, and fails over to one that
+//! responds.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -10,43 +11,45 @@ use kube::client::Body;
 use tokio::sync::Notify;
 
 use crate::clock;
-use crate::failover::Shared;
+use crate::failover::Failover;
 
-/// Between two probes of the server in use. A dead one is left after `PERIOD + LIMIT` at most.
+/// The interval between probes of the current server. Failover from a dead server takes at most
+/// `PERIOD + TIMEOUT`.
 const PERIOD: Duration = Duration::from_secs(3);
-/// For one probe.
-const LIMIT: Duration = Duration::from_secs(2);
-/// After a kick, so that a storm of failing requests is not one of probes.
+/// The timeout of one probe.
+const TIMEOUT: Duration = Duration::from_secs(2);
+/// The delay of a triggered probe, so that a burst of failed requests does not cause a burst of
+/// probes.
 const PAUSE: Duration = Duration::from_millis(300);
 
-/// How well a server answers; the order counts.
+/// The health of a server, from worst to best.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Health {
-    Silent,
-    Answers,
+    Unresponsive,
+    NotReady,
     Ready,
 }
 
-pub(crate) async fn run(shared: Weak<Shared>, kick: Arc<Notify>) {
-    let mut silent = 0_u32;
+pub(crate) async fn run(failover: Weak<Failover>, trigger: Arc<Notify>) {
+    let mut misses = 0_u32;
     loop {
         tokio::select! {
             () = clock::sleep(PERIOD) => {}
-            () = kick.notified() => clock::sleep(PAUSE).await,
+            () = trigger.notified() => clock::sleep(PAUSE).await,
         }
-        let Some(shared) = shared.upgrade() else { return };
-        silent = look(&shared, silent).await;
+        let Some(failover) = failover.upgrade() else { return };
+        misses = probe(&failover, misses).await;
     }
 }
 
-/// One probe; returns how often in a row the server in use was silent.
-async fn look(shared: &Shared, silent: u32) -> u32 {
-    let (index, server) = shared.current();
+/// Probes the current server once. Returns the number of consecutive probes without a response.
+async fn probe(failover: &Failover, misses: u32) -> u32 {
+    let (index, server) = failover.current();
     let health = health(&server.client).await;
     if health == Health::Ready {
         return 0;
     }
-    let others = shared.servers().iter().enumerate().filter(|(other, _)| *other != index);
+    let others = failover.servers().iter().enumerate().filter(|(other, _)| *other != index);
     let others = join_all(
         others
             .map(|(other, server)| async move { (health_of(server.client.clone()).await, other) }),
@@ -54,17 +57,22 @@ async fn look(shared: &Shared, silent: u32) -> u32 {
     .await;
     match others.into_iter().max_by_key(|(health, _)| *health) {
         Some((better, other)) if better > health => {
-            let to = shared.servers().get(other).map_or("", |server| server.url.as_str());
-            tracing::info!(from = %server.url, to, "API server does not respond or is not ready; failing over");
-            shared.move_from(index, other);
+            let to = failover.servers().get(other).map_or("", |server| server.url.as_str());
+            tracing::info!(
+                from = %server.url,
+                to,
+                "API server does not respond or is not ready; failing over"
+            );
+            failover.switch_from(index, other);
             0
         }
-        // None is better. Twice silent: connections may be dead without a FIN, so let all be made anew.
-        _ if health == Health::Silent && silent == 1 => {
-            shared.cut();
+        // No server is healthier. After two probes without a response, the connections may have
+        // died without a FIN, so they are all re-established.
+        _ if health == Health::Unresponsive && misses == 1 => {
+            failover.abort_requests();
             2
         }
-        _ if health == Health::Silent => silent.saturating_add(1),
+        _ if health == Health::Unresponsive => misses.saturating_add(1),
         _ => 0,
     }
 }
@@ -74,35 +82,38 @@ async fn health_of(client: Client) -> Health {
 }
 
 async fn health(client: &Client) -> Health {
-    let Ok(request) = Request::get("/readyz").body(Body::empty()) else { return Health::Silent };
-    match clock::within(LIMIT, client.send(request)).await {
+    let Ok(request) = Request::get("/readyz").body(Body::empty()) else {
+        return Health::Unresponsive;
+    };
+    match clock::within(TIMEOUT, client.send(request)).await {
         Some(Ok(response)) if response.status().is_success() => Health::Ready,
-        Some(Ok(_)) => Health::Answers,
-        Some(Err(_)) | None => Health::Silent,
+        Some(Ok(_)) => Health::NotReady,
+        Some(Err(_)) | None => Health::Unresponsive,
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::failover::tests::{nobody, server};
+    use crate::failover::tests::{closed_port, server};
 
     #[tokio::test]
-    async fn a_server_that_is_silent_is_left_for_one_that_is_ready() {
-        let shared = Shared::new(vec![nobody().await, nobody().await, server(Some("ok")).await]);
-        look(&shared, 0).await;
-        assert_eq!(shared.current().0, 2);
-        assert_eq!(look(&shared, 0).await, 0);
-        assert_eq!(shared.current().0, 2);
+    async fn an_unresponsive_server_is_replaced_by_a_ready_one() {
+        let failover =
+            Failover::new(vec![closed_port().await, closed_port().await, server(Some("ok")).await]);
+        probe(&failover, 0).await;
+        assert_eq!(failover.current().0, 2);
+        assert_eq!(probe(&failover, 0).await, 0);
+        assert_eq!(failover.current().0, 2);
     }
 
     #[tokio::test]
-    async fn where_none_answers_all_is_made_anew_once() {
-        let shared = Shared::new(vec![nobody().await, nobody().await]);
-        let mut silent = 0;
+    async fn without_a_responsive_server_the_current_one_is_kept() {
+        let failover = Failover::new(vec![closed_port().await, closed_port().await]);
+        let mut misses = 0;
         for expected in [1, 2, 3] {
-            silent = look(&shared, silent).await;
-            assert_eq!((silent, shared.current().0), (expected, 0));
+            misses = probe(&failover, misses).await;
+            assert_eq!((misses, failover.current().0), (expected, 0));
         }
     }
 }

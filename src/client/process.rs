@@ -1,4 +1,5 @@
-//! Logs: one line each, to stderr; JSON when stderr is not a terminal. The signals that stop a process.
+//! Logging and termination signals. Logs go to stderr, one line each, as JSON unless stderr is a
+//! terminal.
 
 use std::io::IsTerminal;
 
@@ -11,9 +12,9 @@ pub fn start_logging() {
         .with_env_filter(filter)
         .with_writer(std::io::stderr)
         .with_target(false);
-    // It would be said on stderr, which panics where nobody reads that any more.
+    // An internal error would be printed to stderr, which panics if its reader has gone.
     let builder = builder.log_internal_errors(false);
-    // Fails only if a test has set a subscriber already.
+    // This fails only if a test has already set a subscriber.
     let _ = if std::io::stderr().is_terminal() {
         builder.try_init()
     } else {
@@ -27,7 +28,7 @@ pub async fn told_to_stop() {
     let (Ok(mut term), Ok(mut int)) =
         (signal(SignalKind::terminate()), signal(SignalKind::interrupt()))
     else {
-        // No signal handler can be installed: run until killed.
+        // Without a signal handler, the process runs until it is killed.
         return std::future::pending().await;
     };
     tokio::select! {

@@ -1,12 +1,13 @@
-//! The one place that uses the crate `backoff`, which is unmaintained (see deny.toml for the exception and the way out).
+//! The only user of the unmaintained crate `backoff`. deny.toml has the exception and the plan to
+//! replace it.
 
 use std::time::Duration;
 
 use backoff::ExponentialBackoff;
 use backoff::backoff::Backoff as _;
 
-/// Backoff of the watches: from 200 ms, doubled, at most 5 s. One is shared by all watches of a controller, so the cap is what a
-/// recovered API server waits for us at most.
+/// The backoff of watches: it starts at 200 ms and doubles up to 5 s. All watches of a controller
+/// share one, so the cap bounds the delay after an API server recovers.
 pub struct WatchBackoff(ExponentialBackoff);
 
 impl Default for WatchBackoff {
