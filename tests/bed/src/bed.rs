@@ -1,19 +1,19 @@
-//! A bed: up, down, status, power, and the programs that talk to it.
+//! The lifecycle of a bed: creation, power, status, and the clients that talk to it.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use crate::cmd::{self, progress, run, run_prepared, wait_for};
+use crate::cmd::{self, progress, run_prepared, wait_for};
 use crate::error::{At, Error, Result};
-use crate::layout::{API_URL, Layout, Node, Options, RUN};
+use crate::layout::{API_URL, Layout, Node, Options};
 use crate::state::{NodeStatus, State, Status, is_ready, switched_on};
+use crate::teardown::{clean_machine, down, remove, remove_files};
 use crate::{
-    binaries, cgroup, config, faults, images, lb, manifests, network, node, pki, prereq, relay,
-    state,
+    binaries, config, faults, images, lb, lock, manifests, network, node, pki, prereq, relay, state,
 };
 
 /// How long the first `/readyz` may take: three nodes on a busy machine of two cores.
@@ -24,14 +24,14 @@ const READY_LIMIT: Duration = Duration::from_secs(120);
 /// A bed on this machine.
 #[derive(Debug, Clone)]
 pub struct Bed {
-    /// Where its things are.
+    /// The bed's paths.
     pub layout: Layout,
-    /// What is known about it.
+    /// The bed's saved state.
     pub state: State,
 }
 
 impl Bed {
-    /// The bed that an earlier `up` made.
+    /// Opens the bed that an earlier `up` created.
     ///
     /// # Errors
     /// If there is none.
@@ -40,18 +40,16 @@ impl Bed {
         Ok(Self { layout, state })
     }
 
-    /// Makes a bed, up to a temporary control plane on one boot etcd and all nodes Ready. Takes away what an earlier one
-    /// left. After Ctrl-C everything is cleaned up; after another error it is left for a look, and `down` takes it away.
-    ///
-    /// # Errors
-    /// The step that failed.
+    /// Creates a bed with a temporary control plane on one boot etcd, and waits until all nodes are
+    /// Ready. Removes the leftovers of an earlier bed first. Ctrl-C cleans everything up; any other
+    /// error leaves the bed for inspection, and `down` removes it.
     pub fn up(layout: Layout, options: Options) -> Result<Self> {
         options.validate()?;
         prereq::check(&layout)?;
         let programs = binaries::build(&layout, &options)?;
-        let lock = state::lock()?;
+        let lock = lock::lock_machine()?;
         if let Some(dir) = state::complete() {
-            // Half-made ones are taken away without a question; this one may be in somebody's use.
+            // An incomplete bed is removed without asking, but a complete one may be in use.
             return Err(Error::State(format!(
                 "a bed is up already (in {}): bed down",
                 dir.display()
@@ -85,31 +83,17 @@ impl Bed {
         bed.first_start()?;
         bed.label_nodes()?;
         let nodes = bed.options().all();
-        // No lease yet: a kubelet makes its first only 10 s after it registered.
+        // The leases are not checked: a kubelet creates its first one 10 s after it registers.
         bed.wait_nodes_ready(&nodes, None)?;
         state::set_complete()?;
         progress(format!("up: export KUBECONFIG={}", bed.layout.kubeconfig().display()));
         Ok(bed)
     }
 
-    /// How it was asked for.
+    /// The options that the bed was created with.
     #[must_use]
     pub fn options(&self) -> &Options {
         &self.state.options
-    }
-
-    /// The nodes with these names; all if `all`.
-    ///
-    /// # Errors
-    /// If one is unknown or none is named.
-    pub fn nodes(&self, names: &[String], all: bool) -> Result<Vec<Node>> {
-        if all {
-            return Ok(self.options().all());
-        }
-        if names.is_empty() {
-            return Err(Error::State("name at least one node, or --all".into()));
-        }
-        names.iter().map(|name| self.options().node(name)).collect()
     }
 
     pub(crate) fn create_network(&self) -> Result<()> {
@@ -118,18 +102,13 @@ impl Bed {
         lb::start(&self.layout, self.options())
     }
 
-    /// Waits until what was written before is on the disk: builds, copies, the bed that was removed. etcd's fsyncs would wait for it, by seconds.
-    ///
-    /// # Errors
-    /// If the disk fails.
+    /// Flushes earlier writes (builds, copies, a removed bed), which would otherwise delay etcd's
+    /// fsyncs by seconds.
     pub fn settle_disk(&self) -> Result<()> {
         cmd::run(&["sync".as_ref(), "-f".as_ref(), self.layout.dir.as_os_str()]).map(drop)
     }
 
     /// Switches nodes on.
-    ///
-    /// # Errors
-    /// The node that did not start.
     pub fn start(&self, nodes: &[Node]) -> Result<()> {
         for node in nodes {
             cmd::check_interrupt()?;
@@ -139,19 +118,16 @@ impl Bed {
         Ok(())
     }
 
-    /// Cuts the power of nodes, all in the same moment.
+    /// Cuts the power of these nodes at the same moment.
     ///
     /// # Errors
-    /// If something outlives it.
+    /// If a process survives.
     pub fn power_cut(&self, nodes: &[Node]) -> Result<()> {
         node::power_cut_all(nodes)
     }
 
-    /// Cuts a node's power, and switches it on with another address. Returns it as it is now; this bed goes on with what it knew, [`Self::open`] knows
-    /// better.
-    ///
-    /// # Errors
-    /// The step that failed.
+    /// Cuts a node's power, starts it with a new address, and returns the updated node. `self`
+    /// keeps the old address; call [`Self::open`] to get the new state.
     pub fn readdress(&self, node: &Node) -> Result<Node> {
         let mut state = State::load(&self.layout)?;
         state.options.addresses.insert(node.index, node.address + 100);
@@ -164,11 +140,8 @@ impl Bed {
         Ok(moved)
     }
 
-    /// Gives a node a new, empty disk: only what an installer puts there stays (keys, configuration, the bed's own
-    /// manifests). The node is off afterwards.
-    ///
-    /// # Errors
-    /// The step that failed.
+    /// Gives a node a new, empty disk: only what an installer puts there stays (keys,
+    /// configuration, the bed's own manifests). The node is off afterwards.
     pub fn wipe(&self, node: &Node) -> Result<()> {
         self.empty_disk(node)?;
         let has_api_server = self.state.handed_over || node.name == self.options().boot_node;
@@ -205,12 +178,10 @@ impl Bed {
         Ok(())
     }
 
-    /// New machines under the old names, as the installer leaves them before it starts boot etcd. They are off. Returns the data directory that boot etcd will use;
-    /// there is none yet.
-    ///
-    /// # Errors
-    /// The step that failed.
-    pub fn install_anew(&self) -> Result<PathBuf> {
+    /// Replaces all nodes with new machines of the same names, powered off, as an installer leaves
+    /// them before it starts boot etcd. Returns boot etcd's data directory, which does not exist
+    /// yet.
+    pub fn reinstall(&self) -> Result<PathBuf> {
         let nodes = self.options().all();
         self.power_cut(&nodes)?;
         for node in &nodes {
@@ -244,8 +215,9 @@ impl Bed {
         )
     }
 
-    /// Waits until each node is Ready and, with `since` ([`crate::now`]), its kubelet has renewed its lease after that:
-    /// what the API says of a node that was just switched on may date from before.
+    /// Waits until each node is Ready and, if `since` ([`crate::now`]) is given, its kubelet has
+    /// renewed its lease after that time. The Ready condition of a node that has just started may
+    /// be stale.
     ///
     /// # Errors
     /// If it takes too long.
@@ -290,8 +262,9 @@ impl Bed {
         Ok(())
     }
 
-    /// Switches the boot node on, and the others once the API answers: a kubelet that asks for its CSINode in vain waits
-    /// longer each time, 19 s in the end. The boot node's must ask too early, so it is started again.
+    /// Starts the boot node, and the others once the API answers: a kubelet that fails to get its
+    /// CSINode backs off for up to 19 s. The boot node's kubelet always asks too early, so it is
+    /// restarted.
     fn first_start(&self) -> Result<()> {
         let boot = self.options().boot()?;
         self.start(std::slice::from_ref(&boot))?;
@@ -330,9 +303,6 @@ impl Bed {
     }
 
     /// Runs kubectl as admin and returns its stdout.
-    ///
-    /// # Errors
-    /// If it fails.
     pub fn kubectl(&self, args: &[&str]) -> Result<String> {
         self.run_kubectl(args, b"")
     }
@@ -340,9 +310,9 @@ impl Bed {
     fn run_kubectl(&self, args: &[&str], input: &[u8]) -> Result<String> {
         let mut command = Command::new(self.layout.bin("kubectl"));
         command.arg("--kubeconfig").arg(self.layout.kubeconfig());
-        // Its default is in the home folder.
+        // The default cache is in the home directory.
         command.arg("--cache-dir").arg(self.layout.path("kubectl-cache")).args(args);
-        // A proxy of the host has no way to the bed.
+        // A proxy configured on the host cannot reach the bed.
         for name in ["HTTPS_PROXY", "https_proxy", "ALL_PROXY", "all_proxy"] {
             command.env_remove(name);
         }
@@ -350,17 +320,11 @@ impl Bed {
     }
 
     /// Runs etcdctl against an endpoint with the bed's client certificate.
-    ///
-    /// # Errors
-    /// If it fails.
     pub fn etcdctl(&self, endpoint: &str, args: &[&str]) -> Result<String> {
         self.etcdctl_with_input(endpoint, args, b"")
     }
 
-    /// The same with something on its stdin: the value of `put KEY`.
-    ///
-    /// # Errors
-    /// If it fails.
+    /// Runs etcdctl with input on stdin, such as the value of `put KEY`.
     pub fn etcdctl_with_input(
         &self,
         endpoint: &str,
@@ -379,7 +343,7 @@ impl Bed {
         cmd::run_with_input(&command, input)
     }
 
-    /// How it stands.
+    /// Returns the status of the API and of each node.
     ///
     /// # Errors
     /// If the node list cannot be read.
@@ -421,87 +385,11 @@ impl Bed {
     }
 }
 
-/// Takes the bed away, in whatever state it is: processes, cgroups, network, disks, sysctls. Built programs, images and
-/// frozen copies stay.
-///
-/// # Errors
-/// The thing that could not be removed.
-pub fn down(layout: &Layout) -> Result<()> {
-    prereq::root()?;
-    let lock = state::lock()?;
-    // What a crash left behind is anybody's to take away; a whole bed may be in somebody's use.
-    if let Some(dir) = state::complete().filter(|dir| *dir != layout.dir) {
-        return Err(Error::State(format!(
-            "the bed that is up belongs to {}: take it away from there",
-            dir.display()
-        )));
-    }
-    remove(layout, lock)
-}
-
-/// [`down`] under a lock that is held already.
-pub(crate) fn remove(layout: &Layout, lock: state::Lock) -> Result<()> {
-    let other = state::claimed().filter(|dir| *dir != layout.dir);
-    clean_machine()?;
-    remove_files(&layout.dir)?;
-    if let Some(other) = other {
-        remove_files(&other)?;
-    }
-    let run = Path::new(RUN);
-    fs::remove_dir_all(run).at(run)?;
-    drop(lock);
-    Ok(())
-}
-
-/// Ends what runs and takes away what lies outside of the bed's folder.
-pub(crate) fn clean_machine() -> Result<()> {
-    cgroup::destroy(None)?;
-    network::remove_all();
-    prereq::restore_sysctls();
-    // Nodes mount in namespaces of their own; should one ever show here, nothing below it may be deleted.
-    let mounts = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
-    let own: Vec<_> = mounts
-        .lines()
-        .filter_map(|l| l.split(' ').nth(1))
-        .filter(|m| m.starts_with(&format!("{RUN}/")))
-        .collect();
-    for mount in own.iter().rev() {
-        run(&["umount", "--lazy", mount])?;
-    }
-    for entry in fs::read_dir(RUN).into_iter().flatten().flatten() {
-        let path = entry.path();
-        if path.file_name().is_some_and(|n| n == "lock") {
-            continue;
-        }
-        let removed =
-            if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
-        removed.at(&path)?;
-    }
-    Ok(())
-}
-
-/// Takes away a bed's own files: only names that the bed made.
-pub(crate) fn remove_files(dir: &Path) -> Result<()> {
-    for name in ["nodes", "pki", "kubectl-cache", "shared", "overlay", "lanes"] {
-        let path = dir.join(name);
-        if path.exists() {
-            fs::remove_dir_all(&path).at(&path)?;
-        }
-    }
-    for name in ["admin.kubeconfig", "bed.json", "state.json", "haproxy.log"] {
-        let path = dir.join(name);
-        if path.exists() {
-            fs::remove_file(&path).at(&path)?;
-        }
-    }
-    Ok(())
-}
-
-/// A bed that is taken away when it goes out of scope: for tests. `BED_KEEP=1` keeps it for a look.
+/// A bed for tests that is removed on drop. `BED_KEEP=1` keeps it for inspection.
 pub struct TestBed(Bed);
 
 impl TestBed {
-    /// Takes over a bed.
+    /// Takes ownership of a bed.
     #[must_use]
     pub fn new(bed: Bed) -> Self {
         Self(bed)

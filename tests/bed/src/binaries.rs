@@ -1,4 +1,5 @@
-//! The programs of the bed: Kubernetes and etcd from `tests/tools.sh`, the operator from this checkout.
+//! The programs of the bed: Kubernetes and etcd from `tests/tools.sh`, the operator from this
+//! checkout.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -15,23 +16,21 @@ pub struct Programs {
     pub kubernetes: PathBuf,
     /// etcd and, from 3.6 on, etcdctl and etcdutl.
     pub etcd: PathBuf,
-    /// The name of the image that holds them.
+    /// The name of the etcd image.
     pub etcd_image: String,
     /// The sandbox's first process.
     pub pause: PathBuf,
 }
 
-/// Installs the programs (once per version) and puts those that run on nodes and on the host into `bin/`.
-///
-/// # Errors
-/// The installation that failed.
+/// Installs the programs (once per version) and puts those that run on nodes and on the host into
+/// `bin/`.
 pub fn build(layout: &Layout, options: &Options) -> Result<Programs> {
     let etcd = tool(layout, &["etcd"])?;
     let programs = Programs {
         etcd: if options.has_etcd_3_5() { tool(layout, &["etcd-3.5"])? } else { etcd.clone() },
         etcd_image: options.etcd_image(),
         kubernetes: tool(layout, &["kubernetes", &options.kubernetes])?,
-        pause: own(layout, "pause")?,
+        pause: build_go_program(layout, "pause")?,
     };
     let bin = layout.path("bin");
     fs::create_dir_all(&bin).at(&bin)?;
@@ -53,9 +52,6 @@ pub fn build(layout: &Layout, options: &Options) -> Result<Programs> {
 }
 
 /// Runs `tests/tools.sh` with these arguments; returns the folder that holds the tool.
-///
-/// # Errors
-/// The installation that failed.
 pub fn tool(layout: &Layout, arguments: &[&str]) -> Result<PathBuf> {
     let mut command = Command::new(layout.checkout.join("tests/tools.sh"));
     command.args(arguments).env("BED_CACHE", layout.cache()?);
@@ -63,8 +59,8 @@ pub fn tool(layout: &Layout, arguments: &[&str]) -> Result<PathBuf> {
     Ok(PathBuf::from(out.trim()))
 }
 
-/// A program of this workspace, as cargo last built it. Tests do not build: they would wait for cargo's lock, and take the CPU from the
-/// tests beside them.
+/// The path of a workspace binary as cargo last built it. Tests do not build: they would wait for
+/// cargo's lock and take CPU from other tests.
 ///
 /// # Errors
 /// If it has not been built.
@@ -79,7 +75,7 @@ pub fn built(name: &str) -> Result<PathBuf> {
     }
 }
 
-/// Puts a program in place by rename: the old one may be running.
+/// Installs a program by rename, because the old one may be running.
 pub(crate) fn place(from: &Path, to: &Path) -> Result<()> {
     use std::os::unix::fs::MetadataExt;
     let source = fs::metadata(from).at(from)?;
@@ -96,14 +92,11 @@ pub(crate) fn place(from: &Path, to: &Path) -> Result<()> {
     fs::rename(&temp, to).at(to)
 }
 
-/// Builds a program of our own in Go, `tests/bed/go/<name>`. Returns the folder that holds it.
-///
-/// # Errors
-/// If go fails.
-pub fn own(layout: &Layout, name: &str) -> Result<PathBuf> {
+/// Builds the Go program in `tests/bed/go/<name>` and returns the directory of the binary.
+pub fn build_go_program(layout: &Layout, name: &str) -> Result<PathBuf> {
     let source = layout.checkout.join("tests/bed/go").join(name);
     let dir =
-        kept(layout, &format!("go/{name}"), &[source.join("main.go"), source.join("go.mod")])?;
+        cache_dir(layout, &format!("go/{name}"), &[source.join("main.go"), source.join("go.mod")])?;
     let _lock = crate::wait_for_lock(&dir.with_extension("lock"))?;
     if !dir.join(name).is_file() {
         fs::create_dir_all(&dir).at(&dir)?;
@@ -117,14 +110,11 @@ pub fn own(layout: &Layout, name: &str) -> Result<PathBuf> {
     Ok(dir)
 }
 
-/// Installs Microsoft's emulator of Azure's Blob Storage. Returns what Node.js is to run.
-///
-/// # Errors
-/// If npm fails.
+/// Installs Microsoft's Azure Blob Storage emulator and returns the script for Node.js to run.
 pub fn azurite(layout: &Layout) -> Result<PathBuf> {
     let source = layout.checkout.join("tests/bed/azurite");
     let files = ["package.json", "package-lock.json"].map(|file| source.join(file));
-    let dir = kept(layout, "azurite", &files)?;
+    let dir = cache_dir(layout, "azurite", &files)?;
     let main = dir.join("node_modules/azurite/dist/src/blob/main.js");
     let _lock = crate::wait_for_lock(&dir.with_extension("lock"))?;
     if !dir.join(".complete").is_file() {
@@ -143,7 +133,7 @@ pub fn azurite(layout: &Layout) -> Result<PathBuf> {
 }
 
 /// A folder of the cache, named after the content of these files.
-fn kept(layout: &Layout, name: &str, files: &[PathBuf]) -> Result<PathBuf> {
+fn cache_dir(layout: &Layout, name: &str, files: &[PathBuf]) -> Result<PathBuf> {
     let mut content = Vec::new();
     for file in files {
         content.extend(fs::read(file).at(file)?);
@@ -152,10 +142,8 @@ fn kept(layout: &Layout, name: &str, files: &[PathBuf]) -> Result<PathBuf> {
     Ok(layout.cache()?.join(format!("{name}-{}", key.get(..16).unwrap_or(&key))))
 }
 
-/// Builds the operator. `--workspace` gives the dependencies the features that they have in the tests' build, so none is compiled twice.
-///
-/// # Errors
-/// If cargo fails.
+/// Builds the operator. `--workspace` gives the dependencies the features that they have in the
+/// tests' build, so none is compiled twice.
 pub fn compile_operator(layout: &Layout, operator: Operator) -> Result<()> {
     progress("building the operator (the first build takes a few minutes) ...");
     let mut command = Command::new("cargo");

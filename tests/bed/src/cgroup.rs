@@ -1,5 +1,5 @@
-//! The bed's cgroups: one tree per node on each hierarchy (v1), or one in the unified one (v2). Whatever the bed started
-//! is in one of them, so they also say what a crashed bed left running.
+//! The bed's cgroups: one tree per node in each hierarchy (v1) or in the unified one (v2). Every
+//! process of the bed is in one of them, so they also identify what a crashed bed left running.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -12,13 +12,14 @@ use crate::layout::PREFIX;
 /// A mounted cgroup hierarchy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Hierarchy {
-    /// Where the host has it.
+    /// The mount point on the host.
     pub mount: PathBuf,
     /// Mount options that give the same hierarchy again (`cpu`, `none,name=systemd`); none for v2.
     pub options: Option<String>,
 }
 
-/// The hierarchies a node needs. On a hybrid host (v1 controllers and an empty unified tree) only the v1 ones.
+/// The hierarchies a node needs. On a hybrid host (v1 controllers and an empty unified tree) only
+/// the v1 ones.
 ///
 /// # Errors
 /// If /proc/mounts cannot be read or no cgroup is mounted.
@@ -59,15 +60,12 @@ fn parse(mounts: &str) -> Vec<Hierarchy> {
     if v1.is_empty() { v2 } else { v1 }
 }
 
-/// The cgroup above all of this bed's, in each hierarchy.
+/// The parent of all of this bed's cgroups, in each hierarchy.
 fn prefix() -> PathBuf {
-    [PREFIX.to_owned()].into_iter().chain(crate::lane::own()).collect()
+    [PREFIX.to_owned()].into_iter().chain(crate::layout::current_lane()).collect()
 }
 
 /// Makes the cgroup `<prefix>/<name>` in each hierarchy.
-///
-/// # Errors
-/// The folder or file that refused.
 pub fn create(name: &str) -> Result<()> {
     for h in hierarchies()? {
         let mut above = h.mount;
@@ -77,7 +75,7 @@ pub fn create(name: &str) -> Result<()> {
             if h.options.is_none() {
                 enable_controllers(&above)?;
             }
-            // v1's cpuset is empty at first, and nothing may join an empty one.
+            // A new v1 cpuset is empty, and no process can join an empty one.
             for file in ["cpuset.cpus", "cpuset.mems"] {
                 let (from, to) = (above.join(file), dir.join(file));
                 if h.options.is_some() && to.exists() {
@@ -120,14 +118,15 @@ pub fn join(name: &str, pid: u32) -> Result<()> {
 /// The weight of a lane that must get all the CPU that it asks for.
 pub const URGENT: u32 = 64;
 
-/// Multiplies the share of the CPU that this lane gets when lanes compete for it; 1 is the default. Does nothing outside of a lane.
+/// Multiplies the share of the CPU that this lane gets when lanes compete for it; 1 is the default.
+/// Does nothing outside of a lane.
 ///
 /// # Errors
 /// If the kernel refuses.
 pub fn set_lane_weight(factor: u32) -> Result<()> {
-    let Some(lane) = crate::lane::own() else { return Ok(()) };
+    let Some(lane) = crate::layout::current_lane() else { return Ok(()) };
     for h in hierarchies()? {
-        for group in [lane.clone(), crate::lane::command_cgroup(&lane)] {
+        for group in [lane.clone(), crate::layout::command_cgroup(&lane)] {
             // v1's file and default, then v2's.
             for (file, default) in [("cpu.shares", 1024), ("cpu.weight", 100)] {
                 let path = h.mount.join(PREFIX).join(&group).join(file);
@@ -167,8 +166,8 @@ fn processes(relative: &Path) -> BTreeSet<i32> {
     pids
 }
 
-/// Kills what runs in a node's cgroups, or in all of the bed's, and removes them. Dead containers' cgroups that stay
-/// would keep the next kubelet busy for two minutes.
+/// Kills the processes in a node's cgroups, or in all of the bed's, and removes the cgroups.
+/// Leftover cgroups of dead containers would keep the next kubelet busy for two minutes.
 ///
 /// # Errors
 /// If a process does not die or a cgroup cannot be removed in 10 s.
@@ -177,7 +176,7 @@ pub fn destroy(name: Option<&str>) -> Result<()> {
     let started = Instant::now();
     loop {
         for pid in processes(&relative) {
-            // 0 stands for a process of another PID namespace: none that the bed started.
+            // PID 0 is a process of another PID namespace, which the bed did not start.
             if let Some(pid) = rustix::process::Pid::from_raw(pid) {
                 let _ = rustix::process::kill_process(pid, rustix::process::Signal::KILL);
             }

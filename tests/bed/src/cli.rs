@@ -1,4 +1,4 @@
-//! The verbs.
+//! The subcommands of `bed`.
 
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -102,7 +102,8 @@ enum Verb {
     },
     /// Replace the temporary control plane by one on each node, on the new etcd
     Handover {
-        /// What the API servers list [default: the relay; without relays what the operator published, else all seats]
+        /// What the API servers list [default: the relay; without relays what the operator
+        /// published, else all seats]
         #[arg(long, value_delimiter = ',')]
         etcd_servers: Vec<String>,
     },
@@ -162,11 +163,24 @@ struct Names {
     all: bool,
 }
 
+impl Names {
+    fn resolve(&self, options: &Options) -> Result<Vec<Node>> {
+        if self.all {
+            return Ok(options.all());
+        }
+        if self.nodes.is_empty() {
+            return Err(Error::State("name at least one node, or --all".into()));
+        }
+        self.nodes.iter().map(|name| options.node(name)).collect()
+    }
+}
+
 #[derive(Args)]
 struct Target {
     /// Node
     node: String,
-    /// etcd, boot-etcd, keeper, relay, agent, controller, kube-apiserver, kubelet, kube-proxy or containerd
+    /// etcd, boot-etcd, keeper, relay, agent, controller, kube-apiserver, kubelet, kube-proxy or
+    /// containerd
     process: Process,
 }
 
@@ -191,56 +205,30 @@ pub fn run(arguments: &Arguments) -> Result<ExitCode> {
     let layout = Layout::find(arguments.dir.as_deref())?;
     let open = || Bed::open(layout.clone());
     let done = match &arguments.verb {
-        Verb::Up(up) => {
-            cmd::catch_signals()?;
-            let api_server_etcd = match up.api_server_etcd {
-                EtcdList::Relay => ApiServerEtcd::Relay,
-                EtcdList::All => ApiServerEtcd::All,
-                EtcdList::BootOnly => ApiServerEtcd::BootOnly,
-            };
-            let kubernetes = up.kubernetes_version.clone().unwrap_or_default();
-            let options = Options {
-                nodes: up.nodes,
-                boot_node: up.boot_node.clone(),
-                api_server_etcd,
-                kubernetes,
-                ..Options::default()
-            };
-            // Before the API server runs: the older it is, the longer it waits between two attempts to reach a new member.
-            if !up.no_build {
-                binaries::compile_operator(&layout, options.operator)?;
-            }
-            Bed::up(layout, options).map(|_| ())
-        }
+        Verb::Up(up) => create_bed(layout, up),
         Verb::Down => down(&layout),
         Verb::Status { output } => status(&open()?, *output),
         Verb::PowerCut(names) => {
             let bed = open()?;
-            bed.power_cut(&bed.nodes(&names.nodes, names.all)?)
+            bed.power_cut(&names.resolve(bed.options())?)
         }
         Verb::Start { names, wait } => {
             let bed = open()?;
-            bed.start(&bed.nodes(&names.nodes, names.all)?)?;
-            if *wait {
-                println!(
-                    "/readyz ok {:.1} s after the last node was switched on",
-                    bed.wait_api()?.as_secs_f32()
-                );
-            }
-            Ok(())
+            bed.start(&names.resolve(bed.options())?)?;
+            if *wait { report_api_ready(&bed) } else { Ok(()) }
         }
         Verb::Wipe { node } => {
             let bed = open()?;
             bed.wipe(&bed.options().node(node)?)
         }
         Verb::Partition { a, b, one_way } => {
-            let direction = if *one_way { Direction::FirstIsDeaf } else { Direction::Both };
+            let direction = if *one_way { Direction::OneWay } else { Direction::Both };
             faults::partition(open()?.options(), a, b, direction)
         }
+        Verb::Link { loss: None, rate: None, .. } => {
+            Err(Error::State("link: give --loss, --rate or both".into()))
+        }
         Verb::Link { node, loss, rate } => {
-            if loss.is_none() && rate.is_none() {
-                return Err(Error::State("link: give --loss, --rate or both".into()));
-            }
             faults::link(&open()?.options().node(node)?, loss.as_deref(), rate.as_deref())
         }
         Verb::Heal => faults::heal(open()?.options()),
@@ -264,16 +252,51 @@ pub fn run(arguments: &Arguments) -> Result<ExitCode> {
         }
         Verb::PrepareLanes => lane::prepare(&layout),
         Verb::Lane { number, command } => lane::enter(&layout, *number, command),
-        Verb::NodeLaunch { node } => {
-            node::launch(&layout, &State::load(&layout)?.options.node(node)?)
-        }
-        Verb::NodeInit { node } => {
-            let options = State::load(&layout)?.options;
-            node_init::main(&layout, &options, &options.node(node)?)
-        }
+        Verb::NodeLaunch { node } => launch_node(&layout, node),
+        Verb::NodeInit { node } => init_node(&layout, node),
         Verb::NodeLoadOperator => Ok(()),
     };
     done.map(|()| ExitCode::SUCCESS)
+}
+
+fn create_bed(layout: Layout, up: &Up) -> Result<()> {
+    cmd::catch_signals()?;
+    let api_server_etcd = match up.api_server_etcd {
+        EtcdList::Relay => ApiServerEtcd::Relay,
+        EtcdList::All => ApiServerEtcd::All,
+        EtcdList::BootOnly => ApiServerEtcd::BootOnly,
+    };
+    let kubernetes = up.kubernetes_version.clone().unwrap_or_default();
+    let options = Options {
+        nodes: up.nodes,
+        boot_node: up.boot_node.clone(),
+        api_server_etcd,
+        kubernetes,
+        ..Options::default()
+    };
+    // Build before the API server starts: its backoff for reaching a new member grows with its
+    // uptime.
+    if !up.no_build {
+        binaries::compile_operator(&layout, options.operator)?;
+    }
+    Bed::up(layout, options).map(|_| ())
+}
+
+fn report_api_ready(bed: &Bed) -> Result<()> {
+    println!(
+        "/readyz ok {:.1} s after the last node was switched on",
+        bed.wait_api()?.as_secs_f32()
+    );
+    Ok(())
+}
+
+fn launch_node(layout: &Layout, name: &str) -> Result<()> {
+    node::launch(layout, &State::load(layout)?.options.node(name)?)
+}
+
+fn init_node(layout: &Layout, name: &str) -> Result<()> {
+    let options = State::load(layout)?.options;
+    node_init::main(layout, &options, &options.node(name)?)
 }
 
 fn signal(bed: &Bed, target: &Target, signal: Signal) -> Result<()> {

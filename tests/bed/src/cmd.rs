@@ -12,16 +12,17 @@ use crate::error::{Error, Result};
 static INTERRUPTED: AtomicBool = AtomicBool::new(false);
 static STARTED: OnceLock<Instant> = OnceLock::new();
 
-/// Prints a line of progress with the seconds since the start, on stderr: stdout belongs to a verb's result.
+/// Prints a progress line with the elapsed seconds. It goes to stderr, because stdout carries a
+/// subcommand's result.
 pub fn progress(text: impl AsRef<str>) {
     let started = STARTED.get_or_init(Instant::now);
     let line = format!("[{:6.1}s] {}\n", started.elapsed().as_secs_f32(), text.as_ref());
-    // One write, so that lines of several threads don't mix; a closed terminal is no reason to stop.
+    // A single write keeps the lines of several threads apart. A closed terminal is not an error.
     let _ = std::io::stderr().write_all(line.as_bytes());
 }
 
-/// From now on SIGINT, SIGTERM and SIGHUP end the verb at its next step instead of ending the process on the spot, so
-/// that it can clean up. A second signal is ignored: cleaning up takes about a second.
+/// Makes SIGINT, SIGTERM and SIGHUP abort the subcommand at its next step instead of killing the
+/// process, so that it can clean up. Further signals are ignored: cleanup takes about a second.
 ///
 /// # Errors
 /// When the handlers cannot be installed.
@@ -40,15 +41,15 @@ pub fn catch_signals() -> Result<()> {
     Ok(())
 }
 
-/// Ends a step early after Ctrl-C.
+/// Aborts a step after Ctrl-C.
 ///
 /// # Errors
-/// [`Error::Interrupted`] if a signal came.
+/// [`Error::Interrupted`] if a signal was received.
 pub fn check_interrupt() -> Result<()> {
     if INTERRUPTED.load(Ordering::SeqCst) { Err(Error::Interrupted) } else { Ok(()) }
 }
 
-/// Forgets the signal, so that cleaning up may run commands.
+/// Clears the signal flag, so that cleanup can run commands.
 pub fn clear_interrupt() {
     INTERRUPTED.store(false, Ordering::SeqCst);
 }
@@ -89,7 +90,7 @@ fn check<S: AsRef<OsStr>>(args: &[S], output: std::io::Result<Output>) -> Result
     Err(failed(output.status.to_string(), text))
 }
 
-/// Runs a program to its end and returns its stdout.
+/// Runs a program to completion and returns its stdout.
 ///
 /// # Errors
 /// If it cannot be started or fails; the error shows the end of its stderr.
@@ -98,7 +99,7 @@ pub fn run<S: AsRef<OsStr>>(args: &[S]) -> Result<String> {
     check(args, command(args)?.stdin(Stdio::null()).output())
 }
 
-/// Runs a program and says only whether it succeeded; its output is dropped.
+/// Runs a program, discards its output, and returns whether it succeeded.
 pub fn succeeds<S: AsRef<OsStr>>(args: &[S]) -> bool {
     run(args).is_ok()
 }
@@ -111,7 +112,7 @@ pub fn run_with_input<S: AsRef<OsStr>>(args: &[S], input: &[u8]) -> Result<Strin
     run_prepared(command(args)?, &describe(args), input)
 }
 
-/// Runs a command that is set up already; messages call it `name`.
+/// Runs a prepared command. `name` identifies it in errors.
 ///
 /// # Errors
 /// As [`run`].
@@ -124,13 +125,14 @@ pub fn run_prepared(mut command: Command, name: &str, input: &[u8]) -> Result<St
         Err(e) => return check(&[name], Err(e)),
     };
     if let Some(mut stdin) = child.stdin.take() {
-        // A program that ends before it has read all says why by its status.
+        // If the program exits before it has read everything, its exit status reports the failure.
         let _ = stdin.write_all(input);
     }
     check(&[name], child.wait_with_output())
 }
 
-/// Runs a long program whose stderr goes to the terminal, and returns its stdout. Ctrl-C ends it.
+/// Runs a slow program with its stderr on the terminal, and returns its stdout. Ctrl-C terminates
+/// it.
 ///
 /// # Errors
 /// As [`run`], and [`Error::Interrupted`].
@@ -160,7 +162,7 @@ pub fn run_long(mut command: Command, what: &str) -> Result<String> {
             break status;
         }
         if check_interrupt().is_err() {
-            // SIGTERM, not SIGKILL: cargo and the go command then end their own children.
+            // SIGTERM lets cargo and go terminate their own children; SIGKILL would not.
             if let Some(pid) =
                 i32::try_from(child.id()).ok().and_then(rustix::process::Pid::from_raw)
             {
@@ -179,10 +181,10 @@ pub fn run_long(mut command: Command, what: &str) -> Result<String> {
     if status.success() { Ok(text) } else { Err(failed(status.to_string())) }
 }
 
-/// Asks again and again, every 100 ms, until the answer is there. A line every 5 s says what it waits for.
+/// Polls `probe` every 100 ms until it succeeds, and prints progress every 5 s.
 ///
 /// # Errors
-/// [`Error::Timeout`] with the last thing seen, and [`Error::Interrupted`].
+/// [`Error::Timeout`] with the probe's last error, or [`Error::Interrupted`].
 pub fn wait_for<T>(
     what: &str,
     limit: Duration,
@@ -190,7 +192,7 @@ pub fn wait_for<T>(
     mut probe: impl FnMut() -> std::result::Result<T, String>,
 ) -> Result<T> {
     let started = Instant::now();
-    let mut said = Instant::now();
+    let mut last_report = Instant::now();
     loop {
         check_interrupt()?;
         let last = match probe() {
@@ -206,8 +208,8 @@ pub fn wait_for<T>(
                 hint,
             });
         }
-        if said.elapsed() > Duration::from_secs(5) {
-            said = Instant::now();
+        if last_report.elapsed() > Duration::from_secs(5) {
+            last_report = Instant::now();
             let short: String = last.lines().last().unwrap_or_default().chars().take(160).collect();
             progress(format!("  waiting for {what}: {short}"));
         }

@@ -11,9 +11,6 @@ use crate::layout::{
 };
 
 /// Writes a node's configuration to its disk.
-///
-/// # Errors
-/// The file that could not be written.
 pub fn create_for_node(layout: &Layout, options: &Options, node: &Node) -> Result<()> {
     let kubernetes = layout.disk(node, "etc/kubernetes");
     write_kubelet_conf(layout, node, &format!("https://{}:{BOOT_API_PORT}", options.boot()?.ip()))?;
@@ -22,7 +19,7 @@ pub fn create_for_node(layout: &Layout, options: &Options, node: &Node) -> Resul
         ("scheduler.conf", "scheduler", "scheduler"),
         ("kube-proxy.conf", "kube-proxy", "kube-proxy"),
     ] {
-        write(&kubernetes.join(file), pretty(&of_component(user, key, API_URL)), 0o600)?;
+        write(&kubernetes.join(file), pretty(&component_kubeconfig(user, key, API_URL)), 0o600)?;
     }
     write(&kubernetes.join("kubelet.yaml"), pretty(&kubelet(options, node)), 0o644)?;
     write(&kubernetes.join("kube-proxy.yaml"), pretty(&kube_proxy(node)), 0o644)?;
@@ -33,28 +30,31 @@ pub fn create_for_node(layout: &Layout, options: &Options, node: &Node) -> Resul
     std::fs::create_dir_all(&manifests).at(&manifests)
 }
 
-/// The kubelet's kubeconfig, with one API server rather than the load balancer: a server that is down refuses at once, while a load
-/// balancer without servers accepts and closes, which client-go tries again for 10 s. A kubelet that starts with pods from before asks
-/// for its node in the loop that mounts the volumes of all pods, static ones too: a cold start took 30 s instead of 6.
+/// Writes the kubelet's kubeconfig, which names one API server instead of the load balancer. A
+/// server that is down refuses at once, but a load balancer without backends accepts and closes,
+/// which client-go retries for 10 s. A kubelet that restarts with existing pods fetches its Node in
+/// the loop that mounts all volumes, including those of static pods, so a cold start would take 30
+/// s instead of 6 s.
 pub(crate) fn write_kubelet_conf(layout: &Layout, node: &Node, server: &str) -> Result<()> {
     let path = layout.disk(node, "etc/kubernetes/kubelet.conf");
-    write(&path, pretty(&of_component("kubelet", "kubelet-client", server)), 0o600)
+    write(&path, pretty(&component_kubeconfig("kubelet", "kubelet-client", server)), 0o600)
 }
 
-fn of_component(user: &str, key: &str, server: &str) -> Value {
+fn component_kubeconfig(user: &str, key: &str, server: &str) -> Value {
     let pki = "/etc/kubernetes/pki";
     kubeconfig(
         user,
         server,
         json!({ "certificate-authority": format!("{pki}/ca.crt") }),
-        &json!({ "client-certificate": format!("{pki}/{key}.crt"), "client-key": format!("{pki}/{key}.key") }),
+        &json!({
+            "client-certificate": format!("{pki}/{key}.crt"),
+            "client-key": format!("{pki}/{key}.key"),
+        }),
     )
 }
 
-/// The admin's kubeconfig on the host, with the certificates inside, so that it can be copied.
-///
-/// # Errors
-/// The file that could not be read or written.
+/// Writes the admin's kubeconfig on the host. The certificates are embedded, so that it can be
+/// copied.
 pub fn create_admin(layout: &Layout) -> Result<()> {
     let encode = |name: &str| -> Result<String> {
         let path = layout.path("pki").join(name);
@@ -64,7 +64,10 @@ pub fn create_admin(layout: &Layout) -> Result<()> {
         "kubernetes-admin",
         API_URL,
         json!({ "certificate-authority-data": encode("ca.crt")? }),
-        &json!({ "client-certificate-data": encode("admin.crt")?, "client-key-data": encode("admin.key")? }),
+        &json!({
+            "client-certificate-data": encode("admin.crt")?,
+            "client-key-data": encode("admin.key")?,
+        }),
     );
     write(&layout.kubeconfig(), pretty(&config), 0o600)
 }
@@ -82,7 +85,7 @@ fn kubeconfig(user: &str, server: &str, mut cluster: Value, credentials: &Value)
 }
 
 fn kubelet(options: &Options, node: &Node) -> Value {
-    // A container that dies ten times in one pivot would be waited for 5 min each time in the end.
+    // A container that crashes ten times in one pivot would reach the default backoff of 5 min.
     let restart_within = match options.operator {
         Operator::Shipped => "300s",
         Operator::Crashing => "2s",
@@ -113,10 +116,14 @@ fn kubelet(options: &Options, node: &Node) -> Value {
         "failSwapOn": false,
         "clusterDomain": "cluster.local",
         "resolvConf": "/etc/resolv.conf",
-        "registerWithTaints": [{ "key": "node-role.kubernetes.io/control-plane", "effect": "NoSchedule" }],
+        "registerWithTaints": [{
+            "key": "node-role.kubernetes.io/control-plane",
+            "effect": "NoSchedule",
+        }],
         "address": "0.0.0.0",
         "healthzBindAddress": "127.0.0.1",
-        // A developer's full disk must not evict the control plane, nor collect images that nobody can pull again.
+        // A developer's full disk must not evict the control plane or collect images that cannot be
+        // pulled again.
         "evictionHard": { "memory.available": "50Mi" },
         "imageGCHighThresholdPercent": 100,
         "imageGCLowThresholdPercent": 99,
@@ -127,7 +134,8 @@ fn kubelet(options: &Options, node: &Node) -> Value {
     })
 }
 
-/// Who wrote what: of the operator's two service accounts alone, as a record of everybody's requests would slow the API down.
+/// Audits only the writes of the operator's two service accounts. Auditing every request would slow
+/// the API down.
 fn audit_policy() -> Value {
     let users = ["controller", "agent"]
         .map(|part| format!("system:serviceaccount:{NAMESPACE}:etcd-operator-{part}"));
@@ -136,7 +144,11 @@ fn audit_policy() -> Value {
         "kind": "Policy",
         "omitStages": ["RequestReceived"],
         "rules": [
-            { "level": "Metadata", "users": users, "verbs": ["create", "update", "patch", "delete", "deletecollection"] },
+            {
+                "level": "Metadata",
+                "users": users,
+                "verbs": ["create", "update", "patch", "delete", "deletecollection"],
+            },
             { "level": "None" },
         ],
     })
@@ -151,7 +163,12 @@ fn kube_proxy(node: &Node) -> Value {
         "clusterCIDR": POD_CIDR,
         "hostnameOverride": node.name,
         // Conntrack's limits belong to the whole machine.
-        "conntrack": { "maxPerCore": 0, "min": 0, "tcpEstablishedTimeout": "0s", "tcpCloseWaitTimeout": "0s" },
+        "conntrack": {
+            "maxPerCore": 0,
+            "min": 0,
+            "tcpEstablishedTimeout": "0s",
+            "tcpCloseWaitTimeout": "0s",
+        },
         "healthzBindAddress": "127.0.0.1:10256",
         "metricsBindAddress": "127.0.0.1:10249",
     })
@@ -163,7 +180,11 @@ fn cni(node: &Node) -> Value {
         "name": "bed",
         "plugins": [
             {
-                "type": "bridge", "bridge": "cni0", "isGateway": true, "ipMasq": false, "hairpinMode": true,
+                "type": "bridge",
+                "bridge": "cni0",
+                "isGateway": true,
+                "ipMasq": false,
+                "hairpinMode": true,
                 "ipam": {
                     "type": "host-local",
                     "ranges": [[{ "subnet": node.pod_cidr() }]],
@@ -181,7 +202,12 @@ fn containerd() -> String {
         r#"version = 2
 root = "/var/lib/containerd"
 state = "/run/containerd"
-disabled_plugins = ["io.containerd.snapshotter.v1.btrfs", "io.containerd.snapshotter.v1.aufs", "io.containerd.snapshotter.v1.zfs", "io.containerd.snapshotter.v1.devmapper"]
+disabled_plugins = [
+  "io.containerd.snapshotter.v1.btrfs",
+  "io.containerd.snapshotter.v1.aufs",
+  "io.containerd.snapshotter.v1.zfs",
+  "io.containerd.snapshotter.v1.devmapper"
+]
 
 [grpc]
 address = "/run/containerd/containerd.sock"
@@ -207,7 +233,7 @@ conf_dir = "/etc/kubernetes/cni"
     )
 }
 
-/// JSON as a file's text. JSON is YAML, so it may stand where YAML is expected.
+/// Formats JSON for a file. JSON is valid YAML, so this also serves for YAML files.
 #[must_use]
 pub fn pretty(value: &Value) -> String {
     format!("{value:#}\n")
@@ -234,7 +260,7 @@ pub fn base64(bytes: &[u8]) -> String {
 /// Reads a JSON file.
 ///
 /// # Errors
-/// If it is not there or no JSON.
+/// If the file is missing or is not valid JSON.
 pub fn read_json<T: serde::de::DeserializeOwned>(path: &Path) -> Result<T> {
     let text = std::fs::read(path).at(path)?;
     serde_json::from_slice(&text)

@@ -1,11 +1,11 @@
-//! What can go wrong in the bed, each with what to do about it.
+//! The bed's errors. Each message says what to do about it.
 
 use std::path::{Path, PathBuf};
 
 /// An error of the bed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// A program that the bed runs ended with an error.
+    /// An external program failed.
     #[error("`{command}` failed ({status}): {output}")]
     Command {
         /// The command line.
@@ -23,17 +23,17 @@ pub enum Error {
         /// The cause.
         source: std::io::Error,
     },
-    /// Something the bed needs is not there; the text says how to get it.
+    /// A prerequisite is missing; the text says how to install it.
     #[error("this machine lacks something the bed needs:\n{0}")]
     Missing(String),
-    /// Something did not happen in time.
+    /// A wait timed out.
     #[error("waited {seconds} s for {what}; last seen: {last}\n  look at {hint}")]
     Timeout {
         /// What was waited for.
         what: String,
-        /// How long.
+        /// The timeout.
         seconds: u64,
-        /// The last answer.
+        /// The probe's last error.
         last: String,
         /// Where to look.
         hint: String,
@@ -47,7 +47,7 @@ pub enum Error {
     /// A JSON document could not be read or written.
     #[error("JSON of {what}: {source}")]
     Json {
-        /// Which document.
+        /// The document's name.
         what: String,
         /// The cause.
         source: serde_json::Error,
@@ -62,7 +62,7 @@ pub type Result<T> = std::result::Result<T, Error>;
 
 /// Names the file in an IO error.
 pub trait At<T> {
-    /// Says which file the error is about.
+    /// Adds the path to the error.
     ///
     /// # Errors
     /// The same error, with the path.

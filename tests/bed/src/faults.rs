@@ -1,4 +1,5 @@
-//! Faults: cut or bad links, and stopped or killed processes. All from the host, never through the API.
+//! Fault injection: partitions, degraded links, and paused or killed processes. Faults are applied
+//! from the host, never through the API.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -16,7 +17,7 @@ const CHAIN: &str = "EB-FAULT";
 /// One end of a link: a node or the load balancer.
 struct End {
     netns: String,
-    /// Its own address and its pods'.
+    /// Its own address and its pod CIDR.
     sources: Vec<String>,
 }
 
@@ -48,13 +49,13 @@ fn chain(netns: &str) -> Result<()> {
 /// In which direction a link is cut.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Direction {
-    /// Neither hears the other.
+    /// Packets are dropped in both directions.
     Both,
-    /// The first no longer hears the second.
-    FirstIsDeaf,
+    /// The first end drops packets from the second.
+    OneWay,
 }
 
-/// Cuts the link between two nodes (or a node and `lb`); packets are dropped in silence.
+/// Cuts the link between two nodes (or a node and `lb`) by silently dropping packets.
 ///
 /// # Errors
 /// If one is unknown or off.
@@ -63,23 +64,23 @@ pub fn partition(options: &Options, a: &str, b: &str, direction: Direction) -> R
     if first.netns == second.netns {
         return Err(Error::State(format!("partition {a} {b}: name two different ends")));
     }
-    let deafen = |who: &End, of: &End| -> Result<()> {
-        chain(&who.netns)?;
-        of.sources.iter().try_for_each(|s| {
-            iptables(&who.netns, &["-A", CHAIN, "-s", s, "-j", "DROP"]).map(|_| ())
+    let drop_from = |receiver: &End, sender: &End| -> Result<()> {
+        chain(&receiver.netns)?;
+        sender.sources.iter().try_for_each(|s| {
+            iptables(&receiver.netns, &["-A", CHAIN, "-s", s, "-j", "DROP"]).map(|_| ())
         })
     };
-    deafen(&first, &second)?;
+    drop_from(&first, &second)?;
     match direction {
-        Direction::Both => deafen(&second, &first),
-        Direction::FirstIsDeaf => Ok(()),
+        Direction::Both => drop_from(&second, &first),
+        Direction::OneWay => Ok(()),
     }
 }
 
-/// Makes a node's cable bad, in both directions: packets lost at random, and a limit on the rate.
+/// Degrades a node's link in both directions with random packet loss, a rate limit, or both.
 ///
 /// # Errors
-/// If the node is off or a value is none.
+/// If the node is off or a value is invalid.
 pub fn link(node: &Node, loss: Option<&str>, rate: Option<&str>) -> Result<()> {
     let netns = node.netns();
     if let Some(loss) = loss {
@@ -91,7 +92,8 @@ pub fn link(node: &Node, loss: Option<&str>, rate: Option<&str>) -> Result<()> {
         chain(&netns)?;
         for side in ["-i", "-o"] {
             let random = ["-m", "statistic", "--mode", "random", "--probability", &probability];
-            // -o has no meaning in PREROUTING, so each direction has a rule in the hook that knows its interface.
+            // -o has no meaning in PREROUTING, so each direction has a rule in the hook that knows
+            // its interface.
             let hook = if side == "-i" { "PREROUTING" } else { "OUTPUT" };
             let mut rule = vec!["-A", hook, side, "eth0"];
             rule.extend(random);
@@ -112,7 +114,7 @@ pub fn link(node: &Node, loss: Option<&str>, rate: Option<&str>) -> Result<()> {
     Ok(())
 }
 
-/// Takes all network faults back, on all nodes that are on.
+/// Removes all network faults from the running nodes.
 ///
 /// # Errors
 /// If a rule cannot be removed.
@@ -121,7 +123,7 @@ pub fn heal(options: &Options) -> Result<()> {
     let mut spaces: Vec<_> = nodes.iter().map(Node::netns).collect();
     spaces.push(lb_netns());
     for netns in spaces.iter().filter(|n| std::path::Path::new("/run/netns").join(n).exists()) {
-        // The raw table is ours alone.
+        // Only the bed uses the raw table.
         iptables(netns, &["-F"])?;
         let _ = iptables(netns, &["-X", CHAIN]);
     }
@@ -130,14 +132,14 @@ pub fn heal(options: &Options) -> Result<()> {
             vec!["tc", "-n", &node.netns(), "qdisc", "delete", "dev", "eth0", "root"],
             vec!["tc", "qdisc", "delete", "dev", &node.veth(), "root"],
         ] {
-            // Fails where there is none.
+            // This fails if there is no qdisc.
             succeeds(&command);
         }
     }
     Ok(())
 }
 
-/// The faults that are on at a node, for `status`.
+/// The active faults of a node, for `status`.
 #[must_use]
 pub fn active(node: &Node) -> Vec<String> {
     let netns = node.netns();
@@ -164,7 +166,7 @@ pub fn active(node: &Node) -> Vec<String> {
 /// A process of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Process {
-    /// An etcd that is not boot's.
+    /// Any etcd except boot etcd.
     Etcd,
     /// Boot etcd.
     BootEtcd,
@@ -202,7 +204,8 @@ impl std::str::FromStr for Process {
             "containerd" => Self::Containerd,
             other => {
                 return Err(format!(
-                    "`{other}`: etcd, boot-etcd, keeper, relay, agent, controller, kube-apiserver, kubelet, kube-proxy or containerd"
+                    "`{other}`: etcd, boot-etcd, keeper, relay, agent, controller, \
+                     kube-apiserver, kubelet, kube-proxy or containerd"
                 ));
             }
         })
@@ -240,7 +243,7 @@ impl Process {
     }
 }
 
-/// Processes of a node by the host's numbers: all descendants of its init.
+/// The host PIDs of the matching processes among the descendants of a node's init.
 ///
 /// # Errors
 /// If the node is off.
@@ -262,7 +265,7 @@ pub fn find(node: &Node, process: Process) -> Result<Vec<i32>> {
     }
     let of_node = |pid: i32| {
         let mut above = Some(pid);
-        // At most as many steps as there are processes: a table read while it changes could hold a circle.
+        // The walk is bounded: a process table that changes while it is read can contain a cycle.
         for _ in 0..parents.len() {
             match above {
                 Some(pid) if pid == init => return true,
@@ -287,13 +290,13 @@ pub fn find(node: &Node, process: Process) -> Result<Vec<i32>> {
 /// What to do to a process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Signal {
-    /// Stops it where it stands.
+    /// SIGSTOP.
     Pause,
-    /// Lets it go on.
+    /// SIGCONT.
     Resume,
-    /// Kills it without a warning.
+    /// SIGKILL.
     Kill,
-    /// Asks it to end.
+    /// SIGTERM.
     Terminate,
 }
 
@@ -321,11 +324,11 @@ pub fn signal(node: &Node, process: Process, signal: Signal) -> Result<Vec<i32>>
     Ok(pids)
 }
 
-/// A disk that takes its time to write, for one process; ends when this is dropped.
+/// Delays a process's disk syncs until it is dropped.
 #[derive(Debug)]
 pub struct SlowDisk(Vec<Child>);
 
-/// Each fdatasync of these processes takes this much longer.
+/// Adds `delay` to each fsync and fdatasync of the matching processes.
 ///
 /// # Errors
 /// If there is none, the node is off, or `strace` is not installed.
@@ -359,7 +362,7 @@ pub fn slow_disk(node: &Node, process: Process, delay: Duration) -> Result<SlowD
 impl Drop for SlowDisk {
     fn drop(&mut self) {
         for strace in &mut self.0 {
-            // Asked to end, it lets its process go on first.
+            // On SIGTERM strace detaches from its process before it exits.
             if let Some(pid) =
                 i32::try_from(strace.id()).ok().and_then(rustix::process::Pid::from_raw)
             {
@@ -374,19 +377,19 @@ impl Drop for SlowDisk {
 mod tests {
     use super::Process;
 
-    fn is(process: Process, line: &str) -> bool {
+    fn matches(process: Process, line: &str) -> bool {
         process.matches(&line.split(' ').map(str::to_owned).collect::<Vec<_>>())
     }
 
     #[test]
     fn processes_are_told_apart_by_their_command_line() {
-        assert!(is(Process::BootEtcd, "/usr/local/bin/etcd --name=boot"));
-        assert!(!is(Process::Etcd, "/usr/local/bin/etcd --name=boot"));
-        assert!(is(Process::Etcd, "etcd --config-file=/x"));
-        assert!(!is(Process::Etcd, "/etcd-operator keeper"));
-        assert!(is(Process::Keeper, "/x/bin/etcd-operator keeper --dir=/y"));
-        assert!(is(Process::Agent, "/etcd-operator agent"));
-        assert!(!is(Process::Agent, "/etcd-operator controller"));
-        assert!(!is(Process::Containerd, "/usr/bin/containerd-shim-runc-v2 -id containerd"));
+        assert!(matches(Process::BootEtcd, "/usr/local/bin/etcd --name=boot"));
+        assert!(!matches(Process::Etcd, "/usr/local/bin/etcd --name=boot"));
+        assert!(matches(Process::Etcd, "etcd --config-file=/x"));
+        assert!(!matches(Process::Etcd, "/etcd-operator keeper"));
+        assert!(matches(Process::Keeper, "/x/bin/etcd-operator keeper --dir=/y"));
+        assert!(matches(Process::Agent, "/etcd-operator agent"));
+        assert!(!matches(Process::Agent, "/etcd-operator controller"));
+        assert!(!matches(Process::Containerd, "/usr/bin/containerd-shim-runc-v2 -id containerd"));
     }
 }

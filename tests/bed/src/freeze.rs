@@ -3,26 +3,25 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::bed::{Bed, clean_machine, remove, remove_files};
+use crate::bed::Bed;
 use crate::cmd::{self, progress, run};
 use crate::error::{At, Error, Result};
 use crate::layout::Layout;
 use crate::state::State;
-use crate::{binaries, config, images, node, prereq, state};
+use crate::teardown::{clean_machine, remove, remove_files};
+use crate::{binaries, config, images, lock, node, prereq, state};
 
-/// Not copied: image content is the same on all nodes and comes from the cache, and dead containers are of no use.
+/// This directory is not copied: images come from the cache, and dead containers are useless.
 const CONTAINERD: &str = "containerd";
-/// What else belongs to a bed.
+/// The files that are frozen besides the disks and the PKI.
 const FILES: [&str; 2] = ["admin.kubeconfig", "state.json"];
 
 impl Bed {
-    /// Cuts the power of all nodes and keeps a copy of their disks under `name`. The nodes are off afterwards.
-    ///
-    /// # Errors
-    /// The step that failed.
+    /// Cuts the power of all nodes and keeps a copy of their disks under `name`. The nodes are off
+    /// afterwards.
     pub fn freeze(&self, name: &str) -> Result<()> {
         let target = folder(&self.layout, name)?;
-        let _lock = state::lock()?;
+        let _lock = lock::lock_machine()?;
         let nodes = self.options().all();
         node::power_cut_all(&nodes)?;
         let temp = target.with_extension("new");
@@ -43,10 +42,7 @@ impl Bed {
         Ok(())
     }
 
-    /// Puts the frozen disks back, whatever the bed's state is now (also none), and switches all nodes on.
-    ///
-    /// # Errors
-    /// The step that failed.
+    /// Restores the frozen disks, replacing the current bed if there is one, and starts all nodes.
     pub fn thaw(layout: Layout, name: &str) -> Result<Self> {
         let source = folder(&layout, name)?;
         if !source.join("state.json").exists() {
@@ -55,8 +51,8 @@ impl Bed {
         prereq::check(&layout)?;
         let frozen: State = config::read_json(&source.join("state.json"))?;
         let programs = binaries::build(&layout, &frozen.options)?;
-        let lock = state::lock()?;
-        let thawed = Self::put_back(&layout, &source, &programs);
+        let lock = lock::lock_machine()?;
+        let thawed = Self::restore_frozen(&layout, &source, &programs);
         if matches!(thawed, Err(Error::Interrupted)) {
             cmd::clear_interrupt();
             remove(&layout, lock)?;
@@ -65,7 +61,11 @@ impl Bed {
         thawed
     }
 
-    fn put_back(layout: &Layout, source: &Path, programs: &binaries::Programs) -> Result<Self> {
+    fn restore_frozen(
+        layout: &Layout,
+        source: &Path,
+        programs: &binaries::Programs,
+    ) -> Result<Self> {
         clean_machine()?;
         remove_files(&layout.dir)?;
         state::claim(layout)?;
@@ -77,7 +77,7 @@ impl Bed {
         }
         copy(&source.join("nodes"), &layout.path("nodes"))?;
         let state = State::load(layout)?;
-        // Paths in bed.json are those of this checkout.
+        // Saving rewrites the paths in bed.json for this checkout.
         state.save(layout)?;
         let bed = Self { layout: layout.clone(), state };
         let nodes = bed.options().all();
@@ -98,7 +98,7 @@ impl Bed {
         Ok(bed)
     }
 
-    /// Whether something is frozen under that name.
+    /// Whether a frozen copy of that name exists.
     #[must_use]
     pub fn is_frozen(layout: &Layout, name: &str) -> bool {
         folder(layout, name).is_ok_and(|f| f.join("state.json").exists())

@@ -1,4 +1,5 @@
-//! What an installer does after the pivot: the control plane that stays, on every control node.
+//! What an installer does after the pivot: it starts the permanent control plane on every
+//! control-plane node.
 
 use std::time::{Duration, Instant};
 
@@ -14,12 +15,13 @@ use crate::{cgroup, config, lb, manifests};
 const LIMIT: Duration = Duration::from_secs(180);
 
 impl Bed {
-    /// Writes API server, controller manager and scheduler to each node, waits until the load balancer uses all of
-    /// them, then takes the temporary ones away. They list `etcd_servers`, or what the operator published if it is
-    /// empty.
+    /// Writes the API server, controller manager and scheduler manifests to each node, waits until
+    /// the load balancer uses all of the API servers, and removes the temporary control plane. The
+    /// API servers list `etcd_servers` or, if that is empty, the endpoints that the operator
+    /// published.
     ///
     /// # Errors
-    /// The step that failed; run again it goes on.
+    /// If a step fails. Running it again resumes the hand-over.
     pub fn handover(&mut self, etcd_servers: &[String]) -> Result<()> {
         let started = Instant::now();
         // API servers that are short of CPU at their start time out and exit.
@@ -55,10 +57,17 @@ impl Bed {
             )?;
             faults::signal(node, Process::Kubelet, Signal::Terminate)?;
         }
+        self.remove_temporary_control_plane()?;
+        self.wait_api()?;
+        progress(format!("handed over in {:.1} s", started.elapsed().as_secs_f32()));
+        Ok(())
+    }
+
+    fn remove_temporary_control_plane(&mut self) -> Result<()> {
         let boot = self.options().boot()?;
         let folder = self.layout.disk(&boot, "etc/kubernetes/manifests");
         for (file, _) in manifests::boot(self.options(), &boot) {
-            // Boot etcd's manifest is the operator's business.
+            // The operator removes boot etcd's manifest.
             let path = folder.join(file);
             if file != "boot-etcd.yaml" && path.exists() {
                 std::fs::remove_file(&path).at(&path)?;
@@ -77,13 +86,11 @@ impl Bed {
                 let gone = !ready.iter().any(|r| r == "boot") && pids.len() == 1;
                 if gone { Ok(()) } else { Err(format!("API servers in use: {}", ready.join(", "))) }
             },
-        )?;
-        self.wait_api()?;
-        progress(format!("handed over in {:.1} s", started.elapsed().as_secs_f32()));
-        Ok(())
+        )
     }
 
-    /// The relay; or else the endpoints that the operator publishes, and every seat if it publishes none.
+    /// The relay's URL if there are relays, else the endpoints that the operator publishes, else
+    /// the URLs of all seats.
     fn etcd_servers(&self) -> Vec<String> {
         if self.options().api_server_etcd == ApiServerEtcd::Relay {
             return vec![crate::relay::RELAY_URL.to_owned()];

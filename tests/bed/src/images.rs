@@ -1,5 +1,6 @@
-//! Images without a registry and without docker: a layer, a config and a manifest in one tar (docker-archive), and a
-//! containerd store that holds them already unpacked, from which each node's store is hard-linked.
+//! Images without a registry and without docker: a layer, a config and a manifest in one tar
+//! (docker-archive), and a containerd store that holds them already unpacked, from which each
+//! node's store is hard-linked.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -14,7 +15,7 @@ use crate::cmd::{progress, run, wait_for};
 use crate::error::{At, Error, Result};
 use crate::layout::{ETCD_REPOSITORY, KUBE_IMAGE, Layout, OPERATOR_IMAGE, PAUSE_IMAGE, RUN, write};
 
-/// Changes when the way images are made changes, so that old stores in the cache are not used.
+/// Increment this when the image format changes, to invalidate cached stores.
 const VERSION: &str = "2";
 
 /// SHA-256 as hex.
@@ -30,10 +31,8 @@ struct Image<'a> {
     entrypoint: Option<&'a str>,
 }
 
-/// Makes (once per content) the store with etcd's, Kubernetes' and the sandbox's image; returns its folder.
-///
-/// # Errors
-/// The step that failed.
+/// Builds the store with the etcd, Kubernetes and sandbox images, once per content, and returns its
+/// directory.
 pub fn seed(layout: &Layout, programs: &Programs) -> Result<PathBuf> {
     let name = |p: &Path| p.to_string_lossy().into_owned();
     let parts = [
@@ -45,7 +44,7 @@ pub fn seed(layout: &Layout, programs: &Programs) -> Result<PathBuf> {
     let key = digest(parts.join("\n").as_bytes());
     let store = layout.cache()?.join(format!("images-{}", key.get(..16).unwrap_or(&key)));
     // Lanes may want the same store at the same time.
-    let _lock = crate::state::wait_for_lock(&store.with_extension("lock"))?;
+    let _lock = crate::lock::wait_for_lock(&store.with_extension("lock"))?;
     if store.join("complete").exists() {
         return Ok(store.join("containerd"));
     }
@@ -53,6 +52,15 @@ pub fn seed(layout: &Layout, programs: &Programs) -> Result<PathBuf> {
     let _ = fs::remove_dir_all(&store);
     let work = store.join("work");
     fs::create_dir_all(&work).at(&work)?;
+    let archives = build_base_images(programs, &work)?;
+    import_into_store(&store.join("containerd"), &archives)?;
+    fs::remove_dir_all(&work).at(&work)?;
+    write(&store.join("complete"), "", 0o644)?;
+    Ok(store.join("containerd"))
+}
+
+/// Builds the etcd, Kubernetes and sandbox images in `work` and returns their archives.
+fn build_base_images(programs: &Programs, work: &Path) -> Result<Vec<PathBuf>> {
     let at_bin = |dir: &Path, names: &[&str]| -> Vec<(String, PathBuf)> {
         names
             .iter()
@@ -84,13 +92,11 @@ pub fn seed(layout: &Layout, programs: &Programs) -> Result<PathBuf> {
         build(image, &work.join(index.to_string()), &archive)?;
         archives.push(archive);
     }
-    import_into_store(&store.join("containerd"), &archives)?;
-    fs::remove_dir_all(&work).at(&work)?;
-    write(&store.join("complete"), "", 0o644)?;
-    Ok(store.join("containerd"))
+    Ok(archives)
 }
 
-/// What a dynamically linked program needs of this machine, as files of an image. conda-forge's Kubernetes is such; a Go build is not.
+/// The loader and shared libraries of a dynamically linked program, as image files. conda-forge's
+/// Kubernetes needs them; a Go build does not.
 fn loader_and_libraries(program: &Path) -> Result<Vec<(String, PathBuf)>> {
     // ldd fails for a static program.
     let listed = run(&["ldd".as_ref(), program.as_os_str()]).unwrap_or_default();
@@ -101,10 +107,8 @@ fn loader_and_libraries(program: &Path) -> Result<Vec<(String, PathBuf)>> {
         .collect()
 }
 
-/// Makes the operator's image from `bin/etcd-operator`; the node loads it at its next start or by `install`.
-///
-/// # Errors
-/// The step that failed.
+/// Makes the operator's image from `bin/etcd-operator`; the node loads it at its next start or by
+/// `install`.
 pub fn operator(layout: &Layout) -> Result<()> {
     let dir = layout.path("images");
     fs::create_dir_all(&dir).at(&dir)?;
@@ -121,10 +125,8 @@ pub fn operator(layout: &Layout) -> Result<()> {
     write(&dir.join("operator.sha256"), sum.split_whitespace().next().unwrap_or_default(), 0o644)
 }
 
-/// Makes an image of another etcd, under the bed's repository and this tag; returns the archive, as a node sees it.
-///
-/// # Errors
-/// The step that failed.
+/// Builds an etcd image with this tag in the bed's repository, and returns the archive's path
+/// inside a node.
 pub fn etcd(layout: &Layout, programs: &Path, tag: &str) -> Result<PathBuf> {
     let dir = layout.path("images");
     fs::create_dir_all(&dir).at(&dir)?;
@@ -151,23 +153,6 @@ fn build(image: &Image<'_>, stage: &Path, archive: &Path) -> Result<()> {
             fs::copy(file, &target).at(file)?;
         }
     }
-    let tar = |out: &Path, dir: &Path, names: &[&str]| -> Result<()> {
-        let mut command: Vec<std::ffi::OsString> = [
-            "tar",
-            "--sort=name",
-            "--mtime=@0",
-            "--owner=0",
-            "--group=0",
-            "--numeric-owner",
-            "--mode=u+rw,go+rX,go-w",
-        ]
-        .iter()
-        .map(Into::into)
-        .collect();
-        command.extend(["-cf".into(), out.into(), "-C".into(), dir.into()]);
-        command.extend(names.iter().map(Into::into));
-        run(&command).map(|_| ())
-    };
     let top: Vec<String> = fs::read_dir(&root)
         .at(&root)?
         .flatten()
@@ -176,7 +161,7 @@ fn build(image: &Image<'_>, stage: &Path, archive: &Path) -> Result<()> {
     let top: Vec<&str> = top.iter().map(String::as_str).collect();
     let layer = stage.join("layer.tar");
     tar(&layer, &root, &top)?;
-    // sha256sum and not our own: a debug build would take a minute for Kubernetes' layer.
+    // Hashing Kubernetes' layer in this process would take a minute in a debug build.
     let sum = run(&["sha256sum".as_ref(), layer.as_os_str()])?;
     let sum = sum.split_whitespace().next().unwrap_or_default().to_owned();
     let architecture = if std::env::consts::ARCH == "aarch64" { "arm64" } else { "amd64" };
@@ -200,15 +185,36 @@ fn build(image: &Image<'_>, stage: &Path, archive: &Path) -> Result<()> {
     fs::remove_dir_all(stage).at(stage)
 }
 
+/// Writes a reproducible tar archive of `names` in `dir`.
+fn tar(out: &Path, dir: &Path, names: &[&str]) -> Result<()> {
+    let mut command: Vec<std::ffi::OsString> = [
+        "tar",
+        "--sort=name",
+        "--mtime=@0",
+        "--owner=0",
+        "--group=0",
+        "--numeric-owner",
+        "--mode=u+rw,go+rX,go-w",
+    ]
+    .iter()
+    .map(Into::into)
+    .collect();
+    command.extend(["-cf".into(), out.into(), "-C".into(), dir.into()]);
+    command.extend(names.iter().map(Into::into));
+    run(&command).map(|_| ())
+}
+
 /// Runs a containerd on the host for as long as the import takes.
 fn import_into_store(root: &Path, archives: &[PathBuf]) -> Result<()> {
     let state = Path::new(RUN).join("seed");
     fs::create_dir_all(&state).at(&state)?;
     let socket = state.join("containerd.sock");
     let config = format!(
-        "version = 2\nroot = \"{}\"\nstate = \"{}\"\ndisabled_plugins = [\"io.containerd.grpc.v1.cri\", \
+        "version = 2\nroot = \"{}\"\nstate = \"{}\"\ndisabled_plugins = \
+         [\"io.containerd.grpc.v1.cri\", \
          \"io.containerd.snapshotter.v1.btrfs\", \"io.containerd.snapshotter.v1.aufs\", \
-         \"io.containerd.snapshotter.v1.zfs\", \"io.containerd.snapshotter.v1.devmapper\"]\n[grpc]\naddress = \"{}\"\n\
+         \"io.containerd.snapshotter.v1.zfs\", \"io.containerd.snapshotter.v1.devmapper\"]\n\
+         [grpc]\naddress = \"{}\"\n\
          [ttrpc]\naddress = \"{}.ttrpc\"\n",
         root.display(),
         state.display(),
@@ -250,10 +256,8 @@ fn import_into_store(root: &Path, archives: &[PathBuf]) -> Result<()> {
     done
 }
 
-/// Copies the store for a node: hard links for image content, which nobody changes in place, copies of the databases.
-///
-/// # Errors
-/// The file that could not be linked or copied.
+/// Copies the store for a node. Image content is immutable and is hard-linked; the databases are
+/// copied.
 pub fn link_store(from: &Path, to: &Path) -> Result<()> {
     fs::create_dir_all(to).at(to)?;
     fs::set_permissions(to, fs::metadata(from).at(from)?.permissions()).at(to)?;

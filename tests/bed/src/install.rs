@@ -1,4 +1,4 @@
-//! The operator as an installer puts it in: image, one ConfigMap, `kubectl apply -k`.
+//! Installs the operator as an installer would: the image, one ConfigMap and `kubectl apply -k`.
 
 use std::fs;
 use std::path::Path;
@@ -18,9 +18,6 @@ const ROLLOUT_LIMIT: Duration = Duration::from_secs(120);
 
 impl Bed {
     /// Loads the operator as cargo last built it, and applies `deploy/` with the bed's overlay.
-    ///
-    /// # Errors
-    /// The step that failed.
     pub fn install(&self) -> Result<()> {
         let operator = self.options().operator;
         self.install_from(
@@ -29,10 +26,7 @@ impl Bed {
         )
     }
 
-    /// The same with the binary and the manifests of the released commit.
-    ///
-    /// # Errors
-    /// The step that failed.
+    /// Like [`Self::install`], with the binary and the manifests of the released commit.
     pub fn install_release(&self) -> Result<()> {
         let release = binaries::tool(&self.layout, &["release"])?;
         // The bed's overlay names deploy/ by a relative path.
@@ -55,28 +49,8 @@ impl Bed {
 
     fn install_from(&self, binary: &Path, overlay: &Path) -> Result<()> {
         let reloaded = self.load_binary(binary)?;
-        let encoded = |name: &str| {
-            let path = self.layout.path("pki").join(name);
-            fs::read(&path).at(&path).map(|content| config::base64(&content))
-        };
-        let secret = json!({
-            "apiVersion": "v1", "kind": "Secret", "type": "kubernetes.io/tls",
-            "metadata": { "name": "etcd-ca", "namespace": NAMESPACE },
-            "data": { "tls.crt": encoded("etcd-ca.crt")?, "tls.key": encoded("etcd-ca.key")? },
-        });
-        let settings = json!({
-            "apiVersion": "v1", "kind": "ConfigMap",
-            "metadata": { "name": "etcd-operator", "namespace": NAMESPACE },
-            "data": {
-                "ETCD_OPERATOR_API_SERVERS": API_URL,
-                "ETCD_OPERATOR_DEFAULT_REPOSITORY": ETCD_REPOSITORY,
-                "ETCD_OPERATOR_ALLOWED_IMAGES": ETCD_REPOSITORY,
-                // The nodes' disks are directories on a developer's, which may be rather full.
-                "ETCD_OPERATOR_BACKUP_RESERVE": "2",
-            },
-        });
-        self.apply(&json!({ "apiVersion": "v1", "kind": "List", "items": [secret, settings] }))?;
-        // The tag is the same, so nothing else makes pods that run already take a new image.
+        self.apply_ca_and_settings()?;
+        // The tag never changes, so running pods must be deleted to pick up a new image.
         let outdated = if reloaded { self.operator_pods()? } else { Vec::new() };
         let out = self.kubectl(&["apply", "-k", &overlay.to_string_lossy()])?;
         out.lines().for_each(|line| progress(format!("  {line}")));
@@ -111,18 +85,39 @@ impl Bed {
         Ok(())
     }
 
-    /// Another build of the operator on all nodes: the same program under another digest. Pods take it as they start anew; the ones that run
-    /// stay what they are.
-    ///
-    /// # Errors
-    /// The step that failed.
+    fn apply_ca_and_settings(&self) -> Result<()> {
+        let encoded = |name: &str| {
+            let path = self.layout.path("pki").join(name);
+            fs::read(&path).at(&path).map(|content| config::base64(&content))
+        };
+        let secret = json!({
+            "apiVersion": "v1", "kind": "Secret", "type": "kubernetes.io/tls",
+            "metadata": { "name": "etcd-ca", "namespace": NAMESPACE },
+            "data": { "tls.crt": encoded("etcd-ca.crt")?, "tls.key": encoded("etcd-ca.key")? },
+        });
+        let settings = json!({
+            "apiVersion": "v1", "kind": "ConfigMap",
+            "metadata": { "name": "etcd-operator", "namespace": NAMESPACE },
+            "data": {
+                "ETCD_OPERATOR_API_SERVERS": API_URL,
+                "ETCD_OPERATOR_DEFAULT_REPOSITORY": ETCD_REPOSITORY,
+                "ETCD_OPERATOR_ALLOWED_IMAGES": ETCD_REPOSITORY,
+                // The nodes' disks are directories on a developer's disk, which may be nearly full.
+                "ETCD_OPERATOR_BACKUP_RESERVE": "2",
+            },
+        });
+        self.apply(&json!({ "apiVersion": "v1", "kind": "List", "items": [secret, settings] }))
+    }
+
+    /// Loads the same operator binary with a different digest on all nodes. New pods use it;
+    /// running pods are unaffected.
     pub fn load_another_build(&self) -> Result<()> {
         use std::io::Write as _;
         let own = self.layout.bin("etcd-operator");
         let other = self.layout.bin("etcd-operator.new");
         std::fs::copy(&own, &other).at(&other)?;
         let mut file = std::fs::File::options().append(true).open(&other).at(&other)?;
-        // What follows an ELF file's last section is not looked at.
+        // The loader ignores bytes after an ELF file's last section.
         file.write_all(b"another build").at(&other)?;
         drop(file);
         std::fs::rename(&other, &own).at(&own)?;
@@ -146,24 +141,20 @@ impl Bed {
     }
 
     /// Loads the operator as cargo last built it into all nodes that are on.
-    ///
-    /// # Errors
-    /// The step that failed.
     pub fn load_operator(&self) -> Result<()> {
         self.load_binary(&binaries::built(self.options().operator.package())?).map(drop)
     }
 
-    /// Makes the operator's image of a binary and loads it into all nodes that are on; true if it differs from the one before.
+    /// Builds the operator's image from a binary and loads it on all running nodes. Returns whether
+    /// the binary changed.
     fn load_binary(&self, binary: &Path) -> Result<bool> {
         let changed = Self::stage_binary(&self.layout, binary)?;
         self.load_images()?;
         Ok(changed)
     }
 
-    /// Makes the operator's image of a binary, which nodes load when they start; true if it differs from the one before.
-    ///
-    /// # Errors
-    /// The step that failed.
+    /// Builds the operator's image from a binary, for nodes to load when they start. Returns
+    /// whether the binary changed.
     pub fn stage_binary(layout: &crate::Layout, binary: &Path) -> Result<bool> {
         let own = layout.bin("etcd-operator");
         let changed = fs::read(&own).ok() != Some(fs::read(binary).at(binary)?);
@@ -178,9 +169,6 @@ impl Bed {
     }
 
     /// Imports an image archive into all nodes that are on.
-    ///
-    /// # Errors
-    /// The step that failed.
     pub fn load_image(&self, archive: &Path) -> Result<()> {
         let images = self.layout.path("images");
         fs::create_dir_all(&images).at(&images)?;
@@ -190,10 +178,8 @@ impl Bed {
         fs::remove_file(&copy).at(&copy)
     }
 
-    /// Loads another etcd into all nodes that are on, under the bed's repository: `what` is a folder of `tests/bed/go`, `tag` the image's.
-    ///
-    /// # Errors
-    /// The step that failed.
+    /// Loads another etcd version on all running nodes. `what` is a directory of `tests/bed/go`,
+    /// and `tag` is the image's tag in the bed's repository.
     pub fn load_etcd(&self, what: &str, tag: &str) -> Result<()> {
         self.import(&images::etcd(&self.layout, &binaries::tool(&self.layout, &[what])?, tag)?)
     }

@@ -1,20 +1,20 @@
-//! Several beds on one machine. Names and addresses of a bed are fixed, so each has a *lane*: network, mount and PID namespaces, a folder and
-//! cgroups of its own. Scenarios wait for most of their time, and can do that side by side.
+//! Several beds on one machine. A bed's names and addresses are fixed, so each runs in a *lane*
+//! with its own network, mount and PID namespaces, directory and cgroups. Scenarios mostly wait, so
+//! they can run in parallel.
 
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
 
 use crate::error::{Error, Result};
-use crate::layout::{Layout, Options, RUN, write};
-use crate::{binaries, cgroup, images, prereq, state};
+use crate::layout::{LANE_VARIABLE, Layout, Options, RUN, command_cgroup, write};
+use crate::{binaries, cgroup, images, lock, prereq};
 
-/// Names the lane to all that runs in it.
-const VARIABLE: &str = "BED_LANE";
-/// In [`RUN`] of the machine, from [`prepare`] to `down`.
+/// A marker file in the machine's [`RUN`] that exists from [`prepare`] until `down`.
 const PREPARED: &str = "lanes";
 
-/// The first process of a lane, which also reaps its orphans. A sysfs shows the links of the network namespace that mounted it.
+/// The first process of a lane, which also reaps its orphans. A sysfs shows the links of the
+/// network namespace that mounted it.
 const INIT: &str = r#"
 mount -t tmpfs -o mode=755 lane /run
 mkdir /run/cgroup
@@ -22,37 +22,25 @@ mount --move /sys/fs/cgroup /run/cgroup
 mount -t sysfs sysfs /sys
 mount --move /run/cgroup /sys/fs/cgroup
 ip link set lo up
-# Else each look of an agent at /proc/net/tcp walks through the table of the whole machine.
+# Without this, an agent's read of /proc/net/tcp walks the table of the whole machine.
 sysctl -qe net.ipv4.tcp_child_ehash_entries=4096
 "$@"
 exit
 "#;
 
-/// The name of the lane that this process is in.
-pub(crate) fn own() -> Option<String> {
-    std::env::var(VARIABLE).ok()
-}
-
-/// The cgroup of a lane's command. It is beside the cgroup of the lane's bed, where `down` in the lane kills everything.
-pub(crate) fn command_cgroup(lane: &str) -> String {
-    format!("{lane}-command")
-}
-
-/// Does what no lane can do: builds, as a lane has no way to a registry, and raises the sysctls that all share. `down` outside of the lanes
-/// ends them all, and puts those back.
-///
-/// # Errors
-/// The step that failed.
+/// Does the setup that is impossible inside a lane: it builds, because a lane cannot reach a
+/// registry, and raises the machine-wide sysctls. `down` outside of the lanes terminates them all
+/// and restores the sysctls.
 pub fn prepare(layout: &Layout) -> Result<()> {
     prereq::check(layout)?;
     let programs = binaries::build(layout, &Options::default())?;
-    let _lock = state::lock()?;
+    let _lock = lock::lock_machine()?;
     images::seed(layout, &programs)?;
     prereq::raise_sysctls()?;
     write(&Path::new(RUN).join(PREPARED), "", 0o644)
 }
 
-/// Becomes `command` in the lane of this number. All that it starts there ends with it.
+/// Executes `command` in the lane of this number. Its child processes are killed when it exits.
 ///
 /// # Errors
 /// Only if it fails; else this process is replaced.
@@ -77,7 +65,7 @@ pub fn enter(layout: &Layout, number: u8, command: &[String]) -> Result<()> {
             &name,
         ])
         .args(command)
-        .env(VARIABLE, &name)
+        .env(LANE_VARIABLE, &name)
         .env("BED_DIR", layout.path("lanes").join(&name))
         .exec();
     Err(Error::State(format!("unshare: {error}")))

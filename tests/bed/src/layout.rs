@@ -45,10 +45,14 @@ pub const KUBE_IMAGE: &str = "kube.test/kubernetes:bed";
 pub const PAUSE_IMAGE: &str = "kube.test/pause:1";
 /// The operator as built from the checkout.
 pub const OPERATOR_IMAGE: &str = "etcd-operator.test/etcd-operator:dev";
-/// Most learners at once: part of the cluster's membership rules, so equal on all members, boot included.
+/// Most learners at once: part of the cluster's membership rules, so equal on all members, boot
+/// included.
 pub const MAX_LEARNERS: u8 = 9;
-/// What a running bed keeps outside of its folder: where that is, a lock, saved sysctls. Gone after `down` or a reboot.
+/// Holds a running bed's state outside of its directory: the directory's path, a lock and the saved
+/// sysctls. `down` or a reboot removes it.
 pub const RUN: &str = "/run/etcdbed";
+/// The environment variable that tells a process which lane it is in.
+pub(crate) const LANE_VARIABLE: &str = "BED_LANE";
 
 /// One node of the bed.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -57,7 +61,7 @@ pub struct Node {
     pub name: String,
     /// Its number, from 1.
     pub index: u8,
-    /// The number in its address: another one once it has moved.
+    /// The number from which its IP address is derived. It changes when the node is readdressed.
     pub address: u8,
 }
 
@@ -87,7 +91,7 @@ impl Node {
     pub fn netns(&self) -> String {
         format!("{PREFIX}-{}", self.name)
     }
-    /// The host's end of its cable.
+    /// The host's end of its veth pair.
     #[must_use]
     pub fn veth(&self) -> String {
         format!("{VETH}{}", self.name)
@@ -98,11 +102,11 @@ impl Node {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum ApiServerEtcd {
-    /// The relay on its node (the recommended way).
+    /// The relay on its node (recommended).
     Relay,
-    /// Boot and every seat.
+    /// Boot etcd and every seat.
     All,
-    /// Boot alone: the operator must refuse to remove it.
+    /// Only boot etcd, which the operator must then refuse to remove.
     BootOnly,
 }
 
@@ -110,10 +114,10 @@ pub enum ApiServerEtcd {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Operator {
-    /// The one that is shipped.
+    /// The production binary.
     #[default]
     Shipped,
-    /// The same code, which dies or stands still at calls that a scenario names (tests/crash).
+    /// The same code, but it exits or pauses at calls that a scenario names (tests/crash).
     Crashing,
 }
 
@@ -127,7 +131,7 @@ impl Operator {
         }
     }
 
-    /// Where the manifests lie that put it on the bed.
+    /// The kustomize overlay that deploys it on the bed.
     #[must_use]
     pub fn overlay(self) -> &'static str {
         match self {
@@ -137,7 +141,7 @@ impl Operator {
     }
 }
 
-/// How a bed was asked for.
+/// The options that a bed is created with.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Options {
     /// Number of nodes, 1–5.
@@ -146,7 +150,8 @@ pub struct Options {
     pub boot_node: String,
     /// What the temporary API server lists.
     pub api_server_etcd: ApiServerEtcd,
-    /// Whether boot etcd has etcd's default of one learner at a time, with which a pivot takes longer.
+    /// Whether boot etcd has etcd's default of one learner at a time, with which a pivot takes
+    /// longer.
     #[serde(default)]
     pub one_learner: bool,
     /// Which operator it runs.
@@ -155,7 +160,7 @@ pub struct Options {
     /// The version of Kubernetes, as `tests/tools.sh kubernetes` takes it; empty for its default.
     #[serde(default)]
     pub kubernetes: String,
-    /// Nodes that have got another address, and the number in it ([`crate::Bed::readdress`]).
+    /// The address number of each readdressed node, by index ([`crate::Bed::readdress`]).
     #[serde(default)]
     pub addresses: BTreeMap<u8, u8>,
 }
@@ -180,7 +185,7 @@ impl Options {
     pub fn etcd_version(&self) -> &'static str {
         if self.has_etcd_3_5() { "3.5.36" } else { "3.6.16" }
     }
-    /// Whether etcd is a 3.5, which Kubernetes 1.33 needs.
+    /// Whether the etcd version is 3.5, which Kubernetes 1.33 needs.
     #[must_use]
     pub fn has_etcd_3_5(&self) -> bool {
         self.kubernetes.trim_start_matches('v').starts_with("1.33")
@@ -216,10 +221,7 @@ impl Options {
     pub fn boot(&self) -> Result<Node> {
         self.node(&self.boot_node)
     }
-    /// Refuses what the bed cannot do.
-    ///
-    /// # Errors
-    /// Names the option.
+    /// Rejects options that the bed does not support.
     pub fn validate(&self) -> Result<()> {
         if !(1..=5).contains(&self.nodes) {
             return Err(Error::State(format!("--nodes {}: the bed has 1 to 5 nodes", self.nodes)));
@@ -228,7 +230,7 @@ impl Options {
     }
 }
 
-/// Where things are.
+/// The paths of a bed.
 #[derive(Debug, Clone)]
 pub struct Layout {
     /// The checkout.
@@ -274,10 +276,11 @@ impl Layout {
     pub fn shared(&self) -> PathBuf {
         self.path("shared")
     }
-    /// Where frozen copies are kept. Lanes share it with the machine's bed, so that each copy is made once.
+    /// Where frozen copies are kept. Lanes share it with the machine's bed, so that each copy is
+    /// made once.
     #[must_use]
     pub fn frozen(&self) -> PathBuf {
-        let machine = crate::lane::own().and_then(|_| self.dir.ancestors().nth(2));
+        let machine = current_lane().and_then(|_| self.dir.ancestors().nth(2));
         machine.unwrap_or(&self.dir).join("frozen")
     }
     /// The admin's kubeconfig.
@@ -285,7 +288,7 @@ impl Layout {
     pub fn kubeconfig(&self) -> PathBuf {
         self.path("admin.kubeconfig")
     }
-    /// What is kept for all checkouts.
+    /// The cache directory that all checkouts share.
     ///
     /// # Errors
     /// If no home folder is known.
@@ -298,16 +301,24 @@ impl Layout {
     }
 }
 
+/// The name of the lane that this process is in.
+pub(crate) fn current_lane() -> Option<String> {
+    std::env::var(LANE_VARIABLE).ok()
+}
+
+/// The cgroup of a lane's command. It is a sibling of the bed's cgroup, because `down` kills
+/// everything in that one.
+pub(crate) fn command_cgroup(lane: &str) -> String {
+    format!("{lane}-command")
+}
+
 /// The checkout that this was built from.
 pub(crate) fn checkout() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
 }
 
-/// Writes a file whole: to a name that starts with a dot, then renamed. The kubelet reads its manifest folder at any
-/// moment and would stop a running pod for a torn file.
-///
-/// # Errors
-/// Names the file.
+/// Writes a file atomically, through a temporary name that starts with a dot. The kubelet can read
+/// its manifest directory at any moment and would stop a running pod for a torn file.
 pub fn write(path: &Path, content: impl AsRef<[u8]>, mode: u32) -> Result<()> {
     use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
     let name = path.file_name().map(|n| n.to_string_lossy().into_owned()).unwrap_or_default();

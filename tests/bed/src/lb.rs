@@ -7,8 +7,8 @@ use std::process::{Command, Stdio};
 use crate::error::{At, Error, Result};
 use crate::layout::{API_PORT, BOOT_API_PORT, LB_IP, Layout, Options, RUN, write};
 
-/// Starts haproxy. It knows both API servers of each node, the temporary and the one that stays, and uses those whose
-/// `/readyz` says yes.
+/// Starts haproxy. It knows the temporary and the permanent API servers, and uses those whose
+/// `/readyz` succeeds.
 ///
 /// # Errors
 /// If it does not start.
@@ -43,12 +43,16 @@ fn text(layout: &Layout, options: &Options) -> Result<String> {
     servers += &format!("    server boot {}:{BOOT_API_PORT}\n", boot.ip());
     Ok(format!(
         "global\n    maxconn 4000\n    stats socket {RUN}/haproxy.sock mode 600\n\
-         defaults\n    mode tcp\n    log global\n    option dontlognull\n    timeout connect 2s\n    \
-         timeout client 24h\n    timeout server 24h\n    timeout check 2s\n    option clitcpka\n    option srvtcpka\n\
+         defaults\n    mode tcp\n    log global\n    option dontlognull\n    timeout connect \
+         2s\n    \
+         timeout client 24h\n    timeout server 24h\n    timeout check 2s\n    option \
+         clitcpka\n    option srvtcpka\n\
          frontend api\n    bind {LB_IP}:6443\n    default_backend api\n\
-         backend api\n    balance roundrobin\n    option httpchk GET /readyz\n    http-check expect status 200\n    \
+         backend api\n    balance roundrobin\n    option httpchk GET /readyz\n    http-check \
+         expect status 200\n    \
          option redispatch\n    retries 3\n    \
-         default-server check check-ssl verify required ca-file {} inter 1s fastinter 200ms downinter 300ms fall 3 rise 1 on-marked-down shutdown-sessions\n{servers}",
+         default-server check check-ssl verify required ca-file {} inter 1s fastinter 200ms \
+         downinter 300ms fall 3 rise 1 on-marked-down shutdown-sessions\n{servers}",
         ca.display()
     ))
 }

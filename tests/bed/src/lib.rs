@@ -1,7 +1,9 @@
-//! The bed: a real Kubernetes control plane on one Linux machine, on one boot etcd, for the operator to pivot.
+//! The bed: a real Kubernetes control plane on one Linux machine, on one boot etcd, for the
+//! operator to pivot.
 //!
-//! Each node is a set of namespaces with its own containerd and kubelet; faults come from the host. Everything on the
-//! machine that belongs to a bed carries its prefix ([`layout::PREFIX`], [`layout::VETH`]) and goes with [`down`].
+//! Each node is a set of namespaces with its own containerd and kubelet; faults are injected from
+//! the host. Every resource of a bed on the machine has its prefix ([`layout::PREFIX`],
+//! [`layout::VETH`]) and is removed by [`down`].
 
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::indexing_slicing))]
 
@@ -19,6 +21,7 @@ mod install;
 pub mod lane;
 pub mod layout;
 pub mod lb;
+mod lock;
 pub mod manifests;
 mod network;
 pub mod node;
@@ -29,9 +32,12 @@ pub mod relay;
 pub mod small_disk;
 mod state;
 pub mod stores;
+mod teardown;
 
-pub use bed::{Bed, TestBed, down};
+pub use bed::{Bed, TestBed};
 pub use error::{Error, Result};
 pub use layout::{ApiServerEtcd, Layout, Operator, Options};
+pub use lock::wait_for_lock;
 pub use pki::rfc3339_now as now;
-pub use state::{NodeStatus, State, Status, wait_for_lock};
+pub use state::{NodeStatus, State, Status};
+pub use teardown::down;

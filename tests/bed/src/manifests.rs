@@ -1,4 +1,5 @@
-//! Static pods: boot etcd, the temporary control plane on the boot node, and the one that stays.
+//! Static pods: boot etcd, the temporary control plane on the boot node, and the permanent control
+//! plane.
 
 use serde_json::{Value, json};
 
@@ -11,9 +12,9 @@ use crate::layout::{
 pub type Manifest = (&'static str, Value);
 
 const PKI: &str = "/etc/kubernetes/pki";
-/// What the API servers record: the operator's own requests ([`crate::config`]).
+/// The API servers' audit policy, which covers the operator's requests ([`crate::config`]).
 pub const AUDIT_POLICY: &str = "/etc/kubernetes/audit.yaml";
-/// Where they record it: `audit.log`.
+/// The directory of the API servers' `audit.log`.
 pub const AUDIT_LOGS: &str = "/var/log/kube-apiserver";
 
 /// The manifests of boot etcd and of the temporary control plane.
@@ -42,7 +43,7 @@ pub fn boot(options: &Options, node: &Node) -> Vec<Manifest> {
     ]
 }
 
-/// The manifests of the control plane that stays.
+/// The manifests of the permanent control plane.
 #[must_use]
 pub fn permanent(options: &Options, node: &Node, etcd_servers: &[String]) -> Vec<Manifest> {
     vec![
@@ -74,7 +75,8 @@ fn boot_etcd(options: &Options, node: &Node) -> Value {
         "--name=boot".into(),
         "--data-dir=/var/lib/etcd-boot".into(),
         format!(
-            "--listen-client-urls=https://{ip}:{BOOT_CLIENT_PORT},https://127.0.0.1:{BOOT_CLIENT_PORT}"
+            "--listen-client-urls=https://{ip}:{BOOT_CLIENT_PORT},\
+             https://127.0.0.1:{BOOT_CLIENT_PORT}"
         ),
         format!("--advertise-client-urls=https://{ip}:{BOOT_CLIENT_PORT}"),
         format!("--listen-peer-urls=https://{ip}:{BOOT_PEER_PORT}"),
@@ -94,7 +96,10 @@ fn boot_etcd(options: &Options, node: &Node) -> Value {
     if !options.has_etcd_3_5() && !options.one_learner {
         command.push(format!("--max-learners={MAX_LEARNERS}"));
     }
-    let mounts = [("pki", "/etc/kubernetes/pki/etcd", true), ("data", "/var/lib/etcd-boot", false)];
+    let mounts = [
+        ("pki", "/etc/kubernetes/pki/etcd", Access::ReadOnly),
+        ("data", "/var/lib/etcd-boot", Access::ReadWrite),
+    ];
     pod("boot-etcd", &options.etcd_image(), &command, &mounts, None)
 }
 
@@ -129,25 +134,27 @@ fn api_server(
         format!("--kubelet-client-key={PKI}/apiserver-kubelet-client.key"),
         "--kubelet-preferred-address-types=InternalIP".into(),
         "--profiling=false".into(),
-        // Long enough for the load balancer to see that it is no longer ready.
+        // This gives the load balancer time to see that the server is no longer ready.
         "--shutdown-delay-duration=4s".into(),
         format!("--audit-policy-file={AUDIT_POLICY}"),
         format!("--audit-log-path={AUDIT_LOGS}/audit.log"),
     ];
-    // In Kubernetes 1.33, tracing replaces the etcd client's retries, so every request that reaches a learner would fail.
+    // In Kubernetes 1.33, tracing replaces the etcd client's retries, so every request that reaches
+    // a learner would fail.
     if options.has_etcd_3_5() && options.api_server_etcd != ApiServerEtcd::Relay {
         command.push("--feature-gates=APIServerTracing=false".into());
     }
     if options.api_server_etcd == ApiServerEtcd::Relay {
-        // By default the health checks give up after 2 s, while the relay may hold a request for an election.
+        // By default the health checks time out after 2 s, but the relay may hold a request during
+        // an election.
         command.extend(
             ["--etcd-healthcheck-timeout=10s", "--etcd-readycheck-timeout=10s"].map(str::to_owned),
         );
     }
     let mounts = [
-        ("pki", PKI, true),
-        ("audit-policy", AUDIT_POLICY, true),
-        ("audit-logs", AUDIT_LOGS, false),
+        ("pki", PKI, Access::ReadOnly),
+        ("audit-policy", AUDIT_POLICY, Access::ReadOnly),
+        ("audit-logs", AUDIT_LOGS, Access::ReadWrite),
     ];
     pod(name, KUBE_IMAGE, &command, &mounts, Some((port, "/livez")))
 }
@@ -168,7 +175,13 @@ fn controller_manager(name: &str, port: u16) -> Value {
         "--allocate-node-cidrs=false".into(),
         "--profiling=false".into(),
     ];
-    pod(name, KUBE_IMAGE, &command, &[("pki", PKI, true), ("config", config, true)], None)
+    pod(
+        name,
+        KUBE_IMAGE,
+        &command,
+        &[("pki", PKI, Access::ReadOnly), ("config", config, Access::ReadOnly)],
+        None,
+    )
 }
 
 fn scheduler(name: &str, port: u16) -> Value {
@@ -183,26 +196,53 @@ fn scheduler(name: &str, port: u16) -> Value {
         "--leader-elect=true".into(),
         "--profiling=false".into(),
     ];
-    pod(name, KUBE_IMAGE, &command, &[("pki", PKI, true), ("config", config, true)], None)
+    pod(
+        name,
+        KUBE_IMAGE,
+        &command,
+        &[("pki", PKI, Access::ReadOnly), ("config", config, Access::ReadOnly)],
+        None,
+    )
 }
 
-/// A static pod in the host's network. `mounts`: name, path (the same inside), read-only.
+fn host_path_type(path: &str) -> &'static str {
+    match path {
+        p if p.ends_with(".conf") || p.ends_with(".yaml") => "File",
+        "/var/lib/etcd-boot" | AUDIT_LOGS => "DirectoryOrCreate",
+        _ => "Directory",
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Access {
+    ReadOnly,
+    ReadWrite,
+}
+
+/// A static pod on the host network. Each mount has a name and a path, which is the same on the
+/// host and in the container.
 fn pod(
     name: &str,
     image: &str,
     command: &[String],
-    mounts: &[(&str, &str, bool)],
+    mounts: &[(&str, &str, Access)],
     liveness: Option<(u16, &str)>,
 ) -> Value {
-    let kind = |path: &str| match path {
-        p if p.ends_with(".conf") || p.ends_with(".yaml") => "File",
-        "/var/lib/etcd-boot" | AUDIT_LOGS => "DirectoryOrCreate",
-        _ => "Directory",
+    let volume = |(name, path, _): &(&str, &str, Access)| {
+        json!({
+            "name": name,
+            "hostPath": { "path": path, "type": host_path_type(path) },
+        })
     };
-    let volumes: Vec<_> =
-        mounts.iter().map(|(name, path, _)| json!({ "name": name, "hostPath": { "path": path, "type": kind(path) } })).collect();
-    let mounts: Vec<_> =
-        mounts.iter().map(|(name, path, read_only)| json!({ "name": name, "mountPath": path, "readOnly": read_only })).collect();
+    let mount = |(name, path, access): &(&str, &str, Access)| {
+        json!({
+            "name": name,
+            "mountPath": path,
+            "readOnly": *access == Access::ReadOnly,
+        })
+    };
+    let volumes: Vec<_> = mounts.iter().map(volume).collect();
+    let mounts: Vec<_> = mounts.iter().map(mount).collect();
     let component = name.strip_prefix("boot-").unwrap_or(name);
     let mut container = json!({
         "name": component,
@@ -219,7 +259,10 @@ fn pod(
     if let (Some((port, path)), Some(container)) = (liveness, container.as_object_mut()) {
         let probe = json!({
             "httpGet": { "host": "127.0.0.1", "port": port, "path": path, "scheme": "HTTPS" },
-            "initialDelaySeconds": 10, "periodSeconds": 10, "timeoutSeconds": 15, "failureThreshold": 8,
+            "initialDelaySeconds": 10,
+            "periodSeconds": 10,
+            "timeoutSeconds": 15,
+            "failureThreshold": 8,
         });
         container.insert("livenessProbe".into(), probe);
     }

@@ -1,4 +1,4 @@
-//! Bridge, network namespaces, cables and routes.
+//! The bridge, network namespaces, veth pairs and routes.
 
 use std::path::Path;
 
@@ -13,14 +13,12 @@ pub fn lb_netns() -> String {
 }
 
 /// Makes the bridge on the host.
-///
-/// # Errors
-/// The command that failed.
 pub fn create_bridge() -> Result<()> {
     run(&["ip", "link", "add", BRIDGE, "type", "bridge"])?;
     run(&["ip", "address", "add", &format!("{HOST_IP}/24"), "dev", BRIDGE])?;
     run(&["ip", "link", "set", BRIDGE, "up"])?;
-    // A host whose FORWARD policy is DROP (docker's) filters bridged frames too when br_netfilter is loaded.
+    // A host whose FORWARD policy is DROP (docker's) filters bridged frames too when br_netfilter
+    // is loaded.
     let policy = run(&["iptables", "-S", "FORWARD"]).unwrap_or_default();
     if !policy.contains("-P FORWARD ACCEPT") {
         run(&accept_rule("-I"))?;
@@ -55,7 +53,8 @@ fn create_namespace(netns: &str, veth: &str, ip: &str) -> Result<()> {
     run(&["ip", "link", "add", veth, "type", "veth", "peer", "name", &peer])?;
     run(&["ip", "link", "set", &peer, "netns", netns])?;
     let inside = format!(
-        "link set lo up\nlink set {peer} name eth0 address {mac}\naddress add {ip}/24 dev eth0\nlink set eth0 up\nroute add default via {HOST_IP}\n"
+        "link set lo up\nlink set {peer} name eth0 address {mac}\naddress add {ip}/24 dev eth0\n\
+         link set eth0 up\nroute add default via {HOST_IP}\n"
     );
     crate::cmd::run_with_input(&["ip", "-n", netns, "-batch", "-"], inside.as_bytes())?;
     run(&["ip", "link", "set", veth, "master", BRIDGE, "up"])?;
@@ -69,9 +68,6 @@ fn pod_routes(nodes: &[Node], except: Option<&Node>) -> String {
 }
 
 /// The load balancer's namespace, and the host's routes to pods.
-///
-/// # Errors
-/// The command that failed.
 pub fn create_lb(options: &Options) -> Result<()> {
     create_namespace(&lb_netns(), &format!("{VETH}lb"), LB_IP)?;
     let routes = pod_routes(&options.all(), None);
@@ -80,27 +76,22 @@ pub fn create_lb(options: &Options) -> Result<()> {
     Ok(())
 }
 
-/// A node's network, made anew at each start: nothing of before a power cut survives in it.
-///
-/// # Errors
-/// The command that failed.
+/// Creates a node's network. It is re-created at each start, so that no state survives a power cut.
 pub fn create_node(options: &Options, node: &Node) -> Result<()> {
     remove_node(node);
     create_namespace(&node.netns(), &node.veth(), &node.ip())?;
     let netns = node.netns();
     let routes = pod_routes(&options.all(), Some(node));
     crate::cmd::run_with_input(&["ip", "-n", &netns, "-batch", "-"], routes.as_bytes())?;
-    // Per network namespace; the second only exists where br_netfilter does.
+    // These sysctls are per network namespace. The second exists only with br_netfilter.
     let sysctls = "echo 1 > /proc/sys/net/ipv4/ip_forward; \
-                   [ ! -e /proc/sys/net/bridge/bridge-nf-call-iptables ] || echo 1 > /proc/sys/net/bridge/bridge-nf-call-iptables";
+                   [ ! -e /proc/sys/net/bridge/bridge-nf-call-iptables ] || echo 1 > \
+                   /proc/sys/net/bridge/bridge-nf-call-iptables";
     run(&["nsenter", &format!("--net=/run/netns/{netns}"), "sh", "-c", sysctls])?;
     Ok(())
 }
 
-/// Has everybody find the pods of a node that has got another address.
-///
-/// # Errors
-/// The command that failed.
+/// Updates all routes to the pods of a readdressed node.
 pub fn reroute(options: &Options, moved: &Node) -> Result<()> {
     let route = pod_routes(std::slice::from_ref(moved), None);
     let others = options.all().into_iter().filter(|n| n != moved).map(|n| n.netns());
@@ -113,7 +104,7 @@ pub fn reroute(options: &Options, moved: &Node) -> Result<()> {
     Ok(())
 }
 
-/// Takes a node's network away.
+/// Removes a node's network.
 pub fn remove_node(node: &Node) {
     remove(&node.netns(), &node.veth());
 }
@@ -127,12 +118,12 @@ fn remove(netns: &str, veth: &str) {
     }
 }
 
-/// Pulls a node's cable, so that no FIN of its dying processes gets out.
+/// Takes a node's link down, so that its dying processes cannot send a FIN.
 pub fn unplug(node: &Node) {
     succeeds(&["ip", "link", "set", &node.veth(), "down"]);
 }
 
-/// Takes away everything on this machine that carries the bed's names.
+/// Removes all of the bed's links, network namespaces and iptables rules from the machine.
 pub fn remove_all() {
     let names = |dir: &str| -> Vec<String> {
         let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
@@ -148,7 +139,7 @@ pub fn remove_all() {
             succeeds(&["ip", "netns", "delete", &netns]);
         }
     }
-    // `ip netns add` has mounted it, and does so again; who else has namespaces keeps it.
+    // `ip netns add` mounts this directory on demand. It stays while other namespaces exist.
     if names("/run/netns").is_empty() && succeeds(&["mountpoint", "-q", "/run/netns"]) {
         succeeds(&["umount", "/run/netns"]);
     }

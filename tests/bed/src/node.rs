@@ -11,10 +11,8 @@ use crate::error::{At, Error, Result};
 use crate::layout::{Layout, Node, Options, RUN, write};
 use crate::{cgroup, config, images, manifests, network, pki};
 
-/// Makes a node's disk: keys, configuration, images; on the boot node also the temporary control plane.
-///
-/// # Errors
-/// The step that failed.
+/// Makes a node's disk: keys, configuration, images; on the boot node also the temporary control
+/// plane.
 pub fn create_disk(layout: &Layout, options: &Options, node: &Node, store: &Path) -> Result<()> {
     let disk = layout.disk(node, "");
     if disk.exists() {
@@ -35,9 +33,6 @@ pub fn create_disk(layout: &Layout, options: &Options, node: &Node, store: &Path
 }
 
 /// Writes the manifests of boot etcd and of the temporary control plane.
-///
-/// # Errors
-/// The file that could not be written.
 pub fn create_temporary_control_plane(
     layout: &Layout,
     options: &Options,
@@ -51,9 +46,6 @@ pub fn create_temporary_control_plane(
 }
 
 /// Switches a node on. Returns when its init runs; the kubelet follows in a second or two.
-///
-/// # Errors
-/// The step that failed.
 pub fn start(layout: &Layout, options: &Options, node: &Node) -> Result<()> {
     if init_pid(node).is_some() {
         return Ok(());
@@ -85,7 +77,8 @@ pub fn start(layout: &Layout, options: &Options, node: &Node) -> Result<()> {
         }
         init_pid(node).ok_or_else(|| "not there yet".to_owned())
     })?;
-    // v2 refuses controllers for the children of a cgroup with processes of its own, and unshare's is one.
+    // v2 refuses controllers for the children of a cgroup with processes of its own, and unshare's
+    // is one.
     if cgroup::hierarchies()?.iter().all(|h| h.options.is_none()) {
         cgroup::create("launch")?;
         cgroup::join("launch", child.id())?;
@@ -142,22 +135,23 @@ fn is_first_of_namespace(pid: i32) -> bool {
     pids.len() >= 2 && pids.last() == Some(&"1")
 }
 
-/// Cuts the power: the cable goes first, so that nobody gets a FIN from the dying; then everything dies in one instant.
+/// Cuts the power. The link goes down first, so that no peer receives a FIN; then all processes are
+/// killed at once.
 ///
 /// # Errors
-/// If something of the node outlives it.
+/// If a process of the node survives.
 pub fn power_cut(node: &Node) -> Result<()> {
     cut(node);
-    clear_up(node)
+    clean_up(node)
 }
 
-/// Cuts several nodes' power within a few milliseconds, before anything is cleared up.
+/// Cuts the power of several nodes within a few milliseconds, before any cleanup.
 ///
 /// # Errors
-/// If something outlives it.
+/// If a process survives.
 pub fn power_cut_all(nodes: &[Node]) -> Result<()> {
     nodes.iter().for_each(cut);
-    nodes.iter().try_for_each(clear_up)
+    nodes.iter().try_for_each(clean_up)
 }
 
 fn cut(node: &Node) {
@@ -168,7 +162,7 @@ fn cut(node: &Node) {
     }
 }
 
-fn clear_up(node: &Node) -> Result<()> {
+fn clean_up(node: &Node) -> Result<()> {
     cgroup::destroy(Some(&node.name))?;
     network::remove_node(node);
     let root = Path::new(RUN).join("root").join(&node.name);

@@ -1,5 +1,5 @@
-//! The first process of a node: lays out its file system, then runs containerd, kubelet and kube-proxy like an init
-//! system would. When it dies, the kernel kills all the rest of the node.
+//! The first process of a node: lays out its file system, then runs containerd, kubelet and
+//! kube-proxy like an init system would. When it dies, the kernel kills all the rest of the node.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -11,7 +11,7 @@ use crate::cmd::{progress, run};
 use crate::error::{At, Error, Result};
 use crate::layout::{Layout, Node, Options, RUN};
 
-/// A service is started again this long after its end, as systemd would (kubeadm's kubelet: 10 s).
+/// The delay before an exited service is restarted, as with systemd (kubeadm's kubelet: 10 s).
 const RESTART_AFTER: Duration = Duration::from_secs(1);
 
 /// Never returns while the node is on.
@@ -30,8 +30,8 @@ pub fn main(layout: &Layout, options: &Options, node: &Node) -> Result<()> {
     supervise(&services(node))
 }
 
-/// Root is the host's, seen through an overlay whose upper side is memory, so that nothing a node writes outside of its
-/// disk reaches the host. The disk is bound over it at the places that last.
+/// Mounts the host's root through an overlay whose upper layer is in memory, so that writes outside
+/// of the node's disk never reach the host. The disk is bind-mounted at the persistent paths.
 fn file_system(layout: &Layout, options: &Options, node: &Node) -> Result<()> {
     let hierarchies = crate::cgroup::hierarchies()?;
     let base = Path::new(RUN).join("root").join(&node.name);
@@ -69,17 +69,7 @@ fn file_system(layout: &Layout, options: &Options, node: &Node) -> Result<()> {
     mount(&["-t", "tmpfs", "-o", "mode=1777", "shm"], &at("dev/shm"))?;
     cgroups(&hierarchies, &at("sys/fs/cgroup"))?;
 
-    let names: String = options.all().iter().map(|n| format!("{} {}\n", n.ip(), n.name)).collect();
-    for (file, text) in [
-        ("etc/hostname", format!("{}\n", node.name)),
-        ("etc/hosts", format!("127.0.0.1 localhost\n{names}")),
-        // The host's may be a link into its /run.
-        ("etc/resolv.conf", "# no DNS in the bed\n".to_owned()),
-    ] {
-        let path = at(file);
-        let _ = fs::remove_file(&path);
-        fs::write(&path, text).at(&path)?;
-    }
+    write_name_files(options, node, &root)?;
 
     let old = at("run/old-root");
     fs::create_dir_all(&old).at(&old)?;
@@ -90,6 +80,22 @@ fn file_system(layout: &Layout, options: &Options, node: &Node) -> Result<()> {
     let _ = fs::remove_dir("/run/old-root");
     // Mounts that a pod makes with Bidirectional propagation must be seen by others.
     mount(&["--make-rshared"], Path::new("/"))
+}
+
+/// Writes the node's hostname, hosts and resolv.conf under `root`.
+fn write_name_files(options: &Options, node: &Node, root: &Path) -> Result<()> {
+    let names: String = options.all().iter().map(|n| format!("{} {}\n", n.ip(), n.name)).collect();
+    for (file, text) in [
+        ("etc/hostname", format!("{}\n", node.name)),
+        ("etc/hosts", format!("127.0.0.1 localhost\n{names}")),
+        // The host's file may be a symlink into its /run.
+        ("etc/resolv.conf", "# no DNS in the bed\n".to_owned()),
+    ] {
+        let path = root.join(file);
+        let _ = fs::remove_file(&path);
+        fs::write(&path, text).at(&path)?;
+    }
+    Ok(())
 }
 
 fn mount(args: &[&str], target: &Path) -> Result<()> {
@@ -108,7 +114,7 @@ fn cgroups(hierarchies: &[crate::cgroup::Hierarchy], target: &Path) -> Result<()
         fs::create_dir_all(&init).at(&init)?;
         let procs = init.join("cgroup.procs");
         fs::write(&procs, "1").at(&procs)?;
-        // The launcher, which the host still has to move away, holds this up for a moment.
+        // This fails until the host has moved the launcher out of the cgroup.
         return crate::cmd::wait_for(
             "cgroup controllers",
             Duration::from_secs(10),
@@ -143,7 +149,8 @@ fn services(node: &Node) -> Vec<Service> {
         Service {
             name: "kubelet",
             command: words(format!(
-                "/usr/local/bin/kubelet --config=/etc/kubernetes/kubelet.yaml --kubeconfig=/etc/kubernetes/kubelet.conf \
+                "/usr/local/bin/kubelet --config=/etc/kubernetes/kubelet.yaml \
+                 --kubeconfig=/etc/kubernetes/kubelet.conf \
                  --hostname-override={} --node-ip={} --node-labels=topology.kubernetes.io/zone={}",
                 node.name,
                 node.ip(),
@@ -159,7 +166,7 @@ fn services(node: &Node) -> Vec<Service> {
     ]
 }
 
-/// Starts the services, starts them again when they end, and reaps every orphan of the node.
+/// Starts the services, restarts them when they exit, and reaps the node's orphans.
 fn supervise(services: &[Service]) -> Result<()> {
     let mut running: BTreeMap<i32, usize> = BTreeMap::new();
     let mut due: Vec<(Instant, usize)> = (0..services.len()).map(|i| (Instant::now(), i)).collect();
@@ -181,7 +188,7 @@ fn supervise(services: &[Service]) -> Result<()> {
                 }
             }
         }
-        // Without a child that ends nothing wakes this loop up, so it looks 20 times a second.
+        // Nothing notifies this loop of an exit, so it polls 20 times a second.
         while let Ok(Some((pid, status))) =
             rustix::process::wait(rustix::process::WaitOptions::NOHANG)
         {
@@ -228,9 +235,6 @@ fn prepare_images() -> Result<()> {
 }
 
 /// Imports the operator's image into this node's containerd, unless it has it.
-///
-/// # Errors
-/// If the import fails.
 pub fn load_operator(images: &Path) -> Result<()> {
     let Ok(wanted) = fs::read_to_string(images.join("operator.sha256")) else {
         return Ok(());

@@ -28,10 +28,8 @@ pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
 }
 
-/// Makes all that is not specific to a node, in `pki/`: both CAs, service account keys, the admin's and etcd's clients.
-///
-/// # Errors
-/// If a file cannot be written.
+/// Creates the cluster-wide files in `pki/`: both CAs, the service account keys and the client
+/// certificates.
 pub fn create(layout: &Layout) -> Result<()> {
     let dir = layout.path("pki");
     std::fs::create_dir_all(&dir).at(&dir)?;
@@ -59,9 +57,6 @@ pub fn create(layout: &Layout) -> Result<()> {
 }
 
 /// Puts a node's keys on its disk: `/etc/kubernetes/pki` as kubeadm lays it out.
-///
-/// # Errors
-/// If a file cannot be written.
 pub fn create_for_node(layout: &Layout, options: &Options, node: &Node) -> Result<()> {
     let shared = layout.path("pki");
     let pki = layout.disk(node, "etc/kubernetes/pki");
@@ -84,17 +79,27 @@ pub fn create_for_node(layout: &Layout, options: &Options, node: &Node) -> Resul
         copy(&format!("{client}.crt"), &format!("{client}.crt"), 0o644)?;
         copy(&format!("{client}.key"), &format!("{client}.key"), 0o600)?;
     }
+    issue_node_certificates(options, node, &shared, &pki)
+}
 
+/// Issues the certificates of a node's kubelet, API server and etcd into `pki`, from the CAs in
+/// `shared`.
+fn issue_node_certificates(
+    options: &Options,
+    node: &Node,
+    shared: &Path,
+    pki: &Path,
+) -> Result<()> {
     let ip = node.ip();
-    let cluster = Authority::load(&shared, "ca")?;
+    let cluster = Authority::load(shared, "ca")?;
     let user = format!("system:node:{}", node.name);
     cluster.issue(
-        &pki,
+        pki,
         "kubelet-client",
         &Subject { name: &user, group: Some("system:nodes"), sans: &[] },
     )?;
     cluster.issue(
-        &pki,
+        pki,
         "kubelet",
         &Subject { name: &user, group: None, sans: &[&ip, &node.name, "127.0.0.1"] },
     )?;
@@ -111,13 +116,13 @@ pub fn create_for_node(layout: &Layout, options: &Options, node: &Node) -> Resul
     ];
     sans.extend(nodes.iter().map(String::as_str));
     cluster.issue(
-        &pki,
+        pki,
         "apiserver",
         &Subject { name: "kube-apiserver", group: None, sans: &sans },
     )?;
 
-    // As kubeadm has it; boot etcd uses them, and a pivot by hand. The operator makes its own.
-    let etcd = Authority::load(&shared, "etcd-ca")?;
+    // Boot etcd and a manual pivot use these, in kubeadm's layout. The operator issues its own.
+    let etcd = Authority::load(shared, "etcd-ca")?;
     let sans = [ip.as_str(), "127.0.0.1", "localhost", &node.name];
     for file in ["server", "peer"] {
         etcd.issue(
@@ -164,10 +169,8 @@ impl Authority {
         &self.certificate
     }
 
-    /// Writes `<file>.crt` and `<file>.key`. Both usages are set: etcd's servers are each other's clients.
-    ///
-    /// # Errors
-    /// If a file cannot be written.
+    /// Writes `<file>.crt` and `<file>.key`. Both usages are set: etcd's servers are each other's
+    /// clients.
     pub fn issue(&self, dir: &Path, file: &str, subject: &Subject<'_>) -> Result<()> {
         let key = KeyPair::generate()?;
         let certificate = leaf(subject)?.signed_by(&key, &self.issuer)?;
@@ -175,11 +178,11 @@ impl Authority {
         write(&dir.join(format!("{file}.key")), key.serialize_pem(), 0o600)
     }
 
-    /// A certificate, PEM, for the key `<file>.key` that is there, whose time is over.
+    /// Returns an expired certificate, in PEM, for the existing key `<file>.key`.
     ///
     /// # Errors
     /// If the key cannot be read.
-    pub fn ended(&self, dir: &Path, file: &str, subject: &Subject<'_>) -> Result<String> {
+    pub fn issue_expired(&self, dir: &Path, file: &str, subject: &Subject<'_>) -> Result<String> {
         let path = dir.join(format!("{file}.key"));
         let key = KeyPair::from_pem(&std::fs::read_to_string(&path).at(&path)?)?;
         let mut params = leaf(subject)?;
@@ -229,7 +232,7 @@ fn days_since_epoch() -> Result<i64> {
     Ok(i64::try_from(now.as_secs() / 86_400).unwrap_or(0))
 }
 
-/// The present as the API writes micro times: such texts compare like the times they mean.
+/// The current time in the API's MicroTime format, which sorts chronologically as text.
 #[must_use]
 pub fn rfc3339_now() -> String {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();

@@ -44,7 +44,7 @@ const MODULES: [&str; 9] = [
     "sch_tbf",
 ];
 
-fn found(program: &str) -> bool {
+fn is_installed(program: &str) -> bool {
     let path = std::env::var("PATH").unwrap_or_default();
     // A plain user's PATH lacks sbin, and so may a CI's.
     path.split(':').chain(["/usr/sbin", "/sbin"]).any(|dir| Path::new(dir).join(program).is_file())
@@ -60,7 +60,7 @@ pub fn cni_dir() -> Option<&'static str> {
 
 fn missing_packages() -> Vec<&'static str> {
     let mut packages: Vec<_> =
-        PROGRAMS.iter().filter(|(program, _)| !found(program)).map(|(_, p)| *p).collect();
+        PROGRAMS.iter().filter(|(program, _)| !is_installed(program)).map(|(_, p)| *p).collect();
     if cni_dir().is_none() {
         packages.push("containernetworking-plugins");
     }
@@ -69,10 +69,7 @@ fn missing_packages() -> Vec<&'static str> {
     packages
 }
 
-/// Only root can make namespaces and mounts the bed's way.
-///
-/// # Errors
-/// Says so.
+/// Checks for root, which the bed needs to create namespaces and mounts.
 pub fn root() -> Result<()> {
     if rustix::process::geteuid().is_root() {
         return Ok(());
@@ -82,14 +79,15 @@ pub fn root() -> Result<()> {
     ))
 }
 
-/// Checks everything before anything is changed, installs missing Debian packages, and lists all that is still missing.
+/// Checks everything before anything is changed, installs missing Debian packages, and lists all
+/// that is still missing.
 ///
 /// # Errors
 /// [`Error::Missing`] with one line per thing.
 pub fn check(layout: &Layout) -> Result<()> {
     root()?;
     let packages = missing_packages();
-    if !packages.is_empty() && found("apt-get") {
+    if !packages.is_empty() && is_installed("apt-get") {
         progress(format!("installing Debian packages: {}", packages.join(" ")));
         install(&packages)?;
     }
@@ -97,10 +95,34 @@ pub fn check(layout: &Layout) -> Result<()> {
         .iter()
         .map(|p| format!("  Debian package `{p}` (or its programs in PATH): apt-get install {p}"))
         .collect();
-    if !found("go") {
-        problems
-            .push("  `go` 1.26 or later in PATH (Kubernetes and etcd are built from their modules): https://go.dev/dl".into());
+    if !is_installed("go") {
+        problems.push(
+            "  `go` 1.26 or later in PATH (Kubernetes and etcd are built from their modules): \
+                 https://go.dev/dl"
+                .into(),
+        );
     }
+    problems.extend(disk_space_problems(layout)?);
+    problems.extend(address_conflicts());
+    for module in MODULES {
+        // A failure is ignored: the module may be built in. A missing feature shows below or on
+        // first use.
+        if Path::new("/proc/modules").exists() {
+            succeeds(&["modprobe", "-q", module]);
+        }
+    }
+    let file_systems = std::fs::read_to_string("/proc/filesystems").unwrap_or_default();
+    if !file_systems.contains("overlay") {
+        problems.push("  overlayfs in the kernel: modprobe overlay".into());
+    }
+    if let Err(e) = crate::cgroup::hierarchies() {
+        problems.push(e.to_string());
+    }
+    if problems.is_empty() { Ok(()) } else { Err(Error::Missing(problems.join("\n"))) }
+}
+
+fn disk_space_problems(layout: &Layout) -> Result<Vec<String>> {
+    let mut problems = Vec::new();
     let go = layout.cache()?.join("go");
     let built = std::fs::read_dir(&go).into_iter().flatten().flatten();
     let built = built.filter(|e| e.path().join(".complete").exists()).count() >= 2;
@@ -116,6 +138,11 @@ pub fn check(layout: &Layout) -> Result<()> {
             ));
         }
     }
+    Ok(problems)
+}
+
+fn address_conflicts() -> Vec<String> {
+    let mut problems = Vec::new();
     for line in run(&["ip", "-o", "-4", "address"]).unwrap_or_default().lines() {
         let fields: Vec<_> = line.split_whitespace().collect();
         let [_, device, _, address, ..] = fields.as_slice() else {
@@ -128,20 +155,7 @@ pub fn check(layout: &Layout) -> Result<()> {
             ));
         }
     }
-    for module in MODULES {
-        // Built in, or unknown to this kernel: what is really needed shows below and in use.
-        if Path::new("/proc/modules").exists() {
-            succeeds(&["modprobe", "-q", module]);
-        }
-    }
-    let file_systems = std::fs::read_to_string("/proc/filesystems").unwrap_or_default();
-    if !file_systems.contains("overlay") {
-        problems.push("  overlayfs in the kernel: modprobe overlay".into());
-    }
-    if let Err(e) = crate::cgroup::hierarchies() {
-        problems.push(e.to_string());
-    }
-    if problems.is_empty() { Ok(()) } else { Err(Error::Missing(problems.join("\n"))) }
+    problems
 }
 
 fn install(packages: &[&str]) -> Result<()> {
@@ -162,7 +176,7 @@ fn install(packages: &[&str]) -> Result<()> {
     apt(&args).map(|_| ())
 }
 
-/// Sysctls that the bed or a kubelet changes for the whole machine: put back by `down`.
+/// Machine-wide sysctls that the bed or a kubelet changes. `down` restores them.
 const SYSCTLS: [&str; 8] = [
     "fs/inotify/max_user_instances",
     "fs/inotify/max_user_watches",
@@ -174,14 +188,11 @@ const SYSCTLS: [&str; 8] = [
     "kernel/keys/root_maxbytes",
 ];
 
-/// Keeps the machine's sysctls in the run folder and raises inotify's limits: 128 instances are too few for several
-/// kubelets and containerds.
-///
-/// # Errors
-/// If one cannot be written.
+/// Saves the machine's sysctls in the run directory and raises inotify's limits: 128 instances are
+/// too few for several kubelets and containerds.
 pub fn raise_sysctls() -> Result<()> {
-    // It would put them back under the other lanes.
-    if crate::lane::own().is_some() {
+    // A lane's `down` would restore them while other lanes are still running.
+    if crate::layout::current_lane().is_some() {
         return Ok(());
     }
     let saved: std::collections::BTreeMap<_, _> = SYSCTLS
@@ -208,7 +219,7 @@ pub fn raise_sysctls() -> Result<()> {
     Ok(())
 }
 
-/// Puts the machine's sysctls back as they were before `up`.
+/// Restores the sysctls that `up` saved.
 pub fn restore_sysctls() {
     let file = Path::new(crate::layout::RUN).join("sysctls.json");
     let text = std::fs::read_to_string(&file).unwrap_or_default();

@@ -10,7 +10,8 @@ use crate::{binaries, cmd};
 /// What a relayed API server has in `--etcd-servers`.
 pub const RELAY_URL: &str = "https://127.0.0.1:2384";
 
-/// Runs `etcd-operator relay install` on the disk of a node that is off, if the bed's API servers are relayed.
+/// Runs `etcd-operator relay install` on the disk of a node that is off, if the bed's API servers
+/// are relayed.
 pub(crate) fn install(
     layout: &Layout,
     options: &Options,
@@ -34,7 +35,8 @@ pub(crate) fn install(
     cmd::run(&command).map(drop)
 }
 
-/// The operator that was built with this `bed`, as the demo's is; a test takes the one that cargo built last.
+/// The operator that was built with this `bed`, as the demo's is; a test takes the one that cargo
+/// built last.
 fn operator(options: &Options) -> Result<PathBuf> {
     let name = options.operator.package();
     let beside = std::env::current_exe()

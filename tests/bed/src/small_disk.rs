@@ -1,34 +1,34 @@
-//! A small file system of its own, for what happens on a full one.
+//! A small tmpfs for tests of a full disk.
 
 use std::path::{Path, PathBuf};
 
 use crate::cmd::{run, succeeds};
 use crate::error::Result;
 
-/// Mounted in a folder; taken away when this is dropped.
+/// A mounted tmpfs that is unmounted on drop.
 #[derive(Debug)]
 pub struct SmallDisk(PathBuf);
 
 impl SmallDisk {
-    /// So many MiB in the folder at `at`.
+    /// Mounts a file system of this size at `at`.
     ///
     /// # Errors
-    /// If it cannot be mounted, which takes root.
+    /// If the mount fails. It requires root.
     pub fn mount(at: PathBuf, mebibytes: u32) -> Result<Self> {
         let disk = Self(at);
-        disk.mounted("rw", mebibytes)?;
+        disk.run_mount("rw", mebibytes)?;
         Ok(disk)
     }
 
-    /// Has another size from now on; what is on it stays.
+    /// Changes the size and keeps the content.
     ///
     /// # Errors
-    /// If it is smaller than what is on it.
+    /// If the content does not fit.
     pub fn resize(&self, mebibytes: u32) -> Result<()> {
-        self.mounted("remount", mebibytes)
+        self.run_mount("remount", mebibytes)
     }
 
-    fn mounted(&self, how: &str, mebibytes: u32) -> Result<()> {
+    fn run_mount(&self, how: &str, mebibytes: u32) -> Result<()> {
         let options = format!("{how},size={mebibytes}m");
         run(&["mount", "-t", "tmpfs", "-o", &options, "etcdbed-small", &self.0.to_string_lossy()])
             .map(drop)

@@ -1,14 +1,13 @@
-//! What is known about a bed: its options, `bed.json` for others, its status, and the lock.
+//! A bed's saved state, the `bed.json` that other tools read, and its status.
 
 use std::fs;
-use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::config::{pretty, read_json};
-use crate::error::{At, Error, Result};
+use crate::error::{Error, Result};
 use crate::layout::{
     API_PORT, API_URL, BOOT_API_PORT, CLUSTER, Layout, NAMESPACE, Node, Options, RUN, write,
 };
@@ -16,14 +15,14 @@ use crate::layout::{
 /// Kept in `state.json` of the bed's folder.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct State {
-    /// How the bed was asked for.
+    /// The options that the bed was created with.
     pub options: Options,
-    /// Whether the control plane that stays has taken over.
+    /// Whether the permanent control plane has taken over.
     pub handed_over: bool,
 }
 
 impl State {
-    /// Reads it.
+    /// Reads `state.json`.
     ///
     /// # Errors
     /// If there is no bed.
@@ -38,10 +37,7 @@ impl State {
         read_json(&path)
     }
 
-    /// Writes it, and `bed.json` beside it.
-    ///
-    /// # Errors
-    /// If a file cannot be written.
+    /// Writes `state.json` and `bed.json`.
     pub fn save(&self, layout: &Layout) -> Result<()> {
         let text = serde_json::to_string_pretty(self)
             .map_err(|source| Error::Json { what: "state.json".into(), source })?;
@@ -76,8 +72,15 @@ impl State {
             "cluster": CLUSTER,
             "nodes": nodes,
             "etcdVersion": self.options.etcd_version(),
-            "boot": { "node": boot.name, "clientEndpoint": crate::manifests::boot_client_url(&boot) },
-            "etcdClient": { "ca": pki("etcd-ca.crt"), "cert": pki("etcd-client.crt"), "key": pki("etcd-client.key") },
+            "boot": {
+                "node": boot.name,
+                "clientEndpoint": crate::manifests::boot_client_url(&boot),
+            },
+            "etcdClient": {
+                "ca": pki("etcd-ca.crt"),
+                "cert": pki("etcd-client.crt"),
+                "key": pki("etcd-client.key"),
+            },
             "api": { "loadBalancer": API_URL, "servers": self.api_servers()? },
             "kubeconfig": layout.kubeconfig(),
         }))
@@ -92,7 +95,7 @@ pub struct Status {
     pub api_ready: bool,
     /// The API servers that the load balancer uses (`cp1` …, `boot`).
     pub api_servers: Vec<String>,
-    /// Whether the control plane that stays has taken over.
+    /// Whether the permanent control plane has taken over.
     pub handed_over: bool,
     /// The boot node.
     pub boot_node: String,
@@ -112,11 +115,11 @@ pub struct NodeStatus {
     pub on: bool,
     /// The Ready condition; none if the API does not answer or does not know the node.
     pub ready: Option<bool>,
-    /// The faults that are switched on at it.
+    /// Its active faults.
     pub faults: Vec<String>,
 }
 
-/// Whether a Node object is Ready and, if asked, has been heard of since.
+/// Whether a Node object is Ready.
 #[must_use]
 pub fn is_ready(node: &Value) -> bool {
     let conditions = node.pointer("/status/conditions").and_then(Value::as_array);
@@ -128,47 +131,7 @@ pub fn is_ready(node: &Value) -> bool {
     })
 }
 
-/// Holds the bed for one verb that changes it.
-pub struct Lock {
-    _file: OwnedFd,
-}
-
-/// Takes the machine's bed for this process: names and addresses exist once per machine.
-///
-/// # Errors
-/// If another `bed` works on it now.
-pub fn lock() -> Result<Lock> {
-    fs::create_dir_all(RUN).at(Path::new(RUN))?;
-    let path = Path::new(RUN).join("lock");
-    let file = OwnedFd::from(
-        fs::File::options().create(true).write(true).truncate(false).open(&path).at(&path)?,
-    );
-    match rustix::fs::flock(&file, rustix::fs::FlockOperation::NonBlockingLockExclusive) {
-        Ok(()) => Ok(Lock { _file: file }),
-        Err(rustix::io::Errno::WOULDBLOCK) => Err(Error::State(
-            "another `bed` command is changing the bed right now: wait for it or end it".into(),
-        )),
-        Err(e) => Err(Error::State(format!("{}: {e}", path.display()))),
-    }
-}
-
-/// Waits for an exclusive lock on a file, which is created if need be.
-///
-/// # Errors
-/// If the file cannot be opened.
-pub fn wait_for_lock(path: &Path) -> Result<Lock> {
-    if let Some(folder) = path.parent() {
-        fs::create_dir_all(folder).at(folder)?;
-    }
-    let file = fs::File::options().create(true).write(true).truncate(false).open(path).at(path)?;
-    file.lock().at(path)?;
-    Ok(Lock { _file: file.into() })
-}
-
-/// Remembers whose bed is up on this machine.
-///
-/// # Errors
-/// If it cannot be written.
+/// Records the directory of the bed that is up on this machine.
 pub fn claim(layout: &Layout) -> Result<()> {
     write(&Path::new(RUN).join("dir"), layout.dir.to_string_lossy().as_bytes(), 0o644)
 }
@@ -180,15 +143,12 @@ pub fn claimed() -> Option<PathBuf> {
     Some(PathBuf::from(text.trim()))
 }
 
-/// Says that the bed is whole, so that the next `up` does not take it for the remains of a crash.
-///
-/// # Errors
-/// If it cannot be written.
+/// Marks the bed as complete, so that the next `up` does not treat it as leftovers of a crash.
 pub fn set_complete() -> Result<()> {
     write(&Path::new(RUN).join("complete"), "", 0o644)
 }
 
-/// The folder of a bed that was made to the end and still runs its load balancer.
+/// The directory of a complete bed whose load balancer is still running.
 #[must_use]
 pub fn complete() -> Option<PathBuf> {
     let whole = Path::new(RUN).join("complete").exists() && crate::lb::ready_servers().is_ok();

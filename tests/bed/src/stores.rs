@@ -1,10 +1,11 @@
-//! Object stores for the tests of backups, each with TLS and a CA of its own: a real server that speaks S3 (versitygw over a directory), Microsoft's
-//! emulator of Azure's Blob Storage (azurite), and Google's Cloud Storage, whose XML API is that of S3 behind another door (`tests/bed/go/gcs`).
+//! Object stores for backup tests, each with TLS and its own CA: S3 (versitygw over a directory),
+//! Azure Blob Storage (Microsoft's azurite), and Google Cloud Storage (`tests/bed/go/gcs`, a proxy
+//! in front of the S3 server, whose API matches Google's XML API).
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
     clippy::indexing_slicing,
-    reason = "a test ends by it"
+    reason = "a test helper fails by panicking"
 )]
 
 use std::path::{Path, PathBuf};
@@ -14,18 +15,18 @@ use std::time::{Duration, Instant};
 use crate::Layout;
 use crate::binaries;
 
-/// Access key ID of S3; the account of Azure.
+/// The S3 access key ID, and the Azure account name.
 pub const ID: &str = "admin";
 /// Secret access key of S3.
 pub const SECRET: &str = "open-sesame";
-/// The account's key of Azure.
+/// The Azure account key.
 pub const AZURE_KEY: &str = "b3Blbi1zZXNhbWU=";
-/// The bucket that is there, but for Azure's, where it has to be made.
+/// The bucket that exists from the start. On Azure the test has to create it.
 pub const BUCKET: &str = "bucket";
 
-/// What a server speaks.
+/// The API of an object store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Speaks {
+pub enum Protocol {
     /// S3.
     S3,
     /// Azure's Blob Storage.
@@ -34,28 +35,28 @@ pub enum Speaks {
     Google,
 }
 
-/// The server; it ends when this is dropped.
+/// An object store server that is killed on drop.
 pub struct Server {
-    speaks: Speaks,
+    protocol: Protocol,
     dir: tempfile::TempDir,
     address: String,
     /// The CA of its certificate, PEM.
     pub ca: String,
     process: Option<Child>,
-    /// Where Google's has its objects.
-    behind: Option<Box<Server>>,
+    /// The S3 server that stores the objects of the Google server.
+    backend: Option<Box<Server>>,
 }
 
 impl Server {
-    /// One that speaks S3, at an address of this machine, on a free port. Needs `S3_BIN`.
+    /// Starts an S3 server on a free port of a local address. Needs `S3_BIN`.
     #[must_use]
     pub fn up(ip: &str) -> Self {
-        Self::that(Speaks::S3, ip)
+        Self::with_protocol(Protocol::S3, ip)
     }
 
-    /// One that speaks this. Google's needs `S3_BIN`, too, and Go; Azure's needs npm.
+    /// Starts a server for this protocol. Google needs `S3_BIN` and Go; Azure needs npm.
     #[must_use]
-    pub fn that(speaks: Speaks, ip: &str) -> Self {
+    pub fn with_protocol(protocol: Protocol, ip: &str) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let mut params = rcgen::CertificateParams::new(Vec::new()).unwrap();
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
@@ -73,25 +74,25 @@ impl Server {
             std::fs::create_dir_all(dir.path().join(sub)).unwrap();
         }
         let port = std::net::TcpListener::bind((ip, 0)).unwrap().local_addr().unwrap().port();
-        let behind = (speaks == Speaks::Google).then(|| Box::new(Self::up(ip)));
+        let backend = (protocol == Protocol::Google).then(|| Box::new(Self::up(ip)));
         let mut server = Self {
-            speaks,
+            protocol,
             dir,
             address: format!("{ip}:{port}"),
             ca: issuer.pem(),
             process: None,
-            behind,
+            backend,
         };
         server.start();
         server
     }
 
-    /// Its URL; of Azure's the account's.
+    /// The server's URL. For Azure it includes the account.
     #[must_use]
     pub fn endpoint(&self) -> String {
-        match self.speaks {
-            Speaks::Azure => format!("https://{}/{ID}", self.address),
-            Speaks::S3 | Speaks::Google => format!("https://{}", self.address),
+        match self.protocol {
+            Protocol::Azure => format!("https://{}/{ID}", self.address),
+            Protocol::S3 | Protocol::Google => format!("https://{}", self.address),
         }
     }
 
@@ -101,7 +102,7 @@ impl Server {
         std::fs::read_to_string(self.path("account.json")).unwrap()
     }
 
-    /// A file or folder of its own; of S3: `data/<bucket>/…`.
+    /// A path in the server's directory. S3 objects are in `data/<bucket>/…`.
     #[must_use]
     pub fn path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
@@ -109,12 +110,12 @@ impl Server {
 
     fn command(&self) -> Command {
         let layout = Layout::find(None).unwrap();
-        // It ends with the thread that began it, whatever ends that.
+        // The server is killed when the thread that started it exits, for whatever reason.
         let mut command = Command::new("setpriv");
         command.args(["--pdeathsig", "KILL", "--"]);
         let (ip, port) = self.address.rsplit_once(':').unwrap();
-        match (self.speaks, &self.behind) {
-            (Speaks::Azure, _) => {
+        match (self.protocol, &self.backend) {
+            (Protocol::Azure, _) => {
                 command
                     .arg("node")
                     .arg(binaries::azurite(&layout).unwrap())
@@ -124,21 +125,21 @@ impl Server {
                     .arg(self.path("data"));
                 command.env("AZURITE_ACCOUNTS", format!("{ID}:{AZURE_KEY}"));
             }
-            (Speaks::Google, Some(behind)) => {
+            (Protocol::Google, Some(backend)) => {
                 command
-                    .arg(binaries::own(&layout, "gcs").unwrap().join("gcs"))
+                    .arg(binaries::build_go_program(&layout, "gcs").unwrap().join("gcs"))
                     .args(["--listen", &self.address]);
                 command
-                    .args(["--store", &behind.endpoint(), "--store-ca"])
+                    .args(["--store", &backend.endpoint(), "--store-ca"])
                     .arg(self.path("store-ca.crt"));
                 command
                     .arg("--account")
                     .arg(self.path("account.json"))
                     .env("STORE_ID", ID)
                     .env("STORE_SECRET", SECRET);
-                std::fs::write(self.path("store-ca.crt"), &behind.ca).unwrap();
+                std::fs::write(self.path("store-ca.crt"), &backend.ca).unwrap();
             }
-            (Speaks::S3 | Speaks::Google, _) => {
+            (Protocol::S3 | Protocol::Google, _) => {
                 let bin = std::env::var("S3_BIN")
                     .expect("S3_BIN: the folder that tests/tools.sh s3 prints");
                 command.arg(Path::new(&bin).join("versitygw"));
@@ -156,26 +157,26 @@ impl Server {
             }
         }
         command.arg("--cert").arg(self.path("tls.crt")).arg("--key").arg(self.path("tls.key"));
-        if self.speaks == Speaks::S3 {
+        if self.protocol == Protocol::S3 {
             command.args(["posix", "--sidecar"]).arg(self.path("meta")).arg(self.path("data"));
         }
         command
     }
 
-    /// Starts it again.
+    /// Starts the server, also after [`Self::stop`].
     pub fn start(&mut self) {
         let log =
             std::fs::File::options().create(true).append(true).open(self.path("log")).unwrap();
         let mut command = self.command();
         command.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log);
         self.process = Some(command.spawn().unwrap());
-        let began = Instant::now();
+        let started = Instant::now();
         while std::net::TcpStream::connect(&self.address).is_err() {
             let log = || std::fs::read_to_string(self.path("log")).unwrap_or_default();
             assert!(
-                began.elapsed() < Duration::from_secs(30),
+                started.elapsed() < Duration::from_secs(30),
                 "the {:?} server does not listen: {}",
-                self.speaks,
+                self.protocol,
                 log()
             );
             std::thread::sleep(Duration::from_millis(50));
@@ -199,7 +200,7 @@ impl Drop for Server {
             let lines: Vec<&str> = log.lines().collect();
             eprintln!(
                 "--- the end of the {:?} server's log\n{}",
-                self.speaks,
+                self.protocol,
                 lines[lines.len().saturating_sub(15)..].join("\n")
             );
         }

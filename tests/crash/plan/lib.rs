@@ -1,4 +1,5 @@
-//! What a scenario and the processes of all nodes share: one folder, which the bed mounts everywhere.
+//! The fault plan that a scenario shares with the processes of all nodes, through a directory that
+//! the bed mounts everywhere.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -11,9 +12,10 @@ use serde::{Deserialize, Serialize};
 pub mod short {
     use std::time::Duration;
 
-    /// For `--learner-patience`.
+    /// The controller's timeout for a learner.
     pub const LEARNER_TIMEOUT: Duration = Duration::from_secs(40);
-    /// For `--replace-after`. The timer restarts when two reconciles are more than a quarter of it apart, and they can be 7 s apart.
+    /// For `--replace-after`. The timer restarts when two reconciles are more than a quarter of it
+    /// apart, and they can be 7 s apart.
     pub const REPLACE_AFTER: Duration = Duration::from_secs(40);
     /// How long a restarted member must stay healthy.
     pub const SETTLE: Duration = Duration::from_secs(10);
@@ -21,73 +23,74 @@ pub mod short {
     pub const ROLL_OUT_TIMEOUT: Duration = Duration::from_secs(90);
 }
 
-/// Which process.
+/// The process that a fault applies to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Role {
-    /// The controller that leads: the others make no calls.
+    /// The leading controller. The other replicas make no calls.
     Controller,
     /// Any node's agent that makes the call.
     Agent,
 }
 
-/// On which side of the call.
+/// Whether a fault fires before or after the call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum When {
-    /// It is not made.
+    /// The call is not made.
     Before,
-    /// It was carried out, and the process does not learn of it.
+    /// The call takes effect, but the process never sees the result.
     After,
 }
 
-/// What happens there.
+/// What a fault does to the process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Then {
-    /// The process dies.
+    /// The process exits.
     Die,
-    /// The process makes no further call until [`Shared::let_go`].
+    /// The process makes no further call until [`SharedDir::release`].
     Hold,
 }
 
-/// What a process meets at a call.
+/// The fault that a process must apply at a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// Its end.
+    /// The process exits.
     Die,
-    /// It stands still by the fault with this index.
+    /// The process pauses until the fired fault with this index is released.
     Hold(usize),
 }
 
-/// One fault: at the first call whose name begins with `call`, once.
+/// A fault that fires once, at the first call whose name starts with `call`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
-    /// Which process.
+    /// The process that it applies to.
     pub role: Role,
-    /// Begin of the call's name: `PUT etcdclusters/kube-etcd/status`, `MemberAdd`, `signal TERM`.
+    /// A prefix of the call's name: `PUT etcdclusters/kube-etcd/status`, `MemberAdd`, `signal
+    /// TERM`.
     pub call: String,
-    /// On which side of it.
+    /// Whether it fires before or after the call.
     pub when: When,
-    /// What happens there.
+    /// What it does to the process.
     pub then: Then,
 }
 
-/// A fault that came to pass.
+/// A fault that has fired.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Met {
+pub struct FiredFault {
     /// The fault.
     pub entry: Entry,
-    /// The whole name of the call.
+    /// The full name of the call.
     pub call: String,
-    /// Which call of the process's life it was, from 1.
+    /// The number of the call since the process started, from 1.
     pub number: u64,
     /// The host name of the node.
     pub node: String,
 }
 
-/// The shared folder.
+/// The directory that holds the plan and the record of fired faults.
 #[derive(Clone, Debug)]
-pub struct Shared(PathBuf);
+pub struct SharedDir(PathBuf);
 
-impl Shared {
+impl SharedDir {
     /// The folder at this path.
     #[must_use]
     pub fn at(path: impl Into<PathBuf>) -> Self {
@@ -98,7 +101,7 @@ impl Shared {
         self.0.join(name)
     }
 
-    /// Replaces the faults to come.
+    /// Replaces the pending faults.
     ///
     /// # Errors
     /// When the folder cannot be written.
@@ -107,11 +110,11 @@ impl Shared {
         self.write_plan(entries)
     }
 
-    /// The faults that have not come to pass.
+    /// The faults that have not fired yet.
     ///
     /// # Errors
     /// When the plan cannot be read.
-    pub fn left(&self) -> io::Result<Vec<Entry>> {
+    pub fn pending(&self) -> io::Result<Vec<Entry>> {
         match fs::read(self.file("plan.json")) {
             Ok(text) => Ok(serde_json::from_slice(&text)?),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
@@ -119,11 +122,11 @@ impl Shared {
         }
     }
 
-    /// The faults that came to pass, in order.
+    /// The faults that have fired, in order.
     ///
     /// # Errors
     /// When the record cannot be read.
-    pub fn met(&self) -> io::Result<Vec<Met>> {
+    pub fn fired(&self) -> io::Result<Vec<FiredFault>> {
         match fs::read_to_string(self.file("met.jsonl")) {
             Ok(text) => text
                 .lines()
@@ -134,17 +137,17 @@ impl Shared {
         }
     }
 
-    /// Whether a process stands still by the fault that came to pass as this one, from 0.
+    /// Whether a process is paused by the fault at this index of [`Self::fired`].
     #[must_use]
     pub fn holds(&self, index: usize) -> bool {
         self.hold(index).exists()
     }
 
-    /// Lets that process go on.
+    /// Resumes the process that this fault paused.
     ///
     /// # Errors
-    /// When the mark cannot be removed.
-    pub fn let_go(&self, index: usize) -> io::Result<()> {
+    /// When the marker file cannot be removed.
+    pub fn release(&self, index: usize) -> io::Result<()> {
         fs::remove_file(self.hold(index))
     }
 
@@ -152,7 +155,7 @@ impl Shared {
         self.file(&format!("hold-{index}"))
     }
 
-    /// Begins anew.
+    /// Removes the plan and all records.
     ///
     /// # Errors
     /// When the folder cannot be made or a file cannot be removed.
@@ -167,8 +170,8 @@ impl Shared {
         self.lock().map(drop)
     }
 
-    /// Takes the fault for this call out of the plan, if there is one, and writes down that it came to pass: of several processes one gets
-    /// it.
+    /// Removes the fault for this call from the plan, if there is one, and records that it fired.
+    /// Only one of several racing processes gets it.
     ///
     /// # Errors
     /// When the folder cannot be read or written.
@@ -180,21 +183,22 @@ impl Shared {
         number: u64,
     ) -> io::Result<Option<Fault>> {
         let is_due = |e: &Entry| e.role == role && e.when == when && call.starts_with(&e.call);
-        // Without the lock, as almost no call is one.
-        if !self.left()?.iter().any(is_due) {
+        // Almost no call has a fault, so the first check is made without the lock.
+        if !self.pending()?.iter().any(is_due) {
             return Ok(None);
         }
         let _lock = self.lock()?;
-        let mut entries = self.left()?;
+        let mut entries = self.pending()?;
         let Some(index) = entries.iter().position(is_due) else { return Ok(None) };
         let entry = entries.remove(index);
-        let number_met = self.met()?.len();
+        let fired_index = self.fired()?.len();
         let fault = match entry.then {
             Then::Die => Fault::Die,
-            Then::Hold => Fault::Hold(number_met),
+            Then::Hold => Fault::Hold(fired_index),
         };
         let node = rustix::system::uname().nodename().to_string_lossy().into_owned();
-        let line = serde_json::to_string(&Met { entry, call: call.to_owned(), number, node })?;
+        let line =
+            serde_json::to_string(&FiredFault { entry, call: call.to_owned(), number, node })?;
         let mut record = File::options().create(true).append(true).open(self.file("met.jsonl"))?;
         open_to_all(&record)?;
         writeln!(record, "{line}")?;
@@ -206,7 +210,7 @@ impl Shared {
     }
 
     fn write_plan(&self, entries: &[Entry]) -> io::Result<()> {
-        // Each process has a name of its own for the file that is not whole yet.
+        // The temporary file's name is unique to this process.
         let temporary = self.file(&format!(".plan.{}", std::process::id()));
         let mut file = File::create(&temporary)?;
         file.write_all(&serde_json::to_vec(entries)?)?;
@@ -217,7 +221,7 @@ impl Shared {
     fn lock(&self) -> io::Result<File> {
         let path: &Path = &self.file("lock");
         let file = File::options().create(true).truncate(false).write(true).open(path)?;
-        // Fails where another user made it, who opened it to all.
+        // This fails if another user created the file, but that user has then set the mode.
         let _ = open_to_all(&file);
         flock(&file, FlockOperation::LockExclusive)?;
         Ok(file)
@@ -245,9 +249,9 @@ mod tests {
     }
 
     #[test]
-    fn a_fault_comes_to_pass_once_on_its_side_of_its_call() {
+    fn a_fault_fires_once_on_its_side_of_its_call() {
         let folder = tempfile::tempdir().unwrap();
-        let shared = Shared::at(folder.path());
+        let shared = SharedDir::at(folder.path());
         shared.clear().unwrap();
         let add = entry(Role::Controller, "MemberAdd", When::Before, Then::Die);
         let promote = entry(Role::Controller, "MemberPromote", When::After, Then::Hold);
@@ -255,22 +259,30 @@ mod tests {
         shared.plan(&[add, promote, patch.clone()]).unwrap();
 
         let take = |role, when, call| shared.take(role, when, call, 7).unwrap();
-        assert_eq!(take(Role::Agent, When::Before, "MemberAdd x"), None, "another role's");
+        assert_eq!(
+            take(Role::Agent, When::Before, "MemberAdd x"),
+            None,
+            "the fault is for another role"
+        );
         assert_eq!(
             take(Role::Controller, When::After, "MemberAdd x"),
             None,
             "the other side of the call"
         );
         assert_eq!(take(Role::Controller, When::Before, "MemberAdd x"), Some(Fault::Die));
-        assert_eq!(take(Role::Controller, When::Before, "MemberAdd x"), None, "once");
+        assert_eq!(
+            take(Role::Controller, When::Before, "MemberAdd x"),
+            None,
+            "a fault fires only once"
+        );
         assert!(!shared.holds(0));
         assert_eq!(take(Role::Controller, When::After, "MemberPromote 1"), Some(Fault::Hold(1)));
         assert!(shared.holds(1));
-        shared.let_go(1).unwrap();
-        assert_eq!(shared.left().unwrap(), [patch]);
-        let met = shared.met().unwrap();
+        shared.release(1).unwrap();
+        assert_eq!(shared.pending().unwrap(), [patch]);
+        let fired = shared.fired().unwrap();
         assert_eq!(
-            met.iter().map(|m| (m.call.as_str(), m.number)).collect::<Vec<_>>(),
+            fired.iter().map(|m| (m.call.as_str(), m.number)).collect::<Vec<_>>(),
             [("MemberAdd x", 7), ("MemberPromote 1", 7)]
         );
     }
