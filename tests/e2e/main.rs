@@ -1,4 +1,5 @@
-//! End-to-end scenarios on the test bed, in one binary so that it is linked once. Each module is an area.
+//! End-to-end scenarios on the test bed, in one binary so that it is linked once. Each module is an
+//! area.
 
 mod backup;
 mod bed;

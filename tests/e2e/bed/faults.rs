@@ -1,4 +1,4 @@
-//! Each fault that the bed can make is felt where it should be, only there, and heals.
+//! Each of the bed's faults affects its target and nothing else, and can be healed.
 
 use std::time::{Duration, Instant};
 
@@ -21,7 +21,7 @@ fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
 }
 
 #[test]
-fn faults_bite_and_heal() {
+fn faults_take_effect_and_heal() {
     let layout = Layout::find(None).unwrap();
     down(&layout).unwrap();
     let bed = TestBed::new(
@@ -44,7 +44,7 @@ fn faults_bite_and_heal() {
     assert!(reaches(&cp2, &cp1));
     assert!(bed.status().unwrap().nodes.iter().all(|n| n.faults.is_empty()));
 
-    // A paused boot etcd: the API cannot read. It goes on where it stood.
+    // While boot etcd is paused the API cannot read. The same process then resumes.
     let before = faults::find(&cp3, Process::BootEtcd).unwrap();
     faults::signal(&cp3, Process::BootEtcd, Signal::Pause).unwrap();
     assert!(bed.kubectl(&["get", "configmaps", "-n", "default", "--request-timeout=2s"]).is_err());

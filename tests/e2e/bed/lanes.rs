@@ -1,4 +1,5 @@
-//! Two beds with the same names and addresses: the end of one leaves the other as it is, and `down` on the machine ends what is left.
+//! Two beds with the same names and addresses: removing one does not affect the other, and `down`
+//! on the machine removes the rest.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{Command, Stdio};
@@ -16,7 +17,7 @@ fn in_lane(number: &str, script: &str) -> Command {
 }
 
 #[test]
-fn lanes_are_apart() {
+fn lanes_are_isolated() {
     let layout = Layout::find(None).unwrap();
     down(&layout).unwrap();
     let refused = in_lane("1", "true").output().unwrap();
@@ -26,16 +27,16 @@ fn lanes_are_apart() {
     let mut first = in_lane("1", r#""$BED" up; echo up; read; "$BED" status; read"#);
     let mut first = first.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     let mut input = first.stdin.take().unwrap();
-    let mut said = BufReader::new(first.stdout.take().unwrap()).lines().map(Result::unwrap);
-    assert_eq!(said.next().unwrap(), "up");
+    let mut lines = BufReader::new(first.stdout.take().unwrap()).lines().map(Result::unwrap);
+    assert_eq!(lines.next().unwrap(), "up");
     let second =
         in_lane("2", r#""$BED" up; "$BED" power-cut --all; "$BED" down; exit 7"#).status().unwrap();
     writeln!(input).unwrap();
-    let status = said.next().unwrap();
+    let status = lines.next().unwrap();
     down(&layout).unwrap();
 
     assert_eq!(second.code(), Some(7));
     assert!(status.contains(" ready "), "{status}");
-    assert_eq!(first.wait().unwrap().code(), None, "it is killed");
+    assert_eq!(first.wait().unwrap().code(), None, "the first lane is killed");
     assert!(!layout.path("lanes").exists());
 }

@@ -1,4 +1,5 @@
-//! From nothing to a control plane, a power cut of all nodes, back by itself, a frozen copy, and nothing left behind.
+//! A bed's lifecycle: creation, recovery from a power cut of all nodes, freeze and thaw, and
+//! removal without leftovers.
 
 use std::path::Path;
 use std::time::Duration;
@@ -6,7 +7,7 @@ use std::time::Duration;
 use etcd_operator_bed::cmd::wait_for;
 use etcd_operator_bed::{Bed, Layout, Options, TestBed, down};
 
-/// The bed's names on this machine: there should be none after `down`.
+/// The bed's resources on this machine. There should be none after `down`.
 fn remains() -> Vec<String> {
     let names = |dir: &str| -> Vec<String> {
         let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
@@ -34,8 +35,8 @@ fn all_nodes_lose_power_and_the_api_comes_back() {
     assert_eq!(remains(), Vec::<String>::new(), "left behind by `down`");
 
     let bed = TestBed::new(Bed::up(layout.clone(), Options::default()).unwrap());
-    // A static pod's mirror is posted some time after its node is Ready.
-    wait_for("boot's pod to show", Duration::from_secs(60), "bed status", || {
+    // A static pod's mirror pod appears some time after its node is Ready.
+    wait_for("boot etcd's mirror pod", Duration::from_secs(60), "bed status", || {
         let pods = bed
             .kubectl(&["get", "pods", "-n", "kube-system", "-o", "name"])
             .map_err(|e| e.to_string())?;
@@ -63,7 +64,7 @@ fn all_nodes_lose_power_and_the_api_comes_back() {
     assert_eq!(remains(), Vec::<String>::new(), "left behind by a thawed bed");
     std::fs::remove_dir_all(layout.path("frozen/selftest")).unwrap();
 
-    // The smallest and the largest.
+    // The smallest and the largest bed.
     for nodes in [1, 5] {
         let bed =
             TestBed::new(Bed::up(layout.clone(), Options { nodes, ..Options::default() }).unwrap());

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::support::Stage;
-use crate::support::others::kubectl;
-use crate::support::usage::{node_requests, used};
+use crate::support::Fixture;
+use crate::support::objects::kubectl;
+use crate::support::usage::{node_requests, resource_usage};
 
 const WORKERS: u32 = 5000;
-const AT_REST: Duration = Duration::from_secs(120);
+const IDLE_TIME: Duration = Duration::from_secs(120);
 
 /// About 12 KiB, most of it the 50 images that a kubelet reports.
 fn worker(number: u32) -> Value {
@@ -17,43 +17,55 @@ fn worker(number: u32) -> Value {
         (0..20).map(|label| (format!("example.com/label-{label}"), json!("some-value"))).collect();
     let image = |image: u32| {
         let name = format!("registry.example/some-team/some-application-{image}");
-        json!({"names": [format!("{name}@sha256:{image:064}"), format!("{name}:v1.2.3")], "sizeBytes": 123_456_789})
+        json!({
+            "names": [format!("{name}@sha256:{image:064}"), format!("{name}:v1.2.3")],
+            "sizeBytes": 123_456_789,
+        })
     };
-    json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": format!("worker-{number}"), "labels": labels},
-        "status": {"images": (0..50).map(image).collect::<Vec<_>>(), "capacity": {"cpu": "8", "memory": "32Gi", "pods": "110"}}})
+    json!({
+        "apiVersion": "v1",
+        "kind": "Node",
+        "metadata": {"name": format!("worker-{number}"), "labels": labels},
+        "status": {
+            "images": (0..50).map(image).collect::<Vec<_>>(),
+            "capacity": {"cpu": "8", "memory": "32Gi", "pods": "110"},
+        },
+    })
 }
 
 #[test]
 fn five_thousand_workers_cost_the_controller_nothing() {
-    let stage = Stage::pivoted(3);
-    let nodes = stage.bed.options().all();
+    let fixture = Fixture::pivoted(3);
+    let nodes = fixture.bed.options().all();
     let report = |workers: u32| {
-        // A new process, so that its first list counts too.
-        stage.set("RUST_LOG", "info");
-        stage.until("a controller watches Nodes", Duration::from_secs(300), || {
+        // The controller is restarted, so that its initial list counts too.
+        fixture.set("RUST_LOG", "info");
+        fixture.until("a controller watches Nodes", Duration::from_secs(300), || {
             node_requests(&nodes, "watch") > 0
         });
         let before = node_requests(&nodes, "list");
-        std::thread::sleep(AT_REST);
+        std::thread::sleep(IDLE_TIME);
         let lists = node_requests(&nodes, "list") - before;
-        let controllers =
-            used(&nodes).into_iter().filter(|(process, _)| process.starts_with("Controller"));
+        let controllers = resource_usage(&nodes)
+            .into_iter()
+            .filter(|(process, _)| process.starts_with("Controller"));
         let resident = controllers.map(|(_, (resident, _))| resident).fold(0.0, f64::max);
         println!(
-            "{workers} workers: controller {resident:.0} MiB resident, {lists} lists of Nodes in {} s",
-            AT_REST.as_secs()
+            "{workers} workers: controller {resident:.0} MiB resident, {lists} lists of Nodes in \
+             {} s",
+            IDLE_TIME.as_secs()
         );
         assert!(lists == 0 && resident < 32.0);
     };
     report(0);
-    let file = stage.bed.layout.path("workers.json");
+    let file = fixture.bed.layout.path("workers.json");
     for first in (0..WORKERS).step_by(250) {
         std::fs::write(
             &file,
             (first..first + 250).map(|number| worker(number).to_string()).collect::<String>(),
         )
         .unwrap();
-        kubectl(&stage, &["create", "--validate=false", "-f", &file.to_string_lossy()]);
+        kubectl(&fixture, &["create", "--validate=false", "-f", &file.to_string_lossy()]);
     }
     report(WORKERS);
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use etcd_operator_bed::manifests::seats;
 use etcd_operator_bed::relay::RELAY_URL;
 
-use crate::support::Stage;
+use crate::support::Fixture;
 use crate::support::workload::{Fault, RATE};
 
 /// Enough to fill two cores.
@@ -23,17 +23,17 @@ fn failed_requests_and_waits_by_wiring() {
     ];
     let mut lines = Vec::new();
     for wiring in ["relay", "all members", "own member"] {
-        let mut stage = Stage::pivoted(3);
+        let mut fixture = Fixture::pivoted(3);
         let servers = match wiring {
             "relay" => vec![RELAY_URL.to_owned()],
-            "all members" => seats(stage.bed.options()),
+            "all members" => seats(fixture.bed.options()),
             _ => vec!["https://127.0.0.1:2379".to_owned()],
         };
-        stage.bed.handover(&servers).unwrap();
+        fixture.bed.handover(&servers).unwrap();
         for (fault, rate) in faults {
-            // For the processes that have just started to come to rest.
+            // Newly started processes need time to settle.
             std::thread::sleep(Duration::from_secs(5));
-            let report = stage.suffer(fault, rate).to_string();
+            let report = fixture.inject_fault(fault, rate).to_string();
             lines.push(format!(
                 "{:16} {rate:3}/s {wiring:12} {}",
                 format!("{fault:?}"),

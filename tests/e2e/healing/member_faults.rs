@@ -1,21 +1,21 @@
-//! Member faults after the pivot: out of memory, a frozen keeper, a disk that is mounted late, data wiped under a running etcd, a
-//! full disk. The other two members serve throughout.
+//! Member faults after the pivot: out of memory, a frozen keeper, a disk that is mounted late, data
+//! wiped under a running etcd, a full disk. The other two members serve throughout.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use crate::support::Stage;
+use crate::support::Fixture;
 use crate::support::runbook::Runbook;
 use etcd_operator_bed::faults::{self, Process, Signal};
 use etcd_operator_bed::layout::Node;
 use etcd_operator_bed::node::exec;
 use serde_json::Value;
 
-/// For a container that ends, waits out the kubelet's backoff, and starts again.
+/// The timeout for a container to exit, wait out the kubelet's backoff, and restart.
 const LIMIT: Duration = Duration::from_secs(240);
 
 struct Member<'a> {
-    stage: &'a Stage,
+    fixture: &'a Fixture,
     node: Node,
 }
 
@@ -27,7 +27,7 @@ impl Member<'_> {
     /// The keeper's state file.
     fn state(&self) -> Value {
         let path = self
-            .stage
+            .fixture
             .bed
             .layout
             .disk(&self.node, "var/lib/etcd-operator/kube-system/kube-etcd/state.json");
@@ -35,30 +35,30 @@ impl Member<'_> {
     }
 
     fn serves(&self) -> bool {
-        self.stage
+        self.fixture
             .bed
             .etcdctl(&format!("https://{}:2379", self.node.ip()), &["get", "no-such-key"])
             .is_ok()
     }
 
     fn data(&self) -> PathBuf {
-        self.stage.bed.layout.disk(&self.node, "var/lib/etcd")
+        self.fixture.bed.layout.disk(&self.node, "var/lib/etcd")
     }
 
-    fn until(&self, what: &str, look: impl FnMut() -> bool) {
-        self.stage.until(
+    fn until(&self, what: &str, check: impl FnMut() -> bool) {
+        self.fixture.until(
             &format!("{}: {what}; keeper: {}", self.node.name, self.state()),
             LIMIT,
-            look,
+            check,
         );
     }
 }
 
 #[test]
-fn a_member_that_is_hurt_comes_back_or_says_why_not() {
-    let stage = Stage::pivoted(3);
-    let nodes = stage.bed.options().all();
-    let member = |index: usize| Member { stage: &stage, node: nodes[index].clone() };
+fn a_faulty_member_recovers_or_reports_the_reason() {
+    let fixture = Fixture::pivoted(3);
+    let nodes = fixture.bed.options().all();
+    let member = |index: usize| Member { fixture: &fixture, node: nodes[index].clone() };
     out_of_memory(&member(1));
     a_frozen_keeper(&member(2));
     a_late_disk(&member(1));
@@ -66,11 +66,11 @@ fn a_member_that_is_hurt_comes_back_or_says_why_not() {
     a_full_disk(&member(1));
 }
 
-/// The kernel kills etcd for want of memory in its cgroup: the same member comes back.
+/// The kernel OOM-kills etcd in its cgroup, and the same member comes back.
 fn out_of_memory(member: &Member) {
     let before = member.etcd().expect("an etcd");
     let limit = MemoryLimit::of(before);
-    // The heap that it has, and no room for the answers below.
+    // The limit covers the current heap but not the responses below.
     limit.set(limit.used() + (4 << 20));
     let endpoint = format!("https://{}:2379", member.node.ip());
     let started = Instant::now();
@@ -80,7 +80,7 @@ fn out_of_memory(member: &Member) {
             for _ in 0..8 {
                 scope.spawn(|| {
                     member
-                        .stage
+                        .fixture
                         .bed
                         .etcdctl(&endpoint, &["get", "", "--prefix", "-w", "json"])
                         .map(|t| t.len())
@@ -92,10 +92,10 @@ fn out_of_memory(member: &Member) {
     member.until("another etcd serves after the kernel killed one", || {
         member.etcd().is_some_and(|pid| pid != before) && member.serves()
     });
-    assert_eq!(member.stage.members(), ["cp1-1", "cp2-1", "cp3-1"]);
+    assert_eq!(member.fixture.members(), ["cp1-1", "cp2-1", "cp3-1"]);
 }
 
-/// A keeper that stands still for a minute: etcd runs on, and is not started again afterwards.
+/// The keeper is paused for a minute. etcd keeps running and is not restarted afterwards.
 fn a_frozen_keeper(member: &Member) {
     let before = member.etcd().expect("an etcd");
     faults::signal(&member.node, Process::Keeper, Signal::Pause).unwrap();
@@ -107,109 +107,116 @@ fn a_frozen_keeper(member: &Member) {
     assert!(member.serves());
 }
 
-/// The node starts while another file system is where its data belongs, empty; then the disk is there. Nothing is replaced, and the member
-/// goes on.
+/// The node starts with an empty file system at the data path, and the real disk is mounted later.
+/// The member resumes and is not replaced.
 fn a_late_disk(member: &Member) {
     let node = std::slice::from_ref(&member.node);
-    member.stage.bed.power_cut(node).unwrap();
-    member.stage.bed.start(node).unwrap();
-    // Long before the node's containerd is up, and right after its own file systems are mounted.
-    member.until("its file system is there", || {
+    member.fixture.bed.power_cut(node).unwrap();
+    member.fixture.bed.start(node).unwrap();
+    // The mount happens right after the node's own mounts, long before its containerd is up.
+    member.until("an empty file system is mounted", || {
         exec(&member.node, &["mount", "-t", "tmpfs", "tmpfs", "/var/lib/etcd"]).is_ok()
     });
     let problem =
         ["get", "etcdm", "kube-etcd-cp2", "-n", "kube-system", "-o", "jsonpath={.status.problem}"];
-    member.until("the agent misses the disk", || {
-        member.stage.bed.kubectl(&problem).is_ok_and(|p| p == "DiskMissing")
+    member.until("the agent reports the missing disk", || {
+        member.fixture.bed.kubectl(&problem).is_ok_and(|p| p == "DiskMissing")
     });
     assert_eq!(member.etcd(), None);
     assert_eq!(
         exec(&member.node, &["ls", "-A", "/var/lib/etcd"]).unwrap().trim(),
         "",
-        "something was made on the wrong file system"
+        "files were created on the wrong file system"
     );
     exec(&member.node, &["umount", "/var/lib/etcd"]).unwrap();
-    member.until("etcd serves once the disk is there", || member.serves());
-    assert_eq!(member.stage.members(), ["cp1-1", "cp2-1", "cp3-1"]);
+    member.until("etcd serves once the disk is mounted", || member.serves());
+    assert_eq!(member.fixture.members(), ["cp1-1", "cp2-1", "cp3-1"]);
 }
 
-/// The data is gone when etcd starts again in the same pod: it must not join under its old ID, and another member takes its place.
+/// etcd restarts in the same pod without its data. It must not join under its old ID, and a new
+/// member replaces it.
 fn wiped_data(member: &Member) {
     let data = member.data().join("kube-system/kube-etcd/cp3-1");
     std::fs::remove_dir_all(&data).unwrap();
     faults::signal(&member.node, Process::Etcd, Signal::Kill).unwrap();
     member.until("another member takes its place", || {
-        member.stage.members() == ["cp1-1", "cp2-1", "cp3-2"]
+        member.fixture.members() == ["cp1-1", "cp2-1", "cp3-2"]
     });
-    member.until("it serves", || member.serves());
-    member.stage.wait_for("Ready", LIMIT);
-    assert!(!data.exists(), "the old one was started on an empty directory");
+    member.until("the new member serves", || member.serves());
+    member.fixture.wait_for("Ready", LIMIT);
+    assert!(!data.exists(), "the old member was started on an empty directory");
 }
 
-/// Something else fills the file system under the data. Nothing is replaced, and the member goes on by itself with all that was acknowledged once the
-/// runbook's reader has made room.
+/// Another file fills the data's file system. The member is not replaced, and resumes with all
+/// acknowledged writes once the administrator has freed space.
 fn a_full_disk(member: &Member) {
-    let (stage, node) = (member.stage, std::slice::from_ref(&member.node));
-    let members = stage.members();
-    stage.bed.power_cut(node).unwrap();
-    stage.bed.start(node).unwrap();
-    // Its data, on a small file system of its own. As above, before its containerd is up.
-    let move_data = "cd /var/lib/etcd/kube-system && mkdir /run/small && mount -t tmpfs -o size=$(($(du -sm .. | cut -f 1) + 200))m tmpfs /run/small \
-                     && cp -a /var/lib/etcd/. /run/small && mount --bind /run/small /var/lib/etcd";
-    member.until("its data is on a small disk", || {
-        exec(&member.node, &["bash", "-c", move_data]).is_ok()
-    });
-    member.until("it serves from there", || member.serves());
+    let fixture = member.fixture;
+    let members = fixture.members();
+    restart_on_a_small_disk(member);
 
-    let ballast = "/var/lib/etcd/ballast";
-    let other = format!("https://{}:2379", stage.bed.options().all()[0].ip());
+    let filler = "/var/lib/etcd/ballast";
+    let other = format!("https://{}:2379", fixture.bed.options().all()[0].ip());
     let value = vec![b'x'; 1_000_000];
     let fill = || {
         let dd = [
             "dd",
             "if=/dev/zero",
-            &format!("of={ballast}"),
+            &format!("of={filler}"),
             "bs=64k",
             "oflag=append",
             "conv=notrunc",
         ];
         let full = exec(&member.node, &dd).unwrap_err().to_string();
         assert!(full.contains("No space left on device"), "{full}");
-        member.until("its etcd ends for want of room", || {
-            stage.bed.etcdctl_with_input(&other, &["put", "ballast"], &value).unwrap();
+        member.until("etcd exits because the disk is full", || {
+            fixture.bed.etcdctl_with_input(&other, &["put", "ballast"], &value).unwrap();
             member.state()["message"]
                 .as_str()
                 .is_some_and(|message| message.contains("no space left on device"))
         });
     };
     fill();
-    // It is tried again and again, and may get by with the room that its own files have.
+    // etcd is restarted repeatedly, and may get by with the space inside its own files.
     let since = Instant::now();
     while since.elapsed() < Duration::from_secs(60) {
         std::thread::sleep(Duration::from_secs(5));
-        assert_eq!(stage.members(), members);
+        assert_eq!(fixture.members(), members);
         if member.serves() {
             let files =
                 exec(&member.node, &["bash", "-c", "df /var/lib/etcd; du -a /var/lib/etcd"]);
-            println!("it serves from a disk that was full:\n{}", files.unwrap_or_default());
+            println!("the member serves from a disk that was full:\n{}", files.unwrap_or_default());
             fill();
         }
     }
 
-    let runbook = Runbook::page(stage, "disk-full.md");
+    let runbook = Runbook::page(fixture, "disk-full.md");
     let shown =
         runbook.run(&member.node, "df -h /var/lib/etcd /var/lib/etcd-operator", &[]).unwrap();
     assert!(shown.contains("100%"), "{shown}");
-    exec(&member.node, &["rm", ballast]).unwrap();
-    member.until("it serves once there is room", || member.serves());
-    stage.wait_for("Ready", LIMIT);
-    let status = runbook.run_with_kubectl(stage, &["kubectl etcd status"], &[]).unwrap();
+    exec(&member.node, &["rm", filler]).unwrap();
+    member.until("the member serves once there is free space", || member.serves());
+    fixture.wait_for("Ready", LIMIT);
+    let status = runbook.run_with_kubectl(fixture, &["kubectl etcd status"], &[]).unwrap();
     assert!(status.contains("kube-etcd: Healthy"), "{status}");
-    assert_eq!(stage.members(), members);
-    assert_ne!(stage.agreed_cluster(), 0, "the others have what it has");
+    assert_eq!(fixture.members(), members);
+    assert_ne!(fixture.agreed_cluster(), 0, "all members have the same data");
 }
 
-/// The memory cgroup of a process's container, whichever version the machine has.
+fn restart_on_a_small_disk(member: &Member) {
+    let (fixture, node) = (member.fixture, std::slice::from_ref(&member.node));
+    fixture.bed.power_cut(node).unwrap();
+    fixture.bed.start(node).unwrap();
+    // The data moves to a small file system. As above, this happens before containerd is up.
+    let move_data = "cd /var/lib/etcd/kube-system && mkdir /run/small && mount -t tmpfs -o \
+        size=$(($(du -sm .. | cut -f 1) + 200))m tmpfs /run/small \
+                     && cp -a /var/lib/etcd/. /run/small && mount --bind /run/small /var/lib/etcd";
+    member.until("the data is on a small disk", || {
+        exec(&member.node, &["bash", "-c", move_data]).is_ok()
+    });
+    member.until("the member serves from the small disk", || member.serves());
+}
+
+/// The memory cgroup (v1 or v2) of a process's container.
 struct MemoryLimit {
     folder: PathBuf,
     is_v2: bool,
@@ -243,7 +250,7 @@ impl MemoryLimit {
         std::fs::read_to_string(self.folder.join(file)).unwrap_or_default().trim().to_owned()
     }
 
-    /// Bytes in use that are not the page cache's.
+    /// The bytes in use, without the page cache.
     fn used(&self) -> u64 {
         let wanted = if self.is_v2 { "anon " } else { "rss " };
         let stat = self.read("memory.stat");
@@ -255,11 +262,11 @@ impl MemoryLimit {
     }
 
     fn lift(&self) {
-        // The container may have ended with its cgroup.
+        // The cgroup may have been removed with its container.
         let _ = std::fs::write(self.folder.join(self.limit_file()), &self.before);
     }
 
-    /// How often the kernel killed for want of memory here; the cgroup of a container that ended was killed as a whole.
+    /// The number of OOM kills. A missing cgroup means that the whole container was killed.
     fn kills(&self) -> u64 {
         if !self.folder.exists() {
             return 1;

@@ -1,12 +1,13 @@
-//! A real Prometheus on another machine scrapes etcd's own metrics, as the chart's PodMonitor tells it to.
+//! A real Prometheus on another machine scrapes etcd's own metrics, as the chart's PodMonitor tells
+//! it to.
 
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::support::others::{NAMESPACE, kubectl, wait_ready};
-use crate::support::{Stage, text_of, usage};
+use crate::support::objects::{NAMESPACE, kubectl, wait_ready};
+use crate::support::{Fixture, text_of, usage};
 
 const LIMIT: Duration = Duration::from_secs(600);
 const ADDRESS: &str = "127.0.0.1:19090";
@@ -20,18 +21,21 @@ impl Drop for Prometheus {
     }
 }
 
-fn tool(stage: &Stage, name: &str) -> Command {
-    let found =
-        Command::new(stage.bed.layout.checkout.join("tests/tools.sh")).arg(name).output().unwrap();
+fn tool(fixture: &Fixture, name: &str) -> Command {
+    let found = Command::new(fixture.bed.layout.checkout.join("tests/tools.sh"))
+        .arg(name)
+        .output()
+        .unwrap();
     Command::new(format!("{}/{name}", String::from_utf8(found.stdout).unwrap().trim()))
 }
 
-fn pod_monitor(stage: &Stage) -> Value {
-    let values = "image.repository=operator,apiServers={https://192.0.2.1:6443},monitoring.podMonitor.enabled=true,\
+fn pod_monitor(fixture: &Fixture) -> Value {
+    let values = "image.repository=operator,apiServers={https://192.0.2.1:6443},\
+                  monitoring.podMonitor.enabled=true,\
                   monitoring.podMonitor.etcd.kube-etcd=2381";
-    let mut helm = tool(stage, "helm");
+    let mut helm = tool(fixture, "helm");
     helm.args(["template", "-n", NAMESPACE, "--set", values])
-        .arg(stage.bed.layout.checkout.join("deploy/chart"));
+        .arg(fixture.bed.layout.checkout.join("deploy/chart"));
     let rendered = helm.output().unwrap();
     let text = String::from_utf8_lossy(&rendered.stdout);
     let document =
@@ -40,9 +44,9 @@ fn pod_monitor(stage: &Stage) -> Value {
 }
 
 /// What Prometheus's pod discovery would find. Debian builds it without that.
-fn targets(stage: &Stage) -> Vec<Value> {
+fn targets(fixture: &Fixture) -> Vec<Value> {
     let pods: Value =
-        serde_json::from_str(&kubectl(stage, &["get", "pods", "-n", NAMESPACE, "-o", "json"]))
+        serde_json::from_str(&kubectl(fixture, &["get", "pods", "-n", NAMESPACE, "-o", "json"]))
             .unwrap();
     let target = |pod: &Value| {
         let mut labels = json!({"__meta_kubernetes_pod_host_ip": pod["status"]["hostIP"]});
@@ -65,15 +69,27 @@ fn meta_label(key: &str) -> String {
 }
 
 /// The job that the Prometheus Operator makes of a PodMonitor.
-fn job(stage: &Stage, monitor: &Value) -> Value {
+fn job(fixture: &Fixture, monitor: &Value) -> Value {
     let spec = &monitor["spec"];
     let selector = spec["selector"]["matchLabels"].as_object().unwrap();
-    let keep = selector.iter().map(|(key, value)| json!({"action": "keep", "source_labels": [meta_label(key)], "regex": value}));
-    let own = spec["podMetricsEndpoints"][0]["relabelings"].as_array().unwrap().iter().map(|rule| {
-        json!({"source_labels": rule["sourceLabels"], "target_label": rule["targetLabel"], "replacement": rule["replacement"]})
-    });
+    let keep = selector.iter().map(
+        |(key, value)| json!({"action": "keep", "source_labels": [meta_label(key)], "regex": value})
+    );
+    let own =
+        spec["podMetricsEndpoints"][0]["relabelings"].as_array().unwrap().iter().map(|rule| {
+            json!({
+                "source_labels": rule["sourceLabels"],
+                "target_label": rule["targetLabel"],
+                "replacement": rule["replacement"],
+            })
+        });
     let rules: Vec<_> = keep.chain(own).collect();
-    json!({"job_name": "etcd", "scrape_interval": "2s", "static_configs": targets(stage), "relabel_configs": rules})
+    json!({
+        "job_name": "etcd",
+        "scrape_interval": "2s",
+        "static_configs": targets(fixture),
+        "relabel_configs": rules,
+    })
 }
 
 /// The value of a query with one result.
@@ -85,16 +101,16 @@ fn query(query: &str) -> Value {
 
 #[test]
 fn prometheus_scrapes_every_member_once_its_metrics_are_exposed() {
-    let stage = Stage::pivoted(3);
-    stage.until("the members' pods have a status", LIMIT, || {
+    let fixture = Fixture::pivoted(3);
+    fixture.until("the members' pods have a status", LIMIT, || {
         let is_member =
             |target: &&Value| target["labels"][meta_label("app.kubernetes.io/name")] == "etcd";
-        targets(&stage).iter().filter(is_member).count() == 3
+        targets(&fixture).iter().filter(is_member).count() == 3
     });
     let dir = tempfile::tempdir().unwrap();
-    let config = json!({"scrape_configs": [job(&stage, &pod_monitor(&stage))]});
+    let config = json!({"scrape_configs": [job(&fixture, &pod_monitor(&fixture))]});
     std::fs::write(dir.path().join("prometheus.yml"), config.to_string()).unwrap();
-    let mut server = tool(&stage, "prometheus");
+    let mut server = tool(&fixture, "prometheus");
     server.args([
         "--config.file=prometheus.yml",
         "--storage.tsdb.path=data",
@@ -103,12 +119,12 @@ fn prometheus_scrapes_every_member_once_its_metrics_are_exposed() {
         ADDRESS,
     ]);
     let _server = Prometheus(server.current_dir(dir.path()).stdin(Stdio::null()).spawn().unwrap());
-    stage.until("three targets are found", Duration::from_secs(90), || query("count(up)") == "3");
+    fixture.until("three targets are found", Duration::from_secs(90), || query("count(up)") == "3");
     assert_eq!(query("sum(up)"), "0", "the port is closed by default");
 
-    stage.patch_spec(&json!({"etcd": {"exposeMetrics": true}}));
-    wait_ready(&stage, "kube-etcd", 3, LIMIT);
-    stage.until("all are scraped", LIMIT, || {
+    fixture.patch_spec(&json!({"etcd": {"exposeMetrics": true}}));
+    wait_ready(&fixture, "kube-etcd", 3, LIMIT);
+    fixture.until("all are scraped", LIMIT, || {
         query("sum(etcd_server_has_leader%7Betcd_cluster=%22kube-etcd%22%7D)") == "3"
     });
 }

@@ -6,8 +6,8 @@ use etcd_operator_bed::layout::HOST_IP;
 use etcd_operator_bed::stores::{ID, SECRET, Server};
 use serde_json::json;
 
-use crate::support::Stage;
-use crate::support::others::{NAMESPACE, object, status};
+use crate::support::Fixture;
+use crate::support::objects::{NAMESPACE, object, status};
 
 const LIMIT: Duration = Duration::from_secs(240);
 const HOST: &str = "minio.default.svc";
@@ -28,39 +28,73 @@ fn self_signed(server: &mut Server) -> String {
     std::fs::read_to_string(server.path("tls.crt")).unwrap()
 }
 
-#[test]
-fn controller_and_agent_reach_a_store_by_its_service_and_no_other_location() {
-    let stage = Stage::pivoted(3);
-    let mut server = Server::up(HOST_IP);
+fn apply_service_and_secret(fixture: &Fixture, server: &mut Server) {
     let port: u16 = server.endpoint().rsplit_once(':').unwrap().1.parse().unwrap();
     let credentials = format!(
-        "[staging] # not for backups\naws_access_key_id = other\n[default]\naws_access_key_id = {ID}\naws_secret_access_key = \"{SECRET}\""
+        "[staging] # not for backups\naws_access_key_id = other\n[default]\naws_access_key_id = \
+         {ID}\naws_secret_access_key = \"{SECRET}\""
     );
-    let metadata = json!({"name": "minio", "namespace": "default", "labels": {"kubernetes.io/service-name": "minio"}});
+    let metadata = json!({
+        "name": "minio",
+        "namespace": "default",
+        "labels": {"kubernetes.io/service-name": "minio"},
+    });
     let items = json!([
-        {"apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": {"ports": [{"name": "s3", "port": 9000}]}},
-        {"apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice", "metadata": metadata, "addressType": "IPv4",
-            "endpoints": [{"addresses": [HOST_IP]}], "ports": [{"name": "s3", "port": port}]},
-        {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "etcd-backup", "namespace": NAMESPACE},
-            "stringData": {"credentials": credentials, "ca.crt": self_signed(&mut server)}},
+        {
+            "apiVersion": "v1",
+            "kind": "Service",
+            "metadata": metadata,
+            "spec": {"ports": [{"name": "s3", "port": 9000}]},
+        },
+        {
+            "apiVersion": "discovery.k8s.io/v1",
+            "kind": "EndpointSlice",
+            "metadata": metadata,
+            "addressType": "IPv4",
+            "endpoints": [{"addresses": [HOST_IP]}],
+            "ports": [{"name": "s3", "port": port}],
+        },
+        {
+            "apiVersion": "v1",
+            "kind": "Secret",
+            "metadata": {"name": "etcd-backup", "namespace": NAMESPACE},
+            "stringData": {"credentials": credentials, "ca.crt": self_signed(server)},
+        },
     ]);
-    stage.bed.apply(&json!({"apiVersion": "v1", "kind": "List", "items": items})).unwrap();
-    stage
+    fixture.bed.apply(&json!({"apiVersion": "v1", "kind": "List", "items": items})).unwrap();
+}
+
+#[test]
+fn controller_and_agent_reach_a_store_by_its_service_and_no_other_location() {
+    let fixture = Fixture::pivoted(3);
+    let mut server = Server::up(HOST_IP);
+    apply_service_and_secret(&fixture, &mut server);
+    fixture
         .set("ETCD_OPERATOR_ALLOWED_BACKUP_LOCATIONS", &format!("https://{HOST}:9000/bucket/etcd"));
 
     for (name, path) in [("allowed", "bucket/etcd/"), ("elsewhere", "bucket/other")] {
-        let s3 = json!({"path": path, "endpoint": format!("https://{HOST}:9000"), "awsSecret": "etcd-backup", "caSecret": "etcd-backup"});
-        let spec = json!({"clusterName": "kube-etcd", "storageType": "S3", "s3": s3, "restoreDrill": {"intervalInSecond": 600}});
-        stage.bed.apply(&object("EtcdBackup", name, &spec)).unwrap();
+        let s3 = json!({
+            "path": path,
+            "endpoint": format!("https://{HOST}:9000"),
+            "awsSecret": "etcd-backup",
+            "caSecret": "etcd-backup",
+        });
+        let spec = json!({
+            "clusterName": "kube-etcd",
+            "storageType": "S3",
+            "s3": s3,
+            "restoreDrill": {"intervalInSecond": 600},
+        });
+        fixture.bed.apply(&object("EtcdBackup", name, &spec)).unwrap();
     }
-    stage.until("the other location is refused", LIMIT, || {
-        status(&stage, "etcdbackup", "elsewhere")["reason"] == "StoreDenied"
+    fixture.until("the other location is refused", LIMIT, || {
+        status(&fixture, "etcdbackup", "elsewhere")["reason"] == "StoreDenied"
     });
     assert!(!server.path("data/bucket/other").exists());
-    // An agent downloads the backup for the restore test.
-    stage.until("the restore test ends", LIMIT, || {
-        status(&stage, "etcdbackup", "allowed")["drill"]["succeeded"].is_boolean()
+    // An agent downloads the backup for the restore drill.
+    fixture.until("the restore drill finishes", LIMIT, || {
+        status(&fixture, "etcdbackup", "allowed")["drill"]["succeeded"].is_boolean()
     });
-    let tested = status(&stage, "etcdbackup", "allowed");
+    let tested = status(&fixture, "etcdbackup", "allowed");
     assert_eq!(tested["drill"]["succeeded"], true, "{tested:#}");
 }

@@ -9,11 +9,11 @@ fn the_packaged_chart_installs_and_the_datastore_outlives_its_release() {
     let user = User::with_release_files();
     let helm = format!(
         "\"$({}/tests/tools.sh helm)/helm\" -n kube-system",
-        user.stage.bed.layout.checkout.display()
+        user.fixture.bed.layout.checkout.display()
     );
     let install =
         format!("{helm} install etcd-operator ./*.tgz --wait --set etcdRepository=etcd.test/etcd");
-    let kubectl = user.stage.bed.layout.bin("kubectl");
+    let kubectl = user.fixture.bed.layout.bin("kubectl");
     user.run(&format!(
         "{} -n kube-system create secret tls etcd-ca --cert=etcd-ca.crt --key=etcd-ca.key",
         kubectl.display()
@@ -22,15 +22,15 @@ fn the_packaged_chart_installs_and_the_datastore_outlives_its_release() {
     user.pivot();
 
     user.run(&format!("{helm} uninstall etcd-operator"));
-    user.stage.until("the operator's pods are gone", Duration::from_secs(120), || {
+    user.fixture.until("the operator's pods are gone", Duration::from_secs(120), || {
         user.operator_pods().is_empty()
     });
-    user.stage.bed.kubectl(&["create", "configmap", "written-without-the-operator"]).unwrap();
-    assert_eq!(user.stage.members(), ["cp1-1", "cp2-1", "cp3-1"]);
+    user.fixture.bed.kubectl(&["create", "configmap", "written-without-the-operator"]).unwrap();
+    assert_eq!(user.fixture.members(), ["cp1-1", "cp2-1", "cp3-1"]);
 
-    // A new release takes the members over, which a new controller shows by observing a changed spec.
+    // A new release adopts the members. Its controller shows that by observing a changed spec.
     user.run(&install);
-    user.stage
+    user.fixture
         .bed
         .kubectl(&[
             "patch",
@@ -42,10 +42,10 @@ fn the_packaged_chart_installs_and_the_datastore_outlives_its_release() {
             r#"{"spec":{"etcd":{"defragment":"Never"}}}"#,
         ])
         .unwrap();
-    user.stage.until("the change is observed", Duration::from_secs(120), || {
-        let cluster = user.stage.cluster();
+    user.fixture.until("the change is observed", Duration::from_secs(120), || {
+        let cluster = user.fixture.cluster();
         cluster["status"]["observedGeneration"] == cluster["metadata"]["generation"]
     });
-    user.stage.wait_for("Ready", Duration::from_secs(120));
-    assert_eq!(user.stage.members(), ["cp1-1", "cp2-1", "cp3-1"]);
+    user.fixture.wait_for("Ready", Duration::from_secs(120));
+    assert_eq!(user.fixture.members(), ["cp1-1", "cp2-1", "cp3-1"]);
 }

@@ -7,7 +7,8 @@ use crate::support::text_of;
 fn the_packaged_command_installs_and_pivots() {
     let mut user = User::with_release_files();
     let install = format!(
-        "./etcd-operator install --image {IMAGE} --ca-cert etcd-ca.crt --ca-key etcd-ca.key --etcd-repository etcd.test/etcd"
+        "./etcd-operator install --image {IMAGE} --ca-cert etcd-ca.crt --ca-key etcd-ca.key \
+         --etcd-repository etcd.test/etcd"
     );
     assert!(user.run(&install).contains("The operator is running: 2 controllers, 3 agents"));
     user.pivot();
@@ -20,7 +21,7 @@ fn the_packaged_command_installs_and_pivots() {
     assert_eq!(user.operator_pods(), pods);
 
     // New pods find an API server in the discovered list after the temporary one is gone.
-    user.stage.bed.handover(&[]).unwrap();
+    user.fixture.bed.handover(&[]).unwrap();
     user.run("./etcd-operator install --set ETCD_OPERATOR_REPLACE_AFTER=600");
     assert!(
         user.operator_pods().split(' ').all(|uid| !pods.contains(uid)),

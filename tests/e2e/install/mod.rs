@@ -7,21 +7,21 @@ use std::process::{Command, Output};
 
 use etcd_operator_bed::binaries;
 
-use crate::support::{Stage, text_of};
+use crate::support::{Fixture, text_of};
 
 const IMAGE: &str = "registry.test/etcd-operator:packaged";
 
 /// A bed without the operator, and a directory that holds only the release files and the CA.
 struct User {
-    stage: Stage,
+    fixture: Fixture,
     directory: tempfile::TempDir,
 }
 
 impl User {
     fn with_release_files() -> Self {
         let user =
-            Self { stage: Stage::without_operator(), directory: tempfile::tempdir().unwrap() };
-        let (layout, directory) = (&user.stage.bed.layout, user.directory.path());
+            Self { fixture: Fixture::without_operator(), directory: tempfile::tempdir().unwrap() };
+        let (layout, directory) = (&user.fixture.bed.layout, user.directory.path());
         let mut dist = Command::new(layout.checkout.join("deploy/dist.sh"));
         dist.env("DIST_BINARY", binaries::built("etcd-operator").unwrap())
             .env("DIST_DIR", directory)
@@ -32,7 +32,7 @@ impl User {
         }
         let image =
             user.run("sha256sum --check --quiet SHA256SUMS; tar -xf ./*.tar.gz; ls ./*.oci.tar");
-        user.stage.bed.load_image(&directory.join(image.trim())).unwrap();
+        user.fixture.bed.load_image(&directory.join(image.trim())).unwrap();
         user
     }
 
@@ -40,7 +40,7 @@ impl User {
         let mut bash = Command::new("bash");
         bash.args(["-euo", "pipefail", "-c", line])
             .current_dir(&self.directory)
-            .env("KUBECONFIG", self.stage.bed.layout.kubeconfig());
+            .env("KUBECONFIG", self.fixture.bed.layout.kubeconfig());
         let output = bash.output().unwrap();
         println!("$ {line}\n{}", text_of(&output));
         output
@@ -48,23 +48,23 @@ impl User {
 
     fn run(&self, line: &str) -> String {
         let output = self.attempt(line);
-        assert!(output.status.success(), "{line}: {}", self.stage.explain());
+        assert!(output.status.success(), "{line}: {}", self.fixture.explain());
         String::from_utf8(output.stdout).unwrap()
     }
 
     fn pivot(&self) {
         let (endpoint, version) =
-            (self.stage.boot_endpoint(), self.stage.bed.options().etcd_version());
+            (self.fixture.boot_endpoint(), self.fixture.bed.options().etcd_version());
         self.run(&format!(
             "./etcd-operator pivot --boot-endpoint {endpoint} --etcd-version {version}"
         ));
-        assert_eq!(self.stage.members(), ["cp1-1", "cp2-1", "cp3-1"]);
+        assert_eq!(self.fixture.members(), ["cp1-1", "cp2-1", "cp3-1"]);
     }
 
     /// The UIDs of the controllers' and the agents' pods.
     fn operator_pods(&self) -> String {
         let selector = "app.kubernetes.io/component in (controller,agent)";
-        self.stage
+        self.fixture
             .bed
             .kubectl(&[
                 "get",

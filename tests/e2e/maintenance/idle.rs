@@ -1,61 +1,63 @@
-//! After the pivot, under 50 writes a second of others: the operator writes nothing and asks for no change of the membership.
+//! After the pivot, under 50 writes per second from other clients, the operator writes nothing and
+//! changes no membership.
 
 use std::time::Duration;
 
-use crate::support::usage::{audited, node_requests, used};
-use crate::support::{Stage, assert_clean};
+use crate::support::usage::{audited_writes, node_requests, resource_usage};
+use crate::support::{Fixture, assert_clean};
 
-const AT_REST: Duration = Duration::from_secs(300);
+const IDLE_TIME: Duration = Duration::from_secs(300);
 
 #[test]
-fn at_rest_it_writes_nothing() {
-    let stage = Stage::pivoted(3);
-    let nodes = stage.bed.options().all();
-    let boot = stage.bed.options().boot().unwrap();
-    let requests = || audited(&stage, &boot);
-    // The last of the pivot's own writes may come a moment later: until two looks see the same, Leases apart.
+fn an_idle_operator_writes_nothing() {
+    let fixture = Fixture::pivoted(3);
+    let nodes = fixture.bed.options().all();
+    let boot = fixture.bed.options().boot().unwrap();
+    let requests = || audited_writes(&fixture, &boot);
+    // The pivot's last writes may come a moment later, so this waits until two samples are equal,
+    // ignoring Leases.
     let writes = || requests().iter().filter(|r| !r.contains("leases")).count();
-    stage.until("the operator's last write", Duration::from_secs(120), || {
+    fixture.until("the operator's last write", Duration::from_secs(120), || {
         let before = writes();
         std::thread::sleep(Duration::from_secs(5));
         writes() == before
     });
-    let (before, changes, usage) = (requests(), membership_lines(&stage), used(&nodes));
+    let (before, changes, usage) = (requests(), membership_lines(&fixture), resource_usage(&nodes));
     assert!(
         before.len() > 20,
         "the audit log has only {} writes of the operator in a whole pivot",
         before.len()
     );
     let lists = node_requests(&nodes, "list");
-    let verdict = stage.under_witness(Some(3), |_| {}, || std::thread::sleep(AT_REST));
+    let verdict = fixture.under_witness(Some(3), |_| {}, || std::thread::sleep(IDLE_TIME));
     assert_clean(&verdict);
     let written: Vec<String> =
         requests().split_off(before.len()).into_iter().filter(|r| !r.contains("leases")).collect();
     assert_eq!(written, Vec::<String>::new(), "written at rest");
     assert_eq!(node_requests(&nodes, "list"), lists, "Nodes were listed at rest");
-    assert_eq!(membership_lines(&stage), changes, "membership changed at rest");
+    assert_eq!(membership_lines(&fixture), changes, "membership changed at rest");
     println!(
         "AT REST for {} s under {} writes/s: 0 writes of the operator but Leases",
-        AT_REST.as_secs(),
+        IDLE_TIME.as_secs(),
         verdict.writes.rate
     );
-    for (process, (rss, cpu)) in used(&nodes) {
+    for (process, (rss, cpu)) in resource_usage(&nodes) {
         let spent = cpu - usage.get(&process).map_or(0.0, |(_, before)| *before);
         println!(
             "  {process}: {rss:.0} MiB resident, {:.2} % of a core",
-            100.0 * spent / AT_REST.as_secs_f64()
+            100.0 * spent / IDLE_TIME.as_secs_f64()
         );
     }
 }
 
-/// How many lines about members all of the node's etcds have logged.
-fn membership_lines(stage: &Stage) -> usize {
-    let words =
+/// The number of membership changes in the logs of all members.
+fn membership_lines(fixture: &Fixture) -> usize {
+    let patterns =
         ["\"added member\"", "\"removed member\"", "\"promote member\"", "\"updated member\""];
-    stage
+    fixture
         .etcd_logs()
         .iter()
         .flat_map(|log| log.lines())
-        .filter(|line| words.iter().any(|w| line.contains(w)))
+        .filter(|line| patterns.iter().any(|w| line.contains(w)))
         .count()
 }

@@ -1,42 +1,47 @@
-//! A pivot on nodes that have a kubelet and little else: no DNS (the bed has none), no pod network, no kube-proxy, and kubelets
-//! that are killed as the manifests appear.
+//! A pivot on nodes that have a kubelet and little else: no DNS (the bed has none), no pod network,
+//! no kube-proxy, and kubelets that are killed as the manifests appear.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::support::{Stage, assert_unharmed};
+use crate::support::{Fixture, assert_unharmed};
 use etcd_operator_bed::faults::{self, Process, Signal};
+use etcd_operator_bed::layout::Node;
 use etcd_operator_bed::node::exec;
+
+fn remove_pod_network(fixture: &Fixture, node: &Node) {
+    faults::signal(node, Process::KubeProxy, Signal::Pause).unwrap();
+    for table in ["nat", "filter", "mangle"] {
+        exec(node, &["iptables", "-w", "-t", table, "-F"]).unwrap();
+    }
+    // containerd watches this directory, so it loses the pod network at once.
+    std::fs::remove_file(fixture.bed.layout.disk(node, "etc/kubernetes/cni/10-bed.conflist"))
+        .unwrap();
+}
 
 #[test]
 fn a_pivot_needs_no_network_addon_and_outlives_its_kubelets() {
-    let stage = Stage::with_boot_on("cp1");
-    let nodes = stage.bed.options().all();
+    let fixture = Fixture::with_boot_on("cp1");
+    let nodes = fixture.bed.options().all();
     for node in &nodes {
-        faults::signal(node, Process::KubeProxy, Signal::Pause).unwrap();
-        for table in ["nat", "filter", "mangle"] {
-            exec(node, &["iptables", "-w", "-t", table, "-F"]).unwrap();
-        }
-        // containerd watches the folder: from now on it has no network for pods.
-        std::fs::remove_file(stage.bed.layout.disk(node, "etc/kubernetes/cni/10-bed.conflist"))
-            .unwrap();
+        remove_pod_network(&fixture, node);
     }
     let ready = || {
-        stage.bed.kubectl(&[
+        fixture.bed.kubectl(&[
             "get",
             "nodes",
             "-o",
             "jsonpath={.items[*].status.conditions[?(@.type=='Ready')].status}",
         ])
     };
-    stage.until("no node is Ready, for want of a network", Duration::from_secs(60), || {
+    fixture.until("no node is Ready without a pod network", Duration::from_secs(60), || {
         ready().is_ok_and(|text| text.split_whitespace().all(|status| status == "False"))
     });
-    let verdict = stage.under_witness(
+    let verdict = fixture.under_witness(
         Some(3),
         |_| {},
         || {
-            let mut pivot = stage.begin_pivot(3);
+            let mut pivot = fixture.start_pivot(3);
             let mut killed = BTreeSet::new();
             let status = loop {
                 if let Some(status) = pivot.0.try_wait().unwrap() {
@@ -48,7 +53,7 @@ fn a_pivot_needs_no_network_addon_and_outlives_its_kubelets() {
                     .cloned()
                     .collect::<Vec<_>>()
                 {
-                    if stage
+                    if fixture
                         .bed
                         .layout
                         .disk(&node, "etc/kubernetes/manifests/etcd-kube-etcd.yaml")
@@ -64,13 +69,13 @@ fn a_pivot_needs_no_network_addon_and_outlives_its_kubelets() {
                 }
                 std::thread::sleep(Duration::from_millis(2));
             };
-            assert!(status.success(), "the pivot ended with {status}; {}", stage.explain());
+            assert!(status.success(), "the pivot exited with {status}; {}", fixture.explain());
             assert_eq!(killed.len(), nodes.len());
         },
     );
     assert_unharmed(&verdict);
-    assert_eq!(stage.members(), ["cp1-1", "cp2-1", "cp3-1"]);
-    // One etcd a node, whatever its kubelet went through.
+    assert_eq!(fixture.members(), ["cp1-1", "cp2-1", "cp3-1"]);
+    // Each node runs exactly one etcd despite the kubelet's restart.
     for node in &nodes {
         assert_eq!(faults::find(node, Process::Etcd).unwrap().len(), 1, "{}", node.name);
     }

@@ -1,30 +1,31 @@
-//! bootkube's pivot step: v1beta2's fields as plain JSON over HTTP and nothing of ours, `status.phase` polled, then etcd's member list.
+//! bootkube's pivot step: it creates the v1beta2 object as plain JSON over HTTP, without this
+//! project's tools, and polls `status.phase` and then etcd's member list.
 
 use std::time::Duration;
 
-use crate::support::Stage;
+use crate::support::Fixture;
 use serde_json::Value;
 
 #[test]
 fn bootkubes_own_request_makes_the_pivot() {
-    let stage = Stage::with_boot_on("cp1");
-    let fixture = stage.bed.layout.checkout.join("tests/fixtures/bootkube.json");
-    let mut object: Value = serde_json::from_slice(&std::fs::read(fixture).unwrap()).unwrap();
-    object["spec"]["selfHosted"]["bootMemberClientEndpoint"] = stage.boot_endpoint().into();
-    let file = stage.bed.layout.path("bootkube.json");
+    let fixture = Fixture::with_boot_on("cp1");
+    let request = fixture.bed.layout.checkout.join("tests/fixtures/bootkube.json");
+    let mut object: Value = serde_json::from_slice(&std::fs::read(request).unwrap()).unwrap();
+    object["spec"]["selfHosted"]["bootMemberClientEndpoint"] = fixture.boot_endpoint().into();
+    let file = fixture.bed.layout.path("bootkube.json");
     std::fs::write(&file, object.to_string()).unwrap();
     let path = "/apis/etcd.database.coreos.com/v1beta2/namespaces/kube-system/etcdclusters";
-    stage.bed.kubectl(&["create", "--raw", path, "-f", &file.to_string_lossy()]).unwrap();
+    fixture.bed.kubectl(&["create", "--raw", path, "-f", &file.to_string_lossy()]).unwrap();
 
-    let phase = || stage.cluster()["status"]["phase"].as_str().unwrap_or_default().to_owned();
-    stage.until("status.phase is Running", Duration::from_secs(300), || {
-        assert_ne!(phase(), "Failed", "{}", stage.explain());
+    let phase = || fixture.cluster()["status"]["phase"].as_str().unwrap_or_default().to_owned();
+    fixture.until("status.phase is Running", Duration::from_secs(300), || {
+        assert_ne!(phase(), "Failed", "{}", fixture.explain());
         phase() == "Running"
     });
-    stage.until("boot is out of etcd's member list", Duration::from_secs(300), || {
-        stage.members() == ["cp1-1"]
+    fixture.until("boot is out of etcd's member list", Duration::from_secs(300), || {
+        fixture.members() == ["cp1-1"]
     });
-    let conditions = stage.cluster()["status"]["conditions"].to_string();
+    let conditions = fixture.cluster()["status"]["conditions"].to_string();
     assert!(
         conditions.contains("FieldIgnored") && conditions.contains("spec.TLS.static"),
         "{conditions}"

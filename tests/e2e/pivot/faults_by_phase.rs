@@ -1,20 +1,20 @@
-//! What breaks around the operator, at each phase of one pivot: the power of all nodes, the API server, boot itself. The process under the
-//! fault stands still in the call that is typical for the phase, so that the fault meets it there.
+//! Faults at each phase of a pivot: a power cut of all nodes, or a failure of the API server or of
+//! boot etcd. The operator pauses at a typical call of the phase, so that the fault happens there.
 
 use std::time::Duration;
 
-use crate::support::{Stage, assert_unharmed};
+use crate::support::{Fixture, assert_unharmed};
 use etcd_operator_bed::faults::{self, Process, Signal};
 use etcd_operator_crash_plan::{Entry, Role, Then, When};
 use etcd_operator_witness::Invariant;
 
-/// For a phase to come, with the restarts before it.
+/// The timeout for reaching a phase, including the restarts before it.
 const LIMIT: Duration = Duration::from_secs(300);
 
 type Point = (Role, When, &'static str);
 
-/// One call per phase, in the order of a pivot; membership calls on both sides. (The agent's SIGKILL is none of them: where something fails
-/// before it, boot has often ended by itself.)
+/// One call per phase, in pivot order, and both sides of each membership call. The agent's SIGKILL
+/// is omitted: after an earlier fault, boot etcd has often exited by itself.
 const PHASES: [Point; 10] = [
     (Role::Controller, When::After, "POST etcdmembers"),
     (Role::Agent, When::Before, "Snapshot"),
@@ -28,10 +28,11 @@ const PHASES: [Point; 10] = [
     (Role::Controller, When::After, "MemberRemove"),
 ];
 
-/// Begins a pivot, and calls `fault` once a process stands still at each of the points. It gets a function that lets the process go, with the
-/// next point set before, so that it cannot be missed.
-fn pivot_with(stage: &Stage, points: &[Point], mut fault: impl FnMut(usize, &str, &dyn Fn())) {
-    let faults = stage.faults();
+/// Starts a pivot and calls `fault` whenever a process pauses at one of the points. `fault` gets a
+/// function that resumes the process. That function plans the next point first, so that it cannot
+/// be missed.
+fn pivot_with(fixture: &Fixture, points: &[Point], mut fault: impl FnMut(usize, &str, &dyn Fn())) {
+    let faults = fixture.faults();
     let set = |number: usize| {
         let next: Vec<Entry> = points
             .get(number)
@@ -41,18 +42,18 @@ fn pivot_with(stage: &Stage, points: &[Point], mut fault: impl FnMut(usize, &str
         faults.plan(&next).unwrap();
     };
     set(0);
-    let pivot = stage.begin_pivot(3);
+    let pivot = fixture.start_pivot(3);
     for (number, (role, when, call)) in points.iter().enumerate() {
-        stage.until(&format!("{role:?} {when:?} {call}"), LIMIT, || faults.holds(number));
+        fixture.until(&format!("{role:?} {when:?} {call}"), LIMIT, || faults.holds(number));
         println!("== {when:?} {call}");
         fault(number, call, &|| {
             set(number + 1);
-            faults.let_go(number).unwrap();
+            faults.release(number).unwrap();
         });
     }
-    stage.end_pivot(pivot);
-    assert_eq!(stage.members(), ["cp1-1", "cp2-1", "cp3-1"]);
-    stage.wait_for("Ready", Duration::from_secs(60));
+    fixture.await_pivot(pivot);
+    assert_eq!(fixture.members(), ["cp1-1", "cp2-1", "cp3-1"]);
+    fixture.wait_for("Ready", Duration::from_secs(60));
 }
 
 fn hold(role: Role, when: When, call: &str) -> Entry {
@@ -61,11 +62,11 @@ fn hold(role: Role, when: When, call: &str) -> Entry {
 
 #[test]
 fn all_nodes_lose_power_at_each_phase() {
-    let stage = Stage::with_crashing_operator();
-    let nodes = stage.bed.options().all();
-    let verdict = stage.under_witness(
+    let fixture = Fixture::with_crashing_operator();
+    let nodes = fixture.bed.options().all();
+    let verdict = fixture.under_witness(
         Some(3),
-        // Nobody writes to a control plane that has no power; what was acknowledged before has to be there.
+        // Writes fail while the power is off, but acknowledged writes must survive.
         |options| {
             options.allow = vec![
                 Invariant::FailedWrite,
@@ -75,15 +76,15 @@ fn all_nodes_lose_power_at_each_phase() {
             ];
         },
         || {
-            pivot_with(&stage, &PHASES, |number, _, let_go| {
-                stage.bed.power_cut(&nodes).unwrap();
-                let_go();
-                stage.bed.start(&nodes).unwrap();
-                let took = stage.bed.wait_api().unwrap();
+            pivot_with(&fixture, &PHASES, |number, _, release| {
+                fixture.bed.power_cut(&nodes).unwrap();
+                release();
+                fixture.bed.start(&nodes).unwrap();
+                let took = fixture.bed.wait_api().unwrap();
                 println!("/readyz {:.1} s after the power was back", took.as_secs_f32());
-                // Whoever is elected: no leadership is moved off a boot that does not lead.
+                // The controller calls MoveLeader only if boot etcd is the leader.
                 if PHASES.get(number + 1).is_some_and(|(_, _, call)| *call == "MoveLeader") {
-                    stage.let_boot_lead();
+                    fixture.make_boot_leader();
                 }
             });
         },
@@ -93,29 +94,30 @@ fn all_nodes_lose_power_at_each_phase() {
 
 #[test]
 fn the_api_server_stops_at_each_phase() {
-    let stage = Stage::with_crashing_operator();
-    let node = stage.bed.options().boot().unwrap();
-    let verdict = stage.under_witness(
+    let fixture = Fixture::with_crashing_operator();
+    let node = fixture.bed.options().boot().unwrap();
+    let verdict = fixture.under_witness(
         Some(3),
-        // Its own absence is not judged; what etcd acknowledged is.
+        // The API server's downtime is tolerated, but acknowledged writes must survive.
         |options| {
             options.allow = vec![Invariant::FailedWrite, Invariant::TooFewWrites, Invariant::Blind]
         },
         || {
-            pivot_with(&stage, &PHASES, |number, _, let_go| {
-                // By turns it stands still for longer than a request waits for it, and dies.
+            pivot_with(&fixture, &PHASES, |number, _, release| {
+                // The API server is alternately paused for longer than a request's timeout, and
+                // killed.
                 let signal =
                     |signal| faults::signal(&node, Process::KubeApiserver, signal).map(drop);
                 if number % 2 == 0 {
                     signal(Signal::Pause).unwrap();
-                    let_go();
+                    release();
                     std::thread::sleep(Duration::from_secs(8));
                     signal(Signal::Resume).unwrap();
                 } else {
                     signal(Signal::Kill).unwrap();
-                    let_go();
+                    release();
                 }
-                stage.bed.wait_api().unwrap();
+                fixture.bed.wait_api().unwrap();
             });
         },
     );
@@ -124,13 +126,13 @@ fn the_api_server_stops_at_each_phase() {
 
 #[test]
 fn boot_dies_around_each_join() {
-    let stage = Stage::with_crashing_operator();
-    let node = stage.bed.options().boot().unwrap();
+    let fixture = Fixture::with_crashing_operator();
+    let node = fixture.bed.options().boot().unwrap();
     let join = (Role::Controller, When::After, "MemberPromote");
     let points = [(Role::Controller, When::Before, "MemberAdd"), join, join, join];
-    let verdict = stage.under_witness(
+    let verdict = fixture.under_witness(
         Some(3),
-        // While boot is the only voter, or one of two, nothing can be written without it.
+        // While boot etcd is the only voter or one of two, writes need it.
         |options| {
             options.allow = vec![
                 Invariant::FailedWrite,
@@ -140,9 +142,9 @@ fn boot_dies_around_each_join() {
             ]
         },
         || {
-            pivot_with(&stage, &points, |_, _, let_go| {
+            pivot_with(&fixture, &points, |_, _, release| {
                 faults::signal(&node, Process::BootEtcd, Signal::Kill).unwrap();
-                let_go();
+                release();
             });
         },
     );
@@ -150,8 +152,8 @@ fn boot_dies_around_each_join() {
 }
 
 #[test]
-fn a_controller_that_was_away_for_longer_than_its_lease_does_no_harm() {
-    let stage = Stage::with_crashing_operator();
+fn a_controller_that_was_paused_for_longer_than_its_lease_does_no_harm() {
+    let fixture = Fixture::with_crashing_operator();
     let before = |call| (Role::Controller, When::Before, call);
     let points = [
         before("MemberAdd"),
@@ -169,15 +171,15 @@ fn a_controller_that_was_away_for_longer_than_its_lease_does_no_harm() {
             "-o",
             "jsonpath={.spec.holderIdentity}",
         ];
-        stage.bed.kubectl(&lease).unwrap_or_default()
+        fixture.bed.kubectl(&lease).unwrap_or_default()
     };
-    let verdict = stage.under_witness(
+    let verdict = fixture.under_witness(
         Some(3),
         |_| {},
         || {
-            pivot_with(&stage, &points, |_, call, let_go| {
+            pivot_with(&fixture, &points, |_, call, release| {
                 let old = holder();
-                let node = stage
+                let node = fixture
                     .bed
                     .kubectl(&[
                         "get",
@@ -189,15 +191,16 @@ fn a_controller_that_was_away_for_longer_than_its_lease_does_no_harm() {
                         "jsonpath={.spec.nodeName}",
                     ])
                     .unwrap();
-                let node = stage.bed.options().node(&node).unwrap();
-                // The whole process, its clocks and its deadlines too. It goes on in the middle of its call.
+                let node = fixture.bed.options().node(&node).unwrap();
+                // This pauses the whole process, including its timers. It resumes in the middle of
+                // its call.
                 faults::signal(&node, Process::Controller, Signal::Pause).unwrap();
-                stage.until("another controller leads", LIMIT, || {
+                fixture.until("another controller leads", LIMIT, || {
                     !holder().is_empty() && holder() != old
                 });
-                println!("{} leads instead of {old}, which stands before its {call}", holder());
+                println!("{} leads instead of {old}, which is paused before its {call}", holder());
                 std::thread::sleep(Duration::from_secs(3));
-                let_go();
+                release();
                 faults::signal(&node, Process::Controller, Signal::Resume).unwrap();
             });
         },

@@ -1,18 +1,20 @@
-//! Held before boot goes: aborted from there, begun again, and ended with no client left that boot could disturb.
+//! A pivot is held before boot etcd's removal. From there it is aborted and repeated, or completed
+//! when boot etcd has no clients left.
 
 use std::process::Command;
 use std::time::Duration;
 
-use crate::support::{Stage, assert_clean, assert_unharmed, text_of};
+use crate::support::{Fixture, assert_clean, assert_unharmed, text_of};
 use etcd_operator_witness::Invariant;
 use serde_json::Value;
 
 const LIMIT: Duration = Duration::from_secs(300);
 
-/// A pivot that stands at its gate: three voters beside boot, and boot's removal held, as the command had no time for more.
-fn held_before_the_removal() -> Stage {
-    let stage = Stage::with_boot_on("cp1");
-    let output = stage.pivot_command(3).args(["--timeout", "5", "-o", "json"]).output().unwrap();
+/// A pivot at its gate: three voters beside boot etcd, whose removal is held because the command
+/// timed out.
+fn held_before_the_removal() -> Fixture {
+    let fixture = Fixture::with_boot_on("cp1");
+    let output = fixture.pivot_command(3).args(["--timeout", "5", "-o", "json"]).output().unwrap();
     assert_eq!(output.status.code(), Some(4), "{}", text_of(&output));
     let lines: Vec<Value> = String::from_utf8_lossy(&output.stdout)
         .lines()
@@ -20,46 +22,47 @@ fn held_before_the_removal() -> Stage {
         .collect();
     let last = lines.last().expect("an outcome");
     assert_eq!((&last["outcome"], &last["exitCode"]), (&"timedOut".into(), &4.into()), "{last}");
-    assert_eq!(stage.cluster()["spec"]["selfHosted"]["holdBootRemoval"], true);
-    stage.until("the pivot is held before boot's removal", LIMIT, || {
-        stage.cluster()["status"]["reason"] == "HoldBootRemoval"
+    assert_eq!(fixture.cluster()["spec"]["selfHosted"]["holdBootRemoval"], true);
+    fixture.until("the pivot is held before boot's removal", LIMIT, || {
+        fixture.cluster()["status"]["reason"] == "HoldBootRemoval"
     });
-    assert_eq!(stage.members(), ["boot", "cp1-1", "cp2-1", "cp3-1"]);
-    stage
+    assert_eq!(fixture.members(), ["boot", "cp1-1", "cp2-1", "cp3-1"]);
+    fixture
 }
 
 #[test]
-fn an_aborted_pivot_loses_no_write_and_can_be_made_again() {
-    let stage = held_before_the_removal();
-    let verdict = stage.under_witness(
+fn an_aborted_pivot_loses_no_write_and_can_be_repeated() {
+    let fixture = held_before_the_removal();
+    let verdict = fixture.under_witness(
         None,
         |_| {},
         || {
-            let status = stage.pivot_command(3).arg("--abort").status().unwrap();
-            assert!(status.success(), "pivot --abort ended with {status}; {}", stage.explain());
+            let status = fixture.pivot_command(3).arg("--abort").status().unwrap();
+            assert!(status.success(), "pivot --abort exited with {status}; {}", fixture.explain());
         },
     );
     assert_clean(&verdict);
-    assert_eq!(stage.members(), ["boot"]);
-    for node in stage.bed.options().all() {
-        let manifest = stage.bed.layout.disk(&node, "etc/kubernetes/manifests/etcd-kube-etcd.yaml");
-        stage.until("the manifests are gone", Duration::from_secs(30), || !manifest.exists());
+    assert_eq!(fixture.members(), ["boot"]);
+    for node in fixture.bed.options().all() {
+        let manifest =
+            fixture.bed.layout.disk(&node, "etc/kubernetes/manifests/etcd-kube-etcd.yaml");
+        fixture.until("the manifests are gone", Duration::from_secs(30), || !manifest.exists());
     }
     // Their data is kept, so the next members are of the next generation.
-    stage.pivot(3);
-    assert_eq!(stage.members(), ["cp1-2", "cp2-2", "cp3-2"]);
+    fixture.pivot(3);
+    assert_eq!(fixture.members(), ["cp1-2", "cp2-2", "cp3-2"]);
 }
 
 #[test]
-fn boot_goes_while_nobody_else_is_connected_to_it() {
-    let stage = held_before_the_removal();
-    // API servers that list the members only: from here on boot has no client but the operator.
+fn boot_etcd_is_removed_when_it_has_no_clients() {
+    let fixture = held_before_the_removal();
+    // The new API servers list only the members, so the operator becomes boot etcd's only client.
     let seats: Vec<String> =
-        stage.bed.options().all().iter().map(|n| format!("https://{}:2379", n.ip())).collect();
-    let verdict = stage.under_witness(
+        fixture.bed.options().all().iter().map(|n| format!("https://{}:2379", n.ip())).collect();
+    let verdict = fixture.under_witness(
         None,
-        // The temporary API server goes: what that costs is the installer's to know, not ours to judge. Nor is it that several
-        // API servers start at once, for which etcd on the same two cores may be slow to answer.
+        // Failures from stopping the temporary API server are the installer's concern. etcd may
+        // also be slow while several API servers start on the same two cores.
         |options| {
             options.allow = vec![
                 Invariant::FailedWrite,
@@ -69,7 +72,7 @@ fn boot_goes_while_nobody_else_is_connected_to_it() {
             ];
         },
         || {
-            let status = Command::new(stage.bed.layout.path("bin/bed"))
+            let status = Command::new(fixture.bed.layout.path("bin/bed"))
                 .args(["handover", "--etcd-servers", &seats.join(",")])
                 .status();
             assert!(status.unwrap().success(), "bed handover");
@@ -81,9 +84,12 @@ fn boot_goes_while_nobody_else_is_connected_to_it() {
         writes.failed, writes.due, writes.longest_gap_ms
     );
     assert!(verdict.clean, "{:#?}", verdict.violations);
-    // The witness, too, keeps away from boot.
-    let verdict =
-        stage.under_witness(Some(3), |options| options.leave_boot_alone = true, || stage.pivot(3));
+    // The witness must not connect to boot etcd either.
+    let verdict = fixture.under_witness(
+        Some(3),
+        |options| options.leave_boot_alone = true,
+        || fixture.pivot(3),
+    );
     assert_unharmed(&verdict);
-    assert_eq!(stage.members(), ["cp1-1", "cp2-1", "cp3-1"]);
+    assert_eq!(fixture.members(), ["cp1-1", "cp2-1", "cp3-1"]);
 }

@@ -1,32 +1,37 @@
-//! An API server that has been up for 6 min, whose channels to the seats try only every 2 min, and 1 GB in boot: slower, and nothing fails.
+//! The API server has run for 6 min, so its channels to the seats retry only every 2 min, and boot
+//! etcd holds 1 GB. The pivot is slower, but no write fails.
 
 use std::time::{Duration, Instant};
 
-use crate::support::{Stage, assert_clean, assert_unharmed, ballast};
+use crate::support::{Fixture, assert_clean, assert_unharmed, seed_data};
 use serde_json::Value;
 
-/// gRPC's backoff has reached its longest pause, 120 s, after some 5 min.
+/// gRPC's backoff reaches its maximum of 120 s after about 5 min.
 const OLD: Duration = Duration::from_secs(360);
 
 #[test]
 fn an_old_api_server_and_a_gigabyte_lose_no_write() {
-    let stage = Stage::with_boot_on("cp1");
-    let began = Instant::now();
-    ballast::fill(&stage, &stage.boot_endpoint(), 1_000);
+    let fixture = Fixture::with_boot_on("cp1");
+    let started = Instant::now();
+    seed_data::fill(&fixture, &fixture.boot_endpoint(), 1_000);
     println!(
         "boot holds {:.2} GB after {:.0} s; waiting until the API server is {} s old",
-        gigabytes(&stage),
-        began.elapsed().as_secs_f32(),
+        gigabytes(&fixture),
+        started.elapsed().as_secs_f32(),
         OLD.as_secs()
     );
-    std::thread::sleep(OLD.saturating_sub(began.elapsed()));
-    let before = stage.under_witness(None, |_| {}, || std::thread::sleep(Duration::from_secs(10)));
+    std::thread::sleep(OLD.saturating_sub(started.elapsed()));
+    let before =
+        fixture.under_witness(None, |_| {}, || std::thread::sleep(Duration::from_secs(10)));
     assert_clean(&before);
     let pivot = Instant::now();
-    let verdict =
-        stage.under_witness(Some(3), |_| {}, || ballast::flushed(&stage, || stage.pivot(3)));
+    let verdict = fixture.under_witness(
+        Some(3),
+        |_| {},
+        || seed_data::with_flushing(&fixture, || fixture.pivot(3)),
+    );
     assert_unharmed(&verdict);
-    assert_eq!(stage.members(), ["cp1-1", "cp2-1", "cp3-1"]);
+    assert_eq!(fixture.members(), ["cp1-1", "cp2-1", "cp3-1"]);
     println!(
         "1 GB, API SERVER {} s OLD: pivot in {:.0} s",
         OLD.as_secs(),
@@ -36,7 +41,7 @@ fn an_old_api_server_and_a_gigabyte_lose_no_write() {
         println!(
             "  learner {member}: {:.1} s from its MemberAdd to its promotion, {:.1} s/GB",
             seconds,
-            seconds / gigabytes(&stage)
+            seconds / gigabytes(&fixture)
         );
     }
     let ratio = verdict.writes.p99_ms / before.writes.p99_ms;
@@ -50,14 +55,14 @@ fn an_old_api_server_and_a_gigabyte_lose_no_write() {
     );
 }
 
-fn gigabytes(stage: &Stage) -> f64 {
-    let member = stage.members().first().cloned();
+fn gigabytes(fixture: &Fixture) -> f64 {
+    let member = fixture.members().first().cloned();
     let endpoint = if member.as_deref() == Some("boot") {
-        stage.boot_endpoint()
+        fixture.boot_endpoint()
     } else {
-        format!("https://{}:2379", stage.bed.options().all()[0].ip())
+        format!("https://{}:2379", fixture.bed.options().all()[0].ip())
     };
-    let text = stage.bed.etcdctl(&endpoint, &["endpoint", "status", "-w", "json"]).unwrap();
+    let text = fixture.bed.etcdctl(&endpoint, &["endpoint", "status", "-w", "json"]).unwrap();
     let status: Value = serde_json::from_str(&text).unwrap();
     status[0]["Status"]["dbSize"].as_f64().unwrap() / 1e9
 }

@@ -1,28 +1,29 @@
-//! All nodes lose power after boot was told to stop and before it was removed: it comes back by itself, and the pivot completes.
+//! All nodes lose power after boot etcd was told to stop and before it was removed. It comes back
+//! by itself, and the pivot completes.
 
 use std::process::{Child, Stdio};
 use std::time::Duration;
 
-use crate::support::Stage;
+use crate::support::Fixture;
 use etcd_operator_bed::faults::{self, Process, Signal};
 
-/// A pivot that stands still between the order to stop boot and boot's removal, with boot's agent and the controllers. None if they were
-/// faster.
-fn at_the_window(size: u32) -> Option<(Stage, Child)> {
-    let stage = Stage::with_boot_on("cp1");
-    let nodes = stage.bed.options().all();
+/// Pauses the boot node's agent and the controllers between the request to stop boot etcd and its
+/// removal. Returns `None` if they were too fast.
+fn at_the_window(size: u32) -> Option<(Fixture, Child)> {
+    let fixture = Fixture::with_boot_on("cp1");
+    let nodes = fixture.bed.options().all();
     let boot_node = &nodes[0];
-    let mut pivot = stage.pivot_command(size).stdout(Stdio::null()).spawn().unwrap();
-    // Boot's agent stands still from the moment when only boot's removal is left, so that the window stays open for us.
+    let mut pivot = fixture.pivot_command(size).stdout(Stdio::null()).spawn().unwrap();
+    // The agent is paused once only boot etcd's removal is left, which keeps the window open.
     let phase =
-        || stage.cluster()["status"]["pivot"]["phase"].as_str().unwrap_or_default().to_owned();
+        || fixture.cluster()["status"]["pivot"]["phase"].as_str().unwrap_or_default().to_owned();
     let near = ["WaitingForClients", "Gate", "MovingLeader", "RemovingBoot"];
-    stage.until("clients are waited for", Duration::from_secs(300), || {
+    fixture.until("the pivot waits for clients", Duration::from_secs(300), || {
         near.contains(&phase().as_str())
     });
-    stage.until("the drain is ordered", Duration::from_secs(300), || {
+    fixture.until("the drain is requested", Duration::from_secs(300), || {
         faults::signal(boot_node, Process::Agent, Signal::Pause).unwrap();
-        let text = stage.bed.kubectl(&[
+        let text = fixture.bed.kubectl(&[
             "get",
             "etcdm",
             "kube-etcd--boot",
@@ -41,38 +42,38 @@ fn at_the_window(size: u32) -> Option<(Stage, Child)> {
     for node in &nodes {
         let _ = faults::signal(node, Process::Controller, Signal::Pause);
     }
-    // While the agent ran it may have had the order, and carried it out.
-    if !stage.members().contains(&"boot".to_owned()) {
-        println!("BOOT WAS REMOVED BEFORE ITS AGENT STOOD STILL; once more from the start");
+    // The agent may have seen and completed the request while it was running.
+    if !fixture.members().contains(&"boot".to_owned()) {
+        println!("BOOT ETCD WAS REMOVED BEFORE ITS AGENT WAS PAUSED; retrying from the start");
         let _ = pivot.kill();
         let _ = pivot.wait();
         return None;
     }
-    Some((stage, pivot))
+    Some((fixture, pivot))
 }
 
 fn cut_in_the_window(size: u32, members: &[&str]) {
-    let (stage, mut pivot) = (0..3).find_map(|_| at_the_window(size)).unwrap();
-    let nodes = stage.bed.options().all();
+    let (fixture, mut pivot) = (0..3).find_map(|_| at_the_window(size)).unwrap();
+    let nodes = fixture.bed.options().all();
     let boot_node = nodes[0].clone();
     faults::signal(&boot_node, Process::Agent, Signal::Resume).unwrap();
-    let journal = stage
+    let journal = fixture
         .bed
         .layout
         .disk(&boot_node, "var/lib/etcd-operator/kube-system/kube-etcd/boot/drain.json");
-    stage.until("boot is signalled", Duration::from_secs(9), || {
+    fixture.until("boot is signalled", Duration::from_secs(9), || {
         std::fs::read_to_string(&journal).is_ok_and(|t| t.contains("Signalled"))
     });
-    stage.bed.power_cut(&nodes).unwrap();
+    fixture.bed.power_cut(&nodes).unwrap();
     let _ = pivot.kill();
     let _ = pivot.wait();
 
-    stage.bed.start(&nodes).unwrap();
-    stage.bed.wait_api().unwrap();
-    assert!(stage.members().contains(&"boot".to_owned()), "boot was not removed before the cut");
-    // By itself: nobody runs the command again.
-    stage.wait_for("PivotComplete", Duration::from_secs(300));
-    assert_eq!(stage.members(), members);
+    fixture.bed.start(&nodes).unwrap();
+    fixture.bed.wait_api().unwrap();
+    assert!(fixture.members().contains(&"boot".to_owned()), "boot was not removed before the cut");
+    // The pivot completes without a second run of the command.
+    fixture.wait_for("PivotComplete", Duration::from_secs(300));
+    assert_eq!(fixture.members(), members);
 }
 
 #[test]

@@ -1,10 +1,10 @@
-//! The other shapes of the pivot: one member, and boot on another node.
+//! Other pivot topologies: one member, and boot etcd on another node.
 
 use crate::support::pivot_that_loses_nothing;
 
 fn pivot(boot_node: &str, size: u32, members: &[&str]) {
-    let stage = pivot_that_loses_nothing(boot_node, size);
-    assert_eq!(stage.members(), members);
+    let fixture = pivot_that_loses_nothing(boot_node, size);
+    assert_eq!(fixture.members(), members);
 }
 
 #[test]

@@ -1,17 +1,17 @@
-//! A control plane that has lost quorum for good is recovered on one node by the runbook's commands, without an API: from the
-//! last disk with every acknowledged write, and from a backup. The controller heals the rest.
+//! A control plane that has lost quorum for good is recovered on one node by the runbook's
+//! commands, without an API: from the last disk with every acknowledged write, and from a backup.
+//! The controller heals the rest.
 
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use crate::support::on_node::{interrupted, recover, until_keeper_says};
-use crate::support::others::{
-    LOST_SINCE_A_BACKUP, NAMESPACE, assert_has_backup, kubectl, note, with_backup,
-};
+use crate::support::backups::{BROKEN_BY_A_RESTORE, assert_has_backup, create_marker, with_backup};
+use crate::support::objects::{NAMESPACE, kubectl};
+use crate::support::on_node::{recover, recover_interrupted, until_keeper_reports};
 use crate::support::runbook::{FOLDER, Runbook};
-use crate::support::{Stage, text_of};
-use etcd_operator_backup::{Bucket, Credentials, Hidden, Provider};
+use crate::support::{Fixture, text_of};
+use etcd_operator_backup::{Bucket, Credentials, Provider, Redacted};
 use etcd_operator_bed::faults::{self, Process};
 use etcd_operator_bed::layout::{HOST_IP, Node};
 use etcd_operator_bed::stores::{BUCKET, ID, SECRET, Server};
@@ -20,17 +20,17 @@ use serde_json::Value;
 
 const LIMIT: Duration = Duration::from_secs(300);
 
-fn control(stage: &Stage, name: &str) -> Node {
-    stage.bed.options().node(name).unwrap()
+fn node_named(fixture: &Fixture, name: &str) -> Node {
+    fixture.bed.options().node(name).unwrap()
 }
 
 const RUNBOOK: &str = "quorum-lost.md";
 
-/// The report of a node that is off, from its disk.
-fn report(stage: &Stage, node: &Node) -> PathBuf {
+/// Writes the `recover inspect` report of a powered-off node from its disk.
+fn report(fixture: &Fixture, node: &Node) -> PathBuf {
     let [operator, data] =
-        ["var/lib/etcd-operator", "var/lib/etcd"].map(|dir| stage.bed.layout.disk(node, dir));
-    let out = Command::new(stage.bed.layout.bin("etcd-operator"))
+        ["var/lib/etcd-operator", "var/lib/etcd"].map(|dir| fixture.bed.layout.disk(node, dir));
+    let out = Command::new(fixture.bed.layout.bin("etcd-operator"))
         .args(["recover", "inspect", "-o", "json", "--node", &node.name, "--operator-root"])
         .arg(operator)
         .arg("--data-root")
@@ -38,14 +38,14 @@ fn report(stage: &Stage, node: &Node) -> PathBuf {
         .output()
         .unwrap();
     assert!(out.status.success(), "{}", text_of(&out));
-    let file = stage.bed.layout.path(&format!("{}.json", node.name));
+    let file = fixture.bed.layout.path(&format!("{}.json", node.name));
     std::fs::write(&file, out.stdout).unwrap();
     file
 }
 
-/// Which of the nodes has the most.
-fn survivor(stage: &Stage, reports: &[PathBuf]) -> Value {
-    let out = Command::new(stage.bed.layout.bin("etcd-operator"))
+/// Compares the reports to find the node with the newest data.
+fn survivor(fixture: &Fixture, reports: &[PathBuf]) -> Value {
+    let out = Command::new(fixture.bed.layout.bin("etcd-operator"))
         .args(["recover", "inspect", "-o", "json"])
         .args(reports)
         .output()
@@ -53,112 +53,120 @@ fn survivor(stage: &Stage, reports: &[PathBuf]) -> Value {
     serde_json::from_slice(&out.stdout).unwrap()
 }
 
-fn status(stage: &Stage) -> Value {
-    stage.cluster()["status"].clone()
+fn status(fixture: &Fixture) -> Value {
+    fixture.cluster()["status"].clone()
 }
 
-/// Three members of the new life, as the EtcdCluster says.
-fn until_healed(stage: &Stage, since: Instant) {
-    stage.until("the new life is taken over", LIMIT, || status(stage)["lineage"] == 2);
-    stage.until("three members", LIMIT, || {
-        stage.members().iter().filter(|name| !name.is_empty()).count() == 3
-            && status(stage)["size"] == 3
+/// Waits until the EtcdCluster reports three members of the new lineage.
+fn until_healed(fixture: &Fixture, since: Instant) {
+    fixture
+        .until("the controller adopts the new lineage", LIMIT, || status(fixture)["lineage"] == 2);
+    fixture.until("three members", LIMIT, || {
+        fixture.members().iter().filter(|name| !name.is_empty()).count() == 3
+            && status(fixture)["size"] == 3
     });
-    stage.wait_for("Ready", LIMIT);
+    fixture.wait_for("Ready", LIMIT);
     println!(
-        "== three members again, {:.0} s after the recovery was ordered",
+        "== three members again, {:.0} s after the recovery was requested",
         since.elapsed().as_secs_f32()
     );
 }
 
 #[test]
-fn two_of_three_disks_are_lost_and_nothing_that_was_acknowledged_is() {
-    let stage = Stage::pivoted(3);
-    let all = stage.bed.options().all();
-    let before = status(&stage);
+fn losing_two_of_three_disks_loses_no_acknowledged_write() {
+    let fixture = Fixture::pivoted(3);
+    let all = fixture.bed.options().all();
+    let before = status(&fixture);
     assert_eq!(before["lineage"], 1);
-    let verdict = stage.under_witness(
+    let verdict = fixture.under_witness(
         None,
         |options| {
-            // There is no API for as long as nobody recovers it, and etcd begins a new life.
+            // The API is down until the recovery, which starts a new lineage.
             options.allow.extend([Invariant::FailedWrite, Invariant::Tolerance, Invariant::I4]);
         },
         || {
-            stage.bed.power_cut(&all).unwrap();
-            let reports: Vec<PathBuf> = all.iter().map(|node| report(&stage, node)).collect();
-            let said = survivor(&stage, &reports);
-            println!("{said:#}");
-            assert_eq!(said["complete"], true, "{said:#}");
-            let last = control(&stage, said["survivor"].as_str().unwrap());
+            fixture.bed.power_cut(&all).unwrap();
+            let reports: Vec<PathBuf> = all.iter().map(|node| report(&fixture, node)).collect();
+            let reported = survivor(&fixture, &reports);
+            println!("{reported:#}");
+            assert_eq!(reported["complete"], true, "{reported:#}");
+            let last = node_named(&fixture, reported["survivor"].as_str().unwrap());
             let others: Vec<Node> =
                 all.iter().filter(|node| node.name != last.name).cloned().collect();
             for node in &others {
-                stage.bed.wipe(node).unwrap();
+                fixture.bed.wipe(node).unwrap();
             }
-            stage.bed.start(std::slice::from_ref(&last)).unwrap();
-            until_keeper_says(&last, &stage, "ColdStart");
-            let folder = stage.bed.layout.disk(&last, FOLDER);
-            for file in &reports {
-                std::fs::copy(file, folder.join(file.file_name().unwrap())).unwrap();
-            }
-            let reports: Vec<String> =
-                others.iter().map(|node| format!("--report {}.json", node.name)).collect();
-            let gone: Vec<String> =
-                others.iter().map(|node| format!("--gone {}", node.ip())).collect();
-            let (reports, gone) = (reports.join(" "), gone.join(" "));
-            let runbook = Runbook::page(&stage, RUNBOOK);
-            let compared = runbook.run(&last, "$recover inspect *.json", &[]).unwrap();
-            assert!(compared.contains(&last.name), "{compared}");
-            // Alone it knows neither what the others had, nor what became of them.
-            let why = recover(&last, &["from-survivor"]).unwrap_err();
-            assert!(why.contains("--may-lose-writes"), "{why}");
-            let begin = "$recover from-survivor --report OTHER.json … --gone ADDRESS …";
-            let run = |gone: &str| {
-                runbook.run(
-                    &last,
-                    begin,
-                    &[("--report OTHER.json …", &reports), ("--gone ADDRESS …", gone)],
-                )
-            };
-            let why = run("").unwrap_err();
-            assert!(why.contains("--gone"), "{why}");
-            let plan = run(&format!("{gone} --dry-run")).unwrap();
-            assert!(plan.contains("would (dry run)"), "{plan}");
-            let started = Instant::now();
-            run(&gone).unwrap();
-            // The only API server may be on one of them.
-            stage.bed.start(&others).unwrap();
-            stage.bed.wait_api().unwrap();
+            fixture.bed.start(std::slice::from_ref(&last)).unwrap();
+            until_keeper_reports(&last, &fixture, "ColdStart");
+            let started = recover_from_survivor(&fixture, &last, &others, &reports);
+            // The only API server may run on one of the other nodes.
+            fixture.bed.start(&others).unwrap();
+            fixture.bed.wait_api().unwrap();
             println!(
-                "== the API answers {:.1} s after the recovery was ordered",
+                "== the API answers {:.1} s after the recovery was requested",
                 started.elapsed().as_secs_f32()
             );
-            until_healed(&stage, started);
+            until_healed(&fixture, started);
             let why = recover(&last, &["from-survivor"]).unwrap_err();
             assert!(why.contains("the cluster has quorum"), "{why}");
         },
     );
-    let after = status(&stage);
+    let after = status(&fixture);
     assert_ne!(after["clusterID"], before["clusterID"], "{after:#}");
     assert!(verdict.violations.is_empty(), "{:#?}", verdict.violations);
     println!(
         "{} of {} writes failed, while there was no etcd",
         verdict.writes.failed, verdict.writes.due
     );
-    stage.wait_converged();
+    fixture.wait_converged();
 }
 
-/// Puts a backup into a bucket: what names it on a node that has no credentials for that.
-fn in_a_bucket(server: &Server, stage: &Stage, node: &Node, backup: &str) -> String {
+/// Follows the runbook on the last node. Returns the time at which the recovery was requested.
+fn recover_from_survivor(
+    fixture: &Fixture,
+    last: &Node,
+    others: &[Node],
+    reports: &[PathBuf],
+) -> Instant {
+    let folder = fixture.bed.layout.disk(last, FOLDER);
+    for file in reports {
+        std::fs::copy(file, folder.join(file.file_name().unwrap())).unwrap();
+    }
+    let reports: Vec<String> =
+        others.iter().map(|node| format!("--report {}.json", node.name)).collect();
+    let gone: Vec<String> = others.iter().map(|node| format!("--gone {}", node.ip())).collect();
+    let (reports, gone) = (reports.join(" "), gone.join(" "));
+    let runbook = Runbook::page(fixture, RUNBOOK);
+    let compared = runbook.run(last, "$recover inspect *.json", &[]).unwrap();
+    assert!(compared.contains(&last.name), "{compared}");
+    // Without the reports the node knows neither the others' data nor their state.
+    let why = recover(last, &["from-survivor"]).unwrap_err();
+    assert!(why.contains("--may-lose-writes"), "{why}");
+    let begin = "$recover from-survivor --report OTHER.json … --gone ADDRESS …";
+    let run = |gone: &str| {
+        runbook.run(last, begin, &[("--report OTHER.json …", &reports), ("--gone ADDRESS …", gone)])
+    };
+    let why = run("").unwrap_err();
+    assert!(why.contains("--gone"), "{why}");
+    let plan = run(&format!("{gone} --dry-run")).unwrap();
+    assert!(plan.contains("would (dry run)"), "{plan}");
+    let started = Instant::now();
+    run(&gone).unwrap();
+    started
+}
+
+/// Copies a backup into a bucket. Returns the arguments with which a node without credentials can
+/// download it.
+fn copy_to_a_bucket(server: &Server, fixture: &Fixture, node: &Node, backup: &str) -> String {
     let _ = rustls::crypto::ring::default_provider().install_default();
-    let from = stage.bed.layout.disk(node, backup.trim_start_matches('/'));
+    let from = fixture.bed.layout.disk(node, backup.trim_start_matches('/'));
     let name = from.file_name().unwrap().to_str().unwrap();
     let bucket = server.path(&format!("data/{BUCKET}"));
     for file in [name.to_owned(), name.replace(".db.zst", ".json")] {
         std::fs::copy(from.with_file_name(&file), bucket.join(&file)).unwrap();
     }
-    let credentials = Credentials { id: ID.into(), secret: Hidden(SECRET.into()), token: None };
-    let there = Bucket {
+    let credentials = Credentials { id: ID.into(), secret: Redacted(SECRET.into()), token: None };
+    let location = Bucket {
         path: format!("{BUCKET}/{name}"),
         endpoint: server.endpoint(),
         ca: Some(server.ca.clone().into_bytes()),
@@ -171,78 +179,89 @@ fn in_a_bucket(server: &Server, stage: &Stage, node: &Node, backup: &str) -> Str
         },
     };
     let runtime = tokio::runtime::Runtime::new().unwrap();
-    let (_, url) = runtime.block_on(there.signed(Duration::from_secs(3600))).unwrap();
-    std::fs::write(stage.bed.layout.disk(node, FOLDER).join("bucket-ca.crt"), &server.ca).unwrap();
+    let (_, url) = runtime.block_on(location.signed(Duration::from_secs(3600))).unwrap();
+    std::fs::write(fixture.bed.layout.disk(node, FOLDER).join("bucket-ca.crt"), &server.ca)
+        .unwrap();
     format!("'{url}' --url-ca bucket-ca.crt")
+}
+
+fn delete_member_data(fixture: &Fixture, node: &Node) {
+    let data = fixture.bed.layout.disk(node, "var/lib/etcd/kube-system/kube-etcd");
+    for entry in std::fs::read_dir(data)
+        .unwrap()
+        .map(|entry| entry.unwrap().path())
+        .filter(|path| path.is_dir())
+    {
+        std::fs::remove_dir_all(entry).unwrap();
+    }
+}
+
+fn retire_with_interruption(runbook: &Runbook, kept: &Node) {
+    // The command is killed as if its connection broke. The keeper continues, and `resume` follows
+    // its progress.
+    recover_interrupted(kept, "retire");
+    runbook.run(kept, "$recover resume", &[]).unwrap();
+    let reported = runbook.run(kept, "$recover status", &[]).unwrap();
+    assert!(reported.contains("done"), "{reported}");
+    let why = recover(kept, &["resume"]).unwrap_err();
+    assert!(why.contains("no recovery is in progress"), "{why}");
 }
 
 #[test]
 fn all_data_is_lost_and_a_backup_brings_the_cluster_back() {
-    let (stage, copy) = with_backup(LIMIT);
-    let all = stage.bed.options().all();
-    let first = control(&stage, copy["node"].as_str().unwrap());
+    let (fixture, copy) = with_backup(LIMIT);
+    let all = fixture.bed.options().all();
+    let first = node_named(&fixture, copy["node"].as_str().unwrap());
     let others: Vec<Node> = all.iter().filter(|node| node.name != first.name).cloned().collect();
-    let old = status(&stage)["clusterID"].clone();
+    let old = status(&fixture)["clusterID"].clone();
     let server = Server::up(HOST_IP);
-    let url = in_a_bucket(&server, &stage, &first, copy["path"].as_str().unwrap());
+    let url = copy_to_a_bucket(&server, &fixture, &first, copy["path"].as_str().unwrap());
 
-    let verdict = stage.under_witness(
+    let verdict = fixture.under_witness(
         None,
-        |options| options.allow.extend(LOST_SINCE_A_BACKUP),
+        |options| options.allow.extend(BROKEN_BY_A_RESTORE),
         || {
-            stage.bed.power_cut(&all).unwrap();
-            // One of the others keeps its disk: what it would serve is newer than the backup, and nobody's any more.
+            fixture.bed.power_cut(&all).unwrap();
+            // One of the other nodes keeps its disk. Its data is newer than the backup and must
+            // never be served again.
             let [kept, lost] = others.as_slice() else { panic!("three nodes") };
             for node in [&first, lost] {
-                let data = stage.bed.layout.disk(node, "var/lib/etcd/kube-system/kube-etcd");
-                for entry in std::fs::read_dir(data)
-                    .unwrap()
-                    .map(|entry| entry.unwrap().path())
-                    .filter(|path| path.is_dir())
-                {
-                    std::fs::remove_dir_all(entry).unwrap();
-                }
+                delete_member_data(&fixture, node);
             }
-            stage.bed.start(&[first.clone(), kept.clone()]).unwrap();
-            until_keeper_says(&first, &stage, "EmptyAndNoAnswer");
-            until_keeper_says(kept, &stage, "ColdStart");
-            let runbook = Runbook::page(&stage, RUNBOOK);
-            // The command is cut off, as by a connection that breaks; the keeper goes on, and whoever comes back stays with it.
+            fixture.bed.start(&[first.clone(), kept.clone()]).unwrap();
+            until_keeper_reports(&first, &fixture, "EmptyAndNoAnswer");
+            until_keeper_reports(kept, &fixture, "ColdStart");
+            let runbook = Runbook::page(&fixture, RUNBOOK);
             let why = recover(&first, &["from-survivor", "--may-lose-writes"]).unwrap_err();
             assert!(why.contains("no data to recover from"), "{why}");
-            interrupted(kept, "retire");
-            runbook.run(kept, "$recover resume", &[]).unwrap();
-            let said = runbook.run(kept, "$recover status", &[]).unwrap();
-            assert!(said.contains("done"), "{said}");
-            let why = recover(kept, &["resume"]).unwrap_err();
-            assert!(why.contains("no recovery is in progress"), "{why}");
+            retire_with_interruption(&runbook, kept);
             let started = Instant::now();
             let gone = format!("--gone {} --gone {}", kept.ip(), lost.ip());
             let fill = [("FILE", url.as_str()), ("--gone ADDRESS …", &gone)];
             runbook.run(&first, "$recover from-snapshot FILE --gone ADDRESS …", &fill).unwrap();
-            stage.bed.start(std::slice::from_ref(lost)).unwrap();
-            stage.bed.wait_api().unwrap();
+            fixture.bed.start(std::slice::from_ref(lost)).unwrap();
+            fixture.bed.wait_api().unwrap();
             println!(
-                "== the API answers {:.1} s after the recovery was ordered",
+                "== the API answers {:.1} s after the recovery was requested",
                 started.elapsed().as_secs_f32()
             );
-            until_healed(&stage, started);
+            until_healed(&fixture, started);
         },
     );
     assert!(verdict.violations.is_empty(), "{:#?}", verdict.violations);
-    stage.wait_converged();
-    assert_ne!(status(&stage)["clusterID"], old);
-    assert_has_backup(&stage);
-    // All of them say the same, and take writes.
-    note(&stage, "after-the-recovery");
+    fixture.wait_converged();
+    assert_ne!(status(&fixture)["clusterID"], old);
+    assert_has_backup(&fixture);
+    // The recovered cluster accepts writes and survives a power cut.
+    create_marker(&fixture, "after-the-recovery");
     for node in &all {
         assert_eq!(faults::find(node, Process::Etcd).unwrap().len(), 1, "{}", node.name);
     }
-    let took = stage.power_cut_and_back();
+    let took = fixture.power_cut_and_back();
     println!("/readyz {:.1} s after a power cut", took.as_secs_f32());
-    stage.wait_for("Ready", LIMIT);
+    fixture.wait_for("Ready", LIMIT);
     assert!(
-        kubectl(&stage, &["get", "configmaps", "-n", NAMESPACE, "-o", "name"])
+        kubectl(&fixture, &["get", "configmaps", "-n", NAMESPACE, "-o", "name"])
             .contains("after-the-recovery")
     );
 }

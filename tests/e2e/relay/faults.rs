@@ -1,19 +1,19 @@
 //! Machines die, and the leader freezes and moves.
 
-use crate::support::Stage;
+use crate::support::Fixture;
 use crate::support::workload::{Fault, RATE};
 
 #[test]
 fn no_request_fails_when_a_machine_dies_or_the_leader_freezes_or_moves() {
-    let stage = Stage::handed_over();
+    let fixture = Fixture::handed_over();
     // `RUNS=10` repeats the faults of the leader.
     let runs = std::env::var("RUNS").map_or(1, |runs| runs.parse().unwrap());
     let of_leader = [Fault::LeaderDies, Fault::LeaderFreezes].repeat(runs);
     for fault in [vec![Fault::FollowerDies], of_leader, vec![Fault::LeaderMoves(100)]].concat() {
-        assert!(stage.suffer(fault, RATE).is_clean(), "{fault:?}");
+        assert!(fixture.inject_fault(fault, RATE).is_clean(), "{fault:?}");
     }
     let in_doubt = |outcome: &str| {
-        stage.relay_metric(&format!("attempts_in_doubt_total{{outcome=\"{outcome}\"}}"))
+        fixture.relay_metric(&format!("attempts_in_doubt_total{{outcome=\"{outcome}\"}}"))
     };
     println!(
         "== attempts in doubt: {} applied, {} voided",
@@ -26,7 +26,7 @@ fn no_request_fails_when_a_machine_dies_or_the_leader_freezes_or_moves() {
     );
     assert_eq!(in_doubt("unknown"), 0.0);
     assert_eq!(
-        stage.relay_metric(r#"bare_writes_total{reason="shape"}"#),
+        fixture.relay_metric(r#"bare_writes_total{reason="shape"}"#),
         0.0,
         "the API server sends a new kind of write"
     );

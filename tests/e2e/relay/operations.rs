@@ -1,4 +1,4 @@
-//! What the operator does on purpose.
+//! Planned operations of the operator under a relayed workload.
 
 use std::time::{Duration, Instant};
 
@@ -6,57 +6,57 @@ use etcd_operator_bed::faults::{self, Process, Signal};
 use etcd_operator_bed::relay::RELAY_URL;
 use serde_json::{Value, json};
 
-use crate::support::others::{NAMESPACE, get, kubectl};
+use crate::support::objects::{NAMESPACE, get, kubectl};
 use crate::support::workload::{RATE, assert_unnoticed};
-use crate::support::{Stage, assert_clean, ballast};
+use crate::support::{Fixture, assert_clean, seed_data};
 
 const LIMIT: Duration = Duration::from_secs(300);
 
-fn relays(stage: &Stage) -> Vec<Value> {
+fn relays(fixture: &Fixture) -> Vec<Value> {
     let of = |node: &str| {
-        get(stage, "etcdmember", &format!("kube-etcd-{node}"))["status"]["relay"].clone()
+        get(fixture, "etcdmember", &format!("kube-etcd-{node}"))["status"]["relay"].clone()
     };
-    stage.bed.options().all().iter().map(|node| of(&node.name)).collect()
+    fixture.bed.options().all().iter().map(|node| of(&node.name)).collect()
 }
 
 #[test]
 fn a_relayed_pivot_fails_no_write_and_every_node_has_a_relay_after_a_power_cut() {
-    let stage = Stage::relayed(3);
-    assert_clean(&stage.under_witness(Some(3), |_| {}, || stage.pivot(3)));
-    assert_eq!(stage.members(), ["cp1-1", "cp2-1", "cp3-1"]);
-    assert_eq!(stage.cluster()["status"]["relayEndpoint"], RELAY_URL);
-    stage.until("all relays are healthy", LIMIT, || {
-        relays(&stage).iter().all(|relay| relay["healthy"] == true)
+    let fixture = Fixture::relayed(3);
+    assert_clean(&fixture.under_witness(Some(3), |_| {}, || fixture.pivot(3)));
+    assert_eq!(fixture.members(), ["cp1-1", "cp2-1", "cp3-1"]);
+    assert_eq!(fixture.cluster()["status"]["relayEndpoint"], RELAY_URL);
+    fixture.until("all relays are healthy", LIMIT, || {
+        relays(&fixture).iter().all(|relay| relay["healthy"] == true)
     });
 
     // The boot node's relay must find the members without boot etcd, its own member and an agent.
-    let nodes = stage.bed.options().all();
-    stage.bed.power_cut(&nodes).unwrap();
+    let nodes = fixture.bed.options().all();
+    fixture.bed.power_cut(&nodes).unwrap();
     std::fs::remove_file(
-        stage.bed.layout.disk(&nodes[0], "etc/kubernetes/manifests/etcd-kube-etcd.yaml"),
+        fixture.bed.layout.disk(&nodes[0], "etc/kubernetes/manifests/etcd-kube-etcd.yaml"),
     )
     .unwrap();
-    stage.bed.start(&nodes).unwrap();
-    stage.bed.wait_api().unwrap();
-    let _ = stage.agreed_cluster();
+    fixture.bed.start(&nodes).unwrap();
+    fixture.bed.wait_api().unwrap();
+    let _ = fixture.agreed_cluster();
 }
 
 #[test]
 fn no_request_fails_in_a_pivot_to_one_a_restart_of_that_member_and_scaling_to_five_and_back() {
-    let stage = Stage::relayed(5);
-    assert_unnoticed("pivot", &stage.under_workload(None, RATE, || stage.pivot(1)));
-    let node = stage.bed.options().node("cp1").unwrap();
+    let fixture = Fixture::relayed(5);
+    assert_unnoticed("pivot", &fixture.under_workload(None, RATE, || fixture.pivot(1)));
+    let node = fixture.bed.options().node("cp1").unwrap();
     for signal in [Signal::Terminate, Signal::Kill] {
-        let report = stage.under_workload(None, RATE, || {
+        let report = fixture.under_workload(None, RATE, || {
             faults::signal(&node, Process::Etcd, signal).unwrap();
-            stage.bed.wait_api().unwrap();
+            fixture.bed.wait_api().unwrap();
         });
         assert_unnoticed(&format!("the only member restarts ({signal:?})"), &report);
     }
-    let report = stage.under_workload(None, RATE, || {
+    let report = fixture.under_workload(None, RATE, || {
         let started = Instant::now();
         for size in [3, 5, 3, 1] {
-            stage.scale(size, LIMIT);
+            fixture.scale(size, LIMIT);
             println!("== {size} members after {:.1} s", started.elapsed().as_secs_f32());
         }
     });
@@ -65,8 +65,8 @@ fn no_request_fails_in_a_pivot_to_one_a_restart_of_that_member_and_scaling_to_fi
 
 #[test]
 fn no_request_fails_in_a_rollout_and_an_upgrade_of_the_relays() {
-    let stage = Stage::handed_over();
-    let nodes = stage.bed.options().all();
+    let fixture = Fixture::handed_over();
+    let nodes = fixture.bed.options().all();
     let pids =
         |process| nodes.iter().map(|node| faults::find(node, process).unwrap()).collect::<Vec<_>>();
     let all_differ = |before: &[Vec<i32>], now: Vec<Vec<i32>>| {
@@ -74,17 +74,18 @@ fn no_request_fails_in_a_rollout_and_an_upgrade_of_the_relays() {
     };
     let (etcds, workers, api_servers) =
         (pids(Process::Etcd), pids(Process::Relay), pids(Process::KubeApiserver));
-    let report = stage.under_workload(None, RATE, || {
-        stage.patch_spec(&json!({"etcd": {"extraArgs": {"metrics": "extensive"}}}));
-        stage.until("all members are restarted", LIMIT, || all_differ(&etcds, pids(Process::Etcd)));
+    let report = fixture.under_workload(None, RATE, || {
+        fixture.patch_spec(&json!({"etcd": {"extraArgs": {"metrics": "extensive"}}}));
+        fixture
+            .until("all members are restarted", LIMIT, || all_differ(&etcds, pids(Process::Etcd)));
     });
     assert_unnoticed("rollout", &report);
 
-    stage.bed.load_another_build().unwrap();
-    let old = relays(&stage)[0]["binary"].clone();
-    let report = stage.under_workload(None, RATE, || {
+    fixture.bed.load_another_build().unwrap();
+    let old = relays(&fixture)[0]["binary"].clone();
+    let report = fixture.under_workload(None, RATE, || {
         kubectl(
-            &stage,
+            &fixture,
             &[
                 "rollout",
                 "restart",
@@ -94,9 +95,9 @@ fn no_request_fails_in_a_rollout_and_an_upgrade_of_the_relays() {
                 "daemonset/etcd-operator-agent",
             ],
         );
-        stage.until("all relays are upgraded", LIMIT * 2, || {
+        fixture.until("all relays are upgraded", LIMIT * 2, || {
             std::thread::sleep(Duration::from_secs(2));
-            let relays = relays(&stage);
+            let relays = relays(&fixture);
             assert!(
                 relays.iter().filter(|relay| relay["upgrading"] == true).count() <= 1,
                 "{relays:#?}"
@@ -111,13 +112,17 @@ fn no_request_fails_in_a_rollout_and_an_upgrade_of_the_relays() {
 
 #[test]
 fn no_request_fails_while_a_gigabyte_is_defragmented() {
-    let stage = Stage::handed_over();
-    ballast::fill(&stage, &format!("https://{}:2379", stage.bed.options().all()[0].ip()), 1_000);
-    let report = stage.under_workload(None, RATE, || {
-        let mut defrag = std::process::Command::new(stage.bed.layout.bin("etcd-operator"));
-        defrag.args(["ctl", "defrag"]).env("KUBECONFIG", stage.bed.layout.kubeconfig());
-        assert!(ballast::flushed(&stage, || defrag.status().unwrap()).success());
+    let fixture = Fixture::handed_over();
+    seed_data::fill(
+        &fixture,
+        &format!("https://{}:2379", fixture.bed.options().all()[0].ip()),
+        1_000,
+    );
+    let report = fixture.under_workload(None, RATE, || {
+        let mut defrag = std::process::Command::new(fixture.bed.layout.bin("etcd-operator"));
+        defrag.args(["ctl", "defrag"]).env("KUBECONFIG", fixture.bed.layout.kubeconfig());
+        assert!(seed_data::with_flushing(&fixture, || defrag.status().unwrap()).success());
     });
     assert_unnoticed("defragmenting 1 GB", &report);
-    assert!(stage.etcd_logs().iter().all(|log| log.contains("finished defragmenting")));
+    assert!(fixture.etcd_logs().iter().all(|log| log.contains("finished defragmenting")));
 }

@@ -1,29 +1,30 @@
-//! With one member a human has to force another pod through, as the API hangs on that member. If it does not come up, its node takes it back, without any API.
+//! With one member, the API depends on it, so an administrator has to force a pod change. If the
+//! new pod does not start, the node rolls it back without an API.
 
 use std::time::{Duration, Instant};
 
-use crate::support::Stage;
-use crate::support::others::{NAMESPACE, kubectl};
+use crate::support::Fixture;
+use crate::support::objects::{NAMESPACE, kubectl};
 
 const LIMIT: Duration = Duration::from_secs(600);
 
 #[test]
-fn a_pod_that_was_forced_through_at_size_1_and_does_not_come_up_is_taken_back() {
-    let stage = Stage::with_short_timers(1);
-    stage.pivot(1);
-    stage.wait_for("Ready", LIMIT);
-    let reason = || stage.cluster()["status"]["reason"].clone();
+fn a_forced_pod_change_at_size_1_that_fails_to_start_is_rolled_back() {
+    let fixture = Fixture::with_short_timers(1);
+    fixture.pivot(1);
+    fixture.wait_for("Ready", LIMIT);
+    let reason = || fixture.cluster()["status"]["reason"].clone();
     let patch = |spec: &str| {
         let patch = format!(r#"{{"spec":{spec}}}"#);
         kubectl(
-            &stage,
+            &fixture,
             &["patch", "etcd", "kube-etcd", "-n", NAMESPACE, "--type=merge", "-p", &patch],
         );
     };
-    stage.patch_spec(&serde_json::json!({"pod": stage.pod_that_does_not_fit()}));
-    stage.until("it is held", LIMIT, || reason() == "ToleranceTooLow");
+    fixture.patch_spec(&serde_json::json!({"pod": fixture.pod_that_does_not_fit()}));
+    fixture.until("the rollout is blocked", LIMIT, || reason() == "ToleranceTooLow");
     kubectl(
-        &stage,
+        &fixture,
         &[
             "annotate",
             "etcd",
@@ -33,21 +34,21 @@ fn a_pod_that_was_forced_through_at_size_1_and_does_not_come_up_is_taken_back() 
             "etcd.database.coreos.com/overrule=ToleranceTooLow",
         ],
     );
-    let answers = || stage.bed.kubectl(&["get", "--raw=/readyz", "--request-timeout=2s"]).is_ok();
-    let began = Instant::now();
-    stage.until("the API is away", LIMIT, || !answers());
-    stage.until("the API is back", LIMIT, answers);
+    let answers = || fixture.bed.kubectl(&["get", "--raw=/readyz", "--request-timeout=2s"]).is_ok();
+    let started = Instant::now();
+    fixture.until("the API is down", LIMIT, || !answers());
+    fixture.until("the API is back", LIMIT, answers);
     println!(
         "== the API was back {:.0} s after the pod was forced through",
-        began.elapsed().as_secs_f32()
+        started.elapsed().as_secs_f32()
     );
-    stage.until("it is said", LIMIT, || {
-        stage
+    fixture.until("the failed rollout is reported", LIMIT, || {
+        fixture
             .bed
             .kubectl(&["get", "etcd", "kube-etcd", "-n", NAMESPACE])
             .is_ok_and(|line| line.contains("RollOutFailed"))
     });
     patch(r#"{"pod":{"resources":null}}"#);
-    stage.wait_for("Ready", LIMIT);
-    kubectl(&stage, &["create", "configmap", "afterwards", "-n", NAMESPACE]);
+    fixture.wait_for("Ready", LIMIT);
+    kubectl(&fixture, &["create", "configmap", "afterwards", "-n", NAMESPACE]);
 }

@@ -1,5 +1,5 @@
-//! A cluster that the released operator pivoted and backed up is upgraded to today's operator, loses power, and is restored from that
-//! backup.
+//! A cluster that the released operator pivoted and backed up is upgraded to today's operator,
+//! loses power, and is restored from that backup.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -9,39 +9,40 @@ use etcd_operator_bed::faults::{self, Process};
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
 
+use crate::support::backups::{assert_has_backup, create_marker};
+use crate::support::objects::{NAMESPACE, get, kubectl, object, status};
 use crate::support::on_node::OPERATOR;
-use crate::support::others::{NAMESPACE, assert_has_backup, get, kubectl, note, object, status};
-use crate::support::{Stage, assert_unharmed, text_of, usage};
+use crate::support::{Fixture, assert_unharmed, text_of, usage};
 
 const LIMIT: Duration = Duration::from_secs(600);
 
 #[test]
 fn an_upgrade_restarts_no_etcd_and_the_old_backup_restores() {
-    let stage = Stage::released();
-    stage.pivot(3);
-    stage.wait_for("Ready", LIMIT);
-    note(&stage, "before-the-backup");
-    stage
+    let fixture = Fixture::released();
+    fixture.pivot(3);
+    fixture.wait_for("Ready", LIMIT);
+    create_marker(&fixture, "before-the-backup");
+    fixture
         .bed
         .apply(&object("EtcdBackup", "released", &json!({"clusterName": "kube-etcd"})))
         .unwrap();
-    stage.until("the backup succeeds", LIMIT, || {
-        status(&stage, "etcdbackup", "released")["succeeded"] == true
+    fixture.until("the backup succeeds", LIMIT, || {
+        status(&fixture, "etcdbackup", "released")["succeeded"] == true
     });
-    let backup = status(&stage, "etcdbackup", "released")["newest"][0].clone();
-    note(&stage, "after-the-backup");
+    let backup = status(&fixture, "etcdbackup", "released")["newest"][0].clone();
+    create_marker(&fixture, "after-the-backup");
 
-    upgrade(&stage);
-    stage.until("all nodes have a relay", LIMIT, || {
+    upgrade(&fixture);
+    fixture.until("all nodes have a relay", LIMIT, || {
         ["cp1", "cp2", "cp3"].iter().all(|node| {
-            status(&stage, "etcdmember", &format!("kube-etcd-{node}"))["relay"]["healthy"] == true
+            status(&fixture, "etcdmember", &format!("kube-etcd-{node}"))["relay"]["healthy"] == true
         })
     });
-    let mut overview = std::process::Command::new(stage.bed.layout.bin("etcd-operator"));
+    let mut overview = std::process::Command::new(fixture.bed.layout.bin("etcd-operator"));
     let overview = text_of(
         &overview
             .args(["ctl", "status"])
-            .env("KUBECONFIG", stage.bed.layout.kubeconfig())
+            .env("KUBECONFIG", fixture.bed.layout.kubeconfig())
             .output()
             .unwrap(),
     );
@@ -51,69 +52,73 @@ fn an_upgrade_restarts_no_etcd_and_the_old_backup_restores() {
         "{overview}"
     );
 
-    stage.power_cut_and_back();
-    // Unlike the conditions, which may date from before the power cut, this asks the members themselves.
-    let cluster_id = stage.agreed_cluster();
-    stage.wait_for("Ready", LIMIT);
-    assert_eq!(stage.members(), ["cp1-1", "cp2-1", "cp3-1"]);
-    kubectl(&stage, &["get", "configmap", "after-the-backup", "-n", NAMESPACE]);
+    fixture.power_cut_and_back();
+    // Unlike the conditions, which may date from before the power cut, this asks the members
+    // themselves.
+    let cluster_id = fixture.agreed_cluster();
+    fixture.wait_for("Ready", LIMIT);
+    assert_eq!(fixture.members(), ["cp1-1", "cp2-1", "cp3-1"]);
+    kubectl(&fixture, &["get", "configmap", "after-the-backup", "-n", NAMESPACE]);
 
-    let spec = json!({"etcdCluster": {"name": "kube-etcd"}, "node": {"nodeName": backup["node"], "path": backup["path"]}});
-    stage.bed.apply(&object("EtcdRestore", "back", &spec)).unwrap();
-    let cluster = || status(&stage, "etcd", "kube-etcd");
-    stage.until("the backup is restored", LIMIT, || {
+    let spec = json!({
+        "etcdCluster": {"name": "kube-etcd"},
+        "node": {"nodeName": backup["node"], "path": backup["path"]},
+    });
+    fixture.bed.apply(&object("EtcdRestore", "back", &spec)).unwrap();
+    let cluster = || status(&fixture, "etcd", "kube-etcd");
+    fixture.until("the backup is restored", LIMIT, || {
         cluster()["restored"][0].as_str().is_some_and(|id| id.starts_with("restore-back-"))
     });
-    stage.until("there are three members again", LIMIT, || {
-        cluster()["size"] == 3 && stage.members().len() == 3
+    fixture.until("there are three members again", LIMIT, || {
+        cluster()["size"] == 3 && fixture.members().len() == 3
     });
-    stage.wait_for("Ready", LIMIT);
-    assert_ne!(stage.agreed_cluster(), cluster_id);
-    assert_has_backup(&stage);
+    fixture.wait_for("Ready", LIMIT);
+    assert_ne!(fixture.agreed_cluster(), cluster_id);
+    assert_has_backup(&fixture);
 }
 
 /// Installs today's operator while clients write.
-fn upgrade(stage: &Stage) {
-    let nodes = stage.bed.options().all();
+fn upgrade(fixture: &Fixture) {
+    let nodes = fixture.bed.options().all();
     let etcd_pids =
         || nodes.iter().map(|node| faults::find(node, Process::Etcd).unwrap()).collect::<Vec<_>>();
     let on_disk = |file: &str| {
-        nodes.iter().map(|node| sha256(&stage.bed.layout.disk(node, file))).collect::<Vec<_>>()
+        nodes.iter().map(|node| sha256(&fixture.bed.layout.disk(node, file))).collect::<Vec<_>>()
     };
     let binaries = |name: &str| on_disk(&format!("{OPERATOR}/bin/{name}"));
     let manifests = || on_disk("etc/kubernetes/manifests/etcd-kube-etcd.yaml");
     let (released, pids, released_manifests, released_gauges) =
-        (binaries("keeper"), etcd_pids(), manifests(), gauges(stage));
+        (binaries("keeper"), etcd_pids(), manifests(), gauges(fixture));
     assert!(
         released_gauges.contains("etcd_operator_member_healthy role=\"voter\""),
         "{released_gauges:#?}"
     );
 
     let install = || {
-        stage.bed.install().unwrap();
-        let today = sha256(&stage.bed.layout.bin("etcd-operator"));
+        fixture.bed.install().unwrap();
+        let today = sha256(&fixture.bed.layout.bin("etcd-operator"));
         assert!(!released.contains(&today), "the released binary was installed again");
         let runs_today = |node: &str| {
-            get(stage, "etcdmember", &format!("kube-etcd-{node}"))["status"]["keeper"]["binary"]
+            get(fixture, "etcdmember", &format!("kube-etcd-{node}"))["status"]["keeper"]["binary"]
                 == today
         };
-        stage.until("all keepers are upgraded", LIMIT, || {
+        fixture.until("all keepers are upgraded", LIMIT, || {
             nodes.iter().all(|node| runs_today(&node.name))
                 && binaries("keeper").iter().all(|keeper| *keeper == today)
         });
-        stage.wait_for("KeepersCurrent", LIMIT);
-        stage.wait_for("Ready", LIMIT);
+        fixture.wait_for("KeepersCurrent", LIMIT);
+        fixture.wait_for("Ready", LIMIT);
     };
-    assert_unharmed(&stage.under_witness(Some(3), |_| {}, install));
+    assert_unharmed(&fixture.under_witness(Some(3), |_| {}, install));
 
     assert_eq!(etcd_pids(), pids, "an etcd was restarted");
     assert_eq!(manifests(), released_manifests, "a static pod manifest changed");
     assert_eq!(binaries("keeper.prev"), released);
-    stage.until(
+    fixture.until(
         "the controller exports the released gauges and labels",
         Duration::from_secs(60),
         || {
-            let today = gauges(stage);
+            let today = gauges(fixture);
             let missing: Vec<_> = released_gauges.difference(&today).collect();
             println!("missing gauges and labels: {missing:?}");
             missing.is_empty()
@@ -122,8 +127,8 @@ fn upgrade(stage: &Stage) {
 }
 
 /// Each gauge of the leading controller with each of its labels and their values.
-fn gauges(stage: &Stage) -> BTreeSet<String> {
-    let text = usage::leader_metrics(&stage.bed.options().all());
+fn gauges(fixture: &Fixture) -> BTreeSet<String> {
+    let text = usage::leader_metrics(&fixture.bed.options().all());
     let labeled = text.lines().filter_map(|line| line.split_once("} ")?.0.split_once('{'));
     let gauges = labeled.filter(|(name, _)| text.contains(&format!("# TYPE {name} gauge")));
     gauges

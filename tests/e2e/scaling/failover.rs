@@ -1,32 +1,42 @@
-//! After a pivot to one: grown to three under load, then at rest, then in the hands of the other controller.
+//! After a pivot to one member, the cluster scales to three under load, idles, and fails over to
+//! the other controller.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::support::{Stage, assert_clean};
+use crate::support::{Fixture, assert_clean};
 use etcd_operator_bed::faults::{self, Process, Signal};
 
 const LIMIT: Duration = Duration::from_secs(180);
 /// How long nothing may be written.
-const AT_REST: Duration = Duration::from_secs(60);
+const IDLE_TIME: Duration = Duration::from_secs(60);
 
 #[test]
-fn it_grows_rests_and_changes_hands() {
-    let stage = Stage::with_boot_on("cp1");
-    stage.pivot(1);
-    let kubectl = |args: &[&str]| stage.bed.kubectl(args).unwrap();
-    let verdict = stage.under_witness(
+fn the_cluster_scales_up_idles_and_survives_a_controller_failover() {
+    let fixture = Fixture::with_boot_on("cp1");
+    fixture.pivot(1);
+    let kubectl = |args: &[&str]| fixture.bed.kubectl(args).unwrap();
+    let verdict = fixture.under_witness(
         None,
         |_| {},
         || {
             kubectl(&["scale", "etcd/kube-etcd", "-n", "kube-system", "--replicas=3"]);
-            stage.until("three members", LIMIT, || stage.members() == ["cp1-1", "cp2-1", "cp3-1"]);
-            stage.wait_for("Ready", LIMIT);
+            fixture
+                .until("three members", LIMIT, || fixture.members() == ["cp1-1", "cp2-1", "cp3-1"]);
+            fixture.wait_for("Ready", LIMIT);
         },
     );
     assert_clean(&verdict);
 
-    let conditions = stage.cluster()["status"]["conditions"].clone();
+    assert_conditions_and_events(&fixture);
+    assert_nothing_is_written(&fixture);
+    fail_over(&fixture);
+    recreate_deleted_member(&fixture);
+}
+
+fn assert_conditions_and_events(fixture: &Fixture) {
+    let kubectl = |args: &[&str]| fixture.bed.kubectl(args).unwrap();
+    let conditions = fixture.cluster()["status"]["conditions"].clone();
     for (condition, wanted) in [
         ("Available", "True"),
         ("Progressing", "False"),
@@ -47,9 +57,13 @@ fn it_grows_rests_and_changes_hands() {
     for reason in ["AddLearner", "Promote", "MoveLeader", "RemoveBoot", "PivotComplete"] {
         assert!(events.split_whitespace().any(|r| r == reason), "no Event {reason}: {events}");
     }
+}
 
+fn assert_nothing_is_written(fixture: &Fixture) {
+    let kubectl = |args: &[&str]| fixture.bed.kubectl(args).unwrap();
     let versions = || {
-        // In no order: `..` walks through maps, and the list itself has an empty one.
+        // A set is used because `..` walks maps in no fixed order, and the list itself has an empty
+        // version.
         let of = |what: &str| {
             let text =
                 kubectl(&["get", what, "-n", "kube-system", "-o", "jsonpath={..resourceVersion}"]);
@@ -58,9 +72,13 @@ fn it_grows_rests_and_changes_hands() {
         (of("etcd,etcdm"), of("cm/kube-etcd-endpoints"))
     };
     let before = versions();
-    std::thread::sleep(AT_REST);
+    std::thread::sleep(IDLE_TIME);
     assert_eq!(versions(), before, "something was written at rest");
+}
 
+/// Pauses the leading controller until the other one takes over. Leaves `spec.paused` set.
+fn fail_over(fixture: &Fixture) {
+    let kubectl = |args: &[&str]| fixture.bed.kubectl(args).unwrap();
     let lease = [
         "get",
         "lease",
@@ -73,10 +91,10 @@ fn it_grows_rests_and_changes_hands() {
     let leader = kubectl(&lease);
     let node =
         kubectl(&["get", "pod", &leader, "-n", "kube-system", "-o", "jsonpath={.spec.nodeName}"]);
-    let node = stage.bed.options().node(&node).unwrap();
-    // Stopped, not killed: a killed one is started again by its kubelet under the same name.
+    let node = fixture.bed.options().node(&node).unwrap();
+    // The controller is paused, because the kubelet would restart a killed one under the same name.
     faults::signal(&node, Process::Controller, Signal::Pause).unwrap();
-    stage.until("another controller leads", LIMIT, || kubectl(&lease) != leader);
+    fixture.until("another controller leads", LIMIT, || kubectl(&lease) != leader);
     kubectl(&[
         "patch",
         "etcd",
@@ -87,12 +105,15 @@ fn it_grows_rests_and_changes_hands() {
         "-p",
         r#"{"spec":{"paused":true}}"#,
     ]);
-    stage.until("it answers to a change", LIMIT, || {
-        let cluster = stage.cluster();
+    fixture.until("the new controller observes a change", LIMIT, || {
+        let cluster = fixture.cluster();
         cluster["status"]["observedGeneration"] == cluster["metadata"]["generation"]
     });
     faults::signal(&node, Process::Controller, Signal::Resume).unwrap();
+}
 
+fn recreate_deleted_member(fixture: &Fixture) {
+    let kubectl = |args: &[&str]| fixture.bed.kubectl(args).unwrap();
     // A deleted EtcdMember is re-created as it was, and its agent follows.
     kubectl(&[
         "patch",
@@ -112,10 +133,11 @@ fn it_grows_rests_and_changes_hands() {
         "-n",
         "kube-system",
         "-o",
-        "jsonpath={.spec.role} {.spec.seat.order.memberName} {.status.keeper.phase} {.status.problem}",
+        "jsonpath={.spec.role} {.spec.seat.order.memberName} {.status.keeper.phase} \
+         {.status.problem}",
     ];
-    stage.until("it is made again", LIMIT, || {
-        stage.bed.kubectl(&member).is_ok_and(|t| t.trim_end() == "Member cp2-1 Running")
+    fixture.until("the EtcdMember is re-created", LIMIT, || {
+        fixture.bed.kubectl(&member).is_ok_and(|t| t.trim_end() == "Member cp2-1 Running")
     });
-    stage.wait_for("Ready", LIMIT);
+    fixture.wait_for("Ready", LIMIT);
 }

@@ -1,5 +1,5 @@
-//! After the pivot the operator manages the membership: `kubectl scale` up and down on the datastore, and replacement of lost
-//! members.
+//! After the pivot the operator manages the membership: `kubectl scale` up and down on the
+//! datastore, and replacement of lost members.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -7,7 +7,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use crate::support::runbook::Runbook;
-use crate::support::{Stage, assert_clean};
+use crate::support::{Fixture, assert_clean};
 use etcd_operator_bed::faults::{self, Process, Signal};
 use etcd_operator_bed::layout::Node;
 use etcd_operator_witness::Invariant;
@@ -15,9 +15,10 @@ use serde_json::Value;
 
 const LIMIT: Duration = Duration::from_secs(240);
 
-/// What lies in the archive of a node.
-fn archived(stage: &Stage, node: &Node) -> Vec<String> {
-    let folder: PathBuf = stage.bed.layout.disk(node, "var/lib/etcd/kube-system/kube-etcd/archive");
+/// The names in a node's data archive.
+fn archived(fixture: &Fixture, node: &Node) -> Vec<String> {
+    let folder: PathBuf =
+        fixture.bed.layout.disk(node, "var/lib/etcd/kube-system/kube-etcd/archive");
     let mut names: Vec<String> = std::fs::read_dir(folder)
         .into_iter()
         .flatten()
@@ -27,8 +28,8 @@ fn archived(stage: &Stage, node: &Node) -> Vec<String> {
     names
 }
 
-fn has_manifest(stage: &Stage, node: &Node) -> bool {
-    stage.bed.layout.disk(node, "etc/kubernetes/manifests/etcd-kube-etcd.yaml").exists()
+fn has_manifest(fixture: &Fixture, node: &Node) -> bool {
+    fixture.bed.layout.disk(node, "etc/kubernetes/manifests/etcd-kube-etcd.yaml").exists()
 }
 
 /// Three nodes in one zone, one in each of two others.
@@ -38,10 +39,10 @@ fn zone(node: &str) -> &str {
 
 #[test]
 fn one_to_three_to_five_to_three_to_one() {
-    let stage = Stage::on(5);
-    stage.pivot(1);
-    let kubectl = |args: &[&str]| drop(stage.bed.kubectl(args).unwrap());
-    for node in stage.bed.options().all() {
+    let fixture = Fixture::on(5);
+    fixture.pivot(1);
+    let kubectl = |args: &[&str]| drop(fixture.bed.kubectl(args).unwrap());
+    for node in fixture.bed.options().all() {
         kubectl(&[
             "label",
             "node",
@@ -51,11 +52,11 @@ fn one_to_three_to_five_to_three_to_one() {
         ]);
     }
     let is_spread =
-        || stage.members().iter().map(|member| zone(member)).collect::<BTreeSet<_>>().len() == 3;
+        || fixture.members().iter().map(|member| zone(member)).collect::<BTreeSet<_>>().len() == 3;
     let ask_for = |size: u8| {
         kubectl(&["scale", "etcd/kube-etcd", "-n", "kube-system", &format!("--replicas={size}")])
     };
-    let verdict = stage.under_witness(
+    let verdict = fixture.under_witness(
         None,
         |_| {},
         || {
@@ -63,114 +64,119 @@ fn one_to_three_to_five_to_three_to_one() {
                 if size == 5 {
                     kubectl(&["cordon", "cp2"]);
                     ask_for(5);
-                    stage.until("a node is missing", LIMIT, || {
-                        stage.cluster()["status"]["reason"] == "NotEnoughNodes"
+                    fixture.until("a node is missing", LIMIT, || {
+                        fixture.cluster()["status"]["reason"] == "NotEnoughNodes"
                     });
                     kubectl(&["uncordon", "cp2"]);
                 }
                 let started = Instant::now();
-                stage.scale(size, LIMIT);
+                fixture.scale(size, LIMIT);
                 println!("== {size} members after {:.1} s", started.elapsed().as_secs_f32());
-                assert!(is_spread(), "{:?}", stage.members());
+                assert!(is_spread(), "{:?}", fixture.members());
             }
-            // Edited faster than it is carried out.
+            // The size changes faster than the operator can follow.
             [5, 1, 4, 3].into_iter().for_each(ask_for);
             std::thread::sleep(Duration::from_secs(5));
             [1, 5].into_iter().for_each(ask_for);
             std::thread::sleep(Duration::from_secs(15));
-            stage.scale(3, LIMIT);
-            stage.scale(1, LIMIT);
+            fixture.scale(3, LIMIT);
+            fixture.scale(1, LIMIT);
         },
     );
     assert_clean(&verdict);
     // The first member, on the node of the only API server, never moved.
-    assert_eq!(stage.members(), ["cp1-1"]);
-    for node in stage.bed.options().all().iter().skip(1) {
-        stage.until(&format!("{}'s seat is given back", node.name), LIMIT, || {
-            !has_manifest(&stage, node)
+    assert_eq!(fixture.members(), ["cp1-1"]);
+    assert_removed_members_are_archived(&fixture);
+    let took = fixture.power_cut_and_back();
+    println!("/readyz {:.1} s after the power was back, on one member", took.as_secs_f32());
+    assert_eq!(fixture.members(), ["cp1-1"]);
+}
+
+fn assert_removed_members_are_archived(fixture: &Fixture) {
+    for node in fixture.bed.options().all().iter().skip(1) {
+        fixture.until(&format!("{}'s seat is released", node.name), LIMIT, || {
+            !has_manifest(fixture, node)
         });
         assert_eq!(faults::find(node, Process::Etcd).unwrap(), Vec::<i32>::new());
         assert!(
-            !archived(&stage, node).is_empty(),
-            "{}: what its member left is not in the archive",
+            !archived(fixture, node).is_empty(),
+            "{}: the member's data is not in the archive",
             node.name
         );
     }
-    let took = stage.power_cut_and_back();
-    println!("/readyz {:.1} s after the power was back, on one member", took.as_secs_f32());
-    assert_eq!(stage.members(), ["cp1-1"]);
 }
 
 #[test]
 fn lost_members_are_replaced() {
-    let stage = Stage::on(4);
-    stage.pivot(3);
-    stage.set("ETCD_OPERATOR_REPLACE_AFTER", "60");
-    stage.wait_for("Ready", LIMIT);
-    let node = |name: &str| stage.bed.options().node(name).unwrap();
-    let verdict = stage.under_witness(
+    let fixture = Fixture::on(4);
+    fixture.pivot(3);
+    fixture.set("ETCD_OPERATOR_REPLACE_AFTER", "60");
+    fixture.wait_for("Ready", LIMIT);
+    let node = |name: &str| fixture.bed.options().node(name).unwrap();
+    let verdict = fixture.under_witness(
         None,
-        // Whoever dies takes with it what was under way.
+        // Requests in flight at a killed member may fail.
         |options| options.allow.push(Invariant::FailedWrite),
         || {
-            let leader = stage.leader();
+            let leader = fixture.leader();
             let follower =
                 ["cp1", "cp2", "cp3"].into_iter().find(|n| *n != leader).expect("a follower");
-            wiped(&stage, &node(follower), "a follower");
-            wiped(&stage, &node(&stage.leader()), "the leader");
-            removed_by_hand(&stage, "cp2");
-            let image = Image::of(&stage, &node("cp2"));
-            gone(&stage, &node("cp3"));
-            image.rolled_back(&stage);
+            wipe_data(&fixture, &node(follower), "a follower");
+            wipe_data(&fixture, &node(&fixture.leader()), "the leader");
+            remove_by_hand(&fixture, "cp2");
+            let image = Image::of(&fixture, &node("cp2"));
+            lose_machine(&fixture, &node("cp3"));
+            image.roll_back(&fixture);
         },
     );
     assert!(verdict.violations.is_empty(), "{:#?}", verdict.violations);
     println!("{} of {} writes failed, as members died", verdict.writes.failed, verdict.writes.due);
 
-    // The machine comes back with its old data: that never serves again.
+    // The machine comes back with its old data, which must never be served again.
     let back = node("cp3");
-    let old = stage.members();
-    stage.bed.start(std::slice::from_ref(&back)).unwrap();
-    stage.until("its seat is given back and its data archived", LIMIT, || {
-        !has_manifest(&stage, &back)
-            && archived(&stage, &back).iter().any(|name| name.starts_with("cp3-"))
+    let old = fixture.members();
+    fixture.bed.start(std::slice::from_ref(&back)).unwrap();
+    fixture.until("the seat is released and its data archived", LIMIT, || {
+        !has_manifest(&fixture, &back)
+            && archived(&fixture, &back).iter().any(|name| name.starts_with("cp3-"))
     });
-    stage.wait_for("Ready", LIMIT);
-    assert_eq!(stage.members(), old);
+    fixture.wait_for("Ready", LIMIT);
+    assert_eq!(fixture.members(), old);
     assert_eq!(faults::find(&back, Process::Etcd).unwrap(), Vec::<i32>::new());
 }
 
-/// The members that are not those of before, once there are three again and all is well.
-fn replaced(stage: &Stage, before: &[String], what: &str) -> Vec<String> {
+/// Waits for three healthy members again and returns the new ones.
+fn until_replaced(fixture: &Fixture, before: &[String], what: &str) -> Vec<String> {
     let started = Instant::now();
-    stage.until(what, LIMIT, || {
-        stage.members().len() == 3
-            && stage.members() != before
-            && !stage.members().contains(&String::new())
+    fixture.until(what, LIMIT, || {
+        fixture.members().len() == 3
+            && fixture.members() != before
+            && !fixture.members().contains(&String::new())
     });
-    stage.wait_for("Ready", LIMIT);
-    stage.until("three are ready", LIMIT, || stage.cluster()["status"]["size"] == 3);
+    fixture.wait_for("Ready", LIMIT);
+    fixture.until("three are ready", LIMIT, || fixture.cluster()["status"]["size"] == 3);
     println!("== {what}: three members again after {:.1} s", started.elapsed().as_secs_f32());
-    stage.members().into_iter().filter(|m| !before.contains(m)).collect()
+    fixture.members().into_iter().filter(|m| !before.contains(m)).collect()
 }
 
-/// The data goes under the running etcd, which then ends.
-fn wiped(stage: &Stage, node: &Node, who: &str) {
-    let before = stage.members();
+/// Deletes the data of a running etcd and kills it.
+fn wipe_data(fixture: &Fixture, node: &Node, who: &str) {
+    let before = fixture.members();
     let own = before.iter().find(|m| m.starts_with(&node.name)).expect("its member");
-    let data = stage.bed.layout.disk(node, &format!("var/lib/etcd/kube-system/kube-etcd/{own}"));
+    let data = fixture.bed.layout.disk(node, &format!("var/lib/etcd/kube-system/kube-etcd/{own}"));
     std::fs::remove_dir_all(&data).unwrap();
     faults::signal(node, Process::Etcd, Signal::Kill).unwrap();
-    let new = replaced(stage, &before, &format!("the data of {who} on {} is gone", node.name));
+    let new =
+        until_replaced(fixture, &before, &format!("the data of {who} on {} is gone", node.name));
     assert!(matches!(&new[..], [one] if one.starts_with(&node.name)), "{new:?}");
 }
 
-/// Somebody removes a member, as runbooks of other tools say.
-fn removed_by_hand(stage: &Stage, node: &str) {
-    let before = stage.members();
-    let endpoint = format!("https://{}:2379", stage.bed.options().node("cp1").unwrap().ip());
+/// An administrator removes a member, as the runbooks of other tools advise.
+fn remove_by_hand(fixture: &Fixture, node: &str) {
+    let before = fixture.members();
+    let endpoint = format!("https://{}:2379", fixture.bed.options().node("cp1").unwrap().ip());
     let list: Value = serde_json::from_str(
-        &stage.bed.etcdctl(&endpoint, &["member", "list", "-w", "json"]).unwrap(),
+        &fixture.bed.etcdctl(&endpoint, &["member", "list", "-w", "json"]).unwrap(),
     )
     .unwrap();
     let member = list["members"]
@@ -179,33 +185,33 @@ fn removed_by_hand(stage: &Stage, node: &str) {
         .iter()
         .find(|m| m["name"].as_str().is_some_and(|n| n.starts_with(node)));
     let id = format!("{:x}", member.expect("its member")["ID"].as_u64().unwrap());
-    // Refused until all have been connected for 5 s.
-    stage.until("etcd takes the removal", LIMIT, || {
-        stage.bed.etcdctl(&endpoint, &["member", "remove", &id]).is_ok()
+    // etcd rejects the removal until all members have been connected for 5 s.
+    fixture.until("etcd accepts the removal", LIMIT, || {
+        fixture.bed.etcdctl(&endpoint, &["member", "remove", &id]).is_ok()
     });
-    let new = replaced(stage, &before, &format!("{node}'s member was removed by hand"));
+    let new = until_replaced(fixture, &before, &format!("{node}'s member was removed by hand"));
     assert_eq!(new.len(), 1, "{new:?}");
 }
 
-/// A disk as it was.
+/// A copy of a member's data directory.
 struct Image {
     node: Node,
     member: String,
     copy: PathBuf,
-    /// What the member had applied then.
+    /// The member's applied index at the time of the copy.
     applied: u64,
 }
 
 impl Image {
-    /// Taken of the running member: its log then breaks off like one after a power cut.
-    fn of(stage: &Stage, node: &Node) -> Self {
+    /// Copies a running member's data, so its WAL is cut off as after a power cut.
+    fn of(fixture: &Fixture, node: &Node) -> Self {
         let member =
-            stage.members().into_iter().find(|m| m.starts_with(&node.name)).expect("its member");
+            fixture.members().into_iter().find(|m| m.starts_with(&node.name)).expect("its member");
         let data =
-            stage.bed.layout.disk(node, &format!("var/lib/etcd/kube-system/kube-etcd/{member}"));
-        let copy = stage.bed.layout.disk(node, "var/lib/image");
+            fixture.bed.layout.disk(node, &format!("var/lib/etcd/kube-system/kube-etcd/{member}"));
+        let copy = fixture.bed.layout.disk(node, "var/lib/image");
         assert!(Command::new("cp").arg("-a").arg(&data).arg(&copy).status().unwrap().success());
-        let status = stage
+        let status = fixture
             .bed
             .etcdctl(&format!("https://{}:2379", node.ip()), &["endpoint", "status", "-w", "json"])
             .unwrap();
@@ -214,47 +220,52 @@ impl Image {
         Self { node: node.clone(), member, copy, applied }
     }
 
-    /// The disk is as it was then, under the same member: it is found out by the mark that the member has left with the others since.
-    fn rolled_back(&self, stage: &Stage) {
-        let (node, before) = (&self.node, stage.members());
+    /// Rolls the member's disk back to the copy. The high-water mark that the member has since
+    /// stored in the cluster reveals this.
+    fn roll_back(&self, fixture: &Fixture) {
+        let (node, before) = (&self.node, fixture.members());
         let (key, endpoint) = (
             format!("etcd-operator/marks/https://{}:2380", node.ip()),
             format!("https://{}:2379", node.ip()),
         );
         let mark = || {
-            let value = stage.bed.etcdctl(&endpoint, &["get", &key, "--print-value-only"]).ok()?;
+            let value =
+                fixture.bed.etcdctl(&endpoint, &["get", &key, "--print-value-only"]).ok()?;
             serde_json::from_str::<Value>(&value).ok()?["index"].as_u64()
         };
-        stage.until("the member leaves a later mark", LIMIT, || {
+        fixture.until("the member stores a later high-water mark", LIMIT, || {
             mark().is_some_and(|mark| mark > self.applied)
         });
-        let data = stage
+        let data = fixture
             .bed
             .layout
             .disk(node, &format!("var/lib/etcd/kube-system/kube-etcd/{}", self.member));
         std::fs::remove_dir_all(&data).unwrap();
         std::fs::rename(&self.copy, &data).unwrap();
         faults::signal(node, Process::Etcd, Signal::Kill).unwrap();
-        let new = replaced(stage, &before, &format!("the disk of {} was rolled back", node.name));
+        let new =
+            until_replaced(fixture, &before, &format!("the disk of {} was rolled back", node.name));
         assert!(matches!(&new[..], [one] if one.starts_with(&node.name)), "{new:?}");
         assert!(
-            archived(stage, node).iter().any(|name| name.starts_with(&self.member)),
+            archived(fixture, node).iter().any(|name| name.starts_with(&self.member)),
             "the old data is archived"
         );
     }
 }
 
-/// A machine is gone: another node takes over.
-fn gone(stage: &Stage, node: &Node) {
-    let before = stage.members();
-    stage.bed.power_cut(std::slice::from_ref(node)).unwrap();
-    let runbook = Runbook::page(stage, "member-lost.md");
-    let says = |command: &str| {
-        runbook.run_with_kubectl(stage, &[command], &[]).unwrap_or_else(|said| said)
+/// A machine is lost, and another node takes over.
+fn lose_machine(fixture: &Fixture, node: &Node) {
+    let before = fixture.members();
+    fixture.bed.power_cut(std::slice::from_ref(node)).unwrap();
+    let runbook = Runbook::page(fixture, "member-lost.md");
+    let output_of = |command: &str| {
+        runbook.run_with_kubectl(fixture, &[command], &[]).unwrap_or_else(|reported| reported)
     };
-    stage.until("it is named", LIMIT, || says("kubectl etcd status").contains(&node.name));
-    let new = replaced(stage, &before, &format!("{} is gone", node.name));
-    let members = says("kubectl etcd members");
+    fixture.until("the status names the node", LIMIT, || {
+        output_of("kubectl etcd status").contains(&node.name)
+    });
+    let new = until_replaced(fixture, &before, &format!("{} is gone", node.name));
+    let members = output_of("kubectl etcd members");
     assert!(members.contains(&new[0]), "{members}");
     assert!(matches!(&new[..], [one] if !one.starts_with(&node.name)), "{new:?}");
 }

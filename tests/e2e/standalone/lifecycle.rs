@@ -1,12 +1,13 @@
-//! Other clusters beside the datastore, on the same nodes: each begins once, has ports and a CA of its own, serves its clients through a Service, keeps its members,
-//! and ends in the archives of its nodes.
+//! Standalone clusters on the datastore's nodes. Each bootstraps once, has its own ports and CA,
+//! serves clients through a Service, heals its members, and is archived on its nodes when deleted.
 
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
-use crate::support::others::{NAMESPACE, get, host, kubectl, object, post, status, wait_ready};
-use crate::support::{Stage, assert_clean};
+use crate::support::objects::{NAMESPACE, get, kubectl, object, status, wait_ready};
+use crate::support::standalone::{apply_standalone, enable_standalone};
+use crate::support::{Fixture, assert_clean};
 use etcd_operator_bed::faults::{self, Process};
 use etcd_operator_bed::layout::Node;
 use serde_json::json;
@@ -15,27 +16,27 @@ const LIMIT: Duration = Duration::from_secs(240);
 /// The name that is most easily mistaken for the datastore's.
 const ETCD: &str = "etcd";
 
-/// A client of the cluster, with what its Secret holds, at the addresses of its EndpointSlice.
+/// A client that uses the cluster's client Secret and the addresses of its EndpointSlice.
 struct Client<'a> {
-    stage: &'a Stage,
+    fixture: &'a Fixture,
     files: PathBuf,
     endpoints: Vec<String>,
 }
 
 impl<'a> Client<'a> {
-    fn of(stage: &'a Stage, name: &str) -> Self {
+    fn of(fixture: &'a Fixture, name: &str) -> Self {
         let object = format!("{name}-client");
-        let files = stage.bed.layout.path(&object);
+        let files = fixture.bed.layout.path(&object);
         std::fs::create_dir_all(&files).unwrap();
         for file in ["ca.crt", "tls.crt", "tls.key"] {
             let path = format!("go-template={{{{index .data \"{file}\" | base64decode}}}}");
             std::fs::write(
                 files.join(file),
-                kubectl(stage, &["get", "secret", &object, "-n", NAMESPACE, "-o", &path]),
+                kubectl(fixture, &["get", "secret", &object, "-n", NAMESPACE, "-o", &path]),
             )
             .unwrap();
         }
-        let slice = get(stage, "endpointslice", &object);
+        let slice = get(fixture, "endpointslice", &object);
         let port = slice["ports"][0]["port"].as_u64().unwrap();
         let hosts = slice["endpoints"]
             .as_array()
@@ -43,7 +44,7 @@ impl<'a> Client<'a> {
             .iter()
             .map(|e| e["addresses"][0].as_str().unwrap().to_owned());
         Self {
-            stage,
+            fixture,
             files,
             endpoints: hosts.map(|host| format!("https://{host}:{port}")).collect(),
         }
@@ -75,7 +76,7 @@ impl<'a> Client<'a> {
 
     fn run(&self, args: &[&str]) -> Result<String, String> {
         let file = |name: &str| self.files.join(name).display().to_string();
-        let output = Command::new(self.stage.bed.layout.bin("etcdctl"))
+        let output = Command::new(self.fixture.bed.layout.bin("etcdctl"))
             .args(["--endpoints", &self.endpoints.join(",")])
             .args([
                 "--cacert",
@@ -93,20 +94,20 @@ impl<'a> Client<'a> {
     }
 }
 
-fn data(stage: &Stage, node: &Node, cluster: &str, folder: &str) -> PathBuf {
-    stage.bed.layout.disk(node, &format!("var/lib/etcd/{NAMESPACE}/{cluster}/{folder}"))
+fn data(fixture: &Fixture, node: &Node, cluster: &str, folder: &str) -> PathBuf {
+    fixture.bed.layout.disk(node, &format!("var/lib/etcd/{NAMESPACE}/{cluster}/{folder}"))
 }
 
-fn archived(stage: &Stage, cluster: &str) -> usize {
+fn archived(fixture: &Fixture, cluster: &str) -> usize {
     let entries = |node: &Node| {
-        std::fs::read_dir(data(stage, node, cluster, "archive")).into_iter().flatten().count()
+        std::fs::read_dir(data(fixture, node, cluster, "archive")).into_iter().flatten().count()
     };
-    stage.bed.options().all().iter().map(entries).sum()
+    fixture.bed.options().all().iter().map(entries).sum()
 }
 
-/// The data goes under the running etcd of the cluster `etcd`, which then ends.
-fn wipe(stage: &Stage, node: &Node, member: &str) {
-    std::fs::remove_dir_all(data(stage, node, ETCD, member)).unwrap();
+/// Deletes the data of a running member of the cluster `etcd` and kills it.
+fn wipe(fixture: &Fixture, node: &Node, member: &str) {
+    std::fs::remove_dir_all(data(fixture, node, ETCD, member)).unwrap();
     let is_its = |pid: &i32| {
         let arguments = std::fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
         arguments.contains(&format!("{NAMESPACE}/{ETCD}/{member}"))
@@ -117,60 +118,73 @@ fn wipe(stage: &Stage, node: &Node, member: &str) {
 }
 
 #[test]
-fn other_clusters_live_beside_the_datastore_and_end_in_the_archives() {
-    let stage = Stage::pivoted(3);
-    let verdict = stage.under_witness(Some(3), |_| {}, || lives_and_ends(&stage));
+fn standalone_clusters_run_beside_the_datastore_and_are_archived_on_deletion() {
+    let fixture = Fixture::pivoted(3);
+    let verdict = fixture.under_witness(Some(3), |_| {}, || run_lifecycle(&fixture));
     assert_clean(&verdict);
-    assert_eq!(stage.members(), ["cp1-1", "cp2-1", "cp3-1"]);
+    assert_eq!(fixture.members(), ["cp1-1", "cp2-1", "cp3-1"]);
 }
 
-/// A new cluster gets the data of a backup of another one, which goes on untouched; the datastore takes no such backup.
-fn begins_from_a_backup(stage: &Stage, source: &Client) {
-    let cluster_of = |name: &str| get(stage, ETCD, name)["status"]["clusterID"].clone();
+/// A backup of one cluster is restored into a new one, and the source is untouched. The datastore
+/// rejects that backup.
+fn restore_into_a_new_cluster(fixture: &Fixture, source: &Client) {
+    let cluster_of = |name: &str| get(fixture, ETCD, name)["status"]["clusterID"].clone();
     let before = cluster_of("one");
-    // As v1beta2's clients name the cluster.
-    stage
+    // v1beta2 clients identify the cluster by its endpoints.
+    fixture
         .bed
         .apply(&object("EtcdBackup", "of-one", &json!({"etcdEndpoints": source.endpoints})))
         .unwrap();
-    stage.until("a backup", LIMIT, || status(stage, "etcdbackup", "of-one")["succeeded"] == true);
+    fixture
+        .until("a backup", LIMIT, || status(fixture, "etcdbackup", "of-one")["succeeded"] == true);
     source.run(&["put", "who", "still second"]).unwrap();
     let restore = |name: &str, into: &str| {
         let spec = json!({"etcdCluster": {"name": into}, "node": {"backupName": "of-one"}});
-        stage.bed.apply(&object("EtcdRestore", name, &spec)).unwrap();
+        fixture.bed.apply(&object("EtcdRestore", name, &spec)).unwrap();
     };
     restore("mistake", "kube-etcd");
-    stage.until("the datastore refuses it", LIMIT, || {
-        status(stage, "etcdrestore", "mistake")["reason"] == "RestoreFailed"
+    fixture.until("the datastore refuses it", LIMIT, || {
+        status(fixture, "etcdrestore", "mistake")["reason"] == "RestoreFailed"
     });
-    let why = status(stage, "etcdrestore", "mistake")["message"].to_string();
+    let why = status(fixture, "etcdrestore", "mistake")["message"].to_string();
     assert!(why.contains("not from this cluster's datastore"), "{why}");
 
-    post(stage, "again", json!({"size": 3}));
-    wait_ready(stage, "again", 3, LIMIT);
+    apply_standalone(fixture, "again", json!({"size": 3}));
+    wait_ready(fixture, "again", 3, LIMIT);
     restore("again", "again");
-    // One of the new members is up for 145 s before another one goes.
-    stage.until("it has the backup's data", LIMIT * 2, || {
-        status(stage, "etcdrestore", "again")["succeeded"] == true
+    // A new member must be up for 145 s before another one is removed.
+    fixture.until("the new cluster has the backup's data", LIMIT * 2, || {
+        status(fixture, "etcdrestore", "again")["succeeded"] == true
     });
-    wait_ready(stage, "again", 3, LIMIT);
-    assert!(Client::of(stage, "again").run(&["get", "who"]).unwrap().contains("\nsecond"));
+    wait_ready(fixture, "again", 3, LIMIT);
+    assert!(Client::of(fixture, "again").run(&["get", "who"]).unwrap().contains("\nsecond"));
     assert!(source.run(&["get", "who"]).unwrap().contains("still second"));
     assert_eq!(cluster_of("one"), before);
-    kubectl(stage, &["delete", "etcd", "again", "-n", NAMESPACE, "--timeout=120s"]);
+    kubectl(fixture, &["delete", "etcd", "again", "-n", NAMESPACE, "--timeout=120s"]);
 }
 
-fn lives_and_ends(stage: &Stage) {
-    // Without the right to, it says so and touches nothing.
-    post(stage, ETCD, json!({"size": 3}));
-    stage.until("it is refused with the way out", LIMIT, || {
-        get(stage, ETCD, ETCD)["status"]["message"]
+fn run_lifecycle(fixture: &Fixture) {
+    create_first_cluster(fixture);
+    create_more_clusters(fixture);
+    assert_datastore_ca_is_rejected(fixture);
+    let (first, second) = (Client::of(fixture, ETCD), Client::of(fixture, "one"));
+    assert_isolated(fixture, &first, &second);
+    restore_into_a_new_cluster(fixture, &second);
+    replace_and_scale(fixture, &first);
+    delete_and_recreate(fixture, &first, &second);
+}
+
+fn create_first_cluster(fixture: &Fixture) {
+    // Without the permissions, the operator reports that and changes nothing.
+    apply_standalone(fixture, ETCD, json!({"size": 3}));
+    fixture.until("the cluster is rejected with a remedy", LIMIT, || {
+        get(fixture, ETCD, ETCD)["status"]["message"]
             .as_str()
             .is_some_and(|m| m.contains("deploy/standalone.yaml"))
     });
     assert_eq!(
         kubectl(
-            stage,
+            fixture,
             &[
                 "get",
                 "etcdmembers",
@@ -184,41 +198,47 @@ fn lives_and_ends(stage: &Stage) {
         ),
         ""
     );
-    host(stage);
-    wait_ready(stage, ETCD, 3, LIMIT);
+    enable_standalone(fixture);
+    wait_ready(fixture, ETCD, 3, LIMIT);
+}
 
-    // Two more at once, one of them where the user wants it, and one where it cannot be.
-    let given = get(stage, ETCD, ETCD)["status"]["firstPort"].as_u64().unwrap();
-    post(stage, "one", json!({"size": 1}));
-    post(stage, "other", json!({"size": 1, "firstPort": 23_000}));
-    post(stage, "clash", json!({"size": 1, "firstPort": given + 1}));
-    wait_ready(stage, "one", 1, LIMIT);
-    wait_ready(stage, "other", 1, LIMIT);
-    stage.until("the clash is refused", LIMIT, || {
-        get(stage, ETCD, "clash")["status"]["message"]
+fn create_more_clusters(fixture: &Fixture) {
+    // Three more clusters are created at once: with default ports, with chosen ports, and with
+    // conflicting ports.
+    let given = get(fixture, ETCD, ETCD)["status"]["firstPort"].as_u64().unwrap();
+    apply_standalone(fixture, "one", json!({"size": 1}));
+    apply_standalone(fixture, "other", json!({"size": 1, "firstPort": 23_000}));
+    apply_standalone(fixture, "clash", json!({"size": 1, "firstPort": given + 1}));
+    wait_ready(fixture, "one", 1, LIMIT);
+    wait_ready(fixture, "other", 1, LIMIT);
+    fixture.until("the clash is refused", LIMIT, || {
+        get(fixture, ETCD, "clash")["status"]["message"]
             .as_str()
             .is_some_and(|m| m.contains("spec.firstPort"))
     });
-    kubectl(stage, &["delete", "etcd", "clash", "-n", NAMESPACE, "--timeout=60s"]);
+    kubectl(fixture, &["delete", "etcd", "clash", "-n", NAMESPACE, "--timeout=60s"]);
+}
 
-    // Nobody gets certificates for the datastore that way.
-    let mut copy = get(stage, "secret", "etcd-ca");
+fn assert_datastore_ca_is_rejected(fixture: &Fixture) {
+    // A standalone cluster cannot be used to get certificates for the datastore.
+    let mut copy = get(fixture, "secret", "etcd-ca");
     copy["metadata"] = json!({"name": "copy", "namespace": NAMESPACE});
-    let file = stage.bed.layout.path("copy.json");
+    let file = fixture.bed.layout.path("copy.json");
     std::fs::write(&file, copy.to_string()).unwrap();
-    kubectl(stage, &["apply", "-f", &file.to_string_lossy()]);
-    post(stage, "thief", json!({"size": 1, "TLS": {"ca": {"secretName": "copy"}}}));
-    stage.until("the datastore's CA is refused", LIMIT, || {
-        get(stage, ETCD, "thief")["status"]["message"]
+    kubectl(fixture, &["apply", "-f", &file.to_string_lossy()]);
+    apply_standalone(fixture, "thief", json!({"size": 1, "TLS": {"ca": {"secretName": "copy"}}}));
+    fixture.until("the datastore's CA is refused", LIMIT, || {
+        get(fixture, ETCD, "thief")["status"]["message"]
             .as_str()
             .is_some_and(|m| m.contains("CA of EtcdCluster kube-etcd"))
     });
     std::thread::sleep(Duration::from_secs(5));
-    assert_eq!(get(stage, "secret", "thief-client"), json!(null));
-    kubectl(stage, &["delete", "etcd", "thief", "-n", NAMESPACE, "--timeout=60s"]);
+    assert_eq!(get(fixture, "secret", "thief-client"), json!(null));
+    kubectl(fixture, &["delete", "etcd", "thief", "-n", NAMESPACE, "--timeout=60s"]);
+}
 
-    // Each is its own, and none lets in who belongs to another.
-    let (first, second) = (Client::of(stage, ETCD), Client::of(stage, "one"));
+fn assert_isolated(fixture: &Fixture, first: &Client, second: &Client) {
+    // Each cluster has its own data and rejects the clients of other clusters.
     assert_eq!(first.endpoints.len(), 3);
     first.run(&["put", "who", "first"]).unwrap();
     second.run(&["put", "who", "second"]).unwrap();
@@ -227,58 +247,65 @@ fn lives_and_ends(stage: &Stage) {
         first.http("/v3/kv/range", r#"{"key": "d2hv"}"#).contains(r#""value":"Zmlyc3Q=""#),
         "the JSON gateway"
     );
-    let stranger = Client { endpoints: second.endpoints.clone(), ..Client::of(stage, ETCD) };
+    let foreign = Client { endpoints: second.endpoints.clone(), ..Client::of(fixture, ETCD) };
     assert!(
-        stranger.run(&["get", "who", "--command-timeout=3s"]).is_err(),
-        "a stranger's certificate is taken"
+        foreign.run(&["get", "who", "--command-timeout=3s"]).is_err(),
+        "another cluster's certificate is accepted"
     );
     assert!(
-        stage.bed.etcdctl(&second.endpoints[0], &["get", "who", "--command-timeout=3s"]).is_err(),
-        "the datastore's is taken"
+        fixture.bed.etcdctl(&second.endpoints[0], &["get", "who", "--command-timeout=3s"]).is_err(),
+        "the datastore's certificate is accepted"
     );
+}
 
-    begins_from_a_backup(stage, &second);
-
-    // A lost disk is made good, a smaller size kept.
-    wipe(stage, &stage.bed.options().node("cp2").unwrap(), "cp2-1");
-    stage.until("another member is in its place", LIMIT, || {
+fn replace_and_scale(fixture: &Fixture, first: &Client) {
+    // A member with a lost disk is replaced, and scaling down keeps the data.
+    wipe(fixture, &fixture.bed.options().node("cp2").unwrap(), "cp2-1");
+    fixture.until("the member is replaced", LIMIT, || {
         first
             .run(&["member", "list"])
             .is_ok_and(|list| list.contains("cp2-2") && !list.contains("cp2-1"))
     });
-    wait_ready(stage, ETCD, 3, LIMIT);
-    kubectl(stage, &["scale", "etcd/etcd", "-n", NAMESPACE, "--replicas=1"]);
-    wait_ready(stage, ETCD, 1, LIMIT);
-    assert!(Client::of(stage, ETCD).run(&["get", "who"]).unwrap().contains("first"));
-    kubectl(stage, &["scale", "etcd/etcd", "-n", NAMESPACE, "--replicas=3"]);
-    wait_ready(stage, ETCD, 3, LIMIT);
+    wait_ready(fixture, ETCD, 3, LIMIT);
+    kubectl(fixture, &["scale", "etcd/etcd", "-n", NAMESPACE, "--replicas=1"]);
+    wait_ready(fixture, ETCD, 1, LIMIT);
+    assert!(Client::of(fixture, ETCD).run(&["get", "who"]).unwrap().contains("first"));
+    kubectl(fixture, &["scale", "etcd/etcd", "-n", NAMESPACE, "--replicas=3"]);
+    wait_ready(fixture, ETCD, 3, LIMIT);
+}
 
-    // It ends, with all that is in the API, in the foreground; its data is kept, and so is everybody else's.
-    let before = get(stage, ETCD, ETCD)["status"]["clusterID"].clone();
-    let kept = archived(stage, ETCD);
+fn delete_and_recreate(fixture: &Fixture, first: &Client, second: &Client) {
+    // A foreground deletion removes all of the cluster's API objects. Its data is archived, and
+    // other clusters are unaffected.
+    let before = get(fixture, ETCD, ETCD)["status"]["clusterID"].clone();
+    let kept = archived(fixture, ETCD);
     kubectl(
-        stage,
+        fixture,
         &["delete", "etcd", ETCD, "-n", NAMESPACE, "--cascade=foreground", "--timeout=120s"],
     );
-    stage.until("nothing is left of it in the API", LIMIT, || {
+    fixture.until("the cluster's API objects are gone", LIMIT, || {
         let label = format!("etcd.database.coreos.com/cluster={ETCD}");
         let kinds =
             "etcdmembers,services,endpointslices,configmaps,deployments,poddisruptionbudgets,pods";
-        kubectl(stage, &["get", kinds, "-n", NAMESPACE, "-l", &label, "-o", "name"]).is_empty()
+        kubectl(fixture, &["get", kinds, "-n", NAMESPACE, "-l", &label, "-o", "name"]).is_empty()
     });
-    assert_eq!(archived(stage, ETCD), kept + 3, "each member's data is in the archive of its node");
+    assert_eq!(
+        archived(fixture, ETCD),
+        kept + 3,
+        "each member's data is in the archive of its node"
+    );
     assert!(
         first.run(&["get", "who", "--command-timeout=3s"]).is_err(),
-        "nobody serves it any more"
+        "the deleted cluster does not serve"
     );
     assert!(second.run(&["get", "who"]).unwrap().contains("second"));
 
-    // The same name again is another cluster.
-    post(stage, ETCD, json!({"size": 3}));
-    wait_ready(stage, ETCD, 3, LIMIT);
-    assert_ne!(get(stage, ETCD, ETCD)["status"]["clusterID"], before);
-    assert_eq!(Client::of(stage, ETCD).run(&["get", "who"]).unwrap(), "");
+    // Reusing the name creates a new cluster.
+    apply_standalone(fixture, ETCD, json!({"size": 3}));
+    wait_ready(fixture, ETCD, 3, LIMIT);
+    assert_ne!(get(fixture, ETCD, ETCD)["status"]["clusterID"], before);
+    assert_eq!(Client::of(fixture, ETCD).run(&["get", "who"]).unwrap(), "");
     for name in [ETCD, "one", "other"] {
-        kubectl(stage, &["delete", "etcd", name, "-n", NAMESPACE, "--timeout=120s"]);
+        kubectl(fixture, &["delete", "etcd", name, "-n", NAMESPACE, "--timeout=120s"]);
     }
 }

@@ -1,4 +1,4 @@
-//! What is done and seen on a node where there is no API.
+//! Commands and files on a node, for scenarios in which the API is down.
 
 use std::time::Duration;
 
@@ -6,14 +6,14 @@ use etcd_operator_bed::layout::Node;
 use etcd_operator_bed::node;
 use serde_json::Value;
 
-use super::{Stage, text_of};
+use super::{Fixture, text_of};
 
-/// Where the operator's files of the datastore lie on a node's disk.
+/// The operator's directory for the datastore on a node's disk.
 pub const OPERATOR: &str = "var/lib/etcd-operator/kube-system/kube-etcd";
 const LIMIT: Duration = Duration::from_secs(300);
 
-/// `recover` on a node that runs; what it printed if it succeeded, else what it complained of.
-#[allow(clippy::missing_errors_doc, reason = "it says so")]
+/// Runs `recover` on a running node. Returns its output, as an error if it failed.
+#[allow(clippy::missing_errors_doc, reason = "the summary says it")]
 pub fn recover(node: &Node, args: &[&str]) -> Result<String, String> {
     let mut command = node::inside(node).unwrap();
     let out = command
@@ -27,10 +27,12 @@ pub fn recover(node: &Node, args: &[&str]) -> Result<String, String> {
     if out.status.success() { Ok(text_of(&out)) } else { Err(text_of(&out)) }
 }
 
-/// `recover` that is killed as soon as it has ordered what it is to do.
-pub fn interrupted(node: &Node, verb: &str) {
+/// Runs `recover` and kills it as soon as it has written its request.
+pub fn recover_interrupted(node: &Node, verb: &str) {
     let script = format!(
-        "cd /run && /{OPERATOR}/bin/keeper recover {verb} --node {} >told 2>&1 & until grep -q '^requested as' /run/told; do kill -0 $! && sleep 0.1 || break; done; kill -9 $!; cat /run/told",
+        "cd /run && /{OPERATOR}/bin/keeper recover {verb} --node {} >told 2>&1 & until grep -q \
+         '^requested as' /run/told; do kill -0 $! && sleep 0.1 || break; done; kill -9 $!; cat \
+         /run/told",
         node.name
     );
     let out = node::inside(node).unwrap().args(["bash", "-c", &script]).output().unwrap();
@@ -38,19 +40,20 @@ pub fn interrupted(node: &Node, verb: &str) {
     assert!(text_of(&out).contains("requested as"));
 }
 
-/// What the keeper has written down; `Null` if nothing.
+/// The keeper's `state.json`, or `Null` if there is none.
 #[must_use]
-pub fn keeper_state(node: &Node, stage: &Stage) -> Value {
-    let state = stage.bed.layout.disk(node, &format!("{OPERATOR}/state.json"));
+pub fn keeper_state(node: &Node, fixture: &Fixture) -> Value {
+    let state = fixture.bed.layout.disk(node, &format!("{OPERATOR}/state.json"));
     std::fs::read(state)
         .ok()
         .and_then(|text| serde_json::from_slice(&text).ok())
         .unwrap_or_default()
 }
 
-/// Waits until the keeper of a node that was just switched on has looked around.
-pub fn until_keeper_says(node: &Node, stage: &Stage, word: &str) {
-    // The file may still say the same from before the power cut. containerd creates its socket at each boot.
+/// Waits until the keeper of a node that has just started reports this reason.
+pub fn until_keeper_reports(node: &Node, fixture: &Fixture, reason: &str) {
+    // The file may still say the same from before the power cut. containerd creates its socket at
+    // each boot.
     let socket = "/run/containerd/containerd.sock";
     let is_fresh = || {
         node::exec(
@@ -59,7 +62,7 @@ pub fn until_keeper_says(node: &Node, stage: &Stage, word: &str) {
         )
         .is_ok()
     };
-    stage.until(&format!("the keeper of {} says {word}", node.name), LIMIT, || {
-        is_fresh() && keeper_state(node, stage)["reason"] == word
+    fixture.until(&format!("the keeper of {} reports {reason}", node.name), LIMIT, || {
+        is_fresh() && keeper_state(node, fixture)["reason"] == reason
     });
 }

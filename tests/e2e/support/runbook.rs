@@ -5,7 +5,7 @@ use std::process::{Command, Output};
 use etcd_operator_bed::layout::Node;
 use etcd_operator_bed::node;
 
-use super::{Stage, text_of};
+use super::{Fixture, text_of};
 
 /// The working directory of commands on a node, which holds the files that they name.
 pub const FOLDER: &str = "var/lib";
@@ -19,9 +19,9 @@ pub struct Runbook {
 impl Runbook {
     /// The page with this file name.
     #[must_use]
-    pub fn page(stage: &Stage, file: &str) -> Self {
+    pub fn page(fixture: &Fixture, file: &str) -> Self {
         let name = format!("docs/runbooks/{file}");
-        let text = std::fs::read_to_string(stage.bed.layout.checkout.join(&name))
+        let text = std::fs::read_to_string(fixture.bed.layout.checkout.join(&name))
             .unwrap_or_else(|error| panic!("{name}: {error}"));
         Self { name, text }
     }
@@ -37,8 +37,8 @@ impl Runbook {
         Self { name: format!("{}, section {heading:?},", self.name), text }
     }
 
-    /// Runs one of its commands as root on a running node, with the placeholders replaced. Returns the output, as an error if
-    /// the command failed.
+    /// Runs one of its commands as root on a running node, with the placeholders replaced. Returns
+    /// the output, as an error if the command failed.
     #[allow(clippy::missing_errors_doc, reason = "the summary says it")]
     pub fn run(
         &self,
@@ -47,7 +47,8 @@ impl Runbook {
         placeholders: &[(&str, &str)],
     ) -> Result<String, String> {
         let filled = self.filled(&[command], placeholders);
-        // A page that uses `$recover` must define it, so that a reader can follow it without another page.
+        // A page that uses `$recover` must define it, so that a reader can follow it without
+        // another page.
         let definition = self.code_lines().find(|line| line.starts_with("recover="));
         assert!(
             definition.is_some() || !command.contains("$recover"),
@@ -55,22 +56,23 @@ impl Runbook {
             self.name
         );
         let script = format!("cd /{FOLDER} && {} && {filled}", definition.unwrap_or("true"));
-        told(
+        report(
             &on.name,
             &filled,
             &node::inside(on).unwrap().args(["bash", "-c", &script]).output().unwrap(),
         )
     }
 
-    /// Like [`Self::run`], on the administrator's machine. The commands before the last one define what it uses.
+    /// Like [`Self::run`], on the administrator's machine. The commands before the last one define
+    /// what it uses.
     #[allow(clippy::missing_errors_doc, reason = "the summary says it")]
     pub fn run_with_kubectl(
         &self,
-        stage: &Stage,
+        fixture: &Fixture,
         commands: &[&str],
         placeholders: &[(&str, &str)],
     ) -> Result<String, String> {
-        let (filled, layout) = (self.filled(commands, placeholders), &stage.bed.layout);
+        let (filled, layout) = (self.filled(commands, placeholders), &fixture.bed.layout);
         let plugin = layout.bin("kubectl-etcd");
         if !plugin.exists() {
             std::os::unix::fs::symlink(layout.bin("etcd-operator"), plugin).unwrap();
@@ -82,7 +84,7 @@ impl Runbook {
         );
         let mut command = Command::new("bash");
         command.args(["-c", &filled]).env("PATH", path).env("KUBECONFIG", layout.kubeconfig());
-        told("an admin", &filled, &command.output().unwrap())
+        report("an admin", &filled, &command.output().unwrap())
     }
 
     /// The lines of its fenced code blocks, without indentation.
@@ -118,7 +120,7 @@ impl Runbook {
     }
 }
 
-fn told(who: &str, command: &str, out: &Output) -> Result<String, String> {
+fn report(who: &str, command: &str, out: &Output) -> Result<String, String> {
     println!("--- {who}: {command}\n{}", text_of(out));
     if out.status.success() { Ok(text_of(out)) } else { Err(text_of(out)) }
 }

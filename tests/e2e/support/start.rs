@@ -1,4 +1,5 @@
-//! The states that a scenario starts from. Each is made once per build of the operator and frozen; scenarios thaw a copy.
+//! The states that a scenario starts from. Each is made once per build of the operator and frozen;
+//! scenarios thaw a copy.
 
 use std::path::Path;
 use std::time::Duration;
@@ -9,63 +10,64 @@ use etcd_operator_bed::{
 };
 use sha2::{Digest, Sha256};
 
-use super::Stage;
+use super::Fixture;
 
-/// For the pods of a thawed bed to start.
+/// The timeout for the pods of a thawed bed to start.
 const LIMIT: Duration = Duration::from_secs(180);
 
-impl Stage {
-    /// Three nodes, boot on `boot_node`.
+impl Fixture {
+    /// Three nodes before the pivot, with boot etcd on `boot_node`.
     #[must_use]
     pub fn with_boot_on(boot_node: &str) -> Self {
         Self::new(&Options { boot_node: boot_node.to_owned(), ..Options::default() })
     }
 
-    /// So many nodes, boot on `cp1`.
+    /// This many nodes before the pivot, with boot etcd on `cp1`.
     #[must_use]
     pub fn on(nodes: u8) -> Self {
         Self::new(&Options { nodes, ..Options::default() })
     }
 
-    /// The same, with an API server that uses its relay.
+    /// Like [`Self::on`], with an API server that uses its relay.
     #[must_use]
     pub fn relayed(nodes: u8) -> Self {
         Self::new(&relayed(nodes))
     }
 
-    /// The same, with API servers that list only boot.
+    /// Three nodes, with an API server that lists only boot etcd.
     #[must_use]
     pub fn with_api_server_on_boot_only() -> Self {
         Self::new(&Options { api_server_etcd: ApiServerEtcd::BootOnly, ..Options::default() })
     }
 
-    /// Three nodes, boot on `cp1`, and an operator that dies or stands still where [`Stage::faults`] says.
+    /// Three nodes, and an operator that exits or pauses as planned in [`Fixture::faults`].
     #[must_use]
     pub fn with_crashing_operator() -> Self {
         Self::with_crashing_operator_on(3)
     }
 
-    /// The same on this many nodes.
+    /// Like [`Self::with_crashing_operator`], with this many nodes.
     #[must_use]
     pub fn with_crashing_operator_on(nodes: u8) -> Self {
-        let stage =
+        let fixture =
             Self::new(&Options { nodes, operator: Operator::Crashing, ..Options::default() });
-        stage.faults().clear().unwrap();
-        stage
+        fixture.faults().clear().unwrap();
+        fixture
     }
 
-    /// So many nodes, before a relayed pivot, and an operator whose own long timers are short ([`etcd_operator_crash_plan::short`]).
+    /// This many nodes before a relayed pivot, and an operator with shortened timers
+    /// ([`etcd_operator_crash_plan::short`]).
     #[must_use]
     pub fn with_short_timers(nodes: u8) -> Self {
-        let stage = Self::new(&Options { operator: Operator::Crashing, ..relayed(nodes) });
-        stage.faults().clear().unwrap();
-        stage.set("SHORT_TIMERS", "true");
-        stage
+        let fixture = Self::new(&Options { operator: Operator::Crashing, ..relayed(nodes) });
+        fixture.faults().clear().unwrap();
+        fixture.set("SHORT_TIMERS", "true");
+        fixture
             .bed
             .kubectl(&["rollout", "restart", "-n", "kube-system", "daemonset/etcd-operator-agent"])
             .unwrap();
-        stage.wait_for_operator();
-        stage
+        fixture.wait_for_operator();
+        fixture
     }
 
     /// Three nodes, before the pivot, with neither the operator nor its image nor the CA's Secret.
@@ -77,47 +79,47 @@ impl Stage {
     /// Three nodes, before the pivot, with the binary and the manifests of the released commit.
     #[must_use]
     pub fn released() -> Self {
-        let stage = Self::without_operator();
-        stage.bed.install_release().unwrap();
-        stage
+        let fixture = Self::without_operator();
+        fixture.bed.install_release().unwrap();
+        fixture
     }
 
-    /// So many nodes, each with a member, after a relayed pivot.
+    /// This many nodes, each with a member, after a relayed pivot.
     #[must_use]
     pub fn pivoted(nodes: u8) -> Self {
         let options = relayed(nodes);
-        let stage = Self::frozen("pivoted", &options, || {
-            let stage = Self::new(&options);
-            stage.pivot(nodes.into());
-            stage.wait_for("Ready", LIMIT);
-            stage
+        let fixture = Self::frozen("pivoted", &options, || {
+            let fixture = Self::new(&options);
+            fixture.pivot(nodes.into());
+            fixture.wait_for("Ready", LIMIT);
+            fixture
         });
-        stage.until("all members serve", LIMIT, || {
-            stage.bed.etcdctl(&stage.endpoints().join(","), &["endpoint", "health"]).is_ok()
+        fixture.until("all members serve", LIMIT, || {
+            fixture.bed.etcdctl(&fixture.endpoints().join(","), &["endpoint", "health"]).is_ok()
         });
-        stage.wait_for("Ready", LIMIT);
-        stage
+        fixture.wait_for("Ready", LIMIT);
+        fixture
     }
 
     /// Three nodes, each with a member, a relay and an API server that uses it.
     #[must_use]
     pub fn handed_over() -> Self {
-        let stage = Self::frozen("handed-over", &relayed(3), || {
-            let mut stage = Self::pivoted(3);
-            stage.bed.handover(&[]).unwrap();
-            stage
+        let fixture = Self::frozen("handed-over", &relayed(3), || {
+            let mut fixture = Self::pivoted(3);
+            fixture.bed.handover(&[]).unwrap();
+            fixture
         });
-        stage.until_api_servers_are_ready();
-        stage.wait_for("Ready", LIMIT);
-        stage
+        fixture.until_api_servers_are_ready();
+        fixture.wait_for("Ready", LIMIT);
+        fixture
     }
 
     /// Before the pivot, with the operator running.
     pub fn new(options: &Options) -> Self {
         Self::frozen("installed", options, || {
-            let stage = Self::up(options);
-            stage.bed.install().unwrap();
-            stage
+            let fixture = Self::up(options);
+            fixture.bed.install().unwrap();
+            fixture
         })
     }
 
@@ -129,7 +131,8 @@ impl Stage {
         Self { bed: TestBed::new(Bed::up(layout, options.clone()).unwrap()) }
     }
 
-    /// A copy of the bed that `make` makes.
+    /// Thaws a copy of the bed that `make` creates. `make` runs only if there is no frozen copy
+    /// yet.
     fn frozen(state: &str, options: &Options, make: impl FnOnce() -> Self) -> Self {
         let layout = Layout::find(None).unwrap();
         let binary = binaries::built(options.operator.package()).unwrap();
@@ -142,8 +145,9 @@ impl Stage {
         down(&layout).unwrap();
         Bed::stage_binary(&layout, &binary).unwrap();
         let since = etcd_operator_bed::now();
-        let stage = Self { bed: TestBed::new(Bed::thaw(layout, &name).unwrap()) };
-        // The status of the pods may date from before the freeze, so look at the processes and at the Lease.
+        let fixture = Self { bed: TestBed::new(Bed::thaw(layout, &name).unwrap()) };
+        // The pod status may date from before the freeze, so this checks the processes and the
+        // Lease.
         let lease = [
             "get",
             "lease",
@@ -153,17 +157,17 @@ impl Stage {
             "-o",
             "jsonpath={.spec.renewTime}",
         ];
-        stage.until("the operator runs", LIMIT, || {
-            let agents = stage
+        fixture.until("the operator runs", LIMIT, || {
+            let agents = fixture
                 .bed
                 .options()
                 .all()
                 .iter()
                 .all(|node| !faults::find(node, Process::Agent).unwrap().is_empty());
-            agents && stage.bed.kubectl(&lease).is_ok_and(|renewed| renewed > since)
+            agents && fixture.bed.kubectl(&lease).is_ok_and(|renewed| renewed > since)
         });
-        stage.wait_for_operator();
-        stage
+        fixture.wait_for_operator();
+        fixture
     }
 }
 
@@ -171,7 +175,8 @@ fn relayed(nodes: u8) -> Options {
     Options { nodes, api_server_etcd: ApiServerEtcd::Relay, ..Options::default() }
 }
 
-/// Of all that a frozen copy depends on: the operator's binary, the manifests, the bed and its options.
+/// A digest of everything that a frozen copy depends on: the operator's binary, the manifests, the
+/// bed and its options.
 fn fingerprint(layout: &Layout, options: &Options, binary: &Path) -> String {
     let mut digest = Sha256::new();
     digest.update(format!("{options:?}"));

@@ -1,4 +1,4 @@
-//! What the operator writes and uses.
+//! The operator's API writes, metrics and resource usage.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
@@ -8,13 +8,13 @@ use etcd_operator_bed::faults::{self, Process};
 use etcd_operator_bed::layout::Node;
 use serde_json::Value;
 
-use super::Stage;
+use super::Fixture;
 
-/// Verb and resource of each write of the operator's, as the API server recorded them.
+/// The verb and resource of each of the operator's writes, from the audit log.
 #[must_use]
-pub fn audited(stage: &Stage, node: &Node) -> Vec<String> {
+pub fn audited_writes(fixture: &Fixture, node: &Node) -> Vec<String> {
     let log =
-        std::fs::read_to_string(stage.bed.layout.disk(node, "var/log/kube-apiserver/audit.log"))
+        std::fs::read_to_string(fixture.bed.layout.disk(node, "var/log/kube-apiserver/audit.log"))
             .unwrap();
     let events = log.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
     events
@@ -24,7 +24,7 @@ pub fn audited(stage: &Stage, node: &Node) -> Vec<String> {
 
 /// Resident memory (MiB) and CPU time (s) of the operator's processes.
 #[must_use]
-pub fn used(nodes: &[Node]) -> BTreeMap<String, (f64, f64)> {
+pub fn resource_usage(nodes: &[Node]) -> BTreeMap<String, (f64, f64)> {
     let mut all = BTreeMap::new();
     for node in nodes {
         for process in [Process::Controller, Process::Agent, Process::Keeper] {
@@ -36,7 +36,8 @@ pub fn used(nodes: &[Node]) -> BTreeMap<String, (f64, f64)> {
                 let rss = status.lines().find_map(|l| {
                     l.strip_prefix("VmRSS:")?.split_whitespace().next()?.parse::<f64>().ok()
                 });
-                // User and system time, in ticks of 1/100 s, are the 12th and 13th field behind the name.
+                // User and system time, in ticks of 10 ms, are the 12th and 13th fields after the
+                // name.
                 let stat = read("stat");
                 let fields: Vec<&str> =
                     stat.rsplit(')').next().unwrap_or_default().split_whitespace().collect();
@@ -54,7 +55,7 @@ pub fn used(nodes: &[Node]) -> BTreeMap<String, (f64, f64)> {
     all
 }
 
-/// The leading controller's `/metrics`. Empty where none leads.
+/// The leading controller's `/metrics`, or nothing if there is no leader.
 #[must_use]
 pub fn leader_metrics(nodes: &[Node]) -> String {
     let all = nodes.iter().flat_map(|node| (23_791..23_795).map(move |port| (node.ip(), port)));
@@ -64,7 +65,8 @@ pub fn leader_metrics(nodes: &[Node]) -> String {
         .unwrap_or_default()
 }
 
-/// Sums of the leading controller's counters, by name without labels. Empty where none leads.
+/// The sums of the leading controller's counters, by name without labels. Empty if there is no
+/// leader.
 #[must_use]
 pub fn counters(nodes: &[Node]) -> BTreeMap<String, f64> {
     let text = leader_metrics(nodes);
@@ -92,7 +94,7 @@ pub fn node_requests(nodes: &[Node], verb: &str) -> u64 {
         .sum()
 }
 
-/// The body of an answer over plain HTTP.
+/// The response body of a plain HTTP GET.
 #[must_use]
 pub fn get(address: &str, path: &str) -> Option<String> {
     let mut stream = TcpStream::connect(address).ok()?;

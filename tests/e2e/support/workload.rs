@@ -1,4 +1,5 @@
-//! Requests to the API servers themselves while a fault happens, and the faults that the relay's scenarios and benchmark share.
+//! Requests to the API servers themselves while a fault happens, and the faults that the relay's
+//! scenarios and benchmark share.
 
 use std::thread::sleep;
 use std::time::Duration;
@@ -8,28 +9,28 @@ use etcd_operator_bed::faults::{self, Process, Signal};
 use etcd_operator_bed::layout::Node;
 use etcd_operator_witness::workload::{Report, Workload};
 
-use super::Stage;
+use super::Fixture;
 
 const LIMIT: Duration = Duration::from_secs(180);
 /// Requests per second, to all API servers together.
 pub const RATE: u32 = 50;
 
-/// Something that happens to a cluster of three, each with an API server.
+/// A fault in a cluster of three nodes, each with an API server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// Nothing does.
+    /// No fault, as a baseline.
     None,
     /// A follower's machine loses its power.
     FollowerDies,
     /// The leader's machine loses its power.
     LeaderDies,
-    /// The leader's etcd stands still for 8 s.
+    /// The leader's etcd is paused for 8 s.
     LeaderFreezes,
-    /// etcdctl moves the leadership so many times.
+    /// etcdctl transfers the leadership this many times.
     LeaderMoves(u32),
 }
 
-impl Stage {
+impl Fixture {
     /// Runs `act` under a workload on the API servers of all nodes but `spared`.
     pub fn under_workload(&self, spared: Option<&Node>, rate: u32, act: impl FnOnce()) -> Report {
         let mut servers = self.bed.state.api_servers().unwrap();
@@ -53,7 +54,7 @@ impl Stage {
     }
 
     /// Injects the fault under a workload, and afterwards brings the cluster back to health.
-    pub fn suffer(&self, fault: Fault, rate: u32) -> Report {
+    pub fn inject_fault(&self, fault: Fault, rate: u32) -> Report {
         let (nodes, leader) = (self.bed.options().all(), self.leader());
         let victim = nodes
             .iter()
@@ -91,7 +92,7 @@ impl Stage {
         let turns = members.iter().cycle().skip(first);
         for ((_, from), (to, url)) in turns.clone().zip(turns.skip(1)).take(count as usize) {
             if self.bed.etcdctl(from, &["move-leader", to]).is_err() {
-                self.let_lead(url);
+                self.make_leader(url);
             }
             sleep(Duration::from_millis(200));
         }
@@ -140,7 +141,8 @@ impl Stage {
     }
 }
 
-/// No request failed, none was applied twice or lost, no watch event is missing, and no cache listed again.
+/// Asserts that no request failed, no write was lost or applied twice, no watch event is missing,
+/// and no cache relisted.
 pub fn assert_unnoticed(what: &str, report: &Report) {
     println!("== {what}: {report}");
     assert!(report.is_clean(), "{what}: {report}");

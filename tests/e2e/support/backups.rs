@@ -1,0 +1,68 @@
+//! Backups for the restore and recovery scenarios.
+
+use std::time::Duration;
+
+use etcd_operator_bed::stores::{ID, SECRET, Server};
+use etcd_operator_witness::Invariant;
+use serde_json::{Value, json};
+
+use super::Fixture;
+use super::objects::{NAMESPACE, kubectl, object, status};
+
+/// The invariants that a restore breaks, because later writes are lost and a new cluster starts.
+/// Watches and revisions must still never go backwards.
+pub const BROKEN_BY_A_RESTORE: [Invariant; 5] = [
+    Invariant::I1,
+    Invariant::LostEvent,
+    Invariant::FailedWrite,
+    Invariant::Tolerance,
+    Invariant::I4,
+];
+
+/// A cluster of three with a backup, one ConfigMap older than the backup and one newer. Also
+/// returns the location of the backup's first copy.
+#[must_use]
+pub fn with_backup(limit: Duration) -> (Fixture, Value) {
+    let fixture = Fixture::on(3);
+    fixture.pivot(3);
+    fixture.wait_for("Ready", limit);
+    create_marker(&fixture, "before-the-backup");
+    fixture.bed.apply(&object("EtcdBackup", "once", &json!({"clusterName": "kube-etcd"}))).unwrap();
+    fixture
+        .until("a backup", limit, || status(&fixture, "etcdbackup", "once")["succeeded"] == true);
+    create_marker(&fixture, "after-the-backup");
+    let copy = status(&fixture, "etcdbackup", "once")["newest"][0].clone();
+    (fixture, copy)
+}
+
+/// Creates an empty ConfigMap that marks a point in time.
+pub fn create_marker(fixture: &Fixture, name: &str) {
+    kubectl(fixture, &["create", "configmap", name, "-n", NAMESPACE]);
+}
+
+/// Asserts that the cluster holds the data of the backup from [`with_backup`].
+pub fn assert_has_backup(fixture: &Fixture) {
+    let names = kubectl(fixture, &["get", "configmaps", "-n", NAMESPACE, "-o", "name"]);
+    assert!(names.contains("before-the-backup") && !names.contains("after-the-backup"), "{names}");
+}
+
+/// The Secret and the `s3` spec for a bucket on this server.
+#[must_use]
+pub fn bucket(server: &Server, path: &str) -> (Value, Value) {
+    let credentials =
+        format!("[default]\naws_access_key_id = {ID}\naws_secret_access_key = {SECRET}\n");
+    let secret = json!({
+        "apiVersion": "v1",
+        "kind": "Secret",
+        "metadata": {"name": "etcd-backup", "namespace": NAMESPACE},
+        "stringData": {"credentials": credentials, "ca.crt": server.ca},
+    });
+    let s3 = json!({
+        "path": path,
+        "endpoint": server.endpoint(),
+        "forcePathStyle": true,
+        "awsSecret": "etcd-backup",
+        "caSecret": "etcd-backup",
+    });
+    (secret, s3)
+}

@@ -1,0 +1,109 @@
+//! Queries etcd's members directly and moves their leadership.
+
+use std::time::Duration;
+
+use serde_json::Value;
+
+use super::Fixture;
+
+impl Fixture {
+    /// The sorted names of etcd's members, from the first endpoint that answers.
+    #[must_use]
+    pub fn members(&self) -> Vec<String> {
+        let endpoints = [self.endpoints(), vec![self.boot_endpoint()]].concat();
+        let answer = endpoints
+            .iter()
+            .find_map(|e| self.bed.etcdctl(e, &["member", "list", "-w", "json"]).ok())
+            .expect("an etcd member answers");
+        let list: Value = serde_json::from_str(&answer).unwrap();
+        let mut names: Vec<String> = list["members"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|m| m["name"].as_str().unwrap_or_default().to_owned())
+            .collect();
+        names.sort();
+        names
+    }
+
+    /// Waits until all members have the same keyspace hash, and returns their cluster ID.
+    #[must_use]
+    pub fn agreed_cluster(&self) -> u64 {
+        let mut cluster = None;
+        self.until("all members have the same hash", Duration::from_secs(120), || {
+            let hash = |endpoint: &String, revision: &str| {
+                let text = self
+                    .bed
+                    .etcdctl(endpoint, &["endpoint", "hashkv", "--rev", revision, "-w", "json"])
+                    .ok()?;
+                Some(serde_json::from_str::<Value>(&text).ok()?[0]["HashKV"].clone())
+            };
+            let endpoints = self.endpoints();
+            let Some(first) = endpoints.first().and_then(|endpoint| hash(endpoint, "0")) else {
+                return false;
+            };
+            let revision = first["header"]["revision"].to_string();
+            // A concurrent compaction changes the hash, so the compact revisions must match too.
+            let hashes: Vec<_> =
+                endpoints.iter().filter_map(|endpoint| hash(endpoint, &revision)).collect();
+            let key = |hash: &Value| {
+                (
+                    hash["header"]["cluster_id"].as_u64(),
+                    hash["hash"].as_u64(),
+                    hash["compact_revision"].as_i64(),
+                )
+            };
+            cluster = hashes.first().and_then(|first| first["header"]["cluster_id"].as_u64());
+            hashes.len() == endpoints.len()
+                && hashes.iter().all(|other| key(other) == key(&hashes[0]))
+        });
+        cluster.expect("a cluster ID")
+    }
+
+    /// The status of the member at an endpoint, or `Null` if it does not answer.
+    #[must_use]
+    pub fn endpoint_status(&self, endpoint: &str) -> Value {
+        let answer = self.bed.etcdctl(endpoint, &["endpoint", "status", "-w", "json"]);
+        let status: Value =
+            answer.ok().and_then(|t| serde_json::from_str(&t).ok()).unwrap_or_default();
+        status[0]["Status"].clone()
+    }
+
+    fn leads(&self, endpoint: &str) -> bool {
+        let status = self.endpoint_status(endpoint);
+        status["leader"].is_u64() && status["leader"] == status["header"]["member_id"]
+    }
+
+    /// The client URLs of all possible seats.
+    pub(super) fn endpoints(&self) -> Vec<String> {
+        self.bed.options().all().iter().map(|n| format!("https://{}:2379", n.ip())).collect()
+    }
+
+    /// The node whose member leads.
+    #[must_use]
+    pub fn leader(&self) -> String {
+        let nodes = self.bed.options().all();
+        nodes
+            .into_iter()
+            .find(|n| self.leads(&format!("https://{}:2379", n.ip())))
+            .expect("a leader")
+            .name
+    }
+
+    /// Makes boot etcd the leader.
+    pub fn make_boot_leader(&self) {
+        self.make_leader(&self.boot_endpoint());
+    }
+
+    /// Makes the member at this endpoint the leader.
+    pub fn make_leader(&self, endpoint: &str) {
+        let all = [self.endpoints(), vec![self.boot_endpoint()]].concat().join(",");
+        self.until(&format!("{endpoint} leads"), Duration::from_secs(60), || {
+            let id = self.endpoint_status(endpoint)["header"]["member_id"].as_u64();
+            self.leads(endpoint)
+                || id.is_some_and(|id| {
+                    self.bed.etcdctl(&all, &["move-leader", &format!("{id:x}")]).is_ok()
+                })
+        });
+    }
+}

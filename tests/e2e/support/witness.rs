@@ -1,0 +1,115 @@
+//! Runs a scenario under the witness and checks its verdict.
+
+use std::time::{Duration, SystemTime};
+
+use etcd_operator_bed::cgroup;
+use etcd_operator_witness::verdict::Failure;
+use etcd_operator_witness::{Invariant, Options as WitnessOptions, Verdict, Witness};
+
+use super::Fixture;
+
+impl Fixture {
+    /// Runs `act` under the witness, with a quiet period before and after it.
+    pub fn under_witness(
+        &self,
+        size: Option<usize>,
+        configure: impl FnOnce(&mut WitnessOptions),
+        act: impl FnOnce(),
+    ) -> Verdict {
+        let runtime = tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(2)
+            .enable_all()
+            .build()
+            .unwrap();
+        self.bed.settle_disk().unwrap();
+        let started = SystemTime::now();
+        let out = self.bed.layout.path("witness");
+        let _ = std::fs::remove_dir_all(&out);
+        let mut options = WitnessOptions::new(self.bed.layout.path("bed.json"), out);
+        options.size = size;
+        configure(&mut options);
+        // Another lane that starts its API server must not delay these writes, especially if none
+        // may fail.
+        cgroup::set_lane_weight(if options.allow.contains(&Invariant::FailedWrite) {
+            8
+        } else {
+            cgroup::URGENT
+        })
+        .unwrap();
+        let running = runtime.block_on(Witness::start(options)).unwrap();
+        std::thread::sleep(Duration::from_secs(3));
+        act();
+        std::thread::sleep(Duration::from_secs(10));
+        let verdict = runtime.block_on(running.stop()).unwrap();
+        cgroup::set_lane_weight(1).unwrap();
+        println!("{}", serde_json::to_string_pretty(&verdict).unwrap());
+        if !verdict.clean {
+            self.stall_warnings(started).iter().for_each(|line| println!("{line}"));
+        }
+        verdict
+    }
+}
+
+/// The number of attempts at a clean pivot. On two cores, two consecutive attempts often lose a
+/// write to the leadership transfer, but three rarely do.
+const RUNS: u32 = 3;
+
+/// Runs a pivot under the witness and requires that no write fails. Raft drops proposals during a
+/// leadership transfer, which takes a few milliseconds on an idle machine and longer on two cores
+/// that also run three nodes. An attempt that lost writes only to that is reported and repeated
+/// from the start. One of [`RUNS`] attempts must be clean, and any other loss fails at once.
+#[must_use]
+pub fn pivot_that_loses_nothing(boot_node: &str, size: u32) -> Fixture {
+    let mut left = RUNS;
+    loop {
+        left -= 1;
+        let fixture = Fixture::with_boot_on(boot_node);
+        let verdict = fixture.under_witness(Some(size as usize), |_| {}, || fixture.pivot(size));
+        if left == 0 || !lost_only_to_leader_transfer(&verdict) {
+            assert_clean(&verdict);
+            return fixture;
+        }
+        println!(
+            "{} WRITES WERE LOST TO THE LEADERSHIP TRANSFER; retrying from the start",
+            verdict.writes.failed
+        );
+    }
+}
+
+/// Whether the only violations are writes that were due in the second before a new leader was seen,
+/// and that timed out in raft.
+fn lost_only_to_leader_transfer(verdict: &Verdict) -> bool {
+    let at_a_transfer = |due: f64| {
+        verdict.etcd.leaders.iter().skip(1).any(|l| (l.at - 1.0..l.at + 0.2).contains(&due))
+    };
+    // A member that is stopped while it still waits for a dropped proposal reports this error
+    // instead.
+    let is_stopped =
+        |f: &Failure| f.after_ms > 1000.0 && f.error.contains("etcdserver: server stopped");
+    let in_raft = |f: &Failure| {
+        f.error.contains("etcdserver: request timed out")
+            || f.error.contains("raft proposal dropped")
+            || is_stopped(f)
+    };
+    !verdict.violations.is_empty()
+        && verdict.violations.iter().all(|v| v.invariant == Invariant::FailedWrite)
+        && verdict.writes.failed == verdict.writes.failures.len()
+        && verdict.writes.failures.iter().all(|f| at_a_transfer(f.due) && in_raft(f))
+}
+
+/// Asserts that no invariant was violated and that every write was acknowledged.
+pub fn assert_clean(verdict: &Verdict) {
+    assert!(verdict.violations.is_empty(), "{:#?}", verdict.violations);
+    assert!(verdict.clean);
+    assert_eq!(verdict.writes.failed, 0, "{:#?}", verdict.writes.failures);
+}
+
+/// Like [`assert_clean`], for scenarios that test something other than the leadership transfer.
+/// Writes lost only to the transfer are printed and tolerated.
+pub fn assert_unharmed(verdict: &Verdict) {
+    if lost_only_to_leader_transfer(verdict) {
+        println!("{} WRITES WERE LOST TO THE LEADERSHIP TRANSFER", verdict.writes.failed);
+    } else {
+        assert_clean(verdict);
+    }
+}
