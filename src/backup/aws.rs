@@ -1,12 +1,14 @@
 //! The `credentials` and `config` files of the AWS command line and SDKs.
 //!
-//! No INI library reads them as the SDK for Go does: comments after a value, quotes, and nested settings.
+//! The parser is hand-written because INI libraries such as rust-ini do not read these files as the
+//! SDK for Go does. Indentation marks a nested setting only below a setting without a value, and a
+//! malformed header must not fail the file.
 
 use std::collections::BTreeMap;
 
-use crate::bucket::{Credentials, Hidden};
+use crate::bucket::{Credentials, Redacted};
 
-/// Ways to get credentials that run a program, need a login or a file, or assume a role.
+/// The settings for credentials that run a program, need a login or a file, or assume a role.
 const UNSUPPORTED: [&str; 7] = [
     "credential_process",
     "sso_session",
@@ -20,7 +22,7 @@ const UNSUPPORTED: [&str; 7] = [
 /// Settings by their lower-case names. A nested one is named `<parent>.<name>`.
 type Section = BTreeMap<String, String>;
 
-/// What the profile `default` says.
+/// The settings of the profile `default`.
 #[derive(Debug, PartialEq, Eq)]
 pub struct AwsProfile {
     /// The access key.
@@ -33,13 +35,13 @@ pub struct AwsProfile {
     pub path_style: bool,
 }
 
-/// Why the files give no access key. The text follows the name of what holds them.
+/// Why the files contain no usable access key. Each message is meant to follow the Secret's name.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AwsProfileError {
     /// The profile gets its credentials in another way.
     #[error(
-        "uses {0}, which is not supported; put aws_access_key_id and aws_secret_access_key into [default], or omit the Secret \
-         to use the workload identity of the controller's pod"
+        "uses {0}, which is not supported; put aws_access_key_id and aws_secret_access_key into \
+         [default], or omit the Secret to use the workload identity of the controller's pod"
     )]
     Unsupported(&'static str),
     /// There is no complete access key.
@@ -67,7 +69,7 @@ impl AwsProfile {
             let unsupported = UNSUPPORTED.into_iter().find(|key| value(key).is_some());
             return Err(unsupported.map_or(AwsProfileError::NoKey, AwsProfileError::Unsupported));
         };
-        let of_service = value("services").and_then(|name| {
+        let service_endpoint = value("services").and_then(|name| {
             config.get(&format!("services {name}"))?.get("s3.endpoint_url").cloned()
         });
         let ignores_endpoint = value("ignore_configured_endpoint_urls")
@@ -75,7 +77,7 @@ impl AwsProfile {
         Ok(Self {
             credentials,
             region: value("region").unwrap_or_default(),
-            endpoint: of_service
+            endpoint: service_endpoint
                 .or_else(|| value("endpoint_url"))
                 .filter(|_| !ignores_endpoint)
                 .unwrap_or_default(),
@@ -89,8 +91,8 @@ fn access_key(profile: &Section) -> Option<Credentials> {
     let value = |key: &str| profile.get(key).filter(|value| !value.is_empty()).cloned();
     Some(Credentials {
         id: value("aws_access_key_id")?,
-        secret: Hidden(value("aws_secret_access_key")?),
-        token: value("aws_session_token").or_else(|| value("aws_security_token")).map(Hidden),
+        secret: Redacted(value("aws_secret_access_key")?),
+        token: value("aws_session_token").or_else(|| value("aws_security_token")).map(Redacted),
     })
 }
 
@@ -116,8 +118,11 @@ fn sections(file: &str) -> BTreeMap<String, Section> {
                 .join(" ");
             parent = None;
         } else if let Some((name, value)) = text.split_once(['=', ':']) {
-            let (name, value, indent) =
-                (name.trim().to_lowercase(), plain(value), line.len() - line.trim_start().len());
+            let (name, value, indent) = (
+                name.trim().to_lowercase(),
+                bare_value(value),
+                line.len() - line.trim_start().len(),
+            );
             let name = match parent.as_ref().filter(|(_, outer)| indent > *outer) {
                 Some((parent, _)) => format!("{parent}.{name}"),
                 None => {
@@ -131,8 +136,9 @@ fn sections(file: &str) -> BTreeMap<String, Section> {
     sections
 }
 
-/// A value without the comment after it and the quotes around it. A comment starts after white space.
-fn plain(value: &str) -> &str {
+/// A value without the comment after it and the quotes around it. A comment starts after white
+/// space.
+fn bare_value(value: &str) -> &str {
     let comment =
         [" #", " ;", "\t#", "\t;"].into_iter().filter_map(|start| value.find(start)).min();
     let value = comment.and_then(|at| value.get(..at)).unwrap_or(value).trim();
@@ -177,7 +183,7 @@ mod tests {
             (String::new(), format!("[profile  default]\n{KEY}[profile staging]\n{OTHER}")),
         ] {
             let wanted =
-                Credentials { id: "RIGHT".into(), secret: Hidden("a/b+c#=".into()), token: None };
+                Credentials { id: "RIGHT".into(), secret: Redacted("a/b+c#=".into()), token: None };
             assert_eq!(
                 AwsProfile::read(&credentials, &config).unwrap().credentials,
                 wanted,
@@ -192,17 +198,19 @@ mod tests {
             let profile = AwsProfile::read(KEY, config).unwrap();
             (profile.region, profile.endpoint, profile.path_style)
         };
-        let nested = "[default]\nregion = eu-west-1\ns3 =\n  region = no\n  addressing_style = path\nendpoint_url = https://a:9000";
+        let nested = "[default]\nregion = eu-west-1\ns3 =\n  region = no\n  addressing_style = \
+                path\nendpoint_url = https://a:9000";
         assert_eq!(read(nested), ("eu-west-1".into(), "https://a:9000".into(), true));
         let services = format!(
-            "{nested}\nservices = x\n[services x]\ns3 =\n  endpoint_url = https://b\nsts =\n  endpoint_url = c"
+            "{nested}\nservices = x\n[services x]\ns3 =\n  endpoint_url = https://b\nsts =\n  \
+             endpoint_url = c"
         );
         assert_eq!(read(&services).1, "https://b");
         assert_eq!(read(&format!("{nested}\nignore_configured_endpoint_urls = true")).1, "");
     }
 
     #[test]
-    fn what_would_run_a_program_or_needs_a_login_is_refused_by_name() {
+    fn unsupported_credential_sources_are_rejected_by_name() {
         for name in UNSUPPORTED {
             let config = format!("[default]\n{name} = x\n");
             assert_eq!(

@@ -1,129 +1,106 @@
 //! Why a backup could not be taken or read.
 
+use std::time::Duration;
+
 use etcd_operator_etcd::error::EtcdError;
+use strum::{Display, IntoStaticStr, VariantArray};
 
-/// What went wrong, as CamelCase word for a status.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reason {
-    /// The member does not answer, is no part of a quorum, or broke off.
+use crate::space::SpaceError;
+
+/// Why a backup failed. The variants' names appear in a status.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Display, IntoStaticStr, VariantArray)]
+pub enum FailureReason {
+    /// The member does not respond, is not part of a quorum, or interrupted the stream.
     SourceUnavailable,
-    /// The member's own store is under suspicion.
+    /// The member's data may be corrupt.
     SourceCorrupt,
-    /// The store does not answer, or broke off.
+    /// The store does not respond, or interrupted the transfer.
     StoreUnavailable,
-    /// The store does not let us.
+    /// The store denies access.
     StoreDenied,
-    /// The bucket or directory is not there.
+    /// The bucket or directory does not exist.
     StoreMissing,
-    /// There is no room.
+    /// There is not enough free space.
     NoRoom,
-    /// What is in the store is not what was put there.
+    /// The stored data differs from what was written.
     Damaged,
-    /// It took too long.
+    /// The backup timed out.
     Timeout,
-}
-
-impl Reason {
-    /// All of them.
-    pub const ALL: [Self; 8] = [
-        Self::SourceUnavailable,
-        Self::SourceCorrupt,
-        Self::StoreUnavailable,
-        Self::StoreDenied,
-        Self::StoreMissing,
-        Self::NoRoom,
-        Self::Damaged,
-        Self::Timeout,
-    ];
-
-    /// As it stands in a status.
-    #[must_use]
-    pub fn word(self) -> &'static str {
-        match self {
-            Self::SourceUnavailable => "SourceUnavailable",
-            Self::SourceCorrupt => "SourceCorrupt",
-            Self::StoreUnavailable => "StoreUnavailable",
-            Self::StoreDenied => "StoreDenied",
-            Self::StoreMissing => "StoreMissing",
-            Self::NoRoom => "NoRoom",
-            Self::Damaged => "Damaged",
-            Self::Timeout => "Timeout",
-        }
-    }
 }
 
 /// Why a backup could not be taken or read.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// etcd did not answer, or broke off.
+    /// etcd did not respond, or interrupted the stream.
     #[error(transparent)]
     Etcd(#[from] EtcdError),
     /// The member must not be backed up.
     #[error("{0}")]
     Source(String),
-    /// Its store is not to be trusted.
+    /// The member's data may be corrupt.
     #[error("{0}")]
     Corrupt(String),
     /// The store failed.
-    #[error("{what}: {words}")]
+    #[error("{operation}: {message}")]
     Store {
-        /// What was being done.
-        what: String,
-        /// What it said.
-        words: String,
-        /// What that means.
-        reason: Reason,
+        /// The operation that failed.
+        operation: String,
+        /// The store's message.
+        message: String,
+        /// The classification of the failure.
+        reason: FailureReason,
     },
-    /// A store that cannot be used as it is described.
+    /// The store's configuration is unusable.
     #[error("{0}")]
     Config(String),
-    /// It took longer than so many seconds.
-    #[error("timed out after {0} s (backupPolicy.timeoutInSecond)")]
-    Late(u64),
-    /// There is no room for it.
-    #[error("{0}")]
-    Room(String),
-    /// What is in the store is not what was put there.
+    /// The backup took longer than this timeout.
+    #[error("timed out after {} s (backupPolicy.timeoutInSecond)", .0.as_secs())]
+    Timeout(Duration),
+    /// There is not enough free space.
+    #[error(transparent)]
+    NoSpace(SpaceError),
+    /// The stored data differs from what was written.
     #[error("{0}")]
     Damaged(String),
 }
 
 impl Error {
-    /// In one word.
+    /// The reason to report in a status.
     #[must_use]
-    pub fn reason(&self) -> Reason {
+    pub fn reason(&self) -> FailureReason {
         match self {
-            Self::Etcd(_) | Self::Source(_) => Reason::SourceUnavailable,
-            Self::Corrupt(_) => Reason::SourceCorrupt,
-            Self::Late(_) => Reason::Timeout,
-            Self::Room(_) => Reason::NoRoom,
-            Self::Damaged(_) => Reason::Damaged,
-            Self::Config(_) => Reason::StoreMissing,
+            Self::Etcd(_) | Self::Source(_) => FailureReason::SourceUnavailable,
+            Self::Corrupt(_) => FailureReason::SourceCorrupt,
+            Self::Timeout(_) => FailureReason::Timeout,
+            Self::NoSpace(_) => FailureReason::NoRoom,
+            Self::Damaged(_) => FailureReason::Damaged,
+            Self::Config(_) => FailureReason::StoreMissing,
             Self::Store { reason, .. } => *reason,
         }
     }
 }
 
-/// What an error of a store means.
-fn meaning(error: &object_store::Error, whole: &str) -> Reason {
-    if DENIALS.iter().any(|code| whole.contains(code)) {
-        return Reason::StoreDenied;
+/// Classifies an error of a store. `full_text` is its text with all causes.
+fn classify(error: &object_store::Error, full_text: &str) -> FailureReason {
+    if DENIALS.iter().any(|code| full_text.contains(code)) {
+        return FailureReason::StoreDenied;
     }
-    match (error, status(whole)) {
-        (object_store::Error::NotFound { .. }, _) | (_, Some(404)) => Reason::StoreMissing,
+    match (error, status(full_text)) {
+        (object_store::Error::NotFound { .. }, _) | (_, Some(404)) => FailureReason::StoreMissing,
         (
             object_store::Error::PermissionDenied { .. }
             | object_store::Error::Unauthenticated { .. },
             _,
-        ) => Reason::StoreDenied,
-        (_, Some(401 | 403)) => Reason::StoreDenied,
-        (_, Some(507)) => Reason::NoRoom,
-        (other, _) if is_full(other) => Reason::NoRoom,
-        _ => Reason::StoreUnavailable,
+        ) => FailureReason::StoreDenied,
+        (_, Some(401 | 403)) => FailureReason::StoreDenied,
+        (_, Some(507)) => FailureReason::NoRoom,
+        (other, _) if is_full(other) => FailureReason::NoRoom,
+        _ => FailureReason::StoreUnavailable,
     }
 }
 
-/// Codes of S3 that come with one status or another; the last is versitygw's.
+/// S3's error codes for a denial, which come with varying HTTP statuses. The last one is
+/// versitygw's.
 const DENIALS: [&str; 7] = [
     "InvalidAccessKeyId",
     "SignatureDoesNotMatch",
@@ -134,7 +111,7 @@ const DENIALS: [&str; 7] = [
     "XAdminUserNotFound",
 ];
 
-/// The errors behind an error, itself first.
+/// An error and its causes.
 fn causes(error: &object_store::Error) -> impl Iterator<Item = &(dyn std::error::Error + 'static)> {
     std::iter::successors(Some(error as &(dyn std::error::Error + 'static)), |error| error.source())
 }
@@ -145,116 +122,121 @@ fn is_full(error: &object_store::Error) -> bool {
     causes(error).any(|cause| cause.downcast_ref().is_some_and(full))
 }
 
-/// What the library says around an error of HTTP, with the time that the request took.
-const AROUND: &str = "Error performing ";
+/// How object_store's wrapper of an HTTP error starts. Its text includes the request's duration.
+const REQUEST_WRAPPER: &str = "Error performing ";
 
-/// All that it says.
-fn whole(error: &object_store::Error) -> String {
+/// The text of an error with all causes.
+fn full_text(error: &object_store::Error) -> String {
     joined(causes(error).map(ToString::to_string))
 }
 
-/// What is the same each time that it goes wrong in the same way: a status is written when its words change, and whoever wrote it looks again.
-fn lasting(error: &object_store::Error) -> String {
-    let said = joined(causes(error).map(ToString::to_string).filter(|text| !text.contains(AROUND)));
-    // A page for a browser, mostly with the number of the request.
-    let plain = said.split(": <").next().unwrap_or_default();
+/// The part of an error's text that is the same whenever the failure repeats. A changed message
+/// causes a status update, which triggers another reconcile.
+fn stable_text(error: &object_store::Error) -> String {
+    let text = joined(
+        causes(error).map(ToString::to_string).filter(|text| !text.contains(REQUEST_WRAPPER)),
+    );
+    // An HTML page is cut off, because it usually contains a request ID.
+    let plain = text.split(": <").next().unwrap_or_default();
     if plain.is_empty() { "unexpected response from the store".into() } else { plain.to_owned() }
 }
 
 fn joined(texts: impl Iterator<Item = String>) -> String {
-    let mut whole = String::new();
+    let mut full_text = String::new();
     for text in texts {
-        if !whole.contains(&text) {
-            whole = if whole.is_empty() { text } else { format!("{whole}: {text}") };
+        if !full_text.contains(&text) {
+            full_text = if full_text.is_empty() { text } else { format!("{full_text}: {text}") };
         }
     }
-    whole
+    full_text
 }
 
-/// The HTTP status of an answer. (The library keeps its type for that to itself; for an object, but not for a list, it tells a denial from others.)
-fn status(whole: &str) -> Option<u16> {
-    let (_, rest) = whole.split_once("status code: ")?;
+/// Finds the HTTP status in an error's text. object_store keeps the typed status private, and
+/// classifies a denial for an object but not for a list.
+fn status(full_text: &str) -> Option<u16> {
+    let (_, rest) = full_text.split_once("status code: ")?;
     rest.get(..3)?.parse().ok()
 }
 
-/// For a human: of an answer its code and its words, not the page of XML that it is.
-fn words(whole: &str, lasting: &str) -> String {
-    let of = |tag: &str| {
-        let (_, rest) = whole.split_once(&format!("<{tag}>"))?;
+/// The message for the user: the code and message of an XML response, or else the stable text.
+fn user_message(full_text: &str, stable_text: &str) -> String {
+    let element = |tag: &str| {
+        let (_, rest) = full_text.split_once(&format!("<{tag}>"))?;
         rest.split_once(&format!("</{tag}>")).map(|(text, _)| text.to_owned())
     };
-    match (status(whole), of("Code"), of("Message")) {
-        // Azure goes on with the request's ID and the time, which are others each time.
+    match (status(full_text), element("Code"), element("Message")) {
+        // Azure appends lines with the request's ID and time, which differ each time.
         (Some(status), Some(code), Some(message)) => {
             format!("HTTP {status}: {code}: {}", message.lines().next().unwrap_or_default())
         }
-        _ => lasting.chars().take(600).collect(),
+        _ => stable_text.chars().take(600).collect(),
     }
 }
 
-/// Adds what was being done to an error of the store.
-pub(crate) fn store(what: impl Into<String>) -> impl FnOnce(object_store::Error) -> Error {
-    move |error| of_store(what, &error)
+/// Returns a function that adds the failed operation to an error of the store.
+pub(crate) fn store(operation: impl Into<String>) -> impl FnOnce(object_store::Error) -> Error {
+    move |error| from_store(operation, &error)
 }
 
-/// The same, of one that belongs to somebody else.
-pub(crate) fn of_store(what: impl Into<String>, error: &object_store::Error) -> Error {
-    let whole = whole(error);
+/// Converts an error of the store, and adds the failed operation.
+pub(crate) fn from_store(operation: impl Into<String>, error: &object_store::Error) -> Error {
+    let full_text = full_text(error);
     Error::Store {
-        what: what.into(),
-        words: words(&whole, &lasting(error)),
-        reason: meaning(error, &whole),
+        operation: operation.into(),
+        message: user_message(&full_text, &stable_text(error)),
+        reason: classify(error, &full_text),
     }
 }
 
-/// An error of writing to or reading from a store.
-pub(crate) fn of_io(what: &str, error: &std::io::Error) -> Error {
+/// Converts an I/O error from reading or writing a store.
+pub(crate) fn from_io(operation: &str, error: &std::io::Error) -> Error {
     if let Some(inner) =
         error.get_ref().and_then(|inner| inner.downcast_ref::<object_store::Error>())
     {
-        return of_store(what, inner);
+        return from_store(operation, inner);
     }
     let full = error.kind() == std::io::ErrorKind::StorageFull;
-    let reason = if full { Reason::NoRoom } else { Reason::StoreUnavailable };
-    Error::Store { what: what.to_owned(), words: error.to_string(), reason }
+    let reason = if full { FailureReason::NoRoom } else { FailureReason::StoreUnavailable };
+    Error::Store { operation: operation.to_owned(), message: error.to_string(), reason }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// As the library shows a request that failed.
+    /// Imitates object_store's error for a failed request.
     #[derive(Debug, thiserror::Error)]
     #[error("Error performing GET https://store.example/b in {0}ms - {1}")]
-    struct Performing(u32, #[source] Answer);
+    struct Performing(u32, #[source] Response);
 
     #[derive(Debug, thiserror::Error)]
     #[error("{0}")]
-    struct Answer(&'static str);
+    struct Response(&'static str);
 
     #[test]
-    fn the_same_failure_has_the_same_words_however_long_it_took() {
-        let said = |took, answer| {
-            let source = Box::new(Performing(took, Answer(answer)));
-            of_store("cannot list b", &object_store::Error::Generic { store: "S3", source })
+    fn the_message_does_not_depend_on_the_duration_of_the_request() {
+        let text = |took, response| {
+            let source = Box::new(Performing(took, Response(response)));
+            from_store("cannot list b", &object_store::Error::Generic { store: "S3", source })
                 .to_string()
         };
-        for (answer, words) in [
+        for (response, expected) in [
             ("Received redirect without LOCATION", "without LOCATION"),
             (
                 "Server returned non-2xx status code: 403 Forbidden: <html>request 7</html>",
                 "403 Forbidden",
             ),
             (
-                "Server returned non-2xx status code: 400 Bad Request: {\"error\": \"invalid_grant\"}",
+                "Server returned non-2xx status code: 400 Bad Request: {\"error\": \
+                 \"invalid_grant\"}",
                 "invalid_grant",
             ),
         ] {
-            assert_eq!(said(12, answer), said(345, answer));
+            assert_eq!(text(12, response), text(345, response));
             assert!(
-                said(12, answer).contains(words) && !said(12, answer).contains("<html>"),
+                text(12, response).contains(expected) && !text(12, response).contains("<html>"),
                 "{}",
-                said(12, answer)
+                text(12, response)
             );
         }
     }

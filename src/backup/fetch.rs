@@ -1,4 +1,5 @@
-//! Downloads a backup from a signed URL ([`crate::Bucket::signed`]), for a node, which has no credentials.
+//! Downloads a backup from a signed URL ([`crate::Bucket::signed`]), for a node, which has no
+//! credentials.
 
 use std::net::IpAddr;
 
@@ -7,46 +8,50 @@ use reqwest::redirect;
 use tokio::io::AsyncRead;
 use tokio_util::io::StreamReader;
 
-use crate::error::{Error, Reason};
-use crate::http::Http;
+use crate::error::{Error, FailureReason};
+use crate::http::{Http, PublicCas};
 
-/// Opens the download. `ca` has the store's CAs in PEM format, if they are not public ones; `address` replaces DNS.
+/// Opens the download. `ca` has the store's CAs in PEM format, if they are not public ones;
+/// `address` replaces DNS.
 ///
 /// # Errors
-/// When it cannot be opened. The URL, which is as good as the backup, is in no message.
+/// When the download cannot be started. No message contains the URL, because it grants access to
+/// the backup.
 pub async fn fetch(
     url: &str,
     ca: Option<&[u8]>,
     address: Option<IpAddr>,
 ) -> Result<impl AsyncRead + Send + Unpin + use<>, Error> {
-    let failed = |reason, words: String| Error::Store {
-        what: "cannot download the backup".into(),
-        words,
+    let failed = |reason, message: String| Error::Store {
+        operation: "cannot download the backup".into(),
+        message,
         reason,
     };
-    let unanswered = |error: reqwest::Error| {
+    let unavailable = |error: reqwest::Error| {
         let error = error.without_url();
         let causes =
             std::iter::successors(Some(&error as &(dyn std::error::Error + 'static)), |error| {
                 error.source()
             });
         failed(
-            Reason::StoreUnavailable,
+            FailureReason::StoreUnavailable,
             causes.map(ToString::to_string).collect::<Vec<_>>().join(": "),
         )
     };
-    let http = Http::new(ca, false).map_err(Error::Config)?.resolving(url, address);
-    let client = http.builder().redirect(redirect::Policy::none()).build().map_err(unanswered)?;
-    let answer = client.get(url).send().await.map_err(unanswered)?;
-    let reason = match answer.status().as_u16() {
+    let http = Http::new(ca, PublicCas::UnlessCaGiven)
+        .map_err(|error| Error::Config(error.to_string()))?
+        .resolving(url, address);
+    let client = http.builder().redirect(redirect::Policy::none()).build().map_err(unavailable)?;
+    let response = client.get(url).send().await.map_err(unavailable)?;
+    let reason = match response.status().as_u16() {
         200 => {
             return Ok(StreamReader::new(Box::pin(
-                answer.bytes_stream().map_err(std::io::Error::other),
+                response.bytes_stream().map_err(std::io::Error::other),
             )));
         }
-        401 | 403 => Reason::StoreDenied,
-        404 => Reason::StoreMissing,
-        _ => Reason::StoreUnavailable,
+        401 | 403 => FailureReason::StoreDenied,
+        404 => FailureReason::StoreMissing,
+        _ => FailureReason::StoreUnavailable,
     };
-    Err(failed(reason, format!("the store responded with {}", answer.status())))
+    Err(failed(reason, format!("the store responded with {}", response.status())))
 }

@@ -1,4 +1,5 @@
-//! The HTTP client for object stores and signed URLs: which certificates it trusts, and where it connects.
+//! The HTTP client for object stores and signed URLs: which certificates it trusts, and where it
+//! connects.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -19,11 +20,31 @@ use rustls::{
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// For a cloud's metadata service, which is either local or absent.
 const METADATA_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// The longest silence within a response; an uploaded part of 8 MiB must be sent by then too. A whole response has no limit,
-/// because it may be a backup of gigabytes.
+/// The longest pause within a response. An upload part of 8 MiB must be sent within this time too.
+/// A complete response has no limit, because a backup may have gigabytes.
 const READ_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// How to reach a store.
+/// When the public root CAs are trusted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum PublicCas {
+    Always,
+    UnlessCaGiven,
+}
+
+/// Why TLS cannot be configured.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum TlsError {
+    #[error("the CA contains no certificate in PEM format")]
+    NoCertificate,
+    #[error("the CA is not valid PEM: {0}")]
+    Pem(#[source] rustls::pki_types::pem::Error),
+    #[error(transparent)]
+    Verifier(#[from] rustls::client::VerifierBuilderError),
+    #[error(transparent)]
+    Config(#[from] rustls::Error),
+}
+
+/// The connection settings for a store.
 #[derive(Clone, Debug)]
 pub(crate) struct Http {
     tls: ClientConfig,
@@ -32,15 +53,15 @@ pub(crate) struct Http {
 }
 
 impl Http {
-    /// Trusts the certificates in `ca`; and the public CAs if there is none, or if `with_public`.
-    pub(crate) fn new(ca: Option<&[u8]>, with_public: bool) -> Result<Self, String> {
+    /// Trusts the certificates in `ca`, and the public CAs as `public` says.
+    pub(crate) fn new(ca: Option<&[u8]>, public: PublicCas) -> Result<Self, TlsError> {
         let given = ca.map(certificates).transpose()?.unwrap_or_default();
         let mut roots = RootCertStore::empty();
         let (usable, _) = roots.add_parsable_certificates(given.iter().cloned());
         if ca.is_some() && usable == 0 {
-            return Err("the CA contains no certificate in PEM format".into());
+            return Err(TlsError::NoCertificate);
         }
-        if ca.is_none() || with_public {
+        if ca.is_none() || public == PublicCas::Always {
             // The image has no CAs of its own.
             roots.add_parsable_certificates(
                 webpki_root_certs::TLS_SERVER_ROOT_CERTS.iter().cloned(),
@@ -50,13 +71,10 @@ impl Http {
         let chains =
             WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider))
                 .build();
-        let verifier = Verifier { chains: chains.map_err(|error| error.to_string())?, given };
+        let verifier = Verifier { chains: chains?, given };
         let config =
             ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-        let config = config
-            .map_err(|error| error.to_string())?
-            .dangerous()
-            .with_custom_certificate_verifier(Arc::new(verifier));
+        let config = config?.dangerous().with_custom_certificate_verifier(Arc::new(verifier));
         Ok(Self { tls: config.with_no_client_auth(), fixed: None })
     }
 
@@ -83,7 +101,8 @@ impl Http {
 
 impl HttpConnector for Http {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
-        // Given default options, the library allows plain HTTP only for the metadata services of workload identity.
+        // Given default options, the library allows plain HTTP only for the metadata services of
+        // workload identity.
         let is_metadata = options
             .get_config_value(&ClientConfigKey::AllowHttp)
             .is_some_and(|allowed| allowed == "true");
@@ -101,15 +120,13 @@ impl HttpConnector for Http {
 }
 
 /// Like Go, this skips whatever surrounds the certificates.
-fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
+fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let pem = pem.strip_prefix("\u{feff}".as_bytes()).unwrap_or(pem);
-    CertificateDer::pem_slice_iter(pem)
-        .collect::<Result<_, _>>()
-        .map_err(|error| format!("the CA is not valid PEM: {error}"))
+    CertificateDer::pem_slice_iter(pem).collect::<Result<_, _>>().map_err(TlsError::Pem)
 }
 
-/// Also accepts a server that presents one of the given CA certificates itself, as Go and curl do. That is what a single
-/// `openssl req -x509` makes.
+/// Also accepts a server that presents one of the given CA certificates itself, as Go and curl do.
+/// That is what a single `openssl req -x509` makes.
 #[derive(Debug)]
 struct Verifier {
     chains: Arc<WebPkiServerVerifier>,

@@ -1,7 +1,8 @@
-//! Backups of etcd: taken as a stream in constant memory, proven by reading them again, named by a manifest that is written last.
+//! Backups of etcd. A backup is streamed in constant memory, verified by reading it back, and
+//! committed by writing its manifest.
 //!
-//! A backup is two objects side by side, `<time>-<id>.db.zst` and `<time>-<id>.json`. What has no manifest is no backup. All stores are the
-//! same here: a directory on a node is one, too.
+//! A backup consists of two objects, `<time>-<id>.db.zst` and `<time>-<id>.json`. Data without a
+//! manifest is not a backup. A directory on a node is treated like any other object store.
 
 mod aws;
 mod bucket;
@@ -11,22 +12,26 @@ mod format;
 mod http;
 mod manifest;
 mod plain;
+mod progress;
+mod prune;
 mod report;
-mod retain;
-mod room;
+mod retention;
+mod space;
 mod store;
 mod stream;
 mod take;
 
 pub use aws::{AwsProfile, AwsProfileError};
-pub use bucket::{Bucket, Credentials, Encryption, GoogleKey, Hidden, Objects, Provider};
-pub use error::{Error, Reason};
+pub use bucket::{Bucket, Credentials, Encryption, GoogleKey, Objects, Provider, Redacted};
+pub use error::{Error, FailureReason};
 pub use fetch::fetch;
-pub use manifest::{DATA, FORMAT, Life, Manifest, Name, timestamp};
-pub use plain::{Expected, make_plain, manifest_beside, unpack, write_plain};
+pub use manifest::{ClusterLineage, DATA, FORMAT, Manifest, Name};
+pub use plain::{Expected, UnpackError, make_plain, manifest_beside, unpack, write_plain};
+pub use progress::{Progress, Stage, Transfer, counted};
+pub use prune::{Owner, prune};
 pub use report::report;
-pub use retain::Keep;
-pub use room::{DiskRoom, NoLimit, Room};
-pub use store::{Backup, Listed, Store};
-pub use stream::{LARGEST_SNAPSHOT, Progress, Proven, counted, prove, prove_up_to};
-pub use take::{Order, Whose, clear, take};
+pub use retention::Retention;
+pub use space::{DiskReserve, NoLimit, SpaceCheck, SpaceError};
+pub use store::{Backup, Listing, Store};
+pub use stream::{LARGEST_SNAPSHOT, Verified, verify, verify_up_to};
+pub use take::{Request, take};

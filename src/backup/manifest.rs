@@ -1,4 +1,4 @@
-//! What is known of a backup: written last, it is what makes a backup of the object beside it.
+//! The name and the manifest of a backup. The manifest is written last, and commits the backup.
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -8,41 +8,41 @@ use crate::error::Error;
 /// The format that this program writes, and the newest that it reads.
 pub const FORMAT: u32 = 1;
 
-/// `20261127T195300Z-<id>`: what both objects of a backup are called, without their endings.
+/// The common name of a backup's two objects, such as `20261127T195300Z-<id>`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Name {
-    /// When it was begun.
+    /// The start time of the backup.
     pub taken: Timestamp,
-    /// Of which run: lower-case letters, digits, `-`.
+    /// The ID of the run, which consists of lower-case letters, digits and `-`.
     pub id: String,
 }
 
 const TIME: &str = "%Y%m%dT%H%M%SZ";
-/// The data's ending.
+/// The suffix of the data object.
 pub const DATA: &str = ".db.zst";
-/// The manifest's ending.
+/// The suffix of the manifest.
 pub(crate) const MANIFEST: &str = ".json";
 
 impl Name {
-    /// Without an ending.
+    /// The name without a suffix.
     #[must_use]
     pub fn stem(&self) -> String {
         format!("{}-{}", self.taken.strftime(TIME), self.id)
     }
 
-    /// The data.
+    /// The name of the data object.
     #[must_use]
     pub fn data(&self) -> String {
         format!("{}{DATA}", self.stem())
     }
 
-    /// The manifest.
+    /// The name of the manifest.
     #[must_use]
     pub fn manifest(&self) -> String {
         format!("{}{MANIFEST}", self.stem())
     }
 
-    /// Of a file's or object's name; `None` = not one of ours.
+    /// Parses the name of a file or object. Returns `None` if it is not a backup's.
     #[must_use]
     pub fn parse(name: &str) -> Option<Self> {
         let stem = name.strip_suffix(DATA).or_else(|| name.strip_suffix(MANIFEST))?;
@@ -56,85 +56,85 @@ impl Name {
             .to_zoned(jiff::tz::TimeZone::UTC)
             .ok()?
             .timestamp();
-        // A 60th second is read as the one before, and would name another file.
+        // A leap second is parsed as the second before it, which would name another file.
         Some(Self { taken, id: id.to_owned() }).filter(|read| read.stem() == stem)
     }
 }
 
-/// What is known of a backup.
+/// The metadata of a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Manifest {
-    /// [`FORMAT`].
+    /// The version of the format; see [`FORMAT`].
     pub format: u32,
-    /// The EtcdBackup that wanted it; empty = taken by hand.
+    /// The name of the EtcdBackup. It is empty for a manual backup.
     #[serde(default)]
     pub backup: String,
-    /// Of which run.
+    /// The ID of the run.
     pub id: String,
-    /// The EtcdCluster; empty = not known.
+    /// The name of the EtcdCluster, or empty if unknown.
     #[serde(default)]
     pub cluster: String,
-    /// metadata.uid of the EtcdCluster; empty = not known.
+    /// The `metadata.uid` of the EtcdCluster, or empty if unknown.
     #[serde(default, rename = "clusterUID")]
     pub cluster_uid: String,
     /// etcd's cluster ID, 16 hex digits.
     #[serde(rename = "clusterID")]
     pub cluster_id: String,
-    /// The member that it was taken of, 16 hex digits.
+    /// The ID of the source member, 16 hex digits.
     #[serde(rename = "memberID")]
     pub member_id: String,
-    /// Which life of the cluster.
+    /// The lineage of the cluster.
     #[serde(default)]
     pub lineage: i64,
-    /// etcd's version there.
+    /// The version of etcd on the source member.
     pub etcd_version: String,
-    /// All up to this revision is in it, and perhaps more.
+    /// The backup contains all writes up to this revision, and possibly later ones.
     pub revision: i64,
-    /// When it was begun, RFC 3339.
+    /// The start time of the backup, in RFC 3339 format.
     pub taken: Timestamp,
-    /// The data's name beside this manifest.
+    /// The name of the data object next to this manifest.
     pub object: String,
-    /// Its size in bytes.
+    /// The size of the data object in bytes.
     pub bytes: u64,
-    /// Its SHA-256, hex.
+    /// The SHA-256 of the data object, in hex.
     pub sha256: String,
-    /// Size of etcd's snapshot in bytes, with the 32 bytes of digest at its end.
+    /// The size of etcd's snapshot in bytes, including the 32-byte digest.
     pub db_bytes: u64,
-    /// SHA-256 of the database, hex, as etcd appends it.
+    /// The SHA-256 of the database that etcd appends, in hex.
     pub db_sha256: String,
-    /// Version of the operator that took it.
+    /// The version of the operator that took the backup.
     #[serde(default)]
     pub operator_version: String,
 }
 
-/// Of which life of which cluster a backup is. etcd's ID alone does not tell: it is made of the first member's name and URLs, which many installers give to each
-/// of their clusters.
+/// Identifies one lineage of one cluster. etcd's cluster ID is not enough: it is derived from the
+/// first member's name and URLs, which many installers reuse for all their clusters.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Life {
-    /// metadata.uid of the EtcdCluster, which a restored one keeps.
+pub struct ClusterLineage {
+    /// The `metadata.uid` of the EtcdCluster, which survives a restore.
     pub cluster_uid: String,
-    /// etcd's ID, hex.
+    /// etcd's cluster ID, in hex.
     pub cluster_id: String,
-    /// Which one after how many recoveries.
+    /// The lineage, which each recovery increments.
     pub lineage: i64,
 }
 
 impl Manifest {
-    /// Of which life it is.
+    /// The cluster and the lineage to which the backup belongs.
     #[must_use]
-    pub fn life(&self) -> Life {
-        Life {
+    pub fn cluster_lineage(&self) -> ClusterLineage {
+        ClusterLineage {
             cluster_uid: self.cluster_uid.clone(),
             cluster_id: self.cluster_id.clone(),
             lineage: self.lineage.max(1),
         }
     }
 
-    /// As it is stored.
+    /// Serializes the manifest for storage.
     ///
     /// # Errors
-    /// Never, with what is in it.
+    /// When serialization fails, which these field types cannot cause.
     pub fn to_json(&self) -> Result<Vec<u8>, Error> {
         let mut text =
             serde_json::to_vec_pretty(self).map_err(|error| Error::Damaged(error.to_string()))?;
@@ -142,10 +142,10 @@ impl Manifest {
         Ok(text)
     }
 
-    /// Reads one that is called `name`.
+    /// Parses the manifest of the backup `name`.
     ///
     /// # Errors
-    /// `Damaged` where it is none, is of a newer format, or speaks of another object.
+    /// `Damaged` if the manifest is invalid, has a newer format, or describes another object.
     pub fn read(name: &Name, json: &[u8]) -> Result<Self, Error> {
         let file = name.manifest();
         let damaged = |why: String| Error::Damaged(format!("{file}: {why}"));
@@ -165,16 +165,12 @@ impl Manifest {
         let manifest: Self = serde_json::from_slice(json)
             .map_err(|error| damaged(format!("is not a valid manifest: {error}")))?;
         if manifest.object != name.data() {
-            return Err(damaged("describes another object: the backup was renamed or copied; restore its original name".into()));
+            let why = "describes another object: the backup was renamed or copied; restore its \
+                       original name";
+            return Err(damaged(why.into()));
         }
         Ok(manifest)
     }
-}
-
-/// A time in ms since 1970.
-#[must_use]
-pub fn timestamp(ms: u64) -> Timestamp {
-    Timestamp::from_millisecond(i64::try_from(ms).unwrap_or(i64::MAX)).unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -186,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_read_as_they_are_written_and_nothing_else_is() {
+    fn names_round_trip_and_other_names_are_rejected() {
         assert_eq!(name().data(), "20261127T195300Z-run-1.db.zst");
         assert_eq!(Name::parse(&name().data()), Some(name()));
         assert_eq!(Name::parse(&name().manifest()), Some(name()));

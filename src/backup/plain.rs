@@ -1,17 +1,60 @@
-//! A plain snapshot, as `etcdutl snapshot restore` reads it, of a backup.
+//! Unpacks a backup into a plain snapshot, which `etcdutl snapshot restore` can read.
 
-use std::path::Path;
+use std::io;
+use std::path::{Path, PathBuf};
 
 use tokio::fs::{File, OpenOptions};
 use tokio::io::AsyncRead;
 
-use crate::stream::{LARGEST_SNAPSHOT, Meter};
-use crate::{Manifest, Name, Proven, Room, prove_up_to};
+use crate::error::Error;
+use crate::manifest::{Manifest, Name};
+use crate::space::SpaceCheck;
+use crate::stream::{LARGEST_SNAPSHOT, SpaceGuard, Verified, verify_up_to};
+
+/// Why a backup cannot be unpacked.
+#[derive(Debug, thiserror::Error)]
+pub enum UnpackError {
+    /// The manifest's file cannot be read.
+    #[error(transparent)]
+    ManifestUnreadable(io::Error),
+    /// The manifest is invalid.
+    #[error(transparent)]
+    ManifestInvalid(Error),
+    /// A file cannot be opened or written.
+    #[error("{}: {source}", path.display())]
+    Io {
+        /// The file.
+        path: PathBuf,
+        /// The cause.
+        source: io::Error,
+    },
+    /// The snapshot is damaged, or the transfer failed.
+    #[error("{name}: {source}")]
+    Snapshot {
+        /// The backup's name for the user.
+        name: String,
+        /// The cause.
+        source: Error,
+    },
+    /// The backup with this name is not the one that its manifest describes.
+    #[error("{0} is a valid snapshot, but does not match its manifest")]
+    Mismatch(String),
+    /// The output file exists.
+    #[error("{} already exists; name another file", .0.display())]
+    OutputExists(PathBuf),
+    /// The temporary file for the output exists.
+    #[error(
+        "{} already exists: another process is writing it, or was interrupted; in the latter case, \
+         remove it",
+        .0.display()
+    )]
+    PartialExists(PathBuf),
+}
 
 /// What a manifest says about the snapshot in a backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Expected {
-    /// Its size. Unpacking stops there.
+    /// The snapshot's size in bytes. Unpacking fails beyond it.
     pub db_bytes: u64,
     /// SHA-256 of the database, in hexadecimal.
     pub db_sha256: String,
@@ -23,99 +66,102 @@ impl From<Manifest> for Expected {
     }
 }
 
-/// The manifest of a stored backup; `None` where there is none, as beside a snapshot of etcdctl's.
+/// Reads the manifest next to a backup file. Returns `None` if there is none, as for a snapshot
+/// from etcdctl.
 ///
 /// # Errors
-/// When it is there and cannot be read.
-pub fn manifest_beside(file: &Path) -> Result<Option<Manifest>, String> {
+/// When the manifest exists but cannot be read.
+pub fn manifest_beside(file: &Path) -> Result<Option<Manifest>, UnpackError> {
     let Some(name) = file.file_name().and_then(|name| name.to_str()).and_then(Name::parse) else {
         return Ok(None);
     };
     match std::fs::read(file.with_file_name(name.manifest())) {
-        Ok(json) => Manifest::read(&name, &json).map(Some).map_err(|error| error.to_string()),
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(error.to_string()),
+        Ok(json) => Manifest::read(&name, &json).map(Some).map_err(UnpackError::ManifestInvalid),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(UnpackError::ManifestUnreadable(error)),
     }
 }
 
-/// Makes a plain snapshot of a backup, or of a plain one, and proves it on the way. It gets its name once it is whole and on the disk.
+/// Unpacks and verifies a backup or a plain snapshot. The file `out` appears only once it is
+/// complete and durable.
 ///
 /// # Errors
-/// When it is not whole, is not the one of its manifest, or cannot be read or written, for want of room, too.
-pub async fn make_plain(backup: &Path, out: &Path, room: &dyn Room) -> Result<Proven, String> {
-    let stored =
-        File::open(backup).await.map_err(|error| format!("{}: {error}", backup.display()))?;
+/// When the snapshot is incomplete or does not match its manifest, or on an I/O error or a lack of
+/// space.
+pub async fn make_plain(
+    backup: &Path,
+    out: &Path,
+    space: &dyn SpaceCheck,
+) -> Result<Verified, UnpackError> {
+    let stored = File::open(backup)
+        .await
+        .map_err(|source| UnpackError::Io { path: backup.to_owned(), source })?;
     write_plain(
         stored,
         &backup.display().to_string(),
         manifest_beside(backup)?.map(Expected::from),
         out,
-        room,
+        space,
     )
     .await
 }
 
-/// The same for a stream, which messages call `shown`.
+/// Like [`make_plain`], but reads from a stream. Messages refer to the stream as `name`.
 ///
 /// # Errors
-/// As there.
+/// As for [`make_plain`].
 pub async fn write_plain(
     stored: impl AsyncRead + Send + Unpin,
-    shown: &str,
+    name: &str,
     expected: Option<Expected>,
     out: &Path,
-    room: &dyn Room,
-) -> Result<Proven, String> {
-    named_once_whole(out, async |file| unpack(stored, shown, expected, file, room).await).await
+    space: &dyn SpaceCheck,
+) -> Result<Verified, UnpackError> {
+    write_atomically(out, async |file| unpack(stored, name, expected, file, space).await).await
 }
 
-/// The same into a file that need not outlive this process: nothing waits for the disk.
+/// Like [`write_plain`], but writes to an open file and does not sync it.
 ///
 /// # Errors
-/// As there.
+/// As for [`make_plain`].
 pub async fn unpack(
     stored: impl AsyncRead + Send + Unpin,
-    shown: &str,
+    name: &str,
     expected: Option<Expected>,
     out: &mut File,
-    room: &dyn Room,
-) -> Result<Proven, String> {
+    space: &dyn SpaceCheck,
+) -> Result<Verified, UnpackError> {
     let limit = expected.as_ref().map_or(LARGEST_SNAPSHOT, |expected| expected.db_bytes);
-    let proven = prove_up_to(limit, stored, &mut Meter::new(out, room))
+    let verified = verify_up_to(limit, stored, &mut SpaceGuard::new(out, space))
         .await
-        .map_err(|error| format!("{shown}: {error}"))?;
-    if expected.is_some_and(|expected| expected.db_sha256 != proven.db_sha256) {
-        return Err(format!("{shown} is a valid snapshot, but does not match its manifest"));
+        .map_err(|source| UnpackError::Snapshot { name: name.to_owned(), source })?;
+    if expected.is_some_and(|expected| expected.db_sha256 != verified.db_sha256) {
+        return Err(UnpackError::Mismatch(name.to_owned()));
     }
-    Ok(proven)
+    Ok(verified)
 }
 
-async fn named_once_whole(
+async fn write_atomically(
     out: &Path,
-    write: impl AsyncFnOnce(&mut File) -> Result<Proven, String>,
-) -> Result<Proven, String> {
+    write: impl AsyncFnOnce(&mut File) -> Result<Verified, UnpackError>,
+) -> Result<Verified, UnpackError> {
     if out.exists() {
-        return Err(format!("{} already exists; name another file", out.display()));
+        return Err(UnpackError::OutputExists(out.to_owned()));
     }
-    let cannot = |error: std::io::Error| format!("{}: {error}", out.display());
+    let io_error = |source| UnpackError::Io { path: out.to_owned(), source };
     let dir = out.parent().filter(|dir| *dir != Path::new("")).unwrap_or(Path::new("."));
     let temporary = out.with_extension("part");
     let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary).await;
     let mut file = file.map_err(|error| match error.kind() {
-        std::io::ErrorKind::AlreadyExists => {
-            format!(
-                "{} already exists: another process is writing it, or was interrupted; in the latter case, remove it",
-                temporary.display()
-            )
-        }
-        _ => cannot(error),
+        io::ErrorKind::AlreadyExists => UnpackError::PartialExists(temporary.clone()),
+        _ => io_error(error),
     })?;
     let written = async {
-        let proven = write(&mut file).await?;
-        file.sync_all().await.map_err(cannot)?;
-        std::fs::rename(&temporary, out).map_err(cannot)?;
-        std::fs::File::open(dir).and_then(|dir| dir.sync_all()).map_err(cannot)?;
-        Ok(proven)
+        let verified = write(&mut file).await?;
+        file.sync_all().await.map_err(io_error)?;
+        std::fs::rename(&temporary, out).map_err(io_error)?;
+        std::fs::File::open(dir).and_then(|dir| dir.sync_all()).map_err(io_error)?;
+        Ok(verified)
     };
     let written = written.await;
     if written.is_err() {

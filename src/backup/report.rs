@@ -1,10 +1,10 @@
-//! A backup as the API shows it.
+//! Converts a backup into its form in the API.
 
 use etcd_operator_api::member::BackupTaken;
 
 use crate::{Backup, Error};
 
-/// What a status says of a backup, and of those before it.
+/// Describes a backup for a status. `kept` is the result of pruning the older backups.
 #[must_use]
 pub fn report(path: String, backup: &Backup, kept: Result<usize, Error>) -> BackupTaken {
     let manifest = &backup.manifest;
@@ -19,6 +19,6 @@ pub fn report(path: String, backup: &Backup, kept: Result<usize, Error>) -> Back
         db_bytes: count(manifest.db_bytes),
         sha256: manifest.sha256.clone(),
         kept: kept.as_ref().ok().map(|kept| i64::try_from(*kept).unwrap_or(i64::MAX)),
-        not_cleared: kept.err().map(|error| error.to_string()).unwrap_or_default(),
+        prune_error: kept.err().map(|error| error.to_string()).unwrap_or_default(),
     }
 }

@@ -1,7 +1,7 @@
-//! Where backups lie: a directory of this machine, or below a prefix of a bucket.
+//! The storage of backups: a local directory, or a prefix in a bucket.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path as File, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -12,48 +12,49 @@ use object_store::{ObjectStore, ObjectStoreExt as _, buffered::BufWriter};
 use tokio::io::AsyncRead;
 use tokio_util::io::StreamReader;
 
-use crate::error::{Error, Reason, store};
+use crate::error::{Error, FailureReason, store};
 use crate::manifest::{Manifest, Name};
 
-/// Bytes of one part of an upload: S3 takes parts of 5 MiB and more, and 10,000 of them.
-const PART: usize = 8 << 20;
-/// Parts on their way at once.
-const PARTS: usize = 2;
-/// Manifests that are read at the same time.
-const AT_ONCE: usize = 16;
-/// A manifest is some hundred bytes.
+/// The size of an upload's parts. S3 accepts up to 10,000 parts of at least 5 MiB.
+const PART_BYTES: usize = 8 << 20;
+/// The number of parts that are uploaded concurrently.
+const CONCURRENT_PARTS: usize = 2;
+/// The number of manifests that are read concurrently.
+const CONCURRENT_READS: usize = 16;
+/// The size limit of a manifest, which normally has a few hundred bytes.
 const MANIFEST_LIMIT: u64 = 64 << 10;
 
-/// A place for the backups of one EtcdBackup.
+/// The location of one EtcdBackup's backups.
 #[derive(Clone)]
 pub struct Store {
     objects: Arc<dyn ObjectStore>,
     prefix: Path,
-    /// Of a directory.
+    /// The directory, if the store is local.
     dir: Option<PathBuf>,
 }
 
-/// A backup that is there.
+/// A stored backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Backup {
-    /// Its name.
+    /// The backup's name.
     pub name: Name,
-    /// What is known of it.
+    /// The backup's manifest.
     pub manifest: Manifest,
 }
 
-/// What lies in a store.
+/// The content of a store.
 #[derive(Debug, Default)]
-pub struct Listed {
-    /// Backups, the oldest first. Of each the data is there and has the size that the manifest says; not more was looked at.
+pub struct Listing {
+    /// The backups, oldest first. Their data exists and has the size in the manifest, but has not
+    /// been read.
     pub backups: Vec<Backup>,
-    /// Data without a manifest: not finished, or being written.
+    /// Data without a manifest, from a backup that failed or is still being written.
     pub unfinished: Vec<Name>,
-    /// Names and what is wrong with them.
+    /// The damaged backups, each with its defect.
     pub damaged: Vec<(Name, Error)>,
 }
 
-impl Listed {
+impl Listing {
     /// The newest backup.
     #[must_use]
     pub fn newest(&self) -> Option<&Backup> {
@@ -62,11 +63,11 @@ impl Listed {
 }
 
 impl Store {
-    /// A directory, which must be there. Each object is on the disk before it has its name.
+    /// Opens a directory. Each object is synced to disk before it gets its final name.
     ///
     /// # Errors
-    /// When it is not there.
-    pub fn directory(dir: &File) -> Result<Self, Error> {
+    /// When the directory does not exist.
+    pub fn directory(dir: &std::path::Path) -> Result<Self, Error> {
         let objects = LocalFileSystem::new_with_prefix(dir)
             .map_err(store(format!("cannot use {}", dir.display())))?;
         Ok(Self {
@@ -76,7 +77,7 @@ impl Store {
         })
     }
 
-    /// Below a prefix of an object store.
+    /// Uses a prefix in an object store.
     #[must_use]
     pub fn objects(objects: Arc<dyn ObjectStore>, prefix: Path) -> Self {
         Self { objects, prefix, dir: None }
@@ -86,15 +87,15 @@ impl Store {
         self.prefix.clone().join(name)
     }
 
-    /// What a human calls it.
-    fn shown(&self, name: &str) -> String {
+    /// An object's name for messages.
+    fn display_name(&self, name: &str) -> String {
         match &self.dir {
             Some(dir) => dir.join(name).display().to_string(),
             None => self.path(name).to_string(),
         }
     }
 
-    /// Names of manifests, and of data with its size.
+    /// Lists the names of the manifests, and the names and sizes of the data objects.
     async fn names(&self) -> Result<(BTreeSet<Name>, BTreeMap<Name, u64>), Error> {
         let prefix = (self.prefix != Path::default()).then_some(&self.prefix);
         let (mut manifests, mut data) = (BTreeSet::new(), BTreeMap::new());
@@ -102,7 +103,7 @@ impl Store {
         while let Some(object) =
             objects.try_next().await.map_err(store("cannot list the backups"))?
         {
-            // Only what lies here, not what lies below.
+            // Objects under a deeper prefix belong to another store.
             let Some(file) =
                 object.location.prefix_match(&self.prefix).map(|parts| parts.collect::<Vec<_>>())
             else {
@@ -119,47 +120,48 @@ impl Store {
         Ok((manifests, data))
     }
 
-    /// What is there, oldest first.
+    /// Lists the backups, oldest first.
     ///
     /// # Errors
-    /// When the store does not say. One manifest that cannot be read counts as damaged.
-    pub async fn list(&self) -> Result<Listed, Error> {
+    /// When the store cannot be listed. An unreadable manifest only makes its backup count as
+    /// damaged.
+    pub async fn list(&self) -> Result<Listing, Error> {
         let (manifests, mut data) = self.names().await?;
-        let mut listed = Listed::default();
+        let mut listing = Listing::default();
         let read = |name: Name| async move {
             let manifest = self.manifest(&name).await;
             (name, manifest)
         };
-        let mut all = futures::stream::iter(manifests).map(read).buffered(AT_ONCE);
+        let mut all = futures::stream::iter(manifests).map(read).buffered(CONCURRENT_READS);
         while let Some((name, manifest)) = all.next().await {
             let size = data.remove(&name);
             match manifest {
                 Ok(manifest) if size == Some(manifest.bytes) => {
-                    listed.backups.push(Backup { name, manifest })
+                    listing.backups.push(Backup { name, manifest })
                 }
                 Ok(manifest) => {
-                    let has = size.map_or_else(
+                    let state = size.map_or_else(
                         || "is missing".to_owned(),
                         |bytes| format!("has {bytes} bytes"),
                     );
                     let why = format!(
-                        "{} {has}; its manifest says {}",
-                        self.shown(&name.data()),
+                        "{} {state}; its manifest says {}",
+                        self.display_name(&name.data()),
                         manifest.bytes
                     );
-                    listed.damaged.push((name, Error::Damaged(why)));
+                    listing.damaged.push((name, Error::Damaged(why)));
                 }
-                // Removed since it was listed, by whoever keeps fewer.
-                Err(Error::Store { reason: Reason::StoreMissing, .. }) => {}
-                Err(error) => listed.damaged.push((name, error)),
+                // The backup was pruned after it had been listed.
+                Err(Error::Store { reason: FailureReason::StoreMissing, .. }) => {}
+                Err(error) => listing.damaged.push((name, error)),
             }
         }
-        listed.unfinished.extend(data.into_keys());
-        Ok(listed)
+        listing.unfinished.extend(data.into_keys());
+        Ok(listing)
     }
 
-    /// The backup of a run, if it is there.
-    pub(crate) async fn of_run(&self, id: &str) -> Result<Option<Backup>, Error> {
+    /// Finds the backup of a run.
+    pub(crate) async fn find_run(&self, id: &str) -> Result<Option<Backup>, Error> {
         let (manifests, data) = self.names().await?;
         for name in manifests.into_iter().filter(|name| name.id == id) {
             let manifest = self.manifest(&name).await?;
@@ -172,71 +174,74 @@ impl Store {
 
     pub(crate) async fn manifest(&self, name: &Name) -> Result<Manifest, Error> {
         let file = name.manifest();
-        let failed = || format!("cannot read {}", self.shown(&file));
-        let got = self.objects.get(&self.path(&file)).await.map_err(store(failed()))?;
-        if got.meta.size > MANIFEST_LIMIT {
+        let failed = || format!("cannot read {}", self.display_name(&file));
+        let object = self.objects.get(&self.path(&file)).await.map_err(store(failed()))?;
+        if object.meta.size > MANIFEST_LIMIT {
             return Err(Error::Damaged(format!(
                 "{} has {} bytes, too many for a manifest",
-                self.shown(&file),
-                got.meta.size
+                self.display_name(&file),
+                object.meta.size
             )));
         }
-        Manifest::read(name, &got.bytes().await.map_err(store(failed()))?)
+        Manifest::read(name, &object.bytes().await.map_err(store(failed()))?)
     }
 
-    /// The data of a backup, as it is stored.
+    /// Opens a backup's data as it is stored.
     ///
     /// # Errors
     /// When it cannot be opened.
     pub async fn read(&self, name: &Name) -> Result<impl AsyncRead + Send + Unpin + use<>, Error> {
         let file = name.data();
-        let got = self
+        let object = self
             .objects
             .get(&self.path(&file))
             .await
-            .map_err(store(format!("cannot read {}", self.shown(&file))))?;
-        Ok(StreamReader::new(Box::pin(got.into_stream().map_err(std::io::Error::other))))
+            .map_err(store(format!("cannot read {}", self.display_name(&file))))?;
+        Ok(StreamReader::new(Box::pin(object.into_stream().map_err(std::io::Error::other))))
     }
 
-    /// For the data of a backup; nothing is there before it is shut down.
+    /// A writer for a backup's data. The object appears only when the writer is shut down.
     pub(crate) fn writer(&self, name: &Name) -> BufWriter {
-        BufWriter::with_capacity(Arc::clone(&self.objects), self.path(&name.data()), PART)
-            .with_max_concurrency(PARTS)
+        BufWriter::with_capacity(Arc::clone(&self.objects), self.path(&name.data()), PART_BYTES)
+            .with_max_concurrency(CONCURRENT_PARTS)
     }
 
-    /// Makes a backup of what was written.
+    /// Commits a backup by writing its manifest.
     pub(crate) async fn commit(&self, name: &Name, manifest: &Manifest) -> Result<(), Error> {
         let file = name.manifest();
         let content = Bytes::from(manifest.to_json()?);
         let put = self.objects.put(&self.path(&file), content.into()).await;
-        put.map(drop).map_err(store(format!("cannot write {}", self.shown(&file))))
+        put.map(drop).map_err(store(format!("cannot write {}", self.display_name(&file))))
     }
 
-    /// Removes a backup: first its manifest, so that no manifest speaks of what is not there.
+    /// Removes a backup. The manifest goes first, so that no manifest describes missing data.
     ///
     /// # Errors
-    /// When the store refuses. What is gone already is no error.
+    /// When the store refuses. A missing object is not an error.
     pub async fn remove(&self, name: &Name) -> Result<(), Error> {
         for file in [name.manifest(), name.data()] {
             match self.objects.delete(&self.path(&file)).await {
                 Ok(()) | Err(object_store::Error::NotFound { .. }) => {}
                 Err(error) => {
-                    return Err(store(format!("cannot remove {}", self.shown(&file)))(error));
+                    return Err(store(format!("cannot remove {}", self.display_name(&file)))(
+                        error,
+                    ));
                 }
             }
         }
         Ok(())
     }
 
-    /// Files of a directory that were being written when their process died: `<name>.db.zst#<n>`, which no list shows.
+    /// The files `<name>.db.zst#<n>` that a process was writing when it died. They exist only in a
+    /// directory, and object_store does not list them.
     pub(crate) fn staged(&self) -> Result<Vec<(PathBuf, Name)>, Error> {
         let Some(dir) = &self.dir else { return Ok(Vec::new()) };
-        let cannot = |error: std::io::Error| {
+        let list_error = |error: std::io::Error| {
             Error::Config(format!("cannot list {}: {error}", dir.display()))
         };
         let mut staged = Vec::new();
-        for entry in std::fs::read_dir(dir).map_err(cannot)? {
-            let path = entry.map_err(cannot)?.path();
+        for entry in std::fs::read_dir(dir).map_err(list_error)? {
+            let path = entry.map_err(list_error)?.path();
             let file = path
                 .file_name()
                 .and_then(|name| name.to_str())

@@ -1,4 +1,4 @@
-//! Taking a backup.
+//! Takes a backup.
 
 use std::time::Duration;
 
@@ -6,167 +6,190 @@ use async_compression::Level;
 use async_compression::tokio::write::ZstdEncoder;
 use etcd_operator_etcd::client::{MemberStatus, Snapshot};
 use etcd_operator_etcd::dial::Endpoint;
-use etcd_operator_types::ClusterId;
-use jiff::Timestamp;
+use etcd_operator_types::{ClusterId, Timestamp};
+use object_store::buffered::BufWriter;
 use tokio::io::AsyncWriteExt as _;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::error::{Error, of_io};
-use crate::manifest::{FORMAT, Life, Manifest, Name};
-use crate::retain::{Keep, surplus};
-use crate::room::Room;
+use crate::error::{Error, from_io};
+use crate::manifest::{FORMAT, Manifest, Name};
+use crate::progress::{Counted, Progress};
+use crate::space::{SpaceCheck, SpaceError};
 use crate::store::{Backup, Store};
-use crate::stream::{Counted, Meter, Progress, Proven, prove_up_to};
+use crate::stream::{SpaceGuard, Verified, verify_up_to};
 
-/// zstd's own default: a database of Kubernetes objects becomes a fifth, some 300 MB/s on one core.
+/// zstd's default level. It shrinks a database of Kubernetes objects to a fifth, at about 300 MB/s
+/// on one core.
 const LEVEL: i32 = 3;
-/// For etcd's answers before the stream.
-const ASK: Duration = Duration::from_secs(5);
-/// How often it is asked whether it may go on, while nothing can be written.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// The timeout of the calls to etcd before the stream, and of each cleanup step.
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+/// The interval of the space check that also runs while the stream is stalled.
+const SPACE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What is wanted.
+/// A request for one backup.
 #[derive(Clone, Debug)]
-pub struct Order {
-    /// The EtcdBackup.
+pub struct Request {
+    /// The name of the EtcdBackup.
     pub backup: String,
-    /// Of which run: letters, digits, `-`.
+    /// The ID of the run, which consists of letters, digits and `-`.
     pub id: String,
-    /// The EtcdCluster.
+    /// The name of the EtcdCluster.
     pub cluster: String,
-    /// metadata.uid of that; empty = not known.
+    /// The `metadata.uid` of the EtcdCluster, or empty if unknown.
     pub cluster_uid: String,
-    /// Only of this etcd cluster.
+    /// The ID that the member's cluster must have.
     pub cluster_id: Option<ClusterId>,
-    /// Which life of it.
+    /// The lineage of the cluster.
     pub lineage: i64,
-    /// How long it may take.
-    pub limit: Duration,
-    /// Of the operator.
+    /// The timeout of the backup.
+    pub timeout: Duration,
+    /// The version of the operator.
     pub operator_version: String,
 }
 
-/// Returns once there is no more room, or whoever gives it wants an end.
-async fn refused(room: &dyn Room) -> String {
-    loop {
-        tokio::time::sleep(LOOK_EVERY).await;
-        if let Err(why) = room.check(0) {
-            return why;
-        }
-    }
-}
-
-/// Takes a backup of a member, proves it by reading it again, and only then gives it its manifest. One of the same run that is there already
-/// is taken for it. No other is removed here ([`clear`]).
+/// Takes a backup of a member, verifies it by reading it back, and only then writes its manifest.
+/// If the run already has a backup, that one is returned. No other backup is removed; see
+/// [`crate::prune()`].
 ///
 /// # Errors
-/// When the member is not fit to be backed up, etcd or the store fail, it takes too long, or what was stored is not what was read. Nothing counts
-/// as a backup then, and what was written is taken away again if the store lets us.
+/// When the member is not a suitable source, etcd or the store fails, the timeout expires, or the
+/// stored data differs from what etcd sent. There is no backup then, and the written data is
+/// removed if possible.
 pub async fn take(
     etcd: &dyn Endpoint,
-    place: &Store,
-    room: &dyn Room,
-    order: &Order,
+    store: &Store,
+    space: &dyn SpaceCheck,
+    request: &Request,
     now: Timestamp,
     progress: &Progress,
 ) -> Result<Backup, Error> {
-    let until = Instant::now() + order.limit;
-    let late = |_| Error::Late(order.limit.as_secs());
-    if let Some(there) = timeout_at(until, place.of_run(&order.id)).await.map_err(late)?? {
-        return Ok(there);
+    let deadline = Deadline::after(request.timeout);
+    if let Some(existing) = deadline.limit(store.find_run(&request.id)).await? {
+        return Ok(existing);
     }
-    let status = timeout_at(until, fit(etcd, order)).await.map_err(late)??;
+    let status = deadline.limit(check_source(etcd, request)).await?;
     let db_size = u64::try_from(status.db_size).unwrap_or(0);
-    room.check(db_size).map_err(Error::Room)?;
-    progress.begin(db_size);
+    space.check(db_size).map_err(Error::NoSpace)?;
+    progress.start_stage(db_size);
 
-    // Whole seconds, as in its name.
-    let taken = Timestamp::from_second(now.as_second()).unwrap_or(now);
-    let name = Name { taken, id: order.id.clone() };
-    let meter = Meter::new(place.writer(&name), room);
-    let mut encoder = ZstdEncoder::with_quality(meter, Level::Precise(LEVEL));
-    let streamed = {
-        let mut out = Counted { inner: &mut encoder, progress };
-        let snapshot = async {
-            timeout_at(until, etcd.snapshot(&mut out)).await.map_err(late)?.map_err(Error::Etcd)
-        };
-        tokio::select! {
-            streamed = snapshot => streamed,
-            // As long as it lasts etcd keeps the pages of that moment, however slow the store is.
-            why = refused(room) => Err(Error::Room(why)),
-        }
+    // The name holds only whole seconds, and the manifest must agree with it.
+    let now = now.to_jiff().unwrap_or_default();
+    let taken = jiff::Timestamp::from_second(now.as_second()).unwrap_or(now);
+    let name = Name { taken, id: request.id.clone() };
+    let committed = async {
+        let sent = upload(etcd, store.writer(&name), space, deadline, progress).await?;
+        let verified = deadline.limit(read_back(store, &name, progress, &sent)).await?;
+        let manifest = manifest(request, &name, status, verified);
+        store.commit(&name, &manifest).await.map(|()| manifest)
     };
-    let streamed = match streamed {
-        Ok(snapshot) => match timeout_at(until, encoder.shutdown()).await {
-            Ok(Ok(())) => Ok(snapshot),
-            Ok(Err(error)) => Err(of_io("cannot write the backup", &error)),
-            Err(elapsed) => Err(late(elapsed)),
-        },
-        Err(error) => Err(error),
-    };
-    let finished = match streamed {
-        Ok(snapshot) => {
-            drop(encoder);
-            timeout_at(until, proven(place, &name, progress, &snapshot))
-                .await
-                .map_err(late)
-                .and_then(|proven| proven)
-        }
-        Err(error) => {
-            let meter = encoder.get_mut();
-            if !meter.is_finishing {
-                // What a bucket holds of an upload that was not finished costs money.
-                let _ = timeout(ASK, meter.inner.abort()).await;
-            }
-            Err(meter.stopped.take().unwrap_or(error))
-        }
-    };
-    let committed = match finished {
-        Ok(proven) => {
-            let manifest = Manifest {
-                format: FORMAT,
-                backup: order.backup.clone(),
-                id: order.id.clone(),
-                cluster: order.cluster.clone(),
-                cluster_uid: order.cluster_uid.clone(),
-                cluster_id: status.cluster_id.to_string(),
-                member_id: status.member_id.to_string(),
-                lineage: order.lineage,
-                etcd_version: status.version,
-                revision: status.revision,
-                taken,
-                object: name.data(),
-                bytes: proven.bytes,
-                sha256: proven.sha256,
-                db_bytes: proven.db_bytes,
-                db_sha256: proven.db_sha256,
-                operator_version: order.operator_version.clone(),
-            };
-            place.commit(&name, &manifest).await.map(|()| manifest)
-        }
-        Err(error) => Err(error),
-    };
-    match committed {
+    match committed.await {
         Ok(manifest) => Ok(Backup { name, manifest }),
         Err(error) => {
-            // Data without a manifest: nobody would look for it.
-            let _ = timeout(ASK, place.remove(&name)).await;
+            // Data without a manifest would only take up space.
+            let _ = timeout(CALL_TIMEOUT, store.remove(&name)).await;
             Err(error)
         }
     }
 }
 
-/// Reads what was written again: it is what etcd sent.
-async fn proven(
-    place: &Store,
+/// The time by which a backup must be complete.
+#[derive(Clone, Copy)]
+struct Deadline {
+    at: Instant,
+    timeout: Duration,
+}
+
+impl Deadline {
+    fn after(timeout: Duration) -> Self {
+        Self { at: Instant::now() + timeout, timeout }
+    }
+
+    async fn limit<T>(self, step: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+        timeout_at(self.at, step).await.unwrap_or(Err(Error::Timeout(self.timeout)))
+    }
+}
+
+/// Streams a compressed snapshot into `writer`, and aborts the upload if that fails.
+async fn upload(
+    etcd: &dyn Endpoint,
+    writer: BufWriter,
+    space: &dyn SpaceCheck,
+    deadline: Deadline,
+    progress: &Progress,
+) -> Result<Snapshot, Error> {
+    let mut encoder =
+        ZstdEncoder::with_quality(SpaceGuard::new(writer, space), Level::Precise(LEVEL));
+    let uploaded = async {
+        let snapshot = {
+            let mut out = Counted { inner: &mut encoder, progress };
+            let stream = async { etcd.snapshot(&mut out).await.map_err(Error::Etcd) };
+            tokio::select! {
+                snapshot = deadline.limit(stream) => snapshot?,
+                // etcd cannot reuse the snapshot's pages during the stream, so its database may
+                // grow even while a slow store accepts no data.
+                error = space_runs_out(space) => return Err(Error::NoSpace(error)),
+            }
+        };
+        let finish = async {
+            encoder.shutdown().await.map_err(|error| from_io("cannot write the backup", &error))
+        };
+        deadline.limit(finish).await.map(|()| snapshot)
+    };
+    let error = match uploaded.await {
+        Ok(snapshot) => return Ok(snapshot),
+        Err(error) => error,
+    };
+    let guard = encoder.get_mut();
+    if !guard.is_finishing {
+        // A bucket charges for the parts of an unfinished upload.
+        let _ = timeout(CALL_TIMEOUT, guard.inner.abort()).await;
+    }
+    Err(guard.stopped.take().unwrap_or(error))
+}
+
+/// Waits until the space check fails.
+async fn space_runs_out(space: &dyn SpaceCheck) -> SpaceError {
+    loop {
+        tokio::time::sleep(SPACE_CHECK_INTERVAL).await;
+        if let Err(error) = space.check(0) {
+            return error;
+        }
+    }
+}
+
+fn manifest(request: &Request, name: &Name, source: MemberStatus, verified: Verified) -> Manifest {
+    Manifest {
+        format: FORMAT,
+        backup: request.backup.clone(),
+        id: request.id.clone(),
+        cluster: request.cluster.clone(),
+        cluster_uid: request.cluster_uid.clone(),
+        cluster_id: source.cluster_id.to_string(),
+        member_id: source.member_id.to_string(),
+        lineage: request.lineage,
+        etcd_version: source.version,
+        revision: source.revision,
+        taken: name.taken,
+        object: name.data(),
+        bytes: verified.bytes,
+        sha256: verified.sha256,
+        db_bytes: verified.db_bytes,
+        db_sha256: verified.db_sha256,
+        operator_version: request.operator_version.clone(),
+    }
+}
+
+/// Reads the stored data back, and verifies that it is what etcd sent.
+async fn read_back(
+    store: &Store,
     name: &Name,
     progress: &Progress,
     sent: &Snapshot,
-) -> Result<Proven, Error> {
-    progress.begin(sent.bytes);
-    let read = prove_up_to(
+) -> Result<Verified, Error> {
+    progress.start_stage(sent.bytes);
+    let read = verify_up_to(
         sent.bytes,
-        place.read(name).await?,
+        store.read(name).await?,
         &mut Counted { inner: tokio::io::sink(), progress },
     )
     .await?;
@@ -182,16 +205,17 @@ async fn proven(
     Err(Error::Damaged(format!("{why}: the store altered the data")))
 }
 
-/// A member whose data is that of the cluster: it is part of a quorum, as a linearizable read through it shows, and nothing accuses its store.
-async fn fit(etcd: &dyn Endpoint, order: &Order) -> Result<MemberStatus, Error> {
-    let members = etcd.member_list(ASK).await?;
-    let status = etcd.status(ASK).await?;
-    if let Some(wanted) = order.cluster_id.filter(|id| *id != members.cluster_id) {
+/// Checks that the member has the cluster's data: a linearizable read shows that it is part of a
+/// quorum, and there is no CORRUPT alarm.
+async fn check_source(etcd: &dyn Endpoint, request: &Request) -> Result<MemberStatus, Error> {
+    let members = etcd.member_list(CALL_TIMEOUT).await?;
+    let status = etcd.status(CALL_TIMEOUT).await?;
+    if let Some(wanted) = request.cluster_id.filter(|id| *id != members.cluster_id) {
         let why = format!(
-            "{} belongs to cluster {:016x}, but a backup of {:016x} was requested",
+            "{} belongs to cluster {}, but a backup of {} was requested",
             etcd.url(),
-            members.cluster_id.0,
-            wanted.0
+            members.cluster_id,
+            wanted
         );
         return Err(Error::Source(why));
     }
@@ -201,64 +225,13 @@ async fn fit(etcd: &dyn Endpoint, order: &Order) -> Result<MemberStatus, Error> 
             etcd.url()
         )));
     }
-    if !status.accused().is_empty() {
+    if !status.corrupt_members().is_empty() {
         let why = format!(
-            "etcd has raised the alarm CORRUPT, so it is unknown which member's data is correct ({})",
+            "etcd has raised the alarm CORRUPT, so it is unknown which member's data is correct \
+             ({})",
             status.errors.join("; ")
         );
         return Err(Error::Corrupt(why));
     }
     Ok(status)
 }
-
-/// Which of the backups in a place are one's own: others may have theirs beside them.
-#[derive(Clone, Copy, Debug)]
-pub struct Whose<'a> {
-    /// The EtcdBackup.
-    pub backup: &'a str,
-    /// Only of this life of the cluster; `None` = of all that the EtcdBackup ever had: nobody else writes there, and what is unfinished was left
-    /// by a process that died.
-    pub life: Option<&'a Life>,
-}
-
-/// Removes what is more than is wanted, but never `spare`, and what was left unfinished. Returns how many backups are left.
-///
-/// # Errors
-/// When the store does not list or remove; what is wanted is never touched.
-pub async fn clear(
-    place: &Store,
-    whose: Whose<'_>,
-    keep: Keep,
-    spare: Option<&Name>,
-    now: Timestamp,
-) -> Result<usize, Error> {
-    let listed = place.list().await?;
-    let is_own = |backup: &&Backup| {
-        let manifest = &backup.manifest;
-        manifest.backup == whose.backup && whose.life.is_none_or(|life| *life == manifest.life())
-    };
-    let own: Vec<&Backup> = listed.backups.iter().filter(is_own).collect();
-    let gone =
-        surplus(own.iter().map(|backup| (&backup.name, backup.manifest.life())), keep, spare, now);
-    for name in &gone {
-        place.remove(name).await?;
-    }
-    let grace = if whose.life.is_none() { Duration::ZERO } else { UNFINISHED };
-    let is_over = |name: &Name| {
-        Duration::try_from(now.duration_since(name.taken)).unwrap_or_default() >= grace
-    };
-    for name in listed.unfinished.iter().filter(|name| is_over(name)) {
-        place.remove(name).await?;
-    }
-    for (file, name) in place.staged()? {
-        if is_over(&name) {
-            std::fs::remove_file(&file).map_err(|error| {
-                Error::Config(format!("cannot remove {}: {error}", file.display()))
-            })?;
-        }
-    }
-    Ok(own.len() - gone.len())
-}
-
-/// Nobody's backup takes longer.
-const UNFINISHED: Duration = Duration::from_secs(7 * 86_400);

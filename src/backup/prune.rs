@@ -1,0 +1,70 @@
+//! Removes the backups that the retention policy no longer covers.
+
+use std::time::Duration;
+
+use etcd_operator_types::Timestamp;
+
+use crate::error::Error;
+use crate::manifest::{ClusterLineage, Name};
+use crate::retention::{Retention, surplus};
+use crate::store::{Backup, Store};
+
+/// The age from which unfinished data counts as abandoned. No backup takes that long.
+const ABANDONED_AFTER: Duration = Duration::from_secs(7 * 86_400);
+
+/// Selects one owner's backups in a store that others may share.
+#[derive(Clone, Copy, Debug)]
+pub struct Owner<'a> {
+    /// The name of the EtcdBackup.
+    pub backup: &'a str,
+    /// Restricts the selection to one lineage. `None` selects all backups of the EtcdBackup, and
+    /// asserts that no other process writes to the store, so that any unfinished data is from a
+    /// process that died.
+    pub lineage: Option<&'a ClusterLineage>,
+}
+
+/// Removes the backups that exceed the retention policy, except `spare`, and abandoned unfinished
+/// data. Returns the number of backups that remain.
+///
+/// # Errors
+/// When listing or removing fails. Retained backups are never touched.
+pub async fn prune(
+    store: &Store,
+    owner: Owner<'_>,
+    retention: Retention,
+    spare: Option<&Name>,
+    now: Timestamp,
+) -> Result<usize, Error> {
+    let now = now.to_jiff().unwrap_or_default();
+    let listing = store.list().await?;
+    let is_own = |backup: &&Backup| {
+        let manifest = &backup.manifest;
+        manifest.backup == owner.backup
+            && owner.lineage.is_none_or(|lineage| *lineage == manifest.cluster_lineage())
+    };
+    let own: Vec<&Backup> = listing.backups.iter().filter(is_own).collect();
+    let expired = surplus(
+        own.iter().map(|backup| (&backup.name, backup.manifest.cluster_lineage())),
+        retention,
+        spare,
+        now,
+    );
+    for name in &expired {
+        store.remove(name).await?;
+    }
+    let grace = if owner.lineage.is_none() { Duration::ZERO } else { ABANDONED_AFTER };
+    let is_abandoned = |name: &Name| {
+        Duration::try_from(now.duration_since(name.taken)).unwrap_or_default() >= grace
+    };
+    for name in listing.unfinished.iter().filter(|name| is_abandoned(name)) {
+        store.remove(name).await?;
+    }
+    for (file, name) in store.staged()? {
+        if is_abandoned(&name) {
+            std::fs::remove_file(&file).map_err(|error| {
+                Error::Config(format!("cannot remove {}: {error}", file.display()))
+            })?;
+        }
+    }
+    Ok(own.len() - expired.len())
+}
