@@ -1,40 +1,39 @@
-//! A member in this process.
+//! A fake etcd member and other fixtures for the backup tests.
 
 use std::sync::Mutex;
 use std::time::Duration;
 
-use etcd_operator_backup::{Life, Listed, Order, Room};
+use etcd_operator_backup::{ClusterLineage, Listing, Name, Request, SpaceCheck, SpaceError};
 use etcd_operator_etcd::client::{HashKv, HeldWatch, MemberStatus, Members, Snapshot};
 use etcd_operator_etcd::dial::{Answer, Endpoint, Out};
 use etcd_operator_etcd::error::EtcdError;
-use etcd_operator_types::{ClusterId, MemberId};
-use jiff::Timestamp;
+use etcd_operator_types::{ClusterId, MemberId, Timestamp};
 use sha2::{Digest as _, Sha256};
 use tokio::io::AsyncWriteExt as _;
 
-/// A disk without room.
-pub struct Full;
+/// A disk without free space.
+pub struct FullDisk;
 
-impl Room for Full {
-    fn check(&self, _: u64) -> Result<(), String> {
-        Err("the disk is full".into())
+impl SpaceCheck for FullDisk {
+    fn check(&self, _: u64) -> Result<(), SpaceError> {
+        Err(SpaceError::other("the disk is full"))
     }
 }
 
-/// A member with this database.
-pub struct Etcd {
+/// A member that serves snapshots of `db`.
+pub struct FakeEtcd {
     pub db: Vec<u8>,
     pub status: MemberStatus,
-    /// The stream breaks off after so many bytes.
-    pub breaks: Option<usize>,
-    /// It stands still after so many bytes.
-    pub hangs: Option<usize>,
-    pub asked: Mutex<u32>,
+    /// The stream fails after this many bytes.
+    pub fails_after: Option<usize>,
+    /// The stream hangs after this many bytes.
+    pub hangs_after: Option<usize>,
+    pub snapshots_requested: Mutex<u32>,
 }
 
-impl Etcd {
+impl FakeEtcd {
     pub fn new(bytes: usize) -> Self {
-        // Not all of it can be compressed.
+        // The data is only partly compressible.
         let db: Vec<u8> = (0..bytes).map(|n| (n / 4096 * n % 251) as u8).collect();
         let status = MemberStatus {
             cluster_id: ClusterId(0xc1),
@@ -53,10 +52,16 @@ impl Etcd {
             storage_version: "3.6.0".into(),
             downgrade: None,
         };
-        Self { db, status, breaks: None, hangs: None, asked: Mutex::new(0) }
+        Self {
+            db,
+            status,
+            fails_after: None,
+            hangs_after: None,
+            snapshots_requested: Mutex::new(0),
+        }
     }
 
-    /// So random that it stays as large.
+    /// A member whose database is incompressible.
     pub fn random(bytes: usize) -> Self {
         let mut etcd = Self::new(bytes);
         let mut state = 1_u64;
@@ -67,17 +72,17 @@ impl Etcd {
         etcd
     }
 
-    /// How often its data was asked for.
-    pub fn asked(&self) -> u32 {
-        *self.asked.lock().unwrap()
+    /// The number of snapshots that were requested.
+    pub fn snapshots_requested(&self) -> u32 {
+        *self.snapshots_requested.lock().unwrap()
     }
 
-    fn none<T>(&self) -> Answer<'_, T> {
+    fn unexpected_call<T>(&self) -> Answer<'_, T> {
         unreachable!("a backup changes nothing")
     }
 }
 
-impl Endpoint for Etcd {
+impl Endpoint for FakeEtcd {
     fn url(&self) -> &str {
         "https://10.0.0.1:2379"
     }
@@ -88,96 +93,104 @@ impl Endpoint for Etcd {
         Box::pin(async { Ok(self.status.clone()) })
     }
     fn get<'a>(&'a self, _: &'a str, _: Duration) -> Answer<'a, (ClusterId, Option<Vec<u8>>)> {
-        self.none()
+        self.unexpected_call()
     }
     fn snapshot<'a>(&'a self, out: &'a mut Out<'a>) -> Answer<'a, Snapshot> {
         Box::pin(async move {
-            *self.asked.lock().unwrap() += 1;
+            *self.snapshots_requested.lock().unwrap() += 1;
             let failed = |why: String| EtcdError::Snapshot { endpoint: self.url().into(), why };
             let digest = Sha256::digest(&self.db);
             let all = [self.db.as_slice(), digest.as_slice()].concat();
-            for chunk in all[..self.breaks.or(self.hangs).unwrap_or(all.len())].chunks(32 << 10) {
+            for chunk in
+                all[..self.fails_after.or(self.hangs_after).unwrap_or(all.len())].chunks(32 << 10)
+            {
                 out.write_all(chunk).await.map_err(|error| failed(error.to_string()))?;
             }
-            if self.hangs.is_some() {
+            if self.hangs_after.is_some() {
                 std::future::pending::<()>().await;
             }
-            if self.breaks.is_some() {
-                return Err(failed("broke off".into()));
+            if self.fails_after.is_some() {
+                return Err(failed("interrupted".into()));
             }
             let sha256 = digest.iter().map(|byte| format!("{byte:02x}")).collect();
             Ok(Snapshot { bytes: all.len() as u64, sha256 })
         })
     }
     fn member_add_learner<'a>(&'a self, _: &'a str) -> Answer<'a, MemberId> {
-        self.none()
+        self.unexpected_call()
     }
     fn member_promote(&self, _: MemberId) -> Answer<'_, ()> {
-        self.none()
+        self.unexpected_call()
     }
     fn member_remove(&self, _: MemberId) -> Answer<'_, ()> {
-        self.none()
+        self.unexpected_call()
     }
     fn member_update<'a>(&'a self, _: MemberId, _: &'a str) -> Answer<'a, ()> {
-        self.none()
+        self.unexpected_call()
     }
     fn move_leader(&self, _: MemberId) -> Answer<'_, ()> {
-        self.none()
+        self.unexpected_call()
     }
     fn disarm_corrupt(&self, _: MemberId) -> Answer<'_, ()> {
-        self.none()
+        self.unexpected_call()
     }
     fn disarm_no_space(&self, _: MemberId) -> Answer<'_, ()> {
-        self.none()
+        self.unexpected_call()
     }
     fn compact(&self, _: i64, _: Duration) -> Answer<'_, ()> {
-        self.none()
+        self.unexpected_call()
     }
     fn defragment(&self, _: Duration) -> Answer<'_, ()> {
-        self.none()
+        self.unexpected_call()
     }
     fn enable_downgrade<'a>(&'a self, _: &'a str) -> Answer<'a, ()> {
-        self.none()
+        self.unexpected_call()
     }
     fn cancel_downgrade(&self) -> Answer<'_, ()> {
-        self.none()
+        self.unexpected_call()
     }
     fn hash_kv(&self, _: i64) -> Answer<'_, HashKv> {
-        self.none()
+        self.unexpected_call()
     }
     fn write_and_read<'a>(&'a self, _: &'a str) -> Answer<'a, ()> {
-        self.none()
+        self.unexpected_call()
     }
     fn hold_watch(&self) -> Answer<'_, HeldWatch> {
-        self.none()
+        self.unexpected_call()
     }
 }
 
-/// Of the EtcdCluster.
+/// The UID of the EtcdCluster.
 const UID: &str = "58e1";
 
-/// Whose the backups of [`order`] are.
-pub fn own() -> Life {
-    Life { cluster_uid: UID.into(), cluster_id: "00000000000000c1".into(), lineage: 1 }
+/// The lineage of the backups that [`request`] asks for.
+pub fn own_lineage() -> ClusterLineage {
+    ClusterLineage { cluster_uid: UID.into(), cluster_id: "00000000000000c1".into(), lineage: 1 }
 }
 
-pub fn order(id: &str) -> Order {
-    Order {
+pub fn request(id: &str) -> Request {
+    Request {
         backup: "nightly".into(),
         id: id.into(),
         cluster: "kube-etcd".into(),
         cluster_uid: UID.into(),
         cluster_id: Some(ClusterId(0xc1)),
         lineage: 0,
-        limit: Duration::from_secs(600),
+        timeout: Duration::from_secs(600),
         operator_version: "0.1.0".into(),
     }
 }
 
+/// The time `second` seconds after a fixed start.
 pub fn at(second: i64) -> Timestamp {
-    Timestamp::from_second(1_764_273_180 + second).unwrap()
+    Timestamp::from_millis(u64::try_from(1_764_273_180 + second).unwrap() * 1000)
 }
 
-pub fn names(listed: &Listed) -> Vec<&str> {
-    listed.backups.iter().map(|backup| backup.name.id.as_str()).collect()
+/// The name of a backup that the run `id` started at [`at`]`(second)`.
+pub fn backup_name(second: i64, id: &str) -> Name {
+    Name { taken: at(second).to_jiff().unwrap(), id: id.into() }
+}
+
+pub fn run_ids(listing: &Listing) -> Vec<&str> {
+    listing.backups.iter().map(|backup| backup.name.id.as_str()).collect()
 }

@@ -1,18 +1,18 @@
-//! Backups in a directory: proven before they count, refused where anything is off, and never more removed than is wanted.
+//! Backups in a directory: verification, failures and retention.
 
 use std::path::Path;
 use std::sync::Mutex;
 use std::time::Duration;
 
 use etcd_operator_backup::{
-    DiskRoom, Error, Keep, Life, Name, NoLimit, Order, Progress, Reason, Room, Store, Whose, clear,
-    prove, take,
+    ClusterLineage, DiskReserve, Error, FailureReason, NoLimit, Owner, Progress, Request,
+    Retention, SpaceCheck, SpaceError, Store, prune, take, verify,
 };
 use etcd_operator_etcd::client::MemberStatus;
 use etcd_operator_types::ClusterId;
 use sha2::{Digest as _, Sha256};
 
-use super::common::{Etcd, at, names, order, own};
+use super::common::{FakeEtcd, at, backup_name, own_lineage, request, run_ids};
 
 fn files(dir: &Path) -> Vec<String> {
     let mut files: Vec<String> = std::fs::read_dir(dir)
@@ -24,125 +24,134 @@ fn files(dir: &Path) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn what_was_taken_is_listed_and_is_what_etcd_had() {
+async fn a_backup_is_listed_and_has_the_members_data() {
     let dir = tempfile::tempdir().unwrap();
-    let place = Store::directory(dir.path()).unwrap();
-    // Less than a part of an upload, and several of them.
+    let store = Store::directory(dir.path()).unwrap();
+    // One size is less than a part of an upload, and the other is several parts.
     for (n, bytes) in [1 << 10, 40 << 20].into_iter().enumerate() {
-        let etcd = Etcd::new(bytes);
+        let etcd = FakeEtcd::new(bytes);
         let id = format!("run-{n}");
-        let taken = take(&etcd, &place, &NoLimit, &order(&id), at(n as i64), &Progress::default())
-            .await
-            .unwrap();
+        let taken =
+            take(&etcd, &store, &NoLimit, &request(&id), at(n as i64), &Progress::default())
+                .await
+                .unwrap();
         assert_eq!((taken.manifest.revision, taken.manifest.db_bytes), (77, bytes as u64 + 32));
         let mut out = Vec::new();
-        let proven = prove(place.read(&taken.name).await.unwrap(), &mut out).await.unwrap();
+        let verified = verify(store.read(&taken.name).await.unwrap(), &mut out).await.unwrap();
         assert!(
             out[..bytes] == etcd.db && out.len() == bytes + 32,
-            "with etcd's digest, as etcdutl wants it"
+            "the output must include etcd's digest, which etcdutl requires"
         );
         assert_eq!(
-            (proven.bytes, proven.sha256),
+            (verified.bytes, verified.sha256),
             (taken.manifest.bytes, taken.manifest.sha256.clone())
         );
-        // The same run again, as after a restart: what is there counts.
+        // Repeating the run, as after a restart, returns the existing backup.
         assert_eq!(
-            take(&etcd, &place, &NoLimit, &order(&id), at(100), &Progress::default())
+            take(&etcd, &store, &NoLimit, &request(&id), at(100), &Progress::default())
                 .await
                 .unwrap(),
             taken
         );
-        assert_eq!(etcd.asked(), 1);
+        assert_eq!(etcd.snapshots_requested(), 1);
     }
-    let listed = place.list().await.unwrap();
-    assert_eq!(names(&listed), ["run-0", "run-1"]);
-    assert!(listed.damaged.is_empty() && listed.unfinished.is_empty());
+    let listing = store.list().await.unwrap();
+    assert_eq!(run_ids(&listing), ["run-0", "run-1"]);
+    assert!(listing.damaged.is_empty() && listing.unfinished.is_empty());
     assert_eq!(files(dir.path()).len(), 4);
 }
 
 #[tokio::test]
-async fn a_stream_that_breaks_off_leaves_nothing() {
-    for breaks in [0, 100, 20 << 20] {
+async fn an_interrupted_stream_leaves_no_file() {
+    for fails_after in [0, 100, 20 << 20] {
         let dir = tempfile::tempdir().unwrap();
-        let place = Store::directory(dir.path()).unwrap();
-        let etcd = Etcd { breaks: Some(breaks), ..Etcd::new(40 << 20) };
-        let error = take(&etcd, &place, &NoLimit, &order("run"), at(0), &Progress::default())
+        let store = Store::directory(dir.path()).unwrap();
+        let etcd = FakeEtcd { fails_after: Some(fails_after), ..FakeEtcd::new(40 << 20) };
+        let error = take(&etcd, &store, &NoLimit, &request("run"), at(0), &Progress::default())
             .await
             .unwrap_err();
-        assert_eq!(error.reason(), Reason::SourceUnavailable, "{error}");
-        assert_eq!(files(dir.path()), Vec::<String>::new(), "after {breaks} bytes");
+        assert_eq!(error.reason(), FailureReason::SourceUnavailable, "{error}");
+        assert_eq!(files(dir.path()), Vec::<String>::new(), "after {fails_after} bytes");
     }
 }
 
 #[tokio::test]
-async fn a_member_that_is_not_fit_is_not_asked_for_its_data() {
+async fn no_snapshot_is_requested_from_an_unsuitable_member() {
     let dir = tempfile::tempdir().unwrap();
-    let place = Store::directory(dir.path()).unwrap();
-    let mut learner = Etcd::new(10);
+    let store = Store::directory(dir.path()).unwrap();
+    let mut learner = FakeEtcd::new(10);
     learner.status.is_learner = true;
-    let mut corrupt = Etcd::new(10);
+    let mut corrupt = FakeEtcd::new(10);
     corrupt.status.errors = vec!["memberID:7 alarm:CORRUPT ".into()];
-    let mut foreign = Etcd::new(10);
+    let mut foreign = FakeEtcd::new(10);
     foreign.status.cluster_id = ClusterId(0xdead);
-    let full =
-        Etcd { status: MemberStatus { db_size: i64::MAX, ..Etcd::new(0).status }, ..Etcd::new(10) };
-    let room = DiskRoom::of(dir.path().to_owned(), 1);
+    let full = FakeEtcd {
+        status: MemberStatus { db_size: i64::MAX, ..FakeEtcd::new(0).status },
+        ..FakeEtcd::new(10)
+    };
+    let space = DiskReserve::new(dir.path().to_owned(), 1);
     for (etcd, reason) in [
-        (learner, Reason::SourceUnavailable),
-        (corrupt, Reason::SourceCorrupt),
-        (foreign, Reason::SourceUnavailable),
-        (full, Reason::NoRoom),
+        (learner, FailureReason::SourceUnavailable),
+        (corrupt, FailureReason::SourceCorrupt),
+        (foreign, FailureReason::SourceUnavailable),
+        (full, FailureReason::NoRoom),
     ] {
-        let error = take(&etcd, &place, &room, &order("run"), at(0), &Progress::default())
+        let error = take(&etcd, &store, &space, &request("run"), at(0), &Progress::default())
             .await
             .unwrap_err();
         assert_eq!(error.reason(), reason, "{error}");
-        assert_eq!(etcd.asked(), 0, "{error}");
+        assert_eq!(etcd.snapshots_requested(), 0, "{error}");
     }
-    // One that is out of space can be backed up: it is what one does before anything else.
-    let mut nospace = Etcd::new(10);
+    // A member with a NOSPACE alarm can be backed up, because a backup precedes any remediation.
+    let mut nospace = FakeEtcd::new(10);
     nospace.status.errors = vec!["memberID:161 alarm:NOSPACE ".into()];
-    take(&nospace, &place, &room, &order("run"), at(0), &Progress::default()).await.unwrap();
+    take(&nospace, &store, &space, &request("run"), at(0), &Progress::default()).await.unwrap();
 }
 
-/// A disk that fills up.
-struct Fills(Mutex<u32>);
+/// A disk that is full from the third check on.
+struct FillingDisk(Mutex<u32>);
 
-impl Room for Fills {
-    fn check(&self, _: u64) -> Result<(), String> {
-        let mut looks = self.0.lock().unwrap();
-        *looks += 1;
-        if *looks > 2 { Err("the disk has 3 MiB free".into()) } else { Ok(()) }
+impl SpaceCheck for FillingDisk {
+    fn check(&self, _: u64) -> Result<(), SpaceError> {
+        let mut checks = self.0.lock().unwrap();
+        *checks += 1;
+        if *checks > 2 { Err(SpaceError::other("the disk has 3 MiB free")) } else { Ok(()) }
     }
 }
 
 #[tokio::test]
-async fn a_disk_that_fills_up_meanwhile_ends_it() {
+async fn a_disk_that_fills_up_aborts_the_backup() {
     let dir = tempfile::tempdir().unwrap();
-    let place = Store::directory(dir.path()).unwrap();
-    // Random enough that what is written is large.
-    let etcd = Etcd::random(80 << 20);
-    let error =
-        take(&etcd, &place, &Fills(Mutex::default()), &order("run"), at(0), &Progress::default())
-            .await
-            .unwrap_err();
-    assert_eq!(error.reason(), Reason::NoRoom, "{error}");
+    let store = Store::directory(dir.path()).unwrap();
+    // The data is random, so that the compressed backup is large.
+    let etcd = FakeEtcd::random(80 << 20);
+    let error = take(
+        &etcd,
+        &store,
+        &FillingDisk(Mutex::default()),
+        &request("run"),
+        at(0),
+        &Progress::default(),
+    )
+    .await
+    .unwrap_err();
+    assert_eq!(error.reason(), FailureReason::NoRoom, "{error}");
     assert!(error.to_string().contains("3 MiB free"), "{error}");
     assert_eq!(files(dir.path()), Vec::<String>::new());
 }
 
-/// A directory that goes, and a file in its place, at this look.
-struct Goes {
+/// Replaces the directory with a file during check number `at`.
+struct VanishingDirectory {
     dir: std::path::PathBuf,
     at: u32,
-    looks: Mutex<u32>,
+    checks: Mutex<u32>,
 }
 
-impl Room for Goes {
-    fn check(&self, _: u64) -> Result<(), String> {
-        let mut looks = self.looks.lock().unwrap();
-        *looks += 1;
-        if *looks == self.at {
+impl SpaceCheck for VanishingDirectory {
+    fn check(&self, _: u64) -> Result<(), SpaceError> {
+        let mut checks = self.checks.lock().unwrap();
+        *checks += 1;
+        if *checks == self.at {
             std::fs::remove_dir_all(&self.dir).unwrap();
             std::fs::write(&self.dir, "a file").unwrap();
         }
@@ -151,134 +160,153 @@ impl Room for Goes {
 }
 
 #[tokio::test]
-async fn a_store_that_fails_ends_the_backup_and_nothing_else_at_whatever_step() {
-    // A single write at the end; the parts of an upload; its completion.
-    for (bytes, at_look) in [(1 << 10, 1), (80 << 20, 1), (80 << 20, 3), (33 << 20, 3)] {
+async fn a_store_failure_at_any_step_fails_only_the_backup() {
+    // The failure hits the single write of a small backup, the parts of an upload, or its
+    // completion.
+    for (bytes, at_check) in [(1 << 10, 1), (80 << 20, 1), (80 << 20, 3), (33 << 20, 3)] {
         let root = tempfile::tempdir().unwrap();
         let dir = root.path().join("backups");
         std::fs::create_dir(&dir).unwrap();
-        let place = Store::directory(&dir).unwrap();
-        let goes = Goes { dir: dir.clone(), at: at_look, looks: Mutex::default() };
-        let error =
-            take(&Etcd::random(bytes), &place, &goes, &order("run"), at(0), &Progress::default())
-                .await
-                .unwrap_err();
-        assert_eq!(error.reason(), Reason::StoreUnavailable, "{bytes} bytes, {at_look}: {error}");
+        let store = Store::directory(&dir).unwrap();
+        let vanishing =
+            VanishingDirectory { dir: dir.clone(), at: at_check, checks: Mutex::default() };
+        let error = take(
+            &FakeEtcd::random(bytes),
+            &store,
+            &vanishing,
+            &request("run"),
+            at(0),
+            &Progress::default(),
+        )
+        .await
+        .unwrap_err();
+        assert_eq!(
+            error.reason(),
+            FailureReason::StoreUnavailable,
+            "{bytes} bytes, {at_check}: {error}"
+        );
         assert!(dir.is_file());
     }
 }
 
 #[tokio::test]
-async fn a_member_that_stands_still_is_given_up_in_time_and_nothing_is_left() {
-    for hangs in [0, 20 << 20] {
+async fn a_hanging_member_times_out_and_leaves_no_file() {
+    for hangs_after in [0, 20 << 20] {
         let dir = tempfile::tempdir().unwrap();
-        let place = Store::directory(dir.path()).unwrap();
-        let etcd = Etcd { hangs: Some(hangs), ..Etcd::random(40 << 20) };
-        let order = Order { limit: Duration::from_millis(300), ..order("run") };
+        let store = Store::directory(dir.path()).unwrap();
+        let etcd = FakeEtcd { hangs_after: Some(hangs_after), ..FakeEtcd::random(40 << 20) };
+        let request = Request { timeout: Duration::from_millis(300), ..request("run") };
         let error =
-            take(&etcd, &place, &NoLimit, &order, at(0), &Progress::default()).await.unwrap_err();
-        assert_eq!(error.reason(), Reason::Timeout, "{error}");
-        assert_eq!(files(dir.path()), Vec::<String>::new(), "after {hangs} bytes");
+            take(&etcd, &store, &NoLimit, &request, at(0), &Progress::default()).await.unwrap_err();
+        assert_eq!(error.reason(), FailureReason::Timeout, "{error}");
+        assert_eq!(files(dir.path()), Vec::<String>::new(), "after {hangs_after} bytes");
     }
 }
 
 #[tokio::test]
-async fn what_was_cut_or_altered_is_found_out() {
+async fn truncated_or_altered_data_is_detected() {
     let dir = tempfile::tempdir().unwrap();
-    let place = Store::directory(dir.path()).unwrap();
-    let taken =
-        take(&Etcd::new(1 << 20), &place, &NoLimit, &order("run"), at(0), &Progress::default())
-            .await
-            .unwrap();
+    let store = Store::directory(dir.path()).unwrap();
+    let taken = take(
+        &FakeEtcd::new(1 << 20),
+        &store,
+        &NoLimit,
+        &request("run"),
+        at(0),
+        &Progress::default(),
+    )
+    .await
+    .unwrap();
     let path = dir.path().join(taken.name.data());
-    let whole = std::fs::read(&path).unwrap();
+    let original = std::fs::read(&path).unwrap();
     let mut state = 7_u64;
     for round in 0..200_u32 {
-        let mut bad = whole.clone();
+        let mut bad = original.clone();
         state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(u64::from(round) | 1);
-        let place_in = (state >> 33) as usize % bad.len();
+        let offset = (state >> 33) as usize % bad.len();
         match round % 3 {
-            0 => bad.truncate(place_in),
-            1 => bad[place_in] ^= 1 << (round % 8),
-            _ => bad.extend_from_slice(&whole[..place_in.max(1)]),
+            0 => bad.truncate(offset),
+            1 => bad[offset] ^= 1 << (round % 8),
+            _ => bad.extend_from_slice(&original[..offset.max(1)]),
         }
         std::fs::write(&path, &bad).unwrap();
-        let proven = prove(place.read(&taken.name).await.unwrap(), &mut tokio::io::sink()).await;
-        // A bit that zstd ignores changes nothing that comes out; the digest of the file does.
-        let is_found = match &proven {
-            Ok(proven) => proven.sha256 != taken.manifest.sha256,
+        let verified = verify(store.read(&taken.name).await.unwrap(), &mut tokio::io::sink()).await;
+        // A bit that zstd ignores does not change the output, but it changes the file's digest.
+        let is_detected = match &verified {
+            Ok(verified) => verified.sha256 != taken.manifest.sha256,
             Err(error) => matches!(error, Error::Damaged(_)),
         };
-        assert!(is_found, "round {round} at {place_in}: {proven:?}");
+        assert!(is_detected, "round {round} at {offset}: {verified:?}");
     }
-    // Its size alone shows it in a list.
-    std::fs::write(&path, &whole[1..]).unwrap();
-    let listed = place.list().await.unwrap();
-    assert!(listed.backups.is_empty() && listed.damaged.len() == 1, "{listed:?}");
+    // A listing detects damage by the size alone.
+    std::fs::write(&path, &original[1..]).unwrap();
+    let listing = store.list().await.unwrap();
+    assert!(listing.backups.is_empty() && listing.damaged.len() == 1, "{listing:?}");
     std::fs::remove_file(&path).unwrap();
-    assert!(place.list().await.unwrap().damaged[0].1.to_string().contains("is missing"));
+    assert!(store.list().await.unwrap().damaged[0].1.to_string().contains("is missing"));
 }
 
 #[tokio::test]
-async fn an_uncompressed_snapshot_is_proven_as_well() {
-    let db = Etcd::new(100_000).db;
+async fn an_uncompressed_snapshot_is_verified_too() {
+    let db = FakeEtcd::new(100_000).db;
     let stored = [db.as_slice(), Sha256::digest(&db).as_slice()].concat();
     let mut out = Vec::new();
-    let proven = prove(stored.as_slice(), &mut out).await.unwrap();
-    assert!(out == stored && proven.bytes == proven.db_bytes);
-    assert!(prove(&stored[..stored.len() - 1], &mut tokio::io::sink()).await.is_err());
-    assert!(prove([].as_slice(), &mut tokio::io::sink()).await.is_err());
+    let verified = verify(stored.as_slice(), &mut out).await.unwrap();
+    assert!(out == stored && verified.bytes == verified.db_bytes);
+    assert!(verify(&stored[..stored.len() - 1], &mut tokio::io::sink()).await.is_err());
+    assert!(verify([].as_slice(), &mut tokio::io::sink()).await.is_err());
 }
 
 #[tokio::test]
-async fn the_oldest_go_and_strangers_files_stay() {
+async fn pruning_removes_the_oldest_backups_and_keeps_foreign_files() {
     let dir = tempfile::tempdir().unwrap();
-    let place = Store::directory(dir.path()).unwrap();
-    let etcd = Etcd::new(1000);
+    let store = Store::directory(dir.path()).unwrap();
+    let etcd = FakeEtcd::new(1000);
     for n in 0..4 {
-        take(&etcd, &place, &NoLimit, &order(&format!("run-{n}")), at(n), &Progress::default())
+        take(&etcd, &store, &NoLimit, &request(&format!("run-{n}")), at(n), &Progress::default())
             .await
             .unwrap();
     }
     std::fs::write(dir.path().join("notes.txt"), "mine").unwrap();
-    let unfinished = |second, id: &str| Name { taken: at(second), id: id.into() };
-    std::fs::write(dir.path().join(unfinished(-1_000_000, "old").data()), "x").unwrap();
-    std::fs::write(dir.path().join(unfinished(0, "new").data()), "x").unwrap();
-    let staged = dir.path().join(format!("{}#1", unfinished(0, "staged").data()));
+    std::fs::write(dir.path().join(backup_name(-1_000_000, "old").data()), "x").unwrap();
+    std::fs::write(dir.path().join(backup_name(0, "new").data()), "x").unwrap();
+    let staged = dir.path().join(format!("{}#1", backup_name(0, "staged").data()));
     std::fs::write(&staged, "x").unwrap();
-    // The newest is damaged: it is none of those that are kept instead of others.
-    let newest = place.list().await.unwrap().newest().unwrap().name.clone();
+    // The newest backup is damaged, so it must not count towards the retained ones.
+    let newest = store.list().await.unwrap().newest().unwrap().name.clone();
     std::fs::write(dir.path().join(newest.data()), "x").unwrap();
 
-    let keep = Keep { count: 2, age: None };
-    let own = own();
-    let shared = Whose { backup: "nightly", life: Some(&own) };
-    let alone = Whose { life: None, ..shared };
-    // Installers give the same names and URLs, and so etcd's ID, to each of their clusters.
+    let retention = Retention { max_count: 2, max_age: None };
+    let own_lineage = own_lineage();
+    let shared = Owner { backup: "nightly", lineage: Some(&own_lineage) };
+    let exclusive = Owner { lineage: None, ..shared };
+    // Installers reuse names and URLs, so different clusters may have the same etcd cluster ID.
     let others = [
-        Life { cluster_uid: "another".into(), ..own.clone() },
-        Life { cluster_id: "00000000000000c2".into(), ..own.clone() },
-        Life { lineage: 2, ..own.clone() },
+        ClusterLineage { cluster_uid: "another".into(), ..own_lineage.clone() },
+        ClusterLineage { cluster_id: "00000000000000c2".into(), ..own_lineage.clone() },
+        ClusterLineage { lineage: 2, ..own_lineage.clone() },
     ];
-    let others = others.iter().map(|life| Whose { life: Some(life), ..shared });
-    for other in others.chain([Whose { backup: "hourly", ..shared }]) {
+    let others = others.iter().map(|lineage| Owner { lineage: Some(lineage), ..shared });
+    for other in others.chain([Owner { backup: "hourly", ..shared }]) {
         assert_eq!(
-            clear(&place, other, Keep { count: 1, age: None }, None, at(10)).await.unwrap(),
+            prune(&store, other, Retention { max_count: 1, max_age: None }, None, at(10))
+                .await
+                .unwrap(),
             0,
             "{other:?}"
         );
     }
-    assert_eq!(clear(&place, shared, keep, None, at(10)).await.unwrap(), 2);
-    let listed = place.list().await.unwrap();
-    assert_eq!(names(&listed), ["run-1", "run-2"]);
-    assert_eq!(listed.damaged.len(), 1, "what is damaged is left for a human");
-    assert_eq!(listed.unfinished, [unfinished(0, "new")]);
+    assert_eq!(prune(&store, shared, retention, None, at(10)).await.unwrap(), 2);
+    let listing = store.list().await.unwrap();
+    assert_eq!(run_ids(&listing), ["run-1", "run-2"]);
+    assert_eq!(listing.damaged.len(), 1, "a damaged backup is left for the administrator");
+    assert_eq!(listing.unfinished, [backup_name(0, "new")]);
     assert!(dir.path().join("notes.txt").exists());
-    assert!(staged.exists(), "another process may be at it");
+    assert!(staged.exists(), "another process may be writing it");
     assert_eq!(
-        clear(&place, alone, keep, None, at(10)).await.unwrap(),
+        prune(&store, exclusive, retention, None, at(10)).await.unwrap(),
         2,
-        "of the backups nothing more"
+        "no further backup is removed"
     );
-    assert!(!staged.exists() && place.list().await.unwrap().unfinished.is_empty());
+    assert!(!staged.exists() && store.list().await.unwrap().unfinished.is_empty());
 }

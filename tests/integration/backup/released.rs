@@ -1,4 +1,4 @@
-//! A backup that the release took.
+//! Restores a backup that the released version took.
 
 use std::process::{Command, Stdio};
 
