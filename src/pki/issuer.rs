@@ -1,7 +1,8 @@
 //! Signs certificates with the CA's subject as their issuer, byte for byte.
 //!
-//! Peers find the CA by comparing those bytes. rcgen takes the name apart into a map, which loses a repeated attribute
-//! (`DC=com, DC=example`) and rejects multi-valued ones. So rcgen signs under a placeholder, which is then replaced.
+//! Peers find the CA by comparing those bytes. rcgen takes the name apart into a map, which loses a
+//! repeated attribute (`DC=com, DC=example`) and rejects multi-valued ones. So rcgen signs under a
+//! placeholder, which is then replaced.
 
 use rcgen::{Certificate, CertificateParams, KeyIdMethod, KeyPair, PublicKeyData, SigningKey as _};
 use x509_parser::extensions::ParsedExtension;

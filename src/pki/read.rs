@@ -1,5 +1,5 @@
-//! Reads a CA in the forms that common tools write, and converts it to one form: PEM with LF line ends, the signing certificate
-//! first, the key in PKCS#8.
+//! Reads a CA in the forms that common tools write, and converts it to one form: PEM with LF line
+//! ends, the signing certificate first, the key in PKCS#8.
 
 use std::collections::HashSet;
 
@@ -19,10 +19,11 @@ const P384: &[u64] = &[1, 3, 132, 0, 34];
 
 /// Why a certificate and a key are not a usable CA.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[allow(missing_docs, reason = "the messages say it")]
+#[allow(missing_docs, reason = "the messages document the variants")]
 pub enum CaError {
     #[error(
-        "no certificate found; expected PEM or DER (to unpack PKCS#12: openssl pkcs12 -in FILE -nodes -out ca.pem)"
+        "no certificate found; expected PEM or DER (to unpack PKCS#12: openssl pkcs12 -in FILE \
+         -nodes -out ca.pem)"
     )]
     NoCertificate,
     #[error(
@@ -34,24 +35,27 @@ pub enum CaError {
     #[error("the key is encrypted; decrypt it first: openssl pkey -in FILE -out ca-plain.key")]
     Encrypted,
     #[error(
-        "the key cannot be used; expected an unencrypted RSA (2048 to 4096 bits), ECDSA (P-256, P-384) or Ed25519 private key"
+        "the key cannot be used; expected an unencrypted RSA (2048 to 4096 bits), ECDSA (P-256, \
+         P-384) or Ed25519 private key"
     )]
     Unsupported,
     #[error("the key does not belong to the certificate {0}; name the key that this CA signs with")]
     Mismatch(String),
     #[error(
-        "the certificate {0} is not a CA; name the CA that signed boot etcd's certificates (its --trusted-ca-file)"
+        "the certificate {0} is not a CA; name the CA that signed boot etcd's certificates (its \
+         --trusted-ca-file)"
     )]
     NotCa(String),
     #[error(
-        "the certificate expired on {0}; renew it with the same key: openssl x509 -in ca.crt -signkey ca.key -days 3650"
+        "the certificate expired on {0}; renew it with the same key: openssl x509 -in ca.crt \
+         -signkey ca.key -days 3650"
     )]
     Expired(String),
     #[error("the bundle is larger than 64 KiB; leave out the CAs that etcd does not need to trust")]
     TooLarge,
 }
 
-/// A CA in the one form.
+/// A CA in normalized form.
 pub struct Parsed {
     /// The signing certificate, followed by the other CAs of the bundle.
     pub bundle: String,
@@ -75,7 +79,8 @@ impl Parsed {
         let pairs = parsed
             .iter()
             .flat_map(|(der, cert)| keys.iter().enumerate().map(move |key| (*der, cert, key)));
-        // A bundle may hold the CA both before and after a renewal. Of two that expire together, the first is kept.
+        // A bundle may hold the CA both before and after a renewal. Of two that expire together,
+        // the first is kept.
         let own = pairs
             .rev()
             .filter(|(_, cert, (_, key))| {
@@ -111,14 +116,16 @@ impl Parsed {
         encode("PRIVATE KEY", self.key.serialized_der())
     }
 
-    /// Whether the agents take `text` as it is, with the same signing certificate first.
+    /// Whether `text` can be kept unchanged: the agents accept it, and it starts with the signing
+    /// certificate.
     pub fn is_kept(&self, text: &str) -> bool {
         text.len() <= LARGEST_BUNDLE
             && text.trim_start().starts_with("-----BEGIN CERTIFICATE-----")
             && text.chars().all(|c| c == '\n' || (' '..='~').contains(&c))
             // The text is copied into every EtcdMember.
             && !text.contains("PRIVATE KEY")
-            && x509_parser::pem::parse_x509_pem(text.as_bytes()).is_ok_and(|(_, first)| first.contents == self.der)
+            && x509_parser::pem::parse_x509_pem(text.as_bytes())
+                .is_ok_and(|(_, first)| first.contents == self.der)
     }
 }
 
@@ -172,7 +179,8 @@ fn keys(bytes: &[u8]) -> Result<Vec<KeyPair>, CaError> {
     if keys.is_empty() { Err(CaError::NoKey) } else { Ok(keys) }
 }
 
-/// Tries the key as PKCS#8, and wrapped as PKCS#1 and SEC1 keys are in PKCS#8. DER has no label that would tell which it is.
+/// Tries the key as PKCS#8, and wrapped as PKCS#1 and SEC1 keys are in PKCS#8. DER has no label
+/// that would tell which it is.
 fn key_pair(der: &[u8]) -> Option<KeyPair> {
     let wrapped = [(RSA, None), (EC, Some(P256)), (EC, Some(P384))].map(|(algorithm, curve)| {
         yasna::construct_der(|writer| {
@@ -198,4 +206,13 @@ fn key_pair(der: &[u8]) -> Option<KeyPair> {
 
 pub(super) fn encode(label: &str, der: &[u8]) -> String {
     pem::encode_config(&Pem::new(label, der), EncodeConfig::new().set_line_ending(LineEnding::LF))
+}
+
+/// Reads a certificate or key file. The limit keeps a wrong path, such as a device, from filling
+/// the memory.
+pub fn read_file(path: &std::path::Path) -> std::io::Result<Vec<u8>> {
+    use std::io::Read as _;
+    let mut bytes = Vec::new();
+    std::fs::File::open(path)?.take(1 << 20).read_to_end(&mut bytes)?;
+    Ok(bytes)
 }

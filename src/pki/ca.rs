@@ -1,0 +1,283 @@
+//! Creates a CA, and signs certificates with it.
+
+use std::net::IpAddr;
+use std::time::{Duration, UNIX_EPOCH};
+
+use etcd_operator_etcd::client::Tls;
+use etcd_operator_types::Timestamp;
+use rcgen::{
+    CertificateParams, CertificateSigningRequestParams, DistinguishedName, DnType,
+    ExtendedKeyUsagePurpose, IsCa, KeyPair, KeyUsagePurpose, SanType,
+};
+
+use crate::issuer::Issuer;
+use crate::read::{CaError, Parsed};
+
+/// How long a leaf certificate is valid. kubeadm also uses one year.
+const LEAF_VALIDITY: Duration = Duration::from_secs(365 * 24 * 3600);
+/// How long a generated CA is valid. kubeadm also uses ten years.
+const CA_VALIDITY: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
+/// How far a certificate is backdated, so that nodes whose clocks are behind the controller's
+/// accept it.
+const BACKDATE: Duration = Duration::from_secs(24 * 3600);
+
+/// Why a CA cannot be loaded, or a certificate cannot be signed.
+#[derive(Debug, thiserror::Error)]
+pub enum PkiError {
+    /// The certificate and key in a Secret or in files are not a usable CA.
+    #[error("the CA in {place} cannot be used: {why}")]
+    Ca {
+        /// The Secret or the files.
+        place: String,
+        /// What is wrong.
+        why: String,
+    },
+    /// A node's CSR cannot be signed.
+    #[error("the certificate request of {node} ({usage:?}) cannot be signed: {why}")]
+    Csr {
+        /// The name of the node.
+        node: String,
+        /// The usage that was requested.
+        usage: Usage,
+        /// What is wrong.
+        why: String,
+    },
+}
+
+/// What a certificate is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Usage {
+    /// Both ends of etcd's peer connections. The SANs are the node's IP addresses.
+    Peer,
+    /// etcd's client port. It also needs clientAuth, because etcd's own gateway connects with it.
+    /// The SANs are the node's IP addresses and loopback.
+    Server,
+    /// A client of etcd. It has no SANs, because etcd would compare them with the remote address.
+    Client,
+}
+
+/// The subject alternative names of a leaf certificate.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Names<'a> {
+    /// IP addresses. A client certificate ignores them.
+    pub ips: &'a [IpAddr],
+    /// DNS names. Only a server certificate has them.
+    pub dns: &'a [String],
+}
+
+/// A usable CA.
+pub struct Ca {
+    issuer: Issuer,
+    pem: String,
+}
+
+impl Ca {
+    /// Reads a CA in any usual form: PEM or DER, a bundle, a key in PKCS#8, PKCS#1 or SEC1.
+    ///
+    /// # Errors
+    /// When there is no CA certificate that belongs to the key, or the key is encrypted or of an
+    /// unsupported type.
+    pub fn from_pem(
+        place: &str,
+        cert: impl AsRef<[u8]>,
+        key: impl AsRef<[u8]>,
+    ) -> Result<Self, PkiError> {
+        let to_error =
+            |why: CaError| PkiError::Ca { place: place.to_owned(), why: why.to_string() };
+        let parsed = Parsed::new(cert.as_ref(), key.as_ref()).map_err(to_error)?;
+        // The original text is kept if possible: a change would cause all certificates of a running
+        // cluster to be signed again.
+        let given = std::str::from_utf8(cert.as_ref()).ok().filter(|text| parsed.is_kept(text));
+        let pem = given.map_or(parsed.bundle, str::to_owned);
+        Ok(Self {
+            issuer: Issuer::new(&parsed.der, parsed.key)
+                .ok_or_else(|| to_error(CaError::NoCertificate))?,
+            pem,
+        })
+    }
+
+    /// The CA's certificate in PEM format.
+    #[must_use]
+    pub fn pem(&self) -> &str {
+        &self.pem
+    }
+
+    /// Signs a node's CSR. Only the public key is taken from it; the caller chooses the SANs.
+    ///
+    /// # Errors
+    /// When the CSR cannot be parsed, or its signature is wrong.
+    pub fn sign(
+        &self,
+        csr: &str,
+        node: &str,
+        usage: Usage,
+        names: Names<'_>,
+        now: Timestamp,
+    ) -> Result<String, PkiError> {
+        let to_error =
+            |e: rcgen::Error| PkiError::Csr { node: node.to_owned(), usage, why: e.to_string() };
+        let request = CertificateSigningRequestParams::from_pem(csr).map_err(to_error)?;
+        self.issuer
+            .sign(leaf(node, usage, names, now).map_err(to_error)?, &request.public_key)
+            .map_err(to_error)
+    }
+
+    /// Issues a client certificate for this process. Its key stays in memory.
+    ///
+    /// # Errors
+    /// When key generation fails.
+    pub fn own_client(&self, name: &str, now: Timestamp) -> Result<Tls, PkiError> {
+        let (cert, key) = self.client(name, now)?;
+        Ok(Tls {
+            ca: self.pem.clone().into_bytes(),
+            cert: cert.into_bytes(),
+            key: key.into_bytes(),
+        })
+    }
+
+    /// Issues a client certificate, and returns it and its key in PEM format.
+    ///
+    /// # Errors
+    /// When key generation fails.
+    pub fn client(&self, name: &str, now: Timestamp) -> Result<(String, String), PkiError> {
+        let to_error = |e: rcgen::Error| PkiError::Csr {
+            node: name.to_owned(),
+            usage: Usage::Client,
+            why: e.to_string(),
+        };
+        let key = KeyPair::generate().map_err(to_error)?;
+        let cert = leaf(name, Usage::Client, Names::default(), now)
+            .and_then(|leaf| self.issuer.sign(leaf, &key))
+            .map_err(to_error)?;
+        Ok((cert, key.serialize_pem()))
+    }
+
+    /// Generates a CA, and returns its certificate and key in PEM format.
+    ///
+    /// # Errors
+    /// When key generation fails.
+    pub fn generate(name: &str, now: Timestamp) -> Result<(String, String), PkiError> {
+        let to_error =
+            |e: rcgen::Error| PkiError::Ca { place: format!("Secret {name}"), why: e.to_string() };
+        let key = KeyPair::generate().map_err(to_error)?;
+        let mut params = CertificateParams::default();
+        params.distinguished_name = DistinguishedName::new();
+        params.distinguished_name.push(DnType::CommonName, name);
+        params.is_ca = IsCa::Ca(rcgen::BasicConstraints::Constrained(0));
+        params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+        let now = UNIX_EPOCH + now.since(Timestamp::EPOCH);
+        params.not_before = (now - BACKDATE).into();
+        params.not_after = (now + CA_VALIDITY).into();
+        Ok((params.self_signed(&key).map_err(to_error)?.pem(), key.serialize_pem()))
+    }
+}
+
+fn leaf(
+    name: &str,
+    usage: Usage,
+    names: Names<'_>,
+    now: Timestamp,
+) -> Result<CertificateParams, rcgen::Error> {
+    let mut params = CertificateParams::default();
+    params.distinguished_name = DistinguishedName::new();
+    params.distinguished_name.push(DnType::CommonName, name);
+    params.is_ca = IsCa::NoCa;
+    let now = UNIX_EPOCH + now.since(Timestamp::EPOCH);
+    params.not_before = (now - BACKDATE).into();
+    params.not_after = (now + LEAF_VALIDITY).into();
+    params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+    params.subject_alt_names = match usage {
+        Usage::Client => Vec::new(),
+        Usage::Peer | Usage::Server => names.ips.iter().map(|ip| SanType::IpAddress(*ip)).collect(),
+    };
+    if usage == Usage::Server {
+        for name in names.dns {
+            params.subject_alt_names.push(SanType::DnsName(name.as_str().try_into()?));
+        }
+        let loopback = SanType::IpAddress(IpAddr::from([127, 0, 0, 1]));
+        if !params.subject_alt_names.contains(&loopback) {
+            params.subject_alt_names.push(loopback);
+        }
+    }
+    params.extended_key_usages = match usage {
+        Usage::Client => vec![ExtendedKeyUsagePurpose::ClientAuth],
+        Usage::Peer | Usage::Server => {
+            vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth]
+        }
+    };
+    Ok(params)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{covers, is_due, matches, same_key};
+
+    const NOW: Timestamp = Timestamp::from_millis(1_800_000_000_000);
+    const HOUR: Duration = Duration::from_secs(3600);
+
+    fn ca() -> (String, String) {
+        let key = KeyPair::generate().unwrap();
+        let mut params = CertificateParams::default();
+        params.is_ca = IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+        (params.self_signed(&key).unwrap().pem(), key.serialize_pem())
+    }
+
+    #[test]
+    fn a_csr_cannot_choose_its_own_names() {
+        let (cert, key) = ca();
+        let ca = Ca::from_pem("s", &cert, &key).unwrap();
+        let node_key = KeyPair::generate().unwrap();
+        let requested = CertificateParams::new(vec!["evil.example".to_owned()]).unwrap();
+        let csr = requested.serialize_request(&node_key).unwrap().pem().unwrap();
+        let signed = ca
+            .sign(
+                &csr,
+                "cp1",
+                Usage::Peer,
+                Names { ips: &["10.0.0.1".parse().unwrap()], dns: &[] },
+                NOW,
+            )
+            .unwrap();
+        let (_, pem) = x509_parser::pem::parse_x509_pem(signed.as_bytes()).unwrap();
+        let text = format!("{:?}", pem.parse_x509().unwrap().subject_alternative_name());
+        assert!(!text.contains("evil"), "{text}");
+        let ips = |all: &[&str]| all.iter().map(|ip| ip.parse().unwrap()).collect::<Vec<IpAddr>>();
+        assert!(covers(&signed, &ips(&["10.0.0.1"])) && covers(&signed, &[]));
+        assert!(
+            !covers(&signed, &ips(&["10.0.0.1", "10.0.0.2"]))
+                && !covers(&signed, &ips(&["::ffff:10.0.0.1"]))
+        );
+        assert!(!covers("nonsense", &[]));
+        assert!(matches(&signed, &csr));
+        assert!(!is_due(&signed, NOW) && !is_due(&signed, NOW - 23 * HOUR));
+        assert!(is_due(&signed, NOW - 25 * HOUR), "signed by a clock that was ahead");
+        assert!(is_due(&signed, NOW + 300 * 24 * HOUR));
+    }
+
+    #[test]
+    fn a_ca_is_the_same_by_its_key() {
+        let key = KeyPair::generate().unwrap();
+        let self_signed =
+            |key: &KeyPair| CertificateParams::default().self_signed(key).unwrap().pem();
+        assert!(same_key(&self_signed(&key), &self_signed(&key)), "renewed");
+        assert!(
+            !same_key(&self_signed(&key), &self_signed(&KeyPair::generate().unwrap()))
+                && !same_key("", "")
+        );
+    }
+
+    #[test]
+    fn a_key_of_another_certificate_is_refused() {
+        let ((cert, _), (_, other)) = (ca(), ca());
+        assert!(
+            Ca::from_pem("etcd-ca", &cert, &other)
+                .err()
+                .unwrap()
+                .to_string()
+                .contains("does not belong")
+        );
+        assert!(Ca::from_pem("etcd-ca", "nonsense", &other).is_err());
+        assert!(Ca::from_pem("etcd-ca", &cert, "nonsense").is_err());
+    }
+}

@@ -1,0 +1,129 @@
+//! Reads the validity, names and keys of certificates in PEM format.
+
+use std::net::IpAddr;
+use std::ops::Range;
+
+use etcd_operator_api::member::{Certificates, EtcdMember};
+use etcd_operator_types::Timestamp;
+use x509_parser::certificate::X509Certificate;
+use x509_parser::certification_request::X509CertificationRequest;
+use x509_parser::extensions::GeneralName;
+use x509_parser::pem::parse_x509_pem;
+use x509_parser::prelude::FromDer as _;
+
+/// The validity period in seconds since 1970, or `None` if the certificate cannot be parsed.
+#[must_use]
+pub fn validity(cert: &str) -> Option<Range<i64>> {
+    read(cert, |cert| cert.validity().not_before.timestamp()..cert.validity().not_after.timestamp())
+}
+
+/// Whether a leaf is due for renewal: two thirds of its validity period have passed, it is not
+/// valid yet, or it cannot be parsed.
+#[must_use]
+pub fn is_due(cert: &str, now: Timestamp) -> bool {
+    let Some(valid) = validity(cert) else { return true };
+    let now = i64::try_from(now.since(Timestamp::EPOCH).as_secs()).unwrap_or(i64::MAX);
+    now < valid.start || now >= valid.start + (valid.end - valid.start) / 3 * 2
+}
+
+/// When a member's certificates expire, by usage. Those that cannot be parsed are left out.
+///
+/// A renewed certificate counts only once the node reports that it has installed it.
+#[must_use]
+pub fn expiries(member: &EtcdMember) -> Vec<(&'static str, Timestamp)> {
+    let Some(Certificates { ca, peer, server, client }) = &member.spec.certificates else {
+        return Vec::new();
+    };
+    let installed =
+        member.status.as_ref().and_then(|status| status.certificates_expire_at).unwrap_or(i64::MAX);
+    // The CA is included because its expiry invalidates all the others.
+    let certificates = [
+        ("ca", Some(ca)),
+        ("peer", peer.as_ref()),
+        ("server", server.as_ref()),
+        ("client", Some(client)),
+    ];
+    certificates
+        .into_iter()
+        .filter_map(|(usage, pem)| {
+            let seconds = u64::try_from(validity(pem?)?.end.min(installed)).unwrap_or(0);
+            Some((usage, Timestamp::from_millis(seconds.saturating_mul(1000))))
+        })
+        .collect()
+}
+
+/// The IP addresses and DNS names in a leaf's SANs. Both are empty if it cannot be parsed.
+#[must_use]
+pub fn names(cert: &str) -> (Vec<IpAddr>, Vec<String>) {
+    read(cert, alternative_names).unwrap_or_default()
+}
+
+fn alternative_names(cert: &X509Certificate<'_>) -> (Vec<IpAddr>, Vec<String>) {
+    let names = cert.subject_alternative_name().ok().flatten();
+    let (mut ips, mut dns) = (Vec::new(), Vec::new());
+    for name in names.map(|names| names.value.general_names.as_slice()).unwrap_or_default() {
+        match name {
+            GeneralName::IPAddress(bytes) => ips.extend(
+                <[u8; 4]>::try_from(*bytes)
+                    .map(IpAddr::from)
+                    .or_else(|_| <[u8; 16]>::try_from(*bytes).map(IpAddr::from))
+                    .ok(),
+            ),
+            GeneralName::DNSName(name) => dns.push((*name).to_owned()),
+            // The operator signs no other kinds of names.
+            _ => {}
+        }
+    }
+    (ips, dns)
+}
+
+/// Whether a leaf's SANs include all of these addresses.
+#[must_use]
+pub fn covers(cert: &str, ips: &[IpAddr]) -> bool {
+    read(cert, alternative_names).is_some_and(|(named, _)| ips.iter().all(|ip| named.contains(ip)))
+}
+
+/// Whether two certificates have the same public key, as a CA has before and after a renewal.
+#[must_use]
+pub fn same_key(one: &str, other: &str) -> bool {
+    public_key(one).is_some_and(|key| Some(key) == public_key(other))
+}
+
+/// Whether two certificates have the same key and, byte for byte, the same subject. TLS peers find
+/// an issuer by its subject.
+#[must_use]
+pub fn is_same(one: &str, other: &str) -> bool {
+    same_key(one, other) && subject(one) == subject(other)
+}
+
+/// Whether a leaf names this CA as its issuer, byte for byte.
+#[must_use]
+pub fn names_issuer(cert: &str, ca: &str) -> bool {
+    read(cert, |cert| cert.issuer().as_raw().to_vec()) == subject(ca)
+}
+
+/// Whether a leaf was issued for the key of this CSR.
+#[must_use]
+pub fn matches(cert: &str, csr: &str) -> bool {
+    public_key(cert).is_some_and(|key| Some(key) == requested_key(csr))
+}
+
+fn public_key(cert: &str) -> Option<Vec<u8>> {
+    read(cert, |cert| cert.public_key().raw.to_vec())
+}
+
+fn subject(cert: &str) -> Option<Vec<u8>> {
+    read(cert, |cert| cert.subject().as_raw().to_vec())
+}
+
+fn requested_key(csr: &str) -> Option<Vec<u8>> {
+    let (_, pem) = parse_x509_pem(csr.as_bytes()).ok()?;
+    let (_, request) = X509CertificationRequest::from_der(&pem.contents).ok()?;
+    Some(request.certification_request_info.subject_pki.raw.to_vec())
+}
+
+/// Extracts a field of the first certificate in `pem`.
+fn read<T>(pem: &str, field: impl FnOnce(&X509Certificate<'_>) -> T) -> Option<T> {
+    let (_, pem) = parse_x509_pem(pem.as_bytes()).ok()?;
+    pem.parse_x509().ok().as_ref().map(field)
+}
