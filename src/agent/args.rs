@@ -1,4 +1,4 @@
-//! The node as the agent sees it: its name, its directories, what is allowed on it.
+//! The agent's settings, and the paths on the node that follow from them.
 
 use std::path::{Path, PathBuf};
 
@@ -9,32 +9,34 @@ use etcd_operator_node::contract::Paths;
 pub struct AgentArgs {
     /// The node this agent runs on (`NODE_NAME`).
     pub node_name: String,
-    /// The operator's own namespace: EtcdMembers elsewhere are not looked at.
+    /// The operator's namespace. EtcdMembers in other namespaces are ignored.
     pub namespace: String,
-    /// URLs of the API servers, by IP; empty = in-cluster default.
+    /// URLs of the API servers, by IP. If empty, the in-cluster default is used.
     pub api_servers: Vec<String>,
     /// A kubeconfig instead of the service account.
     pub kubeconfig: Option<PathBuf>,
-    /// The kubelet's static pod directory, as the node names it.
+    /// The kubelet's static pod directory on the node.
     pub static_pod_path: PathBuf,
-    /// Root of orders, state, keys and binary, as the node names it.
+    /// The directory on the node for orders, state, keys and binaries.
     pub operator_root: PathBuf,
-    /// Root of the data directories, as the node names it.
+    /// The directory on the node for etcd's data.
     pub data_root: PathBuf,
-    /// Where the node's file system is mounted for the agent; empty = the same paths.
+    /// Where the node's file system is mounted in the agent's container. If empty, paths are the
+    /// same in both.
     pub host_root: PathBuf,
-    /// UID that the controller runs as: its connections to etcd are told apart by it.
+    /// The controller's UID, which identifies its connections to etcd.
     pub controller_uid: u32,
-    /// Images outside of these repositories are refused. `registry.example/etcd` allows that repository, with any tag; a value that
-    /// ends in `/` allows all below it. Empty allows none.
+    /// The allowed image repositories. `registry.example/etcd` allows that repository with any tag,
+    /// and a value that ends in `/` allows all below it. An empty list allows none.
     pub allowed_image_prefixes: Vec<String>,
-    /// Hundredths of a file system that backups leave free.
+    /// The percentage of a file system that backups leave free.
     pub backup_reserve: u64,
-    /// How long a forced rollout may leave the member down before the agent rolls it back: as long as the controller would wait.
+    /// How long a forced rollout may leave the member down before the agent rolls it back. It
+    /// equals the controller's timeout.
     pub roll_out_timeout: std::time::Duration,
     /// `/proc` of the node's PID and network namespace.
     pub proc: PathBuf,
-    /// The binary that becomes `bin/keeper`; `/proc/self/exe` = this one.
+    /// The binary that is installed as `bin/keeper`.
     pub keeper_binary: PathBuf,
 }
 
@@ -51,7 +53,7 @@ impl Default for AgentArgs {
             host_root: PathBuf::new(),
             controller_uid: 23790,
             allowed_image_prefixes: Vec::new(),
-            backup_reserve: etcd_operator_backup::DiskRoom::PERCENT,
+            backup_reserve: etcd_operator_backup::DiskReserve::PERCENT,
             roll_out_timeout: etcd_operator_types::ROLL_OUT_TIMEOUT,
             proc: "/proc".into(),
             keeper_binary: "/proc/self/exe".into(),
@@ -60,45 +62,53 @@ impl Default for AgentArgs {
 }
 
 impl AgentArgs {
-    /// A path of the node, as this process reaches it.
+    /// Translates a path on the node to the path in the agent's container.
     #[must_use]
-    pub fn reach(&self, path: &Path) -> PathBuf {
+    pub fn local_path(&self, path: &Path) -> PathBuf {
         match path.strip_prefix("/") {
             Ok(relative) if self.host_root != Path::new("") => self.host_root.join(relative),
             _ => path.to_owned(),
         }
     }
 
-    /// The paths of a cluster, as the node (and so the keeper) names them.
+    /// A cluster's paths on the node, which the keeper uses too.
     #[must_use]
     pub fn node_paths(&self, cluster: &str) -> Paths {
         Paths::new(&self.operator_root, &self.data_root, &self.namespace, cluster)
     }
 
-    /// The paths of a cluster, as this process reaches them.
+    /// A cluster's paths in the agent's container.
     #[must_use]
     pub fn paths(&self, cluster: &str) -> Paths {
         Paths::new(
-            &self.reach(&self.operator_root),
-            &self.reach(&self.data_root),
+            &self.local_path(&self.operator_root),
+            &self.local_path(&self.data_root),
             &self.namespace,
             cluster,
         )
     }
 
-    /// The static pod directory, as this process reaches it.
+    /// The static pod directory in the agent's container.
     #[must_use]
     pub fn static_pods(&self) -> PathBuf {
-        self.reach(&self.static_pod_path)
+        self.local_path(&self.static_pod_path)
+    }
+
+    /// The names of the clusters that have a directory on this node.
+    pub(crate) fn clusters(&self) -> Vec<String> {
+        let root = self.local_path(&self.operator_root).join(&self.namespace);
+        let entries = std::fs::read_dir(root).into_iter().flatten().flatten();
+        entries.filter_map(|entry| entry.file_name().into_string().ok()).collect()
     }
 }
 
-/// The agent's own notes about a cluster: the disk's identity, the pod's seed, the last manifest.
-pub(crate) fn notes(paths: &Paths) -> PathBuf {
+/// The directory for the agent's own files: the disk's identity, the seed of the pod's UID, and a
+/// copy of the manifest.
+pub(crate) fn agent_dir(paths: &Paths) -> PathBuf {
     paths.dir.join("agent")
 }
 
-/// Everything about the boot member.
+/// The directory for the agent's files about boot etcd.
 pub(crate) fn boot_dir(paths: &Paths) -> PathBuf {
     paths.dir.join("boot")
 }
@@ -108,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_are_reached_below_the_hosts_root() {
+    fn local_paths_are_below_the_host_root() {
         let mut args = AgentArgs { namespace: "ns".into(), ..AgentArgs::default() };
         assert_eq!(args.paths("c").dir, Path::new("/var/lib/etcd-operator/ns/c"));
         args.host_root = "/host".into();

@@ -1,4 +1,5 @@
-//! Work that outlasts a pass (a snapshot, a drain): started once per ID, tried again after a failure, its outcome read by later passes.
+//! Background work that outlasts a reconcile, such as a snapshot or a drain. A job starts once per
+//! request ID, and later reconciles read its outcome.
 
 use std::future::Future;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -8,121 +9,116 @@ use etcd_operator_client::clock::{self, Instant};
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 
-use crate::host::Agent;
+use crate::agent::Agent;
 
-/// After a failure.
-const AGAIN: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 
-/// At most one piece of work at a time, for the ID asked for last.
-pub(crate) struct Job<T>(Arc<Mutex<State<T>>>);
+/// Runs at most one task at a time, for the ID that was requested last.
+pub(crate) struct Job<T, E>(Arc<Mutex<State<T, E>>>);
 
-struct State<T> {
+struct State<T, E> {
     id: Option<String>,
     running: bool,
-    outcome: Option<Result<T, String>>,
-    not_before: Option<Instant>,
-    work: Option<AbortHandle>,
+    outcome: Option<Result<T, Arc<E>>>,
+    retry_at: Option<Instant>,
+    task: Option<AbortHandle>,
 }
 
-impl<T> State<T> {
-    fn of(id: Option<String>) -> Self {
-        Self { id, running: false, outcome: None, not_before: None, work: None }
+impl<T, E> State<T, E> {
+    fn new(id: Option<String>) -> Self {
+        Self { id, running: false, outcome: None, retry_at: None, task: None }
     }
 }
 
-impl<T> Default for Job<T> {
+impl<T, E> Default for Job<T, E> {
     fn default() -> Self {
-        Self(Arc::new(Mutex::new(State::of(None))))
+        Self(Arc::new(Mutex::new(State::new(None))))
     }
 }
 
-impl<T: Clone + Send + 'static> Job<T> {
-    /// Makes sure that the work for `id` is done, running, or will be tried again; `done` is told when its outcome changes. Work for an
-    /// earlier ID is let finish first.
-    pub(crate) fn want<F>(
+impl<T: Clone + Send + 'static, E: Send + Sync + 'static> Job<T, E> {
+    /// Ensures that the work for `id` has succeeded, is running, or will be retried. Work for an
+    /// earlier ID finishes first. `changed` is notified of each outcome.
+    pub(crate) fn ensure<F>(
         &self,
         agent: &Agent,
         id: &str,
-        done: &Arc<Notify>,
+        changed: &Arc<Notify>,
         work: impl FnOnce() -> F,
     ) where
-        F: Future<Output = Result<T, String>> + Send + 'static,
+        F: Future<Output = Result<T, E>> + Send + 'static,
     {
         let mut state = lock(&self.0);
         if state.running {
             return;
         }
         if state.id.as_deref() == Some(id) {
-            let finished = matches!(state.outcome, Some(Ok(_)));
-            if finished || state.not_before.is_some_and(|time| clock::instant() < time) {
+            let succeeded = matches!(state.outcome, Some(Ok(_)));
+            if succeeded || state.retry_at.is_some_and(|time| clock::instant() < time) {
                 return;
             }
         } else {
-            *state = State::of(Some(id.to_owned()));
+            *state = State::new(Some(id.to_owned()));
         }
         state.running = true;
-        let (shared, done, work, own) =
-            (Arc::clone(&self.0), Arc::clone(done), work(), id.to_owned());
-        state.work = Some(agent.spawn(async move {
+        let (shared, changed, work, id) =
+            (Arc::clone(&self.0), Arc::clone(changed), work(), id.to_owned());
+        state.task = Some(agent.spawn(async move {
             let outcome = work.await;
             let mut state = lock(&shared);
-            // Ended in the very moment in which it was done.
-            if state.id.as_ref() != Some(&own) {
+            // The job was cancelled just as it finished.
+            if state.id.as_ref() != Some(&id) {
                 return;
             }
             state.running = false;
-            state.not_before = outcome.is_err().then(|| clock::instant() + AGAIN);
-            state.outcome = Some(outcome);
+            state.retry_at = outcome.is_err().then(|| clock::instant() + RETRY_DELAY);
+            state.outcome = Some(outcome.map_err(Arc::new));
             drop(state);
-            done.notify_one();
+            changed.notify_one();
         }));
     }
 
+    /// Runs the work for `id` without retries, and cancels work for any other ID. Returns the error
+    /// once the work has failed.
+    pub(crate) fn run_once<F>(
+        &self,
+        agent: &Agent,
+        id: &str,
+        changed: &Arc<Notify>,
+        work: impl FnOnce() -> F,
+    ) -> Option<Arc<E>>
+    where
+        F: Future<Output = Result<T, E>> + Send + 'static,
+    {
+        let is_requested = lock(&self.0).id.as_deref() == Some(id);
+        if !is_requested {
+            self.cancel();
+            self.ensure(agent, id, changed, work);
+        }
+        self.outcome(id)?.err()
+    }
+
     /// The last outcome of the work for `id`.
-    pub(crate) fn outcome(&self, id: &str) -> Option<Result<T, String>> {
+    pub(crate) fn outcome(&self, id: &str) -> Option<Result<T, Arc<E>>> {
         let state = lock(&self.0);
         if state.id.as_deref() == Some(id) { state.outcome.clone() } else { None }
     }
 
-    /// Ends all work but that for this ID; of none the same ID is work of its own again.
-    pub(crate) fn keep_only(&self, id: Option<&str>) {
+    /// Aborts the work and forgets its ID, so that the same ID can run again.
+    pub(crate) fn cancel(&self) {
         let mut state = lock(&self.0);
-        if id.is_none() || state.id.as_deref() != id {
-            if let Some(work) = state.work.take() {
-                work.abort();
-            }
-            *state = State::of(None);
+        if let Some(task) = state.task.take() {
+            task.abort();
         }
+        *state = State::new(None);
     }
 
-    /// Whether work is under way.
-    pub(crate) fn running(&self) -> bool {
+    pub(crate) fn is_running(&self) -> bool {
         lock(&self.0).running
     }
 }
 
-impl Job<Result<(), String>> {
-    /// Work whose failure stays: it is not tried again for this ID. Ends what is done for another one. Why it failed, once it has.
-    pub(crate) fn once<F>(
-        &self,
-        agent: &Agent,
-        id: &str,
-        done: &Arc<Notify>,
-        work: impl FnOnce() -> F,
-    ) -> Option<String>
-    where
-        F: Future<Output = Result<(), String>> + Send + 'static,
-    {
-        self.keep_only(Some(id));
-        self.want(agent, id, done, || {
-            let work = work();
-            async move { Ok(work.await) }
-        });
-        self.outcome(id)?.and_then(|done| done).err()
-    }
-}
-
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // Nothing is left half-changed under this lock.
+    // A panic cannot leave the state half updated.
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

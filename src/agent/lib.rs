@@ -1,113 +1,107 @@
-//! The agent: the API side of a node. It carries the spec of the node's EtcdMembers out on disk (keys, orders, manifest), and reports
-//! what it sees there in their status. It needs the API and is absent in a cold start; etcd does not need it.
+//! The agent applies the spec of its node's EtcdMembers to the disk (keys, order, manifest), and
+//! reports what it observes in their status. It needs the API, so it is absent in a cold start;
+//! etcd does not depend on it.
 //!
-//! **Invariant:** without the API it changes nothing (but a removal of boot that was begun is ended, by the word of the other members; and a pod that
-//! a human forced through is taken back if no etcd stays up with it, as the API may hang on that).
-//! **Invariant:** nothing is ever deleted but temporary files and backups that are more than a human wants; manifests are archived, data is renamed.
-//! **Invariant:** nothing of a spec reaches the disk before [`validate::validate`] passed it.
-//! **Invariant:** it reads no Secret; keys are made here and stay here.
+//! Invariants:
+//!
+//! - Without the API the agent changes nothing, with two exceptions. It finishes a removal of boot
+//!   etcd once the other members confirm it. And it rolls back a forced rollout after which etcd
+//!   does not stay up, because the API may depend on that member.
+//! - It deletes only temporary files and backups beyond their retention. Manifests are archived,
+//!   and data is renamed.
+//! - No part of a spec reaches the disk before [`validate()`] has accepted it.
+//! - It reads no Secret. Keys are generated on the node and stay there.
 
-mod backups;
-mod binary;
+mod agent;
+mod args;
 mod boot;
-mod disk;
-mod drill;
-mod files;
+mod error;
 pub mod host;
-mod jobs;
-mod manifest;
-mod measure;
-mod memo;
-mod node;
-mod pki;
-mod preflight;
+mod job;
+mod member;
 mod problem;
-mod proof;
 mod reconcile;
 pub mod relay;
-pub mod restore;
-mod seat;
-pub mod sockets;
-mod static_pods;
+mod snapshot;
+mod spec;
 mod status;
-mod trial;
+mod tasks;
 mod validate;
 mod watch;
 
 #[cfg(test)]
 mod testing;
 
-pub use node::AgentArgs;
-pub use problem::{Problem, Reason};
+pub use args::AgentArgs;
+pub use error::AgentError;
+pub use problem::{Problem, ProblemReason};
+pub use tasks::backup_owner::{WrongBackup, has_cluster};
 pub use validate::validate;
 
-/// The files that the agent keeps on a node. Public only for the golden tests, which pin their formats.
+/// The files that the agent keeps on a node. They are public only for the golden tests, which pin
+/// their formats.
 #[doc(hidden)]
 pub mod stored {
     pub use crate::boot::drain::Journal as DrainJournal;
-    pub use crate::boot::tombstone::Note as TombstoneNote;
-    pub use crate::disk::Record as DiskRecord;
-    pub use crate::manifest::{Replace, apply as write_manifest};
-    pub use crate::trial::Trial;
+    pub use crate::boot::tombstone::Record as TombstoneNote;
+    pub use crate::member::disk::Record as DiskRecord;
+    pub use crate::member::manifest::{Replace, apply as write_manifest};
+    pub use crate::member::rollback::ForcedRollout as Trial;
 }
 
 use std::sync::Arc;
 
-use etcd_operator_client::{ApiServers, ClientError, ClientOptions};
+use etcd_operator_client::{ApiServers, ClientOptions};
+use tokio::signal::unix::{SignalKind, signal};
 
-/// Why the agent could not start. Whatever happens later is waited out or reported in a status.
-#[derive(Debug, thiserror::Error)]
-pub enum AgentError {
-    /// A flag that is missing or makes no sense.
-    #[error("{flag}: {why}")]
-    Argument {
-        /// The flag.
-        flag: &'static str,
-        /// What is wrong with it.
-        why: String,
-    },
-    /// Credentials or URLs of the API.
-    #[error(transparent)]
-    Client(#[from] ClientError),
-    /// Signal handlers.
-    #[error("cannot wait for signals: {0}")]
-    Signals(#[from] std::io::Error),
-}
+use crate::agent::{AbortTasksOnDrop, Agent};
 
 /// Runs until SIGTERM or SIGINT. A rustls provider must have been installed.
 ///
+/// If [`serve`] fails, the process exits with code 1.
+///
 /// # Errors
-/// If it cannot start; never because the API or a disk fails later.
+/// If the agent cannot start. Later failures of the API or of a disk are not errors.
 pub async fn run(args: AgentArgs) -> Result<(), AgentError> {
-    check(&args)?;
-    let mut terminate = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())?;
-    let mut interrupt = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::interrupt())?;
+    check_args(&args)?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
     let options = ClientOptions {
         api_servers: args.api_servers.clone(),
         kubeconfig: args.kubeconfig.clone(),
     };
     let servers = ApiServers::connect(&options).await?;
-    tracing::info!(node = %args.node_name, namespace = %args.namespace, servers = ?servers.urls(), "agent started");
-    tokio::select! {
-        () = serve(args, servers, Arc::new(host::Linux)) => {}
-        _ = terminate.recv() => tracing::info!("received SIGTERM; the agent exits and etcd keeps running"),
-        _ = interrupt.recv() => tracing::info!("received SIGINT; the agent exits and etcd keeps running"),
-    }
+    tracing::info!(
+        node = %args.node_name,
+        namespace = %args.namespace,
+        servers = ?servers.urls(),
+        "agent started"
+    );
+    let received = tokio::select! {
+        // The error is already logged. Returning it would delay the exit, because dropping the
+        // runtime waits for blocking tasks, which may hang on a disk.
+        _ = serve(args, servers, Arc::new(host::Linux)) => std::process::exit(1),
+        _ = terminate.recv() => "SIGTERM",
+        _ = interrupt.recv() => "SIGINT",
+    };
+    tracing::info!("received {received}; the agent exits and etcd keeps running");
     Ok(())
 }
 
-/// The agent itself; never ends. When it is dropped, all that it has under way ends with it: what is written down makes the next agent go
-/// on where this one stops.
-pub async fn serve(args: AgentArgs, servers: ApiServers, host: Arc<dyn host::Host>) {
-    let agent = host::Agent::new(args, host);
-    let _ends = host::EndsWith(Arc::clone(&agent));
-    // A removal of boot that was begun waits for nobody, the API least of all.
-    boot::resume(&agent);
-    agent.spawn(trial::watch(Arc::clone(&agent)));
-    watch::run(agent, servers).await;
+/// Runs the agent, and returns only when its container has to restart.
+///
+/// Dropping the future aborts all background work. The next agent resumes it from the files on the
+/// node.
+pub async fn serve(args: AgentArgs, servers: ApiServers, host: Arc<dyn host::Host>) -> AgentError {
+    let agent = Agent::new(args, host);
+    let _tasks = AbortTasksOnDrop(Arc::clone(&agent));
+    // An unfinished removal of boot etcd must not wait for the API.
+    boot::resume_drains(&agent);
+    agent.spawn(member::rollback::watch(Arc::clone(&agent)));
+    watch::run(agent, servers).await
 }
 
-fn check(args: &AgentArgs) -> Result<(), AgentError> {
+fn check_args(args: &AgentArgs) -> Result<(), AgentError> {
     let bad = |flag, why: &str| Err(AgentError::Argument { flag, why: why.to_owned() });
     if args.node_name.is_empty() {
         return bad("--node-name", "must be set; in a pod, from spec.nodeName (NODE_NAME)");

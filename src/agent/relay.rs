@@ -1,33 +1,37 @@
 //! The node's relay: its files and its static pod, and its part of the status.
 //!
-//! The API server on the node may depend on it, so its manifest is written once, and nothing here removes or restarts it.
+//! The API server on the node may depend on it, so its manifest is written once, and nothing here
+//! removes or restarts it.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
-use etcd_operator_api::member::{EtcdMember, MEMBER_PORTS, Role};
+use etcd_operator_api::member::{EtcdMember, Role};
 use etcd_operator_api::relay::{RelaySpec, RelayStatus};
 use etcd_operator_node::contract::Order;
-use etcd_operator_node::order::is_datastores;
+use etcd_operator_node::order::is_self_hosted;
 use etcd_operator_relay::files::{Config, FORMAT, Paths, State, failure_of};
 use etcd_operator_relay::status::Status;
+use etcd_operator_types::Ports;
 use etcd_operator_types::url::strict_address;
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, ResourceRequirements, VolumeMount};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
-use crate::host::Agent;
-use crate::node::AgentArgs;
-use crate::pki::{self, Servers};
-use crate::problem::{Problem, Reason};
+use crate::agent::Agent;
+use crate::args::AgentArgs;
+use crate::host::static_pods::{self, Priority};
+use crate::host::{binary, files, sockets};
+use crate::member::keys::{self, KeySet};
+use crate::problem::{Problem, ProblemReason};
 use crate::validate::allow_image;
-use crate::{files, manifest, seat, sockets, static_pods};
 
-/// Label with the cluster's name; not the members' own, by which they are counted.
-const CLUSTER: &str = "etcd.database.coreos.com/relay-of";
-/// Annotation with the relay's port, so that the port survives the loss of the operator's directory.
-const PORT: &str = "etcd.database.coreos.com/relay-port";
-/// An API server has a connection for each resource, over 50. A relay has three, and the operator's processes one each.
+/// Its value is the cluster's name. It differs from the members' label, by which they are counted.
+const CLUSTER_LABEL: &str = "etcd.database.coreos.com/relay-of";
+/// Holds the relay's port, so that the port survives the loss of the operator's directory.
+const PORT_ANNOTATION: &str = "etcd.database.coreos.com/relay-port";
+/// An API server has a connection for each resource, over 50. A relay has three, and the operator's
+/// processes one each.
 const DIRECT_CONNECTIONS: i64 = 24;
 
 /// The relay of one cluster on this node.
@@ -38,7 +42,7 @@ pub struct Relay<'a> {
 }
 
 impl<'a> Relay<'a> {
-    /// Whether or not it is installed.
+    /// The relay need not be installed.
     #[must_use]
     pub fn new(args: &'a AgentArgs, cluster: &'a str) -> Self {
         Self { args, cluster, paths: Paths { dir: args.paths(cluster).dir } }
@@ -52,14 +56,16 @@ impl<'a> Relay<'a> {
         files::read_json(&self.paths.config())
     }
 
-    /// What a relay whose `relay.json` is lost must keep: the port that its API server uses, and its installation.
+    /// Recovers what a relay must keep if its `relay.json` is lost: the port that its API server
+    /// uses, and its installation ID.
     ///
     /// # Errors
     /// If a file cannot be read.
     pub fn lost_config(&self) -> Result<Option<Config>, Problem> {
         let pod = files::read(&self.manifest())?
             .and_then(|text| static_pods::decode(&String::from_utf8_lossy(&text)));
-        let Some(port) = pod.and_then(|pod| pod.metadata.annotations?.get(PORT)?.parse().ok())
+        let Some(port) =
+            pod.and_then(|pod| pod.metadata.annotations?.get(PORT_ANNOTATION)?.parse().ok())
         else {
             return Ok(None);
         };
@@ -67,12 +73,13 @@ impl<'a> Relay<'a> {
         Ok(Some(Config { port, installation, ..Config::default() }))
     }
 
-    /// Generates the node's keys, unless they exist, and returns the requests for its server and its client certificate.
+    /// Generates the node's keys, unless they exist, and returns the requests for its server and
+    /// its client certificate.
     ///
     /// # Errors
     /// If the keys cannot be written or read.
     pub fn certificate_requests(&self) -> Result<(String, String), Problem> {
-        let requests = pki::requests(&self.paths.pki(), &self.args.node_name, Servers::Yes)?;
+        let requests = keys::requests(&self.paths.pki(), &self.args.node_name, KeySet::Member)?;
         Ok((requests.server.unwrap_or_default(), requests.client))
     }
 
@@ -98,27 +105,29 @@ impl<'a> Relay<'a> {
         let is_taken = |port: &u16| {
             sockets::listener(&sockets, &SocketAddr::from((Ipv4Addr::LOCALHOST, *port))).is_some()
                 || members.iter().any(|first| {
-                    port.checked_sub(*first).is_some_and(|offset| offset < MEMBER_PORTS)
+                    port.checked_sub(*first).is_some_and(|offset| offset < Ports::COUNT)
                 })
         };
         let Some(taken) = [port, port.saturating_add(1)].into_iter().find(is_taken) else {
             return Ok(());
         };
         let message = format!(
-            "the relay is not installed, because port {taken} is in use on this node; free it, or choose two other ports with \
-             the setting ETCD_OPERATOR_RELAY_PORT (relay install --port)"
+            "the relay is not installed, because port {taken} is in use on this node; free it, or \
+             choose two other ports with the setting ETCD_OPERATOR_RELAY_PORT (relay install \
+             --port)"
         );
-        Err(Problem::new(Reason::NodeFiles, message))
+        Err(Problem::new(ProblemReason::NodeFiles, message))
     }
 
-    /// Writes the configuration, and the binary and the manifest if they are missing. The certificates must be in place.
+    /// Writes the configuration, and the binary and the manifest if they are missing. The
+    /// certificates must be in place.
     ///
     /// # Errors
     /// If a file cannot be written.
     pub fn install(&self, config: &Config, image: Option<&str>) -> Result<(), Problem> {
         if !self.paths.binary().exists() {
             files::make_dir(&self.paths.bin(), 0o755)?;
-            seat::copy_own(self.args, &self.paths.binary())?;
+            binary::copy_own(self.args, &self.paths.binary())?;
         }
         if self.config()?.as_ref() != Some(config) {
             files::write_json(&self.paths.config(), config, files::SECRET)?;
@@ -140,7 +149,8 @@ impl<'a> Relay<'a> {
         self.args.static_pods().join(format!("relay-etcd-{}.yaml", self.cluster))
     }
 
-    /// Applies the spec. `own` is the hash of the agent's binary, and `running` that of the relay's.
+    /// Applies the spec. `own` is the hash of the agent's binary, and `running` that of the
+    /// relay's.
     fn apply(
         &self,
         spec: &RelaySpec,
@@ -185,18 +195,20 @@ impl<'a> Relay<'a> {
         if let Some(why) = files::read(&failure)? {
             let (why, failure) = (String::from_utf8_lossy(&why), failure.display());
             let message = format!(
-                "the relay's upgrade failed: {why}; the previous binary keeps running, and no other node is upgraded; see the \
-                 relay's log, and delete {failure} on the node to retry"
+                "the relay's upgrade failed: {why}; the previous binary keeps running, and no \
+                 other node is upgraded; see the relay's log, and delete {failure} on the node to \
+                 retry"
             );
-            return Err(Problem::new(Reason::NodeFiles, message));
+            return Err(Problem::new(ProblemReason::NodeFiles, message));
         }
         for other in self.paths.all_staged().iter().filter(|other| **other != staged) {
             files::remove(other)?;
         }
-        if staged.exists() { Ok(()) } else { seat::copy_own(self.args, &staged) }
+        if staged.exists() { Ok(()) } else { binary::copy_own(self.args, &staged) }
     }
 
-    /// The pod has no liveness probe: a restart would close the port, and the supervisor watches its worker itself.
+    /// The pod has no liveness probe: a restart would close the port, and the supervisor watches
+    /// its worker itself.
     fn render(&self, image: &str, port: u16) -> Result<String, Problem> {
         let dir = self.args.node_paths(self.cluster).dir.to_string_lossy().into_owned();
         let requests = [("cpu", "100m"), ("memory", "32Mi")]
@@ -214,7 +226,7 @@ impl<'a> Relay<'a> {
                 requests: Some(requests.into()),
                 ..ResourceRequirements::default()
             }),
-            security_context: Some(manifest::security()),
+            security_context: Some(static_pods::security_context()),
             volume_mounts: Some(vec![VolumeMount {
                 name: "operator".into(),
                 mount_path: dir.clone(),
@@ -226,38 +238,38 @@ impl<'a> Relay<'a> {
             metadata: ObjectMeta {
                 name: Some(format!("relay-etcd-{}", self.cluster)),
                 namespace: Some(self.args.namespace.clone()),
-                uid: Some(manifest::uid(&format!("relay {image} {dir}"), &self.args.node_name)),
-                labels: Some([(CLUSTER.to_owned(), self.cluster.to_owned())].into()),
-                annotations: Some([(PORT.to_owned(), port.to_string())].into()),
+                uid: Some(static_pods::uid(&format!("relay {image} {dir}"), &self.args.node_name)),
+                labels: Some([(CLUSTER_LABEL.to_owned(), self.cluster.to_owned())].into()),
+                annotations: Some([(PORT_ANNOTATION.to_owned(), port.to_string())].into()),
                 ..ObjectMeta::default()
             },
             spec: Some(PodSpec {
                 containers: vec![container],
-                volumes: Some(vec![manifest::directory("operator", &dir)]),
-                ..static_pods::host_pod(manifest::NODE_CRITICAL)
+                volumes: Some(vec![static_pods::host_directory("operator", &dir)]),
+                ..static_pods::host_pod(Priority::NODE_CRITICAL)
             }),
             status: None,
         })
     }
 }
 
-/// Asks the relay that the last pass found, if it found one.
-pub(crate) async fn ask(agent: &Agent, last: Option<&RelayStatus>) -> Option<Status> {
+/// Fetches the status of the relay that the last reconcile found, if any.
+pub(crate) async fn fetch_status(agent: &Agent, last: Option<&RelayStatus>) -> Option<Status> {
     agent.host.relay_status(strict_address(&last?.endpoint)?.port()).await
 }
 
-/// Applies the relay's spec, and returns its status. A problem stays out of `status.problem`, which would block healing.
+/// Applies `spec`, if given, and returns the relay's status. A problem stays out of
+/// `status.problem`, where it would block healing.
 pub(crate) fn reconcile(
     agent: &Agent,
     member: &EtcdMember,
-    is_certified: bool,
+    spec: Option<&RelaySpec>,
     reported: Option<Status>,
 ) -> Option<RelayStatus> {
     let relay = Relay::new(&agent.args, &member.spec.cluster_name);
     let running = reported.as_ref().and_then(|status| status.binary.as_deref());
-    let spec = member.spec.relay.as_ref().filter(|_| is_certified);
     let problem = spec
-        .and_then(|spec| relay.apply(spec, agent.binary.own(), running).err())
+        .and_then(|spec| relay.apply(spec, agent.hashes.own(), running).err())
         .map(|problem| problem.message);
     let Some(config) = relay.config().ok().flatten() else {
         return problem.map(|message| RelayStatus { message, ..RelayStatus::default() });
@@ -283,7 +295,8 @@ pub(crate) fn reconcile(
     })
 }
 
-/// The addresses that are connected to this node's member as an API server without a relay is. `None` if its port is not open here.
+/// The addresses that have as many connections to this node's member as an API server without a
+/// relay. Returns `None` if the member's port is not open.
 pub(crate) fn direct_clients(args: &AgentArgs, member: &EtcdMember) -> Option<Vec<String>> {
     let url = match member.spec.role {
         Role::Boot => &member.spec.boot.as_ref()?.client_endpoint,
@@ -292,7 +305,7 @@ pub(crate) fn direct_clients(args: &AgentArgs, member: &EtcdMember) -> Option<Ve
             .seat
             .as_ref()
             .map(|seat| &seat.order.client_url)
-            .filter(|url| is_datastores(url))?,
+            .filter(|url| is_self_hosted(url))?,
         Role::Candidate => return None,
     };
     let (listener, sockets) = (strict_address(url)?, sockets::read(args).ok()?);
@@ -347,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn a_binary_whose_upgrade_failed_is_not_staged_again_and_the_message_says_how_to_retry() {
+    fn a_failed_upgrade_is_not_staged_again_and_the_message_says_how_to_retry() {
         let root = tempfile::tempdir().unwrap();
         let args = testing::node(root.path());
         let (relay, spec) = (installed(&args), RelaySpec { binary: Some("new".into()), ..spec() });

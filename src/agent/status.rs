@@ -1,4 +1,4 @@
-//! Writes the status, and only if it differs from what is there: at rest nothing is written.
+//! Writes the status when it differs from the stored one, so that a steady state causes no writes.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,77 +11,84 @@ use kube::{Api, Resource as _, ResourceExt as _};
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
-/// Owner of the fields in server-side apply.
-const MANAGER: &str = "etcd-operator-agent";
-/// First and longest pause after a failed write.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(5));
+/// The owner of the fields in server-side apply.
+const FIELD_MANAGER: &str = "etcd-operator-agent";
+/// The backoff after a failed write.
+const MIN_BACKOFF: Duration = Duration::from_millis(250);
+const MAX_BACKOFF: Duration = Duration::from_secs(5);
 
-/// Writes each wish that differs from the object's status. Ends when the worker does.
+/// Writes each new status that differs from the object's. Returns when the worker stops.
 pub(crate) async fn write(
     api: Api<EtcdMember>,
-    mut subjects: watch::Receiver<Arc<EtcdMember>>,
-    mut wishes: watch::Receiver<Option<EtcdMemberStatus>>,
+    mut members: watch::Receiver<Arc<EtcdMember>>,
+    mut statuses: watch::Receiver<Option<EtcdMemberStatus>>,
 ) {
-    // What was sent last, and the object that came back.
+    // The status that was sent last, and the API server's response.
     let mut last: Option<(EtcdMemberStatus, EtcdMember)> = None;
     let mut undeclared = BTreeSet::new();
-    let mut pause = PAUSE.0;
+    let mut backoff = MIN_BACKOFF;
     loop {
-        let wish = wishes.borrow_and_update().clone();
-        let seen = Arc::clone(&subjects.borrow_and_update());
+        let status = statuses.borrow_and_update().clone();
+        let member = Arc::clone(&members.borrow_and_update());
         let mut retry = None;
-        if let Some(wish) = wish
-            && differs(&wish, &seen, last.as_ref())
+        if let Some(status) = status
+            && differs(&status, &member, last.as_ref())
         {
-            match apply(&api, &seen, &wish, &mut undeclared).await {
-                Ok(answer) => {
-                    last = Some((wish, answer));
-                    pause = PAUSE.0;
+            match apply(&api, &member, &status, &mut undeclared).await {
+                Ok(response) => {
+                    last = Some((status, response));
+                    backoff = MIN_BACKOFF;
                 }
                 Err(kube::Error::Api(error)) if error.code == 404 => {
-                    tracing::debug!(member = %seen.name_any(), "the EtcdMember is gone; not writing its status");
+                    tracing::debug!(
+                        member = %member.name_any(),
+                        "the EtcdMember is gone; not writing its status"
+                    );
                 }
                 Err(error) => {
-                    tracing::warn!(%error, member = %seen.name_any(), "failed to write the status; retrying");
-                    retry = Some(pause);
-                    pause = (pause * 2).min(PAUSE.1);
+                    let member = member.name_any();
+                    tracing::warn!(%error, %member, "failed to write the status; retrying");
+                    retry = Some(backoff);
+                    backoff = (backoff * 2).min(MAX_BACKOFF);
                 }
             }
         }
-        let again = async {
+        let retry_timer = async {
             match retry {
-                Some(pause) => clock::sleep(pause).await,
+                Some(backoff) => clock::sleep(backoff).await,
                 None => std::future::pending().await,
             }
         };
         tokio::select! {
-            outcome = wishes.changed() => if outcome.is_err() { return },
-            outcome = subjects.changed() => if outcome.is_err() { return },
-            () = again => {}
+            outcome = statuses.changed() => if outcome.is_err() { return },
+            outcome = members.changed() => if outcome.is_err() { return },
+            () = retry_timer => {}
         }
     }
 }
 
-/// Whether the wish must be written, given the newest that is known of the object.
+/// Whether `status` must be written, given the newest known version of the object.
 fn differs(
-    wish: &EtcdMemberStatus,
-    seen: &EtcdMember,
+    status: &EtcdMemberStatus,
+    member: &EtcdMember,
     last: Option<&(EtcdMemberStatus, EtcdMember)>,
 ) -> bool {
     let newest = match last {
-        // Our own answer may be newer than what the watch has delivered.
-        Some((_, answer)) if answer.uid() == seen.uid() && version(answer) > version(seen) => {
-            answer
+        // The response to our last write may be newer than what the watch has delivered.
+        Some((_, response))
+            if response.uid() == member.uid() && version(response) > version(member) =>
+        {
+            response
         }
-        _ => seen,
+        _ => member,
     };
-    if newest.status.as_ref() == Some(wish) {
+    if newest.status.as_ref() == Some(status) {
         return false;
     }
     // A server with an older CRD stores less than the full status. Writing the same status again
     // would not help.
-    !last.is_some_and(|(sent, answer)| {
-        sent == wish && answer.uid() == newest.uid() && answer.status == newest.status
+    !last.is_some_and(|(sent, response)| {
+        sent == status && response.uid() == newest.uid() && response.status == newest.status
     })
 }
 
@@ -108,7 +115,7 @@ async fn apply(
         "metadata": { "name": name, "uid": member.uid() },
         "status": status,
     });
-    let params = PatchParams::apply(MANAGER).force();
+    let params = PatchParams::apply(FIELD_MANAGER).force();
     let mut removed = BTreeSet::new();
     loop {
         let error = match api.patch_status(&name, &params, &Patch::Apply(&patch)).await {
@@ -187,17 +194,17 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_written_that_is_there_already() {
+    fn an_unchanged_status_is_not_written() {
         assert!(!differs(&status("a"), &object("5", "a"), None));
         assert!(differs(&status("b"), &object("5", "a"), None));
         // The watch is behind our own write.
         assert!(!differs(&status("b"), &object("5", "a"), Some(&(status("b"), object("6", "b")))));
-        // Somebody changed it after our write.
+        // Another client changed it after our write.
         assert!(differs(&status("b"), &object("7", "x"), Some(&(status("b"), object("6", "b")))));
     }
 
     #[test]
-    fn a_server_that_drops_fields_is_not_written_to_again_and_again() {
+    fn a_server_that_drops_fields_causes_no_write_loop() {
         assert!(!differs(&status("b"), &object("6", ""), Some(&(status("b"), object("6", "")))));
         assert!(differs(&status("c"), &object("6", ""), Some(&(status("b"), object("6", "")))));
     }

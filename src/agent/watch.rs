@@ -1,6 +1,8 @@
-//! From the API's events to passes: one worker per EtcdMember of this node, so that a slow disk or a slow status of one holds up no other.
+//! Watches the EtcdMembers. Each one of this node gets its own worker, so that a slow disk or a
+//! slow status write does not delay the others.
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,146 +11,189 @@ use etcd_operator_client::{ApiServers, clock, list, watch_config};
 use futures::StreamExt as _;
 use kube::runtime::watcher::{Event, watcher};
 use kube::{Api, ResourceExt as _};
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 
-use crate::host::Agent;
-use crate::reconcile::Memory;
+use crate::agent::Agent;
+use crate::error::AgentError;
+use crate::reconcile::{Reconciler, check_mounts};
 use crate::status;
 
-/// First and longest pause after a failed list or watch.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(5));
+/// The backoff after a failed list or watch.
+const MIN_BACKOFF: Duration = Duration::from_millis(250);
+const MAX_BACKOFF: Duration = Duration::from_secs(5);
 
-/// What all workers know of the API.
+/// Runs until a worker reports a fatal error.
+pub(crate) async fn run(agent: Arc<Agent>, servers: ApiServers) -> AgentError {
+    let (fatal, mut fatal_errors) = mpsc::unbounded_channel();
+    let workers = Workers {
+        api: Api::namespaced(servers.client(), &agent.args.namespace),
+        agent,
+        connection: watch::channel(Connection::Lost).0,
+        fatal,
+        by_name: BTreeMap::new(),
+    };
+    tokio::select! {
+        biased;
+        Some(error) = fatal_errors.recv() => error,
+        never = watch_members(workers, &servers) => match never {},
+    }
+}
+
+async fn watch_members(mut workers: Workers, servers: &ApiServers) -> Infallible {
+    let api = workers.api.clone();
+    let mut backoff = MIN_BACKOFF;
+    loop {
+        let mut listed = Vec::new();
+        let mut events = std::pin::pin!(watcher(list::guarded(&api), watch_config()));
+        while let Some(event) = events.next().await {
+            match event {
+                Ok(Event::Init) => listed.clear(),
+                Ok(Event::InitApply(member)) => {
+                    listed.extend(member.0.inspect_err(list::log_skipped));
+                }
+                Ok(Event::InitDone) => {
+                    workers.replace_all(std::mem::take(&mut listed));
+                    workers.connection.send_replace(Connection::Established);
+                    backoff = MIN_BACKOFF;
+                }
+                Ok(Event::Apply(member)) => match member.0 {
+                    Ok(member) => workers.update(member),
+                    // Its last readable spec is outdated, and must not be applied any longer.
+                    Err(invalid) => {
+                        list::log_skipped(&invalid);
+                        workers.stop(&invalid.metadata.name.unwrap_or_default());
+                    }
+                },
+                // Nothing on the node is removed, because the deletion may have been a mistake.
+                Ok(Event::Delete(member)) => workers.stop(&member.name_any()),
+                Err(error) => {
+                    tracing::warn!(
+                        %error,
+                        server = %servers.current(),
+                        "the watch on EtcdMembers failed; nothing on the node is changed until it \
+                         is re-established"
+                    );
+                    break;
+                }
+            }
+        }
+        // A new watcher starts with a list, whose success shows that the API is back.
+        workers.connection.send_replace(Connection::Lost);
+        clock::sleep(backoff).await;
+        backoff = (backoff * 2).min(MAX_BACKOFF);
+    }
+}
+
+/// The state of the watch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Contact {
-    /// The last list or watch worked.
-    Yes,
-    /// It did not: nothing on the node is changed by what may be an old view (somebody may be recovering the cluster by hand).
+enum Connection {
+    /// The last list or watch succeeded.
+    Established,
+    /// The cached objects may be stale, so the workers pause: an admin may be recovering the
+    /// cluster by hand.
     Lost,
 }
 
+/// The workers of this node's EtcdMembers.
+struct Workers {
+    agent: Arc<Agent>,
+    api: Api<EtcdMember>,
+    connection: watch::Sender<Connection>,
+    fatal: mpsc::UnboundedSender<AgentError>,
+    by_name: BTreeMap<String, Worker>,
+}
+
+impl Workers {
+    fn replace_all(&mut self, members: Vec<EtcdMember>) {
+        let node = &self.agent.args.node_name;
+        self.by_name.retain(|name, _| {
+            members
+                .iter()
+                .any(|member| member.name_any() == *name && member.spec.node_name == *node)
+        });
+        for member in members {
+            self.update(member);
+        }
+    }
+
+    fn update(&mut self, member: EtcdMember) {
+        let name = member.name_any();
+        if member.spec.node_name != self.agent.args.node_name {
+            self.stop(&name);
+        } else if let Some(worker) = self.by_name.get(&name) {
+            worker.member.send_replace(Arc::new(member));
+        } else {
+            let role = member.spec.role;
+            tracing::info!(member = %name, ?role, "managing an EtcdMember of this node");
+            let worker = self.start(member);
+            self.by_name.insert(name, worker);
+        }
+    }
+
+    fn start(&self, member: EtcdMember) -> Worker {
+        let (member, members) = watch::channel(Arc::new(member));
+        let (status, statuses) = watch::channel(None);
+        let reconciles = reconcile_loop(
+            Arc::clone(&self.agent),
+            members.clone(),
+            self.connection.subscribe(),
+            status,
+            self.fatal.clone(),
+        );
+        let writes = status::write(self.api.clone(), members, statuses);
+        Worker { member, tasks: [tokio::spawn(reconciles), tokio::spawn(writes)] }
+    }
+
+    fn stop(&mut self, name: &str) {
+        self.by_name.remove(name);
+    }
+}
+
 struct Worker {
-    subject: watch::Sender<Arc<EtcdMember>>,
+    member: watch::Sender<Arc<EtcdMember>>,
     tasks: [JoinHandle<()>; 2],
 }
 
 impl Drop for Worker {
     fn drop(&mut self) {
-        // Work under way (a drain) goes on: it is a task of its own.
+        // Jobs such as a drain continue, because they are separate tasks.
         self.tasks.iter().for_each(JoinHandle::abort);
     }
 }
 
-/// Never ends.
-pub(crate) async fn run(agent: Arc<Agent>, servers: ApiServers) {
-    let api: Api<EtcdMember> = Api::namespaced(servers.client(), &agent.args.namespace);
-    let (contact, _) = watch::channel(Contact::Lost);
-    let mut workers = BTreeMap::new();
-    let mut pause = PAUSE.0;
+/// Reconciles one EtcdMember when it changes, when one of its jobs makes progress, and
+/// periodically.
+async fn reconcile_loop(
+    agent: Arc<Agent>,
+    mut members: watch::Receiver<Arc<EtcdMember>>,
+    mut connection: watch::Receiver<Connection>,
+    statuses: watch::Sender<Option<EtcdMemberStatus>>,
+    fatal: mpsc::UnboundedSender<AgentError>,
+) {
+    let mut reconciler = Reconciler::new(Arc::clone(&agent));
+    let changed = Arc::clone(&reconciler.changed);
     loop {
-        let mut listed: Option<Vec<EtcdMember>> = None;
-        let mut events = std::pin::pin!(watcher(list::guarded(&api), watch_config()));
-        while let Some(event) = events.next().await {
-            match event {
-                Ok(Event::Init) => listed = Some(Vec::new()),
-                Ok(Event::InitApply(member)) => {
-                    listed.get_or_insert_default().extend(member.0.inspect_err(list::log_skipped))
-                }
-                Ok(Event::InitDone) => {
-                    let all = listed.take().unwrap_or_default();
-                    workers.retain(|name, _| {
-                        all.iter().any(|member| member.name_any() == *name && mine(member, &agent))
-                    });
-                    for member in all {
-                        apply(&mut workers, &agent, &api, &contact, member);
-                    }
-                    contact.send_replace(Contact::Yes);
-                    pause = PAUSE.0;
-                }
-                Ok(Event::Apply(member)) => match member.0 {
-                    Ok(member) => apply(&mut workers, &agent, &api, &contact, member),
-                    // Its last readable spec is outdated, and must not be applied any longer.
-                    Err(invalid) => {
-                        list::log_skipped(&invalid);
-                        workers.remove(&invalid.metadata.name.unwrap_or_default());
-                    }
-                },
-                // Nothing is torn down because an object went: it may have been a mistake, and comes back.
-                Ok(Event::Delete(member)) => drop(workers.remove(&member.name_any())),
-                Err(error) => {
-                    tracing::warn!(%error, server = %servers.current(), "the watch on EtcdMembers failed; nothing on the node is changed until it is re-established");
-                    break;
-                }
+        let member = Arc::clone(&members.borrow_and_update());
+        let is_connected = *connection.borrow_and_update() == Connection::Established;
+        if is_connected {
+            if let Err(error) = check_mounts(&agent.args) {
+                // The receiver is gone only if the agent is stopping anyway.
+                let _ = fatal.send(error);
+                return;
             }
-        }
-        // A new watcher begins with a list, and so with a clear sign that the API is back.
-        contact.send_replace(Contact::Lost);
-        clock::sleep(pause).await;
-        pause = (pause * 2).min(PAUSE.1);
-    }
-}
-
-fn mine(member: &EtcdMember, agent: &Agent) -> bool {
-    member.spec.node_name == agent.args.node_name
-}
-
-fn apply(
-    workers: &mut BTreeMap<String, Worker>,
-    agent: &Arc<Agent>,
-    api: &Api<EtcdMember>,
-    contact: &watch::Sender<Contact>,
-    member: EtcdMember,
-) {
-    let name = member.name_any();
-    if !mine(&member, agent) {
-        workers.remove(&name);
-        return;
-    }
-    let member = Arc::new(member);
-    if let Some(worker) = workers.get(&name) {
-        worker.subject.send_replace(member);
-        return;
-    }
-    tracing::info!(member = %name, role = ?member.spec.role, "managing an EtcdMember of this node");
-    let (subject, subjects) = watch::channel(member);
-    let (wanted, wishes) = watch::channel(None);
-    let tasks = [
-        tokio::spawn(work(
-            Memory::new(agent.clone()),
-            subjects.clone(),
-            contact.subscribe(),
-            wanted,
-        )),
-        tokio::spawn(status::write(api.clone(), subjects, wishes)),
-    ];
-    workers.insert(name, Worker { subject, tasks });
-}
-
-/// Passes over one EtcdMember: at each change of it, at each step of its background work, and every tick.
-async fn work(
-    mut memory: Memory,
-    mut subjects: watch::Receiver<Arc<EtcdMember>>,
-    mut contact: watch::Receiver<Contact>,
-    wanted: watch::Sender<Option<EtcdMemberStatus>>,
-) {
-    let changed = Arc::clone(&memory.changed);
-    loop {
-        let member = Arc::clone(&subjects.borrow_and_update());
-        let in_contact = *contact.borrow_and_update() == Contact::Yes;
-        if in_contact {
-            let status = memory.pass(&member).await;
-            wanted.send_if_modified(|wish| {
-                let new = wish.as_ref() != Some(&status);
-                *wish = Some(status);
-                new
+            let status = reconciler.reconcile(&member).await;
+            statuses.send_if_modified(|current| {
+                let is_new = current.as_ref() != Some(&status);
+                *current = Some(status);
+                is_new
             });
         }
         tokio::select! {
-            outcome = subjects.changed() => if outcome.is_err() { return },
-            outcome = contact.changed() => if outcome.is_err() { return },
+            outcome = members.changed() => if outcome.is_err() { return },
+            outcome = connection.changed() => if outcome.is_err() { return },
             () = changed.notified() => {}
-            () = clock::sleep(memory.tick(&member)), if in_contact => {}
+            () = clock::sleep(reconciler.requeue_after(&member)), if is_connected => {}
         }
     }
 }

@@ -1,148 +1,113 @@
-//! The boot member on its node: a snapshot of it, its end (drain, remove, kill), its tombstone.
+//! The pivot's steps on boot etcd's node: its snapshot, its drain, and its tombstone.
 
+mod context;
 pub(crate) mod drain;
-pub(crate) mod find;
-pub(crate) mod snapshot;
+mod peers;
+mod pod;
+pub(crate) mod preflight;
 pub(crate) mod tombstone;
 
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use etcd_operator_api::member::{BootDrainStep, BootSpec, BootStatus, SnapshotStatus};
 use tokio::sync::Notify;
 
-use crate::host::Agent;
-use crate::jobs::Job;
-use crate::node::boot_dir;
+pub(crate) use self::context::Context;
+use self::tombstone::TombstoneError;
+use crate::agent::Agent;
+use crate::host::processes;
+use crate::job::Job;
+use crate::problem::Problem;
+use crate::snapshot::{self, SnapshotError};
 use crate::validate;
 
-/// Where everything of boot is.
-#[derive(Clone)]
-pub(crate) struct Place {
-    agent: Arc<Agent>,
-    proc: PathBuf,
-    static_pods: PathBuf,
-    /// The agent's notes about boot.
-    dir: PathBuf,
-    pki: PathBuf,
-    snapshots: PathBuf,
-    snapshots_on_node: PathBuf,
-    data_root_on_node: PathBuf,
-    /// Told at each step, so that the status follows at once.
-    changed: Arc<Notify>,
-}
-
-impl Place {
-    pub(crate) fn new(agent: &Arc<Agent>, cluster: &str, changed: &Arc<Notify>) -> Self {
-        let args = &agent.args;
-        let paths = args.paths(cluster);
-        let dir = boot_dir(&paths);
-        Self {
-            agent: Arc::clone(agent),
-            proc: args.proc.clone(),
-            static_pods: args.static_pods(),
-            pki: dir.join("pki"),
-            dir,
-            snapshots: paths.snapshots(),
-            snapshots_on_node: args.node_paths(cluster).snapshots(),
-            data_root_on_node: args.data_root.clone(),
-            changed: Arc::clone(changed),
-        }
-    }
-
-    pub(crate) fn pki(&self) -> &Path {
-        &self.pki
-    }
-
-    fn manifest_archive(&self) -> PathBuf {
-        self.dir.join("manifest-archive")
-    }
-
-    fn reach(&self, on_node: &Path) -> PathBuf {
-        self.agent.args.reach(on_node)
-    }
-}
-
-/// The work for one boot member.
+/// The background jobs for one boot etcd.
 #[derive(Default)]
-pub(crate) struct Boot {
-    snapshot: Job<SnapshotStatus>,
-    drain: Job<()>,
-    tombstone: Job<tombstone::Note>,
+pub(crate) struct BootJobs {
+    snapshot: Job<SnapshotStatus, SnapshotError>,
+    drain: Job<(), Problem>,
+    tombstone: Job<tombstone::Record, TombstoneError>,
 }
 
-impl Boot {
-    /// Starts what the spec asks for and is not done, and says how far all is.
-    pub(crate) fn pass(&self, place: &Place, spec: &BootSpec) -> BootStatus {
+impl BootJobs {
+    /// Starts the jobs that the spec requests, and returns `status.boot`.
+    pub(crate) fn reconcile(&self, context: &Context, spec: &BootSpec) -> BootStatus {
         let mut status = BootStatus::default();
-        // The spec was validated; without an address there is nothing to look for.
+        // This cannot fail, because the spec was validated.
         let Ok(endpoint) = validate::endpoint("spec.boot.clientEndpoint", &spec.client_endpoint)
         else {
             return status;
         };
         let mut messages = Vec::new();
-        match find::pod(&place.static_pods, endpoint) {
+        match pod::find(&context.static_pods, endpoint) {
             Ok(pod) => {
                 status.max_learners = pod.as_ref().map(|pod| pod.max_learners);
-                status.manifest = pod.map(|pod| on_node(place, &pod.manifest));
+                status.manifest = pod.map(|pod| path_on_node(context, &pod.manifest));
             }
             Err(problem) => messages.push(problem.message),
         }
-        let processes = find::processes(&place.proc, endpoint);
-        status.process_found = !processes.is_empty();
-        if let (None, Some(pid)) = (status.max_learners, processes.first()) {
-            status.max_learners = Some(find::max_learners_of(&place.proc, *pid));
+        let pids = processes::boot_etcds(&context.proc, endpoint);
+        status.process_found = !pids.is_empty();
+        if let (None, Some(pid)) = (status.max_learners, pids.first()) {
+            status.max_learners = Some(pod::max_learners_of_process(&context.proc, *pid));
         }
-        self.snapshot(place, spec, &mut status, &mut messages);
-        self.drain(place, spec, endpoint, &mut status, &mut messages);
-        self.tombstone(place, spec, endpoint, &mut status, &mut messages);
+        self.snapshot(context, spec, &mut status, &mut messages);
+        self.drain(context, spec, endpoint, &mut status, &mut messages);
+        self.tombstone(context, spec, endpoint, &mut status, &mut messages);
         status.message = messages.join("; ");
         status
     }
 
-    /// Whether things change fast at the moment.
-    pub(crate) fn busy(&self) -> bool {
-        self.drain.running()
+    pub(crate) fn is_draining(&self) -> bool {
+        self.drain.is_running()
     }
 
     fn snapshot(
         &self,
-        place: &Place,
+        context: &Context,
         spec: &BootSpec,
         status: &mut BootStatus,
         messages: &mut Vec<String>,
     ) {
         let Some(id) = &spec.snapshot else { return };
-        let (pki, endpoint) = (place.pki().to_owned(), spec.client_endpoint.clone());
-        let take =
-            || snapshot::take(place.clone(), pki, format!("boot-{id}"), id.clone(), endpoint);
-        self.snapshot.want(&place.agent, id, &place.changed, take);
+        self.snapshot.ensure(&context.agent, id, &context.changed, || {
+            let request = snapshot::Request {
+                id: id.clone(),
+                cluster: context.cluster.clone(),
+                source: snapshot::Source::Boot,
+                endpoint: spec.client_endpoint.clone(),
+                pki: context.pki.clone(),
+            };
+            snapshot::take(Arc::clone(&context.agent), request)
+        });
         match self.snapshot.outcome(id) {
             Some(Ok(snapshot)) => status.snapshot = Some(snapshot),
-            Some(Err(why)) => messages.push(why),
+            Some(Err(error)) => messages.push(error.to_string()),
             None => {}
         }
     }
 
     fn drain(
         &self,
-        place: &Place,
+        context: &Context,
         spec: &BootSpec,
         endpoint: SocketAddr,
         status: &mut BootStatus,
         messages: &mut Vec<String>,
     ) {
-        if let Some(order) = &spec.drain {
-            self.drain.want(&place.agent, &order.id, &place.changed, || {
-                drain::run(place.clone(), order.clone(), endpoint)
+        if let Some(request) = &spec.drain {
+            self.drain.ensure(&context.agent, &request.id, &context.changed, || {
+                drain::run(context.clone(), request.clone(), endpoint)
             });
-            if let Some(Err(why)) = self.drain.outcome(&order.id) {
-                messages.push(why);
+            if let Some(Err(problem)) = self.drain.outcome(&request.id) {
+                messages.push(problem.message.clone());
             }
         }
-        // The journal is the truth: while the work goes on, and also when the order was taken back, as a signal cannot be.
-        match drain::journal(place) {
+        // The journal is reported while the job runs, and also after the request was withdrawn,
+        // because a signal cannot be undone.
+        match drain::journal(context) {
             Ok(Some(journal)) => {
                 status.drain_id = Some(journal.drain.id);
                 status.drain_step = Some(journal.step);
@@ -157,84 +122,45 @@ impl Boot {
 
     fn tombstone(
         &self,
-        place: &Place,
+        context: &Context,
         spec: &BootSpec,
         endpoint: SocketAddr,
         status: &mut BootStatus,
         messages: &mut Vec<String>,
     ) {
         let Some(id) = &spec.tombstone else { return };
-        self.tombstone.want(&place.agent, id, &place.changed, || {
-            tombstone::set(place.clone(), id.clone(), endpoint, spec.drain.clone())
+        self.tombstone.ensure(&context.agent, id, &context.changed, || {
+            tombstone::set(context.clone(), id.clone(), endpoint, spec.drain.clone())
         });
         match self.tombstone.outcome(id) {
-            Some(Ok(note)) => status.tombstone_id = Some(note.id),
-            Some(Err(why)) => messages.push(why),
+            Some(Ok(record)) => status.tombstone_id = Some(record.id),
+            Some(Err(error)) => messages.push(error.to_string()),
             None => {}
         }
     }
 }
 
-/// The check of boot's own before a pivot.
-pub(crate) fn check(place: &Place, spec: &BootSpec) -> Result<String, String> {
-    let endpoint = validate::endpoint("spec.boot.clientEndpoint", &spec.client_endpoint)
-        .map_err(|problem| problem.message)?;
-    if let Some(pod) = find::pod(&place.static_pods, endpoint).map_err(|problem| problem.message)? {
-        find::check_no_copy(&pod).map_err(|problem| problem.message)?;
-        check_signal(place, endpoint)?;
-    }
-    tombstone::could_lay(place, endpoint)
-}
-
-/// Boot etcd is stopped with a signal at the end of the pivot, which is too late to learn that it is denied.
-fn check_signal(place: &Place, endpoint: std::net::SocketAddr) -> Result<(), String> {
-    find::processes(&place.proc, endpoint).into_iter().try_for_each(|pid| {
-        place.agent.host.may_signal(pid).map_err(|error| {
-            format!(
-                "the agent may not signal boot etcd (PID {pid}): {error}. AppArmor and SELinux deny that if boot etcd's container \
-                 is privileged; run boot etcd unprivileged, or the agent with the AppArmor profile Unconfined"
-            )
-        })
-    })
-}
-
-/// Goes on with a drain that an earlier agent began: at once, without waiting for the API.
-pub(crate) fn resume(agent: &Arc<Agent>) {
-    let args = &agent.args;
-    let root = args.reach(&args.operator_root).join(&args.namespace);
-    let Ok(clusters) = std::fs::read_dir(root) else { return };
-    let open = clusters.flatten().filter_map(|entry| {
-        let place = Place::new(agent, entry.file_name().to_str()?, &Arc::new(Notify::new()));
-        let journal = drain::journal(&place).ok()??;
-        (journal.step == BootDrainStep::Signalled).then_some((place, journal))
+/// Resumes the drains that a previous agent started, without waiting for the API.
+pub(crate) fn resume_drains(agent: &Arc<Agent>) {
+    let unfinished = agent.args.clusters().into_iter().filter_map(|cluster| {
+        let context = Context::new(agent, &cluster, &Arc::new(Notify::new()));
+        let journal = drain::journal(&context).ok()??;
+        (journal.step == BootDrainStep::Signalled).then_some((context, journal))
     });
-    for (place, journal) in open {
-        tracing::info!(drain = %journal.drain.id, "resuming the drain of boot etcd that a previous agent started");
+    for (context, journal) in unfinished {
+        tracing::info!(
+            drain = %journal.drain.id,
+            "resuming the drain of boot etcd that a previous agent started"
+        );
         agent.spawn(async move {
-            if let Err(why) = drain::run(place, journal.drain, journal.endpoint).await {
-                tracing::warn!(%why, "failed to finish the drain of boot etcd");
+            if let Err(problem) = drain::run(context, journal.drain, journal.endpoint).await {
+                tracing::warn!(why = %problem.message, "failed to finish the drain of boot etcd");
             }
         });
     }
 }
 
-/// A manifest's path as the node names it.
-fn on_node(place: &Place, path: &Path) -> String {
-    let name = path.file_name().unwrap_or_default();
-    place.agent.args.static_pod_path.join(name).to_string_lossy().into_owned()
-}
-
-#[cfg(test)]
-pub(crate) mod tests {
-    use super::*;
-
-    pub(crate) fn place(root: &Path) -> Place {
-        let args = crate::testing::args(root);
-        std::fs::create_dir_all(&args.static_pod_path).unwrap();
-        Place::new(
-            &Agent::new(args, Arc::new(crate::host::Linux)),
-            "kube-etcd",
-            &Arc::new(Notify::new()),
-        )
-    }
+fn path_on_node(context: &Context, manifest: &Path) -> String {
+    let name = manifest.file_name().unwrap_or_default();
+    context.agent.args.static_pod_path.join(name).to_string_lossy().into_owned()
 }

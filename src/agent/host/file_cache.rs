@@ -1,5 +1,5 @@
-//! What was made of a file, for as long as that says the same: each pass reads all of them, once a second, and to read a file costs next to
-//! nothing beside what it takes to parse YAML or to check a signature.
+//! Caches values that are derived from a file's content. Each reconcile reads all files, once a
+//! second, and reading is cheap compared with parsing YAML or checking a signature.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -7,39 +7,40 @@ use std::sync::{Mutex, PoisonError};
 
 use sha2::{Digest, Sha256};
 
-/// Enough for fifty clusters on a node; then it begins anew.
-const PLACES: usize = 1024;
+/// Enough for fifty clusters on a node. A full cache is cleared.
+const MAX_ENTRIES: usize = 1024;
 
-/// Of each place the SHA-256 of the last content (which may be a key: it is not kept), and what was made of it.
-pub(crate) struct Memo<V>(Mutex<HashMap<PathBuf, ([u8; 32], V)>>);
+/// Maps a path to the SHA-256 of its last content and the derived value. The content is not kept,
+/// because it may be a private key.
+pub(crate) struct FileCache<V>(Mutex<HashMap<PathBuf, ([u8; 32], V)>>);
 
-impl<V> Default for Memo<V> {
+impl<V> Default for FileCache<V> {
     fn default() -> Self {
         Self(Mutex::default())
     }
 }
 
-impl<V: Clone> Memo<V> {
-    /// What `make` makes of this content, which must depend on nothing else. Of an error nothing is kept.
-    pub(crate) fn of<E>(
+impl<V: Clone> FileCache<V> {
+    /// Returns the result of `parse`, which must depend only on `content`. Errors are not cached.
+    pub(crate) fn get_or_parse<E>(
         &self,
-        place: &Path,
+        path: &Path,
         content: &[u8],
-        make: impl FnOnce() -> Result<V, E>,
+        parse: impl FnOnce() -> Result<V, E>,
     ) -> Result<V, E> {
-        // Nothing is left half-changed under this lock.
+        // A panic cannot leave the map half updated.
         let lock = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let digest: [u8; 32] = Sha256::digest(content).into();
-        if let Some((_, made)) = lock().get(place).filter(|(known, _)| *known == digest) {
-            return Ok(made.clone());
+        if let Some((_, value)) = lock().get(path).filter(|(known, _)| *known == digest) {
+            return Ok(value.clone());
         }
-        let made = make()?;
-        let mut places = lock();
-        if places.len() >= PLACES {
-            places.clear();
+        let value = parse()?;
+        let mut entries = lock();
+        if entries.len() >= MAX_ENTRIES {
+            entries.clear();
         }
-        places.insert(place.to_owned(), (digest, made.clone()));
-        Ok(made)
+        entries.insert(path.to_owned(), (digest, value.clone()));
+        Ok(value)
     }
 }
 
@@ -48,14 +49,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn another_content_is_looked_at_anew_and_an_error_is_not_kept() {
-        let memo = Memo::default();
-        let of = |content: &[u8], made: Result<u8, ()>| memo.of(Path::new("/a"), content, || made);
-        assert_eq!(of(b"x", Err(())), Err(()));
-        assert_eq!(of(b"x", Ok(1)), Ok(1));
-        assert_eq!(of(b"x", Ok(2)), Ok(1), "as before");
-        assert_eq!(of(b"y", Ok(3)), Ok(3));
-        assert_eq!(of(b"x", Ok(4)), Ok(4));
-        assert_eq!(memo.of(Path::new("/b"), b"x", || Ok::<_, ()>(5)), Ok(5));
+    fn changed_content_is_parsed_again_and_errors_are_not_cached() {
+        let cache = FileCache::default();
+        let get_or_parse = |content: &[u8], value: Result<u8, ()>| {
+            cache.get_or_parse(Path::new("/a"), content, || value)
+        };
+        assert_eq!(get_or_parse(b"x", Err(())), Err(()));
+        assert_eq!(get_or_parse(b"x", Ok(1)), Ok(1));
+        assert_eq!(get_or_parse(b"x", Ok(2)), Ok(1), "the value is cached");
+        assert_eq!(get_or_parse(b"y", Ok(3)), Ok(3));
+        assert_eq!(get_or_parse(b"x", Ok(4)), Ok(4));
+        assert_eq!(cache.get_or_parse(Path::new("/b"), b"x", || Ok::<_, ()>(5)), Ok(5));
     }
 }

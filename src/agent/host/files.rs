@@ -1,4 +1,5 @@
-//! Files that survive a power cut: either the old content or the new, never half of it.
+//! File operations that fail with a [`Problem`]. Writes are atomic: after a power cut, a file has
+//! either its old or its new content.
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Read as _};
@@ -10,19 +11,19 @@ pub(crate) use etcd_operator_node::files::{remove_if_there, sync_parent, tempora
 
 use crate::problem::Problem;
 
-/// Keys and everything that may hold secrets.
+/// The mode of keys and of anything else that may hold secrets.
 pub(crate) const SECRET: u32 = 0o600;
-/// What the kubelet and people read as well.
+/// The mode of files that all users may read.
 pub(crate) const PUBLIC: u32 = 0o644;
-/// Programs.
+/// The mode of executables.
 pub(crate) const PROGRAM: u32 = 0o755;
 
-/// Writes a file: dot-temp, fsync, rename, fsync of the directory.
+/// Writes a hidden temporary file, syncs it, renames it, and syncs the directory.
 pub(crate) fn write(path: &Path, content: &[u8], mode: u32) -> Result<(), Problem> {
     write_from(path, content, mode)
 }
 
-/// The same from a reader, for what does not fit in memory.
+/// Like [`write`], for content that does not fit in memory.
 pub(crate) fn write_from(path: &Path, content: impl io::Read, mode: u32) -> Result<(), Problem> {
     etcd_operator_node::files::write_from(path, content, mode)
         .map_err(|error| Problem::file("write", path, &error))
@@ -41,7 +42,7 @@ pub(crate) fn write_if_changed(path: &Path, content: &[u8], mode: u32) -> Result
     write(path, content, mode).map(|()| true)
 }
 
-/// The content, or none if there is no such file.
+/// Reads a file. Returns `None` if it does not exist.
 pub(crate) fn read(path: &Path) -> Result<Option<Vec<u8>>, Problem> {
     match fs::read(path) {
         Ok(content) => Ok(Some(content)),
@@ -50,12 +51,14 @@ pub(crate) fn read(path: &Path) -> Result<Option<Vec<u8>>, Problem> {
     }
 }
 
-/// A JSON file, or none if there is none or it is torn (one that we wrote never is; it is then made anew).
+/// Reads a JSON file. Returns `None` if it is missing or cannot be parsed, so that the caller
+/// writes it again.
 pub(crate) fn read_json<T: serde::de::DeserializeOwned>(path: &Path) -> Result<Option<T>, Problem> {
     Ok(read(path)?.and_then(|content| match serde_json::from_slice(&content) {
         Ok(value) => Some(value),
         Err(error) => {
-            tracing::warn!(path = %path.display(), %error, "cannot parse the file; treating it as missing");
+            let path = path.display();
+            tracing::warn!(%path, %error, "cannot parse the file; treating it as missing");
             None
         }
     }))
@@ -72,31 +75,32 @@ pub(crate) fn write_json<T: serde::Serialize>(
     write(path, &text, mode)
 }
 
-/// Makes a directory and its parents. The directory itself has at most `mode`, also if it was there; parents that are missing get 0755.
+/// Creates a directory and its parents. The directory gets at most `mode`, even if it existed.
+/// Missing parents get 0755.
 pub(crate) fn make_dir(path: &Path, mode: u32) -> Result<(), Problem> {
-    let step = || -> io::Result<()> {
-        let there = path.is_dir();
-        if !there {
+    let create = || -> io::Result<()> {
+        let exists = path.is_dir();
+        if !exists {
             if let Some(parent) = path.parent() {
                 DirBuilder::new().recursive(true).mode(0o755).create(parent)?;
             }
             DirBuilder::new().recursive(true).mode(mode).create(path)?;
         }
-        // Tightened if it is too open; an admin's tighter one is left alone.
+        // Permissions are only removed, so a stricter mode that an admin set stays.
         let current = fs::metadata(path)?.permissions().mode() & 0o777;
         if current & !mode != 0 {
             fs::set_permissions(path, fs::Permissions::from_mode(current & mode))?;
         }
-        if !there {
+        if !exists {
             sync_parent(path)?;
         }
         Ok(())
     };
-    step().map_err(|error| Problem::file("create directory", path, &error))
+    create().map_err(|error| Problem::file("create directory", path, &error))
 }
 
-/// Moves a file to another directory, over mounts if need be (two bind mounts of one file system refuse a rename): the copy is
-/// complete and on disk before the original goes.
+/// Moves a file, by copying if necessary: rename fails even between two bind mounts of one file
+/// system. The copy is synced before the original is removed.
 pub(crate) fn move_file(from: &Path, to: &Path) -> Result<(), Problem> {
     match fs::rename(from, to) {
         Ok(()) => {}
@@ -112,25 +116,24 @@ pub(crate) fn move_file(from: &Path, to: &Path) -> Result<(), Problem> {
         .map_err(|error| Problem::file("sync directory of", from, &error))
 }
 
-/// `f_fsid` of the file system that holds `path`, hex; of its nearest parent if `path` does not exist.
+/// The hexadecimal `f_fsid` of the file system that holds `path` or its nearest existing parent.
 pub(crate) fn file_system(path: &Path) -> Result<String, Problem> {
-    let place = nearest(path);
-    let stat = rustix::fs::statvfs(&place)
-        .map_err(|error| Problem::file("stat file system of", &place, &error.into()))?;
+    let existing = nearest_existing(path);
+    let stat = rustix::fs::statvfs(&existing)
+        .map_err(|error| Problem::file("stat file system of", &existing, &error.into()))?;
     Ok(format!("{:016x}", stat.f_fsid))
 }
 
-/// Bytes free for root on the file system that holds `path`.
+/// The bytes that root can still use on the file system that holds `path`.
 pub(crate) fn free_bytes(path: &Path) -> Result<u64, Problem> {
-    let place = nearest(path);
-    let stat = rustix::fs::statvfs(&place)
-        .map_err(|error| Problem::file("stat file system of", &place, &error.into()))?;
+    let existing = nearest_existing(path);
+    let stat = rustix::fs::statvfs(&existing)
+        .map_err(|error| Problem::file("stat file system of", &existing, &error.into()))?;
     Ok(stat.f_bfree.saturating_mul(stat.f_frsize))
 }
 
-/// The path or its nearest parent that exists.
-pub(crate) fn nearest(path: &Path) -> PathBuf {
-    path.ancestors().find(|place| place.exists()).unwrap_or(Path::new("/")).to_owned()
+fn nearest_existing(path: &Path) -> PathBuf {
+    path.ancestors().find(|existing| existing.exists()).unwrap_or(Path::new("/")).to_owned()
 }
 
 /// Random bytes from the kernel, as hex.
@@ -148,10 +151,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_write_replaces_the_whole_and_leaves_nothing_behind() {
+    fn a_write_replaces_the_content_and_leaves_no_temporary_file() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("order.json");
-        // A leftover of a crash, longer than what follows.
+        // A crash left a temporary file that is longer than the new content.
         fs::write(temporary(&path), "a torn and much longer content").unwrap();
         write(&path, b"one", SECRET).unwrap();
         assert!(!write_if_changed(&path, b"one", SECRET).unwrap());
@@ -164,16 +167,16 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_write_keeps_the_old_content_and_says_where() {
+    fn a_failed_write_names_the_path() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("missing").join("x");
         let problem = write(&path, b"one", SECRET).unwrap_err();
-        assert_eq!(problem.reason.word(), "NodeFiles");
+        assert_eq!(problem.reason.to_string(), "NodeFiles");
         assert!(problem.message.contains("missing/x"), "{problem}");
     }
 
     #[test]
-    fn a_temporary_begins_with_a_dot() {
+    fn a_temporary_file_is_hidden() {
         assert_eq!(temporary(Path::new("/m/etcd.yaml")), Path::new("/m/.etcd.yaml.tmp"));
     }
 
@@ -187,10 +190,10 @@ mod tests {
     }
 
     #[test]
-    fn a_file_moves_also_between_file_systems() {
+    fn a_file_moves_between_file_systems() {
         let here = tempfile::tempdir().unwrap();
-        let Ok(there) = tempfile::tempdir_in("/dev/shm") else { return };
-        let (from, to) = (here.path().join("a"), there.path().join("b"));
+        let Ok(other) = tempfile::tempdir_in("/dev/shm") else { return };
+        let (from, to) = (here.path().join("a"), other.path().join("b"));
         fs::write(&from, "manifest").unwrap();
         move_file(&from, &to).unwrap();
         assert!(!from.exists());

@@ -1,34 +1,52 @@
-//! What the agent does outside of files and the Kubernetes API, and the work it has under way.
+//! Access to the node: its files, processes, sockets and static pods.
+//!
+//! Calls that are neither file operations nor API requests go through [`Host`], so that tests can
+//! replace them.
+
+pub(crate) mod binary;
+pub(crate) mod command_line;
+pub(crate) mod file_cache;
+pub(crate) mod files;
+pub(crate) mod processes;
+pub(crate) mod sockets;
+pub(crate) mod static_pods;
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use etcd_operator_client::clock;
 use etcd_operator_etcd::dial::{Dial, Grpc};
 use etcd_operator_etcd::wal::Owner;
-use etcd_operator_node::ask::{self, Without};
+use etcd_operator_node::quorum::{self, Absence};
 use futures::future::BoxFuture;
 use rustix::process::Signal;
-use tokio::task::{AbortHandle, JoinSet};
 
-use crate::binary::Binary;
-use crate::boot::find;
-use crate::node::AgentArgs;
+pub use self::processes::Signalled;
 
-pub use crate::boot::find::Signalled;
+/// The timeout for the other members' responses before a pod is replaced.
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
+/// The timeout for one TCP connection of the preflight checks.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// For the other members' answers before a pod is replaced.
-const ASK: Duration = Duration::from_secs(2);
-/// For one TCP connection of the preflight.
-const REACH: Duration = Duration::from_secs(2);
+/// Why a check of a [`Host`] failed. The agent only reports it, so each implementation chooses its
+/// own error types.
+pub type HostError = Box<dyn std::error::Error + Send + Sync>;
 
-/// The node around the agent.
+/// The messages complete a sentence that starts with the address.
+#[derive(Debug, thiserror::Error)]
+enum ConnectError {
+    #[error("cannot be reached: {0}")]
+    Failed(#[source] std::io::Error),
+    #[error("did not respond within {} s", CONNECT_TIMEOUT.as_secs())]
+    Timeout,
+}
+
+/// The node's network and processes.
 pub trait Host: Send + Sync {
-    /// The way to etcd.
+    /// Opens connections to etcd.
     fn dial(&self) -> &dyn Dial;
-    /// Signals boot's etcd, if the process with this PID still is it.
+    /// Signals boot etcd, unless the PID now belongs to another process.
     ///
     /// # Errors
     /// When the signal may not be sent.
@@ -44,18 +62,18 @@ pub trait Host: Send + Sync {
     /// # Errors
     /// When a signal would be denied.
     fn may_signal(&self, pid: i32) -> std::io::Result<()>;
-    /// Whether an address takes connections; if not, why.
-    fn reach<'a>(&'a self, address: &'a str) -> BoxFuture<'a, Result<(), String>>;
+    /// Checks that an address accepts TCP connections.
+    fn reach<'a>(&'a self, address: &'a str) -> BoxFuture<'a, Result<(), HostError>>;
     /// Whether an interface of the node has this address, so that a process could listen there.
     fn has_address(&self, ip: IpAddr) -> bool;
-    /// Whether the other voters are a quorum without this one, as they say at these endpoints; if not, why.
+    /// Checks at these endpoints that the other voters are a quorum without this member.
     fn others_are_a_quorum<'a>(
         &'a self,
         pki: &'a Path,
         endpoints: &'a [String],
         own: Owner,
-    ) -> BoxFuture<'a, Result<(), String>>;
-    /// What the relay with this port reports, if it responds.
+    ) -> BoxFuture<'a, Result<(), HostError>>;
+    /// The status of the relay on this port, if it responds.
     fn relay_status(
         &self,
         port: u16,
@@ -80,19 +98,19 @@ impl Host for Linux {
         endpoint: SocketAddr,
         signal: Signal,
     ) -> std::io::Result<Signalled> {
-        find::signal(proc, pid, endpoint, signal)
+        processes::signal(proc, pid, endpoint, signal)
     }
 
     fn may_signal(&self, pid: i32) -> std::io::Result<()> {
-        find::may_signal(pid)
+        processes::may_signal(pid)
     }
 
-    fn reach<'a>(&'a self, address: &'a str) -> BoxFuture<'a, Result<(), String>> {
+    fn reach<'a>(&'a self, address: &'a str) -> BoxFuture<'a, Result<(), HostError>> {
         Box::pin(async move {
-            match clock::within(REACH, tokio::net::TcpStream::connect(address)).await {
+            match clock::within(CONNECT_TIMEOUT, tokio::net::TcpStream::connect(address)).await {
                 Some(Ok(_)) => Ok(()),
-                Some(Err(error)) => Err(format!("cannot be reached: {error}")),
-                None => Err(format!("did not respond within {} s", REACH.as_secs())),
+                Some(Err(error)) => Err(ConnectError::Failed(error).into()),
+                None => Err(ConnectError::Timeout.into()),
             }
         })
     }
@@ -106,55 +124,10 @@ impl Host for Linux {
         pki: &'a Path,
         endpoints: &'a [String],
         own: Owner,
-    ) -> BoxFuture<'a, Result<(), String>> {
-        Box::pin(ask::others_are_a_quorum(pki, endpoints, own, Without::Down, ASK))
-    }
-}
-
-/// What all parts of one agent share.
-pub(crate) struct Agent {
-    pub(crate) args: AgentArgs,
-    pub(crate) host: Arc<dyn Host>,
-    /// Its own binary, and what it knows of the keepers'.
-    pub(crate) binary: Binary,
-    /// One drain at a time: the one resumed at the agent's start must not run beside the one that the API asks for again.
-    pub(crate) draining: tokio::sync::Mutex<()>,
-    /// One backup is taken or tried out at a time, of whatever cluster: each holds some 30 MiB.
-    pub(crate) turn: tokio::sync::Mutex<()>,
-    tasks: Mutex<JoinSet<()>>,
-}
-
-impl Agent {
-    pub(crate) fn new(args: AgentArgs, host: Arc<dyn Host>) -> Arc<Self> {
-        let binary = Binary::new(args.keeper_binary.clone());
-        Arc::new(Self {
-            args,
-            host,
-            binary,
-            draining: tokio::sync::Mutex::new(()),
-            turn: tokio::sync::Mutex::new(()),
-            tasks: Mutex::default(),
+    ) -> BoxFuture<'a, Result<(), HostError>> {
+        Box::pin(async move {
+            Ok(quorum::check_without(pki, endpoints, own, Absence::Temporary, QUORUM_TIMEOUT)
+                .await?)
         })
-    }
-
-    /// Begins work that outlasts a pass, and whoever asked for it.
-    pub(crate) fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) -> AbortHandle {
-        let mut tasks = self.tasks();
-        while tasks.try_join_next().is_some() {}
-        tasks.spawn(work)
-    }
-
-    fn tasks(&self) -> MutexGuard<'_, JoinSet<()>> {
-        // Nothing is left half-changed under this lock.
-        self.tasks.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-/// Ends all work of an agent when the agent ends. (The work itself knows its agent, so that the agent's own end would never come.)
-pub(crate) struct EndsWith(pub(crate) Arc<Agent>);
-
-impl Drop for EndsWith {
-    fn drop(&mut self) {
-        self.0.tasks().abort_all();
     }
 }

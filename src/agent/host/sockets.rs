@@ -1,5 +1,5 @@
-//! Who is connected to whom, from `/proc/net/tcp` and `tcp6` (see `docs/design/pivot.md`). The parser is pure; the agent runs in
-//! the node's network namespace, so that its own `/proc/net` is the node's.
+//! Reads the node's TCP sockets from `/proc/net/tcp` and `tcp6` (see `docs/design/pivot.md`). The
+//! agent runs in the node's network namespace, so its `/proc/net` is the node's.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -7,42 +7,40 @@ use std::path::Path;
 
 use etcd_operator_api::member::{ClientCount, OwnCount};
 
-use crate::node::AgentArgs;
+use crate::args::AgentArgs;
 use crate::problem::Problem;
 
 /// One TCP socket.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Socket {
-    /// Here.
-    pub local: SocketAddr,
-    /// There; `0.0.0.0:0` for a listener.
-    pub remote: SocketAddr,
-    /// What it is.
-    pub state: SocketState,
-    /// Who made it.
-    pub uid: u32,
+pub(crate) struct Socket {
+    pub(crate) local: SocketAddr,
+    /// `0.0.0.0:0` for a listener.
+    pub(crate) remote: SocketAddr,
+    pub(crate) state: SocketState,
+    /// The user that created the socket.
+    pub(crate) uid: u32,
     /// Its inode, as in `/proc/<pid>/fd`.
-    pub inode: u64,
+    pub(crate) inode: u64,
 }
 
 /// The states that matter here (Linux `include/net/tcp_states.h`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SocketState {
+pub(crate) enum SocketState {
     /// `TCP_ESTABLISHED`, 1.
     Established,
     /// `TCP_LISTEN`, 10.
     Listen,
-    /// Any other: a connection that begins or ends.
+    /// A connection that is being opened or closed.
     Other,
 }
 
-/// The sockets of one of the two files. Lines that cannot be read are left out: the kernel may cut the last one.
-#[must_use]
-pub fn parse(text: &str) -> Vec<Socket> {
-    text.lines().skip(1).filter_map(line).collect()
+/// Parses one of the two files. Invalid lines are skipped, because the kernel may truncate the last
+/// one.
+pub(crate) fn parse(text: &str) -> Vec<Socket> {
+    text.lines().skip(1).filter_map(parse_line).collect()
 }
 
-fn line(line: &str) -> Option<Socket> {
+fn parse_line(line: &str) -> Option<Socket> {
     // sl local remote state tx:rx tr:when retransmits uid timeout inode ...
     let mut fields = line.split_ascii_whitespace().skip(1);
     let local = address(fields.next()?)?;
@@ -58,7 +56,8 @@ fn line(line: &str) -> Option<Socket> {
     Some(Socket { local, remote, state, uid, inode })
 }
 
-/// Address and port in the kernel's hex: 32-bit words in the machine's byte order, each holding network order.
+/// Parses the kernel's hexadecimal format: 32-bit words in host byte order, whose bytes are in
+/// network order.
 fn address(text: &str) -> Option<SocketAddr> {
     let (address, port) = text.split_once(':')?;
     let port = u16::from_str_radix(port, 16).ok()?;
@@ -80,20 +79,20 @@ fn address(text: &str) -> Option<SocketAddr> {
     Some(SocketAddr::new(ip, port))
 }
 
-/// Established connections of each listener, per remote IP. Those that came over loopback to the same port stand under the loopback address.
-#[must_use]
-pub fn clients(sockets: &[Socket], listeners: &[SocketAddr]) -> Vec<ClientCount> {
+/// Counts each listener's established connections by remote IP. Connections to the same port on
+/// loopback are counted under the loopback address.
+pub(crate) fn clients(sockets: &[Socket], listeners: &[SocketAddr]) -> Vec<ClientCount> {
     listeners
         .iter()
         .map(|listener| {
             let mut remotes = BTreeMap::new();
-            let is_here = |socket: &&Socket| {
+            let is_client = |socket: &&Socket| {
                 let local = socket.local;
                 socket.state == SocketState::Established
                     && local.port() == listener.port()
                     && (local.ip() == listener.ip() || local.ip().is_loopback())
             };
-            for socket in sockets.iter().filter(is_here) {
+            for socket in sockets.iter().filter(is_client) {
                 *remotes.entry(socket.remote.ip().to_string()).or_insert(0) += 1;
             }
             ClientCount { listener: listener.to_string(), remotes }
@@ -101,9 +100,9 @@ pub fn clients(sockets: &[Socket], listeners: &[SocketAddr]) -> Vec<ClientCount>
         .collect()
 }
 
-/// Established connections of our own processes to each address, per local IP. Ours: made by the controller's UID, or this process's.
-#[must_use]
-pub fn own(
+/// Counts the operator's established connections to each address by local IP: those with the
+/// controller's UID, and those of this process.
+pub(crate) fn operator_connections(
     sockets: &[Socket],
     to: &[SocketAddr],
     controller_uid: u32,
@@ -112,12 +111,12 @@ pub fn own(
     to.iter()
         .map(|to| {
             let mut locals = BTreeMap::new();
-            let ours = |socket: &&Socket| {
+            let is_operators = |socket: &&Socket| {
                 socket.state == SocketState::Established
                     && socket.remote == *to
                     && (socket.uid == controller_uid || inodes.contains(&socket.inode))
             };
-            for socket in sockets.iter().filter(ours) {
+            for socket in sockets.iter().filter(is_operators) {
                 *locals.entry(socket.local.ip().to_string()).or_insert(0) += 1;
             }
             OwnCount { to: to.to_string(), locals }
@@ -126,8 +125,7 @@ pub fn own(
 }
 
 /// The socket that listens on the address, or on its port on all addresses.
-#[must_use]
-pub fn listener<'a>(sockets: &'a [Socket], address: &SocketAddr) -> Option<&'a Socket> {
+pub(crate) fn listener<'a>(sockets: &'a [Socket], address: &SocketAddr) -> Option<&'a Socket> {
     sockets.iter().find(|socket| {
         socket.state == SocketState::Listen
             && socket.local.port() == address.port()
@@ -142,7 +140,7 @@ pub(crate) fn read(args: &AgentArgs) -> Result<Vec<Socket>, Problem> {
         let path = args.proc.join(name);
         match std::fs::read_to_string(&path) {
             Ok(text) => all.extend(parse(&text)),
-            // A kernel without IPv6.
+            // The kernel has no IPv6.
             Err(error) if error.kind() == std::io::ErrorKind::NotFound && name == "net/tcp6" => {}
             Err(error) => return Err(Problem::file("read", &path, &error)),
         }
@@ -166,19 +164,9 @@ pub(crate) fn own_inodes(proc: &Path) -> BTreeSet<u64> {
 mod tests {
     use super::*;
 
-    const TCP: &str = "  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid  timeout inode
-   0: 0B0200C0:094B 00000000:0000 0A 00000000:00000000 00:00000000 00000000     0        0 100 1 0000000000000000 100 0 0 10 0
-   1: 0B0200C0:094B 0A0200C0:D431 01 00000000:00000000 02:000005D6 00000000     0        0 101 2 0000000000000000 20 4 30 10 -1
-   2: 0B0200C0:094B 0A0200C0:D432 01 00000000:00000000 02:000005D6 00000000     0        0 102 2 0000000000000000 20 4 30 10 -1
-   3: 0B0200C0:094B 0C0200C0:D433 06 00000000:00000000 03:000005D6 00000000     0        0 0 3 0000000000000000
-   4: 0B0200C0:D500 0A0200C0:305B 01 00000000:00000000 02:000005D6 00000000 23790        0 103 2 0000000000000000 20 4 30 10 -1
-   5: 0B0200C0:D501 0A0200C0:305B 01 00000000:00000000 02:000005D6 00000000     0        0 104 2 0000000000000000 20 4 30 10 -1
-   6: 0B0200C0:D502 0A0200C0:305B 01 00000000:00000000 02:000005D6 00000000     0        0 105 2 0000000000000000 20 4 30 10 -1
-   7: 0100007F:09";
-    const TCP6: &str = "  sl  local_address                         remote_address                        st tx_queue rx_queue tr tm->when retrnsmt   uid  timeout inode
-   0: 00000000000000000000000000000000:1F90 00000000000000000000000000000000:0000 0A 00000000:00000000 00:00000000 00000000     0        0 200 1 0000000000000000 100 0 0 10 0
-   1: 0000000000000000FFFF00000B0200C0:094B 0000000000000000FFFF00000D0200C0:9C40 01 00000000:00000000 00:00000000 00000000     0        0 201 1 0000000000000000 20 4 30 10 -1
-   2: B80D0120000000000000000001000000:094B B80D0120000000000000000002000000:9C41 01 00000000:00000000 00:00000000 00000000     0        0 202 1 0000000000000000 20 4 30 10 -1";
+    /// Its last line is truncated.
+    const TCP: &str = include_str!("sockets/tcp.txt");
+    const TCP6: &str = include_str!("sockets/tcp6.txt");
 
     fn all() -> Vec<Socket> {
         let mut all = parse(TCP);
@@ -202,27 +190,30 @@ mod tests {
             ClientCount { listener: "192.0.2.11:2379".into(), remotes: expected }
         );
         assert_eq!(counts[1].remotes, BTreeMap::from([("2001:db8::2".to_owned(), 1)]));
-        // A listener without clients is reported too: "none" is not "not looked".
+        // A listener without clients is reported too, which shows that it was checked.
         assert!(counts[2].remotes.is_empty());
     }
 
     #[test]
-    fn clients_over_loopback_stand_apart() {
+    fn loopback_clients_are_counted_separately() {
         let loopback = "  sl
-   0: 0100007F:094B 0100007F:D431 01 00000000:00000000 02:000005D6 00000000     0        0 101 2 0000000000000000 20 4 30 10 -1
-   1: 0100007F:094C 0100007F:D432 01 00000000:00000000 02:000005D6 00000000     0        0 102 2 0000000000000000 20 4 30 10 -1";
+   0: 0100007F:094B 0100007F:D431 01 00000000:00000000 02:000005D6 00000000 \
+      0 0 101 2 0000000000000000 20 4 30 10 -1
+   1: 0100007F:094C 0100007F:D432 01 00000000:00000000 02:000005D6 00000000 \
+      0 0 102 2 0000000000000000 20 4 30 10 -1";
         let counts = clients(&parse(loopback), &[at("192.0.2.11:2379")]);
         assert_eq!(counts[0].remotes, BTreeMap::from([("127.0.0.1".to_owned(), 1)]));
     }
 
     #[test]
-    fn own_connections_are_those_of_the_controller_and_of_this_process() {
-        let counts = own(&all(), &[at("192.0.2.10:12379")], 23790, &BTreeSet::from([104]));
+    fn operator_connections_are_those_of_the_controller_and_the_agent() {
+        let counts =
+            operator_connections(&all(), &[at("192.0.2.10:12379")], 23790, &BTreeSet::from([104]));
         assert_eq!(counts[0].locals, BTreeMap::from([("192.0.2.11".to_owned(), 2)]));
     }
 
     #[test]
-    fn a_taken_port_is_found_also_behind_the_wildcard_address() {
+    fn a_listener_on_the_wildcard_address_is_found() {
         assert_eq!(listener(&all(), &at("192.0.2.11:2379")).unwrap().inode, 100);
         assert_eq!(listener(&all(), &at("192.0.2.11:8080")).unwrap().inode, 200);
         assert!(listener(&all(), &at("192.0.2.12:2379")).is_none());

@@ -1,43 +1,113 @@
-//! The kubelet's static pod directory: the format of what we write there, and what the kubelet finds there.
+//! The kubelet's static pod directory, and the parts that the operator's pods have in common.
 
 use std::path::{Path, PathBuf};
 
-use k8s_openapi::api::core::v1::{Pod, PodSpec};
+use k8s_openapi::api::core::v1::{
+    Capabilities, HostPathVolumeSource, Pod, PodSpec, SeccompProfile, SecurityContext, Volume,
+};
+use sha2::{Digest as _, Sha256};
 
-use crate::problem::{Problem, Reason};
+use super::files::hex;
+use crate::problem::{Problem, ProblemReason};
 
+/// The label of a member's pod. Its value is the cluster's name.
+pub(crate) const CLUSTER_LABEL: &str = "etcd.database.coreos.com/cluster";
+/// The path of etcd in the upstream image.
+pub(crate) const ETCD: &str = "/usr/local/bin/etcd";
 /// The kubelet reads no more of a manifest.
-const LARGEST: u64 = 10 << 20;
+const MAX_MANIFEST_BYTES: u64 = 10 << 20;
+
+/// A priority class with its value, which a kubelet cannot look up without the API.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Priority {
+    class: &'static str,
+    value: i32,
+}
+
+impl Priority {
+    /// The priority of the datastore and of its relay.
+    pub(crate) const NODE_CRITICAL: Self =
+        Self { class: "system-node-critical", value: 2_000_001_000 };
+    /// The lower priority of other clusters. On a full node, the kubelet preempts pods only for one
+    /// with a higher priority, and after a reboot any pod may be admitted first.
+    pub(crate) const CLUSTER_CRITICAL: Self =
+        Self { class: "system-cluster-critical", value: 2_000_000_000 };
+}
 
 /// The settings of a pod that has to start without the API, cluster DNS or a network add-on.
-pub(crate) fn host_pod((class, priority): (&str, i32)) -> PodSpec {
+pub(crate) fn host_pod(priority: Priority) -> PodSpec {
     PodSpec {
         host_network: Some(true),
         dns_policy: Some("Default".into()),
         enable_service_links: Some(false),
         automount_service_account_token: Some(false),
-        priority_class_name: Some(class.into()),
-        priority: Some(priority),
+        priority_class_name: Some(priority.class.into()),
+        priority: Some(priority.value),
         ..PodSpec::default()
     }
 }
 
-/// A manifest is JSON, whatever its file is called. The kubelet reads YAML 1.1, in which a label such as `yes` or `1_000` is not a
-/// string, and it stops the pod of a file that it cannot decode.
+pub(crate) fn security_context() -> SecurityContext {
+    SecurityContext {
+        // Root owns the data directory and the keys. Hardening guides tell admins to give the data
+        // directory to a user `etcd`. Without `DAC_OVERRIDE`, etcd would then fail at its next WAL
+        // segment, on all nodes, and not start again.
+        run_as_user: Some(0),
+        run_as_group: Some(0),
+        allow_privilege_escalation: Some(false),
+        read_only_root_filesystem: Some(true),
+        capabilities: Some(Capabilities {
+            drop: Some(vec!["ALL".into()]),
+            add: Some(vec!["DAC_OVERRIDE".into()]),
+        }),
+        seccomp_profile: Some(SeccompProfile {
+            type_: "RuntimeDefault".into(),
+            localhost_profile: None,
+        }),
+        ..SecurityContext::default()
+    }
+}
+
+/// A hostPath of type `Directory`: a missing disk must stop the pod, not give it an empty
+/// directory.
+pub(crate) fn host_directory(name: &str, path: &str) -> Volume {
+    Volume {
+        name: name.into(),
+        host_path: Some(HostPathVolumeSource {
+            path: path.into(),
+            type_: Some("Directory".into()),
+        }),
+        ..Volume::default()
+    }
+}
+
+/// A pod's UID. The kubelet's default is a hash over Go structs, which changes with its minor
+/// version and would restart every static pod (kubernetes#67537). The UID changes with `digest`,
+/// because the kubelet replaces static pods by UID.
+pub(crate) fn uid(digest: &str, seed: &str) -> String {
+    let hash = hex(&Sha256::digest(format!("{seed}/{digest}")));
+    let part = |from: usize, to: usize| hash.get(from..to).unwrap_or_default();
+    // It only looks like a version 4 UUID. The kubelet and the runtimes use it as a path component.
+    format!("{}-{}-4{}-a{}-{}", part(0, 8), part(8, 12), part(13, 16), part(17, 20), part(20, 32))
+}
+
+/// A manifest is JSON, whatever its file is called. The kubelet reads YAML 1.1, in which a label
+/// such as `yes` or `1_000` is not a string, and it stops the pod of a file that it cannot decode.
 pub(crate) fn encode(pod: &Pod) -> Result<String, Problem> {
     let json = serde_json::to_string_pretty(pod);
     json.map(|json| json + "\n").map_err(|error| {
-        Problem::new(Reason::NodeFiles, format!("cannot encode a manifest: {error}"))
+        Problem::new(ProblemReason::NodeFiles, format!("cannot encode a manifest: {error}"))
     })
 }
 
-/// JSON, or the YAML of other tools and of earlier releases.
+/// Decodes JSON, or the YAML that other tools and the first release write.
 pub(crate) fn decode(text: &str) -> Option<Pod> {
     // A YAML parser would reject or fold some characters that JSON strings may contain.
     serde_json::from_str(text).ok().or_else(|| serde_yaml_ng::from_str(text).ok())
 }
 
-/// The pods in `dir`, sorted by file name. Like the kubelet, this reads every file whose name does not start with a dot.
+/// The pods in `dir`, sorted by file name. Like the kubelet, this reads every file whose name does
+/// not start with a dot.
 pub(crate) fn list(dir: &Path) -> Result<Vec<(PathBuf, Pod)>, Problem> {
     let read = |path: PathBuf| Some((path.clone(), decode(&std::fs::read_to_string(path).ok()?)?));
     Ok(files(dir)?.into_iter().filter_map(read).collect())
@@ -52,14 +122,16 @@ fn files(dir: &Path) -> Result<Vec<PathBuf>, Problem> {
     let visible =
         entries.flatten().filter(|entry| !entry.file_name().as_encoded_bytes().starts_with(b"."));
     let is_small_file = |path: &PathBuf| {
-        std::fs::metadata(path).is_ok_and(|found| found.is_file() && found.len() <= LARGEST)
+        std::fs::metadata(path)
+            .is_ok_and(|found| found.is_file() && found.len() <= MAX_MANIFEST_BYTES)
     };
     let mut paths: Vec<PathBuf> = visible.map(|entry| entry.path()).filter(is_small_file).collect();
     paths.sort();
     Ok(paths)
 }
 
-/// Fails if another file beside `manifest` defines the pod `name` in `namespace`. The kubelet would run either of them.
+/// Fails if another file beside `manifest` defines the pod `name` in `namespace`. The kubelet would
+/// run either of them.
 pub(crate) fn check_no_copy(
     manifest: &Path,
     namespace: Option<&str>,
@@ -86,10 +158,11 @@ pub(crate) fn check_no_copy(
         |path: &Path| path.file_name().unwrap_or_default().to_string_lossy().into_owned();
     let names: Vec<String> = copies.iter().map(|path| file_name(path)).collect();
     Err(Problem::new(
-        Reason::DuplicateManifest,
+        ProblemReason::DuplicateManifest,
         format!(
-            "the static pod directory has more than one manifest of pod {name}: {} and {}. The kubelet runs every file whose name \
-             does not start with a dot; move the copy out of the directory",
+            "the static pod directory has more than one manifest of pod {name}: {} and {}. The \
+             kubelet runs every file whose name does not start with a dot; move the copy out of \
+             the directory",
             file_name(manifest),
             names.join(", ")
         ),
@@ -101,7 +174,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_copy_is_named_whatever_its_suffix_unless_the_kubelet_skips_it() {
+    fn a_duplicate_is_reported_unless_the_kubelet_skips_its_file() {
         let dir = tempfile::tempdir().unwrap();
         let put = |file: &str, name: &str| {
             let text = format!(
@@ -119,7 +192,15 @@ mod tests {
         put("etcd.yaml.backup", "etcd");
         put("before", "etcd");
         let problem = check().unwrap_err();
-        assert_eq!(problem.reason, Reason::DuplicateManifest);
+        assert_eq!(problem.reason, ProblemReason::DuplicateManifest);
         assert!(problem.message.contains("etcd.yaml and before, etcd.yaml.backup."), "{problem}");
+    }
+
+    #[test]
+    fn the_uid_follows_the_inputs_and_the_node() {
+        assert_eq!(uid("a", "s"), uid("a", "s"));
+        assert_ne!(uid("a", "s"), uid("b", "s"));
+        assert_ne!(uid("a", "s"), uid("a", "t"));
+        assert_eq!(uid("a", "s").len(), 36);
     }
 }

@@ -1,4 +1,5 @@
-//! How much a member has on disk: the progress of a learner whose etcd says nothing yet, as it serves no client before it has the data.
+//! Measures a member's data on disk. This shows the progress of a learner, whose etcd serves no
+//! client until it has received the data.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -6,8 +7,8 @@ use std::path::Path;
 
 use etcd_operator_api::member::DataSize;
 
-/// The size of a member's data directory. `None` = it cannot be read, which is not "nothing there".
-pub(crate) fn data(dir: &Path, member: &str) -> Option<DataSize> {
+/// The size of a member's data directory. `None` means unreadable, not empty.
+pub(crate) fn measure(dir: &Path, member: &str) -> Option<DataSize> {
     let bytes = match size(dir) {
         Ok(bytes) => bytes,
         Err(error) => {
@@ -21,30 +22,35 @@ pub(crate) fn data(dir: &Path, member: &str) -> Option<DataSize> {
     })
 }
 
-/// GiB in a cluster's data directory apart from the current member's: the archive, and what did not fit into it.
+/// The GiB in a cluster's data directory that are not the current member's: the archive, and what
+/// did not fit into it.
 pub(crate) fn leftover_gib(cluster: &Path, current: Option<&Path>) -> Option<i64> {
     let entries = fs::read_dir(cluster).ok()?.flatten().map(|entry| entry.path());
     let others = entries.filter(|path| Some(path.as_path()) != current && path.is_dir());
     i64::try_from(others.map(|path| size(&path)).sum::<io::Result<u64>>().ok()? >> 30).ok()
 }
 
-/// Bytes in the files below a directory, whatever they are called: a snapshot is received as `member/snap/tmp…`. Lengths, not blocks: what
-/// etcd allots in advance (64 MB per WAL file) comes in few steps.
+/// Sums the lengths of all files below a directory, including a snapshot that is being received as
+/// `member/snap/tmp…`. It uses lengths instead of blocks, so that etcd's preallocation (64 MB per
+/// WAL file) appears in few steps.
+///
+/// Unlike `etcd_operator_node::disk::size`, it tolerates files that a running etcd removes, and
+/// does not count links.
 fn size(dir: &Path) -> io::Result<u64> {
     let entries = match fs::read_dir(dir) {
-        // No etcd has been here yet; or a directory went while we looked.
+        // etcd has not run here yet, or the directory was removed during the scan.
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(0),
         entries => entries?,
     };
     let mut bytes = 0_u64;
     for entry in entries {
         let entry = entry?;
-        // Not followed: a link may lead out of the directory, or in circles.
+        // Links are not followed, because they may leave the directory or form a cycle.
         bytes = bytes.saturating_add(match entry.metadata() {
             Ok(metadata) if metadata.is_dir() => size(&entry.path())?,
             Ok(metadata) if metadata.is_file() => metadata.len(),
             Ok(_) => 0,
-            // Renamed, or removed, since it was listed.
+            // The file was renamed or removed after it was listed.
             Err(error) if error.kind() == ErrorKind::NotFound => 0,
             Err(error) => return Err(error),
         });
@@ -57,7 +63,7 @@ mod tests {
     use super::*;
 
     fn mib(dir: &Path) -> i64 {
-        data(dir, "cp1-1").unwrap().mib
+        measure(dir, "cp1-1").unwrap().mib
     }
 
     fn file(path: &Path, bytes: u64) {
@@ -66,10 +72,10 @@ mod tests {
     }
 
     #[test]
-    fn all_files_count_rounded_down_and_a_snapshot_on_its_way_too() {
+    fn all_files_count_including_an_incoming_snapshot() {
         let root = tempfile::tempdir().unwrap();
         let dir = root.path().join("cp1-1");
-        assert_eq!(mib(&dir), 0, "nothing there");
+        assert_eq!(mib(&dir), 0, "the directory does not exist");
         file(&dir.join("member/wal/0000000000000000-0000000000000000.wal"), 64 << 20);
         file(&dir.join("member/snap/db"), (1 << 20) - 1);
         assert_eq!(mib(&dir), 64);
@@ -101,10 +107,10 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_read_is_unknown_and_not_empty() {
+    fn an_unreadable_directory_has_no_size() {
         let root = tempfile::tempdir().unwrap();
         let dir = root.path().join("cp1-1");
         fs::write(&dir, "a file").unwrap();
-        assert_eq!(data(&dir, "cp1-1"), None);
+        assert_eq!(measure(&dir, "cp1-1"), None);
     }
 }

@@ -1,5 +1,8 @@
-//! A pod that a human has forced through while the others were no quorum (`rollOut.overruled`). With one member the API itself hangs on it: where it does not come up nobody could take it back
-//! through that. So its node does: what lay there is written down before it is replaced, and put back if no etcd stays up with it.
+//! The rollback watchdog for a rollout that an admin forced although the other members were not a
+//! quorum (`rollOut.overruled`).
+//!
+//! The API may depend on this very member, so the controller could not roll it back. The agent
+//! therefore records the previous manifest, and restores it if etcd does not stay up.
 
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -13,263 +16,278 @@ use etcd_operator_node::contract::{Order, Paths, State};
 use etcd_operator_types::url::strict_address;
 use serde::{Deserialize, Serialize};
 
-use crate::boot::find;
-use crate::files;
-use crate::host::Agent;
-use crate::manifest::{self, Copy};
-use crate::node::notes;
+use super::manifest::{self, Manifest};
+use crate::agent::Agent;
+use crate::args::agent_dir;
+use crate::host::{files, processes};
 use crate::problem::Problem;
 
-/// So long one process has to run: an etcd that has too little memory, or cannot use its data, ends before, again and again.
-const RUNS_FOR: Duration = Duration::from_secs(60);
-/// Between two looks.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
-/// For etcd's answer.
-const ANSWERS_WITHIN: Duration = Duration::from_secs(2);
+/// How long one etcd process must run. With too little memory or unusable data, it keeps exiting
+/// sooner.
+const STABLE_AFTER: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What is tried out.
+/// The content of `trial.json`.
 #[derive(Debug, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct Trial {
-    /// ID of the order.
+pub struct ForcedRollout {
+    /// The ID of the rollout request.
     id: String,
-    /// The manifest that is replaced, and the digest in it.
-    before: String,
-    replaced: String,
-    /// The digest in the one that takes its place.
-    tried: String,
+    #[serde(rename = "before")]
+    previous_text: String,
+    #[serde(rename = "replaced")]
+    previous_digest: String,
+    #[serde(rename = "tried")]
+    new_digest: String,
     step: Step,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum Step {
-    /// No etcd has run with it for long enough, and answered, yet.
-    Trying,
-    /// What was there before is being put back. From here on the order is not carried out again.
-    TakingBack,
-    /// It is there.
-    TakenBack,
+    /// etcd has not yet run for long enough, and responded, in the new pod.
+    #[serde(rename = "Trying")]
+    Watching,
+    /// The previous manifest is being restored. From now on the request is not applied again.
+    #[serde(rename = "TakingBack")]
+    RollingBack,
+    #[serde(rename = "TakenBack")]
+    RolledBack,
 }
 
-/// What this process has seen of a trial. Another one begins anew: no clock is set, and no power cut counts.
-struct Seen {
+/// The timers of a rollout. They restart with the agent, so that neither a change of the wall clock
+/// nor a power cut counts towards the timeout.
+struct Timers {
     id: String,
-    /// Since when no etcd has run for long enough.
-    since: Instant,
-    /// The etcd that runs, and since when.
+    /// Since when no etcd process has been stable.
+    unstable_since: Instant,
+    /// The PID of the running etcd, and when it was first seen.
     etcd: Option<(i32, Instant)>,
 }
 
-fn file(paths: &Paths) -> PathBuf {
-    notes(paths).join("trial.json")
+enum Verdict {
+    Pending,
+    Succeeded,
+    Failed,
 }
 
-/// Notes what is about to be replaced, if that is to be tried out. Not where etcd would be of another minor version afterwards: the one before might not read its data any more.
-pub(crate) fn begin(paths: &Paths, seat: &Seat, before: &Copy, tried: &str) -> Result<(), Problem> {
-    let Some(order) =
-        seat.roll_out.as_ref().filter(|order| order.overruled && order.before.is_some())
+fn file(paths: &Paths) -> PathBuf {
+    agent_dir(paths).join("trial.json")
+}
+
+/// Records the manifest that a forced rollout is about to replace. A change of etcd's minor version
+/// is not recorded, because the previous version might no longer read the data.
+pub(super) fn record(
+    paths: &Paths,
+    seat: &Seat,
+    previous: &Manifest,
+    new_digest: &str,
+) -> Result<(), Problem> {
+    let Some(request) =
+        seat.roll_out.as_ref().filter(|request| request.overruled && request.before.is_some())
     else {
         return Ok(());
     };
-    if before.pod.minor_version() != seat.pod.minor_version() {
+    if previous.pod.minor_version() != seat.pod.minor_version() {
         return Ok(());
     }
-    let trial = Trial {
-        id: order.id.clone(),
-        before: before.text.clone(),
-        replaced: before.digest.clone(),
-        tried: tried.to_owned(),
-        step: Step::Trying,
+    let rollout = ForcedRollout {
+        id: request.id.clone(),
+        previous_text: previous.text.clone(),
+        previous_digest: previous.digest.clone(),
+        new_digest: new_digest.to_owned(),
+        step: Step::Watching,
     };
-    files::write_json(&file(paths), &trial, files::SECRET)
+    files::write_json(&file(paths), &rollout, files::SECRET)
 }
 
-/// The order that this node has taken back last, by itself.
-pub(crate) fn taken_back(paths: &Paths) -> Result<Option<String>, Problem> {
-    Ok(files::read_json::<Trial>(&file(paths))?
-        .filter(|trial| trial.step != Step::Trying)
-        .map(|trial| trial.id))
+/// The ID of the rollout request that the watchdog rolled back last.
+pub(super) fn rolled_back_id(paths: &Paths) -> Result<Option<String>, Problem> {
+    Ok(files::read_json::<ForcedRollout>(&file(paths))?
+        .filter(|rollout| rollout.step != Step::Watching)
+        .map(|rollout| rollout.id))
 }
 
-/// Looks after all that is tried out on this node, with or without the API; never ends.
+/// Watches the forced rollouts of all clusters on this node, with or without the API. It never
+/// returns.
 pub(crate) async fn watch(agent: Arc<Agent>) {
-    let root = agent.args.reach(&agent.args.operator_root).join(&agent.args.namespace);
-    let mut all = HashMap::new();
+    let mut timers = HashMap::new();
     loop {
-        clock::sleep(LOOK_EVERY).await;
-        for cluster in std::fs::read_dir(&root).into_iter().flatten().flatten() {
-            let name = cluster.file_name();
-            if let Some(name) = name.to_str()
-                && let Err(problem) =
-                    look(&agent, name, all.entry(name.to_owned()).or_default()).await
-            {
-                tracing::warn!(%problem, cluster = name, "cannot monitor the forced rollout");
+        clock::sleep(POLL_INTERVAL).await;
+        for cluster in agent.args.clusters() {
+            let timers = timers.entry(cluster.clone()).or_default();
+            if let Err(problem) = poll(&agent, &cluster, timers).await {
+                tracing::warn!(%problem, cluster, "cannot monitor the forced rollout");
             }
         }
     }
 }
 
-async fn look(agent: &Agent, cluster: &str, seen: &mut Option<Seen>) -> Result<(), Problem> {
+async fn poll(agent: &Agent, cluster: &str, timers: &mut Option<Timers>) -> Result<(), Problem> {
     let paths = agent.args.paths(cluster);
-    let place = file(&paths);
-    let Some(mut trial) =
-        files::read_json::<Trial>(&place)?.filter(|trial| trial.step != Step::TakenBack)
+    let file = file(&paths);
+    let Some(mut rollout) = files::read_json::<ForcedRollout>(&file)?
+        .filter(|rollout| rollout.step != Step::RolledBack)
     else {
         return Ok(());
     };
-    let lies = manifest::on_disk(&agent.args, cluster)?.map(|lies| lies.digest);
-    if lies.as_ref() == Some(&trial.replaced) && trial.step == Step::Trying {
-        // It has not been written yet.
+    let current = manifest::on_disk(&agent.args, cluster)?.map(|manifest| manifest.digest);
+    let is_previous = current.as_ref() == Some(&rollout.previous_digest);
+    if is_previous && rollout.step == Step::Watching {
+        // The new manifest has not been written yet.
         return Ok(());
     }
-    if lies.as_ref().is_none_or(|lies| ![&trial.replaced, &trial.tried].contains(&lies)) {
-        // Somebody has done something else since, or has taken it away.
-        return files::remove(&place).map(drop);
+    if !is_previous && current.as_ref() != Some(&rollout.new_digest) {
+        // The manifest has since been replaced again, or removed.
+        return files::remove(&file).map(drop);
     }
-    if trial.step == Step::Trying {
-        let now = clock::instant();
-        let seen = match seen {
-            Some(seen) if seen.id == trial.id => seen,
-            _ => seen.insert(Seen { id: trial.id.clone(), since: now, etcd: None }),
-        };
-        let url = files::read_json::<Order>(&paths.order())?
-            .map(|order| order.etcd.client_url)
-            .unwrap_or_default();
-        let pid = strict_address(&url)
-            .and_then(|own| find::etcds(&agent.args.proc, own).first().copied());
-        seen.etcd =
-            pid.map(|pid| seen.etcd.filter(|(known, _)| *known == pid).unwrap_or((pid, now)));
-        if seen.etcd.is_some_and(|(_, since)| now - since >= RUNS_FOR) {
-            seen.since = now;
-            // One that runs is never ended: it may be reading its data, or wait for another member. It may still be the one before, where the kubelet has not acted yet;
-            // a keeper of an earlier version does not say what it was started from.
-            let state: State = files::read_json(&paths.state())?.unwrap_or_default();
-            let is_tried = state.pod.is_none_or(|pod| pod == trial.tried);
-            return if is_tried && answers(agent, &paths, &url).await {
-                files::remove(&place).map(drop)
-            } else {
-                Ok(())
-            };
-        }
-        if now - seen.since < agent.args.roll_out_timeout {
-            return Ok(());
+    if rollout.step == Step::Watching {
+        match judge(agent, &paths, &rollout, timers).await? {
+            Verdict::Pending => return Ok(()),
+            Verdict::Succeeded => return files::remove(&file).map(drop),
+            Verdict::Failed => {}
         }
         tracing::error!(
             cluster,
-            order = trial.id,
+            order = rollout.id,
             "etcd does not stay up after the forced rollout; rolling back to the previous pod"
         );
-        trial.step = Step::TakingBack;
-        files::write_json(&place, &trial, files::SECRET)?;
+        rollout.step = Step::RollingBack;
+        files::write_json(&file, &rollout, files::SECRET)?;
     }
-    manifest::put_back(&agent.args, cluster, &trial.before)?;
-    trial.step = Step::TakenBack;
-    files::write_json(&place, &trial, files::SECRET)
+    manifest::write(&agent.args, cluster, &rollout.previous_text)?;
+    rollout.step = Step::RolledBack;
+    files::write_json(&file, &rollout, files::SECRET)
 }
 
-async fn answers(agent: &Agent, paths: &Paths, url: &str) -> bool {
+async fn judge(
+    agent: &Agent,
+    paths: &Paths,
+    rollout: &ForcedRollout,
+    timers: &mut Option<Timers>,
+) -> Result<Verdict, Problem> {
+    let now = clock::instant();
+    let timers = match timers {
+        Some(timers) if timers.id == rollout.id => timers,
+        _ => timers.insert(Timers { id: rollout.id.clone(), unstable_since: now, etcd: None }),
+    };
+    let url = files::read_json::<Order>(&paths.order())?
+        .map(|order| order.etcd.client_url)
+        .unwrap_or_default();
+    let pid = strict_address(&url)
+        .and_then(|address| processes::etcds(&agent.args.proc, address).first().copied());
+    timers.etcd =
+        pid.map(|pid| timers.etcd.filter(|(known, _)| *known == pid).unwrap_or((pid, now)));
+    if timers.etcd.is_some_and(|(_, since)| now - since >= STABLE_AFTER) {
+        // A stable etcd is never stopped: it may be reading its data, or waiting for a peer.
+        timers.unstable_since = now;
+        // It may still run in the previous pod, if the kubelet has not acted yet. Not every keeper
+        // reports its pod.
+        let state: State = files::read_json(&paths.state())?.unwrap_or_default();
+        let is_new_pod = state.pod.is_none_or(|pod| pod == rollout.new_digest);
+        let succeeded = is_new_pod && responds(agent, paths, &url).await;
+        return Ok(if succeeded { Verdict::Succeeded } else { Verdict::Pending });
+    }
+    let timed_out = now - timers.unstable_since >= agent.args.roll_out_timeout;
+    Ok(if timed_out { Verdict::Failed } else { Verdict::Pending })
+}
+
+async fn responds(agent: &Agent, paths: &Paths, url: &str) -> bool {
     let Ok(tls) = Tls::read(&paths.pki()) else { return false };
     let Ok(etcd) = agent.host.dial().etcd(url, &tls).await else { return false };
-    etcd.status(ANSWERS_WITHIN).await.is_ok()
+    etcd.status(STATUS_TIMEOUT).await.is_ok()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::host::Linux;
-    use crate::manifest::Replace;
+    use crate::member::manifest::Replace;
+    use crate::member::{order, seat};
     use crate::testing;
-    use etcd_operator_api::member::RollOut;
+    use etcd_operator_api::member::{Pod, RollOut};
+
+    fn forced(before: &Pod) -> RollOut {
+        RollOut { id: "r1".into(), overruled: true, before: Some(before.clone()), cancelled: false }
+    }
 
     #[tokio::test]
-    async fn a_pod_that_was_forced_through_and_does_not_come_up_is_taken_back_once() {
+    async fn a_forced_rollout_that_does_not_come_up_is_rolled_back_once() {
         let root = tempfile::tempdir().unwrap();
         let args = testing::args(root.path());
         std::fs::create_dir_all(&args.static_pod_path).unwrap();
         let agent = Agent::new(args.clone(), Arc::new(Linux));
         let paths = args.paths("kube-etcd");
-        let lies =
+        let on_disk =
             || std::fs::read_to_string(args.static_pod_path.join("etcd-kube-etcd.yaml")).unwrap();
         let apply = |seat: &Seat| manifest::apply(&args, "kube-etcd", seat, None, Replace::Yes);
         let mut seat = testing::member().spec.seat.unwrap();
         apply(&seat).unwrap();
-        let (old, before) = (lies(), seat.pod.clone());
+        let (old, before) = (on_disk(), seat.pod.clone());
         seat.pod.requests.insert("cpu".into(), "512".into());
-        seat.roll_out = Some(RollOut {
-            id: "r1".into(),
-            overruled: true,
-            before: Some(before.clone()),
-            stays: false,
-        });
+        seat.roll_out = Some(forced(&before));
         apply(&seat).unwrap();
-        assert_ne!(lies(), old);
-        let new = lies();
+        assert_ne!(on_disk(), old);
+        let new = on_disk();
 
-        let mut seen = None;
-        look(&agent, "kube-etcd", &mut seen).await.unwrap();
-        assert_eq!((lies(), taken_back(&paths).unwrap()), (new.clone(), None), "it has its time");
-        // Another agent gives it that anew.
-        look(&agent, "kube-etcd", &mut None).await.unwrap();
-        assert_eq!(lies(), new);
-        // Nor is an etcd ended that runs, whatever it answers.
-        crate::seat::write_order(&paths, 1, &seat).unwrap();
-        let process = args.proc.join("7");
-        std::fs::create_dir_all(&process).unwrap();
-        std::fs::write(
-            process.join("cmdline"),
-            "/usr/local/bin/etcd\0--listen-client-urls=https://192.0.2.11:2379\0",
-        )
-        .unwrap();
-        look(&agent, "kube-etcd", &mut seen).await.unwrap();
-        let watched = seen.as_mut().unwrap();
-        watched.since -= agent.args.roll_out_timeout;
-        watched.etcd.as_mut().unwrap().1 -= RUNS_FOR;
-        look(&agent, "kube-etcd", &mut seen).await.unwrap();
-        assert_eq!(lies(), new);
-        std::fs::remove_dir_all(&process).unwrap();
-        look(&agent, "kube-etcd", &mut seen).await.unwrap();
-        assert_eq!(lies(), new, "it has its time anew");
-        seen.as_mut().unwrap().since -= agent.args.roll_out_timeout;
-        look(&agent, "kube-etcd", &mut seen).await.unwrap();
-        assert_eq!(lies(), old);
-        assert_eq!(taken_back(&paths).unwrap().as_deref(), Some("r1"));
+        let mut timers = None;
+        poll(&agent, "kube-etcd", &mut timers).await.unwrap();
+        assert_eq!(
+            (on_disk(), rolled_back_id(&paths).unwrap()),
+            (new.clone(), None),
+            "the timeout has not passed"
+        );
+        // A restarted agent starts the timeout again.
+        poll(&agent, "kube-etcd", &mut None).await.unwrap();
+        assert_eq!(on_disk(), new);
+        // A running etcd is not stopped, even if it does not respond.
+        order::write(&paths, 1, &seat).unwrap();
+        let listen = "--listen-client-urls=https://192.0.2.11:2379";
+        testing::process(&args.proc, 7, 1, &["/usr/local/bin/etcd", listen]);
+        poll(&agent, "kube-etcd", &mut timers).await.unwrap();
+        let watched = timers.as_mut().unwrap();
+        watched.unstable_since -= agent.args.roll_out_timeout;
+        watched.etcd.as_mut().unwrap().1 -= STABLE_AFTER;
+        poll(&agent, "kube-etcd", &mut timers).await.unwrap();
+        assert_eq!(on_disk(), new);
+        std::fs::remove_dir_all(args.proc.join("7")).unwrap();
+        poll(&agent, "kube-etcd", &mut timers).await.unwrap();
+        assert_eq!(on_disk(), new, "the timeout restarted");
+        timers.as_mut().unwrap().unstable_since -= agent.args.roll_out_timeout;
+        poll(&agent, "kube-etcd", &mut timers).await.unwrap();
+        assert_eq!(on_disk(), old);
+        assert_eq!(rolled_back_id(&paths).unwrap().as_deref(), Some("r1"));
 
-        // The API is back, with the order in it.
+        // The API is back, and the spec still has the request.
         for replace in [Replace::Yes, Replace::Idle, Replace::No] {
             let _ = manifest::apply(&args, "kube-etcd", &seat, None, replace);
-            assert_eq!(lies(), old, "{replace:?}");
+            assert_eq!(on_disk(), old, "{replace:?}");
         }
-        let status = crate::seat::pod_status(&args, "kube-etcd", None).unwrap().unwrap();
-        assert_eq!((status.taken_back.as_deref(), status.pod), (Some("r1"), before));
-        // A human tries again.
+        let status = seat::pod_status(&args, "kube-etcd", None).unwrap().unwrap();
+        assert_eq!((status.rolled_back.as_deref(), status.pod), (Some("r1"), before));
+        // The admin tries again.
         seat.roll_out.as_mut().unwrap().id = "r2".into();
         apply(&seat).unwrap();
-        assert_eq!(lies(), new);
-        assert_eq!(taken_back(&paths).unwrap(), None);
+        assert_eq!(on_disk(), new);
+        assert_eq!(rolled_back_id(&paths).unwrap(), None);
     }
 
     #[test]
-    fn nothing_is_tried_out_whose_data_the_etcd_before_could_not_read() {
+    fn a_change_of_minor_version_is_never_rolled_back() {
         let root = tempfile::tempdir().unwrap();
         let paths = testing::args(root.path()).paths("kube-etcd");
-        std::fs::create_dir_all(notes(&paths)).unwrap();
+        std::fs::create_dir_all(agent_dir(&paths)).unwrap();
         let mut seat = testing::member().spec.seat.unwrap();
         let before = seat.pod.clone();
         seat.pod.image = "registry.example/etcd:v3.7.0".into();
-        seat.roll_out = Some(RollOut {
-            id: "r1".into(),
-            overruled: true,
-            before: Some(before.clone()),
-            stays: false,
-        });
-        let before = Copy {
+        seat.roll_out = Some(forced(&before));
+        let before = Manifest {
             text: String::new(),
             digest: String::new(),
             pod: before,
-            says_so: true,
+            passes_digest: true,
             dir: None,
         };
-        begin(&paths, &seat, &before, "").unwrap();
+        record(&paths, &seat, &before, "").unwrap();
         assert!(!file(&paths).exists());
     }
 }

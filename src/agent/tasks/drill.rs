@@ -1,140 +1,166 @@
-//! A restore drill on this node: a backup is unpacked here, and a static pod of the member's image restores it (`keeper/drill.rs`).
+//! Runs a restore drill on this node. The agent unpacks the backup, and a static pod with the
+//! member's image restores it.
 
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use etcd_operator_api::member::{DrillOrder, DrillReport, EtcdMember, Role};
-use etcd_operator_node::contract::Drilled;
+use etcd_operator_api::member::{DrillReport, DrillRequest, EtcdMember};
+use etcd_operator_node::contract::DrillReport as DrillResult;
 use tokio::sync::Notify;
 
-use crate::files;
-use crate::host::Agent;
-use crate::jobs::Job;
-use crate::manifest::ETCD;
-use crate::node::AgentArgs;
-use crate::problem::{Problem, Reason};
-use crate::proof::{allowed, beside};
-use crate::restore::packed;
-use crate::seat;
+use super::unpack::{PackedBackup, PrepareError};
+use super::{helper_pod, image_check};
+use crate::agent::Agent;
+use crate::args::AgentArgs;
+use crate::host::static_pods::ETCD;
+use crate::host::{binary, files};
+use crate::job::Job;
+use crate::problem::{Problem, ProblemReason};
+use crate::spec::{active_seat, member_address};
 
-/// For its pod to be done.
-const LIMIT: Duration = Duration::from_secs(3600);
+/// How long the pod may take. The agent enforces this, because the EtcdBackup that would wait for
+/// the drill may have been deleted.
+const TIMEOUT: Duration = Duration::from_secs(3600);
 
-/// What the disk says of it.
-pub(crate) enum Seen {
-    /// It is over.
-    Report(DrillReport),
-    /// The pod is at it.
+/// The progress of a drill, according to the files on the node.
+pub(crate) enum Progress {
+    NeedsUnpacking,
     Restoring,
-    /// The backup has to be unpacked first.
-    Packed,
+    Finished(DrillReport),
 }
 
-fn name(cluster: &str) -> String {
+/// Returns the progress of the requested drill, and starts its pod once the backup is unpacked.
+/// Without a request, it cleans up.
+pub(crate) fn sync(args: &AgentArgs, member: &EtcdMember) -> Result<Option<Progress>, Problem> {
+    let (cluster, paths) = (&member.spec.cluster_name, args.paths(&member.spec.cluster_name));
+    let Some((request, seat)) = member.spec.drill.as_ref().zip(active_seat(member)) else {
+        clean_up(args, cluster)?;
+        return Ok(None);
+    };
+    let snapshot = paths.drill_snapshot(&request.id);
+    let result = files::read_json::<DrillResult>(&paths.drill_report())?;
+    if let Some(result) = result.filter(|result| result.id == request.id) {
+        files::remove(&manifest(args, cluster))?;
+        // The snapshot is as large as the database.
+        files::remove(&snapshot)?;
+        return Ok(Some(Progress::Finished(report(result))));
+    }
+    if !snapshot.is_file() {
+        return Ok(Some(Progress::NeedsUnpacking));
+    }
+    if has_timed_out(&snapshot) {
+        let outcome = Err(format!("timed out after {} min", TIMEOUT.as_secs() / 60));
+        let result = DrillResult { id: request.id.clone(), outcome };
+        files::write_json(&paths.drill_report(), &result, files::SECRET)?;
+        return sync(args, member);
+    }
+    image_check::check_allowed(args, &seat.pod.image)?;
+    let Some(ip) = member_address(member) else { return Ok(None) };
+    start_pod(args, cluster, &request.id, &seat.pod.image, ip)?;
+    Ok(Some(Progress::Restoring))
+}
+
+fn pod_name(cluster: &str) -> String {
     format!("drill-etcd-{cluster}")
 }
 
-/// What is known of it; once the backup is unpacked its pod is begun. Where none is ordered nothing is left.
-pub(crate) fn look(args: &AgentArgs, member: &EtcdMember) -> Result<Option<Seen>, Problem> {
-    let (cluster, paths) = (&member.spec.cluster_name, args.paths(&member.spec.cluster_name));
-    let manifest = args.static_pods().join(format!("{}.yaml", name(cluster)));
-    let seat = member.spec.seat.as_ref().filter(|_| member.spec.role == Role::Member);
-    let Some((order, seat)) = member.spec.drill.as_ref().zip(seat) else {
-        files::remove(&manifest)?;
-        return match std::fs::remove_dir_all(paths.drill()) {
-            Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(Problem::new(
-                Reason::NodeFiles,
-                format!("{}: {error}", paths.drill().display()),
-            )),
-            Ok(()) | Err(_) => Ok(None),
-        };
-    };
-    if let Some(drilled) =
-        files::read_json::<Drilled>(&paths.drilled())?.filter(|drilled| drilled.id == order.id)
-    {
-        files::remove(&manifest)?;
-        // As large as the database.
-        files::remove(&paths.drill_snapshot(&order.id))?;
-        return Ok(Some(Seen::Report(report(
-            order,
-            drilled.outcome.map(|has| format!("{} keys at revision {}", has.keys, has.revision)),
-        ))));
+fn manifest(args: &AgentArgs, cluster: &str) -> PathBuf {
+    args.static_pods().join(format!("{}.yaml", pod_name(cluster)))
+}
+
+fn clean_up(args: &AgentArgs, cluster: &str) -> Result<(), Problem> {
+    files::remove(&manifest(args, cluster))?;
+    let dir = args.paths(cluster).drill();
+    match std::fs::remove_dir_all(&dir) {
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+            Err(Problem::new(ProblemReason::NodeFiles, format!("{}: {error}", dir.display())))
+        }
+        Ok(()) | Err(_) => Ok(()),
     }
-    if !paths.drill_snapshot(&order.id).is_file() {
-        return Ok(Some(Seen::Packed));
-    }
-    // Its EtcdBackup may be gone, and nobody wait for it.
-    let unpacked =
-        std::fs::metadata(paths.drill_snapshot(&order.id)).and_then(|snapshot| snapshot.modified());
-    if unpacked.is_ok_and(|at| at.elapsed().is_ok_and(|since| since > LIMIT)) {
-        let late = Drilled {
-            id: order.id.clone(),
-            outcome: Err(format!("timed out after {} min", LIMIT.as_secs() / 60)),
-        };
-        files::write_json(&paths.drilled(), &late, files::SECRET)?;
-        return look(args, member);
-    }
-    allowed(args, &seat.pod.image)?;
-    let Some(ip) = seat::address(member) else { return Ok(None) };
-    // The member's keeper may be of a version that knows no drills.
-    let program = paths.drill().join("keeper");
+}
+
+fn has_timed_out(snapshot: &Path) -> bool {
+    let unpacked_at = std::fs::metadata(snapshot).and_then(|metadata| metadata.modified());
+    unpacked_at.is_ok_and(|time| time.elapsed().is_ok_and(|age| age > TIMEOUT))
+}
+
+fn start_pod(
+    args: &AgentArgs,
+    cluster: &str,
+    id: &str,
+    image: &str,
+    ip: IpAddr,
+) -> Result<(), Problem> {
+    // The member's keeper may be of a version that does not support drills.
+    let program = args.paths(cluster).drill().join("keeper");
     if !program.exists() {
-        seat::copy_own(args, &program)?;
+        binary::copy_own(args, &program)?;
     }
     let dir = args.node_paths(cluster).dir.to_string_lossy().into_owned();
-    let flags =
-        ["drill", "--dir", &dir, "--etcd", ETCD, "--id", &order.id, "--ip", &ip.to_string()];
-    let text = beside(args, cluster, &name(cluster), &seat.pod.image, "drill/keeper", &flags)?;
-    if files::write_if_changed(&manifest, text.as_bytes(), files::SECRET)? {
-        tracing::info!(%cluster, id = order.id, "starting a restore test");
+    let flags = ["drill", "--dir", &dir, "--etcd", ETCD, "--id", id, "--ip", &ip.to_string()];
+    let text =
+        helper_pod::render(args, cluster, &pod_name(cluster), image, "drill/keeper", &flags)?;
+    if files::write_if_changed(&manifest(args, cluster), text.as_bytes(), files::SECRET)? {
+        tracing::info!(%cluster, id, "starting a restore test");
     }
-    Ok(Some(Seen::Restoring))
+    Ok(())
 }
 
-fn report(order: &DrillOrder, outcome: Result<String, String>) -> DrillReport {
-    let succeeded = outcome.is_ok();
-    DrillReport { id: order.id.clone(), succeeded, message: outcome.unwrap_or_else(|why| why) }
+fn report(result: DrillResult) -> DrillReport {
+    let succeeded = result.outcome.is_ok();
+    let message = match result.outcome {
+        Ok(restored) => format!("{} keys at revision {}", restored.keys, restored.revision),
+        Err(message) => message,
+    };
+    DrillReport { id: result.id, succeeded, message }
 }
 
-/// Unpacks backups for it.
+/// The background job that unpacks the backup.
 #[derive(Default)]
-pub(crate) struct Drills(Job<Result<(), String>>);
+pub(crate) struct DrillJob(Job<(), PrepareError>);
 
-impl Drills {
-    /// What there is to say.
-    pub(crate) fn pass(
+impl DrillJob {
+    /// Runs the job if needed, and returns `status.drill`.
+    pub(crate) fn reconcile(
         &self,
         agent: &Arc<Agent>,
         member: &EtcdMember,
-        seen: Option<Seen>,
+        progress: Option<Progress>,
         changed: &Arc<Notify>,
     ) -> Option<DrillReport> {
-        let Some(seen) = seen else {
-            self.0.keep_only(None);
-            return None;
-        };
-        let order = member.spec.drill.as_ref()?;
-        match seen {
-            Seen::Report(report) => return Some(report),
-            Seen::Restoring => return None,
-            Seen::Packed => {}
-        }
-        let failed = self.0.once(agent, &order.id, changed, || {
-            let (agent, cluster, order) =
-                (Arc::clone(agent), member.spec.cluster_name.clone(), order.clone());
-            async move {
-                let _turn = agent.turn.lock().await;
-                let packed = packed(&agent.args, &cluster, &order.path, order.remote.as_ref())?;
-                packed
-                    .unpack(
-                        &agent.args.paths(&cluster).drill_snapshot(&order.id),
-                        agent.args.backup_reserve,
-                    )
-                    .await
+        match progress {
+            None => {
+                self.0.cancel();
+                None
             }
-        });
-        failed.map(|why| report(order, Err(why)))
+            Some(Progress::Finished(report)) => Some(report),
+            Some(Progress::Restoring) => None,
+            Some(Progress::NeedsUnpacking) => {
+                let request = member.spec.drill.as_ref()?;
+                let error = self.0.run_once(agent, &request.id, changed, || {
+                    unpack(Arc::clone(agent), member.spec.cluster_name.clone(), request.clone())
+                })?;
+                Some(DrillReport {
+                    id: request.id.clone(),
+                    succeeded: false,
+                    message: error.to_string(),
+                })
+            }
+        }
     }
+}
+
+async fn unpack(
+    agent: Arc<Agent>,
+    cluster: String,
+    request: DrillRequest,
+) -> Result<(), PrepareError> {
+    let _lock = agent.backup_lock.lock().await;
+    let args = &agent.args;
+    let backup = PackedBackup::locate(args, &cluster, &request.path, request.remote.as_ref())?;
+    backup.unpack(&args.paths(&cluster).drill_snapshot(&request.id), args.backup_reserve).await
 }
 
 #[cfg(test)]
@@ -145,27 +171,29 @@ mod tests {
     use crate::testing;
 
     #[test]
-    fn a_pod_that_never_ends_is_given_up_and_nothing_is_left_once_nobody_asks() {
+    fn a_hanging_pod_times_out_and_its_files_are_removed_with_the_request() {
         let root = tempfile::tempdir().unwrap();
         let args = testing::node(root.path());
         let mut member = testing::member();
         let paths = args.paths(&member.spec.cluster_name);
         member.spec.drill =
-            Some(DrillOrder { id: "drill-1".into(), path: String::new(), remote: None });
-        assert!(matches!(look(&args, &member), Ok(Some(Seen::Packed))));
+            Some(DrillRequest { id: "drill-1".into(), path: String::new(), remote: None });
+        assert!(matches!(sync(&args, &member), Ok(Some(Progress::NeedsUnpacking))));
 
         std::fs::create_dir_all(paths.drill()).unwrap();
         let snapshot = std::fs::File::create(paths.drill_snapshot("drill-1")).unwrap();
-        assert!(matches!(look(&args, &member), Ok(Some(Seen::Restoring))));
+        assert!(matches!(sync(&args, &member), Ok(Some(Progress::Restoring))));
         let pods = || std::fs::read_dir(&args.static_pod_path).unwrap().count();
         assert_eq!(pods(), 1);
-        snapshot.set_modified(SystemTime::now() - LIMIT - Duration::from_secs(1)).unwrap();
-        let Ok(Some(Seen::Report(report))) = look(&args, &member) else { panic!("it goes on") };
+        snapshot.set_modified(SystemTime::now() - TIMEOUT - Duration::from_secs(1)).unwrap();
+        let Ok(Some(Progress::Finished(report))) = sync(&args, &member) else {
+            panic!("the drill did not time out")
+        };
         assert!(!report.succeeded && report.message.contains("60 min"), "{report:?}");
         assert_eq!(pods(), 0);
 
         member.spec.drill = None;
-        assert!(matches!(look(&args, &member), Ok(None)));
+        assert!(matches!(sync(&args, &member), Ok(None)));
         assert!(!paths.drill().exists());
     }
 }

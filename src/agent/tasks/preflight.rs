@@ -1,5 +1,6 @@
-//! Checks on the node before anything is changed. They write nothing that stays.
+//! Checks the node before anything is changed. The checks leave no files behind.
 
+use std::convert::Infallible;
 use std::fs::{self, OpenOptions};
 use std::io::Write as _;
 use std::net::SocketAddr;
@@ -7,184 +8,264 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use etcd_operator_api::member::{BootSpec, Check, PreflightSpec, PreflightStatus};
+use etcd_operator_api::member::{BootSpec, Check, EtcdMember, PreflightSpec, PreflightStatus};
 use etcd_operator_client::clock;
 use futures::future::join_all;
+use tokio::sync::Notify;
 
-use crate::boot::{self, Place};
-use crate::files;
-use crate::host::Agent;
-use crate::node::AgentArgs;
+use crate::agent::Agent;
+use crate::args::AgentArgs;
+use crate::boot;
+use crate::host::{files, processes, sockets};
+use crate::job::Job;
 use crate::problem::Problem;
-use crate::sockets::{self, Socket};
 use crate::validate::allow_image;
 
-/// etcd's own advice for the 99th percentile of a WAL fsync (docs, "hardware"): slower is said.
-const FSYNC_ADVICE: Duration = Duration::from_millis(10);
-/// Slower than this, elections would come and go: one fsync takes longer than two heartbeats.
+/// etcd's recommendation for the 99th percentile of a WAL fsync ("Hardware recommendations"). A
+/// slower disk gets a warning.
+const FSYNC_RECOMMENDED: Duration = Duration::from_millis(10);
+/// A slower fsync takes more than two heartbeats, which causes leader elections.
 const FSYNC_LIMIT: Duration = Duration::from_millis(250);
-/// Writes to measure it with, of the size of a small WAL record.
+/// The number of writes that are timed. Each has the size of a small WAL record.
 const FSYNC_WRITES: usize = 20;
-/// So many of them may be slower: one that waits for what was written before, such as an image that was just pulled, says nothing of the disk.
-const FSYNC_SLOW: usize = 2;
-/// Room for a snapshot being received beside the database and the WAL, for a small cluster.
-const FREE_BYTES: u64 = 1 << 30;
+/// How many writes may exceed the limit. An fsync may wait for unrelated writes, such as those of
+/// an image pull.
+const FSYNC_OUTLIERS: usize = 2;
+/// Enough for a small cluster's database, its WAL and an incoming snapshot.
+const MIN_FREE_BYTES: u64 = 1 << 30;
 
-/// How long a keeper that was told to end may still have its ports: as long as the kubelet gives its pod.
-const ENDS_WITHIN: Duration = Duration::from_secs(30);
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+/// How long a terminating keeper may still hold its ports: the grace period of its pod.
+const PORT_RELEASE_TIMEOUT: Duration = Duration::from_secs(30);
+const PORT_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// All checks; on boot's node also whether boot's data can be put away. `had_keeper`: one of this cluster was here, and may be about to end.
-pub(crate) async fn run(
+/// The background job that runs the checks.
+#[derive(Default)]
+pub(crate) struct PreflightJob(Job<PreflightStatus, Infallible>);
+
+impl PreflightJob {
+    /// Runs the checks once per request ID, and returns `status.preflight`.
+    pub(crate) fn reconcile(
+        &self,
+        agent: &Arc<Agent>,
+        member: &EtcdMember,
+        previous: Option<&PreflightStatus>,
+        changed: &Arc<Notify>,
+    ) -> Option<PreflightStatus> {
+        let (spec, cluster) = (member.spec.preflight.as_ref()?, &member.spec.cluster_name);
+        // A previous agent may have run them.
+        if let Some(previous) = previous.filter(|previous| previous.id == spec.id) {
+            return Some(previous.clone());
+        }
+        self.0.ensure(agent, &spec.id, changed, || {
+            let context = boot::Context::new(agent, cluster, changed);
+            let boot = member.spec.boot.clone().map(|boot| (context, boot));
+            // A keeper of this cluster has run here, and may be about to exit.
+            let had_keeper = agent.args.paths(cluster).order().exists();
+            let (agent, spec) = (Arc::clone(agent), spec.clone());
+            async move {
+                if had_keeper {
+                    wait_for_ports(&agent.args, &spec.ports).await;
+                }
+                Ok(run(agent, spec, boot).await)
+            }
+        });
+        self.0.outcome(&spec.id)?.ok()
+    }
+}
+
+async fn wait_for_ports(args: &AgentArgs, ports: &[String]) {
+    let started = clock::instant();
+    while started.elapsed() < PORT_RELEASE_TIMEOUT
+        && check_ports(args, ports).iter().any(|check| !check.ok)
+    {
+        clock::sleep(PORT_POLL_INTERVAL).await;
+    }
+}
+
+async fn run(
     agent: Arc<Agent>,
     spec: PreflightSpec,
-    boot: Option<(Place, BootSpec)>,
-    had_keeper: bool,
+    boot: Option<(boot::Context, BootSpec)>,
 ) -> PreflightStatus {
-    let began = clock::instant();
-    while had_keeper
-        && began.elapsed() < ENDS_WITHIN
-        && ports(sockets::read(&agent.args), &spec.ports).iter().any(|c| !c.ok)
-    {
-        clock::sleep(LOOK_EVERY).await;
-    }
-    let reach = join_all(spec.reach.iter().map(|address| reach(&agent, address))).await;
+    let PreflightSpec { id, image, need_bytes, seats, ports, reach } = spec;
+    let reach = join_all(reach.iter().map(|address| check_reachable(&agent, address))).await;
     let args = agent.args.clone();
-    let (ports, seats, image, need_bytes) =
-        (spec.ports.clone(), spec.seats.clone(), spec.image.clone(), spec.need_bytes);
     let local = tokio::task::spawn_blocking(move || {
-        let mut checks = self::ports(sockets::read(&args), &ports);
-        checks.push(fsync(&args));
-        checks.push(free(&args, need_bytes));
-        checks.push(static_pods(&args));
-        checks.push(api_servers(&args, &seats));
-        checks.extend(image.map(|image| self::image(&args, &image)));
-        checks.extend(boot.map(|(place, spec)| check("BootData", boot::check(&place, &spec))));
+        let mut checks = check_ports(&args, &ports);
+        checks.push(check_fsync(&args));
+        checks.push(check_free_space(&args, need_bytes));
+        checks.push(check_static_pod_path(&args));
+        checks.push(check_api_servers(&args, &seats));
+        checks.extend(image.map(|image| check_image(&args, &image)));
+        checks.extend(boot.map(|(context, spec)| check_boot(&context, &spec)));
         checks
     });
     let mut checks = local.await.unwrap_or_else(|error| {
-        vec![check(
-            "Node",
-            Err(format!("the checks were interrupted: {error}; see the agent's log")),
-        )]
+        vec![failed("Node", format!("the checks were interrupted: {error}; see the agent's log"))]
     });
     checks.extend(reach);
-    PreflightStatus { id: spec.id, checks }
+    PreflightStatus { id, checks }
 }
 
-fn check(name: &str, outcome: Result<String, String>) -> Check {
-    let ok = outcome.is_ok();
-    let message = outcome.unwrap_or_else(|message| message);
-    Check { name: name.into(), ok, message }
+fn passed(name: &str, message: String) -> Check {
+    Check { name: name.into(), ok: true, message }
 }
 
-fn ports(sockets: Result<Vec<Socket>, Problem>, ports: &[String]) -> Vec<Check> {
-    let sockets = match sockets {
+fn failed(name: &str, message: String) -> Check {
+    Check { name: name.into(), ok: false, message }
+}
+
+fn check_ports(args: &AgentArgs, ports: &[String]) -> Vec<Check> {
+    let sockets = match sockets::read(args) {
         Ok(sockets) => sockets,
-        Err(problem) => return vec![check("Port", Err(problem.message))],
+        Err(problem) => return vec![failed("Port", problem.message)],
     };
-    ports
-        .iter()
-        .map(|port| {
-            let taken = port.parse::<SocketAddr>().ok().and_then(|address| sockets::listener(&sockets, &address));
-            check(
+    let check = |port: &String| {
+        let address = port.parse::<SocketAddr>().ok();
+        match address.and_then(|address| sockets::listener(&sockets, &address)) {
+            None => passed("Port", format!("{port} is free")),
+            Some(socket) => failed(
                 "Port",
-                match taken {
-                    None => Ok(format!("{port} is free")),
-                    Some(socket) => Err(format!(
-                        "{port} is in use: a process of UID {} listens on {}; stop it, unless it is the etcd that serves \
-                             this cluster",
-                        socket.uid, socket.local
-                    )),
-                },
-            )
-        })
-        .collect()
-}
-
-fn image(args: &AgentArgs, image: &str) -> Check {
-    let allowed = allow_image("spec.repository", image, &args.allowed_image_prefixes);
-    check(
-        "Image",
-        allowed.map(|()| format!("{image} is allowed")).map_err(|problem| problem.message),
-    )
-}
-
-async fn reach(agent: &Agent, address: &str) -> Check {
-    let outcome = match agent.host.reach(address).await {
-        Ok(()) => Ok(format!("{address} accepts connections")),
-        Err(why) => Err(format!(
-            "{address} {why}; check that the process listens on that address, and check firewalls and routes"
-        )),
+                format!(
+                    "{port} is in use: a process of UID {} listens on {}; stop it, unless it is \
+                     the etcd that serves this cluster",
+                    socket.uid, socket.local
+                ),
+            ),
+        }
     };
-    check("Reach", outcome)
+    ports.iter().map(check).collect()
 }
 
-/// A node may carry two EtcdMembers (its own and boot's), which are checked side by side.
-fn unique(prefix: &str) -> String {
+fn check_image(args: &AgentArgs, image: &str) -> Check {
+    match allow_image("spec.repository", image, &args.allowed_image_prefixes) {
+        Ok(()) => passed("Image", format!("{image} is allowed")),
+        Err(problem) => failed("Image", problem.message),
+    }
+}
+
+fn check_boot(context: &boot::Context, spec: &BootSpec) -> Check {
+    match boot::preflight::check(context, spec) {
+        Ok(Some(data)) => {
+            passed("BootData", format!("boot etcd's data {} can be archived", data.display()))
+        }
+        Ok(None) => passed("BootData", "boot etcd stores no data on this node".into()),
+        Err(error) => failed("BootData", error.to_string()),
+    }
+}
+
+async fn check_reachable(agent: &Agent, address: &str) -> Check {
+    match agent.host.reach(address).await {
+        Ok(()) => passed("Reach", format!("{address} accepts connections")),
+        Err(why) => failed(
+            "Reach",
+            format!(
+                "{address} {why}; check that the process listens on that address, and check \
+                 firewalls and routes"
+            ),
+        ),
+    }
+}
+
+fn check_fsync(args: &AgentArgs) -> Check {
+    match time_fsyncs(args) {
+        Ok(times) => judge_fsyncs(&times),
+        Err(problem) => failed("Disk", problem.message),
+    }
+}
+
+fn time_fsyncs(args: &AgentArgs) -> Result<Vec<Duration>, Problem> {
+    let root = args.local_path(&args.data_root);
+    files::make_dir(&root, 0o755)?;
+    let path = root.join(unique_file_name(".preflight"));
+    let cannot_write = |error: std::io::Error| Problem::file("write", &path, &error);
+    let mut file = OpenOptions::new()
+        .create(true)
+        .truncate(true)
+        .write(true)
+        .open(&path)
+        .map_err(cannot_write)?;
+    let mut times = Vec::with_capacity(FSYNC_WRITES);
+    let written = (0..FSYNC_WRITES).try_for_each(|_| {
+        let started = clock::instant();
+        file.write_all(&[0x5a; 2048])?;
+        file.sync_data()?;
+        times.push(started.elapsed());
+        Ok(())
+    });
+    let removed = fs::remove_file(&path);
+    written.and(removed).map_err(cannot_write)?;
+    Ok(times)
+}
+
+fn judge_fsyncs(times: &[Duration]) -> Check {
+    let (count, slow) = (times.len(), times.iter().filter(|time| **time > FSYNC_LIMIT).count());
+    let slowest = times.iter().max().copied().unwrap_or_default();
+    let summary = format!("the slowest of {count} fsyncs took {} ms", slowest.as_millis());
+    if slow > FSYNC_OUTLIERS {
+        let limit = FSYNC_LIMIT.as_millis();
+        failed(
+            "Disk",
+            format!("{slow} of {count} fsyncs took more than {limit} ms: etcd needs a faster disk"),
+        )
+    } else if slowest > FSYNC_RECOMMENDED {
+        let recommended = FSYNC_RECOMMENDED.as_millis();
+        passed("Disk", format!("{summary}; etcd recommends at most {recommended} ms"))
+    } else {
+        passed("Disk", summary)
+    }
+}
+
+fn check_free_space(args: &AgentArgs, requested: Option<i64>) -> Check {
+    let requested = requested.and_then(|bytes| u64::try_from(bytes).ok()).unwrap_or(0);
+    let needed = MIN_FREE_BYTES.max(requested);
+    let root = args.local_path(&args.data_root);
+    let free = match files::free_bytes(&root) {
+        Ok(free) => free,
+        Err(problem) => return failed("Space", problem.message),
+    };
+    let summary = format!("{} MiB are free for {}", free >> 20, root.display());
+    if free >= needed {
+        return passed("Space", summary);
+    }
+    let needed = needed >> 20;
+    failed("Space", format!("{summary}, but at least {needed} MiB are needed; free disk space"))
+}
+
+/// Writes a hidden file, which the kubelet ignores.
+fn check_static_pod_path(args: &AgentArgs) -> Check {
+    const NAME: &str = "StaticPodPath";
+    let dir = args.static_pods();
+    let path = dir.join(unique_file_name(".etcd-operator-preflight"));
+    let shown = dir.display();
+    if !dir.is_dir() {
+        return failed(
+            NAME,
+            format!(
+                "{shown} is not a directory; set the kubelet's staticPodPath, or set the agent's \
+                 --static-pod-path to it"
+            ),
+        );
+    }
+    match fs::write(&path, b"").and_then(|()| fs::remove_file(&path)) {
+        Ok(()) => passed(NAME, format!("{shown} is writable")),
+        Err(error) => failed(
+            NAME,
+            format!("{shown} is not writable: {error}; check the DaemonSet's mount, and SELinux"),
+        ),
+    }
+}
+
+/// A node may have two EtcdMembers, its own and boot etcd's, whose checks run concurrently.
+fn unique_file_name(prefix: &str) -> String {
     static NEXT: AtomicU64 = AtomicU64::new(0);
     format!("{prefix}-{}.tmp", NEXT.fetch_add(1, Ordering::Relaxed))
 }
 
-fn fsync(args: &AgentArgs) -> Check {
-    let root = args.reach(&args.data_root);
-    let measure = || -> Result<Vec<Duration>, Problem> {
-        files::make_dir(&root, 0o755)?;
-        let path = root.join(unique(".preflight"));
-        let wrap = |error: std::io::Error| Problem::file("write", &path, &error);
-        let mut file =
-            OpenOptions::new().create(true).truncate(true).write(true).open(&path).map_err(wrap)?;
-        let mut times = Vec::with_capacity(FSYNC_WRITES);
-        let outcome = (0..FSYNC_WRITES).try_for_each(|_| {
-            let started = clock::instant();
-            file.write_all(&[0x5a; 2048])?;
-            file.sync_data()?;
-            times.push(started.elapsed());
-            Ok(())
-        });
-        let removed = fs::remove_file(&path);
-        outcome.and(removed).map_err(wrap)?;
-        times.sort_unstable();
-        Ok(times)
-    };
-    check("Disk", measure().map_err(|problem| problem.message).and_then(|times| judge(&times)))
-}
-
-/// `times`: sorted.
-fn judge(times: &[Duration]) -> Result<String, String> {
-    let slow = times.iter().filter(|time| **time > FSYNC_LIMIT).count();
-    let slowest = times.last().copied().unwrap_or_default();
-    let said = format!("the slowest of {} fsyncs took {} ms", times.len(), slowest.as_millis());
-    if slow > FSYNC_SLOW {
-        Err(format!(
-            "{slow} of {} fsyncs took more than {} ms: etcd needs a faster disk",
-            times.len(),
-            FSYNC_LIMIT.as_millis()
-        ))
-    } else if slowest > FSYNC_ADVICE {
-        Ok(format!("{said}; etcd recommends at most {} ms", FSYNC_ADVICE.as_millis()))
-    } else {
-        Ok(said)
-    }
-}
-
-fn free(args: &AgentArgs, wanted: Option<i64>) -> Check {
-    let needed = FREE_BYTES.max(wanted.and_then(|bytes| u64::try_from(bytes).ok()).unwrap_or(0));
-    let root = args.reach(&args.data_root);
-    let outcome = files::free_bytes(&root).map_err(|problem| problem.message).and_then(|bytes| {
-        let text = format!("{} MiB are free for {}", bytes >> 20, root.display());
-        if bytes >= needed {
-            Ok(text)
-        } else {
-            Err(format!("{text}, but at least {} MiB are needed; free disk space", needed >> 20))
-        }
-    });
-    check("Space", outcome)
-}
-
-/// No failure: such an API server is found again before boot goes, and what else it lists is its installer's business.
-fn api_servers(args: &AgentArgs, seats: &[String]) -> Check {
-    let lists = boot::find::api_servers(&args.proc);
+/// This check only warns. Such an API server is detected again before boot etcd is removed, and its
+/// other endpoints are the installer's choice.
+fn check_api_servers(args: &AgentArgs, seats: &[String]) -> Check {
+    let lists = processes::api_servers(&args.proc);
     let mut missing: Vec<&str> = seats
         .iter()
         .filter(|seat| lists.iter().any(|list| !list.contains(seat)))
@@ -195,35 +276,13 @@ fn api_servers(args: &AgentArgs, seats: &[String]) -> Check {
         (0, _) => "no API server runs on this node".to_owned(),
         (_, []) => "the API server lists all potential members in --etcd-servers".to_owned(),
         (_, missing) => format!(
-            "WARNING: the API server on this node does not list {} in --etcd-servers; if members are placed there, the pivot is \
-             blocked before it removes boot etcd (ApiServerOnBootMember)",
+            "WARNING: the API server on this node does not list {} in --etcd-servers; if members \
+             are placed there, the pivot is blocked before it removes boot etcd \
+             (ApiServerOnBootMember)",
             missing.join(", ")
         ),
     };
-    check("ApiServer", Ok(message))
-}
-
-/// By doing it: a dot-file is nothing to the kubelet.
-fn static_pods(args: &AgentArgs) -> Check {
-    let dir = args.static_pods();
-    let path = dir.join(unique(".etcd-operator-preflight"));
-    let outcome = if dir.is_dir() {
-        fs::write(&path, b"")
-            .and_then(|()| fs::remove_file(&path))
-            .map(|()| format!("{} is writable", dir.display()))
-            .map_err(|error| {
-                format!(
-                    "{} is not writable: {error}; check the DaemonSet's mount, and SELinux",
-                    dir.display()
-                )
-            })
-    } else {
-        Err(format!(
-            "{} is not a directory; set the kubelet's staticPodPath, or set the agent's --static-pod-path to it",
-            dir.display()
-        ))
-    };
-    check("StaticPodPath", outcome)
+    passed("ApiServer", message)
 }
 
 #[cfg(test)]
@@ -233,13 +292,13 @@ mod tests {
     use crate::testing;
 
     #[tokio::test]
-    async fn a_good_node_passes_and_nothing_stays_behind() {
+    async fn a_good_node_passes_and_no_files_are_left() {
         let root = tempfile::tempdir().unwrap();
-        // The real one, to look at real listeners.
+        // The test needs this machine's real listeners.
         let args = AgentArgs { proc: "/proc".into(), ..testing::args(root.path()) };
         fs::create_dir_all(&args.static_pod_path).unwrap();
-        let here = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let reach = vec![here.local_addr().unwrap().to_string()];
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let reach = vec![listener.local_addr().unwrap().to_string()];
         let status = run(
             Agent::new(args.clone(), Arc::new(Linux)),
             PreflightSpec {
@@ -251,14 +310,13 @@ mod tests {
                 reach,
             },
             None,
-            false,
         )
         .await;
         assert_eq!(status.id, "p1");
         for name in ["Port", "Disk", "Space", "StaticPodPath", "ApiServer", "Reach"] {
             assert!(status.checks.iter().any(|check| check.name == name), "{name}");
         }
-        // How fast this machine's disk is, is not what is tested.
+        // The speed of this machine's disk is not under test.
         assert!(
             status.checks.iter().filter(|check| check.name != "Disk").all(|check| check.ok),
             "{status:?}"
@@ -272,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_is_slow_if_it_stays_so() {
+    fn a_few_slow_fsyncs_are_tolerated() {
         let times = |slow: usize| {
             [
                 vec![Duration::from_millis(3); FSYNC_WRITES - slow],
@@ -280,21 +338,27 @@ mod tests {
             ]
             .concat()
         };
-        assert_eq!(judge(&times(0)).unwrap(), "the slowest of 20 fsyncs took 3 ms");
         assert_eq!(
-            judge(&times(2)).unwrap(),
-            "the slowest of 20 fsyncs took 333 ms; etcd recommends at most 10 ms"
+            judge_fsyncs(&times(0)),
+            passed("Disk", "the slowest of 20 fsyncs took 3 ms".into())
         );
         assert_eq!(
-            judge(&times(3)).unwrap_err(),
-            "3 of 20 fsyncs took more than 250 ms: etcd needs a faster disk"
+            judge_fsyncs(&times(2)),
+            passed(
+                "Disk",
+                "the slowest of 20 fsyncs took 333 ms; etcd recommends at most 10 ms".into()
+            )
+        );
+        assert_eq!(
+            judge_fsyncs(&times(3)),
+            failed("Disk", "3 of 20 fsyncs took more than 250 ms: etcd needs a faster disk".into())
         );
     }
 
     #[tokio::test]
-    async fn each_failure_names_cause_and_way_out() {
+    async fn each_failed_check_is_reported() {
         let root = tempfile::tempdir().unwrap();
-        // The real one, to look at real listeners.
+        // The test needs this machine's real listeners.
         let args = AgentArgs { proc: "/proc".into(), ..testing::args(root.path()) };
         let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let ports = vec![taken.local_addr().unwrap().to_string()];
@@ -309,7 +373,6 @@ mod tests {
                 reach: vec!["127.0.0.1:1".into()],
             },
             None,
-            false,
         )
         .await;
         let failed: Vec<_> = status

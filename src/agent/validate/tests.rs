@@ -1,4 +1,4 @@
-use etcd_operator_api::member::{DrillOrder, Pod, RestoreOrder};
+use etcd_operator_api::member::{DrillRequest, Pod, RestoreRequest};
 
 use super::*;
 use crate::testing;
@@ -7,11 +7,11 @@ fn args() -> crate::AgentArgs {
     testing::args(std::path::Path::new("/nowhere"))
 }
 
-fn refused(change: impl FnOnce(&mut EtcdMember)) -> String {
+fn rejection(change: impl FnOnce(&mut EtcdMember)) -> String {
     let mut member = testing::member();
     change(&mut member);
-    let problem = validate(&member).expect_err("an enemy's spec was accepted");
-    assert_eq!(problem.reason, Reason::InvalidSpec);
+    let problem = validate(&member).expect_err("an invalid spec was accepted");
+    assert_eq!(problem.reason, ProblemReason::InvalidSpec);
     assert!(!problem.message.chars().any(char::is_control), "{problem}");
     assert!(problem.message.len() < 600, "{problem}");
     problem.message
@@ -32,8 +32,8 @@ fn ordinary_specs_pass() {
 }
 
 #[test]
-fn a_pod_that_only_a_newer_agent_can_make_is_refused() {
-    let why = refused(|m| seat(m).pod.template = Pod::TEMPLATE + 1);
+fn a_pod_template_newer_than_the_agent_is_rejected() {
+    let why = rejection(|m| seat(m).pod.template = Pod::TEMPLATE + 1);
     assert!(
         why.starts_with("spec.seat.template")
             && why.contains("make sure that its DaemonSet rolls out"),
@@ -42,9 +42,9 @@ fn a_pod_that_only_a_newer_agent_can_make_is_refused() {
 }
 
 #[test]
-fn names_of_an_enemy_are_refused() {
+fn invalid_names_are_rejected() {
     let long = "a".repeat(64);
-    for evil in [
+    for invalid in [
         "",
         "..",
         "../../etc",
@@ -61,30 +61,30 @@ fn names_of_an_enemy_are_refused() {
         long.as_str(),
     ] {
         assert!(
-            refused(|m| m.spec.cluster_name = evil.into()).starts_with("spec.clusterName"),
-            "{evil:?}"
+            rejection(|m| m.spec.cluster_name = invalid.into()).starts_with("spec.clusterName"),
+            "{invalid:?}"
         );
         assert!(
-            refused(|m| m.spec.node_name = evil.into()).starts_with("spec.nodeName"),
-            "{evil:?}"
+            rejection(|m| m.spec.node_name = invalid.into()).starts_with("spec.nodeName"),
+            "{invalid:?}"
         );
         assert!(
-            refused(|m| seat(m).order.member_name = evil.into())
+            rejection(|m| seat(m).order.member_name = invalid.into())
                 .starts_with("spec.seat.order.memberName"),
-            "{evil:?}"
+            "{invalid:?}"
         );
     }
-    // A good name, but of another directory.
-    for evil in ["archive", "cp2-1", "cp1-2"] {
+    // These names are well-formed, but belong to other directories.
+    for invalid in ["archive", "cp2-1", "cp1-2"] {
         assert!(
-            refused(|m| seat(m).order.member_name = evil.into()).contains("<spec.nodeName>"),
-            "{evil:?}"
+            rejection(|m| seat(m).order.member_name = invalid.into()).contains("<spec.nodeName>"),
+            "{invalid:?}"
         );
     }
 }
 
 #[test]
-fn flags_of_an_enemy_are_refused() {
+fn disallowed_flags_are_rejected() {
     let with = |flag: &str, value: &str| {
         Some(Settings { extra_args: [(flag.into(), value.into())].into(), ..Settings::default() })
     };
@@ -96,13 +96,13 @@ fn flags_of_an_enemy_are_refused() {
         ("log-level", "warn --unsafe-no-fsync"),
         ("metrics", "/etc/shadow"),
     ] {
-        let why = refused(|m| seat(m).order.settings = with(flag, value));
+        let why = rejection(|m| seat(m).order.settings = with(flag, value));
         assert!(why.starts_with("spec.seat.order.settings.extraArgs"), "{why}");
     }
 }
 
 #[test]
-fn drills_and_restores_of_an_enemy_are_refused() {
+fn invalid_drills_and_restores_are_rejected() {
     let remote = |url: &str, db_bytes| {
         Some(RemoteBackup {
             url: url.into(),
@@ -112,12 +112,13 @@ fn drills_and_restores_of_an_enemy_are_refused() {
             db_sha256: String::new(),
         })
     };
-    let drill = |id: &str, remote| Some(DrillOrder { id: id.into(), path: String::new(), remote });
+    let drill =
+        |id: &str, remote| Some(DrillRequest { id: id.into(), path: String::new(), remote });
     let restore = |remote| {
-        Some(RestoreOrder {
+        Some(RestoreRequest {
             id: "restore-a".into(),
             path: String::new(),
-            go: false,
+            commit: false,
             before: Vec::new(),
             remote,
             cluster_uid: String::new(),
@@ -127,17 +128,17 @@ fn drills_and_restores_of_an_enemy_are_refused() {
     (member.spec.drill, member.spec.restore) =
         (drill("drill-1", remote("https://s3.example/b", 1)), restore(None));
     validate(&member).unwrap();
-    assert!(refused(|m| m.spec.drill = drill("../x", None)).starts_with("spec.drill.id"));
+    assert!(rejection(|m| m.spec.drill = drill("../x", None)).starts_with("spec.drill.id"));
     for (url, bytes) in
         [("http://169.254.169.254/", 1), ("file:///etc/shadow", 1), ("https://s3.example/b", -1)]
     {
         assert!(
-            refused(|m| m.spec.drill = drill("drill-1", remote(url, bytes)))
+            rejection(|m| m.spec.drill = drill("drill-1", remote(url, bytes)))
                 .starts_with("spec.drill.remote"),
             "{url}"
         );
         assert!(
-            refused(|m| m.spec.restore = restore(remote(url, bytes)))
+            rejection(|m| m.spec.restore = restore(remote(url, bytes)))
                 .starts_with("spec.restore.remote"),
             "{url}"
         );
@@ -145,8 +146,8 @@ fn drills_and_restores_of_an_enemy_are_refused() {
 }
 
 #[test]
-fn orders_of_backups_of_an_enemy_are_refused() {
-    let order = |name: &str, id: &str| BackupOrder {
+fn invalid_backup_requests_are_rejected() {
+    let order = |name: &str, id: &str| BackupRequest {
         name: name.into(),
         id: id.into(),
         keep: 0,
@@ -158,31 +159,31 @@ fn orders_of_backups_of_an_enemy_are_refused() {
     let mut member = testing::member();
     member.spec.backups = vec![good.clone(), order("hourly", "run-1")];
     validate(&member).unwrap();
-    for evil in ["", "..", "../x", "a/b", "A", "a\nb"] {
+    for invalid in ["", "..", "../x", "a/b", "A", "a\nb"] {
         assert!(
-            refused(|m| m.spec.backups = vec![order(evil, "run-1")])
+            rejection(|m| m.spec.backups = vec![order(invalid, "run-1")])
                 .starts_with("spec.backups[0].name"),
-            "{evil:?}"
+            "{invalid:?}"
         );
         assert!(
-            refused(|m| m.spec.backups = vec![order("nightly", evil)])
+            rejection(|m| m.spec.backups = vec![order("nightly", invalid)])
                 .starts_with("spec.backups[0].id"),
-            "{evil:?}"
+            "{invalid:?}"
         );
     }
-    let never = BackupOrder { timeout_seconds: 0, ..good.clone() };
-    assert!(refused(|m| m.spec.backups = vec![never]).contains("timeoutSeconds"));
+    let no_timeout = BackupRequest { timeout_seconds: 0, ..good.clone() };
+    assert!(rejection(|m| m.spec.backups = vec![no_timeout]).contains("timeoutSeconds"));
     assert!(
-        refused(|m| m.spec.backups = vec![good.clone(), good.clone()]).contains("is a duplicate")
+        rejection(|m| m.spec.backups = vec![good.clone(), good.clone()]).contains("is a duplicate")
     );
     assert!(
-        refused(|m| m.spec.backups = (0..65).map(|n| order(&format!("b{n}"), "run")).collect())
+        rejection(|m| m.spec.backups = (0..65).map(|n| order(&format!("b{n}"), "run")).collect())
             .contains("64")
     );
 }
 
 #[test]
-fn a_bad_relay_is_refused_by_the_name_of_its_field() {
+fn an_invalid_relay_is_rejected_with_the_name_of_the_field() {
     let good =
         RelaySpec { port: 2384, cluster_id: "cdf818194e3a8c32".into(), ..RelaySpec::default() };
     for (field, relay) in [
@@ -195,14 +196,14 @@ fn a_bad_relay_is_refused_by_the_name_of_its_field() {
             RelaySpec { endpoints: vec!["http://192.0.2.1:2379".into()], ..good.clone() },
         ),
     ] {
-        let message = refused(|m| m.spec.relay = Some(relay));
+        let message = rejection(|m| m.spec.relay = Some(relay));
         assert!(message.starts_with(&format!("spec.relay.{field}")), "{message}");
     }
 }
 
 #[test]
 fn urls_are_https_by_ip_only() {
-    for evil in [
+    for invalid in [
         "http://192.0.2.1:2379",
         "https://etcd.example:2379",
         "https://192.0.2.1",
@@ -216,27 +217,27 @@ fn urls_are_https_by_ip_only() {
         "",
     ] {
         assert!(
-            refused(|m| seat(m).order.peer_url = evil.into()).contains("order.peerURL"),
-            "{evil:?}"
+            rejection(|m| seat(m).order.peer_url = invalid.into()).contains("order.peerURL"),
+            "{invalid:?}"
         );
         assert!(
-            refused(|m| seat(m).order.client_url = evil.into()).contains("order.clientURL"),
-            "{evil:?}"
+            rejection(|m| seat(m).order.client_url = invalid.into()).contains("order.clientURL"),
+            "{invalid:?}"
         );
         assert!(
-            refused(|m| seat(m).order.ask = vec![evil.into()]).contains("order.ask"),
-            "{evil:?}"
+            rejection(|m| seat(m).order.peers = vec![invalid.into()]).contains("order.ask"),
+            "{invalid:?}"
         );
     }
     let mut v6 = testing::member();
-    seat(&mut v6).order.ask = vec!["https://[2001:db8::1]:2379".into()];
+    seat(&mut v6).order.peers = vec!["https://[2001:db8::1]:2379".into()];
     validate(&v6).unwrap();
 }
 
 #[test]
 fn images_outside_of_the_allowed_repositories_are_refused() {
     let long = format!("registry.example/etcd:{}", "1".repeat(300));
-    for evil in [
+    for invalid in [
         "",
         "registry.example/etcd",
         "registry.example/etcd-evil:v3.6.16",
@@ -247,12 +248,13 @@ fn images_outside_of_the_allowed_repositories_are_refused() {
         "mirror.example//evil:v1",
         long.as_str(),
     ] {
-        // What runs already stays, whatever its repository: that is asked before a new pod is written.
+        // The repository is checked only when a new manifest is written, so that a running pod
+        // stays.
         let mut member = testing::member();
-        seat(&mut member).pod.image = evil.into();
+        seat(&mut member).pod.image = invalid.into();
         let why = validate(&member)
-            .and_then(|()| allow_image("spec.seat.image", evil, &args().allowed_image_prefixes));
-        assert!(why.unwrap_err().message.starts_with("spec.seat.image"), "{evil:?}");
+            .and_then(|()| allow_image("spec.seat.image", invalid, &args().allowed_image_prefixes));
+        assert!(why.unwrap_err().message.starts_with("spec.seat.image"), "{invalid:?}");
     }
     for good in [
         "registry.example/etcd:v3.6.16",
@@ -267,7 +269,7 @@ fn images_outside_of_the_allowed_repositories_are_refused() {
 }
 
 #[test]
-fn labels_and_annotations_of_an_enemy_are_refused() {
+fn invalid_labels_and_annotations_are_rejected() {
     for (key, value) in [
         ("a", "x\u{1b}y"),
         ("a\n", "x"),
@@ -278,22 +280,22 @@ fn labels_and_annotations_of_an_enemy_are_refused() {
         ("container.apparmor.security.beta.kubernetes.io/etcd", "unconfined"),
     ] {
         assert!(
-            refused(|m| drop(seat(m).pod.labels.insert(key.into(), value.into())))
+            rejection(|m| drop(seat(m).pod.labels.insert(key.into(), value.into())))
                 .contains("spec.seat.labels"),
             "{key:?}"
         );
         assert!(
-            refused(|m| drop(seat(m).pod.annotations.insert(key.into(), value.into())))
+            rejection(|m| drop(seat(m).pod.annotations.insert(key.into(), value.into())))
                 .contains("spec.seat.annotations"),
             "{key:?}"
         );
     }
-    refused(|m| drop(seat(m).pod.annotations.insert("a".into(), "x".repeat(40_000))));
-    refused(|m| seat(m).pod.labels = (0..65).map(|n| (format!("k{n}"), "x".into())).collect());
+    rejection(|m| drop(seat(m).pod.annotations.insert("a".into(), "x".repeat(40_000))));
+    rejection(|m| seat(m).pod.labels = (0..65).map(|n| (format!("k{n}"), "x".into())).collect());
 }
 
 #[test]
-fn quantities_are_quantities_of_cpu_and_memory() {
+fn only_valid_cpu_and_memory_quantities_are_accepted() {
     for (key, value) in [
         ("cpu", "-1"),
         ("cpu", "1K"),
@@ -303,7 +305,7 @@ fn quantities_are_quantities_of_cpu_and_memory() {
         ("gpu", "1"),
         ("cpu", "1.2.3"),
     ] {
-        refused(|m| drop(seat(m).pod.limits.insert(key.into(), value.into())));
+        rejection(|m| drop(seat(m).pod.limits.insert(key.into(), value.into())));
     }
     for (key, value) in [("cpu", "1"), ("cpu", "1.5"), ("memory", "2Gi"), ("memory", "500M")] {
         let mut member = testing::member();
@@ -314,25 +316,25 @@ fn quantities_are_quantities_of_cpu_and_memory() {
 
 #[test]
 fn ports_are_in_range_and_different() {
-    refused(|m| seat(m).probe_port = 0);
-    refused(|m| seat(m).probe_port = 2379);
-    refused(|m| seat(m).order.metrics_port = 2383);
-    refused(|m| seat(m).order.client_http_port = 2380);
+    rejection(|m| seat(m).probe_port = 0);
+    rejection(|m| seat(m).probe_port = 2379);
+    rejection(|m| seat(m).order.metrics_port = 2383);
+    rejection(|m| seat(m).order.client_http_port = 2380);
 }
 
 #[test]
 fn ids_that_become_file_names_are_plain() {
-    for evil in ["../x", "a/b", "a b", "", "a\n", ".x"] {
+    for invalid in ["../x", "a/b", "a b", "", "a\n", ".x"] {
         let mut member = testing::boot();
-        member.spec.boot.as_mut().unwrap().snapshot = Some(evil.into());
-        assert!(validate(&member).is_err(), "{evil:?}");
-        refused(|m| seat(m).order.drain = Some(evil.into()));
+        member.spec.boot.as_mut().unwrap().snapshot = Some(invalid.into());
+        assert!(validate(&member).is_err(), "{invalid:?}");
+        rejection(|m| seat(m).order.drain = Some(invalid.into()));
     }
-    refused(|m| seat(m).order.member_id = Some("xyz".into()));
-    refused(|m| seat(m).order.cluster_id = Some("0123456789abcdef0".into()));
-    refused(|m| m.spec.nonce = "n".repeat(100_000));
-    for evil in ["", "a1", "../keeper", &"A1".repeat(32), &"a1".repeat(33), &"xy".repeat(32)] {
-        let message = refused(|m| seat(m).keeper = Some(evil.into()));
+    rejection(|m| seat(m).order.member_id = Some("xyz".into()));
+    rejection(|m| seat(m).order.cluster_id = Some("0123456789abcdef0".into()));
+    rejection(|m| m.spec.nonce = "n".repeat(100_000));
+    for invalid in ["", "a1", "../keeper", &"A1".repeat(32), &"a1".repeat(33), &"xy".repeat(32)] {
+        let message = rejection(|m| seat(m).keeper = Some(invalid.into()));
         assert!(message.starts_with("spec.seat.keeper"), "{message}");
     }
     let mut member = testing::member();
@@ -341,29 +343,29 @@ fn ids_that_become_file_names_are_plain() {
 }
 
 #[test]
-fn a_role_has_what_belongs_to_it_and_nothing_else() {
-    refused(|m| m.spec.seat = None);
-    refused(|m| m.spec.role = Role::Candidate);
-    refused(|m| m.spec.role = Role::Boot);
+fn a_spec_has_exactly_the_sections_of_its_role() {
+    rejection(|m| m.spec.seat = None);
+    rejection(|m| m.spec.role = Role::Candidate);
+    rejection(|m| m.spec.role = Role::Boot);
 }
 
 #[test]
-fn a_drain_asks_somebody_else() {
+fn a_drain_needs_a_peer_other_than_boot_etcd() {
     use etcd_operator_api::member::BootDrain;
-    let drain = |ask: Vec<String>| BootDrain {
+    let drain = |peers: Vec<String>| BootDrain {
         id: "d1".into(),
         member_id: "1".into(),
         cluster_id: "2".into(),
-        ask,
+        peers,
     };
-    for ask in [
+    for peers in [
         vec![],
         vec!["https://192.0.2.10:12379".to_owned()],
         vec!["http://192.0.2.11:2379".to_owned()],
     ] {
         let mut member = testing::boot();
-        member.spec.boot.as_mut().unwrap().drain = Some(drain(ask.clone()));
-        assert!(validate(&member).is_err(), "{ask:?}");
+        member.spec.boot.as_mut().unwrap().drain = Some(drain(peers.clone()));
+        assert!(validate(&member).is_err(), "{peers:?}");
     }
     let mut member = testing::boot();
     member.spec.boot.as_mut().unwrap().drain = Some(drain(vec!["https://192.0.2.11:2379".into()]));
@@ -382,8 +384,8 @@ fn certificates_are_pem_of_bounded_size() {
             })
         }
     };
-    refused(with(String::new()));
-    refused(with("-----BEGIN PRIVATE KEY-----".into()));
-    refused(with(format!("-----BEGIN CERTIFICATE-----{}", "A".repeat(70_000))));
-    refused(with("-----BEGIN CERTIFICATE-----\u{1b}[2J".into()));
+    rejection(with(String::new()));
+    rejection(with("-----BEGIN PRIVATE KEY-----".into()));
+    rejection(with(format!("-----BEGIN CERTIFICATE-----{}", "A".repeat(70_000))));
+    rejection(with("-----BEGIN CERTIFICATE-----\u{1b}[2J".into()));
 }

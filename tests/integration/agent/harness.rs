@@ -1,11 +1,9 @@
-//! A real kube-apiserver and real etcds on loopback, for the agent to work against. Everything lies in one temporary directory; each
-//! process is ended by the handle that started it.
+//! A real kube-apiserver and real etcd members on loopback. All files are in one temporary
+//! directory, and each process is killed when its handle is dropped.
 
-use std::fs::File;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use etcd_operator_agent::AgentArgs;
@@ -23,77 +21,17 @@ use rcgen::{
 };
 use serde_json::{Value, json};
 
+use super::process::{Process, tool};
+
 pub const NAMESPACE: &str = "etcd-system";
 pub const NODE: &str = "cp1";
 pub const CLUSTER: &str = "kube-etcd";
-
-/// Kills its process when dropped.
-pub struct Process {
-    pub child: Child,
-    name: String,
-    log: PathBuf,
-}
-
-impl Process {
-    fn start(dir: &Path, name: &str, program: &Path, args: &[String]) -> Self {
-        let path = dir.join(format!("{name}.log"));
-        let log = File::create(&path).unwrap();
-        let child = Command::new(program)
-            .args(args)
-            .current_dir(dir)
-            .stdin(Stdio::null())
-            .stdout(log.try_clone().unwrap())
-            .stderr(log)
-            .spawn()
-            .unwrap_or_else(|error| panic!("cannot start {}: {error}", program.display()));
-        Self { child, name: name.to_owned(), log: path }
-    }
-
-    pub fn signal(&self, signal: rustix::process::Signal) {
-        let pid = rustix::process::Pid::from_raw(i32::try_from(self.child.id()).unwrap()).unwrap();
-        rustix::process::kill_process(pid, signal).unwrap();
-    }
-
-    pub fn running(&mut self) -> bool {
-        self.child.try_wait().unwrap().is_none()
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        // A stopped process ends by SIGKILL too.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-        if std::thread::panicking() {
-            let log = std::fs::read_to_string(&self.log).unwrap_or_default();
-            let lines: Vec<_> = log.lines().collect();
-            eprintln!(
-                "--- the end of {}'s log\n{}",
-                self.name,
-                lines[lines.len().saturating_sub(15)..].join("\n")
-            );
-        }
-    }
-}
-
-fn tool(variable: &str, what: &str, name: &str) -> PathBuf {
-    let folder = std::env::var(variable).unwrap_or_else(|_| {
-        panic!("set {variable} to the folder with {name}: {variable}=$(tests/tools.sh {what})")
-    });
-    let path = Path::new(&folder).join(name);
-    assert!(
-        path.exists(),
-        "{} does not exist: {variable} must be what tests/tools.sh {what} prints",
-        path.display()
-    );
-    path
-}
 
 pub fn free_port() -> u16 {
     TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
 }
 
-/// The etcd CA, as the controller has it.
+/// Stands in for the controller's etcd CA.
 pub struct Ca(CertifiedIssuer<'static, KeyPair>);
 
 impl Ca {
@@ -108,7 +46,7 @@ impl Ca {
         self.0.pem()
     }
 
-    /// Certificate and key for a server and client on loopback.
+    /// Returns a certificate and its key, for a server and client on loopback.
     pub fn leaf(&self) -> (String, String) {
         let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::default();
@@ -140,17 +78,18 @@ pub struct Bed {
     pub admin: kube::Client,
     agent_config: PathBuf,
     api_port: u16,
-    store_url: String,
-    // Ended after the API server, which needs it; the logs are read before the directory goes.
-    _store: Process,
+    datastore_url: String,
+    // Fields are dropped in order: the API server needs this etcd, and the logs are read before the
+    // directory is deleted.
+    _datastore: Process,
     pub root: tempfile::TempDir,
 }
 
 impl Bed {
-    /// API server, CRD, namespace and the agent's rights.
+    /// Starts the API server, and creates the CRD, the namespace and the agent's RBAC rules.
     pub async fn up() -> Self {
         let _ = rustls::crypto::ring::default_provider().install_default();
-        let _ = tracing_subscriber_if_wanted();
+        let _ = init_test_logging();
         let root = tempfile::tempdir().unwrap();
         let dir = root.path().to_owned();
         let ca = Ca::new();
@@ -162,22 +101,9 @@ impl Bed {
         }
         let tls = Tls { ca: ca.pem().into(), cert: cert.into(), key: key.into() };
 
-        let (store_port, store_peer) = (free_port(), free_port());
-        let store_url = format!("http://127.0.0.1:{store_port}");
-        let store_args = [
-            "--name=store".to_owned(),
-            format!("--data-dir={}", dir.join("store").display()),
-            format!("--listen-client-urls={store_url}"),
-            format!("--advertise-client-urls={store_url}"),
-            format!("--listen-peer-urls=http://127.0.0.1:{store_peer}"),
-            format!("--initial-advertise-peer-urls=http://127.0.0.1:{store_peer}"),
-            format!("--initial-cluster=store=http://127.0.0.1:{store_peer}"),
-            "--unsafe-no-fsync".to_owned(),
-        ];
-        let store = Process::start(&dir, "store", &tool("ETCD_BIN", "etcd", "etcd"), &store_args);
-
+        let (datastore, datastore_url) = start_datastore(&dir);
         let port = free_port();
-        let api_server = start_api_server(&dir, port, &store_url);
+        let api_server = start_api_server(&dir, port, &datastore_url);
         let server = format!("https://127.0.0.1:{port}");
         let admin_config = kubeconfig(&dir, "admin", &server);
         let agent_config = kubeconfig(&dir, "agent", &server);
@@ -196,8 +122,8 @@ impl Bed {
             admin,
             agent_config,
             api_port: port,
-            store_url,
-            _store: store,
+            datastore_url,
+            _datastore: datastore,
         };
         bed.install().await;
         bed
@@ -209,7 +135,7 @@ impl Bed {
 
     /// Starts the API server again after it was killed.
     pub async fn restart_api_server(&mut self) {
-        self.api_server = start_api_server(self.root.path(), self.api_port, &self.store_url);
+        self.api_server = start_api_server(self.root.path(), self.api_port, &self.datastore_url);
         self.api_is_ready().await;
     }
 
@@ -230,11 +156,19 @@ impl Bed {
             .unwrap();
         let crds: Api<CustomResourceDefinition> = Api::all(self.admin.clone());
         crds.create(&PostParams::default(), &EtcdMember::crd()).await.unwrap();
-        // What the agent needs, and no more.
+        // The agent gets only the permissions that it needs.
         let roles: Api<ClusterRole> = Api::all(self.admin.clone());
         let rules = json!([
-            { "apiGroups": ["etcd.database.coreos.com"], "resources": ["etcdmembers"], "verbs": ["get", "list", "watch"] },
-            { "apiGroups": ["etcd.database.coreos.com"], "resources": ["etcdmembers/status"], "verbs": ["patch"] },
+            {
+                "apiGroups": ["etcd.database.coreos.com"],
+                "resources": ["etcdmembers"],
+                "verbs": ["get", "list", "watch"],
+            },
+            {
+                "apiGroups": ["etcd.database.coreos.com"],
+                "resources": ["etcdmembers/status"],
+                "verbs": ["patch"],
+            },
         ]);
         roles
             .create(
@@ -246,8 +180,12 @@ impl Bed {
         let bindings: Api<ClusterRoleBinding> = Api::all(self.admin.clone());
         let binding = json!({
             "metadata": { "name": "agent" },
-            "roleRef": { "apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "agent" },
-            "subjects": [{ "kind": "User", "apiGroup": "rbac.authorization.k8s.io", "name": "agent" }],
+            "roleRef": {
+                "apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "agent",
+            },
+            "subjects": [{
+                "kind": "User", "apiGroup": "rbac.authorization.k8s.io", "name": "agent",
+            }],
         });
         bindings.create(&PostParams::default(), &from(binding)).await.unwrap();
         let served =
@@ -278,12 +216,12 @@ impl Bed {
         self.members().patch(name, &PatchParams::default(), &Patch::Merge(&patch)).await.unwrap();
     }
 
-    /// Waits until the object looks as wanted.
+    /// Waits until the object satisfies `wanted`.
     pub async fn wait(
         &self,
         name: &str,
         what: &str,
-        limit: Duration,
+        timeout: Duration,
         wanted: impl Fn(&EtcdMember) -> bool,
     ) -> EtcdMember {
         let members = self.members();
@@ -296,14 +234,14 @@ impl Bed {
                 return last.unwrap();
             }
             assert!(
-                started.elapsed() < limit,
-                "not within {limit:?}: {what}; last seen: {last:#?}"
+                started.elapsed() < timeout,
+                "not within {timeout:?}: {what}; last seen: {last:#?}"
             );
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     }
 
-    /// Signs what the agent asks for and puts it into the spec, as the controller does.
+    /// Signs the agent's CSRs and puts the certificates into the spec, as the controller does.
     pub async fn certify(&self, name: &str) {
         let member = self
             .wait(name, "CSRs in the status", Duration::from_secs(20), |member| {
@@ -348,11 +286,12 @@ impl Bed {
         Agent(Some(runtime))
     }
 
-    /// Boot: an etcd of one member, and the static manifest that would have started it.
+    /// Starts boot etcd as a single member, and writes a static pod manifest that matches it.
     pub async fn boot(&self) -> Etcd {
         let (client, peer) = (free_port(), free_port());
         let boot =
             self.etcd("boot", client, peer, &format!("boot=https://127.0.0.1:{peer}"), "new");
+        let listen = format!("--listen-client-urls={}", boot.endpoint);
         let manifest = json!({
             "apiVersion": "v1", "kind": "Pod",
             "metadata": { "name": "boot-etcd", "namespace": "kube-system" },
@@ -360,7 +299,7 @@ impl Bed {
                 "hostNetwork": true,
                 "containers": [{
                     "name": "etcd", "image": "registry.example/etcd:v3.6.16",
-                    "command": ["etcd", format!("--listen-client-urls={}", boot.endpoint), "--data-dir=/data"],
+                    "command": ["etcd", listen, "--data-dir=/data"],
                     "volumeMounts": [{ "name": "data", "mountPath": "/data" }],
                 }],
                 "volumes": [{ "name": "data", "hostPath": { "path": self.path("boot") } }],
@@ -370,14 +309,14 @@ impl Bed {
         std::fs::write(folder.join("boot-etcd.yaml"), serde_yaml_ng::to_string(&manifest).unwrap())
             .unwrap();
         let connected = self.client(&boot).await;
-        eventually("boot answers", Duration::from_secs(20), || async {
+        eventually("boot etcd responds", Duration::from_secs(20), || async {
             connected.member_list(Duration::from_secs(1)).await.is_ok()
         })
         .await;
         boot
     }
 
-    /// A second voter beside boot.
+    /// Adds a second voter to boot etcd's cluster.
     pub async fn second(&self, boot: &Etcd) -> Etcd {
         let (client, peer) = (free_port(), free_port());
         let at_boot = self.client(boot).await;
@@ -389,11 +328,12 @@ impl Bed {
         })
         .await;
         let at_second = self.client(&second).await;
-        eventually("the second member answers", Duration::from_secs(20), || async {
+        eventually("the second member responds", Duration::from_secs(20), || async {
             at_second.member_list(Duration::from_secs(1)).await.is_ok()
         })
         .await;
-        // etcd's strict check: no removal before all voters were connected for 5 s. No call tells when that is.
+        // etcd rejects a removal until all voters have been connected for 5 s, and no call reports
+        // when that is.
         tokio::time::sleep(Duration::from_millis(5500)).await;
         second
     }
@@ -429,7 +369,7 @@ impl Bed {
         Etcd { process, endpoint, peer }
     }
 
-    /// Whether a plain etcd with this data directory, told to make a new cluster, gives up at once.
+    /// Whether etcd fails at once when it is told to start a new cluster in this data directory.
     pub fn refuses_to_start(&self, data: &Path) -> bool {
         let url = format!("--listen-client-urls=http://127.0.0.1:{}", free_port());
         let advertised = url.replace("listen", "advertise");
@@ -437,7 +377,7 @@ impl Bed {
         let data = format!("--data-dir={}", data.display());
         let mut etcd = Process::start(
             self.root.path(),
-            "again",
+            "restarted",
             &tool("ETCD_BIN", "etcd", "etcd"),
             &[url, advertised, peer, data],
         );
@@ -451,8 +391,8 @@ impl Bed {
         false
     }
 
-    /// Asks etcdutl whether a file is a whole snapshot.
-    pub fn snapshot_is_whole(&self, file: &Path) -> bool {
+    /// Asks etcdutl whether a file is a complete snapshot.
+    pub fn is_valid_snapshot(&self, file: &Path) -> bool {
         let output = Command::new(tool("ETCD_BIN", "etcd", "etcdutl"))
             .args(["snapshot", "status", "-w", "json"])
             .arg(file)
@@ -462,7 +402,7 @@ impl Bed {
     }
 }
 
-/// An agent; dropping it is a kill.
+/// A running agent. Dropping it kills it.
 pub struct Agent(Option<tokio::runtime::Runtime>);
 
 impl Drop for Agent {
@@ -473,7 +413,25 @@ impl Drop for Agent {
     }
 }
 
-fn start_api_server(dir: &Path, port: u16, store: &str) -> Process {
+/// Starts the API server's own etcd, and returns its URL too.
+fn start_datastore(dir: &Path) -> (Process, String) {
+    let (store_port, store_peer) = (free_port(), free_port());
+    let datastore_url = format!("http://127.0.0.1:{store_port}");
+    let store_args = [
+        "--name=store".to_owned(),
+        format!("--data-dir={}", dir.join("store").display()),
+        format!("--listen-client-urls={datastore_url}"),
+        format!("--advertise-client-urls={datastore_url}"),
+        format!("--listen-peer-urls=http://127.0.0.1:{store_peer}"),
+        format!("--initial-advertise-peer-urls=http://127.0.0.1:{store_peer}"),
+        format!("--initial-cluster=store=http://127.0.0.1:{store_peer}"),
+        "--unsafe-no-fsync".to_owned(),
+    ];
+    let datastore = Process::start(dir, "store", &tool("ETCD_BIN", "etcd", "etcd"), &store_args);
+    (datastore, datastore_url)
+}
+
+fn start_api_server(dir: &Path, port: u16, datastore: &str) -> Process {
     std::fs::write(
         dir.join("tokens.csv"),
         "admin-token,admin,admin,system:masters\nagent-token,agent,agent\n",
@@ -481,7 +439,7 @@ fn start_api_server(dir: &Path, port: u16, store: &str) -> Process {
     .unwrap();
     let file = |name: &str| dir.join(name).display().to_string();
     let args = [
-        format!("--etcd-servers={store}"),
+        format!("--etcd-servers={datastore}"),
         format!("--secure-port={port}"),
         "--bind-address=127.0.0.1".into(),
         "--advertise-address=127.0.0.1".into(),
@@ -501,11 +459,13 @@ fn start_api_server(dir: &Path, port: u16, store: &str) -> Process {
 }
 
 fn kubeconfig(dir: &Path, user: &str, server: &str) -> PathBuf {
+    let cluster = json!({ "server": server, "certificate-authority": dir.join("ca.crt") });
+    let context = json!({ "cluster": "c", "user": user, "namespace": NAMESPACE });
     let config = json!({
         "apiVersion": "v1", "kind": "Config", "current-context": "c",
-        "clusters": [{ "name": "c", "cluster": { "server": server, "certificate-authority": dir.join("ca.crt") } }],
+        "clusters": [{ "name": "c", "cluster": cluster }],
         "users": [{ "name": user, "user": { "token": format!("{user}-token") } }],
-        "contexts": [{ "name": "c", "context": { "cluster": "c", "user": user, "namespace": NAMESPACE } }],
+        "contexts": [{ "name": "c", "context": context }],
     });
     let path = dir.join(format!("{user}.kubeconfig"));
     std::fs::write(&path, config.to_string()).unwrap();
@@ -520,21 +480,21 @@ fn http_get(path: &str) -> http::Request<Vec<u8>> {
     http::Request::get(path).body(Vec::new()).unwrap()
 }
 
-/// `RUST_LOG`-like output of the agent, for someone who looks for a failure.
-fn tracing_subscriber_if_wanted() -> Option<()> {
+/// Prints the agent's log if `AGENT_TEST_LOG` is set.
+fn init_test_logging() -> Option<()> {
     std::env::var_os("AGENT_TEST_LOG")?;
     tracing_subscriber::fmt().with_test_writer().try_init().ok()
 }
 
-/// Waits for a condition, by asking again and again.
+/// Polls until the condition holds.
 pub async fn eventually<F: Future<Output = bool>>(
     what: &str,
-    limit: Duration,
+    timeout: Duration,
     condition: impl Fn() -> F,
 ) {
     let started = Instant::now();
     while !condition().await {
-        assert!(started.elapsed() < limit, "not within {limit:?}: {what}");
+        assert!(started.elapsed() < timeout, "not within {timeout:?}: {what}");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }

@@ -1,0 +1,58 @@
+//! The state that all parts of the agent share.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use tokio::task::{AbortHandle, JoinSet};
+
+use crate::args::AgentArgs;
+use crate::host::Host;
+use crate::host::binary::BinaryHashes;
+
+/// One running agent.
+pub(crate) struct Agent {
+    pub(crate) args: AgentArgs,
+    pub(crate) host: Arc<dyn Host>,
+    pub(crate) hashes: BinaryHashes,
+    /// Serializes drains. A drain that is resumed at startup must not run beside the same one
+    /// requested again through the API.
+    pub(crate) drain_lock: tokio::sync::Mutex<()>,
+    /// Serializes the backups and restore drills of all clusters, because each uses about 30 MiB of
+    /// memory.
+    pub(crate) backup_lock: tokio::sync::Mutex<()>,
+    tasks: Mutex<JoinSet<()>>,
+}
+
+impl Agent {
+    pub(crate) fn new(args: AgentArgs, host: Arc<dyn Host>) -> Arc<Self> {
+        let hashes = BinaryHashes::new(args.keeper_binary.clone());
+        Arc::new(Self {
+            args,
+            host,
+            hashes,
+            drain_lock: tokio::sync::Mutex::new(()),
+            backup_lock: tokio::sync::Mutex::new(()),
+            tasks: Mutex::default(),
+        })
+    }
+
+    /// Spawns a task that outlives the reconcile, and the worker, that started it.
+    pub(crate) fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) -> AbortHandle {
+        let mut tasks = self.tasks();
+        while tasks.try_join_next().is_some() {}
+        tasks.spawn(work)
+    }
+
+    fn tasks(&self) -> MutexGuard<'_, JoinSet<()>> {
+        // A panic cannot leave the set half updated.
+        self.tasks.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Aborts an agent's tasks. They hold references to the agent, so it would never be dropped itself.
+pub(crate) struct AbortTasksOnDrop(pub(crate) Arc<Agent>);
+
+impl Drop for AbortTasksOnDrop {
+    fn drop(&mut self) {
+        self.0.tasks().abort_all();
+    }
+}

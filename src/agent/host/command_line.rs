@@ -1,0 +1,52 @@
+//! Parses the flags of etcd and of the API server.
+
+use std::net::{IpAddr, SocketAddr};
+
+/// The value of `--name=value` or `--name value`.
+pub(crate) fn flag(arguments: &[String], name: &str) -> Option<String> {
+    let mut arguments = arguments.iter();
+    while let Some(argument) = arguments.next() {
+        let Some(bare) = argument.strip_prefix("--").or_else(|| argument.strip_prefix('-')) else {
+            continue;
+        };
+        match bare.split_once('=') {
+            Some((found, value)) if found == name => return Some(value.to_owned()),
+            None if bare == name => return arguments.next().cloned(),
+            _ => {}
+        }
+    }
+    None
+}
+
+/// Whether one of the comma-separated listen URLs covers `endpoint`. The port must be equal, and
+/// the host must be the endpoint's IP, the wildcard address, or a name that only the pod can
+/// resolve. A listener on loopback alone belongs to another etcd.
+pub(crate) fn serves(urls: &str, endpoint: SocketAddr) -> bool {
+    urls.split(',').any(|url| {
+        let rest = url.trim().split_once("://").map_or(url.trim(), |(_, rest)| rest);
+        let Some((host, port)) = rest.trim_end_matches('/').rsplit_once(':') else { return false };
+        let same_port = port.parse() == Ok(endpoint.port());
+        let host: Result<IpAddr, _> = host.trim_matches(['[', ']']).parse();
+        same_port && host.map_or(true, |host| host == endpoint.ip() || host.is_unspecified())
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn endpoint() -> SocketAddr {
+        "192.0.2.10:12379".parse().unwrap()
+    }
+
+    #[test]
+    fn an_address_of_another_machine_does_not_match() {
+        assert!(serves("https://192.0.2.10:12379", endpoint()));
+        assert!(serves("http://0.0.0.0:12379/", endpoint()));
+        assert!(serves("http://[::]:12379", endpoint()));
+        assert!(!serves("https://192.0.2.11:12379", endpoint()));
+        assert!(!serves("https://127.0.0.1:12379", endpoint()));
+        assert!(!serves("https://192.0.2.10:2379", endpoint()));
+        assert!(!serves("", endpoint()));
+    }
+}

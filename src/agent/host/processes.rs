@@ -1,0 +1,208 @@
+//! Finds etcd and the API servers in the node's `/proc`, and signals boot etcd.
+
+use std::net::SocketAddr;
+use std::path::Path;
+
+use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal, test_kill_process};
+
+use super::command_line::{flag, serves};
+
+/// The PIDs of the etcd processes that serve clients at `endpoint` and that no keeper started.
+pub(crate) fn boot_etcds(proc: &Path, endpoint: SocketAddr) -> Vec<i32> {
+    let mut pids = etcds(proc, endpoint);
+    pids.retain(|pid| !parent_is_keeper(proc, *pid));
+    pids
+}
+
+/// The PIDs of all etcd processes that serve clients at `endpoint`.
+pub(crate) fn etcds(proc: &Path, endpoint: SocketAddr) -> Vec<i32> {
+    let Ok(entries) = std::fs::read_dir(proc) else { return Vec::new() };
+    let mut pids: Vec<i32> =
+        entries.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
+    pids.retain(|pid| is_etcd(proc, *pid, endpoint));
+    pids.sort_unstable();
+    pids
+}
+
+/// Whether it is certain that no etcd serves clients at `endpoint`. Any unreadable process could be
+/// one.
+pub(crate) fn is_etcd_absent(proc: &Path, endpoint: SocketAddr) -> bool {
+    // If `/proc` hides other users' processes, it hides PID 1.
+    let Ok(_) = std::fs::read(proc.join("1/cmdline")) else { return false };
+    let Ok(entries) = std::fs::read_dir(proc) else { return false };
+    let mut pids = entries.map(|entry| {
+        entry.map(|entry| entry.file_name().to_str().and_then(|name| name.parse::<i32>().ok()))
+    });
+    pids.all(|pid| match pid {
+        Ok(Some(pid)) => match std::fs::read(proc.join(pid.to_string()).join("cmdline")) {
+            Ok(_) => !is_etcd(proc, pid, endpoint),
+            Err(error) => error.kind() == std::io::ErrorKind::NotFound,
+        },
+        Ok(None) => true,
+        Err(_) => false,
+    })
+}
+
+fn is_etcd(proc: &Path, pid: i32, endpoint: SocketAddr) -> bool {
+    let arguments = command_line(proc, pid);
+    let program = arguments.first().map(Path::new).and_then(Path::file_name);
+    let listens =
+        flag(&arguments, "listen-client-urls").is_some_and(|urls| serves(&urls, endpoint));
+    program.is_some_and(|name| name == "etcd") && listens
+}
+
+/// `--etcd-servers` of the API servers that run on the node.
+pub(crate) fn api_servers(proc: &Path) -> Vec<Vec<String>> {
+    let Ok(entries) = std::fs::read_dir(proc) else { return Vec::new() };
+    let pids =
+        entries.flatten().filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
+    let servers = pids.filter_map(|pid| {
+        let arguments = command_line(proc, pid);
+        let program = Path::new(arguments.first()?).file_name()?;
+        let list = flag(&arguments, "etcd-servers")?;
+        (program == "kube-apiserver").then(|| {
+            list.split(',').map(|url| url.trim().trim_end_matches('/').to_owned()).collect()
+        })
+    });
+    servers.collect()
+}
+
+pub(crate) fn command_line(proc: &Path, pid: i32) -> Vec<String> {
+    let bytes = std::fs::read(proc.join(pid.to_string()).join("cmdline")).unwrap_or_default();
+    bytes
+        .split(|byte| *byte == 0)
+        .filter(|argument| !argument.is_empty())
+        .map(|argument| String::from_utf8_lossy(argument).into_owned())
+        .collect()
+}
+
+fn parent_is_keeper(proc: &Path, pid: i32) -> bool {
+    let stat = std::fs::read_to_string(proc.join(pid.to_string()).join("stat")).unwrap_or_default();
+    // The format is `pid (name) state ppid ...`, and the name may contain any character.
+    let parent = stat
+        .rsplit_once(')')
+        .and_then(|(_, rest)| rest.split_ascii_whitespace().nth(1)?.parse().ok());
+    let Some(parent) = parent else { return false };
+    let arguments = command_line(proc, parent);
+    let named = arguments
+        .first()
+        .map(Path::new)
+        .and_then(Path::file_name)
+        .is_some_and(|name| name == "keeper" || name == "keeper.next");
+    named && arguments.get(1).is_some_and(|argument| argument == "keeper")
+}
+
+/// The result of sending a signal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Signalled {
+    /// The signal was delivered.
+    Yes,
+    /// The process has exited, or its PID now belongs to another one.
+    Gone,
+}
+
+/// Signals boot etcd through a pidfd, so that a reused PID is never hit.
+pub(crate) fn signal(
+    proc: &Path,
+    pid: i32,
+    endpoint: SocketAddr,
+    signal: Signal,
+) -> std::io::Result<Signalled> {
+    let Some(number) = Pid::from_raw(pid) else { return Ok(Signalled::Gone) };
+    let handle = match pidfd_open(number, PidfdFlags::empty()) {
+        Ok(handle) => handle,
+        Err(rustix::io::Errno::SRCH) => return Ok(Signalled::Gone),
+        Err(error) => return Err(error.into()),
+    };
+    // The handle refers to the process that has the PID now, so check it again.
+    if !is_etcd(proc, pid, endpoint) || parent_is_keeper(proc, pid) {
+        return Ok(Signalled::Gone);
+    }
+    match pidfd_send_signal(&handle, signal) {
+        Ok(()) => Ok(Signalled::Yes),
+        Err(rustix::io::Errno::SRCH) => Ok(Signalled::Gone),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Sends signal 0, which checks the permission and does nothing else.
+pub(crate) fn may_signal(pid: i32) -> std::io::Result<()> {
+    match Pid::from_raw(pid).map_or(Ok(()), test_kill_process) {
+        Ok(()) | Err(rustix::io::Errno::SRCH) => Ok(()),
+        Err(error) => Err(error.into()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+    use crate::testing::process;
+
+    fn endpoint() -> SocketAddr {
+        "192.0.2.10:12379".parse().unwrap()
+    }
+
+    #[test]
+    fn an_api_servers_list_is_read_from_its_arguments() {
+        let proc = tempfile::tempdir().unwrap();
+        for (pid, line) in [
+            (
+                "7",
+                "/usr/bin/kube-apiserver\0\
+                 --etcd-servers=https://192.0.2.10:12379,https://192.0.2.11:2379/\0",
+            ),
+            ("8", "etcd\0"),
+        ] {
+            fs::create_dir(proc.path().join(pid)).unwrap();
+            fs::write(proc.path().join(pid).join("cmdline"), line).unwrap();
+        }
+        assert_eq!(
+            super::api_servers(proc.path()),
+            [["https://192.0.2.10:12379", "https://192.0.2.11:2379"]]
+        );
+    }
+
+    #[test]
+    fn only_boot_etcd_is_found_among_similar_processes() {
+        let proc = tempfile::tempdir().unwrap();
+        let proc = proc.path();
+        let listen = "--listen-client-urls=https://192.0.2.10:12379";
+        process(proc, 1, 0, &["/sbin/init"]);
+        process(proc, 10, 1, &["/usr/local/bin/etcd", "--name=boot", listen]);
+        process(proc, 11, 1, &["sh", "-c", "etcd", listen]);
+        process(proc, 12, 1, &["/usr/local/bin/etcdctl", listen]);
+        process(proc, 13, 1, &["kube-apiserver", "--etcd-servers=https://192.0.2.10:12379"]);
+        process(
+            proc,
+            14,
+            1,
+            &["/usr/local/bin/etcd", "--listen-client-urls=https://192.0.2.10:2379"],
+        );
+        process(proc, 20, 1, &["/var/lib/etcd-operator/ns/c/bin/keeper", "keeper", "--dir", "/x"]);
+        process(proc, 21, 20, &["/usr/local/bin/etcd", listen]);
+        // A kernel thread, and a process that exited during the scan.
+        process(proc, 30, 2, &[]);
+        fs::create_dir_all(proc.join("31")).unwrap();
+        fs::create_dir_all(proc.join("net")).unwrap();
+        assert_eq!(boot_etcds(proc, endpoint()), [10]);
+    }
+
+    #[test]
+    fn etcd_is_absent_only_if_all_processes_are_readable() {
+        let proc = tempfile::tempdir().unwrap();
+        let (proc, own) = (proc.path(), "192.0.2.11:2379".parse().unwrap());
+        assert!(!is_etcd_absent(&proc.join("absent"), own));
+        process(proc, 8, 1, &["sleep"]);
+        assert!(!is_etcd_absent(proc, own), "other users' processes are hidden");
+        process(proc, 1, 0, &["init"]);
+        assert!(is_etcd_absent(proc, own));
+        process(proc, 9, 8, &["/bin/etcd", "--listen-client-urls=https://192.0.2.11:2379"]);
+        assert!(!is_etcd_absent(proc, own));
+        // An unreadable process could be etcd.
+        fs::remove_file(proc.join("9/cmdline")).unwrap();
+        fs::create_dir(proc.join("9/cmdline")).unwrap();
+        assert!(!is_etcd_absent(proc, own));
+    }
+}

@@ -1,0 +1,45 @@
+//! Installs the keeper's binary, and stages upgrades of it.
+
+use etcd_operator_api::member::Seat;
+use etcd_operator_node::contract::{Paths, State, Upgrade, UpgradeStep};
+
+use crate::args::AgentArgs;
+use crate::host::binary::{BinaryHashes, copy_own};
+use crate::host::files;
+use crate::problem::Problem;
+
+/// Installs the node's first keeper. Only the controller requests later ones, so that a cold start
+/// never depends on a keeper that has not run on this node.
+pub(super) fn install(args: &AgentArgs, paths: &Paths) -> Result<(), Problem> {
+    files::make_dir(&paths.bin(), 0o755)?;
+    if paths.keeper().exists() { Ok(()) } else { copy_own(args, &paths.keeper()) }
+}
+
+/// Stages the agent's binary beside the running keeper, if it is the one that the controller
+/// requests. If not, the agents are being rolled out, and a later one will stage it. Only the
+/// keeper replaces `bin/keeper`.
+pub(super) fn stage_upgrade(
+    args: &AgentArgs,
+    hashes: &BinaryHashes,
+    paths: &Paths,
+    seat: &Seat,
+) -> Result<(), Problem> {
+    let Some(wanted) = seat.keeper.as_deref().filter(|wanted| hashes.own() == Some(wanted)) else {
+        return Ok(());
+    };
+    let state: State = files::read_json(&paths.state())?.unwrap_or_default();
+    let is_refused =
+        |upgrade: &Upgrade| upgrade.step == UpgradeStep::Refused && upgrade.to == wanted;
+    if state.keeper_binary.as_deref() == Some(wanted)
+        || state.upgrade.as_ref().is_some_and(is_refused)
+    {
+        return Ok(());
+    }
+    let next = paths.keeper_next();
+    if hashes.of(&next).as_deref() == Some(wanted) {
+        return Ok(());
+    }
+    copy_own(args, &next)?;
+    tracing::info!(path = %next.display(), binary = wanted, "staged a new keeper binary");
+    Ok(())
+}

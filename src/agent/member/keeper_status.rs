@@ -1,0 +1,176 @@
+//! Converts the keeper's state file to `status.keeper`.
+
+use etcd_operator_api::member::{
+    HandOverStatus, KeeperHandOverStep, KeeperStatus, ORDER_REJECTED, Seat, Settings,
+};
+use etcd_operator_node::contract::{
+    DrainStep, EtcdSettings, NOT_DRAINED, Paths, State, Upgrade, UpgradeStep,
+};
+use etcd_operator_types::url::strict_address;
+use etcd_operator_types::{KeeperPhase, KeeperReason};
+
+use crate::args::AgentArgs;
+use crate::host::{files, processes};
+use crate::problem::Problem;
+
+/// Returns `None` if the state file is missing or cannot be parsed.
+pub(crate) fn read(paths: &Paths) -> Result<Option<KeeperStatus>, Problem> {
+    Ok(files::read_json::<State>(&paths.state())?.map(|state| {
+        let (reason, message) = reason_and_message(&state);
+        let count = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
+        KeeperStatus {
+            version: state.keeper_version,
+            etcd_version: state.etcd_version,
+            phase: state.phase.to_string(),
+            reason,
+            message,
+            order_lineage: count(state.order_lineage),
+            order_sequence: count(state.order_sequence),
+            started_members: state.started_members,
+            removed: state.removed,
+            consumed: state.consumed,
+            drain_id: state.drain.as_ref().map(|drain| drain.id.clone()),
+            drain_step: state.drain.as_ref().map(|drain| {
+                match drain.step {
+                    DrainStep::Signalled => "Signalled",
+                    DrainStep::Gone => "Gone",
+                    DrainStep::StartedAgain => "StartedAgain",
+                }
+                .into()
+            }),
+            binary: state.keeper_binary,
+            hand_over: state.upgrade.map(upgrade_status),
+            runs_with: state.runs_with.filter(|_| state.etcd_pid.is_some()).as_ref().map(settings),
+        }
+    }))
+}
+
+/// The state file keeps the reason for etcd's start, such as `Joining`, for as long as etcd runs.
+/// In the status that would read as a problem, so it is left out.
+fn reason_and_message(state: &State) -> (String, String) {
+    let is_started = state.phase == KeeperPhase::Running
+        && state.reason().is_some_and(|reason| KeeperReason::OF_A_START.contains(&reason));
+    let reason = if is_started { String::new() } else { state.reason.clone() };
+    // A postponed drain and a rejected order matter even while etcd runs.
+    let message =
+        (!is_started || state.message.starts_with(NOT_DRAINED)).then(|| state.message.clone());
+    let rejected = state.order_refused.as_ref().map(|why| format!("{ORDER_REJECTED}: {why}"));
+    (reason, message.into_iter().chain(rejected).collect::<Vec<_>>().join("; "))
+}
+
+fn settings(etcd: &EtcdSettings) -> Settings {
+    let signed = |number: u32| i32::try_from(number).unwrap_or(i32::MAX);
+    Settings {
+        quota_backend_bytes: i64::try_from(etcd.quota_backend_bytes).unwrap_or(i64::MAX),
+        heartbeat_ms: signed(etcd.heartbeat_ms),
+        election_ms: signed(etcd.election_ms),
+        max_request_bytes: signed(etcd.max_request_bytes),
+        max_txn_ops: signed(etcd.max_txn_ops),
+        snapshot_count: signed(etcd.snapshot_count),
+        extra_args: etcd.extra_args.clone(),
+        expose_metrics: etcd.expose_metrics,
+        client_http: etcd.client_http,
+    }
+}
+
+fn upgrade_status(upgrade: Upgrade) -> HandOverStatus {
+    let Upgrade { to, step, message, etcd: _, boot_id: _ } = upgrade;
+    let step = match step {
+        UpgradeStep::Started => KeeperHandOverStep::Begun,
+        UpgradeStep::Probation => KeeperHandOverStep::Proving,
+        UpgradeStep::Done => KeeperHandOverStep::Done,
+        UpgradeStep::Refused => KeeperHandOverStep::Refused,
+    };
+    HandOverStatus { to, step, message }
+}
+
+/// Corrects the status during a rollout. A keeper that is killed together with its etcd, as in a
+/// pod with too little memory, leaves `Running` in its state file. The controller has to see the
+/// exit in order to roll back.
+pub(crate) fn detect_killed_etcd(
+    args: &AgentArgs,
+    seat: Option<&Seat>,
+    keeper: KeeperStatus,
+) -> KeeperStatus {
+    let is_running = keeper.phase() == Some(KeeperPhase::Running);
+    let seat = seat.filter(|seat| seat.roll_out.is_some() && is_running);
+    match seat.and_then(|seat| strict_address(&seat.order.client_url)) {
+        Some(address) if processes::is_etcd_absent(&args.proc, address) => KeeperStatus {
+            phase: KeeperPhase::Waiting.to_string(),
+            reason: KeeperReason::EtcdExited.to_string(),
+            ..keeper
+        },
+        Some(_) | None => keeper,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing;
+
+    #[test]
+    fn the_keepers_state_becomes_status() {
+        let root = tempfile::tempdir().unwrap();
+        let paths = testing::args(root.path()).paths("kube-etcd");
+        std::fs::create_dir_all(&paths.dir).unwrap();
+        assert_eq!(read(&paths).unwrap(), None);
+        let state = State {
+            phase: KeeperPhase::Running,
+            reason: "Started".into(),
+            message: "m".into(),
+            order_refused: Some("torn".into()),
+            keeper_binary: Some("b1".into()),
+            upgrade: Some(Upgrade {
+                to: "b2".into(),
+                step: UpgradeStep::Refused,
+                message: "self-check failed".into(),
+                etcd: None,
+                boot_id: String::new(),
+            }),
+            ..State::default()
+        };
+        files::write_json(&paths.state(), &state, files::SECRET).unwrap();
+        let status = read(&paths).unwrap().unwrap();
+        assert_eq!(status.binary.as_deref(), Some("b1"));
+        let refused = HandOverStatus {
+            to: "b2".into(),
+            step: KeeperHandOverStep::Refused,
+            message: "self-check failed".into(),
+        };
+        assert_eq!(status.hand_over, Some(refused));
+        assert_eq!(
+            (status.phase.as_str(), status.message.as_str()),
+            ("Running", "m; desired state rejected: torn")
+        );
+    }
+
+    #[test]
+    fn a_running_member_does_not_report_how_it_was_started() {
+        let root = tempfile::tempdir().unwrap();
+        let paths = testing::args(root.path()).paths("kube-etcd");
+        std::fs::create_dir_all(&paths.dir).unwrap();
+        let reported = |phase, reason: &str, message: &str, refused: Option<&str>| {
+            let (reason, message, order_refused) =
+                (reason.into(), message.into(), refused.map(Into::into));
+            let state = State { phase, reason, message, order_refused, ..State::default() };
+            files::write_json(&paths.state(), &state, files::SECRET).unwrap();
+            let status = read(&paths).unwrap().unwrap();
+            [status.reason, status.message]
+        };
+        for start in ["Joining", "Listed", "ColdStart", "Bootstrapping", "TakenOver"] {
+            assert_eq!(reported(KeeperPhase::Running, start, "started", None), ["", ""], "{start}");
+        }
+        let postponed = "not drained yet: no quorum";
+        assert_eq!(reported(KeeperPhase::Running, "Joining", postponed, None), ["", postponed]);
+        assert_eq!(
+            reported(KeeperPhase::Running, "Joining", "started", Some("torn")),
+            ["", "desired state rejected: torn"]
+        );
+        assert_eq!(
+            reported(KeeperPhase::Running, "SettingsChanged", "stopping", None),
+            ["SettingsChanged", "stopping"]
+        );
+        assert_eq!(reported(KeeperPhase::Refused, "DataLost", "gone", None), ["DataLost", "gone"]);
+    }
+}

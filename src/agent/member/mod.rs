@@ -1,0 +1,12 @@
+//! The files of the node's member: keys, data directory, keeper binary, order and manifest.
+
+pub(crate) mod certificates;
+pub(crate) mod data_size;
+pub(crate) mod disk;
+mod keeper_binary;
+pub(crate) mod keeper_status;
+pub(crate) mod keys;
+pub(crate) mod manifest;
+mod order;
+pub(crate) mod rollback;
+pub(crate) mod seat;

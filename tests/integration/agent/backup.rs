@@ -1,0 +1,131 @@
+//! Backups to the node's disk.
+
+use std::io::Read as _;
+
+use etcd_operator_api::member::{BackupReport, BackupTaken, EtcdMember, EtcdMemberSpec, Role};
+use etcd_operator_bed::small_disk::SmallDisk;
+use rustix::process::Signal;
+use serde_json::json;
+
+use super::harness::{Bed, Etcd};
+use super::{MEMBER, SOON, seat, spec};
+
+fn backup_request(id: &str, keep: u32, timeout_seconds: i64) -> serde_json::Value {
+    let backup =
+        json!({ "name": "nightly", "id": id, "keep": keep, "timeoutSeconds": timeout_seconds });
+    json!({ "backups": [backup] })
+}
+
+/// Creates a member whose client URL is that of `etcd`.
+async fn create_member_at(bed: &Bed, etcd: &Etcd) {
+    let status = bed.client(etcd).await.status(SOON).await.unwrap();
+    let mut seat = seat();
+    seat.order.client_url.clone_from(&etcd.endpoint);
+    seat.order.cluster_id = Some(status.cluster_id.to_string());
+    bed.create(MEMBER, EtcdMemberSpec { seat: Some(seat), ..spec(Role::Member) }).await;
+    bed.certify(MEMBER).await;
+}
+
+async fn assert_verifies(bed: &Bed, taken: &BackupTaken) {
+    let stored = tokio::fs::File::open(&taken.path).await.unwrap();
+    let db = bed.path("proven.db");
+    let mut out = tokio::fs::File::create(&db).await.unwrap();
+    let verified = etcd_operator_backup::verify(stored, &mut out).await.unwrap();
+    assert_eq!((verified.sha256, verified.bytes as i64), (taken.sha256.clone(), taken.bytes));
+    assert!(bed.is_valid_snapshot(&db));
+}
+
+fn report(member: &EtcdMember, id: &str) -> Option<BackupReport> {
+    member.status.as_ref()?.backups.iter().find(|report| report.id == id).cloned()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backups_are_verified_and_retained_and_each_run_is_tried_once() {
+    let bed = Bed::up().await;
+    let agent = bed.agent();
+    let boot = bed.boot().await;
+    let client = bed.client(&boot).await;
+    for n in 0..100 {
+        client.put(&format!("key-{n}"), vec![b'x'; 1000], SOON).await.unwrap();
+    }
+    let own = client.status(SOON).await.unwrap();
+    create_member_at(&bed, &boot).await;
+    let dir = bed.path("operator/etcd-system/kube-etcd/backups/nightly");
+    let wait_for_report = |id: &'static str| {
+        bed.wait(MEMBER, "a report", SOON, move |member| report(member, id).is_some())
+    };
+
+    for (n, id) in ["run-1", "run-2", "run-3"].into_iter().enumerate() {
+        bed.patch(MEMBER, backup_request(id, 2, 60)).await;
+        let reported = report(&wait_for_report(id).await, id).unwrap();
+        let taken =
+            reported.taken.unwrap_or_else(|| panic!("{}: {}", reported.reason, reported.message));
+        assert_eq!(
+            (taken.etcd_version.clone(), taken.cluster_id.clone()),
+            (own.version.clone(), own.cluster_id.to_string())
+        );
+        assert!(taken.revision >= own.revision && taken.kept == Some((n + 1).min(2) as i64));
+        assert_verifies(&bed, &taken).await;
+    }
+    let mode =
+        std::os::unix::fs::PermissionsExt::mode(&std::fs::metadata(&dir).unwrap().permissions());
+    assert_eq!(mode & 0o777, 0o700, "only root may read backups");
+
+    // With etcd paused, the run times out, and no agent retries it.
+    boot.process.signal(Signal::STOP);
+    bed.patch(MEMBER, backup_request("run-4", 2, 1)).await;
+    let reported = report(&wait_for_report("run-4").await, "run-4").unwrap();
+    assert!(
+        reported.taken.is_none() && reported.message.contains("timeoutInSecond"),
+        "{reported:?}"
+    );
+    boot.process.signal(Signal::CONT);
+    drop(agent);
+    let leftover = dir.join("20200101T000000Z-killed.db.zst#1");
+    std::fs::write(&leftover, "of an agent that was killed").unwrap();
+    let _agent = bed.agent();
+    bed.patch(MEMBER, json!({ "nonce": "n2" })).await;
+    let member = bed
+        .wait(MEMBER, "the next agent", SOON, |member| {
+            member.status.as_ref().is_some_and(|status| status.observed_nonce == "n2")
+        })
+        .await;
+    assert_eq!(report(&member, "run-4"), Some(reported));
+
+    bed.patch(MEMBER, backup_request("run-5", 2, 60)).await;
+    assert!(
+        report(&wait_for_report("run-5").await, "run-5")
+            .unwrap()
+            .taken
+            .is_some_and(|taken| taken.kept == Some(2))
+    );
+    assert!(!leftover.exists());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lower_retention_frees_space_for_the_next_backup() {
+    let bed = Bed::up().await;
+    let boot = bed.boot().await;
+    let client = bed.client(&boot).await;
+    let mut random = std::fs::File::open("/dev/urandom").unwrap();
+    for n in 0..40 {
+        let mut value = vec![0; 1 << 20];
+        random.read_exact(&mut value).unwrap();
+        client.put(&format!("key-{n}"), value, SOON).await.unwrap();
+    }
+    let dir = bed.path("operator/etcd-system/kube-etcd/backups/nightly");
+    std::fs::create_dir_all(&dir).unwrap();
+    // The disk holds the reserve and two backups of 40 MiB, but not a third.
+    let _disk = SmallDisk::mount(dir, 1024 + 110).unwrap();
+    let _agent = bed.agent();
+    create_member_at(&bed, &boot).await;
+    let mut outcomes = Vec::new();
+    for (id, keep) in [("run-1", 2), ("run-2", 2), ("run-3", 2), ("run-4", 1)] {
+        bed.patch(MEMBER, backup_request(id, keep, 60)).await;
+        let member =
+            bed.wait(MEMBER, "a report", SOON, |member| report(member, id).is_some()).await;
+        let reported = report(&member, id).unwrap();
+        outcomes.push(reported.taken.and_then(|taken| taken.kept).ok_or(reported.reason));
+    }
+    assert_eq!(outcomes, [Ok(1), Ok(2), Err("NoRoom".to_owned()), Ok(1)]);
+}
