@@ -1,24 +1,24 @@
-//! The way to etcd, with each call measured.
+//! An etcd client that records the duration and the result of each call in the metrics.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use etcd_operator_client::clock;
 use etcd_operator_etcd::client::{HashKv, HeldWatch, MemberStatus, Members, Snapshot, Tls};
 use etcd_operator_etcd::dial::{Answer, Dial, Endpoint, Out};
 use etcd_operator_etcd::error::EtcdError;
 use etcd_operator_types::{ClusterId, MemberId};
 use futures::future::BoxFuture;
 
-use crate::{Metrics, clock};
+use crate::metrics::Metrics;
 
-/// A [`Dial`] whose calls are counted.
-pub(super) struct Measured {
-    pub(super) inner: Arc<dyn Dial>,
-    pub(super) metrics: Metrics,
+pub(crate) struct Instrumented {
+    pub(crate) inner: Arc<dyn Dial>,
+    pub(crate) metrics: Metrics,
 }
 
-struct MeasuredEndpoint {
+struct InstrumentedEndpoint {
     inner: Arc<dyn Endpoint>,
     metrics: Metrics,
 }
@@ -28,19 +28,19 @@ async fn measure<T>(
     call: &'static str,
     answer: Answer<'_, T>,
 ) -> Result<T, EtcdError> {
-    let since = clock::instant();
+    let started = clock::instant();
     let result = answer.await;
     let code = result.as_ref().err().map_or("ok", |error| error.kind().as_str());
-    metrics.etcd_call(call, code, since.elapsed());
+    metrics.etcd_call(call, code, started.elapsed());
     result
 }
 
-impl Dial for Measured {
+impl Dial for Instrumented {
     fn etcd<'a>(&'a self, url: &'a str, tls: &'a Tls) -> Answer<'a, Arc<dyn Endpoint>> {
-        // It connects when first used: there is nothing to measure.
+        // The client connects on first use, so there is nothing to measure here.
         Box::pin(async move {
             let inner = self.inner.etcd(url, tls).await?;
-            Ok(Arc::new(MeasuredEndpoint { inner, metrics: self.metrics.clone() })
+            Ok(Arc::new(InstrumentedEndpoint { inner, metrics: self.metrics.clone() })
                 as Arc<dyn Endpoint>)
         })
     }
@@ -64,31 +64,31 @@ impl Dial for Measured {
     }
 }
 
-impl MeasuredEndpoint {
+impl InstrumentedEndpoint {
     fn measure<'a, T: 'a>(&'a self, call: &'static str, answer: Answer<'a, T>) -> Answer<'a, T> {
         Box::pin(measure(&self.metrics, call, answer))
     }
 }
 
-impl Endpoint for MeasuredEndpoint {
+impl Endpoint for InstrumentedEndpoint {
     fn url(&self) -> &str {
         self.inner.url()
     }
 
-    fn member_list(&self, limit: Duration) -> Answer<'_, Members> {
-        self.measure("MemberList", self.inner.member_list(limit))
+    fn member_list(&self, timeout: Duration) -> Answer<'_, Members> {
+        self.measure("MemberList", self.inner.member_list(timeout))
     }
 
-    fn status(&self, limit: Duration) -> Answer<'_, MemberStatus> {
-        self.measure("Status", self.inner.status(limit))
+    fn status(&self, timeout: Duration) -> Answer<'_, MemberStatus> {
+        self.measure("Status", self.inner.status(timeout))
     }
 
     fn get<'a>(
         &'a self,
         key: &'a str,
-        limit: Duration,
+        timeout: Duration,
     ) -> Answer<'a, (ClusterId, Option<Vec<u8>>)> {
-        self.measure("Range", self.inner.get(key, limit))
+        self.measure("Range", self.inner.get(key, timeout))
     }
 
     fn member_add_learner<'a>(&'a self, peer_url: &'a str) -> Answer<'a, MemberId> {
@@ -111,20 +111,20 @@ impl Endpoint for MeasuredEndpoint {
         self.measure("MoveLeader", self.inner.move_leader(to))
     }
 
-    fn disarm_corrupt(&self, accused: MemberId) -> Answer<'_, ()> {
-        self.measure("Alarm", self.inner.disarm_corrupt(accused))
+    fn disarm_corrupt(&self, member: MemberId) -> Answer<'_, ()> {
+        self.measure("Alarm", self.inner.disarm_corrupt(member))
     }
 
-    fn disarm_no_space(&self, full: MemberId) -> Answer<'_, ()> {
-        self.measure("Alarm", self.inner.disarm_no_space(full))
+    fn disarm_no_space(&self, member: MemberId) -> Answer<'_, ()> {
+        self.measure("Alarm", self.inner.disarm_no_space(member))
     }
 
-    fn compact(&self, revision: i64, limit: Duration) -> Answer<'_, ()> {
-        self.measure("Compact", self.inner.compact(revision, limit))
+    fn compact(&self, revision: i64, timeout: Duration) -> Answer<'_, ()> {
+        self.measure("Compact", self.inner.compact(revision, timeout))
     }
 
-    fn defragment(&self, limit: Duration) -> Answer<'_, ()> {
-        self.measure("Defragment", self.inner.defragment(limit))
+    fn defragment(&self, timeout: Duration) -> Answer<'_, ()> {
+        self.measure("Defragment", self.inner.defragment(timeout))
     }
 
     fn enable_downgrade<'a>(&'a self, version: &'a str) -> Answer<'a, ()> {

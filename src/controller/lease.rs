@@ -1,10 +1,13 @@
-//! Leadership by a Lease, as client-go does it: whoever holds it renews it; who sees it unchanged for its whole duration on his own
-//! clock takes it with the resourceVersion he saw. Economy, not safety: two controllers at once are safe.
+//! Leader election with a Lease, as in client-go. The holder renews the Lease. A replica that sees
+//! it unchanged for its whole duration, by its own clock, takes it with the resourceVersion it saw.
+//!
+//! This only avoids duplicate work. Two active controllers are safe.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use etcd_operator_client::clock::{self, Instant};
 use etcd_operator_types::names::LEASE;
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
@@ -13,16 +16,20 @@ use kube::api::{Api, ObjectMeta, PostParams};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use crate::{Metrics, clock};
+use crate::error::{is_alarm, is_conflict};
+use crate::metrics::{Leadership, Metrics};
 
-/// Times of the Lease. Defaults are client-go's: 15 s, 10 s, 2 s.
+/// How long the shutdown waits for the Lease to be released.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The timings of the leader election. The defaults are client-go's.
 #[derive(Clone, Copy, Debug)]
 pub struct LeaseTimes {
-    /// How long others wait before they take it.
+    /// How long other replicas wait before they take the Lease.
     pub duration: Duration,
-    /// How long the holder tries to renew before it stops acting.
+    /// How long the holder tries to renew it before it stops acting.
     pub renew_deadline: Duration,
-    /// Pause between tries.
+    /// The interval between attempts.
     pub retry: Duration,
 }
 
@@ -36,31 +43,20 @@ impl Default for LeaseTimes {
     }
 }
 
-/// Whether this replica leads.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Held {
-    /// It does not.
-    No,
-    /// Nobody can: the API takes no writes, as an alarm of etcd's is raised (`alarm.rs`).
-    Refused,
-    /// It does.
-    Yes,
-}
-
-/// This replica's claim.
+/// This replica's part in the leader election.
 #[derive(Clone)]
 pub(crate) struct Claim {
-    held: watch::Receiver<Held>,
-    turns: Arc<AtomicU64>,
-    aside: watch::Sender<Option<clock::Instant>>,
+    leadership: watch::Receiver<Leadership>,
+    term: Arc<AtomicU64>,
+    aside_until: watch::Sender<Option<Instant>>,
     stop: watch::Sender<bool>,
     done: watch::Receiver<bool>,
-    /// The renewing ends when the last handle goes.
+    /// Dropping the last clone stops the renewals.
     _task: Arc<JoinSet<()>>,
 }
 
 impl Claim {
-    /// Starts to claim the Lease in the background.
+    /// Starts to compete for the Lease in the background.
     pub(crate) fn start(
         client: Client,
         namespace: &str,
@@ -68,201 +64,209 @@ impl Claim {
         times: LeaseTimes,
         metrics: Metrics,
     ) -> Self {
-        let (held_tx, held) = watch::channel(Held::No);
-        let turns = Arc::new(AtomicU64::new(0));
-        let (aside, stands_aside) = watch::channel(None);
-        let (stop, stopped) = watch::channel(false);
-        let (done_tx, done) = watch::channel(false);
-        let keeper = Keeper {
+        let (leadership_sender, leadership) = watch::channel(Leadership::Follower);
+        let (aside_until, aside_receiver) = watch::channel(None);
+        let (stop, stop_receiver) = watch::channel(false);
+        let (done_sender, done) = watch::channel(false);
+        let term = Arc::new(AtomicU64::new(0));
+        let mut elector = Elector {
             api: Api::namespaced(client, namespace),
             holder: holder.to_owned(),
             times,
-            seen: None,
             metrics,
+            leadership: leadership_sender,
+            term: Arc::clone(&term),
+            observed: None,
+            last_log: String::new(),
         };
-        let counts = Arc::clone(&turns);
         let mut task = JoinSet::new();
         task.spawn(async move {
-            keeper.run(&held_tx, &counts, stands_aside, stopped).await;
-            held_tx.send_replace(Held::No);
-            done_tx.send_replace(true);
+            elector.run(aside_receiver, stop_receiver).await;
+            elector.leadership.send_replace(Leadership::Follower);
+            done_sender.send_replace(true);
         });
-        Self { held, turns, aside, stop, done, _task: Arc::new(task) }
+        Self { leadership, term, aside_until, stop, done, _task: Arc::new(task) }
     }
 
-    /// Whether this replica holds it right now.
     pub(crate) fn is_held(&self) -> bool {
-        *self.held.borrow() == Held::Yes && !is_aside(*self.aside.borrow())
+        *self.leadership.borrow() == Leadership::Leader && !is_aside(*self.aside_until.borrow())
     }
 
-    /// Whether this replica may do what needs no Lease, or holds it.
+    /// Whether this replica holds the Lease, or an etcd alarm keeps every replica from holding it.
     pub(crate) fn may_act(&self) -> bool {
-        self.is_held() || *self.held.borrow() == Held::Refused
+        self.is_held() || *self.leadership.borrow() == Leadership::Suspended
     }
 
-    /// Which turn of leading this is: it goes up each time this replica gets the Lease after it did not have it.
-    pub(crate) fn turn(&self) -> u64 {
-        self.turns.load(Ordering::SeqCst)
+    /// How often this replica has become the leader.
+    pub(crate) fn term(&self) -> u64 {
+        self.term.load(Ordering::SeqCst)
     }
 
-    /// Yields each time this replica gets it, or nobody can.
+    /// Yields an item whenever this replica becomes the leader, or the election is suspended.
     pub(crate) fn acquired(&self) -> impl futures::Stream<Item = ()> + Send + 'static {
-        futures::stream::unfold(self.held.clone(), |mut held| async move {
+        futures::stream::unfold(self.leadership.clone(), |mut leadership| async move {
             loop {
-                held.changed().await.ok()?;
-                if *held.borrow_and_update() != Held::No {
-                    return Some(((), held));
+                leadership.changed().await.ok()?;
+                if *leadership.borrow_and_update() != Leadership::Follower {
+                    return Some(((), leadership));
                 }
             }
         })
     }
 
-    /// Gives it back and does not claim it for a while: another replica may do better. Acts on nothing from this moment on.
-    pub(crate) fn stand_aside(&self, duration: Duration) {
-        self.aside.send_replace(Some(clock::instant() + duration));
+    /// Releases the Lease and does not compete for a while, because another replica may do better.
+    /// This replica stops acting at once.
+    pub(crate) fn step_aside(&self, duration: Duration) {
+        self.aside_until.send_replace(Some(clock::instant() + duration));
     }
 
-    /// Gives it back, so that the other replica need not wait.
+    /// Releases the Lease for good, so that the other replica need not wait for it to expire.
     pub(crate) async fn release(&self) {
         self.stop.send_replace(true);
         let mut done = self.done.clone();
-        let _ = clock::within(Duration::from_secs(2), done.wait_for(|done| *done)).await;
+        let _ = clock::within(RELEASE_TIMEOUT, done.wait_for(|done| *done)).await;
     }
 }
 
-/// The Lease as last seen: its version, and when we first saw it so.
-struct Seen {
-    version: String,
-    since: clock::Instant,
+fn is_aside(until: Option<Instant>) -> bool {
+    until.is_some_and(|until| clock::instant() < until)
 }
 
-struct Keeper {
+/// The background task of a [`Claim`].
+struct Elector {
     api: Api<Lease>,
     holder: String,
     times: LeaseTimes,
-    seen: Option<Seen>,
     metrics: Metrics,
+    leadership: watch::Sender<Leadership>,
+    term: Arc<AtomicU64>,
+    observed: Option<Observed>,
+    last_log: String,
 }
 
-impl Keeper {
+/// The last resourceVersion of another replica's Lease, and when it was first seen.
+struct Observed {
+    version: String,
+    since: Instant,
+}
+
+/// The result of one round of the election.
+enum Round {
+    Won,
+    Lost,
+    Yielded,
+    /// The API rejected the write because of an etcd alarm.
+    Alarm(kube::Error),
+    Failed(kube::Error),
+    TimedOut,
+}
+
+impl Elector {
     async fn run(
-        mut self,
-        held: &watch::Sender<Held>,
-        turns: &AtomicU64,
-        mut aside: watch::Receiver<Option<clock::Instant>>,
-        mut stopped: watch::Receiver<bool>,
+        &mut self,
+        mut aside_until: watch::Receiver<Option<Instant>>,
+        mut stop: watch::Receiver<bool>,
     ) {
         let mut renewed = clock::instant();
-        // What was said last, so that it is said once and not every 2 s.
-        let mut said = String::new();
-        let mut say = |text: String| {
-            if said != text {
-                tracing::info!("{text}");
-                said = text;
-            }
-        };
         loop {
-            let stands_aside = is_aside(*aside.borrow_and_update());
-            let outcome = if stands_aside {
-                set(held, Held::No);
-                clock::within(self.times.renew_deadline, self.give_back())
-                    .await
-                    .map(|given| given.map(|()| false))
-            } else {
-                clock::within(self.times.renew_deadline, self.try_once()).await
-            };
-            let is_refused = !stands_aside
-                && matches!(&outcome, Some(Err(error)) if super::alarm::is_refusal(error));
-            match outcome {
-                Some(Ok(false)) if stands_aside => {
-                    say("this replica is yielding leadership to another".into())
-                }
-                Some(Ok(true)) => {
+            let must_yield = is_aside(*aside_until.borrow_and_update());
+            let round = if must_yield { self.step_aside().await } else { self.compete().await };
+            match round {
+                Round::Won => {
                     renewed = clock::instant();
-                    if *held.borrow() != Held::Yes {
-                        turns.fetch_add(1, Ordering::SeqCst);
+                    if !self.is_leader() {
+                        self.term.fetch_add(1, Ordering::SeqCst);
                     }
-                    set(held, Held::Yes);
-                    say("this replica is the leader".into());
+                    self.set(Leadership::Leader);
                 }
-                Some(Ok(false)) => {
-                    set(held, Held::No);
-                    say("another replica is the leader".into());
-                }
-                Some(Err(error)) => say(format!(
-                    "cannot read or write the Lease {LEASE}, so this replica is idle: {error}"
-                )),
-                None => say(format!(
-                    "the API server does not respond to requests for the Lease {LEASE}, so this replica is idle"
-                )),
+                Round::Lost => self.set(Leadership::Follower),
+                Round::Yielded | Round::Alarm(_) | Round::Failed(_) | Round::TimedOut => {}
             }
+            self.log(&round);
             if renewed.elapsed() >= self.times.renew_deadline {
-                set(held, if is_refused { Held::Refused } else { Held::No });
+                let is_alarm = matches!(round, Round::Alarm(_));
+                self.set(if is_alarm { Leadership::Suspended } else { Leadership::Follower });
             }
-            let leads = *held.borrow();
-            self.metrics.set_leading(leads == Held::Yes, leads != Held::No);
+            let leadership = *self.leadership.borrow();
+            self.metrics.set_leadership(leadership);
             tokio::select! {
                 () = clock::sleep(self.times.retry) => {}
-                Ok(()) = aside.changed() => {}
-                _ = stopped.wait_for(|stop| *stop) => break,
+                Ok(()) = aside_until.changed() => {}
+                _ = stop.wait_for(|stop| *stop) => break,
             }
         }
-        if *held.borrow() == Held::Yes {
-            let _ = self.give_back().await;
+        if self.is_leader() {
+            let _ = self.release().await;
         }
     }
 
-    /// Renews or takes it. True = we hold it.
-    async fn try_once(&mut self) -> Result<bool, kube::Error> {
+    async fn compete(&mut self) -> Round {
+        match clock::within(self.times.renew_deadline, self.acquire_or_renew()).await {
+            Some(Ok(round)) => round,
+            Some(Err(error)) if is_alarm(&error) => Round::Alarm(error),
+            Some(Err(error)) => Round::Failed(error),
+            None => Round::TimedOut,
+        }
+    }
+
+    async fn step_aside(&self) -> Round {
+        self.set(Leadership::Follower);
+        match clock::within(self.times.renew_deadline, self.release()).await {
+            Some(Ok(())) => Round::Yielded,
+            Some(Err(error)) => Round::Failed(error),
+            None => Round::TimedOut,
+        }
+    }
+
+    async fn acquire_or_renew(&mut self) -> kube::Result<Round> {
         let Some(lease) = self.api.get_opt(LEASE).await? else {
-            let lease = Lease {
-                metadata: ObjectMeta { name: Some(LEASE.into()), ..ObjectMeta::default() },
-                spec: Some(self.spec(None)),
-            };
+            let metadata = ObjectMeta { name: Some(LEASE.into()), ..ObjectMeta::default() };
+            let lease = Lease { metadata, spec: Some(self.spec(None)) };
             self.api.create(&PostParams::default(), &lease).await?;
-            return Ok(true);
+            return Ok(Round::Won);
         };
         let spec = lease.spec.clone().unwrap_or_default();
-        let ours = spec.holder_identity.as_deref() == Some(&self.holder);
-        let free = spec.holder_identity.as_deref().is_none_or(str::is_empty);
-        if !ours && !free && !self.expired(&lease) {
-            return Ok(false);
+        let is_ours = spec.holder_identity.as_deref() == Some(&self.holder);
+        let is_free = spec.holder_identity.as_deref().is_none_or(str::is_empty);
+        if !is_ours && !is_free && !self.is_expired(&lease) {
+            return Ok(Round::Lost);
         }
-        let renewed = Lease { spec: Some(self.spec(ours.then_some(&spec))), ..lease };
+        let renewed = Lease { spec: Some(self.spec(is_ours.then_some(&spec))), ..lease };
         match self.api.replace(LEASE, &PostParams::default(), &renewed).await {
-            Ok(_) => Ok(true),
-            Err(kube::Error::Api(status)) if status.code == 409 => Ok(false),
+            Ok(_) => Ok(Round::Won),
+            Err(error) if is_conflict(&error) => Ok(Round::Lost),
             Err(error) => Err(error),
         }
     }
 
-    /// Whether it has not changed for its whole duration on our own clock.
-    fn expired(&mut self, lease: &Lease) -> bool {
+    fn is_expired(&mut self, lease: &Lease) -> bool {
         let version = lease.metadata.resource_version.clone().unwrap_or_default();
-        match &self.seen {
-            Some(seen) if seen.version == version => seen.since.elapsed() >= self.times.duration,
+        match &self.observed {
+            Some(observed) if observed.version == version => {
+                observed.since.elapsed() >= self.times.duration
+            }
             _ => {
-                self.seen = Some(Seen { version, since: clock::instant() });
+                self.observed = Some(Observed { version, since: clock::instant() });
                 false
             }
         }
     }
 
-    fn spec(&self, old: Option<&LeaseSpec>) -> LeaseSpec {
-        let now = MicroTime(jiff_now());
+    /// `previous` is the spec that is renewed.
+    fn spec(&self, previous: Option<&LeaseSpec>) -> LeaseSpec {
+        let now = MicroTime(clock::now().to_jiff().unwrap_or_default());
+        let acquired = previous.and_then(|spec| spec.acquire_time.clone());
         LeaseSpec {
             holder_identity: Some(self.holder.clone()),
             lease_duration_seconds: i32::try_from(self.times.duration.as_secs()).ok(),
-            acquire_time: Some(
-                old.and_then(|o| o.acquire_time.clone()).unwrap_or_else(|| now.clone()),
-            ),
+            acquire_time: Some(acquired.unwrap_or_else(|| now.clone())),
             renew_time: Some(now),
-            lease_transitions: Some(old.and_then(|o| o.lease_transitions).unwrap_or(0)),
+            lease_transitions: Some(previous.and_then(|spec| spec.lease_transitions).unwrap_or(0)),
             ..LeaseSpec::default()
         }
     }
 
-    async fn give_back(&self) -> Result<(), kube::Error> {
+    async fn release(&self) -> kube::Result<()> {
         let mut lease = self.api.get(LEASE).await?;
         let spec = lease.spec.get_or_insert_default();
         if spec.holder_identity.as_deref() == Some(&self.holder) {
@@ -271,22 +275,35 @@ impl Keeper {
         }
         Ok(())
     }
-}
 
-fn is_aside(until: Option<clock::Instant>) -> bool {
-    until.is_some_and(|until| clock::instant() < until)
-}
+    fn is_leader(&self) -> bool {
+        *self.leadership.borrow() == Leadership::Leader
+    }
 
-fn jiff_now() -> jiff::Timestamp {
-    i64::try_from(clock::now_ms())
-        .ok()
-        .and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok())
-        .unwrap_or_default()
-}
+    fn set(&self, leadership: Leadership) {
+        if self.leadership.send_if_modified(|old| std::mem::replace(old, leadership) != leadership)
+        {
+            tracing::info!(?leadership, "leadership changed");
+        }
+    }
 
-fn set(held: &watch::Sender<Held>, value: Held) {
-    let changed = held.send_if_modified(|old| std::mem::replace(old, value) != value);
-    if changed {
-        tracing::info!(held = ?value, "leadership changed");
+    /// Logs a result once, and not again in each round.
+    fn log(&mut self, round: &Round) {
+        let message = match round {
+            Round::Won => "this replica is the leader".to_owned(),
+            Round::Lost => "another replica is the leader".to_owned(),
+            Round::Yielded => "this replica is yielding leadership to another".to_owned(),
+            Round::Alarm(error) | Round::Failed(error) => {
+                format!("cannot read or write the Lease {LEASE}, so this replica is idle: {error}")
+            }
+            Round::TimedOut => format!(
+                "the API server does not respond to requests for the Lease {LEASE}, so this \
+                 replica is idle"
+            ),
+        };
+        if self.last_log != message {
+            tracing::info!("{message}");
+            self.last_log = message;
+        }
     }
 }

@@ -1,5 +1,6 @@
-//! Backups into object stores: the controller's own work, as agents read no Secret. A run is one task of this process; the next controller
-//! begins it anew.
+//! Backups into object stores. The controller takes them itself, because agents read no Secrets.
+//!
+//! An upload is a task of this process. The next leader restarts an unfinished one.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -7,192 +8,179 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use etcd_operator_api::member::BackupTaken;
-use etcd_operator_backup::{self as backup, Keep, Order, Progress, Room, Store, Whose};
+use etcd_operator_backup::{
+    self as backup, Owner, Progress, Request, Retention, SpaceCheck, SpaceError, Stage, Store,
+};
+use etcd_operator_client::clock;
 use etcd_operator_etcd::client::Tls;
 use etcd_operator_etcd::dial::Dial;
-use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
+use tracing::Instrument as _;
 
-use super::stores::of_store;
-use crate::clock;
 use crate::lease::Claim;
+use crate::stores::StoreError;
 
-/// Why a run ended without a backup: reason and message.
-pub(crate) type Failure = (String, String);
+pub(crate) type UploadResult = Result<BackupTaken, Arc<StoreError>>;
 
-/// A run of this process.
 #[derive(Clone)]
-pub(crate) enum Run {
-    UnderWay,
-    Over(Result<BackupTaken, Failure>),
+pub(crate) enum UploadState {
+    /// It is running, or queued behind another.
+    InProgress,
+    Finished(UploadResult),
 }
 
-/// All of them, by their ID. They end with the process.
+/// The uploads of this process, by the ID of their run. Dropping this cancels them.
 #[derive(Default)]
-pub(crate) struct Runs {
-    runs: Arc<Mutex<HashMap<String, Run>>>,
-    /// What is being read from etcd.
-    reads: Arc<Mutex<HashMap<String, Read>>>,
+pub(crate) struct Uploads {
+    shared: Arc<Shared>,
     tasks: Mutex<JoinSet<()>>,
-    /// Runs that could not be begun, and since when they are known.
-    seen: Mutex<HashMap<String, clock::Instant>>,
-    /// One at a time: each holds some 30 MiB.
-    turn: Turn,
+    /// Since when each run has been unable to start.
+    waiting_since: Mutex<HashMap<String, clock::Instant>>,
 }
 
-struct Read {
+/// What the tasks use, too.
+#[derive(Default)]
+struct Shared {
+    states: Mutex<HashMap<String, UploadState>>,
+    transfers: Mutex<HashMap<String, Arc<Transfer>>>,
+    /// Uploads run one at a time, because each holds about 30 MiB.
+    queue: tokio::sync::Mutex<()>,
+}
+
+/// An upload that is running.
+struct Transfer {
     cluster: String,
-    is_broken_off: Arc<AtomicBool>,
-    progress: Arc<Progress>,
-}
-
-struct Turn(Arc<Semaphore>);
-
-impl Default for Turn {
-    fn default() -> Self {
-        Self(Arc::new(Semaphore::new(1)))
-    }
+    lease: Claim,
+    is_interrupted: AtomicBool,
+    progress: Progress,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // Nothing is left half-changed under these locks.
+    // No update under these locks can be left half done.
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl Runs {
-    /// What is known of a run; `None` = it was not begun here.
-    pub(crate) fn look(&self, id: &str) -> Option<Run> {
-        lock(&self.runs).get(id).cloned()
+impl Uploads {
+    /// Returns `None` for a run that this process has not started.
+    pub(crate) fn state(&self, id: &str) -> Option<UploadState> {
+        lock(&self.shared.states).get(id).cloned()
     }
 
-    /// Its end is written down elsewhere.
+    /// Forgets a run whose outcome the status has recorded.
     pub(crate) fn forget(&self, id: &str) {
-        lock(&self.runs).remove(id);
-        lock(&self.seen).remove(id);
+        lock(&self.shared.states).remove(id);
+        lock(&self.waiting_since).remove(id);
     }
 
-    /// For how long this process has known of a run that it could not begin yet.
+    /// How long a run has been unable to start, counted from the first call.
     pub(crate) fn waited(&self, id: &str) -> Duration {
-        lock(&self.seen).entry(id.to_owned()).or_insert_with(clock::instant).elapsed()
+        lock(&self.waiting_since).entry(id.to_owned()).or_insert_with(clock::instant).elapsed()
     }
 
-    /// Whether one is under way, or waits for its turn.
+    /// Whether an upload is running or queued.
     pub(crate) fn is_busy(&self) -> bool {
-        lock(&self.runs).values().any(|run| matches!(run, Run::UnderWay))
+        lock(&self.shared.states).values().any(|state| matches!(state, UploadState::InProgress))
     }
 
-    /// Has those of a cluster end, with what they have written taken back: while a snapshot is read etcd cannot defragment, and answers nobody if it is told to.
-    /// Returns whether one is under way.
-    pub(crate) fn break_off(&self, cluster: &str) -> bool {
-        let reads = lock(&self.reads);
-        // The second time it is read from the store.
-        let its =
-            || reads.values().filter(|read| read.cluster == cluster && read.progress.now().0 < 2);
-        its().for_each(|read| read.is_broken_off.store(true, Ordering::Relaxed));
-        its().next().is_some()
+    /// Makes the uploads that read from a cluster fail and delete what they have written. Returns
+    /// whether there is one. etcd cannot defragment while a snapshot is read, and serves no
+    /// request while it waits to do so.
+    pub(crate) fn interrupt(&self, cluster: &str) -> bool {
+        let mut is_reading = false;
+        for transfer in lock(&self.shared.transfers).values() {
+            // The verification reads from the object store.
+            if transfer.cluster == cluster && transfer.progress.current().stage != Stage::Verifying
+            {
+                transfer.is_interrupted.store(true, Ordering::Relaxed);
+                is_reading = true;
+            }
+        }
+        is_reading
     }
 
-    /// Begins one.
-    pub(crate) fn begin(&self, work: Work) {
-        let id = work.order.id.clone();
-        lock(&self.runs).insert(id.clone(), Run::UnderWay);
-        let (runs, reads, turn) =
-            (Arc::clone(&self.runs), Arc::clone(&self.reads), Arc::clone(&self.turn.0));
+    pub(crate) fn start(&self, upload: Upload) {
+        let id = upload.request.id.clone();
+        lock(&self.shared.states).insert(id.clone(), UploadState::InProgress);
+        let shared = Arc::clone(&self.shared);
+        let task = async move {
+            let result = upload.run(&shared).await;
+            let mut states = lock(&shared.states);
+            match result {
+                Some(result) => states.insert(id, UploadState::Finished(result)),
+                None => states.remove(&id),
+            };
+        };
         let mut tasks = lock(&self.tasks);
         while tasks.try_join_next().is_some() {}
-        tasks.spawn(async move {
-            let outcome = work.run(&id, &reads, turn).await;
-            lock(&reads).remove(&id);
-            let mut runs = lock(&runs);
-            match outcome {
-                Some(outcome) => drop(runs.insert(id, Run::Over(outcome))),
-                // Whoever leads begins it anew.
-                None => drop(runs.remove(&id)),
-            }
-        });
+        tasks.spawn(task.in_current_span());
     }
 }
 
-/// One run.
-pub(crate) struct Work {
+/// One backup into an object store.
+pub(crate) struct Upload {
     pub(crate) dial: Arc<dyn Dial>,
     pub(crate) tls: Tls,
-    /// Of the member that is asked.
+    /// The client URL of the member that is backed up.
     pub(crate) endpoint: String,
     pub(crate) store: Store,
-    /// What a human calls it.
-    pub(crate) shown: String,
-    pub(crate) order: Order,
-    pub(crate) keep: Keep,
-    /// Whoever leads no more ends it: the next leader begins it anew.
+    /// The store's URL as the status shows it.
+    pub(crate) store_url: String,
+    pub(crate) request: Request,
+    pub(crate) retention: Retention,
     pub(crate) lease: Claim,
 }
 
-impl Work {
-    /// `None` where this replica does not lead any more.
-    async fn run(
-        self,
-        id: &str,
-        reads: &Mutex<HashMap<String, Read>>,
-        turn: Arc<Semaphore>,
-    ) -> Option<Result<BackupTaken, Failure>> {
-        let _turn = turn.acquire().await;
+impl Upload {
+    /// Returns `None` if this replica has lost the Lease. The next leader then restarts the run.
+    async fn run(self, shared: &Shared) -> Option<UploadResult> {
+        let _turn = shared.queue.lock().await;
         if !self.lease.is_held() {
             return None;
         }
-        let (is_broken_off, progress) =
-            (Arc::new(AtomicBool::new(false)), Arc::new(Progress::default()));
-        let cluster = self.order.cluster.clone();
-        let read = Read {
-            cluster,
-            is_broken_off: Arc::clone(&is_broken_off),
-            progress: Arc::clone(&progress),
-        };
-        lock(reads).insert(id.to_owned(), read);
-        let taken = self.take(&is_broken_off, &progress).await;
-        self.lease.is_held().then_some(taken)
+        let transfer = Arc::new(Transfer {
+            cluster: self.request.cluster.clone(),
+            lease: self.lease.clone(),
+            is_interrupted: AtomicBool::new(false),
+            progress: Progress::default(),
+        });
+        lock(&shared.transfers).insert(self.request.id.clone(), Arc::clone(&transfer));
+        let result = self.take(&transfer).await;
+        lock(&shared.transfers).remove(&self.request.id);
+        self.lease.is_held().then(|| result.map_err(|error| Arc::new(error.into())))
     }
 
-    async fn take(
-        &self,
-        is_broken_off: &AtomicBool,
-        progress: &Progress,
-    ) -> Result<BackupTaken, Failure> {
-        let now = || backup::timestamp(clock::now_ms());
-        let etcd = self
-            .dial
-            .etcd(&self.endpoint, &self.tls)
-            .await
-            .map_err(|error| of_store(error.into()))?;
-        let leads = Leads { lease: &self.lease, is_broken_off };
-        let taken = backup::take(etcd.as_ref(), &self.store, &leads, &self.order, now(), progress);
-        let taken = taken.await.map_err(of_store)?;
-        let life = taken.manifest.life();
-        let whose = Whose { backup: &self.order.backup, life: Some(&life) };
-        let kept = backup::clear(&self.store, whose, self.keep, Some(&taken.name), now()).await;
-        Ok(etcd_operator_backup::report(
-            format!("{}/{}", self.shown, taken.name.data()),
-            &taken,
-            kept,
-        ))
+    async fn take(&self, transfer: &Transfer) -> Result<BackupTaken, backup::Error> {
+        let Self { store, request, .. } = self;
+        let etcd = self.dial.etcd(&self.endpoint, &self.tls).await?;
+        let taken =
+            backup::take(etcd.as_ref(), store, transfer, request, clock::now(), &transfer.progress)
+                .await?;
+        let lineage = taken.manifest.cluster_lineage();
+        let owner = Owner { backup: &request.backup, lineage: Some(&lineage) };
+        let kept =
+            backup::prune(store, owner, self.retention, Some(&taken.name), clock::now()).await;
+        Ok(backup::report(format!("{}/{}", self.store_url, taken.name.data()), &taken, kept))
     }
 }
 
-/// Nothing more is written by whoever does not lead any more: the writer then takes back what it has begun.
-struct Leads<'a> {
-    lease: &'a Claim,
-    is_broken_off: &'a AtomicBool,
+/// Why an upload is cancelled.
+#[derive(Debug, thiserror::Error)]
+enum Cancelled {
+    #[error("etcd's database is full and must be defragmented first")]
+    Interrupted,
+    #[error("this replica is no longer the leader")]
+    NotLeader,
 }
 
-impl Room for Leads<'_> {
-    fn check(&self, _: u64) -> Result<(), String> {
-        if self.is_broken_off.load(Ordering::Relaxed) {
-            return Err("etcd's database is full and must be defragmented first".into());
-        }
-        if self.lease.is_held() {
+/// The writer calls this check while it writes. After an error it deletes what it has written.
+impl SpaceCheck for Transfer {
+    fn check(&self, _: u64) -> Result<(), SpaceError> {
+        if self.is_interrupted.load(Ordering::Relaxed) {
+            Err(SpaceError::other(Cancelled::Interrupted))
+        } else if self.lease.is_held() {
             Ok(())
         } else {
-            Err("this replica is no longer the leader".into())
+            Err(SpaceError::other(Cancelled::NotLeader))
         }
     }
 }

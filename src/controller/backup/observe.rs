@@ -1,59 +1,247 @@
-//! v1beta2's clients name endpoints of etcd where ours name an EtcdCluster. Which one it is, is written into the EtcdBackup, for all who read it later.
+//! Reads what the planner needs to know about an EtcdBackup.
+//!
+//! The members' health comes from the EtcdCluster's status, so that backups add no calls to etcd.
 
-use etcd_operator_api::EtcdCluster;
+use std::time::Duration;
+
+use etcd_operator_api::backup::{Copy, Drill, RestoreDrill, Run, StorageType};
+use etcd_operator_api::cluster::{MemberRole, MemberState};
+use etcd_operator_api::member::{BackupReport, DrillReport, Role};
+use etcd_operator_api::{EtcdBackup, EtcdCluster, EtcdMember};
+use etcd_operator_plan::backup::{drill, run, schedule};
+use etcd_operator_types::{NodeName, Timestamp, url};
 use kube::ResourceExt as _;
-use kube::api::{Patch, PatchParams};
-use serde_json::json;
 
-use super::{ControllerError, Pass, Reason, api_error};
-use crate::members::address;
+use super::status::{BackupReason, Failure, Outcome};
+use crate::context::Context;
+use crate::error::{ControllerError, api_error};
+use crate::objects::{MemberExt as _, backups, list_readable, members};
 
-impl Pass<'_> {
-    /// Writes down whose endpoints these are, or says that they are nobody's.
-    pub(super) async fn name_its_cluster(&self, now_ms: u64) -> Result<(), ControllerError> {
-        let clusters =
-            crate::list_readable(&self.context.clusters(), "listing EtcdClusters").await?;
-        let endpoints = &self.backup.spec.etcd_endpoints;
-        if let Some(cluster) = clusters.iter().find(|cluster| serves_at(cluster, endpoints)) {
-            let patch = Patch::Merge(json!({"spec": {"clusterName": cluster.name_any()}}));
-            let named =
-                self.api.patch(&self.backup.name_any(), &PatchParams::default(), &patch).await;
-            return named.map(drop).map_err(api_error("setting spec.clusterName of an EtcdBackup"));
-        }
-        let why = format!(
-            "spec.etcdEndpoints: no EtcdCluster in this namespace serves at {}; set spec.clusterName instead",
-            endpoints.join(", ")
-        );
-        let status = self.backup.status.clone().unwrap_or_default();
-        let mut new = status.clone();
-        self.say(&mut new, &Reason::ClusterNotFound.to_string(), &why, false, now_ms);
-        self.write(&status, new).await
+/// The default of `spec.backupPolicy.timeoutInSecond`.
+const DEFAULT_TIMEOUT_SECONDS: i64 = 600;
+
+pub(super) async fn cluster(
+    context: &Context,
+    backup: &EtcdBackup,
+) -> Result<Option<EtcdCluster>, ControllerError> {
+    let cluster = context.clusters().get_opt(&backup.spec.cluster_name).await;
+    cluster.map_err(api_error("reading an EtcdCluster"))
+}
+
+pub(super) async fn member(
+    context: &Context,
+    backup: &EtcdBackup,
+    node: &str,
+) -> Result<Option<EtcdMember>, ControllerError> {
+    let name = members::name_of(&backup.spec.cluster_name, node);
+    context.members().get_opt(&name).await.map_err(api_error("reading an EtcdMember"))
+}
+
+pub(super) async fn all_backups(context: &Context) -> Result<Vec<EtcdBackup>, ControllerError> {
+    list_readable(&context.api(), "listing EtcdBackups").await
+}
+
+/// The name of the EtcdCluster that serves at one of these endpoints.
+pub(super) async fn cluster_at(
+    context: &Context,
+    endpoints: &[String],
+) -> Result<Option<String>, ControllerError> {
+    let clusters = list_readable(&context.clusters(), "listing EtcdClusters").await?;
+    Ok(clusters.iter().find(|cluster| serves_at(cluster, endpoints)).map(EtcdCluster::name_any))
+}
+
+/// Whether an endpoint is a member's, or that of the Service `<cluster>-client`.
+fn serves_at(cluster: &EtcdCluster, endpoints: &[String]) -> bool {
+    let service = format!("{}-client", cluster.name_any());
+    let namespace = cluster.namespace().unwrap_or_default();
+    let members = cluster.status.as_ref().map_or(&[][..], |status| &status.endpoints);
+    endpoints.iter().any(|endpoint| {
+        let authority = url::authority(endpoint);
+        let mut labels = authority.split(':').next().unwrap_or_default().split('.');
+        let is_service =
+            labels.next() == Some(&service) && labels.next().is_none_or(|label| label == namespace);
+        is_service || members.contains(&format!("https://{authority}"))
+    })
+}
+
+/// The EtcdMember of a node's member. Boot etcd's may name the same node.
+pub(super) fn member_on<'a>(members: &'a [EtcdMember], node: &NodeName) -> Option<&'a EtcdMember> {
+    members.iter().find(|member| member.node() == *node && member.spec.role == Role::Member)
+}
+
+pub(super) fn idle(backup: &EtcdBackup, now: Timestamp) -> schedule::Idle {
+    let status = backup.status.clone().unwrap_or_default();
+    let policy = backup.spec.backup_policy.clone().unwrap_or_default();
+    let created = backup.creation_timestamp().and_then(|time| Timestamp::from_jiff(time.0));
+    schedule::Idle {
+        now,
+        created: created.unwrap_or(Timestamp::EPOCH),
+        policy: schedule::Policy {
+            schedule: policy.schedule,
+            time_zone: policy.time_zone,
+            interval_seconds: policy.backup_interval_in_second,
+        },
+        is_suspended: backup.spec.suspend,
+        was_rejected: status.reason.parse() == Ok(BackupReason::ScheduleInvalid),
+        last_due: status.last_execution_date.as_deref().and_then(Timestamp::parse),
+        has_succeeded: status.succeeded,
+        not_before: status.not_before.as_deref().and_then(Timestamp::parse),
     }
 }
 
-/// Whether one of them is that of its Service, `<cluster>-client` as the ancestor's, or of a member.
-fn serves_at(cluster: &EtcdCluster, endpoints: &[String]) -> bool {
-    let (service, namespace) =
-        (format!("{}-client", cluster.name_any()), cluster.namespace().unwrap_or_default());
-    let members =
-        cluster.status.as_ref().map(|status| status.endpoints.as_slice()).unwrap_or_default();
-    endpoints.iter().any(|endpoint| {
-        let address = address(endpoint);
-        let mut names = address.split(':').next().unwrap_or_default().split('.');
-        let is_service =
-            names.next() == Some(&service) && names.next().is_none_or(|of| of == namespace);
-        is_service || members.iter().any(|member| *member == format!("https://{address}"))
-    })
+pub(super) fn run(
+    backup: &EtcdBackup,
+    run: &Run,
+    cluster: &EtcdCluster,
+    members: &[EtcdMember],
+    now: Timestamp,
+) -> run::Run {
+    run::Run {
+        now,
+        id: run.id.clone(),
+        selected: run.node.as_ref().map(NodeName::from),
+        selected_at: run.asked.as_deref().and_then(Timestamp::parse),
+        copies: copies(backup),
+        timeout: timeout(backup),
+        sources: sources(backup, cluster, members),
+    }
+}
+
+/// How many copies of each backup the spec requests.
+pub(super) fn copies(backup: &EtcdBackup) -> usize {
+    match backup.spec.storage_type {
+        StorageType::Node => {
+            usize::try_from(backup.spec.node.clone().unwrap_or_default().copies).unwrap_or(1)
+        }
+        StorageType::S3 | StorageType::ABS | StorageType::GCS => 1,
+    }
+}
+
+pub(super) fn timeout_seconds(backup: &EtcdBackup) -> i64 {
+    let seconds = backup.spec.backup_policy.as_ref().and_then(|policy| policy.timeout_in_second);
+    seconds.filter(|seconds| *seconds > 0).unwrap_or(DEFAULT_TIMEOUT_SECONDS)
+}
+
+pub(super) fn timeout(backup: &EtcdBackup) -> Duration {
+    seconds(timeout_seconds(backup))
+}
+
+fn seconds(seconds: i64) -> Duration {
+    Duration::from_secs(u64::try_from(seconds).unwrap_or(0))
+}
+
+pub(super) fn sources(
+    backup: &EtcdBackup,
+    cluster: &EtcdCluster,
+    members: &[EtcdMember],
+) -> Vec<run::Source> {
+    let name = backup.name_any();
+    let states = cluster.status.as_ref().map_or(&[][..], |status| &status.member_states);
+    let source = |member: &EtcdMember| {
+        let state = states.iter().find(|state| state.node == member.spec.node_name);
+        let request = member.spec.backups.iter().find(|request| request.name == name);
+        run::Source {
+            node: member.node(),
+            is_eligible: state
+                .is_some_and(|state| state.role == MemberRole::Voter && state.healthy),
+            is_leader: state.is_some_and(|state| state.leader),
+            requested: request.map(|request| request.id.clone()),
+            report: report(member, &name).map(|report| run::Report {
+                id: report.id.clone(),
+                has_succeeded: report.taken.is_some(),
+            }),
+        }
+    };
+    let is_seated = |member: &&EtcdMember| {
+        member.spec.role == Role::Member && member.metadata.deletion_timestamp.is_none()
+    };
+    members.iter().filter(is_seated).map(source).collect()
+}
+
+fn report<'a>(member: &'a EtcdMember, backup: &str) -> Option<&'a BackupReport> {
+    backups::reports(member).find(|report| report.name == backup)
+}
+
+/// Adds the agents' reports to the results of a run.
+pub(super) fn outcome(
+    backup: &EtcdBackup,
+    members: &[EtcdMember],
+    results: run::Results,
+) -> Outcome {
+    let report_of = |node: &NodeName| report(member_on(members, node)?, &backup.name_any());
+    let copy =
+        |node: NodeName| Some(Copy { taken: report_of(&node)?.taken.clone()?, node: node.0 });
+    let failure = |node: NodeName| report_of(&node).map(|report| Failure::reported(node, report));
+    let failures = results.failed.into_iter().filter_map(failure);
+    Outcome {
+        copies: results.succeeded.into_iter().filter_map(copy).collect(),
+        failures: failures.chain(results.silent.into_iter().map(Failure::agent_silent)).collect(),
+    }
+}
+
+pub(super) fn last_drill(backup: &EtcdBackup) -> Option<&Drill> {
+    backup.status.as_ref()?.drill.as_ref()
+}
+
+/// `member` is the EtcdMember of the node on which a drill is in progress.
+pub(super) fn drills(
+    backup: &EtcdBackup,
+    spec: &RestoreDrill,
+    cluster: Option<EtcdCluster>,
+    member: Option<&EtcdMember>,
+    now: Timestamp,
+) -> drill::Drills {
+    let cluster = cluster.and_then(|cluster| cluster.status).unwrap_or_default();
+    let to_copy = |copy: &Copy| drill::BackupCopy {
+        node: (!copy.node.is_empty()).then(|| NodeName::from(&copy.node)),
+        path: copy.taken.path.clone(),
+    };
+    let to_member = |state: &MemberState| drill::Member {
+        node: NodeName::from(&state.node),
+        is_voter: state.role == MemberRole::Voter,
+        is_healthy: state.healthy,
+        is_leader: state.leader,
+    };
+    drill::Drills {
+        now,
+        interval: seconds(spec.interval_in_second),
+        last: last_drill(backup).map(|last| drill::Drill {
+            id: last.id.clone(),
+            started: Timestamp::parse(&last.began),
+            state: drill_state(last, member),
+        }),
+        copies: backup.status.iter().flat_map(|status| &status.newest).map(to_copy).collect(),
+        is_cluster_busy: cluster.restore.is_some() || cluster.intent.is_some(),
+        members: cluster.member_states.iter().map(to_member).collect(),
+    }
+}
+
+fn drill_state(drill: &Drill, member: Option<&EtcdMember>) -> drill::State {
+    let to_report = |report: &DrillReport| {
+        let outcome =
+            if report.succeeded { drill::Outcome::Succeeded } else { drill::Outcome::Failed };
+        drill::Report { id: report.id.clone(), outcome: outcome(report.message.clone()) }
+    };
+    match (drill.succeeded, member.filter(|member| member.spec.role == Role::Member)) {
+        (Some(true), _) => drill::State::Succeeded,
+        (Some(false), _) => drill::State::Failed,
+        (None, None) => drill::State::MemberGone,
+        (None, Some(member)) => drill::State::Running {
+            requested: member.spec.drill.as_ref().map(|request| request.id.clone()),
+            report: member.status.as_ref().and_then(|status| status.drill.as_ref()).map(to_report),
+        },
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use etcd_operator_api::EtcdClusterStatus;
+    use serde_json::json;
 
     use super::*;
 
     #[test]
-    fn endpoints_are_those_of_the_service_or_of_a_member() {
+    fn a_cluster_serves_at_its_service_and_at_its_members() {
         let mut cluster =
             EtcdCluster::new("orders", serde_json::from_value(json!({"size": 1})).unwrap());
         cluster.metadata.namespace = Some("kube-system".into());
@@ -62,13 +250,13 @@ mod tests {
             ..EtcdClusterStatus::default()
         });
         let serves = |endpoint: &str| serves_at(&cluster, &[endpoint.to_owned()]);
-        for its in [
+        for own in [
             "http://orders-client:2379",
             "orders-client.kube-system:2379",
             "https://orders-client.kube-system.svc.cluster.local:2379/",
             "https://10.0.0.1:2384/",
         ] {
-            assert!(serves(its), "{its}");
+            assert!(serves(own), "{own}");
         }
         for other in [
             "http://orders:2379",

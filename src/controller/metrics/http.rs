@@ -1,4 +1,5 @@
-//! `/metrics`, `/livez` and `/readyz`, plain HTTP: nothing in them is secret, and whoever scrapes them needs no certificate of etcd's.
+//! Serves `/metrics`, `/livez` and `/readyz`. They hold no secrets and use plain HTTP, so that a
+//! scraper needs no etcd certificate.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -7,17 +8,17 @@ use axum::Router;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use etcd_operator_client::clock;
 use tokio::net::TcpListener;
 
 use super::Metrics;
-use crate::clock;
+use super::health::Unhealthy;
 
-/// Replicas that share a node share its network, and take the next port.
+/// How many consecutive ports are tried, because replicas on the same node share its network.
 const PORTS: u16 = 4;
-/// How often it is looked whether this process should be started anew.
-const WATCHDOG: Duration = Duration::from_secs(30);
+const WATCHDOG_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Serves until it is dropped. An address that is taken by others keeps nothing else from working.
+/// Serves until the future is dropped. If no port is free, the controller runs without metrics.
 pub async fn serve(address: SocketAddr, metrics: Metrics) {
     for port in address.port()..address.port().saturating_add(PORTS) {
         let address = SocketAddr::new(address.ip(), port);
@@ -32,15 +33,18 @@ pub async fn serve(address: SocketAddr, metrics: Metrics) {
             Err(error) => tracing::info!(%address, %error, "cannot serve metrics on this address"),
         }
     }
-    tracing::warn!(%address, "no port is free for metrics; choose another one with --metrics-address");
+    tracing::warn!(
+        %address,
+        "no port is free for metrics; choose another one with --metrics-address"
+    );
 }
 
 fn routes(metrics: Metrics) -> Router {
-    let (live, ready) = (metrics.contact.clone(), metrics.contact.clone());
+    let (live, ready) = (metrics.health.clone(), metrics.health.clone());
     Router::new()
         .route("/metrics", get(move || std::future::ready(text(&metrics))))
-        .route("/livez", get(move || std::future::ready(verdict(live.live()))))
-        .route("/readyz", get(move || std::future::ready(verdict(ready.ready()))))
+        .route("/livez", get(move || std::future::ready(probe(live.live()))))
+        .route("/readyz", get(move || std::future::ready(probe(ready.ready()))))
 }
 
 fn text(metrics: &Metrics) -> Response {
@@ -51,20 +55,20 @@ fn text(metrics: &Metrics) -> Response {
     }
 }
 
-fn verdict(result: Result<(), String>) -> Response {
+fn probe(result: Result<(), Unhealthy>) -> Response {
     match result {
         Ok(()) => "ok\n".into_response(),
-        Err(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")).into_response(),
+        Err(error) => (StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n")).into_response(),
     }
 }
 
-/// Ends when this process should be started anew; the kubelet does that. Not by a probe of the kubelet's: replicas that share a node's network
-/// would be asked for each other.
+/// Resolves with the cause when this process should exit, so that the kubelet restarts it. A
+/// liveness probe would not do: it could reach another replica on the node's network.
 pub async fn watchdog(metrics: Metrics) -> String {
     loop {
-        clock::sleep(WATCHDOG).await;
-        if let Err(why) = metrics.contact.live() {
-            return why;
+        clock::sleep(WATCHDOG_INTERVAL).await;
+        if let Err(error) = metrics.health.live() {
+            return error.to_string();
         }
     }
 }
@@ -76,7 +80,7 @@ mod tests {
 
     use super::*;
 
-    async fn ask(port: u16, path: &str) -> String {
+    async fn request(port: u16, path: &str) -> String {
         let mut stream = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
         stream
             .write_all(
@@ -84,9 +88,9 @@ mod tests {
             )
             .await
             .unwrap();
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).await.unwrap();
-        answer
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await.unwrap();
+        response
     }
 
     #[tokio::test]
@@ -102,14 +106,14 @@ mod tests {
             }
             tokio::task::yield_now().await;
         };
-        let metrics = ask(port, "/metrics").await;
+        let metrics = request(port, "/metrics").await;
         assert!(
             metrics.starts_with("HTTP/1.1 200") && metrics.contains("openmetrics-text"),
             "{metrics}"
         );
         assert!(metrics.ends_with("# EOF\n"), "{metrics}");
-        assert!(ask(port, "/livez").await.contains("ok"));
-        let ready = ask(port, "/readyz").await;
+        assert!(request(port, "/livez").await.contains("ok"));
+        let ready = request(port, "/readyz").await;
         assert!(
             ready.starts_with("HTTP/1.1 503")
                 && ready.contains("the API server has not responded yet"),

@@ -1,318 +1,177 @@
-//! Metrics in the OpenMetrics text format. Counters and histograms are of this process; gauges of the EtcdClusters are what the last pass of
-//! the leader saw, and gone where this replica does not lead.
+//! The controller's metrics, in the OpenMetrics text format.
+//!
+//! Counters and histograms belong to this process. Only the leader has the gauges of the
+//! EtcdClusters.
 
-mod contact;
+mod backups;
+mod clusters;
+mod health;
 pub mod http;
 
-use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+pub use backups::Backups;
+pub use clusters::*;
 use etcd_operator_client::{ApiCall, CallObserver};
-use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric as _, text};
-use prometheus_client::metrics::MetricType;
+use etcd_operator_types::Timestamp;
+use prometheus_client::encoding::text;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
-use prometheus_client::metrics::gauge::ConstGauge;
+use prometheus_client::metrics::gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::{Registry, Unit};
 
-use self::contact::Contact;
-use crate::BackupFigures;
-use crate::clock::{Instant, instant};
+use self::health::Health;
 
-/// Name and value of each label.
-pub type Labels<const N: usize> = [(&'static str, String); N];
+type Labels<const N: usize> = [(&'static str, String); N];
 type Histograms<const N: usize> = Family<Labels<N>, Histogram, fn() -> Histogram>;
 
-/// The name of an EtcdCluster under two labels. Prometheus setups commonly use `cluster` for the Kubernetes cluster, so the rules
-/// and the dashboard use `etcd_cluster`.
-#[must_use]
-pub fn cluster_labels(name: &str) -> Labels<2> {
-    [("cluster", name.to_owned()), ("etcd_cluster", name.to_owned())]
-}
-
-/// 1 ms to 16 s, doubling: a call to etcd in a quiet cluster is at the lower end, a drain and removal at the upper.
-fn seconds() -> Histogram {
-    Histogram::new((0..15_i32).map(|n| 0.001 * 2_f64.powi(n)))
-}
-
-/// A gauge of an EtcdCluster.
-#[derive(Debug, PartialEq, Eq)]
-pub struct Gauge {
-    /// Its name, without the prefix.
-    pub name: &'static str,
-    /// What it says.
-    pub help: &'static str,
-}
-
-macro_rules! gauges {
-    ($($(#[$doc:meta])* $id:ident = $name:literal: $help:literal;)+) => {
-        $($(#[$doc])* pub static $id: Gauge = Gauge { name: $name, help: $help };)+
-        /// All gauges of an EtcdCluster.
-        pub static GAUGES: &[&Gauge] = &[$(&$id,)+];
-    };
-}
-
-gauges! {
-    /// `spec.size`.
-    SIZE_WANTED = "size_wanted": "Number of members that the spec requests";
-    /// Voters and learners.
-    MEMBER_HEALTHY = "member_healthy": "Whether a listed member responds, has a leader and reports no error of its own";
-    /// Who leads.
-    MEMBER_LEADER = "member_is_leader": "Whether a listed member is the leader";
-    /// Lag.
-    MEMBER_LAG = "member_lag_entries": "Raft entries that a member has not applied yet, relative to the highest commit index observed at the same time";
-    /// Size.
-    MEMBER_DB = "member_db_size_bytes": "Size of a member's database on disk";
-    /// What of it is used.
-    MEMBER_DB_IN_USE = "member_db_in_use_bytes": "Bytes of a member's database that are in use; defragmentation reclaims the rest";
-    /// What it may be.
-    MEMBER_DB_QUOTA = "member_db_quota_bytes": "Database size at which etcd rejects writes";
-    /// Alarms.
-    ALARM = "alarm": "1 while etcd's NOSPACE or CORRUPT alarm is raised and writes are rejected";
-    /// Tolerance.
-    TOLERANCE = "failure_tolerance": "Number of healthy voters that can fail without loss of quorum; negative if the quorum is lost";
-    /// Conditions.
-    CONDITION = "condition": "Status of a condition of the EtcdCluster: 1 True, 0 False, -1 Unknown";
-    /// Holds.
-    HOLD = "hold": "1 while the operator is blocked, labelled with the reason";
-    /// Since when.
-    HOLD_SINCE = "hold_since_timestamp_seconds": "Time since which the operator has been blocked for this reason, as observed by this replica";
-    /// Certificates.
-    CERTIFICATE = "certificate_expiry_timestamp_seconds": "Expiry time of the certificate that the controller last signed for a node";
-    /// Leftovers.
-    LEFTOVER = "leftover_data_bytes": "Data that earlier members left on a node, rounded down to GiB";
-    /// The last pass.
-    LAST_PASS = "last_pass_timestamp_seconds": "Time at which the last successful reconcile of this EtcdCluster finished";
-}
-
-/// One value of a gauge.
-#[derive(Clone, Debug)]
-pub struct Sample {
-    /// Which.
-    pub gauge: &'static Gauge,
-    /// Its labels beside [`cluster_labels`].
-    pub labels: Vec<(&'static str, String)>,
-    /// Its value.
-    pub value: f64,
-}
-
-/// An EtcdCluster that no pass has come to for so long is not there any more: the longest pause between two is 10 s.
-const FORGOTTEN: Duration = Duration::from_secs(120);
-
-/// An EtcdCluster, as last seen.
-#[derive(Clone, Debug)]
-struct Seen {
-    samples: Vec<Sample>,
-    /// When a pass ended last, whichever way.
-    at: Instant,
-    /// When one ended without an error, seconds since 1970.
-    well: Option<f64>,
-}
-
-/// The gauges of all EtcdClusters.
-#[derive(Clone, Debug, Default)]
-struct Gauges(Arc<Mutex<BTreeMap<String, Seen>>>);
-
-impl Gauges {
-    fn all(&self) -> MutexGuard<'_, BTreeMap<String, Seen>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl Collector for Gauges {
-    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
-        let mut all = self.all();
-        all.retain(|_, seen| seen.at.elapsed() < FORGOTTEN);
-        for gauge in GAUGES {
-            let of_gauge = |(cluster, seen): (&String, &Seen)| {
-                let well =
-                    seen.well.map(|value| Sample { gauge: &LAST_PASS, labels: Vec::new(), value });
-                let samples =
-                    seen.samples.iter().cloned().chain(well).filter(|s| s.gauge == *gauge);
-                samples
-                    .map(|s| ([cluster_labels(cluster).to_vec(), s.labels].concat(), s.value))
-                    .collect::<Vec<_>>()
-            };
-            let samples: Vec<_> = all.iter().flat_map(of_gauge).collect();
-            if samples.is_empty() {
-                continue;
-            }
-            let mut metric =
-                encoder.encode_descriptor(gauge.name, gauge.help, None, MetricType::Gauge)?;
-            for (labels, value) in samples {
-                ConstGauge::new(value).encode(metric.encode_family(&labels)?)?;
-            }
-        }
-        Ok(())
-    }
-}
-
-/// Of milliseconds.
-#[must_use]
-#[expect(clippy::cast_precision_loss, reason = "exact for some 285,000 years")]
-pub fn seconds_of(ms: u64) -> f64 {
-    ms as f64 / 1000.0
-}
-
-/// How a pass ended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// How a reconcile finished. The names are the values of the label `outcome`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::Display)]
+#[strum(serialize_all = "lowercase")]
 pub enum Outcome {
     /// There was nothing to do.
     Settled,
     /// A step was taken or tried.
     Step,
-    /// Something is waited for.
+    /// The operator is waiting for something.
     Waits,
-    /// A human is waited for.
+    /// The operator is blocked until an administrator acts.
     Holds,
-    /// Somebody else wrote first.
+    /// An object had changed since it was read.
     Conflict,
-    /// The API or etcd failed.
+    /// A call to the API or to etcd failed.
     Error,
 }
 
-impl Outcome {
-    fn as_str(self) -> &'static str {
-        match self {
-            Self::Settled => "settled",
-            Self::Step => "step",
-            Self::Waits => "waits",
-            Self::Holds => "holds",
-            Self::Conflict => "conflict",
-            Self::Error => "error",
-        }
-    }
+/// The state of a replica in the leader election.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Leadership {
+    /// It does not hold the Lease.
+    Follower,
+    /// No replica can hold the Lease, because an etcd alarm makes the API reject all writes.
+    Suspended,
+    /// It holds the Lease.
+    Leader,
 }
 
-/// Everything that is counted. Cheap to clone.
+/// All metrics of the controller. Clones share their state.
 #[derive(Clone, Debug)]
 pub struct Metrics {
     registry: Arc<Registry>,
-    passes: Family<Labels<3>, Counter>,
-    pass_seconds: Histograms<2>,
+    reconciles: Family<Labels<3>, Counter>,
+    reconcile_durations: Histograms<2>,
     steps: Family<Labels<4>, Counter>,
     etcd_calls: Histograms<2>,
     api_calls: Histograms<3>,
-    leading: prometheus_client::metrics::gauge::Gauge,
-    gauges: Gauges,
-    /// When the API was heard of last.
-    pub contact: Contact,
-    /// The EtcdBackups.
-    pub backups: BackupFigures,
+    leading: gauge::Gauge,
+    clusters: Clusters,
+    health: Health,
+    /// The gauges of the EtcdBackups.
+    pub backups: Backups,
 }
 
 impl Default for Metrics {
     fn default() -> Self {
         let mut registry = Registry::with_prefix("etcd_operator");
-        let passes = Family::default();
-        registry.register("passes", "Reconciles of an EtcdCluster, by outcome", passes.clone());
-        let pass_seconds = Histograms::new_with_constructor(seconds);
-        registry.register_with_unit(
-            "pass_duration",
-            "Duration of reconciles",
-            Unit::Seconds,
-            pass_seconds.clone(),
-        );
+        let reconciles = Family::default();
+        registry.register("passes", "Reconciles of an EtcdCluster, by outcome", reconciles.clone());
+        let reconcile_durations =
+            durations(&mut registry, "pass_duration", "Duration of reconciles");
         let steps = Family::default();
-        registry.register(
-            "steps",
-            "Steps taken, by kind and outcome: done, not_yet (rejected temporarily) or error",
-            steps.clone(),
-        );
-        let etcd_calls = Histograms::new_with_constructor(seconds);
+        let help = "Steps taken, by kind and outcome: done, not_yet (rejected temporarily) or \
+                    error";
+        registry.register("steps", help, steps.clone());
         let help = "Duration of calls to etcd, by kind; code is ok or the class of the error";
-        registry.register_with_unit("etcd_call_duration", help, Unit::Seconds, etcd_calls.clone());
-        let api_calls = Histograms::new_with_constructor(seconds);
-        let help = "Duration of requests to the API servers until the response (for a watch, until it starts); code is the HTTP \
-             status, or none";
-        registry.register_with_unit("api_call_duration", help, Unit::Seconds, api_calls.clone());
-        let leading = prometheus_client::metrics::gauge::Gauge::default();
+        let etcd_calls = durations(&mut registry, "etcd_call_duration", help);
+        let help = "Duration of requests to the API servers until the response (for a watch, until \
+                    it starts); code is the HTTP status, or none";
+        let api_calls = durations(&mut registry, "api_call_duration", help);
+        let leading = gauge::Gauge::default();
         registry.register("leading", "1 if this replica holds the Lease", leading.clone());
-        registry.register(
-            "build",
-            "Build information of the operator",
-            Info::new([("version", env!("CARGO_PKG_VERSION"))]),
-        );
-        let (gauges, contact, backups) =
-            (Gauges::default(), Contact::default(), BackupFigures::default());
-        registry.register_collector(Box::new(gauges.clone()));
-        registry.register_collector(Box::new(contact.clone()));
+        let build = Info::new([("version", env!("CARGO_PKG_VERSION"))]);
+        registry.register("build", "Build information of the operator", build);
+        let (clusters, health, backups) =
+            (Clusters::default(), Health::default(), Backups::default());
+        registry.register_collector(Box::new(clusters.clone()));
+        registry.register_collector(Box::new(health.clone()));
         registry.register_collector(Box::new(backups.clone()));
         Self {
             registry: Arc::new(registry),
-            passes,
-            pass_seconds,
+            reconciles,
+            reconcile_durations,
             steps,
             etcd_calls,
             api_calls,
             leading,
-            gauges,
-            contact,
+            clusters,
+            health,
             backups,
         }
     }
 }
 
+/// Registers histograms whose buckets double from 1 ms, a call to an idle etcd, to 16 s, the drain
+/// and removal of a member.
+fn durations<const N: usize>(registry: &mut Registry, name: &str, help: &str) -> Histograms<N> {
+    let histogram = || Histogram::new((0..15_i32).map(|n| 0.001 * 2_f64.powi(n)));
+    let histograms = Histograms::new_with_constructor(histogram);
+    registry.register_with_unit(name, help, Unit::Seconds, histograms.clone());
+    histograms
+}
+
 impl Metrics {
-    /// A pass ended, at this time (ms since 1970).
-    pub fn pass(&self, cluster: &str, outcome: Outcome, took: Duration, now_ms: u64) {
-        if let Some(seen) = self.gauges.all().get_mut(cluster) {
-            seen.at = instant();
-            match outcome {
-                Outcome::Settled | Outcome::Step | Outcome::Waits | Outcome::Holds => {
-                    seen.well = Some(seconds_of(now_ms))
-                }
-                Outcome::Conflict | Outcome::Error => {}
-            }
-        }
-        let [old, new] = cluster_labels(cluster);
-        self.passes.get_or_create(&[old, new, ("outcome", outcome.as_str().to_owned())]).inc();
-        self.pass_seconds.get_or_create(&cluster_labels(cluster)).observe(took.as_secs_f64());
-    }
-
-    /// A step was tried.
-    pub fn step(&self, cluster: &str, step: &str, outcome: &str) {
-        let [old, new] = cluster_labels(cluster);
-        let labels = [old, new, ("step", step.to_owned()), ("outcome", outcome.to_owned())];
-        self.steps.get_or_create(&labels).inc();
-    }
-
-    /// etcd answered, or did not.
-    pub fn etcd_call(&self, call: &'static str, code: &str, took: Duration) {
-        self.etcd_calls
-            .get_or_create(&[("call", call.to_owned()), ("code", code.to_owned())])
+    /// Records a reconcile of an EtcdCluster that has just finished.
+    pub fn reconciled(&self, cluster: &str, outcome: Outcome, took: Duration, now: Timestamp) {
+        let success = match outcome {
+            Outcome::Settled | Outcome::Step | Outcome::Waits | Outcome::Holds => Some(now),
+            Outcome::Conflict | Outcome::Error => None,
+        };
+        self.clusters.refresh(cluster, success);
+        let [name, alias] = cluster_labels(cluster);
+        self.reconciles.get_or_create(&[name, alias, ("outcome", outcome.to_string())]).inc();
+        self.reconcile_durations
+            .get_or_create(&cluster_labels(cluster))
             .observe(took.as_secs_f64());
     }
 
-    /// Whether this replica leads, and whether it looks at the clusters. Who does not knows nothing of them any more.
-    pub fn set_leading(&self, leads: bool, looks: bool) {
-        self.leading.set(i64::from(leads));
-        if !looks {
-            self.gauges.all().clear();
+    /// Records an attempt to take a step.
+    pub fn step(&self, cluster: &str, step: &str, outcome: &str) {
+        let [name, alias] = cluster_labels(cluster);
+        let labels = [name, alias, ("step", step.to_owned()), ("outcome", outcome.to_owned())];
+        self.steps.get_or_create(&labels).inc();
+    }
+
+    /// Records a call to etcd.
+    pub fn etcd_call(&self, call: &'static str, code: &str, took: Duration) {
+        let labels = [("call", call.to_owned()), ("code", code.to_owned())];
+        self.etcd_calls.get_or_create(&labels).observe(took.as_secs_f64());
+    }
+
+    /// Records this replica's state in the election. A follower drops the gauges of the clusters,
+    /// because it no longer observes them.
+    pub fn set_leadership(&self, leadership: Leadership) {
+        self.leading.set(i64::from(leadership == Leadership::Leader));
+        if leadership == Leadership::Follower {
+            self.clusters.clear();
         }
     }
 
-    /// What a pass saw of a cluster; `None` = it is gone.
+    /// Replaces the gauges of a cluster. `None` means that it no longer exists.
     pub fn set_cluster(&self, cluster: &str, samples: Option<Vec<Sample>>) {
-        let mut all = self.gauges.all();
-        let well = all.get(cluster).and_then(|seen| seen.well);
         match samples {
-            Some(samples) => {
-                drop(all.insert(cluster.to_owned(), Seen { samples, at: instant(), well }))
-            }
-            None => drop(all.remove(cluster)),
+            Some(samples) => self.clusters.set(cluster, samples),
+            None => self.clusters.remove(cluster),
         }
     }
 
-    /// As text.
+    /// The response to a scrape.
     ///
     /// # Errors
-    /// When it cannot be encoded.
+    /// If a metric cannot be encoded.
     pub fn text(&self) -> Result<String, fmt::Error> {
         let mut text = String::new();
         text::encode(&mut text, &self.registry)?;
@@ -322,7 +181,7 @@ impl Metrics {
 
 impl CallObserver for Metrics {
     fn called(&self, call: &ApiCall) {
-        self.contact.note(call);
+        self.health.record(call);
         let code = call.code.map_or_else(|| "none".to_owned(), |code| code.to_string());
         let labels =
             [("verb", call.verb.to_owned()), ("resource", call.resource.clone()), ("code", code)];
@@ -335,37 +194,46 @@ mod tests {
     use super::*;
 
     #[test]
-    fn gauges_are_of_whoever_leads_and_of_the_members_that_are_there() {
+    fn only_the_leader_has_gauges_and_only_for_current_members() {
         let metrics = Metrics::default();
         let healthy = |member: &str| Sample {
             gauge: &MEMBER_HEALTHY,
             labels: vec![("member", member.to_owned())],
             value: 1.0,
         };
-        metrics.set_leading(true, true);
+        metrics.set_leadership(Leadership::Leader);
         metrics.set_cluster("kube-etcd", Some(vec![healthy("cp1-1"), healthy("cp2-1")]));
         metrics.set_cluster("kube-etcd", Some(vec![healthy("cp1-1")]));
-        let line = r#"etcd_operator_member_healthy{cluster="kube-etcd",etcd_cluster="kube-etcd",member="cp1-1"} 1"#;
+        let cluster = r#"cluster="kube-etcd",etcd_cluster="kube-etcd""#;
+        let line = format!(r#"etcd_operator_member_healthy{{{cluster},member="cp1-1"}} 1"#);
         let text = metrics.text().unwrap();
-        assert!(text.contains(line) && text.contains("etcd_operator_leading 1"), "{text}");
+        assert!(text.contains(&line) && text.contains("etcd_operator_leading 1"), "{text}");
         assert!(!text.contains("cp2-1"), "{text}");
-        // That a pass failed leaves the time of the last good one.
-        metrics.pass("kube-etcd", Outcome::Settled, Duration::ZERO, 1_000);
-        metrics.pass("kube-etcd", Outcome::Error, Duration::ZERO, 9_000);
+        // A failed reconcile keeps the time of the last successful one.
+        metrics.reconciled(
+            "kube-etcd",
+            Outcome::Settled,
+            Duration::ZERO,
+            Timestamp::from_millis(1_000),
+        );
+        metrics.reconciled(
+            "kube-etcd",
+            Outcome::Error,
+            Duration::ZERO,
+            Timestamp::from_millis(9_000),
+        );
         metrics.set_cluster("kube-etcd", Some(vec![healthy("cp1-1")]));
         let text = metrics.text().unwrap();
-        assert!(
-            text.contains(r#"etcd_operator_last_pass_timestamp_seconds{cluster="kube-etcd",etcd_cluster="kube-etcd"} 1"#),
-            "{text}"
-        );
-        metrics.set_leading(false, false);
+        let line = format!("etcd_operator_last_pass_timestamp_seconds{{{cluster}}} 1");
+        assert!(text.contains(&line), "{text}");
+        metrics.set_leadership(Leadership::Follower);
         assert!(!metrics.text().unwrap().contains("cp1-1"));
     }
 
     #[test]
-    fn passes_steps_and_calls_are_counted() {
+    fn reconciles_steps_and_calls_are_counted() {
         let metrics = Metrics::default();
-        metrics.pass("c", Outcome::Holds, Duration::from_millis(3), 0);
+        metrics.reconciled("c", Outcome::Holds, Duration::from_millis(3), Timestamp::EPOCH);
         metrics.step("c", "Promote", "done");
         metrics.etcd_call("MemberList", "ok", Duration::from_millis(1));
         let call = ApiCall {
@@ -377,13 +245,13 @@ mod tests {
         metrics.called(&call);
         let text = metrics.text().unwrap();
         for line in [
-            r#"etcd_operator_passes_total{cluster="c",etcd_cluster="c",outcome="holds"} 1"#,
-            r#"etcd_operator_pass_duration_seconds_count{cluster="c",etcd_cluster="c"} 1"#,
-            r#"etcd_operator_steps_total{cluster="c",etcd_cluster="c",step="Promote",outcome="done"} 1"#,
-            r#"etcd_operator_etcd_call_duration_seconds_count{call="MemberList",code="ok"} 1"#,
-            r#"etcd_operator_api_call_duration_seconds_count{verb="list",resource="nodes",code="200"} 1"#,
+            r#"passes_total{cluster="c",etcd_cluster="c",outcome="holds"} 1"#,
+            r#"pass_duration_seconds_count{cluster="c",etcd_cluster="c"} 1"#,
+            r#"steps_total{cluster="c",etcd_cluster="c",step="Promote",outcome="done"} 1"#,
+            r#"etcd_call_duration_seconds_count{call="MemberList",code="ok"} 1"#,
+            r#"api_call_duration_seconds_count{verb="list",resource="nodes",code="200"} 1"#,
         ] {
-            assert!(text.contains(line), "{line}\n{text}");
+            assert!(text.contains(&format!("etcd_operator_{line}")), "{line}\n{text}");
         }
     }
 }

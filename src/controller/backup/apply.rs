@@ -1,0 +1,168 @@
+//! Requests backups and drills from the nodes, and starts uploads.
+
+use etcd_operator_api::backup::{Drill, Run};
+use etcd_operator_api::member::{BackupRequest, DrillRequest};
+use etcd_operator_api::{EtcdBackup, EtcdCluster, EtcdMember, EtcdMemberSpec};
+use etcd_operator_backup::Retention;
+use etcd_operator_plan::backup::run::{self, KEEP_ON_NODES, MAX_REQUESTS};
+use kube::ResourceExt as _;
+use kube::api::{Patch, PatchParams};
+use serde_json::json;
+
+use super::observe;
+use super::status::Failure;
+use crate::context::Context;
+use crate::error::{ControllerError, api_error};
+use crate::objects::{MemberExt as _, Request, backups, members};
+use crate::stores::{self, StoreError};
+use crate::uploads::Upload;
+
+pub(super) async fn set_cluster_name(
+    context: &Context,
+    backup: &EtcdBackup,
+    cluster: &str,
+) -> Result<(), ControllerError> {
+    let patch = Patch::Merge(json!({"spec": {"clusterName": cluster}}));
+    let patched = context
+        .api::<EtcdBackup>()
+        .patch(&backup.name_any(), &PatchParams::default(), &patch)
+        .await;
+    patched.map(drop).map_err(api_error("setting spec.clusterName of an EtcdBackup"))
+}
+
+/// Requests a backup from a node, and returns `false` if it has too many requests already. The same
+/// write removes the requests whose run is over, or whose EtcdBackup was deleted.
+pub(super) async fn request_backup(
+    context: &Context,
+    backup: &EtcdBackup,
+    run: &Run,
+    cluster: &EtcdCluster,
+    member: &EtcdMember,
+) -> Result<bool, ControllerError> {
+    let policy = backup.spec.backup_policy.clone().unwrap_or_default();
+    let request = BackupRequest {
+        name: backup.name_any(),
+        id: run.id.clone(),
+        keep: policy
+            .max_backups
+            .and_then(|count| u32::try_from(count).ok())
+            .unwrap_or(KEEP_ON_NODES),
+        max_age_seconds: policy.max_age_in_second.unwrap_or(0),
+        timeout_seconds: observe::timeout_seconds(backup),
+        cluster_uid: cluster.uid().unwrap_or_default(),
+    };
+    let all = observe::all_backups(context).await?;
+    let edit = |spec: &mut EtcdMemberSpec| {
+        spec.backups.retain(|other| other.name != request.name && is_needed(other, &all));
+        if spec.backups.len() < MAX_REQUESTS {
+            spec.backups.push(request.clone());
+        }
+    };
+    Ok(members::change(context, member, edit).await?.spec.backups.contains(&request))
+}
+
+/// Whether a request is for one of the operator's own backups, or for a run that is in progress.
+fn is_needed(request: &BackupRequest, backups: &[EtcdBackup]) -> bool {
+    let has_run = |backup: &EtcdBackup| {
+        let run = backup.status.as_ref().and_then(|status| status.run.as_ref());
+        backup.name_any() == request.name && run.is_some_and(|run| run.id == request.id)
+    };
+    let own = [Request::BeforeChanges.name(), Request::BeforeRestore.name()];
+    own.contains(&request.name.as_str()) || backups.iter().any(has_run)
+}
+
+/// Withdraws the unanswered requests of a run that is over.
+pub(super) async fn withdraw_backups(
+    context: &Context,
+    backup: &EtcdBackup,
+    run: &Run,
+    members: &[EtcdMember],
+) -> Result<(), ControllerError> {
+    let name = backup.name_any();
+    backups::withdraw(context, members, |request| request.name == name && request.id == run.id)
+        .await
+}
+
+/// Starts the upload of a run. Returns `false` if the member's URL or the cluster's credentials are
+/// not known yet.
+pub(super) async fn start_upload(
+    context: &Context,
+    backup: &EtcdBackup,
+    run: &Run,
+    cluster: &EtcdCluster,
+    members: &[EtcdMember],
+) -> Result<bool, Failure> {
+    let sources = observe::sources(backup, cluster, members);
+    let failures = backup.status.as_ref().map_or(0, |status| status.failures);
+    let source = run::best(&sources, failures).ok_or_else(|| Failure::no_healthy_member(backup))?;
+    let Some(member) = observe::member_on(members, &source.node) else { return Ok(false) };
+    let Some(order) = member.order() else { return Ok(false) };
+    let bucket = backup.spec.bucket().ok_or(StoreError::NoBucket)?;
+    let store = stores::open(context, &bucket).await?;
+    let (dial, tls) = {
+        let state = context.state(&backup.spec.cluster_name);
+        let connections = &state.lock().await.connections;
+        let Some(credentials) = connections.credentials() else { return Ok(false) };
+        (connections.dial.clone(), credentials.tls.clone())
+    };
+    let policy = backup.spec.backup_policy.clone().unwrap_or_default();
+    let max_count = policy.max_backups.and_then(|count| usize::try_from(count).ok()).unwrap_or(0);
+    let cluster_id = cluster.status.as_ref().and_then(|status| status.cluster_id.as_deref());
+    context.uploads.start(Upload {
+        dial,
+        tls,
+        endpoint: order.client_url.clone(),
+        store,
+        store_url: bucket.url(),
+        request: etcd_operator_backup::Request {
+            backup: backup.name_any(),
+            id: run.id.clone(),
+            cluster: backup.spec.cluster_name.clone(),
+            cluster_uid: cluster.uid().unwrap_or_default(),
+            cluster_id: cluster_id.and_then(|id| id.parse().ok()),
+            lineage: member.spec.lineage,
+            timeout: observe::timeout(backup),
+            operator_version: env!("CARGO_PKG_VERSION").to_owned(),
+        },
+        retention: Retention::new(max_count, policy.max_age_in_second.unwrap_or(0)),
+        lease: context.lease.clone(),
+    });
+    Ok(true)
+}
+
+/// Requests a drill from a node. Returns `false` if the node is running the drill of another
+/// EtcdBackup, or the object store is unavailable.
+pub(super) async fn request_drill(
+    context: &Context,
+    backup: &EtcdBackup,
+    member: &EtcdMember,
+    drill: &Drill,
+) -> Result<bool, ControllerError> {
+    if let Some(other) = &member.spec.drill {
+        let all = observe::all_backups(context).await?;
+        let mut drills = all.iter().filter_map(observe::last_drill);
+        if drills.any(|drill| drill.id == other.id && drill.succeeded.is_none()) {
+            return Ok(false);
+        }
+    }
+    let remote = match stores::sign_if_remote(context, backup.spec.bucket(), &drill.path).await {
+        Ok(remote) => remote,
+        Err(error) => {
+            tracing::warn!(reason = %error.reason(), %error, "cannot start the restore test yet");
+            return Ok(false);
+        }
+    };
+    let request = DrillRequest { id: drill.id.clone(), path: drill.path.clone(), remote };
+    members::change(context, member, |spec| spec.drill = Some(request.clone())).await?;
+    Ok(true)
+}
+
+pub(super) async fn withdraw_drill(
+    context: &Context,
+    member: &EtcdMember,
+    drill: &Drill,
+) -> Result<(), ControllerError> {
+    let edit =
+        |spec: &mut EtcdMemberSpec| drop(spec.drill.take_if(|request| request.id == drill.id));
+    members::change(context, member, edit).await.map(drop)
+}

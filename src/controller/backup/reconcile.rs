@@ -1,0 +1,185 @@
+//! One reconcile of an EtcdBackup. Each function returns the requeue interval.
+
+use std::time::Duration;
+
+use etcd_operator_api::EtcdBackup;
+use etcd_operator_api::backup::{Run, StorageType};
+use etcd_operator_client::clock;
+use etcd_operator_plan::backup::{drill, run, schedule};
+use etcd_operator_types::Timestamp;
+
+use super::status::{Failure, Outcome};
+use super::{apply, observe, status};
+use crate::context::Context;
+use crate::error::{AFTER_ERROR, ControllerError};
+use crate::objects::members;
+use crate::uploads::UploadState;
+
+/// The longest requeue interval. The clock may be set, and not every change is watched.
+pub(super) const RESYNC: Duration = Duration::from_secs(300);
+const AFTER_WRITE: Duration = Duration::from_millis(50);
+const WHILE_UPLOADING: Duration = Duration::from_secs(2);
+const WHILE_DRILLING: Duration = Duration::from_secs(5);
+/// The cluster is unknown, or the node has too many requests.
+const WHILE_BLOCKED: Duration = Duration::from_secs(10);
+
+type Requeue = Result<Duration, ControllerError>;
+
+/// Continues the run that is in progress, or starts one that is due. Drills run in between.
+pub(super) async fn reconcile(context: &Context, backup: &EtcdBackup) -> Requeue {
+    let now = clock::now();
+    if backup.spec.cluster_name.is_empty() {
+        return resolve_cluster(context, backup, now).await;
+    }
+    if let Some(run) = backup.status.as_ref().and_then(|status| status.run.as_ref()) {
+        return match backup.spec.storage_type {
+            StorageType::Node => continue_on_nodes(context, backup, run, now).await,
+            StorageType::S3 | StorageType::ABS | StorageType::GCS => {
+                continue_upload(context, backup, run, now).await
+            }
+        };
+    }
+    match observe::idle(backup, now).decide() {
+        schedule::Action::Reject(error) => {
+            status::reject_schedule(context, backup, &error, now).await?;
+            return Ok(RESYNC);
+        }
+        schedule::Action::Accept => status::accept_schedule(context, backup).await?,
+        schedule::Action::Start(due) => status::start_run(context, backup, due, now).await?,
+        schedule::Action::Wait(next_run) => {
+            let requeue_after = reconcile_drill(context, backup, now).await?;
+            return Ok(next_run.map_or(requeue_after, |at| requeue_after.min(until(at, now))));
+        }
+    }
+    Ok(AFTER_WRITE)
+}
+
+/// Clients of v1beta2 name etcd's endpoints instead of an EtcdCluster. The cluster's name is
+/// written into the spec for all later readers.
+async fn resolve_cluster(context: &Context, backup: &EtcdBackup, now: Timestamp) -> Requeue {
+    match observe::cluster_at(context, &backup.spec.etcd_endpoints).await? {
+        Some(cluster) => apply::set_cluster_name(context, backup, &cluster).await?,
+        None => status::reject_endpoints(context, backup, now).await?,
+    }
+    Ok(WHILE_BLOCKED)
+}
+
+async fn continue_on_nodes(
+    context: &Context,
+    backup: &EtcdBackup,
+    run: &Run,
+    now: Timestamp,
+) -> Requeue {
+    let Some(cluster) = observe::cluster(context, backup).await? else {
+        return finish(context, backup, Failure::no_cluster(backup).into(), now).await;
+    };
+    let members = members::list(context, &backup.spec.cluster_name).await?;
+    match observe::run(backup, run, &cluster, &members, now).decide() {
+        run::Action::Select(node) => status::select_node(context, backup, run, node, now).await?,
+        run::Action::Request(node) => {
+            if let Some(member) = observe::member_on(&members, &node)
+                && !apply::request_backup(context, backup, run, &cluster, member).await?
+            {
+                return Ok(WHILE_BLOCKED);
+            }
+        }
+        run::Action::Wait(deadline) => return Ok(until(deadline, now)),
+        run::Action::Finish(results) => {
+            apply::withdraw_backups(context, backup, run, &members).await?;
+            return finish(context, backup, observe::outcome(backup, &members, results), now).await;
+        }
+    }
+    Ok(AFTER_WRITE)
+}
+
+async fn continue_upload(
+    context: &Context,
+    backup: &EtcdBackup,
+    run: &Run,
+    now: Timestamp,
+) -> Requeue {
+    let uploads = &context.uploads;
+    let result = match uploads.state(&run.id) {
+        // This is polled often, so it reads nothing else.
+        Some(UploadState::InProgress) => return Ok(WHILE_UPLOADING),
+        Some(UploadState::Finished(result)) => Some(result),
+        None => None,
+    };
+    let Some(cluster) = observe::cluster(context, backup).await? else {
+        return finish(context, backup, Failure::no_cluster(backup).into(), now).await;
+    };
+    let members = members::list(context, &backup.spec.cluster_name).await?;
+    let outcome = match result {
+        Some(result) => Outcome::of_upload(result),
+        None => match apply::start_upload(context, backup, run, &cluster, &members).await {
+            Ok(true) => return Ok(WHILE_UPLOADING),
+            Ok(false) if uploads.waited(&run.id) < run::CREDENTIALS_TIMEOUT => {
+                return Ok(AFTER_ERROR);
+            }
+            Ok(false) => Failure::no_healthy_member(backup).into(),
+            Err(failure) => failure.into(),
+        },
+    };
+    let requeue_after = finish(context, backup, outcome, now).await?;
+    uploads.forget(&run.id);
+    Ok(requeue_after)
+}
+
+async fn finish(
+    context: &Context,
+    backup: &EtcdBackup,
+    outcome: Outcome,
+    now: Timestamp,
+) -> Requeue {
+    status::finish_run(context, backup, outcome, observe::copies(backup), now).await?;
+    Ok(AFTER_WRITE)
+}
+
+async fn reconcile_drill(context: &Context, backup: &EtcdBackup, now: Timestamp) -> Requeue {
+    let Some(spec) = &backup.spec.restore_drill else { return remove_drill(context, backup).await };
+    let cluster = observe::cluster(context, backup).await?;
+    let running = observe::last_drill(backup).filter(|drill| drill.succeeded.is_none());
+    let member = match running {
+        Some(drill) => observe::member(context, backup, &drill.node).await?,
+        None => None,
+    };
+    let on_node = member.as_ref().zip(running);
+    match observe::drills(backup, spec, cluster, member.as_ref(), now).decide() {
+        drill::Action::WaitUntil(due) => return Ok(until(due, now)),
+        drill::Action::Postpone => return Ok(RESYNC),
+        drill::Action::Start { node, path } => {
+            status::start_drill(context, backup, node, path, now).await?
+        }
+        drill::Action::Request => {
+            if let Some((member, drill)) = on_node
+                && !apply::request_drill(context, backup, member, drill).await?
+            {
+                return Ok(AFTER_ERROR);
+            }
+            return Ok(WHILE_DRILLING);
+        }
+        drill::Action::Wait => return Ok(WHILE_DRILLING),
+        drill::Action::Finish(outcome) => {
+            if let Some((member, drill)) = on_node {
+                apply::withdraw_drill(context, member, drill).await?;
+            }
+            status::finish_drill(context, backup, outcome, now).await?;
+        }
+    }
+    Ok(AFTER_WRITE)
+}
+
+/// Cleans up after `spec.restoreDrill` was removed.
+async fn remove_drill(context: &Context, backup: &EtcdBackup) -> Requeue {
+    if let Some(drill) = observe::last_drill(backup) {
+        if let Some(member) = observe::member(context, backup, &drill.node).await? {
+            apply::withdraw_drill(context, &member, drill).await?;
+        }
+        status::clear_drill(context, backup).await?;
+    }
+    Ok(RESYNC)
+}
+
+fn until(at: Timestamp, now: Timestamp) -> Duration {
+    at.since(now).max(AFTER_WRITE)
+}

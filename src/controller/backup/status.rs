@@ -1,0 +1,413 @@
+//! The status and the Events of an EtcdBackup.
+
+use std::cmp::Reverse;
+use std::fmt;
+
+use etcd_operator_api::backup::{Copy, Drill, Run};
+use etcd_operator_api::condition::{self, Condition};
+use etcd_operator_api::member::BackupReport;
+use etcd_operator_api::{EtcdBackup, EtcdBackupStatus};
+use etcd_operator_backup::FailureReason;
+use etcd_operator_client::unique_id;
+use etcd_operator_plan::backup::drill;
+use etcd_operator_plan::backup::schedule::{self, ScheduleError};
+use etcd_operator_types::{NodeName, Timestamp};
+use kube::api::PostParams;
+use kube::runtime::events::{Event, EventType};
+use kube::{Resource as _, ResourceExt as _};
+use strum::{Display, EnumString, VariantArray};
+
+use crate::context::Context;
+use crate::error::{ControllerError, api_error};
+use crate::stores::StoreError;
+use crate::uploads::UploadResult;
+
+/// The longest message in a status or an Event.
+const MESSAGE_CHARS: usize = 1024;
+
+/// The reasons in an EtcdBackup's status, in addition to [`FailureReason`]. Each is described in
+/// `docs/runbooks/reasons.md`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Display, EnumString, VariantArray)]
+pub enum BackupReason {
+    /// All requested copies were taken and verified.
+    Verified,
+    /// Fewer copies were taken than requested.
+    FewerCopies,
+    /// The schedule cannot be parsed.
+    ScheduleInvalid,
+    /// The EtcdCluster does not exist.
+    ClusterNotFound,
+    /// The cluster has no healthy voter.
+    NoHealthyMember,
+    /// An agent did not respond.
+    AgentSilent,
+}
+
+/// Any reason in the status, by its origin.
+#[derive(Clone, Debug, Display)]
+enum Reason {
+    #[strum(to_string = "{0}")]
+    Controller(BackupReason),
+    #[strum(to_string = "{0}")]
+    Upload(FailureReason),
+    /// This is text, because a newer agent may know further reasons.
+    #[strum(to_string = "{0}")]
+    Agent(String),
+}
+
+/// What a run has produced.
+pub(super) struct Outcome {
+    pub(super) copies: Vec<Copy>,
+    pub(super) failures: Vec<Failure>,
+}
+
+impl Outcome {
+    pub(super) fn of_upload(result: UploadResult) -> Self {
+        match result {
+            Ok(taken) => {
+                Self { copies: vec![Copy { node: String::new(), taken }], failures: Vec::new() }
+            }
+            Err(error) => Failure::from(&*error).into(),
+        }
+    }
+}
+
+impl From<Failure> for Outcome {
+    fn from(failure: Failure) -> Self {
+        Self { copies: Vec::new(), failures: vec![failure] }
+    }
+}
+
+/// Why a run, or one of its nodes, took no backup.
+#[derive(Clone, Debug)]
+pub(super) struct Failure {
+    node: Option<NodeName>,
+    reason: Reason,
+    message: String,
+}
+
+impl Failure {
+    fn new(reason: BackupReason, message: String) -> Self {
+        Self { node: None, reason: Reason::Controller(reason), message }
+    }
+
+    pub(super) fn no_cluster(backup: &EtcdBackup) -> Self {
+        let name = &backup.spec.cluster_name;
+        let message = format!("spec.clusterName: EtcdCluster {name} not found in this namespace");
+        Self::new(BackupReason::ClusterNotFound, message)
+    }
+
+    pub(super) fn no_healthy_member(backup: &EtcdBackup) -> Self {
+        let name = &backup.spec.cluster_name;
+        let message =
+            format!("EtcdCluster {name} has no healthy voting member; see its status.memberStates");
+        Self::new(BackupReason::NoHealthyMember, message)
+    }
+
+    pub(super) fn agent_silent(node: NodeName) -> Self {
+        let message = "the agent did not respond in time; check that it is running and that the \
+                       node still has a member";
+        Self { node: Some(node), ..Self::new(BackupReason::AgentSilent, message.to_owned()) }
+    }
+
+    pub(super) fn reported(node: NodeName, report: &BackupReport) -> Self {
+        Self {
+            node: Some(node),
+            reason: Reason::Agent(report.reason.clone()),
+            message: report.message.clone(),
+        }
+    }
+}
+
+impl From<&StoreError> for Failure {
+    fn from(error: &StoreError) -> Self {
+        Self { node: None, reason: Reason::Upload(error.reason()), message: error.to_string() }
+    }
+}
+
+impl From<StoreError> for Failure {
+    fn from(error: StoreError) -> Self {
+        Self::from(&error)
+    }
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.node {
+            Some(node) => write!(f, "{node}: {}: {}", self.reason, self.message),
+            None => f.write_str(&self.message),
+        }
+    }
+}
+
+pub(super) async fn reject_endpoints(
+    context: &Context,
+    backup: &EtcdBackup,
+    now: Timestamp,
+) -> Result<(), ControllerError> {
+    let message = format!(
+        "spec.etcdEndpoints: no EtcdCluster in this namespace serves at {}; set spec.clusterName \
+         instead",
+        backup.spec.etcd_endpoints.join(", ")
+    );
+    write(context, backup, rejected(backup, BackupReason::ClusterNotFound, &message, now)).await
+}
+
+pub(super) async fn reject_schedule(
+    context: &Context,
+    backup: &EtcdBackup,
+    error: &ScheduleError,
+    now: Timestamp,
+) -> Result<(), ControllerError> {
+    let status = rejected(backup, BackupReason::ScheduleInvalid, &error.to_string(), now);
+    write(context, backup, status).await
+}
+
+pub(super) async fn accept_schedule(
+    context: &Context,
+    backup: &EtcdBackup,
+) -> Result<(), ControllerError> {
+    let status = EtcdBackupStatus {
+        reason: String::new(),
+        message: String::new(),
+        conditions: Vec::new(),
+        observed_generation: backup.metadata.generation,
+        ..current(backup)
+    };
+    write(context, backup, status).await
+}
+
+pub(super) async fn start_run(
+    context: &Context,
+    backup: &EtcdBackup,
+    due: Timestamp,
+    now: Timestamp,
+) -> Result<(), ControllerError> {
+    let run = Run {
+        id: unique_id("run"),
+        due: due.to_string(),
+        node: None,
+        asked: Some(now.to_string()),
+    };
+    let status = EtcdBackupStatus {
+        last_execution_date: Some(due.to_string()),
+        run: Some(run),
+        observed_generation: backup.metadata.generation,
+        ..current(backup)
+    };
+    write(context, backup, status).await
+}
+
+pub(super) async fn select_node(
+    context: &Context,
+    backup: &EtcdBackup,
+    run: &Run,
+    node: NodeName,
+    now: Timestamp,
+) -> Result<(), ControllerError> {
+    let run = Run { node: Some(node.0), asked: Some(now.to_string()), ..run.clone() };
+    write(context, backup, EtcdBackupStatus { run: Some(run), ..current(backup) }).await
+}
+
+pub(super) async fn finish_run(
+    context: &Context,
+    backup: &EtcdBackup,
+    mut outcome: Outcome,
+    requested_copies: usize,
+    now: Timestamp,
+) -> Result<(), ControllerError> {
+    outcome.copies.sort_by_key(|copy| Reverse(copy.taken.revision));
+    let (reason, message) = match outcome.copies.first() {
+        Some(newest) => describe_success(newest, &outcome, requested_copies),
+        None => describe_failure(backup, &outcome.failures),
+    };
+    let mut status = current(backup);
+    status.run = None;
+    if let Some(newest) = outcome.copies.first() {
+        status.etcd_version.clone_from(&newest.taken.etcd_version);
+        status.etcd_revision = Some(newest.taken.revision);
+        status.last_success_date = outcome.copies.iter().map(|copy| copy.taken.time.clone()).max();
+        (status.failures, status.not_before) = (0, None);
+        status.newest.clone_from(&outcome.copies);
+    } else {
+        status.failures += 1;
+        status.not_before = Some(schedule::retry_at(status.failures, now).to_string());
+    }
+    status.succeeded = !outcome.copies.is_empty();
+    set_reason(&mut status, backup, &reason, &message, now);
+    let type_ = if status.succeeded { EventType::Normal } else { EventType::Warning };
+    // Of consecutive failures only the first is an Event. The status counts the others.
+    let has_event = status.succeeded || status.failures == 1;
+    write(context, backup, status).await?;
+    if has_event {
+        record_event(context, backup, type_, &reason.to_string(), &message).await;
+    }
+    Ok(())
+}
+
+fn describe_success(newest: &Copy, outcome: &Outcome, requested_copies: usize) -> (Reason, String) {
+    let place = |copy: &Copy| {
+        if copy.node.is_empty() { copy.taken.path.clone() } else { copy.node.clone() }
+    };
+    let places: Vec<String> = outcome.copies.iter().map(place).collect();
+    let mut message = format!("revision {} on {}", newest.taken.revision, places.join(", "));
+    for copy in outcome.copies.iter().filter(|copy| !copy.taken.prune_error.is_empty()) {
+        let (place, error) = (place(copy), &copy.taken.prune_error);
+        message = format!("{message}; failed to delete older backups from {place}: {error}");
+    }
+    if places.len() >= requested_copies {
+        return (Reason::Controller(BackupReason::Verified), message);
+    }
+    let cause = match outcome.failures.as_slice() {
+        [] => "no other healthy member".to_owned(),
+        failures => join(failures),
+    };
+    let message = format!("{message}; {requested_copies} copies were requested: {cause}");
+    (Reason::Controller(BackupReason::FewerCopies), message)
+}
+
+fn describe_failure(backup: &EtcdBackup, failures: &[Failure]) -> (Reason, String) {
+    let Some(first) = failures.first() else {
+        let Failure { reason, message, .. } = Failure::no_healthy_member(backup);
+        return (reason, message);
+    };
+    (first.reason.clone(), join(failures))
+}
+
+fn join(failures: &[Failure]) -> String {
+    failures.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
+}
+
+/// The status records a drill before its node is asked for it.
+pub(super) async fn start_drill(
+    context: &Context,
+    backup: &EtcdBackup,
+    node: NodeName,
+    path: String,
+    now: Timestamp,
+) -> Result<(), ControllerError> {
+    let mut status = current(backup);
+    status.drill = Some(Drill {
+        id: unique_id("drill"),
+        path,
+        node: node.0,
+        began: now.to_string(),
+        last_success_date: status.drill.and_then(|last| last.last_success_date),
+        ..Drill::default()
+    });
+    write(context, backup, status).await
+}
+
+pub(super) async fn finish_drill(
+    context: &Context,
+    backup: &EtcdBackup,
+    outcome: drill::Outcome,
+    now: Timestamp,
+) -> Result<(), ControllerError> {
+    let succeeded = matches!(outcome, drill::Outcome::Succeeded(_));
+    let message = match outcome {
+        drill::Outcome::Succeeded(message) | drill::Outcome::Failed(message) => truncate(&message),
+        drill::Outcome::TimedOut => {
+            format!("timed out after {} min", drill::TIMEOUT.as_secs() / 60)
+        }
+        drill::Outcome::MemberGone => "the node no longer has a member".to_owned(),
+    };
+    let mut status = current(backup);
+    let Some(drill) = &mut status.drill else { return Ok(()) };
+    tracing::info!(succeeded, message, "restore test finished");
+    let note = format!("{} on {}: {message}", drill.path, drill.node);
+    (drill.succeeded, drill.message) = (Some(succeeded), message);
+    let (type_, reason) = if succeeded {
+        drill.last_success_date = Some(now.to_string());
+        (EventType::Normal, "DrillSucceeded")
+    } else {
+        (EventType::Warning, "DrillFailed")
+    };
+    write(context, backup, status).await?;
+    record_event(context, backup, type_, reason, &note).await;
+    Ok(())
+}
+
+pub(super) async fn clear_drill(
+    context: &Context,
+    backup: &EtcdBackup,
+) -> Result<(), ControllerError> {
+    write(context, backup, EtcdBackupStatus { drill: None, ..current(backup) }).await
+}
+
+fn current(backup: &EtcdBackup) -> EtcdBackupStatus {
+    backup.status.clone().unwrap_or_default()
+}
+
+/// The status of an EtcdBackup whose spec is rejected.
+fn rejected(
+    backup: &EtcdBackup,
+    reason: BackupReason,
+    message: &str,
+    now: Timestamp,
+) -> EtcdBackupStatus {
+    let mut status = EtcdBackupStatus { succeeded: false, ..current(backup) };
+    set_reason(&mut status, backup, &Reason::Controller(reason), message, now);
+    status
+}
+
+/// Sets the reason, the message and the condition, which mirrors `status.succeeded`.
+fn set_reason(
+    status: &mut EtcdBackupStatus,
+    backup: &EtcdBackup,
+    reason: &Reason,
+    message: &str,
+    now: Timestamp,
+) {
+    (status.reason, status.message) = (reason.to_string(), truncate(message));
+    status.observed_generation = backup.metadata.generation;
+    let condition = Condition {
+        type_: "Succeeded".into(),
+        status: if status.succeeded { "True" } else { "False" }.into(),
+        reason: status.reason.clone(),
+        message: status.message.clone(),
+        last_transition_time: now.to_string(),
+        observed_generation: backup.metadata.generation.unwrap_or(0),
+    };
+    condition::set(&mut status.conditions, condition);
+}
+
+fn truncate(message: &str) -> String {
+    message.chars().take(MESSAGE_CHARS).collect()
+}
+
+/// Writes the status if it differs. This fails if the object has changed since it was read.
+async fn write(
+    context: &Context,
+    backup: &EtcdBackup,
+    status: EtcdBackupStatus,
+) -> Result<(), ControllerError> {
+    if status == current(backup) {
+        return Ok(());
+    }
+    let object = EtcdBackup { status: Some(status), ..backup.clone() };
+    let written = context
+        .api::<EtcdBackup>()
+        .replace_status(&backup.name_any(), &PostParams::default(), &object)
+        .await;
+    written.map(drop).map_err(api_error("writing the status of an EtcdBackup"))
+}
+
+async fn record_event(
+    context: &Context,
+    backup: &EtcdBackup,
+    type_: EventType,
+    reason: &str,
+    note: &str,
+) {
+    let event = Event {
+        type_,
+        reason: reason.to_owned(),
+        note: Some(truncate(note)),
+        action: "Backup".into(),
+        secondary: None,
+    };
+    if let Err(error) = context.recorder.publish(&event, &backup.object_ref(&())).await {
+        tracing::debug!(%error, "failed to record an Event");
+    }
+}

@@ -1,0 +1,198 @@
+//! Reads what the planner needs to know about an EtcdRestore.
+
+use std::time::Duration;
+
+use etcd_operator_api::backup::Bucket;
+use etcd_operator_api::cluster::{MemberRole, MemberState};
+use etcd_operator_api::condition::{self, ConditionType};
+use etcd_operator_api::member::{RestoreReport, RestoreStep};
+use etcd_operator_api::restore::Restore;
+use etcd_operator_api::{EtcdBackup, EtcdCluster, EtcdMember, EtcdRestore};
+use etcd_operator_plan::backup::restore::{self as plan, Identity, Location, PreviousData, Stage};
+use etcd_operator_types::{NodeName, RestorePhase, Timestamp};
+use kube::ResourceExt as _;
+
+use super::history::restore_id;
+use super::status;
+use crate::context::Context;
+use crate::error::{ControllerError, api_error};
+use crate::objects::{Request, members};
+use crate::stores::{self, StoreError};
+
+pub(super) async fn restore(
+    context: &Context,
+    name: &str,
+) -> Result<Option<EtcdRestore>, ControllerError> {
+    context.restores().get_opt(name).await.map_err(api_error("reading an EtcdRestore"))
+}
+
+pub(super) async fn cluster(
+    context: &Context,
+    restore: &EtcdRestore,
+) -> Result<Option<EtcdCluster>, ControllerError> {
+    let cluster = context.clusters().get_opt(&restore.spec.etcd_cluster.name).await;
+    cluster.map_err(api_error("reading an EtcdCluster"))
+}
+
+pub(super) async fn member(
+    context: &Context,
+    cluster: &EtcdCluster,
+    node: &str,
+) -> Result<Option<EtcdMember>, ControllerError> {
+    let name = members::name_of(&cluster.name_any(), node);
+    context.members().get_opt(&name).await.map_err(api_error("reading an EtcdMember"))
+}
+
+/// Every node can fetch a backup from an object store.
+pub(super) async fn locations_in_store(
+    context: &Context,
+    bucket: Bucket,
+    cluster: &EtcdCluster,
+) -> Result<Vec<Location>, StoreError> {
+    let backup = stores::find_backup(context, bucket, cluster).await?;
+    // Signing reads the manifest, and so shows that the backup exists.
+    stores::sign(context, &backup).await?;
+    let location = |member: plan::Member| Location { node: member.node, path: backup.url() };
+    Ok(members(cluster).into_iter().map(location).collect())
+}
+
+/// The location that the spec names, or the copies of an EtcdBackup's newest backup.
+pub(super) async fn locations_on_nodes(
+    context: &Context,
+    restore: &EtcdRestore,
+) -> Result<Vec<Location>, ControllerError> {
+    let spec = restore.spec.node.clone().unwrap_or_default();
+    if spec.backup_name.is_empty() {
+        return Ok(vec![Location { node: NodeName(spec.node_name), path: spec.path }]);
+    }
+    let backup = context.api::<EtcdBackup>().get_opt(&spec.backup_name).await;
+    let backup = backup.map_err(api_error("reading an EtcdBackup"))?;
+    let copies = backup.and_then(|backup| backup.status).unwrap_or_default().newest.into_iter();
+    Ok(copies.map(|copy| Location { node: NodeName(copy.node), path: copy.taken.path }).collect())
+}
+
+pub(super) fn is_finished(restore: &EtcdRestore) -> bool {
+    let status = restore.status.as_ref();
+    status.is_some_and(|status| status.succeeded || status.phase() == Some(RestorePhase::Failed))
+}
+
+/// The restore that a cluster's status records as active.
+pub(super) fn recorded(cluster: &EtcdCluster) -> Option<&Restore> {
+    cluster.status.as_ref()?.restore.as_ref()
+}
+
+pub(super) fn is_active(restore: &EtcdRestore, active: &Restore) -> bool {
+    identity(restore).matches(&recorded_identity(active))
+}
+
+fn identity(restore: &EtcdRestore) -> Identity {
+    Identity { id: restore_id(restore), uid: restore.uid().unwrap_or_default() }
+}
+
+fn recorded_identity(active: &Restore) -> Identity {
+    Identity { id: active.id.clone(), uid: active.uid.clone() }
+}
+
+fn age(restore: &EtcdRestore, now: Timestamp) -> Duration {
+    let created = restore.creation_timestamp().and_then(|time| Timestamp::from_jiff(time.0));
+    created.map_or(Duration::ZERO, |created| now.since(created))
+}
+
+pub(super) fn unfinished(
+    restore: &EtcdRestore,
+    cluster: &EtcdCluster,
+    now: Timestamp,
+) -> plan::Unfinished {
+    let status = cluster.status.clone().unwrap_or_default();
+    let identity = identity(restore);
+    let phase = restore.status.as_ref().and_then(|status| status.phase());
+    plan::Unfinished {
+        age: age(restore, now),
+        was_started: phase == Some(RestorePhase::Running),
+        active: status.restore.as_ref().map(recorded_identity),
+        is_restored: status.restored.contains(&identity.id),
+        is_abandoned: status.given_up_restores.contains(&identity.id),
+        is_cluster_ready: condition::is_true(&status.conditions, ConditionType::Ready)
+            && !cluster.spec.paused
+            && cluster.metadata.deletion_timestamp.is_none(),
+        identity,
+    }
+}
+
+pub(super) fn members(cluster: &EtcdCluster) -> Vec<plan::Member> {
+    let member = |state: &MemberState| plan::Member {
+        node: NodeName::from(&state.node),
+        is_voter: state.role == MemberRole::Voter,
+        is_healthy: state.healthy,
+        since: Timestamp::parse(&state.last_transition_time),
+    };
+    cluster.status.iter().flat_map(|status| &status.member_states).map(member).collect()
+}
+
+pub(super) fn active(
+    restore: &EtcdRestore,
+    cluster: &EtcdCluster,
+    active: &Restore,
+    member: &EtcdMember,
+    now: Timestamp,
+) -> plan::Active {
+    let status = cluster.status.as_ref();
+    let request = member.spec.restore.as_ref();
+    plan::Active {
+        now,
+        id: active.id.clone(),
+        age: age(restore, now),
+        node: NodeName::from(&active.node),
+        is_verified: active.proven,
+        is_paused: cluster.spec.paused,
+        is_cluster_idle: status
+            .is_some_and(|status| status.reason.is_empty() && status.intent.is_none()),
+        members: members(cluster),
+        request: request
+            .map(|request| plan::Request { id: request.id.clone(), is_committed: request.commit }),
+        report: member.status.as_ref().and_then(|status| status.restore.as_ref()).map(report),
+        previous_data: previous_data(restore, member),
+    }
+}
+
+fn report(report: &RestoreReport) -> plan::Report {
+    let stage = match report.step {
+        RestoreStep::Proven => Stage::Verified,
+        RestoreStep::Replacing => Stage::Replacing,
+        RestoreStep::Done => Stage::Done,
+        RestoreStep::Failed => Stage::Failed(report.message.clone()),
+    };
+    plan::Report { id: report.id.clone(), stage }
+}
+
+fn previous_data(restore: &EtcdRestore, member: &EtcdMember) -> PreviousData {
+    let is_requested =
+        member.spec.backups.iter().any(|request| request.name == Request::BeforeRestore.name());
+    let message = restore.status.as_ref().map(|status| &status.message);
+    match status::announcement(member) {
+        Some(announcement) if message == Some(&announcement) => PreviousData::Announced,
+        Some(_) => PreviousData::Reported,
+        None if is_requested => PreviousData::Pending,
+        None => PreviousData::NotRequested,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_restore_from_the_future_or_without_a_creation_time_has_no_age() {
+        let text = "2026-01-01T10:00:00Z";
+        let spec = json!({"etcdCluster": {"name": "c"}});
+        let object = json!({"metadata": {"creationTimestamp": text}, "spec": spec});
+        let mut restore: EtcdRestore = serde_json::from_value(object).unwrap();
+        let (created, second) = (Timestamp::parse(text).unwrap(), Duration::from_secs(1));
+        assert_eq!(age(&restore, created + second), second);
+        assert_eq!(age(&restore, created - second), Duration::ZERO);
+        restore.metadata.creation_timestamp = None;
+        assert_eq!(age(&restore, created), Duration::ZERO);
+    }
+}

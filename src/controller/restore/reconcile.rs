@@ -1,0 +1,153 @@
+//! One reconcile of an EtcdRestore, and the steps that the cluster's reconciler takes for restores.
+
+use std::time::Duration;
+
+use etcd_operator_api::restore::Restore;
+use etcd_operator_api::{EtcdCluster, EtcdRestore};
+use etcd_operator_client::clock;
+use etcd_operator_plan::backup::restore::{Action, Failure, Pending, Step, choose};
+
+use super::history::restore_id;
+use super::status::{POLL, Status};
+use super::{apply, observe, status};
+use crate::context::Context;
+use crate::error::ControllerError;
+use crate::objects::list_readable;
+use crate::stores;
+
+/// The time for clients to read the announcement. `kubectl etcd restore` polls twice a second.
+const ANNOUNCEMENT: Duration = Duration::from_secs(3);
+
+/// Takes the next step of a restore, and returns the requeue interval.
+pub(super) async fn reconcile(
+    context: &Context,
+    restore: &EtcdRestore,
+) -> Result<Duration, ControllerError> {
+    let Some(cluster) = observe::cluster(context, restore).await? else {
+        return Status::no_cluster(restore).write(context, restore).await;
+    };
+    let active = observe::recorded(&cluster).cloned().unwrap_or_default();
+    let status = match observe::unfinished(restore, &cluster, clock::now()).decide() {
+        Action::Succeed => Status::restored(),
+        Action::CleanUp => {
+            apply::deactivate(context, &cluster, &active).await?;
+            Status::restored()
+        }
+        Action::Continue => return advance(context, restore, &cluster, &active).await,
+        Action::WaitForOther => Status::other_in_progress(&active),
+        Action::WaitForCluster => Status::cluster_not_ready(&cluster),
+        Action::RejectRepeat => Status::repeated(),
+        Action::Reject(rejection) => {
+            apply::reject(context, restore, &cluster).await?;
+            Status::rejected(rejection)
+        }
+        Action::Start => start(context, restore, &cluster).await?,
+    };
+    status.write(context, restore).await
+}
+
+/// Finds the backup and a node for it, and records the restore as active.
+async fn start(
+    context: &Context,
+    restore: &EtcdRestore,
+    cluster: &EtcdCluster,
+) -> Result<Status, ControllerError> {
+    let locations = match restore.spec.bucket() {
+        Some(bucket) => match observe::locations_in_store(context, bucket, cluster).await {
+            Ok(locations) => locations,
+            Err(error) => return Ok(Status::not_in_store(&error)),
+        },
+        None => observe::locations_on_nodes(context, restore).await?,
+    };
+    let Some(location) = choose(&observe::members(cluster), &locations) else {
+        return Ok(Status::not_on_healthy_node(&locations));
+    };
+    apply::activate(context, restore, cluster, location).await?;
+    Ok(Status::pending(Pending::Verification))
+}
+
+/// Takes the next step of the active restore.
+async fn advance(
+    context: &Context,
+    restore: &EtcdRestore,
+    cluster: &EtcdCluster,
+    active: &Restore,
+) -> Result<Duration, ControllerError> {
+    let member = observe::member(context, cluster, &active.node).await?;
+    let Some(member) = member.filter(|member| member.spec.seat.is_some()) else {
+        apply::deactivate(context, cluster, active).await?;
+        return Status::abandoned(&Failure::MemberGone, active).write(context, restore).await;
+    };
+    let status = match observe::active(restore, cluster, active, &member, clock::now()).decide() {
+        Step::Verify => {
+            match stores::sign_if_remote(context, restore.spec.bucket(), &active.path).await {
+                Ok(remote) => {
+                    apply::request_verification(context, restore, cluster, active, &member, remote)
+                        .await?;
+                    Status::pending(Pending::Verification)
+                }
+                Err(error) => Status::store_unavailable(&error),
+            }
+        }
+        Step::ScaleIn => {
+            apply::record_verified(context, cluster, active).await?;
+            Status::scaling_in()
+        }
+        Step::Pause => {
+            apply::withdraw_backup(context, &member).await?;
+            Status::paused()
+        }
+        Step::BackUp => {
+            apply::request_backup(context, &member).await?;
+            Status::pending(Pending::Backup)
+        }
+        Step::Announce => {
+            status::announce(context, restore, &member).await?;
+            // The next reconcile observes everything again before it commits.
+            clock::sleep(ANNOUNCEMENT).await;
+            return Ok(POLL);
+        }
+        Step::Commit => return apply::commit(context, restore, &member).await.map(|()| POLL),
+        Step::Replacing => return Ok(POLL),
+        Step::Wait(pending) => Status::pending(pending),
+        Step::Abandon(failure) => {
+            apply::deactivate(context, cluster, active).await?;
+            Status::abandoned(&failure, active)
+        }
+    };
+    status.write(context, restore).await
+}
+
+/// Cancels the cluster's active restore if its EtcdRestore was deleted, and returns whether it did.
+///
+/// If the keeper has already started, the result is adopted like any recovery. Otherwise it no
+/// longer starts, because the agent withdraws the request and other members join.
+pub(crate) async fn cancel_if_deleted(
+    context: &Context,
+    cluster: &EtcdCluster,
+) -> Result<bool, ControllerError> {
+    let Some(active) = observe::recorded(cluster) else { return Ok(false) };
+    let restore = observe::restore(context, &active.name).await?;
+    if restore.is_some_and(|restore| observe::is_active(&restore, active)) {
+        return Ok(false);
+    }
+    tracing::warn!(restore = active.name, "the EtcdRestore was deleted; cancelling the restore");
+    apply::deactivate(context, cluster, active).await?;
+    Ok(true)
+}
+
+/// Fails the EtcdRestores that came back with a restored datastore, except those that are `done`.
+/// They would replace the data that was just restored. Returns the IDs of those for this cluster.
+pub(crate) async fn fail_outdated(
+    context: &Context,
+    cluster: &str,
+    done: &[String],
+) -> Result<Vec<String>, ControllerError> {
+    let mut outdated = list_readable(&context.restores(), "listing EtcdRestores").await?;
+    outdated.retain(|restore| !done.contains(&restore_id(restore)));
+    for restore in outdated.iter().filter(|restore| !observe::is_finished(restore)) {
+        Status::outdated().write(context, restore).await?;
+    }
+    outdated.retain(|restore| restore.spec.etcd_cluster.name == cluster);
+    Ok(outdated.iter().map(restore_id).collect())
+}

@@ -1,0 +1,7 @@
+//! When backups are taken, tested and restored.
+
+pub mod drill;
+pub mod pre_change;
+pub mod restore;
+pub mod run;
+pub mod schedule;
