@@ -1,17 +1,23 @@
-//! The Nodes that concern a cluster. The API server selects them by label, so the number of other Nodes does not matter.
+//! The Nodes that concern a cluster. The API server selects them by label, so the number of other
+//! Nodes does not matter.
 //!
-//! A cluster at rest reads them from a watch, which all clusters with the same selector share. Any other cluster lists them: a
-//! watch may lag, and a user who cordons a node and then scales means both.
+//! A cluster at rest reads them from a watch, which all clusters with the same selector share. Any
+//! other cluster lists them: a watch may lag, and a user who cordons a node and then scales means
+//! both.
 
 use std::collections::{BTreeMap, HashMap};
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use etcd_operator_api::cluster::CONTROL_PLANE_LABEL;
 use etcd_operator_api::member::Role;
 use etcd_operator_api::{EtcdCluster, EtcdMember};
+use etcd_operator_client::clock::{self, Instant};
 use etcd_operator_client::retry::WatchBackoff;
 use etcd_operator_client::{list, watch_config};
+use etcd_operator_plan::Readiness;
+use etcd_operator_types::url;
 use futures::StreamExt as _;
 use k8s_openapi::api::core::v1::{Node, NodeStatus};
 use kube::api::ListParams;
@@ -19,12 +25,10 @@ use kube::runtime::watcher::{Event, watcher};
 use kube::{Api, Client, ResourceExt as _};
 use tokio::task::JoinHandle;
 
-use super::observe::{boot_ip, ips};
-use super::{ControllerError, api_error};
-use crate::clock::{self, Instant};
+use crate::error::{ControllerError, api_error};
 
 /// How long a cluster that is not at rest uses one list.
-const LIST_LASTS: Duration = Duration::from_secs(2);
+const LIST_LIFETIME: Duration = Duration::from_secs(2);
 /// A watch that no cluster has read for so long is stopped.
 const UNUSED: Duration = Duration::from_secs(300);
 
@@ -50,7 +54,7 @@ impl Drop for Watch {
 }
 
 /// What was listed for one generation of a cluster.
-pub(crate) struct Listed {
+pub(crate) struct NodeList {
     at: Instant,
     generation: Option<i64>,
     nodes: ByName,
@@ -65,12 +69,13 @@ impl Nodes {
         Self { api: Api::all(client), watches: Mutex::default() }
     }
 
-    /// The control-plane Nodes, those that match the cluster's selector, and those of its EtcdMembers; sorted by name.
+    /// The control-plane Nodes, those that match the cluster's selector, and those of its
+    /// EtcdMembers; sorted by name.
     pub(crate) async fn of(
         &self,
         cluster: &EtcdCluster,
         members: &[EtcdMember],
-        listed: &mut Option<Listed>,
+        listed: &mut Option<NodeList>,
     ) -> Result<Vec<Node>, ControllerError> {
         let watched: Vec<Option<ByName>> =
             selectors(cluster).iter().map(|selector| self.watched(selector)).collect();
@@ -78,18 +83,18 @@ impl Nodes {
         let mut nodes =
             match watched.into_iter().collect::<Option<Vec<_>>>().filter(|_| is_at_rest(cluster)) {
                 Some(watched) => watched.into_iter().flatten().collect(),
-                None => match listed
-                    .as_ref()
-                    .filter(|last| last.generation == generation && last.at.elapsed() < LIST_LASTS)
-                {
+                None => match listed.as_ref().filter(|last| {
+                    last.generation == generation && last.at.elapsed() < LIST_LIFETIME
+                }) {
                     Some(last) => last.nodes.clone(),
                     None => {
                         let (at, nodes) = (clock::instant(), self.list(cluster).await?);
-                        listed.insert(Listed { at, generation, nodes }).nodes.clone()
+                        listed.insert(NodeList { at, generation, nodes }).nodes.clone()
                     }
                 },
             };
-        // A Node that has lost its labels is not gone. EtcdMembers outlive their Nodes, so those without a member are left out.
+        // A Node that has lost its labels is not gone. EtcdMembers outlive their Nodes, so those
+        // without a member are left out.
         for spec in members
             .iter()
             .map(|member| &member.spec)
@@ -109,7 +114,8 @@ impl Nodes {
         for selector in selectors(cluster) {
             nodes.extend(self.find(&ListParams::default().labels(&selector), |_| true).await?);
         }
-        // Boot etcd may be on any Node. Once that is found it has an EtcdMember, so this ends with the preflight checks.
+        // Boot etcd may be on any Node. Once that is found it has an EtcdMember, so this ends with
+        // the preflight checks.
         let is_checked = cluster
             .status
             .as_ref()
@@ -146,7 +152,8 @@ impl Nodes {
         });
         watch.read = clock::instant();
         let nodes = lock(&watch.nodes).clone();
-        // The one just read stays: the liveness probe expects a watch on a resource that has had one.
+        // The one just read stays: the liveness probe expects a watch on a resource that has had
+        // one.
         watches.retain(|_, watch| watch.read.elapsed() < UNUSED);
         nodes
     }
@@ -198,7 +205,7 @@ async fn follow(api: Api<Node>, selector: String, shared: Arc<Mutex<Option<ByNam
             selector,
             "the watch on Nodes failed; listing them until it is re-established"
         );
-        clock::sleep(backoff.next().unwrap_or(LIST_LASTS)).await;
+        clock::sleep(backoff.next().unwrap_or(LIST_LIFETIME)).await;
     }
 }
 
@@ -213,4 +220,38 @@ fn entry(mut node: Node) -> (String, Node) {
             NodeStatus { addresses, allocatable, conditions, ..NodeStatus::default() }
         });
     (node.name_any(), node)
+}
+
+/// The internal IPs of a Node. IPv4 comes first, because boot etcd uses it.
+pub(crate) fn ips(node: &Node) -> Vec<IpAddr> {
+    let addresses = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
+    let internal = addresses.filter(|address| address.type_ == "InternalIP");
+    let mut ips: Vec<IpAddr> =
+        internal.filter_map(|address| address.address.parse().ok()).collect();
+    ips.sort_by_key(IpAddr::is_ipv6);
+    ips
+}
+
+/// The address in boot etcd's endpoint.
+pub(crate) fn boot_ip(cluster: &EtcdCluster) -> Option<IpAddr> {
+    let endpoint = &cluster.spec.self_hosted.as_ref()?.boot_member_client_endpoint;
+    url::host_and_port(endpoint).filter(|(_, port)| port.is_some())?.0.parse().ok()
+}
+
+pub(crate) fn readiness(node: &Node) -> Readiness {
+    let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    match conditions.find(|condition| condition.type_ == "Ready") {
+        Some(ready) if ready.status == "True" => Readiness::Ready,
+        // The kubelet reports this while there is no CNI configuration.
+        Some(ready)
+            if ready.message.as_ref().is_some_and(|text| text.contains("NetworkReady=false")) =>
+        {
+            Readiness::NoNetworkYet
+        }
+        _ => Readiness::NotReady,
+    }
+}
+
+pub(crate) fn is_cordoned(node: &Node) -> bool {
+    node.spec.as_ref().and_then(|spec| spec.unschedulable).unwrap_or(false)
 }

@@ -1,0 +1,202 @@
+//! Signs the agents' certificate requests. The controller chooses the names, not the request.
+
+use std::net::IpAddr;
+
+use etcd_operator_api::member::{Certificates, Csr, EtcdMember};
+use etcd_operator_pki::{self as pki, Ca, Names, PkiError, Usage};
+use etcd_operator_plan::lifecycle::certificates::{self as rule, Action, Issued, Request};
+use etcd_operator_types::url;
+use kube::ResourceExt as _;
+
+use crate::cluster::desired;
+use crate::cluster::view::View;
+use crate::context::Context;
+use crate::error::ControllerError;
+use crate::objects::{MemberExt as _, members};
+use crate::state::ClusterState;
+
+#[derive(Debug, thiserror::Error)]
+enum SignError {
+    #[error("the node runs an etcd that this cluster did not start")]
+    Foreign,
+    #[error(
+        "no address is known for node {0}: it has no InternalIP, or does not match \
+         spec.pod.nodeSelector"
+    )]
+    NoAddress(String),
+    #[error(transparent)]
+    Pki(#[from] PkiError),
+}
+
+/// Returns whether anything was written. One node's bad request does not hold up the others.
+pub(crate) async fn sign(
+    context: &Context,
+    view: &View,
+    state: &mut ClusterState,
+) -> Result<bool, ControllerError> {
+    let Ok(ca) = &view.ca else { return Ok(false) };
+    let mut is_changed = false;
+    for member in &view.members {
+        let name = member.name_any();
+        let previous = state.lifecycle.unsigned.remove(&name);
+        match renewed(view, ca, member) {
+            Ok(None) => {}
+            Ok(issued) => {
+                is_changed |=
+                    members::update(context, member, |spec| spec.certificates.clone_from(&issued))
+                        .await?
+            }
+            Err(error) => {
+                let why = error.to_string();
+                if previous.as_ref() != Some(&why) {
+                    tracing::warn!(member = name, why, "not signing the certificate requests");
+                }
+                state.lifecycle.unsigned.insert(name, why);
+            }
+        }
+    }
+    Ok(is_changed)
+}
+
+/// New certificates, if the planner wants them.
+fn renewed(view: &View, ca: &Ca, member: &EtcdMember) -> Result<Option<Certificates>, SignError> {
+    let (node, csr) =
+        (&member.spec.node_name, member.status.as_ref().and_then(|status| status.csr.as_ref()));
+    let of_node = view.eligible_node(node).map(|node| view.own_ips(node)).unwrap_or_default();
+    let mut ips = of_node.clone();
+    for address in member
+        .order()
+        .iter()
+        .flat_map(|order| [&order.peer_url, &order.client_url])
+        .filter_map(|url| url::address(url))
+    {
+        if !ips.contains(&address.ip()) {
+            ips.push(address.ip());
+        }
+    }
+    let facts = rule::Certificates {
+        is_foreign: view.has_foreign_etcd(member),
+        request: match csr {
+            None => Request::None,
+            Some(Csr { peer: None, server: None, .. }) => Request::Client,
+            Some(_) => Request::Server,
+        },
+        issued: match member.spec.certificates.as_ref().zip(csr) {
+            None => Issued::None,
+            Some((issued, csr)) if is_current(view, ca, issued, csr, &of_node) => Issued::Current,
+            Some(_) => Issued::Outdated,
+        },
+        has_address: !ips.is_empty(),
+    };
+    match facts.decide() {
+        Action::Keep => Ok(None),
+        Action::Sign => Ok(csr.map(|csr| issue(view, ca, node, csr, &ips)).transpose()?),
+        Action::RefuseForeign => Err(SignError::Foreign),
+        Action::RefuseWithoutAddress => Err(SignError::NoAddress(node.clone())),
+    }
+}
+
+/// A renewed CA certificate must reach every node before the old one expires.
+fn is_current(view: &View, ca: &Ca, issued: &Certificates, csr: &Csr, ips: &[IpAddr]) -> bool {
+    let serves = |cert: Option<&String>, csr: Option<&String>, ips: &[IpAddr]| {
+        csr.is_none_or(|csr| {
+            cert.is_some_and(|cert| {
+                pki::matches(cert, csr) && !pki::is_due(cert, view.now) && pki::covers(cert, ips)
+            })
+        })
+    };
+    issued.ca == ca.pem()
+        && pki::names_issuer(&issued.client, ca.pem())
+        && serves(Some(&issued.client), Some(&csr.client), &[])
+        && serves(issued.peer.as_ref(), csr.peer.as_ref(), ips)
+        && serves(issued.server.as_ref(), csr.server.as_ref(), ips)
+}
+
+fn issue(
+    view: &View,
+    ca: &Ca,
+    node: &str,
+    csr: &Csr,
+    ips: &[IpAddr],
+) -> Result<Certificates, PkiError> {
+    let dns = service_names(view);
+    let sign = |csr: Option<&String>, usage| {
+        csr.map(|csr| ca.sign(csr, node, usage, Names { ips, dns: &dns }, view.now)).transpose()
+    };
+    Ok(Certificates {
+        ca: ca.pem().to_owned(),
+        peer: sign(csr.peer.as_ref(), Usage::Peer)?,
+        server: sign(csr.server.as_ref(), Usage::Server)?,
+        client: ca.sign(&csr.client, node, Usage::Client, Names::default(), view.now)?,
+    })
+}
+
+/// The DNS names of a standalone cluster's Service.
+fn service_names(view: &View) -> Vec<String> {
+    if !view.is_standalone() {
+        return Vec::new();
+    }
+    let name = desired::client_name(view);
+    let qualified = format!("{name}.{}", view.cluster.namespace().unwrap_or_default());
+    vec![
+        name,
+        qualified.clone(),
+        format!("{qualified}.svc"),
+        format!("{qualified}.svc.cluster.local"),
+    ]
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use etcd_operator_api::member::Role;
+    use k8s_openapi::api::core::v1::Node;
+    use rcgen::{CertificateParams, KeyPair};
+    use serde_json::json;
+
+    use super::*;
+    use crate::cluster::testing::{ca, member, node, view};
+
+    #[test]
+    fn a_new_address_of_a_node_is_signed_once_and_one_that_another_node_claims_is_not() {
+        let request = || {
+            CertificateParams::default()
+                .serialize_request(&KeyPair::generate().unwrap())
+                .unwrap()
+                .pem()
+                .unwrap()
+        };
+        let csr = Csr { peer: Some(request()), server: Some(request()), client: request() };
+        let (other_ca, ca, mut member) = (ca(), ca(), member(Role::Member, json!({"csr": csr})));
+        let mut sign = |nodes: Vec<Node>| {
+            renewed(&view(nodes), &ca, &member)
+                .unwrap()
+                .inspect(|new| member.spec.certificates = Some(new.clone()))
+        };
+        let ips = |all: &[&str]| all.iter().map(|ip| ip.parse().unwrap()).collect::<Vec<IpAddr>>();
+        let one = || vec![node("cp1", &["10.0.0.1"])];
+        let both = || vec![node("cp1", &["10.0.0.1", "fd00::1"])];
+
+        let first = sign(one()).expect("the first certificates");
+        assert!(pki::covers(first.peer.as_ref().unwrap(), &ips(&["10.0.0.1"])));
+        assert_eq!(sign(one()), None, "nothing is signed at rest");
+        assert_eq!(sign(Vec::new()), None, "nor while the node's addresses are unknown");
+        let second = sign(both()).expect("an address is new");
+        for cert in [second.peer.as_ref().unwrap(), second.server.as_ref().unwrap()] {
+            assert!(pki::covers(cert, &ips(&["10.0.0.1", "fd00::1"])));
+        }
+        assert_eq!(sign(both()), None);
+        let virtual_ip = vec![
+            node("cp1", &["10.0.0.1", "10.0.0.100"]),
+            node("cp2", &["10.0.0.2", "10.0.0.100"]),
+        ];
+        assert_eq!(sign(virtual_ip), None);
+
+        let mut later = view(both());
+        later.now = later.now + Duration::from_secs(300 * 86_400);
+        assert!(renewed(&later, &ca, &member).unwrap().is_some(), "after two thirds of a year");
+        let corrected = renewed(&view(one()), &other_ca, &member).unwrap();
+        assert_eq!(corrected.map(|new| new.ca), Some(other_ca.pem().to_owned()));
+    }
+}

@@ -1,0 +1,122 @@
+//! Drain, remove, kill: how a running member leaves (see `docs/design/membership.md`).
+//!
+//! The controller holds a watch open, so that the member keeps voting while it drains. Its keeper,
+//! or boot etcd's agent or command, sends SIGTERM. The closed listener shows that, and MemberRemove
+//! follows. The sender kills the process once it is no longer listed, or restarts it after 10 s.
+//! Nothing between the signal and the kill goes through the API.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use etcd_operator_client::clock::{self, Instant};
+use etcd_operator_etcd::dial::{Dial, Endpoint};
+use etcd_operator_etcd::error::ErrorKind;
+use etcd_operator_types::{MemberId, url};
+
+use super::etcd::{Applied, StepResult, applied, voter_urls};
+use crate::cluster::view::View;
+use crate::error::ControllerError;
+use crate::state::Connections;
+
+/// How long the signal may take after it was requested.
+pub(super) const SIGNAL_TIMEOUT: Duration = Duration::from_secs(10);
+/// MemberRemove must be done this long after the signal, because the drain ends after 7 s.
+const REMOVE_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL: Duration = Duration::from_millis(20);
+/// The time for requests in flight between the signal and the removal. A removed member stops its
+/// Raft node at once, whether or not it is draining.
+const FINISH_REQUESTS: Duration = Duration::from_millis(400);
+/// How long the watch stays open after the removal, so that the last responses are sent.
+const LINGER: Duration = Duration::from_millis(300);
+const SYNC_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A member that is being removed.
+pub(super) struct Leaving {
+    pub(super) client: Arc<dyn Endpoint>,
+    id: MemberId,
+    address: SocketAddr,
+    /// The voters that stay.
+    others: Vec<Arc<dyn Endpoint>>,
+    dial: Arc<dyn Dial>,
+}
+
+impl Leaving {
+    pub(super) async fn new(
+        view: &View,
+        connections: &mut Connections,
+        id: MemberId,
+    ) -> Result<Self, ControllerError> {
+        view.reading()?;
+        let others = connections.clients(&voter_urls(view, Some(id))).await?;
+        let url = view
+            .by_id(id)
+            .and_then(|member| member.client_urls.iter().find(|url| !url.contains("127.0.0.1")));
+        let (url, address) = url
+            .and_then(|url| Some((url, url::address(url)?)))
+            .ok_or(ControllerError::NoClientAddress(id))?;
+        Ok(Self {
+            client: connections.client(url).await?,
+            id,
+            address,
+            others,
+            dial: connections.dial.clone(),
+        })
+    }
+
+    /// The endpoints that the sender of the signal queries.
+    pub(super) fn peers(&self) -> Vec<String> {
+        self.others.iter().map(|client| client.url().to_owned()).collect()
+    }
+
+    pub(super) async fn listener_closed(&self) {
+        while !self.dial.is_closed(self.address).await {
+            clock::sleep(POLL).await;
+        }
+    }
+
+    /// Removes the member that has just been signalled. The caller keeps its watch open meanwhile.
+    pub(super) async fn remove_drained(&self) -> StepResult {
+        let signalled = clock::instant();
+        clock::sleep(FINISH_REQUESTS).await;
+        let removed = self.remove(signalled).await;
+        clock::sleep(LINGER).await;
+        removed
+    }
+
+    /// Tries MemberRemove through each of the others, until one succeeds or the time from `since`
+    /// is up.
+    pub(super) async fn remove(&self, since: Instant) -> StepResult {
+        let mut last_error = None;
+        while since.elapsed() < REMOVE_TIMEOUT {
+            for other in &self.others {
+                let left = REMOVE_TIMEOUT.saturating_sub(since.elapsed());
+                if left.is_zero() {
+                    break;
+                }
+                match clock::within(left, other.member_remove(self.id)).await {
+                    Some(Ok(())) => {
+                        tracing::info!(member = %self.id, ms = since.elapsed().as_millis(), "member removed");
+                        sync_commit(other.as_ref()).await;
+                        return Ok(Applied::Done);
+                    }
+                    Some(Err(error)) if error.kind() == ErrorKind::MemberNotFound => {
+                        return Ok(Applied::Done);
+                    }
+                    Some(Err(error)) => last_error = Some(error),
+                    None => {}
+                }
+            }
+            clock::sleep(POLL).await;
+        }
+        last_error.map_or(Ok(Applied::NotYet), |error| applied("MemberRemove", Err(error)))
+    }
+}
+
+/// etcd syncs its commit index only with the next entry. A last voter that lost power before that
+/// would need the removed member's vote for ever.
+async fn sync_commit(client: &dyn Endpoint) {
+    if let Some(Err(error)) = clock::within(SYNC_TIMEOUT, client.write_and_read("removal")).await {
+        tracing::debug!(%error, "the write that follows the removal failed");
+    }
+}

@@ -1,0 +1,134 @@
+//! Takes the planned step. A disruptive one is announced first, as an intent in the status.
+
+use std::time::Duration;
+
+use etcd_operator_api::EtcdCluster;
+use etcd_operator_api::cluster::Intent;
+use etcd_operator_client::clock;
+use etcd_operator_plan::admission::{INTENT_LIFETIME, RETRY, Rejected, Verdict};
+use etcd_operator_plan::backup::pre_change::Action;
+use etcd_operator_plan::{Observed, Step};
+
+use super::etcd::Applied;
+use super::{End, step};
+use crate::cluster::observe::admission;
+use crate::cluster::status::events;
+use crate::cluster::view::View;
+use crate::context::Context;
+use crate::error::ControllerError;
+use crate::objects::{Request, backups, clusters};
+use crate::state::{ClusterState, PreChangeBackup};
+
+/// The requeue interval while a backup, or another controller's step, is in progress.
+const POLL: Duration = Duration::from_secs(1);
+/// The agents count connections every half second.
+const AFTER_COUNT: Duration = Duration::from_millis(250);
+/// The agent gives up a pre-change backup before the controller does, so that it can say why.
+const BACKUP_TIMEOUT_SECONDS: i64 = 50;
+
+/// `object` is the EtcdCluster with the status that this reconcile has written.
+pub(crate) async fn take(
+    context: &Context,
+    view: &View,
+    state: &mut ClusterState,
+    observed: &Observed,
+    step: &Step,
+    object: EtcdCluster,
+) -> Result<End, ControllerError> {
+    if !step.is_disruptive() {
+        tracing::info!(?step, "step");
+        step::run(context, view, state, step).await?;
+        return Ok(if *step == Step::CountClients {
+            End::changed(AFTER_COUNT)
+        } else {
+            End::CHANGED
+        });
+    }
+    if is_backing_up(context, view, state, step).await? {
+        return Ok(End::waiting(POLL));
+    }
+    match admission::admission(view, state, &context.args.holder).decide(step) {
+        Verdict::Postpone => return Ok(End::changed(RETRY)),
+        Verdict::Yield => {
+            tracing::info!(intent = ?view.status.intent, "another controller has announced a step");
+            return Ok(End::changed(POLL));
+        }
+        Verdict::Take => {}
+    }
+    if !announce(context, view, state, step, object).await? {
+        return Ok(End::CHANGED);
+    }
+    tracing::info!(?step, "step");
+    let result = step::run(context, view, state, step).await;
+    if let Ok(Applied::NotYet) = result {
+        state.steps.rejected =
+            Some(Rejected::after(state.steps.rejected.take(), step, clock::now()));
+        return Ok(End::changed(RETRY));
+    }
+    events::step(context, view, observed, step, result.as_ref().err()).await;
+    result?;
+    state.steps.rejected = None;
+    Ok(End::CHANGED)
+}
+
+/// Writes the intent by compare-and-swap. Returns whether the step may still be taken.
+async fn announce(
+    context: &Context,
+    view: &View,
+    state: &mut ClusterState,
+    step: &Step,
+    object: EtcdCluster,
+) -> Result<bool, ControllerError> {
+    let intent = Intent {
+        step: format!("{step:?}"),
+        holder: context.args.holder.clone(),
+        expires: (clock::now() + INTENT_LIFETIME).to_string(),
+        cluster_id: view.reading()?.cluster_id.to_string(),
+        lineage: view.status.lineage,
+    };
+    let announced = clusters::set_intent(context, object, Some(intent)).await?;
+    if context.lease.is_held()
+        && admission::is_membership_unchanged(view, &mut state.connections).await
+    {
+        return Ok(true);
+    }
+    clusters::set_intent(context, announced, None).await?;
+    Ok(false)
+}
+
+/// Returns whether the step has to wait for a pre-change backup.
+async fn is_backing_up(
+    context: &Context,
+    view: &View,
+    state: &mut ClusterState,
+    step: &Step,
+) -> Result<bool, ControllerError> {
+    let kind = Request::BeforeChanges;
+    match admission::pre_change(view, state).decide(step) {
+        Action::Proceed => Ok(false),
+        Action::Wait => Ok(true),
+        Action::Request(node) => {
+            let id = backups::request(
+                context,
+                view.require(&node)?,
+                kind,
+                BACKUP_TIMEOUT_SECONDS,
+                view.now,
+            )
+            .await?;
+            state.steps.backup = Some(PreChangeBackup { id, at: view.now, is_abandoned: false });
+            Ok(true)
+        }
+        Action::Abandon => {
+            let Some(request) = &mut state.steps.backup else { return Ok(false) };
+            request.is_abandoned = true;
+            let why = match admission::backup_report(view, &request.id) {
+                Some(report) => format!("{}: {}", report.reason, report.message),
+                None => "its agent does not respond".into(),
+            };
+            tracing::warn!(why, "proceeding without a pre-change backup");
+            backups::withdraw(context, &view.members, |order| order.name == kind.name()).await?;
+            Ok(false)
+        }
+    }
+}

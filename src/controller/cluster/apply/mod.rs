@@ -1,0 +1,65 @@
+//! Carries out what the planner has decided.
+
+pub(super) mod alarm;
+mod boot;
+pub(super) mod certificates;
+pub(super) mod confirm;
+pub(super) mod deletion;
+mod drain;
+mod etcd;
+mod hashes;
+pub(super) mod intent;
+mod leader;
+pub(super) mod member_sync;
+mod membership;
+pub(super) mod ownership;
+pub(super) mod preflight;
+pub(super) mod recovery;
+pub(super) mod relays;
+pub(super) mod rollout;
+mod seats;
+mod space;
+pub(super) mod standalone;
+mod step;
+
+use std::time::Duration;
+
+use etcd_operator_plan::SLOW_REQUEUE;
+use etcd_operator_plan::maintenance::alarm::requeue_after_disarm;
+
+use super::view::View;
+use crate::metrics::Outcome;
+use crate::state::{ClusterState, FailedDrains};
+
+/// How a reconcile ends.
+#[derive(Clone, Copy)]
+pub(crate) struct End {
+    pub(crate) outcome: Outcome,
+    /// `None` means the usual resync interval.
+    pub(crate) requeue_after: Option<Duration>,
+}
+
+impl End {
+    pub(crate) const SETTLED: Self = Self { outcome: Outcome::Settled, requeue_after: None };
+    pub(crate) const BLOCKED: Self =
+        Self { outcome: Outcome::Holds, requeue_after: Some(SLOW_REQUEUE) };
+    /// Something was written, so the view is outdated.
+    pub(crate) const CHANGED: Self = Self::changed(Duration::from_millis(50));
+
+    const fn changed(requeue_after: Duration) -> Self {
+        Self { outcome: Outcome::Step, requeue_after: Some(requeue_after) }
+    }
+
+    pub(crate) const fn waiting(requeue_after: Duration) -> Self {
+        Self { outcome: Outcome::Waits, requeue_after: Some(requeue_after) }
+    }
+}
+
+/// Ends the reconcile of a cluster that needs no step.
+pub(super) fn settle(view: &View, state: &mut ClusterState) -> End {
+    state.membership.failed_drains = FailedDrains::default();
+    End {
+        requeue_after: requeue_after_disarm(state.maintenance.repairs.last_disarm, view.now),
+        ..End::SETTLED
+    }
+}

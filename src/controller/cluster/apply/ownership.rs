@@ -1,0 +1,54 @@
+//! Stays away from a cluster that another EtcdCluster, or another replica, should manage.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use etcd_operator_plan::lifecycle::leadership::{Silence, YIELD_FOR};
+use etcd_operator_plan::{Decision, HoldReason, Plan};
+
+use super::End;
+use crate::cluster::view::View;
+use crate::cluster::{observe, status};
+use crate::context::Context;
+use crate::error::{ControllerError, ReadError};
+use crate::state::ClusterState;
+
+pub(crate) async fn block_duplicate(
+    context: &Context,
+    view: &mut View,
+    state: &mut ClusterState,
+) -> Result<Option<End>, ControllerError> {
+    let Some(why) =
+        observe::ownership::duplicate(context, &view.cluster, &mut state.lifecycle).await?
+    else {
+        return Ok(None);
+    };
+    // With the other cluster's members in its status, this one would pass for the datastore.
+    if view.seats().is_empty() {
+        view.etcd = Err(Arc::new(ReadError::Duplicate(why.clone())));
+    }
+    if context.lease.is_held() {
+        let observed = observe::observed(context, view, state);
+        let decision = Decision::with(&observed, Plan::hold(HoldReason::InvalidSpec, why));
+        status::report(context, view, state, &observed, &decision).await?;
+    }
+    Ok(Some(End::BLOCKED))
+}
+
+/// Yields the Lease if this replica reaches the API, but not the datastore on which that runs.
+pub(crate) fn yield_if_cut_off(context: &Context, view: &View, state: &mut ClusterState) {
+    let previous = state.lifecycle.etcd_silence.take();
+    if view.boot_endpoint().is_none() || view.status.cluster_id.is_none() || view.ca.is_err() {
+        return;
+    }
+    let silence = Silence::until(previous, view.now);
+    if view.etcd.is_ok() {
+        context.yields.store(0, Ordering::Relaxed);
+    } else if silence.is_too_long(context.yields.load(Ordering::Relaxed)) {
+        tracing::warn!("this replica reaches the API server but not etcd; yielding leadership");
+        context.yields.fetch_add(1, Ordering::Relaxed);
+        context.lease.step_aside(YIELD_FOR);
+    } else {
+        state.lifecycle.etcd_silence = Some(silence);
+    }
+}

@@ -1,0 +1,99 @@
+//! Asks the agents to check their nodes.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+
+use etcd_operator_api::member::{ENTRIES, EtcdMemberSpec, PreflightSpec, Role};
+use etcd_operator_plan::Preflight;
+use etcd_operator_plan::lifecycle::preflight;
+use etcd_operator_types::{Ports, url};
+
+use super::etcd::{Applied, StepResult};
+use crate::cluster::desired;
+use crate::cluster::observe::preflight::participants;
+use crate::cluster::view::View;
+use crate::context::Context;
+use crate::error::ControllerError;
+use crate::nodes::ips;
+use crate::objects::{Request, members};
+use crate::state::{ClusterState, PreflightRun};
+
+pub(super) async fn start(context: &Context, view: &View, state: &mut ClusterState) -> StepResult {
+    request(context, view, state, None).await.map(|()| Applied::Done)
+}
+
+/// Asks again, some time after a check has failed.
+pub(crate) async fn repeat(
+    context: &Context,
+    view: &View,
+    state: &mut ClusterState,
+    result: &Preflight,
+) -> Result<(), ControllerError> {
+    let requested_at = state.pivot.attempt.preflight.as_ref().map(|run| run.requested_at);
+    match requested_at.and_then(|at| preflight::repeats(result, at, view.now)) {
+        Some(failure) => request(context, view, state, Some(failure.to_owned())).await,
+        None => Ok(()),
+    }
+}
+
+async fn request(
+    context: &Context,
+    view: &View,
+    state: &mut ClusterState,
+    previous_failure: Option<String>,
+) -> Result<(), ControllerError> {
+    let ours = state.pivot.attempt.preflight.as_ref().map(|run| run.id.as_str());
+    let theirs = participants(view)
+        .filter_map(|member| Some(member.spec.preflight.as_ref()?.id.as_str()))
+        .max();
+    let id = Request::Preflight
+        .newer(ours, theirs)
+        .map_or_else(|| Request::Preflight.id(view.now), str::to_owned);
+    let common = common_spec(view, id.clone());
+    for member in participants(view).collect::<Vec<_>>() {
+        let node =
+            view.eligible_node(&member.spec.node_name).filter(|_| member.spec.role != Role::Boot);
+        let ports = node
+            .and_then(|node| Some(addresses(view.ports(), *ips(node).first()?)))
+            .unwrap_or_default();
+        let edit = |spec: &mut EtcdMemberSpec| {
+            spec.nonce.clone_from(&id);
+            spec.preflight = Some(PreflightSpec { ports: ports.clone(), ..common.clone() });
+        };
+        members::change(context, member, edit).await?;
+    }
+    let requested_at = Request::Preflight.issued_at(&id).unwrap_or(view.now);
+    state.pivot.attempt.preflight = Some(PreflightRun { id, requested_at, previous_failure });
+    Ok(())
+}
+
+fn common_spec(view: &View, id: String) -> PreflightSpec {
+    let boot = view.listed().first();
+    let boot_peers = boot.iter().flat_map(|boot| &boot.peer_urls).map(String::as_str);
+    let seats = view
+        .nodes
+        .iter()
+        .filter_map(|node| Some(url::https(*ips(node).first()?, view.ports().client)));
+    // A standalone cluster shares its disks with the datastore, and must not be able to fill them.
+    let need_bytes = if view.is_standalone() {
+        Some(desired::settings(view).quota_backend_bytes)
+    } else {
+        boot.and_then(|boot| boot.status.as_ref())
+            .map(|status| preflight::space_for(status.db_size))
+    };
+    PreflightSpec {
+        id,
+        image: Some(desired::pod(view).image),
+        need_bytes,
+        seats: seats.take(ENTRIES).collect(),
+        ports: Vec::new(),
+        reach: view.boot_endpoint().into_iter().chain(boot_peers).map(url::authority).collect(),
+    }
+}
+
+/// The addresses on which a member with this IP will listen.
+fn addresses(ports: Ports, ip: IpAddr) -> Vec<String> {
+    let public = [ports.client, ports.peer].map(|port| SocketAddr::new(ip, port));
+    let local = [ports.metrics, ports.client_http, ports.probe]
+        .map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
+    public.iter().chain(&local).map(ToString::to_string).collect()
+}

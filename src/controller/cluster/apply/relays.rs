@@ -1,0 +1,86 @@
+//! Writes `spec.relay` of the datastore's EtcdMembers.
+
+use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
+
+use etcd_operator_api::member::ENTRIES;
+use etcd_operator_api::relay::RelaySpec;
+use etcd_operator_plan::lifecycle::ownership::Kind;
+use etcd_operator_plan::rollout::relay;
+use etcd_operator_types::{PivotPhase, url};
+
+use crate::cluster::observe::relays;
+use crate::cluster::view::View;
+use crate::context::Context;
+use crate::error::ControllerError;
+use crate::nodes::ips;
+use crate::objects::{MemberExt as _, members};
+use crate::state::Listed;
+
+/// Returns whether anything has changed.
+pub(crate) async fn configure(context: &Context, view: &View) -> Result<bool, ControllerError> {
+    let common = match context.args.relay_port.map(|port| common_spec(view, port)) {
+        Some(None) => return Ok(false),
+        // Without a spec, the agent leaves the node's relay alone.
+        common => common.flatten(),
+    };
+    let own = context.args.binary.as_deref();
+    let nodes = relays::nodes(view, own);
+    let upgraded =
+        relay::next_upgrade(&nodes).filter(|_| view.listed().iter().all(Listed::is_healthy));
+    let mut is_changed = false;
+    for member in view.node_members().collect::<Vec<_>>() {
+        if common.as_ref().is_some_and(|common| common.image.is_none())
+            && relays::installed(member).is_none()
+        {
+            continue;
+        }
+        let requested = member.spec.relay.as_ref().and_then(|spec| spec.binary.as_deref());
+        let binary = if upgraded == Some(&member.node()) { own } else { requested };
+        let wanted =
+            common.clone().map(|common| RelaySpec { binary: binary.map(str::to_owned), ..common });
+        is_changed |=
+            members::update(context, member, |spec| spec.relay.clone_from(&wanted)).await?;
+    }
+    Ok(is_changed)
+}
+
+/// Returns `None` unless etcd confirms the cluster ID in the status, which may come from a backup.
+fn common_spec(view: &View, port: u16) -> Option<RelaySpec> {
+    let reading = view.etcd.as_ref().ok().filter(|_| view.kind == Kind::Datastore)?;
+    let cluster_id =
+        view.status.cluster_id.clone().filter(|id| *id == reading.cluster_id.to_string())?;
+    let listed = reading.members.iter().flat_map(|member| member.client_urls.iter().cloned());
+    let possible = view
+        .nodes
+        .iter()
+        .filter_map(|node| Some(url::https(*ips(node).first()?, view.ports().client)));
+    // After a recovery, the node's own member may have an address that is not listed anywhere.
+    let own = url::https(Ipv4Addr::LOCALHOST.into(), view.ports().client);
+    let is_valid =
+        |endpoint: &String| endpoint.starts_with("https://") && url::address(endpoint).is_some();
+    let endpoints: BTreeSet<String> =
+        listed.chain([own]).chain(possible).filter(is_valid).take(ENTRIES).collect();
+    // An aborted pivot must leave no relay behind.
+    let is_pivoted = view.is_boot_removed() || view.pivot_phase() == Some(PivotPhase::Complete);
+    Some(RelaySpec {
+        image: image(view).filter(|_| is_pivoted),
+        port,
+        cluster_id,
+        lineage: view.status.lineage.max(1),
+        endpoints: endpoints.into_iter().collect(),
+        binary: None,
+    })
+}
+
+fn image(view: &View) -> Option<String> {
+    let pods: Vec<_> = view.seats().into_iter().filter_map(|member| member.pod_status()).collect();
+    let current =
+        view.node_members().find_map(|member| member.spec.relay.as_ref()?.image.as_deref());
+    let of_members: Vec<&str> = pods.iter().map(|status| status.pod.image.as_str()).collect();
+    let running = pods
+        .iter()
+        .find(|status| status.runs == Some(true))
+        .map(|status| status.pod.image.as_str());
+    relay::image(current, &of_members, running).map(str::to_owned)
+}

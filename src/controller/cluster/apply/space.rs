@@ -1,0 +1,90 @@
+//! Compacts and defragments the members' databases, and disarms NOSPACE alarms.
+
+use std::time::Duration;
+
+use etcd_operator_client::clock;
+use etcd_operator_etcd::error::ErrorKind;
+use etcd_operator_types::MemberId;
+use futures::future::join_all;
+
+use super::etcd::{Applied, StepResult, any_voter, applied, still_healthy};
+use crate::cluster::observe::maintenance;
+use crate::cluster::view::View;
+use crate::state::{ClusterState, Compaction, Listed};
+
+/// How long a reconcile waits for etcd, which is less than an intent's lifetime. etcd goes on
+/// afterwards.
+const TIMEOUT: Duration = Duration::from_secs(20);
+/// How often the same compaction is requested. Each call commits, and freed pages count as unused
+/// only after that many commits: bbolt keeps them for open reads (`freePages`), and etcd reports
+/// the previous commit's count (`backend.begin`). During an alarm nothing else commits.
+const COMMITS: usize = 4;
+
+/// Compacts all but the current revisions. No write has passed since the alarm, so watchers are up
+/// to date and only paginated lists start over. The API servers' own compaction is a put, and is
+/// rejected.
+pub(super) async fn compact(view: &View, state: &mut ClusterState) -> StepResult {
+    let is_healthy_voter = |member: &&Listed| {
+        member.status.as_ref().is_some_and(|status| !status.is_learner && status.is_healthy())
+    };
+    let voters: Vec<&Listed> = view.reading()?.members.iter().filter(is_healthy_voter).collect();
+    // Every member has this revision, so none rejects it as a future one.
+    let Some(revision) =
+        voters.iter().filter_map(|member| Some(member.status.as_ref()?.revision)).min()
+    else {
+        return Ok(Applied::NotYet);
+    };
+    let urls: Vec<&str> = voters.iter().filter_map(|member| member.client_url()).collect();
+    let clients = state.connections.clients(&urls).await?;
+    for _ in 0..COMMITS {
+        for result in join_all(clients.iter().map(|client| client.compact(revision, TIMEOUT))).await
+        {
+            if applied("Compact", result)? == Applied::NotYet {
+                return Ok(Applied::NotYet);
+            }
+        }
+    }
+    state.maintenance.compaction = Some(Compaction { at: clock::now(), revision });
+    Ok(Applied::Done)
+}
+
+/// All members are asked again first, because another controller may be defragmenting one, and an
+/// election may have happened.
+pub(super) async fn defragment(view: &View, state: &mut ClusterState, id: MemberId) -> StepResult {
+    let Some(statuses) = still_healthy(view, &mut state.connections).await? else {
+        return Ok(Applied::NotYet);
+    };
+    let leads = statuses
+        .iter()
+        .any(|other| other.member_id != id && !other.is_learner && other.leader == Some(id));
+    let responds = statuses.iter().any(|status| status.member_id == id);
+    let Some(url) = view.by_id(id).and_then(Listed::client_url).filter(|_| responds && !leads)
+    else {
+        return Ok(Applied::NotYet);
+    };
+    let client = state.connections.client(url).await?;
+    // The attempt counts even if it fails, so that it is not repeated at once.
+    state.maintenance.repairs.defragmented.insert(id, clock::now());
+    let result = client.defragment(TIMEOUT).await;
+    tracing::info!(member = %id, ?result, "defragmented");
+    match result {
+        Err(error) if error.kind() != ErrorKind::Timeout => Err(error.into()),
+        Ok(()) | Err(_) => Ok(Applied::Done),
+    }
+}
+
+pub(super) async fn disarm(view: &View, state: &mut ClusterState, id: MemberId) -> StepResult {
+    // Writes pass after the last alarm, so a new one needs a new compaction.
+    if maintenance::full(view).len() == 1 {
+        state.maintenance.compaction = None;
+    }
+    let result =
+        applied("Alarm", any_voter(view, &mut state.connections).await?.disarm_no_space(id).await)?;
+    if result == Applied::Done {
+        state.maintenance.repairs.disarmed.insert(id, clock::now());
+    }
+    Ok(result)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,315 @@
+//! Fills real etcds of three versions to a small quota, and applies the planned steps until they
+//! accept writes again.
+
+use std::net::{IpAddr, Ipv4Addr, TcpListener};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
+use std::time::Instant;
+
+use etcd_operator_etcd::client::{EtcdClient, Tls};
+use etcd_operator_etcd::dial::Grpc;
+use etcd_operator_pki::{Ca, Names, Usage};
+use etcd_operator_plan::{Plan, RollOutTimers, Step};
+use etcd_operator_types::HoldReason;
+use serde_json::json;
+
+use super::*;
+use crate::args::ControllerArgs;
+use crate::cluster::apply::hashes::{HashError, cache_databases};
+use crate::cluster::apply::leader;
+use crate::cluster::{observe, testing};
+use crate::context::Context;
+use crate::lease::LeaseTimes;
+use crate::metrics::Metrics;
+use crate::state::{Credentials, Repairs};
+
+const DEADLINE: Duration = Duration::from_secs(120);
+const CALL: Duration = Duration::from_secs(10);
+/// bbolt's databases grow by 16 MiB at a time.
+const QUOTA: usize = 48 << 20;
+/// Small compared with the free space that disarming requires.
+const VALUE: usize = 100 << 10;
+
+/// Three members on loopback, which are killed when this is dropped.
+struct Etcds {
+    folder: tempfile::TempDir,
+    bin: PathBuf,
+    members: Vec<Child>,
+    urls: Vec<String>,
+    ca: Arc<Ca>,
+    tls: Tls,
+}
+
+impl Drop for Etcds {
+    fn drop(&mut self) {
+        for member in &mut self.members {
+            let _ = member.kill();
+            let _ = member.wait();
+        }
+    }
+}
+
+/// The folder with an etcd of this version: `etcd`, `etcd-3.5`, `etcd-3.7`.
+fn built(what: &str) -> PathBuf {
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/bed/go/build.sh");
+    let built = Command::new(script).arg(what).stderr(Stdio::inherit()).output().unwrap();
+    assert!(built.status.success(), "{what} was not built");
+    PathBuf::from(String::from_utf8_lossy(&built.stdout).trim())
+}
+
+/// Ports that nobody listens on, below those that the kernel gives to outgoing connections.
+fn ports(count: usize) -> Vec<u16> {
+    let from = 9_000 + u16::try_from(std::process::id() % 100).unwrap() * 10;
+    let mut held: Vec<TcpListener> = Vec::new();
+    held.extend(
+        (from..11_000)
+            .filter_map(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).ok())
+            .take(count),
+    );
+    held.iter().map(|listener| listener.local_addr().unwrap().port()).collect()
+}
+
+impl Etcds {
+    fn start(what: &str) -> Self {
+        let _ = rustls::crypto::ring::default_provider().install_default();
+        let (folder, now) = (tempfile::tempdir().unwrap(), clock::now());
+        let (cert, key) = Ca::generate("etcd-ca", now).unwrap();
+        let ca = Ca::from_pem("etcd-ca", &cert, &key).unwrap();
+        let key = rcgen::KeyPair::generate().unwrap();
+        let csr =
+            rcgen::CertificateParams::default().serialize_request(&key).unwrap().pem().unwrap();
+        let names = Names { ips: &[IpAddr::V4(Ipv4Addr::LOCALHOST)], dns: &[] };
+        let server = ca.sign(&csr, "server", Usage::Server, names, now).unwrap();
+        let tls = ca.own_client("test", now).unwrap();
+        let write =
+            |name: &str, text: &[u8]| std::fs::write(folder.path().join(name), text).unwrap();
+        write("ca.crt", cert.as_bytes());
+        write("server.crt", server.as_bytes());
+        write("server.key", key.serialize_pem().as_bytes());
+        write("client.crt", &tls.cert);
+        write("client.key", &tls.key);
+
+        let ports = ports(6);
+        let peer = |n: usize| format!("http://127.0.0.1:{}", ports[n + 3]);
+        let urls: Vec<String> = (0..3).map(|n| format!("https://127.0.0.1:{}", ports[n])).collect();
+        let cluster = (0..3).map(|n| format!("m{n}={}", peer(n))).collect::<Vec<_>>().join(",");
+        let (bin, file) =
+            (built(what), |name: &str| folder.path().join(name).display().to_string());
+        let member = |n: usize| {
+            let args = [
+                ("name", format!("m{n}")),
+                ("data-dir", file(&format!("data-{n}"))),
+                ("listen-client-urls", urls[n].clone()),
+                ("advertise-client-urls", urls[n].clone()),
+                ("listen-peer-urls", peer(n)),
+                ("initial-advertise-peer-urls", peer(n)),
+                ("initial-cluster", cluster.clone()),
+                ("quota-backend-bytes", QUOTA.to_string()),
+                ("cert-file", file("server.crt")),
+                ("key-file", file("server.key")),
+                ("trusted-ca-file", file("ca.crt")),
+            ];
+            let log = std::fs::File::create(folder.path().join(format!("{n}.log"))).unwrap();
+            let args = args.map(|(name, value)| format!("--{name}={value}"));
+            Command::new(bin.join("etcd"))
+                .args(args)
+                .arg("--client-cert-auth")
+                .stdout(Stdio::null())
+                .stderr(log)
+                .spawn()
+                .unwrap()
+        };
+        let members = (0..3).map(member).collect();
+        Self { members, urls, ca: Arc::new(ca), tls, bin: built("etcd"), folder }
+    }
+
+    fn etcdctl(&self, args: &[&str]) -> Result<String, String> {
+        let file = |name: &str| self.folder.path().join(name);
+        let mut command = Command::new(self.bin.join("etcdctl"));
+        command.args(["--endpoints", &self.urls[0], "--command-timeout=10s"]).args(args);
+        command
+            .arg("--cacert")
+            .arg(file("ca.crt"))
+            .arg("--cert")
+            .arg(file("client.crt"))
+            .arg("--key")
+            .arg(file("client.key"));
+        let out = command.output().unwrap();
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        if out.status.success() { Ok(text(&out.stdout)) } else { Err(text(&out.stderr)) }
+    }
+
+    /// Writes until etcd reports that its quota is exceeded.
+    async fn fill(&self, key: impl Fn(usize) -> String) {
+        let client = EtcdClient::new(&self.urls[0], &self.tls).await.unwrap();
+        let since = Instant::now();
+        let mut n = 0;
+        loop {
+            assert!(since.elapsed() < DEADLINE, "the quota is never exceeded");
+            match client.put(&key(n), vec![b'x'; VALUE], CALL).await {
+                Ok(()) => n += 1,
+                Err(error) if error.to_string().contains("database space exceeded") => break,
+                Err(_) => tokio::time::sleep(Duration::from_millis(100)).await,
+            }
+        }
+    }
+
+    /// The controller's view of this cluster after its pivot. Its API server is never reached.
+    fn controller(&self) -> (View, ClusterState, Context) {
+        let mut view = testing::view(Vec::new());
+        view.cluster = testing::cluster(json!({
+            "size": 3,
+            "etcd": {"quotaBackendBytes": QUOTA},
+            "selfHosted": {"bootMemberClientEndpoint": "https://127.0.0.1:1"},
+        }));
+        let pivot = json!({
+            "phase": "Complete",
+            "bootMemberID": "000000000000000b",
+            "bootRemoved": "2026-01-01T00:00:00Z",
+        });
+        view.status =
+            serde_json::from_value(json!({"endpoints": self.urls, "pivot": pivot})).unwrap();
+        view.cluster.status = Some(view.status.clone());
+        view.ca = Ok(self.ca.clone());
+        let mut state = testing::state();
+        state.connections.set_credentials(Credentials {
+            version: "1".into(),
+            ca: self.ca.clone(),
+            tls: self.tls.clone(),
+        });
+        let args = ControllerArgs {
+            relay_port: None,
+            namespace: "ns".into(),
+            holder: "a".into(),
+            api: etcd_operator_client::ClientOptions::default(),
+            default_repository: String::new(),
+            backup_locations: Vec::new(),
+            lease: LeaseTimes::default(),
+            learner_timeout: DEADLINE,
+            replace_after: DEADLINE,
+            roll_out: RollOutTimers::default(),
+            metrics: Metrics::default(),
+            metrics_address: None,
+            standalone: false,
+            binary: None,
+        };
+        let config = kube::Config::new("http://127.0.0.1:1".parse().unwrap());
+        (view, state, Context::new(args, config.try_into().unwrap(), Arc::new(Grpc)))
+    }
+}
+
+/// Reconciles until no alarm is raised, or the cluster is blocked. Returns the applied steps.
+async fn reconcile(
+    view: &mut View,
+    state: &mut ClusterState,
+    context: &Context,
+) -> (Vec<Step>, Option<HoldReason>) {
+    let since = Instant::now();
+    let mut steps = Vec::new();
+    loop {
+        assert!(since.elapsed() < DEADLINE, "no end: {steps:?}");
+        view.now = clock::now();
+        view.etcd =
+            observe::etcd::read(view, state, context.args.roll_out.settle).await.map_err(Arc::new);
+        let now = observe::observed(context, view, state);
+        if view.etcd.is_ok() && now.space.full.is_empty() {
+            return (steps, None);
+        }
+        let done = match etcd_operator_plan::plan(&now) {
+            Plan::Do(step) => {
+                let done = match &step {
+                    Step::Compact => compact(view, state).await,
+                    Step::Defragment { member } => defragment(view, state, *member).await,
+                    Step::DisarmNoSpace { member } => disarm(view, state, *member).await,
+                    Step::MoveLeader { from, to } => {
+                        leader::transfer(view, &mut state.connections, *from, *to).await
+                    }
+                    other => panic!("{other:?}"),
+                };
+                (done.unwrap() == Applied::Done).then_some(step)
+            }
+            Plan::Hold { reason: HoldReason::EtcdUnreachable, .. } | Plan::Wait { .. } => None,
+            Plan::Hold { reason, .. } => return (steps, Some(reason)),
+            Plan::Done => panic!("the alarm is raised: {now:?}"),
+        };
+        steps.extend(done);
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+}
+
+fn defragments_all_with_the_leader_last(steps: &[Step]) -> bool {
+    let kinds: Vec<&str> =
+        steps.iter().map(Step::kind).filter(|kind| *kind != "DisarmNoSpace").collect();
+    kinds == ["Compact", "Defragment", "Defragment", "MoveLeader", "Defragment"]
+}
+
+/// One cluster at a time saturates the disk.
+static ONE_AT_A_TIME: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+
+async fn recovers_from_nospace(what: &str) {
+    // Each version takes a minute on a loaded machine.
+    if what != "etcd" && std::env::var("TEST_TIER").is_ok_and(|tier| tier == "test") {
+        println!("{what}: not in this sample (make soak runs it)");
+        return;
+    }
+    let _turn = ONE_AT_A_TIME.lock().await;
+    let etcds = Etcds::start(what);
+    let (mut view, mut state, context) = etcds.controller();
+
+    // Old revisions of one key.
+    etcds.fill(|_| "key".into()).await;
+    let refused = etcds.etcdctl(&["lease", "grant", "60"]).unwrap_err();
+    assert!(refused.contains("database space exceeded"), "{refused}");
+    let (steps, held) = reconcile(&mut view, &mut state, &context).await;
+    assert!(held.is_none() && defragments_all_with_the_leader_last(&steps), "{held:?} {steps:?}");
+    etcds.etcdctl(&["put", "another", "value"]).unwrap();
+
+    // Each member reads its database once before it is hashed.
+    let reading =
+        observe::etcd::read(&view, &mut state, context.args.roll_out.settle).await.unwrap();
+    let mut cut_off = reading.clone();
+    cut_off.members[0].client_urls = vec!["https://127.0.0.1:1".into()];
+    let failed = cache_databases(&cut_off, &mut state, 1 << 10).await;
+    assert!(matches!(failed, Err(HashError::Cache(..))), "{failed:?}");
+    let mut have_read = Vec::new();
+    while let Err(error) = cache_databases(&reading, &mut state, 1 << 10).await {
+        let HashError::Cached(id) = error else { panic!("{error}") };
+        assert!(!have_read.contains(&id), "{id} has read its database twice");
+        have_read.push(id);
+    }
+    assert_eq!(have_read, reading.members.iter().map(|member| member.id).collect::<Vec<_>>());
+
+    // With current data only, nothing is defragmented, and deletes are accepted.
+    for round in 0.. {
+        state.maintenance.repairs = Repairs::default();
+        etcds.fill(|n| format!("many-{round}-{n}")).await;
+        // Free pages may have left enough space for another round.
+        let (steps, held) = reconcile(&mut view, &mut state, &context).await;
+        if held.is_some() {
+            assert_eq!((steps, held), (vec![Step::Compact], Some(HoldReason::DatabaseFull)));
+            break;
+        }
+    }
+    etcds.etcdctl(&["del", "--prefix", "many-"]).unwrap();
+    // The controller compacts again after a minute.
+    state.maintenance.compaction = None;
+    let (steps, held) = reconcile(&mut view, &mut state, &context).await;
+    assert!(held.is_none() && defragments_all_with_the_leader_last(&steps), "{held:?} {steps:?}");
+    etcds.etcdctl(&["put", "another", "value"]).unwrap();
+}
+
+#[tokio::test]
+async fn etcd_3_5_accepts_writes_again_after_nospace() {
+    recovers_from_nospace("etcd-3.5").await;
+}
+
+#[tokio::test]
+async fn etcd_3_6_accepts_writes_again_after_nospace() {
+    recovers_from_nospace("etcd").await;
+}
+
+#[tokio::test]
+async fn etcd_3_7_accepts_writes_again_after_nospace() {
+    recovers_from_nospace("etcd-3.7").await;
+}

@@ -1,0 +1,85 @@
+//! Carries out one step.
+
+use etcd_operator_plan::Step;
+use etcd_operator_plan::backup::pre_change;
+
+use super::etcd::{Applied, StepResult};
+use super::{boot, hashes, leader, membership, preflight, rollout, seats, space, standalone};
+use crate::cluster::observe::admission;
+use crate::cluster::view::View;
+use crate::context::Context;
+use crate::state::ClusterState;
+
+/// Carries out a step, and counts it in the metrics.
+pub(super) async fn run(
+    context: &Context,
+    view: &View,
+    state: &mut ClusterState,
+    step: &Step,
+) -> StepResult {
+    if let Step::RemoveMember { .. } | Step::Evict { .. } | Step::Unseat { .. } = step {
+        // The clients are counted again once a replacement is listening.
+        (state.pivot.attempt.listening_since, state.pivot.attempt.count) = (None, None);
+    }
+    if pre_change::is_loss(step, &admission::silent(view)) {
+        state.membership.lost_at = Some(view.now);
+    }
+    let result = dispatch(context, view, state, step).await;
+    let outcome = match &result {
+        Ok(Applied::Done) => "done",
+        Ok(Applied::NotYet) => "not_yet",
+        Err(_) => "error",
+    };
+    context.args.metrics.step(&view.name(), step.kind(), outcome);
+    result
+}
+
+async fn dispatch(
+    context: &Context,
+    view: &View,
+    state: &mut ClusterState,
+    step: &Step,
+) -> StepResult {
+    let connections = &mut state.connections;
+    match step {
+        Step::RunPreflight => preflight::start(context, view, state).await,
+        Step::SnapshotBoot => boot::snapshot(context, view).await,
+        Step::CountClients => boot::count_clients(context, view, state).await,
+        Step::CheckGate => hashes::check_gate(view, state).await,
+        Step::RemoveBoot { boot, how } => boot::remove(context, view, state, *boot, *how).await,
+        Step::WithdrawBootDrain => boot::withdraw(context, view).await,
+        Step::TombstoneBoot => boot::tombstone(context, view).await,
+        Step::Found { node } => standalone::bootstrap(context, view, node).await,
+        Step::AssignSeats { nodes } => seats::assign(context, view, nodes).await,
+        Step::StartMember { node, member } => seats::start(context, view, node, *member).await,
+        Step::Unseat { node } => seats::unseat(context, view, state, node).await,
+        Step::AddLearner { node } => membership::add_learner(view, connections, node).await,
+        Step::Promote { member, .. } => membership::promote(view, connections, *member).await,
+        Step::RemoveMember { node, member, .. } => {
+            membership::remove(context, view, state, node, *member).await
+        }
+        Step::Evict { node, member } => {
+            membership::evict(context, view, connections, node, *member).await
+        }
+        Step::Readdress { node, member } => {
+            membership::readdress(context, view, state, node, *member).await
+        }
+        Step::MoveLeader { from, to } => leader::transfer(view, connections, *from, *to).await,
+        Step::CompareStores => hashes::compare(view, state).await,
+        Step::RemoveCorrupt { member, .. } => {
+            membership::remove_corrupt(view, connections, *member).await
+        }
+        Step::DisarmCorrupt { member } => hashes::disarm(view, connections, *member).await,
+        Step::Compact => space::compact(view, state).await,
+        Step::Defragment { member } => space::defragment(view, state, *member).await,
+        Step::DisarmNoSpace { member } => space::disarm(view, state, *member).await,
+        Step::PrepareRollOut => rollout::prepare(context, view, state).await,
+        Step::EnableDowngrade => rollout::enable_downgrade(view, connections).await,
+        Step::CancelDowngrade => rollout::cancel_downgrade(view, connections).await,
+        Step::RollOut { node, restart } => rollout::start(context, view, node, *restart).await,
+        Step::RollBack { node } => rollout::roll_back(context, view, node).await,
+        Step::CallOffRollOut { node } => rollout::cancel(context, view, node).await,
+        Step::HandOverKeeper { node } => rollout::upgrade_keeper(context, view, node).await,
+        Step::CallOffHandOver { node } => rollout::cancel_keeper_upgrade(context, view, node).await,
+    }
+}

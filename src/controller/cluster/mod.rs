@@ -1,0 +1,88 @@
+//! The EtcdCluster reconciler. [`reconcile`] is its outline.
+
+mod apply;
+mod desired;
+mod observe;
+mod reconcile;
+mod resources;
+mod status;
+#[cfg(test)]
+mod testing;
+mod view;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use etcd_operator_api::EtcdMember;
+use etcd_operator_client::retry::WatchBackoff;
+use etcd_operator_client::{clock, list, watch_config};
+use etcd_operator_plan::lifecycle::ownership::Kind;
+use futures::StreamExt as _;
+use kube::core::DeserializeGuard;
+use kube::runtime::controller::{Action, Controller};
+use kube::runtime::reflector::ObjectRef;
+use kube::{Api, ResourceExt as _};
+use tracing::Instrument as _;
+
+use self::observe::Outline;
+pub use self::observe::pod_spec::{PodError, check_pod};
+use crate::context::Context;
+use crate::error::{AFTER_CONFLICT, AFTER_ERROR, ControllerError};
+use crate::metrics::Outcome;
+
+/// The requeue interval of a settled cluster. etcd's health cannot be watched.
+const RESYNC: Duration = Duration::from_secs(10);
+
+/// Reconciles the EtcdClusters of all namespaces. Never returns.
+pub(crate) async fn serve(context: Arc<Context>) {
+    let of_member = |member: DeserializeGuard<EtcdMember>| {
+        let member = member.0.ok()?;
+        Some(
+            ObjectRef::<Outline>::new(&member.spec.cluster_name)
+                .within(&member.metadata.namespace?),
+        )
+    };
+    Controller::new(Api::<Outline>::all(context.client.clone()), watch_config())
+        .trigger_backoff(WatchBackoff::default())
+        .watches(list::guarded(&context.members()), watch_config(), of_member)
+        .reconcile_all_on(context.lease.acquired())
+        .run(dispatch, after_error, context)
+        .for_each(|_| std::future::ready(()))
+        .await;
+}
+
+async fn dispatch(outline: Arc<Outline>, context: Arc<Context>) -> Result<Action, ControllerError> {
+    let (cluster, name) = (&outline.0, outline.name_any());
+    let is_ours = cluster.metadata.namespace.as_deref() == Some(&context.args.namespace);
+    let is_datastore = is_ours && observe::ownership::kind(cluster, &[]) == Kind::Datastore;
+    let _permit = if is_datastore { None } else { context.permits.acquire().await.ok() };
+    if !context.lease.may_act() || context.is_stopping() {
+        return Ok(Action::await_change());
+    }
+    if !is_ours {
+        status::reject_namespace(&context, cluster).await?;
+        return Ok(Action::await_change());
+    }
+    let (started, state) = (clock::instant(), context.state(&name));
+    let mut state = state.lock().await;
+    state.start_reconcile(context.lease.term(), clock::now());
+    let span = tracing::info_span!("reconcile", cluster = name);
+    let result = reconcile::reconcile(&context, &name, &mut state).instrument(span).await;
+    let outcome = match &result {
+        Ok(end) => end.outcome,
+        Err(error) if error.is_conflict() => Outcome::Conflict,
+        Err(_) => Outcome::Error,
+    };
+    context.args.metrics.reconciled(&name, outcome, started.elapsed(), clock::now());
+    Ok(Action::requeue(result?.requeue_after.unwrap_or(RESYNC)))
+}
+
+fn after_error(outline: Arc<Outline>, error: &ControllerError, _: Arc<Context>) -> Action {
+    let cluster = outline.name_any();
+    if error.is_conflict() {
+        tracing::debug!(cluster, %error, "update conflict; reconciling again");
+        return Action::requeue(AFTER_CONFLICT);
+    }
+    tracing::warn!(cluster, %error, "failed to reconcile the EtcdCluster; retrying");
+    Action::requeue(AFTER_ERROR)
+}

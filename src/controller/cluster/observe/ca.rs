@@ -1,0 +1,195 @@
+//! Loads a cluster's CA from its Secret.
+
+use std::sync::Arc;
+
+use etcd_operator_api::cluster::DEFAULT_CA_SECRET;
+use etcd_operator_api::{EtcdCluster, EtcdMember};
+use etcd_operator_pki::{self as pki, Ca};
+use etcd_operator_plan::lifecycle::ownership::Kind;
+use etcd_operator_types::Timestamp;
+use k8s_openapi::api::core::v1::Secret;
+use kube::ResourceExt as _;
+
+use super::ownership;
+use crate::cluster::desired::ca_name;
+use crate::context::Context;
+use crate::error::{CaError, ControllerError, api_error};
+use crate::objects::{self, MemberExt as _};
+use crate::state::{Connections, Credentials};
+
+/// An unusable CA is a state of the cluster, not a failure of the reconcile.
+type CaState = Result<Arc<Ca>, Arc<CaError>>;
+
+/// The cluster whose CA is loaded.
+pub(super) struct Subject<'a> {
+    pub(super) cluster: &'a EtcdCluster,
+    pub(super) kind: &'a Kind,
+    pub(super) members: &'a [EtcdMember],
+    pub(super) now: Timestamp,
+}
+
+impl Subject<'_> {
+    pub(super) async fn read(
+        &self,
+        context: &Context,
+        connections: &mut Connections,
+    ) -> Result<CaState, ControllerError> {
+        let name = self.secret_name();
+        let loaded = match self.kind {
+            Kind::Unclear { why } => Err(CaError::UnclearKind(why.clone())),
+            Kind::Standalone if name == DEFAULT_CA_SECRET => Err(CaError::OfDatastore(name)),
+            Kind::Datastore | Kind::Standalone => {
+                match context.api::<Secret>().get_opt(&name).await {
+                    Ok(Some(secret)) => {
+                        self.load(secret, connections).and_then(|ca| self.check_unchanged(ca))
+                    }
+                    Ok(None) => Err(self.missing(&context.args.namespace)),
+                    Err(kube::Error::Api(status)) if status.code == 403 => {
+                        Err(self.forbidden(status.message))
+                    }
+                    Err(error) => return Err(api_error("reading the CA's Secret")(error)),
+                }
+            }
+        };
+        let loaded = match loaded {
+            Ok(ca) if self.is_new() => {
+                let all = objects::list_readable(&context.members(), "listing EtcdMembers").await?;
+                self.check_unshared(ca, &all)
+            }
+            other => other,
+        };
+        Ok(loaded.map_err(Arc::new))
+    }
+
+    fn secret_name(&self) -> String {
+        if *self.kind == Kind::Standalone && !ownership::is_ca_named(self.cluster) {
+            return ca_name(&self.cluster.name_any());
+        }
+        self.cluster.spec.ca_secret().to_owned()
+    }
+
+    fn is_new(&self) -> bool {
+        *self.kind == Kind::Standalone && !ownership::has_started(self.cluster, self.members)
+    }
+
+    fn missing(&self, namespace: &str) -> CaError {
+        let whose = if *self.kind == Kind::Standalone { "the members'" } else { "boot etcd's" };
+        CaError::Missing { secret: self.secret_name(), namespace: namespace.to_owned(), whose }
+    }
+
+    fn forbidden(&self, detail: String) -> CaError {
+        let remedy = if *self.kind == Kind::Standalone {
+            "kubectl apply -f deploy/standalone.yaml".to_owned()
+        } else {
+            format!(
+                "add it to the resourceNames in deploy/rbac-controller.yaml, or name it \
+                 {DEFAULT_CA_SECRET}"
+            )
+        };
+        CaError::Forbidden { secret: self.secret_name(), remedy, detail }
+    }
+
+    fn load(&self, secret: Secret, connections: &mut Connections) -> Result<Arc<Ca>, CaError> {
+        let (name, cluster) = (self.secret_name(), self.cluster.name_any());
+        if self.is_new() && name == ca_name(&cluster) && !objects::belongs_to(&secret, &cluster) {
+            return Err(CaError::Foreign(name));
+        }
+        let version = secret.resource_version().unwrap_or_default();
+        // A leader may lead for longer than its client certificate is valid.
+        let is_current = |known: &&Credentials| {
+            known.version == version
+                && !pki::is_due(&String::from_utf8_lossy(&known.tls.cert), self.now)
+        };
+        if let Some(known) = connections.credentials().filter(is_current) {
+            return Ok(known.ca.clone());
+        }
+        let data = secret.data.unwrap_or_default();
+        let bytes = |key: &str| data.get(key).map(|value| value.0.as_slice()).unwrap_or_default();
+        let ca =
+            Arc::new(Ca::from_pem(&format!("Secret {name}"), bytes("tls.crt"), bytes("tls.key"))?);
+        let tls = ca.own_client("etcd-operator-controller", self.now)?;
+        connections.set_credentials(Credentials { version, ca: ca.clone(), tls });
+        Ok(ca)
+    }
+
+    /// etcd reloads its certificates but not its CA, so a member with a certificate of another CA
+    /// would be cut off.
+    fn check_unchanged(&self, ca: Arc<Ca>) -> Result<Arc<Ca>, CaError> {
+        let orders = || self.members.iter().filter_map(|member| member.seated_order());
+        let is_recorded =
+            self.cluster.status.as_ref().is_some_and(|status| status.cluster_id.is_some());
+        let has_run = is_recorded || orders().any(|order| order.cluster_id.is_some());
+        let trusts_other = |member: &&EtcdMember| {
+            let is_started = member.seated_order().is_some_and(|order| order.member_id.is_some());
+            is_started
+                && member
+                    .spec
+                    .certificates
+                    .as_ref()
+                    .is_some_and(|issued| !pki::is_same(&issued.ca, ca.pem()))
+        };
+        match self.members.iter().find(trusts_other).filter(|_| has_run) {
+            None => Ok(ca),
+            Some(member) => {
+                Err(CaError::Replaced { secret: self.secret_name(), member: member.name_any() })
+            }
+        }
+    }
+
+    /// Any certificate of a CA grants full access to a cluster that trusts it, so no two clusters
+    /// share one.
+    fn check_unshared(&self, ca: Arc<Ca>, all: &[EtcdMember]) -> Result<Arc<Ca>, CaError> {
+        let shares_it = |member: &&EtcdMember| {
+            let has_it = member
+                .spec
+                .certificates
+                .as_ref()
+                .is_some_and(|issued| pki::same_key(&issued.ca, ca.pem()));
+            has_it && member.spec.cluster_name != self.cluster.name_any()
+        };
+        match all.iter().find(shares_it) {
+            None => Ok(ca),
+            Some(member) => Err(CaError::Shared {
+                secret: self.secret_name(),
+                other: member.spec.cluster_name.clone(),
+            }),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rcgen::KeyPair;
+    use serde_json::json;
+
+    use super::*;
+    use crate::cluster::testing::{ca_with, cluster, seated};
+
+    #[test]
+    fn another_ca_in_the_secret_of_a_running_cluster_signs_nothing() {
+        let (key, other) = (KeyPair::generate().unwrap(), KeyPair::generate().unwrap());
+        let mut member = seated("etcd:v3.6.16", json!({}));
+        member.spec.certificates =
+            serde_json::from_value(json!({"ca": ca_with(&key).pem(), "client": ""})).unwrap();
+        member.spec.seat.as_mut().unwrap().order.cluster_id = None;
+        let check = |id: Option<&str>, member: &EtcdMember, key: &KeyPair| {
+            let mut cluster = cluster(json!({}));
+            cluster.status.get_or_insert_default().cluster_id = id.map(str::to_owned);
+            let members = std::slice::from_ref(member);
+            let subject = Subject {
+                cluster: &cluster,
+                kind: &Kind::Datastore,
+                members,
+                now: Timestamp::EPOCH,
+            };
+            subject.check_unchanged(ca_with(key)).map(drop).map_err(|error| error.to_string())
+        };
+        assert_eq!(check(Some("7"), &member, &key), Ok(()), "its certificate may be renewed");
+        assert!(
+            check(Some("7"), &member, &other).unwrap_err().contains("etcd-ca holds a different CA")
+        );
+        assert_eq!(check(None, &member, &other), Ok(()), "it may be corrected before the pivot");
+        member.spec.seat = None;
+        assert_eq!(check(Some("7"), &member, &other), Ok(()), "no member runs with the old one");
+    }
+}

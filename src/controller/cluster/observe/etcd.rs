@@ -1,0 +1,146 @@
+//! Reads etcd's member list, and each member's status.
+
+use std::time::Duration;
+
+use etcd_operator_api::EtcdCluster;
+use etcd_operator_client::clock;
+use etcd_operator_etcd::client::Members;
+use etcd_operator_etcd::dial::Endpoint;
+use etcd_operator_plan::lifecycle::ownership::Kind;
+use etcd_operator_plan::{Etcd, EtcdHealth, ListedMember, Unreachable};
+use etcd_operator_types::ClusterId;
+use futures::future::join_all;
+use kube::{Resource as _, ResourceExt as _};
+
+use crate::cluster::view::View;
+use crate::error::ReadError;
+use crate::objects::MemberExt as _;
+use crate::state::{ClusterState, Connections, Health, Listed, READ_TIMEOUT, Reading};
+
+/// A learner that is starting accepts connections long before it responds, and would delay every
+/// reconcile.
+const STARTING_TIMEOUT: Duration = Duration::from_millis(200);
+/// The API servers' `--etcd-prefix` in Kubernetes and in OpenShift.
+const PREFIXES: [&str; 2] = ["registry", "kubernetes.io"];
+
+/// Also notes each member's health. One counts as settled after it has responded for `settle`.
+pub(crate) async fn read(
+    view: &View,
+    state: &mut ClusterState,
+    settle: Duration,
+) -> Result<Reading, ReadError> {
+    view.ca.as_ref().map_err(|error| ReadError::Ca(error.clone()))?;
+    // Another boot etcd may have started at the old one's endpoint.
+    let unrecorded = unrecorded_endpoints(view, &mut state.connections).await;
+    let endpoints = if unrecorded.is_empty() { view.endpoints() } else { unrecorded };
+    let list = state.connections.member_list(&endpoints, cluster_id(view)).await;
+    let list = list.inspect_err(|_| state.health.note_unknown())?;
+    let reading = statuses(list, state).await;
+    state.health.note(&reading, view.now, settle);
+    Ok(reading)
+}
+
+/// The only cluster whose responses count. A standalone cluster's ID is known before its bootstrap.
+fn cluster_id(view: &View) -> Option<ClusterId> {
+    let ordered = view.members.iter().find_map(|member| member.seated_order()?.cluster_id.as_ref());
+    let planned = ordered.or(view.status.founding.as_ref().map(|first| &first.cluster_id));
+    view.status.cluster_id.as_ref().or(planned.filter(|_| view.is_standalone()))?.parse().ok()
+}
+
+async fn statuses(Members { cluster_id, members }: Members, state: &mut ClusterState) -> Reading {
+    let mut calls = Vec::new();
+    for member in members {
+        let client = match member.client_urls.first() {
+            Some(url) => state.connections.client(url).await.ok(),
+            None => None,
+        };
+        let is_starting = member.is_learner && state.health.is_starting(member.id, clock::now());
+        let timeout = if is_starting { STARTING_TIMEOUT } else { READ_TIMEOUT };
+        calls.push(async move {
+            let status = match client {
+                Some(client) => client.status(timeout).await.ok(),
+                None => None,
+            };
+            let own = status
+                .filter(|status| status.cluster_id == cluster_id && status.member_id == member.id);
+            Listed::new(member, own)
+        });
+    }
+    Reading { cluster_id, members: join_all(calls).await }
+}
+
+/// Finds the datastore's members after its EtcdCluster and EtcdMembers were deleted and re-created.
+/// Only an etcd that holds this very EtcdCluster counts.
+async fn unrecorded_endpoints(view: &View, connections: &mut Connections) -> Vec<String> {
+    let mut found = Vec::new();
+    if view.kind != Kind::Datastore || view.status.cluster_id.is_some() || !view.seats().is_empty()
+    {
+        return found;
+    }
+    let uid = view.cluster.uid().unwrap_or_default();
+    for node in &view.nodes {
+        if !view.member_of(&node.name_any()).is_some_and(|member| member.is_etcd_running()) {
+            continue;
+        }
+        for url in view.client_urls(node) {
+            if let Ok(client) = connections.client(&url).await
+                && holds(client.as_ref(), &view.cluster, &uid).await
+            {
+                found.push(url);
+            }
+        }
+    }
+    found
+}
+
+/// Whether an etcd stores this EtcdCluster, with this text in it.
+pub(crate) async fn holds(etcd: &dyn Endpoint, cluster: &EtcdCluster, text: &str) -> bool {
+    let (group, plural) = (EtcdCluster::group(&()), EtcdCluster::plural(&()));
+    let (namespace, name) = (cluster.namespace().unwrap_or_default(), cluster.name_any());
+    for prefix in PREFIXES {
+        let key = format!("/{prefix}/{group}/{plural}/{namespace}/{name}");
+        let value = etcd.get(&key, READ_TIMEOUT).await.ok().and_then(|(_, value)| value);
+        if value.is_some_and(|value| String::from_utf8_lossy(&value).contains(text)) {
+            return true;
+        }
+    }
+    false
+}
+
+/// The member list as the planner's input.
+pub(super) fn members(view: &View, health: &Health) -> Etcd {
+    let error = match &view.etcd {
+        Ok(reading) => {
+            let members = reading.members.iter().map(|member| listed(member, health)).collect();
+            return Etcd::Known { cluster: reading.cluster_id, members };
+        }
+        Err(error) => error,
+    };
+    // Until etcd has been seen, only boot etcd could have responded.
+    let (why, cause) =
+        match (&view.ca, view.boot_endpoint().filter(|_| view.status.cluster_id.is_none())) {
+            (Err(error), _) => (error.to_string(), Unreachable::Ca),
+            (Ok(_), Some(endpoint)) if error.is_distrust() => {
+                let secret = view.cluster.spec.ca_secret().to_owned();
+                (error.to_string(), Unreachable::Distrust { endpoint: endpoint.to_owned(), secret })
+            }
+            (Ok(_), Some(_)) => (error.to_string(), Unreachable::Boot),
+            (Ok(_), None) => (error.to_string(), Unreachable::Members),
+        };
+    Etcd::Unknown { why, cause }
+}
+
+fn listed(member: &Listed, health: &Health) -> ListedMember {
+    let lag = health.lag(member.id).map_or((u64::MAX, None), |lag| (lag.entries, lag.previous));
+    ListedMember {
+        id: member.id,
+        name: member.name.clone(),
+        peer_urls: member.peer_urls.clone(),
+        is_learner: member.is_learner,
+        health: match &member.status {
+            None => EtcdHealth::Unknown,
+            Some(status) if !status.is_healthy() => EtcdHealth::Unhealthy,
+            Some(_) => EtcdHealth::Healthy { is_leader: member.is_leader(), lag },
+        },
+    }
+}

@@ -1,0 +1,95 @@
+//! The progress of learners, in bytes on their nodes' disks and in applied entries.
+
+use std::collections::HashMap;
+use std::hash::Hash;
+use std::time::Duration;
+
+use etcd_operator_api::member::EtcdMember;
+use etcd_operator_node::contract::MAX_LEARNERS;
+use etcd_operator_plan::membership::numbering::LearnerLimits;
+use etcd_operator_plan::{KeeperView, Progress, Sample};
+use etcd_operator_types::{EtcdVersion, MemberId, MinorVersion, Timestamp};
+
+use super::seats;
+use crate::cluster::desired;
+use crate::cluster::view::View;
+use crate::objects::MemberExt as _;
+use crate::state::{ClusterState, Health};
+
+/// The ID in a seat's order, if etcd lists it as a learner.
+pub(crate) fn learner_id(view: &View, member: &EtcdMember) -> Option<MemberId> {
+    member.member_id().filter(|id| view.by_id(*id).is_some_and(|listed| listed.is_learner))
+}
+
+pub(crate) fn sample(view: &View, health: &Health, member: &EtcdMember, id: MemberId) -> Sample {
+    let name = member.order().map(|order| &order.member_name);
+    let data = member
+        .status
+        .as_ref()
+        .and_then(|status| status.data.as_ref())
+        .filter(|data| Some(&data.member) == name);
+    let status = view.status_of(id);
+    Sample {
+        size: data.and_then(|data| u64::try_from(data.mib).ok()),
+        applied: status.map(|status| status.applied_index),
+        lag: status.and(health.lag(id)).map(|lag| lag.entries),
+    }
+}
+
+/// Nothing is noted without a member list, so an outage does not count against a learner.
+pub(crate) fn note_progress(view: &View, state: &mut ClusterState, timeout: Duration) {
+    if view.etcd.is_err() {
+        return;
+    }
+    let of_learner = |member: &EtcdMember| {
+        learner_id(view, member).map(|id| (id, sample(view, &state.health, member, id)))
+    };
+    let learners = view.seats().into_iter().filter_map(of_learner).collect();
+    let unprepared = view.seats().into_iter().filter(|member| is_unprepared(view, state, member));
+    let unprepared = unprepared.map(|member| (member.node(), Sample::default())).collect();
+    track(&mut state.membership.learners, learners, view.now, timeout);
+    track(&mut state.membership.unprepared, unprepared, view.now, timeout);
+}
+
+fn track<K: Eq + Hash>(
+    known: &mut HashMap<K, Progress>,
+    seen: HashMap<K, Sample>,
+    now: Timestamp,
+    timeout: Duration,
+) {
+    known.retain(|key, _| seen.contains_key(key));
+    for (key, sample) in seen {
+        known
+            .entry(key)
+            .and_modify(|progress| progress.note(now, sample, timeout))
+            .or_insert_with(|| Progress::begin(now, sample));
+    }
+}
+
+/// Whether a seat without a member is waiting for its node, its agent, its image or its
+/// certificates.
+fn is_unprepared(view: &View, state: &ClusterState, member: &EtcdMember) -> bool {
+    let node = &member.spec.node_name;
+    let is_ready = view.eligible_node(node).is_some()
+        && !view.is_leaving(node)
+        && !matches!(
+            seats::keeper(state, member),
+            KeeperView::NotPrepared { .. } | KeeperView::Refused { .. }
+        );
+    !is_ready && member.order().is_some_and(|order| order.member_id.is_none())
+}
+
+pub(super) fn limits(view: &View) -> LearnerLimits {
+    let is_3_5 = |version: &str| {
+        EtcdVersion::parse(version).is_some_and(|version| version.minor() == MinorVersion(3, 5))
+    };
+    LearnerLimits {
+        max_learners: match desired::max_learners(view) {
+            0 if view.is_pivoting() => None,
+            0 => Some(MAX_LEARNERS as usize),
+            limit => Some(limit.into()),
+        },
+        has_etcd_3_5: view.statuses().any(|status| is_3_5(&status.version)),
+        largest_database: view.statuses().map(|status| status.db_size).max().unwrap_or(0),
+    }
+}

@@ -1,0 +1,122 @@
+//! etcd's alarms, databases and hashes, as the planner's input.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use etcd_operator_api::cluster::Defragment;
+use etcd_operator_api::member::Role;
+use etcd_operator_etcd::client::MemberStatus;
+use etcd_operator_plan::maintenance::comparison::Comparison;
+use etcd_operator_plan::{self as plan, Database, Space, Stores};
+use etcd_operator_types::{MemberId, Timestamp, names};
+use kube::ResourceExt as _;
+
+use crate::cluster::desired;
+use crate::cluster::view::View;
+use crate::objects::backups;
+use crate::state::{Compaction, Maintenance};
+
+/// How long a compaction counts if there are new revisions. Deletes pass during a NOSPACE alarm.
+const COMPACTED_FOR: Duration = Duration::from_secs(60);
+/// The same if there are none. A long read, such as a backup's, may have kept pages in use.
+const FULLY_COMPACTED_FOR: Duration = Duration::from_secs(3600);
+
+/// The members that CORRUPT alarms name.
+pub(crate) fn corrupt(view: &View) -> Vec<MemberId> {
+    alarmed(view, MemberStatus::corrupt_members)
+}
+
+/// The members that NOSPACE alarms name.
+pub(crate) fn full(view: &View) -> Vec<MemberId> {
+    alarmed(view, MemberStatus::full_members)
+}
+
+/// Only the members that are furthest ahead are asked, because the others may report an old alarm.
+fn alarmed(view: &View, named_by: fn(&MemberStatus) -> Vec<MemberId>) -> Vec<MemberId> {
+    let with_leader = || view.statuses().filter(|status| status.leader.is_some());
+    let newest = with_leader().map(|status| status.applied_index).max();
+    let named: BTreeSet<MemberId> = with_leader()
+        .filter(|status| Some(status.applied_index) == newest)
+        .flat_map(named_by)
+        .collect();
+    named.into_iter().collect()
+}
+
+pub(super) fn stores(view: &View, state: &Maintenance) -> Stores {
+    let Ok(reading) = &view.etcd else { return Stores::NotCompared };
+    let is_alarmed = !corrupt(view).is_empty();
+    let counts = |last: &&Comparison| {
+        last.members == reading.ids() && last.is_alarmed == is_alarmed && last.is_fresh(view.now)
+    };
+    state.comparison.as_ref().filter(counts).map_or(Stores::NotCompared, |last| last.result.clone())
+}
+
+/// `is_read` covers only the agents' backups. The caller adds the controller's own.
+pub(crate) fn space(view: &View, state: &Maintenance) -> Space {
+    let bytes = |size: i64| u64::try_from(size).unwrap_or(0);
+    // etcd reports its quota only since 3.6.
+    let quota = |status: &MemberStatus| match status.db_quota {
+        1.. => status.db_quota,
+        _ => desired::running_quota(view, status.member_id)
+            .unwrap_or_else(|| desired::settings(view).quota_backend_bytes),
+    };
+    let database = |status: &MemberStatus| Database {
+        member: status.member_id,
+        size: bytes(status.db_size),
+        in_use: bytes(status.db_in_use),
+        quota: bytes(quota(status)),
+    };
+    let newest = view.statuses().map(|status| status.revision).max();
+    let is_recent = |last: &Compaction| {
+        let is_complete = newest.is_some_and(|newest| newest <= last.revision);
+        view.now.since(last.at) < if is_complete { FULLY_COMPACTED_FOR } else { COMPACTED_FOR }
+    };
+    Space {
+        defragment: match view
+            .cluster
+            .spec
+            .etcd
+            .as_ref()
+            .and_then(|etcd| etcd.defragment)
+            .unwrap_or_default()
+        {
+            Defragment::Auto => plan::Defragment::Auto,
+            Defragment::Always => plan::Defragment::Always,
+            Defragment::Never => plan::Defragment::Never,
+        },
+        requested_at: view
+            .cluster
+            .annotations()
+            .get(names::DEFRAGMENT)
+            .and_then(|time| Timestamp::parse(time)),
+        // A request on a node without a member is not carried out.
+        is_read: view.members.iter().any(|member| {
+            member.spec.role == Role::Member && backups::open(member).next().is_some()
+        }),
+        databases: view.statuses().map(database).collect(),
+        defragmented: view
+            .listed()
+            .iter()
+            .filter_map(|member| Some((member.id, defragmented_at(view, state, member.id)?)))
+            .collect(),
+        full: full(view),
+        disarmed: state.repairs.disarmed.iter().map(|(id, at)| (*id, *at)).collect(),
+        is_compacted: state.compaction.as_ref().is_some_and(is_recent),
+    }
+}
+
+/// A time in the future was written by a clock that was ahead, and would count for too long.
+fn defragmented_at(view: &View, state: &Maintenance, id: MemberId) -> Option<Timestamp> {
+    let recorded = view.status.member_states.iter().find(|member| member.id == id.to_string());
+    let recorded =
+        recorded.and_then(|member| Timestamp::parse(member.last_defragmentation_time.as_deref()?));
+    state
+        .repairs
+        .defragmented
+        .get(&id)
+        .copied()
+        .into_iter()
+        .chain(recorded)
+        .filter(|at| *at <= view.now)
+        .max()
+}

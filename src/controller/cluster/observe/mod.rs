@@ -1,0 +1,203 @@
+//! Reads the API and etcd, and translates what was read into the planner's inputs. Every read is
+//! bounded, and what could not be read is unknown.
+
+pub(super) mod admission;
+mod api_servers;
+pub(super) mod boot;
+mod ca;
+pub(super) mod clients;
+pub(super) mod etcd;
+pub(super) mod learners;
+pub(super) mod maintenance;
+pub(super) mod member_sync;
+mod outline;
+pub(super) mod ownership;
+pub(super) mod pod_spec;
+pub(super) mod preflight;
+pub(super) mod recovery;
+pub(super) mod relays;
+pub(super) mod rollout;
+pub(super) mod seats;
+pub(super) mod standalone;
+
+use std::sync::Arc;
+
+use etcd_operator_api::cluster::DEFAULT_REPOSITORY;
+use etcd_operator_api::member::Role;
+use etcd_operator_api::{EtcdCluster, EtcdMember};
+use etcd_operator_client::clock;
+use etcd_operator_plan::membership::numbering;
+use etcd_operator_plan::{Gate, Observed, Spec};
+use etcd_operator_types::{EtcdVersion, NodeName, names};
+use k8s_openapi::api::core::v1::Node;
+use kube::ResourceExt as _;
+pub(super) use outline::Outline;
+
+use super::desired;
+use super::view::View;
+use crate::context::Context;
+use crate::error::{ControllerError, ReadError, api_error};
+use crate::nodes::{boot_ip, ips};
+use crate::objects::members;
+use crate::state::ClusterState;
+
+/// Reads a cluster. Returns `None` if its EtcdCluster is gone.
+pub(super) async fn view(
+    context: &Context,
+    name: &str,
+    state: &mut ClusterState,
+) -> Result<Option<View>, ControllerError> {
+    let cluster =
+        context.clusters().get_opt(name).await.map_err(api_error("reading the EtcdCluster"))?;
+    let Some(cluster) = cluster else { return Ok(None) };
+    let mut view = objects(context, cluster, state).await?;
+    view.etcd = etcd::read(&view, state, context.args.roll_out.settle).await.map_err(Arc::new);
+    if let Err(error) = recovery::recall(&mut view, &mut state.connections).await {
+        view.etcd = Err(Arc::new(error));
+    }
+    seats::note_absences(&view, state, context.args.replace_after);
+    rollout::note_preparation(&view, state);
+    Ok(Some(view))
+}
+
+/// The part of the view that comes from the API.
+async fn objects(
+    context: &Context,
+    cluster: EtcdCluster,
+    state: &mut ClusterState,
+) -> Result<View, ControllerError> {
+    let status = cluster.status.clone().unwrap_or_default();
+    let needs_preflight = cluster.spec.self_hosted.is_some() && !status.has_passed_preflight();
+    // This can take long, so it comes before the reads that have to be fresh.
+    let api_server_client = if needs_preflight {
+        api_servers::etcd_client(&context.client, &mut state.pivot.tracing_off_at).await?
+    } else {
+        None
+    };
+    let mut members = members::list(context, &cluster.name_any()).await?;
+    let now = clock::now();
+    let all_nodes = context.nodes.of(&cluster, &members, &mut state.nodes).await?;
+    let boot_node = boot_ip(&cluster)
+        .and_then(|ip| all_nodes.iter().find(|node| ips(node).contains(&ip)))
+        .map(|node| node.name_any());
+    let kind = ownership::kind(&cluster, &members);
+    let subject = ca::Subject { cluster: &cluster, kind: &kind, members: &members, now };
+    let ca = subject.read(context, &mut state.connections).await?;
+    let pod_security = if needs_preflight { preflight::pod_security(context).await? } else { None };
+    // After the loss of all machines, the new boot etcd may be on none of the Nodes.
+    let is_left_over = |member: &EtcdMember| {
+        let is_unused = member.spec.boot.as_ref().is_some_and(|boot| !boot.is_begun());
+        member.spec.role == Role::Boot && boot_node.is_none() && is_unused
+    };
+    members.retain(|member| !is_left_over(member));
+    let is_eligible =
+        |node: &&Node| preflight::is_selected(&cluster, node) && !ips(node).is_empty();
+    Ok(View {
+        nodes: all_nodes.iter().filter(is_eligible).cloned().collect(),
+        repository: repository(&cluster, &members, &context.args.default_repository),
+        etcd: Err(Arc::new(ReadError::NoEndpoint)),
+        now,
+        cluster,
+        kind,
+        status,
+        all_nodes,
+        boot_node,
+        members,
+        ca,
+        pod_security,
+        api_server_client,
+    })
+}
+
+/// The members' own repository comes before our default, so that a new default restarts none.
+fn repository(cluster: &EtcdCluster, members: &[EtcdMember], setting: &str) -> String {
+    let mut seated = members.iter().filter(|member| member.spec.role == Role::Member);
+    let of_members =
+        seated.find_map(|member| Some(member.spec.seat.as_ref()?.pod.image.rsplit_once(":v")?.0));
+    let named = [cluster.spec.repository.as_str(), setting]
+        .into_iter()
+        .find(|repository| !repository.is_empty());
+    named.or(of_members).unwrap_or(DEFAULT_REPOSITORY).to_owned()
+}
+
+/// The input of the planner's step rules.
+pub(super) fn observed(context: &Context, view: &View, state: &ClusterState) -> Observed {
+    let args = &context.args;
+    let gate = state
+        .pivot
+        .attempt
+        .gate
+        .as_ref()
+        .filter(|check| view.etcd.as_ref().is_ok_and(|reading| reading.ids() == check.members));
+    let adds_beside_dead = |version: &str| {
+        EtcdVersion::parse(version).is_some_and(|version| numbering::adds_beside_dead(&version))
+    };
+    let mut space = maintenance::space(view, &state.maintenance);
+    space.is_read |= context.uploads.is_busy();
+    let seat = |member| seats::seat(view, state, member, args.binary.as_deref());
+    Observed {
+        now: view.now,
+        spec: spec(view),
+        nodes: view.nodes.iter().map(|node| seats::node(view, node)).collect(),
+        seats: view.seats().into_iter().map(seat).collect(),
+        boot: boot::boot(view, &state.pivot),
+        founding: standalone::bootstrap(view, state, ownership::standalones(context, view))
+            .founding(),
+        etcd: etcd::members(view, &state.health),
+        clients: clients::counts(view, &state.pivot.attempt),
+        gate: gate.map_or(Gate::NotChecked, |check| check.result.clone()),
+        preflight: preflight::result(view, state.pivot.attempt.preflight.as_ref()),
+        learner_timeout: args.learner_timeout,
+        replace_after: args.replace_after,
+        roll_out_timeout: args.roll_out.timeout,
+        adds_beside_dead: view.etcd.is_ok()
+            && view.statuses().all(|status| adds_beside_dead(&status.version)),
+        learners_at_once: learners::limits(view).at_once(),
+        roll_out_refused: desired::settings_conflict(view).or_else(|| rollout::pod_conflict(view)),
+        rolled_back: rollout::rolled_back(view),
+        roll_out: rollout::preparation(view, state),
+        downgrade: rollout::downgrade(view),
+        api_servers: api_servers::all(view),
+        all_relayed: relays::serving_all(view).is_some(),
+        alarmed: maintenance::corrupt(view),
+        stores: maintenance::stores(view, &state.maintenance),
+        space,
+    }
+}
+
+fn spec(view: &View) -> Spec {
+    let (spec, annotations) = (&view.cluster.spec, view.cluster.annotations());
+    let hosted = spec.self_hosted.clone().unwrap_or_default();
+    let restore = view.status.restore.as_ref().filter(|restore| restore.proven);
+    Spec {
+        // A restore replaces the data of one member, from which the others are then rebuilt.
+        size: if restore.is_some() { 1 } else { u32::try_from(spec.size).unwrap_or(0) },
+        keeps: restore.map(|restore| NodeName::from(&restore.node)),
+        paused: spec.paused,
+        hold_boot_removal: hosted.hold_boot_removal,
+        skip_boot_removal: hosted.skip_boot_member_removal,
+        abort: hosted.abort,
+        preflight_only: hosted.preflight_only,
+        overruled: annotations.get(names::OVERRULE).and_then(|reason| reason.parse().ok()),
+        leader: annotations.get(names::LEADER).map(NodeName::from),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::cluster::testing::{cluster, seated};
+
+    #[test]
+    fn the_default_repository_is_only_for_clusters_without_members() {
+        let mut cluster = cluster(json!({}));
+        let members = [seated("old.example:5000/etcd:v3.6.16", json!({}))];
+        assert_eq!(repository(&cluster, &[], ""), "registry.k8s.io/etcd");
+        assert_eq!(repository(&cluster, &members, ""), "old.example:5000/etcd");
+        assert_eq!(repository(&cluster, &members, "set.example/etcd"), "set.example/etcd");
+        cluster.spec.repository = "own.example/etcd".into();
+        assert_eq!(repository(&cluster, &members, "set.example/etcd"), "own.example/etcd");
+    }
+}

@@ -1,0 +1,276 @@
+//! The nodes and the seats, as the planner's input.
+
+use std::time::Duration;
+
+use etcd_operator_api::member::{EtcdMember, KeeperHandOverStep, KeeperStatus, RunSpec};
+use etcd_operator_plan::lifecycle::ownership::Kind;
+use etcd_operator_plan::membership::address::{AddressFacts, Listing};
+use etcd_operator_plan::membership::numbering::generation_in;
+use etcd_operator_plan::{
+    self as plan, Address, AgentView, KeeperBinary, KeeperView, Progress, SeatSeen,
+};
+use etcd_operator_types::{KeeperPhase, KeeperReason, MemberId, NodeName, Timestamp, url};
+use k8s_openapi::api::core::v1::Node;
+use kube::ResourceExt as _;
+
+use super::rollout;
+use crate::cluster::desired;
+use crate::cluster::view::View;
+use crate::nodes;
+use crate::objects::MemberExt as _;
+use crate::state::{ClusterState, Listed};
+
+pub(super) fn node(view: &View, node: &Node) -> plan::Node {
+    let name = node.name_any();
+    let member = view.member_of(&name);
+    plan::Node {
+        zone: node.labels().get("topology.kubernetes.io/zone").cloned().unwrap_or_default(),
+        cordoned: nodes::is_cordoned(node),
+        readiness: nodes::readiness(node),
+        agent: if member.is_some_and(|member| member.is_fresh()) {
+            AgentView::Fresh
+        } else {
+            AgentView::Silent
+        },
+        evicted_at: member.and_then(|member| evicted_at(member, view.now)),
+        evictions: member.map_or(0, |member| member.spec.evictions),
+        // Without an EtcdMember, the agent could not learn of a seat.
+        is_taken: member.is_none_or(|member| is_taken(view, member)),
+        name: NodeName(name),
+    }
+}
+
+/// A time in the future was written by a wrong clock.
+pub(crate) fn evicted_at(member: &EtcdMember, now: Timestamp) -> Option<Timestamp> {
+    Timestamp::parse(member.spec.evicted.as_deref()?).filter(|at| *at <= now)
+}
+
+/// Whether a new member on this node could collide with another etcd.
+fn is_taken(view: &View, member: &EtcdMember) -> bool {
+    let (name, ip) = (&member.spec.node_name, view.member_ip(&member.spec.node_name));
+    let may_have_etcd = !member.has_reported() || view.has_foreign_etcd(member);
+    if view.kind != Kind::Datastore && (ip.is_none() || may_have_etcd) {
+        return true;
+    }
+    let is_used = |url: String| {
+        let of_seat = |other: &&EtcdMember| {
+            other.spec.node_name != *name
+                && other.order().is_some_and(|order| order.peer_url == url)
+        };
+        let is_own =
+            |listed: &Listed| listed.name.is_empty() || generation_in(&listed.name, name).is_some();
+        view.seats().iter().any(of_seat)
+            || view.listed().iter().any(|listed| listed.peer_urls.contains(&url) && !is_own(listed))
+    };
+    view.etcd.is_ok() && ip.is_none_or(|ip| is_used(url::https(ip, view.ports().peer)))
+}
+
+/// Notes which voters are down, and which seats' nodes are away.
+pub(super) fn note_absences(view: &View, state: &mut ClusterState, grace: Duration) {
+    let Ok(reading) = &view.etcd else { return };
+    let down = reading.members.iter().filter(|member| !member.is_learner && !member.is_healthy());
+    let down: Vec<MemberId> = down.map(|member| member.id).collect();
+    let seen = |seat: &EtcdMember| SeatSeen {
+        node: seat.node(),
+        is_away: view.is_away(&seat.spec.node_name),
+        member: seat.member_id(),
+    };
+    let seats: Vec<_> = view.seats().into_iter().map(seen).collect();
+    state.health.absences.note(view.now, grace, &down, &seats);
+}
+
+pub(super) fn seat(
+    view: &View,
+    state: &ClusterState,
+    member: &EtcdMember,
+    own_binary: Option<&str>,
+) -> plan::Seat {
+    let (node, order, health) = (member.node(), member.order(), &state.health);
+    // An order for another lineage says nothing about the cluster that responds.
+    let id = if view.etcd.is_ok() { view.ordered_id(member) } else { member.member_id() };
+    let binary = keeper_binary(member, own_binary);
+    let progress = id
+        .and_then(|id| state.membership.learners.get(&id))
+        .or_else(|| state.membership.unprepared.get(&node));
+    let settings = rollout::settings(member, &binary).runs_with(&desired::settings(view));
+    plan::Seat {
+        member_name: order.map(|order| order.member_name.clone()).unwrap_or_default(),
+        peer_url: listed_url(view, member)
+            .or(order.map(|order| &order.peer_url))
+            .cloned()
+            .unwrap_or_default(),
+        address: address(view, state, member),
+        url_of: view.url_owner(member),
+        ordered: id,
+        keeper: keeper(state, member),
+        runs_with: settings.and(rollout::pod_runs_with(member, &desired::pod(view))),
+        binary,
+        restart_ordered_at: rollout::restart_ordered_at(member),
+        replaced_at: rollout::replaced_at(member),
+        may_roll_back: rollout::may_roll_back(view, member),
+        problem: member.problem(),
+        no_progress_since: progress.map(Progress::since),
+        down_since: id.and_then(|id| health.absences.down_since(id)),
+        unsettled_since: id.and_then(|id| health.unsettled_since(id)),
+        // The status cannot tell this, because it misses an outage in which no controller ran.
+        up_since: id.filter(|_| view.is_healthy(member)).and_then(|id| health.responding_since(id)),
+        away_since: health.absences.away_since(&node),
+        is_leaving: view.is_leaving(node.as_str()),
+        failed_drains: id.map_or(0, |id| state.membership.failed_drains.count(id, view.now)),
+        node,
+    }
+}
+
+/// The peer URL that etcd lists for the member in a seat's order.
+pub(crate) fn listed_url<'a>(view: &'a View, member: &EtcdMember) -> Option<&'a String> {
+    view.ordered_member(member)?.peer_urls.first()
+}
+
+pub(crate) fn address(view: &View, state: &ClusterState, member: &EtcdMember) -> Address {
+    let judge = || {
+        let (ordered, node) = (&member.order()?.peer_url, view.node(&member.spec.node_name)?);
+        let is_answered = state.membership.address_loss.is_answered(&member.node(), member.nonce());
+        let facts = AddressFacts {
+            ordered: url::address(ordered)?,
+            listing: match listed_url(view, member) {
+                None => Listing::Unlisted,
+                Some(listed) if listed == ordered => Listing::AsOrdered,
+                Some(listed) => {
+                    Listing::Elsewhere(url::address(listed).map(|address| address.ip()))
+                }
+            },
+            of_node: &view.own_ips(node),
+            is_gone: is_answered
+                .then(|| member.status.as_ref().is_some_and(|status| status.address_gone)),
+        };
+        Some(facts.judge())
+    };
+    judge().unwrap_or(Address::Right)
+}
+
+/// Whether a seat's voter is silent, and its Node no longer has its address.
+pub(crate) fn may_have_moved(view: &View, member: &EtcdMember) -> bool {
+    let of_node = view.node(&member.spec.node_name).map(nodes::ips).unwrap_or_default();
+    let ordered = member.order().and_then(|order| url::address(&order.peer_url));
+    let is_elsewhere =
+        ordered.is_some_and(|address| !of_node.is_empty() && !of_node.contains(&address.ip()));
+    is_elsewhere
+        && view
+            .ordered_member(member)
+            .is_some_and(|listed| !listed.is_learner && !listed.responds())
+}
+
+/// Whether the keeper refuses to start because the member's data is lost or corrupt.
+pub(crate) fn reports_loss(member: &EtcdMember) -> bool {
+    refusal(member)
+        .is_some_and(|reason| plan::is_data_lost(reason) || reason == KeeperReason::DataCorrupt)
+}
+
+fn refusal(member: &EtcdMember) -> Option<KeeperReason> {
+    member.keeper().filter(|keeper| keeper.phase() == Some(KeeperPhase::Refused))?.reason()
+}
+
+pub(super) fn keeper(state: &ClusterState, member: &EtcdMember) -> KeeperView {
+    let known = member.known_order();
+    let is_running = member.order().is_some_and(|order| order.run == RunSpec::Run);
+    // Only `recover retire` raises a node's lineage without an order.
+    if is_running && known.lineage > member.spec.lineage && known.sequence == 0 {
+        let message =
+            "`recover retire` was run on this node, so etcd will not start on this data again";
+        return KeeperView::Refused {
+            reason: KeeperReason::DataLost.to_string(),
+            message: message.into(),
+        };
+    }
+    if let Some(why) = unprepared(state, member) {
+        return KeeperView::NotPrepared { why };
+    }
+    let KeeperStatus { reason, message, .. } = member.keeper().cloned().unwrap_or_default();
+    let is_confirmed =
+        member.member_id().is_some_and(|id| state.membership.data_loss.was_answered(&id));
+    match member.keeper_phase() {
+        Some(KeeperPhase::Running) => KeeperView::Running,
+        Some(KeeperPhase::Refused) if is_confirmed || !reports_loss(member) => {
+            KeeperView::Refused { reason, message }
+        }
+        Some(KeeperPhase::Stopped | KeeperPhase::Draining) => KeeperView::Stopped,
+        Some(KeeperPhase::Refused | KeeperPhase::Deciding | KeeperPhase::Waiting) | None => {
+            KeeperView::Waiting { reason }
+        }
+    }
+}
+
+/// What is missing before the keeper's report can be used.
+fn unprepared(state: &ClusterState, member: &EtcdMember) -> Option<String> {
+    // A loss of data counts whatever else is wrong on the node.
+    if let Some(problem) =
+        member.problem().filter(|_| !refusal(member).is_some_and(plan::is_data_lost))
+    {
+        return Some(problem);
+    }
+    if let Some(why) = state.lifecycle.unsigned.get(&member.name_any()) {
+        return Some(format!("its certificate requests cannot be signed: {why}"));
+    }
+    let is_running = member.keeper_phase() == Some(KeeperPhase::Running);
+    let why = match (member.keeper(), &member.spec.seat) {
+        _ if member.spec.certificates.is_none() => {
+            "its certificates are not signed yet: the agent has not sent its requests"
+        }
+        (None, _) => {
+            "its keeper has not reported yet; if this persists, check that the image is available \
+             and that the container may write to /var/lib/etcd-operator (SELinux)"
+        }
+        _ if !is_running && !member.is_fresh() => "its agent has not responded",
+        (_, None) => "it has no member assigned",
+        (Some(keeper), Some(seat))
+            if !is_running && keeper.order_sequence < seat.order.sequence =>
+        {
+            "its keeper has not read the desired state yet"
+        }
+        (Some(KeeperStatus { etcd_version: None, .. }), _) => {
+            "its keeper has not run etcd from the image yet"
+        }
+        (Some(KeeperStatus { etcd_version: Some(version), .. }), Some(seat)) => {
+            // The spec may have changed since the seat was made, and a running pod may be about to
+            // be replaced.
+            let wanted = seat.pod.image.rsplit_once(":v").map_or("", |(_, version)| version);
+            return (version != wanted && !is_running)
+                .then(|| format!("its image contains etcd {version}, not {wanted}"));
+        }
+    };
+    Some(why.into())
+}
+
+/// The controller knows only its own binary, and does nothing where an agent offers another one. So
+/// of two controllers of different versions, at most one acts.
+fn keeper_binary(member: &EtcdMember, own: Option<&str>) -> KeeperBinary {
+    let keeper = member.keeper();
+    let (Some(own), Some(running)) = (own, keeper.and_then(|keeper| keeper.binary.as_deref()))
+    else {
+        return KeeperBinary::Unknown;
+    };
+    if let Some(upgrade) = keeper.and_then(|keeper| keeper.hand_over.as_ref()) {
+        match upgrade.step {
+            KeeperHandOverStep::Begun | KeeperHandOverStep::Proving => {
+                return KeeperBinary::HandingOver;
+            }
+            KeeperHandOverStep::Refused if upgrade.to == own => {
+                return KeeperBinary::Refused { message: upgrade.message.clone() };
+            }
+            KeeperHandOverStep::Refused | KeeperHandOverStep::Done => {}
+        }
+    }
+    if running == own {
+        KeeperBinary::Current
+    } else if member.spec.seat.as_ref().is_some_and(|seat| seat.keeper.as_deref() == Some(own)) {
+        // The keeper may take a staged binary at any time, even if the agent has changed since.
+        KeeperBinary::Ordered
+    } else if member.agent_binary() == Some(own) {
+        KeeperBinary::Outdated
+    } else {
+        KeeperBinary::Unknown
+    }
+}
+
+#[cfg(test)]
+mod tests;

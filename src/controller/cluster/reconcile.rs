@@ -1,0 +1,100 @@
+//! One reconcile of an EtcdCluster: observe it, and try the planner's rules in order.
+
+use etcd_operator_plan::lifecycle::member_sync;
+use etcd_operator_plan::{Decision, Plan, RULES, Rule, SLOW_REQUEUE};
+use kube::ResourceExt as _;
+
+use super::apply::{self, End};
+use super::view::View;
+use super::{observe, resources, status};
+use crate::context::Context;
+use crate::error::ControllerError;
+use crate::restore;
+use crate::state::ClusterState;
+
+/// Reconciles a cluster. The first rule that has something to do ends the reconcile, and the next
+/// one observes everything again.
+pub(super) async fn reconcile(
+    context: &Context,
+    name: &str,
+    state: &mut ClusterState,
+) -> Result<End, ControllerError> {
+    let Some(mut view) = observe::view(context, name, state).await? else {
+        context.args.metrics.set_cluster(name, None);
+        return Ok(End::SETTLED);
+    };
+    if state.uid.is_some() && state.uid != view.cluster.uid() {
+        state.reset();
+        return Ok(End::CHANGED);
+    }
+    state.uid = view.cluster.uid();
+    for (rule, when) in RULES {
+        if when.holds(observe::ownership::scope(context, &view))
+            && let Some(end) = run(rule, context, &mut view, state).await?
+        {
+            return Ok(end);
+        }
+    }
+    Ok(End::SETTLED)
+}
+
+/// Observes a rule's input, lets the planner decide, and applies the result.
+async fn run(
+    rule: Rule,
+    context: &Context,
+    view: &mut View,
+    state: &mut ClusterState,
+) -> Result<Option<End>, ControllerError> {
+    let is_changed = match rule {
+        Rule::Deletion => return apply::deletion::run(context, view, state).await,
+        Rule::Duplicate => return apply::ownership::block_duplicate(context, view, state).await,
+        Rule::Alarm => return apply::alarm::run(context, view, state).await,
+        Rule::Standby => return Ok(Some(End::waiting(SLOW_REQUEUE))),
+        Rule::Recovery => apply::recovery::adopt(context, view, state).await?,
+        Rule::Progress => {
+            observe::learners::note_progress(view, state, context.args.learner_timeout);
+            false
+        }
+        Rule::Certificates => apply::certificates::sign(context, view, state).await?,
+        Rule::Standalone => apply::standalone::prepare(context, view, state).await?,
+        Rule::Lineage => {
+            apply::member_sync::run(context, view, state, member_sync::lineage).await?
+        }
+        Rule::DeletedRestore => restore::cancel_if_deleted(context, &view.cluster).await?,
+        Rule::MemberObjects => {
+            apply::member_sync::run(context, view, state, member_sync::objects).await?
+        }
+        Rule::DataLoss => apply::confirm::data_loss(context, view, state).await?,
+        Rule::AddressLoss => apply::confirm::address_loss(context, view, state).await?,
+        Rule::Settings => apply::rollout::reset_settings(context, view).await?,
+        Rule::Pods => apply::rollout::sync_pods(context, view).await?,
+        Rule::Learners => apply::confirm::measure_learners(context, view, state).await?,
+        Rule::Relays => apply::relays::configure(context, view).await?,
+        Rule::NextStep => return next_step(context, view, state).await.map(Some),
+    };
+    Ok(is_changed.then_some(End::CHANGED))
+}
+
+/// The status is written before the step, because a step may take the API down for a moment.
+async fn next_step(
+    context: &Context,
+    view: &View,
+    state: &mut ClusterState,
+) -> Result<End, ControllerError> {
+    observe::boot::note_signal(view, state);
+    let observed = observe::observed(context, view, state);
+    let decision = Decision::of(&observed);
+    tracing::debug!(plan = ?decision.plan, "planned");
+    resources::apply(context, view, state).await;
+    apply::ownership::yield_if_cut_off(context, view, state);
+    let written = status::report(context, view, state, &observed, &decision).await?;
+    apply::preflight::repeat(context, view, state, &observed.preflight).await?;
+    Ok(match &decision.plan {
+        Plan::Do(step) => {
+            apply::intent::take(context, view, state, &observed, step, written).await?
+        }
+        Plan::Wait { requeue_after, .. } => End::waiting(*requeue_after),
+        Plan::Hold { .. } => End::BLOCKED,
+        Plan::Done => apply::settle(view, state),
+    })
+}

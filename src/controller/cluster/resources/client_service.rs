@@ -1,0 +1,154 @@
+//! What a standalone cluster's clients need: a Service with the healthy voters, and a certificate.
+//! The datastore has neither, because its clients are the API servers that would have to serve
+//! them.
+
+use std::fmt::Debug;
+use std::net::SocketAddr;
+
+use etcd_operator_pki::{self as pki, Ca};
+use etcd_operator_types::names::CLUSTER_LABEL;
+use etcd_operator_types::url;
+use k8s_openapi::NamespaceResourceScope;
+use k8s_openapi::api::core::v1::{Secret, Service, ServicePort, ServiceSpec};
+use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointPort, EndpointSlice};
+use kube::api::{ObjectMeta, Patch};
+use kube::{Resource, ResourceExt as _};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::tls_secret;
+use crate::cluster::desired::client_name;
+use crate::cluster::view::View;
+use crate::context::Context;
+use crate::error::{ControllerError, api_error};
+use crate::objects::{apply_params, belongs_to};
+use crate::state::{Applied, Published};
+
+/// The Service's port, whichever the members have.
+const SERVICE_PORT: i32 = 2379;
+
+pub(super) async fn apply(
+    context: &Context,
+    view: &View,
+    published: &mut Published,
+) -> Result<(), ControllerError> {
+    let (Ok(ca), true) = (&view.ca, view.is_standalone()) else { return Ok(()) };
+    let (port, urls) = (view.ports().client, view.ready_voters());
+    let wanted = (port, urls.clone());
+    if urls.is_empty()
+        || published.service.as_ref().is_some_and(|last| last.is_current(&wanted, view.now))
+    {
+        return Ok(());
+    }
+    upsert(context, view, |existing| secret(view, ca, existing)).await?;
+    upsert(context, view, |_| Ok(Some(service(view)))).await?;
+    upsert(context, view, |_| Ok(Some(slice(view, &urls)))).await?;
+    published.service = Some(Applied { value: wanted, at: view.now });
+    Ok(())
+}
+
+/// Applies what `build` makes of the existing object. One that belongs to something else is left
+/// alone.
+async fn upsert<K>(
+    context: &Context,
+    view: &View,
+    build: impl FnOnce(Option<K>) -> Result<Option<K>, ControllerError>,
+) -> Result<(), ControllerError>
+where
+    K: Resource<DynamicType = (), Scope = NamespaceResourceScope>,
+    K: Clone + Debug + DeserializeOwned + Serialize,
+{
+    let (api, name) = (context.api::<K>(), client_name(view));
+    let existing =
+        api.get_opt(&name).await.map_err(api_error("reading the cluster's client resources"))?;
+    if existing.as_ref().is_some_and(|object| !belongs_to(object, &view.name())) {
+        return Err(ControllerError::ForeignObject { kind: K::kind(&()).into(), name });
+    }
+    let Some(object) = build(existing)? else { return Ok(()) };
+    let applied = api.patch(&object.name_any(), &apply_params(), &Patch::Apply(&object)).await;
+    applied.map(drop).map_err(api_error("applying the cluster's client resources"))
+}
+
+fn metadata(view: &View, labels: &[(&str, &str)]) -> ObjectMeta {
+    let own = [(CLUSTER_LABEL.to_owned(), view.name())];
+    let more = labels.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned()));
+    ObjectMeta {
+        name: Some(client_name(view)),
+        labels: Some(own.into_iter().chain(more).collect()),
+        owner_references: view.owners(),
+        ..ObjectMeta::default()
+    }
+}
+
+fn service(view: &View) -> Service {
+    let port = ServicePort {
+        name: Some("client".into()),
+        port: SERVICE_PORT,
+        protocol: Some("TCP".into()),
+        ..ServicePort::default()
+    };
+    Service {
+        metadata: metadata(view, &[]),
+        // It has no selector, because the controller writes its EndpointSlice.
+        spec: Some(ServiceSpec {
+            ports: Some(vec![port]),
+            type_: Some("ClusterIP".into()),
+            ..ServiceSpec::default()
+        }),
+        ..Service::default()
+    }
+}
+
+fn slice(view: &View, urls: &[String]) -> EndpointSlice {
+    let addresses: Vec<String> = urls
+        .iter()
+        .filter_map(|url| url::address(url))
+        .filter(SocketAddr::is_ipv4)
+        .map(|address| address.ip().to_string())
+        .collect();
+    let ready = EndpointConditions { ready: Some(true), ..EndpointConditions::default() };
+    EndpointSlice {
+        metadata: metadata(
+            view,
+            &[
+                ("kubernetes.io/service-name", &client_name(view)),
+                ("endpointslice.kubernetes.io/managed-by", "etcd-operator"),
+            ],
+        ),
+        address_type: "IPv4".into(),
+        endpoints: addresses
+            .into_iter()
+            .map(|address| Endpoint {
+                addresses: vec![address],
+                conditions: Some(ready.clone()),
+                ..Endpoint::default()
+            })
+            .collect(),
+        ports: Some(vec![EndpointPort {
+            name: Some("client".into()),
+            port: Some(i32::from(view.ports().client)),
+            protocol: Some("TCP".into()),
+            ..EndpointPort::default()
+        }]),
+    }
+}
+
+/// A new client certificate, if the existing one is due for renewal or is of another CA.
+fn secret(
+    view: &View,
+    ca: &Ca,
+    existing: Option<Secret>,
+) -> Result<Option<Secret>, ControllerError> {
+    let data = existing.and_then(|secret| secret.data).unwrap_or_default();
+    let text = |key: &str| {
+        data.get(key).map(|value| String::from_utf8_lossy(&value.0)).unwrap_or_default()
+    };
+    if text("ca.crt") == ca.pem() && !pki::is_due(&text("tls.crt"), view.now) {
+        return Ok(None);
+    }
+    let (cert, key) = ca.client(&client_name(view), view.now)?;
+    Ok(Some(tls_secret(
+        metadata(view, &[]),
+        [("ca.crt", ca.pem().to_owned()), ("tls.crt", cert), ("tls.key", key)],
+    )))
+}

@@ -1,0 +1,41 @@
+//! The Kubernetes resources that follow a cluster's members. A failure here blocks no step: it is
+//! reported in an Event, and retried in the next reconcile.
+
+mod client_service;
+mod endpoints;
+pub(super) mod quorum_guards;
+
+use k8s_openapi::ByteString;
+use k8s_openapi::api::core::v1::Secret;
+use kube::api::ObjectMeta;
+
+use super::status::events::{self, Resource};
+use super::view::View;
+use crate::context::Context;
+use crate::state::ClusterState;
+
+pub(super) async fn apply(context: &Context, view: &View, state: &mut ClusterState) {
+    if view.etcd.is_err() {
+        return;
+    }
+    if let Err(error) = endpoints::apply(context, view, &mut state.published).await {
+        events::not_applied(context, view, &mut state.reported, Resource::Endpoints, &error).await;
+    }
+    if let Err(error) = client_service::apply(context, view, &mut state.published).await {
+        events::not_applied(context, view, &mut state.reported, Resource::Service, &error).await;
+    }
+    quorum_guards::apply(context, view, state).await;
+}
+
+pub(super) fn tls_secret<const N: usize>(
+    metadata: ObjectMeta,
+    files: [(&str, String); N],
+) -> Secret {
+    let data = files.map(|(key, text)| (key.to_owned(), ByteString(text.into_bytes())));
+    Secret {
+        metadata,
+        type_: Some("kubernetes.io/tls".into()),
+        data: Some(data.into()),
+        ..Secret::default()
+    }
+}

@@ -1,0 +1,129 @@
+//! The Events of a reconcile.
+
+use etcd_operator_api::condition::ConditionType;
+use etcd_operator_api::{EtcdCluster, EtcdClusterStatus};
+use etcd_operator_plan::{Observed, Plan, Step};
+use etcd_operator_types::PivotPhase;
+use kube::runtime::events::EventType::{Normal, Warning};
+
+use super::messages;
+use crate::cluster::view::View;
+use crate::context::Context;
+use crate::error::ControllerError;
+use crate::objects::events::record;
+use crate::state::Reported;
+
+/// Reports a new status that is blocked, degraded, or has completed the pivot.
+pub(super) async fn status(
+    context: &Context,
+    view: &View,
+    reported: &mut Reported,
+    status: &EtcdClusterStatus,
+    plan: &Plan,
+) {
+    let is_complete =
+        status.pivot.as_ref().and_then(|pivot| pivot.phase()) == Some(PivotPhase::Complete);
+    let degraded = status.conditions.iter().find(|condition| {
+        condition.type_ == ConditionType::Degraded.to_string() && condition.status == "True"
+    });
+    let (type_, reason, note) = match (plan, degraded) {
+        (Plan::Done, _) if is_complete => {
+            (Normal, "PivotComplete", "boot etcd has been removed; the cluster is self-hosted")
+        }
+        (_, Some(condition)) => (Warning, condition.reason.as_str(), condition.message.as_str()),
+        (_, None) => return,
+    };
+    if reported.event != note {
+        note.clone_into(&mut reported.event);
+        record(context, &view.cluster, type_, reason, note.to_owned()).await;
+    }
+}
+
+/// Reports a step that changes the membership or takes a member down.
+pub(crate) async fn step(
+    context: &Context,
+    view: &View,
+    observed: &Observed,
+    step: &Step,
+    error: Option<&ControllerError>,
+) {
+    let (type_, reason) = match step {
+        Step::Evict { .. } => (Warning, "EvictLearner"),
+        Step::RemoveMember { cause, .. } if cause.is_loss() => (Warning, step.kind()),
+        Step::RemoveCorrupt { .. } | Step::DisarmCorrupt { .. } | Step::DisarmNoSpace { .. } => {
+            (Warning, step.kind())
+        }
+        Step::AddLearner { .. }
+        | Step::Promote { .. }
+        | Step::MoveLeader { .. }
+        | Step::RemoveBoot { .. }
+        | Step::RemoveMember { .. }
+        | Step::Readdress { .. }
+        | Step::Compact
+        | Step::Defragment { .. }
+        | Step::EnableDowngrade
+        | Step::CancelDowngrade
+        | Step::RollOut { .. }
+        | Step::RollBack { .. }
+        | Step::HandOverKeeper { .. } => (Normal, step.kind()),
+        _ => return,
+    };
+    let note = messages::step(observed, step);
+    match error {
+        None => record(context, &view.cluster, type_, reason, note).await,
+        Some(error) => {
+            record(context, &view.cluster, Warning, reason, format!("{note}: {error}")).await
+        }
+    }
+}
+
+pub(crate) async fn recovered(context: &Context, cluster: &EtcdCluster, note: String) {
+    tracing::warn!("{note}");
+    record(context, cluster, Warning, "Recovered", note).await;
+}
+
+/// A resource that follows the members.
+#[derive(Clone, Copy)]
+pub(crate) enum Resource {
+    Endpoints,
+    Service,
+    Guards,
+}
+
+/// Reports that a resource could not be applied, unless the same was reported last.
+pub(crate) async fn not_applied(
+    context: &Context,
+    view: &View,
+    reported: &mut Reported,
+    resource: Resource,
+    error: &ControllerError,
+) {
+    let (reason, what, consequence, last) = match resource {
+        Resource::Endpoints => ("EndpointsNotPublished", "its ConfigMap", "", &mut reported.event),
+        Resource::Service => (
+            "ClientsNotServed",
+            "its Secret, Service and EndpointSlice",
+            "",
+            &mut reported.service_error,
+        ),
+        Resource::Guards => (
+            "GuardsNotApplied",
+            "its quorum guards",
+            "until this is fixed, kubectl drain does not protect the quorum; ",
+            &mut reported.guards_error,
+        ),
+    };
+    let (subject, place) = if view.is_standalone() {
+        ("without spec.selfHosted", ", as in deploy/standalone.yaml")
+    } else {
+        ("not named kube-etcd", " in deploy/rbac-controller.yaml")
+    };
+    let note = format!(
+        "{error}; {consequence}an EtcdCluster {subject} needs permissions for {what}{place}"
+    );
+    if *last != note {
+        last.clone_from(&note);
+        tracing::warn!("{note}");
+        record(context, &view.cluster, Warning, reason, note).await;
+    }
+}

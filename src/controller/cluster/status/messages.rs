@@ -1,0 +1,190 @@
+//! The descriptions of steps and of unhealthy members, for the status and for Events.
+
+use etcd_operator_plan::{
+    Address, ClientCounts, Etcd, KeeperView, Observed, RemovalCause, Seat, Step,
+};
+use etcd_operator_types::{MemberId, NodeName, Timestamp};
+
+use crate::cluster::view::View;
+use crate::state::Listed;
+
+pub(super) fn step(observed: &Observed, step: &Step) -> String {
+    let text = match step {
+        Step::RunPreflight => "running the preflight checks on the nodes",
+        Step::SnapshotBoot => "taking a snapshot of boot etcd",
+        Step::AssignSeats { nodes } => &format!("preparing members on {}", names(nodes)),
+        Step::Found { node } => &format!("bootstrapping the cluster on {node}"),
+        Step::AddLearner { node } => &format!("adding a learner on {node}"),
+        Step::StartMember { node, .. } => &format!("starting the member on {node}"),
+        Step::CountClients => &count_clients(observed),
+        Step::Promote { node, .. } => &format!("promoting the learner on {node}"),
+        Step::CheckGate => {
+            "comparing the members' hashes, and testing a write and a read through each member"
+        }
+        Step::MoveLeader { to, .. } => {
+            &format!("transferring leadership to {}", member(observed, *to))
+        }
+        Step::RemoveBoot { .. } => "removing boot etcd",
+        Step::WithdrawBootDrain => "cancelling the request to stop boot etcd",
+        Step::TombstoneBoot => "archiving boot etcd's manifest and data",
+        Step::RemoveMember { node, cause, .. } => &removal(observed, node, *cause),
+        Step::Evict { node, .. } => &eviction(observed, node),
+        Step::Unseat { node } => &format!("releasing node {node}"),
+        Step::Readdress { node, .. } => &readdress(observed, node),
+        Step::CompareStores => COMPARING,
+        Step::RemoveCorrupt { node, member } => &format!("removing {member} on {node}: {CORRUPT}"),
+        Step::DisarmCorrupt { member } => {
+            &format!("disarming the CORRUPT alarm of {member}: {HARMLESS}")
+        }
+        Step::Compact => {
+            "compacting old revisions: a database has reached its quota, and etcd rejects writes"
+        }
+        Step::Defragment { member } => &defragmentation(observed, *member),
+        Step::DisarmNoSpace { member } => &disarm_no_space(observed, *member),
+        Step::PrepareRollOut => {
+            "checking the image on all nodes, and taking a snapshot if the version changes"
+        }
+        Step::EnableDowngrade => "enabling etcd's downgrade to the version in the spec",
+        Step::CancelDowngrade => "cancelling etcd's downgrade: spec.version has changed",
+        Step::RollOut { node, .. } => &format!("restarting etcd on {node} to apply the spec"),
+        Step::RollBack { node } => {
+            &format!("rolling back etcd on {node}: it failed to start with the new pod")
+        }
+        Step::CallOffRollOut { node } => {
+            &format!("cancelling the restart of etcd on {node}: {UNHEALTHY}")
+        }
+        Step::HandOverKeeper { node } => &format!("upgrading the keeper on {node}"),
+        Step::CallOffHandOver { node } => {
+            &format!("cancelling the keeper upgrade on {node}: {UNHEALTHY}")
+        }
+    };
+    text.to_owned()
+}
+
+const COMPARING: &str =
+    "comparing the members' hashes: etcd has raised a CORRUPT alarm and rejects all writes";
+const CORRUPT: &str = "the CORRUPT alarm names it, and its hash differs from that of a quorum";
+const HARMLESS: &str = "it has been removed, serves no clients, or has the same hash as the others";
+const UNHEALTHY: &str = "not all members and nodes are healthy";
+
+fn names(nodes: &[NodeName]) -> String {
+    nodes.iter().map(NodeName::as_str).collect::<Vec<_>>().join(", ")
+}
+
+fn seat<'a>(observed: &'a Observed, node: &NodeName) -> Option<&'a Seat> {
+    observed.seats.iter().find(|seat| seat.node == *node)
+}
+
+/// Messages give times and not durations, because each new text is a write.
+fn time(time: Option<Timestamp>) -> String {
+    time.map(|time| time.to_string()).unwrap_or_default()
+}
+
+/// Names a member by its node, if it has one.
+fn member(observed: &Observed, id: MemberId) -> String {
+    let Etcd::Known { members, .. } = &observed.etcd else { return id.to_string() };
+    let is_its = |seat: &&Seat| {
+        members.iter().any(|member| member.id == id && member.peer_urls.contains(&seat.peer_url))
+    };
+    observed
+        .seats
+        .iter()
+        .find(is_its)
+        .map_or_else(|| id.to_string(), |seat| format!("the member on {}", seat.node))
+}
+
+fn count_clients(observed: &Observed) -> String {
+    let text = "counting the clients of boot etcd and of the new members";
+    match &observed.clients {
+        ClientCounts::Unknown { missing } => format!("{text}: {missing}"),
+        ClientCounts::Known { .. } => text.into(),
+    }
+}
+
+fn removal(observed: &Observed, node: &NodeName, cause: RemovalCause) -> String {
+    let seat = seat(observed, node);
+    let why = match (cause, seat.map(|seat| &seat.keeper)) {
+        (RemovalCause::DataLost, Some(KeeperView::Refused { reason, message })) => {
+            format!("its data is lost ({reason}: {message})")
+        }
+        (RemovalCause::DataLost, _) => "its data is lost".into(),
+        (RemovalCause::NodeLost, _) => {
+            let since = time(seat.and_then(|seat| seat.down_since));
+            format!("it has been down since {since}, and its node is unavailable")
+        }
+        (RemovalCause::ScaleIn, _) => format!("spec.size is {}", observed.spec.size),
+        (RemovalCause::RollBack, _) => "rolling back to boot etcd".into(),
+    };
+    format!("removing the member on {node}: {why}")
+}
+
+fn eviction(observed: &Observed, node: &NodeName) -> String {
+    let seat = seat(observed, node);
+    let why = match seat.map(|seat| &seat.keeper) {
+        Some(KeeperView::Refused { reason, .. }) => format!("its keeper reports {reason}"),
+        _ => format!(
+            "it has made no progress since {}",
+            time(seat.and_then(|seat| seat.no_progress_since))
+        ),
+    };
+    format!(
+        "evicting the learner on {node}: {why}; another node will be used, or the same node if \
+         there is no other; check the node's power, its disk and its connectivity to port 2380 of \
+         the other members"
+    )
+}
+
+fn readdress(observed: &Observed, node: &NodeName) -> String {
+    match seat(observed, node).map(|seat| &seat.address) {
+        Some(Address::Moved { to }) => {
+            format!("the address of {node} has changed: moving its member to {to}")
+        }
+        _ => format!(
+            "updating the peer URL of the member on {node}: etcd lists a URL on which it does not \
+             listen"
+        ),
+    }
+}
+
+fn defragmentation(observed: &Observed, id: MemberId) -> String {
+    let database = observed.space.databases.iter().find(|database| database.member == id);
+    let size = database
+        .map(|db| format!(" ({} MiB, {} MiB in use)", db.size >> 20, db.in_use >> 20))
+        .unwrap_or_default();
+    let member = member(observed, id);
+    format!("defragmenting the database of {member}{size}; it serves no requests meanwhile")
+}
+
+fn disarm_no_space(observed: &Observed, id: MemberId) -> String {
+    let member = member(observed, id);
+    format!("disarming the NOSPACE alarm of {member}: all databases are below their quota")
+}
+
+/// A clause with the problem that a seat's agent reports, or nothing.
+pub(super) fn agent_problem(seat: &Seat) -> String {
+    seat.problem
+        .as_ref()
+        .map(|problem| format!(", and its agent reports {problem}"))
+        .unwrap_or_default()
+}
+
+/// The voters that do not respond or that report an error.
+pub(super) fn unhealthy_voters(view: &View, observed: &Observed) -> Vec<String> {
+    let describe = |member: &Listed| {
+        let problem = match &member.status {
+            // It may still vote, as with a NOSPACE alarm or another member's, but it needs
+            // attention.
+            Some(status) if !status.errors.is_empty() => {
+                format!("reports: {}", status.errors.join(", "))
+            }
+            Some(status) if status.is_healthy() => return None,
+            Some(_) => "has no leader".into(),
+            None if observed.space.may_be_defragmenting(member.id, view.now) => {
+                "does not respond: its database is being defragmented".into()
+            }
+            None => "does not respond".into(),
+        };
+        Some(format!("{} {problem}", member.display_name()))
+    };
+    view.listed().iter().filter(|member| !member.is_learner).filter_map(describe).collect()
+}

@@ -1,0 +1,195 @@
+//! The descriptions of what the operator is waiting for.
+
+use std::time::Duration;
+
+use etcd_operator_plan::{
+    AgentView, ClientCounts, Etcd, EtcdHealth, Gate, KeeperBinary, KeeperView, ListedMember, Node,
+    Observed, Preflight, Preparation, Readiness, RunsWith, Seat, WaitFor,
+};
+
+use super::messages::{agent_problem, unhealthy_voters};
+use crate::cluster::view::View;
+use crate::objects::MemberExt as _;
+
+/// A stall is reported only after this time. Otherwise each bit of progress would be a write.
+const STALL_REPORTED_AFTER: Duration = Duration::from_secs(60);
+
+/// The message starts with "Waiting for", because a reason such as `VotersHealthy` reads as its
+/// opposite.
+pub(super) fn message(view: &View, observed: &Observed, what: WaitFor) -> String {
+    let awaited = match (&view.ca, what) {
+        (Err(error), WaitFor::MembersPrepared | WaitFor::FirstMember) => {
+            format!("a usable CA: {error}")
+        }
+        _ => awaited(view, observed, what),
+    };
+    format!("Waiting for {awaited}")
+}
+
+fn awaited(view: &View, observed: &Observed, what: WaitFor) -> String {
+    match what {
+        WaitFor::Unpause => "spec.paused to be set to false".into(),
+        WaitFor::Agents => format!("the agents on {}", silent_agents(observed)),
+        WaitFor::PreflightChecks => match &observed.preflight {
+            Preflight::Pending { missing } => format!("the preflight checks of {missing}"),
+            _ => "the preflight checks".into(),
+        },
+        WaitFor::BootSnapshot => with_boot_report(view, "the snapshot of boot etcd"),
+        WaitFor::MembersPrepared => {
+            with_detail("the members to be prepared", &unprepared(observed))
+        }
+        WaitFor::FirstMember => first_member(view),
+        WaitFor::LearnerStarts => with_detail("a learner to start", &learners(view, observed)),
+        WaitFor::LearnerCatchesUp => {
+            with_detail("a learner to catch up", &learners(view, observed))
+        }
+        WaitFor::VotersHealthy => match unhealthy_voters(view, observed).as_slice() {
+            [] => "all voters to be healthy and to have a leader".into(),
+            voters => format!("all voters to be healthy: {}", voters.join("; ")),
+        },
+        WaitFor::ApiServersConnect => clients(observed),
+        WaitFor::BootRemovalGate => match &observed.gate {
+            Gate::NotYet { why, .. } => with_detail("the checks before boot etcd's removal", why),
+            _ => "the checks before boot etcd's removal".into(),
+        },
+        WaitFor::BootDrain => with_boot_report(view, "boot etcd to stop"),
+        WaitFor::BootTombstone => {
+            with_boot_report(view, "boot etcd's manifest and data to be archived")
+        }
+        WaitFor::ApiServersReconnect => "the API servers to reconnect (up to 145 s after a member \
+                                         started or this controller became the leader)"
+            .into(),
+        WaitFor::MemberDrain => "a member to stop".into(),
+        WaitFor::RollOutPrepared => match &observed.roll_out {
+            Preparation::Pending { missing, .. } => {
+                with_detail("the rollout to be prepared", missing)
+            }
+            _ => "the rollout to be prepared".into(),
+        },
+        WaitFor::MemberRestart => restart(observed),
+        WaitFor::KeeperHandOver => {
+            let nodes = nodes_where(observed, |seat| {
+                matches!(seat.binary, KeeperBinary::Ordered | KeeperBinary::HandingOver)
+            });
+            format!("the keeper upgrade on {nodes}; etcd keeps running")
+        }
+    }
+}
+
+fn with_detail(text: &str, detail: &str) -> String {
+    if detail.is_empty() { text.to_owned() } else { format!("{text}: {detail}") }
+}
+
+fn with_boot_report(view: &View, text: &str) -> String {
+    let Some(member) = view.boot_member() else { return text.to_owned() };
+    let report = member.boot_status().map_or("", |status| &status.message);
+    format!("{text} ({})", with_detail(&member.spec.node_name, report))
+}
+
+fn nodes_where(observed: &Observed, is_meant: impl Fn(&Seat) -> bool) -> String {
+    let seats = observed.seats.iter().filter(|seat| is_meant(seat));
+    seats.map(|seat| format!("{}{}", seat.node, agent_problem(seat))).collect::<Vec<_>>().join(", ")
+}
+
+fn silent_agents(observed: &Observed) -> String {
+    let is_silent =
+        |node: &&Node| node.agent == AgentView::Silent || node.readiness == Readiness::NotReady;
+    let silent = observed.nodes.iter().filter(is_silent).map(|node| node.name.to_string());
+    let unselected = observed
+        .seats
+        .iter()
+        .filter(|seat| observed.nodes.iter().all(|node| node.name != seat.node));
+    let why = "whose Node is gone or no longer matches spec.pod.nodeSelector (restore its labels)";
+    silent
+        .chain(unselected.map(|seat| format!("{}, {why}", seat.node)))
+        .collect::<Vec<_>>()
+        .join(", ")
+}
+
+fn unprepared(observed: &Observed) -> String {
+    let describe = |seat: &Seat| match &seat.keeper {
+        KeeperView::NotPrepared { why } => Some(format!("{}: {why}", seat.node)),
+        _ => None,
+    };
+    observed.seats.iter().filter_map(describe).collect::<Vec<_>>().join("; ")
+}
+
+fn first_member(view: &View) -> String {
+    let node = view.status.founding.as_ref().map_or("", |first| &first.node);
+    let keeper =
+        view.member_of(node).and_then(|member| member.keeper()).cloned().unwrap_or_default();
+    let report = format!("{} {} {}", keeper.phase, keeper.reason, keeper.message);
+    with_detail(&format!("the first member to start on {node}"), report.trim_end())
+}
+
+fn learners(view: &View, observed: &Observed) -> String {
+    let Etcd::Known { members, .. } = &observed.etcd else { return String::new() };
+    let describe = |seat: &Seat| {
+        let member = members
+            .iter()
+            .find(|member| member.is_learner && member.peer_urls.contains(&seat.peer_url))?;
+        Some(learner(view, observed, seat, member))
+    };
+    observed.seats.iter().filter_map(describe).collect::<Vec<_>>().join("; ")
+}
+
+fn learner(view: &View, observed: &Observed, seat: &Seat, member: &ListedMember) -> String {
+    let mut text = seat.node.to_string();
+    if let EtcdHealth::Healthy { lag: (entries, _), .. } = member.health
+        && entries < u64::MAX
+    {
+        // With one significant digit the message rarely changes.
+        let unit = 10_u64.pow(entries.checked_ilog10().unwrap_or(0));
+        text += &format!(", about {} entries behind", entries / unit * unit);
+    }
+    if let Some(since) =
+        seat.no_progress_since.filter(|since| observed.now.since(*since) >= STALL_REPORTED_AFTER)
+    {
+        let deadline = since + observed.learner_timeout;
+        text += &format!(", no progress since {since}, will be evicted at {deadline}");
+    }
+    if let Some(at) =
+        observed.nodes.iter().find(|node| node.name == seat.node).and_then(|node| node.evicted_at)
+    {
+        text += &format!(", last evicted at {at}");
+    }
+    let keeper = view.member_of(seat.node.as_str()).and_then(|member| member.keeper());
+    if let Some(keeper) = keeper.filter(|keeper| !keeper.message.is_empty()) {
+        let reason = if keeper.reason.is_empty() { &keeper.phase } else { &keeper.reason };
+        text += &format!(" ({reason}: {})", keeper.message);
+    }
+    text
+}
+
+/// Names the clients with fewer connections to a new member than to boot etcd, without the counts.
+fn clients(observed: &Observed) -> String {
+    let remotes = match &observed.clients {
+        ClientCounts::Known { remotes, .. } => remotes.as_slice(),
+        ClientCounts::Unknown { .. } => &[],
+    };
+    let lacking = remotes
+        .iter()
+        .filter(|remote| remote.to_members.iter().any(|count| *count < remote.to_boot));
+    match lacking.map(|remote| remote.ip.as_str()).collect::<Vec<_>>().as_slice() {
+        [] => "the client counts of boot etcd and of the new members".into(),
+        ips => format!(
+            "clients to connect to the new members (for up to 145 s after all members listen): {}",
+            ips.join(", ")
+        ),
+    }
+}
+
+fn restart(observed: &Observed) -> String {
+    let restarting = nodes_where(observed, |seat| seat.runs_with == RunsWith::UnderWay);
+    let unknown = nodes_where(observed, |seat| seat.runs_with == RunsWith::Unknown);
+    if !restarting.is_empty() {
+        format!(
+            "etcd to restart on {restarting}; it does so once its agent responds and the other \
+             members form a quorum"
+        )
+    } else if !unknown.is_empty() {
+        format!("a keeper upgrade, because the keeper does not report etcd's settings: {unknown}")
+    } else {
+        "the spec to be rolled out".into()
+    }
+}

@@ -1,0 +1,339 @@
+//! What one reconcile has read of a cluster.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use etcd_operator_api::cluster::Intent;
+use etcd_operator_api::member::{EtcdMember, OrderSpec, Role, Seat};
+use etcd_operator_api::{EtcdCluster, EtcdClusterStatus};
+use etcd_operator_client::clock;
+use etcd_operator_etcd::client::MemberStatus;
+use etcd_operator_pki::Ca;
+use etcd_operator_plan::lifecycle::ownership::Kind;
+use etcd_operator_plan::lifecycle::preflight::ApiServerClient;
+use etcd_operator_plan::{Readiness, admission};
+use etcd_operator_types::{MemberId, NodeName, PivotPhase, Ports, Timestamp, url};
+use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
+use kube::{Resource as _, ResourceExt as _};
+
+use crate::error::{CaError, ControllerError, ReadError};
+use crate::nodes::{self, ips};
+use crate::objects::MemberExt as _;
+use crate::state::{Listed, Reading};
+
+/// A view is too old to act on after this time, which is shorter than an intent's lifetime.
+const STALE_AFTER: Duration = Duration::from_secs(20);
+
+pub(crate) struct View {
+    pub(crate) now: Timestamp,
+    pub(crate) cluster: EtcdCluster,
+    pub(crate) kind: Kind,
+    /// The cluster's status, with what etcd's own record adds to one that was lost.
+    pub(crate) status: EtcdClusterStatus,
+    /// The control-plane Nodes, the eligible ones, and those of the EtcdMembers.
+    pub(crate) all_nodes: Vec<Node>,
+    /// The Nodes that match the selector and have an address.
+    pub(crate) nodes: Vec<Node>,
+    /// The Node on which boot etcd runs, if it runs on one.
+    pub(crate) boot_node: Option<String>,
+    /// The repository of etcd's image.
+    pub(crate) repository: String,
+    pub(crate) members: Vec<EtcdMember>,
+    pub(crate) ca: Result<Arc<Ca>, Arc<CaError>>,
+    /// The namespace's Pod Security level. It is read only until the preflight checks have passed.
+    pub(crate) pod_security: Option<String>,
+    /// The API server's etcd client. It is read only until the preflight checks have passed.
+    pub(crate) api_server_client: Option<ApiServerClient>,
+    pub(crate) etcd: Result<Reading, Arc<ReadError>>,
+}
+
+/// The EtcdCluster.
+impl View {
+    pub(crate) fn name(&self) -> String {
+        self.cluster.name_any()
+    }
+
+    /// Whether the process has stood still since the view was taken. A signal cannot be withdrawn.
+    pub(crate) fn is_stale(&self) -> bool {
+        clock::now().since(self.now) > STALE_AFTER
+    }
+
+    pub(crate) fn is_standalone(&self) -> bool {
+        self.kind == Kind::Standalone
+    }
+
+    /// The owners of the cluster's resources. The datastore's are never garbage-collected.
+    pub(crate) fn owners(&self) -> Option<Vec<OwnerReference>> {
+        self.cluster.owner_ref(&()).filter(|_| self.is_standalone()).map(|owner| vec![owner])
+    }
+
+    pub(crate) fn ports(&self) -> Ports {
+        let recorded = || u16::try_from(self.status.first_port?).ok();
+        let first = seat_port(&self.members).or_else(recorded);
+        // No port is used before a standalone cluster has been given its own.
+        first
+            .filter(|port| self.is_standalone() && *port <= Ports::LAST)
+            .map_or(Ports::SELF_HOSTED, Ports::starting_at)
+    }
+
+    /// The step that another controller has announced, while it may still be in progress.
+    pub(crate) fn foreign_intent(&self, holder: &str) -> Option<&Intent> {
+        let is_open = |intent: &Intent| {
+            Timestamp::parse(&intent.expires)
+                .is_some_and(|expires| admission::is_open(expires, self.now))
+        };
+        // A controller's reconciles follow each other, so its own intent belongs to a finished
+        // step.
+        self.status.intent.as_ref().filter(|intent| intent.holder != holder && is_open(intent))
+    }
+
+    pub(crate) fn boot_endpoint(&self) -> Option<&str> {
+        Some(&self.cluster.spec.self_hosted.as_ref()?.boot_member_client_endpoint)
+    }
+
+    pub(crate) fn is_boot_removed(&self) -> bool {
+        self.status.pivot.as_ref().is_some_and(|pivot| pivot.boot_removed.is_some())
+    }
+
+    /// Whether boot etcd has yet to be removed.
+    pub(crate) fn is_pivoting(&self) -> bool {
+        self.boot_endpoint().is_some() && !self.is_boot_removed()
+    }
+
+    pub(crate) fn pivot_phase(&self) -> Option<PivotPhase> {
+        self.status.pivot.as_ref()?.phase()
+    }
+}
+
+/// The Nodes.
+impl View {
+    pub(crate) fn node(&self, name: &str) -> Option<&Node> {
+        self.all_nodes.iter().find(|node| node.metadata.name.as_deref() == Some(name))
+    }
+
+    pub(crate) fn eligible_node(&self, name: &str) -> Option<&Node> {
+        self.nodes.iter().find(|node| node.metadata.name.as_deref() == Some(name))
+    }
+
+    /// Whether a Node is NotReady or deleted.
+    pub(crate) fn is_away(&self, name: &str) -> bool {
+        self.node(name).is_none_or(|node| nodes::readiness(node) == Readiness::NotReady)
+    }
+
+    pub(crate) fn is_cordoned(&self, name: &str) -> bool {
+        self.node(name).is_some_and(nodes::is_cordoned)
+    }
+
+    /// Whether a Node is down, or is about to be taken down.
+    pub(crate) fn is_leaving(&self, name: &str) -> bool {
+        self.is_away(name) || self.is_cordoned(name)
+    }
+
+    /// A Node's addresses, without those that another eligible Node claims. What other Nodes claim
+    /// does not count, because a worker's kubelet can report anything.
+    pub(crate) fn own_ips(&self, node: &Node) -> Vec<IpAddr> {
+        let others = self.nodes.iter().filter(|other| other.metadata.name != node.metadata.name);
+        let claimed: Vec<IpAddr> = others.flat_map(ips).collect();
+        ips(node).into_iter().filter(|ip| !claimed.contains(ip)).collect()
+    }
+
+    /// The address that a new member on this eligible Node would have.
+    pub(crate) fn member_ip(&self, name: &str) -> Option<IpAddr> {
+        self.own_ips(self.eligible_node(name)?).first().copied()
+    }
+
+    /// The URLs at which a member on this Node would serve clients.
+    pub(crate) fn client_urls(&self, node: &Node) -> Vec<String> {
+        self.own_ips(node).into_iter().map(|ip| url::https(ip, self.ports().client)).collect()
+    }
+}
+
+/// The EtcdMembers.
+impl View {
+    /// The EtcdMembers that have a seat, sorted by node.
+    pub(crate) fn seats(&self) -> Vec<&EtcdMember> {
+        let mut seats: Vec<&EtcdMember> =
+            self.members.iter().filter(|member| member.seated_order().is_some()).collect();
+        seats.sort_by_key(|member| &member.spec.node_name);
+        seats
+    }
+
+    /// The EtcdMembers of the Nodes that exist, without boot etcd's.
+    pub(crate) fn node_members(&self) -> impl Iterator<Item = &EtcdMember> {
+        self.members.iter().filter(|member| {
+            member.spec.role != Role::Boot && self.node(&member.spec.node_name).is_some()
+        })
+    }
+
+    pub(crate) fn member_of(&self, node: &str) -> Option<&EtcdMember> {
+        self.members
+            .iter()
+            .find(|member| member.spec.node_name == node && member.spec.role != Role::Boot)
+    }
+
+    /// The EtcdMember of a node that a step names.
+    pub(crate) fn require(&self, node: &NodeName) -> Result<&EtcdMember, ControllerError> {
+        self.member_of(node.as_str()).ok_or_else(|| ControllerError::NoMemberObject(node.clone()))
+    }
+
+    /// The same with its seat.
+    pub(crate) fn require_seat(
+        &self,
+        node: &NodeName,
+    ) -> Result<(&EtcdMember, &Seat), ControllerError> {
+        let member = self.require(node)?;
+        Ok((
+            member,
+            member.spec.seat.as_ref().ok_or_else(|| ControllerError::NoSeat(node.clone()))?,
+        ))
+    }
+
+    pub(crate) fn boot_member(&self) -> Option<&EtcdMember> {
+        self.members.iter().find(|member| member.spec.role == Role::Boot)
+    }
+
+    /// Whether a node has an etcd that this cluster did not start.
+    pub(crate) fn has_foreign_etcd(&self, member: &EtcdMember) -> bool {
+        self.kind != Kind::Datastore
+            && member.spec.seat.is_none()
+            && (member.has_pod() || member.is_etcd_running())
+    }
+}
+
+/// etcd.
+impl View {
+    pub(crate) fn reading(&self) -> Result<&Reading, ControllerError> {
+        Ok(self.etcd.as_ref().map_err(Arc::clone)?)
+    }
+
+    /// The listed members. There are none if etcd could not be read.
+    pub(crate) fn listed(&self) -> &[Listed] {
+        self.etcd.as_ref().map_or(&[], |reading| &reading.members)
+    }
+
+    pub(crate) fn by_id(&self, id: MemberId) -> Option<&Listed> {
+        self.listed().iter().find(|member| member.id == id)
+    }
+
+    pub(crate) fn status_of(&self, id: MemberId) -> Option<&MemberStatus> {
+        self.by_id(id)?.status.as_ref()
+    }
+
+    pub(crate) fn statuses(&self) -> impl Iterator<Item = &MemberStatus> {
+        self.listed().iter().filter_map(|member| member.status.as_ref())
+    }
+
+    /// Boot etcd's member ID, as recorded or as listed.
+    pub(crate) fn boot_id(&self) -> Option<MemberId> {
+        let endpoint = self.boot_endpoint()?;
+        let recorded = self
+            .status
+            .pivot
+            .as_ref()
+            .and_then(|pivot| pivot.boot_member_id.as_deref()?.parse().ok());
+        let listed = || {
+            self.listed().iter().find(|member| member.client_urls.iter().any(|url| url == endpoint))
+        };
+        recorded.or_else(|| Some(listed()?.id))
+    }
+
+    pub(crate) fn is_boot_listed(&self) -> bool {
+        self.boot_id().is_some_and(|id| self.by_id(id).is_some())
+    }
+
+    /// The member ID in an order, if that is for the cluster that responds.
+    pub(crate) fn ordered_id(&self, member: &EtcdMember) -> Option<MemberId> {
+        let cluster = self.etcd.as_ref().ok()?.cluster_id.to_string();
+        member
+            .member_id()
+            .filter(|_| member.order().is_some_and(|order| order.cluster_id == Some(cluster)))
+    }
+
+    /// The listed member whose ID is in the order.
+    pub(crate) fn ordered_member(&self, member: &EtcdMember) -> Option<&Listed> {
+        self.by_id(self.ordered_id(member)?)
+    }
+
+    /// Another seat's member that is listed at the URL of a seat that has none.
+    pub(crate) fn url_owner(&self, member: &EtcdMember) -> Option<MemberId> {
+        let order = member.order().filter(|_| self.ordered_member(member).is_none())?;
+        let id = self.listed_at(order)?.id;
+        let is_owner = |other: &&EtcdMember| {
+            other.spec.node_name != member.spec.node_name && self.ordered_id(other) == Some(id)
+        };
+        self.seats().iter().any(is_owner).then_some(id)
+    }
+
+    /// A seat's member, by the ID in its order or else by its URL.
+    pub(crate) fn listed_member(&self, member: &EtcdMember) -> Option<&Listed> {
+        match self.ordered_id(member) {
+            Some(id) => self.by_id(id),
+            None => self.listed_at(member.order()?).filter(|_| self.url_owner(member).is_none()),
+        }
+    }
+
+    pub(crate) fn is_voter(&self, member: &EtcdMember) -> bool {
+        self.listed_member(member).is_some_and(|listed| !listed.is_learner)
+    }
+
+    /// Whether the member whose ID is in the order is healthy.
+    pub(crate) fn is_healthy(&self, member: &EtcdMember) -> bool {
+        member.member_id().and_then(|id| self.by_id(id)).is_some_and(Listed::is_healthy)
+    }
+
+    fn listed_at(&self, order: &OrderSpec) -> Option<&Listed> {
+        self.listed().iter().find(|member| member.peer_urls.contains(&order.peer_url))
+    }
+
+    /// The endpoints that may respond: boot etcd's until it is removed, the published ones, and
+    /// those of the seats that were started.
+    pub(crate) fn endpoints(&self) -> Vec<String> {
+        let boot = self.boot_endpoint().filter(|_| self.is_pivoting()).map(str::to_owned);
+        let orders = self.members.iter().filter_map(|member| member.seated_order());
+        let started = orders.filter(|order| order.member_id.is_some() || order.bootstrap.is_some());
+        let mut all: Vec<String> = started
+            .map(|order| order.client_url.clone())
+            .chain(boot)
+            .chain(self.status.endpoints.clone())
+            .collect();
+        all.sort();
+        all.dedup();
+        all
+    }
+
+    /// The client URLs of the healthy voters, or the previous ones if there are none.
+    pub(crate) fn ready_voters(&self) -> Vec<String> {
+        let voters =
+            self.listed().iter().filter(|member| !member.is_learner && member.is_healthy());
+        let mut urls: Vec<String> = voters
+            .filter_map(|member| member.client_urls.iter().find(|url| !url.contains("//127.")))
+            .cloned()
+            .collect();
+        urls.sort();
+        if urls.is_empty() { self.status.endpoints.clone() } else { urls }
+    }
+}
+
+/// The client port in the seats' orders.
+pub(crate) fn seat_port(members: &[EtcdMember]) -> Option<u16> {
+    let mut orders = members.iter().filter_map(|member| member.seated_order());
+    orders.find_map(|order| url::address(&order.client_url)).map(|address| address.port())
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::cluster::testing::{answer, listed, reading, view};
+    use crate::state::Listed;
+
+    #[test]
+    fn only_healthy_voters_are_published_and_the_list_is_never_emptied() {
+        let mut view = view(Vec::new());
+        view.status.endpoints = vec!["before".into()];
+        assert_eq!(view.ready_voters(), ["before"]);
+        let learner = Listed { is_learner: true, ..listed(2, Some(answer())) };
+        view.etcd = reading(vec![listed(1, Some(answer())), learner, listed(3, None)]);
+        assert_eq!(view.ready_voters(), ["https://10.0.0.1:2379"]);
+    }
+}

@@ -1,0 +1,79 @@
+//! Writes of EtcdClusters. Each fails if the object has changed since it was read.
+
+use etcd_operator_api::cluster::Intent;
+use etcd_operator_api::{EtcdCluster, EtcdClusterStatus};
+use kube::ResourceExt as _;
+use kube::api::{Patch, PatchParams, PostParams};
+use serde_json::json;
+
+use crate::context::Context;
+use crate::error::{ControllerError, api_error};
+
+/// Keeps a standalone cluster's object until its members' data is archived.
+pub(crate) const FINALIZER: &str = "etcd.database.coreos.com/archive";
+
+pub(crate) async fn get(context: &Context, name: &str) -> Result<EtcdCluster, ControllerError> {
+    context.clusters().get(name).await.map_err(api_error("reading the EtcdCluster"))
+}
+
+/// Writes the object's status, and returns the object as stored.
+pub(crate) async fn replace_status(
+    context: &Context,
+    object: EtcdCluster,
+) -> Result<EtcdCluster, ControllerError> {
+    let written = context
+        .clusters()
+        .replace_status(&object.name_any(), &PostParams::default(), &object)
+        .await;
+    written.map_err(api_error("writing the EtcdCluster's status"))
+}
+
+pub(crate) async fn set_status(
+    context: &Context,
+    cluster: &EtcdCluster,
+    status: EtcdClusterStatus,
+) -> Result<EtcdCluster, ControllerError> {
+    replace_status(context, EtcdCluster { status: Some(status), ..cluster.clone() }).await
+}
+
+/// Announces a disruptive step, or withdraws the announcement.
+pub(crate) async fn set_intent(
+    context: &Context,
+    mut object: EtcdCluster,
+    intent: Option<Intent>,
+) -> Result<EtcdCluster, ControllerError> {
+    object.status.get_or_insert_default().intent = intent;
+    replace_status(context, object).await
+}
+
+pub(crate) fn has_finalizer(cluster: &EtcdCluster) -> bool {
+    cluster.finalizers().iter().any(|finalizer| finalizer == FINALIZER)
+}
+
+pub(crate) async fn add_finalizer(
+    context: &Context,
+    cluster: &EtcdCluster,
+) -> Result<(), ControllerError> {
+    let finalizers = [cluster.finalizers(), &[FINALIZER.to_owned()]].concat();
+    set_finalizers(context, cluster, &finalizers).await.map_err(api_error("setting the finalizer"))
+}
+
+pub(crate) async fn remove_finalizer(
+    context: &Context,
+    cluster: &EtcdCluster,
+) -> Result<(), ControllerError> {
+    let mut finalizers = cluster.finalizers().to_vec();
+    finalizers.retain(|finalizer| finalizer != FINALIZER);
+    set_finalizers(context, cluster, &finalizers).await.map_err(api_error("removing the finalizer"))
+}
+
+/// This is a patch, so that the fields of a newer operator are kept.
+async fn set_finalizers(
+    context: &Context,
+    cluster: &EtcdCluster,
+    finalizers: &[String],
+) -> kube::Result<()> {
+    let metadata = json!({"finalizers": finalizers, "resourceVersion": cluster.resource_version()});
+    let patch = Patch::Merge(json!({"metadata": metadata}));
+    context.clusters().patch(&cluster.name_any(), &PatchParams::default(), &patch).await.map(drop)
+}
