@@ -1,26 +1,26 @@
-//! The Kubernetes API behind the door.
+//! Fault injection into calls to the Kubernetes API.
 
 use http::{Method, Request};
 use kube::Client;
 use kube::client::Body;
 
-use crate::door::Door;
+use crate::injector::FaultInjector;
 
-/// A client that calls through the door.
+/// Wraps a client so that each request passes through the injector.
 #[must_use]
-pub fn client(inner: Client, door: Door) -> Client {
+pub fn client(inner: Client, injector: FaultInjector) -> Client {
     let namespace = inner.default_namespace().to_owned();
     let service = tower::service_fn(move |request: Request<Body>| {
-        let (inner, door) = (inner.clone(), door.clone());
+        let (inner, injector) = (inner.clone(), injector.clone());
         async move {
             let name = name(&request);
-            door.call(&name, inner.send(request)).await.map_err(tower::BoxError::from)
+            injector.call(&name, inner.send(request)).await.map_err(tower::BoxError::from)
         }
     });
     Client::new(service, namespace)
 }
 
-/// `PUT etcdclusters/kube-etcd/status`, `WATCH etcdmembers`.
+/// The name of a call, such as `PUT etcdclusters/kube-etcd/status` or `WATCH etcdmembers`.
 fn name(request: &Request<Body>) -> String {
     let is_watch = request.uri().query().is_some_and(|q| q.split('&').any(|p| p == "watch=true"));
     let verb = if is_watch {
@@ -50,7 +50,8 @@ mod tests {
     fn a_call_is_named_after_its_verb_and_resource() {
         for (path, wanted) in [
             (
-                "/apis/etcd.database.coreos.com/v1beta2/namespaces/kube-system/etcdclusters/kube-etcd/status?x",
+                "/apis/etcd.database.coreos.com/v1beta2/namespaces/kube-system/etcdclusters/\
+                 kube-etcd/status?x",
                 "etcdclusters/kube-etcd/status",
             ),
             ("/api/v1/namespaces/kube-system/secrets/etcd-ca", "secrets/etcd-ca"),

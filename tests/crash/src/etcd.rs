@@ -1,4 +1,4 @@
-//! etcd behind the door.
+//! Fault injection into calls to etcd.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -9,22 +9,22 @@ use etcd_operator_etcd::dial::{Answer, Dial, Endpoint, Grpc, Out};
 use etcd_operator_types::{ClusterId, MemberId};
 use futures::future::BoxFuture;
 
-use crate::door::Door;
+use crate::injector::FaultInjector;
 
-/// The way to etcd, through the door.
+/// Dials etcd endpoints whose calls pass through the injector.
 #[derive(Clone, Debug)]
-pub struct Doors(pub Door);
+pub struct FaultyDialer(pub FaultInjector);
 
-struct Behind {
+struct FaultyEndpoint {
     inner: Arc<dyn Endpoint>,
-    door: Door,
+    injector: FaultInjector,
 }
 
-impl Dial for Doors {
+impl Dial for FaultyDialer {
     fn etcd<'a>(&'a self, url: &'a str, tls: &'a Tls) -> Answer<'a, Arc<dyn Endpoint>> {
         Box::pin(async move {
             let inner = Grpc.etcd(url, tls).await?;
-            Ok(Arc::new(Behind { inner, door: self.0.clone() }) as Arc<dyn Endpoint>)
+            Ok(Arc::new(FaultyEndpoint { inner, injector: self.0.clone() }) as Arc<dyn Endpoint>)
         })
     }
 
@@ -41,18 +41,18 @@ impl Dial for Doors {
     }
 
     fn is_closed(&self, address: SocketAddr) -> BoxFuture<'_, bool> {
-        // Not a request: nothing changes by it, and it is asked every few ms.
+        // No fault is injected here: the probe changes nothing and runs every few milliseconds.
         Grpc.is_closed(address)
     }
 }
 
-impl Behind {
+impl FaultyEndpoint {
     fn call<'a, T: Send + 'a>(&'a self, name: &'static str, call: Answer<'a, T>) -> Answer<'a, T> {
-        Box::pin(async move { self.door.call(name, call).await })
+        Box::pin(async move { self.injector.call(name, call).await })
     }
 }
 
-impl Endpoint for Behind {
+impl Endpoint for FaultyEndpoint {
     fn url(&self) -> &str {
         self.inner.url()
     }
@@ -93,8 +93,8 @@ impl Endpoint for Behind {
         self.call("MoveLeader", self.inner.move_leader(to))
     }
 
-    fn disarm_corrupt(&self, accused: MemberId) -> Answer<'_, ()> {
-        self.call("Alarm", self.inner.disarm_corrupt(accused))
+    fn disarm_corrupt(&self, member: MemberId) -> Answer<'_, ()> {
+        self.call("Alarm", self.inner.disarm_corrupt(member))
     }
 
     fn disarm_no_space(&self, full: MemberId) -> Answer<'_, ()> {

@@ -1,29 +1,29 @@
-//! The node behind the door.
+//! Fault injection into the agent's calls to its host.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
-use etcd_operator_agent::host::{Host, Linux, Signalled};
+use etcd_operator_agent::host::{Host, HostError, Linux, Signalled};
 use etcd_operator_etcd::dial::Dial;
 use etcd_operator_etcd::wal::Owner;
 use futures::future::BoxFuture;
 use rustix::process::Signal;
 
-use crate::door::Door;
-use crate::etcd::Doors;
+use crate::etcd::FaultyDialer;
+use crate::injector::FaultInjector;
 
-/// A node's processes, through the door.
+/// A host whose signals and etcd calls pass through the injector.
 #[derive(Clone, Debug)]
 pub struct Node {
-    door: Door,
-    dial: Doors,
+    injector: FaultInjector,
+    dial: FaultyDialer,
 }
 
 impl Node {
     /// The node of this process.
     #[must_use]
-    pub fn new(door: Door) -> Self {
-        Self { dial: Doors(door.clone()), door }
+    pub fn new(injector: FaultInjector) -> Self {
+        Self { dial: FaultyDialer(injector.clone()), injector }
     }
 }
 
@@ -44,14 +44,14 @@ impl Host for Node {
             Signal::KILL => "signal KILL",
             _ => "signal",
         };
-        self.door.at_once(name, || Linux.signal(proc, pid, endpoint, signal))
+        self.injector.call_sync(name, || Linux.signal(proc, pid, endpoint, signal))
     }
 
     fn may_signal(&self, pid: i32) -> std::io::Result<()> {
         Linux.may_signal(pid)
     }
 
-    fn reach<'a>(&'a self, address: &'a str) -> BoxFuture<'a, Result<(), String>> {
+    fn reach<'a>(&'a self, address: &'a str) -> BoxFuture<'a, Result<(), HostError>> {
         Linux.reach(address)
     }
 
@@ -64,7 +64,7 @@ impl Host for Node {
         pki: &'a Path,
         endpoints: &'a [String],
         own: Owner,
-    ) -> BoxFuture<'a, Result<(), String>> {
+    ) -> BoxFuture<'a, Result<(), HostError>> {
         Linux.others_are_a_quorum(pki, endpoints, own)
     }
 }

@@ -1,68 +1,68 @@
-//! A process's way to the outside.
+//! Applies a scenario's faults to the outgoing calls of a process.
 
 use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use crate::plan::{Fault, Role, Shared, When};
+use crate::plan::{Fault, Role, SharedDir, When};
 
-/// How often one that stands still looks whether it may go on.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
-/// As after a SIGKILL. (The first process of a container cannot kill itself by a signal.)
+/// How often a paused process checks whether it has been released.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The exit code after a SIGKILL. PID 1 of a container cannot kill itself with a signal.
 const KILLED: i32 = 137;
 const NONE: usize = usize::MAX;
 
-/// All calls of one process.
+/// Counts the calls of one process and injects the planned faults.
 #[derive(Clone, Debug)]
-pub struct Door(Arc<State>);
+pub struct FaultInjector(Arc<State>);
 
 #[derive(Debug)]
 struct State {
     role: Role,
-    shared: Shared,
+    shared: SharedDir,
     calls: AtomicU64,
-    /// The fault by which it stands still; [`NONE`] = it does not.
-    stands_still: AtomicUsize,
+    /// The index of the fault that paused the process, or [`NONE`].
+    paused_by: AtomicUsize,
 }
 
-impl Door {
-    /// The door of a process.
+impl FaultInjector {
+    /// Creates the injector of a process with this role.
     #[must_use]
-    pub fn new(role: Role, shared: Shared) -> Self {
+    pub fn new(role: Role, shared: SharedDir) -> Self {
         let state =
-            State { role, shared, calls: AtomicU64::new(0), stands_still: AtomicUsize::new(NONE) };
+            State { role, shared, calls: AtomicU64::new(0), paused_by: AtomicUsize::new(NONE) };
         Self(Arc::new(state))
     }
 
-    /// Makes a call. A fault of the scenario's may come to pass before or after it.
+    /// Makes a call. A planned fault may fire before or after it.
     pub async fn call<T>(&self, name: &str, call: impl Future<Output = T>) -> T {
         let number = self.0.calls.fetch_add(1, Ordering::Relaxed) + 1;
-        self.pass(When::Before, name, number).await;
+        self.checkpoint(When::Before, name, number).await;
         let answer = call.await;
-        self.pass(When::After, name, number).await;
+        self.checkpoint(When::After, name, number).await;
         answer
     }
 
-    /// The same for a call that is over at once.
-    pub fn at_once<T>(&self, name: &str, call: impl FnOnce() -> T) -> T {
+    /// Like [`Self::call`], for a synchronous call.
+    pub fn call_sync<T>(&self, name: &str, call: impl FnOnce() -> T) -> T {
         let number = self.0.calls.fetch_add(1, Ordering::Relaxed) + 1;
-        let pass = |when| {
+        let checkpoint = |when| {
             self.fault(when, name, number);
-            while self.waits() {
-                std::thread::sleep(LOOK_EVERY);
+            while self.is_paused() {
+                std::thread::sleep(POLL_INTERVAL);
             }
         };
-        pass(When::Before);
+        checkpoint(When::Before);
         let answer = call();
-        pass(When::After);
+        checkpoint(When::After);
         answer
     }
 
-    async fn pass(&self, when: When, name: &str, number: u64) {
+    async fn checkpoint(&self, when: When, name: &str, number: u64) {
         self.fault(when, name, number);
-        while self.waits() {
-            tokio::time::sleep(LOOK_EVERY).await;
+        while self.is_paused() {
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -75,9 +75,9 @@ impl Door {
             }
             Ok(Some(Fault::Hold(index))) => {
                 eprintln!(
-                    "etcd-operator-crash: {role:?} stands still {when:?} its call {number}, {name}"
+                    "etcd-operator-crash: {role:?} pauses {when:?} its call {number}, {name}"
                 );
-                self.0.stands_still.store(index, Ordering::SeqCst);
+                self.0.paused_by.store(index, Ordering::SeqCst);
             }
             Ok(None) => {}
             Err(error) => {
@@ -86,13 +86,13 @@ impl Door {
         }
     }
 
-    /// Whether this process stands still and was not let go.
-    fn waits(&self) -> bool {
-        let index = self.0.stands_still.load(Ordering::SeqCst);
+    /// Whether this process is paused and has not been released.
+    fn is_paused(&self) -> bool {
+        let index = self.0.paused_by.load(Ordering::SeqCst);
         if index == NONE || self.0.shared.holds(index) {
             return index != NONE;
         }
-        self.0.stands_still.store(NONE, Ordering::SeqCst);
+        self.0.paused_by.store(NONE, Ordering::SeqCst);
         false
     }
 }

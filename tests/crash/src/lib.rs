@@ -1,9 +1,10 @@
-//! The shipped controller and agent with a fault in their own calls. Everything that they ask of the Kubernetes API, of etcd and of the
-//! node's processes passes a [`door::Door`]; a scenario writes a [`plan::Entry`] for the call at which the process is to die or to stand
-//! still, and reads in [`plan::Shared::met`] that it did. The code behind the doors is the shipped one: nothing in `src/` knows of this.
+//! The production controller and agent with fault injection. Their calls to the Kubernetes API, to
+//! etcd and to the node's processes pass through an [`injector::FaultInjector`]. A scenario writes
+//! a [`plan::Entry`] for the call at which the process must exit or pause, and reads from
+//! [`plan::SharedDir::fired`] that it did. The code in `src/` is unaware of this.
 
 pub mod api;
-pub mod door;
 pub mod etcd;
 pub mod host;
+pub mod injector;
 pub use etcd_operator_crash_plan as plan;

@@ -1,4 +1,4 @@
-//! The operator as the bed runs it in scenarios that break it at its calls.
+//! The operator binary for scenarios that inject faults into its calls.
 
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -8,8 +8,8 @@ use etcd_operator::cli::{self, Cli, Command};
 use etcd_operator_agent::{AgentArgs, AgentError};
 use etcd_operator_client::{ApiServers, ClientOptions, process};
 use etcd_operator_controller::{self as controller, ControllerArgs, ControllerError};
-use etcd_operator_crash::door::Door;
-use etcd_operator_crash::plan::{Role, Shared, short};
+use etcd_operator_crash::injector::FaultInjector;
+use etcd_operator_crash::plan::{Role, SharedDir, short};
 use etcd_operator_crash::{api, etcd, host};
 
 /// Where the bed mounts the folder that scenarios and nodes share.
@@ -37,15 +37,21 @@ fn has_short_timers() -> bool {
 
 async fn run_controller(mut args: ControllerArgs) -> Result<(), ControllerError> {
     if has_short_timers() {
-        args.learner_patience = short::LEARNER_TIMEOUT;
+        args.learner_timeout = short::LEARNER_TIMEOUT;
         args.replace_after = short::REPLACE_AFTER;
-        args.roll_out.settle_ms = short::SETTLE.as_secs() * 1000;
-        args.roll_out.timeout_ms = short::ROLL_OUT_TIMEOUT.as_secs() * 1000;
+        args.roll_out.settle = short::SETTLE;
+        args.roll_out.timeout = short::ROLL_OUT_TIMEOUT;
     }
     let servers = ApiServers::connect(&args.api).await?;
-    let door = Door::new(Role::Controller, Shared::at(SHARED));
-    let client = api::client(servers.client(), door.clone());
-    controller::serve(args, client, Arc::new(etcd::Doors(door)), process::told_to_stop()).await;
+    let injector = FaultInjector::new(Role::Controller, SharedDir::at(SHARED));
+    let client = api::client(servers.client(), injector.clone());
+    controller::serve(
+        args,
+        client,
+        Arc::new(etcd::FaultyDialer(injector)),
+        process::told_to_stop(),
+    )
+    .await;
     Ok(())
 }
 
@@ -58,11 +64,13 @@ async fn run_agent(mut args: AgentArgs) -> Result<(), AgentError> {
         kubeconfig: args.kubeconfig.clone(),
     })
     .await?;
-    let door = Door::new(Role::Agent, Shared::at(SHARED));
-    let client = api::client(servers.client(), door.clone());
-    let behind = ApiServers::one(&servers.current(), client, servers.namespace());
+    let injector = FaultInjector::new(Role::Agent, SharedDir::at(SHARED));
+    let client = api::client(servers.client(), injector.clone());
+    let injected = ApiServers::one(&servers.current(), client, servers.namespace());
+    let host = Arc::new(host::Node::new(injector));
     tokio::select! {
-        () = etcd_operator_agent::serve(args, behind, Arc::new(host::Node::new(door))) => {}
+        // This exits at once, as `etcd_operator_agent::run` does.
+        _ = etcd_operator_agent::serve(args, injected, host) => std::process::exit(1),
         () = process::told_to_stop() => {}
     }
     Ok(())

@@ -1,15 +1,12 @@
-//! What the fuzz targets share: files in memory, and checksums put right, which no fuzzer guesses.
-#![allow(
-    clippy::expect_used,
-    clippy::indexing_slicing,
-    reason = "what cannot be set up ends the run"
-)]
+//! Helpers for the fuzz targets: a scratch directory, and repair of checksums, which a fuzzer
+//! cannot guess.
+#![allow(clippy::expect_used, clippy::indexing_slicing, reason = "a setup failure aborts the run")]
 
 use std::path::PathBuf;
 
 use etcd_operator_etcd::wal::{Record, crc32c};
 
-/// A folder of this process in memory, the same each time.
+/// A scratch directory of this process. The same name always gives the same directory.
 #[must_use]
 pub fn folder(name: &str) -> PathBuf {
     let dir =
@@ -18,7 +15,7 @@ pub fn folder(name: &str) -> PathBuf {
     dir
 }
 
-/// The same log with each record's CRC put right. What is no record stays as it is.
+/// Returns the log with each record's CRC corrected. Bytes that are not a record are kept.
 #[must_use]
 pub fn sealed_log(log: &[u8]) -> Vec<u8> {
     let (mut sealed, mut rest, mut crc) = (Vec::new(), log, 0);
@@ -34,10 +31,10 @@ pub fn sealed_log(log: &[u8]) -> Vec<u8> {
     sealed
 }
 
-/// Where bbolt's meta begins in its page, and how much of it the checksum behind it is of.
+/// The offset of bbolt's meta in its page, and the length that the checksum after it covers.
 const META: (usize, usize) = (16, 56);
 
-/// The same database with the checksums of both meta pages put right.
+/// Returns the database with the checksums of both meta pages corrected.
 #[must_use]
 pub fn sealed_db(db: &[u8]) -> Vec<u8> {
     let mut sealed = db.to_vec();
@@ -62,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_log_with_wrong_checksums_is_made_one_that_the_reader_takes() {
+    fn a_log_is_readable_once_its_checksums_are_corrected() {
         let frame = |body: &[u8]| {
             let mut frame = (body.len() as u64 | (0x80 | (8 - body.len() as u64 % 8)) << 56)
                 .to_le_bytes()
@@ -71,7 +68,7 @@ mod tests {
             frame.resize(frame.len().next_multiple_of(8), 0);
             frame
         };
-        // A CRC; the metadata: member 1 of cluster 2; both with a CRC of 9.
+        // A CRC record, then the metadata of member 1 in cluster 2 with the wrong CRC 9.
         let log =
             [frame(&[0x08, 4, 0x10, 0]), frame(&[0x08, 1, 0x10, 9, 0x1a, 4, 0x08, 1, 0x10, 2])]
                 .concat();
@@ -82,8 +79,8 @@ mod tests {
             wal::owner(&dir)
         };
         assert!(owner(&log).is_err());
-        let owner = owner(&sealed_log(&log)).expect("it is sealed");
+        let owner = owner(&sealed_log(&log)).expect("the checksums are correct");
         assert_eq!((owner.member.0, owner.cluster.0), (1, 2));
-        std::fs::remove_dir_all(folder("")).expect("it goes");
+        std::fs::remove_dir_all(folder("")).expect("the directory is removed");
     }
 }

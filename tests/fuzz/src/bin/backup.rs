@@ -1,8 +1,9 @@
-//! Backups as they lie in a store: names, manifests, and data, plain or compressed. Only what has its digest at its end is proven, and comes out as it went in.
+//! Fuzzes stored backups: names, manifests, and plain or compressed data. Only data that ends with
+//! its digest passes verification, and the output equals the input.
 #![no_main]
-#![allow(missing_docs, clippy::expect_used, reason = "what cannot be set up ends the run")]
+#![allow(missing_docs, clippy::expect_used, reason = "a setup failure aborts the run")]
 
-use etcd_operator_backup::{Manifest, Name, prove};
+use etcd_operator_backup::{Manifest, Name, verify};
 use libfuzzer_sys::fuzz_target;
 use sha2::{Digest as _, Sha256};
 
@@ -25,22 +26,23 @@ fuzz_target!(|input: &[u8]| {
                 }
             }
         }
-        // As it is, which may be a frame of its own; compressed; and with its digest.
-        1 => proven(content, content),
-        2 => proven(&zstd::encode_all(content, 1).expect("compressed"), content),
+        // The input is tried raw (it may be a zstd frame itself), compressed, and compressed with
+        // its digest.
+        1 => check_verification(content, content),
+        2 => check_verification(&zstd::encode_all(content, 1).expect("compressed"), content),
         _ => {
             let whole = [content, Sha256::digest(content).as_slice()].concat();
-            proven(&zstd::encode_all(whole.as_slice(), 1).expect("compressed"), &whole);
+            check_verification(&zstd::encode_all(whole.as_slice(), 1).expect("compressed"), &whole);
         }
     }
 });
 
-fn proven(stored: &[u8], whole: &[u8]) {
+fn check_verification(stored: &[u8], whole: &[u8]) {
     let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
     let mut out = Vec::new();
-    if runtime.block_on(prove(stored, &mut out)).is_ok() && stored != whole {
-        assert!(whole.starts_with(&out), "it is not what went in");
+    if runtime.block_on(verify(stored, &mut out)).is_ok() && stored != whole {
+        assert!(whole.starts_with(&out), "the output differs from the input");
         let (content, digest) = whole.split_at(whole.len() - 32);
-        assert_eq!(Sha256::digest(content).as_slice(), digest, "it has no digest");
+        assert_eq!(Sha256::digest(content).as_slice(), digest, "verified data lacks its digest");
     }
 }

@@ -1,6 +1,6 @@
-//! etcd's database, as it is read where no etcd runs: nobody panics or takes for ever.
+//! Fuzzes the offline reader of etcd's database, which must not panic or hang.
 #![no_main]
-#![allow(missing_docs, clippy::expect_used, reason = "what cannot be set up ends the run")]
+#![allow(missing_docs, clippy::expect_used, reason = "a setup failure aborts the run")]
 
 use etcd_operator_etcd::db::Db;
 use etcd_operator_fuzz::{folder, sealed_db};

@@ -1,6 +1,7 @@
-//! etcd's log: nobody who reads it panics or takes for ever, and what was settled is all committed.
+//! Fuzzes the readers of etcd's WAL. None may panic or hang, and after `commit_all` every entry is
+//! committed.
 #![no_main]
-#![allow(missing_docs, clippy::expect_used, reason = "what cannot be set up ends the run")]
+#![allow(missing_docs, clippy::expect_used, reason = "a setup failure aborts the run")]
 
 use etcd_operator_etcd::wal;
 use etcd_operator_fuzz::{folder, sealed_log};
@@ -19,9 +20,9 @@ fuzz_target!(|input: &[u8]| {
     let _ = wal::last_index(&wal_dir);
     let _ = wal::has_v2_requests(&wal_dir);
     let _ = wal::history(&wal_dir);
-    if let Ok(settled) = wal::settle(&wal_dir) {
-        let now = wal::reach(&wal_dir).expect("what was settled can be read");
-        assert_eq!(now, settled);
+    if let Ok(committed) = wal::commit_all(&wal_dir) {
+        let now = wal::position(&wal_dir).expect("the log is still readable");
+        assert_eq!(now, committed);
         assert_eq!(now.commit, now.last_index);
     }
 });

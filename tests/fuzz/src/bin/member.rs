@@ -1,5 +1,6 @@
-//! The spec of an EtcdMember, with its URLs, names and images, as an agent checks it before anything reaches the disk: a refusal names the field and nothing of an
-//! enemy's making; what is taken stays in its directories.
+//! Fuzzes the agent's validation of an EtcdMember's URLs, names and images, which runs before
+//! anything is written to disk. A rejection names the field without echoing untrusted input, and an
+//! accepted spec stays inside its directories.
 #![no_main]
 #![allow(missing_docs)]
 

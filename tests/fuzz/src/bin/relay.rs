@@ -19,7 +19,8 @@ fuzz_target!(|input: &[u8]| {
     let _ = frame::decode::<WatchRequest>(&framed);
     let _ = frame::decode(&framed).map(|mut response| txn::take_outcome(&mut response));
     if let Some(write) = Guardable::parse(&framed) {
-        // Whatever the encoding, the attempt is the client's transaction with one more entry in each list.
+        // Whatever the encoding, the attempt is the client's transaction with one more entry in
+        // each list.
         let attempt = SlotKeys::new("node", "a").attempt(
             &write,
             Slot { index: 1, revision: 7 },
