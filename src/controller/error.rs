@@ -90,7 +90,8 @@ pub(crate) fn is_forbidden(error: &kube::Error) -> bool {
 /// `rpctypes.ErrNoSpace`).
 pub(crate) fn is_alarm(error: &kube::Error) -> bool {
     let alarms = ["etcdserver: corrupt cluster", "etcdserver: mvcc: database space exceeded"];
-    matches!(error, kube::Error::Api(status) if alarms.iter().any(|text| status.message.contains(text)))
+    let kube::Error::Api(status) = error else { return false };
+    alarms.iter().any(|text| status.message.contains(text))
 }
 
 /// Why a cluster has no usable CA.

@@ -93,7 +93,7 @@ pub async fn serve(
 async fn own_binary() -> Option<String> {
     let hash = tokio::task::spawn_blocking(|| binary::sha256(binary::OWN.as_ref())).await.ok()?;
     hash.inspect_err(|error| {
-        tracing::error!(%error, "cannot read the controller's own binary; keepers will not be upgraded");
+        tracing::error!(%error, "cannot read its own binary; keepers will not be upgraded");
     })
     .ok()
 }

@@ -82,7 +82,7 @@ impl ClusterState {
     pub(crate) fn start_reconcile(&mut self, term: u64, now: Timestamp) {
         let set_back = self.last_reconcile.since(now);
         if set_back > CLOCK_STEP {
-            tracing::warn!(by = ?set_back, "the clock was set back; discarding cached observations");
+            tracing::warn!(by = ?set_back, "the clock was set back; discarding observations");
         }
         if self.term != term || set_back > CLOCK_STEP {
             let repairs = std::mem::take(&mut self.maintenance.repairs);

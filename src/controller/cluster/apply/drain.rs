@@ -96,7 +96,8 @@ impl Leaving {
                 }
                 match clock::within(left, other.member_remove(self.id)).await {
                     Some(Ok(())) => {
-                        tracing::info!(member = %self.id, ms = since.elapsed().as_millis(), "member removed");
+                        let ms = since.elapsed().as_millis();
+                        tracing::info!(member = %self.id, ms, "member removed");
                         sync_commit(other.as_ref()).await;
                         return Ok(Applied::Done);
                     }

@@ -71,7 +71,7 @@ async fn drain_and_remove(
     let _watch = match leaving.client.hold_watch().await {
         Ok(watch) => watch,
         Err(error) => {
-            tracing::info!(member = %id, %error, "failed to hold the member's drain open; retrying");
+            tracing::info!(member = %id, %error, "failed to extend the member's drain; retrying");
             return Ok(Applied::NotYet);
         }
     };

@@ -199,7 +199,7 @@ pub(super) async fn bootstrap(context: &Context, view: &View, node: &NodeName) -
     let Some(first) = &view.status.founding else {
         let first =
             founding(node.as_str(), peer_url, &unique_id(&format!("found-{}", view.name())));
-        tracing::info!(%node, member = first.member_id, "bootstrapping the cluster with this member");
+        tracing::info!(%node, member = first.member_id, "bootstrapping the cluster");
         record(context, view, EtcdClusterStatus { founding: Some(first), ..view.status.clone() })
             .await?;
         return Ok(Applied::Done);

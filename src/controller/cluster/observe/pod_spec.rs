@@ -173,7 +173,10 @@ mod tests {
 
     #[test]
     fn what_any_pod_may_have_is_accepted() {
-        let resources = json!({"requests": {"memory": "1288490188800m", "cpu": ".5"}, "limits": {"memory": "64Gi", "cpu": "500m"}});
+        let resources = json!({
+            "requests": {"memory": "1288490188800m", "cpu": ".5"},
+            "limits": {"memory": "64Gi", "cpu": "500m"},
+        });
         let labels = json!({"app.kubernetes.io/part-of": "platform", "backup": "yes"});
         let annotations = json!({"example.com/checks": "{\n\t\"etcd\": {}\n}\n"});
         assert_eq!(
