@@ -1,4 +1,5 @@
-//! The etcd operator: one binary for the controller, the agent, the keeper, the commands and the kubectl plugin.
+//! The etcd operator: one binary for the controller, the agent, the keeper, the commands and the
+//! kubectl plugin.
 
 use std::process::ExitCode;
 

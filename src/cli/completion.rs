@@ -27,7 +27,8 @@ impl CompletionFlags {
     }
 }
 
-/// Answers kubectl's request to complete a plugin. The arguments are the words typed so far; the last one is incomplete.
+/// Answers kubectl's request to complete a plugin. The arguments are the words typed so far; the
+/// last one is incomplete.
 pub(crate) fn for_kubectl(plugin: Command) -> ExitCode {
     let words: Vec<String> =
         std::env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned()).collect();
@@ -55,7 +56,7 @@ fn candidates(mut root: Command, words: &[String]) -> String {
 fn print(text: &str) -> ExitCode {
     match std::io::stdout().write_all(text.as_bytes()) {
         Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => {
-            crate::cli::fail(&format!("stdout: {error}"))
+            crate::runtime::fail(&format!("stdout: {error}"))
         }
         Ok(()) | Err(_) => ExitCode::SUCCESS,
     }
@@ -70,7 +71,8 @@ fn script(shell: Shell, command: Command, name: &'static str) -> String {
     };
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut command.name(name), name, &mut script);
-    // clap_complete 4.6 spells a hyphen in the executable's name in two ways in its bash script, so no subcommand would match.
+    // clap_complete 4.6 spells a hyphen in the executable's name in two ways in its bash script, so
+    // no subcommand would match.
     String::from_utf8_lossy(&script)
         .replace(&name.replace('-', "__subcmd__"), &name.replace('-', "__"))
 }
@@ -113,7 +115,8 @@ mod tests {
         std::fs::write(&file, text(Shell::Bash)).unwrap();
         let complete = r#"source "$0"; COMP_WORDS=(etcd-operator "$@"); COMP_CWORD=$#
             function=$(complete -p etcd-operator); function=${function#*-F }
-            "${function%% *}" etcd-operator "${COMP_WORDS[$#]}" "${COMP_WORDS[$#-1]}"; echo "${COMPREPLY[*]}""#;
+            "${function%% *}" etcd-operator "${COMP_WORDS[$#]}" "${COMP_WORDS[$#-1]}"
+            echo "${COMPREPLY[*]}""#;
         for (words, expected) in [
             (&["piv"][..], "pivot"),
             (&["pivot", "--boot-e"], "--boot-endpoint"),

@@ -1,9 +1,10 @@
-//! The command line of the etcd operator. The components that it starts are crates of their own beside this one, so that their
-//! dependencies are Cargo's to check.
+//! The command line of the etcd operator. The components that it starts are separate crates, so
+//! that Cargo enforces the dependencies between them.
 
 pub mod cli;
-pub mod clock;
 pub mod completion;
+pub mod crds;
+pub mod flags;
 pub mod install;
 pub mod kubectl;
 mod links;
@@ -11,4 +12,5 @@ mod output;
 pub mod pivot;
 pub mod recover;
 pub mod relay;
+mod runtime;
 pub mod snapshot;

@@ -1,13 +1,13 @@
-//! Output that the commands share: tables, sizes, durations, progress bars and text that is redrawn in place.
+//! Output that the commands share: tables, sizes, durations, progress bars and text that is redrawn
+//! in place.
 
 use std::io::Write as _;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
+use etcd_operator_client::clock::{self, Instant};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use tabwriter::TabWriter;
-
-use crate::clock::{self, Instant};
 
 /// How often progress is printed where it cannot be redrawn, as in a log file.
 const PLAIN_PROGRESS_EVERY: Duration = Duration::from_secs(5);
@@ -16,7 +16,13 @@ const PLAIN_PROGRESS_EVERY: Duration = Duration::from_secs(5);
 #[derive(Args, Clone, Copy)]
 pub(crate) struct Format {
     /// Output format.
-    #[arg(short = 'o', long = "output", value_name = "FORMAT", value_enum, default_value_t = Output::Table)]
+    #[arg(
+        short = 'o',
+        long = "output",
+        value_name = "FORMAT",
+        value_enum,
+        default_value_t = Output::Table
+    )]
     pub(crate) output: Output,
 }
 
@@ -46,8 +52,8 @@ pub(crate) fn one_line(text: &str) -> String {
     text.replace(char::is_control, " ")
 }
 
-/// Escapes the control characters with which text from an API object or a file could command a terminal. The escapes are JSON's,
-/// so JSON keeps its meaning.
+/// Escapes the control characters with which text from an API object or a file could command a
+/// terminal. The escapes are JSON's, so JSON keeps its meaning.
 pub(crate) fn printable(text: &str) -> String {
     let escape = |c: char| {
         if c.is_control() && c != '\n' && c != '\t' {
@@ -59,11 +65,11 @@ pub(crate) fn printable(text: &str) -> String {
     text.chars().map(escape).collect()
 }
 
-/// `println!` for text that may contain a user's.
+/// `println!` for text that may contain untrusted input.
 macro_rules! outln {
     ($($text:tt)*) => { println!("{}", $crate::output::printable(&format!($($text)*))) };
 }
-/// The same for `eprintln!`.
+/// `eprintln!` for text that may contain untrusted input.
 macro_rules! errln {
     ($($text:tt)*) => { eprintln!("{}", $crate::output::printable(&format!($($text)*))) };
 }
@@ -147,7 +153,8 @@ impl LiveText {
     }
 }
 
-/// The progress of a transfer, on stderr: a bar on a terminal, otherwise an occasional line. The bar is cleared on drop.
+/// The progress of a transfer, on stderr: a bar on a terminal, otherwise an occasional line. The
+/// bar is cleared on drop.
 pub(crate) struct TransferBar {
     bar: ProgressBar,
     printed: Instant,

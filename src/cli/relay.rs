@@ -1,4 +1,5 @@
-//! `etcd-operator relay`: installs a node's relay before there is an API, and is the relay's own processes.
+//! `etcd-operator relay`: installs a node's relay before there is an API, and runs the relay's
+//! processes.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -9,6 +10,7 @@ use clap::{Args, Subcommand};
 use etcd_operator_agent::relay::Relay;
 use etcd_operator_agent::{AgentArgs, Problem};
 use etcd_operator_api::validate::is_name;
+use etcd_operator_client::clock;
 use etcd_operator_client::process::start_logging;
 use etcd_operator_node::files::write_text;
 use etcd_operator_pki::{self as pki, Ca, Names, PkiError, Usage};
@@ -17,23 +19,24 @@ use etcd_operator_relay::process::{self, RelayError, WorkerArgs};
 use etcd_operator_relay::{DEFAULT_PORT, url};
 use etcd_operator_types::url::strict_address;
 
-use crate::cli::fail;
 use crate::output::outln;
-use crate::{clock, recover};
+use crate::recover;
+use crate::runtime::{self, Threads};
 
 /// `etcd-operator relay …`.
 #[derive(Args)]
 pub struct RelayArgs {
     #[command(subcommand)]
-    what: What,
+    command: RelayCommand,
 }
 
 #[derive(Subcommand)]
-enum What {
+enum RelayCommand {
     /// Install the relay on this node as a static pod, before its API server starts.
     ///
-    /// Run this as root on each node whose API server starts before the pivot. It needs neither the Kubernetes API nor a running
-    /// etcd, and changes nothing if the relay is installed. After the pivot, the operator installs relays on the other nodes.
+    /// Run this as root on each node whose API server starts before the pivot. It needs neither the
+    /// Kubernetes API nor a running etcd, and changes nothing if the relay is installed. After the
+    /// pivot, the operator installs relays on the other nodes.
     Install(Box<Install>),
     /// Supervise the relay as PID 1 of its static pod (internal).
     Run {
@@ -60,20 +63,33 @@ enum What {
 
 #[derive(Args)]
 struct Install {
-    /// Client URL of boot etcd, `https://<IP>:<port>`. After the pivot, those of the members (comma-separated or repeated).
-    #[arg(long, visible_alias = "endpoint", required = true, value_delimiter = ',', value_name = "URL", value_parser = endpoint)]
+    /// Client URL of boot etcd, `https://<IP>:<port>`. After the pivot, those of the members
+    /// (comma-separated or repeated).
+    #[arg(
+        long,
+        visible_alias = "endpoint",
+        required = true,
+        value_delimiter = ',',
+        value_name = "URL",
+        value_parser = endpoint
+    )]
     boot_endpoint: Vec<String>,
     /// Certificate of the CA that boot etcd trusts, PEM or DER.
     #[arg(long, value_name = "FILE")]
     ca_cert: PathBuf,
-    /// Private key of that CA. It signs the relay's certificates and is not copied. Default: the --ca-cert file.
+    /// Private key of that CA. It signs the relay's certificates and is not copied. Default: the
+    /// --ca-cert file.
     #[arg(long, value_name = "FILE")]
     ca_key: Option<PathBuf>,
     /// Image for the pod. Use boot etcd's; the relay runs this binary in it.
     #[arg(long, value_parser = clap::builder::NonEmptyStringValueParser::new())]
     image: String,
     /// Loopback port for the API server. The next one is for status and metrics.
-    #[arg(long, default_value_t = DEFAULT_PORT, value_parser = clap::value_parser!(u16).range(1..65535))]
+    #[arg(
+        long,
+        default_value_t = DEFAULT_PORT,
+        value_parser = clap::value_parser!(u16).range(1..65535)
+    )]
     port: u16,
     /// Name that the EtcdCluster will have.
     #[arg(long, default_value = "kube-etcd", value_name = "NAME", value_parser = name)]
@@ -85,15 +101,29 @@ struct Install {
     #[arg(long, value_name = "NAME", value_parser = name)]
     node: Option<String>,
     /// The kubelet's static pod directory.
-    #[arg(long, env = "ETCD_OPERATOR_STATIC_POD_PATH", default_value = "/etc/kubernetes/manifests", value_name = "DIR", value_parser = absolute)]
+    #[arg(
+        long,
+        env = "ETCD_OPERATOR_STATIC_POD_PATH",
+        default_value = "/etc/kubernetes/manifests",
+        value_name = "DIR",
+        value_parser = absolute
+    )]
     static_pod_path: PathBuf,
     /// Directory for the operator's state, keys and binaries.
-    #[arg(long, env = "ETCD_OPERATOR_ROOT", default_value = "/var/lib/etcd-operator", value_name = "DIR", value_parser = absolute)]
+    #[arg(
+        long,
+        env = "ETCD_OPERATOR_ROOT",
+        default_value = "/var/lib/etcd-operator",
+        value_name = "DIR",
+        value_parser = absolute
+    )]
     operator_root: PathBuf,
-    /// Where the node's file system is mounted, to install into an image or from a container. Its ports are not checked then.
+    /// Where the node's file system is mounted, to install into an image or from a container. Its
+    /// ports are not checked then.
     #[arg(long, value_name = "DIR")]
     host_root: Option<PathBuf>,
-    /// Make an installed relay forget its cluster and follow this boot etcd. That closes the API server's connections.
+    /// Make an installed relay forget its cluster and follow this boot etcd. That closes the API
+    /// server's connections.
     #[arg(long)]
     reset: bool,
 }
@@ -128,7 +158,8 @@ enum InstallError {
     #[error("{}", .0.message)]
     Node(Problem),
     #[error(
-        "{0} is another CA than --ca-cert; pass that CA, or remove the files of the earlier cluster from this node"
+        "{0} is another CA than --ca-cert; pass that CA, or remove the files of the earlier \
+         cluster from this node"
     )]
     OtherCa(PathBuf),
 }
@@ -203,8 +234,7 @@ fn sign(relay: &Relay<'_>, ca: &Ca, pki: &Path, node: &str) -> Result<(), Instal
         return Err(InstallError::OtherCa(pki.join("ca.crt")));
     }
     let (server, client) = relay.certificate_requests()?;
-    let sign =
-        |request: &str, usage| ca.sign(request, node, usage, Names::default(), clock::now_ms());
+    let sign = |request: &str, usage| ca.sign(request, node, usage, Names::default(), clock::now());
     let files = [
         ("ca", ca.pem().to_owned()),
         ("server", sign(&server, Usage::Server)?),
@@ -222,33 +252,27 @@ fn sign(relay: &Relay<'_>, ca: &Ca, pki: &Path, node: &str) -> Result<(), Instal
 /// Runs the command and returns its exit code.
 #[must_use]
 pub fn main(args: RelayArgs) -> ExitCode {
-    match args.what {
-        What::Install(install) => {
-            install.run().map_or_else(|error| fail(&error.to_string()), |()| ExitCode::SUCCESS)
-        }
-        What::Run { dir, trial } => {
+    match args.command {
+        RelayCommand::Install(install) => runtime::exit_code(install.run()),
+        RelayCommand::Run { dir, trial } => {
             run(process::supervise(Paths { dir }, Duration::from_secs(trial)))
         }
-        What::Worker { dir, slots, standby } => {
+        RelayCommand::Worker { dir, slots, standby } => {
             run(process::work(WorkerArgs { paths: Paths { dir }, slots, is_standby: standby }))
         }
     }
 }
 
-/// On one thread, which spares each request the wake-up of another.
+/// Runs a relay process on one thread, so that no request has to wake up another thread.
 fn run(process: impl Future<Output = Result<(), RelayError>>) -> ExitCode {
     start_logging();
-    let ended = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .map_err(RelayError::Io)
-        .and_then(|runtime| {
-            let ended = runtime.block_on(process);
-            // A disk that hangs must not hold up the exit.
-            runtime.shutdown_background();
-            ended
-        });
-    ended
+    let result = runtime::build(Threads::Current).map_err(RelayError::Io).and_then(|runtime| {
+        let result = runtime.block_on(process);
+        // A disk that hangs must not hold up the exit.
+        runtime.shutdown_background();
+        result
+    });
+    result
         .inspect_err(|error| tracing::error!(%error, "exiting"))
         .map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
 }

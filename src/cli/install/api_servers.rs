@@ -1,11 +1,12 @@
 //! Finds the API servers that the operator's pods will use.
 //!
-//! The pods must work without kube-proxy, so they cannot use the Service `kubernetes`, and they may have no DNS. The API server that
-//! runs now may be a temporary one. The list therefore also names every control-plane node; entries that do not answer are skipped.
+//! The pods must work without kube-proxy, so they cannot use the Service `kubernetes`, and they may
+//! have no DNS. The API server that runs now may be a temporary one. The list therefore also names
+//! every control-plane node; entries that do not answer are skipped.
 
 use std::net::{IpAddr, SocketAddr};
 
-use axum::http::Uri;
+use http::Uri;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::{Api, Client};
@@ -62,7 +63,8 @@ pub(super) fn internal_ip(node: &Node) -> Option<IpAddr> {
 
 fn combine(kubeconfig_url: &str, endpoints: &[SocketAddr], node_ips: &[IpAddr]) -> Discovered {
     let url = |address: SocketAddr| format!("https://{address}");
-    // A loopback address or a URL with a path is a tunnel or a proxy that only the user's machine has.
+    // A loopback address or a URL with a path is a tunnel or a proxy that only the user's machine
+    // has.
     let own = parse(kubeconfig_url)
         .ok()
         .and_then(|url| Some((url.parse::<Uri>().ok()?.host()?.to_owned(), url)));

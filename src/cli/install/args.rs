@@ -9,30 +9,46 @@ use super::{api_servers, paths, settings};
 
 /// Install or upgrade the operator
 ///
-/// Checks the cluster, applies the manifests and waits until the operator runs. On a later run, whatever the flags do not name keeps
-/// its installed value; the defaults below apply to the first installation.
+/// Checks the cluster, applies the manifests and waits until the operator runs. On a later run,
+/// whatever the flags do not name keeps its installed value; the defaults below apply to the first
+/// installation.
 ///
-/// Exit codes: 0 installed; 1 an API request failed; 2 invalid flag or file; 3 a check failed and nothing was changed; 4 applied, but
-/// the operator was not running before the timeout.
+/// Exit codes: 0 installed; 1 an API request failed; 2 invalid flag or file; 3 a check failed and
+/// nothing was changed; 4 applied, but the operator was not running before the timeout.
 #[derive(Args, Debug)]
 pub struct InstallArgs {
     /// The operator's image. Required for the first installation
     #[arg(long, value_parser = image)]
     pub(super) image: Option<String>,
-    /// Certificate of the CA that boot etcd trusts, PEM or DER. Required unless the CA Secret exists
+    /// Certificate of the CA that boot etcd trusts, PEM or DER. Required unless the CA Secret
+    /// exists
     #[arg(long, value_name = "FILE")]
     pub(super) ca_cert: Option<PathBuf>,
     /// Private key of that CA: PKCS#1, SEC1 or PKCS#8, PEM or DER [default: the --ca-cert file]
     #[arg(long, value_name = "FILE", requires = "ca_cert")]
     pub(super) ca_key: Option<PathBuf>,
-    /// API servers for the operator's pods, `https://<IP>:<port>` (comma-separated or repeated). "auto" discovers them again [default: auto]
-    #[arg(long = "api-server", value_name = "URL", value_delimiter = ',', value_parser = api_servers::parse)]
+    /// API servers for the operator's pods, `https://<IP>:<port>` (comma-separated or repeated).
+    /// "auto" discovers them again [default: auto]
+    #[arg(
+        long = "api-server",
+        value_name = "URL",
+        value_delimiter = ',',
+        value_parser = api_servers::parse
+    )]
     pub(super) api_servers: Vec<String>,
-    /// Repository of etcd's image, without a tag. It is also added to the allowed images [default: registry.k8s.io/etcd]
+    /// Repository of etcd's image, without a tag. It is also added to the allowed images [default:
+    /// registry.k8s.io/etcd]
     #[arg(long, value_name = "REPOSITORY", value_parser = repository)]
     pub(super) etcd_repository: Option<String>,
-    /// Also manage standalone clusters. This lets the controller read and write every Secret in its namespace
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    /// Also manage standalone clusters. This lets the controller read and write every Secret in its
+    /// namespace
+    #[arg(
+        long,
+        value_name = "BOOL",
+        num_args = 0..=1,
+        require_equals = true,
+        default_missing_value = "true"
+    )]
     pub(super) standalone: Option<bool>,
     /// Set one of the operator's settings, such as ETCD_OPERATOR_REPLACE_AFTER=600 (repeatable)
     #[arg(long, value_name = "KEY=VALUE", value_parser = settings::parse_assignment)]
@@ -44,11 +60,23 @@ pub struct InstallArgs {
     #[arg(long = "image-pull-secret", value_name = "NAME", value_parser = object_name)]
     pub(super) image_pull_secrets: Vec<String>,
     /// SELinux type of the agent, such as spc_t
-    #[arg(long, value_name = "TYPE", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    #[arg(
+        long,
+        value_name = "TYPE",
+        value_parser = clap::builder::NonEmptyStringValueParser::new()
+    )]
     pub(super) selinux_type: Option<String>,
 
-    /// Only check, and change nothing. "client" renders a first installation without contacting a cluster
-    #[arg(long, value_enum, value_name = "MODE", num_args = 0..=1, require_equals = true, default_missing_value = "server")]
+    /// Only check, and change nothing. "client" renders a first installation without contacting a
+    /// cluster
+    #[arg(
+        long,
+        value_enum,
+        value_name = "MODE",
+        num_args = 0..=1,
+        require_equals = true,
+        default_missing_value = "server"
+    )]
     pub(super) dry_run: Option<DryRun>,
     /// With --dry-run, print the manifests
     #[arg(short, long, value_enum, value_name = "FORMAT", requires = "dry_run")]
@@ -66,26 +94,59 @@ pub struct InstallArgs {
     #[arg(short, long, value_parser = namespace, help_heading = "Names")]
     pub(super) namespace: Option<String>,
     /// Name of the self-hosted EtcdCluster [default: kube-etcd]
-    #[arg(long, visible_alias = "name", value_name = "NAME", value_parser = cluster_name, help_heading = "Names")]
+    #[arg(
+        long,
+        visible_alias = "name",
+        value_name = "NAME",
+        value_parser = cluster_name,
+        help_heading = "Names"
+    )]
     pub(super) cluster: Option<String>,
     /// Name of the CA's Secret [default: etcd-ca]
     #[arg(long, value_name = "NAME", value_parser = object_name, help_heading = "Names")]
     pub(super) ca_secret: Option<String>,
-    /// Let the controller read this Secret with backup credentials, in addition to etcd-backup (repeatable)
-    #[arg(long = "backup-secret", value_name = "NAME", value_parser = object_name, help_heading = "Names")]
+    /// Let the controller read this Secret with backup credentials, in addition to etcd-backup
+    /// (repeatable)
+    #[arg(
+        long = "backup-secret",
+        value_name = "NAME",
+        value_parser = object_name,
+        help_heading = "Names"
+    )]
     pub(super) backup_secrets: Vec<String>,
 
     /// The kubelet's static pod directory [default: /etc/kubernetes/manifests]
-    #[arg(long, value_name = "DIR", value_parser = paths::parse, help_heading = "Paths on the nodes")]
+    #[arg(
+        long,
+        value_name = "DIR",
+        value_parser = paths::parse,
+        help_heading = "Paths on the nodes"
+    )]
     pub(super) static_pod_path: Option<String>,
     /// Directory for the members' data [default: /var/lib/etcd]
-    #[arg(long, value_name = "DIR", value_parser = paths::parse, help_heading = "Paths on the nodes")]
+    #[arg(
+        long,
+        value_name = "DIR",
+        value_parser = paths::parse,
+        help_heading = "Paths on the nodes"
+    )]
     pub(super) data_root: Option<String>,
-    /// Directory for the operator's state, certificates, binaries and backups [default: /var/lib/etcd-operator]
-    #[arg(long, value_name = "DIR", value_parser = paths::parse, help_heading = "Paths on the nodes")]
+    /// Directory for the operator's state, certificates, binaries and backups [default:
+    /// /var/lib/etcd-operator]
+    #[arg(
+        long,
+        value_name = "DIR",
+        value_parser = paths::parse,
+        help_heading = "Paths on the nodes"
+    )]
     pub(super) operator_root: Option<String>,
     /// Data directory of boot etcd [default: /var/lib/etcd-boot]
-    #[arg(long, value_name = "DIR", value_parser = paths::parse, help_heading = "Paths on the nodes")]
+    #[arg(
+        long,
+        value_name = "DIR",
+        value_parser = paths::parse,
+        help_heading = "Paths on the nodes"
+    )]
     pub(super) boot_data: Option<String>,
 }
 

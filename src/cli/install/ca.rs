@@ -1,13 +1,15 @@
-//! The CA's Secret: from the files that the user names, and what may be written over an existing one.
+//! The CA's Secret: from the files that the user names, and what may be written over an existing
+//! one.
 
 use std::path::Path;
 
+use etcd_operator_client::clock;
 use etcd_operator_pki::{self as pki, CaError, Parsed};
+use etcd_operator_types::Timestamp;
 use k8s_openapi::api::core::v1::Secret;
 use serde_json::Value;
 
 use super::error::InstallError;
-use crate::clock;
 
 /// The content of the CA's Secret.
 #[derive(Clone, PartialEq, Eq)]
@@ -24,12 +26,14 @@ pub(super) enum SecretProblem {
     #[error("does not exist; pass --ca-cert and --ca-key with the CA that boot etcd trusts")]
     Missing,
     #[error(
-        "holds a different CA, and members would not trust certificates of the new one; leave out --ca-cert and --ca-key to keep it. \
-         To replace a CA that no member uses, see \"The CA\" in docs/install.md"
+        "holds a different CA, and members would not trust certificates of the new one; leave out \
+         --ca-cert and --ca-key to keep it. To replace a CA that no member uses, see \"The CA\" in \
+         docs/install.md"
     )]
     Different,
     #[error(
-        "cannot be used (keys tls.crt and tls.key): {0}. To replace the Secret, see \"The CA\" in docs/install.md"
+        "cannot be used (keys tls.crt and tls.key): {0}. To replace the Secret, see \"The CA\" in \
+         docs/install.md"
     )]
     Unusable(CaError),
 }
@@ -62,21 +66,19 @@ impl CaPair {
         })
     }
 
-    fn expires(&self) -> i64 {
-        pki::validity(&self.cert).map_or(0, |validity| validity.end)
+    fn expiry(&self) -> Timestamp {
+        let seconds = pki::validity(&self.cert).map_or(0, |validity| validity.end);
+        Timestamp::from_millis(u64::try_from(seconds).unwrap_or(0).saturating_mul(1000))
     }
 
     fn unexpired(self) -> Result<Self, CaError> {
-        let expires_ms = u64::try_from(self.expires()).unwrap_or(0).saturating_mul(1000);
-        if expires_ms < clock::now_ms() {
-            Err(CaError::Expired(clock::rfc3339(expires_ms)))
-        } else {
-            Ok(self)
-        }
+        let expiry = self.expiry();
+        if expiry < clock::now() { Err(CaError::Expired(expiry.to_string())) } else { Ok(self) }
     }
 }
 
-/// What to write into the Secret, if anything. An existing CA is only ever renewed, never replaced by another one.
+/// What to write into the Secret, if anything. An existing CA is only ever renewed, never replaced
+/// by another one.
 pub(super) fn to_write(
     given: Option<CaPair>,
     secret: Option<&Value>,
@@ -97,7 +99,8 @@ pub(super) fn to_write(
         Some(given) if !pki::is_same(&given.cert, &existing.cert) => {
             return Err(SecretProblem::Different);
         }
-        // Reading both as one bundle picks the certificate that expires later, and keeps every other CA that etcd trusts.
+        // Reading both as one bundle picks the certificate that expires later, and keeps every
+        // other CA that etcd trusts.
         Some(given) => CaPair::parse(format!("{}{}", existing.cert, given.cert).as_bytes(), key)
             .map_err(SecretProblem::Unusable)?,
         None => existing.clone(),

@@ -13,10 +13,12 @@ use super::manifests::{CONFIG_MAP, POD_SECURITY_LABEL};
 use super::objects::{items, text};
 use super::paths::NodePath;
 
-/// Older API servers do not put the node's name into a pod's token, which the agents' admission policy relies on.
+/// Older API servers do not put the node's name into a pod's token, which the agents' admission
+/// policy relies on.
 const OLDEST_MINOR: u32 = 33;
 
-/// The API server's version, if it is supported. This is the first request, so it also reports an API that cannot be reached.
+/// The API server's version, if it is supported. This is the first request, so it also reports an
+/// API that cannot be reached.
 pub(super) async fn kubernetes_version(client: &Client, url: &str) -> Result<String, InstallError> {
     let version = client
         .apiserver_version()
@@ -70,13 +72,18 @@ pub(super) fn warnings(
         ));
     }
     if installed.controller.is_none() && installed.nodes.len() == 1 {
-        warnings.push("there is one control-plane node; after you add more, run etcd-operator install --api-server auto".into());
+        warnings.push(
+            "there is one control-plane node; after you add more, run etcd-operator \
+            install --api-server auto"
+                .into(),
+        );
     }
     warnings.extend(nodes_without_ip(installed));
     warnings
 }
 
-/// An edit of a workload that would make this command misread the installation, or report a change that has no effect.
+/// An edit of a workload that would make this command misread the installation, or report a change
+/// that has no effect.
 fn unsupported_edit(
     name: &str,
     workload: &Value,
@@ -86,7 +93,8 @@ fn unsupported_edit(
     let container = workload.pointer("/spec/template/spec/containers/0")?;
     if text(container, "/name") != Some(name) {
         return Some(format!(
-            "the {name}'s pod has another container in front of its own; move that behind it, or keep using kustomize"
+            "the {name}'s pod has another container in front of its own; move that behind it, or \
+             keep using kustomize"
         ));
     }
     let sources: Vec<_> = items(container, "/envFrom")
@@ -95,7 +103,8 @@ fn unsupported_edit(
         .collect();
     if sources != [Some(CONFIG_MAP)] {
         return Some(format!(
-            "the {name}'s envFrom is not just ConfigMap {CONFIG_MAP}; move the settings there, or keep using kustomize"
+            "the {name}'s envFrom is not just ConfigMap {CONFIG_MAP}; move the settings there, or \
+             keep using kustomize"
         ));
     }
     let mut variables =
@@ -105,14 +114,16 @@ fn unsupported_edit(
     let shadowed = variables
         .find(|key| !is_path(key) && desired.settings.get(*key) != installed.settings.get(*key))?;
     Some(format!(
-        "the {name}'s container sets {shadowed} in its env, which overrides the setting; remove it there, and use --set"
+        "the {name}'s container sets {shadowed} in its env, which overrides the setting; remove it \
+         there, and use --set"
     ))
 }
 
 fn owner(installed: &Installed) -> Option<String> {
     if let Some(other) = &installed.other_namespace {
         return Some(format!(
-            "the operator is installed in namespace {other}, and a cluster can have only one; leave out --namespace"
+            "the operator is installed in namespace {other}, and a cluster can have only one; \
+             leave out --namespace"
         ));
     }
     let release = installed.helm_release()?;
@@ -122,7 +133,8 @@ fn owner(installed: &Installed) -> Option<String> {
 fn nodes(installed: &Installed) -> Option<String> {
     if installed.nodes.is_empty() {
         return Some(format!(
-            "no node has the label {CONTROL_PLANE_LABEL}; add it: kubectl label node NODE {CONTROL_PLANE_LABEL}="
+            "no node has the label {CONTROL_PLANE_LABEL}; add it: kubectl label node NODE \
+             {CONTROL_PLANE_LABEL}="
         ));
     }
     // One broken node must not block the upgrade of a running cluster. It is a warning then.
@@ -149,8 +161,9 @@ fn pod_security(installed: &Installed) -> Option<String> {
         installed.namespace_label(POD_SECURITY_LABEL).filter(|level| *level != "privileged")?;
     let namespace = &installed.namespace;
     Some(format!(
-        "namespace {namespace} enforces the Pod Security level {level}, which rejects the operator's pods; change it: \
-         kubectl label --overwrite namespace {namespace} {POD_SECURITY_LABEL}=privileged"
+        "namespace {namespace} enforces the Pod Security level {level}, which rejects the \
+         operator's pods; change it: kubectl label --overwrite namespace {namespace} \
+         {POD_SECURITY_LABEL}=privileged"
     ))
 }
 
@@ -184,7 +197,8 @@ fn path(which: NodePath, desired: &Desired, installed: &Installed) -> Option<Str
         agent.and_then(|agent| which.in_container(agent)).filter(|fixed| differs(fixed))
     {
         return Some(format!(
-            "the agent's container sets {flag} to {fixed} in its args or env; remove that from the DaemonSet first"
+            "the agent's container sets {flag} to {fixed} in its args or env; remove that from the \
+             DaemonSet first"
         ));
     }
     if which == NodePath::BootData || !installed.has_members() {

@@ -1,4 +1,5 @@
-//! Decides what to install. For each value, a flag wins over what is installed, and that over the default.
+//! Decides what to install. For each value, a flag wins over what is installed, and that over the
+//! default.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -168,7 +169,8 @@ fn merge_settings(
         merged.insert(API_SERVERS.into(), urls.join(","));
     }
 
-    // An installation that allows images but has no default relies on spec.repository, and gets no default now.
+    // An installation that allows images but has no default relies on spec.repository, and gets no
+    // default now.
     let is_first =
         !installed.contains_key(DEFAULT_REPOSITORY) && !installed.contains_key(ALLOWED_IMAGES);
     if let Some(repository) =
@@ -176,7 +178,8 @@ fn merge_settings(
     {
         merged.insert(DEFAULT_REPOSITORY.into(), repository.to_owned());
     }
-    // The earlier repository stays allowed, because members run its image until the rollout has reached them.
+    // The earlier repository stays allowed, because members run its image until the rollout has
+    // reached them.
     let is_touched = args.etcd_repository.is_some()
         || is_first
         || merged.get(ALLOWED_IMAGES) != installed.get(ALLOWED_IMAGES);
@@ -201,7 +204,8 @@ fn merge_settings(
     Ok(merged)
 }
 
-/// Before the pivot, only the controller's Role records the cluster's name. After everything was deleted, only the members' pods do.
+/// Before the pivot, only the controller's Role records the cluster's name. After everything was
+/// deleted, only the members' pods do.
 fn installed_cluster(installed: &Installed) -> Option<&str> {
     installed
         .datastore()

@@ -15,7 +15,8 @@ pub(super) enum InstallError {
     #[error("nothing was changed, because:{}", list(.0))]
     Checks(Vec<String>),
     #[error(
-        "the manifests are applied, but the operator is not running after {seconds} s:{}\nFix the cause and run the command again.",
+        "the manifests are applied, but the operator is not running after {seconds} s:{}\nFix the \
+         cause and run the command again.",
         list(.problems)
     )]
     NotRunning { seconds: u64, problems: Vec<String> },

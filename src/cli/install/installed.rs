@@ -1,5 +1,5 @@
-//! What is in the cluster already. An installation is read from its objects and not from a record of its own, so one that was made
-//! with `kubectl apply -k` or edited by hand is understood too.
+//! What is in the cluster already. An installation is read from its objects and not from a record
+//! of its own, so one that was made with `kubectl apply -k` or edited by hand is understood too.
 
 use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::api::{ApiResource, DynamicObject, GroupVersionKind};
@@ -105,7 +105,8 @@ impl Installed {
             .filter(|cluster| text(cluster, "/metadata/namespace") == Some(&self.namespace))
     }
 
-    /// The self-hosted EtcdCluster. If there are several, the controller serves the one that has begun its pivot.
+    /// The self-hosted EtcdCluster. If there are several, the controller serves the one that has
+    /// begun its pivot.
     pub(super) fn datastore(&self) -> Option<&Value> {
         let self_hosted = self.own_clusters().filter(|cluster| is_self_hosted(cluster));
         self_hosted.min_by_key(|cluster| {

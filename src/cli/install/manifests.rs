@@ -1,5 +1,5 @@
-//! The manifests of `crds/` and `deploy/`, embedded and customized. `deploy/chart` makes the same changes to the same files, and an
-//! integration test compares the results.
+//! The manifests of `crds/` and `deploy/`, embedded and customized. `deploy/chart` makes the same
+//! changes to the same files, and an integration test compares the results.
 
 use etcd_operator_api::cluster::DEFAULT_CA_SECRET;
 use k8s_openapi::ByteString;
@@ -40,8 +40,8 @@ const STANDALONE_ACCESS: [&str; 1] = [include_str!("../../../deploy/standalone.y
 const WORKLOADS: [&str; 2] =
     [include_str!("../../../deploy/controller.yaml"), include_str!("../../../deploy/agent.yaml")];
 
-/// Fields of a workload that keep their installed value. Server-side apply also keeps what others have added to maps and keyed
-/// lists, and resets every other field that the manifests set.
+/// Fields of a workload that keep their installed value. Server-side apply also keeps what others
+/// have added to maps and keyed lists, and resets every other field that the manifests set.
 const KEPT_FIELDS: [&str; 6] = [
     "/spec/template/spec/nodeSelector",
     "/spec/template/spec/tolerations",
@@ -61,10 +61,24 @@ pub(super) fn render(desired: &Desired, installed: &Installed) -> Result<Vec<Val
     }
     let metadata = |name: &str| json!({"name": name, "namespace": desired.namespace});
     objects.extend(desired.ca.iter().map(|ca| {
-        let data = json!({"tls.crt": ByteString(ca.cert.clone().into()), "tls.key": ByteString(ca.key.clone().into())});
-        json!({"apiVersion": "v1", "kind": "Secret", "metadata": metadata(&desired.ca_secret), "type": ca.secret_type, "data": data})
+        let data = json!({
+            "tls.crt": ByteString(ca.cert.clone().into()),
+            "tls.key": ByteString(ca.key.clone().into()),
+        });
+        json!({
+            "apiVersion": "v1",
+            "kind": "Secret",
+            "metadata": metadata(&desired.ca_secret),
+            "type": ca.secret_type,
+            "data": data,
+        })
     }));
-    objects.push(json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata(CONFIG_MAP), "data": desired.settings}));
+    objects.push(json!({
+        "apiVersion": "v1",
+        "kind": "ConfigMap",
+        "metadata": metadata(CONFIG_MAP),
+        "data": desired.settings,
+    }));
     objects.extend(workloads(&desired.namespace)?);
 
     for object in &mut objects {
@@ -98,7 +112,10 @@ pub(super) fn cleanups(desired: &Desired, installed: &Installed) -> Vec<Cleanup>
     for stale in earlier
         .filter(|earlier| desired.mounts.values().all(|mount| mount.container != earlier.container))
     {
-        let container = json!({"name": "agent", "volumeMounts": [{"mountPath": stale.container, "$patch": "delete"}]});
+        let container = json!({
+            "name": "agent",
+            "volumeMounts": [{"mountPath": stale.container, "$patch": "delete"}],
+        });
         let patch = json!({"spec": {"template": {"spec": {"containers": [container]}}}});
         cleanups.push(Cleanup::Patch(id("apps/v1", "DaemonSet", AGENT), patch));
     }
@@ -147,14 +164,18 @@ fn load(files: &[&str], namespace: &str) -> Result<Vec<Value>, InstallError> {
         .collect()
 }
 
-/// Deleting the namespace would delete the EtcdCluster and the CA, so it gets the label that the protection policy looks for.
-/// Kubernetes itself protects kube-system.
+/// Deleting the namespace would delete the EtcdCluster and the CA, so it gets the label that the
+/// protection policy looks for. Kubernetes itself protects kube-system.
 fn namespace(desired: &Desired, installed: &Installed) -> Option<Value> {
     if desired.namespace == DEFAULT_NAMESPACE {
         return None;
     }
     let labels = json!({format!("{GROUP}/protected"): "", POD_SECURITY_LABEL: "privileged"});
-    let mut object = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": desired.namespace, "labels": labels}});
+    let mut object = json!({
+        "apiVersion": "v1",
+        "kind": "Namespace",
+        "metadata": {"name": desired.namespace, "labels": labels},
+    });
     // The Pod Security level of an existing namespace is its owner's decision.
     if installed.namespace_object.is_some()
         && installed.namespace_label(POD_SECURITY_LABEL).is_none()
@@ -164,8 +185,8 @@ fn namespace(desired: &Desired, installed: &Installed) -> Option<Value> {
     Some(object)
 }
 
-/// Puts the cluster's and the Secrets' names into the rules. Names that the installed Role grants stay, after the current ones,
-/// and so do rules that were added to it.
+/// Puts the cluster's and the Secrets' names into the rules. Names that the installed Role grants
+/// stay, after the current ones, and so do rules that were added to it.
 fn customize_role(role: &mut Value, desired: &Desired, installed: Option<&Value>) {
     let installed = installed.map_or(&[][..], |role| items(role, "/rules"));
     let is_alike = |one: &Value, other: &Value| {

@@ -1,8 +1,9 @@
 //! `etcd-operator install` and `uninstall`.
 //!
-//! An installation reads the cluster ([`installed`]), merges what it finds with the flags ([`desired`]), checks the result
-//! ([`checks`]), renders the manifests of `deploy/` ([`manifests`]), applies them ([`objects`]) and waits ([`rollout`]). Nothing is
-//! written before every check and a server-side dry run of every object have passed.
+//! An installation reads the cluster ([`installed`]), merges what it finds with the flags
+//! ([`desired`]), checks the result ([`checks`]), renders the manifests of `deploy/`
+//! ([`manifests`]), applies them ([`objects`]) and waits ([`rollout`]). Nothing is written before
+//! every check and a server-side dry run of every object have passed.
 
 mod api_servers;
 mod args;
@@ -27,6 +28,7 @@ use kube::Client;
 use serde_json::Value;
 
 use crate::output::errln;
+use crate::runtime::{self, Threads};
 pub use args::InstallArgs;
 use args::{DryRun, Output};
 use ca::CaPair;
@@ -43,17 +45,15 @@ pub fn main(args: &InstallArgs) -> ExitCode {
 }
 
 fn run(command: &str, work: impl Future<Output = Result<(), InstallError>>) -> ExitCode {
-    let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
-        Ok(runtime) => runtime,
-        Err(error) => return crate::cli::fail(&format!("cannot start: {error}")),
-    };
-    match runtime.block_on(work) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            errln!("etcd-operator {command}: {error}");
-            ExitCode::from(error.exit_code())
+    runtime::run(Threads::Current, async {
+        match work.await {
+            Ok(()) => ExitCode::SUCCESS,
+            Err(error) => {
+                errln!("etcd-operator {command}: {error}");
+                ExitCode::from(error.exit_code())
+            }
         }
-    }
+    })
 }
 
 async fn install(args: &InstallArgs) -> Result<(), InstallError> {

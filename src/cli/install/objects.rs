@@ -1,4 +1,5 @@
-//! Reads, applies and deletes objects of any kind. They are plain JSON, so fields that this version does not know survive.
+//! Reads, applies and deletes objects of any kind. They are plain JSON, so fields that this version
+//! does not know survive.
 
 use std::fmt;
 use std::time::Duration;
@@ -10,7 +11,7 @@ use kube::{Api, Client};
 use serde_json::Value;
 
 use super::error::{InstallError, describe};
-use crate::clock;
+use etcd_operator_client::clock;
 
 const FIELD_MANAGER: &str = "etcd-operator-install";
 /// How long to retry a request that the API server asks to repeat later.
@@ -94,7 +95,8 @@ impl fmt::Display for Changes {
     }
 }
 
-/// A removal that server-side apply does not make, because another field manager may own the field too.
+/// A removal that server-side apply does not make, because another field manager may own the field
+/// too.
 #[derive(Debug)]
 pub(super) enum Cleanup {
     /// A strategic merge patch.
@@ -118,7 +120,8 @@ where
     Ok(retried(|| api.list(&params)).await?.items)
 }
 
-/// An API server answers 429 while it fills the cache of a kind, after its own start or after a CRD has changed.
+/// An API server answers 429 while it fills the cache of a kind, after its own start or after a CRD
+/// has changed.
 async fn retried<T, F: Future<Output = Result<T, kube::Error>>>(
     request: impl Fn() -> F,
 ) -> Result<T, kube::Error> {

@@ -1,4 +1,5 @@
-//! The directories of a node that the agent mounts, and how to find out which ones an installation uses.
+//! The directories of a node that the agent mounts, and how to find out which ones an installation
+//! uses.
 
 use std::path::{Component, Path, PathBuf};
 
@@ -75,7 +76,8 @@ impl NodePath {
         if let Some(path) = agent.and_then(|agent| self.in_container(agent)).or(configured) {
             return Some(path.to_owned());
         }
-        // Without a setting the agent uses its default, unless that is not mounted: then the setting comes from elsewhere, or is lost.
+        // Without a setting the agent uses its default, unless that is not mounted: then the
+        // setting comes from elsewhere, or is lost.
         let mount = self.mount(agent?)?.container;
         let uses_default =
             self.setting().is_some() && Path::new(self.default_path()).starts_with(&mount);
@@ -128,7 +130,8 @@ impl NodePath {
     }
 }
 
-/// A hostPath volume and where the agent sees it. The two differ only in installations that were edited by hand.
+/// A hostPath volume and where the agent sees it. The two differ only in installations that were
+/// edited by hand.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Mount {
     pub(super) host: String,

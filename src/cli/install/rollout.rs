@@ -14,11 +14,12 @@ use super::error::{InstallError, describe};
 use super::installed::CONTROL_PLANE_LABEL;
 use super::manifests::{self, AGENT, CONTROLLER};
 use super::objects::{self, Id, items, text};
-use crate::clock;
 use crate::output::errln;
+use etcd_operator_client::clock;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// After this long, the cause of the wait is printed once. Pods normally start sooner, even with an image to pull.
+/// After this long, the cause of the wait is printed once. Pods normally start sooner, even with an
+/// image to pull.
 const NORMAL_WAIT: Duration = Duration::from_secs(45);
 
 /// Waits until the API serves our kinds, so that `pivot` or `kubectl apply` can follow at once.
@@ -48,8 +49,8 @@ pub(super) async fn crds_established(
     Ok(())
 }
 
-/// Waits until both workloads have rolled out and a controller holds the Lease, which shows that the pods reach the API.
-/// Returns a summary.
+/// Waits until both workloads have rolled out and a controller holds the Lease, which shows that
+/// the pods reach the API. Returns a summary.
 pub(super) async fn operator_running(
     client: &Client,
     namespace: &str,
@@ -94,7 +95,8 @@ impl State {
         let nodes = Api::<Node>::all(client.clone())
             .list(&ListParams::default().labels(CONTROL_PLANE_LABEL))
             .await?;
-        // Ready=False does not count: a node without CNI reports it, and runs pods on the host's network all the same.
+        // Ready=False does not count: a node without CNI reports it, and runs pods on the host's
+        // network all the same.
         let is_unreachable = |node: &&Node| {
             let mut conditions =
                 node.status.iter().flat_map(|status| status.conditions.iter().flatten());
@@ -104,8 +106,10 @@ impl State {
             nodes.iter().filter(is_unreachable).map(Node::name_any).collect();
         let controller = Api::namespaced(client.clone(), namespace).get(CONTROLLER).await?;
         let agent = Api::namespaced(client.clone(), namespace).get(AGENT).await?;
-        let ours = ListParams::default()
-            .labels("app.kubernetes.io/name=etcd-operator,app.kubernetes.io/component in (controller,agent)");
+        let ours = ListParams::default().labels(
+            "app.kubernetes.io/name=etcd-operator,app.kubernetes.io/component in \
+                (controller,agent)",
+        );
         let mut pods = Api::<Pod>::namespaced(client.clone(), namespace).list(&ours).await?.items;
         pods.retain(|pod| {
             let has_exited = matches!(
@@ -201,8 +205,8 @@ impl State {
         }
         if problems.is_empty() {
             problems.push(format!(
-                "no controller holds Lease {LEASE}, so the pods may not reach the API servers (--api-server); see \
-                 kubectl -n {namespace} logs deployment/{CONTROLLER}"
+                "no controller holds Lease {LEASE}, so the pods may not reach the API servers \
+                 (--api-server); see kubectl -n {namespace} logs deployment/{CONTROLLER}"
             ));
         }
         problems
@@ -219,7 +223,8 @@ fn is_ready(pod: &Pod) -> bool {
         && conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True")
 }
 
-/// The most specific evidence there is: a crashed container's last log line, the kubelet's message, or the last warning Event.
+/// The most specific evidence there is: a crashed container's last log line, the kubelet's message,
+/// or the last warning Event.
 async fn why_not_ready(client: &Client, namespace: &str, pod: &Pod) -> String {
     if pod.metadata.deletion_timestamp.is_some() {
         return "terminating".into();

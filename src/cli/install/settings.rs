@@ -1,4 +1,5 @@
-//! The operator's settings: the keys of ConfigMap `etcd-operator`, which its pods read as environment variables.
+//! The operator's settings: the keys of ConfigMap `etcd-operator`, which its pods read as
+//! environment variables.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +7,7 @@ use clap::{Arg, ArgAction, Args as _, Command};
 use sha2::{Digest as _, Sha256};
 
 use super::paths::NodePath;
-use crate::cli::{AgentFlags, ControllerFlags};
+use crate::flags::{AgentFlags, ControllerFlags};
 
 pub(super) type Settings = BTreeMap<String, String>;
 
@@ -17,7 +18,8 @@ pub(super) const STANDALONE: &str = "ETCD_OPERATOR_STANDALONE";
 /// The log filter. It is the one setting that no flag of the controller or the agent stands for.
 const LOG_FILTER: &str = "RUST_LOG";
 
-/// Parses `--set`. The value is judged by the parser of the pod that will read it, so a typo cannot put the pods into a crash loop.
+/// Parses `--set`. The value is judged by the parser of the pod that will read it, so a typo cannot
+/// put the pods into a crash loop.
 pub(super) fn parse_assignment(text: &str) -> Result<(String, String), String> {
     let (key, value) = text.split_once('=').ok_or("expected KEY=VALUE")?;
     let key = parse_key(key)?;
@@ -53,7 +55,8 @@ pub(super) fn parse_key(key: &str) -> Result<String, String> {
         .map_or_else(|| Ok(key.to_owned()), |flag| Err(format!("use {flag} to change {key}")))
 }
 
-/// Settings that take more than a key in the ConfigMap, such as a mount or a Role, have a flag of their own.
+/// Settings that take more than a key in the ConfigMap, such as a mount or a Role, have a flag of
+/// their own.
 fn own_flag(key: &str) -> Option<&'static str> {
     match key {
         API_SERVERS => Some("--api-server"),
@@ -84,7 +87,8 @@ pub(super) fn items<'a>(settings: &'a Settings, key: &str) -> Vec<&'a str> {
         .collect()
 }
 
-/// Pods read their settings only at the start, so the pod templates carry this sum. The chart computes the same one.
+/// Pods read their settings only at the start, so the pod templates carry this sum. The chart
+/// computes the same one.
 pub(super) fn checksum(settings: &Settings) -> String {
     let lines: String = settings.iter().map(|(key, value)| format!("{key}={value}\n")).collect();
     format!("{:x}", Sha256::digest(lines))

@@ -16,10 +16,12 @@ use super::{count, say};
 
 /// Remove the operator
 ///
-/// Refuses while an EtcdCluster or an etcd member exists. It never deletes data: the CA's Secret, the namespace, all files on the
-/// nodes, and the CRDs of remaining EtcdBackups and EtcdRestores stay.
+/// Refuses while an EtcdCluster or an etcd member exists. It never deletes data: the CA's Secret,
+/// the namespace, all files on the nodes, and the CRDs of remaining EtcdBackups and EtcdRestores
+/// stay.
 ///
-/// Exit codes: 0 removed, or not installed; 1 an API request failed; 2 invalid flag; 3 refused, and nothing was changed.
+/// Exit codes: 0 removed, or not installed; 1 an API request failed; 2 invalid flag; 3 refused, and
+/// nothing was changed.
 #[derive(Args, Debug)]
 pub struct UninstallArgs {
     /// Namespace of the operator [default: where it is installed]
@@ -94,8 +96,9 @@ fn refusals(installed: &Installed) -> Vec<String> {
             .chain(installed.member_pods.iter().map(|pod| format!("pod {}", pod.name_any())))
             .collect();
         refusals.push(format!(
-            "etcd members exist without an EtcdCluster ({}); if their cluster was just deleted, wait until they are gone; otherwise \
-             create it again, see EtcdNotManaged in docs/runbooks/alerts.md",
+            "etcd members exist without an EtcdCluster ({}); if their cluster was just deleted, \
+             wait until they are gone; otherwise create it again, see EtcdNotManaged in \
+             docs/runbooks/alerts.md",
             names.join(", ")
         ));
     }
@@ -111,18 +114,20 @@ fn cluster_refusal(cluster: &Value) -> String {
     if has_begun_pivot(cluster) {
         let can_abort = cluster.pointer("/status/pivot/bootRemoved").is_none();
         format!(
-            "EtcdCluster {namespace}/{name} is this cluster's datastore; without the operator, its members are not replaced and their \
-             certificates expire{}",
+            "EtcdCluster {namespace}/{name} is this cluster's datastore; without the operator, its \
+             members are not replaced and their certificates expire{}",
             if can_abort { "; to undo the pivot: etcd-operator pivot --abort" } else { "" }
         )
     } else {
         format!(
-            "EtcdCluster {namespace}/{name} would be orphaned; delete it first: kubectl -n {namespace} delete etcd {name}"
+            "EtcdCluster {namespace}/{name} would be orphaned; delete it first: kubectl -n \
+             {namespace} delete etcd {name}"
         )
     }
 }
 
-/// The CRDs that can go, and those that hold objects of the user. EtcdMembers are the controller's own.
+/// The CRDs that can go, and those that hold objects of the user. EtcdMembers are the controller's
+/// own.
 async fn partition_crds(client: &Client) -> Result<(Vec<Id>, Vec<Id>), InstallError> {
     let (mut unused, mut used) = (Vec::new(), Vec::new());
     for crd in manifests::crds()? {
@@ -133,7 +138,8 @@ async fn partition_crds(client: &Client) -> Result<(Vec<Id>, Vec<Id>), InstallEr
     Ok((unused, used))
 }
 
-/// The pods go first. The ClusterRoleBinding goes last, because an interrupted run finds the namespace by it.
+/// The pods go first. The ClusterRoleBinding goes last, because an interrupted run finds the
+/// namespace by it.
 fn deletion_order(installed: &Installed, crds: Vec<Id>) -> Result<Vec<Id>, InstallError> {
     let namespace = installed.namespace.as_str();
     let mut ids: Vec<Id> = manifests::workloads(namespace)?.iter().map(Id::of).collect();
@@ -151,7 +157,8 @@ fn deletion_order(installed: &Installed, crds: Vec<Id>) -> Result<Vec<Id>, Insta
     Ok(ids)
 }
 
-/// The guards and the endpoints of a self-hosted cluster have no owner, so they outlive an aborted pivot. The Role lists them.
+/// The guards and the endpoints of a self-hosted cluster have no owner, so they outlive an aborted
+/// pivot. The Role lists them.
 fn left_by_the_controller(installed: &Installed) -> Vec<Id> {
     let mut ids = Vec::new();
     for rule in installed.role.iter().flat_map(|role| items(role, "/rules")) {

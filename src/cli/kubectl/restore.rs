@@ -1,29 +1,53 @@
-//! `restore`: an EtcdRestore, and what becomes of it while the API that holds it is replaced.
+//! `restore`: creates an EtcdRestore, and follows it while the API's own data is replaced.
+
+use std::time::Duration;
 
 use clap::Args;
 use etcd_operator_api::backup::Bucket;
+use etcd_operator_api::condition::{ConditionType, is_true};
 use etcd_operator_api::restore::{ClusterRef, EtcdRestoreSpec, NodeBackup};
 use etcd_operator_api::{EtcdBackup, EtcdCluster, EtcdRestore};
+use etcd_operator_client::clock;
 use etcd_operator_client::process::told_to_stop;
 use etcd_operator_controller::restore_id;
+use etcd_operator_types::{RestorePhase, Timestamp};
 use kube::ResourceExt;
 use kube::api::{ListParams, PostParams};
 
-use super::api::{Failure, Here};
-use super::{Progress, Verdict, ago, follow, stamp};
-use crate::clock;
-use crate::links::RESTORE;
+use super::error::KubectlError;
+use super::format::{age, name_suffix};
+use super::session::Session;
+use super::verdict::Verdict;
+use super::wait::{Progress, WAITING_FOR_CONTROLLER, follow};
 use crate::output::errln;
 
-/// A restore raises the store's revision by a billion (`keeper/rebuild.rs`); nothing else does by half of that within a day.
-const RAISED: u64 = 500_000_000;
+/// The keeper raises the revision by a billion in a restore. Ordinary writes do not raise it by
+/// half of that within a day.
+const RESTORE_REVISION_JUMP: u64 = 500_000_000;
+
+/// How a restore finished.
+#[derive(Debug, PartialEq, Eq)]
+enum Outcome {
+    Restored,
+    /// It failed or was cancelled. The text is for the user.
+    Abandoned(String),
+}
+
+/// The data that the Kubernetes API serves.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ApiData {
+    Original,
+    /// That of the backup, as far as is known.
+    Restored,
+}
 
 #[derive(Args)]
 pub(super) struct Restore {
     /// The EtcdBackup whose latest backup is restored.
     #[arg(required_unless_present = "node")]
     backup: Option<String>,
-    /// Restore this backup instead of the latest, by its path on a node (see `snapshot list`) or in the bucket.
+    /// Restore this backup instead of the latest, by its path on a node (see `snapshot list`) or in
+    /// the bucket.
     #[arg(long)]
     path: Option<String>,
     /// The node that stores --path, unless it is in a bucket.
@@ -38,126 +62,138 @@ pub(super) struct Restore {
 }
 
 impl Restore {
-    pub(super) async fn run(self, here: &Here) -> Result<Verdict, Failure> {
-        let object = here.cluster().await?;
+    pub(super) async fn run(self, session: &Session) -> Result<Verdict, KubectlError> {
+        let object = session.cluster().await?;
         let cluster = object.name_any();
-        let backup = match &self.backup {
-            Some(name) => Some(
-                here.api::<EtcdBackup>()
-                    .get(name)
-                    .await
-                    .map_err(|error| here.failure("etcdbackups", error))?,
-            ),
-            None => None,
-        };
-        // Where several are in a namespace.
-        if let Some(backup) = backup.as_ref().filter(|backup| backup.spec.cluster_name != cluster) {
-            let (name, of) = (backup.name_any(), &backup.spec.cluster_name);
-            return Err(Failure::Local(format!(
-                "nothing was changed: EtcdBackup {name} belongs to {of}, not {cluster}. Use --cluster {of}, or create an \
-                 EtcdRestore to start another cluster from it (see {RESTORE})"
-            )));
-        }
-        let (spec, what) = wanted(
-            &cluster,
-            backup.as_ref(),
-            self.path.as_deref(),
-            self.node.as_deref(),
-            clock::now_ms(),
-        )?;
+        let backup = self.get_backup(session, &cluster).await?;
+        let (path, node) = (self.path.as_deref(), self.node.as_deref());
+        let (spec, what) = restore_spec(&cluster, backup.as_ref(), path, node, clock::now())?;
         if !self.may_lose_writes {
-            return Err(Failure::Local(format!(
-                "nothing was changed. This would replace the data of {cluster} with {what}, and all later writes would be \
-                 lost, in every namespace. To confirm, add --may-lose-writes"
-            )));
+            return Err(KubectlError::RestoreNotConfirmed { cluster, backup: what });
         }
-        // It would begin whenever that is mended, with nobody watching.
-        let status = object.status.unwrap_or_default();
-        if let Some(under_way) = &status.restore {
-            return Err(Failure::NotThere(format!(
-                "nothing was changed: another restore is in progress ({}), and this one would undo it. See `kubectl -n {} \
-                 get etcdrestores`",
-                under_way.id, here.namespace
-            )));
-        }
-        if !status
-            .conditions
-            .iter()
-            .any(|condition| condition.type_ == "Ready" && condition.status == "True")
-        {
-            return Err(Failure::NotThere(format!(
-                "nothing was changed: {cluster} is not Ready ({} {}), which a restore requires. See `kubectl etcd status`",
-                status.reason, status.message
-            )));
-        }
-        let name = format!("restore-{}", stamp(clock::now_ms()));
-        let call_off = format!("kubectl -n {} delete etcdrestore {name}", here.namespace);
-        let api = here.api::<EtcdRestore>();
-        let made = api
-            .create(&PostParams::default(), &EtcdRestore::new(&name, spec))
-            .await
-            .map_err(|error| {
-                errln!(
-                    "if the EtcdRestore was created despite this error, cancel it with: {call_off}"
-                );
-                here.failure("etcdrestores", error)
-            })?;
-        let id = restore_id(&made);
-        let began: u64 =
-            made.resource_version().and_then(|version| version.parse().ok()).unwrap_or(0);
+        check_ready(object, &session.namespace)?;
+
+        let name = format!("restore-{}", name_suffix(clock::now()));
+        let cancel = format!("kubectl -n {} delete etcdrestore {name}", session.namespace);
+        let restore = EtcdRestore::new(&name, spec);
+        let created = session.api().create(&PostParams::default(), &restore).await;
+        let created = created.map_err(|error| {
+            errln!("if the EtcdRestore was created despite this error, cancel it with: {cancel}");
+            session.explain("etcdrestores", error)
+        })?;
         errln!(
-            "{name}: restoring {what}. Until the data is replaced, you can cancel with: {call_off}"
+            "{name}: restoring {what}. Until the data is replaced, you can cancel with: {cancel}"
         );
-        let look = async || {
-            let restore = api.get_opt(&name).await;
-            // It is gone with what was written since the backup, where that is this API's own.
-            let cluster = here.api::<EtcdCluster>().get_opt(&cluster).await;
-            Ok(match (restore, cluster) {
-                (Ok(None), Ok(cluster)) => {
-                    let list = api.list(&ListParams::default().limit(1)).await.ok();
-                    let now = list.and_then(|list| list.metadata.resource_version?.parse::<u64>().ok());
-                    progress(&id, None, cluster.as_ref(), now.is_some_and(|now| now < began + RAISED))
-                }
-                (Ok(restore), Ok(cluster)) => progress(&id, restore.as_ref(), cluster.as_ref(), true),
-                (Err(error), _) | (_, Err(error)) => Progress::UnderWay(match here.failure("etcdrestores", error) {
-                    Failure::Silent { .. } => {
-                        "the Kubernetes API is unreachable, which is expected while its data is replaced".into()
-                    }
-                    failure => failure.to_string(),
-                }),
-            })
-        };
-        let followed = tokio::select! {
-            followed = follow(self.timeout, look) => followed?,
+        let poll = async || Ok(poll(session, &created, &cluster).await);
+        let outcome = tokio::select! {
+            outcome = follow(Duration::from_secs(self.timeout), poll) => outcome?,
             () = told_to_stop() => None,
         };
-        match followed {
-            Some(Ok(())) => {
+        match outcome {
+            Some(Outcome::Restored) => {
                 errln!(
-                    "{cluster} is restored. The other members rejoin automatically; see `kubectl etcd status`"
+                    "{cluster} is restored. The other members rejoin automatically; see `kubectl \
+                     etcd status`"
                 );
-                Ok(Verdict::Well)
+                Ok(Verdict::Healthy)
             }
-            Some(Err(why)) => {
+            Some(Outcome::Abandoned(why)) => {
                 errln!("{why}");
-                Ok(Verdict::Unwell)
+                Ok(Verdict::Unhealthy)
             }
             None => {
-                errln!("{name} continues without this command. To cancel it: {call_off}");
-                Ok(Verdict::UnderWay)
+                errln!("{name} continues without this command. To cancel it: {cancel}");
+                Ok(Verdict::Progressing)
             }
+        }
+    }
+
+    /// The named EtcdBackup. It must belong to `cluster`, as a namespace may have several clusters.
+    async fn get_backup(
+        &self,
+        session: &Session,
+        cluster: &str,
+    ) -> Result<Option<EtcdBackup>, KubectlError> {
+        let Some(name) = &self.backup else { return Ok(None) };
+        let backup = session.api::<EtcdBackup>().get(name).await;
+        let backup = backup.map_err(|error| session.explain("etcdbackups", error))?;
+        if backup.spec.cluster_name != cluster {
+            return Err(KubectlError::ForeignBackup {
+                backup: backup.name_any(),
+                owner: backup.spec.cluster_name,
+                cluster: cluster.to_owned(),
+            });
+        }
+        Ok(Some(backup))
+    }
+}
+
+/// Rejects a restore that cannot start now, because it would start unattended at some later time.
+fn check_ready(cluster: EtcdCluster, namespace: &str) -> Result<(), KubectlError> {
+    let name = cluster.name_any();
+    let status = cluster.status.unwrap_or_default();
+    if let Some(running) = status.restore {
+        return Err(KubectlError::RestoreInProgress {
+            id: running.id,
+            namespace: namespace.to_owned(),
+        });
+    }
+    if !is_true(&status.conditions, ConditionType::Ready) {
+        return Err(KubectlError::NotReady {
+            cluster: name,
+            reason: status.reason,
+            message: status.message,
+        });
+    }
+    Ok(())
+}
+
+async fn poll(session: &Session, created: &EtcdRestore, cluster: &str) -> Progress<Outcome> {
+    let restore = session.api::<EtcdRestore>().get_opt(&created.name_any()).await;
+    // When the datastore is restored, the EtcdRestore is lost with all other writes since the
+    // backup. Only the EtcdCluster shows the result then.
+    let cluster = session.api::<EtcdCluster>().get_opt(cluster).await;
+    match (restore, cluster) {
+        (Ok(restore), Ok(cluster)) => {
+            let data = if restore.is_some() {
+                ApiData::Original
+            } else {
+                api_data(session, created).await
+            };
+            progress(&restore_id(created), restore.as_ref(), cluster.as_ref(), data)
+        }
+        (Err(error), _) | (_, Err(error)) => {
+            Progress::Pending(match session.explain("etcdrestores", error) {
+                KubectlError::Unreachable { .. } => {
+                    "the Kubernetes API is unreachable, which is expected while its data is \
+                 replaced"
+                        .into()
+                }
+                error => error.to_string(),
+            })
         }
     }
 }
 
+/// Compares the API's current revision with the one at which the EtcdRestore was created.
+async fn api_data(session: &Session, created: &EtcdRestore) -> ApiData {
+    let revision = |version: Option<String>| version?.parse::<u64>().ok();
+    let initial = revision(created.resource_version()).unwrap_or(0);
+    let list = session.api::<EtcdRestore>().list(&ListParams::default().limit(1)).await;
+    match list.ok().and_then(|list| revision(list.metadata.resource_version)) {
+        Some(current) if current < initial + RESTORE_REVISION_JUMP => ApiData::Original,
+        Some(_) | None => ApiData::Restored,
+    }
+}
+
 /// The spec of the EtcdRestore, and a description of the backup.
-fn wanted(
+fn restore_spec(
     cluster: &str,
     backup: Option<&EtcdBackup>,
     path: Option<&str>,
     node: Option<&str>,
-    now_ms: u64,
-) -> Result<(EtcdRestoreSpec, String), Failure> {
+    now: Timestamp,
+) -> Result<(EtcdRestoreSpec, String), KubectlError> {
     let name = backup.map(ResourceExt::name_any).unwrap_or_default();
     let newest =
         backup.and_then(|backup| backup.status.as_ref()?.newest.first()).map(|copy| &copy.taken);
@@ -167,13 +203,11 @@ fn wanted(
             format!(
                 "the latest backup of {name} (revision {}, {} old)",
                 taken.revision,
-                ago(&taken.time, now_ms)
+                age(&taken.time, now)
             )
         }
         (None, None) => {
-            return Err(Failure::NotThere(format!(
-                "EtcdBackup {name} has no backup yet: see `kubectl etcd backups`"
-            )));
+            return Err(KubectlError::NoBackupYet(name));
         }
     };
     let mut spec = EtcdRestoreSpec {
@@ -184,20 +218,20 @@ fn wanted(
         abs: None,
         gcs: None,
     };
-    let at = path.or(newest.map(|taken| taken.path.as_str())).unwrap_or_default();
-    match (backup.and_then(|backup| backup.spec.bucket()).map(|bucket| bucket.at(at)), path, node) {
+    let location = path.or(newest.map(|taken| taken.path.as_str())).unwrap_or_default();
+    match (
+        backup.and_then(|backup| backup.spec.bucket()).map(|bucket| bucket.at(location)),
+        path,
+        node,
+    ) {
         (Some(_), _, Some(_)) => {
-            return Err(Failure::Local(format!(
-                "--node: the backups of {name} are stored in a bucket"
-            )));
+            return Err(KubectlError::StoredInBucket(name));
         }
         (Some(Bucket::S3(s3)), ..) => spec.s3 = Some(s3),
         (Some(Bucket::Abs(abs)), ..) => spec.abs = Some(abs),
         (Some(Bucket::Gcs(gcs)), ..) => spec.gcs = Some(gcs),
         (None, Some(_), None) => {
-            return Err(Failure::Local(format!(
-                "--path: the backups of {name} are stored on nodes; select one with --node"
-            )));
+            return Err(KubectlError::StoredOnNodes(name));
         }
         (None, Some(path), Some(node)) => {
             spec.node = Some(NodeBackup {
@@ -213,31 +247,30 @@ fn wanted(
     Ok((spec, what))
 }
 
-/// How far it is; `Err` = it was given up, and why. `is_of_before`: the API has not the data of a backup, whose revisions are far higher.
+/// The progress of the restore with this ID. `restore` is `None` once the object is gone.
 fn progress(
     id: &str,
     restore: Option<&EtcdRestore>,
     cluster: Option<&EtcdCluster>,
-    is_of_before: bool,
-) -> Progress<Result<(), String>> {
+    data: ApiData,
+) -> Progress<Outcome> {
     let is_restored = cluster
         .and_then(|cluster| cluster.status.as_ref())
         .is_some_and(|status| status.restored.iter().any(|one| one == id));
     let status = restore.map(|restore| restore.status.clone().unwrap_or_default());
     match status {
-        _ if is_restored => Progress::Over(Ok(())),
-        Some(status) if status.phase == "Failed" => {
-            Progress::Over(Err(format!("{}: {}", status.reason, status.message)))
+        _ if is_restored => Progress::Done(Outcome::Restored),
+        Some(status) if status.phase() == Some(RestorePhase::Failed) => {
+            Progress::Done(Outcome::Abandoned(format!("{}: {}", status.reason, status.message)))
         }
-        Some(status) if status.reason.is_empty() => Progress::UnderWay(
-            "waiting for the controller (`kubectl etcd status` shows whether one is running)"
-                .into(),
-        ),
-        Some(status) => Progress::UnderWay(format!("{}: {}", status.reason, status.message)),
-        None if is_of_before => {
-            Progress::Over(Err("the restore was cancelled; nothing was changed".into()))
+        Some(status) if status.reason.is_empty() => {
+            Progress::Pending(WAITING_FOR_CONTROLLER.into())
         }
-        None => Progress::UnderWay(
+        Some(status) => Progress::Pending(format!("{}: {}", status.reason, status.message)),
+        None if data == ApiData::Original => Progress::Done(Outcome::Abandoned(
+            "the restore was cancelled; nothing was changed".into(),
+        )),
+        None => Progress::Pending(
             "the API has the data of the backup; waiting for the controller to adopt the cluster"
                 .into(),
         ),
@@ -250,23 +283,35 @@ mod tests {
 
     use super::*;
 
-    const NOW: u64 = 1_767_225_600_000;
+    const NOW: Timestamp = Timestamp::from_millis(1_767_225_600_000);
 
     fn backup(spec: Value, path: &str) -> EtcdBackup {
-        let taken = json!({"node": "cp2", "path": path, "time": "2025-12-31T19:00:00Z", "etcdVersion": "3.6.16", "clusterID": "1", "revision": 4711,
-                           "bytes": 1, "dbBytes": 1, "sha256": "0"});
+        let taken = json!({
+            "node": "cp2",
+            "path": path,
+            "time": "2025-12-31T19:00:00Z",
+            "etcdVersion": "3.6.16",
+            "clusterID": "1",
+            "revision": 4711,
+            "bytes": 1,
+            "dbBytes": 1,
+            "sha256": "0",
+        });
         let newest = if path.is_empty() { json!([]) } else { json!([taken]) };
         let mut all = json!({"clusterName": "kube-etcd"});
         all.as_object_mut().unwrap().extend(spec.as_object().unwrap().clone());
-        serde_json::from_value(
-            json!({"apiVersion": "etcd.database.coreos.com/v1beta2", "kind": "EtcdBackup", "metadata": {"name": "nightly"},
-                                      "spec": all, "status": {"newest": newest}}),
-        )
+        serde_json::from_value(json!({
+            "apiVersion": "etcd.database.coreos.com/v1beta2",
+            "kind": "EtcdBackup",
+            "metadata": {"name": "nightly"},
+            "spec": all,
+            "status": {"newest": newest},
+        }))
         .unwrap()
     }
 
     #[test]
-    fn the_newest_backup_or_another_one_is_named_where_it_lies() {
+    fn the_spec_names_the_location_of_the_latest_or_the_chosen_backup() {
         let on_nodes = backup(json!({}), "/b/x.db.zst");
         let in_a_bucket = backup(
             json!({"storageType": "S3", "s3": {"path": "bucket/some", "awsSecret": "aws"}}),
@@ -276,84 +321,105 @@ mod tests {
             json!({"storageType": "GCS", "gcs": {"path": "bucket", "gcpSecret": "g"}}),
             "gs://bucket/x.db.zst",
         );
-        let of = |backup: &EtcdBackup, path: Option<&str>, node: Option<&str>| {
+        let spec_of = |backup: &EtcdBackup, path: Option<&str>, node: Option<&str>| {
             let (spec, what) =
-                wanted("c", Some(backup), path, node, NOW).map_err(|why| why.to_string())?;
+                restore_spec("c", Some(backup), path, node, NOW).map_err(|why| why.to_string())?;
             Ok::<_, String>((serde_json::to_value(&spec).unwrap(), what))
         };
-        let (spec, what) = of(&on_nodes, None, None).unwrap();
+        let (spec, what) = spec_of(&on_nodes, None, None).unwrap();
         assert_eq!(
             (&spec["backupStorageType"], &spec["node"]["backupName"]),
             (&json!("Node"), &json!("nightly"))
         );
         assert_eq!(what, "the latest backup of nightly (revision 4711, 5h old)");
-        let (spec, what) = of(&on_nodes, Some("/b/y.db.zst"), Some("cp3")).unwrap();
+        let (spec, what) = spec_of(&on_nodes, Some("/b/y.db.zst"), Some("cp3")).unwrap();
         assert_eq!(
             (&spec["node"]["nodeName"], &spec["node"]["path"], what.as_str()),
             (&json!("cp3"), &json!("/b/y.db.zst"), "/b/y.db.zst")
         );
-        let (spec, _) = of(&in_a_bucket, None, None).unwrap();
+        let (spec, _) = spec_of(&in_a_bucket, None, None).unwrap();
         assert_eq!(
             (&spec["backupStorageType"], &spec["s3"]),
             (
                 &json!("S3"),
-                &json!({"path": "bucket/some/x.db.zst", "forcePathStyle": false, "awsSecret": "aws"})
+                &json!({
+                    "path": "bucket/some/x.db.zst",
+                    "forcePathStyle": false,
+                    "awsSecret": "aws",
+                })
             )
         );
-        let (spec, _) = of(&at_google, Some("gs://bucket/y.db.zst"), None).unwrap();
+        let (spec, _) = spec_of(&at_google, Some("gs://bucket/y.db.zst"), None).unwrap();
         assert_eq!(spec["gcs"], json!({"path": "bucket/y.db.zst", "gcpSecret": "g"}));
 
-        // What no EtcdBackup has taken.
-        let (spec, _) = wanted("c", None, Some("/b/y.db.zst"), Some("cp3"), NOW)
+        // A file that belongs to no EtcdBackup.
+        let (spec, _) = restore_spec("c", None, Some("/b/y.db.zst"), Some("cp3"), NOW)
             .map_err(|why| why.to_string())
             .unwrap();
         assert_eq!(spec.node.unwrap().path, "/b/y.db.zst");
 
-        assert!(of(&backup(json!({}), ""), None, None).unwrap_err().contains("has no backup yet"));
-        assert!(of(&on_nodes, Some("/b/y.db.zst"), None).unwrap_err().starts_with("--path"));
         assert!(
-            of(&in_a_bucket, Some("s3://bucket/y"), Some("cp3")).unwrap_err().starts_with("--node")
+            spec_of(&backup(json!({}), ""), None, None).unwrap_err().contains("has no backup yet")
+        );
+        assert!(spec_of(&on_nodes, Some("/b/y.db.zst"), None).unwrap_err().starts_with("--path"));
+        assert!(
+            spec_of(&in_a_bucket, Some("s3://bucket/y"), Some("cp3"))
+                .unwrap_err()
+                .starts_with("--node")
         );
     }
 
     #[test]
-    fn it_is_over_once_the_cluster_says_so_also_where_the_object_is_gone_with_the_data() {
+    fn it_is_done_once_the_cluster_reports_it_even_if_the_object_is_gone() {
         let restore = |status: Value| -> EtcdRestore {
-            serde_json::from_value(json!({"apiVersion": "etcd.database.coreos.com/v1beta2", "kind": "EtcdRestore", "metadata": {"name": "r"},
-                                          "spec": {"etcdCluster": {"name": "c"}, "node": {"backupName": "nightly"}}, "status": status}))
+            serde_json::from_value(json!({
+                "apiVersion": "etcd.database.coreos.com/v1beta2",
+                "kind": "EtcdRestore",
+                "metadata": {"name": "r"},
+                "spec": {"etcdCluster": {"name": "c"}, "node": {"backupName": "nightly"}},
+                "status": status,
+            }))
             .unwrap()
         };
         let cluster = |restored: &[&str]| -> EtcdCluster {
-            serde_json::from_value(json!({"apiVersion": "etcd.database.coreos.com/v1beta2", "kind": "EtcdCluster", "metadata": {"name": "c"}, "spec": {},
-                                          "status": {"restored": restored}}))
+            serde_json::from_value(json!({
+                "apiVersion": "etcd.database.coreos.com/v1beta2",
+                "kind": "EtcdCluster",
+                "metadata": {"name": "c"},
+                "spec": {},
+                "status": {"restored": restored},
+            }))
             .unwrap()
         };
         let failed =
             restore(json!({"phase": "Failed", "reason": "RestoreFailed", "message": "no room"}));
-        let under_way = restore(
+        let running = restore(
             json!({"phase": "Running", "reason": "Restoring", "message": "the data is replaced"}),
         );
         assert_eq!(
-            progress("r-1", None, Some(&cluster(&["r-0", "r-1"])), false),
-            Progress::Over(Ok(()))
+            progress("r-1", None, Some(&cluster(&["r-0", "r-1"])), ApiData::Restored),
+            Progress::Done(Outcome::Restored)
         );
         assert_eq!(
-            progress("r-1", Some(&failed), Some(&cluster(&[])), true),
-            Progress::Over(Err("RestoreFailed: no room".into()))
+            progress("r-1", Some(&failed), Some(&cluster(&[])), ApiData::Original),
+            Progress::Done(Outcome::Abandoned("RestoreFailed: no room".into()))
         );
-        let waits = |restore: Option<&EtcdRestore>| match progress(
+        let pending_text = |restore: Option<&EtcdRestore>| match progress(
             "r-1",
             restore,
             Some(&cluster(&["r-0"])),
-            restore.is_some(),
+            if restore.is_some() { ApiData::Original } else { ApiData::Restored },
         ) {
-            Progress::UnderWay(text) => text,
-            over => panic!("{over:?}"),
+            Progress::Pending(text) => text,
+            done => panic!("{done:?}"),
         };
-        assert_eq!(waits(Some(&under_way)), "Restoring: the data is replaced");
-        assert!(waits(Some(&restore(json!(null)))).starts_with("waiting for the controller"));
-        assert!(waits(None).starts_with("the API has the data of the backup"));
-        let called_off = progress("r-1", None, Some(&cluster(&["r-0"])), true);
-        assert!(matches!(called_off, Progress::Over(Err(why)) if why.contains("was cancelled")));
+        assert_eq!(pending_text(Some(&running)), "Restoring: the data is replaced");
+        assert!(
+            pending_text(Some(&restore(json!(null)))).starts_with("waiting for the controller")
+        );
+        assert!(pending_text(None).starts_with("the API has the data of the backup"));
+        let cancelled = progress("r-1", None, Some(&cluster(&["r-0"])), ApiData::Original);
+        assert!(matches!(cancelled, Progress::Done(Outcome::Abandoned(why)) if why.contains("was \
+                cancelled")));
     }
 }

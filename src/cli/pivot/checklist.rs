@@ -1,20 +1,24 @@
-//! What `pivot` shows, derived from successive EtcdCluster and EtcdMember objects. It reads no clock and prints nothing.
+//! What `pivot` shows, derived from successive EtcdCluster and EtcdMember objects. It reads no
+//! clock and prints nothing.
 //!
-//! Only phases, reasons and member states are interpreted. The controller's messages are passed on when something is wrong.
+//! Only phases, reasons and member states are interpreted. The controller's messages are passed on
+//! when something is wrong.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use etcd_operator_api::cluster::{EtcdCluster, EtcdClusterStatus, MemberRole};
 use etcd_operator_api::member::{EtcdMember, Role};
-use etcd_operator_types::{HoldReason, WaitFor};
+use etcd_operator_types::{HoldReason, PivotPhase, WaitFor};
 
 use super::stage::{Goal, Stage};
 use crate::links;
 
-/// The controller often returns to an earlier phase for a moment. It must stay there this long to be shown.
+/// The controller often returns to an earlier phase for a moment. It must stay there this long to
+/// be shown.
 const SETBACK_SHOWN_AFTER: Duration = Duration::from_secs(5);
-/// A request may fail while etcd changes its leader. The API must be unreachable this long to be reported.
+/// A request may fail while etcd changes its leader. The API must be unreachable this long to be
+/// reported.
 const OUTAGE_SHOWN_AFTER: Duration = Duration::from_secs(5);
 /// A controller that has just started may have to wait 15 s for the Lease.
 const CONTROLLER_NORMAL_WAIT: Duration = Duration::from_secs(30);
@@ -47,7 +51,7 @@ pub(super) struct Member {
 /// The name of boot etcd in the member list. No node name has a space.
 pub(super) const BOOT: &str = "boot etcd";
 
-/// How far a stage is.
+/// The state of a stage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Mark {
     Pending,
@@ -65,7 +69,7 @@ pub(super) struct Item {
     pub(super) took: Option<Duration>,
 }
 
-/// Something the user should look at.
+/// A problem that needs attention.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Notice {
     pub(super) kind: NoticeKind,
@@ -106,7 +110,7 @@ pub(super) struct Checklist {
     spent: BTreeMap<Stage, Duration>,
     setback_since: Option<Duration>,
     members: Vec<Member>,
-    /// When a stage was first reached, or a member last got further.
+    /// When a stage was first reached, or a member last advanced.
     progressed: Duration,
     outage: Option<(Duration, String)>,
     is_complete: bool,
@@ -129,7 +133,7 @@ impl Checklist {
         }
     }
 
-    /// Takes in the objects as they are at `now`.
+    /// Records the objects as they are at `now`.
     pub(super) fn observe(&mut self, now: Duration, cluster: &EtcdCluster, members: &[EtcdMember]) {
         self.outage = None;
         let Some(status) = cluster
@@ -147,13 +151,13 @@ impl Checklist {
         self.status = Some(status.clone());
     }
 
-    /// Takes in a failed read.
+    /// Records a failed read.
     pub(super) fn observe_error(&mut self, now: Duration, error: String) {
         let since = self.outage.as_ref().map_or(now, |(since, _)| *since);
         self.outage = Some((since, error));
     }
 
-    /// The goal was reached.
+    /// Records that the goal was reached.
     pub(super) fn complete(&mut self, now: Duration) {
         self.leave_stage(now);
         self.is_complete = true;
@@ -182,7 +186,7 @@ impl Checklist {
         }
         self.setback_since = None;
         if Some(stage) != current {
-            // Going round in circles is not progress.
+            // Returning to an earlier stage is not progress.
             if !self.spent.contains_key(&stage) {
                 self.progressed = now;
             }
@@ -215,7 +219,7 @@ impl Checklist {
             }
         }
         members.sort_by(|a, b| (a.name != BOOT, &a.name).cmp(&(b.name != BOOT, &b.name)));
-        let got_further = |member: &Member| {
+        let has_advanced = |member: &Member| {
             let before = self
                 .members
                 .iter()
@@ -229,7 +233,7 @@ impl Checklist {
                     | (Some(Membership::Voter | Membership::Stopping), Membership::Removed)
             )
         };
-        if members.iter().any(got_further) {
+        if members.iter().any(has_advanced) {
             self.progressed = now;
         }
         self.members = members;
@@ -256,7 +260,8 @@ impl Checklist {
     }
 
     fn notice(&self, now: Duration) -> Option<Notice> {
-        // A short outage leaves the notice as it is, or each failed request would clear it and raise it again.
+        // A short outage leaves the notice as it is, or each failed request would clear it and
+        // raise it again.
         if let Some((_, error)) = self
             .outage
             .as_ref()
@@ -274,7 +279,8 @@ impl Checklist {
                 kind: NoticeKind::Slow,
                 text: "The controller has not reconciled the EtcdCluster yet.".into(),
                 advice: format!(
-                    "Check that it is running: kubectl -n {namespace} get pods -l app.kubernetes.io/component=controller"
+                    "Check that it is running: kubectl -n {namespace} get pods -l \
+                     app.kubernetes.io/component=controller"
                 ),
             });
         };
@@ -309,7 +315,8 @@ impl Checklist {
 
 /// The members that etcd lists, and the nodes that were chosen to run one.
 fn member_lines(status: &EtcdClusterStatus, members: &[EtcdMember]) -> Vec<Member> {
-    let is_removing_boot = status.pivot.as_ref().is_some_and(|pivot| pivot.phase == "RemovingBoot");
+    let is_removing_boot =
+        status.pivot.as_ref().is_some_and(|pivot| pivot.phase() == Some(PivotPhase::RemovingBoot));
     let listed = status.member_states.iter().map(|member| {
         let state = match member.role {
             MemberRole::Learner => Membership::Learner,

@@ -6,63 +6,29 @@ use etcd_operator_api::cluster::{
     CaRef, EtcdCluster, EtcdClusterSpec, MemberRole, SelfHosted, StopBoot, TlsPolicy,
 };
 use etcd_operator_api::member::{EtcdMember, Role, boot_name};
+use etcd_operator_types::names::CLUSTER_LABEL;
 use kube::api::{DeleteParams, ListParams, ObjectMeta, Patch, PatchParams, PostParams};
 use kube::{Api, Client, ResourceExt};
 use serde_json::json;
 
-use super::outcome::{End, Judge};
-use super::{PivotArgs, PivotError};
-use crate::clock;
+use super::args::PivotArgs;
+use super::error::PivotError;
+use super::outcome::{Outcome, is_boot_removed, is_boot_stopped};
+use etcd_operator_client::clock;
 
 /// How long the controller may take to observe `holdBootRemoval`, and how often that is checked.
-const SEEN_WITHIN: Duration = Duration::from_secs(10);
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const HOLD_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Members, unless `--size` says otherwise.
+/// The number of members without `--size`.
 const DEFAULT_SIZE: i32 = 3;
 
-/// Validates the flags that need no API.
-pub(super) fn check_arguments(args: &PivotArgs) -> Result<(), PivotError> {
-    let usage = |text: String| Err(PivotError::Usage(text));
-    let good = |name: &str| {
-        let edge =
-            |c: Option<char>| c.is_some_and(|c| c.is_ascii_lowercase() || c.is_ascii_digit());
-        edge(name.chars().next())
-            && edge(name.chars().last())
-            && name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-')
-    };
-    for (flag, name) in [("--name", &args.name), ("--namespace", &args.namespace)] {
-        if !good(name) || name.len() > 40 {
-            return usage(format!(
-                "{flag} {name:?}: must be at most 40 lowercase letters, digits and '-'"
-            ));
-        }
-    }
-    if let Some(size) = args.size.filter(|size| !(1..=9).contains(size)) {
-        return usage(format!("--size {size}: must be 1 to 9 (an odd number is recommended)"));
-    }
-    if let Some(version) = &args.etcd_version
-        && semver::Version::parse(version.strip_prefix('v').unwrap_or(version)).is_err()
-    {
-        return usage(format!(
-            "--etcd-version {version:?}: must be an etcd version such as 3.6.16"
-        ));
-    }
-    if let Some(endpoint) = &args.boot_endpoint {
-        let address =
-            endpoint.strip_prefix("https://").and_then(|a| a.parse::<std::net::SocketAddr>().ok());
-        if address.is_none() {
-            return usage(format!(
-                "--boot-endpoint {endpoint:?}: must be https://<IP>:<port>; plain HTTP and host names are not supported"
-            ));
-        }
-    }
-    Ok(())
-}
-
 /// Creates the EtcdCluster, or adopts an existing one. Returns the generation whose status counts.
-pub(super) async fn post(api: &Api<EtcdCluster>, args: &PivotArgs) -> Result<i64, PivotError> {
-    let found = api.get_opt(&args.name).await.map_err(refused_or_silent)?;
+pub(super) async fn create_or_adopt(
+    api: &Api<EtcdCluster>,
+    args: &PivotArgs,
+) -> Result<i64, PivotError> {
+    let found = api.get_opt(&args.name).await.map_err(api_error)?;
     let Some(found) = found else {
         if args.abort {
             return Err(PivotError::Refused(format!(
@@ -76,14 +42,14 @@ pub(super) async fn post(api: &Api<EtcdCluster>, args: &PivotArgs) -> Result<i64
                 args.name
             )));
         };
-        match api.create(&PostParams::default(), &object(args, endpoint)).await {
+        match api.create(&PostParams::default(), &new_cluster(args, endpoint)).await {
             // The same command is running on another node.
             Err(kube::Error::Api(status)) if status.code == 409 => {}
             created => {
-                return Ok(created.map_err(refused_or_silent)?.metadata.generation.unwrap_or(0));
+                return Ok(created.map_err(api_error)?.metadata.generation.unwrap_or(0));
             }
         }
-        return adopt(api, args, &api.get(&args.name).await.map_err(refused_or_silent)?).await;
+        return adopt(api, args, &api.get(&args.name).await.map_err(api_error)?).await;
     };
     adopt(api, args, &found).await
 }
@@ -93,66 +59,81 @@ async fn adopt(
     args: &PivotArgs,
     found: &EtcdCluster,
 ) -> Result<i64, PivotError> {
-    let Some(hosted) = &found.spec.self_hosted else {
-        return Err(PivotError::Refused(format!(
-            "EtcdCluster {} exists without spec.selfHosted, so it is not this cluster's datastore",
-            args.name
-        )));
-    };
-    let other = args
-        .boot_endpoint
-        .as_ref()
-        .filter(|endpoint| **endpoint != hosted.boot_member_client_endpoint);
-    let is_out = Judge::is_boot_removed(found);
-    if let Some(endpoint) = other
-        && !(is_out && args.restored)
-    {
-        let way = if is_out {
-            "; if all members were lost and a backup was restored into this boot etcd, add --restored"
-        } else {
-            "; use that endpoint, or delete the EtcdCluster first"
-        };
-        return Err(PivotError::Refused(format!(
-            "EtcdCluster {} exists with boot endpoint {}, not {endpoint}{way}",
-            args.name, hosted.boot_member_client_endpoint
-        )));
-    }
-    differing(args, &found.spec)?;
-    if args.check && !hosted.preflight_only {
-        return Err(PivotError::Refused(format!(
-            "EtcdCluster {} already exists, and --check needs to create its own; run `kubectl -n {} get etcd {}` instead",
-            args.name, args.namespace, args.name
-        )));
-    }
-    if is_out {
-        // After a restore the status is stale. This change has no effect any more, but forces a fresh status.
+    let new_endpoint = check_adoptable(args, found)?;
+    if is_boot_removed(found) {
+        // After a restore the status is stale. This change has no effect any more, but forces a
+        // fresh status.
         let patch = json!({"spec": {"selfHosted": {"holdBootRemoval": true}}});
         api.patch(&args.name, &PatchParams::default(), &Patch::Merge(patch))
             .await
-            .map_err(refused_or_silent)?;
+            .map_err(api_error)?;
     }
     // Resume after a timeout or a check.
     let mut hosted =
         json!({"holdBootRemoval": false, "preflightOnly": args.check, "abort": args.abort});
     if let Some(fields) = hosted.as_object_mut() {
         fields.extend(stop_boot(args).map(|stop| ("stopBoot".to_owned(), json!(stop))));
-        fields
-            .extend(other.map(|endpoint| ("bootMemberClientEndpoint".to_owned(), json!(endpoint))));
+        fields.extend(
+            new_endpoint.map(|endpoint| ("bootMemberClientEndpoint".to_owned(), json!(endpoint))),
+        );
     }
     let patch = json!({"spec": {"selfHosted": hosted}});
     let patched = api
         .patch(&args.name, &PatchParams::default(), &Patch::Merge(patch))
         .await
-        .map_err(refused_or_silent)?;
+        .map_err(api_error)?;
     Ok(patched.metadata.generation.unwrap_or(0))
+}
+
+/// Checks that the flags fit the existing EtcdCluster. Returns the boot endpoint if it is to be
+/// changed.
+fn check_adoptable<'a>(
+    args: &'a PivotArgs,
+    found: &EtcdCluster,
+) -> Result<Option<&'a String>, PivotError> {
+    let Some(hosted) = &found.spec.self_hosted else {
+        return Err(PivotError::Refused(format!(
+            "EtcdCluster {} exists without spec.selfHosted, so it is not this cluster's datastore",
+            args.name
+        )));
+    };
+    let new_endpoint = args
+        .boot_endpoint
+        .as_ref()
+        .filter(|endpoint| **endpoint != hosted.boot_member_client_endpoint);
+    let is_removed = is_boot_removed(found);
+    if let Some(endpoint) = new_endpoint
+        && !(is_removed && args.restored)
+    {
+        let remedy = if is_removed {
+            "; if all members were lost and a backup was restored into this boot etcd, add \
+             --restored"
+        } else {
+            "; use that endpoint, or delete the EtcdCluster first"
+        };
+        return Err(PivotError::Refused(format!(
+            "EtcdCluster {} exists with boot endpoint {}, not {endpoint}{remedy}",
+            args.name, hosted.boot_member_client_endpoint
+        )));
+    }
+    check_flags_match(args, &found.spec)?;
+    if args.check && !hosted.preflight_only {
+        return Err(PivotError::Refused(format!(
+            "EtcdCluster {} already exists, and --check needs to create its own; run `kubectl -n \
+             {} get etcd {}` instead",
+            args.name, args.namespace, args.name
+        )));
+    }
+    Ok(new_endpoint)
 }
 
 fn stop_boot(args: &PivotArgs) -> Option<StopBoot> {
     args.boot_command.as_ref().map(|_| StopBoot::Command)
 }
 
-/// Whether boot etcd runs outside the cluster's nodes with no command to stop it. `None` = not known yet.
-pub(super) async fn is_removed_alive(
+/// Whether boot etcd runs outside the cluster's nodes with no command to stop it. `None` if that is
+/// not known yet.
+pub(super) async fn is_removed_while_running(
     client: Client,
     args: &PivotArgs,
     generation: i64,
@@ -164,11 +145,12 @@ pub(super) async fn is_removed_alive(
     if args.abort
         || hosted.stop_boot.is_some()
         || hosted.skip_boot_member_removal
-        || Judge::is_boot_removed(cluster)
+        || is_boot_removed(cluster)
     {
         return Some(false);
     }
-    // The controller creates boot etcd's EtcdMember, if any, in the reconcile that records its member ID.
+    // The controller creates boot etcd's EtcdMember, if any, in the reconcile that records its
+    // member ID.
     status.pivot.as_ref()?.boot_member_id.as_ref()?;
     let members: Api<EtcdMember> = Api::namespaced(client, &args.namespace);
     let found = members.get_opt(&boot_name(&args.name)).await.ok()?;
@@ -176,7 +158,7 @@ pub(super) async fn is_removed_alive(
 }
 
 /// A flag that differs from the existing EtcdCluster must not be ignored silently.
-fn differing(args: &PivotArgs, spec: &EtcdClusterSpec) -> Result<(), PivotError> {
+fn check_flags_match(args: &PivotArgs, spec: &EtcdClusterSpec) -> Result<(), PivotError> {
     let size = args
         .size
         .filter(|size| *size != spec.size)
@@ -194,15 +176,17 @@ fn differing(args: &PivotArgs, spec: &EtcdClusterSpec) -> Result<(), PivotError>
     if let Some((flag, field, has, wanted)) = size.or(version).or(repository) {
         let path = field.trim_start_matches("spec.");
         return Err(PivotError::Refused(format!(
-            "EtcdCluster {name} exists with {field} {has:?}, so {flag} has no effect; omit it, or change the object: \
-             kubectl -n {namespace} patch etcd {name} --type=merge -p '{{\"spec\":{{\"{path}\":{wanted}}}}}'",
+            "EtcdCluster {name} exists with {field} {has:?}, so {flag} has no effect; omit it, or \
+             change the object: kubectl -n {namespace} patch etcd {name} --type=merge -p \
+             '{{\"spec\":{{\"{path}\":{wanted}}}}}'",
             name = args.name,
             namespace = args.namespace,
         )));
     }
     match &args.ca_secret {
         Some(secret) if secret != spec.ca_secret() => Err(PivotError::Refused(format!(
-            "EtcdCluster {} exists with CA Secret {:?}, which cannot be changed, so --ca-secret has no effect; omit it",
+            "EtcdCluster {} exists with CA Secret {:?}, which cannot be changed, so --ca-secret \
+             has no effect; omit it",
             args.name,
             spec.ca_secret()
         ))),
@@ -216,12 +200,8 @@ pub(super) async fn members(
     client: Client,
 ) -> Result<Vec<EtcdMember>, PivotError> {
     let members: Api<EtcdMember> = Api::namespaced(client, &args.namespace);
-    let selector = format!("etcd.database.coreos.com/cluster={}", args.name);
-    Ok(members
-        .list(&ListParams::default().labels(&selector))
-        .await
-        .map_err(refused_or_silent)?
-        .items)
+    let selector = format!("{CLUSTER_LABEL}={}", args.name);
+    Ok(members.list(&ListParams::default().labels(&selector)).await.map_err(api_error)?.items)
 }
 
 /// The node, name, result and message of a preflight check.
@@ -254,7 +234,7 @@ pub(super) async fn checks(
     Ok(results)
 }
 
-fn object(args: &PivotArgs, endpoint: &str) -> EtcdCluster {
+fn new_cluster(args: &PivotArgs, endpoint: &str) -> EtcdCluster {
     let hosted = SelfHosted {
         boot_member_client_endpoint: endpoint.to_owned(),
         preflight_only: args.check,
@@ -294,53 +274,50 @@ fn object(args: &PivotArgs, endpoint: &str) -> EtcdCluster {
 }
 
 /// After a check, deletes the EtcdCluster and those EtcdMembers that run no member.
-pub(super) async fn take_back(
+pub(super) async fn delete_after_check(
     api: &Api<EtcdCluster>,
     args: &PivotArgs,
     client: Client,
 ) -> Result<(), PivotError> {
-    api.delete(&args.name, &DeleteParams::default()).await.map_err(refused_or_silent)?;
+    api.delete(&args.name, &DeleteParams::default()).await.map_err(api_error)?;
     let list = members(args, client.clone()).await?;
     let members: Api<EtcdMember> = Api::namespaced(client, &args.namespace);
     for member in list.iter().filter(|m| m.spec.role != Role::Member) {
-        members
-            .delete(&member.name_any(), &DeleteParams::default())
-            .await
-            .map_err(refused_or_silent)?;
+        members.delete(&member.name_any(), &DeleteParams::default()).await.map_err(api_error)?;
     }
     Ok(())
 }
 
-/// After a timeout: keeps boot etcd until the command is run again. A removal that has started continues, and so does
-/// a pivot with two voters, which tolerate no failure.
-pub(super) async fn hold(api: &Api<EtcdCluster>, args: &PivotArgs, waiting_for: String) -> End {
+/// After a timeout: keeps boot etcd until the command is run again. A removal that has started
+/// continues, and so does a pivot with two voters, which tolerate no failure.
+pub(super) async fn hold(api: &Api<EtcdCluster>, args: &PivotArgs, waiting_for: String) -> Outcome {
     let patch = json!({"spec": {"selfHosted": {"holdBootRemoval": true}}});
     let mut cluster =
         match api.patch(&args.name, &PatchParams::default(), &Patch::Merge(patch)).await {
             Ok(cluster) => cluster,
-            Err(error) => return End::TimedOutUnknown { why: error.to_string(), waiting_for },
+            Err(error) => return Outcome::TimedOutUnknown { why: error.to_string(), waiting_for },
         };
     let generation = cluster.metadata.generation;
-    let asked = clock::instant();
+    let started = clock::instant();
     loop {
-        if Judge::is_boot_stopped(&cluster) {
-            return End::TimedOutBootStopped { waiting_for };
+        if is_boot_stopped(&cluster) {
+            return Outcome::TimedOutBootStopped { waiting_for };
         }
-        let is_seen =
+        let is_observed =
             cluster.status.as_ref().map(|status| status.observed_generation) >= generation;
-        let goes_on = is_one_of_two_voters(&cluster);
-        if is_seen && !goes_on {
-            return End::TimedOutBootInCharge { waiting_for, is_held: true };
+        let cannot_pause = is_one_of_two_voters(&cluster);
+        if is_observed && !cannot_pause {
+            return Outcome::TimedOutBootMember { waiting_for, is_removal_held: true };
         }
-        if asked.elapsed() >= SEEN_WITHIN {
+        if started.elapsed() >= HOLD_TIMEOUT {
             let why = "the controller does not pause at two voters".to_owned();
-            return if goes_on {
-                End::TimedOutUnknown { why, waiting_for }
+            return if cannot_pause {
+                Outcome::TimedOutUnknown { why, waiting_for }
             } else {
-                End::TimedOutBootInCharge { waiting_for, is_held: true }
+                Outcome::TimedOutBootMember { waiting_for, is_removal_held: true }
             };
         }
-        clock::sleep(LOOK_EVERY).await;
+        clock::sleep(POLL_INTERVAL).await;
         cluster = api.get(&args.name).await.unwrap_or(cluster);
     }
 }
@@ -353,7 +330,7 @@ fn is_one_of_two_voters(cluster: &EtcdCluster) -> bool {
             == 2
 }
 
-fn refused_or_silent(error: kube::Error) -> PivotError {
+fn api_error(error: kube::Error) -> PivotError {
     match error {
         kube::Error::Api(status) if status.code == 404 => PivotError::Refused(format!(
             "{}; install the operator first (etcd-operator install)",
@@ -375,7 +352,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn where_the_hold_does_not_reach_the_api_nobody_is_told_that_boot_is_in_charge() {
+    async fn if_the_hold_cannot_be_set_the_outcome_is_unknown() {
         let _ = rustls::crypto::ring::default_provider().install_default();
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
@@ -385,8 +362,9 @@ mod tests {
             "kube-system",
         );
         let args = PivotArgs::augment_args(Command::new("pivot")).get_matches_from(["pivot"]);
-        let end = hold(&api, &PivotArgs::from_arg_matches(&args).unwrap(), "the gate".into()).await;
-        assert!(matches!(end, End::TimedOutUnknown { .. }), "{end:?}");
-        assert_eq!(end.exit_code(), 1);
+        let outcome =
+            hold(&api, &PivotArgs::from_arg_matches(&args).unwrap(), "the gate".into()).await;
+        assert!(matches!(outcome, Outcome::TimedOutUnknown { .. }), "{outcome:?}");
+        assert_eq!(outcome.exit_code(), 1);
     }
 }

@@ -3,30 +3,35 @@
 use std::time::Duration;
 
 use etcd_operator_api::EtcdCluster;
-use etcd_operator_types::HoldReason;
+use etcd_operator_api::cluster::EtcdClusterStatus;
+use etcd_operator_api::condition::{ConditionReason, ConditionType, is_true};
+use etcd_operator_client::clock::{self, Instant};
+use etcd_operator_types::{HoldReason, PivotPhase};
 
-use crate::clock::Instant;
+use super::stage::Goal;
 
 /// How long the pivot must be blocked before the command exits. Short blocks clear by themselves.
-const HOLD_COUNTS_AFTER: Duration = Duration::from_secs(5);
-/// The same for nodes. A starting kubelet may report NotReady first, and reports every 10 s (its `nodeStatusUpdateFrequency`).
-const WANT_OF_NODES_COUNTS_AFTER: Duration = Duration::from_secs(30);
-/// The same for an unreachable etcd.
-const SILENCE_COUNTS_AFTER: Duration = Duration::from_secs(60);
+const BLOCKED_GRACE_PERIOD: Duration = Duration::from_secs(5);
+/// The grace period for missing nodes. A starting kubelet may report NotReady first, and reports
+/// every 10 s (its `nodeStatusUpdateFrequency`).
+const NODES_GRACE_PERIOD: Duration = Duration::from_secs(30);
+/// The grace period for an unreachable etcd.
+const UNREACHABLE_GRACE_PERIOD: Duration = Duration::from_secs(60);
 
 /// The outcome of the command.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum End {
-    /// Boot etcd is removed. With --abort it is the only member again; with --check all checks passed.
+pub(super) enum Outcome {
+    /// Boot etcd is removed. With --abort it is the only member again; with --check all checks
+    /// passed.
     Done { what: &'static str },
     /// The pivot is blocked.
-    Held { reason: String, next_step: String },
+    Blocked { reason: String, next_step: String },
     /// Boot etcd is still a member.
-    TimedOutBootInCharge {
+    TimedOutBootMember {
         /// The last status.
         waiting_for: String,
         /// Whether `holdBootRemoval` was set.
-        is_held: bool,
+        is_removal_held: bool,
     },
     /// Boot etcd was stopped, and the remaining steps have not finished.
     TimedOutBootStopped { waiting_for: String },
@@ -34,17 +39,17 @@ pub(super) enum End {
     TimedOutUnknown { why: String, waiting_for: String },
     /// The API or the operator rejected the request.
     Refused { why: String },
-    /// By a signal.
+    /// The command received a signal.
     Interrupted,
 }
 
-impl End {
+impl Outcome {
     pub(super) fn exit_code(&self) -> u8 {
         match self {
             Self::Done { .. } => 0,
             Self::TimedOutUnknown { .. } => 1,
-            Self::Held { .. } => 3,
-            Self::TimedOutBootInCharge { .. } => 4,
+            Self::Blocked { .. } => 3,
+            Self::TimedOutBootMember { .. } => 4,
             Self::TimedOutBootStopped { .. } => 5,
             Self::Refused { .. } => 6,
             // What a shell reports after SIGINT.
@@ -54,161 +59,151 @@ impl End {
 }
 
 /// Decides from successive statuses whether there is an outcome.
-pub(super) struct Judge {
-    check: bool,
-    abort: bool,
+pub(super) struct OutcomeTracker {
+    goal: Goal,
     generation: i64,
     deadline: Instant,
-    held: Option<(String, Instant)>,
+    blocked: Option<(HoldReason, Instant)>,
     boot_stopped: bool,
     waiting_for: String,
 }
 
-impl Judge {
-    pub(super) fn new(
-        check: bool,
-        abort: bool,
-        generation: i64,
-        now: Instant,
-        timeout: Duration,
-    ) -> Self {
+impl OutcomeTracker {
+    pub(super) fn new(goal: Goal, generation: i64, now: Instant, timeout: Duration) -> Self {
         let waiting_for =
             "the controller has not reconciled the EtcdCluster; check that it is running"
                 .to_owned();
         Self {
-            check,
-            abort,
+            goal,
             generation,
             deadline: now + timeout,
-            held: None,
+            blocked: None,
             boot_stopped: false,
             waiting_for,
         }
     }
 
-    pub(super) fn judge(&mut self, cluster: &EtcdCluster) -> Option<End> {
+    pub(super) fn observe(&mut self, cluster: &EtcdCluster) -> Option<Outcome> {
         let status = cluster.status.clone().unwrap_or_default();
         if status.observed_generation < self.generation {
             return None;
         }
-        if status.reason == "WrongNamespace" {
-            return Some(End::Refused { why: status.message });
+        if status.reason == <&str>::from(ConditionReason::WrongNamespace) {
+            return Some(Outcome::Refused { why: status.message });
         }
-        let pivot = status.pivot.clone().unwrap_or_default();
-        self.boot_stopped = Self::is_boot_stopped(cluster);
-        self.waiting_for = format!(
-            "{}: {}",
-            pivot.phase,
-            if status.message.is_empty() { &status.reason } else { &status.message }
-        );
-        let ready = status.conditions.iter().any(|c| c.type_ == "Ready" && c.status == "True");
-        let boot = cluster
-            .spec
-            .self_hosted
-            .as_ref()
-            .map(|s| s.boot_member_client_endpoint.clone())
-            .unwrap_or_default();
-        match pivot.phase.as_str() {
-            "PreflightPassed" if self.check => {
-                return Some(End::Done { what: "all checks passed; nothing was changed" });
+        let phase = status.pivot.as_ref().map(|pivot| pivot.phase.as_str()).unwrap_or_default();
+        let detail = if status.message.is_empty() { &status.reason } else { &status.message };
+        self.boot_stopped = is_boot_stopped(cluster);
+        self.waiting_for = format!("{phase}: {detail}");
+        self.finished(cluster, &status)
+            .or_else(|| self.blocked(&status.reason, &status.message, clock::instant()))
+    }
+
+    /// The outcome, if the pivot has reached a final phase for this command's goal.
+    fn finished(&self, cluster: &EtcdCluster, status: &EtcdClusterStatus) -> Option<Outcome> {
+        let hosted = cluster.spec.self_hosted.as_ref();
+        let boot =
+            hosted.map(|hosted| hosted.boot_member_client_endpoint.clone()).unwrap_or_default();
+        let what = match status.pivot.as_ref()?.phase()? {
+            PivotPhase::PreflightPassed if self.goal == Goal::Check => {
+                "all checks passed; nothing was changed"
             }
-            "Aborted" if self.abort => {
-                return Some(End::Done { what: "boot etcd is the only member again" });
+            PivotPhase::Aborted if self.goal == Goal::Abort => "boot etcd is the only member again",
+            PivotPhase::Complete if self.goal == Goal::Abort => {
+                let why = "boot etcd has already been removed, so the pivot cannot be aborted";
+                return Some(Outcome::Refused { why: why.into() });
             }
-            "Complete" if self.abort => {
-                return Some(End::Refused {
-                    why: "boot etcd has already been removed, so the pivot cannot be aborted"
-                        .into(),
-                });
-            }
-            // The phase is not enough: boot etcd must be gone from the member list and the endpoints, and all members ready.
-            "Complete"
-                if ready && pivot.boot_removed.is_some() && !status.endpoints.contains(&boot) =>
+            // The phase is not enough: boot etcd must be gone from the member list and the
+            // endpoints, and all members must be ready.
+            PivotPhase::Complete
+                if is_true(&status.conditions, ConditionType::Ready)
+                    && is_boot_removed(cluster)
+                    && !status.endpoints.contains(&boot) =>
             {
-                return Some(End::Done {
-                    what: "boot etcd is removed and all members are healthy",
-                });
+                "boot etcd is removed and all members are healthy"
             }
-            "BootKept"
-                if cluster
-                    .spec
-                    .self_hosted
-                    .as_ref()
-                    .is_some_and(|s| s.skip_boot_member_removal) =>
+            PivotPhase::BootKept
+                if hosted.is_some_and(|hosted| hosted.skip_boot_member_removal) =>
             {
-                return Some(End::Done {
-                    what: "all members have joined; boot etcd stays a member because spec.selfHosted.skipBootMemberRemoval is \
-                         set",
-                });
+                "all members have joined; boot etcd stays a member because \
+                 spec.selfHosted.skipBootMemberRemoval is set"
             }
-            _ => {}
-        }
-        self.held(&status.reason, &status.message, crate::clock::instant())
+            _ => return None,
+        };
+        Some(Outcome::Done { what })
     }
 
-    /// Whether boot etcd has been removed.
-    pub(super) fn is_boot_removed(cluster: &EtcdCluster) -> bool {
-        cluster
-            .status
-            .as_ref()
-            .and_then(|s| s.pivot.as_ref())
-            .is_some_and(|p| p.boot_removed.is_some())
-    }
-
-    /// Whether boot etcd is being stopped or has been removed.
-    pub(super) fn is_boot_stopped(cluster: &EtcdCluster) -> bool {
-        let pivot = cluster.status.clone().unwrap_or_default().pivot.unwrap_or_default();
-        pivot.boot_removed.is_some() || pivot.phase == "RemovingBoot"
-    }
-
-    fn held(&mut self, reason: &str, message: &str, now: Instant) -> Option<End> {
+    /// The outcome, once the same reason has blocked the pivot for longer than its grace period.
+    fn blocked(&mut self, reason: &str, message: &str, now: Instant) -> Option<Outcome> {
         let Ok(hold) = reason.parse::<HoldReason>() else {
-            self.held = None;
+            self.blocked = None;
             return None;
         };
-        let since = match &self.held {
-            Some((known, since)) if known == reason => *since,
+        let since = match &self.blocked {
+            Some((known, since)) if *known == hold => *since,
             _ => {
-                self.held = Some((reason.to_owned(), now));
+                self.blocked = Some((hold, now));
                 now
             }
         };
         let limit = match hold {
             HoldReason::EtcdUnreachable
             | HoldReason::BootUnreachable
-            | HoldReason::ToleranceTooLow => SILENCE_COUNTS_AFTER,
-            HoldReason::NotEnoughNodes => WANT_OF_NODES_COUNTS_AFTER,
-            _ => HOLD_COUNTS_AFTER,
+            | HoldReason::ToleranceTooLow => UNREACHABLE_GRACE_PERIOD,
+            HoldReason::NotEnoughNodes => NODES_GRACE_PERIOD,
+            _ => BLOCKED_GRACE_PERIOD,
         };
         (now - since >= limit)
-            .then(|| End::Held { reason: reason.to_owned(), next_step: message.to_owned() })
+            .then(|| Outcome::Blocked { reason: reason.to_owned(), next_step: message.to_owned() })
     }
 
-    pub(super) fn out_of_time(&self) -> Option<End> {
-        if crate::clock::instant() < self.deadline {
+    pub(super) fn timeout_outcome(&self) -> Option<Outcome> {
+        if clock::instant() < self.deadline {
             return None;
         }
         let waiting_for = self.waiting_for.clone();
         Some(if self.boot_stopped {
-            End::TimedOutBootStopped { waiting_for }
+            Outcome::TimedOutBootStopped { waiting_for }
         } else {
-            End::TimedOutBootInCharge { waiting_for, is_held: false }
+            Outcome::TimedOutBootMember { waiting_for, is_removal_held: false }
         })
     }
+}
+
+/// Whether boot etcd has been removed from the member list.
+pub(super) fn is_boot_removed(cluster: &EtcdCluster) -> bool {
+    let pivot = cluster.status.as_ref().and_then(|status| status.pivot.as_ref());
+    pivot.is_some_and(|pivot| pivot.boot_removed.is_some())
+}
+
+/// Whether boot etcd is being stopped or has been removed.
+pub(super) fn is_boot_stopped(cluster: &EtcdCluster) -> bool {
+    let phase = cluster.status.as_ref().and_then(|status| status.pivot.as_ref()?.phase());
+    is_boot_removed(cluster) || phase == Some(PivotPhase::RemovingBoot)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use etcd_operator_api::cluster::{EtcdClusterStatus, PivotStatus};
+    use etcd_operator_api::cluster::PivotStatus;
     use etcd_operator_api::condition::Condition;
 
-    fn cluster(phase: &str, ready: bool, removed: bool) -> EtcdCluster {
-        let text = r#"{"apiVersion":"etcd.database.coreos.com/v1beta2","kind":"EtcdCluster","metadata":{"name":"e"},"spec":{"size":3,"selfHosted":{"bootMemberClientEndpoint":"https://10.0.0.1:12379"}}}"#;
-        let mut cluster: EtcdCluster = serde_json::from_str(text).unwrap();
+    const REMOVED: Option<&str> = Some("t");
+
+    fn cluster(phase: &str, ready: &str, removed: Option<&str>) -> EtcdCluster {
+        let object = serde_json::json!({
+            "apiVersion": "etcd.database.coreos.com/v1beta2",
+            "kind": "EtcdCluster",
+            "metadata": {"name": "e"},
+            "spec": {
+                "size": 3,
+                "selfHosted": {"bootMemberClientEndpoint": "https://10.0.0.1:12379"},
+            },
+        });
+        let mut cluster: EtcdCluster = serde_json::from_value(object).unwrap();
         let condition = Condition {
             type_: "Ready".into(),
-            status: if ready { "True" } else { "False" }.into(),
+            status: ready.into(),
             reason: "x".into(),
             message: String::new(),
             last_transition_time: String::new(),
@@ -218,7 +213,7 @@ mod tests {
             observed_generation: 1,
             pivot: Some(PivotStatus {
                 phase: phase.into(),
-                boot_removed: removed.then(|| "t".into()),
+                boot_removed: removed.map(str::to_owned),
                 ..PivotStatus::default()
             }),
             conditions: vec![condition],
@@ -227,37 +222,40 @@ mod tests {
         cluster
     }
 
-    fn judge() -> Judge {
-        Judge::new(false, false, 1, crate::clock::instant(), Duration::from_secs(60))
+    fn tracker() -> OutcomeTracker {
+        OutcomeTracker::new(Goal::Pivot, 1, clock::instant(), Duration::from_secs(60))
     }
 
     #[test]
-    fn it_is_done_only_when_boot_is_out_and_all_serve() {
-        assert_eq!(judge().judge(&cluster("Complete", false, true)), None);
-        assert_eq!(judge().judge(&cluster("Complete", true, false)), None);
-        assert_eq!(judge().judge(&cluster("Complete", true, true)).unwrap().exit_code(), 0);
-        let mut published = cluster("Complete", true, true);
+    fn it_is_done_only_when_boot_etcd_is_removed_and_all_members_are_ready() {
+        assert_eq!(tracker().observe(&cluster("Complete", "False", REMOVED)), None);
+        assert_eq!(tracker().observe(&cluster("Complete", "True", None)), None);
+        assert_eq!(
+            tracker().observe(&cluster("Complete", "True", REMOVED)).unwrap().exit_code(),
+            0
+        );
+        let mut published = cluster("Complete", "True", REMOVED);
         published.status.as_mut().unwrap().endpoints = vec!["https://10.0.0.1:12379".into()];
-        assert_eq!(judge().judge(&published), None);
+        assert_eq!(tracker().observe(&published), None);
     }
 
     #[test]
     fn a_status_of_an_older_generation_is_no_outcome() {
-        let mut judge =
-            Judge::new(false, false, 2, crate::clock::instant(), Duration::from_secs(60));
-        assert_eq!(judge.judge(&cluster("Complete", true, true)), None);
+        let mut tracker =
+            OutcomeTracker::new(Goal::Pivot, 2, clock::instant(), Duration::from_secs(60));
+        assert_eq!(tracker.observe(&cluster("Complete", "True", REMOVED)), None);
     }
 
     #[test]
-    fn a_hold_is_no_outcome_while_it_may_pass_by_itself() {
+    fn a_block_is_no_outcome_during_its_grace_period() {
         for (reason, too_early, late) in
             [("InvalidSpec", 4, 5), ("NotEnoughNodes", 29, 30), ("BootUnreachable", 59, 60)]
         {
-            let (mut judge, start) = (judge(), crate::clock::instant());
+            let (mut tracker, start) = (tracker(), clock::instant());
             let after = |seconds| {
-                judge
-                    .held(reason, "", start + Duration::from_secs(seconds))
-                    .map(|end| end.exit_code())
+                tracker
+                    .blocked(reason, "", start + Duration::from_secs(seconds))
+                    .map(|outcome| outcome.exit_code())
             };
             assert_eq!([0, too_early, late].map(after), [None, None, Some(3)], "{reason}");
         }
@@ -266,11 +264,11 @@ mod tests {
     #[test]
     fn a_timeout_says_whether_boot_was_stopped() {
         for (phase, removed, code) in
-            [("Joining", false, 4), ("RemovingBoot", false, 5), ("Tombstone", true, 5)]
+            [("Joining", None, 4), ("RemovingBoot", None, 5), ("Tombstone", REMOVED, 5)]
         {
-            let mut judge = Judge::new(false, false, 1, crate::clock::instant(), Duration::ZERO);
-            assert_eq!(judge.judge(&cluster(phase, false, removed)), None);
-            assert_eq!(judge.out_of_time().unwrap().exit_code(), code, "{phase}");
+            let mut tracker = OutcomeTracker::new(Goal::Pivot, 1, clock::instant(), Duration::ZERO);
+            assert_eq!(tracker.observe(&cluster(phase, "False", removed)), None);
+            assert_eq!(tracker.timeout_outcome().unwrap().exit_code(), code, "{phase}");
         }
     }
 }

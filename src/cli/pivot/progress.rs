@@ -8,18 +8,21 @@ use etcd_operator_api::member::EtcdMember;
 use futures::future::BoxFuture;
 use serde_json::{Value, json};
 
+use super::args::{Output, PivotArgs};
+use super::boot_command::{BootCommand, BootCommandError, Verb};
 use super::checklist::Checklist;
 use super::cluster::CheckResult;
-use super::outcome::End;
+use super::outcome::Outcome;
 use super::render::{self, Log};
-use super::{BootCommand, Output, PivotArgs, Verb, summary};
-use crate::clock::{self, Instant};
+use super::summary;
 use crate::output::{LiveText, Theme, one_line, outln, table};
+use etcd_operator_client::clock::{self, Instant};
 
 /// How often an unchanged JSON object or note is repeated.
 const REPEAT_AFTER: Duration = Duration::from_secs(15);
 
-/// The command's output, shared by the tasks that read the API, run the boot command and redraw the screen.
+/// The command's output, shared by the tasks that read the API, run the boot command and redraw the
+/// screen.
 #[derive(Clone)]
 pub(super) struct Progress(Arc<Mutex<State>>);
 
@@ -117,13 +120,13 @@ impl Progress {
     }
 
     /// Draws the checklist for the last time.
-    pub(super) fn close(&self, end: &End) {
+    pub(super) fn close(&self, outcome: &Outcome) {
         let state = &mut *self.state();
-        if matches!(end, End::Done { .. }) {
+        if matches!(outcome, Outcome::Done { .. }) {
             state.checklist.complete(state.started.elapsed());
         }
         // The terminal's echo of Ctrl-C has moved the cursor, so a redraw would be misplaced.
-        if *end != End::Interrupted {
+        if *outcome != Outcome::Interrupted {
             state.draw();
         }
         if !matches!(state.sink, Sink::Json)
@@ -148,14 +151,19 @@ impl Progress {
     }
 
     /// Prints the outcome.
-    pub(super) fn finish(&self, args: &PivotArgs, end: &End) {
+    pub(super) fn finish(&self, args: &PivotArgs, outcome: &Outcome) {
         let state = self.state();
         match args.output {
             Output::Text => outln!(
                 "{}",
-                summary::text(args, end, state.started.elapsed(), state.checklist.etcd_servers())
+                summary::text(
+                    args,
+                    outcome,
+                    state.started.elapsed(),
+                    state.checklist.etcd_servers()
+                )
             ),
-            Output::Json => outln!("{}", summary::json(args, end)),
+            Output::Json => outln!("{}", summary::json(args, outcome)),
         }
     }
 
@@ -217,7 +225,7 @@ struct Suspending<C> {
 }
 
 impl<C: BootCommand> BootCommand for Suspending<C> {
-    fn call(&self, verb: Verb) -> BoxFuture<'_, Result<(), String>> {
+    fn call(&self, verb: Verb) -> BoxFuture<'_, Result<(), BootCommandError>> {
         Box::pin(async move {
             self.progress.state().is_suspended = true;
             self.progress.tick();

@@ -114,7 +114,8 @@ impl Log {
             Some(remark) => format!("{} ({remark})", stage.title()),
             None => stage.title().to_owned(),
         });
-        // The last member's promotion is seen together with the next stage, and belongs to the one before.
+        // The last member's promotion is seen together with the next stage, and belongs to the one
+        // before.
         let ends_a_stage = self.stage == Some(Stage::Join);
         self.stage = active;
         let (before, after) =
@@ -125,7 +126,7 @@ impl Log {
 
     /// Changes of etcd's membership and of a voter's health.
     fn member_changes(&mut self, frame: &Frame) -> Vec<String> {
-        let is_news = |member: &&Member| {
+        let is_change = |member: &&Member| {
             let before = self
                 .members
                 .iter()
@@ -141,7 +142,7 @@ impl Log {
             }
         };
         let line = |member: &Member| format!("  {}: {}", member.name, state_name(member.state));
-        let lines = frame.members.iter().filter(is_news).map(line).collect();
+        let lines = frame.members.iter().filter(is_change).map(line).collect();
         self.members.clone_from(&frame.members);
         lines
     }

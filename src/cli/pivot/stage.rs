@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use etcd_operator_api::cluster::{EtcdCluster, EtcdClusterStatus};
+use etcd_operator_types::PivotPhase;
 
 /// What the command was asked to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,17 +60,23 @@ impl Stage {
     /// The stage that a status is in.
     pub(super) fn of(goal: Goal, status: &EtcdClusterStatus) -> Self {
         let pivot = status.pivot.clone().unwrap_or_default();
-        let stage = match pivot.phase.as_str() {
-            "Snapshot" => Self::Snapshot,
-            // The phase is also Preparing while the controller waits for the agents, before the checks.
-            "Preparing" if pivot.preflight_id.is_some() => Self::Prepare,
+        let stage = match pivot.phase().unwrap_or(PivotPhase::Preflight) {
+            PivotPhase::Snapshot => Self::Snapshot,
+            // The phase is also Preparing while the controller waits for the agents, before the
+            // checks.
+            PivotPhase::Preparing if pivot.preflight_id.is_some() => Self::Prepare,
             // Without --abort, Aborting means that a surplus member is removed.
-            "Joining" | "BootKept" | "Aborting" => Self::Join,
-            "WaitingForClients" => Self::Clients,
-            "Gate" => Self::Verify,
-            "MovingLeader" => Self::Leader,
-            "RemovingBoot" | "Tombstone" | "Complete" => Self::RemoveBoot,
-            _ => Self::Preflight,
+            PivotPhase::Joining | PivotPhase::BootKept | PivotPhase::Aborting => Self::Join,
+            PivotPhase::WaitingForClients => Self::Clients,
+            PivotPhase::Gate => Self::Verify,
+            PivotPhase::MovingLeader => Self::Leader,
+            PivotPhase::RemovingBoot | PivotPhase::Tombstone | PivotPhase::Complete => {
+                Self::RemoveBoot
+            }
+            PivotPhase::Preflight
+            | PivotPhase::PreflightPassed
+            | PivotPhase::Preparing
+            | PivotPhase::Aborted => Self::Preflight,
         };
         match goal {
             Goal::Pivot => stage,
@@ -102,7 +109,8 @@ impl Stage {
     pub(super) fn normal_wait(self) -> Duration {
         Duration::from_secs(match self {
             Self::Preflight | Self::Verify | Self::Leader => 30,
-            // These copy the database, or wait for a kubelet, which rereads its manifests every 20 s.
+            // These copy the database, or wait for a kubelet, which rereads its manifests every 20
+            // s.
             Self::Snapshot | Self::Join | Self::RemoveBoot | Self::Abort => 60,
             // The nodes may have to pull the image.
             Self::Prepare => 90,
@@ -116,7 +124,8 @@ impl Stage {
         match self {
             Self::Preflight => {
                 format!(
-                    "Check that the agents are running: kubectl -n {namespace} get pods -l app.kubernetes.io/component=agent"
+                    "Check that the agents are running: kubectl -n {namespace} get pods -l \
+                     app.kubernetes.io/component=agent"
                 )
             }
             Self::Prepare => format!(

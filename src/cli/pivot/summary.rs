@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::PivotArgs;
-use super::outcome::End;
+use super::args::PivotArgs;
+use super::outcome::Outcome;
 use super::stage::Goal;
 use crate::output::duration;
 
@@ -19,10 +19,10 @@ pub(super) fn heading(args: &PivotArgs) -> String {
     }
 }
 
-/// The outcome for a reader. `etcd_servers` is the value for the API servers' flag of that name.
+/// The outcome as text. `etcd_servers` is the value for the API servers' flag of that name.
 pub(super) fn text(
     args: &PivotArgs,
-    end: &End,
+    outcome: &Outcome,
     took: Duration,
     etcd_servers: Option<String>,
 ) -> String {
@@ -31,83 +31,87 @@ pub(super) fn text(
         Goal::Check => "Check",
         Goal::Abort => "Abort",
     };
-    let result = match end {
-        End::Done { .. } => "complete in",
-        End::Held { .. } => "blocked after",
-        End::TimedOutBootInCharge { .. }
-        | End::TimedOutBootStopped { .. }
-        | End::TimedOutUnknown { .. } => "timed out after",
-        End::Refused { .. } => "refused after",
-        End::Interrupted => "interrupted after",
+    let result = match outcome {
+        Outcome::Done { .. } => "complete in",
+        Outcome::Blocked { .. } => "blocked after",
+        Outcome::TimedOutBootMember { .. }
+        | Outcome::TimedOutBootStopped { .. }
+        | Outcome::TimedOutUnknown { .. } => "timed out after",
+        Outcome::Refused { .. } => "refused after",
+        Outcome::Interrupted => "interrupted after",
     };
     let servers = etcd_servers
         .map(|list| format!("\nConfigure the API servers with:\n  --etcd-servers={list}"))
         .unwrap_or_default();
-    format!("{subject} {result} {}: {}{servers}", duration(took), message(args, end).join("\n"))
+    format!("{subject} {result} {}: {}{servers}", duration(took), message(args, outcome).join("\n"))
 }
 
-/// The outcome for a program.
-pub(super) fn json(args: &PivotArgs, end: &End) -> Value {
-    let outcome = match end {
-        End::Done { .. } => "done",
-        End::Held { .. } => "held",
-        End::TimedOutBootInCharge { .. } => "timedOut",
-        End::TimedOutBootStopped { .. } => "timedOutBootStopped",
-        End::TimedOutUnknown { .. } => "timedOutUnknown",
-        End::Refused { .. } => "refused",
-        End::Interrupted => "interrupted",
+/// The outcome as JSON.
+pub(super) fn json(args: &PivotArgs, outcome: &Outcome) -> Value {
+    let name = match outcome {
+        Outcome::Done { .. } => "done",
+        Outcome::Blocked { .. } => "held",
+        Outcome::TimedOutBootMember { .. } => "timedOut",
+        Outcome::TimedOutBootStopped { .. } => "timedOutBootStopped",
+        Outcome::TimedOutUnknown { .. } => "timedOutUnknown",
+        Outcome::Refused { .. } => "refused",
+        Outcome::Interrupted => "interrupted",
     };
-    let lines = message(args, end);
+    let lines = message(args, outcome);
     let message = lines.iter().map(|line| line.trim_start()).collect::<Vec<_>>().join(" ");
-    json!({"outcome": outcome, "message": message, "exitCode": end.exit_code()})
+    json!({"outcome": name, "message": message, "exitCode": outcome.exit_code()})
 }
 
 /// What happened and what to do next, as lines.
-fn message(args: &PivotArgs, end: &End) -> Vec<String> {
+fn message(args: &PivotArgs, outcome: &Outcome) -> Vec<String> {
     let object = format!("-n {} etcd {}", args.namespace, args.name);
-    let hold = format!(
-        r#"  kubectl patch {object} --type=merge -p '{{"spec":{{"selfHosted":{{"holdBootRemoval":true}}}}}}'"#
-    );
+    let patch = r#"{"spec":{"selfHosted":{"holdBootRemoval":true}}}"#;
+    let hold = format!("  kubectl patch {object} --type=merge -p '{patch}'");
     let sentence = |text: &str| format!("{}.", text.trim_end_matches('.'));
     let timed_out =
         |what: &str, status: &str| vec![what.to_owned(), format!("Last status: {status}")];
-    match end {
-        End::Done { what } => vec![sentence(what)],
+    match outcome {
+        Outcome::Done { what } => vec![sentence(what)],
         // A check deletes its EtcdCluster, so nothing continues.
-        End::Held { reason, next_step } if args.check => vec![format!("{reason}: {next_step}")],
-        End::TimedOutBootInCharge { waiting_for, .. } if args.check => {
+        Outcome::Blocked { reason, next_step } if args.check => {
+            vec![format!("{reason}: {next_step}")]
+        }
+        Outcome::TimedOutBootMember { waiting_for, .. } if args.check => {
             timed_out("the checks did not finish; nothing was changed.", waiting_for)
         }
-        End::Interrupted if args.check => vec!["nothing was changed.".into()],
-        End::Held { reason, next_step } => vec![
+        Outcome::Interrupted if args.check => vec!["nothing was changed.".into()],
+        Outcome::Blocked { reason, next_step } => vec![
             format!("{reason}: {}", sentence(next_step)),
             "The operator continues once that is resolved. To keep it from removing boot etcd:"
                 .into(),
             hold,
         ],
-        End::TimedOutBootInCharge { waiting_for, is_held: true } => timed_out(
-            "boot etcd is still a member and will not be removed (holdBootRemoval is set). Run the command again to continue.",
+        Outcome::TimedOutBootMember { waiting_for, is_removal_held: true } => timed_out(
+            "boot etcd is still a member and will not be removed (holdBootRemoval is set). Run the \
+             command again to continue.",
             waiting_for,
         ),
-        End::TimedOutBootInCharge { waiting_for, is_held: false } => timed_out(
+        Outcome::TimedOutBootMember { waiting_for, is_removal_held: false } => timed_out(
             &format!(
                 "boot etcd is still a member, and the operator continues (kubectl get {object})."
             ),
             waiting_for,
         ),
-        End::TimedOutBootStopped { waiting_for } => timed_out(
-            "boot etcd was stopped, and the remaining steps have not finished. Run the command again to follow them.",
+        Outcome::TimedOutBootStopped { waiting_for } => timed_out(
+            "boot etcd was stopped, and the remaining steps have not finished. Run the command \
+             again to follow them.",
             waiting_for,
         ),
-        End::TimedOutUnknown { why, waiting_for } => timed_out(
+        Outcome::TimedOutUnknown { why, waiting_for } => timed_out(
             &format!(
-                "the removal of boot etcd could not be paused ({why}) and may be in progress or complete. \
-                 Leave boot etcd and the members as they are, and run the command again once the API is reachable."
+                "the removal of boot etcd could not be paused ({why}) and may be in progress or \
+                 complete. Leave boot etcd and the members as they are, and run the command again \
+                 once the API is reachable."
             ),
             waiting_for,
         ),
-        End::Refused { why } => vec![why.clone()],
-        End::Interrupted => vec![
+        Outcome::Refused { why } => vec![why.clone()],
+        Outcome::Interrupted => vec![
             format!("the operator continues without this command (kubectl get {object})."),
             "To keep it from removing boot etcd:".into(),
             hold,

@@ -1,18 +1,19 @@
 //! What `pivot` shows for sequences of EtcdCluster and EtcdMember objects.
 
-use clap::{Command, FromArgMatches as _};
+use clap::{Args as _, Command, FromArgMatches as _};
 use etcd_operator_api::EtcdMember;
 use serde_json::{Value, json};
 
 use super::checklist::{Checklist, Frame};
 use super::render::{Log, screen};
+use super::stage::Goal;
 use super::*;
 use crate::output::Theme;
 
 /// From this second on, the status has this phase, this reason and these members.
 ///
-/// A member is `NAME=STATE`. etcd lists those in state `leader`, `voter`, `learner` or `down`; those in state `pod` (its keeper has
-/// not reported) or `ready` have only an EtcdMember.
+/// A member is `NAME=STATE`. etcd lists those in state `leader`, `voter`, `learner` or `down`;
+/// those in state `pod` (its keeper has not reported) or `ready` have only an EtcdMember.
 type Step = (u64, &'static str, &'static str, &'static str);
 
 const ALL_JOINED: &str = "boot=leader cp1=voter cp2=voter cp3=voter";
@@ -44,20 +45,42 @@ const NORMAL: &[Step] = &[
 fn objects(&(_, phase, reason, members): &Step) -> (EtcdCluster, Vec<EtcdMember>) {
     let members: Vec<(&str, &str)> =
         members.split_whitespace().map(|member| member.split_once('=').unwrap()).collect();
-    let listed = members.iter().filter(|(_, state)| !["pod", "ready"].contains(state)).map(|&(name, state)| {
-        let (node, role) = match (name, state) {
-            ("boot", _) => ("cp1", "Boot"),
-            (_, "learner") => (name, "Learner"),
-            _ => (name, "Voter"),
-        };
-        json!({"id": name, "node": node, "role": role, "healthy": state != "down", "leader": state == "leader", "lastTransitionTime": ""})
-    });
+    let listed = members.iter().filter(|(_, state)| !["pod", "ready"].contains(state)).map(
+        |&(name, state)| {
+            let (node, role) = match (name, state) {
+                ("boot", _) => ("cp1", "Boot"),
+                (_, "learner") => (name, "Learner"),
+                _ => (name, "Voter"),
+            };
+            json!({
+                "id": name,
+                "node": node,
+                "role": role,
+                "healthy": state != "down",
+                "leader": state == "leader",
+                "lastTransitionTime": "",
+            })
+        },
+    );
     let is_checked = phase != "Preflight" && (members.len() > 1 || reason != "Agents");
-    let pivot = json!({"phase": phase, "preflightID": is_checked.then_some("p"), "snapshot": is_checked.then_some("cp1:/s")});
-    let status = json!({"observedGeneration": 1, "reason": reason, "message": "the message", "pivot": pivot,
-                        "memberStates": listed.collect::<Vec<_>>(), "endpoints": ["https://10.0.0.1:2379", "https://10.0.0.2:2379"]});
-    let hosted = json!({"bootMemberClientEndpoint": "https://10.0.0.1:12379", "skipBootMemberRemoval": phase == "BootKept"});
-    let seated = members.iter().filter(|(name, _)| *name != "boot").map(|&(node, state)| {
+    let pivot = json!({
+        "phase": phase,
+        "preflightID": is_checked.then_some("p"),
+        "snapshot": is_checked.then_some("cp1:/s"),
+    });
+    let status = json!({
+        "observedGeneration": 1,
+        "reason": reason,
+        "message": "the message",
+        "pivot": pivot,
+        "memberStates": listed.collect::<Vec<_>>(),
+        "endpoints": ["https://10.0.0.1:2379", "https://10.0.0.2:2379"],
+    });
+    let hosted = json!({
+        "bootMemberClientEndpoint": "https://10.0.0.1:12379",
+        "skipBootMemberRemoval": phase == "BootKept",
+    });
+    let etcd_members = members.iter().filter(|(name, _)| *name != "boot").map(|&(node, state)| {
         let keeper = (state != "pod").then(|| json!({"etcdVersion": "3.6.16"}));
         object(
             "EtcdMember",
@@ -65,16 +88,23 @@ fn objects(&(_, phase, reason, members): &Step) -> (EtcdCluster, Vec<EtcdMember>
             json!({"keeper": keeper}),
         )
     });
-    (object("EtcdCluster", json!({"selfHosted": hosted}), status), seated.collect())
+    (object("EtcdCluster", json!({"selfHosted": hosted}), status), etcd_members.collect())
 }
 
 fn object<K: serde::de::DeserializeOwned>(kind: &str, spec: Value, status: Value) -> K {
     let api_version = "etcd.database.coreos.com/v1beta2";
-    serde_json::from_value(json!({"apiVersion": api_version, "kind": kind, "metadata": {}, "spec": spec, "status": status}))
-        .unwrap()
+    serde_json::from_value(json!({
+        "apiVersion": api_version,
+        "kind": kind,
+        "metadata": {},
+        "spec": spec,
+        "status": status,
+    }))
+    .unwrap()
 }
 
-/// Observes the steps once a second, up to and including `until`. The phase `Error` is a failed read.
+/// Observes the steps once a second, up to and including `until`. The phase `Error` is a failed
+/// read.
 fn run(goal: Goal, steps: &[Step], until: u64) -> (Checklist, String) {
     let (mut checklist, mut log, mut lines) =
         (Checklist::new(goal, "ns", 1), Log::default(), Vec::new());
@@ -310,7 +340,7 @@ fn only_a_complete_pivot_ends_with_the_etcd_servers() {
     checklist.complete(Duration::from_secs(194));
     let text = summary::text(
         &args(&[]),
-        &End::Done { what: "what" },
+        &Outcome::Done { what: "what" },
         Duration::from_secs(194),
         checklist.etcd_servers(),
     );
@@ -322,15 +352,15 @@ Configure the API servers with:
 }
 
 #[test]
-fn a_blocked_pivot_ends_with_the_reason_and_the_way_out() {
-    let end = End::Held { reason: "BootTooOld".into(), next_step: "upgrade it".into() };
-    let text = summary::text(&args(&[]), &end, Duration::from_secs(5), None);
+fn a_blocked_pivot_prints_the_reason_and_the_next_step() {
+    let outcome = Outcome::Blocked { reason: "BootTooOld".into(), next_step: "upgrade it".into() };
+    let text = summary::text(&args(&[]), &outcome, Duration::from_secs(5), None);
     assert!(
         text.starts_with("Pivot blocked after 5s: BootTooOld: upgrade it.\n")
             && text.contains("holdBootRemoval"),
         "{text}"
     );
-    let json = summary::json(&args(&["--check"]), &end);
+    let json = summary::json(&args(&["--check"]), &outcome);
     assert_eq!(
         json,
         json!({"outcome": "held", "message": "BootTooOld: upgrade it", "exitCode": 3})

@@ -1,23 +1,29 @@
-//! `status` and `members`.
+//! `status`: reads the API objects of a cluster, and prints an overview.
+
+mod lag;
+mod notices;
+mod overview;
+mod screen;
 
 use std::collections::BTreeMap;
 use std::io::{IsTerminal as _, Write as _};
 use std::time::Duration;
 
 use clap::Args;
-use etcd_operator_api::cluster::MemberState;
+use etcd_operator_client::clock;
 use kube::ResourceExt as _;
 use kube::api::ListParams;
 
-use super::api::{Failure, Here, of_cluster};
-use super::led::{Led, NOT_LED};
-use super::overview::{Overview, Read};
-use super::{Verdict, led, live, print, print_json, screen};
-use crate::clock;
-use crate::output::{Format, Output, errln, printable};
+use super::error::KubectlError;
+use super::format::{print, print_json};
+use super::lease::{self, Leadership};
+use super::session::{Session, cluster_selector};
+use super::verdict::Verdict;
+use crate::output::{Format, Output, printable};
+use overview::Observed;
 
 /// How often `--watch` refreshes.
-const LOOK_EVERY: Duration = Duration::from_secs(2);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Args)]
 pub(super) struct Status {
@@ -29,70 +35,47 @@ pub(super) struct Status {
 }
 
 impl Status {
-    pub(super) async fn run(self, here: &Here) -> Result<Verdict, Failure> {
+    pub(super) async fn run(self, session: &Session) -> Result<Verdict, KubectlError> {
         if self.watch {
-            while again(here).await {}
-            return Ok(Verdict::Well);
+            watch(session).await;
+            return Ok(Verdict::Healthy);
         }
-        let (seen, now_ms) = look(here).await?;
+        let observed = observe(session).await?;
+        let overview = observed.overview();
         match self.format.output {
-            Output::Json => print_json(&seen)?,
-            Output::Table => print(&screen::screen(&seen, now_ms)),
+            Output::Json => print_json(&overview)?,
+            Output::Table => print(&screen::screen(&overview, observed.now)),
         }
-        Ok(seen.verdict)
+        Ok(overview.verdict)
     }
 }
 
-/// Prints one refresh, and returns whether stdout is still open. API errors are shown and do not end the watch.
-async fn again(here: &Here) -> bool {
-    let text = match look(here).await {
-        Ok((seen, now_ms)) => screen::screen(&seen, now_ms),
-        Err(failure) => format!("{failure}\n"),
+/// Refreshes until stdout is closed. API errors are shown and do not stop the watch.
+async fn watch(session: &Session) {
+    loop {
+        let text = text(session).await.unwrap_or_else(|error| format!("{error}\n"));
+        let clear = if std::io::stdout().is_terminal() { "\x1b[H\x1b[2J" } else { "" };
+        if writeln!(std::io::stdout(), "{clear}{}\n{}", clock::now(), printable(&text)).is_err() {
+            return;
+        }
+        clock::sleep(REFRESH_INTERVAL).await;
+    }
+}
+
+/// The current status as text.
+pub(super) async fn text(session: &Session) -> Result<String, KubectlError> {
+    let observed = observe(session).await?;
+    Ok(screen::screen(&observed.overview(), observed.now))
+}
+
+async fn observe(session: &Session) -> Result<Observed, KubectlError> {
+    let cluster = session.cluster().await?;
+    let (selector, all) = (cluster_selector(&cluster.name_any()), ListParams::default());
+    let (members, backups, leadership) =
+        tokio::try_join!(session.list(&selector), session.list(&all), lease::leadership(session))?;
+    let lags = match leadership {
+        Leadership::Held => lag::lags(session, &cluster.name_any()).await,
+        Leadership::Vacant { .. } => BTreeMap::new(),
     };
-    let clear = if std::io::stdout().is_terminal() { "\x1b[H\x1b[2J" } else { "" };
-    let is_read =
-        writeln!(std::io::stdout(), "{clear}{}\n{}", clock::now_rfc3339(), printable(&text))
-            .is_ok();
-    if is_read {
-        clock::sleep(LOOK_EVERY).await;
-    }
-    is_read
-}
-
-/// Everything that one screen needs.
-pub(super) async fn look(here: &Here) -> Result<(Overview, u64), Failure> {
-    let cluster = here.cluster().await?;
-    let (selector, all) = (of_cluster(&cluster.name_any()), ListParams::default());
-    let (members, backups, led) =
-        tokio::try_join!(here.list(&selector), here.list(&all), led::look(here))?;
-    let lags =
-        if led == Led::Yes { live::lags(here, &cluster.name_any()).await } else { BTreeMap::new() };
-    let read = Read { cluster, members, backups, led, lags, now_ms: clock::now_ms() };
-    Ok((read.overview(), read.now_ms))
-}
-
-#[derive(Args)]
-pub(super) struct Members {
-    #[command(flatten)]
-    format: Format,
-}
-
-impl Members {
-    pub(super) async fn run(self, here: &Here) -> Result<Verdict, Failure> {
-        let (cluster, led) = tokio::try_join!(here.cluster(), led::look(here))?;
-        print_members(&cluster.status.unwrap_or_default().member_states, self.format)?;
-        let Some(hindrance) = led.hindrance(clock::now_ms(), &here.namespace) else {
-            return Ok(Verdict::Well);
-        };
-        errln!("{NOT_LED}: {hindrance}");
-        Ok(Verdict::Unwell)
-    }
-}
-
-pub(super) fn print_members(members: &[MemberState], format: Format) -> Result<(), Failure> {
-    match format.output {
-        Output::Json => print_json(&members)?,
-        Output::Table => print(&screen::members(members, &BTreeMap::new(), clock::now_ms())),
-    }
-    Ok(())
+    Ok(Observed { cluster, members, backups, leadership, lags, now: clock::now() })
 }

@@ -1,56 +1,63 @@
-//! An overview as text: first the health and the next step, then the details. Pure.
+//! An overview as text: first the health and the next step, then the details. It does no IO.
 
-use std::collections::BTreeMap;
+use etcd_operator_types::Timestamp;
 
-use etcd_operator_api::cluster::{MemberRole, MemberState};
+use super::notices::Notice;
+use super::overview::{Backup, Overview};
+use crate::kubectl::format::{age, coarse_duration};
+use crate::kubectl::lease::NO_LEADER_ALERT;
+use crate::kubectl::members::member_table;
+use crate::kubectl::verdict::Verdict;
+use crate::links;
 
-use super::led::NOT_LED;
-use super::overview::{Backup, Notice, Overview};
-use super::{Verdict, ago, span};
-use crate::output::table;
-use crate::{clock, links};
-
-/// One screen, in parts with a line between them.
-pub(super) fn screen(seen: &Overview, now_ms: u64) -> String {
-    let table = if seen.members.is_empty() {
+/// The whole screen, with a blank line between its sections.
+pub(super) fn screen(overview: &Overview, now: Timestamp) -> String {
+    let table = if overview.members.is_empty() {
         String::new()
     } else {
-        members(&seen.members, &seen.lags, now_ms)
+        member_table(&overview.members, &overview.lags, now)
     };
-    let parts =
-        [headline(seen), counts(seen, now_ms), table, ends_and_backup(seen, now_ms), notices(seen)];
+    let parts = [
+        headline(overview),
+        counts(overview, now),
+        table,
+        backup_and_expiry(overview, now),
+        notices(overview),
+    ];
     parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join("\n")
 }
 
-fn counts(seen: &Overview, now_ms: u64) -> String {
-    let members = match seen.tolerance {
+fn counts(overview: &Overview, now: Timestamp) -> String {
+    let members = match overview.tolerance {
         Some(tolerance) => {
             format!(
                 "{} of {} members ready{}; {}\n",
-                seen.ready,
-                seen.size,
-                versions(seen),
-                may_fail(tolerance)
+                overview.ready,
+                overview.size,
+                versions(overview),
+                tolerance_text(tolerance)
             )
         }
-        None => format!("{} members desired; no status reported yet\n", seen.size),
+        None => format!("{} members desired; no status reported yet\n", overview.size),
     };
-    match &seen.pivot {
+    match &overview.pivot {
         Some(pivot) => {
-            format!("{members}Pivot: {}, for {}\n", pivot.phase, ago(&pivot.since, now_ms))
+            format!("{members}Pivot: {}, for {}\n", pivot.phase, age(&pivot.since, now))
         }
         None => members,
     }
 }
 
-fn ends_and_backup(seen: &Overview, now_ms: u64) -> String {
-    let backup =
-        seen.backup.as_ref().map(|backup| format!("Latest backup: {}\n", newest(backup, now_ms)));
-    let first = seen.certificates.first().map(|first| {
-        let left = clock::parse_rfc3339(&first.ends).unwrap_or(0).saturating_sub(now_ms);
+fn backup_and_expiry(overview: &Overview, now: Timestamp) -> String {
+    let backup = overview
+        .backup
+        .as_ref()
+        .map(|backup| format!("Latest backup: {}\n", describe_backup(backup, now)));
+    let first = overview.certificates.first().map(|first| {
+        let left = Timestamp::parse(&first.expires).unwrap_or_default().since(now);
         format!(
             "Next certificate expiry: {} ({} certificate of {})\n",
-            span(left),
+            coarse_duration(left),
             first.usage,
             first.node
         )
@@ -58,8 +65,8 @@ fn ends_and_backup(seen: &Overview, now_ms: u64) -> String {
     backup.into_iter().chain(first).collect()
 }
 
-fn notices(seen: &Overview) -> String {
-    if seen.notices.is_empty() {
+fn notices(overview: &Overview) -> String {
+    if overview.notices.is_empty() {
         return String::new();
     }
     let line = |notice: &Notice| {
@@ -67,45 +74,45 @@ fn notices(seen: &Overview) -> String {
             if notice.reason.is_empty() { String::new() } else { format!(" {}:", notice.reason) };
         format!("- {}:{reason} {}\n", notice.subject, notice.message)
     };
-    format!("Warnings:\n{}", seen.notices.iter().map(line).collect::<String>())
+    format!("Warnings:\n{}", overview.notices.iter().map(line).collect::<String>())
 }
 
-fn headline(seen: &Overview) -> String {
-    let name = format!("{}/{}", seen.namespace, seen.cluster);
-    let why = match (seen.reason.as_str(), seen.message.as_str()) {
+fn headline(overview: &Overview) -> String {
+    let name = format!("{}/{}", overview.namespace, overview.cluster);
+    let why = match (overview.reason.as_str(), overview.message.as_str()) {
         ("", "") => String::new(),
         ("", message) => format!("  {message}\n"),
         (reason, "") => format!("  {reason}\n"),
         (reason, message) => format!("  {reason}: {message}\n"),
     };
-    let step = if seen.step.is_empty() {
+    let step = if overview.step.is_empty() {
         String::new()
     } else {
-        format!("  In progress: {}\n", seen.step)
+        format!("  In progress: {}\n", overview.step)
     };
-    match seen.verdict {
-        Verdict::Well => format!("{name}: Healthy\n"),
-        Verdict::UnderWay => format!("{name}: Progressing\n{why}"),
-        Verdict::Unwell => {
-            let runbook = if seen.reason == NOT_LED {
-                links::alert(NOT_LED)
+    match overview.verdict {
+        Verdict::Healthy => format!("{name}: Healthy\n"),
+        Verdict::Progressing => format!("{name}: Progressing\n{why}"),
+        Verdict::Unhealthy => {
+            let runbook = if overview.reason == NO_LEADER_ALERT {
+                links::alert(NO_LEADER_ALERT)
             } else {
-                links::reason(&seen.reason)
+                links::reason(&overview.reason)
             };
             format!("{name}: UNHEALTHY\n{why}{step}  See {runbook}\n")
         }
     }
 }
 
-fn versions(seen: &Overview) -> String {
-    match (seen.version.as_str(), seen.target_version.as_str()) {
+fn versions(overview: &Overview) -> String {
+    match (overview.version.as_str(), overview.target_version.as_str()) {
         ("", _) => String::new(),
         (version, target) if version == target => format!(", etcd {version}"),
         (version, target) => format!(", etcd {version} (desired: {target})"),
     }
 }
 
-fn may_fail(tolerance: i64) -> String {
+fn tolerance_text(tolerance: i64) -> String {
     match tolerance {
         ..0 => "NO QUORUM".into(),
         0 => "tolerates no further failure".into(),
@@ -114,66 +121,18 @@ fn may_fail(tolerance: i64) -> String {
     }
 }
 
-fn newest(backup: &Backup, now_ms: u64) -> String {
+fn describe_backup(backup: &Backup, now: Timestamp) -> String {
     let revision = backup.copies.iter().map(|copy| copy.taken.revision).max().unwrap_or(0);
-    let place = |copy: &etcd_operator_api::backup::Copy| {
+    let location = |copy: &etcd_operator_api::backup::Copy| {
         if copy.node.is_empty() { copy.taken.path.clone() } else { copy.node.clone() }
     };
-    let places: Vec<String> = backup.copies.iter().map(place).collect();
+    let locations: Vec<String> = backup.copies.iter().map(location).collect();
     format!(
         "{} ago, by {}, revision {revision}, on {}",
-        ago(&backup.time, now_ms),
+        age(&backup.time, now),
         backup.name,
-        places.join(" and ")
+        locations.join(" and ")
     )
-}
-
-/// The column that is left out where nothing is known of it.
-const BEHIND: usize = 5;
-
-/// The members as a table. Sizes date from the last status change; lags are current, where they are known.
-pub(super) fn members(
-    members: &[MemberState],
-    lags: &BTreeMap<String, u64>,
-    now_ms: u64,
-) -> String {
-    let mut rows = vec![
-        ["NODE", "MEMBER", "ROLE", "VERSION", "SIZE", "BEHIND", "SINCE", "HEALTH"]
-            .map(str::to_owned)
-            .to_vec(),
-    ];
-    let known = |text: &str| if text.is_empty() { "-".to_owned() } else { text.to_owned() };
-    rows.extend(members.iter().map(|member| {
-        let name = if member.name.is_empty() { &member.id } else { &member.name };
-        vec![
-            known(&member.node),
-            name.clone(),
-            role(member),
-            known(&member.version),
-            member.db_size_mib.map_or_else(|| "-".into(), |mib| format!("{mib} MiB")),
-            lags.get(&member.node).map_or_else(|| "-".into(), ToString::to_string),
-            ago(&member.last_transition_time, now_ms),
-            match (member.healthy, member.message.as_str()) {
-                (true, _) => "healthy".into(),
-                (false, "") => "UNHEALTHY".into(),
-                (false, why) => format!("UNHEALTHY: {why}"),
-            },
-        ]
-    }));
-    if lags.is_empty() {
-        rows.iter_mut().for_each(|row| drop(row.remove(BEHIND)));
-    }
-    table(&rows)
-}
-
-fn role(member: &MemberState) -> String {
-    let role = match member.role {
-        MemberRole::Voter => "voter",
-        MemberRole::Learner => "learner",
-        MemberRole::Boot => "boot",
-        MemberRole::Foreign => "foreign",
-    };
-    if member.leader { format!("{role}, leader") } else { role.to_owned() }
 }
 
 #[cfg(test)]

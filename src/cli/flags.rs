@@ -1,0 +1,339 @@
+//! The flags of the long-running components and their helpers: controller, agent and keeper.
+
+use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::Args;
+use etcd_operator_agent::AgentArgs;
+use etcd_operator_client::ClientOptions;
+use etcd_operator_controller::{ControllerArgs, LeaseTimes, Metrics, RollOutTimers};
+use etcd_operator_keeper::KeeperArgs;
+
+/// How to reach the Kubernetes API.
+#[derive(Args, Clone, Debug)]
+pub struct ApiFlags {
+    /// URLs of the API servers, by IP address (comma-separated or repeated). Default: the address
+    /// from the pod's environment or the kubeconfig.
+    #[arg(
+        long = "api-server",
+        env = "ETCD_OPERATOR_API_SERVERS",
+        value_delimiter = ',',
+        value_name = "URL"
+    )]
+    api_servers: Vec<String>,
+    /// Path to a kubeconfig. Default: the pod's service account, or ~/.kube/config.
+    #[arg(long, env = "KUBECONFIG", value_name = "FILE")]
+    kubeconfig: Option<PathBuf>,
+}
+
+impl From<ApiFlags> for ClientOptions {
+    fn from(flags: ApiFlags) -> Self {
+        Self {
+            api_servers: flags.api_servers.into_iter().filter(|s| !s.is_empty()).collect(),
+            kubeconfig: flags.kubeconfig,
+        }
+    }
+}
+
+/// Flags of the controller.
+#[derive(Args)]
+pub struct ControllerFlags {
+    #[command(flatten)]
+    api: ApiFlags,
+    /// Namespace whose EtcdClusters are reconciled.
+    #[arg(long, env = "POD_NAMESPACE", default_value = "kube-system")]
+    namespace: String,
+    /// Identity of this replica in leader election.
+    #[arg(long, env = "POD_NAME", value_name = "NAME")]
+    holder: String,
+    /// Repository of the etcd image when spec.repository is empty. Default: the one that the
+    /// cluster's members run, or else registry.k8s.io/etcd.
+    #[arg(
+        long,
+        env = "ETCD_OPERATOR_DEFAULT_REPOSITORY",
+        default_value = "",
+        value_name = "REPOSITORY"
+    )]
+    default_repository: String,
+    /// Object store locations that backups and restores may use, with everything below them
+    /// (comma-separated or repeated): `https://HOST[:PORT][/BUCKET]`, `s3://BUCKET`, `gs://BUCKET`
+    /// or `abs://ACCOUNT`. Default: any.
+    #[arg(
+        long = "allowed-backup-location",
+        env = "ETCD_OPERATOR_ALLOWED_BACKUP_LOCATIONS",
+        value_delimiter = ',',
+        value_name = "URL"
+    )]
+    backup_locations: Vec<String>,
+    /// How long a lagging learner may make no progress before it is evicted and another node is
+    /// tried. At least 60.
+    #[arg(
+        long,
+        visible_alias = "learner-timeout",
+        env = "ETCD_OPERATOR_LEARNER_PATIENCE",
+        default_value_t = 300,
+        value_parser = clap::value_parser!(u64).range(60..),
+        value_name = "SECONDS"
+    )]
+    learner_patience: u64,
+    /// How long a voter must be down, with its node deleted or NotReady, before it is replaced on
+    /// another node. At least 60.
+    #[arg(
+        long,
+        env = "ETCD_OPERATOR_REPLACE_AFTER",
+        default_value_t = 300,
+        value_parser = clap::value_parser!(u64).range(60..),
+        value_name = "SECONDS"
+    )]
+    replace_after: u64,
+    /// Address for /metrics, /livez and /readyz over plain HTTP, or "off". Replicas on the same
+    /// node use the next free port, of four in all.
+    #[arg(
+        long,
+        env = "ETCD_OPERATOR_METRICS_ADDRESS",
+        default_value = "0.0.0.0:23791",
+        value_parser = metrics_address,
+        value_name = "IP:PORT"
+    )]
+    metrics_address: MetricsAddress,
+    /// Also manage standalone EtcdClusters, those without spec.selfHosted. Needs the permissions in
+    /// deploy/standalone.yaml.
+    #[arg(long, env = "ETCD_OPERATOR_STANDALONE")]
+    standalone: bool,
+    /// Loopback port of the relays that are installed on the control-plane nodes, or "off". They
+    /// also use the next port. An existing relay keeps its port, and keeps running.
+    #[arg(
+        long,
+        env = "ETCD_OPERATOR_RELAY_PORT",
+        default_value_t = RelayPort(Some(etcd_operator_relay::DEFAULT_PORT)),
+        value_parser = relay_port,
+        value_name = "PORT"
+    )]
+    relay_port: RelayPort,
+    /// How long other replicas wait before they take over the leader Lease.
+    #[arg(long, default_value_t = 15, value_name = "SECONDS")]
+    lease_duration: u64,
+    /// How long the leader tries to renew its Lease before it steps down.
+    #[arg(long, default_value_t = 10, value_name = "SECONDS")]
+    lease_renew_deadline: u64,
+    /// Interval between attempts to renew the Lease.
+    #[arg(long, default_value_t = 2, value_name = "SECONDS")]
+    lease_retry: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct MetricsAddress(Option<SocketAddr>);
+
+fn metrics_address(text: &str) -> Result<MetricsAddress, &'static str> {
+    match text {
+        "off" => Ok(MetricsAddress(None)),
+        address => address
+            .parse()
+            .map(|address| MetricsAddress(Some(address)))
+            .map_err(|_| "expected <IP>:<port>, or off"),
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+struct RelayPort(Option<u16>);
+
+impl std::fmt::Display for RelayPort {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.0.map_or_else(|| "off".to_owned(), |port| port.to_string()))
+    }
+}
+
+fn relay_port(text: &str) -> Result<RelayPort, &'static str> {
+    let port = text.parse().ok().filter(|port| (1..u16::MAX).contains(port));
+    if port.is_some() || text == "off" {
+        Ok(RelayPort(port))
+    } else {
+        Err("expected a port from 1 to 65534, or off")
+    }
+}
+
+impl From<ControllerFlags> for ControllerArgs {
+    fn from(flags: ControllerFlags) -> Self {
+        Self {
+            namespace: flags.namespace,
+            holder: flags.holder,
+            api: flags.api.into(),
+            default_repository: flags.default_repository,
+            backup_locations: flags
+                .backup_locations
+                .iter()
+                .map(|url| url.trim().to_owned())
+                .filter(|url| !url.is_empty())
+                .collect(),
+            learner_timeout: Duration::from_secs(flags.learner_patience),
+            replace_after: Duration::from_secs(flags.replace_after),
+            roll_out: RollOutTimers::default(),
+            lease: LeaseTimes {
+                duration: Duration::from_secs(flags.lease_duration),
+                renew_deadline: Duration::from_secs(flags.lease_renew_deadline),
+                retry: Duration::from_secs(flags.lease_retry),
+            },
+            metrics: Metrics::default(),
+            metrics_address: flags.metrics_address.0,
+            standalone: flags.standalone,
+            relay_port: flags.relay_port.0,
+            binary: None,
+        }
+    }
+}
+
+/// Flags of the agent.
+#[derive(Args)]
+pub struct AgentFlags {
+    #[command(flatten)]
+    api: ApiFlags,
+    /// Name of this node.
+    #[arg(long, env = "NODE_NAME", value_name = "NAME")]
+    node_name: String,
+    /// Namespace whose EtcdMembers are reconciled.
+    #[arg(long, env = "POD_NAMESPACE", default_value = "kube-system")]
+    namespace: String,
+    /// The kubelet's static pod directory.
+    #[arg(
+        long,
+        env = "ETCD_OPERATOR_STATIC_POD_PATH",
+        default_value = "/etc/kubernetes/manifests",
+        value_name = "DIR"
+    )]
+    static_pod_path: PathBuf,
+    /// Directory on the node for the operator's state, keys and binaries.
+    #[arg(
+        long,
+        env = "ETCD_OPERATOR_ROOT",
+        default_value = "/var/lib/etcd-operator",
+        value_name = "DIR"
+    )]
+    operator_root: PathBuf,
+    /// Directory on the node for etcd's data.
+    #[arg(
+        long,
+        env = "ETCD_OPERATOR_DATA_ROOT",
+        default_value = "/var/lib/etcd",
+        value_name = "DIR"
+    )]
+    data_root: PathBuf,
+    /// User ID that the controller runs as. Its connections are not counted as etcd clients.
+    #[arg(long, default_value_t = 23790, value_name = "UID")]
+    controller_uid: u32,
+    /// Image name prefixes that are allowed to run as etcd on this node (comma-separated or
+    /// repeated).
+    #[arg(
+        long = "allowed-image",
+        env = "ETCD_OPERATOR_ALLOWED_IMAGES",
+        default_value = etcd_operator_api::cluster::DEFAULT_REPOSITORY,
+        value_delimiter = ',',
+        value_name = "PREFIX"
+    )]
+    allowed_images: Vec<String>,
+    /// Percentage of a node's file system that backups leave free, 1 to 90. By default the kubelet
+    /// evicts pods below 15.
+    #[arg(
+        long,
+        env = "ETCD_OPERATOR_BACKUP_RESERVE",
+        default_value_t = etcd_operator_backup::DiskReserve::PERCENT,
+        value_parser = clap::value_parser!(u64).range(1..=90),
+        value_name = "PERCENT"
+    )]
+    backup_reserve: u64,
+}
+
+impl From<AgentFlags> for AgentArgs {
+    fn from(flags: AgentFlags) -> Self {
+        let api: ClientOptions = flags.api.into();
+        Self {
+            node_name: flags.node_name,
+            namespace: flags.namespace,
+            api_servers: api.api_servers,
+            kubeconfig: api.kubeconfig,
+            static_pod_path: flags.static_pod_path,
+            operator_root: flags.operator_root,
+            data_root: flags.data_root,
+            controller_uid: flags.controller_uid,
+            backup_reserve: flags.backup_reserve,
+            allowed_image_prefixes: flags
+                .allowed_images
+                .into_iter()
+                .filter(|s| !s.is_empty())
+                .collect(),
+            ..Self::default()
+        }
+    }
+}
+
+/// Flags of the keeper.
+#[derive(Args)]
+pub struct KeeperFlags {
+    /// The cluster's state directory, `/var/lib/etcd-operator/NAMESPACE/CLUSTER`.
+    #[arg(long)]
+    dir: PathBuf,
+    /// The cluster's data directory, `/var/lib/etcd/NAMESPACE/CLUSTER`.
+    #[arg(long, value_name = "DIR")]
+    data: PathBuf,
+    /// Path to the etcd binary in the image.
+    #[arg(long, default_value = "/usr/local/bin/etcd", value_name = "FILE")]
+    etcd: PathBuf,
+    /// Loopback port of the probes.
+    #[arg(long, value_name = "PORT")]
+    probe_port: u16,
+    /// Read the files, print what would be done, and exit.
+    #[arg(long)]
+    self_check: bool,
+}
+
+impl KeeperFlags {
+    /// Runs the keeper, or its self-check.
+    #[must_use]
+    pub fn run(self) -> ExitCode {
+        let args = KeeperArgs {
+            dir: self.dir,
+            data: self.data,
+            etcd: self.etcd,
+            probe_port: self.probe_port,
+            archive_limit: etcd_operator_node::ARCHIVE_LIMIT,
+            timing: etcd_operator_keeper::clock::Timing::default(),
+        };
+        if self.self_check {
+            etcd_operator_keeper::self_check(args)
+        } else {
+            etcd_operator_keeper::run(args)
+        }
+    }
+}
+
+/// Flags of `prove`.
+#[derive(Args)]
+pub struct ImageCheckFlags {
+    /// The cluster's state directory, `/var/lib/etcd-operator/NAMESPACE/CLUSTER`.
+    #[arg(long)]
+    pub(crate) dir: PathBuf,
+    /// Path to the etcd binary in the image.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) etcd: PathBuf,
+    /// Name of the image that is being checked.
+    #[arg(long)]
+    pub(crate) image: String,
+}
+
+/// Flags of `drill`.
+#[derive(Args)]
+pub struct DrillFlags {
+    /// The cluster's state directory, `/var/lib/etcd-operator/NAMESPACE/CLUSTER`.
+    #[arg(long)]
+    pub(crate) dir: PathBuf,
+    /// Path to the etcd binary in the image.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) etcd: PathBuf,
+    /// ID of the restore drill.
+    #[arg(long)]
+    pub(crate) id: String,
+    /// An IP address of this node that is in the server certificate.
+    #[arg(long)]
+    pub(crate) ip: IpAddr,
+}

@@ -1,0 +1,79 @@
+//! Requests to the controller, which are annotations of the EtcdCluster.
+
+use etcd_operator_api::{EtcdCluster, EtcdClusterStatus};
+use kube::api::{Patch, PatchParams};
+use serde_json::json;
+
+use super::error::KubectlError;
+use super::session::Session;
+use super::wait::Progress;
+
+/// Sets an annotation of an EtcdCluster, or removes it if `value` is `None`.
+pub(super) async fn annotate(
+    session: &Session,
+    cluster: &str,
+    annotation: &str,
+    value: Option<&str>,
+) -> Result<(), KubectlError> {
+    let patch = Patch::Merge(json!({"metadata": {"annotations": {annotation: value}}}));
+    let patched =
+        session.api::<EtcdCluster>().patch(cluster, &PatchParams::default(), &patch).await;
+    patched.map(drop).map_err(|error| session.explain("etcdclusters", error))
+}
+
+/// Reads a request's progress from the status. An API error counts as pending, so it is retried.
+pub(super) async fn poll_status<T>(
+    session: &Session,
+    cluster: &str,
+    progress: impl FnOnce(&EtcdClusterStatus) -> Progress<T>,
+) -> Progress<T> {
+    match session.api::<EtcdCluster>().get(cluster).await {
+        Ok(cluster) => progress(&cluster.status.unwrap_or_default()),
+        Err(error) => Progress::Pending(session.explain("etcdclusters", error).to_string()),
+    }
+}
+
+/// Describes the operator's other work, all of which takes precedence over a request.
+pub(super) fn other_work(status: &EtcdClusterStatus) -> Option<String> {
+    let is_busy = !status.reason.is_empty();
+    is_busy.then(|| format!("the operator is busy with {}: {}", status.reason, status.message))
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use serde_json::Value;
+
+    use super::*;
+
+    pub(crate) fn status(
+        leader: u32,
+        defragmented: [Option<&str>; 3],
+        overrides: &Value,
+    ) -> EtcdClusterStatus {
+        let member = |n: u32, at: Option<&str>| {
+            json!({
+                "id": n.to_string(),
+                "node": format!("cp{n}"),
+                "role": "Voter",
+                "healthy": true,
+                "leader": n == leader,
+                "lastDefragmentationTime": at,
+                "lastTransitionTime": "2025-12-29T00:00:00Z",
+            })
+        };
+        let mut status = json!({
+            "memberStates": [
+                member(1, defragmented[0]),
+                member(2, defragmented[1]),
+                member(3, defragmented[2]),
+            ],
+        });
+        status.as_object_mut().unwrap().extend(overrides.as_object().cloned().unwrap_or_default());
+        serde_json::from_value(status).unwrap()
+    }
+
+    pub(crate) fn assert_pending<T: std::fmt::Debug>(progress: Progress<T>, expected: &str) {
+        let Progress::Pending(text) = &progress else { panic!("{progress:?}") };
+        assert_eq!(text, expected);
+    }
+}

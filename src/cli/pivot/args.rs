@@ -1,0 +1,126 @@
+//! The flags of `pivot`.
+
+use std::path::PathBuf;
+
+use clap::{Args, ValueEnum};
+use etcd_operator_api::cluster::default_version;
+use etcd_operator_types::EtcdVersion;
+use etcd_operator_types::url::strict_address;
+
+use super::error::PivotError;
+use super::stage::Goal;
+use crate::flags::ApiFlags;
+
+/// Flags of `pivot`.
+#[derive(Args, Clone, Debug)]
+pub struct PivotArgs {
+    #[command(flatten)]
+    pub(super) api: ApiFlags,
+    /// Namespace of the operator.
+    #[arg(short, long, default_value = "kube-system")]
+    pub(super) namespace: String,
+    /// Name of the EtcdCluster.
+    #[arg(long, default_value = "kube-etcd")]
+    pub(super) name: String,
+    /// Client URL of boot etcd, `https://IP:PORT`. Required unless the EtcdCluster exists.
+    #[arg(long, value_name = "URL")]
+    pub(super) boot_endpoint: Option<String>,
+    /// Program that stops and starts a boot etcd that is not a static pod.
+    ///
+    /// It is called as `PROGRAM drain|kill|start`. `drain` sends SIGTERM, and restarts boot etcd
+    /// after 10 seconds unless `kill` follows. `kill` stops it permanently. `start` starts it
+    /// unless it is running or was killed. Without this flag, a boot etcd outside the cluster's
+    /// nodes is removed while it is running.
+    #[arg(long, value_name = "PROGRAM")]
+    pub(super) boot_command: Option<PathBuf>,
+    /// Number of members, 1 to 9. Default: 3.
+    #[arg(long, value_name = "COUNT")]
+    pub(super) size: Option<i32>,
+    #[arg(
+        long,
+        value_name = "VERSION",
+        help = format!("etcd version of the members. Default: {}", default_version())
+    )]
+    pub(super) etcd_version: Option<String>,
+    /// Repository of the etcd image. Default: the controller's --default-repository.
+    #[arg(long)]
+    pub(super) repository: Option<String>,
+    /// Secret that holds the CA that boot etcd trusts. Default: etcd-ca.
+    #[arg(long, value_name = "NAME")]
+    pub(super) ca_secret: Option<String>,
+    /// Only run the preflight checks. The EtcdCluster created for them is deleted afterwards.
+    #[arg(long, conflicts_with = "abort")]
+    pub(super) check: bool,
+    /// Remove the new members and return to boot etcd. Possible until boot etcd has been removed.
+    #[arg(long)]
+    pub(super) abort: bool,
+    /// Accept a new --boot-endpoint after all members were lost and a backup was restored into that
+    /// boot etcd.
+    ///
+    /// Not needed if boot etcd has the same endpoint as in the first pivot.
+    #[arg(long, requires = "boot_endpoint")]
+    pub(super) restored: bool,
+    /// How long to wait for the pivot.
+    #[arg(long, value_name = "SECONDS", default_value_t = 600)]
+    pub(super) timeout: u64,
+    /// Output format.
+    #[arg(short, long, value_name = "FORMAT", value_enum, default_value_t = Output::Text)]
+    pub(super) output: Output,
+}
+
+impl PivotArgs {
+    /// Validates the flags that need no API.
+    pub(super) fn validate(&self) -> Result<(), PivotError> {
+        let usage = |text: String| Err(PivotError::Usage(text));
+        let is_dns_label = |name: &str| {
+            let is_alphanumeric =
+                |c: Option<char>| c.is_some_and(|c| c.is_ascii_lowercase() || c.is_ascii_digit());
+            is_alphanumeric(name.chars().next())
+                && is_alphanumeric(name.chars().last())
+                && name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-')
+        };
+        for (flag, name) in [("--name", &self.name), ("--namespace", &self.namespace)] {
+            if !is_dns_label(name) || name.len() > 40 {
+                return usage(format!(
+                    "{flag} {name:?}: must be at most 40 lowercase letters, digits and '-'"
+                ));
+            }
+        }
+        if let Some(size) = self.size.filter(|size| !(1..=9).contains(size)) {
+            return usage(format!("--size {size}: must be 1 to 9 (an odd number is recommended)"));
+        }
+        if let Some(version) = &self.etcd_version
+            && EtcdVersion::parse(version.strip_prefix('v').unwrap_or(version)).is_none()
+        {
+            return usage(format!(
+                "--etcd-version {version:?}: must be an etcd version such as 3.6.16"
+            ));
+        }
+        if let Some(endpoint) = &self.boot_endpoint
+            && strict_address(endpoint).is_none()
+        {
+            return usage(format!(
+                "--boot-endpoint {endpoint:?}: must be https://<IP>:<port>; plain HTTP and host \
+                 names are not supported"
+            ));
+        }
+        Ok(())
+    }
+
+    pub(super) fn goal(&self) -> Goal {
+        match (self.check, self.abort) {
+            (true, _) => Goal::Check,
+            (false, true) => Goal::Abort,
+            (false, false) => Goal::Pivot,
+        }
+    }
+}
+
+/// The values of `--output`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(super) enum Output {
+    /// A checklist on a terminal, otherwise one line per change.
+    Text,
+    /// One JSON object per change.
+    Json,
+}

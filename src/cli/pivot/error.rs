@@ -1,0 +1,24 @@
+//! The errors of `pivot`, and their exit codes.
+
+/// Why the command could not do its work.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum PivotError {
+    #[error(transparent)]
+    Client(#[from] etcd_operator_client::ClientError),
+    #[error("{0}")]
+    Usage(String),
+    #[error("refused: {0}")]
+    Refused(String),
+    #[error("the Kubernetes API is unreachable: {0}")]
+    Api(String),
+}
+
+impl PivotError {
+    pub(super) fn exit_code(&self) -> u8 {
+        match self {
+            Self::Client(_) | Self::Api(_) => 1,
+            Self::Usage(_) => 2,
+            Self::Refused(_) => 6,
+        }
+    }
+}

@@ -1,0 +1,135 @@
+//! Polls the EtcdCluster until the pivot has an outcome, and stops boot etcd when the controller
+//! requests it.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use etcd_operator_api::EtcdCluster;
+use etcd_operator_client::clock;
+use kube::Api;
+
+use super::args::PivotArgs;
+use super::boot_stopper::{self, BootStopper};
+use super::cluster::is_removed_while_running;
+use super::outcome::{Outcome, OutcomeTracker, is_boot_removed};
+use super::progress::Progress;
+
+/// How often the status is read and the screen is redrawn.
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// A slower response is not acted on, because a request to stop boot etcd is withdrawn after 10 s.
+const MAX_RESPONSE_TIME: Duration = Duration::from_secs(3);
+
+/// Who stops boot etcd.
+pub(super) enum BootShutdown {
+    /// This command, through `--boot-command`.
+    Command(BootStopper),
+    /// The agent on its node, if there is one. That is not known yet.
+    Undetermined,
+    /// Not this command. The user was warned if there is no agent either.
+    External,
+}
+
+/// Follows one pivot.
+pub(super) struct Watch<'a> {
+    pub(super) api: &'a Api<EtcdCluster>,
+    pub(super) args: &'a PivotArgs,
+    /// The first generation of the EtcdCluster whose status belongs to this run.
+    pub(super) generation: i64,
+    pub(super) boot: BootShutdown,
+    pub(super) progress: &'a Progress,
+}
+
+impl Watch<'_> {
+    /// Reads the status until there is an outcome. API errors are retried, because the datastore is
+    /// being moved.
+    ///
+    /// `stops_boot` is true while this command is stopping boot etcd, which nothing else would
+    /// finish.
+    pub(super) async fn run(mut self, stops_boot: &AtomicBool) -> Outcome {
+        let timeout = Duration::from_secs(self.args.timeout);
+        let mut tracker =
+            OutcomeTracker::new(self.args.goal(), self.generation, clock::instant(), timeout);
+        loop {
+            let requested = clock::instant();
+            match self.api.get_opt(&self.args.name).await {
+                // A request to stop boot etcd may have been withdrawn since.
+                Ok(Some(_)) if requested.elapsed() > MAX_RESPONSE_TIME => {}
+                Ok(Some(cluster)) => {
+                    if let Some(outcome) = self.on_status(&cluster, &mut tracker, stops_boot).await
+                    {
+                        return outcome;
+                    }
+                }
+                Ok(None) => {
+                    let why =
+                        format!("EtcdCluster {} was deleted during the pivot", self.args.name);
+                    return Outcome::Refused { why };
+                }
+                Err(error) => self.on_error(&error).await,
+            }
+            if let Some(outcome) = tracker.timeout_outcome().filter(|_| !self.is_draining()) {
+                return outcome;
+            }
+            clock::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    async fn on_status(
+        &mut self,
+        cluster: &EtcdCluster,
+        tracker: &mut OutcomeTracker,
+        stops_boot: &AtomicBool,
+    ) -> Option<Outcome> {
+        self.progress.show(cluster);
+        if let Some(note) = self.reconcile_boot(cluster).await {
+            self.progress.note(&note);
+        }
+        let has_command = matches!(self.boot, BootShutdown::Command(_));
+        let is_busy = self.is_draining() || (has_command && boot_stopper::is_being_killed(cluster));
+        stops_boot.store(is_busy, Ordering::SeqCst);
+        match tracker.observe(cluster)? {
+            Outcome::Blocked { .. } if is_busy => None,
+            Outcome::Done { .. } if has_command && boot_stopper::is_to_be_killed(cluster) => None,
+            Outcome::Done { .. } if has_command && is_boot_removed(cluster) => {
+                Some(Outcome::Done { what: boot_stopper::DONE })
+            }
+            outcome => Some(outcome),
+        }
+    }
+
+    async fn on_error(&mut self, error: &kube::Error) {
+        self.progress.show_error(error);
+        if let BootShutdown::Command(stopper) = &mut self.boot
+            && let Some(note) = stopper.reconcile_without_api().await
+        {
+            self.progress.note(&note);
+        }
+    }
+
+    fn is_draining(&self) -> bool {
+        matches!(&self.boot, BootShutdown::Command(stopper) if stopper.is_draining())
+    }
+
+    /// Runs the boot command when the controller asks for it, or warns once that nothing will stop
+    /// boot etcd.
+    async fn reconcile_boot(&mut self, cluster: &EtcdCluster) -> Option<String> {
+        match &mut self.boot {
+            BootShutdown::Command(stopper) => {
+                stopper.reconcile(self.api, &self.args.name, cluster).await
+            }
+            BootShutdown::Undetermined => {
+                let client = self.api.clone().into_client();
+                let is_running =
+                    is_removed_while_running(client, self.args, self.generation, cluster).await?;
+                self.boot = BootShutdown::External;
+                is_running.then(|| {
+                    "Warning: boot etcd does not run on a node of this cluster, so it will be \
+                     removed while it is running. A write in flight may fail, and you must keep it \
+                     from restarting. Use --boot-command to avoid both."
+                        .into()
+                })
+            }
+            BootShutdown::External => None,
+        }
+    }
+}

@@ -1,0 +1,182 @@
+//! The errors of `recover`. All of them exit with code 1.
+
+use std::io;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use etcd_operator_agent::WrongBackup;
+use etcd_operator_backup::UnpackError;
+use etcd_operator_etcd::error::EtcdError;
+use etcd_operator_node::disk::ArchiveError;
+use etcd_operator_node::files::ReadError;
+use etcd_operator_node::recover::BackupVersionError;
+use etcd_operator_pki::PkiError;
+
+use super::secret::SecretError;
+use crate::links::{ADDRESSES_CHANGED, ALL_MACHINES_LOST};
+
+/// Why a node cannot be inspected or recovered, or why a recovery did not complete.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum RecoverError {
+    // Files and reports.
+    #[error("{path}: {source}")]
+    File { path: PathBuf, source: io::Error },
+    #[error("{path} {source}")]
+    UnusableFile { path: PathBuf, source: ReadError },
+    #[error("{0} does not exist")]
+    MissingState(PathBuf),
+    #[error("{0} cannot be read")]
+    UnreadableState(PathBuf),
+    #[error(
+        "neither {dir} nor {data} exists on this node; check --cluster, --namespace, \
+         --operator-root and --data-root"
+    )]
+    UnknownCluster { dir: PathBuf, data: PathBuf },
+    #[error("{path}: not a report from `recover inspect -o json`: {source}")]
+    NotAReport { path: PathBuf, source: serde_json::Error },
+    #[error(
+        "{path}: the report has format {format}, but this program reads up to {newest}; use the \
+         newest program on all nodes"
+    )]
+    NewerReport { path: PathBuf, format: u32, newest: u32 },
+    #[error(transparent)]
+    Json(#[from] serde_json::Error),
+
+    // Preconditions.
+    #[error(
+        "this machine does not have the address {0} that its member listens on. Add it as a second \
+         address and check for quorum again (see {ADDRESSES_CHANGED})"
+    )]
+    MissingAddress(IpAddr),
+    #[error("{0}")]
+    HasQuorum(String),
+    #[error("cannot determine whether there is quorum: {0}")]
+    InvalidCertificates(String),
+    #[error(
+        "this node never had a member, so it knows neither the cluster nor its own URLs: {0}. Run \
+         this on a node that had a member. If none is left, restore a backup into a boot etcd and \
+         pivot (see {ALL_MACHINES_LOST})"
+    )]
+    NeverHadMember(String),
+    #[error(
+        "a member of this cluster is running at {0}; run `recover retire` on that node, or power \
+         it off"
+    )]
+    MemberRunning(String),
+    #[error(
+        "{endpoint} belongs to another cluster ({cluster}). If this cluster was already recovered \
+         there, run only `recover retire` on this node"
+    )]
+    OtherClusterRunning { endpoint: String, cluster: String },
+    #[error("the members at {} are not accounted for; power them off or run `recover retire` \
+        there, and list each with --gone", .0.join(", "))]
+    UnlistedMembers(Vec<String>),
+    #[error(
+        "this node's log has {voters} voting members, but only {listed} others are listed. List \
+         each with --gone, including those this node does not know; list a boot etcd that ran on \
+         this node with its port"
+    )]
+    TooFewListed { voters: usize, listed: usize },
+    #[error(
+        "{dir}: {free_mib} MiB are free, but the recovery needs {needed_mib} MiB; old data in the \
+         archive there may be safe to delete"
+    )]
+    NoSpace { dir: PathBuf, free_mib: u64, needed_mib: u64 },
+    #[error("a recovery is already in progress on this node ({0}); see `recover status`")]
+    InProgress(String),
+    #[error(transparent)]
+    Archive(#[from] ArchiveError),
+    #[error(transparent)]
+    Etcd(#[from] EtcdError),
+
+    // The source of the data.
+    #[error(
+        "this node has no data to recover from: {0}. Recover from a backup with `recover \
+         from-snapshot`"
+    )]
+    NoData(String),
+    #[error("cannot recover from this node: {0}")]
+    NotSurvivor(String),
+    #[error(
+        "acknowledged writes may be missing on this node; pass the other nodes' reports with \
+         --report, or accept the loss with --may-lose-writes"
+    )]
+    MayLoseWrites,
+    #[error("{0}; get a new presigned URL, or copy the backup to this node")]
+    Download(#[source] etcd_operator_backup::Error),
+    #[error(transparent)]
+    Unpack(#[from] UnpackError),
+    #[error(transparent)]
+    BackupVersion(#[from] BackupVersionError),
+    #[error(
+        "{0}. Restore a backup from before the pivot into a boot etcd (see {ALL_MACHINES_LOST})"
+    )]
+    WrongBackup(#[from] WrongBackup),
+
+    // The keeper's work.
+    #[error("the keeper on this node did not pick up the request within {}s, so it was \
+        withdrawn{note}. Check that this cluster's etcd pod is running (crictl ps), and start the \
+        kubelet if it is not. A node whose member was removed has no such pod; use another node. A \
+        keeper also cannot recover if its disk is not mounted or its version is too \
+        old", .timeout.as_secs())]
+    NotPickedUp { timeout: Duration, note: String },
+    #[error("the keeper has just started the recovery; see `recover status`")]
+    PickedUpLate,
+    #[error("nothing was changed; the old data is still in place")]
+    Failed,
+    #[error(
+        "the new data is in place, but etcd is not serving after {minutes} min. Check its log \
+         (crictl logs), and do not start any other node until `recover status` shows that it is \
+         serving"
+    )]
+    NotServing { minutes: u64 },
+    #[error(
+        "an etcd of another cluster ({cluster}) is running at {endpoint}, and API servers that \
+         list both nodes use both. Power off one of the two immediately, and reinstall it before \
+         it returns"
+    )]
+    RecoveredTwice { endpoint: String, cluster: String },
+    #[error("no recovery is in progress on this node. The last one: {0}")]
+    NotInProgress(String),
+    #[error("no recovery has been requested on this node")]
+    NeverRequested,
+
+    // Certificate renewal.
+    #[error(
+        "there is no member on this node, and no relay: {0} has no order file. The controller \
+         renews the certificates of such a node once the API is back"
+    )]
+    NothingToRenew(PathBuf),
+    #[error(
+        "{given} is not the CA that this node's member trusts ({trusted}), so certificates signed \
+         by it would be rejected. Use the CA that signed the current ones"
+    )]
+    UntrustedCa { given: PathBuf, trusted: PathBuf },
+    #[error(
+        "the CA's own certificate {0} according to this node's clock. If the clock is correct, \
+         create a new one with the same key and subject, and pass it with --ca-cert"
+    )]
+    InvalidCa(String),
+    #[error("this node has a relay and no etcd data; pass the CA's key with --ca-key")]
+    RelayOnly,
+    #[error("{db}: {source}. Pass the CA's key with --ca-key; the cluster's installer has it")]
+    CaSecret { db: PathBuf, source: SecretError },
+    #[error(
+        "Secret {0} has no tls.key. Pass the CA's key with --ca-key; the cluster's installer has it"
+    )]
+    NoCaKey(String),
+    #[error("{path}: {source}")]
+    UnusableKey { path: PathBuf, source: rcgen::Error },
+    #[error("{path}: {source}; run this again")]
+    WriteCertificate { path: PathBuf, source: io::Error },
+    #[error(transparent)]
+    Pki(#[from] PkiError),
+}
+
+impl RecoverError {
+    /// For `map_err`: attaches the path to an IO error.
+    pub(super) fn file(path: &Path) -> impl FnOnce(io::Error) -> Self {
+        move |source| Self::File { path: path.to_owned(), source }
+    }
+}

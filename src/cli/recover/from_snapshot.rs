@@ -1,0 +1,210 @@
+//! `recover from-snapshot`: rebuilds the cluster from a backup or a snapshot.
+
+use std::fmt;
+use std::path::{Path, PathBuf};
+use std::str::FromStr;
+
+use clap::Args;
+use etcd_operator_agent::has_cluster;
+use etcd_operator_backup::{
+    SpaceCheck, SpaceError, Verified, fetch, make_plain, manifest_beside, write_plain,
+};
+use etcd_operator_node::contract::{Paths, Source};
+use etcd_operator_node::order::is_self_hosted;
+use etcd_operator_node::recover::check_backup_version;
+
+use super::collect::collect;
+use super::error::RecoverError;
+use super::preconditions::{
+    DB_COPIES, check_others_gone, check_others_stopped, check_quorum_lost, check_space,
+};
+use super::report::Report;
+use super::request::{RebuildFlags, Request, next_lineage};
+use super::target::Target;
+use crate::output::outln;
+
+/// The size of a segment of etcd's log. etcd does not start without space for one.
+const WAL_SEGMENT_BYTES: u64 = 64 << 20;
+
+#[derive(Args)]
+pub(super) struct FromSnapshot {
+    /// The backup (`.db.zst`) or plain snapshot (`.db`): a file, or an HTTPS URL that needs no
+    /// credentials, such as a presigned URL.
+    #[arg(value_name = "FILE|URL")]
+    snapshot: Location,
+    /// CA certificates for the URL's server, in PEM format. Default: the public CAs.
+    #[arg(long, value_name = "FILE")]
+    url_ca: Option<PathBuf>,
+    #[command(flatten)]
+    target: Target,
+    #[command(flatten)]
+    options: RebuildFlags,
+}
+
+impl FromSnapshot {
+    pub(super) async fn run(self) -> Result<(), RecoverError> {
+        let report = collect(&self.target).await?;
+        check_quorum_lost(&report)?;
+        let paths = self.target.paths();
+        check_others_gone(&paths, &report, &self.options.gone).await?;
+        if let Some(own) = report.own() {
+            outln!(
+                "Note: this node has intact member data up to term {} and index {}; `recover \
+                 from-survivor` may lose less",
+                own.last_term,
+                own.last_index
+            );
+        }
+        outln!("{}: {}", self.snapshot, self.describe_loss()?);
+        check_space(&paths, self.snapshot.known_size()?)?;
+        let steps = [format!(
+            "stop etcd; verify {} and unpack it into {}",
+            self.snapshot,
+            paths.recovery().display()
+        )];
+        let lineage = next_lineage(&report, &[]);
+        Request::rebuild(&paths, &report, lineage, Source::Snapshot, &self.options)
+            .run_after(&steps, async |id| self.stage(&paths, &report, id).await)
+            .await
+    }
+
+    /// Says which writes a recovery from this backup loses.
+    fn describe_loss(&self) -> Result<String, RecoverError> {
+        let manifest = match &self.snapshot {
+            Location::File(file) => manifest_beside(file)?,
+            Location::Url(_) => None,
+        };
+        Ok(match manifest {
+            Some(manifest) => format!(
+                "taken at {} (revision {}); all later writes will be lost",
+                manifest.taken, manifest.revision
+            ),
+            None => "no manifest, so its age is unknown; all later writes will be lost".to_owned(),
+        })
+    }
+
+    /// Puts a verified plain snapshot where the keeper expects that of the request `id`.
+    async fn stage(&self, paths: &Paths, report: &Report, id: &str) -> Result<(), RecoverError> {
+        let (dir, snapshot) = (paths.recovery(), paths.snapshot_to_recover(id));
+        std::fs::create_dir_all(&dir).map_err(RecoverError::file(&dir))?;
+        remove_partial_files(&dir);
+        outln!("reading {} ...", self.snapshot);
+        let verified = self.unpack(paths, &snapshot).await?;
+        outln!("verified a snapshot of {} bytes", verified.db_bytes);
+        check_staged(paths, report, &snapshot, verified.db_bytes).await.inspect_err(|_| {
+            let _ = std::fs::remove_file(&snapshot);
+        })
+    }
+
+    async fn unpack(&self, paths: &Paths, out: &Path) -> Result<Verified, RecoverError> {
+        let space = DataDisk(paths);
+        match &self.snapshot {
+            Location::File(file) => Ok(make_plain(file, out, &space).await?),
+            Location::Url(url) => {
+                let read = |ca: &Path| std::fs::read(ca).map_err(RecoverError::file(ca));
+                let ca = self.url_ca.as_deref().map(read).transpose()?;
+                let body = fetch(url, ca.as_deref(), None).await.map_err(RecoverError::Download)?;
+                Ok(write_plain(body, &self.snapshot.to_string(), None, out, &space).await?)
+            }
+        }
+    }
+}
+
+/// Only one recovery runs at a time, so any partial file is from an interrupted one.
+fn remove_partial_files(dir: &Path) {
+    for path in std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path()) {
+        if path.extension().is_some_and(|extension| extension == "part") {
+            let _ = std::fs::remove_file(path);
+        }
+    }
+}
+
+/// Checks that the snapshot may replace the data. Free space and the other members are checked
+/// again, because reading the backup may have taken long.
+async fn check_staged(
+    paths: &Paths,
+    report: &Report,
+    snapshot: &Path,
+    db_bytes: u64,
+) -> Result<(), RecoverError> {
+    check_space(paths, db_bytes / DB_COPIES)?;
+    check_backup_version(&report.etcd_version, snapshot)?;
+    if is_self_hosted(&report.own_endpoint) {
+        has_cluster(snapshot, &report.namespace, &report.cluster, None)?;
+    }
+    check_others_stopped(paths, report).await
+}
+
+/// Watches the free space while a backup of unknown size is unpacked.
+struct DataDisk<'p>(&'p Paths);
+
+impl SpaceCheck for DataDisk<'_> {
+    fn check(&self, bytes: u64) -> Result<(), SpaceError> {
+        check_space(self.0, bytes.max(WAL_SEGMENT_BYTES)).map_err(SpaceError::other)
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "{0}:// is not supported; use a presigned https URL (aws s3 presign), or copy the backup to \
+     this node"
+)]
+struct UnsupportedScheme(String);
+
+/// Where a backup is stored.
+#[derive(Clone)]
+enum Location {
+    File(PathBuf),
+    Url(String),
+}
+
+impl FromStr for Location {
+    type Err = UnsupportedScheme;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        match text.split_once("://") {
+            None => Ok(Self::File(text.into())),
+            Some(("https", _)) => Ok(Self::Url(text.to_owned())),
+            Some((scheme, _)) => Err(UnsupportedScheme(scheme.to_owned())),
+        }
+    }
+}
+
+/// Omits the query string, which holds the signature.
+impl fmt::Display for Location {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::File(file) => write!(f, "{}", file.display()),
+            Self::Url(url) => f.write_str(url.split(['?', '#']).next().unwrap_or_default()),
+        }
+    }
+}
+
+impl Location {
+    /// The size in bytes, or 0 if it is not known before the download.
+    fn known_size(&self) -> Result<u64, RecoverError> {
+        match self {
+            Self::File(file) => {
+                Ok(std::fs::metadata(file).map_err(RecoverError::file(file))?.len())
+            }
+            Self::Url(_) => Ok(0),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_url_is_shown_without_its_signature_and_only_https_is_accepted() {
+        let url =
+            Location::from_str("https://store.example/b/x.db.zst?X-Amz-Signature=secret").unwrap();
+        assert_eq!(url.to_string(), "https://store.example/b/x.db.zst");
+        assert!(matches!(Location::from_str("backups/x.db.zst"), Ok(Location::File(_))));
+        for bad in ["http://store.example/x.db.zst", "s3://bucket/x.db.zst"] {
+            let Err(why) = Location::from_str(bad) else { panic!("{bad}") };
+            assert!(why.to_string().contains("presigned https URL"), "{why}");
+        }
+    }
+}

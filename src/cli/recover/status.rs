@@ -1,0 +1,88 @@
+//! `recover resume` and `recover status`, for a recovery that was requested earlier.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use etcd_operator_client::clock;
+use etcd_operator_node::contract::{Recovery, RecoveryStep, State};
+use etcd_operator_node::files::read;
+use serde::de::DeserializeOwned;
+use serde_json::json;
+
+use super::certificates;
+use super::error::RecoverError;
+use super::follow::{describe, follow, is_recorded, wait_until_serving};
+use super::target::{Target, keeper_state};
+use crate::output::{Format, Output, outln};
+
+#[derive(Args)]
+pub(super) struct Resume {
+    #[command(flatten)]
+    target: Target,
+}
+
+impl Resume {
+    pub(super) async fn run(self) -> Result<(), RecoverError> {
+        let paths = self.target.paths();
+        let state =
+            keeper_state(&paths).ok_or_else(|| RecoverError::UnreadableState(paths.state()))?;
+        if let Some(open) = read_json::<Recovery>(paths.recovery_request())?
+            && !state.consumed.contains(&open.id)
+        {
+            return follow(&paths, &open).await;
+        }
+        match &state.recovery {
+            Some(last) if is_recorded(&state, last.lineage) == Some(false) => {
+                wait_until_serving(&paths, last.lineage).await
+            }
+            Some(last) => Err(RecoverError::NotInProgress(describe(last))),
+            None => Err(RecoverError::NeverRequested),
+        }
+    }
+}
+
+#[derive(Args)]
+pub(super) struct Status {
+    #[command(flatten)]
+    target: Target,
+    #[command(flatten)]
+    format: Format,
+}
+
+impl Status {
+    pub(super) fn run(self) -> Result<(), RecoverError> {
+        let paths = self.target.paths();
+        let state: State =
+            read_json(paths.state())?.ok_or_else(|| RecoverError::MissingState(paths.state()))?;
+        match self.format.output {
+            Output::Json => {
+                let State { recovery, phase, reason, .. } = state;
+                outln!("{}", json!({"recovery": recovery, "phase": phase, "reason": reason}));
+            }
+            Output::Table => {
+                print_recovery(&state);
+                let checked = certificates::check_all(&paths.pki(), clock::now());
+                outln!("certificates: {}", certificates::summary(&checked));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn print_recovery(state: &State) {
+    let Some(recovery) = &state.recovery else {
+        outln!("no recovery has been requested on this node");
+        return;
+    };
+    outln!("{}", describe(recovery));
+    if recovery.step == RecoveryStep::Done && is_recorded(state, recovery.lineage) == Some(false) {
+        outln!(
+            "etcd is not serving the recovered data yet; do not start any other node until it is"
+        );
+    }
+    outln!("keeper: {} {}: {}", state.phase, state.reason, state.message);
+}
+
+fn read_json<T: DeserializeOwned>(path: PathBuf) -> Result<Option<T>, RecoverError> {
+    read(&path).map_err(|source| RecoverError::UnusableFile { path, source })
+}

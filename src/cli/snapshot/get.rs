@@ -1,0 +1,43 @@
+//! `snapshot get`: extracts a backup to a plain snapshot.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use etcd_operator_backup::{DiskReserve, Expected, counted, manifest_beside, write_plain};
+
+use super::error::SnapshotError;
+use super::read::{open, parent, with_bar};
+use crate::output::outln;
+
+/// Enough free space for the next log segment of an etcd on the same disk.
+const RESERVE_BYTES: u64 = 128 << 20;
+
+#[derive(Args)]
+pub(super) struct Get {
+    /// The backup (`.db.zst`), or a gzipped snapshot.
+    backup: PathBuf,
+    /// The file to create. It must not exist.
+    #[arg(value_name = "FILE")]
+    out: PathBuf,
+}
+
+impl Get {
+    pub(super) async fn run(&self) -> Result<(), SnapshotError> {
+        let reserve =
+            DiskReserve { dir: parent(&self.out).to_owned(), percent: 0, bytes: RESERVE_BYTES };
+        let (file, size) = open(&self.backup).await?;
+        let name = self.backup.display().to_string();
+        let expected = manifest_beside(&self.backup)?.map(Expected::from);
+        let verified = with_bar("read", async |progress| {
+            write_plain(counted(file, size, progress), &name, expected, &self.out, &reserve).await
+        })
+        .await?;
+        outln!(
+            "{}: {} bytes, SHA-256 of the database {}",
+            self.out.display(),
+            verified.db_bytes,
+            verified.db_sha256
+        );
+        Ok(())
+    }
+}

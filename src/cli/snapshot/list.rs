@@ -1,0 +1,37 @@
+//! `snapshot list`: prints the backups in a directory.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use etcd_operator_backup::Store;
+
+use super::error::SnapshotError;
+use super::rows::{Row, print};
+use crate::output::{Format, errln};
+
+#[derive(Args)]
+pub(super) struct List {
+    /// The directory to list.
+    dir: PathBuf,
+    #[command(flatten)]
+    format: Format,
+}
+
+impl List {
+    pub(super) async fn run(&self) -> Result<(), SnapshotError> {
+        let listing = Store::directory(&self.dir)?.list().await?;
+        let rows: Vec<Row> =
+            listing.backups.iter().map(|backup| Row::of_backup(&self.dir, backup)).collect();
+        print(self.format, &rows);
+        for (name, error) in &listing.damaged {
+            errln!("{}: {error}", self.dir.join(name.data()).display());
+        }
+        for name in &listing.unfinished {
+            errln!(
+                "{}: no manifest; the backup is incomplete or in progress",
+                self.dir.join(name.data()).display()
+            );
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,119 @@
+//! `snapshot restore`: creates a data directory from a backup, with etcdutl.
+
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use etcd_operator_backup::{
+    DiskReserve, Expected, SpaceCheck as _, Verified, counted, manifest_beside, unpack,
+};
+use etcd_operator_client::process::told_to_stop;
+use tokio::signal::unix::{SignalKind, signal};
+
+use super::error::SnapshotError;
+use super::read::{open, parent, with_bar};
+use crate::output::{outln, size};
+
+#[derive(Args)]
+pub(super) struct Restore {
+    /// The backup (`.db.zst`), or a snapshot (plain or gzipped).
+    backup: PathBuf,
+    /// The data directory to create. It must not exist, and its disk needs twice the size of the
+    /// database.
+    data_dir: PathBuf,
+    /// The etcdutl binary, of the same version as the etcd that will run.
+    #[arg(long, default_value = "etcdutl", value_name = "PROGRAM")]
+    etcdutl: PathBuf,
+    /// Flags for etcdutl, such as --name, --initial-cluster, --initial-advertise-peer-urls and
+    /// --bump-revision.
+    #[arg(last = true, value_name = "ETCDUTL_FLAG")]
+    flags: Vec<OsString>,
+}
+
+impl Restore {
+    pub(super) async fn run(&self) -> Result<(), SnapshotError> {
+        tokio::select! {
+            restored = self.restore() => restored,
+            () = told_to_stop() => Err(SnapshotError::Interrupted),
+            () = hung_up() => Err(SnapshotError::TerminalClosed),
+        }
+    }
+
+    async fn restore(&self) -> Result<(), SnapshotError> {
+        if self.data_dir.exists() {
+            return Err(SnapshotError::DataDirExists(self.data_dir.clone()));
+        }
+        let dir = parent(&self.data_dir);
+        // The work directory is on the target's disk, for the rename. It is removed in any case.
+        let work = tempfile::Builder::new()
+            .prefix(".restore-")
+            .tempdir_in(dir)
+            .map_err(SnapshotError::file(dir))?;
+        let (snapshot, data) = (work.path().join("snapshot.db"), work.path().join("data"));
+        let reserve = DiskReserve::new(dir.to_owned(), 1);
+        let verified = self.unpack(&snapshot, &reserve).await?;
+        // etcdutl makes a second copy of the database.
+        reserve.check(verified.db_bytes)?;
+        self.run_etcdutl(&snapshot, &data).await?;
+        std::fs::rename(&data, &self.data_dir).map_err(SnapshotError::file(&self.data_dir))?;
+        outln!(
+            "{}: restored {} into a new cluster; SHA-256 of the database {}",
+            self.data_dir.display(),
+            size(verified.db_bytes),
+            verified.db_sha256
+        );
+        Ok(())
+    }
+
+    async fn unpack(
+        &self,
+        snapshot: &Path,
+        reserve: &DiskReserve,
+    ) -> Result<Verified, SnapshotError> {
+        let mut out =
+            tokio::fs::File::create_new(snapshot).await.map_err(SnapshotError::file(snapshot))?;
+        let (file, length) = open(&self.backup).await?;
+        let name = self.backup.display().to_string();
+        let expected = manifest_beside(&self.backup)?.map(Expected::from);
+        let verified = with_bar("read", async |progress| {
+            unpack(counted(file, length, progress), &name, expected, &mut out, reserve).await
+        });
+        Ok(verified.await?)
+    }
+
+    async fn run_etcdutl(&self, snapshot: &Path, data: &Path) -> Result<(), SnapshotError> {
+        let output = tokio::process::Command::new(&self.etcdutl)
+            // The hash was verified while the snapshot was unpacked.
+            .args(["snapshot", "restore", "--skip-hash-check"])
+            .arg(snapshot)
+            .arg("--data-dir")
+            .arg(data)
+            .args(&self.flags)
+            .kill_on_drop(true)
+            .output()
+            .await
+            .map_err(|source| SnapshotError::EtcdutlNotRun {
+                path: self.etcdutl.clone(),
+                source,
+            })?;
+        if output.status.success() {
+            return Ok(());
+        }
+        let stderr = String::from_utf8_lossy(&output.stderr).trim_end().to_owned();
+        Err(SnapshotError::EtcdutlFailed { status: output.status, stderr })
+    }
+}
+
+/// Returns on SIGHUP, unless the process was started with that signal ignored, as by nohup.
+async fn hung_up() {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let ignored = status
+        .lines()
+        .find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
+    match signal(SignalKind::hangup()) {
+        Ok(mut hangup) if ignored.is_some_and(|signals| signals & 1 == 0) => {
+            _ = hangup.recv().await
+        }
+        _ => std::future::pending().await,
+    }
+}

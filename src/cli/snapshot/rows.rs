@@ -1,0 +1,69 @@
+//! Prints backups as a table or as JSON.
+
+use std::path::Path;
+
+use etcd_operator_backup::{Backup, Manifest, Verified};
+use serde_json::{Value, json};
+
+use crate::output::{Format, Output, outln, size, table};
+
+/// A backup or snapshot.
+pub(super) struct Row {
+    pub(super) file: String,
+    pub(super) verified: Verified,
+    pub(super) manifest: Option<Manifest>,
+}
+
+impl Row {
+    /// A backup in `dir`, as its manifest describes it.
+    pub(super) fn of_backup(dir: &Path, backup: &Backup) -> Self {
+        let manifest = &backup.manifest;
+        let verified = Verified {
+            bytes: manifest.bytes,
+            sha256: manifest.sha256.clone(),
+            db_bytes: manifest.db_bytes,
+            db_sha256: manifest.db_sha256.clone(),
+        };
+        let file = dir.join(backup.name.data()).display().to_string();
+        Self { file, verified, manifest: Some(manifest.clone()) }
+    }
+}
+
+pub(super) fn print(format: Format, rows: &[Row]) {
+    match format.output {
+        Output::Json => {
+            let json = |row: &Row| -> Value {
+                json!({
+                    "file": row.file,
+                    "bytes": row.verified.bytes,
+                    "sha256": row.verified.sha256,
+                    "dbBytes": row.verified.db_bytes,
+                    "dbSha256": row.verified.db_sha256,
+                    "manifest": row.manifest,
+                })
+            };
+            outln!("{}", Value::Array(rows.iter().map(json).collect()));
+        }
+        Output::Table => {
+            let mut cells = vec![
+                ["TAKEN", "REVISION", "ETCD", "CLUSTER ID", "SIZE", "DATABASE", "FILE"]
+                    .map(str::to_owned),
+            ];
+            cells.extend(rows.iter().map(|row| {
+                let cell = |field: fn(&Manifest) -> String| {
+                    row.manifest.as_ref().map_or_else(|| "?".to_owned(), field)
+                };
+                [
+                    cell(|manifest| manifest.taken.to_string()),
+                    cell(|manifest| manifest.revision.to_string()),
+                    cell(|manifest| manifest.etcd_version.clone()),
+                    cell(|manifest| manifest.cluster_id.clone()),
+                    size(row.verified.bytes),
+                    size(row.verified.db_bytes),
+                    row.file.clone(),
+                ]
+            }));
+            print!("{}", table(&cells));
+        }
+    }
+}

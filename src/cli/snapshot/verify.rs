@@ -1,0 +1,73 @@
+//! `snapshot verify`: checks the integrity of backups and snapshots.
+
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use etcd_operator_backup::{LARGEST_SNAPSHOT, Store, counted, manifest_beside, verify_up_to};
+
+use super::error::SnapshotError;
+use super::read::{open, with_bar};
+use super::rows::{Row, print};
+use crate::output::{Format, errln};
+
+#[derive(Args)]
+pub(super) struct Verify {
+    /// Backups (`.db.zst`), snapshots (plain or gzipped), or directories of backups.
+    #[arg(required = true, value_name = "PATH")]
+    paths: Vec<PathBuf>,
+    #[command(flatten)]
+    format: Format,
+}
+
+impl Verify {
+    pub(super) async fn run(&self) -> Result<(), SnapshotError> {
+        let mut files = Vec::new();
+        let mut all_intact = true;
+        for path in &self.paths {
+            if !path.is_dir() {
+                files.push(path.clone());
+                continue;
+            }
+            let listing = Store::directory(path)?.list().await?;
+            if listing.backups.is_empty() {
+                errln!("{}: no backups found", path.display());
+                all_intact = false;
+            }
+            files.extend(listing.backups.iter().map(|backup| path.join(backup.name.data())));
+            for (_, error) in listing.damaged {
+                errln!("{error}");
+                all_intact = false;
+            }
+        }
+        let mut rows = Vec::new();
+        for file in files {
+            match verify_file(&file).await {
+                Ok(row) => rows.push(row),
+                Err(error) => {
+                    errln!("{}: {error}", file.display());
+                    all_intact = false;
+                }
+            }
+        }
+        print(self.format, &rows);
+        if all_intact { Ok(()) } else { Err(SnapshotError::VerificationFailed) }
+    }
+}
+
+/// Reads a file to its end, and compares it with the manifest beside it if there is one.
+async fn verify_file(path: &Path) -> Result<Row, SnapshotError> {
+    let (file, size) = open(path).await?;
+    let manifest = manifest_beside(path)?;
+    let limit = manifest.as_ref().map_or(LARGEST_SNAPSHOT, |manifest| manifest.db_bytes);
+    let verified = with_bar("read", async |progress| {
+        verify_up_to(limit, counted(file, size, progress), &mut tokio::io::sink()).await
+    })
+    .await?;
+    if let Some(manifest) = &manifest
+        && (&manifest.sha256, manifest.bytes, &manifest.db_sha256)
+            != (&verified.sha256, verified.bytes, &verified.db_sha256)
+    {
+        return Err(SnapshotError::ManifestMismatch);
+    }
+    Ok(Row { file: path.display().to_string(), verified, manifest })
+}
