@@ -1,53 +1,56 @@
-//! The only place where time passes.
+//! The keeper's clocks, intervals and timeouts.
 
 use std::time::{Duration, Instant};
 
-pub use etcd_operator_node::clock::{sleep, unix_millis};
+pub(crate) use etcd_operator_node::clock::{now, sleep};
 
-/// How long things take. The defaults are the product's; tests shorten what they must wait for.
+/// Intervals and timeouts. Production uses the defaults, and tests shorten some of them.
 #[derive(Clone, Debug)]
 pub struct Timing {
-    /// How often the order file is looked at. The controller has added a learner when it changes: until etcd runs, nothing moves.
+    /// How often the order file is checked for changes. It is short because a learner that has been
+    /// added blocks all progress until its etcd runs.
     pub order_poll: Duration,
-    /// How often a waiting keeper asks the peers again.
-    pub decide_again: Duration,
-    /// How long the peers may take to answer, in all.
-    pub ask: Duration,
-    /// How often etcd's readiness is looked at.
+    /// How often a waiting keeper decides again, and a failed check is repeated.
+    pub retry: Duration,
+    /// The timeout of a request to the members.
+    pub request: Duration,
+    /// How often etcd's readiness is checked.
     pub ready_poll: Duration,
-    /// How often a running member looks who the others are.
+    /// How often the member list is refreshed while etcd runs.
     pub members_poll: Duration,
-    /// How often a running member leaves its mark with the others ([`crate::mark`]).
-    pub mark: Duration,
-    /// How long to wait for a missing disk before the container ends.
+    /// How often the member's high-water mark is written.
+    pub watermark: Duration,
+    /// How long to wait for a missing disk before the container exits.
     pub disk_wait: Duration,
-    /// How long a drained member waits to be removed before it is started again.
+    /// How long a drained member waits for its removal before it is restarted.
     pub drain: Duration,
-    /// How often the others are asked whether it is removed.
+    /// How often the other members are asked whether a drained member has been removed.
     pub drain_poll: Duration,
-    /// From the confirmed removal to SIGKILL: the drain keeps watches open on a member that no longer hears anything.
+    /// The delay from a confirmed removal to SIGKILL. A draining etcd would keep its watches open
+    /// although it receives no more updates.
     pub drain_kill: Duration,
-    /// How long etcd may take to stop before it is killed. Its own drain takes up to 7 s.
+    /// How long etcd may take to stop before it is killed. Its graceful shutdown takes up to 7 s.
     pub stop: Duration,
-    /// Longest pause between two starts of an etcd that ends by itself.
+    /// The longest delay before an etcd that exited unexpectedly is restarted.
     pub backoff: Duration,
-    /// How long the self-check of another keeper may take. It asks the peers as well ([`Timing::ask`]).
+    /// The timeout of a new keeper's self-check, which includes a [`Timing::request`].
     pub self_check: Duration,
-    /// How long no quorum must have answered before a recovery is begun: an election takes a second or two.
-    pub quiet: Duration,
-    /// How long a keeper that took over must have run before a cold start may meet it.
-    pub prove: Duration,
+    /// How long no quorum must have responded before a recovery starts. An election takes one or
+    /// two seconds.
+    pub quorum_loss: Duration,
+    /// How long a new keeper must run before it becomes the binary that the kubelet starts.
+    pub probation: Duration,
 }
 
 impl Default for Timing {
     fn default() -> Self {
         Self {
             order_poll: Duration::from_millis(100),
-            decide_again: Duration::from_secs(2),
-            ask: Duration::from_secs(2),
+            retry: Duration::from_secs(2),
+            request: Duration::from_secs(2),
             ready_poll: Duration::from_secs(1),
             members_poll: Duration::from_secs(30),
-            mark: Duration::from_secs(60),
+            watermark: Duration::from_secs(60),
             disk_wait: Duration::from_secs(60),
             drain: Duration::from_secs(10),
             drain_poll: Duration::from_millis(50),
@@ -55,19 +58,18 @@ impl Default for Timing {
             stop: Duration::from_secs(30),
             backoff: Duration::from_secs(30),
             self_check: Duration::from_secs(10),
-            quiet: Duration::from_secs(10),
-            prove: Duration::from_secs(60),
+            quorum_loss: Duration::from_secs(10),
+            probation: Duration::from_secs(60),
         }
     }
 }
 
-/// Now, for measuring.
-#[must_use]
-pub fn now() -> Instant {
+/// The monotonic clock, for deadlines and durations.
+pub(crate) fn instant() -> Instant {
     Instant::now()
 }
 
-/// Stands still for a moment: where nothing else can be done.
-pub fn pause(duration: Duration) {
+/// Blocks the thread. Use it only where no task has to run in the meantime.
+pub(crate) fn sleep_blocking(duration: Duration) {
     std::thread::sleep(duration);
 }

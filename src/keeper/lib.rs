@@ -1,118 +1,73 @@
-//! The keeper: PID 1 of the etcd static pod. Needs nothing but the disk. Decides at every start, supervises etcd, carries out orders.
+//! The keeper: PID 1 of the etcd static pod. It decides before each start whether etcd may run,
+//! supervises it, and follows the order. It depends on nothing but the node's disk.
 //!
-//! - [`table`]: what to do with the data that lies here, as a pure function.
-//! - [`look`]: from where its facts come. [`supervise`]: the loop around it.
-//! - [`mark`]: how far a log has reached, so that an older disk is found out.
-//! - [`start`] and [`running`]: etcd as a child. [`drain`]: how a living member is removed.
-//! - [`hand_over`] and [`take_over`]: another keeper in the place of this one, while etcd runs on.
-//! - [`prove`]: the proof of an image, in a pod of its own. [`drill`]: that of a backup.
-//! - [`recover`] and [`rebuild`]: a recovery that a human orders on the node. [`lineage`]: how members of the life before learn of it.
-//! - [`etcd_operator_node::contract`]: the files it shares with the agent and the recovery command.
+//! Each module only uses those that are listed after it:
+//!
+//! - `supervise`: the main loop, and the checks that run while etcd does.
+//! - `oneshot`: the image check and the restore test, which run in their own pods.
+//! - `upgrade`: replaces the keeper in place while etcd keeps running.
+//! - `recovery`: starts a new lineage from a snapshot or from a surviving member.
+//! - `start`: gathers the facts, decides with the start table, and launches etcd.
+//! - `keeper`: the state that all of these share.
+//! - `records`: the high-water mark and the lineage record, which are stored in etcd.
+//! - `process`: child processes, their output and their readiness.
+//!
+//! [`etcd_operator_node::contract`] describes the files that the keeper shares with the agent.
 
-pub mod child;
+mod args;
+mod backoff;
 pub mod clock;
-mod drain;
-mod drill;
-pub mod first_start;
-mod hand_over;
-mod last_words;
-mod left_behind;
-pub mod lineage;
-pub mod look;
-mod mark;
-pub mod probe;
-mod prove;
-mod ready;
-mod rebuild;
-mod recover;
-mod running;
+mod error;
+mod keeper;
+mod oneshot;
+mod probes;
+mod process;
+mod records;
+mod recovery;
 mod start;
-pub mod supervise;
-pub mod table;
-mod take_over;
+mod supervise;
+mod upgrade;
 
-use std::path::PathBuf;
 use std::process::ExitCode;
 
-use child::Events;
-use clock::Timing;
-pub use drill::DrillArgs;
-use etcd_operator_node::{contract, files, order};
-pub use mark::Mark;
-pub use prove::ProveArgs;
+pub use args::KeeperArgs;
+pub use oneshot::drill::DrillArgs;
+pub use oneshot::image_check::ImageCheckArgs;
+use process::events::Events;
+pub use records::watermark::Watermark;
+pub use start::table::Decision;
 
-/// What the keeper is told on its command line.
-#[derive(Clone, Debug)]
-pub struct KeeperArgs {
-    /// `/var/lib/etcd-operator/<namespace>/<cluster>`: order, state, PKI.
-    pub dir: PathBuf,
-    /// `/var/lib/etcd/<namespace>/<cluster>`: one directory per member, the archive, the marker.
-    pub data: PathBuf,
-    /// etcd's binary in the image.
-    pub etcd: PathBuf,
-    /// Loopback port of the pod's probes.
-    pub probe_port: u16,
-    /// Bytes that the archive may hold, see [`etcd_operator_node::ARCHIVE_LIMIT`].
-    pub archive_limit: u64,
-    /// How long things take.
-    pub timing: Timing,
-}
-
-/// Runs the keeper until it is told to end. Its exit code is 0 unless the data disk is missing or it cannot begin at all.
+/// Runs the keeper until it is terminated. The exit code is 0 unless the data disk is missing or
+/// the keeper fails to start.
 #[must_use]
 pub fn run(args: KeeperArgs) -> ExitCode {
     with_runtime(async {
-        match supervise::Keeper::new(args) {
-            Ok(mut keeper) => keeper.run().await,
-            Err(error) => {
-                tracing::error!(%error, "the keeper failed to start");
-                ExitCode::FAILURE
-            }
-        }
+        supervise::run(args).await.unwrap_or_else(|error| {
+            tracing::error!(%error, "the keeper failed to start");
+            ExitCode::FAILURE
+        })
     })
 }
 
-/// `--self-check`: reads what this keeper would have to read and prints what it would decide, as JSON. Changes nothing. Exit code 1 if
-/// it cannot read the state or the order: then it must not take over.
+/// `--self-check`: prints as JSON what this keeper would decide, and changes nothing. The exit code
+/// is 1 if it cannot read the state or the order, in which case it must not take over.
 #[must_use]
 pub fn self_check(args: KeeperArgs) -> ExitCode {
-    with_runtime(async {
-        let paths = contract::Paths { dir: args.dir, data: args.data };
-        let (store, at_start) = files::Store::load(paths.state());
-        let loaded = order::load(&paths.order(), &store.state);
-        let look =
-            look::look(&paths, &store.state, loaded.order.as_ref(), None, &args.timing).await;
-        let unreadable_state = at_start == files::StateAtStart::Lost && paths.state().exists();
-        let report = serde_json::json!({
-            "stateReadable": !unreadable_state,
-            "orderRefused": loaded.refused,
-            "decision": format!("{:?}", look.decision),
-            "message": look.decision.reason().message(),
-            "detail": look.detail,
-            hand_over::TAKES_OVER: true,
-        });
-        println!("{report}");
-        if unreadable_state || loaded.refused.is_some() {
-            ExitCode::FAILURE
-        } else {
-            ExitCode::SUCCESS
-        }
-    })
+    with_runtime(upgrade::self_check::report(&args))
 }
 
-/// Proves an image: see [`ProveArgs`].
+/// Checks that the etcd of this pod's image runs on this node.
 #[must_use]
-pub fn prove(args: ProveArgs) -> ExitCode {
-    with_events(async |events| prove::prove(args, events).await)
+pub fn check_image(args: ImageCheckArgs) -> ExitCode {
+    with_events(async |events| oneshot::image_check::run(args, events).await)
 }
 
-/// Restores a backup for a try: see [`DrillArgs`].
+/// Tests that a backup can be restored.
 #[must_use]
 pub fn drill(args: DrillArgs) -> ExitCode {
-    with_events(async |events| drill::drill(args, events).await)
+    with_events(async |events| oneshot::drill::run(args, events).await)
 }
 
-/// For what runs in a pod of its own, until that is told to end.
 fn with_events(run: impl AsyncFnOnce(Events) -> ExitCode) -> ExitCode {
     with_runtime(async {
         match Events::listen() {
@@ -129,7 +84,7 @@ fn with_runtime(future: impl Future<Output = ExitCode>) -> ExitCode {
     match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => {
             let code = runtime.block_on(future);
-            // `etcd --version` on a disk that hangs must not hold up the end.
+            // An `etcd --version` that hangs on the disk must not delay the exit.
             runtime.shutdown_background();
             code
         }

@@ -1,6 +1,11 @@
-//! The keeper as a program of its own, for its tests: `keeper DIR DATA ETCD PROBE_PORT [--self-check | --drill ID IP]`. `KEEPER_DISK_WAIT_MS` and
-//! `KEEPER_MEMBERS_POLL_MS`, `KEEPER_MARK_MS`, `KEEPER_QUIET_MS`, `KEEPER_PROVE_MS` and `KEEPER_SELF_CHECK_MS` shorten what a test cannot wait for. `KEEPER_NEXT_PROBE_PORT` is
-//! the probe's port of a keeper that takes over: one that is taken is a reason to go back; `KEEPER_NEXT_FIRST` a script that it runs first.
+//! The keeper as a separate binary, for the integration tests:
+//! `keeper DIR DATA ETCD PROBE_PORT [--self-check | --drill ID IP]`.
+//!
+//! The `KEEPER_…_MS` variables below shorten intervals that a test cannot wait for. Two more
+//! variables only apply to the new keeper of an in-place upgrade:
+//!
+//! - `KEEPER_NEXT_PROBE_PORT` replaces its probe port. A port that is in use makes it roll back.
+//! - `KEEPER_NEXT_FIRST` names a script that it runs first.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -23,10 +28,10 @@ fn main() -> ExitCode {
         let (id, ip) = (next(), next().parse().unwrap_or(std::net::Ipv4Addr::LOCALHOST.into()));
         return drill(DrillArgs { dir: dir.into(), etcd: etcd.into(), id, ip });
     }
-    let takes_over = std::env::current_exe().is_ok_and(|exe| exe.ends_with("keeper.next"));
-    let of_next = |name: &str| std::env::var(name).ok().filter(|_| takes_over);
-    let port = of_next("KEEPER_NEXT_PROBE_PORT").unwrap_or(port);
-    if let Some(script) = of_next("KEEPER_NEXT_FIRST").filter(|_| mode.is_empty()) {
+    let is_next = std::env::current_exe().is_ok_and(|exe| exe.ends_with("keeper.next"));
+    let var_for_next = |name: &str| std::env::var(name).ok().filter(|_| is_next);
+    let port = var_for_next("KEEPER_NEXT_PROBE_PORT").unwrap_or(port);
+    if let Some(script) = var_for_next("KEEPER_NEXT_FIRST").filter(|_| mode.is_empty()) {
         let _ = std::process::Command::new("sh").arg(script).status();
     }
     let Ok(probe_port) = port.parse() else {
@@ -37,9 +42,9 @@ fn main() -> ExitCode {
     for (name, field) in [
         ("KEEPER_DISK_WAIT_MS", &mut timing.disk_wait),
         ("KEEPER_MEMBERS_POLL_MS", &mut timing.members_poll),
-        ("KEEPER_MARK_MS", &mut timing.mark),
-        ("KEEPER_PROVE_MS", &mut timing.prove),
-        ("KEEPER_QUIET_MS", &mut timing.quiet),
+        ("KEEPER_MARK_MS", &mut timing.watermark),
+        ("KEEPER_PROVE_MS", &mut timing.probation),
+        ("KEEPER_QUIET_MS", &mut timing.quorum_loss),
         ("KEEPER_SELF_CHECK_MS", &mut timing.self_check),
     ] {
         if let Some(ms) = std::env::var(name).ok().and_then(|ms| ms.parse().ok()) {

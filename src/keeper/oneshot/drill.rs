@@ -1,173 +1,194 @@
-//! A restore drill: whether the etcd of this image comes up with what a backup holds. In a pod of its own beside the member's, with nothing of the member's but its
-//! certificates; what is made of the backup is thrown away.
+//! A restore test: checks that this image's etcd starts on a backup and serves its content.
+//!
+//! The test shares only the certificates with the member, and discards the restored data.
 
-use std::fs;
-use std::io;
-use std::net::{IpAddr, TcpListener};
+use std::net::{IpAddr, Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
+use std::{fs, io};
 
-use etcd_operator_etcd::client::{EtcdClient, Tls};
-use etcd_operator_etcd::db::{Db, Keys};
-use etcd_operator_node::contract::{Drilled, Paths, Restored};
+use etcd_operator_etcd::client::EtcdClient;
+use etcd_operator_etcd::db::{Db, DbError, Keys};
+use etcd_operator_etcd::error::EtcdError;
+use etcd_operator_node::contract::{DrillReport, Paths, Restored};
 use etcd_operator_node::files;
+use etcd_operator_node::peers::{CertificateError, client_tls};
+use etcd_operator_node::render::tls_flags;
+use etcd_operator_types::url;
 
-use crate::child::{Event, Events};
-use crate::clock::now;
-use crate::ready;
-use crate::rebuild::{Cut, at, said, spawn, until_end, until_ready, with_tls};
+use crate::clock::instant;
+use crate::process::events::{Event, Events};
+use crate::process::readiness::Check;
+use crate::process::tool::{SnapshotRestore, Tool, ToolError, remove_scratch_dir};
 
-/// For one answer of the etcd that was restored.
-const ASK: Duration = Duration::from_secs(30);
-/// More than any database has: it only reads.
-const QUOTA: u64 = 16 << 30;
-/// Between two looks whether it is told to end.
-const LONG: Duration = Duration::from_secs(3600);
+/// The timeout of a request to the restored etcd.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+/// It exceeds the size of any database. The test only reads.
+const QUOTA_BYTES: u64 = 16 << 30;
+/// The timeout of the wait for SIGTERM, which is simply repeated.
+const NO_DEADLINE: Duration = Duration::from_secs(3600);
+const MEMBER_NAME: &str = "drill";
 
-/// What it is told on its command line.
+/// The command-line arguments of a restore test.
 #[derive(Clone, Debug)]
 pub struct DrillArgs {
     /// `/var/lib/etcd-operator/<namespace>/<cluster>`.
     pub dir: PathBuf,
     /// etcd's binary in the image.
     pub etcd: PathBuf,
-    /// Which drill.
+    /// The test's ID.
     pub id: String,
-    /// An address of this node that the server's certificate names.
+    /// An address of this node for which the server certificate is valid.
     pub ip: IpAddr,
 }
 
-/// Restores the snapshot, writes down what came of it, and waits to be ended.
-pub async fn drill(args: DrillArgs, mut events: Events) -> ExitCode {
+#[derive(Debug, thiserror::Error)]
+enum DrillError {
+    #[error(
+        "the test pod was terminated before it finished: the node restarted or ran out of memory"
+    )]
+    Interrupted,
+    #[error(transparent)]
+    Tool(#[from] ToolError),
+    #[error("the database {0}")]
+    Database(#[from] DbError),
+    #[error("no port on {0} is free: {1}")]
+    NoPort(IpAddr, #[source] io::Error),
+    #[error(transparent)]
+    Certificate(#[from] CertificateError),
+    #[error(transparent)]
+    Etcd(#[from] EtcdError),
+    #[error(
+        "etcd serves {} keys at revision {}, but the database has {} at {}",
+        served.keys, served.revision, expected.keys, expected.revision
+    )]
+    KeysDiffer { served: Restored, expected: Restored },
+    #[error("etcd serves the {0} keys of the database, but with different values")]
+    ValuesDiffer(u64),
+}
+
+/// Runs the test once, writes its report, and waits until the agent removes the pod.
+pub async fn run(args: DrillArgs, mut events: Events) -> ExitCode {
     let paths = Paths { dir: args.dir.clone(), data: PathBuf::new() };
-    let data = paths.drill().join("data");
-    let is_over = fs::read(paths.drilled()).is_ok_and(|text| {
-        serde_json::from_slice::<Drilled>(&text).is_ok_and(|drilled| drilled.id == args.id)
+    let is_reported = fs::read(paths.drill_report()).is_ok_and(|text| {
+        serde_json::from_slice::<DrillReport>(&text).is_ok_and(|report| report.id == args.id)
     });
-    if is_over {
-        return wait(&mut events).await;
+    if is_reported {
+        return wait_for_termination(&mut events).await;
     }
-    // Once: it would begin anew after each power cut, beside etcd, or for ever where there is too little memory.
+    let data_dir = paths.drill().join("data");
+    // The marker limits the test to one attempt. Otherwise it would compete with etcd after each
+    // power loss, and repeat forever on a node with too little memory.
     let outcome = match fs::File::create_new(paths.drill().join(format!("{}.begun", args.id))) {
-        Ok(_) => restored(&mut events, &args, &paths, &data).await,
-        Err(_) => {
-            Err(Cut::Failed("the test pod was terminated before it finished: the node restarted or ran out of memory".into()))
-        }
+        Ok(_) => restore_and_verify(&mut events, &args, &paths, &data_dir).await,
+        Err(_) => Err(DrillError::Interrupted),
     };
-    // It takes the room of etcd's own.
-    let _ = fs::remove_dir_all(&data);
-    let outcome = match outcome {
-        Ok(restored) => Ok(restored),
-        Err(Cut::Failed(why)) => Err(why),
-        Err(Cut::Terminated) => return ExitCode::SUCCESS,
-    };
+    // The member's etcd may need the disk space.
+    let _ = fs::remove_dir_all(&data_dir);
+    if matches!(outcome, Err(DrillError::Tool(ToolError::Terminated))) {
+        return ExitCode::SUCCESS;
+    }
+    let outcome = outcome.map_err(|error| error.to_string());
     tracing::info!(id = args.id, ?outcome, "restore test finished");
-    if let Err(error) = files::write(&paths.drilled(), &Drilled { id: args.id, outcome }) {
+    if let Err(error) = files::write(&paths.drill_report(), &DrillReport { id: args.id, outcome }) {
         tracing::error!(%error, "cannot write the result of the restore test");
         return ExitCode::FAILURE;
     }
-    wait(&mut events).await
+    wait_for_termination(&mut events).await
 }
 
-/// The agent takes the pod away.
-async fn wait(events: &mut Events) -> ExitCode {
-    while events.next(now() + LONG).await != Event::Terminate {}
+async fn wait_for_termination(events: &mut Events) -> ExitCode {
+    while events.next(instant() + NO_DEADLINE).await != Event::Terminate {}
     ExitCode::SUCCESS
 }
 
-async fn restored(
+async fn restore_and_verify(
     events: &mut Events,
     args: &DrillArgs,
     paths: &Paths,
-    data: &Path,
-) -> Result<Restored, Cut> {
-    match fs::remove_dir_all(data) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(at(data)(error).into()),
-        _ => {}
-    }
+    data_dir: &Path,
+) -> Result<Restored, DrillError> {
+    remove_scratch_dir(data_dir).map_err(ToolError::Io)?;
     let snapshot = paths.drill_snapshot(&args.id);
-    // Read without etcd: what it serves is compared with that.
-    let wanted = Db::open(&snapshot)
-        .and_then(|db| db.keys())
-        .map_err(|error| format!("the database {error}"))?;
-    let [peer, client, metrics] =
-        ports(args.ip).map_err(|error| format!("no port on {} is free: {error}", args.ip))?;
-    let peer = format!("https://{}", std::net::SocketAddr::new(args.ip, peer));
-    let client = format!("https://{}", std::net::SocketAddr::new(args.ip, client));
+    // The expected content is read without etcd, so that the comparison is independent.
+    let expected = Db::open(&snapshot)?.keys()?;
+    let listen = Listen::free(args.ip).map_err(|error| DrillError::NoPort(args.ip, error))?;
+    let restore = SnapshotRestore {
+        snapshot: &snapshot,
+        name: MEMBER_NAME,
+        peer_url: &listen.peer_url,
+        token: &args.id,
+        data_dir,
+        extra_args: Vec::new(),
+    };
+    restore.run(events, &args.etcd, paths.drill().join("etcdutl.log")).await?;
 
-    let log = paths.drill().join("etcdutl.log");
-    let child = spawn(
-        &args.etcd.with_file_name("etcdutl"),
-        &[
-            "snapshot".to_owned(),
-            "restore".to_owned(),
-            snapshot.display().to_string(),
-            "--name=drill".to_owned(),
-            format!("--initial-cluster=drill={peer}"),
-            format!("--initial-advertise-peer-urls={peer}"),
-            format!("--initial-cluster-token={}", args.id),
-            format!("--data-dir={}", data.display()),
-        ],
-        &log,
-    )?;
-    let ended = until_end(events, &child).await?;
-    if !ended.is_success() {
-        return Err(Cut::Failed(format!("etcdutl snapshot restore: {ended}{}", said(&log))));
-    }
+    let flags = etcd_flags(&listen, data_dir, &paths.pki());
+    let etcd = Tool::spawn(&args.etcd, &flags, paths.drill().join("etcd.log"))?;
+    etcd.wait_until_ready(events, Check::Serving, listen.metrics_port).await?;
+    let served = read_keys(&listen.client_url, &paths.pki()).await;
+    etcd.stop(events).await?;
+    compare(&served?, &expected)
+}
 
-    let log = paths.drill().join("etcd.log");
+fn etcd_flags(listen: &Listen, data_dir: &Path, pki: &Path) -> Vec<String> {
+    let Listen { peer_url, client_url, metrics_port } = listen;
     let mut flags = vec![
-        "--name=drill".to_owned(),
-        format!("--data-dir={}", data.display()),
-        format!("--listen-peer-urls={peer}"),
-        format!("--initial-advertise-peer-urls={peer}"),
-        format!("--listen-client-urls={client}"),
-        format!("--advertise-client-urls={client}"),
-        format!("--listen-metrics-urls=http://127.0.0.1:{metrics}"),
-        format!("--initial-cluster=drill={peer}"),
-        format!("--quota-backend-bytes={QUOTA}"),
+        format!("--name={MEMBER_NAME}"),
+        format!("--data-dir={}", data_dir.display()),
+        format!("--listen-peer-urls={peer_url}"),
+        format!("--initial-advertise-peer-urls={peer_url}"),
+        format!("--listen-client-urls={client_url}"),
+        format!("--advertise-client-urls={client_url}"),
+        format!("--listen-metrics-urls=http://127.0.0.1:{metrics_port}"),
+        format!("--initial-cluster={MEMBER_NAME}={peer_url}"),
+        format!("--quota-backend-bytes={QUOTA_BYTES}"),
         "--logger=zap".to_owned(),
         "--log-outputs=stderr".to_owned(),
     ];
-    flags.extend(with_tls(&paths.pki()));
-    let child = spawn(&args.etcd, &flags, &log)?;
-    until_ready(events, &child, (ready::READY, metrics), &log).await?;
-    let served = served(&client, &paths.pki()).await;
-    child.terminate();
-    until_end(events, &child).await?;
-    let served = served?;
-    if served.revision < wanted.revision || served.keys != wanted.keys {
-        return Err(Cut::Failed(format!(
-            "etcd serves {} keys at revision {}, but the database has {} at {}",
-            served.keys, served.revision, wanted.keys, wanted.revision
-        )));
-    }
-    if served.content != wanted.content {
-        return Err(Cut::Failed(format!(
-            "etcd serves the {} keys of the database, but with different values",
-            served.keys
-        )));
-    }
-    Ok(Restored { revision: served.revision, keys: served.keys })
+    flags.extend(tls_flags(pki));
+    flags
 }
 
-async fn served(url: &str, pki: &Path) -> Result<Keys, String> {
-    let tls =
-        Tls::read(pki).map_err(|error| format!("cannot read the client certificate: {error}"))?;
-    let client = EtcdClient::new(url, &tls).await.map_err(|error| error.to_string())?;
-    let revision = client.status(ASK).await.map_err(|error| error.to_string())?.revision;
-    client.keys(revision, ASK).await.map_err(|error| error.to_string())
+async fn read_keys(url: &str, pki: &Path) -> Result<Keys, DrillError> {
+    let client = EtcdClient::new(url, &client_tls(pki)?).await?;
+    let revision = client.status(REQUEST_TIMEOUT).await?.revision;
+    Ok(client.keys(revision, REQUEST_TIMEOUT).await?)
 }
 
-/// Two of this address and one of loopback that nobody listens at.
-fn ports(ip: IpAddr) -> io::Result<[u16; 3]> {
-    // Held until all are found, so that they differ.
-    let held = [
-        TcpListener::bind((ip, 0))?,
-        TcpListener::bind((ip, 0))?,
-        TcpListener::bind(("127.0.0.1", 0))?,
-    ];
-    let [peer, client, metrics] = &held;
-    Ok([peer.local_addr()?.port(), client.local_addr()?.port(), metrics.local_addr()?.port()])
+fn compare(served: &Keys, expected: &Keys) -> Result<Restored, DrillError> {
+    let summary = |keys: &Keys| Restored { revision: keys.revision, keys: keys.keys };
+    if served.revision < expected.revision || served.keys != expected.keys {
+        return Err(DrillError::KeysDiffer {
+            served: summary(served),
+            expected: summary(expected),
+        });
+    }
+    if served.content != expected.content {
+        return Err(DrillError::ValuesDiffer(served.keys));
+    }
+    Ok(summary(served))
+}
+
+/// Where the restored etcd listens.
+struct Listen {
+    peer_url: String,
+    client_url: String,
+    /// A port on loopback.
+    metrics_port: u16,
+}
+
+impl Listen {
+    fn free(ip: IpAddr) -> io::Result<Self> {
+        // All three sockets are open at the same time, so that their ports differ.
+        let peer = TcpListener::bind((ip, 0))?;
+        let client = TcpListener::bind((ip, 0))?;
+        let metrics = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
+        Ok(Self {
+            peer_url: url::https(ip, peer.local_addr()?.port()),
+            client_url: url::https(ip, client.local_addr()?.port()),
+            metrics_port: metrics.local_addr()?.port(),
+        })
+    }
 }

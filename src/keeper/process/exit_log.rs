@@ -1,5 +1,8 @@
-//! What etcd says before it ends. Its output goes where the keeper's goes, and nobody reads it there when it matters. So once an etcd has ended
-//! soon after its start, the next one writes into a file, and the keeper passes that on: a file and no pipe, as with a pipe's reader etcd would end.
+//! Captures etcd's output, in order to report why it exited.
+//!
+//! The output normally goes straight to the container's log, which the keeper cannot read. After an
+//! etcd has exited early, the next one writes to a file, and the keeper forwards that to the log. A
+//! pipe would not do, because etcd would exit when the pipe loses its reader.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -8,62 +11,62 @@ use std::path::PathBuf;
 
 use etcd_operator_node::contract::Paths;
 
-/// What the file may have before it is emptied, in bytes: all of it was passed on.
-const MOST: u64 = 1 << 20;
-/// How much of a line the state gets, in characters.
-const SHORT: usize = 300;
+/// The file is truncated when this many bytes of it have been forwarded.
+const MAX_FILE: u64 = 1 << 20;
+/// The longest excerpt of a log that goes into a message, in characters.
+pub const MAX_MESSAGE: usize = 300;
 
-/// The output of the etcd that runs.
-pub(crate) struct Output {
+/// The output file of the running etcd.
+pub struct CapturedOutput {
     path: PathBuf,
     file: File,
-    /// Up to where it was passed on.
-    at: u64,
+    /// The offset up to which the file has been forwarded.
+    forwarded: u64,
 }
 
-impl Output {
-    /// A file for an etcd that is about to be started, and what it is to write into.
-    pub(crate) fn begin(paths: &Paths) -> io::Result<(Self, File)> {
+impl CapturedOutput {
+    /// Creates the file for an etcd that is about to start. Also returns the handle for etcd.
+    pub fn create(paths: &Paths) -> io::Result<(Self, File)> {
         let path = paths.etcd_log();
-        // Appending, so that it can be emptied while etcd has it open.
+        // Append mode allows truncating the file while etcd has it open.
         let file =
             OpenOptions::new().read(true).append(true).create(true).mode(0o600).open(&path)?;
         file.set_len(0)?;
-        Ok((Self { path, file: file.try_clone()?, at: 0 }, file))
+        Ok((Self { path, file: file.try_clone()?, forwarded: 0 }, file))
     }
 
-    /// That of an etcd that another keeper started.
-    pub(crate) fn resume(paths: &Paths) -> Option<Self> {
+    /// Opens the file of an etcd that the previous keeper started, if it has one.
+    pub fn resume(paths: &Paths) -> Option<Self> {
         let path = paths.etcd_log();
         let file = OpenOptions::new().read(true).append(true).open(&path).ok()?;
-        let at = file.metadata().ok()?.len();
-        Some(Self { path, file, at })
+        let forwarded = file.metadata().ok()?.len();
+        Some(Self { path, file, forwarded })
     }
 
-    /// There is none: what an earlier etcd left is not this one's.
-    pub(crate) fn forget(paths: &Paths) {
+    /// Removes an earlier etcd's file, so that it is not mistaken for the next one's.
+    pub fn remove(paths: &Paths) {
         let _ = fs::remove_file(paths.etcd_log());
     }
 
-    /// Passes on what is new.
-    pub(crate) fn pass_on(&mut self) {
-        // A log that cannot be read is no reason to do anything else.
-        let _ = self.try_pass_on(&mut io::stderr());
+    /// Copies new output to the keeper's log.
+    pub fn forward(&mut self) {
+        // An unreadable log must not affect etcd.
+        let _ = self.try_forward(&mut io::stderr());
     }
 
-    fn try_pass_on(&mut self, to: &mut impl io::Write) -> io::Result<()> {
-        let passed = self.read_from(self.at).and_then(|new| {
-            self.at += new.len() as u64;
+    fn try_forward(&mut self, to: &mut impl io::Write) -> io::Result<()> {
+        let copied = self.read_from(self.forwarded).and_then(|new| {
+            self.forwarded += new.len() as u64;
             to.write_all(&new)
         });
-        if self.at > MOST {
+        if self.forwarded > MAX_FILE {
             self.file.set_len(0)?;
-            self.at = 0;
+            self.forwarded = 0;
         }
-        passed
+        copied
     }
 
-    /// Not by the file's position, which etcd's writes move: it has the same open file.
+    /// Reads at an offset, because etcd shares the open file and its writes move the position.
     fn read_from(&self, at: u64) -> io::Result<Vec<u8>> {
         let len = self.file.metadata()?.len().saturating_sub(at);
         let mut read = vec![0; usize::try_from(len).unwrap_or(0)];
@@ -71,47 +74,52 @@ impl Output {
         Ok(read)
     }
 
-    /// It has ended: all that it said, as far as it is there.
-    pub(crate) fn ended(self) -> String {
+    /// Removes the file after etcd has exited, and returns the output that was still in it.
+    pub fn finish(self) -> String {
         let text = self.read_from(0).unwrap_or_default();
         let _ = fs::remove_file(&self.path);
         String::from_utf8_lossy(&text).into_owned()
     }
 }
 
-impl Drop for Output {
+impl Drop for CapturedOutput {
     fn drop(&mut self) {
-        self.pass_on();
+        self.forward();
     }
 }
 
-/// What shows that etcd cannot run on this data, whoever starts it, in etcd's and Go's own words: `server/etcdserver/corrupt.go`,
-/// `server/storage/wal/walpb/record.go`, `server/storage/mvcc/kvstore.go`; a panic or a fault in bbolt's code.
-pub(crate) fn data_fault(text: &str) -> Option<&'static str> {
+/// Describes the fault if the output shows that no etcd can run on this data.
+///
+/// The patterns come from etcd's `server/etcdserver/corrupt.go`,
+/// `server/storage/wal/walpb/record.go` and `server/storage/mvcc/kvstore.go`, and from Go's report
+/// of a crash in bbolt.
+pub fn data_fault(text: &str) -> Option<&'static str> {
     if text.contains("found data inconsistency with peers") {
         Some("etcd found that its data differs from that of its peers")
     } else if text.contains("walpb: crc mismatch") {
         Some("etcd cannot read its log: checksum mismatch")
     } else if text.contains("is out of range [lastIndex(") {
-        // `raft/log.go`: the leader goes on from what this member has acknowledged.
+        // From `raft/log.go`: the leader continues from what this member has acknowledged.
         Some(
-            "its log is shorter than what it acknowledged to the leader: the disk is an older copy, or was truncated",
+            "its log is shorter than what it acknowledged to the leader: the disk is an older \
+             copy, or was truncated",
         )
     } else if text.contains("failed to find database snapshot file")
         || text.contains("does not match with snapshot")
     {
-        // `storage/backend.go`, `etcdserver/bootstrap.go`: the usual end of a disk that keeps what was synced only for as long as it has power.
+        // From `storage/backend.go` and `etcdserver/bootstrap.go`. This is typical of a disk that
+        // loses synced writes when the power fails.
         Some("its database is older than its log: the disk has lost writes")
-    } else if says(text, "cannot be repaired", &["unexpected EOF"])
-        || says(text, "discovery failed", &["proto:"])
+    } else if has_line(text, "cannot be repaired", &["unexpected EOF"])
+        || has_line(text, "discovery failed", &["proto:"])
         || ["cannot be repaired", "failed to open WAL", "discovery failed"]
             .iter()
-            .any(|what| says(text, what, &WAL_SAYS))
+            .any(|what| has_line(text, what, &WAL_ERRORS))
     {
         Some("etcd cannot read its log: part of it is missing or damaged")
-    } else if fell_over_its_database(text)
+    } else if crashed_in_database(text)
         || text.contains("failed to unmarshal mvccpb.KeyValue")
-        || says(text, "failed to open database", &BBOLT_SAYS)
+        || has_line(text, "failed to open database", &BBOLT_ERRORS)
     {
         Some("etcd cannot read its database")
     } else {
@@ -119,23 +127,27 @@ pub(crate) fn data_fault(text: &str) -> Option<&'static str> {
     }
 }
 
-/// How the errors of `server/storage/wal` begin, up to 3.5 and since. The system's name the directory, which is also called `wal`.
-const WAL_SAYS: [&str; 2] = ["\"wal: ", " failed: wal: "];
+/// How the errors of `server/storage/wal` start, up to 3.5 and in later versions. A plain `wal`
+/// would also match system errors, which name the directory.
+const WAL_ERRORS: [&str; 2] = ["\"wal: ", " failed: wal: "];
 
-/// `bbolt/errors`. It also fails for want of memory or of a permission.
-const BBOLT_SAYS: [&str; 4] =
+/// The errors in `bbolt/errors` that concern the data. bbolt also fails for lack of memory or of a
+/// permission.
+const BBOLT_ERRORS: [&str; 4] =
     ["invalid database", "version mismatch", "checksum error", "file size too small"];
 
-/// Whether a line with `what` has one of these causes.
-fn says(text: &str, what: &str, causes: &[&str]) -> bool {
+/// Whether a line contains both `what` and one of the causes.
+fn has_line(text: &str, what: &str, causes: &[&str]) -> bool {
     text.lines().any(|line| line.contains(what) && causes.iter().any(|cause| line.contains(cause)))
 }
 
-/// Whether it fell over what it read of its database. Go prints first the goroutine that fell; of want of memory or threads it prints them all, and is
-/// no matter of the data.
-fn fell_over_its_database(text: &str) -> bool {
-    let falls = ["panic: ", "unexpected fault address", "fatal error: fault"];
-    let Some(at) = falls.iter().filter_map(|words| text.find(words)).min() else { return false };
+/// Whether etcd crashed while reading its database. Go prints the crashed goroutine first. Running
+/// out of memory or threads prints all goroutines, and is not a fault of the data.
+fn crashed_in_database(text: &str) -> bool {
+    let crashes = ["panic: ", "unexpected fault address", "fatal error: fault"];
+    let Some(at) = crashes.iter().filter_map(|marker| text.find(marker)).min() else {
+        return false;
+    };
     let rest = text.get(at..).unwrap_or_default();
     let stack = rest
         .split_once("\ngoroutine ")
@@ -144,81 +156,82 @@ fn fell_over_its_database(text: &str) -> bool {
     ["go.etcd.io/bbolt.", "/mvcc.restoreIntoIndex"].iter().any(|code| stack.contains(code))
 }
 
-/// The last complaint, for a human.
-pub(crate) fn last_words(text: &str) -> Option<String> {
-    let of_line = |line: &str| {
-        let Ok(said) = serde_json::from_str::<serde_json::Value>(line) else {
+/// The last error or panic in etcd's output.
+pub fn last_error(text: &str) -> Option<String> {
+    let error_in = |line: &str| {
+        let Ok(entry) = serde_json::from_str::<serde_json::Value>(line) else {
             return ["panic: ", "fatal error: "]
                 .iter()
-                .any(|words| line.starts_with(words))
+                .any(|prefix| line.starts_with(prefix))
                 .then(|| line.to_owned());
         };
         let field = |name: &str| {
-            said.get(name).and_then(serde_json::Value::as_str).filter(|text| !text.is_empty())
+            entry.get(name).and_then(serde_json::Value::as_str).filter(|text| !text.is_empty())
         };
-        let is_complaint = matches!(field("level"), Some("error" | "dpanic" | "panic" | "fatal"));
-        let words: Vec<&str> = [field("msg"), field("error")].into_iter().flatten().collect();
-        (is_complaint && !words.is_empty()).then(|| words.join(": "))
+        let is_error = matches!(field("level"), Some("error" | "dpanic" | "panic" | "fatal"));
+        let parts: Vec<&str> = [field("msg"), field("error")].into_iter().flatten().collect();
+        (is_error && !parts.is_empty()).then(|| parts.join(": "))
     };
-    let words = text.lines().rev().find_map(of_line)?;
-    Some(words.chars().take(SHORT).collect())
+    let message = text.lines().rev().find_map(error_in)?;
+    Some(message.chars().take(MAX_MESSAGE).collect())
 }
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use std::io::Write as _;
 
     use super::*;
 
     #[test]
-    fn what_etcd_writes_is_passed_on_once_and_the_file_does_not_grow() {
+    fn the_output_is_forwarded_once_and_the_file_does_not_grow() {
         let dir = tempfile::tempdir().unwrap();
         let paths = Paths { dir: dir.path().to_owned(), data: dir.path().to_owned() };
-        let (mut output, mut etcd) = Output::begin(&paths).unwrap();
-        let mut passed = Vec::new();
+        let (mut output, mut etcd) = CapturedOutput::create(&paths).unwrap();
+        let mut copied = Vec::new();
         etcd.write_all(b"one\n").unwrap();
-        output.try_pass_on(&mut passed).unwrap();
-        output.try_pass_on(&mut passed).unwrap();
-        assert_eq!(passed, b"one\n");
-        etcd.write_all(&vec![b'x'; usize::try_from(MOST).unwrap()]).unwrap();
-        output.try_pass_on(&mut passed).unwrap();
+        output.try_forward(&mut copied).unwrap();
+        output.try_forward(&mut copied).unwrap();
+        assert_eq!(copied, b"one\n");
+        etcd.write_all(&vec![b'x'; usize::try_from(MAX_FILE).unwrap()]).unwrap();
+        output.try_forward(&mut copied).unwrap();
         assert_eq!(fs::metadata(paths.etcd_log()).unwrap().len(), 0);
         // Another keeper takes over.
         etcd.write_all(b"two\n").unwrap();
-        let mut resumed = Output::resume(&paths).unwrap();
+        let mut resumed = CapturedOutput::resume(&paths).unwrap();
         etcd.write_all(b"three\n").unwrap();
-        passed.clear();
-        resumed.try_pass_on(&mut passed).unwrap();
-        assert_eq!(passed, b"three\n");
-        assert_eq!(resumed.ended(), "two\nthree\n");
-        assert!(!paths.etcd_log().exists() && Output::resume(&paths).is_none());
+        copied.clear();
+        resumed.try_forward(&mut copied).unwrap();
+        assert_eq!(copied, b"three\n");
+        assert_eq!(resumed.finish(), "two\nthree\n");
+        assert!(!paths.etcd_log().exists() && CapturedOutput::resume(&paths).is_none());
     }
 
     #[test]
-    fn the_last_complaint_is_etcds_own() {
+    fn the_last_error_is_taken_from_etcds_log() {
         let text = concat!(
             "{\"level\":\"info\",\"msg\":\"starting\"}\n",
-            "{\"level\":\"fatal\",\"msg\":\"discovery failed\",\"error\":\"listen tcp 10.0.0.1:2380: bind: address already in use\"}\n",
+            "{\"level\":\"fatal\",\"msg\":\"discovery failed\",",
+            "\"error\":\"listen tcp 10.0.0.1:2380: bind: address already in use\"}\n",
             "{\"level\":\"warn\",\"msg\":\"closing\"}\n",
         );
         assert_eq!(
-            last_words(text).unwrap(),
+            last_error(text).unwrap(),
             "discovery failed: listen tcp 10.0.0.1:2380: bind: address already in use"
         );
         assert_eq!(
-            last_words("x\npanic: page 7 already freed\n\ngoroutine 1\n").unwrap(),
+            last_error("x\npanic: page 7 already freed\n\ngoroutine 1\n").unwrap(),
             "panic: page 7 already freed"
         );
-        assert_eq!(last_words("{\"level\":\"info\",\"msg\":\"fine\"}"), None);
+        assert_eq!(last_error("{\"level\":\"info\",\"msg\":\"fine\"}"), None);
         assert_eq!(data_fault(text), None);
     }
 
     #[test]
-    fn only_who_fell_over_the_database_has_a_fault_in_it() {
+    fn only_errors_about_the_data_are_data_faults() {
         let stacks = |first: &str, second: &str| {
             format!(
-                "panic: page 7 already freed\n\ngoroutine 1 [running]:\n{first}()\n\ngoroutine 2 [select]:\n{second}()\n"
+                "panic: page 7 already freed\n\ngoroutine 1 [running]:\n{first}()\n\n\
+                 goroutine 2 [select]:\n{second}()\n"
             )
         };
         let (bbolt, other) =
@@ -232,32 +245,35 @@ mod tests {
             .is_some()
         );
         assert_eq!(data_fault(&stacks(other, bbolt)), None);
-        // As raft says it, through zap.
-        let cut = r#"{"level":"panic","logger":"raft","msg":"tocommit(90) is out of range [lastIndex(70)]. Was the raft log corrupted, truncated, or lost?"}"#;
-        assert!(data_fault(cut).is_some_and(|fault| fault.contains("shorter")));
+        // This is raft's message, logged through zap.
+        let truncated = concat!(
+            r#"{"level":"panic","logger":"raft","msg":"tocommit(90) is out of range "#,
+            r#"[lastIndex(70)]. Was the raft log corrupted, truncated, or lost?"}"#
+        );
+        assert!(data_fault(truncated).is_some_and(|fault| fault.contains("shorter")));
         assert_eq!(
             data_fault(
                 &stacks(bbolt, other).replace("panic: page 7", "fatal error: out of memory")
             ),
             None
         );
-        let of_the_log = |error| {
+        let wal_fault = |error| {
             data_fault(&format!(
                 r#"{{"level":"fatal","msg":"failed to open WAL","error":"{error}"}}"#
             ))
         };
-        assert!(of_the_log("wal: file not found").is_some());
+        assert!(wal_fault("wal: file not found").is_some());
         // 3.5 has two errors of that name.
         assert!(
             data_fault(r#"{"level":"fatal","msg":"discovery failed","error":"wal: crc mismatch"}"#)
                 .is_some()
         );
         assert!(
-            of_the_log(
+            wal_fault(
                 "openAtIndex failed: [openAtIndex] selectWALFiles failed: wal: file not found"
             )
             .is_some()
         );
-        assert_eq!(of_the_log("open /var/lib/etcd/member/wal: too many open files"), None);
+        assert_eq!(wal_fault("open /var/lib/etcd/member/wal: too many open files"), None);
     }
 }

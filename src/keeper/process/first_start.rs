@@ -1,14 +1,17 @@
-//! Proof that an etcd which ended in its very first start never took part in raft.
+//! Detects that an etcd which exited during its first start never took part in raft.
 //!
-//! An ID is written down as "ran here" before its first start, and never joins again. But etcd gives up a join for harmless reasons,
-//! such as a member list that changed in between ("member count is unequal"), before it has made its log, and then a new member would
-//! have to be added for nothing. etcd takes part in raft only after `member/wal` was renamed into place; so if the kernel has seen no
-//! such name appear in that very directory, the ID is as good as new. Without that proof (no inotify, a power cut) it is not.
+//! A member ID is recorded as started before its first start, and never joins again. But etcd
+//! aborts a join for harmless reasons before it has created its log, for example when the member
+//! list has changed ("member count is unequal"). Replacing the member would then be needless.
+//!
+//! etcd only takes part in raft after it has renamed `member/wal` into place. If inotify has not
+//! seen that name appear in the same directory, the ID is still unused. Without that evidence (no
+//! inotify, or a power loss) the ID counts as used.
 
 use std::fs;
 use std::mem::MaybeUninit;
 use std::os::fd::OwnedFd;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::inotify::{CreateFlags, ReadFlags, Reader, WatchFlags, add_watch, init};
@@ -21,31 +24,29 @@ pub struct FirstStart {
     inode: (u64, u64),
 }
 
-/// What the kernel saw.
+/// What inotify has observed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// No log ever appeared.
     NeverHadLog,
-    /// It did, or nobody can say.
+    /// A log appeared, or that cannot be ruled out.
     MayHaveRun,
 }
 
 impl FirstStart {
-    /// Starts watching a data directory that is empty. `None` if that is not possible: then there will be no proof.
-    #[must_use]
+    /// Starts watching an empty data directory. Returns `None` if that is not possible.
     pub fn watch(data_dir: &Path) -> Option<Self> {
         let member = data_dir.join("member");
         let result = (|| {
-            use std::os::unix::fs::DirBuilderExt;
-            // etcd's own mode; it refuses directories that others can read.
+            // This is etcd's own mode. It refuses directories that others can read.
             fs::DirBuilder::new().recursive(true).mode(0o700).create(&member)?;
             let inotify = init(CreateFlags::NONBLOCK | CreateFlags::CLOEXEC)?;
-            let what = WatchFlags::CREATE
+            let flags = WatchFlags::CREATE
                 | WatchFlags::MOVED_TO
                 | WatchFlags::DELETE_SELF
                 | WatchFlags::MOVE_SELF
                 | WatchFlags::ONLYDIR;
-            add_watch(&inotify, &member, what)?;
+            add_watch(&inotify, &member, flags)?;
             let metadata = fs::metadata(&member)?;
             std::io::Result::Ok((inotify, (metadata.dev(), metadata.ino())))
         })();
@@ -55,20 +56,22 @@ impl FirstStart {
             }
             Ok(_) => None,
             Err(error) => {
-                tracing::warn!(%error, "cannot watch the data directory; if etcd fails to join, this member must be replaced");
+                tracing::warn!(
+                    %error,
+                    "cannot watch the data directory; if etcd fails to join, this member must be \
+                     replaced"
+                );
                 None
             }
         }
     }
 
-    /// Whether the log is there: nothing is left to prove. Leaves what the kernel saw for [`FirstStart::verdict`].
-    #[must_use]
-    pub fn is_over(&self) -> bool {
+    /// Whether the log exists now. This does not consume the events that [`Self::verdict`] reads.
+    pub fn has_log(&self) -> bool {
         self.member.join("wal").exists()
     }
 
-    /// To be asked after etcd has ended.
-    #[must_use]
+    /// Call this after etcd has exited.
     pub fn verdict(&self) -> Verdict {
         let same = fs::metadata(&self.member).is_ok_and(|m| (m.dev(), m.ino()) == self.inode);
         let no_log = fs::symlink_metadata(self.member.join("wal"))
@@ -84,12 +87,12 @@ impl FirstStart {
                 Err(Errno::INTR) => {}
                 Err(_) => return Verdict::MayHaveRun,
                 Ok(event) => {
-                    let blind = ReadFlags::QUEUE_OVERFLOW
+                    let lost_track = ReadFlags::QUEUE_OVERFLOW
                         | ReadFlags::DELETE_SELF
                         | ReadFlags::MOVE_SELF
                         | ReadFlags::UNMOUNT
                         | ReadFlags::IGNORED;
-                    if event.events().intersects(blind)
+                    if event.events().intersects(lost_track)
                         || event.file_name().is_some_and(|name| name.to_bytes() == b"wal")
                     {
                         return Verdict::MayHaveRun;
@@ -102,11 +105,10 @@ impl FirstStart {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use super::*;
 
     #[test]
-    fn only_a_directory_in_which_no_log_ever_appeared_is_as_good_as_new() {
+    fn an_id_is_unused_only_if_no_log_ever_appeared_in_the_directory() {
         let verdict = |act: fn(&Path)| {
             let dir = tempfile::tempdir().unwrap();
             let watch = FirstStart::watch(dir.path()).unwrap();
@@ -141,7 +143,7 @@ mod tests {
                 fs::create_dir(m).unwrap();
             }),
             Verdict::MayHaveRun,
-            "another directory stands in its place"
+            "the directory was replaced"
         );
     }
 }

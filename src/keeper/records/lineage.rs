@@ -1,9 +1,12 @@
-//! Which life of the cluster this is, kept in etcd itself: a recovery begins a new one, under another cluster ID. A member of the life before that comes up again
-//! finds it here, where it asks for its own cluster, and does not start. Written by the keeper that was recovered; read also by the controller, which has a
-//! status from before.
+//! Writes the lineage record after a recovery, and looks for it on other nodes.
 //!
-//! It is no fence: who cannot reach the recovered node does not learn of it. Members that started because nobody answered go on asking those that they have not
-//! heard, also as a quorum.
+//! A recovery starts a new lineage with a new cluster ID. A member of the previous lineage that
+//! comes back finds the record when it queries its former peers, and does not start. The controller
+//! reads the record too, because its status was restored along with the data.
+//!
+//! The record is not a fence: a member that cannot reach the recovered node does not see it. After
+//! a cold start a member therefore keeps querying the peers that have not responded yet, even if it
+//! is part of a quorum.
 
 use std::path::Path;
 use std::time::Duration;
@@ -11,193 +14,204 @@ use std::time::Duration;
 use etcd_operator_etcd::client::{EtcdClient, MemberStatus, Tls};
 use etcd_operator_etcd::error::EtcdError;
 use etcd_operator_etcd::wal::Owner;
-use etcd_operator_node::ask;
-use etcd_operator_node::contract::Began;
+use etcd_operator_node::contract::StartedLineage;
 use etcd_operator_node::lineage::{KEY, Record};
-use etcd_operator_types::ClusterId;
+use etcd_operator_node::peers::{client_tls, first_success};
+use etcd_operator_types::{ClusterId, Timestamp};
 use tokio::task::JoinSet;
 
+use super::{connect, unusable};
 use crate::clock::sleep;
 
-/// From here on a database counts as full, in hundredths of its quota.
-const NEARLY_FULL: i64 = 95;
-/// bbolt keeps pages for reads that began before.
-const COMMITS: usize = 4;
-/// Some minutes with 8 GiB on a slow disk, in which etcd answers nobody.
-const DEFRAGMENT: Duration = Duration::from_secs(1800);
-/// After one that failed.
-const AGAIN: Duration = Duration::from_secs(300);
+/// The percentage of its quota from which a database counts as full.
+const FULL_PERCENT: i64 = 95;
+/// How many commits it takes until bbolt releases pages. It keeps them for earlier reads.
+const COMMITS_TO_FREE_PAGES: usize = 4;
+/// Defragmenting 8 GiB on a slow disk takes minutes, during which etcd does not respond.
+const DEFRAGMENT_TIMEOUT: Duration = Duration::from_secs(1800);
+/// The delay after a failed defragmentation, since each attempt makes etcd unavailable for a while.
+const DEFRAGMENT_RETRY: Duration = Duration::from_secs(300);
 
-/// Leaves the record in the recovered cluster.
-///
-/// # Errors
-/// When the member does not answer, or is another.
-pub(crate) async fn leave(
+/// Writes the record to the recovered cluster, and clears the alarms that came with its data.
+pub async fn write(
     pki: &Path,
     endpoint: &str,
     owner: Owner,
-    began: &Began,
+    started: &StartedLineage,
     supersedes: &[String],
-    limit: Duration,
+    timeout: Duration,
 ) -> Result<(), EtcdError> {
-    let config = |why: String| EtcdError::Config { endpoint: endpoint.to_owned(), why };
-    let tls = Tls::read(pki)
-        .map_err(|error| config(format!("cannot read the client certificate: {error}")))?;
-    let client = EtcdClient::new(endpoint, &tls).await?;
-    let (cluster, before) = client.get(KEY, limit).await?;
+    let client = connect(pki, endpoint).await?;
+    let (cluster, previous) = client.get(KEY, timeout).await?;
     if cluster != owner.cluster {
-        return Err(config(format!("belongs to cluster {cluster}")));
+        return Err(unusable(endpoint, format!("belongs to cluster {cluster}")));
     }
-    let before = before.and_then(|value| serde_json::from_slice::<Record>(&value).ok());
-    let status = client.status(limit).await?;
-    let revision = status.revision;
-    // Alarms are part of the data. That the database is full etcd says again if it is true; and there is no other member any more that this one could differ from.
-    disarm(&client, &status).await?;
-    for accused in status.accused() {
-        tracing::warn!(%accused, "the recovered data carries an old CORRUPT alarm; disarming it");
-        client.disarm_corrupt(accused).await?;
+    let previous = previous.and_then(|value| serde_json::from_slice::<Record>(&value).ok());
+    let status = client.status(timeout).await?;
+    // etcd raises NOSPACE again if the database is still full. CORRUPT is obsolete, because there
+    // is no other member whose data could differ.
+    disarm_no_space(&client, &status).await?;
+    for member in status.corrupt_members() {
+        tracing::warn!(%member, "the recovered data carries an old CORRUPT alarm; disarming it");
+        client.disarm_corrupt(member).await?;
     }
     let record = Record {
-        lineage: began.lineage,
-        ordered_ms: began.ordered_ms,
+        lineage: started.lineage,
+        ordered_ms: started.requested_at.as_millis(),
         cluster_id: cluster.to_string(),
         supersedes: supersedes.to_vec(),
-        revision,
-        restored: began.restored.clone(),
+        revision: status.revision,
+        restored: started.restored.clone(),
     }
-    .after(before);
-    let value = serde_json::to_vec(&record).map_err(|error| config(error.to_string()))?;
-    // First of all: it keeps the members of before from serving.
-    let written = client.put(KEY, value.clone(), limit).await;
-    let is_full = !status.full().is_empty()
-        || status.db_quota > 0 && status.db_size >= status.db_quota / 100 * NEARLY_FULL;
-    if !is_full {
+    .merged_with(previous);
+    let value = serde_json::to_vec(&record).map_err(|error| unusable(endpoint, error))?;
+    // The write comes before any defragmentation, because it keeps the old members from serving.
+    let written = client.put(KEY, value.clone(), timeout).await;
+    if !is_full(&status) {
         return written;
     }
-    match (make_room(&client, revision, limit).await, written) {
-        (Ok(()), Err(_)) => client.put(KEY, value, limit).await,
+    match (free_space(&client, status.revision, timeout).await, written) {
+        (Ok(()), Err(_)) => client.put(KEY, value, timeout).await,
         (Err(error), Err(refused)) => {
-            tracing::error!(%error, "the database is full and defragmenting failed; see DatabaseFull in docs/runbooks/reasons.md");
-            // Each try takes etcd away for a while.
-            sleep(AGAIN).await;
+            tracing::error!(
+                %error,
+                "the database is full and defragmenting failed; see DatabaseFull in \
+                 docs/runbooks/reasons.md"
+            );
+            sleep(DEFRAGMENT_RETRY).await;
             Err(refused)
         }
         (_, Ok(())) => Ok(()),
     }
 }
 
-/// The database is as large as in the life before, where it had reached its quota: with the next writes it would have again, and no controller could do anything
-/// about it before it has written down whose life this is.
-async fn make_room(client: &EtcdClient, revision: i64, limit: Duration) -> Result<(), EtcdError> {
-    for _ in 0..COMMITS {
-        // What was compacted before is so already; each try is a commit, and pages count as unused after some of them.
-        let _ = client.compact(revision, DEFRAGMENT).await;
+fn is_full(status: &MemberStatus) -> bool {
+    !status.full_members().is_empty()
+        || status.db_quota > 0 && status.db_size >= status.db_quota / 100 * FULL_PERCENT
+}
+
+/// Compacts and defragments a database that had reached its quota before the recovery. The next
+/// writes would fill it again, and the controller cannot help before it has stored the new lineage.
+async fn free_space(
+    client: &EtcdClient,
+    revision: i64,
+    timeout: Duration,
+) -> Result<(), EtcdError> {
+    for _ in 0..COMMITS_TO_FREE_PAGES {
+        // This fails if the revision is already compacted, but each attempt is still a commit.
+        let _ = client.compact(revision, DEFRAGMENT_TIMEOUT).await;
     }
-    let status = client.status(limit).await?;
+    let status = client.status(timeout).await?;
     if status.db_in_use / 9 < status.db_size / 10 {
         tracing::warn!(
             bytes = status.db_size,
             used = status.db_in_use,
             "the database is full; defragmenting it"
         );
-        client.defragment(DEFRAGMENT).await?;
+        client.defragment(DEFRAGMENT_TIMEOUT).await?;
     }
-    // A write was refused meanwhile.
-    disarm(client, &client.status(limit).await?).await
+    // A write that was refused in the meantime has raised the alarm again.
+    disarm_no_space(client, &client.status(timeout).await?).await
 }
 
-async fn disarm(client: &EtcdClient, status: &MemberStatus) -> Result<(), EtcdError> {
-    for member in status.full() {
+async fn disarm_no_space(client: &EtcdClient, status: &MemberStatus) -> Result<(), EtcdError> {
+    for member in status.full_members() {
         client.disarm_no_space(member).await?;
     }
     Ok(())
 }
 
-/// Whose word an endpoint gives.
+/// The lineage of the etcd at a peer's endpoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Life {
-    /// It is of this cluster.
-    This,
-    /// It is of one that ends the life of this cluster.
-    Next(Record),
+pub enum PeerLineage {
+    /// It belongs to this node's cluster.
+    Same,
+    /// It belongs to a cluster that supersedes this node's.
+    Successor(Record),
 }
 
-/// The record of a cluster at one of these endpoints that ends the life of this one.
-pub async fn that_ends(
+/// Returns the record of a cluster at one of these endpoints that supersedes `cluster`.
+pub async fn find_successor(
     pki: &Path,
     endpoints: &[String],
     cluster: ClusterId,
-    limit: Duration,
+    timeout: Duration,
 ) -> Option<Record> {
-    let tls = Tls::read(pki).ok()?;
-    let first = ask::first(endpoints, |endpoint| {
+    let tls = client_tls(pki).ok()?;
+    let find = |endpoint: String| {
         let tls = tls.clone();
         async move {
-            match life(&endpoint, &tls, cluster, limit).await {
-                Some(Life::Next(record)) => Ok(record),
-                Some(Life::This) | None => Err(()),
+            match query(&endpoint, &tls, cluster, timeout).await {
+                Some(PeerLineage::Successor(record)) => Ok(record),
+                Some(PeerLineage::Same) | None => Err(()),
             }
         }
-    });
-    first.await.ok()
+    };
+    first_success(endpoints, find).await.ok()
 }
 
-/// What each of these endpoints says; those that say nothing are left out.
-pub(crate) async fn lives(
+/// Queries each endpoint's lineage. Endpoints with no conclusive response are left out.
+pub async fn query_all(
     pki: &Path,
     endpoints: &[String],
     cluster: ClusterId,
-    limit: Duration,
-) -> Vec<(String, Life)> {
-    let Ok(tls) = Tls::read(pki) else { return Vec::new() };
-    let mut heard = Vec::new();
-    let mut tasks: JoinSet<_> = endpoints
-        .iter()
-        .cloned()
-        .map(|endpoint| {
-            let tls = tls.clone();
-            async move { life(&endpoint, &tls, cluster, limit).await.map(|life| (endpoint, life)) }
-        })
-        .collect();
-    while let Some(answer) = tasks.join_next().await {
-        heard.extend(answer.ok().flatten());
+    timeout: Duration,
+) -> Vec<(String, PeerLineage)> {
+    let Ok(tls) = client_tls(pki) else { return Vec::new() };
+    let mut tasks = JoinSet::new();
+    for endpoint in endpoints {
+        let (endpoint, tls) = (endpoint.clone(), tls.clone());
+        tasks.spawn(async move {
+            query(&endpoint, &tls, cluster, timeout).await.map(|lineage| (endpoint, lineage))
+        });
     }
-    heard
+    let mut responses = Vec::new();
+    while let Some(response) = tasks.join_next().await {
+        responses.extend(response.ok().flatten());
+    }
+    responses
 }
 
-/// Takes those of this cluster out of `unheard`. Returns the record of a life that had been ordered when this member was started, at `started_ms`. One that is later
-/// by a clock which may be wrong yet is asked for again.
-pub(crate) fn hear(
-    unheard: &mut Vec<String>,
-    heard: Vec<(String, Life)>,
-    started_ms: u64,
+/// Removes the peers of this lineage from `unconfirmed`. Returns the record of a recovery that was
+/// requested before this member `started`.
+///
+/// A peer with a later recovery stays unconfirmed, because this node's clock may still be wrong.
+pub fn confirm(
+    unconfirmed: &mut Vec<String>,
+    responses: Vec<(String, PeerLineage)>,
+    started: Timestamp,
 ) -> Option<Record> {
-    for (endpoint, life) in heard {
-        match life {
-            Life::This => unheard.retain(|other| *other != endpoint),
-            Life::Next(record) if record.is_before(started_ms) => return Some(record),
-            Life::Next(record) => tracing::error!(
+    for (endpoint, lineage) in responses {
+        match lineage {
+            PeerLineage::Same => unconfirmed.retain(|other| *other != endpoint),
+            PeerLineage::Successor(record) if record.predates(started) => return Some(record),
+            PeerLineage::Successor(record) => tracing::error!(
                 endpoint,
                 cluster = record.cluster_id,
-                "the cluster was also recovered on another node while it was serving here, and continues here; stop the etcd on \
-                 that node, whose writes are not in this cluster"
+                "the cluster was also recovered on another node while it was serving here, and \
+                 continues here; stop the etcd on that node, whose writes are not in this cluster"
             ),
         }
     }
     None
 }
 
-async fn life(endpoint: &str, tls: &Tls, cluster: ClusterId, limit: Duration) -> Option<Life> {
+async fn query(
+    endpoint: &str,
+    tls: &Tls,
+    cluster: ClusterId,
+    timeout: Duration,
+) -> Option<PeerLineage> {
     let client = EtcdClient::new(endpoint, tls).await.ok()?;
-    let status = client.status(limit).await.ok()?;
+    let status = client.status(timeout).await.ok()?;
     if status.cluster_id == cluster {
-        return Some(Life::This);
+        return Some(PeerLineage::Same);
     }
-    // Without a leader a read would only take its time.
+    // Without a leader the read would only time out.
     status.leader?;
-    let (of, value) = client.get(KEY, limit).await.ok()?;
-    let record = value.and_then(|value| Record::of(of, &value))?;
-    (of != cluster && record.ends(cluster)).then_some(Life::Next(record))
+    let (other, value) = client.get(KEY, timeout).await.ok()?;
+    let record = Record::of(other, &value?)?;
+    (other != cluster && record.is_successor_of(cluster)).then_some(PeerLineage::Successor(record))
 }
 
 #[cfg(test)]
@@ -205,13 +219,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_recovered_while_this_served_ends_nothing() {
+    fn a_recovery_while_this_member_served_does_not_supersede_it() {
         let record = Record { lineage: 2, ordered_ms: 2_000, ..Record::default() };
-        let said =
-            || vec![("a".to_owned(), Life::This), ("b".to_owned(), Life::Next(record.clone()))];
-        let mut unheard = ["a", "b", "c"].map(str::to_owned).to_vec();
-        assert_eq!(hear(&mut unheard, said(), 1_000), None);
-        assert_eq!(unheard, ["b", "c"], "the clock may be set right yet");
-        assert_eq!(hear(&mut unheard, said(), 3_000), Some(record.clone()));
+        let responses = vec![
+            ("a".to_owned(), PeerLineage::Same),
+            ("b".to_owned(), PeerLineage::Successor(record.clone())),
+        ];
+        let mut unconfirmed = ["a", "b", "c"].map(str::to_owned).to_vec();
+        let at = Timestamp::from_millis;
+        assert_eq!(confirm(&mut unconfirmed, responses.clone(), at(1_000)), None);
+        assert_eq!(unconfirmed, ["b", "c"], "the clock may still be corrected");
+        assert_eq!(confirm(&mut unconfirmed, responses, at(3_000)), Some(record));
     }
 }

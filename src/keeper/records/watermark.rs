@@ -1,89 +1,94 @@
-//! How far a member's log has reached, kept where its disk cannot take it back: in etcd itself. A disk that is rolled back to an older image, or a log
-//! that etcd "repairs" by cutting it short, would have a voter forget entries for which it has voted; with them a write may be lost that
-//! was acknowledged. etcd cannot see that: the older log is whole.
+//! The high-water mark: an index that a member's log has reached, stored in etcd itself.
 //!
-//! Each running member leaves its mark about once a minute; before a start it is compared with the log on the disk, where the other members answer. It is
-//! one to two minutes old: what was lost since then is not seen. Nor is it where nobody answers (a cold start; two members, of which one is down).
+//! A disk that is rolled back to an older image, or a log that etcd "repairs" by truncating it,
+//! makes a voter forget entries that it has acknowledged. That can lose a committed write. etcd
+//! cannot detect it, because the shorter log is valid.
+//!
+//! Each running member writes its mark about once a minute. Before a start the keeper reads the
+//! mark from the other members and compares it with the log. The mark is one to two minutes old, so
+//! newer losses go unnoticed. So do losses while no quorum responds, as in a cold start or in a
+//! cluster of two members.
 
 use std::path::Path;
 use std::time::Duration;
 
-use etcd_operator_etcd::client::{EtcdClient, Tls};
+use etcd_operator_etcd::client::EtcdClient;
 use etcd_operator_etcd::error::{ErrorKind, EtcdError};
 use etcd_operator_etcd::wal::Owner;
-use etcd_operator_node::ask;
+use etcd_operator_node::contract::EtcdSettings;
+use etcd_operator_node::peers::{CertificateError, client_tls, first_success};
 use serde::{Deserialize, Serialize};
 
-/// Where the marks lie, beside the API server's `/registry`.
+use super::{connect, unusable};
+
+/// The prefix of the keys. It is outside the API server's `/registry`.
 const PREFIX: &str = "etcd-operator/marks/";
 
-/// What a member leaves. One key per address, so that nothing grows with the members that come and go; of another member it says nothing: who takes over an
-/// address takes over its key.
+/// A member's high-water mark.
+///
+/// There is one key per peer URL, so replacing members does not add keys. A new member reuses the
+/// key of its address, and ignores the mark of its predecessor.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Mark {
-    /// Its ID, hex.
+pub struct Watermark {
+    /// The member's ID, in hex.
     member: String,
-    /// An index that its log holds on disk.
+    /// An index that its log has on disk.
     index: u64,
 }
 
-/// What is known of a mark.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Read {
-    /// The index; `None` = this member has left none.
-    Index(Option<u64>),
-    /// Nobody answered; why.
-    Nothing(String),
+/// Why a mark could not be read.
+#[derive(Debug, thiserror::Error)]
+pub enum ReadError {
+    #[error(transparent)]
+    Certificate(#[from] CertificateError),
+    #[error("{}", join(.0))]
+    AllFailed(Vec<EtcdError>),
+}
+
+fn join(errors: &[EtcdError]) -> String {
+    errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
 }
 
 fn key(peer_url: &str) -> String {
     format!("{PREFIX}{peer_url}")
 }
 
-/// Reads the mark of a member from the others: the highest that it has left under any of its peer URLs.
-pub(crate) async fn read(
+/// Reads from the other members the highest mark that a member has under any of these peer URLs.
+/// Returns `None` if it has none.
+pub async fn read(
     pki: &Path,
     endpoints: &[String],
     owner: Owner,
     peer_urls: &[&str],
-    limit: Duration,
-) -> Read {
-    let tls = match Tls::read(pki) {
-        Ok(tls) => tls,
-        Err(error) => return Read::Nothing(format!("cannot read the client certificate: {error}")),
-    };
-    let first = ask::first(endpoints, |endpoint| {
+    timeout: Duration,
+) -> Result<Option<u64>, ReadError> {
+    let tls = client_tls(pki)?;
+    let read_from = |endpoint: String| {
         let (tls, keys) = (tls.clone(), peer_urls.iter().map(|url| key(url)).collect::<Vec<_>>());
         async move {
             let client = EtcdClient::new(&endpoint, &tls).await?;
             let mut highest = None;
             for key in keys {
-                let (cluster, value) = client.get(&key, limit).await?;
+                let (cluster, value) = client.get(&key, timeout).await?;
                 if cluster != owner.cluster {
-                    return Err(EtcdError::Config {
-                        endpoint,
-                        why: format!("belongs to cluster {cluster}, not {}", owner.cluster),
-                    });
+                    let why = format!("belongs to cluster {cluster}, not {}", owner.cluster);
+                    return Err(unusable(&endpoint, why));
                 }
-                highest = highest.max(value.and_then(|value| of(owner, &value)));
+                highest = highest.max(value.and_then(|value| parse(owner, &value)));
             }
             Ok(highest)
         }
-    });
-    match first.await {
-        Ok(highest) => Read::Index(highest),
-        Err(failures) => {
-            let why = failures.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ");
-            // With etcd's authentication on, nothing of ours can be read or written, and a member must start all the same.
-            if !failures.is_empty() && failures.iter().all(is_denied) {
-                tracing::warn!(
-                    why,
-                    "etcd denies reads, so this member's high-water mark is unknown"
-                );
-                return Read::Index(None);
-            }
-            Read::Nothing(why)
+    };
+    match first_success(endpoints, read_from).await {
+        Ok(highest) => Ok(highest),
+        // With etcd's authentication enabled no mark can be read or written. The member must still
+        // be able to start.
+        Err(failures) if !failures.is_empty() && failures.iter().all(is_denied) => {
+            let why = join(&failures);
+            tracing::warn!(why, "etcd denies reads, so this member's high-water mark is unknown");
+            Ok(None)
         }
+        Err(failures) => Err(ReadError::AllFailed(failures)),
     }
 }
 
@@ -91,8 +96,8 @@ fn is_denied(error: &EtcdError) -> bool {
     error.kind() == ErrorKind::Denied
 }
 
-fn of(owner: Owner, value: &[u8]) -> Option<u64> {
-    match serde_json::from_slice::<Mark>(value) {
+fn parse(owner: Owner, value: &[u8]) -> Option<u64> {
+    match serde_json::from_slice::<Watermark>(value) {
         Ok(mark) => (mark.member == owner.member.to_string()).then_some(mark.index),
         Err(error) => {
             tracing::warn!(%error, "this member's high-water mark is malformed");
@@ -101,42 +106,44 @@ fn of(owner: Owner, value: &[u8]) -> Option<u64> {
     }
 }
 
-/// A round at a running member: looks how far it has applied, and leaves what it had applied in the round before. Returns what it has applied now, and
-/// whether a mark was left.
+/// The result of [`advance`].
+pub struct Sample {
+    /// The member's applied index, which the next call writes as the mark.
+    pub applied: u64,
+    /// Whether this call has written a mark.
+    pub is_written: bool,
+}
+
+/// Samples the member's applied index, and writes the previous sample as its mark.
 ///
-/// etcd applies entries while they are still on their way to the disk. That what was applied before is on the disk when the mark counts rests on the
-/// mark going through this very member: raft sends its proposal on, or appends it, in a later Ready than the one that brought those entries, and goes on
-/// to that only once they are synced. Never leave a mark through another member's endpoint.
+/// etcd applies entries before they are on disk. The previous sample is only known to be durable
+/// because the mark is written through this same member: raft forwards or appends the proposal in a
+/// later Ready than the one with those entries, and only gets to that Ready once they are synced.
+/// Never write a mark through another member's endpoint.
 ///
-/// # Errors
-/// When the member does not answer, or takes no writes: a learner, or without a quorum.
-pub(crate) async fn leave(
+/// This fails on a learner and without a quorum.
+pub async fn advance(
     pki: &Path,
-    endpoint: &str,
+    etcd: &EtcdSettings,
     owner: Owner,
-    peer_url: &str,
-    before: Option<u64>,
-    limit: Duration,
-) -> Result<(u64, bool), EtcdError> {
-    let config = |why: String| EtcdError::Config { endpoint: endpoint.to_owned(), why };
-    let tls = Tls::read(pki)
-        .map_err(|error| config(format!("cannot read the client certificate: {error}")))?;
-    let client = EtcdClient::new(endpoint, &tls).await?;
-    let status = client.status(limit).await?;
+    previous: Option<u64>,
+    timeout: Duration,
+) -> Result<Sample, EtcdError> {
+    let endpoint = &etcd.client_url;
+    let client = connect(pki, endpoint).await?;
+    let status = client.status(timeout).await?;
     if (status.cluster_id, status.member_id) != (owner.cluster, owner.member) {
-        return Err(config(format!(
-            "is member {} of cluster {}",
-            status.member_id, status.cluster_id
-        )));
+        let why = format!("is member {} of cluster {}", status.member_id, status.cluster_id);
+        return Err(unusable(endpoint, why));
     }
-    let now = status.applied_index;
-    let before = before.filter(|before| *before < now);
-    if let Some(index) = before {
-        let mark = Mark { member: owner.member.to_string(), index };
-        let value = serde_json::to_vec(&mark).map_err(|error| config(error.to_string()))?;
-        client.put(&key(peer_url), value, limit).await?;
+    let applied = status.applied_index;
+    let index = previous.filter(|previous| *previous < applied);
+    if let Some(index) = index {
+        let mark = Watermark { member: owner.member.to_string(), index };
+        let value = serde_json::to_vec(&mark).map_err(|error| unusable(endpoint, error))?;
+        client.put(&key(&etcd.peer_url), value, timeout).await?;
     }
-    Ok((now, before.is_some()))
+    Ok(Sample { applied, is_written: index.is_some() })
 }
 
 #[cfg(test)]
@@ -146,16 +153,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_mark_counts_for_the_member_that_left_it() {
+    fn a_mark_applies_only_to_the_member_that_wrote_it() {
         let owner = Owner { cluster: ClusterId(1), member: MemberId(0xab) };
         let mark = br#"{"member":"00000000000000ab","index":42}"#;
-        assert_eq!(of(owner, mark), Some(42));
-        assert_eq!(of(Owner { member: MemberId(0xac), ..owner }, mark), None);
-        assert_eq!(of(owner, b"{"), None);
+        assert_eq!(parse(owner, mark), Some(42));
+        assert_eq!(parse(Owner { member: MemberId(0xac), ..owner }, mark), None);
+        assert_eq!(parse(owner, b"{"), None);
     }
 
     #[test]
-    fn only_what_is_denied_will_stay_so() {
+    fn only_a_denied_read_is_a_permanent_failure() {
         let call = |kind| EtcdError::Call {
             endpoint: String::new(),
             call: "Range",

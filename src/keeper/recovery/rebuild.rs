@@ -1,280 +1,224 @@
-//! Making the data of a recovered cluster, beside the old: with the etcd and the etcdutl of the image.
+//! Builds the data of a recovered cluster next to the old data, with the image's etcd and etcdutl.
 //!
-//! A survivor's data is copied; its log is settled up to the last entry ([`wal::settle`]), since etcd would throw away what lies above the commit index that was
-//! saved; an etcd that nobody else can reach applies it, alone (`--force-new-cluster`). That keeps the cluster's ID, under which the old members would still
-//! find a quorum, so that its database is restored like any snapshot: under new IDs, with a revision far above all that a client may have seen, and all before
-//! it compacted, so that whoever watches lists anew.
+//! A survivor's data is first turned into a snapshot. The keeper copies it and commits its whole
+//! log ([`wal::commit_all`]), because etcd would discard the entries above the saved commit index.
+//! An isolated etcd then applies the log with `--force-new-cluster`.
+//!
+//! That keeps the cluster ID, under which the old members could still form a quorum. So the
+//! database is then restored like any snapshot. It gets new IDs and a revision far above any that a
+//! client has seen, and all earlier revisions are marked as compacted, so that watchers list again.
 
 use std::fs::{self, File};
-use std::io;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use etcd_operator_etcd::db::Db;
-use etcd_operator_etcd::wal::{self, DataDir, Owner};
+use etcd_operator_etcd::wal::{self, DataDir, Owner, WalError};
 use etcd_operator_node::contract::{Order, Recovery, RecoveryStep, Source};
-use etcd_operator_node::disk;
+use etcd_operator_node::disk::{self, ArchiveError};
+use etcd_operator_node::render::tls_flags;
 use etcd_operator_types::url::strict_address;
-use tokio::task::JoinHandle;
+use tokio::task::{JoinError, spawn_blocking};
 
-use crate::child::{Ended, Etcd, Event, Events, reap_all, reap_orphans};
-use crate::clock::now;
-use crate::last_words::last_words;
-use crate::ready;
-use crate::supervise::Keeper;
+use crate::clock::instant;
+use crate::error::{PathError, at};
+use crate::keeper::Keeper;
+use crate::process::child::{Exit, reap_orphans};
+use crate::process::events::Event;
+use crate::process::readiness::Check;
+use crate::process::tool::{LogTail, POLL, SnapshotRestore, Tool, ToolError, remove_scratch_dir};
 
-/// Added to the revision by the first recovery: more than any cluster writes between a backup and its loss (etcd takes some 10,000 writes per second: a day and
-/// more).
-const BUMP_REVISION: u64 = 1_000_000_000;
-/// It doubles with each life, so that it is more than all the ones before together: they may begin from the same backup. At some time that is enough.
-const MOST_DOUBLINGS: u64 = 30;
-/// How long etcd may take to apply a survivor's log and to be ready. A database of 8 GiB on a slow disk takes minutes.
-const APPLIED_WITHIN: Duration = Duration::from_secs(1800);
-/// How often it is asked.
-const POLL: Duration = Duration::from_millis(100);
-/// How much of a tool's last line a message gets, in characters.
-const SHORT: usize = 300;
+/// What the first recovery adds to the revision. It exceeds what a cluster writes between a backup
+/// and its loss: at etcd's limit of about 10,000 writes per second it lasts more than a day.
+const REVISION_BUMP: u64 = 1_000_000_000;
+/// How often the bump doubles at most, which keeps revisions within an `i64`.
+const MAX_DOUBLINGS: u64 = 30;
 
-/// What is made in [`etcd_operator_node::contract::Paths::recovery`].
-pub(crate) const MADE_ON_THE_WAY: [&str; 4] = [COPY, DATA, "etcd.log", "etcdutl.log"];
-/// The copy of a survivor's data.
-const COPY: &str = "copy";
-/// The data of the new cluster.
-pub(crate) const DATA: &str = "data";
+/// Everything that a build creates in the recovery's work directory.
+pub(super) const SCRATCH_FILES: [&str; 4] = [SURVIVOR_COPY, NEW_DATA, ETCD_LOG, ETCDUTL_LOG];
+pub(super) const NEW_DATA: &str = "data";
+const SURVIVOR_COPY: &str = "copy";
+const ETCD_LOG: &str = "etcd.log";
+const ETCDUTL_LOG: &str = "etcdutl.log";
+/// The database within a data directory.
+const DATABASE: &str = "member/snap/db";
 
-/// Why there is no new data.
-#[derive(Debug)]
-pub(crate) enum Cut {
-    /// The keeper was told to end; it is begun anew at its next start.
-    Terminated,
-    /// It is not possible.
-    Failed(String),
+/// Why no new data was built.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum RebuildError {
+    #[error(transparent)]
+    Tool(#[from] ToolError),
+    #[error(transparent)]
+    Io(#[from] PathError),
+    #[error(transparent)]
+    Lock(#[from] ArchiveError),
+    #[error(transparent)]
+    Log(#[from] WalError),
+    #[error(transparent)]
+    Interrupted(#[from] JoinError),
+    #[error(
+        "the log ends at term {} and index {}, but ended at term {} and index {} when it was \
+         inspected; inspect the node again",
+        found.term, found.index, inspected.term, inspected.index
+    )]
+    LogChanged { found: LastEntry, inspected: LastEntry },
+    #[error("no data is built on a node that is being retired")]
+    NoSource,
+    #[error("{0} does not exist")]
+    NoSnapshot(PathBuf),
+    #[error("{0} is not https://IP:PORT")]
+    InvalidUrl(String),
+    #[error("etcd on a copy of the data exited with {0}{1}")]
+    Replay(Exit, LogTail),
+    #[error("etcdutl did not produce the data of member {}: {found:?}", owner.member)]
+    WrongData { owner: Owner, found: DataDir },
 }
 
-impl From<String> for Cut {
-    fn from(why: String) -> Self {
-        Self::Failed(why)
-    }
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct LastEntry {
+    term: u64,
+    index: u64,
 }
 
 impl Keeper {
-    /// Makes the data of the new cluster's only member in [`etcd_operator_node::contract::Paths::recovery`]. What was begun before is thrown away.
-    pub(crate) async fn rebuild(
+    /// Builds the data of the new cluster's only member, and syncs it to disk. The files of an
+    /// earlier attempt are discarded.
+    pub(super) async fn rebuild(
         &mut self,
         recovery: &Recovery,
         order: &Order,
         owner: Owner,
-    ) -> Result<(), Cut> {
-        let work = self.paths.recovery();
-        let (copy, data) = (work.join(COPY), work.join(DATA));
-        for left in [&copy, &data] {
-            match fs::remove_dir_all(left) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                    return Err(at(left)(error).into());
-                }
-                _ => {}
+    ) -> Result<(), RebuildError> {
+        let work_dir = self.paths.recovery();
+        let new_data = work_dir.join(NEW_DATA);
+        remove_scratch_dir(&work_dir.join(SURVIVOR_COPY))?;
+        remove_scratch_dir(&new_data)?;
+        fs::create_dir_all(&work_dir).map_err(at(&work_dir))?;
+        let snapshot = match recovery.from {
+            Source::Snapshot => self.paths.snapshot_to_recover(&recovery.id),
+            Source::Survivor { last_term: term, last_index: index, .. } => {
+                self.snapshot_survivor(recovery, order, LastEntry { term, index }).await?
             }
-        }
-        fs::create_dir_all(&work).map_err(at(&work))?;
-        let (snapshot, is_plain_db) = match &recovery.from {
-            Source::Snapshot => (self.paths.snapshot_to_recover(&recovery.id), false),
-            Source::Survivor { last_term, last_index, .. } => {
-                self.say(recovery, "copying the data of this member");
-                let from = self.paths.member(&order.member_name);
-                let (of, to) = (from.clone(), copy.clone());
-                // Held while it is read: no etcd works on it.
-                self.beside(tokio::task::spawn_blocking(move || {
-                    let _locks = disk::lock(&of).map_err(|error| error.to_string())?;
-                    copy_dir(&of.join("member"), &to.join("member"))
-                }))
-                .await??;
-                let settled =
-                    wal::settle(&copy.join("member/wal")).map_err(|error| error.to_string())?;
-                if (settled.last_term, settled.last_index) != (*last_term, *last_index) {
-                    return Err(Cut::Failed(format!(
-                        "the log ends at term {} and index {}, but ended at term {last_term} and index {last_index} when it was \
-                         inspected; inspect the node again",
-                        settled.last_term, settled.last_index
-                    )));
-                }
-                self.say(recovery, "replaying the write-ahead log");
-                self.apply(order, &copy).await?;
-                (copy.join("member/snap/db"), true)
-            }
-            Source::Retire => {
-                return Err(Cut::Failed("no data is built on a node that is being retired".into()));
-            }
+            Source::Retire => return Err(RebuildError::NoSource),
         };
         if !snapshot.is_file() {
-            return Err(Cut::Failed(format!("{} does not exist", snapshot.display())));
+            return Err(RebuildError::NoSnapshot(snapshot));
         }
-        self.say(recovery, "building the data of the new cluster");
-        let peer_url = &order.etcd.peer_url;
-        let mut args = vec![
-            "snapshot".to_owned(),
-            "restore".to_owned(),
-            snapshot.display().to_string(),
-            format!("--name={}", order.member_name),
-            format!("--initial-cluster={}={peer_url}", order.member_name),
-            format!("--initial-advertise-peer-urls={peer_url}"),
-            format!("--initial-cluster-token={}", recovery.id),
-            format!("--data-dir={}", data.display()),
-            format!(
-                "--bump-revision={}",
-                bump(recovery.lineage)
-                    .max(above(&self.paths.member(&order.member_name), &snapshot))
-            ),
-            "--mark-compacted".to_owned(),
-        ];
-        if is_plain_db {
-            // It has no digest behind it.
-            args.push("--skip-hash-check".to_owned());
+        self.report_progress(recovery, "building the data of the new cluster");
+        self.restore_snapshot(recovery, order, &snapshot).await?;
+        let found = wal::classify(&new_data).map_err(at(&new_data))?;
+        if found != DataDir::Intact(owner) {
+            return Err(RebuildError::WrongData { owner, found });
         }
-        let (tool, log) = (self.args.etcd.with_file_name("etcdutl"), work.join("etcdutl.log"));
-        let child = spawn(&tool, &args, &log)?;
-        let ended = until_end(&mut self.events, &child).await?;
-        if !ended.is_success() {
-            return Err(Cut::Failed(format!("etcdutl snapshot restore: {ended}{}", said(&log))));
-        }
-        match wal::classify(&data).map_err(at(&data))? {
-            DataDir::Intact(made) if made == owner => {}
-            other => {
-                return Err(Cut::Failed(format!(
-                    "etcdutl did not produce the data of member {}: {other:?}",
-                    owner.member
-                )));
-            }
-        }
-        let dir = File::open(&work).map_err(at(&work))?;
-        self.beside(tokio::task::spawn_blocking(move || {
-            rustix::fs::syncfs(&dir).map_err(io::Error::from)
-        }))
-        .await?
-        .map_err(at(&work))?;
-        Ok(())
+        self.run_blocking(move || {
+            let synced = File::open(&work_dir).and_then(|dir| Ok(rustix::fs::syncfs(dir)?));
+            Ok(synced.map_err(at(&work_dir))?)
+        })
+        .await
     }
 
-    fn say(&mut self, recovery: &Recovery, what: &str) {
+    /// Copies the member's data and applies its whole log. Returns the path of the database.
+    async fn snapshot_survivor(
+        &mut self,
+        recovery: &Recovery,
+        order: &Order,
+        inspected: LastEntry,
+    ) -> Result<PathBuf, RebuildError> {
+        self.report_progress(recovery, "copying the data of this member");
+        let copy = self.paths.recovery().join(SURVIVOR_COPY);
+        let (from, to) = (self.paths.member(&order.member_name), copy.clone());
+        self.run_blocking(move || {
+            // The locks keep any etcd from changing the data during the copy.
+            let _locks = disk::lock(&from)?;
+            Ok(copy_dir(&from.join("member"), &to.join("member"))?)
+        })
+        .await?;
+        let position = wal::commit_all(&copy.join("member/wal"))?;
+        let found = LastEntry { term: position.last_term, index: position.last_index };
+        if found != inspected {
+            return Err(RebuildError::LogChanged { found, inspected });
+        }
+        self.report_progress(recovery, "replaying the write-ahead log");
+        let flags = isolated_flags(order, &self.paths.pki(), &copy)?;
+        let etcd = Tool::spawn(&self.args.etcd, &flags, self.paths.recovery().join(ETCD_LOG))?;
+        etcd.wait_until_ready(&mut self.events, Check::LogApplied, order.etcd.metrics_port).await?;
+        // etcd writes what it has applied to the database when it shuts down.
+        let exit = etcd.stop(&mut self.events).await?;
+        if !exit.is_graceful() {
+            return Err(RebuildError::Replay(exit, etcd.log_tail()));
+        }
+        Ok(copy.join(DATABASE))
+    }
+
+    async fn restore_snapshot(
+        &mut self,
+        recovery: &Recovery,
+        order: &Order,
+        snapshot: &Path,
+    ) -> Result<(), ToolError> {
+        let old_database = self.paths.member(&order.member_name).join(DATABASE);
+        let bump = bump_for_lineage(recovery.lineage).max(bump_above(&old_database, snapshot));
+        let mut extra_args = vec![format!("--bump-revision={bump}"), "--mark-compacted".to_owned()];
+        if matches!(recovery.from, Source::Survivor { .. }) {
+            // Unlike a snapshot, a member's database has no trailing digest.
+            extra_args.push("--skip-hash-check".to_owned());
+        }
+        let work_dir = self.paths.recovery();
+        let restore = SnapshotRestore {
+            snapshot,
+            name: &order.member_name,
+            peer_url: &order.etcd.peer_url,
+            token: &recovery.id,
+            data_dir: &work_dir.join(NEW_DATA),
+            extra_args,
+        };
+        restore.run(&mut self.events, &self.args.etcd, work_dir.join(ETCDUTL_LOG)).await
+    }
+
+    fn report_progress(&mut self, recovery: &Recovery, what: &str) {
         tracing::info!(id = recovery.id, what, "recovering");
-        self.note_recovery(recovery, RecoveryStep::Building, what);
+        self.set_recovery_step(recovery, RecoveryStep::Building, what);
         self.save("recovery progress");
     }
 
-    /// Runs an etcd on the copy that takes no part in anything: at loopback, at a port that no client knows.
-    async fn apply(&mut self, order: &Order, copy: &Path) -> Result<(), Cut> {
-        let log = self.paths.recovery().join("etcd.log");
-        let child = spawn(&self.args.etcd.clone(), &alone(order, &self.paths.pki(), copy)?, &log)?;
-        until_ready(&mut self.events, &child, (ready::APPLIED, order.etcd.metrics_port), &log)
-            .await?;
-        // It writes what it has applied before it ends.
-        child.terminate();
-        let ended = until_end(&mut self.events, &child).await?;
-        if ended.is_as_told() {
-            Ok(())
-        } else {
-            Err(Cut::Failed(format!(
-                "etcd on a copy of the data exited with {ended}{}",
-                said(&log)
-            )))
-        }
-    }
-
-    /// Waits for work on another thread, which is left alone when the keeper is told to end.
-    async fn beside<T>(&mut self, mut work: JoinHandle<T>) -> Result<T, Cut> {
+    /// Runs `work` on another thread, and abandons it if the keeper is told to exit.
+    async fn run_blocking(
+        &mut self,
+        work: impl FnOnce() -> Result<(), RebuildError> + Send + 'static,
+    ) -> Result<(), RebuildError> {
+        let mut task = spawn_blocking(work);
         loop {
             tokio::select! {
-                done = &mut work => return done.map_err(|error| Cut::Failed(error.to_string())),
-                event = self.events.next(now() + POLL) => match event {
-                    Event::Terminate => return Err(Cut::Terminated),
-                    Event::Child => reap_orphans(),
-                    Event::Time => {}
+                joined = &mut task => return joined?,
+                event = self.events.next(instant() + POLL) => match event {
+                    Event::Terminate => return Err(ToolError::Terminated.into()),
+                    Event::ChildExited => reap_orphans(),
+                    Event::Timeout => {}
                 },
             }
         }
     }
 }
 
-/// Waits until an etcd that only this process asks says `what` at its port for metrics.
-pub(crate) async fn until_ready(
-    events: &mut Events,
-    child: &Etcd,
-    (what, metrics_port): (&str, u16),
-    log: &Path,
-) -> Result<(), Cut> {
-    let until = now() + APPLIED_WITHIN;
-    loop {
-        match events.next(now() + POLL).await {
-            Event::Terminate => return Err(kill(events, child).await),
-            Event::Child => {
-                if let Some(ended) = child.reap() {
-                    return Err(Cut::Failed(format!(
-                        "etcd failed to start on a copy of the data: {ended}{}",
-                        said(log)
-                    )));
-                }
-            }
-            Event::Time => {}
-        }
-        if ready::is(what, metrics_port).await {
-            return Ok(());
-        }
-        if now() >= until {
-            let _ = kill(events, child).await;
-            return Err(Cut::Failed(format!(
-                "etcd on a copy of the data was not ready within {} s{}",
-                APPLIED_WITHIN.as_secs(),
-                said(log)
-            )));
-        }
-    }
+/// The bump doubles with each lineage, so that it exceeds the sum of all earlier ones. Several
+/// lineages may start from the same backup.
+fn bump_for_lineage(lineage: u64) -> u64 {
+    REVISION_BUMP << lineage.saturating_sub(2).min(MAX_DOUBLINGS)
 }
 
-/// Waits for a child to end.
-pub(crate) async fn until_end(events: &mut Events, child: &Etcd) -> Result<Ended, Cut> {
-    loop {
-        if let Some(ended) = child.reap() {
-            return Ok(ended);
-        }
-        if events.next(now() + POLL).await == Event::Terminate {
-            return Err(kill(events, child).await);
-        }
-    }
+/// The bump that puts the new revision well above that of the old data, or 0 if either is unknown.
+/// The old data may come from a backup of another cluster, with a much higher revision.
+fn bump_above(old_database: &Path, snapshot: &Path) -> u64 {
+    let revision = |db: &Path| u64::try_from(Db::open(db).ok()?.revision().ok()?).ok();
+    let both = revision(old_database).zip(revision(snapshot));
+    both.map_or(0, |(old, new)| old.saturating_sub(new) + REVISION_BUMP)
 }
 
-pub(crate) async fn kill(events: &mut Events, child: &Etcd) -> Cut {
-    child.kill();
-    while child.reap().is_none() {
-        let _ = events.next(now() + POLL).await;
-    }
-    Cut::Terminated
-}
-
-/// How far the revisions of a life are above those that it begins from.
-fn bump(lineage: u64) -> u64 {
-    BUMP_REVISION << lineage.saturating_sub(2).min(MOST_DOUBLINGS)
-}
-
-/// The same as far as the data says that lies here: it may have begun from a backup of another cluster, which had come further than any that follows.
-fn above(old: &Path, new: &Path) -> u64 {
-    let revision = |db: &Path| {
-        Db::open(db)
-            .and_then(|mut db| db.revision())
-            .ok()
-            .and_then(|revision| u64::try_from(revision).ok())
-    };
-    let both = revision(&old.join("member/snap/db")).zip(revision(new));
-    both.map_or(0, |(old, new)| old.saturating_sub(new) + BUMP_REVISION)
-}
-
-/// Its flags: of the order's, those that the copy needs to be read.
-fn alone(order: &Order, pki: &Path, copy: &Path) -> Result<Vec<String>, Cut> {
-    let port = |url: &str| {
-        strict_address(url)
-            .map(|address| address.port())
-            .ok_or_else(|| Cut::Failed(format!("{url} is not https://IP:PORT")))
-    };
-    // Nobody of the cluster asks there.
-    let peer = format!("https://127.0.0.1:{}", port(&order.etcd.peer_url)?);
+/// The flags of an etcd that only applies the log of a copy. It listens on loopback, and on a
+/// client port that no client uses, so that nothing in the cluster reaches it.
+fn isolated_flags(order: &Order, pki: &Path, copy: &Path) -> Result<Vec<String>, RebuildError> {
+    let peer_address = strict_address(&order.etcd.peer_url)
+        .ok_or_else(|| RebuildError::InvalidUrl(order.etcd.peer_url.clone()))?;
+    let peer = format!("https://127.0.0.1:{}", peer_address.port());
     let client = format!("https://127.0.0.1:{}", order.etcd.client_http_port);
     let mut flags = vec![
         format!("--name={}", order.member_name),
@@ -290,56 +234,15 @@ fn alone(order: &Order, pki: &Path, copy: &Path) -> Result<Vec<String>, Cut> {
         "--logger=zap".to_owned(),
         "--log-outputs=stderr".to_owned(),
     ];
-    flags.extend(with_tls(pki));
+    flags.extend(tls_flags(pki));
     if order.etcd.quota_backend_bytes != 0 {
         flags.push(format!("--quota-backend-bytes={}", order.etcd.quota_backend_bytes));
     }
     Ok(flags)
 }
 
-/// Whom it believes, and how it shows who it is.
-pub(crate) fn with_tls(pki: &Path) -> Vec<String> {
-    let of = |flag: &str, file: &str| format!("--{flag}={}", pki.join(file).display());
-    vec![
-        "--client-cert-auth=true".to_owned(),
-        of("trusted-ca-file", "ca.crt"),
-        of("cert-file", "server.crt"),
-        of("key-file", "server.key"),
-        "--peer-client-cert-auth=true".to_owned(),
-        of("peer-trusted-ca-file", "ca.crt"),
-        of("peer-cert-file", "peer.crt"),
-        of("peer-key-file", "peer.key"),
-    ]
-}
-
-pub(crate) fn spawn(binary: &Path, args: &[String], log: &Path) -> Result<Etcd, Cut> {
-    // Whatever ended before is not this one.
-    drop(reap_all());
-    let output = File::create(log).map_err(at(log))?;
-    Etcd::spawn(binary, args, Some(output))
-        .map_err(|error| Cut::Failed(format!("{}: {error}", binary.display())))
-}
-
-/// What a tool said last.
-pub(crate) fn said(log: &Path) -> String {
-    let text =
-        fs::read(log).map(|text| String::from_utf8_lossy(&text).into_owned()).unwrap_or_default();
-    let last = || {
-        text.lines()
-            .rev()
-            .find(|line| !line.trim().is_empty())
-            .map(|line| line.chars().take(SHORT).collect())
-    };
-    last_words(&text).or_else(last).map(|words: String| format!(": {words}")).unwrap_or_default()
-}
-
-pub(crate) fn at(path: &Path) -> impl Fn(io::Error) -> String {
-    let path: PathBuf = path.to_owned();
-    move |error| format!("{}: {error}", path.display())
-}
-
-/// Copies a directory; the file system may share the blocks.
-fn copy_dir(from: &Path, to: &Path) -> Result<(), String> {
+/// Copies a directory tree. The file system may share the blocks.
+fn copy_dir(from: &Path, to: &Path) -> Result<(), PathError> {
     fs::create_dir_all(to).map_err(at(to))?;
     for entry in fs::read_dir(from).map_err(at(from))? {
         let entry = entry.map_err(at(from))?;
@@ -358,12 +261,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_life_begins_above_all_that_any_before_it_may_have_reached_from_the_same_backup() {
+    fn a_lineage_starts_above_all_earlier_ones_even_from_the_same_backup() {
         for lineage in 2..32 {
-            // Each from the one before, and this one from where the first began.
-            let before: u64 = (2..lineage).map(bump).sum();
-            assert!(bump(lineage) >= before + BUMP_REVISION, "{lineage}");
+            // In the worst case each earlier lineage continued from its predecessor, and this one
+            // starts from the same backup as the first.
+            let earlier: u64 = (2..lineage).map(bump_for_lineage).sum();
+            assert!(bump_for_lineage(lineage) >= earlier + REVISION_BUMP, "{lineage}");
         }
-        assert!(i64::try_from(2 * bump(u64::MAX)).is_ok());
+        assert!(i64::try_from(2 * bump_for_lineage(u64::MAX)).is_ok());
     }
 }

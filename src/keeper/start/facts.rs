@@ -1,337 +1,306 @@
-//! Looking at order, disk and peers: from there come the facts of the start table. Changes nothing.
+//! Gathers the facts for the start table from the order, the disk and the peers. Changes nothing.
 
 use std::io;
 
 use etcd_operator_etcd::client::Members;
 use etcd_operator_etcd::wal::{self, DataDir, Owner, WalError};
-use etcd_operator_node::ask::{self, Answer, Whose};
-use etcd_operator_node::contract::{Held, Order, Paths, PermissionKind, Run, State};
+use etcd_operator_node::contract::{Order, Paths, PermissionKind, RequiredIndex, Run, State};
 use etcd_operator_node::disk::FileSystem;
 use etcd_operator_node::identity;
 use etcd_operator_node::lineage::Record;
-use etcd_operator_types::KeeperReason;
+use etcd_operator_node::peers::{self, ExpectedCluster};
+use etcd_operator_types::{KeeperReason, MemberId};
 
-use crate::clock::Timing;
-use crate::lineage;
-use crate::mark::{self, Read};
-use crate::table::{
+use super::table::{
     ArchiveFact, DataFact, Decision, Disk, Facts, History, IdentityFact, LogFact, OrderFact,
     PeersFact, PermissionFact, decide,
 };
+use crate::clock::Timing;
+use crate::records::{lineage, watermark};
 
-/// What was seen, and what follows from it.
-pub struct Look {
-    /// What the table says.
+/// The facts, the decision, and the details that are needed to carry it out.
+pub struct Observation {
     pub decision: Decision,
-    /// What it says it from.
     pub facts: Facts,
-    /// Whose data this node is to serve.
+    /// The member that this node should run.
     pub identity: Option<Owner>,
-    /// The member list, if a quorum answered.
+    /// The member list, if a quorum responded.
     pub members: Option<Members>,
-    /// How far the log is known to have reached, where it does not any more.
-    pub held: Option<Held>,
-    /// What says that this cluster's life is over.
-    pub ended_by: Option<Record>,
-    /// Whether that was said just now, and not only remembered.
-    pub is_said: bool,
-    /// The file system, if it is the right one.
+    /// The index that the log has to reach, if it does not.
+    pub required_index: Option<RequiredIndex>,
+    pub successor: Option<Successor>,
+    /// The data's file system, if it is the expected one.
     pub file_system: Option<FileSystem>,
-    /// What was seen, in words, for the message.
+    /// The findings, for the status message.
     pub detail: String,
 }
 
-/// Looks at everything.
-pub async fn look(
+/// A cluster that has been recovered from this node's cluster.
+pub struct Successor {
+    pub record: Record,
+    /// Whether it has responded just now. Otherwise the record comes from the state file.
+    pub is_reachable: bool,
+}
+
+/// An error of the disk, which says nothing about the data on it.
+#[derive(Debug, thiserror::Error)]
+enum DiskError {
+    #[error(transparent)]
+    DataDir(#[from] io::Error),
+    #[error(transparent)]
+    Log(#[from] WalError),
+}
+
+/// Gathers the facts and decides. `unknown_history` is a member that may have run on this node
+/// before the state file was lost.
+pub async fn observe(
     paths: &Paths,
     state: &State,
     order: Option<&Order>,
-    suspect: Option<&str>,
+    unknown_history: Option<MemberId>,
     timing: &Timing,
-) -> Look {
-    let mut seen = Vec::new();
-    let (disk, file_system) = disk(paths, state, &mut seen);
+) -> Observation {
+    let mut observer = Observer { paths, state, timing, findings: Vec::new() };
+    let file_system = observer.file_system();
     let identity = order.and_then(|order| identity::newest(order, state));
-    let mut facts = Facts {
-        disk,
+    let facts = Facts {
+        disk: if file_system.is_some() { Disk::Mounted } else { Disk::Missing },
         order: order.map_or(OrderFact::Absent, |order| match order.run {
             Run::Wait => OrderFact::Wait,
             Run::Run => OrderFact::Run,
             Run::Stop => OrderFact::Stop,
         }),
         identity: identity_fact(identity, state),
-        history: history(identity, state, suspect),
+        history: history(identity, state, unknown_history),
         data: DataFact::Empty,
         peers: PeersFact::NoAnswer,
-        log: LogFact::Whole,
+        log: LogFact::Complete,
         permission: permission(order, state),
-        archive: archive(order, state),
+        archive: order.map_or(ArchiveFact::NotRequested, |order| archive(order, state)),
     };
-    let mut look = Look {
+    let mut observed = Observation {
         decision: decide(&facts),
         facts,
         identity,
         members: None,
-        held: None,
-        ended_by: None,
-        is_said: false,
+        required_index: None,
+        successor: None,
         file_system,
         detail: String::new(),
     };
-    let Some(order) = order.filter(|_| disk == Disk::Right) else {
-        look.detail = seen.join("; ");
-        return look;
+    let inspected = match order.filter(|_| facts.disk == Disk::Mounted) {
+        Some(order) => observer.inspect_member(order, &mut observed).await,
+        None => Ok(()),
     };
-    match data(paths, order, identity, &mut seen) {
-        Ok(data) => facts.data = data,
-        Err(error) => {
-            // A disk that cannot be read says nothing about the data on it.
-            look.decision = Decision::Wait(KeeperReason::DiskUnreadable);
-            look.detail = error.to_string();
-            return look;
-        }
-    }
-    // A node that was retired knows its cluster, and no member.
-    let knows_cluster = identity.is_some() || order.run == Run::Run || order.cluster_id.is_some();
-    if facts.identity != IdentityFact::Removed && knows_cluster {
-        match peers(paths, state, order, identity, timing, &mut seen).await {
-            Peers::List(fact, members) => (facts.peers, look.members) = (fact, Some(members)),
-            Peers::Ended(record, is_said) => {
-                seen.push(format!("lineage {} is cluster {}", record.lineage, record.cluster_id));
-                (facts.peers, look.ended_by, look.is_said) =
-                    (PeersFact::Superseded, Some(record), is_said);
-            }
-            Peers::NoAnswer => {}
-        }
-    }
-    // Where it would start on data, and nowhere else, it matters how far that reaches.
-    if let (Decision::Start(reason), Some(owner)) = (decide(&facts), identity) {
-        match log(paths, state, order, owner, reason, timing, &mut seen).await {
-            Ok((log, held)) => (facts.log, look.held) = (log, held),
-            Err(error) => {
-                look.decision = Decision::Wait(KeeperReason::DiskUnreadable);
-                (look.detail, look.facts) = (error.to_string(), facts);
-                return look;
-            }
-        }
-    }
-    look.facts = facts;
-    look.decision = decide(&facts);
-    look.detail = seen.join("; ");
-    look
-}
-
-fn disk(paths: &Paths, state: &State, seen: &mut Vec<String>) -> (Disk, Option<FileSystem>) {
-    match FileSystem::of(paths) {
-        Ok(Some(found)) => match &state.file_system {
-            Some(recorded) if !found.is(recorded) => {
-                seen.push(format!(
-                    "the file system is `{}`, but `{recorded}` was recorded",
-                    found.record()
-                ));
-                (Disk::Missing, None)
-            }
-            Some(_) | None => (Disk::Right, Some(found)),
-        },
-        Ok(None) => {
-            seen.push(format!("{} does not exist", paths.marker().display()));
-            (Disk::Missing, None)
-        }
-        Err(error) => {
-            seen.push(format!("{}: {error}", paths.data.display()));
-            (Disk::Missing, None)
-        }
-    }
+    (observed.decision, observed.detail) = match inspected {
+        Ok(()) => (decide(&observed.facts), observer.findings.join("; ")),
+        Err(error) => (Decision::Wait(KeeperReason::DiskUnreadable), error.to_string()),
+    };
+    observed
 }
 
 fn identity_fact(identity: Option<Owner>, state: &State) -> IdentityFact {
     match identity {
         None => IdentityFact::Unknown,
-        Some(owner) if has(&state.removed, owner) => IdentityFact::Removed,
+        Some(owner) if contains(&state.removed, owner.member) => IdentityFact::Removed,
         Some(_) => IdentityFact::Known,
     }
 }
 
-fn history(identity: Option<Owner>, state: &State, suspect: Option<&str>) -> History {
+fn history(identity: Option<Owner>, state: &State, unknown: Option<MemberId>) -> History {
     match identity {
-        Some(owner) if suspect == Some(owner.member.to_string().as_str()) => History::Lost,
-        Some(owner) if has(&state.ran_here, owner) => History::RanHere,
+        Some(owner) if unknown == Some(owner.member) => History::Lost,
+        Some(owner) if contains(&state.started_members, owner.member) => History::RanHere,
         Some(_) | None => History::NeverRan,
     }
 }
 
-/// Whether a member is in a list of hexadecimal IDs, however they are padded.
-fn has(list: &[String], owner: Owner) -> bool {
-    list.iter().any(|id| u64::from_str_radix(id, 16) == Ok(owner.member.0))
+/// Compares the IDs as numbers, so that leading zeros do not matter.
+fn contains(ids: &[String], member: MemberId) -> bool {
+    ids.iter().any(|id| id.parse() == Ok(member))
 }
 
 fn permission(order: Option<&Order>, state: &State) -> PermissionFact {
-    match order.and_then(|o| o.permission.as_ref()).filter(|p| !state.consumed.contains(&p.id)) {
-        Some(permission) => match permission.kind {
-            PermissionKind::Bootstrap => PermissionFact::Bootstrap,
-        },
+    let permission = order.and_then(|order| order.permission.as_ref());
+    match permission.filter(|permission| !state.has_consumed(&permission.id)).map(|p| p.kind) {
+        Some(PermissionKind::Bootstrap) => PermissionFact::Bootstrap,
         None => PermissionFact::Absent,
     }
 }
 
-fn archive(order: Option<&Order>, state: &State) -> ArchiveFact {
-    match order.and_then(|o| o.archive.as_ref()).filter(|a| !state.consumed.contains(&a.id)) {
-        Some(_) if order.is_some_and(|o| o.retire && o.run == Run::Stop) => {
-            ArchiveFact::AlsoUnremoved
-        }
-        Some(_) => ArchiveFact::Ordered,
-        None => ArchiveFact::NotOrdered,
+fn archive(order: &Order, state: &State) -> ArchiveFact {
+    match order.archive.as_ref().filter(|request| !state.has_consumed(&request.id)) {
+        Some(_) if order.finalize && order.run == Run::Stop => ArchiveFact::ClusterDeleted,
+        Some(_) => ArchiveFact::AfterRemoval,
+        None => ArchiveFact::NotRequested,
     }
 }
 
-fn data(
-    paths: &Paths,
-    order: &Order,
-    identity: Option<Owner>,
-    seen: &mut Vec<String>,
-) -> io::Result<DataFact> {
-    let dir = paths.member(&order.member_name);
-    Ok(match wal::classify(&dir)? {
-        DataDir::Empty => DataFact::Empty,
-        DataDir::Intact(owner) if Some(owner) == identity => DataFact::Mine,
-        DataDir::Intact(owner) => {
-            seen.push(format!(
-                "{} belongs to member {} of cluster {}",
-                dir.display(),
-                owner.member,
-                owner.cluster
-            ));
-            DataFact::Foreign
-        }
-        DataDir::Damaged(damage) => {
-            seen.push(format!("{}: {damage}", dir.display()));
-            DataFact::Damaged
-        }
-    })
+/// Gathers the facts that need I/O.
+struct Observer<'a> {
+    paths: &'a Paths,
+    state: &'a State,
+    timing: &'a Timing,
+    findings: Vec<String>,
 }
 
-/// Compares the log with the mark that this member left; where nobody answers, with what was once found missing.
-async fn log(
-    paths: &Paths,
-    state: &State,
-    order: &Order,
-    owner: Owner,
-    reason: KeeperReason,
-    timing: &Timing,
-    seen: &mut Vec<String>,
-) -> Result<(LogFact, Option<Held>), WalError> {
-    let member = owner.member.to_string();
-    let held = state.held.as_ref().filter(|held| held.member == member).map(|held| held.index);
-    let wal = paths.member(&order.member_name).join("member").join("wal");
-    let (pki, others) = (paths.pki(), ask::others(order, state));
-    // Under each that it may have had when it left its last one.
-    let ran_at = state.runs_with.as_ref().map(|with| &with.peer_url);
-    let mut urls: Vec<&str> = state
-        .marked_as
-        .iter()
-        .chain(ran_at)
-        .chain([&order.etcd.peer_url])
-        .map(String::as_str)
-        .collect();
-    urls.sort_unstable();
-    urls.dedup();
-    let mark = async {
-        match reason {
-            KeeperReason::Listed => mark::read(&pki, &others, owner, &urls, timing.ask).await,
-            _ => Read::Index(held),
-        }
-    };
-    if reason != KeeperReason::Listed && held.is_none() {
-        return Ok((LogFact::Whole, None));
+impl Observer<'_> {
+    /// The data's file system, unless it is missing or is not the recorded one.
+    fn file_system(&mut self) -> Option<FileSystem> {
+        let problem = match FileSystem::of(self.paths) {
+            Ok(Some(found)) => match &self.state.file_system {
+                Some(recorded) if !found.matches(recorded) => {
+                    let found = found.record();
+                    format!("the file system is `{found}`, but `{recorded}` was recorded")
+                }
+                Some(_) | None => return Some(found),
+            },
+            Ok(None) => format!("{} does not exist", self.paths.marker().display()),
+            Err(error) => format!("{}: {error}", self.paths.data.display()),
+        };
+        self.findings.push(problem);
+        None
     }
-    // Beside the question, and off the thread that everything else waits for.
-    let (mark, reaches) =
-        tokio::join!(mark, tokio::task::spawn_blocking(move || wal::last_index(&wal)));
-    let mark = match mark {
-        Read::Index(mark) => match mark.max(held) {
-            Some(mark) => mark,
-            None => return Ok((LogFact::Whole, None)),
-        },
-        Read::Nothing(why) => {
-            seen.push(why);
-            return Ok((LogFact::Unread, None));
+
+    /// Fills in the facts about the data, the peers and the log.
+    async fn inspect_member(
+        &mut self,
+        order: &Order,
+        observed: &mut Observation,
+    ) -> Result<(), DiskError> {
+        let identity = observed.identity;
+        observed.facts.data = self.data(order, identity)?;
+        // A fenced node has a cluster ID but no identity.
+        let has_cluster = identity.is_some() || order.run == Run::Run || order.cluster_id.is_some();
+        if observed.facts.identity != IdentityFact::Removed && has_cluster {
+            self.query_peers(order, observed).await;
         }
-    };
-    let behind = (LogFact::Behind, Some(Held { member, index: mark }));
-    match reaches {
-        Ok(Ok(last)) if last >= mark => Ok((LogFact::Whole, None)),
-        Ok(Ok(last)) => {
-            seen.push(format!("the log ends at index {last}, but previously reached {mark}"));
-            Ok(behind)
+        // The length of the log only matters for a start on existing data.
+        if let (Decision::Start(reason), Some(owner)) = (decide(&observed.facts), identity) {
+            (observed.facts.log, observed.required_index) = self.log(order, owner, reason).await?;
         }
-        Ok(Err(error @ WalError::Io { .. })) => Err(error),
-        Ok(Err(error)) => {
-            seen.push(format!("{error}; the log previously reached {mark}"));
-            Ok(behind)
+        Ok(())
+    }
+
+    fn data(&mut self, order: &Order, identity: Option<Owner>) -> io::Result<DataFact> {
+        let path = self.paths.member(&order.member_name);
+        let dir = path.display();
+        Ok(match wal::classify(&path)? {
+            DataDir::Empty => DataFact::Empty,
+            DataDir::Intact(owner) if Some(owner) == identity => DataFact::Own,
+            DataDir::Intact(Owner { member, cluster }) => {
+                self.findings
+                    .push(format!("{dir} belongs to member {member} of cluster {cluster}"));
+                DataFact::Foreign
+            }
+            DataDir::Damaged(damage) => {
+                self.findings.push(format!("{dir}: {damage}"));
+                DataFact::Damaged
+            }
+        })
+    }
+
+    /// Asks the other members for the member list and, in parallel, for a successor's record.
+    async fn query_peers(&mut self, order: &Order, observed: &mut Observation) {
+        let Some(cluster) = identity::cluster(order, observed.identity) else {
+            self.findings.push("the desired state has no cluster ID".to_owned());
+            return;
+        };
+        let member = observed.identity.map(|own| own.member);
+        let (pki, others) = (self.paths.pki(), peers::other_endpoints(order, self.state));
+        let expected = ExpectedCluster::new(cluster, member, self.state);
+        let search = lineage::find_successor(&pki, &others, cluster, self.timing.request);
+        let list = peers::member_list(&pki, &others, &expected, self.timing.request);
+        tokio::pin!(search, list);
+        // The search only matters if there is no list, so a list does not wait for it.
+        let (list, finished_search) = tokio::select! {
+            list = &mut list => (list, None),
+            found = &mut search => (list.await, Some(found)),
+        };
+        match list {
+            Ok(list) => {
+                observed.facts.peers = match list.members.iter().find(|m| Some(m.id) == member) {
+                    None => PeersFact::NotListed,
+                    Some(listed) if listed.name.is_empty() => PeersFact::Unstarted,
+                    Some(_) => PeersFact::Started,
+                };
+                observed.members = Some(list);
+                return;
+            }
+            Err(error) => self.findings.push(error.to_string()),
         }
-        Err(error) => {
-            seen.push(format!("reading the log: {error}"));
-            Ok((LogFact::Unread, None))
+        let found = match finished_search {
+            Some(found) => found,
+            None => search.await,
+        };
+        let is_reachable = found.is_some();
+        let recorded = self.state.superseded_by.clone().filter(|r| r.is_successor_of(cluster));
+        if let Some(record) = found.or(recorded) {
+            let Record { lineage, cluster_id, .. } = &record;
+            self.findings.push(format!("lineage {lineage} is cluster {cluster_id}"));
+            observed.facts.peers = PeersFact::Superseded;
+            observed.successor = Some(Successor { record, is_reachable });
         }
     }
-}
 
-/// What the members say.
-enum Peers {
-    /// A quorum's list, and what it says of this member.
-    List(PeersFact, Members),
-    /// None, and it is known that there is none any more; whether that was said just now.
-    Ended(Record, bool),
-    NoAnswer,
-}
+    /// Compares the log with the member's high-water mark, and with the index that an earlier
+    /// comparison found missing. A cold start only has the latter.
+    async fn log(
+        &mut self,
+        order: &Order,
+        owner: Owner,
+        reason: KeeperReason,
+    ) -> Result<(LogFact, Option<RequiredIndex>), WalError> {
+        let member = owner.member.to_string();
+        let recorded = self.state.required_index.as_ref().filter(|index| index.member == member);
+        let recorded = recorded.map(|required| required.index);
+        let has_quorum = reason == KeeperReason::Listed;
+        if !has_quorum && recorded.is_none() {
+            return Ok((LogFact::Complete, None));
+        }
+        let wal_dir = self.paths.member(&order.member_name).join("member").join("wal");
+        // The log is read on another thread, so that a slow disk does not block the runtime.
+        let (mark, last_index) = tokio::join!(
+            async { if has_quorum { self.read_watermark(order, owner).await } else { Ok(None) } },
+            tokio::task::spawn_blocking(move || wal::last_index(&wal_dir)),
+        );
+        let index = match mark.map(|mark| mark.max(recorded)) {
+            Ok(Some(index)) => index,
+            Ok(None) => return Ok((LogFact::Complete, None)),
+            Err(error) => {
+                self.findings.push(error.to_string());
+                return Ok((LogFact::Unknown, None));
+            }
+        };
+        let finding = match last_index {
+            Ok(Ok(last)) if last >= index => return Ok((LogFact::Complete, None)),
+            Ok(Ok(last)) => format!("the log ends at index {last}, but previously reached {index}"),
+            Ok(Err(error @ WalError::Io { .. })) => return Err(error),
+            Ok(Err(error)) => format!("{error}; the log previously reached {index}"),
+            Err(error) => {
+                self.findings.push(format!("reading the log: {error}"));
+                return Ok((LogFact::Unknown, None));
+            }
+        };
+        self.findings.push(finding);
+        Ok((LogFact::Behind, Some(RequiredIndex { member, index })))
+    }
 
-async fn peers(
-    paths: &Paths,
-    state: &State,
-    order: &Order,
-    identity: Option<Owner>,
-    timing: &Timing,
-    seen: &mut Vec<String>,
-) -> Peers {
-    let Some(cluster) = identity::cluster(order, identity) else {
-        seen.push("the desired state has no cluster ID".to_owned());
-        return Peers::NoAnswer;
-    };
-    let (pki, others) = (paths.pki(), ask::others(order, state));
-    let ended = lineage::that_ends(&pki, &others, cluster, timing.ask);
-    let whose = Whose::of(cluster, identity.map(|own| own.member), state);
-    let asked = ask::ask(&pki, &others, &whose, timing.ask);
-    tokio::pin!(ended, asked);
-    // Whoever has the list does not wait for what only matters without one.
-    let mut record = None;
-    let answer = tokio::select! {
-        answer = &mut asked => answer,
-        found = &mut ended => {
-            record = Some(found);
-            asked.await
-        }
-    };
-    let members = match answer {
-        Answer::Members(members) => members,
-        Answer::Nothing(why) => {
-            seen.push(why);
-            let ended = match record {
-                Some(found) => found,
-                None => ended.await,
-            };
-            let known = state.ended_by.clone().filter(|record| record.ends(cluster));
-            return match (ended, known) {
-                (Some(record), _) => Peers::Ended(record, true),
-                (None, Some(record)) => Peers::Ended(record, false),
-                (None, None) => Peers::NoAnswer,
-            };
-        }
-    };
-    let listed = identity.and_then(|own| members.members.iter().find(|m| m.id == own.member));
-    let fact = match listed {
-        None => PeersFact::NotListed,
-        Some(member) if member.name.is_empty() => PeersFact::Unstarted,
-        Some(_) => PeersFact::Started,
-    };
-    Peers::List(fact, members)
+    /// Reads the mark under each peer URL that the member may have had when it last wrote one.
+    async fn read_watermark(
+        &self,
+        order: &Order,
+        owner: Owner,
+    ) -> Result<Option<u64>, watermark::ReadError> {
+        let candidates = [
+            self.state.watermark_peer_url.as_deref(),
+            self.state.runs_with.as_ref().map(|settings| settings.peer_url.as_str()),
+            Some(order.etcd.peer_url.as_str()),
+        ];
+        let mut peer_urls: Vec<&str> = candidates.into_iter().flatten().collect();
+        peer_urls.sort_unstable();
+        peer_urls.dedup();
+        let others = peers::other_endpoints(order, self.state);
+        watermark::read(&self.paths.pki(), &others, owner, &peer_urls, self.timing.request).await
+    }
 }

@@ -1,140 +1,126 @@
-//! Starting etcd: what must be on disk first, and what must be there.
+//! Launches etcd once the table has allowed it: the last checks, and what must be on disk first.
 
 use std::fs::File;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use etcd_operator_etcd::client::Members;
 use etcd_operator_etcd::wal::Owner;
 use etcd_operator_node::contract::{DrainStep, Identity, Order};
 use etcd_operator_node::disk::{self, ArchiveError};
-use etcd_operator_node::files::note;
 use etcd_operator_node::identity;
-use etcd_operator_node::render::{InitialCheck, Start, flags};
-use etcd_operator_types::{KeeperPhase, KeeperReason};
+use etcd_operator_node::render::{self, InitialCheck, PeerUrlDiffers, Start};
+use etcd_operator_node::state_file::insert_unique;
+use etcd_operator_types::{EtcdVersion, KeeperPhase, KeeperReason};
 
-use crate::child::Etcd;
-use crate::first_start::FirstStart;
-use crate::last_words::Output;
-use crate::left_behind;
-use crate::look::Look;
-use crate::running::Running;
-use crate::supervise::{Keeper, Next};
-use crate::table::Decision;
+use super::facts::Observation;
+use super::orphaned_data;
+use super::table::Decision;
+use crate::error::{PathError, at};
+use crate::keeper::Keeper;
+use crate::process::child::Child;
+use crate::process::exit_log::CapturedOutput;
+use crate::process::first_start::FirstStart;
+use crate::process::running::{Running, comparable_flags};
 
-/// What etcd and the keeper's own client need.
+/// The files that etcd and the keeper's own client need.
 const CERTIFICATES: [&str; 7] =
     ["ca.crt", "peer.crt", "peer.key", "server.crt", "server.key", "client.crt", "client.key"];
 
-/// Why etcd is not started after all.
-struct Obstacle(KeeperReason, String);
+/// The largest database, in bytes, that etcd compares with its peers' before it serves.
+///
+/// A peer accepts no writes while it computes its hash, which takes 14 s per GB if it has to read
+/// from disk. After 7 s etcd also asks the next peer.
+const MAX_SIZE_FOR_INITIAL_CHECK: u64 = 256 << 20;
 
-impl Keeper {
-    /// Starts etcd as decided and stays with it until it has ended.
-    pub(crate) async fn start(&mut self, order: &Order, look: &Look) -> Next {
-        match self.try_start(order, look) {
-            Ok(running) => self.supervise_etcd(running).await,
-            Err(Obstacle(reason, why)) => {
-                self.publish(KeeperPhase::Waiting, reason, &why);
-                Next::Idle(self.args.timing.decide_again)
+/// Why etcd was not started although the table allowed it.
+#[derive(Debug, thiserror::Error)]
+pub enum LaunchError {
+    #[error("{} in {dir}", missing.join(", "))]
+    CertificatesMissing { missing: Vec<&'static str>, dir: PathBuf },
+    #[error(transparent)]
+    Lock(ArchiveError),
+    #[error("no member ID yet")]
+    NoIdentity,
+    #[error(transparent)]
+    PeerUrl(#[from] PeerUrlDiffers),
+    #[error(transparent)]
+    StateUnwritable(PathError),
+    #[error(transparent)]
+    Spawn(PathError),
+}
+
+impl LaunchError {
+    pub fn reason(&self) -> KeeperReason {
+        match self {
+            Self::CertificatesMissing { .. } => KeeperReason::CertificatesMissing,
+            Self::Lock(ArchiveError::InUse(_)) => KeeperReason::DataInUse,
+            Self::Lock(ArchiveError::Full { .. } | ArchiveError::Io { .. }) => {
+                KeeperReason::DiskUnreadable
             }
+            Self::NoIdentity => KeeperReason::NotAddedYet,
+            Self::PeerUrl(_) => KeeperReason::PeerUrlDiffers,
+            Self::StateUnwritable(_) => KeeperReason::StateUnwritable,
+            Self::Spawn(_) => KeeperReason::EtcdNotRunnable,
         }
     }
+}
 
-    fn try_start(&mut self, order: &Order, look: &Look) -> Result<Running, Obstacle> {
-        let version =
-            self.version.ok_or_else(|| Obstacle(KeeperReason::EtcdNotRunnable, String::new()))?;
-        self.check_certificates()?;
+impl Keeper {
+    /// Starts etcd as the table has decided.
+    pub fn launch(
+        &mut self,
+        order: &Order,
+        observed: &Observation,
+        version: &EtcdVersion,
+    ) -> Result<Running, LaunchError> {
+        check_certificates(self.paths.pki())?;
         let data_dir = self.paths.member(&order.member_name);
-        check_locks(&data_dir)?;
-        let database =
-            std::fs::metadata(data_dir.join("member/snap/db")).map_or(0, |found| found.len());
-        let (owner, start) = plan(order, look, database <= COMPARED_UP_TO)?;
-        let flags_now = flags(order, &self.paths, version, &start)
-            .map_err(|why| Obstacle(KeeperReason::PeerUrlDiffers, why.to_string()))?;
-        // Compared with later orders to see whether etcd must be restarted.
-        let flags_of_data =
-            flags(order, &self.paths, version, &Start::Data(InitialCheck::Off)).unwrap_or_default();
-        // Before anything of this start is written down, as it may take a moment.
-        if let Some(members) = &look.members {
-            let ended = &self.store.state.ended;
-            left_behind::archive(
-                &self.paths,
-                &order.member_name,
-                members,
-                ended,
-                self.args.archive_limit,
-            );
+        // etcd would wait for its locks silently. Testing them here puts the cause in the state.
+        drop(disk::lock(&data_dir).map_err(LaunchError::Lock)?);
+        let (owner, start) =
+            start_mode(order, observed, &data_dir).ok_or(LaunchError::NoIdentity)?;
+        let flags = render::flags(order, &self.paths, version, &start)?;
+        // This may take a moment, so it comes before the start is recorded.
+        if let Some(members) = &observed.members {
+            let (superseded, limit) =
+                (&self.file.state.superseded_clusters, self.args.archive_limit);
+            orphaned_data::archive(&self.paths, &order.member_name, members, superseded, limit);
         }
-        self.write_down(order, look, owner)?;
-        let is_first = matches!(look.decision, Decision::Join(_) | Decision::Bootstrap(_));
-        let first = if is_first { FirstStart::watch(&data_dir) } else { None };
-        tracing::info!(reason = ?look.decision.reason(), member = %owner.member, flags = ?flags_now, "starting etcd");
-        let (output, file) = self.output();
-        let etcd = Etcd::spawn(&self.args.etcd, &flags_now, file).map_err(|error| {
-            Obstacle(
-                KeeperReason::EtcdNotRunnable,
-                format!("{}: {error}", self.args.etcd.display()),
-            )
-        })?;
-        let state = &mut self.store.state;
-        state.etcd_pid = Some(etcd.pid());
-        state.runs_with = Some(order.etcd.clone());
-        // A quorum that answers now ends no search that is open: it may be one of old members.
-        state.unheard |= look.decision.reason() == KeeperReason::ColdStart;
-        // It reaches as far as it should: the right disk is back.
-        state.held = None;
-        state.etcd_starts = state.etcd_starts.saturating_add(1);
-        self.restarted(order);
-        // A drain that was open when the keeper ended: the table has decided, and it is over.
-        self.close_drain(DrainStep::StartedAgain);
-        self.publish(KeeperPhase::Running, look.decision.reason(), "");
+        self.record_before_start(order, observed, owner)?;
+        let is_first = matches!(observed.decision, Decision::Join(_) | Decision::Bootstrap(_));
+        let first_start = if is_first { FirstStart::watch(&data_dir) } else { None };
+        let reason = observed.decision.reason();
+        tracing::info!(?reason, member = %owner.member, ?flags, "starting etcd");
+        let (output, output_file) = self.capture_output().unzip();
+        let etcd = Child::spawn(&self.args.etcd, &flags, output_file)
+            .map_err(at(&self.args.etcd))
+            .map_err(LaunchError::Spawn)?;
+        self.record_after_start(order, &etcd, reason);
         Ok(Running {
             etcd,
             order: order.clone(),
             owner,
-            flags: flags_of_data,
-            first,
+            flags: comparable_flags(order, &self.paths, version),
+            first_start,
             output,
             was_ready: false,
         })
     }
 
-    /// Where it writes to: read after the next end, if the last one came soon.
-    fn output(&self) -> (Option<Output>, Option<File>) {
-        if self.backoff.has_failed() {
-            match Output::begin(&self.paths) {
-                Ok((output, file)) => return (Some(output), Some(file)),
-                Err(error) => tracing::warn!(%error, "cannot capture etcd's output"),
-            }
-        }
-        Output::forget(&self.paths);
-        (None, None)
-    }
-
-    fn check_certificates(&self) -> Result<(), Obstacle> {
-        let missing: Vec<&str> = CERTIFICATES
-            .into_iter()
-            .filter(|file| !self.paths.pki().join(file).is_file())
-            .collect();
-        if missing.is_empty() {
-            return Ok(());
-        }
-        Err(Obstacle(
-            KeeperReason::CertificatesMissing,
-            format!("{} in {}", missing.join(", "), self.paths.pki().display()),
-        ))
-    }
-
-    /// Everything that must survive a power cut in the instant in which etcd starts.
-    fn write_down(&mut self, order: &Order, look: &Look, owner: Owner) -> Result<(), Obstacle> {
-        let before = self.store.state.clone();
-        let state = &mut self.store.state;
-        note(&mut state.ran_here, &owner.member.to_string());
-        if let (None, Some(found)) = (&state.file_system, &look.file_system) {
+    /// Records everything that must survive a power loss at the moment when etcd starts.
+    fn record_before_start(
+        &mut self,
+        order: &Order,
+        observed: &Observation,
+        owner: Owner,
+    ) -> Result<(), LaunchError> {
+        let before = self.file.state.clone();
+        let state = &mut self.file.state;
+        insert_unique(&mut state.started_members, &owner.member.to_string());
+        if let (None, Some(found)) = (&state.file_system, &observed.file_system) {
             state.file_system = Some(found.record());
         }
-        if let (Decision::Bootstrap(_), Some(permission)) = (look.decision, &order.permission) {
-            note(&mut state.consumed, &permission.id);
+        if let (Decision::Bootstrap(_), Some(permission)) = (observed.decision, &order.permission) {
+            insert_unique(&mut state.consumed, &permission.id);
             state.identity = Some(Identity {
                 lineage: order.lineage,
                 sequence: order.sequence,
@@ -143,16 +129,15 @@ impl Keeper {
                 member_name: order.member_name.clone(),
             });
         }
-        let essential = state.ran_here != before.ran_here || state.identity != before.identity;
-        match self.store.save() {
-            Err(error) if essential => {
-                self.store.state = before;
-                Err(Obstacle(
-                    KeeperReason::StateUnwritable,
-                    format!("{}: {error}", self.paths.state().display()),
-                ))
+        let is_essential =
+            state.started_members != before.started_members || state.identity != before.identity;
+        match self.file.save() {
+            Err(error) if is_essential => {
+                self.file.state = before;
+                Err(LaunchError::StateUnwritable(at(&self.paths.state())(error)))
             }
-            // A member that ran here before starts also when the state's disk is full: nothing new must be remembered.
+            // A member that has run here before has nothing new to record, so it starts even if the
+            // state's disk is full.
             Err(error) => {
                 tracing::error!(%error, "cannot write the state file");
                 Ok(())
@@ -161,81 +146,70 @@ impl Keeper {
         }
     }
 
-    /// etcd runs with what the order has: there is nothing left to restart it for.
-    pub(crate) fn restarted(&mut self, order: &Order) {
-        if let Some(restart) = &order.restart {
-            let consumed = &mut self.store.state.consumed;
-            // Sequences only go up: an earlier one never comes again.
-            consumed.retain(|id| !id.starts_with("restart-"));
-            note(consumed, &restart.id);
+    /// Captures etcd's output if an earlier start has failed, so that the cause can be reported.
+    fn capture_output(&self) -> Option<(CapturedOutput, File)> {
+        if self.backoff.has_failed() {
+            match CapturedOutput::create(&self.paths) {
+                Ok(captured) => return Some(captured),
+                Err(error) => tracing::warn!(%error, "cannot capture etcd's output"),
+            }
         }
+        CapturedOutput::remove(&self.paths);
+        None
     }
 
-    /// Notes the end of a drain that is still open.
-    pub(crate) fn close_drain(&mut self, step: DrainStep) {
-        let state = &mut self.store.state;
-        if let Some(drain) = state.drain.as_mut().filter(|d| d.step == DrainStep::Signalled) {
-            drain.step = step;
-            note(&mut state.consumed, &drain.id.clone());
-        }
-    }
-
-    /// Remembers where the members are: the next start may find none of the order's endpoints alive.
-    pub(crate) fn remember(&mut self, members: &Members) {
-        let mut endpoints: Vec<String> =
-            members.members.iter().flat_map(|m| m.client_urls.iter().cloned()).collect();
-        endpoints.sort();
-        endpoints.dedup();
-        endpoints.retain(|url| etcd_operator_types::url::strict_address(url).is_some());
-        if !endpoints.is_empty() {
-            self.store.state.known_endpoints = endpoints;
-        }
+    fn record_after_start(&mut self, order: &Order, etcd: &Child, reason: KeeperReason) {
+        let state = &mut self.file.state;
+        state.etcd_pid = Some(etcd.pid());
+        state.runs_with = Some(order.etcd.clone());
+        // A start with a quorum does not clear the flag, because that quorum may consist of members
+        // of a superseded lineage.
+        state.peers_unconfirmed |= reason == KeeperReason::ColdStart;
+        // The table only allows a start on a complete log, so the right disk is back.
+        state.required_index = None;
+        state.etcd_starts = state.etcd_starts.saturating_add(1);
+        self.consume_restart(order);
+        // This settles a drain that was in progress when the previous keeper exited.
+        self.finish_drain(DrainStep::StartedAgain);
+        self.publish(KeeperPhase::Running, reason, "");
     }
 }
 
-/// Size of a database up to which etcd compares it with its peers' before it serves, bytes. Each peer that is asked takes no write meanwhile: for 14 s per GB where
-/// its disk has to be read, and after 7 s the next one is asked as well.
-const COMPARED_UP_TO: u64 = 256 << 20;
+fn check_certificates(dir: PathBuf) -> Result<(), LaunchError> {
+    let missing: Vec<_> = CERTIFICATES.into_iter().filter(|f| !dir.join(f).is_file()).collect();
+    if missing.is_empty() { Ok(()) } else { Err(LaunchError::CertificatesMissing { missing, dir }) }
+}
 
-fn plan<'a>(
+/// The member to start, and how. Returns `None` if the decision is not a start, or if an input for
+/// it is missing.
+fn start_mode<'a>(
     order: &'a Order,
-    look: &'a Look,
-    is_small: bool,
-) -> Result<(Owner, Start<'a>), Obstacle> {
-    let unknown = || Obstacle(KeeperReason::NotAddedYet, "no member ID yet".to_owned());
-    match look.decision {
+    observed: &'a Observation,
+    data_dir: &Path,
+) -> Option<(Owner, Start<'a>)> {
+    match observed.decision {
         Decision::Start(reason) => {
-            let check = if reason == KeeperReason::Listed && is_small {
+            let size = std::fs::metadata(data_dir.join("member/snap/db")).map_or(0, |db| db.len());
+            let check = if reason == KeeperReason::Listed && size <= MAX_SIZE_FOR_INITIAL_CHECK {
                 InitialCheck::On
             } else {
                 InitialCheck::Off
             };
-            Ok((look.identity.ok_or_else(unknown)?, Start::Data(check)))
+            Some((observed.identity?, Start::Data(check)))
         }
         Decision::Join(_) => {
-            let owner = look.identity.ok_or_else(unknown)?;
-            Ok((owner, Start::Join(look.members.as_ref().ok_or_else(unknown)?, owner.member)))
+            let owner = observed.identity?;
+            Some((owner, Start::Join(observed.members.as_ref()?, owner.member)))
         }
         Decision::Bootstrap(_) => {
-            let token = &order.permission.as_ref().ok_or_else(unknown)?.id;
-            Ok((identity::of_new_cluster(&order.etcd.peer_url, token), Start::New(token)))
+            let token = &order.permission.as_ref()?.id;
+            Some((identity::of_new_cluster(&order.etcd.peer_url, token), Start::New(token)))
         }
         Decision::Archive(_)
         | Decision::Wait(_)
         | Decision::Refuse(_)
         | Decision::Stop(_)
         | Decision::RecordRemoval(_)
-        | Decision::AwaitDisk(_) => Err(unknown()),
-    }
-}
-
-/// etcd would wait for its locks without a word; better that the state says who is in the way.
-fn check_locks(data_dir: &Path) -> Result<(), Obstacle> {
-    match disk::lock(data_dir) {
-        Ok(_released_at_once) => Ok(()),
-        Err(error @ ArchiveError::InUse(_)) => {
-            Err(Obstacle(KeeperReason::DataInUse, error.to_string()))
-        }
-        Err(error) => Err(Obstacle(KeeperReason::DiskUnreadable, error.to_string())),
+        | Decision::AwaitDisk(_) => None,
     }
 }

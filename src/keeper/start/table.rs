@@ -1,155 +1,144 @@
-//! The start table: what to do with the data that lies here, given what the order and the peers say.
+//! The start table: decides what to do with the node's data, given the order and the peers.
 //!
-//! A pure function of [`Facts`], asked each time before etcd starts. etcd has no guard of its own: a voter that lost its log and is
-//! started on an empty directory joins under its old ID, and raft is broken. Only this stands between.
+//! It is a pure function of [`Facts`], and runs before each start of etcd. etcd has no such check
+//! itself: a voter that has lost its log and starts on an empty directory rejoins under its old ID,
+//! which breaks raft's guarantees. Only this table prevents that.
 
 use etcd_operator_types::KeeperReason;
 
-/// What the decision rests on.
+/// The input of the start table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Facts {
-    /// Whether the data directory is on the file system that it should be on.
     pub disk: Disk,
-    /// What the order (or the copy of the last one) wants.
     pub order: OrderFact,
-    /// Whose data this node is to serve.
     pub identity: IdentityFact,
-    /// Whether that member was started on this node.
     pub history: History,
-    /// Whose data lies here.
     pub data: DataFact,
-    /// What a linearizable member list of the right cluster says.
     pub peers: PeersFact,
-    /// How far its log reaches.
     pub log: LogFact,
-    /// A permission that was not used yet.
     pub permission: PermissionFact,
-    /// Whether the order wants the data of a removed member archived.
     pub archive: ArchiveFact,
 }
 
-macro_rules! fact {
-    ($(#[$doc:meta])* $name:ident { $($(#[$vdoc:meta])* $variant:ident),+ $(,)? }) => {
-        $(#[$doc])*
-        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        pub enum $name { $($(#[$vdoc])* $variant),+ }
-        impl $name {
-            /// All of them, for the exhaustive tests.
-            pub const ALL: &'static [Self] = &[$(Self::$variant),+];
-        }
-    };
+/// Whether the data directory is on the expected file system.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(test, derive(strum::VariantArray))]
+pub enum Disk {
+    /// It has the marker, and the file system is the recorded one.
+    Mounted,
+    /// It has no marker, or is on another file system.
+    Missing,
 }
 
-fact!(
-    /// The file system of the data directory.
-    Disk {
-        /// Marker there, and the file system recorded before.
-        Right,
-        /// No marker, or another file system: the disk is not mounted (yet).
-        Missing,
-    }
-);
-fact!(
-    /// What the order wants.
-    OrderFact {
-        /// There is no order, and no copy of one.
-        Absent,
-        /// Not to run anything yet.
-        Wait,
-        /// Run etcd.
-        Run,
-        /// Stop, and stay stopped.
-        Stop,
-    }
-);
-fact!(
-    /// The newest identity record: the order's, or the keeper's own.
-    IdentityFact {
-        /// None yet: this node was not added.
-        Unknown,
-        /// Cluster and member ID are known.
-        Known,
-        /// They are known, and the member is known to have been removed from the cluster.
-        Removed,
-    }
-);
-fact!(
-    /// Whether the member was started here.
-    History {
-        /// The state file, which is older than the member, says that it never was.
-        NeverRan,
-        /// It was started here.
-        RanHere,
-        /// The state file is gone: nobody knows.
-        Lost,
-    }
-);
-fact!(
-    /// Whose data lies here.
-    DataFact {
-        /// No data.
-        Empty,
-        /// Cluster and member ID in the log are those of the identity.
-        Mine,
-        /// The log is another member's or another cluster's.
-        Foreign,
-        /// A database without a log, a log without a database, an unreadable log.
-        Damaged,
-    }
-);
-fact!(
-    /// What the members say. Anything but `NoAnswer` and `Superseded` is a linearizable answer from the right cluster.
-    PeersFact {
-        /// Nobody answered, or only members without a quorum, or another cluster.
-        NoAnswer,
-        /// Nobody of this cluster answered, and another one says that it was recovered from it ([`crate::lineage`]).
-        Superseded,
-        /// The member is not in the list.
-        NotListed,
-        /// It is listed, without a name.
-        Unstarted,
-        /// It is listed, with a name.
-        Started,
-    }
-);
-fact!(
-    /// How far the log reaches, beside the mark that this member left with the others ([`crate::mark`]).
-    LogFact {
-        /// As far as the mark, or there is none; or nobody could be asked, and it was never found behind.
-        Whole,
-        /// Not as far as the mark, now or when it was compared last: entries that this member had, and promised to keep, are gone.
-        Behind,
-        /// Who answered for the members did not answer for the mark.
-        Unread,
-    }
-);
-fact!(
-    /// A one-shot permission in the order.
-    PermissionFact {
-        /// None, or it was used.
-        Absent,
-        /// To start a new cluster.
-        Bootstrap,
-    }
-);
-fact!(
-    /// An order to archive.
-    ArchiveFact {
-        /// None, or it was carried out.
-        NotOrdered,
-        /// The data of this member, once it is removed.
-        Ordered,
-        /// Also if it is not: the whole cluster is deleted.
-        AlsoUnremoved,
-    }
-);
+/// What the order in effect requests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(test, derive(strum::VariantArray))]
+pub enum OrderFact {
+    /// There is no order, and no copy of one.
+    Absent,
+    /// Do not run etcd yet.
+    Wait,
+    /// Run etcd.
+    Run,
+    /// Stop etcd and keep it stopped.
+    Stop,
+}
 
-/// What to do.
+/// Whether the order or the state names the member that this node should run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(test, derive(strum::VariantArray))]
+pub enum IdentityFact {
+    /// No member has been added for this node yet.
+    Unknown,
+    /// The cluster ID and the member ID are known.
+    Known,
+    /// The member is known to have been removed from the cluster.
+    Removed,
+}
+
+/// Whether that member has been started on this node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(test, derive(strum::VariantArray))]
+pub enum History {
+    /// The state file is older than the member, and does not list it as started.
+    NeverRan,
+    /// The state file lists it as started.
+    RanHere,
+    /// It is unknown, because the state file was lost.
+    Lost,
+}
+
+/// The content of the data directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(test, derive(strum::VariantArray))]
+pub enum DataFact {
+    /// There is no data.
+    Empty,
+    /// The log has the identity's cluster ID and member ID.
+    Own,
+    /// The log belongs to another member or cluster.
+    Foreign,
+    /// The database or the log is missing, or the log is unreadable.
+    Damaged,
+}
+
+/// The other members' response. The last three are linearizable member lists of this cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(test, derive(strum::VariantArray))]
+pub enum PeersFact {
+    /// No member responded, or only members without a quorum or of another cluster.
+    NoAnswer,
+    /// No member of this cluster responded, and another cluster has been recovered from it.
+    Superseded,
+    /// The member is not in the list.
+    NotListed,
+    /// The member is listed without a name.
+    Unstarted,
+    /// The member is listed with a name.
+    Started,
+}
+
+/// How the log compares with the member's high-water mark ([`crate::records::watermark`]).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(test, derive(strum::VariantArray))]
+pub enum LogFact {
+    /// It reaches the mark, or there is no mark. In a cold start: it was never found to be behind.
+    Complete,
+    /// It does not reach the mark, now or at the last comparison. Acknowledged entries are lost.
+    Behind,
+    /// The members returned their list, but the mark or the log could not be read.
+    Unknown,
+}
+
+/// The unused permission in the order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(test, derive(strum::VariantArray))]
+pub enum PermissionFact {
+    /// There is none, or it has been used.
+    Absent,
+    /// The keeper may start a new cluster.
+    Bootstrap,
+}
+
+/// The pending request to archive the member's data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(test, derive(strum::VariantArray))]
+pub enum ArchiveFact {
+    /// There is none, or it has been carried out.
+    NotRequested,
+    /// Archive the data once the member has been removed.
+    AfterRemoval,
+    /// Archive the data even if the member has not been removed.
+    ClusterDeleted,
+}
+
+/// What the keeper does next. `--self-check` prints the Debug form, so the names are part of its
+/// output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Decision {
-    /// Start etcd on the data that is here, with an initial cluster that could never join.
+    /// Start etcd on the existing data.
     Start(KeeperReason),
-    /// Start etcd on an empty directory, joining under the identity.
+    /// Start etcd on an empty directory, and join under the identity's ID.
     Join(KeeperReason),
     /// Start etcd on an empty directory as a new cluster.
     Bootstrap(KeeperReason),
@@ -157,18 +146,18 @@ pub enum Decision {
     Archive(KeeperReason),
     /// Wait, and decide again when something changes.
     Wait(KeeperReason),
-    /// Never start on this: a human or the controller has to act.
+    /// Do not start on this data. An administrator or the controller has to act.
     Refuse(KeeperReason),
-    /// Nothing to run any more.
+    /// Keep etcd stopped.
     Stop(KeeperReason),
-    /// Write down that the member was removed, then decide again.
+    /// Record that the member was removed, then decide again.
     RecordRemoval(KeeperReason),
-    /// Wait for the disk, then end the container so that the kubelet mounts it anew.
+    /// Wait for the disk, then exit so that the kubelet mounts it again.
     AwaitDisk(KeeperReason),
 }
 
 impl Decision {
-    /// Its reason.
+    /// The reason for the decision.
     #[must_use]
     pub fn reason(self) -> KeeperReason {
         match self {
@@ -190,14 +179,15 @@ impl Decision {
 pub fn decide(facts: &Facts) -> Decision {
     match facts.disk {
         Disk::Missing => return Decision::AwaitDisk(KeeperReason::DiskMissing),
-        Disk::Right => {}
+        Disk::Mounted => {}
     }
     match (facts.identity, facts.data, facts.archive) {
-        // Also without an order: a removed member never runs again, whatever happens to the order file.
+        // This also applies without an order: a removed member never runs again, whatever happens
+        // to the order file.
         (
             IdentityFact::Removed,
-            DataFact::Mine,
-            ArchiveFact::Ordered | ArchiveFact::AlsoUnremoved,
+            DataFact::Own,
+            ArchiveFact::AfterRemoval | ArchiveFact::ClusterDeleted,
         ) => {
             return Decision::Archive(KeeperReason::ArchivingRemoved);
         }
@@ -208,17 +198,17 @@ pub fn decide(facts: &Facts) -> Decision {
         OrderFact::Absent => return Decision::Wait(KeeperReason::NoOrder),
         OrderFact::Wait | OrderFact::Run | OrderFact::Stop => {}
     }
-    let mine = (facts.identity, facts.data) == (IdentityFact::Known, DataFact::Mine);
-    if mine && facts.peers == PeersFact::NotListed {
+    let own_data = (facts.identity, facts.data) == (IdentityFact::Known, DataFact::Own);
+    if own_data && facts.peers == PeersFact::NotListed {
         return Decision::RecordRemoval(KeeperReason::MemberRemoved);
     }
     match facts.order {
         OrderFact::Absent | OrderFact::Wait => return Decision::Wait(KeeperReason::OrderedToWait),
-        OrderFact::Stop if facts.archive == ArchiveFact::AlsoUnremoved => {
+        OrderFact::Stop if facts.archive == ArchiveFact::ClusterDeleted => {
             return match facts.data {
-                DataFact::Mine if mine => Decision::Archive(KeeperReason::Retiring),
+                DataFact::Own if own_data => Decision::Archive(KeeperReason::Retiring),
                 DataFact::Empty => Decision::Stop(KeeperReason::OrderedToStop),
-                DataFact::Mine | DataFact::Foreign | DataFact::Damaged => {
+                DataFact::Own | DataFact::Foreign | DataFact::Damaged => {
                     Decision::Stop(KeeperReason::OthersDataStays)
                 }
             };
@@ -227,17 +217,17 @@ pub fn decide(facts: &Facts) -> Decision {
         OrderFact::Run => {}
     }
     match facts.identity {
-        IdentityFact::Known => known(facts),
-        IdentityFact::Unknown | IdentityFact::Removed => unknown(facts),
+        IdentityFact::Known => decide_with_identity(facts),
+        IdentityFact::Unknown | IdentityFact::Removed => decide_without_identity(facts),
     }
 }
 
-/// This node is to serve a certain member's data.
-fn known(facts: &Facts) -> Decision {
+/// Decides for a node that has an identity.
+fn decide_with_identity(facts: &Facts) -> Decision {
     match (facts.peers, facts.data) {
-        (PeersFact::NoAnswer, DataFact::Mine) => match facts.log {
-            // Nobody could be asked: what is known is what stands on this disk.
-            LogFact::Whole | LogFact::Unread => Decision::Start(KeeperReason::ColdStart),
+        (PeersFact::NoAnswer, DataFact::Own) => match facts.log {
+            // No member can be queried, so only this node's own records apply.
+            LogFact::Complete | LogFact::Unknown => Decision::Start(KeeperReason::ColdStart),
             LogFact::Behind => Decision::Refuse(KeeperReason::LogBehind),
         },
         (PeersFact::Superseded, _) => Decision::Wait(KeeperReason::Superseded),
@@ -249,13 +239,13 @@ fn known(facts: &Facts) -> Decision {
             Decision::Wait(KeeperReason::DamagedData)
         }
         (PeersFact::NotListed, DataFact::Empty) => Decision::Wait(KeeperReason::NotAddedYet),
-        (PeersFact::NotListed, DataFact::Mine) => {
+        (PeersFact::NotListed, DataFact::Own) => {
             Decision::RecordRemoval(KeeperReason::MemberRemoved)
         }
-        (PeersFact::Unstarted | PeersFact::Started, DataFact::Mine) => match facts.log {
-            LogFact::Whole => Decision::Start(KeeperReason::Listed),
+        (PeersFact::Unstarted | PeersFact::Started, DataFact::Own) => match facts.log {
+            LogFact::Complete => Decision::Start(KeeperReason::Listed),
             LogFact::Behind => Decision::Refuse(KeeperReason::LogBehind),
-            LogFact::Unread => Decision::Wait(KeeperReason::MarkUnread),
+            LogFact::Unknown => Decision::Wait(KeeperReason::MarkUnread),
         },
         (PeersFact::Unstarted | PeersFact::Started, DataFact::Foreign) => {
             Decision::Archive(KeeperReason::ArchivingForeign)
@@ -272,15 +262,15 @@ fn known(facts: &Facts) -> Decision {
     }
 }
 
-/// This node has no identity yet: it was not added.
-fn unknown(facts: &Facts) -> Decision {
+/// Decides for a node whose member has not been added yet.
+fn decide_without_identity(facts: &Facts) -> Decision {
     match (facts.data, facts.permission, facts.peers) {
-        (DataFact::Foreign | DataFact::Mine, ..) => Decision::Wait(KeeperReason::ForeignData),
+        (DataFact::Foreign | DataFact::Own, ..) => Decision::Wait(KeeperReason::ForeignData),
         (DataFact::Damaged, ..) => Decision::Wait(KeeperReason::DamagedData),
         (DataFact::Empty, PermissionFact::Bootstrap, PeersFact::NoAnswer) => {
             Decision::Bootstrap(KeeperReason::Bootstrapping)
         }
-        // The cluster that the order names is alive: a second one beside it is never what was meant.
+        // The cluster that the order names is running, and a second one is never intended.
         (
             DataFact::Empty,
             PermissionFact::Absent | PermissionFact::Bootstrap,

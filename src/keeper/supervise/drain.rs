@@ -1,121 +1,136 @@
-//! Drain, remove, kill: how a living member is removed without a failed write (see `docs/design/membership.md`).
+//! Removes a running member without failing a write: drain, remove, kill. See
+//! `docs/design/membership.md`.
 //!
-//! SIGTERM makes etcd finish what it has begun; while a client's stream is open on it this lasts up to 7 s, in which it still votes.
-//! Meanwhile the controller removes it. Nothing from here on goes through the API, which may be served by this very member: the keeper
-//! asks the *other* members itself. No longer listed: killed shortly after, since watches would stay open on a member that no longer
-//! hears anything. Still listed, or no answer, after 10 s: started again, for a controller that died must not cost a member.
+//! SIGTERM makes etcd finish its requests. While a client has a stream open, that takes up to 7 s,
+//! during which the member still votes and the controller removes it. The keeper asks the *other*
+//! members for the result, because this very member may be the one that serves the Kubernetes API.
+//!
+//! A member that is no longer listed is killed shortly afterwards, since its watches would stay
+//! open without receiving updates. If the removal is not confirmed within 10 s, etcd is restarted,
+//! so that a crash of the controller does not cost a member.
 
 use std::time::Duration;
 
-use etcd_operator_etcd::client::{EtcdClient, HeldWatch, Tls};
-use etcd_operator_node::ask::{Poll, Whose, others, settle};
+use etcd_operator_etcd::client::{EtcdClient, HeldWatch};
 use etcd_operator_node::contract::{DrainState, DrainStep};
-use etcd_operator_node::files::note;
+use etcd_operator_node::peers::{self, ExpectedCluster, MemberListPoller};
+use etcd_operator_node::state_file::insert_unique;
 use etcd_operator_types::{KeeperPhase, KeeperReason};
 
-use crate::child::{Event, reap_orphans};
-use crate::clock::now;
-use crate::running::{Running, Told};
-use crate::supervise::{Keeper, Next};
+use super::stop::AfterStop;
+use crate::clock::instant;
+use crate::keeper::{Keeper, Next};
+use crate::process::child::reap_orphans;
+use crate::process::events::Event;
+use crate::process::running::Running;
 
-/// How long the stream may take that holds the drain open: the removal does not depend on it.
-const HOLD_LIMIT: Duration = Duration::from_millis(500);
+/// How long opening the watch may take. The drain proceeds without it.
+const WATCH_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// What happened while the keeper waited for the removal.
+struct Progress {
+    is_removed: bool,
+    has_exited: bool,
+    after: AfterStop,
+}
 
 impl Keeper {
-    /// The member is removed: a drain that is open, or that no etcd was there for, is over.
-    pub(crate) fn nothing_left_to_drain(&mut self) {
-        self.close_drain(DrainStep::Gone);
-        let ordered = self.order.as_ref().and_then(|o| o.drain.as_ref()).map(|d| d.id.clone());
-        if let Some(id) = ordered.filter(|id| !self.store.state.consumed.contains(id)) {
-            note(&mut self.store.state.consumed, &id);
-            self.store.state.drain = Some(DrainState { id, step: DrainStep::Gone });
+    /// The ID of the order's drain request, unless it is done.
+    pub(super) fn pending_drain(&self) -> Option<String> {
+        let id = &self.order.as_ref()?.drain.as_ref()?.id;
+        (!self.file.state.has_consumed(id)).then(|| id.clone())
+    }
+
+    /// Completes a drain that was interrupted, or that was requested while etcd was not running.
+    pub(super) fn finish_drain_of_removed_member(&mut self) {
+        self.finish_drain(DrainStep::Gone);
+        if let Some(id) = self.pending_drain() {
+            insert_unique(&mut self.file.state.consumed, &id);
+            self.file.state.drain = Some(DrainState { id, step: DrainStep::Gone });
         }
     }
 
-    /// A watch on this member's own etcd, if that is possible: a learner refuses it.
-    async fn hold_open(&self, running: &Running) -> Option<HeldWatch> {
-        let tls = Tls::read(&self.paths.pki()).ok()?;
+    /// Carries out a drain, from SIGTERM until etcd has exited.
+    pub(super) async fn drain(&mut self, running: &Running, id: &str) -> Next {
+        // Without an open stream etcd would exit at once, and a cluster of two voters needs its
+        // vote for the removal. The controller holds a stream too.
+        let _watch = self.hold_watch(running).await;
+        self.file.state.drain = Some(DrainState { id: id.to_owned(), step: DrainStep::Signalled });
+        // This is saved before the signal, so that the next keeper knows of an interrupted drain. A
+        // failed save only loses that knowledge: the start table still decides correctly.
+        self.publish(KeeperPhase::Draining, KeeperReason::Removing, &format!("drain {id}"));
+        running.etcd.terminate();
+        let signalled = instant();
+        let order = self.order.as_ref().unwrap_or(&running.order);
+        let others = peers::other_endpoints(order, &self.file.state);
+        let Some(progress) = self.wait_for_removal(running, &others).await else {
+            // The next keeper finds the drain unfinished, and decides with the start table.
+            self.file.state.etcd_pid = None;
+            return self.terminate();
+        };
+        let Progress { is_removed, has_exited, mut after } = progress;
+        let member = running.owner.member;
+        if is_removed {
+            peers::persist_removal(&self.paths.pki(), &others, self.args.timing.request).await;
+            insert_unique(&mut self.file.state.removed, &member.to_string());
+        }
+        let after_ms = signalled.elapsed().as_millis();
+        tracing::info!(%member, removed = is_removed, after_ms, "drain finished");
+        self.finish_drain(if is_removed { DrainStep::Gone } else { DrainStep::StartedAgain });
+        self.save("drain result");
+        if has_exited {
+            reap_orphans();
+        } else {
+            let grace = if is_removed { self.args.timing.drain_kill } else { Duration::ZERO };
+            let kill_at = Some(instant() + grace);
+            if self.wait_for_exit(&running.etcd, kill_at).await == AfterStop::Terminate {
+                after = AfterStop::Terminate;
+            }
+        }
+        self.finish_stop(after)
+    }
+
+    /// Opens a watch on this member's etcd. A learner refuses it.
+    async fn hold_watch(&self, running: &Running) -> Option<HeldWatch> {
+        let tls = peers::client_tls(&self.paths.pki()).ok()?;
         let watch = async {
             EtcdClient::new(&running.order.etcd.client_url, &tls).await?.hold_watch().await
         };
-        match tokio::time::timeout(HOLD_LIMIT, watch).await {
-            Ok(Ok(held)) => Some(held),
-            Ok(Err(error)) => {
-                tracing::info!(%error, "failed to open the stream that holds the drain open");
-                None
-            }
-            Err(_) => None,
+        let opened = tokio::time::timeout(WATCH_TIMEOUT, watch).await.ok()?;
+        if let Err(error) = &opened {
+            tracing::info!(%error, "failed to open the stream that holds the drain open");
         }
+        opened.ok()
     }
 
-    /// Carries out a drain from the signal to its end.
-    pub(crate) async fn drain(&mut self, running: &Running, id: &str) -> Next {
-        let timing = self.args.timing.clone();
-        let member = running.owner.member;
-        // Held until the end: with no stream open etcd's drain is over at once, and with it this member's vote, which the removal
-        // needs where there are two voters. The controller holds one as well.
-        let _held = self.hold_open(running).await;
-        self.store.state.drain = Some(DrainState { id: id.to_owned(), step: DrainStep::Signalled });
-        // On disk before the signal, if at all possible: a keeper that dies in between then knows what was under way. If not, the one
-        // thing that is lost is this knowledge; the start table would still decide rightly.
-        self.publish(KeeperPhase::Draining, KeeperReason::Removing, &format!("drain {id}"));
-        running.etcd.terminate();
-        let signalled = now();
-        let order = self.order.clone().unwrap_or_else(|| running.order.clone());
-        let mut poll = Poll::start(
-            &self.paths.pki(),
-            &others(&order, &self.store.state),
-            &Whose::of(running.owner.cluster, Some(member), &self.store.state),
-            timing.drain_poll,
-            timing.ask,
-        );
-        let (mut told, mut gone) = (Told::Nothing, false);
-        let removed = loop {
+    /// Polls the other members until they no longer list this one, or the drain times out. Returns
+    /// `None` if before that etcd has exited and the keeper was told to exit.
+    async fn wait_for_removal(&mut self, running: &Running, others: &[String]) -> Option<Progress> {
+        let (timing, member) = (&self.args.timing, running.owner.member);
+        let deadline = instant() + timing.drain;
+        let expected = ExpectedCluster::new(running.owner.cluster, Some(member), &self.file.state);
+        let pki = self.paths.pki();
+        let mut lists =
+            MemberListPoller::start(&pki, others, &expected, timing.drain_poll, timing.request);
+        let mut progress =
+            Progress { is_removed: false, has_exited: false, after: AfterStop::Decide };
+        loop {
             tokio::select! {
                 biased;
-                event = self.events.next(signalled + timing.drain) => match event {
-                    Event::Terminate => told = Told::ToEnd,
-                    Event::Child => gone = running.etcd.reap().is_some() || gone,
-                    Event::Time => break false,
+                event = self.events.next(deadline) => match event {
+                    Event::Terminate => progress.after = AfterStop::Terminate,
+                    Event::ChildExited => progress.has_exited |= running.etcd.reap().is_some(),
+                    Event::Timeout => return Some(progress),
                 },
-                members = poll.next() => {
-                    if !members.members.iter().any(|m| m.id == member) {
-                        break true;
+                list = lists.next() => {
+                    if !list.members.iter().any(|listed| listed.id == member) {
+                        return Some(Progress { is_removed: true, ..progress });
                     }
                 }
             }
-            if gone && told == Told::ToEnd {
-                // The next keeper finds the drain open and decides by the table.
-                self.store.state.etcd_pid = None;
-                return Next::Exit(self.terminated());
+            if progress.has_exited && progress.after == AfterStop::Terminate {
+                return None;
             }
-        };
-        drop(poll);
-        if removed {
-            settle(&self.paths.pki(), &others(&order, &self.store.state), timing.ask).await;
-        }
-        let step = if removed {
-            note(&mut self.store.state.removed, &member.to_string());
-            DrainStep::Gone
-        } else {
-            DrainStep::StartedAgain
-        };
-        tracing::info!(%member, removed, after_ms = signalled.elapsed().as_millis(), "drain finished");
-        self.close_drain(step);
-        self.save("drain result");
-        if gone {
-            reap_orphans();
-        } else {
-            let patience = if removed { timing.drain_kill } else { Duration::ZERO };
-            if self.wait_for_end(&running.etcd, Some(now() + patience)).await == Told::ToEnd {
-                told = Told::ToEnd;
-            }
-        }
-        self.store.state.etcd_pid = None;
-        self.backoff.reset();
-        match told {
-            Told::ToEnd => Next::Exit(self.terminated()),
-            Told::Nothing => Next::Decide,
         }
     }
 }

@@ -1,339 +1,252 @@
-//! Taking over from another keeper, the new one's side of a hand-over (`hand_over.rs` is the old one's), and what a start makes of a
-//! hand-over that it finds open.
-//!
-//! A keeper that runs from `bin/keeper.next` has been made from another one by execve. If it finds the etcd that the state names to be its
-//! own child, it goes on where the other stopped; after a while it makes itself `bin/keeper`. If it cannot, it becomes `bin/keeper` again,
-//! in place, which adopts etcd in the same way.
+//! The new keeper's part of an upgrade, and what any other start does with an unfinished one.
 
-use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::net::TcpListener;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::num::ParseIntError;
 use std::path::Path;
+use std::str::FromStr;
 use std::time::Duration;
 
 use etcd_operator_etcd::wal::Owner;
 use etcd_operator_node::binary::{OWN, boot_id, sha256};
-use etcd_operator_node::contract::{HandOverStep, HandedEtcd, Order, Paths, State};
-use etcd_operator_node::files::{StateAtStart, Store, sync_dir};
-use etcd_operator_node::render::{EtcdVersion, InitialCheck, Start, flags};
-use etcd_operator_types::{KeeperPhase, KeeperReason};
+use etcd_operator_node::contract::{InheritedEtcd, Paths, State, UpgradeStep};
+use etcd_operator_node::render::parse_version;
+use etcd_operator_node::state_file::{StateAtStart, StateFile};
+use etcd_operator_types::{EtcdVersion, KeeperPhase, KeeperReason};
 
-use crate::child::Etcd;
-use crate::clock::now;
-use crate::hand_over::exec;
-use crate::last_words::Output;
-use crate::running::Running;
-use crate::supervise::Keeper;
-use crate::{KeeperArgs, probe};
+use super::exec;
+use crate::args::KeeperArgs;
+use crate::clock::sleep_blocking;
+use crate::keeper::Keeper;
+use crate::probes;
+use crate::process::child::{Child, ProcessError};
+use crate::process::exit_log::CapturedOutput;
+use crate::process::running::{Running, comparable_flags};
 
-/// What was found at the start of this process.
-pub(crate) struct Arrival {
-    /// Whether this keeper has yet to prove itself.
-    pub standing: Standing,
-    /// The etcd that runs already, and the version of its binary.
-    pub adopted: Option<(Running, EtcdVersion)>,
-    /// The probe's socket, if it is open already.
-    pub listening: Option<TcpListener>,
+/// The delay between attempts to roll back.
+const ROLLBACK_RETRY: Duration = Duration::from_secs(1);
+
+/// What this process has inherited from the previous keeper.
+pub struct Startup {
+    /// Whether this is the new keeper of an upgrade. Otherwise the kubelet has started it, or a new
+    /// keeper has rolled back to it.
+    pub is_on_probation: bool,
+    pub adopted: Option<Adopted>,
+    /// The socket for probes, if it is already open.
+    pub probe_listener: Option<TcpListener>,
 }
 
-/// How a keeper came to run.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Standing {
-    /// The kubelet started it, or the next keeper went back to it.
-    Kept,
-    /// Another one has handed over to it.
-    New,
+/// An etcd that was already running when this keeper started.
+pub struct Adopted {
+    running: Running,
+    version: EtcdVersion,
 }
 
-impl Arrival {
-    /// Looks at it. Does not return if this keeper must not run: it is then the one before again.
-    pub(crate) fn look(
-        args: &KeeperArgs,
-        paths: &Paths,
-        store: &mut Store,
-        at_start: StateAtStart,
-    ) -> Self {
-        let standing = if is_next() { Standing::New } else { Standing::Kept };
-        match standing {
-            Standing::New => new(args, paths, store, at_start),
-            Standing::Kept => {
-                let handed = store.state.hand_over.as_mut().and_then(|h| h.etcd.take());
-                close(&mut store.state, &boot_id(), || sha256(Path::new(OWN)));
-                // In a new container there is none of the old one's processes; after a keeper that went back there is.
-                let adopted =
-                    handed.and_then(|handed| match adopt(args, paths, &store.state, &handed) {
-                        Ok(adopted) => Some(adopted),
-                        Err(why) => {
-                            tracing::info!(why, "no running etcd to adopt");
-                            None
-                        }
-                    });
-                Self { standing, adopted, listening: None }
-            }
+/// Why this keeper cannot continue the previous keeper's work.
+#[derive(Debug, thiserror::Error)]
+enum TakeOverError {
+    #[error("it cannot read its own binary: {0}")]
+    OwnBinary(#[source] io::Error),
+    #[error("the state file records no upgrade to it ({0})")]
+    NotRecorded(String),
+    #[error("it cannot listen for probes on port {0}: {1}")]
+    Probes(u16, #[source] io::Error),
+    #[error(transparent)]
+    Process(#[from] ProcessError),
+    #[error("the state file has no desired state")]
+    NoOrder,
+    #[error("the state file has no etcd version")]
+    NoVersion,
+    #[error("ID {0}: {1}")]
+    InvalidId(String, #[source] ParseIntError),
+}
+
+impl Startup {
+    /// Continues or settles the upgrade in the state. If this is a new keeper that cannot take
+    /// over, the process becomes the old keeper again and the call does not return.
+    pub fn resolve(args: &KeeperArgs, file: &mut StateFile, at_start: StateAtStart) -> Self {
+        if !runs_from_next() {
+            return start_as_installed(args, &mut file.state);
         }
+        if at_start == StateAtStart::Lost {
+            // This keeper must not overwrite a state that it cannot read.
+            tracing::error!("cannot read the state file; rolling back to bin/keeper");
+            roll_back(&args.paths());
+        }
+        take_over(args, &mut file.state).unwrap_or_else(|why| {
+            tracing::error!(%why, "cannot take over; rolling back to bin/keeper");
+            if let Some(upgrade) = &mut file.state.upgrade {
+                // The record keeps its etcd, which the old keeper has to adopt.
+                upgrade.step = UpgradeStep::Refused;
+                upgrade.message = format!("it could not take over: {why}");
+            }
+            if let Err(error) = file.save() {
+                tracing::error!(%error, "cannot record why the keeper upgrade failed");
+            }
+            roll_back(&args.paths())
+        })
     }
 }
 
-/// Whether this process runs from `bin/keeper.next`, whatever became of that file since.
-fn is_next() -> bool {
+/// Whether this process was executed from `bin/keeper.next`, even if that file is gone now.
+fn runs_from_next() -> bool {
     let exe = std::env::current_exe().unwrap_or_default();
-    // The kernel appends " (deleted)" when another file has taken its name.
+    // The kernel appends " (deleted)" when the file has been replaced.
     exe.file_name().is_some_and(|name| name.to_string_lossy().starts_with("keeper.next"))
 }
 
-fn new(args: &KeeperArgs, paths: &Paths, store: &mut Store, at_start: StateAtStart) -> Arrival {
-    let taken = take(args, paths, &store.state, at_start);
-    match taken {
-        Ok((listening, adopted)) => {
-            if let Some(open) = &mut store.state.hand_over {
-                (open.step, open.etcd) = (HandOverStep::Proving, None);
-                store.state.keeper_binary = Some(open.to.clone());
-            }
-            Arrival { standing: Standing::New, adopted, listening: Some(listening) }
-        }
-        Err(why) => go_back(paths, store, why),
-    }
+fn start_as_installed(args: &KeeperArgs, state: &mut State) -> Startup {
+    let inherited = state.upgrade.as_mut().and_then(|upgrade| upgrade.etcd.take());
+    settle_unfinished(state, &boot_id(), || sha256(Path::new(OWN)));
+    // That etcd still runs after a rollback, but not in a new container.
+    let adopted = inherited.and_then(|inherited| {
+        adopt(args, state, &inherited)
+            .inspect_err(|why| tracing::info!(%why, "no running etcd to adopt"))
+            .ok()
+    });
+    Startup { is_on_probation: false, adopted, probe_listener: None }
 }
 
-/// Everything that a new keeper needs to go on, or why it cannot.
-fn take(
-    args: &KeeperArgs,
-    paths: &Paths,
-    state: &State,
-    at_start: StateAtStart,
-) -> Result<(TcpListener, Option<(Running, EtcdVersion)>), Cannot> {
-    if at_start == StateAtStart::Lost {
-        return Err(Cannot::Read);
+/// Acquires everything that the new keeper needs. The state only changes if that succeeds.
+fn take_over(args: &KeeperArgs, state: &mut State) -> Result<Startup, TakeOverError> {
+    let own = sha256(Path::new(OWN)).map_err(TakeOverError::OwnBinary)?;
+    let upgrade = state.upgrade.as_ref().filter(|u| u.step == UpgradeStep::Started && u.to == own);
+    let Some(upgrade) = upgrade else { return Err(TakeOverError::NotRecorded(own)) };
+    let listener = probes::listen(args.probe_port)
+        .map_err(|error| TakeOverError::Probes(args.probe_port, error))?;
+    let adopted = upgrade.etcd.as_ref().map(|etcd| adopt(args, state, etcd)).transpose()?;
+    if let Some(upgrade) = &mut state.upgrade {
+        (upgrade.step, upgrade.etcd) = (UpgradeStep::Probation, None);
     }
-    let own = sha256(Path::new(OWN))
-        .map_err(|error| Cannot::TakeOver(format!("it cannot read its own binary: {error}")))?;
-    let open = state.hand_over.as_ref().filter(|h| h.step == HandOverStep::Begun && h.to == own);
-    let open = open.ok_or_else(|| {
-        Cannot::TakeOver(format!("the state file records no upgrade to it ({own})"))
-    })?;
-    let listening = probe::listen(args.probe_port).map_err(|error| {
-        Cannot::TakeOver(format!(
-            "it cannot listen for probes on port {}: {error}",
-            args.probe_port
-        ))
-    })?;
-    let adopted = open
-        .etcd
-        .as_ref()
-        .map(|handed| adopt(args, paths, state, handed))
-        .transpose()
-        .map_err(Cannot::TakeOver)?;
-    Ok((listening, adopted))
+    state.keeper_binary = Some(own);
+    Ok(Startup { is_on_probation: true, adopted, probe_listener: Some(listener) })
 }
 
-/// Why a new keeper cannot take over.
-enum Cannot {
-    /// It cannot read the state, and so must not write it.
-    Read,
-    TakeOver(String),
-}
-
-/// Pause between two tries to go back.
-const AGAIN: Duration = Duration::from_secs(1);
-
-/// Becomes `bin/keeper` again.
-fn go_back(paths: &Paths, store: &mut Store, why: Cannot) -> ! {
-    match why {
-        Cannot::Read => tracing::error!("cannot read the state file; rolling back to bin/keeper"),
-        Cannot::TakeOver(why) => {
-            tracing::error!(why, "cannot take over; rolling back to bin/keeper");
-            if let Some(open) = &mut store.state.hand_over {
-                // Its etcd stays in the record: the one before is to adopt it.
-                (open.step, open.message) =
-                    (HandOverStep::Refused, format!("it could not take over: {why}"));
-            }
-            if let Err(error) = store.save() {
-                tracing::error!(%error, "cannot record why the keeper upgrade failed");
-            }
-        }
-    }
-    // Not on without it: this keeper would write a state that it has not read, or leave its etcd to itself. Meanwhile etcd serves, and the
-    // kubelet, whose probes nobody answers, starts the container anew after 3 min.
+/// Executes the old keeper, and retries forever.
+///
+/// This keeper cannot continue instead, because it would overwrite a state that it has not read, or
+/// leave etcd unsupervised. etcd keeps serving in the meantime. The probes get no response, so the
+/// kubelet restarts the container after 3 min.
+fn roll_back(paths: &Paths) -> ! {
     loop {
         for binary in [paths.keeper(), paths.keeper_prev()] {
             let error = exec(&binary);
             tracing::error!(%error, path = %binary.display(), "cannot roll back; retrying");
         }
-        crate::clock::pause(AGAIN);
+        sleep_blocking(ROLLBACK_RETRY);
     }
 }
 
-/// A hand-over that a kept keeper finds open did not end well, whatever its reason: unless this very binary is what it led to.
-fn close(state: &mut State, boot: &str, own: impl FnOnce() -> io::Result<String>) {
-    let Some(open) = &mut state.hand_over else { return };
-    match open.step {
-        HandOverStep::Done | HandOverStep::Refused => return,
-        HandOverStep::Begun | HandOverStep::Proving => {}
+/// Records the result of an upgrade that was still in progress when `bin/keeper` started.
+fn settle_unfinished(
+    state: &mut State,
+    boot_id: &str,
+    own_hash: impl FnOnce() -> io::Result<String>,
+) {
+    let Some(upgrade) = &mut state.upgrade else { return };
+    match upgrade.step {
+        UpgradeStep::Done | UpgradeStep::Refused => return,
+        UpgradeStep::Started | UpgradeStep::Probation => {}
     }
-    // Cut off between the rename that made it bin/keeper and the word in the state.
-    if own().is_ok_and(|own| own == open.to) {
-        open.step = HandOverStep::Done;
-    } else if open.boot_id != boot {
+    if own_hash().is_ok_and(|own| own == upgrade.to) {
+        // The new keeper was interrupted after it had installed itself, before it saved the state.
+        upgrade.step = UpgradeStep::Done;
+    } else if upgrade.boot_id != boot_id {
         tracing::warn!(
-            to = open.to,
-            "the machine went down while the new keeper was on probation; the upgrade may be retried"
+            to = upgrade.to,
+            "the machine went down while the new keeper was on probation; the upgrade may be \
+             retried"
         );
-        state.hand_over = None;
+        state.upgrade = None;
     } else {
-        open.step = HandOverStep::Refused;
-        open.message =
-            "it exited during its probation, which also restarted etcd; see the log of the previous container".to_owned();
+        upgrade.step = UpgradeStep::Refused;
+        upgrade.message = "it exited during its probation, which also restarted etcd; see the log \
+                           of the previous container"
+            .to_owned();
         tracing::error!(
-            to = open.to,
+            to = upgrade.to,
             "the new keeper exited during its probation; the upgrade is not retried automatically"
         );
     }
 }
 
-/// The running etcd as if this keeper had started it.
+/// Describes the running etcd as if this keeper had started it.
 fn adopt(
     args: &KeeperArgs,
-    paths: &Paths,
     state: &State,
-    handed: &HandedEtcd,
-) -> Result<(Running, EtcdVersion), String> {
-    let etcd = Etcd::adopt(handed.pid, &args.etcd, Duration::from_secs(handed.ran_seconds))?;
-    // The order that the other one followed, not one that has come since: what differs in that is seen by the loop, and acted upon.
-    let order: Order =
-        state.last_order.as_deref().cloned().ok_or("the state file has no desired state")?;
-    // What it runs with, which that order may have been about to change.
-    let order =
-        Order { etcd: state.runs_with.clone().unwrap_or_else(|| order.etcd.clone()), ..order };
-    let version = state
-        .etcd_version
-        .as_deref()
-        .and_then(EtcdVersion::of_state)
-        .ok_or("the state file has no etcd version")?;
-    let id = |id: &str| u64::from_str_radix(id, 16).map_err(|error| format!("ID {id}: {error}"));
+    inherited: &InheritedEtcd,
+) -> Result<Adopted, TakeOverError> {
+    let etcd = Child::adopt(inherited.pid, &args.etcd, Duration::from_secs(inherited.ran_seconds))?;
+    // This is the order that the previous keeper followed. The loop acts on any newer one.
+    let mut order = state.last_order.as_deref().cloned().ok_or(TakeOverError::NoOrder)?;
+    // That order may have settings for which etcd has not been restarted yet.
+    if let Some(settings) = &state.runs_with {
+        order.etcd = settings.clone();
+    }
+    let version =
+        state.etcd_version.as_deref().and_then(parse_version).ok_or(TakeOverError::NoVersion)?;
     let owner = Owner {
-        cluster: etcd_operator_types::ClusterId(id(&handed.cluster_id)?),
-        member: etcd_operator_types::MemberId(id(&handed.member_id)?),
+        cluster: parse_id(&inherited.cluster_id)?,
+        member: parse_id(&inherited.member_id)?,
     };
-    // As this keeper renders them: that another version renders the same order in another way is no reason to restart etcd.
-    let flags = flags(&order, paths, version, &Start::Data(InitialCheck::Off)).unwrap_or_default();
-    Ok((
-        Running {
-            etcd,
-            order,
-            owner,
-            flags,
-            first: None,
-            output: Output::resume(paths),
-            was_ready: true,
-        },
-        version,
-    ))
+    let paths = args.paths();
+    // The flags are rendered again, so that a change in the rendering does not restart etcd.
+    let flags = comparable_flags(&order, &paths, &version);
+    let output = CapturedOutput::resume(&paths);
+    let running = Running { etcd, order, owner, flags, first_start: None, output, was_ready: true };
+    Ok(Adopted { running, version })
+}
+
+fn parse_id<T: FromStr<Err = ParseIntError>>(id: &str) -> Result<T, TakeOverError> {
+    id.parse().map_err(|error| TakeOverError::InvalidId(id.to_owned(), error))
 }
 
 impl Keeper {
-    /// Goes on with an etcd that runs already.
-    pub(crate) fn go_on(&mut self, (running, version): (Running, EtcdVersion)) -> Running {
-        tracing::info!(pid = running.etcd.pid(), member = %running.owner.member, "adopted the running etcd");
+    /// Records an adopted etcd as this keeper's.
+    pub fn resume(&mut self, Adopted { running, version }: Adopted) -> Running {
+        let pid = running.etcd.pid();
+        tracing::info!(pid, member = %running.owner.member, "adopted the running etcd");
         self.version = Some(version);
-        // One from before this was noted has it as its order has it: other settings would have restarted etcd.
-        self.store.state.runs_with.get_or_insert_with(|| running.order.etcd.clone());
-        self.store.state.etcd_pid = Some(running.etcd.pid());
+        self.file.state.runs_with = Some(running.order.etcd.clone());
+        self.file.state.etcd_pid = Some(pid);
         self.publish(KeeperPhase::Running, KeeperReason::TakenOver, "");
         running
     }
-
-    /// Makes a new keeper the one that the kubelet starts, once it has run for long enough.
-    pub(crate) fn prove(&mut self) {
-        if self.prove_until.is_none_or(|until| now() < until) {
-            return;
-        }
-        if let Err(error) = keep(&self.paths) {
-            tracing::error!(%error, "cannot install the new keeper as bin/keeper; retrying");
-            return self.prove_anew();
-        }
-        self.prove_until = None;
-        if let Some(open) = &mut self.store.state.hand_over {
-            open.step = HandOverStep::Done;
-            tracing::info!(
-                binary = open.to,
-                "keeper upgrade finished; this keeper is now bin/keeper"
-            );
-        }
-        self.save("keeper upgrade finished");
-    }
-
-    /// etcd ended, or bin/keeper could not be written: the time begins again.
-    pub(crate) fn prove_anew(&mut self) {
-        if self.prove_until.is_some() {
-            self.prove_until = Some(now() + self.args.timing.prove);
-        }
-    }
-
-    /// An end that was asked for says nothing against a keeper that has yet to prove itself: it will be handed over to again.
-    pub(crate) fn leave_unproven(&mut self) {
-        if self.prove_until.take().is_some() {
-            self.store.state.hand_over = None;
-        }
-    }
-}
-
-/// Makes this process's binary `bin/keeper`.
-fn keep(paths: &Paths) -> io::Result<()> {
-    let (own, next) = (Path::new(OWN), paths.keeper_next());
-    let inode = |path: &Path| fs::metadata(path).map(|m| (m.dev(), m.ino()));
-    if inode(&next).ok() == Some(inode(own)?) {
-        fs::rename(next, paths.keeper())?;
-    } else {
-        // The agent has put a later one there: not that, but what has been proven.
-        let temporary = paths.keeper().with_file_name(".keeper.tmp");
-        let mut file = OpenOptions::new()
-            .write(true)
-            .create(true)
-            .truncate(true)
-            .mode(0o755)
-            .open(&temporary)?;
-        io::copy(&mut File::open(own)?, &mut file)?;
-        file.sync_all()?;
-        fs::rename(temporary, paths.keeper())?;
-    }
-    sync_dir(&paths.bin())
 }
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
-    use etcd_operator_node::contract::HandOver;
+    use etcd_operator_node::contract::Upgrade;
 
     use super::*;
 
-    fn closed(step: HandOverStep, own: &str, boot: &str) -> Option<(HandOverStep, String)> {
-        let open = HandOver {
+    fn settled(step: UpgradeStep, own: &str, boot_id: &str) -> Option<(UpgradeStep, String)> {
+        let upgrade = Upgrade {
             to: "new".into(),
             step,
             message: String::new(),
             etcd: None,
             boot_id: "b1".into(),
         };
-        let mut state = State { hand_over: Some(open), ..State::default() };
-        close(&mut state, boot, || Ok(own.to_owned()));
-        state.hand_over.map(|h| (h.step, h.message))
+        let mut state = State { upgrade: Some(upgrade), ..State::default() };
+        settle_unfinished(&mut state, boot_id, || Ok(own.to_owned()));
+        state.upgrade.map(|upgrade| (upgrade.step, upgrade.message))
     }
 
     #[test]
-    fn an_open_hand_over_ends_at_the_next_start() {
-        for step in [HandOverStep::Begun, HandOverStep::Proving] {
-            let (end, why) = closed(step, "old", "b1").unwrap();
-            assert!(end == HandOverStep::Refused && why.contains("during its probation"));
+    fn an_unfinished_upgrade_is_settled_at_the_next_start() {
+        for step in [UpgradeStep::Started, UpgradeStep::Probation] {
+            let (result, why) = settled(step, "old", "b1").unwrap();
+            assert!(result == UpgradeStep::Refused && why.contains("during its probation"));
             assert_eq!(
-                closed(step, "new", "b1").unwrap().0,
-                HandOverStep::Done,
-                "cut off after the rename"
+                settled(step, "new", "b1").unwrap().0,
+                UpgradeStep::Done,
+                "it was interrupted after the rename"
             );
-            assert_eq!(closed(step, "old", "b2"), None, "a power cut is no fault of its own");
+            assert_eq!(settled(step, "old", "b2"), None, "a power loss is not the binary's fault");
         }
-        for step in [HandOverStep::Done, HandOverStep::Refused] {
-            assert_eq!(closed(step, "old", "b2").unwrap().0, step);
+        for step in [UpgradeStep::Done, UpgradeStep::Refused] {
+            assert_eq!(settled(step, "old", "b2").unwrap().0, step);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Each row of the table, and what must be impossible over all facts.
+//! Each row of the table, and the safety properties over all combinations of facts.
 
 use std::collections::BTreeSet;
 
@@ -7,38 +7,42 @@ use strum::VariantArray as _;
 use super::*;
 
 const BASE: Facts = Facts {
-    disk: Disk::Right,
+    disk: Disk::Mounted,
     order: OrderFact::Run,
     identity: IdentityFact::Known,
     history: History::NeverRan,
     data: DataFact::Empty,
     peers: PeersFact::NoAnswer,
-    log: LogFact::Whole,
+    log: LogFact::Complete,
     permission: PermissionFact::Absent,
-    archive: ArchiveFact::NotOrdered,
+    archive: ArchiveFact::NotRequested,
 };
 
-/// All combinations, also those that cannot be observed.
+/// All combinations, including those that cannot occur.
 fn all() -> impl Iterator<Item = Facts> {
     let mut all = vec![BASE];
     macro_rules! vary {
         ($($field:ident: $kind:ident),+) => {
-            $(all = all.iter().flat_map(|f| $kind::ALL.iter().map(|v| Facts { $field: *v, ..*f })).collect();)+
+            $(all = all
+                .iter()
+                .flat_map(|f| $kind::VARIANTS.iter().map(|v| Facts { $field: *v, ..*f }))
+                .collect();)+
         };
     }
-    vary!(disk: Disk, order: OrderFact, identity: IdentityFact, history: History, data: DataFact, peers: PeersFact,
-          log: LogFact, permission: PermissionFact, archive: ArchiveFact);
+    vary!(disk: Disk, order: OrderFact, identity: IdentityFact, history: History);
+    vary!(data: DataFact, peers: PeersFact, log: LogFact);
+    vary!(permission: PermissionFact, archive: ArchiveFact);
     assert_eq!(all.len(), 2 * 4 * 3 * 3 * 4 * 5 * 3 * 2 * 3);
     all.into_iter()
 }
 
 #[test]
-fn each_row_of_the_table() {
-    use DataFact::{Damaged, Empty, Foreign, Mine};
+fn the_rows_for_peers_data_and_history() {
+    use DataFact::{Damaged, Empty, Foreign, Own};
     use PeersFact::{NoAnswer, NotListed, Started, Unstarted};
     let rows = [
-        (NoAnswer, Mine, History::RanHere, Decision::Start(KeeperReason::ColdStart)),
-        (NoAnswer, Mine, History::Lost, Decision::Start(KeeperReason::ColdStart)),
+        (NoAnswer, Own, History::RanHere, Decision::Start(KeeperReason::ColdStart)),
+        (NoAnswer, Own, History::Lost, Decision::Start(KeeperReason::ColdStart)),
         (NoAnswer, Empty, History::NeverRan, Decision::Wait(KeeperReason::EmptyAndNoAnswer)),
         (NoAnswer, Empty, History::RanHere, Decision::Wait(KeeperReason::EmptyAndNoAnswer)),
         (NoAnswer, Foreign, History::NeverRan, Decision::Wait(KeeperReason::ForeignData)),
@@ -46,16 +50,16 @@ fn each_row_of_the_table() {
         (Unstarted, Empty, History::NeverRan, Decision::Join(KeeperReason::Joining)),
         (Unstarted, Empty, History::RanHere, Decision::Refuse(KeeperReason::DataLost)),
         (Unstarted, Empty, History::Lost, Decision::Refuse(KeeperReason::StateLost)),
-        (Unstarted, Mine, History::RanHere, Decision::Start(KeeperReason::Listed)),
-        (Started, Mine, History::RanHere, Decision::Start(KeeperReason::Listed)),
-        (Started, Mine, History::Lost, Decision::Start(KeeperReason::Listed)),
+        (Unstarted, Own, History::RanHere, Decision::Start(KeeperReason::Listed)),
+        (Started, Own, History::RanHere, Decision::Start(KeeperReason::Listed)),
+        (Started, Own, History::Lost, Decision::Start(KeeperReason::Listed)),
         (Started, Empty, History::NeverRan, Decision::Refuse(KeeperReason::DataLost)),
         (Started, Empty, History::RanHere, Decision::Refuse(KeeperReason::DataLost)),
         (Unstarted, Damaged, History::RanHere, Decision::Refuse(KeeperReason::DataLost)),
         (Started, Damaged, History::RanHere, Decision::Refuse(KeeperReason::DataLost)),
         (Unstarted, Foreign, History::NeverRan, Decision::Archive(KeeperReason::ArchivingForeign)),
         (Started, Foreign, History::RanHere, Decision::Archive(KeeperReason::ArchivingForeign)),
-        (NotListed, Mine, History::RanHere, Decision::RecordRemoval(KeeperReason::MemberRemoved)),
+        (NotListed, Own, History::RanHere, Decision::RecordRemoval(KeeperReason::MemberRemoved)),
         (NotListed, Foreign, History::NeverRan, Decision::Wait(KeeperReason::ForeignData)),
         (NotListed, Damaged, History::RanHere, Decision::Wait(KeeperReason::DamagedData)),
         (NotListed, Empty, History::NeverRan, Decision::Wait(KeeperReason::NotAddedYet)),
@@ -67,26 +71,37 @@ fn each_row_of_the_table() {
             "{peers:?} {data:?} {history:?}"
         );
     }
+}
+
+#[test]
+fn a_log_that_is_behind_or_unchecked_prevents_a_start() {
+    use DataFact::Own;
+    use PeersFact::{NoAnswer, Started, Unstarted};
     for peers in [Unstarted, Started] {
-        let mine = Facts { peers, data: Mine, history: History::RanHere, ..BASE };
+        let own_data = Facts { peers, data: Own, history: History::RanHere, ..BASE };
         assert_eq!(
-            decide(&Facts { log: LogFact::Behind, ..mine }),
+            decide(&Facts { log: LogFact::Behind, ..own_data }),
             Decision::Refuse(KeeperReason::LogBehind)
         );
         assert_eq!(
-            decide(&Facts { log: LogFact::Unread, ..mine }),
+            decide(&Facts { log: LogFact::Unknown, ..own_data }),
             Decision::Wait(KeeperReason::MarkUnread)
         );
     }
-    // Found behind before, while the others answered.
+    // The log was found to be behind earlier, while the other members responded.
     let alone = Facts {
         peers: NoAnswer,
-        data: Mine,
+        data: Own,
         history: History::RanHere,
         log: LogFact::Behind,
         ..BASE
     };
     assert_eq!(decide(&alone), Decision::Refuse(KeeperReason::LogBehind));
+}
+
+#[test]
+fn the_rows_for_permissions_orders_and_archiving() {
+    use DataFact::{Damaged, Empty, Foreign, Own};
     let permitted =
         Facts { identity: IdentityFact::Unknown, permission: PermissionFact::Bootstrap, ..BASE };
     assert_eq!(decide(&permitted), Decision::Bootstrap(KeeperReason::Bootstrapping));
@@ -95,7 +110,7 @@ fn each_row_of_the_table() {
         Decision::Wait(KeeperReason::NotAddedYet)
     );
     for order in [OrderFact::Absent, OrderFact::Wait] {
-        for data in DataFact::ALL {
+        for data in DataFact::VARIANTS {
             let decision = decide(&Facts { order, data: *data, ..BASE });
             assert!(
                 matches!(
@@ -107,42 +122,42 @@ fn each_row_of_the_table() {
         }
     }
     assert_eq!(
-        decide(&Facts { order: OrderFact::Stop, data: Mine, ..BASE }),
+        decide(&Facts { order: OrderFact::Stop, data: Own, ..BASE }),
         Decision::Stop(KeeperReason::OrderedToStop)
     );
-    let removed = Facts { identity: IdentityFact::Removed, data: Mine, ..BASE };
+    let removed = Facts { identity: IdentityFact::Removed, data: Own, ..BASE };
     assert_eq!(decide(&removed), Decision::Stop(KeeperReason::MemberRemoved));
     assert_eq!(
-        decide(&Facts { archive: ArchiveFact::Ordered, ..removed }),
+        decide(&Facts { archive: ArchiveFact::AfterRemoval, ..removed }),
         Decision::Archive(KeeperReason::ArchivingRemoved)
     );
-    let retired =
-        Facts { order: OrderFact::Stop, data: Mine, archive: ArchiveFact::AlsoUnremoved, ..BASE };
-    assert_eq!(decide(&retired), Decision::Archive(KeeperReason::Retiring));
+    let deleted =
+        Facts { order: OrderFact::Stop, data: Own, archive: ArchiveFact::ClusterDeleted, ..BASE };
+    assert_eq!(decide(&deleted), Decision::Archive(KeeperReason::Retiring));
     for data in [Foreign, Damaged] {
         assert_eq!(
-            decide(&Facts { data, ..retired }),
+            decide(&Facts { data, ..deleted }),
             Decision::Stop(KeeperReason::OthersDataStays)
         );
     }
     assert_eq!(
-        decide(&Facts { data: Empty, ..retired }),
+        decide(&Facts { data: Empty, ..deleted }),
         Decision::Stop(KeeperReason::OrderedToStop)
     );
 }
 
 #[test]
-fn a_missing_disk_is_awaited_whatever_else_is_known() {
-    // The facts of a directory that is not on its disk are those of another one.
+fn a_missing_disk_overrides_all_other_facts() {
+    // Without the disk, the other facts describe a different directory.
     for facts in all().filter(|f| f.disk == Disk::Missing) {
         assert_eq!(decide(&facts), Decision::AwaitDisk(KeeperReason::DiskMissing), "{facts:?}");
     }
 }
 
 #[test]
-fn a_removed_member_is_over_whatever_is_ordered_and_only_its_own_data_is_archived() {
-    for facts in all().filter(|f| f.disk == Disk::Right && f.identity == IdentityFact::Removed) {
-        let archived = facts.data == DataFact::Mine && facts.archive != ArchiveFact::NotOrdered;
+fn a_removed_member_never_runs_and_only_its_own_data_is_archived() {
+    for facts in all().filter(|f| f.disk == Disk::Mounted && f.identity == IdentityFact::Removed) {
+        let archived = facts.data == DataFact::Own && facts.archive != ArchiveFact::NotRequested;
         let expected = if archived {
             Decision::Archive(KeeperReason::ArchivingRemoved)
         } else {
@@ -153,14 +168,14 @@ fn a_removed_member_is_over_whatever_is_ordered_and_only_its_own_data_is_archive
 }
 
 #[test]
-fn a_member_of_a_life_that_is_over_does_nothing_whatever_lies_here() {
+fn a_member_of_a_superseded_cluster_never_starts() {
     for facts in all().filter(|f| f.peers == PeersFact::Superseded) {
         let decision = decide(&facts);
         assert!(
             !matches!(decision, Decision::Start(_) | Decision::Join(_) | Decision::Bootstrap(_)),
             "{facts:?}"
         );
-        if facts.disk == Disk::Right
+        if facts.disk == Disk::Mounted
             && facts.identity == IdentityFact::Known
             && facts.order == OrderFact::Run
         {
@@ -172,21 +187,24 @@ fn a_member_of_a_life_that_is_over_does_nothing_whatever_lies_here() {
 #[test]
 fn without_an_order_a_node_waits_for_one() {
     for facts in all().filter(|f| {
-        f.disk == Disk::Right && f.identity != IdentityFact::Removed && f.order == OrderFact::Absent
+        f.disk == Disk::Mounted
+            && f.identity != IdentityFact::Removed
+            && f.order == OrderFact::Absent
     }) {
         assert_eq!(decide(&facts), Decision::Wait(KeeperReason::NoOrder), "{facts:?}");
     }
 }
 
 #[test]
-fn a_removal_is_written_down_also_where_the_order_says_to_wait_or_to_stop() {
-    // The cluster may not answer any more when the order says to run again; then its data would look like a cold start.
+fn a_removal_is_recorded_even_if_the_order_says_to_wait_or_to_stop() {
+    // The cluster may be unreachable when the order says to run again, which would look like a cold
+    // start.
     for order in [OrderFact::Wait, OrderFact::Run, OrderFact::Stop] {
-        for history in History::ALL {
+        for history in History::VARIANTS {
             let facts = Facts {
                 order,
                 history: *history,
-                data: DataFact::Mine,
+                data: DataFact::Own,
                 peers: PeersFact::NotListed,
                 ..BASE
             };
@@ -200,24 +218,24 @@ fn a_removal_is_written_down_also_where_the_order_says_to_wait_or_to_stop() {
 }
 
 #[test]
-fn an_order_to_wait_or_to_stop_is_obeyed_whatever_lies_here() {
+fn an_order_to_wait_or_to_stop_is_followed_regardless_of_the_data() {
     let gone = |f: &Facts| {
         f.identity == IdentityFact::Known
-            && f.data == DataFact::Mine
+            && f.data == DataFact::Own
             && f.peers == PeersFact::NotListed
     };
     for facts in
-        all().filter(|f| f.disk == Disk::Right && f.identity != IdentityFact::Removed && !gone(f))
+        all().filter(|f| f.disk == Disk::Mounted && f.identity != IdentityFact::Removed && !gone(f))
     {
         match facts.order {
             OrderFact::Wait => {
                 assert_eq!(decide(&facts), Decision::Wait(KeeperReason::OrderedToWait), "{facts:?}")
             }
             OrderFact::Stop => {
-                let retires = facts.archive == ArchiveFact::AlsoUnremoved;
+                let is_deleted = facts.archive == ArchiveFact::ClusterDeleted;
                 let expected = match (facts.identity, facts.data) {
-                    _ if !retires => Decision::Stop(KeeperReason::OrderedToStop),
-                    (IdentityFact::Known, DataFact::Mine) => {
+                    _ if !is_deleted => Decision::Stop(KeeperReason::OrderedToStop),
+                    (IdentityFact::Known, DataFact::Own) => {
                         Decision::Archive(KeeperReason::Retiring)
                     }
                     (_, DataFact::Empty) => Decision::Stop(KeeperReason::OrderedToStop),
@@ -231,12 +249,12 @@ fn an_order_to_wait_or_to_stop_is_obeyed_whatever_lies_here() {
 }
 
 #[test]
-fn a_node_that_was_not_added_touches_no_data_and_founds_no_cluster_beside_one_that_answers() {
+fn a_node_without_an_identity_touches_no_data_and_bootstraps_no_second_cluster() {
     for facts in all().filter(|f| {
-        f.disk == Disk::Right && f.identity == IdentityFact::Unknown && f.order == OrderFact::Run
+        f.disk == Disk::Mounted && f.identity == IdentityFact::Unknown && f.order == OrderFact::Run
     }) {
         let expected = match facts.data {
-            DataFact::Foreign | DataFact::Mine => Decision::Wait(KeeperReason::ForeignData),
+            DataFact::Foreign | DataFact::Own => Decision::Wait(KeeperReason::ForeignData),
             DataFact::Damaged => Decision::Wait(KeeperReason::DamagedData),
             DataFact::Empty
                 if (facts.permission, facts.peers)
@@ -250,17 +268,16 @@ fn a_node_that_was_not_added_touches_no_data_and_founds_no_cluster_beside_one_th
     }
 }
 
-/// With this, the rows above stand for all facts.
+/// This extends the rows above to all combinations of facts.
 #[test]
-fn history_counts_at_a_first_start_the_log_of_a_listed_member_a_permission_without_an_identity_an_order_to_archive_after_a_removal()
- {
+fn history_log_permission_and_archive_matter_only_in_their_own_rows() {
     for facts in all() {
         let decision = decide(&facts);
         let first_start = facts.identity == IdentityFact::Known
             && facts.data == DataFact::Empty
             && facts.peers == PeersFact::Unstarted;
         if !first_start {
-            for history in History::ALL {
+            for history in History::VARIANTS {
                 assert_eq!(
                     decide(&Facts { history: *history, ..facts }),
                     decision,
@@ -268,9 +285,9 @@ fn history_counts_at_a_first_start_the_log_of_a_listed_member_a_permission_witho
                 );
             }
         }
-        let mine = (facts.identity, facts.data) == (IdentityFact::Known, DataFact::Mine);
-        if !mine || facts.peers == PeersFact::NotListed {
-            for log in LogFact::ALL {
+        let own_data = (facts.identity, facts.data) == (IdentityFact::Known, DataFact::Own);
+        if !own_data || facts.peers == PeersFact::NotListed {
+            for log in LogFact::VARIANTS {
                 assert_eq!(
                     decide(&Facts { log: *log, ..facts }),
                     decision,
@@ -279,7 +296,7 @@ fn history_counts_at_a_first_start_the_log_of_a_listed_member_a_permission_witho
             }
         }
         if facts.identity != IdentityFact::Unknown {
-            for permission in PermissionFact::ALL {
+            for permission in PermissionFact::VARIANTS {
                 assert_eq!(
                     decide(&Facts { permission: *permission, ..facts }),
                     decision,
@@ -288,7 +305,7 @@ fn history_counts_at_a_first_start_the_log_of_a_listed_member_a_permission_witho
             }
         }
         if facts.identity != IdentityFact::Removed && facts.order != OrderFact::Stop {
-            for archive in ArchiveFact::ALL {
+            for archive in ArchiveFact::VARIANTS {
                 assert_eq!(
                     decide(&Facts { archive: *archive, ..facts }),
                     decision,
@@ -299,9 +316,8 @@ fn history_counts_at_a_first_start_the_log_of_a_listed_member_a_permission_witho
     }
 }
 
-/// What must never happen, whatever is observed.
-fn catastrophe(facts: &Facts, decision: Decision) -> Option<&'static str> {
-    let listed = matches!(facts.peers, PeersFact::Unstarted | PeersFact::Started);
+/// Describes the safety property that a decision violates, if any.
+fn violation(facts: &Facts, decision: Decision) -> Option<&'static str> {
     let starts =
         matches!(decision, Decision::Start(_) | Decision::Join(_) | Decision::Bootstrap(_));
     if starts && (facts.disk == Disk::Missing || facts.order != OrderFact::Run) {
@@ -313,14 +329,23 @@ fn catastrophe(facts: &Facts, decision: Decision) -> Option<&'static str> {
     if starts && facts.peers == PeersFact::NotListed {
         return Some("a member that the cluster does not list was started");
     }
+    unsafe_start(facts, decision).or_else(|| unsafe_removal(facts, decision))
+}
+
+fn is_listed(facts: &Facts) -> bool {
+    matches!(facts.peers, PeersFact::Unstarted | PeersFact::Started)
+}
+
+fn unsafe_start(facts: &Facts, decision: Decision) -> Option<&'static str> {
     match decision {
         Decision::Start(_)
-            if facts.log == LogFact::Behind || listed && facts.log != LogFact::Whole =>
+            if facts.log == LogFact::Behind
+                || is_listed(facts) && facts.log != LogFact::Complete =>
         {
-            Some("started on a log that lacks what it held")
+            Some("started on a log that has lost entries")
         }
         Decision::Start(_)
-            if facts.data != DataFact::Mine || facts.identity != IdentityFact::Known =>
+            if facts.data != DataFact::Own || facts.identity != IdentityFact::Known =>
         {
             Some("started on data that is not this member's")
         }
@@ -342,36 +367,42 @@ fn catastrophe(facts: &Facts, decision: Decision) -> Option<&'static str> {
         Decision::Bootstrap(_)
             if facts.peers != PeersFact::NoAnswer || facts.identity != IdentityFact::Unknown =>
         {
-            Some("a second cluster beside a living one")
+            Some("a second cluster next to a running one")
         }
+        _ => None,
+    }
+}
+
+fn unsafe_removal(facts: &Facts, decision: Decision) -> Option<&'static str> {
+    match decision {
         Decision::Archive(KeeperReason::ArchivingForeign)
-            if facts.data != DataFact::Foreign || !listed =>
+            if facts.data != DataFact::Foreign || !is_listed(facts) =>
         {
-            Some("archived what is not foreign, or without being asked for by the cluster")
+            Some("archived data that is not foreign, or while the member is not listed")
         }
         Decision::Archive(KeeperReason::ArchivingRemoved)
             if facts.identity != IdentityFact::Removed
-                || facts.data != DataFact::Mine
-                || facts.archive == ArchiveFact::NotOrdered =>
+                || facts.data != DataFact::Own
+                || facts.archive == ArchiveFact::NotRequested =>
         {
             Some("archived a member's data without an order, or while it is a member")
         }
         Decision::Archive(KeeperReason::Retiring)
             if facts.order != OrderFact::Stop
-                || facts.archive != ArchiveFact::AlsoUnremoved
-                || (facts.identity, facts.data) != (IdentityFact::Known, DataFact::Mine) =>
+                || facts.archive != ArchiveFact::ClusterDeleted
+                || (facts.identity, facts.data) != (IdentityFact::Known, DataFact::Own) =>
         {
             Some(
-                "retired a member that is not to stop, or without an order that says so, or other data",
+                "archived for a deletion that was not requested, or archived another member's data",
             )
         }
         Decision::Archive(_) if facts.disk == Disk::Missing => {
             Some("archived on a disk that is missing")
         }
         Decision::RecordRemoval(_)
-            if facts.peers != PeersFact::NotListed || facts.data != DataFact::Mine =>
+            if facts.peers != PeersFact::NotListed || facts.data != DataFact::Own =>
         {
-            Some("took a member for removed without a linearizable answer")
+            Some("recorded a removal without a linearizable response")
         }
         Decision::Start(_)
         | Decision::Join(_)
@@ -386,15 +417,15 @@ fn catastrophe(facts: &Facts, decision: Decision) -> Option<&'static str> {
 }
 
 #[test]
-fn no_facts_lead_to_a_catastrophe() {
+fn no_facts_lead_to_a_safety_violation() {
     for facts in all() {
         let decision = decide(&facts);
-        assert_eq!(catastrophe(&facts, decision), None, "{decision:?} from {facts:?}");
+        assert_eq!(violation(&facts, decision), None, "{decision:?} from {facts:?}");
     }
 }
 
 #[test]
-fn the_check_for_catastrophes_sees_them() {
+fn the_safety_check_detects_violations() {
     let cases = [
         (BASE, Decision::Join(KeeperReason::Joining)),
         (BASE, Decision::Start(KeeperReason::ColdStart)),
@@ -404,11 +435,11 @@ fn the_check_for_catastrophes_sees_them() {
             Decision::Archive(KeeperReason::ArchivingForeign),
         ),
         (
-            Facts { data: DataFact::Mine, identity: IdentityFact::Removed, ..BASE },
+            Facts { data: DataFact::Own, identity: IdentityFact::Removed, ..BASE },
             Decision::Start(KeeperReason::Listed),
         ),
         (
-            Facts { peers: PeersFact::Started, data: DataFact::Mine, log: LogFact::Behind, ..BASE },
+            Facts { peers: PeersFact::Started, data: DataFact::Own, log: LogFact::Behind, ..BASE },
             Decision::Start(KeeperReason::Listed),
         ),
         (
@@ -417,19 +448,19 @@ fn the_check_for_catastrophes_sees_them() {
         ),
     ];
     for (facts, decision) in cases {
-        assert!(catastrophe(&facts, decision).is_some(), "{facts:?} {decision:?}");
+        assert!(violation(&facts, decision).is_some(), "{facts:?} {decision:?}");
     }
 }
 
 #[test]
-fn a_member_with_its_data_starts_unless_the_cluster_says_that_it_is_gone_or_was_further() {
+fn a_member_with_its_data_starts_unless_it_is_removed_superseded_or_behind() {
     for facts in all() {
-        let healthy = facts.disk == Disk::Right
+        let healthy = facts.disk == Disk::Mounted
             && facts.order == OrderFact::Run
             && facts.identity == IdentityFact::Known
-            && facts.data == DataFact::Mine
+            && facts.data == DataFact::Own
             && !matches!(facts.peers, PeersFact::NotListed | PeersFact::Superseded)
-            && facts.log == LogFact::Whole;
+            && facts.log == LogFact::Complete;
         if healthy {
             assert!(matches!(decide(&facts), Decision::Start(_)), "{facts:?}");
         }
@@ -437,11 +468,11 @@ fn a_member_with_its_data_starts_unless_the_cluster_says_that_it_is_gone_or_was_
 }
 
 #[test]
-fn each_reason_has_its_own_word_and_message() {
-    let words: BTreeSet<String> = KeeperReason::VARIANTS.iter().map(ToString::to_string).collect();
+fn each_reason_has_its_own_name_and_message() {
+    let names: BTreeSet<String> = KeeperReason::VARIANTS.iter().map(ToString::to_string).collect();
     let messages: BTreeSet<&str> = KeeperReason::VARIANTS.iter().map(|r| r.message()).collect();
     assert_eq!(
-        (words.len(), messages.len()),
+        (names.len(), messages.len()),
         (KeeperReason::VARIANTS.len(), KeeperReason::VARIANTS.len())
     );
     for facts in all() {

@@ -1,0 +1,32 @@
+//! The member's running etcd.
+
+use etcd_operator_etcd::wal::Owner;
+use etcd_operator_node::contract::{Order, Paths};
+use etcd_operator_node::render::{InitialCheck, Start, flags};
+use etcd_operator_types::EtcdVersion;
+
+use super::child::Child;
+use super::exit_log::CapturedOutput;
+use super::first_start::FirstStart;
+
+/// A running etcd, and what it was started with.
+pub struct Running {
+    pub etcd: Child,
+    pub order: Order,
+    pub owner: Owner,
+    /// Its [`comparable_flags`].
+    pub flags: Vec<String>,
+    /// Set if this is the member's first start.
+    pub first_start: Option<FirstStart>,
+    /// Set if its output goes to a file instead of the keeper's log.
+    pub output: Option<CapturedOutput>,
+    /// Whether it has ever been ready.
+    pub was_ready: bool,
+}
+
+/// An order's flags, without those that depend on the kind of start. etcd needs a restart when they
+/// change.
+pub fn comparable_flags(order: &Order, paths: &Paths, version: &EtcdVersion) -> Vec<String> {
+    // Only a join can fail to render.
+    flags(order, paths, version, &Start::Data(InitialCheck::Off)).unwrap_or_default()
+}

@@ -1,0 +1,176 @@
+//! Runs etcdutl and temporary etcds on scratch data, for recoveries and restore tests.
+
+use std::fmt;
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use super::child::{Child, Exit, reap_orphans};
+use super::events::{Event, Events};
+use super::exit_log::{MAX_MESSAGE, last_error};
+use super::readiness::{self, Check};
+use crate::clock::instant;
+use crate::error::{PathError, at};
+use crate::probes::Readiness;
+
+/// How long etcd may take to apply its log and become ready. A database of 8 GiB on a slow disk
+/// takes minutes.
+const READY_TIMEOUT: Duration = Duration::from_secs(1800);
+/// How often a tool is checked.
+pub const POLL: Duration = Duration::from_millis(100);
+
+/// Why a tool did not finish its work.
+#[derive(Debug, thiserror::Error)]
+pub enum ToolError {
+    /// The keeper was told to exit, which is not a failure of the work.
+    #[error("terminated")]
+    Terminated,
+    #[error(transparent)]
+    Io(#[from] PathError),
+    #[error("etcdutl snapshot restore: {0}{1}")]
+    Restore(Exit, LogTail),
+    #[error("etcd failed to start on a copy of the data: {0}{1}")]
+    Start(Exit, LogTail),
+    #[error(
+        "etcd on a copy of the data was not ready within {seconds} s{0}",
+        seconds = READY_TIMEOUT.as_secs()
+    )]
+    NotReady(LogTail),
+}
+
+/// A tool's last error, or else its last line. It is displayed as the suffix of a message.
+#[derive(Debug)]
+pub struct LogTail(Option<String>);
+
+impl fmt::Display for LogTail {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.as_ref().map_or(Ok(()), |line| write!(f, ": {line}"))
+    }
+}
+
+/// A child whose output goes to a log file.
+pub struct Tool {
+    child: Child,
+    log: PathBuf,
+}
+
+impl Tool {
+    pub fn spawn(binary: &Path, args: &[String], log: PathBuf) -> Result<Self, ToolError> {
+        // An earlier exit must not be mistaken for this child's.
+        reap_orphans();
+        let output = File::create(&log).map_err(at(&log))?;
+        let child = Child::spawn(binary, args, Some(output)).map_err(at(binary))?;
+        Ok(Self { child, log })
+    }
+
+    /// Waits until an etcd passes the check on its metrics port.
+    pub async fn wait_until_ready(
+        &self,
+        events: &mut Events,
+        check: Check,
+        metrics_port: u16,
+    ) -> Result<(), ToolError> {
+        let deadline = instant() + READY_TIMEOUT;
+        loop {
+            match events.next(instant() + POLL).await {
+                Event::Terminate => {
+                    self.kill(events).await;
+                    return Err(ToolError::Terminated);
+                }
+                Event::ChildExited => {
+                    if let Some(exit) = self.child.reap() {
+                        return Err(ToolError::Start(exit, self.log_tail()));
+                    }
+                }
+                Event::Timeout => {}
+            }
+            if readiness::query(metrics_port, check).await == Readiness::Ready {
+                return Ok(());
+            }
+            if instant() >= deadline {
+                self.kill(events).await;
+                return Err(ToolError::NotReady(self.log_tail()));
+            }
+        }
+    }
+
+    /// Sends SIGTERM, and waits for the exit.
+    pub async fn stop(&self, events: &mut Events) -> Result<Exit, ToolError> {
+        self.child.terminate();
+        self.wait(events).await
+    }
+
+    pub fn log_tail(&self) -> LogTail {
+        let bytes = fs::read(&self.log).unwrap_or_default();
+        let text = String::from_utf8_lossy(&bytes);
+        let last_line = || {
+            let line = text.lines().rev().find(|line| !line.trim().is_empty())?;
+            Some(line.chars().take(MAX_MESSAGE).collect())
+        };
+        LogTail(last_error(&text).or_else(last_line))
+    }
+
+    async fn wait(&self, events: &mut Events) -> Result<Exit, ToolError> {
+        loop {
+            if let Some(exit) = self.child.reap() {
+                return Ok(exit);
+            }
+            if events.next(instant() + POLL).await == Event::Terminate {
+                self.kill(events).await;
+                return Err(ToolError::Terminated);
+            }
+        }
+    }
+
+    async fn kill(&self, events: &mut Events) {
+        self.child.kill();
+        while self.child.reap().is_none() {
+            events.next(instant() + POLL).await;
+        }
+    }
+}
+
+/// The arguments of `etcdutl snapshot restore` for a cluster of one member.
+pub struct SnapshotRestore<'a> {
+    pub snapshot: &'a Path,
+    pub name: &'a str,
+    pub peer_url: &'a str,
+    pub token: &'a str,
+    pub data_dir: &'a Path,
+    pub extra_args: Vec<String>,
+}
+
+impl SnapshotRestore<'_> {
+    /// Runs the etcdutl that is next to the binary `etcd`.
+    pub async fn run(
+        self,
+        events: &mut Events,
+        etcd: &Path,
+        log: PathBuf,
+    ) -> Result<(), ToolError> {
+        let Self { snapshot, name, peer_url, token, data_dir, extra_args } = self;
+        let mut args = vec![
+            "snapshot".to_owned(),
+            "restore".to_owned(),
+            snapshot.display().to_string(),
+            format!("--name={name}"),
+            format!("--initial-cluster={name}={peer_url}"),
+            format!("--initial-advertise-peer-urls={peer_url}"),
+            format!("--initial-cluster-token={token}"),
+            format!("--data-dir={}", data_dir.display()),
+        ];
+        args.extend(extra_args);
+        let tool = Tool::spawn(&etcd.with_file_name("etcdutl"), &args, log)?;
+        let exit = tool.wait(events).await?;
+        if exit.is_success() { Ok(()) } else { Err(ToolError::Restore(exit, tool.log_tail())) }
+    }
+}
+
+/// Removes the scratch data of an earlier attempt, if there is any.
+pub fn remove_scratch_dir(dir: &Path) -> Result<(), PathError> {
+    match fs::remove_dir_all(dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        result => result.map_err(at(dir)),
+    }
+}

@@ -1,0 +1,198 @@
+//! Reads a recovery request, and decides whether it may be carried out.
+
+use std::time::Duration;
+
+use etcd_operator_etcd::client::Members;
+use etcd_operator_etcd::wal::{self, DataDir};
+use etcd_operator_node::binary::boot_id;
+use etcd_operator_node::contract::{FORMAT, Order, Recovery, RecoveryStep, Source};
+use etcd_operator_node::recover::{known_lineage, retired};
+use etcd_operator_node::{files, identity};
+use etcd_operator_types::MemberId;
+
+use crate::clock::{instant, now};
+use crate::keeper::Keeper;
+use crate::start::facts::Observation;
+use crate::start::table::{IdentityFact, PeersFact};
+
+/// How old a request may be when its recovery starts.
+const MAX_REQUEST_AGE: Duration = Duration::from_secs(600);
+
+/// Why a recovery is not carried out.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Refusal {
+    #[error(
+        "this node was never assigned a member: it has no member to recover and no addresses to \
+         serve on"
+    )]
+    NoOrder,
+    #[error(
+        "the request is for lineage {requested}, but this node already knows lineage {known}; \
+         check whether the cluster has already been recovered"
+    )]
+    OldLineage { requested: u64, known: u64 },
+    #[error(
+        "a member was prepared on this node but never added, so its etcd cluster ID is unknown"
+    )]
+    NeverAdded,
+    #[error("a quorum of the cluster responds")]
+    QuorumResponds,
+    #[error("{0} members are listed")]
+    NotOnlyMember(usize),
+    #[error("the cluster has already been recovered on another node ({detail})")]
+    RecoveredElsewhere { detail: String },
+    #[error("its id must be 1 to 64 letters, digits or dashes")]
+    InvalidId,
+    #[error("this node has already been retired")]
+    AlreadyFenced,
+    #[error(
+        "this node's member was removed from the cluster, so its data is no longer the cluster's"
+    )]
+    MemberRemoved,
+    #[error("the data on this node does not belong to member {member}: {detail}")]
+    ForeignData { member: String, detail: String },
+    #[error(
+        "the recovery request is stale or predates the last reboot; inspect the nodes and run the \
+         command again"
+    )]
+    Stale,
+}
+
+impl Keeper {
+    /// The recovery request, unless it is finished. An unusable file counts as missing.
+    pub fn pending_recovery(&self) -> Option<Recovery> {
+        let path = self.paths.recovery_request();
+        let why = match files::read::<Recovery>(&path) {
+            Ok(None) => return None,
+            Ok(Some(recovery)) if recovery.format == FORMAT => {
+                return (!self.file.state.has_consumed(&recovery.id)).then_some(recovery);
+            }
+            Ok(Some(recovery)) => {
+                format!("has format {}; this keeper reads {FORMAT}", recovery.format)
+            }
+            Err(error) => error.to_string(),
+        };
+        tracing::debug!(path = %path.display(), why, "ignoring the recovery request");
+        None
+    }
+
+    /// Whether the request may be worked on while etcd is not running. A request for a serving
+    /// cluster must first pass [`Self::admit_while_serving`].
+    pub fn may_recover_while_stopped(&self, recovery: &Recovery) -> bool {
+        !recovery.while_serving || self.recovery_step(recovery).is_some()
+    }
+
+    /// Handles a request while a quorum responds. Returns whether etcd must now be stopped for it.
+    ///
+    /// Only a restore of a cluster whose sole member is `own` is admitted. That is saved before
+    /// etcd stops, so that the restore continues after a power loss.
+    pub fn admit_while_serving(
+        &mut self,
+        recovery: &Recovery,
+        list: &Members,
+        own: MemberId,
+    ) -> bool {
+        let admitted = match list.members.as_slice() {
+            _ if !recovery.while_serving => Err(Refusal::QuorumResponds),
+            [only] if only.id == own && !only.is_learner => check_fresh(recovery),
+            members => Err(Refusal::NotOnlyMember(members.len())),
+        };
+        if let Err(why) = admitted {
+            self.fail_recovery(recovery, &why);
+            return false;
+        }
+        self.set_recovery_step(recovery, RecoveryStep::Building, "");
+        self.save("restore started")
+    }
+
+    /// How long a quorum must have been missing to rule out an election.
+    pub fn quorum_loss_timeout(&self) -> Duration {
+        let election = self.order.as_ref().map_or(0, |order| order.etcd.election_ms);
+        self.args.timing.quorum_loss.max(Duration::from_millis(u64::from(election)) * 3)
+    }
+
+    /// Whether [`Self::quorum_loss_timeout`] has passed since the first call for this request. A
+    /// quorum that responds in that time fails the request.
+    pub fn has_waited_for_quorum(&mut self, recovery: &Recovery) -> bool {
+        if let Some((id, since)) = &self.recovery_seen
+            && *id == recovery.id
+        {
+            return since.elapsed() >= self.quorum_loss_timeout();
+        }
+        self.recovery_seen = Some((recovery.id.clone(), instant()));
+        // This tells the `recover` command that its request has been seen.
+        if self.recovery_step(recovery).is_none() {
+            self.set_recovery_step(recovery, RecoveryStep::Waiting, "");
+            self.save("recovery requested");
+        }
+        false
+    }
+
+    /// Checks the request against the state, the peers and the data.
+    pub(super) fn check_request(
+        &self,
+        recovery: &Recovery,
+        order: &Order,
+        observed: &Observation,
+    ) -> Result<(), Refusal> {
+        let known = known_lineage(&self.file.state, &recovery.from);
+        if recovery.lineage <= known {
+            return Err(Refusal::OldLineage { requested: recovery.lineage, known });
+        }
+        if order.cluster_id.is_none() && observed.identity.is_none() {
+            return Err(Refusal::NeverAdded);
+        }
+        check_peers(recovery, observed)?;
+        let is_plain = |b: u8| b.is_ascii_alphanumeric() || b == b'-';
+        if !(1..=64).contains(&recovery.id.len()) || !recovery.id.bytes().all(is_plain) {
+            return Err(Refusal::InvalidId);
+        }
+        match &recovery.from {
+            Source::Retire if retired(&self.file.state).is_some() => Err(Refusal::AlreadyFenced),
+            Source::Snapshot | Source::Retire => Ok(()),
+            Source::Survivor { member, .. } => self.check_survivor(member, order, observed),
+        }
+    }
+
+    fn check_survivor(
+        &self,
+        member: &str,
+        order: &Order,
+        observed: &Observation,
+    ) -> Result<(), Refusal> {
+        if observed.facts.identity == IdentityFact::Removed {
+            return Err(Refusal::MemberRemoved);
+        }
+        let own = observed.identity.or_else(|| identity::of(retired(&self.file.state)?));
+        let data = wal::classify(&self.paths.member(&order.member_name)).ok();
+        if own.is_some_and(|own| {
+            own.member.to_string() == member && data == Some(DataDir::Intact(own))
+        }) {
+            return Ok(());
+        }
+        Err(Refusal::ForeignData { member: member.to_owned(), detail: observed.detail.clone() })
+    }
+}
+
+fn check_peers(recovery: &Recovery, observed: &Observation) -> Result<(), Refusal> {
+    let is_reachable = observed.successor.as_ref().is_some_and(|successor| successor.is_reachable);
+    match observed.facts.peers {
+        PeersFact::NoAnswer => Ok(()),
+        PeersFact::NotListed | PeersFact::Unstarted | PeersFact::Started => {
+            Err(Refusal::QuorumResponds)
+        }
+        PeersFact::Superseded if recovery.from == Source::Retire => Ok(()),
+        PeersFact::Superseded if recovery.other_recovery_lost && !is_reachable => Ok(()),
+        PeersFact::Superseded => {
+            Err(Refusal::RecoveredElsewhere { detail: observed.detail.clone() })
+        }
+    }
+}
+
+/// Refuses a request whose author is presumably no longer waiting for it.
+pub(super) fn check_fresh(recovery: &Recovery) -> Result<(), Refusal> {
+    if recovery.boot_id != boot_id() || now().since(recovery.requested_at) > MAX_REQUEST_AGE {
+        return Err(Refusal::Stale);
+    }
+    Ok(())
+}

@@ -1,0 +1,183 @@
+//! The last step of a recovery: puts the new data in place and moves the node to the new lineage.
+
+use std::path::PathBuf;
+
+use etcd_operator_etcd::wal::{self, DataDir, Owner};
+use etcd_operator_node::contract::{
+    Identity, Order, Recovery, RecoveryStep, Run, StartedLineage, State,
+};
+use etcd_operator_node::disk::{self, ArchiveError};
+use etcd_operator_node::files::sync_dir;
+use etcd_operator_node::identity;
+use etcd_operator_node::recover::RETIRED_SEQUENCE;
+use etcd_operator_node::state_file::insert_unique;
+
+use super::rebuild::NEW_DATA;
+use crate::error::{PathError, at};
+use crate::keeper::{Keeper, Next};
+
+/// The sequence of the order that a recovered node gives itself. The controller's orders follow it.
+const FIRST_SEQUENCE: u64 = 1;
+const STATE_UNWRITABLE: &str = "cannot write the state file";
+
+#[derive(Debug, thiserror::Error)]
+enum SwitchError {
+    #[error("{0} is not the data that was built: {1:?}")]
+    WrongData(PathBuf, DataDir),
+    #[error("cannot archive the old data: {0}")]
+    Archive(#[from] ArchiveError),
+    #[error(transparent)]
+    Io(#[from] PathError),
+}
+
+impl Keeper {
+    /// Replaces the old data with the data that was built for `owner`, and starts the new lineage.
+    pub(super) fn switch(&mut self, recovery: &Recovery, order: &Order, owner: Owner) -> Next {
+        // This must be on disk before anything is moved.
+        if let Some(state) = &mut self.file.state.recovery {
+            state.moved |= self.paths.member(&order.member_name).exists();
+        }
+        if !self.save("recovered data complete") {
+            return self.block_recovery(STATE_UNWRITABLE);
+        }
+        match self.replace_data(order, owner) {
+            Ok(()) => self.commit(recovery, |state| start_lineage(state, recovery, order, owner)),
+            Err(why) if self.has_old_data(order, owner) => self.fail_recovery(recovery, &why),
+            Err(why) => self.block_after_archiving(&why),
+        }
+    }
+
+    /// Abandons this node's member, because the cluster is recovered on another node.
+    pub(super) fn fence(&mut self, recovery: &Recovery, order: &Order) -> Next {
+        self.commit(recovery, |state| await_lineage(state, recovery, order))
+    }
+
+    /// Whether the data directory still holds data other than that of the new member `owner`.
+    pub(super) fn has_old_data(&self, order: &Order, owner: Owner) -> bool {
+        match wal::classify(&self.paths.member(&order.member_name)) {
+            Ok(DataDir::Intact(found)) => found != owner,
+            Ok(DataDir::Damaged(_)) => true,
+            Ok(DataDir::Empty) | Err(_) => false,
+        }
+    }
+
+    /// It is safe to repeat this after a power loss at any point.
+    fn replace_data(&self, order: &Order, owner: Owner) -> Result<(), SwitchError> {
+        let new_data = self.paths.recovery().join(NEW_DATA);
+        let data_dir = self.paths.member(&order.member_name);
+        if wal::classify(&data_dir).ok() == Some(DataDir::Intact(owner)) {
+            return Ok(());
+        }
+        let found = wal::classify(&new_data).map_err(at(&new_data))?;
+        if found != DataDir::Intact(owner) {
+            return Err(SwitchError::WrongData(new_data, found));
+        }
+        if data_dir.exists() {
+            let to = disk::archive(&self.paths, &order.member_name, self.args.archive_limit)?;
+            tracing::warn!(to = %to.display(), "archived the data from before the recovery");
+        }
+        std::fs::rename(&new_data, &data_dir)
+            .and_then(|()| sync_dir(&self.paths.data))
+            .map_err(at(&data_dir))?;
+        Ok(())
+    }
+
+    /// Moves the state to the new lineage and saves it. From then on the orders of the previous
+    /// lineage are ignored.
+    fn commit(&mut self, recovery: &Recovery, change: impl FnOnce(&mut State)) -> Next {
+        let before = self.file.state.clone();
+        change(&mut self.file.state);
+        insert_unique(&mut self.file.state.consumed, &recovery.id);
+        self.set_recovery_step(recovery, RecoveryStep::Done, "");
+        if !self.save("recovery finished") {
+            // etcd must not start yet, because the next keeper would consider its data foreign.
+            self.file.state = before;
+            return self.block_recovery(STATE_UNWRITABLE);
+        }
+        tracing::warn!(
+            lineage = recovery.lineage,
+            id = recovery.id,
+            "recovered the cluster with a new lineage"
+        );
+        self.backoff.reset();
+        self.remove_scratch_files(recovery);
+        Next::Decide
+    }
+}
+
+/// Makes `owner` the first member of the new lineage.
+fn start_lineage(state: &mut State, recovery: &Recovery, order: &Order, owner: Owner) {
+    supersede_own_cluster(state, order);
+    // The clusters before that successor were recorded together with it.
+    if let Some(successor) = state.superseded_by.take() {
+        insert_unique(&mut state.superseded_clusters, &successor.cluster_id);
+    }
+    state.retired = None;
+    state.started_lineage = Some(StartedLineage {
+        lineage: recovery.lineage,
+        requested_at: recovery.requested_at,
+        is_recorded: false,
+        restored: recovery.restored.iter().chain([&recovery.id]).cloned().collect(),
+    });
+    // These belong to the previous lineage.
+    (state.known_endpoints, state.required_index) = (Vec::new(), None);
+    let first = Order {
+        lineage: recovery.lineage,
+        sequence: FIRST_SEQUENCE,
+        cluster_id: Some(owner.cluster.to_string()),
+        member_id: Some(owner.member.to_string()),
+        run: Run::Run,
+        peers: Vec::new(),
+        ..order.clone()
+    };
+    state.identity = Some(identity_in(&first, owner));
+    set_own_order(state, first);
+}
+
+/// Makes the node wait, without a member, for an order of the new lineage.
+fn await_lineage(state: &mut State, recovery: &Recovery, order: &Order) {
+    state.retired = identity::newest(order, state).map(|old| identity_in(order, old));
+    let waiting = Order {
+        lineage: recovery.lineage,
+        sequence: RETIRED_SEQUENCE,
+        // The old ID stays, so that a later recovery here can check that this cluster is down.
+        cluster_id: supersede_own_cluster(state, order),
+        member_id: None,
+        run: Run::Wait,
+        ..order.clone()
+    };
+    state.identity = None;
+    set_own_order(state, waiting);
+}
+
+/// Records this node's current cluster as superseded, and returns its ID.
+fn supersede_own_cluster(state: &mut State, order: &Order) -> Option<String> {
+    let own = identity::newest(order, state).map(|own| own.cluster.to_string());
+    let id = own.or_else(|| order.cluster_id.clone())?;
+    insert_unique(&mut state.superseded_clusters, &id);
+    Some(id)
+}
+
+/// Makes `order` the last accepted order, without the requests from the previous lineage.
+fn set_own_order(state: &mut State, order: Order) {
+    (state.order_lineage, state.order_sequence) = (order.lineage, order.sequence);
+    state.last_order = Some(Box::new(Order {
+        permission: None,
+        drain: None,
+        archive: None,
+        finalize: false,
+        restart: None,
+        ..order
+    }));
+    (state.watermark_peer_url, state.drain) = (None, None);
+}
+
+fn identity_in(order: &Order, owner: Owner) -> Identity {
+    Identity {
+        lineage: order.lineage,
+        sequence: order.sequence,
+        cluster_id: owner.cluster.to_string(),
+        member_id: owner.member.to_string(),
+        member_name: order.member_name.clone(),
+    }
+}

@@ -1,0 +1,65 @@
+//! Periodic requests that run in the background, so that they never delay the supervision loop.
+
+use std::time::{Duration, Instant};
+
+use tokio::task::JoinHandle;
+
+use crate::clock::instant;
+
+/// The longest delay before a first request. A new member should learn the other members' endpoints
+/// within seconds.
+const MAX_FIRST_DELAY: Duration = Duration::from_secs(3);
+
+/// Runs one request at a time, once per interval. Dropping it cancels the pending request.
+pub struct Poller<T> {
+    interval: Duration,
+    due: Instant,
+    pending: Option<JoinHandle<T>>,
+}
+
+impl<T> Poller<T> {
+    pub fn new(interval: Duration) -> Self {
+        Self { interval, due: instant() + interval.min(MAX_FIRST_DELAY), pending: None }
+    }
+
+    /// Returns the result of the pending request if it has finished. Otherwise starts a request if
+    /// one is due. It never waits.
+    pub async fn poll(&mut self, start: impl FnOnce() -> JoinHandle<T>) -> Option<T> {
+        match self.pending.take() {
+            Some(request) if request.is_finished() => return request.await.ok(),
+            Some(request) => self.pending = Some(request),
+            None if instant() >= self.due => {
+                self.due = instant() + self.interval;
+                self.pending = Some(start());
+            }
+            None => {}
+        }
+        None
+    }
+
+    /// Discards the pending request, and makes the next one due immediately.
+    pub fn restart(&mut self) {
+        if let Some(request) = self.pending.take() {
+            request.abort();
+        }
+        self.due = instant();
+    }
+
+    /// Makes the next request due no later than a first one would be.
+    pub fn expedite(&mut self) {
+        self.due = self.due.min(instant() + self.interval.min(MAX_FIRST_DELAY));
+    }
+
+    /// Makes the next request due after `delay`.
+    pub fn reschedule(&mut self, delay: Duration) {
+        self.due = instant() + delay;
+    }
+}
+
+impl<T> Drop for Poller<T> {
+    fn drop(&mut self) {
+        if let Some(request) = &self.pending {
+            request.abort();
+        }
+    }
+}
