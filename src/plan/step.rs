@@ -1,24 +1,32 @@
-//! What the planner answers.
+//! The planner's output.
 
-use crate::{HoldReason, MemberId, NodeName, WaitFor};
+use std::time::Duration;
+
+use etcd_operator_types::{HoldReason, MemberId, NodeName, WaitFor};
+use strum::IntoStaticStr;
+
+/// The requeue interval while something is in progress.
+pub const FAST_REQUEUE: Duration = Duration::from_millis(200);
+/// The requeue interval while only an administrator or a slow event can change anything.
+pub const SLOW_REQUEUE: Duration = Duration::from_secs(5);
 
 /// The planner's answer.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Plan {
-    /// Take this one step, then look again.
+    /// Take this step, then reconcile again.
     Do(Step),
-    /// Something is under way that needs no step of ours.
+    /// Something is in progress that needs no step.
     Wait {
-        /// What.
+        /// What is awaited.
         what: WaitFor,
-        /// How soon to look again, ms.
-        look_again_ms: u64,
+        /// When to reconcile again.
+        requeue_after: Duration,
     },
-    /// Going on would not be safe, or is not wanted. A human reads the reason and the next step in the status.
+    /// The operator is blocked, because continuing is unsafe or unwanted. The status says why.
     Hold {
         /// The reason.
         reason: HoldReason,
-        /// What was seen, and what the human can do.
+        /// What was observed, and what the administrator can do.
         next_step: String,
     },
     /// Nothing to do.
@@ -26,51 +34,51 @@ pub enum Plan {
 }
 
 impl Plan {
-    /// Holds, with what a human is told.
+    /// A hold with its message.
     #[must_use]
     pub fn hold(reason: HoldReason, next_step: impl Into<String>) -> Self {
         Self::Hold { reason, next_step: next_step.into() }
     }
 
     pub(crate) fn wait(what: WaitFor) -> Self {
-        Self::Wait { what, look_again_ms: crate::FAST_LOOK_MS }
+        Self::Wait { what, requeue_after: FAST_REQUEUE }
     }
 }
 
 /// One step.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, IntoStaticStr)]
 pub enum Step {
     /// Ask the agents to check their nodes.
     RunPreflight,
-    /// Have boot's agent take a snapshot of boot.
+    /// Have boot etcd's agent take a snapshot.
     SnapshotBoot,
-    /// Give seats to these nodes: their keepers start, prove the image and wait.
+    /// Assign seats to these nodes. Their keepers start, check the image and wait.
     AssignSeats {
         /// The nodes.
         nodes: Vec<NodeName>,
     },
-    /// Write down who begins a new cluster, and then permit its keeper to.
+    /// Record the first member of a new cluster, and then permit its keeper to bootstrap.
     Found {
-        /// Whose seat.
+        /// The seat's node.
         node: NodeName,
     },
     /// MemberAdd as learner.
     AddLearner {
-        /// Whose seat.
+        /// The seat's node.
         node: NodeName,
     },
     /// Tell the keeper its member ID: it starts etcd.
     StartMember {
-        /// Whose seat.
+        /// The seat's node.
         node: NodeName,
         /// Its ID.
         member: MemberId,
     },
-    /// Ask the agents to count the clients of boot and of the new members.
+    /// Ask the agents to count the clients of boot etcd and of the new members.
     CountClients,
     /// MemberPromote.
     Promote {
-        /// Whose seat.
+        /// The seat's node.
         node: NodeName,
         /// Its ID.
         member: MemberId,
@@ -81,183 +89,165 @@ pub enum Step {
     MoveLeader {
         /// The leader.
         from: MemberId,
-        /// Who is to lead.
+        /// The next leader.
         to: MemberId,
     },
-    /// Remove the boot member.
+    /// Remove boot etcd from the cluster.
     RemoveBoot {
         /// Its ID.
         boot: MemberId,
-        /// How.
+        /// Whether it is drained first.
         how: Removal,
     },
-    /// Take back an order to stop boot that no agent has carried out.
+    /// Withdraw a request to stop boot etcd that no agent has carried out.
     WithdrawBootDrain,
-    /// Put boot's manifest away and leave something that keeps its etcd from starting.
+    /// Archive boot etcd's manifest, and leave a tombstone that keeps it from starting.
     TombstoneBoot,
-    /// Remove a member of ours: drain, remove, kill; one that does not answer is removed only.
+    /// Drain, remove and kill a member. One that does not respond is only removed.
     RemoveMember {
-        /// Whose seat.
+        /// The seat's node.
         node: NodeName,
         /// Its ID.
         member: MemberId,
+        /// Why it is removed.
+        cause: RemovalCause,
     },
-    /// Remove a learner of ours that makes no progress or whose data is gone; remembered, so that another node is tried first.
+    /// Remove a learner that makes no progress or has lost its data. The eviction is recorded, so
+    /// that another node is tried first.
     Evict {
-        /// Whose seat.
+        /// The seat's node.
         node: NodeName,
         /// Its ID.
         member: MemberId,
     },
-    /// Take the seat from a node whose member is not listed (abort, more seats than `size`, or its member was removed). What the member
-    /// left is archived on its node.
+    /// Release a seat that has no listed member. Its data is archived on the node.
     Unseat {
-        /// Whose seat.
+        /// The seat's node.
         node: NodeName,
     },
     /// Give a seat whose node has another address its new URLs: MemberUpdate, then its order.
     Readdress {
-        /// Whose seat.
+        /// The seat's node.
         node: NodeName,
         /// Its member, if etcd lists one.
         member: Option<MemberId>,
     },
-    /// Compare the stores of all members, one after the other.
+    /// Compare the members' hashes, one member at a time.
     CompareStores,
-    /// Remove a member whose store differs from those of a quorum.
+    /// Remove a member whose hash differs from that of a quorum.
     RemoveCorrupt {
-        /// Whose seat.
+        /// The seat's node.
         node: NodeName,
         /// Its ID.
         member: MemberId,
     },
-    /// Take back etcd's alarm: whom it accuses is gone, serves nobody, or has the store that the others have.
+    /// Disarm a CORRUPT alarm whose member is gone, serves no clients or has the right data.
     DisarmCorrupt {
-        /// Whom it accuses.
+        /// The member that the alarm names.
         member: MemberId,
     },
     /// Compact the old revisions away, and wait until each member has done so.
     Compact,
-    /// Defragment a member's database: meanwhile it answers nobody.
+    /// Defragment a member's database. The member serves no clients meanwhile.
     Defragment {
-        /// Whose.
+        /// The member.
         member: MemberId,
     },
-    /// Take back etcd's alarm that a database has reached its quota: all have room.
+    /// Disarm a NOSPACE alarm, now that all databases are below their quota.
     DisarmNoSpace {
-        /// Whom it names.
+        /// The member that the alarm names.
         member: MemberId,
     },
-    /// Ask the agents for what must be there before members are restarted with another image.
+    /// Request the checks of a new image, and the snapshot.
     PrepareRollOut,
     /// Have etcd convert its data for the minor version before its own.
     EnableDowngrade,
-    /// Take that back.
+    /// Cancel the downgrade.
     CancelDowngrade,
-    /// Have etcd of a seat restarted with what the spec says.
+    /// Restart a seat's etcd with the spec's settings and pod.
     RollOut {
-        /// Whose seat.
+        /// The seat's node.
         node: NodeName,
-        /// What its keeper must see right before.
+        /// What its keeper must check right before.
         restart: Restart,
     },
-    /// Give a member that did not come up with another pod the one before.
+    /// Restore the previous pod of a member that failed to start.
     RollBack {
-        /// Whose seat.
+        /// The seat's node.
         node: NodeName,
     },
-    /// Take that order back before it is carried out.
+    /// Cancel the request before it is carried out.
     CallOffRollOut {
-        /// Whose seat.
+        /// The seat's node.
         node: NodeName,
     },
-    /// Have the keeper of a seat hand over to the one of the operator's own version, while etcd runs on.
+    /// Upgrade a seat's keeper in place to the operator's version, while etcd keeps running.
     HandOverKeeper {
-        /// Whose seat.
+        /// The seat's node.
         node: NodeName,
     },
-    /// Take that order back before it is carried out.
+    /// Cancel the request before it is carried out.
     CallOffHandOver {
-        /// Whose seat.
+        /// The seat's node.
         node: NodeName,
     },
 }
 
-/// What a keeper must see before it restarts its etcd.
+/// What a keeper must check before it restarts its etcd.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Restart {
-    /// That the other voters are a quorum.
+    /// The other voters must form a quorum.
     WhileQuorum,
-    /// Nothing: they cannot be, and a human wants it.
+    /// They cannot, and an administrator has overridden the check.
     Overruled,
 }
 
-/// How boot is removed.
+/// How boot etcd is removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Removal {
-    /// Drain, remove, kill; the attempt counts from 1.
+    /// It is drained, removed and killed.
     Drain {
-        /// Which attempt.
+        /// The attempt, counted from 1.
         attempt: u32,
     },
-    /// Nobody can signal it: removed alive, a write in flight may fail.
+    /// It cannot be signalled and is removed while it runs, so a write in flight may fail.
     Alive,
 }
 
 impl Step {
-    /// Its kind, as one word.
+    /// The variant's name, which is the Event's reason and a metric label.
     #[must_use]
     pub fn kind(&self) -> &'static str {
+        self.into()
+    }
+
+    /// The text in `status.intent.step`. It is part of the API, which has no cause for a removal.
+    #[must_use]
+    pub fn intent_text(&self) -> String {
         match self {
-            Self::RunPreflight => "RunPreflight",
-            Self::SnapshotBoot => "SnapshotBoot",
-            Self::AssignSeats { .. } => "AssignSeats",
-            Self::Found { .. } => "Found",
-            Self::AddLearner { .. } => "AddLearner",
-            Self::StartMember { .. } => "StartMember",
-            Self::CountClients => "CountClients",
-            Self::Promote { .. } => "Promote",
-            Self::CheckGate => "CheckGate",
-            Self::MoveLeader { .. } => "MoveLeader",
-            Self::RemoveBoot { .. } => "RemoveBoot",
-            Self::WithdrawBootDrain => "WithdrawBootDrain",
-            Self::TombstoneBoot => "TombstoneBoot",
-            Self::RemoveMember { .. } => "RemoveMember",
-            Self::Evict { .. } => "Evict",
-            Self::Unseat { .. } => "Unseat",
-            Self::Readdress { .. } => "Readdress",
-            Self::CompareStores => "CompareStores",
-            Self::RemoveCorrupt { .. } => "RemoveCorrupt",
-            Self::DisarmCorrupt { .. } => "DisarmCorrupt",
-            Self::Compact => "Compact",
-            Self::Defragment { .. } => "Defragment",
-            Self::DisarmNoSpace { .. } => "DisarmNoSpace",
-            Self::PrepareRollOut => "PrepareRollOut",
-            Self::EnableDowngrade => "EnableDowngrade",
-            Self::CancelDowngrade => "CancelDowngrade",
-            Self::RollBack { .. } => "RollBack",
-            Self::RollOut { .. } => "RollOut",
-            Self::CallOffRollOut { .. } => "CallOffRollOut",
-            Self::HandOverKeeper { .. } => "HandOverKeeper",
-            Self::CallOffHandOver { .. } => "CallOffHandOver",
+            Self::RemoveMember { node, member, .. } => {
+                format!("RemoveMember {{ node: {node:?}, member: {member:?} }}")
+            }
+            other => format!("{other:?}"),
         }
     }
 
-    /// Whether the step changes the membership or its seats, or takes something down, so that it needs a recorded intent and a guard.
+    /// Whether the step changes the members or their seats, or takes something down. Such a step is
+    /// announced in an intent, and the member list is read again before it.
     #[must_use]
     pub fn is_disruptive(&self) -> bool {
         match self {
             Self::RunPreflight
             | Self::SnapshotBoot
             | Self::AssignSeats { .. }
-            // What keeps a second one away is a compare-and-swap of its own.
+            // It has a compare-and-swap of its own.
             | Self::Found { .. }
             | Self::StartMember { .. }
             | Self::CountClients
             | Self::CheckGate
             | Self::PrepareRollOut
             | Self::CompareStores
-            // Nothing could be announced: see `corrupt.rs`.
+            // During an alarm nothing can be announced.
             | Self::Compact
             | Self::DisarmNoSpace { .. }
             | Self::RemoveCorrupt { .. }
@@ -266,14 +256,15 @@ impl Step {
             | Self::CallOffHandOver { .. }
             | Self::CallOffRollOut { .. }
             | Self::TombstoneBoot => false,
-            // A keeper that is no good costs its member a restart: no other controller may take a member down or change the membership
-            // on the strength of what was seen before it.
+            // A faulty keeper restarts its member, so no other controller may take a member down or
+            // change the membership based on an earlier observation.
             Self::HandOverKeeper { .. }
-            // Giving a seat back races with the learner that another controller adds for it: the member would be nobody's.
+            // This races with another controller adding the seat's learner, which would be left
+            // without a seat.
             | Self::Unseat { .. }
             | Self::AddLearner { .. }
             | Self::Readdress { .. }
-            // While all is well.
+            // During an alarm it is taken unannounced.
             | Self::Defragment { .. }
             | Self::EnableDowngrade
             | Self::CancelDowngrade
@@ -284,6 +275,30 @@ impl Step {
             | Self::RemoveBoot { .. }
             | Self::Evict { .. }
             | Self::RemoveMember { .. } => true,
+        }
+    }
+}
+
+/// Why a member is removed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum RemovalCause {
+    /// Its data is lost or corrupt.
+    DataLost,
+    /// It has been down, together with its node, for too long.
+    NodeLost,
+    /// There are more members than `spec.size`.
+    ScaleIn,
+    /// The pivot is being rolled back to boot etcd.
+    RollBack,
+}
+
+impl RemovalCause {
+    /// Whether a failure caused the removal.
+    #[must_use]
+    pub fn is_loss(self) -> bool {
+        match self {
+            Self::DataLost | Self::NodeLost => true,
+            Self::ScaleIn | Self::RollBack => false,
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Tables: what the planner answers in each situation.
+//! Table tests of [`plan`], and helpers for all of the crate's tests.
 #![allow(
     clippy::indexing_slicing,
     clippy::panic,
@@ -7,51 +7,59 @@
 )]
 
 mod abort;
+mod boot_removal;
+mod bootstrap;
 mod clients;
-mod corrupt;
+mod corruption;
 mod eviction;
-mod found;
-mod hand_over;
-mod heal;
+mod intents;
 mod joining;
+mod keeper_upgrade;
 mod keepers;
-mod lead;
-mod looking;
-mod order;
+mod leader;
+mod messages;
+mod ordering;
+mod phase;
+mod preflight;
 mod quorum;
 mod readdress;
 mod reasons;
 mod relays;
-mod removal;
-mod roll_out;
-mod shrink;
+mod replace;
+mod requeue;
+mod rollout;
+mod scale_down;
 mod size;
 mod space;
-mod start;
 mod steady;
-mod steps;
 mod two_voters;
-mod wording;
+mod unreachable;
+
+use std::time::Duration;
+
+use etcd_operator_types::Timestamp;
 
 use crate::{
     Address, AgentView, ApiServer, Boot, BootDrain, BootHost, ClientCounts, ClusterId, Downgrade,
-    Etcd, EtcdHealth, EtcdMember, Founding, Gate, HoldReason, KeeperBinary, KeeperView, MemberId,
+    Etcd, EtcdHealth, Founding, Gate, HoldReason, KeeperBinary, KeeperView, ListedMember, MemberId,
     Node, NodeName, Observed, Plan, Preflight, Preparation, Readiness, RemoteClient, Removal,
-    Restart, RunsWith, Seat, Snapshot, Spec, Step, Tombstone, WaitFor, plan,
+    RemovalCause, Restart, RunsWith, Seat, Snapshot, Spec, Step, Tombstone, Unreachable, WaitFor,
+    plan,
 };
 
-/// The time of every table; all that is old is older than this.
-const NOW: u64 = 1_000_000;
+/// The time of every observation. It leaves room for the oldest events.
+pub(crate) const NOW: Timestamp = Timestamp::from_millis(1_000_000);
+const EPOCH: Timestamp = Timestamp::EPOCH;
 /// How long a learner may make no progress.
-const PATIENCE: u64 = 300_000;
+const LEARNER_TIMEOUT: Duration = ms(300_000);
 /// How long a voter must be away.
-const GRACE: u64 = 200_000;
+const GRACE: Duration = ms(200_000);
 const BOOT: MemberId = MemberId(0xb);
 
-/// The situation just before the first change: boot alone, `nodes` nodes, preflight passed, snapshot taken, no seat.
+/// Boot etcd is alone, the preflight has passed, the snapshot is taken, and there is no seat.
 fn before_the_first_change(nodes: usize, size: u32) -> Observed {
     Observed {
-        now_ms: NOW,
+        now: NOW,
         spec: Spec {
             size,
             paused: false,
@@ -61,7 +69,7 @@ fn before_the_first_change(nodes: usize, size: u32) -> Observed {
             preflight_only: false,
             keeps: None,
             overruled: None,
-            leads: None,
+            leader: None,
         },
         nodes: (1..=nodes).map(node).collect(),
         seats: Vec::new(),
@@ -77,9 +85,9 @@ fn before_the_first_change(nodes: usize, size: u32) -> Observed {
         clients: ClientCounts::Unknown { missing: "not asked for".into() },
         gate: Gate::NotChecked,
         preflight: Preflight::Passed,
-        learner_patience_ms: PATIENCE,
-        replace_after_ms: GRACE,
-        roll_out_timeout_ms: crate::RollOutTimers::default().timeout_ms,
+        learner_timeout: LEARNER_TIMEOUT,
+        replace_after: GRACE,
+        roll_out_timeout: crate::RollOutTimers::default().timeout,
         adds_beside_dead: true,
         roll_out_refused: None,
         rolled_back: None,
@@ -88,20 +96,20 @@ fn before_the_first_change(nodes: usize, size: u32) -> Observed {
         api_servers: Vec::new(),
         all_relayed: false,
         learners_at_once: 1,
-        accused: Vec::new(),
+        alarmed: Vec::new(),
         stores: crate::Stores::NotCompared,
         space: crate::Space::default(),
     }
 }
 
-/// `size` prepared seats, none listed.
+/// There are `size` prepared seats without members.
 fn seated(size: u32) -> Observed {
     let mut o = before_the_first_change(5, size);
     o.seats = (1..=size as usize).map(seat).collect();
     o
 }
 
-/// `size` seats, of which the first `voters` vote; boot leads.
+/// The first `voters` of `size` seats vote, and boot etcd leads.
 fn joined(size: u32, voters: usize) -> Observed {
     let mut o = seated(size);
     for n in 1..=voters {
@@ -110,19 +118,20 @@ fn joined(size: u32, voters: usize) -> Observed {
     o
 }
 
-/// All seats vote (size 1: learns), clients connected, gate passed, boot leads.
+/// All seats vote (at size 1 it is a learner), the clients are connected, the gate has passed, and
+/// boot etcd leads.
 fn ready(size: u32) -> Observed {
     let mut o = joined(size, size as usize);
     if size == 1 {
         member(&mut o, 1).is_learner = true;
     }
     connected(&mut o);
-    o.gate = Gate::Passed { at_ms: NOW - 1_000 };
+    o.gate = Gate::Passed { at: NOW - ms(1_000) };
     o
 }
 
-/// As `ready`, and a member of ours leads. At size 1: it votes.
-fn led_by_ours(size: u32) -> Observed {
+/// Like `ready`, but a new voter leads.
+fn led_by_new_member(size: u32) -> Observed {
     let mut o = ready(size);
     member(&mut o, 1).is_learner = false;
     member(&mut o, 1).health = leader();
@@ -130,20 +139,35 @@ fn led_by_ours(size: u32) -> Observed {
     o
 }
 
-/// Boot is not listed any more.
+/// Boot etcd has been removed.
 fn removed(size: u32) -> Observed {
-    let mut o = led_by_ours(size);
+    let mut o = led_by_new_member(size);
     members(&mut o).remove(0);
     o
 }
 
-/// Boot cannot come back either.
+/// Boot etcd has its tombstone.
 fn after_the_pivot(size: u32) -> Observed {
     let mut o = removed(size);
     if let Boot::Member { tombstone, .. } = &mut o.boot {
         *tombstone = Tombstone::Set;
     }
     o
+}
+
+pub(crate) const fn ms(millis: u64) -> Duration {
+    Duration::from_millis(millis)
+}
+
+pub(crate) const fn secs(seconds: u64) -> Duration {
+    Duration::from_secs(seconds)
+}
+
+/// Asserts that there is a message, and that it contains `part`.
+#[track_caller]
+pub(crate) fn says(message: Option<impl AsRef<str>>, part: &str) {
+    let message = message.as_ref().map(AsRef::as_ref);
+    assert!(message.is_some_and(|text| text.contains(part)), "{part:?} is not in {message:?}");
 }
 
 fn node(n: usize) -> Node {
@@ -153,17 +177,17 @@ fn node(n: usize) -> Node {
         readiness: Readiness::Ready,
         cordoned: false,
         agent: AgentView::Fresh,
-        evicted_ms: None,
+        evicted_at: None,
         evictions: 0,
         is_taken: false,
     }
 }
 
-fn name(n: usize) -> NodeName {
+pub(crate) fn name(n: usize) -> NodeName {
     NodeName(format!("cp{n}"))
 }
 
-fn id(n: usize) -> MemberId {
+pub(crate) fn id(n: usize) -> MemberId {
     MemberId(n as u64)
 }
 
@@ -182,22 +206,22 @@ fn seat(n: usize) -> Seat {
         keeper: KeeperView::Waiting { reason: "WaitToBeAdded".into() },
         binary: KeeperBinary::Unknown,
         runs_with: RunsWith::Current,
-        restart_ordered_ms: None,
-        replaced_ms: None,
-        may_go_back: false,
+        restart_ordered_at: None,
+        replaced_at: None,
+        may_roll_back: false,
         problem: None,
-        no_progress_since_ms: None,
-        down_since_ms: None,
-        unsettled_since_ms: None,
-        away_since_ms: None,
-        up_since_ms: Some(0),
+        no_progress_since: None,
+        down_since: None,
+        unsettled_since: None,
+        away_since: None,
+        up_since: Some(EPOCH),
         is_leaving: false,
-        drains_in_vain: 0,
+        failed_drains: 0,
     }
 }
 
-fn boot(health: EtcdHealth) -> EtcdMember {
-    EtcdMember {
+fn boot(health: EtcdHealth) -> ListedMember {
+    ListedMember {
         id: BOOT,
         name: "boot".into(),
         peer_urls: vec!["https://10.0.0.1:12380".into()],
@@ -232,11 +256,11 @@ fn learner(health: EtcdHealth) -> As {
     As { learner: true, health }
 }
 
-/// Lists the member of seat `n`, told to run.
+/// Lists the member of seat `n`, with its keeper running.
 fn list(o: &mut Observed, n: usize, how: As) {
     let seat = o.seats.iter_mut().find(|s| s.node == name(n)).expect("seated");
     (seat.ordered, seat.keeper) = (Some(id(n)), KeeperView::Running);
-    let member = EtcdMember {
+    let member = ListedMember {
         id: id(n),
         name: format!("cp{n}-1"),
         peer_urls: vec![url(n)],
@@ -246,20 +270,20 @@ fn list(o: &mut Observed, n: usize, how: As) {
     members(o).push(member);
 }
 
-fn members(o: &mut Observed) -> &mut Vec<EtcdMember> {
+fn members(o: &mut Observed) -> &mut Vec<ListedMember> {
     match &mut o.etcd {
         Etcd::Known { members, .. } => members,
         Etcd::Unknown { .. } => panic!("the table's etcd is unknown"),
     }
 }
 
-fn member(o: &mut Observed, n: usize) -> &mut EtcdMember {
+fn member(o: &mut Observed, n: usize) -> &mut ListedMember {
     members(o).iter_mut().find(|m| m.id == id(n)).expect("listed")
 }
 
-/// Lists a member that is none of ours.
-fn stranger(o: &mut Observed) {
-    members(o).push(EtcdMember {
+/// Lists a member that the operator did not add.
+fn foreign_member(o: &mut Observed) {
+    members(o).push(ListedMember {
         id: MemberId(0x66),
         name: "stranger".into(),
         peer_urls: vec!["https://10.9.9.9:2380".into()],
@@ -268,14 +292,14 @@ fn stranger(o: &mut Observed) {
     });
 }
 
-/// One API server, connected everywhere as to boot; all have been listening for a second.
+/// One API server is connected to all members, which have been listening for a second.
 fn connected(o: &mut Observed) {
     let to_members = vec![30; o.seats.len()];
     counted(o, 1_000, vec![RemoteClient { ip: "10.0.0.1".into(), to_boot: 30, to_members }]);
 }
 
 fn counted(o: &mut Observed, listening_for_ms: u64, remotes: Vec<RemoteClient>) {
-    o.clients = ClientCounts::Known { listening_since_ms: NOW - listening_for_ms, remotes };
+    o.clients = ClientCounts::Known { listening_since: NOW - ms(listening_for_ms), remotes };
 }
 
 fn drain(o: &mut Observed, to: BootDrain) {
@@ -305,22 +329,22 @@ fn waits(o: &Observed, for_what: WaitFor) {
     }
 }
 
-/// Waits, and looks again after so long.
+/// Asserts a wait with this requeue interval.
 #[track_caller]
-fn looks_again(o: &Observed, after_ms: u64) {
+fn requeues_after(o: &Observed, after_ms: u64) {
     match plan(o) {
-        Plan::Wait { look_again_ms, .. } => assert_eq!(look_again_ms, after_ms),
+        Plan::Wait { requeue_after, .. } => assert_eq!(requeue_after, ms(after_ms)),
         other => panic!("no wait: {other:?}"),
     }
 }
 
-/// Holds for this reason, and the message names `word`: what was seen or what to do.
+/// Asserts a hold with this reason, whose message contains `text`.
 #[track_caller]
-fn holds(o: &Observed, why: HoldReason, word: &str) {
+fn holds(o: &Observed, why: HoldReason, text: &str) {
     match plan(o) {
         Plan::Hold { reason, next_step } => {
             assert_eq!(reason, why, "{next_step}");
-            assert!(next_step.contains(word), "no word of {word:?} in {next_step:?}");
+            assert!(next_step.contains(text), "{text:?} is not in {next_step:?}");
         }
         other => panic!("no hold {why}: {other:?}"),
     }

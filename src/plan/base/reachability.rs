@@ -1,33 +1,42 @@
-//! The ways that API servers have to etcd while a member is gone, for good or for a moment.
+//! Whether the API servers can still reach etcd while a member is removed or restarted.
 
-use crate::pivot::CLIENTS_LONGEST_BACKOFF_MS;
-use crate::quorum::is_healthy;
-use crate::{ApiServer, EtcdMember, MemberId, Observed, Seat};
+use std::time::Duration;
 
-/// Whether a member serves on without `gone`: `seen` is as a voluntary step has to take the members.
-pub(crate) fn stays(seen: &[EtcdMember], gone: MemberId) -> impl Fn(&MemberId) -> bool {
+use etcd_operator_types::Timestamp;
+
+use super::quorum::is_healthy;
+use crate::{ApiServer, ListedMember, MemberId, Observed, Seat};
+
+/// gRPC's longest reconnect backoff (120 s + 20 %), plus a second. After that, every channel has
+/// tried the new members at least once. This replaces the comparison of counts, but never excuses a
+/// client without any connection.
+pub(crate) const CLIENTS_LONGEST_BACKOFF: Duration = Duration::from_secs(145);
+
+/// Whether a member keeps serving without `gone`. `seen` comes from [`super::quorum::voluntary`].
+pub(crate) fn stays(seen: &[ListedMember], gone: MemberId) -> impl Fn(&MemberId) -> bool {
     move |id| *id != gone && seen.iter().any(|m| m.id == *id && is_healthy(m) && !m.is_learner)
 }
 
-/// Whether every API server has tried a member since it came: one that it was away from it tries again within gRPC's longest backoff.
+/// Whether every API server has tried the member since it came up.
 pub(crate) fn is_known(o: &Observed, seat: &Seat) -> bool {
-    is_backoff_over(o, seat.up_since_ms)
+    is_backoff_over(o, seat.up_since)
 }
 
-/// Whether some API server may have no way to etcd while `gone` is: of the members that stay and that it lists it has not had the time to try one.
-pub(crate) fn are_lacking(o: &Observed, seen: &[EtcdMember], gone: MemberId) -> bool {
+/// Whether an API server may lose etcd without `gone`, because it has not had the time to connect
+/// to a member that stays.
+pub(crate) fn may_lose_etcd(o: &Observed, seen: &[ListedMember], gone: MemberId) -> bool {
     let stays = stays(seen, gone);
-    if a_relay_lacks(o, &stays) {
+    if a_relay_reaches_none(o, &stays) {
         return true;
     }
     if o.all_relayed {
         return false;
     }
     let is_tried = |id: &MemberId| o.seats.iter().any(|s| s.ordered == Some(*id) && is_known(o, s));
-    let has_way = |ids: &[MemberId]| ids.iter().any(|id| stays(id) && is_tried(id));
+    let has_member = |ids: &[MemberId]| ids.iter().any(|id| stays(id) && is_tried(id));
     let all: Vec<MemberId> = seen.iter().map(|m| m.id).collect();
     let mut listing = direct(o).filter(|a| a.lists.contains(&gone));
-    listing.any(|a| a.lists.iter().any(&stays) && !has_way(&a.lists)) || !has_way(&all)
+    listing.any(|a| a.lists.iter().any(&stays) && !has_member(&a.lists)) || !has_member(&all)
 }
 
 /// The API servers that list members themselves.
@@ -35,8 +44,9 @@ pub(crate) fn direct(o: &Observed) -> impl Iterator<Item = &ApiServer> {
     o.api_servers.iter().filter(|a| !a.is_relayed)
 }
 
-/// Whether a relay on a node that is up reaches none of these members. A relay has no backoff, so that is all there is to wait for.
-pub(crate) fn a_relay_lacks(o: &Observed, is_wanted: impl Fn(&MemberId) -> bool) -> bool {
+/// Whether a relay on a node that is up reaches none of these members. A relay has no backoff, so
+/// that is all there is to wait for.
+pub(crate) fn a_relay_reaches_none(o: &Observed, is_wanted: impl Fn(&MemberId) -> bool) -> bool {
     o.api_servers
         .iter()
         .any(|a| a.is_relayed && !a.lists.is_empty() && !a.lists.iter().any(&is_wanted))
@@ -44,9 +54,9 @@ pub(crate) fn a_relay_lacks(o: &Observed, is_wanted: impl Fn(&MemberId) -> bool)
 
 /// Whether every API server has tried each member as it is now, up or down.
 pub(crate) fn are_tried(o: &Observed) -> bool {
-    o.seats.iter().all(|seat| is_backoff_over(o, seat.up_since_ms.or(seat.down_since_ms)))
+    o.seats.iter().all(|seat| is_backoff_over(o, seat.up_since.or(seat.down_since)))
 }
 
-fn is_backoff_over(o: &Observed, since_ms: Option<u64>) -> bool {
-    since_ms.is_some_and(|at| o.now_ms.saturating_sub(at) >= CLIENTS_LONGEST_BACKOFF_MS)
+fn is_backoff_over(o: &Observed, since: Option<Timestamp>) -> bool {
+    since.is_some_and(|at| o.now.since(at) >= CLIENTS_LONGEST_BACKOFF)
 }

@@ -1,16 +1,16 @@
-//! Who leads is etcd's own choice, unless a human names a node ([`LEADER`]): that comes last of all, while all is well.
+//! Moves the leadership to the node that an administrator names in an annotation. Otherwise the
+//! leader is etcd's own choice.
 
-use crate::{EtcdMember, Observed, Plan, Step, WaitFor, grow, pivot};
+use crate::base::{leads, listed, move_leader};
+use crate::{ListedMember, Observed, Plan};
 
-/// Hands the leadership to the member of the node that is named. One that does not vote, or whose node is about to go, is not waited for.
-pub(crate) fn plan(o: &Observed, members: &[EtcdMember]) -> Option<Plan> {
+/// Does nothing if that node has no voter, or is about to be taken down.
+pub(crate) fn plan(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
     let seat = o
         .seats
         .iter()
-        .find(|seat| Some(&seat.node) == o.spec.leads.as_ref() && !seat.is_leaving)?;
-    let wanted =
-        grow::listed(seat, members).filter(|member| !member.is_learner && !grow::leads(member))?;
-    let from = members.iter().find(|member| grow::leads(member))?.id;
-    let hand_over = pivot::successor(&[wanted]).map(|to| Plan::Do(Step::MoveLeader { from, to }));
-    Some(hand_over.unwrap_or_else(|| Plan::wait(WaitFor::VotersHealthy)))
+        .find(|seat| Some(&seat.node) == o.spec.leader.as_ref() && !seat.is_leaving)?;
+    let wanted = listed(seat, members).filter(|member| !member.is_learner && !leads(member))?;
+    let from = members.iter().find(|member| leads(member))?.id;
+    Some(move_leader(from, &[wanted]))
 }

@@ -1,44 +1,49 @@
-//! The beginning of a cluster that was not seeded from a boot member: one member on an empty disk, once and never again. Everything else is growth.
+//! The bootstrap of a cluster without boot etcd: one member starts on an empty disk, exactly once.
+//! The others join as in any scale-up.
 //!
-//! Who begins is written down (by compare-and-swap) before its keeper is permitted to, with the IDs that etcd will give: whatever dies in between, there is no second
-//! beginning, and no other cluster's answer counts.
+//! The first member and the IDs that etcd will derive are recorded by compare-and-swap before its
+//! keeper is permitted to start. So no crash can cause a second bootstrap, and no other cluster's
+//! response is accepted.
 
-use crate::evict::DATA_IS_CORRUPT;
+use etcd_operator_types::KeeperReason;
+
+use super::{placement, scale_up};
+use crate::base::{is_agent_available, refused, unreachable};
 use crate::{
-    Address, Etcd, Founding, HoldReason, KeeperView, Observed, Plan, Preflight, Seat, Step,
-    WaitFor, grow, seats,
+    Address, Etcd, Founding, HoldReason, KeeperView, ListedMember, NodeName, Observed, Plan,
+    Preflight, Seat, Step, WaitFor,
 };
 
-/// What comes before the first answer of etcd. `None` = it was there before, or it is a pivot's.
-pub(crate) fn plan(o: &Observed) -> Option<Plan> {
+/// The next step until etcd has responded for the first time.
+pub(crate) fn plan(o: &Observed, _: &[ListedMember]) -> Option<Plan> {
     match &o.founding {
         Founding::Over => None,
         Founding::NotAllowed { reason, why } => Some(Plan::hold(*reason, why.clone())),
         Founding::Unheard => Some(Plan::wait(WaitFor::Agents)),
-        Founding::Open => Some(open(o)),
+        Founding::Open => Some(choose_first(o)),
         Founding::Chosen { node, is_permitted } => match &o.etcd {
             Etcd::Known { .. } => None,
-            Etcd::Unknown { .. } => {
-                let seat = o.seats.iter().find(|s| s.node == *node);
-                Some(seat.map_or_else(|| gone(o), |seat| chosen(seat, *is_permitted)))
-            }
+            Etcd::Unknown { why, cause } => Some(match o.seats.iter().find(|s| s.node == *node) {
+                None => unreachable(cause, why, unseated(node)),
+                Some(_) if !is_permitted => Plan::Do(Step::Found { node: node.clone() }),
+                Some(seat) => permitted(seat),
+            }),
         },
     }
 }
 
-fn open(o: &Observed) -> Plan {
-    // Somebody answers there: whose is that?
+fn choose_first(o: &Observed) -> Plan {
     if let Etcd::Known { cluster, .. } = &o.etcd {
         return Plan::hold(
             HoldReason::UnknownMember,
             format!(
-                "an etcd of cluster {:016x} responds at a member's address, but there is no record that this EtcdCluster \
-                 bootstrapped it",
+                "an etcd of cluster {:016x} responds at a member's address, but there is no \
+                 record that this EtcdCluster bootstrapped it",
                 cluster.0
             ),
         );
     }
-    // Once there are seats, what listens at their ports is ours.
+    // Once there are seats, their own keepers occupy the ports that the preflight checks.
     match &o.preflight {
         _ if !o.seats.is_empty() => {}
         Preflight::NotRun => return Plan::Do(Step::RunPreflight),
@@ -46,44 +51,48 @@ fn open(o: &Observed) -> Plan {
         Preflight::Failed { reason, message } => return Plan::hold(*reason, message.clone()),
         Preflight::Passed => {}
     }
-    if let Some(plan) = seats::assign(o, &[]) {
+    if let Some(plan) = placement::assign(o, &[]) {
         return plan;
     }
-    // One is enough: the others join it. Those that are too many by now are given back once there is an etcd.
+    // One seat is enough, because the others join it. Surplus seats are released once etcd runs.
     let is_ready = |s: &&Seat| {
-        grow::answers(o, s)
+        is_agent_available(o, s)
             && s.address == Address::Right
             && matches!(s.keeper, KeeperView::Waiting { .. })
     };
     match o.seats.iter().filter(is_ready).min_by_key(|s| &s.node) {
         Some(seat) => Plan::Do(Step::Found { node: seat.node.clone() }),
-        None => grow::prepared(o, &[])
-            .or_else(|| seats::too_few(o))
+        None => scale_up::unprepared(o, &[])
+            .or_else(|| placement::too_few(o))
             .unwrap_or_else(|| Plan::wait(WaitFor::MembersPrepared)),
     }
 }
 
-/// What a keeper says that was permitted to begin, and cannot: a human must look.
-const STUCK: [&str; 7] = [
-    "NotAddedYet",
-    "ForeignData",
-    "DamagedData",
-    "EmptyAndNoAnswer",
-    "DataLost",
-    "StateLost",
-    DATA_IS_CORRUPT,
+/// The reasons for which a permitted keeper cannot bootstrap without an administrator.
+const STUCK: [KeeperReason; 7] = [
+    KeeperReason::NotAddedYet,
+    KeeperReason::ForeignData,
+    KeeperReason::DamagedData,
+    KeeperReason::EmptyAndNoAnswer,
+    KeeperReason::DataLost,
+    KeeperReason::StateLost,
+    KeeperReason::DataCorrupt,
 ];
 
-fn chosen(seat: &Seat, is_permitted: bool) -> Plan {
+fn permitted(seat: &Seat) -> Plan {
     match &seat.keeper {
-        _ if !is_permitted => Plan::Do(Step::Found { node: seat.node.clone() }),
-        KeeperView::Refused { reason, message } => grow::refused(seat, reason, message),
-        KeeperView::Waiting { reason } if STUCK.contains(&reason.as_str()) => grow::refused(
-            seat,
-            reason,
-            "the first member cannot start there, and a cluster is never bootstrapped twice; see docs/runbooks/reasons.md, or, \
-             if the cluster holds no data yet, delete and re-create the EtcdCluster",
-        ),
+        KeeperView::Refused { reason, message } => refused(seat, reason, message),
+        KeeperView::Waiting { reason }
+            if reason.parse().is_ok_and(|reason| STUCK.contains(&reason)) =>
+        {
+            refused(
+                seat,
+                reason,
+                "the first member cannot start there, and a cluster is never bootstrapped twice; \
+                 see docs/runbooks/reasons.md, or, if the cluster holds no data yet, delete and \
+                 re-create the EtcdCluster",
+            )
+        }
         KeeperView::NotPrepared { .. } => Plan::wait(WaitFor::MembersPrepared),
         KeeperView::Waiting { .. } | KeeperView::Running | KeeperView::Stopped => {
             Plan::wait(WaitFor::FirstMember)
@@ -91,18 +100,10 @@ fn chosen(seat: &Seat, is_permitted: bool) -> Plan {
     }
 }
 
-fn gone(o: &Observed) -> Plan {
-    let node = match &o.founding {
-        Founding::Chosen { node, .. } => node.to_string(),
-        Founding::Over | Founding::Unheard | Founding::Open | Founding::NotAllowed { .. } => {
-            String::new()
-        }
-    };
-    Plan::hold(
-        HoldReason::EtcdUnreachable,
-        format!(
-            "the cluster was bootstrapped on {node}, which no longer has a member assigned, and a cluster is never bootstrapped \
-             twice; bring the node back, or delete and re-create the EtcdCluster"
-        ),
+fn unseated(node: &NodeName) -> String {
+    format!(
+        "the cluster was bootstrapped on {node}, which no longer has a member assigned, and a \
+         cluster is never bootstrapped twice; bring the node back, or delete and re-create the \
+         EtcdCluster"
     )
 }

@@ -1,83 +1,72 @@
-//! A learner that will not become a voter gives up its place (see `docs/design/membership.md`). It has no vote, so that its
-//! removal costs no tolerance and is no answer to an error: the data is where it was. The seat is then given back (`seats.rs`),
-//! and goes to the node whose last eviction is the longest ago: another one, or the same again under a new name and ID if there
-//! is none.
+//! Evicts a learner that will not become a voter (see `docs/design/membership.md`).
+//!
+//! A learner has no vote, so this costs neither fault tolerance nor data. `placement.rs` then moves
+//! the seat to the node whose last eviction is the oldest. If there is no other node, the same one
+//! gets a member with a new name and ID.
 
-use crate::grow::{is_caught_up, listed};
-use crate::{EtcdMember, KeeperView, Node, NodeName, Observed, Plan, Seat, Step, quorum};
+use etcd_operator_types::Timestamp;
 
-/// The keeper's words (`keeper/table.rs`) for data that is gone: its ID must never run again, and a new one has nothing to lose.
-pub const DATA_IS_GONE: [&str; 3] = ["DataLost", "StateLost", "LogBehind"];
-/// The keeper's word for data that etcd does not run on, or that it found to differ from its peers': whose is wrong the other stores show.
-pub const DATA_IS_CORRUPT: &str = "DataCorrupt";
-/// Evictions of this many patiences ago say nothing about a node any more: an hour by default. Zones count again then.
-const LATELY_PATIENCES: u64 = 12;
+use crate::base::quorum::may_remove;
+use crate::base::{has_corrupt_data, has_lost_data, is_caught_up, listed};
+use crate::{ListedMember, Node, NodeName, Observed, Plan, Seat, Step};
 
-/// Removes a learner that has made no progress for too long, or whose data is gone. Only on a linearizable list that shows it as a
-/// learner, and only if it was told this ID: before that there is nothing to be slow with.
-pub(crate) fn plan(o: &Observed, members: &[EtcdMember]) -> Option<Plan> {
+/// After this many learner timeouts, an hour by default, an eviction no longer outweighs the zones.
+const RECENT_TIMEOUTS: u32 = 12;
+
+/// Removes a learner that has stalled or lost its data. Its ID must be in the seat's order, because
+/// it cannot start before that.
+pub(crate) fn plan(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
     let evicted = |seat: &Seat| {
         let member =
             listed(seat, members).filter(|m| m.is_learner && seat.ordered == Some(m.id))?;
-        let goes = is_stalled(o, seat, member)
-            || ((is_gone(seat) || is_corrupt(seat)) && !was_evicted_just_now(o, &seat.node));
-        (goes && quorum::may_remove(members, member.id))
+        let is_due = is_stalled(o, seat, member)
+            || ((has_lost_data(seat) || has_corrupt_data(seat))
+                && !was_evicted_just_now(o, &seat.node));
+        (is_due && may_remove(members, member.id))
             .then(|| Step::Evict { node: seat.node.clone(), member: member.id })
     };
     o.seats.iter().find_map(evicted).map(Plan::Do)
 }
 
-fn is_stalled(o: &Observed, seat: &Seat, member: &EtcdMember) -> bool {
+fn is_stalled(o: &Observed, seat: &Seat, member: &ListedMember) -> bool {
     !is_caught_up(member)
-        && seat
-            .no_progress_since_ms
-            .is_some_and(|since| o.now_ms.saturating_sub(since) >= o.learner_patience_ms)
+        && seat.no_progress_since.is_some_and(|since| o.now.since(since) >= o.learner_timeout)
 }
 
-/// Whether etcd does not run on its data.
-pub(crate) fn is_corrupt(seat: &Seat) -> bool {
-    matches!(&seat.keeper, KeeperView::Refused { reason, .. } if reason == DATA_IS_CORRUPT)
-}
-
-/// There is nothing to wait for: the keeper never starts this ID again. Its other refusals may pass, and get the patience.
-pub(crate) fn is_gone(seat: &Seat) -> bool {
-    match &seat.keeper {
-        KeeperView::Refused { reason, .. } => DATA_IS_GONE.contains(&reason.as_str()),
-        KeeperView::NotPrepared { .. }
-        | KeeperView::Waiting { .. }
-        | KeeperView::Running
-        | KeeperView::Stopped => false,
-    }
-}
-
-/// A disk that loses its data again and again must not make members come and go all the time: once per patience is enough.
+/// A disk that keeps losing its data causes at most one eviction per learner timeout.
 fn was_evicted_just_now(o: &Observed, node: &NodeName) -> bool {
-    let last = o.nodes.iter().find(|n| n.name == *node).and_then(|n| n.evicted_ms);
-    last.is_some_and(|at| o.now_ms.saturating_sub(at) < o.learner_patience_ms)
+    let last = o.nodes.iter().find(|n| n.name == *node).and_then(|n| n.evicted_at);
+    last.is_some_and(|at| o.now.since(at) < o.learner_timeout)
 }
 
-/// Evictions after which the wait for the next try no longer doubles: 64 patiences, some five hours by default.
-const MOST_DOUBLINGS: u32 = 6;
+/// The backoff stops doubling at 64 learner timeouts, which is about five hours by default.
+const MAX_DOUBLINGS: u32 = 6;
 
-/// Whether a node may have a seat again. The first time at once; then after 2, 4, 8 … patiences: each try is a copy of the data on its way, and
-/// leaves a directory on the node's disk.
+/// Whether a node may have a seat again: at once the first time, then after 2, 4, 8 … learner
+/// timeouts. Each attempt transfers the data and leaves a directory on the node's disk.
 pub(crate) fn may_return(o: &Observed, node: &Node) -> bool {
-    node.evicted_ms.is_none_or(|at| {
-        o.now_ms.saturating_sub(at) >= wait_ms(node.evictions, o.learner_patience_ms)
+    node.evicted_at.is_none_or(|at| {
+        o.now.since(at) >= o.learner_timeout.saturating_mul(backoff(node.evictions))
     })
 }
 
-/// How long a node waits after so many evictions, ms.
+/// How long a node waits after this many evictions, in the model checker's milliseconds.
 #[must_use]
-pub fn wait_ms(evictions: u32, patience_ms: u64) -> u64 {
-    match evictions.saturating_sub(1).min(MOST_DOUBLINGS) {
+pub fn wait_ms(evictions: u32, timeout_ms: u64) -> u64 {
+    timeout_ms.saturating_mul(backoff(evictions).into())
+}
+
+/// The same in learner timeouts.
+fn backoff(evictions: u32) -> u32 {
+    match evictions.saturating_sub(1).min(MAX_DOUBLINGS) {
         0 => 0,
-        doublings => patience_ms.saturating_mul(1 << doublings),
+        doublings => 1 << doublings,
     }
 }
 
-/// How well a node may take a seat, by its evictions: never or long ago is best, then the older the better.
-pub(crate) fn lately(o: &Observed, node: &Node) -> Option<u64> {
-    let limit = o.learner_patience_ms.saturating_mul(LATELY_PATIENCES);
-    node.evicted_ms.filter(|at| o.now_ms.saturating_sub(*at) < limit)
+/// The time of a node's eviction, if it is recent. Nodes without one are preferred, then the
+/// oldest.
+pub(crate) fn recent_eviction(o: &Observed, node: &Node) -> Option<Timestamp> {
+    let limit = o.learner_timeout.saturating_mul(RECENT_TIMEOUTS);
+    node.evicted_at.filter(|at| o.now.since(*at) < limit)
 }

@@ -1,53 +1,56 @@
-//! A node that has got another address: its member cannot listen at the old one, nor do its peers find it. While the others are a quorum etcd is told
-//! the new URL first, and then its keeper: its data is as good as before, so it is not replaced. A learner is: etcd before 3.5.31 and 3.6.12 takes
-//! one that is updated for a voter.
+//! Follows a change of a node's address, after which its member can neither listen nor be reached.
+//!
+//! While the others form a quorum, etcd gets the new URL first and then the keeper. A voter's data
+//! is still good, so it is not replaced. A learner is, because etcd before 3.5.31 and 3.6.12 turns
+//! an updated learner into a voter.
 
-use crate::quorum::may_be_down;
-use crate::{
-    Address, EtcdHealth, EtcdMember, HoldReason, Observed, Plan, Seat, Step, Tolerance, grow,
-};
+use std::time::Duration;
 
-/// How long a member must have been silent, ms: an address may be away for a moment, and what answers is left alone.
-const DOWN_FOR_MS: u64 = 10_000;
+use crate::base::quorum::may_be_down;
+use crate::base::{is_agent_available, listed};
+use crate::{Address, EtcdHealth, HoldReason, ListedMember, Observed, Plan, Seat, Step, Tolerance};
 
-/// Gives the member of such a node its new peer URL, one at a time; a hold where none of them can have its own.
-pub(crate) fn plan(o: &Observed, members: &[EtcdMember]) -> Option<Plan> {
-    let mut plans: Vec<Plan> = o.seats.iter().filter_map(|seat| one(o, members, seat)).collect();
+/// How long a member must have been silent, because an address may disappear only briefly.
+const DOWN_FOR: Duration = Duration::from_secs(10);
+
+/// Updates one member's peer URL, or holds if all the new URLs are taken.
+pub(crate) fn plan(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
+    let mut plans: Vec<Plan> =
+        o.seats.iter().filter_map(|seat| next_for_seat(o, members, seat)).collect();
     plans.sort_by_key(|plan| !matches!(plan, Plan::Do(_)));
     plans.into_iter().next()
 }
 
-fn one(o: &Observed, members: &[EtcdMember], seat: &Seat) -> Option<Plan> {
-    let own =
-        grow::listed(seat, members).filter(|m| !m.is_learner && seat.ordered == Some(m.id))?;
-    let is_long =
-        seat.down_since_ms.is_some_and(|since| o.now_ms.saturating_sub(since) >= DOWN_FOR_MS);
+fn next_for_seat(o: &Observed, members: &[ListedMember], seat: &Seat) -> Option<Plan> {
+    let own = listed(seat, members).filter(|m| !m.is_learner && seat.ordered == Some(m.id))?;
+    let is_long = seat.down_since.is_some_and(|since| o.now.since(since) >= DOWN_FOR);
     match &seat.address {
         Address::Right => None,
-        // It listens where its order says, or will: nothing is restarted for that.
+        // It listens where its order says, so it needs no restart.
         Address::Mislisted if Tolerance::of(members) >= Tolerance(0) => Some(step(seat, Some(own))),
         Address::Mislisted => None,
         Address::Moved { to } => {
-            // One that answers and is unwell has other troubles.
-            let is_away = own.health == EtcdHealth::Unknown && is_long && grow::answers(o, seat);
+            // A member that responds is reachable, even if it is unhealthy.
+            let is_away =
+                own.health == EtcdHealth::Unknown && is_long && is_agent_available(o, seat);
             (is_away && may_be_down(members, own.id))
                 .then(|| taken(o, members, seat, to).unwrap_or_else(|| step(seat, Some(own))))
         }
     }
 }
 
-pub(crate) fn step(seat: &Seat, member: Option<&EtcdMember>) -> Plan {
+pub(crate) fn step(seat: &Seat, member: Option<&ListedMember>) -> Plan {
     Plan::Do(Step::Readdress { node: seat.node.clone(), member: member.map(|m| m.id) })
 }
 
-/// What is said where the new URL is another member's, or is to be another seat's.
+/// The hold for a new URL that another member or seat has.
 pub(crate) fn taken(
     o: &Observed,
-    members: &[EtcdMember],
+    members: &[ListedMember],
     seat: &Seat,
     to: &String,
 ) -> Option<Plan> {
-    let own = grow::listed(seat, members).map(|m| m.id);
+    let own = listed(seat, members).map(|m| m.id);
     let of_member = members
         .iter()
         .find(|m| Some(m.id) != own && m.peer_urls.contains(to))
@@ -58,13 +61,18 @@ pub(crate) fn taken(
             .find(|s| s.node != seat.node && s.peer_url == *to)
             .map(|s| format!("the member planned on {}", s.node))
     };
-    let whose = of_member.or_else(of_seat)?;
+    let owner = of_member.or_else(of_seat)?;
     Some(Plan::hold(
         HoldReason::MemberDown,
         format!(
-            "the address of {} has changed, but {to} is already used by {whose}; give that member's node a unique address, or \
-             lower spec.size",
+            "the address of {} has changed, but {to} is already used by {owner}; give that \
+             member's node a unique address, or lower spec.size",
             seat.node
         ),
     ))
+}
+
+/// Like [`plan`], without the hold.
+pub(crate) fn next_step(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
+    plan(o, members).filter(|plan| matches!(plan, Plan::Do(_)))
 }

@@ -1,21 +1,26 @@
-//! Voters that do not come back are replaced (see `docs/design/membership.md`). Slow, paused or cut off is not dead: what proves
-//! a loss is a keeper that says that the data is gone, or a node that has been away for as long as its member.
+//! Decides which voter is lost, and when it is removed (see `docs/design/membership.md`).
 //!
-//! On the same node its peer URL is taken: remove, add a learner, promote. On another one a successor is seated first, and proves its image,
-//! certificate and disk. Then the set is kept as long as etcd allows it: add the learner, let it catch up, remove the dead, promote. Beside one of
-//! three that is dead etcd takes no learner; there the dead goes first, which costs no tolerance. Each of these is done elsewhere (`seats.rs`,
-//! `grow.rs`); here is only what is lost, and when it goes.
+//! A member that is slow, paused or partitioned is not lost. It is lost if its keeper reports that
+//! the data is gone, or if both it and its node have been down for long enough.
+//!
+//! On the same node the peer URL is taken, so the lost member is removed first. Another node first
+//! gets a seat and checks its image, certificates and disk. Then its learner is added and catches
+//! up, the lost member is removed, and the learner is promoted. While one of three is down etcd
+//! accepts no learner, so the lost member is removed first, which costs no fault tolerance.
+//! `placement.rs` and `scale_up.rs` plan these steps.
 
-use crate::evict::{is_corrupt, is_gone};
-use crate::quorum::{is_healthy, may_remove, takes_a_learner};
-use crate::{EtcdMember, HoldReason, Observed, Plan, Seat, Step, Stores, WaitFor, grow};
+use etcd_operator_types::Timestamp;
 
-/// Takes what is lost out of the set, where that comes first.
-pub(crate) fn plan(o: &Observed, members: &[EtcdMember]) -> Option<Plan> {
+use crate::base::quorum::{is_healthy, may_remove, takes_a_learner};
+use crate::base::{has_corrupt_data, has_lost_data, is_prepared, leads, listed};
+use crate::{HoldReason, ListedMember, Observed, Plan, RemovalCause, Seat, Step, Stores, WaitFor};
+
+/// Removes a lost voter, if that must precede its replacement.
+pub(crate) fn plan(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
     if let Some(plan) = without_data(o, members) {
         return Some(plan);
     }
-    // Where the others' stores differ nobody goes before a human has looked: it may be the one with the right data.
+    // If the others' hashes differ, no member is removed, because it may have the correct data.
     let differ = matches!(&o.stores, Stores::Compared { other, .. } if !other.is_empty());
     if let Some(plan) =
         on_corrupt_data(o, members).filter(|plan| differ || matches!(plan, Plan::Do(_)))
@@ -24,50 +29,51 @@ pub(crate) fn plan(o: &Observed, members: &[EtcdMember]) -> Option<Plan> {
     }
     let (seat, member) = lost(o, members)?;
     let is_in_the_way = !members.iter().any(|m| m.is_learner) && !takes_a_learner(o, members);
-    let has_successor =
-        o.seats.iter().any(|s| grow::listed(s, members).is_none() && grow::is_prepared(o, s));
-    (is_in_the_way && has_successor).then(|| remove(members, seat, member))
+    let has_successor = o.seats.iter().any(|s| listed(s, members).is_none() && is_prepared(o, s));
+    (is_in_the_way && has_successor).then(|| remove(members, seat, member, RemovalCause::NodeLost))
 }
 
-/// Removes a voter whose keeper says that its data is gone: it never runs again.
-fn without_data(o: &Observed, members: &[EtcdMember]) -> Option<Plan> {
-    let is_lost = |(seat, m): &(&Seat, &EtcdMember)| {
-        !is_healthy(m) && seat.ordered == Some(m.id) && is_gone(seat)
+/// Removes a voter whose keeper reports that its data is gone.
+fn without_data(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
+    let is_lost = |(seat, m): &(&Seat, &ListedMember)| {
+        !is_healthy(m) && seat.ordered == Some(m.id) && has_lost_data(seat)
     };
-    voters(o, members).find(is_lost).map(|(seat, member)| remove(members, seat, member))
+    voters(o, members)
+        .find(is_lost)
+        .map(|(seat, member)| remove(members, seat, member, RemovalCause::DataLost))
 }
 
-/// A voter whose etcd does not run on its data, or found that it differs from its peers': it may be a peer's that is wrong. It goes where the
-/// stores of all others are equal.
-pub(crate) fn on_corrupt_data(o: &Observed, members: &[EtcdMember]) -> Option<Plan> {
-    let is_lost = |(seat, m): &(&Seat, &EtcdMember)| {
-        !is_healthy(m) && seat.ordered == Some(m.id) && is_corrupt(seat)
+/// Handles a voter whose etcd cannot run on its data, or found that it differs from a peer's. The
+/// peer may be the corrupt one, so the voter is removed only if all others have equal hashes.
+pub(crate) fn on_corrupt_data(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
+    let is_lost = |(seat, m): &(&Seat, &ListedMember)| {
+        !is_healthy(m) && seat.ordered == Some(m.id) && has_corrupt_data(seat)
     };
     let (seat, member) = voters(o, members).find(is_lost)?;
-    let removal = remove(members, seat, member);
+    let removal = remove(members, seat, member, RemovalCause::DataLost);
     if !matches!(removal, Plan::Do(_)) {
         return Some(removal);
     }
-    let held = |why: &str| {
+    let hold = |why: &str| {
         Some(Plan::hold(
             HoldReason::HashMismatch,
             format!(
-                "etcd on {} cannot run on its data, and {why}; it is not replaced, because its data may be the correct copy; \
-                 compare the other members (etcdctl endpoint hashkv --cluster), then run etcdctl member remove {}, or whichever \
-                 member is corrupt",
+                "etcd on {} cannot run on its data, and {why}; it is not replaced, because its \
+                 data may be the correct copy; compare the other members (etcdctl endpoint hashkv \
+                 --cluster), then run etcdctl member remove {}, or whichever member is corrupt",
                 seat.node, member.id
             ),
         ))
     };
     let mut others = members.iter().filter(|m| !m.is_learner && m.id != member.id);
     match &o.stores {
-        // It costs the members time, and nothing would come of it.
+        // A comparison would block the members' writes without deciding anything.
         _ if !others.all(is_healthy) => {
-            held("not all other members respond, so their hashes cannot be compared")
+            hold("not all other members respond, so their hashes cannot be compared")
         }
         Stores::NotCompared => Some(Plan::Do(Step::CompareStores)),
         Stores::Unclear { why } => {
-            held(&format!("the other members' hashes cannot be compared: {why}"))
+            hold(&format!("the other members' hashes cannot be compared: {why}"))
         }
         Stores::Compared { same, other, .. } => {
             let mut others = members.iter().filter(|m| !m.is_learner && m.id != member.id);
@@ -75,7 +81,7 @@ pub(crate) fn on_corrupt_data(o: &Observed, members: &[EtcdMember]) -> Option<Pl
             if are_equal {
                 Some(removal)
             } else {
-                held("the other members' hashes are not confirmed to be equal")
+                hold("the other members' hashes are not confirmed to be equal")
             }
         }
     }
@@ -83,64 +89,72 @@ pub(crate) fn on_corrupt_data(o: &Observed, members: &[EtcdMember]) -> Option<Pl
 
 fn voters<'a>(
     o: &'a Observed,
-    members: &'a [EtcdMember],
-) -> impl Iterator<Item = (&'a Seat, &'a EtcdMember)> {
-    o.seats.iter().filter_map(|s| Some((s, grow::listed(s, members).filter(|m| !m.is_learner)?)))
+    members: &'a [ListedMember],
+) -> impl Iterator<Item = (&'a Seat, &'a ListedMember)> {
+    o.seats.iter().filter_map(|s| Some((s, listed(s, members).filter(|m| !m.is_learner)?)))
 }
 
-/// The lost voter that another node is to take over from: down for long enough, and its node away for as long. One at a time.
+/// The one voter that another node should replace, because it and its node have been down for long
+/// enough.
 pub(crate) fn lost<'a>(
     o: &'a Observed,
-    members: &'a [EtcdMember],
-) -> Option<(&'a Seat, &'a EtcdMember)> {
-    let is_long = |since: Option<u64>| {
-        since.is_some_and(|at| o.now_ms.saturating_sub(at) >= o.replace_after_ms)
-    };
-    let is_lost = |(seat, m): &(&Seat, &EtcdMember)| {
-        !is_healthy(m) && is_long(seat.down_since_ms) && is_long(seat.away_since_ms)
+    members: &'a [ListedMember],
+) -> Option<(&'a Seat, &'a ListedMember)> {
+    let is_long =
+        |since: Option<Timestamp>| since.is_some_and(|at| o.now.since(at) >= o.replace_after);
+    let is_lost = |(seat, m): &(&Seat, &ListedMember)| {
+        !is_healthy(m) && is_long(seat.down_since) && is_long(seat.away_since)
     };
     voters(o, members).filter(is_lost).min_by_key(|(seat, _)| &seat.node)
 }
 
-/// How many seats there may be: one more than `size` while another node takes over from a lost voter. Of more voters than wanted it goes without
-/// a successor.
-pub(crate) fn wanted(o: &Observed, members: &[EtcdMember]) -> usize {
+/// The number of seats to have. It is one more than `spec.size` while a lost voter is replaced,
+/// unless there are too many voters anyway.
+pub(crate) fn wanted_seats(o: &Observed, members: &[ListedMember]) -> usize {
     let size = o.spec.size as usize;
     size + usize::from(voters(o, members).count() <= size && lost(o, members).is_some())
 }
 
-/// Before a learner is promoted, the lost one goes.
-pub(crate) fn make_way(o: &Observed, members: &[EtcdMember]) -> Option<Plan> {
-    lost(o, members).map(|(seat, member)| remove(members, seat, member))
+/// Removes the lost voter, which precedes the promotion of a learner.
+pub(crate) fn remove_lost(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
+    lost(o, members).map(|(seat, member)| remove(members, seat, member, RemovalCause::NodeLost))
 }
 
-/// Nobody can take over: the set works on, with less tolerance.
-pub(crate) fn no_node(o: &Observed, members: &[EtcdMember]) -> Option<Plan> {
+/// The hold for a lost voter that no node can replace. The cluster works on with less fault
+/// tolerance.
+pub(crate) fn no_node(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
     let (seat, member) = lost(o, members)?;
     Some(Plan::hold(
         HoldReason::MemberDown,
         format!(
-            "{} on {} is down along with its node, and no other node can take its place (it must be Ready, not cordoned, match \
-             spec.pod.nodeSelector and have an address that no member uses, including this one); bring the node back, or add a \
-             node (lowering spec.size would not improve fault tolerance)",
+            "{} on {} is down along with its node, and no other node can take its place (it must \
+             be Ready, not cordoned, match spec.pod.nodeSelector and have an address that no \
+             member uses, including this one); bring the node back, or add a node (lowering \
+             spec.size would not improve fault tolerance)",
             member.id, seat.node
         ),
     ))
 }
 
-fn remove(members: &[EtcdMember], seat: &Seat, member: &EtcdMember) -> Plan {
+fn remove(
+    members: &[ListedMember],
+    seat: &Seat,
+    member: &ListedMember,
+    cause: RemovalCause,
+) -> Plan {
     if !may_remove(members, member.id) {
         return Plan::hold(
             HoldReason::ToleranceTooLow,
             format!(
-                "{} on {} is lost, and removing it would leave too few healthy voters; bring the other unhealthy members back first",
+                "{} on {} is lost, and removing it would leave too few healthy voters; bring the \
+                 other unhealthy members back first",
                 member.id, seat.node
             ),
         );
     }
-    // It did not answer, and may have led until just now.
-    if !members.iter().any(grow::leads) {
+    // The silent member may have been the leader until just now.
+    if !members.iter().any(leads) {
         return Plan::wait(WaitFor::VotersHealthy);
     }
-    Plan::Do(Step::RemoveMember { node: seat.node.clone(), member: member.id })
+    Plan::Do(Step::RemoveMember { node: seat.node.clone(), member: member.id, cause })
 }

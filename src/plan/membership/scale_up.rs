@@ -1,106 +1,118 @@
-//! Adding members, as learners first: one at a time, or together beside a sole voter (see `docs/design/membership.md`).
+//! Adding members, as learners first: one at a time, or together beside a sole voter (see
+//! `docs/design/membership.md`).
 
-use crate::quorum::{is_healthy, may_promote, takes_a_learner};
+use super::{placement, readdress, replace};
+use crate::base::quorum::{is_healthy, may_promote, takes_a_learner};
+use crate::base::{CAUGHT_UP_ENTRIES, is_agent_available, is_prepared, listed, refused};
 use crate::{
-    Address, AgentView, EtcdHealth, EtcdMember, FAST_LOOK_MS, HoldReason, KeeperView, MemberId,
-    Observed, Plan, Seat, Step, WaitFor, heal, readdress, seats,
+    Address, EtcdHealth, FAST_REQUEUE, HoldReason, KeeperView, ListedMember, MemberId, Observed,
+    Plan, Seat, Step, WaitFor,
 };
-
-/// Entries that a learner may lag behind the leader's commit index and still count as caught up. At 2,000 writes/s this is 50 ms.
-pub const CAUGHT_UP_ENTRIES: u64 = 100;
 
 /// When a learner that has caught up may become a voter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Promotion {
-    /// At once.
+    /// It is promoted at once.
     WhenCaughtUp,
-    /// Not in this call: at size 1 the pivot promotes by itself, once the clients are there.
+    /// At size 1 the pivot promotes it, once the clients have connected.
     ByThePivot,
 }
 
-/// The next step towards `size` members on our seats. `None` = every seat is a voter (or, with [`Promotion::ByThePivot`], a learner
-/// that has caught up).
-pub(crate) fn plan(o: &Observed, members: &[EtcdMember], promotion: Promotion) -> Option<Plan> {
+/// The next step after the pivot. A member that needs an administrator is reported only while no
+/// other can join.
+pub(crate) fn after_pivot(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
+    let growth = plan(o, members, Promotion::WhenCaughtUp);
+    // A lost member is replaced, whatever its keeper reported last.
+    if matches!(growth, Some(Plan::Do(_))) || replace::lost(o, members).is_some() {
+        return growth;
+    }
+    replace::on_corrupt_data(o, members)
+        .or_else(|| readdress::plan(o, members))
+        .or_else(|| refused_member(o, members))
+        .or(growth)
+}
+
+/// The next step towards `spec.size` members. Returns `None` once every seat has a voter or, with
+/// [`Promotion::ByThePivot`], a learner that has caught up.
+pub(crate) fn plan(o: &Observed, members: &[ListedMember], promotion: Promotion) -> Option<Plan> {
     if let Some(plan) = unknown_members(o, members) {
         return Some(plan);
     }
-    if let Some(plan) = seats::give_back(o, members) {
+    if let Some(plan) = placement::release(o, members) {
         return Some(plan);
     }
-    // A learner in flight comes to its end before anything else is begun.
+    // The existing learners are finished before anything else starts.
     let (learning, others): (Vec<&Seat>, Vec<&Seat>) =
         o.seats.iter().partition(|s| listed(s, members).is_some_and(|m| m.is_learner));
-    if let Some(seat) =
-        joins_too(o, members, &learning, &others).filter(|_| promotion == Promotion::WhenCaughtUp)
+    if let Some(seat) = additional_learner(o, members, &learning, &others)
+        .filter(|_| promotion == Promotion::WhenCaughtUp)
     {
         return Some(Plan::Do(Step::AddLearner { node: seat.node.clone() }));
     }
-    // One that is slow holds up no other, and all are started before any is promoted.
+    // A slow learner blocks no other, and all are started before any is promoted.
     let urgency = |plan: &Plan| match plan {
         Plan::Do(Step::StartMember { .. }) => 0,
         Plan::Do(_) => 1,
         Plan::Wait { .. } => 2,
         Plan::Hold { .. } | Plan::Done => 3,
     };
-    if let Some(plan) =
-        learning.into_iter().filter_map(|seat| one(o, members, seat, promotion)).min_by_key(urgency)
+    if let Some(plan) = learning
+        .into_iter()
+        .filter_map(|seat| next_for_seat(o, members, seat, promotion))
+        .min_by_key(urgency)
     {
         return Some(plan);
     }
-    if let Some(plan) = seats::assign(o, members).or_else(|| seats::elsewhere(o, members)) {
+    if let Some(plan) = placement::assign(o, members).or_else(|| placement::relocate(o, members)) {
         return Some(plan);
     }
-    // In a pivot every seat is proven before the first change of the lot; after that one that is not holds up no other.
+    // In a pivot all seats must be prepared before the first change. After that an unprepared seat
+    // blocks no other.
     let may_join = |s: &Seat| listed(s, members).is_some() || is_prepared(o, s);
-    let is_begun =
+    let has_started =
         o.boot.listed(members).is_none() || o.seats.iter().any(|s| listed(s, members).is_some());
-    let goes_on = is_begun && others.iter().any(|s| listed(s, members).is_none() && may_join(s));
-    if let Some(plan) = prepared(o, members).filter(|_| !goes_on) {
+    let can_proceed =
+        has_started && others.iter().any(|s| listed(s, members).is_none() && may_join(s));
+    if let Some(plan) = unprepared(o, members).filter(|_| !can_proceed) {
         return Some(plan);
     }
     let mut seats: Vec<&Seat> = others.into_iter().filter(|s| may_join(s)).collect();
     seats.sort_by_key(|s| (listed(s, members).is_none(), s.node.clone()));
     let mut plans: Vec<Plan> =
-        seats.into_iter().filter_map(|seat| one(o, members, seat, promotion)).collect();
-    // One that cannot join holds up no other.
+        seats.into_iter().filter_map(|seat| next_for_seat(o, members, seat, promotion)).collect();
+    // A seat that cannot join blocks no other.
     plans.sort_by_key(|plan| matches!(plan, Plan::Hold { .. }));
-    plans.into_iter().next().or_else(|| seats::too_few(o))
+    plans.into_iter().next().or_else(|| placement::too_few(o))
 }
 
-/// A seat whose learner is added beside those that are listed. That spares the 5 s that etcd demands between additions once there
-/// are several voters. None of them may have been started, because etcd gives up a join if the member list changes meanwhile.
-fn joins_too<'a>(
+/// A seat whose learner is added beside those that are listed. That spares the 5 s that etcd
+/// demands between additions once there are several voters. None of them may have been started,
+/// because etcd gives up a join if the member list changes meanwhile.
+fn additional_learner<'a>(
     o: &Observed,
-    members: &[EtcdMember],
+    members: &[ListedMember],
     learning: &[&Seat],
     others: &[&'a Seat],
 ) -> Option<&'a Seat> {
-    let voters: Vec<&EtcdMember> = members.iter().filter(|m| !m.is_learner).collect();
+    let voters: Vec<&ListedMember> = members.iter().filter(|m| !m.is_learner).collect();
     let is_unstarted = |seat: &&Seat| {
         listed(seat, members).is_some_and(|m| m.name.is_empty() && seat.ordered != Some(m.id))
     };
-    let has_room = matches!(voters.as_slice(), [sole] if is_healthy(sole))
+    let has_capacity = matches!(voters.as_slice(), [sole] if is_healthy(sole))
         && (1..o.learners_at_once).contains(&learning.len());
     let is_in_place =
         |seat: &Seat| seat.url_of.is_none() && !matches!(seat.address, Address::Moved { .. });
     let ready = others.iter().copied().filter(|seat| {
         listed(seat, members).is_none() && is_prepared(o, seat) && is_in_place(seat)
     });
-    ready.min_by_key(|seat| &seat.node).filter(|_| has_room && learning.iter().all(is_unstarted))
+    ready
+        .min_by_key(|seat| &seat.node)
+        .filter(|_| has_capacity && learning.iter().all(is_unstarted))
 }
 
-/// The member of a seat, by its peer URL: names are empty until a member has started.
-pub(crate) fn listed<'a>(seat: &Seat, members: &'a [EtcdMember]) -> Option<&'a EtcdMember> {
-    members.iter().find(|m| seat.url_of.is_none() && m.peer_urls.contains(&seat.peer_url))
-}
-
-/// Whether a member says that it leads.
-pub(crate) fn leads(member: &EtcdMember) -> bool {
-    matches!(member.health, EtcdHealth::Healthy { is_leader: true, .. })
-}
-
-/// Foreign members are reported, never removed; nothing is added beside them, as nobody knows what they are for.
-pub(crate) fn unknown_members(o: &Observed, members: &[EtcdMember]) -> Option<Plan> {
+/// Foreign members are reported and never removed. Their purpose is unknown, so nothing is added
+/// beside them.
+pub(crate) fn unknown_members(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
     let boot = o.boot.listed(members).map(|m| m.id);
     let foreign: Vec<String> = members
         .iter()
@@ -115,17 +127,17 @@ pub(crate) fn unknown_members(o: &Observed, members: &[EtcdMember]) -> Option<Pl
     Some(Plan::hold(
         HoldReason::UnknownMember,
         format!(
-            "etcd lists {}, which the operator did not add and never removes; remove it with `etcdctl member remove`, or find \
-             out who added it",
+            "etcd lists {}, which the operator did not add and never removes; remove it with \
+             `etcdctl member remove`, or find out who added it",
             foreign.join(", ")
         ),
     ))
 }
 
-/// What a seat lacks whose image, certificate and disk are not proven yet.
-pub(crate) fn prepared(o: &Observed, members: &[EtcdMember]) -> Option<Plan> {
+/// The wait or hold for a seat whose image, certificates or disk have not been checked.
+pub(crate) fn unprepared(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
     for seat in o.seats.iter().filter(|s| listed(s, members).is_none()) {
-        if !answers(o, seat) {
+        if !is_agent_available(o, seat) {
             return Some(Plan::wait(WaitFor::Agents));
         }
         match &seat.keeper {
@@ -137,21 +149,8 @@ pub(crate) fn prepared(o: &Observed, members: &[EtcdMember]) -> Option<Plan> {
     None
 }
 
-/// What a silent agent said before may be long past: its node may be off.
-pub(crate) fn answers(o: &Observed, seat: &Seat) -> bool {
-    let answers =
-        |n: &crate::Node| n.agent == AgentView::Fresh && n.readiness != crate::Readiness::NotReady;
-    o.nodes.iter().any(|n| n.name == seat.node && answers(n))
-}
-
-/// Whether a learner could be added there now.
-pub(crate) fn is_prepared(o: &Observed, seat: &Seat) -> bool {
-    answers(o, seat)
-        && !matches!(seat.keeper, KeeperView::NotPrepared { .. } | KeeperView::Refused { .. })
-}
-
-/// A member of ours whose keeper must not start it: only a human or a replacement helps.
-pub(crate) fn refused_member(o: &Observed, members: &[EtcdMember]) -> Option<Plan> {
+/// The hold for a member whose keeper refuses to start it.
+pub(crate) fn refused_member(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
     let is_listed =
         |seat: &&Seat| listed(seat, members).is_some_and(|m| seat.ordered == Some(m.id));
     o.seats.iter().filter(is_listed).find_map(|seat| match &seat.keeper {
@@ -163,16 +162,14 @@ pub(crate) fn refused_member(o: &Observed, members: &[EtcdMember]) -> Option<Pla
     })
 }
 
-pub(crate) fn refused(seat: &Seat, reason: &str, message: &str) -> Plan {
-    Plan::hold(
-        HoldReason::MemberRefused,
-        format!("the keeper on {} refuses to start etcd: {reason}: {message}", seat.node),
-    )
-}
-
-fn one(o: &Observed, members: &[EtcdMember], seat: &Seat, promotion: Promotion) -> Option<Plan> {
+fn next_for_seat(
+    o: &Observed,
+    members: &[ListedMember],
+    seat: &Seat,
+    promotion: Promotion,
+) -> Option<Plan> {
     let Some(member) = listed(seat, members) else {
-        // One membership change in flight: a learner that waits to be promoted keeps the next one out.
+        // Only one membership change is in flight, so an unpromoted learner keeps the next one out.
         if members.iter().any(|m| m.is_learner) {
             return None;
         }
@@ -182,22 +179,22 @@ fn one(o: &Observed, members: &[EtcdMember], seat: &Seat, promotion: Promotion) 
                     .unwrap_or_else(|| readdress::step(seat, None)),
             );
         }
-        // It would be told to run as that member.
+        // Otherwise its keeper would be told to run as that member.
         if let Some(other) = seat.url_of {
             return Some(Plan::hold(
                 HoldReason::MemberDown,
                 format!(
-                    "the member planned on {} has the address {}, which etcd lists for {other} on another node; give each node \
-                     a unique address, or lower spec.size",
+                    "the member planned on {} has the address {}, which etcd lists for {other} on \
+                     another node; give each node a unique address, or lower spec.size",
                     seat.node, seat.peer_url
                 ),
             ));
         }
-        // It would be refused, again and again.
+        // etcd would keep rejecting the addition.
         if !takes_a_learner(o, members) {
             return Some(Plan::Wait {
                 what: WaitFor::VotersHealthy,
-                look_again_ms: FAST_LOOK_MS * 5,
+                requeue_after: FAST_REQUEUE * 5,
             });
         }
         return Some(Plan::Do(Step::AddLearner { node: seat.node.clone() }));
@@ -212,19 +209,15 @@ fn one(o: &Observed, members: &[EtcdMember], seat: &Seat, promotion: Promotion) 
         Err(plan) => Some(plan),
         Ok(()) => match promotion {
             Promotion::WhenCaughtUp => Some(
-                heal::make_way(o, members).unwrap_or_else(|| promote(o, members, seat, member.id)),
+                replace::remove_lost(o, members)
+                    .unwrap_or_else(|| promote(o, members, seat, member.id)),
             ),
             Promotion::ByThePivot => None,
         },
     }
 }
 
-/// Whether a member answers, and has applied what the others have.
-pub(crate) fn is_caught_up(member: &EtcdMember) -> bool {
-    matches!(member.health, EtcdHealth::Healthy { lag: (now, _), .. } if now <= CAUGHT_UP_ENTRIES)
-}
-
-fn caught_up(seat: &Seat, member: &EtcdMember) -> Result<(), Plan> {
+fn caught_up(seat: &Seat, member: &ListedMember) -> Result<(), Plan> {
     match &seat.keeper {
         KeeperView::Refused { reason, message } => return Err(refused(seat, reason, message)),
         KeeperView::NotPrepared { .. }
@@ -243,22 +236,23 @@ fn caught_up(seat: &Seat, member: &EtcdMember) -> Result<(), Plan> {
     }
 }
 
-/// Promotes if all voters that will remain are healthy, and the set may have one voter more. After the pivot one that is down is not waited for where another
-/// voter makes up for it: of an even number.
-pub(crate) fn promote(o: &Observed, members: &[EtcdMember], seat: &Seat, id: MemberId) -> Plan {
+/// Promotes the learner if all remaining voters are healthy. After the pivot, an unhealthy one
+/// among an even number is not waited for, because the new voter compensates for it.
+pub(crate) fn promote(o: &Observed, members: &[ListedMember], seat: &Seat, id: MemberId) -> Plan {
     let boot = o.boot.listed(members).map(|m| m.id);
     let remaining_healthy =
         members.iter().filter(|m| !m.is_learner && Some(m.id) != boot).all(is_healthy);
-    let makes_up =
+    let compensates =
         boot.is_none() && members.iter().filter(|m| !m.is_learner).count().is_multiple_of(2);
-    if !remaining_healthy && !makes_up {
+    if !remaining_healthy && !compensates {
         return Plan::wait(WaitFor::VotersHealthy);
     }
     if !may_promote(members, id) {
         return Plan::hold(
             HoldReason::ToleranceTooLow,
             format!(
-                "promoting {id} on {} would leave too few healthy voters; bring the unhealthy members back first",
+                "promoting {id} on {} would leave too few healthy voters; bring the unhealthy \
+                 members back first",
                 seat.node
             ),
         );

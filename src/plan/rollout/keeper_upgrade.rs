@@ -1,17 +1,17 @@
-//! Keepers of the operator's own version, after an upgrade of the operator: one seat after the other, last of all concerns.
+//! Upgrades the keepers in place after an upgrade of the operator, one seat at a time.
 //!
-//! A hand-over takes nothing down: etcd runs on under the new keeper. If it goes wrong all the same, etcd on that node is
-//! restarted. So it is a voluntary step: only while nothing else is wrong or under way, and the next one only after the
-//! one before has come to its end. At size 1 it is taken as well: there the keeper would otherwise stay what it was for ever.
+//! etcd keeps running under the new keeper, but is restarted if the upgrade goes wrong. So this is
+//! a voluntary step, taken only while nothing else is wrong or in progress. It is taken at size 1
+//! too, or that keeper would never be upgraded.
 
-use crate::quorum::is_healthy;
+use crate::base::quorum::is_healthy;
 use crate::{
-    EtcdMember, HoldReason, KeeperBinary, KeeperView, Observed, Plan, Readiness, SLOW_LOOK_MS,
+    HoldReason, KeeperBinary, KeeperView, ListedMember, Observed, Plan, Readiness, SLOW_REQUEUE,
     Seat, Step, WaitFor,
 };
 
-/// The next hand-over, or what it waits for, while every member is a healthy voter. `None` = all keepers are what they should be, or nobody can bring others now.
-pub(crate) fn plan(o: &Observed) -> Option<Plan> {
+/// The next upgrade, or what it waits for. All members are healthy when this is called.
+pub(crate) fn plan(o: &Observed, _: &[ListedMember]) -> Option<Plan> {
     // What failed on one node is not tried on the next.
     if let Some((seat, message)) =
         o.seats.iter().find_map(|seat| refused(seat).map(|message| (seat, message)))
@@ -19,9 +19,9 @@ pub(crate) fn plan(o: &Observed) -> Option<Plan> {
         return Some(Plan::hold(
             HoldReason::KeeperHandOverFailed,
             format!(
-                "the keeper upgrade failed on {}: {message}; the previous keeper keeps running, and no other node is upgraded; \
-                 install another build of the operator, or retry the upgrade (see KeeperHandOverFailed in \
-                 docs/runbooks/reasons.md)",
+                "the keeper upgrade failed on {}: {message}; the previous keeper keeps running, \
+                 and no other node is upgraded; install another build of the operator, or retry \
+                 the upgrade (see KeeperHandOverFailed in docs/runbooks/reasons.md)",
                 seat.node
             ),
         ));
@@ -32,7 +32,7 @@ pub(crate) fn plan(o: &Observed) -> Option<Plan> {
     {
         return Some(Plan::Wait {
             what: WaitFor::KeeperHandOver,
-            look_again_ms: SLOW_LOOK_MS / 10,
+            requeue_after: SLOW_REQUEUE / 10,
         });
     }
     if !may_begin(o) {
@@ -46,20 +46,21 @@ pub(crate) fn plan(o: &Observed) -> Option<Plan> {
     Some(Plan::Do(Step::HandOverKeeper { node: outdated.node.clone() }))
 }
 
-/// Whether one could begin now, as far as the seats go.
+/// Whether the seats allow an upgrade to start.
 pub(crate) fn may_begin(o: &Observed) -> bool {
-    o.seats.iter().all(|seat| refused(seat).is_none() && is_calm(o, seat))
+    o.seats.iter().all(|seat| refused(seat).is_none() && is_stable(o, seat))
 }
 
-/// An order that has not been carried out is taken back once a member or a node is no longer well: its agent may come back with it at any time,
-/// and if the new keeper then died, that would be one member too many. Its own member does not count: if that is not well, the hand-over may be why,
-/// and the order must then stand until the keeper has said how it ended.
-pub(crate) fn call_off(o: &Observed, members: &[EtcdMember]) -> Option<Plan> {
+/// Cancels a pending upgrade if another member or a node has become unhealthy. The agent could
+/// deliver it at any time, and if the new keeper then crashed, one member too many would be down.
+/// The seat's own member is ignored, because the upgrade may be why it is unhealthy, and the
+/// request must stay until the keeper has reported the outcome.
+pub(crate) fn cancel(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
     let ordered = o.seats.iter().find(|seat| seat.binary == KeeperBinary::Ordered)?;
     let others = || members.iter().filter(|m| !m.peer_urls.contains(&ordered.peer_url));
-    let is_well = others().all(|m| is_healthy(m) && !m.is_learner)
+    let is_safe = others().all(|m| is_healthy(m) && !m.is_learner)
         && o.seats.iter().all(|seat| stays(o, seat));
-    (!is_well).then(|| Plan::Do(Step::CallOffHandOver { node: ordered.node.clone() }))
+    (!is_safe).then(|| Plan::Do(Step::CallOffHandOver { node: ordered.node.clone() }))
 }
 
 fn refused(seat: &Seat) -> Option<&str> {
@@ -73,8 +74,8 @@ fn refused(seat: &Seat) -> Option<&str> {
     }
 }
 
-/// Its etcd runs, on a node that nobody is about to take down.
-fn is_calm(o: &Observed, seat: &Seat) -> bool {
+/// Whether its etcd is running on a node that is not about to be taken down.
+fn is_stable(o: &Observed, seat: &Seat) -> bool {
     seat.keeper == KeeperView::Running && stays(o, seat)
 }
 

@@ -1,19 +1,19 @@
-//! Gate, leader, drain, tombstone.
+//! The gate, the leadership transfer, the drain and the tombstone.
 
 use super::*;
 
 #[test]
-fn the_gate_must_be_fresh_and_is_not_asked_for_all_the_time() {
+fn the_gate_must_be_fresh_and_is_retried_after_a_second() {
     let mut o = ready(3);
-    for (gate, answer) in [
+    for (gate, expected) in [
         (Gate::NotChecked, Some(Step::CheckGate)),
-        (Gate::Passed { at_ms: NOW - 5_001 }, Some(Step::CheckGate)),
-        (Gate::Passed { at_ms: NOW - 5_000 }, Some(Step::MoveLeader { from: BOOT, to: id(1) })),
-        (Gate::NotYet { at_ms: NOW - 1_000, why: "cp2 lags".into() }, Some(Step::CheckGate)),
-        (Gate::NotYet { at_ms: NOW - 999, why: "cp2 lags".into() }, None),
+        (Gate::Passed { at: NOW - ms(5_001) }, Some(Step::CheckGate)),
+        (Gate::Passed { at: NOW - ms(5_000) }, Some(Step::MoveLeader { from: BOOT, to: id(1) })),
+        (Gate::NotYet { at: NOW - ms(1_000), why: "cp2 lags".into() }, Some(Step::CheckGate)),
+        (Gate::NotYet { at: NOW - ms(999), why: "cp2 lags".into() }, None),
     ] {
         o.gate = gate;
-        match answer {
+        match expected {
             Some(step) => does(&o, step),
             None => waits(&o, WaitFor::BootRemovalGate),
         }
@@ -36,16 +36,16 @@ fn leadership_goes_to_the_voter_that_lags_least_on_two_samples() {
 }
 
 #[test]
-fn boot_is_drained_once_ours_lead() {
+fn boot_etcd_is_drained_once_a_new_member_leads() {
     for size in [1, 2, 3, 5] {
-        drains(&led_by_ours(size), 1);
+        drains(&led_by_new_member(size), 1);
     }
 }
 
 #[test]
-fn a_boot_that_did_not_answer_may_lead_and_is_left_alone_until_ours_do() {
+fn a_silent_boot_etcd_stays_until_a_new_member_leads() {
     for size in [1, 3] {
-        let mut o = led_by_ours(size);
+        let mut o = led_by_new_member(size);
         members(&mut o)[0].health = EtcdHealth::Unknown;
         member(&mut o, 1).health = follower();
         waits(&o, WaitFor::VotersHealthy);
@@ -54,7 +54,7 @@ fn a_boot_that_did_not_answer_may_lead_and_is_left_alone_until_ours_do() {
 
 #[test]
 fn a_dead_boot_is_removed_too() {
-    let mut o = led_by_ours(3);
+    let mut o = led_by_new_member(3);
     members(&mut o)[0].health = EtcdHealth::Unknown;
     drains(&o, 1);
     host(&mut o, BootHost::NotFound);
@@ -62,21 +62,21 @@ fn a_dead_boot_is_removed_too() {
 }
 
 #[test]
-fn where_boot_runs_decides_how_it_goes() {
-    let mut o = led_by_ours(3);
+fn where_boot_etcd_runs_decides_how_it_is_removed() {
+    let mut o = led_by_new_member(3);
     host(&mut o, BootHost::NotFound);
     holds(&o, HoldReason::BootProcessNotFound, "no etcd process");
     host(&mut o, BootHost::Elsewhere);
     let used = RemoteClient { ip: "10.0.0.9".into(), to_boot: 0, to_members: vec![30; 3] };
-    o.clients = ClientCounts::Known { listening_since_ms: 0, remotes: vec![used] };
+    o.clients = ClientCounts::Known { listening_since: EPOCH, remotes: vec![used] };
     does(&o, Step::RemoveBoot { boot: BOOT, how: Removal::Alive });
 }
 
 #[test]
-fn boot_stays_while_a_voter_of_ours_is_unhealthy() {
+fn boot_etcd_stays_while_a_new_voter_is_unhealthy() {
     for size in [2, 3, 5] {
         for health in [EtcdHealth::Unhealthy, EtcdHealth::Unknown] {
-            let mut o = led_by_ours(size);
+            let mut o = led_by_new_member(size);
             member(&mut o, 2).health = health;
             waits(&o, WaitFor::VotersHealthy);
         }
@@ -84,16 +84,16 @@ fn boot_stays_while_a_voter_of_ours_is_unhealthy() {
 }
 
 #[test]
-fn an_order_that_nobody_carried_out_is_taken_back_before_anything_else() {
-    let mut o = led_by_ours(3);
+fn an_unanswered_drain_is_withdrawn_before_anything_else() {
+    let mut o = led_by_new_member(3);
     o.spec.abort = true;
     drain(&mut o, BootDrain::Ordered { attempt: 1 });
     does(&o, Step::WithdrawBootDrain);
 }
 
 #[test]
-fn a_signalled_boot_is_waited_for_and_nothing_is_begun_beside_it() {
-    for mut o in [led_by_ours(1), led_by_ours(3)] {
+fn a_signalled_boot_etcd_is_awaited_and_nothing_else_starts() {
+    for mut o in [led_by_new_member(1), led_by_new_member(3)] {
         o.spec.size = 5;
         o.spec.hold_boot_removal = true;
         drain(&mut o, BootDrain::Signalled { attempt: 1 });
@@ -107,7 +107,7 @@ fn a_boot_that_came_back_is_tried_again_and_then_held() {
         let after = |attempt| {
             if failed { BootDrain::Failed { attempt } } else { BootDrain::StartedAgain { attempt } }
         };
-        let mut o = led_by_ours(3);
+        let mut o = led_by_new_member(3);
         for attempt in [1, 2] {
             drain(&mut o, after(attempt));
             drains(&o, attempt + 1);
@@ -118,15 +118,15 @@ fn a_boot_that_came_back_is_tried_again_and_then_held() {
 }
 
 #[test]
-fn at_size_1_there_is_one_retry_and_then_our_voter_goes_and_it_is_held() {
-    let mut o = led_by_ours(1);
+fn at_size_1_one_retry_is_made_before_the_new_voter_is_removed_and_it_holds() {
+    let mut o = led_by_new_member(1);
     drain(&mut o, BootDrain::StartedAgain { attempt: 1 });
     drains(&o, 2);
     drain(&mut o, BootDrain::StartedAgain { attempt: 2 });
     does(&o, Step::MoveLeader { from: id(1), to: BOOT });
     members(&mut o)[0].health = leader();
     member(&mut o, 1).health = follower();
-    does(&o, Step::RemoveMember { node: name(1), member: id(1) });
+    does(&o, Step::RemoveMember { node: name(1), member: id(1), cause: RemovalCause::RollBack });
     members(&mut o).pop();
     holds(&o, HoldReason::BootCameBack, "agent's log");
     o.spec.hold_boot_removal = true;
@@ -134,8 +134,8 @@ fn at_size_1_there_is_one_retry_and_then_our_voter_goes_and_it_is_held() {
 }
 
 #[test]
-fn hold_set_while_boot_keeps_coming_back_does_not_keep_two_voters_for_ever() {
-    let mut o = led_by_ours(1);
+fn hold_set_while_boot_keeps_coming_back_does_not_keep_two_voters_forever() {
+    let mut o = led_by_new_member(1);
     o.spec.hold_boot_removal = true;
     drain(&mut o, BootDrain::StartedAgain { attempt: 1 });
     drains(&o, 2);
@@ -151,7 +151,7 @@ fn hold_at_two_voters_that_passed_no_gate_goes_back_to_boot() {
     does(&o, Step::Unseat { node: name(3) });
     o.seats.truncate(1);
     connected(&mut o);
-    does(&o, Step::RemoveMember { node: name(1), member: id(1) });
+    does(&o, Step::RemoveMember { node: name(1), member: id(1), cause: RemovalCause::RollBack });
 }
 
 #[test]
@@ -161,18 +161,18 @@ fn hold_stops_before_the_removal_and_at_size_1_before_the_promotion() {
         o.spec.hold_boot_removal = true;
         holds(&o, HoldReason::HoldBootRemoval, "until you set it to false");
     }
-    // Nothing rests at two voters, of which none may fail: what was begun is ended.
-    let mut o = led_by_ours(1);
+    // Two voters must not remain, so the removal is finished.
+    let mut o = led_by_new_member(1);
     o.spec.hold_boot_removal = true;
     drains(&o, 1);
 }
 
 #[test]
-fn skip_is_done_once_ours_are_there() {
+fn skipping_the_removal_is_done_once_the_new_members_vote() {
     let mut o = ready(3);
     o.spec.skip_boot_removal = true;
     assert_eq!(plan(&o), Plan::Done);
-    // At size 1 ours is a learner until then: it is made a voter, as boot stays.
+    // At size 1 the learner is promoted, because boot etcd stays.
     let mut o = ready(1);
     o.spec.skip_boot_removal = true;
     assert!(matches!(plan(&o), Plan::Do(Step::Promote { .. })), "{:?}", plan(&o));
@@ -183,11 +183,11 @@ fn skip_is_done_once_ours_are_there() {
 
 #[test]
 fn at_size_1_a_controller_that_finds_two_voters_and_no_gate_checks_it_first() {
-    let mut o = led_by_ours(1);
+    let mut o = led_by_new_member(1);
     o.gate = Gate::NotChecked;
     does(&o, Step::CheckGate);
-    // Passed with these members, at whatever time: with two voters nothing is waited for twice.
-    o.gate = Gate::Passed { at_ms: NOW - 600_000 };
+    // With two voters a passed gate of any age is enough.
+    o.gate = Gate::Passed { at: NOW - ms(600_000) };
     drains(&o, 1);
 }
 
@@ -196,22 +196,25 @@ fn the_tombstone_follows_the_removal() {
     for size in [1, 3] {
         let mut o = removed(size);
         drain(&mut o, BootDrain::Signalled { attempt: 1 });
-        for (state, answer) in [
+        for (state, expected) in [
             (Tombstone::None, Plan::Do(Step::TombstoneBoot)),
-            (Tombstone::Pending, Plan::Wait { what: WaitFor::BootTombstone, look_again_ms: 500 }),
+            (
+                Tombstone::Pending,
+                Plan::Wait { what: WaitFor::BootTombstone, requeue_after: ms(500) },
+            ),
             (Tombstone::Set, Plan::Done),
             (Tombstone::Impossible, Plan::Done),
         ] {
             if let Boot::Member { tombstone, .. } = &mut o.boot {
                 *tombstone = state;
             }
-            assert_eq!(plan(&o), answer);
+            assert_eq!(plan(&o), expected);
         }
     }
 }
 
 #[test]
-fn members_are_replaced_also_while_nobody_can_put_boot_away() {
+fn members_are_replaced_while_the_tombstone_is_pending() {
     let mut o = removed(3);
     drain(&mut o, BootDrain::Signalled { attempt: 1 });
     if let Boot::Member { tombstone, .. } = &mut o.boot {
@@ -237,9 +240,9 @@ fn after_the_pivot_a_member_that_is_down_or_refused_is_not_done() {
 }
 
 #[test]
-fn a_boot_that_its_command_stops_goes_like_a_pod() {
+fn a_boot_etcd_with_a_command_is_drained_like_a_pod() {
     for size in [1, 3] {
-        let mut o = led_by_ours(size);
+        let mut o = led_by_new_member(size);
         host(&mut o, BootHost::Command);
         drains(&o, 1);
         drain(&mut o, BootDrain::StartedAgain { attempt: 1 });
@@ -249,35 +252,35 @@ fn a_boot_that_its_command_stops_goes_like_a_pod() {
         drain(&mut o, BootDrain::Ordered { attempt: 2 });
         does(&o, Step::WithdrawBootDrain);
     }
-    let mut o = led_by_ours(3);
+    let mut o = led_by_new_member(3);
     host(&mut o, BootHost::Command);
     drain(&mut o, BootDrain::Failed { attempt: 3 });
     holds(&o, HoldReason::BootCameBack, "output of the boot command");
-    // It need not answer to be killed.
+    // It is drained even if it does not respond.
     drain(&mut o, BootDrain::None);
     members(&mut o)[0].health = EtcdHealth::Unknown;
     drains(&o, 1);
 }
 
 #[test]
-fn a_command_that_nobody_runs_is_held_at_once_and_nothing_rests_at_two_voters() {
-    let mut o = led_by_ours(3);
+fn a_command_that_is_not_run_holds_at_once_and_two_voters_do_not_remain() {
+    let mut o = led_by_new_member(3);
     host(&mut o, BootHost::Command);
     drain(&mut o, BootDrain::Unanswered);
     holds(&o, HoldReason::BootCommandMissing, "--boot-command");
-    let mut o = led_by_ours(1);
+    let mut o = led_by_new_member(1);
     host(&mut o, BootHost::Command);
     drain(&mut o, BootDrain::Unanswered);
     does(&o, Step::MoveLeader { from: id(1), to: BOOT });
     members(&mut o)[0].health = leader();
     member(&mut o, 1).health = follower();
-    does(&o, Step::RemoveMember { node: name(1), member: id(1) });
+    does(&o, Step::RemoveMember { node: name(1), member: id(1), cause: RemovalCause::RollBack });
     members(&mut o).pop();
     holds(&o, HoldReason::BootCommandMissing, "and the pivot continues");
-    // Somebody runs it now: the next member of the seat has a new name.
+    // The command is run now, and the seat's next member gets a new name.
     drain(&mut o, BootDrain::None);
     does(&o, Step::Unseat { node: name(1) });
-    // A human holds: counting begins anew.
+    // Setting the hold resets the count.
     drain(&mut o, BootDrain::Unanswered);
     o.spec.hold_boot_removal = true;
     does(&o, Step::WithdrawBootDrain);

@@ -1,4 +1,4 @@
-//! The clients of boot: would they go on without it?
+//! Whether boot etcd's clients would keep working without it.
 
 use super::*;
 
@@ -15,9 +15,9 @@ fn clients_are_counted_once_all_seats_are_there() {
     }
 }
 
-/// The API rests on boot: if nobody is seen to be connected to it, it runs where no agent sees that.
+/// The API runs on boot etcd, so if no client is seen, it runs where no agent can count them.
 #[test]
-fn where_nobody_is_connected_to_boot_somebody_must_use_the_new_members() {
+fn if_boot_etcd_has_no_visible_clients_the_new_members_must_have_some() {
     let mut o = ready(3);
     o.gate = Gate::NotChecked;
     for seen in [Vec::new(), vec![remote(0, &[30, 30, 30])]] {
@@ -36,7 +36,7 @@ fn where_nobody_is_connected_to_boot_somebody_must_use_the_new_members() {
 fn fewer_connections_than_to_boot_are_waited_for_until_the_longest_backoff_is_over() {
     let mut o = ready(3);
     o.gate = Gate::NotChecked;
-    for (age, to_members, goes_on) in [
+    for (age, to_members, proceeds) in [
         (0, [30, 30, 30], true),
         (0, [31, 90, 30], true),
         (0, [30, 30, 29], false),
@@ -45,7 +45,7 @@ fn fewer_connections_than_to_boot_are_waited_for_until_the_longest_backoff_is_ov
         (145_000, [24, 0, 0], true),
     ] {
         counted(&mut o, age, vec![remote(30, &to_members)]);
-        match goes_on {
+        match proceeds {
             true => does(&o, Step::CheckGate),
             false => waits(&o, WaitFor::ApiServersConnect),
         }
@@ -84,18 +84,18 @@ fn a_member_that_came_back_is_tried_again_before_a_client_counts_as_one_of_boot_
         let mut o = ready(size);
         o.gate = Gate::NotChecked;
         counted(&mut o, 900_000, vec![remote(30, &vec![0; size as usize])]);
-        o.seats[0].up_since_ms = Some(NOW - 144_999);
+        o.seats[0].up_since = Some(NOW - ms(144_999));
         waits(&o, WaitFor::ApiServersConnect);
-        o.seats[0].up_since_ms = Some(NOW - 145_000);
+        o.seats[0].up_since = Some(NOW - ms(145_000));
         holds(&o, HoldReason::ApiServerOnBootMember, "10.0.0.9");
-        // One that stays away is no reason to wait for ever.
-        (o.seats[0].up_since_ms, o.seats[0].down_since_ms) = (None, Some(0));
+        // A member that stays down is not waited for forever.
+        (o.seats[0].up_since, o.seats[0].down_since) = (None, Some(EPOCH));
         holds(&o, HoldReason::ApiServerOnBootMember, "10.0.0.9");
     }
 }
 
 #[test]
-fn where_nobody_can_count_boots_clients_the_longest_backoff_stands_in() {
+fn if_the_clients_cannot_be_counted_the_longest_backoff_is_awaited() {
     let mut o = ready(3);
     o.gate = Gate::NotChecked;
     host(&mut o, BootHost::Elsewhere);
@@ -104,7 +104,7 @@ fn where_nobody_can_count_boots_clients_the_longest_backoff_stands_in() {
     waits(&o, WaitFor::ApiServersConnect);
     counted(&mut o, 145_000, used());
     does(&o, Step::CheckGate);
-    // One of several API servers: its command line tells.
+    // The command line shows that one of several API servers lists only boot etcd.
     let lists = |n: usize, members: &[usize]| ApiServer {
         node: name(n),
         lists: members.iter().map(|n| id(*n)).chain([BOOT]).collect(),
@@ -114,13 +114,13 @@ fn where_nobody_can_count_boots_clients_the_longest_backoff_stands_in() {
     holds(&o, HoldReason::ApiServerOnBootMember, "the API server on cp2 lists boot etcd and none");
     o.api_servers.pop();
     does(&o, Step::CheckGate);
-    // Back from an outage.
-    o.seats[1].up_since_ms = Some(NOW - 144_999);
+    // A member has returned from an outage.
+    o.seats[1].up_since = Some(NOW - ms(144_999));
     waits(&o, WaitFor::ApiServersConnect);
 }
 
 #[test]
-fn a_boot_that_its_command_stops_is_counted_where_an_agent_stands_beside_it() {
+fn the_clients_of_a_boot_etcd_with_a_command_are_counted_if_its_node_has_an_agent() {
     for (taken, counts) in [(Snapshot::Taken, true), (Snapshot::Impossible, false)] {
         let mut o = ready(3);
         o.gate = Gate::NotChecked;
@@ -139,16 +139,16 @@ fn a_boot_that_its_command_stops_is_counted_where_an_agent_stands_beside_it() {
 }
 
 #[test]
-fn a_gate_that_counts_vouches_for_the_clients() {
-    // A reconnect makes the counts differ for a moment: at two voters nothing may rest on that.
-    for mut o in [ready(3), led_by_ours(1)] {
+fn the_counts_are_not_compared_again_while_the_gate_is_fresh() {
+    // A reconnect makes the counts differ briefly, which must not prolong the time with two voters.
+    for mut o in [ready(3), led_by_new_member(1)] {
         let fewer = vec![RemoteClient {
             ip: "10.0.0.9".into(),
             to_boot: 30,
             to_members: vec![29; o.seats.len()],
         }];
         counted(&mut o, 1_000, fewer);
-        o.gate = Gate::Passed { at_ms: NOW };
+        o.gate = Gate::Passed { at: NOW };
         assert!(
             matches!(plan(&o), Plan::Do(Step::MoveLeader { .. } | Step::RemoveBoot { .. })),
             "{:?}",
@@ -157,17 +157,18 @@ fn a_gate_that_counts_vouches_for_the_clients() {
         o.gate = Gate::NotChecked;
         waits(&o, WaitFor::ApiServersConnect);
     }
-    // With three, a gate of long ago does not.
+    // With three members an old gate is not enough.
     let mut o = ready(3);
     let fewer = vec![RemoteClient { ip: "10.0.0.9".into(), to_boot: 30, to_members: vec![29; 3] }];
     counted(&mut o, 1_000, fewer);
-    o.gate = Gate::Passed { at_ms: NOW - 60_000 };
+    o.gate = Gate::Passed { at: NOW - ms(60_000) };
     waits(&o, WaitFor::ApiServersConnect);
 }
 
 #[test]
-fn a_few_connections_of_our_own_do_not_stand_for_an_api_server() {
-    // Seen on the bed: an API server that listed only boot, and a keeper of the same address that had just asked the others.
+fn a_few_connections_of_a_keeper_are_not_taken_for_an_api_server() {
+    // An API server lists only boot etcd, and a keeper at the same address has just queried the
+    // other members.
     for (to_boot, to_members, lost) in [
         (73, 3, true),
         (73, 58, true),
@@ -190,7 +191,7 @@ fn a_few_connections_of_our_own_do_not_stand_for_an_api_server() {
 }
 
 #[test]
-fn a_client_of_which_no_new_member_says_anything_is_lost() {
+fn a_client_without_counts_for_the_new_members_is_stranded() {
     let mut o = ready(3);
     for to_boot in [1, 30] {
         counted(&mut o, 600_000, vec![remote(to_boot, &[])]);

@@ -1,10 +1,10 @@
-//! Which steps need a recorded intent and a guard. One too few is two controllers that step at once; one too many is a write to the API
-//! for every look, and each write brings on the next pass.
+//! Which steps need an intent. A missing one lets two controllers act at once. A needless one costs
+//! a write in every reconcile, which triggers the next.
 
 use super::*;
 
 #[test]
-fn what_changes_the_members_or_whose_seat_is_whose_or_who_leads_needs_an_intent() {
+fn changes_of_members_seats_or_the_leader_need_an_intent() {
     let (node, member) = (name(1), id(1));
     for step in [
         Step::AddLearner { node: node.clone() },
@@ -12,7 +12,7 @@ fn what_changes_the_members_or_whose_seat_is_whose_or_who_leads_needs_an_intent(
         Step::MoveLeader { from: BOOT, to: member },
         Step::RemoveBoot { boot: BOOT, how: Removal::Drain { attempt: 1 } },
         Step::RemoveBoot { boot: BOOT, how: Removal::Alive },
-        Step::RemoveMember { node: node.clone(), member },
+        Step::RemoveMember { node: node.clone(), member, cause: RemovalCause::ScaleIn },
         Step::Evict { node: node.clone(), member },
         Step::HandOverKeeper { node: node.clone() },
         Step::EnableDowngrade,
@@ -24,7 +24,7 @@ fn what_changes_the_members_or_whose_seat_is_whose_or_who_leads_needs_an_intent(
 }
 
 #[test]
-fn what_asks_looks_or_can_be_said_twice_needs_none() {
+fn requests_reads_and_idempotent_steps_need_none() {
     for step in [
         Step::RunPreflight,
         Step::SnapshotBoot,
@@ -38,4 +38,14 @@ fn what_asks_looks_or_can_be_said_twice_needs_none() {
     ] {
         assert!(!step.is_disruptive(), "{step:?}");
     }
+}
+
+#[test]
+fn the_text_of_an_intent_has_no_cause() {
+    let step = Step::RemoveMember { node: name(1), member: id(10), cause: RemovalCause::ScaleIn };
+    assert_eq!(
+        step.intent_text(),
+        r#"RemoveMember { node: NodeName("cp1"), member: MemberId(10) }"#
+    );
+    assert_eq!(Step::EnableDowngrade.intent_text(), "EnableDowngrade");
 }

@@ -10,7 +10,7 @@ fn every_keeper_is_prepared_before_the_first_learner() {
     o.seats[2].keeper =
         KeeperView::Refused { reason: "DiskMissing".into(), message: "mount /var/lib/etcd".into() };
     holds(&o, HoldReason::MemberRefused, "DiskMissing");
-    // After the first, one that is not prepared holds up no other.
+    // After the first member has joined, an unprepared seat blocks no other.
     list(&mut o, 1, voter());
     does(&o, Step::AddLearner { node: name(2) });
     list(&mut o, 2, voter());
@@ -45,7 +45,7 @@ fn a_learner_is_told_its_id_then_starts_then_catches_up_then_is_promoted() {
     list(&mut o, 2, learner(EtcdHealth::Unknown));
     o.seats[1].ordered = None;
     does(&o, Step::StartMember { node: name(2), member: id(2) });
-    // An ID of an earlier life is no order for this one.
+    // The ID of an earlier member does not count.
     o.seats[1].ordered = Some(MemberId(99));
     does(&o, Step::StartMember { node: name(2), member: id(2) });
     o.seats[1].ordered = Some(id(2));
@@ -68,14 +68,14 @@ fn a_learner_whose_keeper_refuses_holds() {
 }
 
 #[test]
-fn nothing_is_promoted_beside_an_unhealthy_voter_of_ours() {
+fn nothing_is_promoted_beside_an_unhealthy_new_voter() {
     let mut o = joined(3, 2);
     list(&mut o, 3, learner(follower()));
     for health in [EtcdHealth::Unhealthy, EtcdHealth::Unknown] {
         member(&mut o, 1).health = health;
         waits(&o, WaitFor::VotersHealthy);
     }
-    // After the pivot it makes up for one that is down, of an even number.
+    // After the pivot it compensates for one of an even number that is down.
     for (size, makes_up) in [(4, false), (5, true)] {
         let mut o = after_the_pivot(size);
         member(&mut o, size as usize).is_learner = true;
@@ -89,13 +89,13 @@ fn nothing_is_promoted_beside_an_unhealthy_voter_of_ours() {
 }
 
 #[test]
-fn a_dead_boot_keeps_nobody_from_being_promoted_where_tolerance_allows_it() {
+fn a_dead_boot_etcd_prevents_no_promotion_that_the_tolerance_allows() {
     let mut o = joined(3, 2);
     list(&mut o, 3, learner(follower()));
     members(&mut o)[0].health = EtcdHealth::Unknown;
     does(&o, Step::Promote { node: name(3), member: id(3) });
-    // Boot and one more: the promotion of the second would make two healthy of three out of one of two. etcd would not answer here;
-    // a list that was read just before boot died is judged by what it says.
+    // etcd would not respond with boot etcd down, but the list may have been read just before it
+    // died.
     let mut o = joined(3, 0);
     list(&mut o, 1, learner(follower()));
     members(&mut o)[0].health = EtcdHealth::Unknown;
@@ -105,7 +105,7 @@ fn a_dead_boot_keeps_nobody_from_being_promoted_where_tolerance_allows_it() {
 #[test]
 fn foreign_members_are_reported_and_nothing_is_added_beside_them() {
     for mut o in [seated(3), joined(3, 2), ready(3)] {
-        stranger(&mut o);
+        foreign_member(&mut o);
         holds(&o, HoldReason::UnknownMember, "https://10.9.9.9:2380");
     }
 }
@@ -117,12 +117,12 @@ fn at_size_1_the_learner_waits_for_the_clients_before_it_is_promoted() {
     does(&o, Step::CountClients);
     connected(&mut o);
     does(&o, Step::CheckGate);
-    o.gate = Gate::Passed { at_ms: NOW };
+    o.gate = Gate::Passed { at: NOW };
     does(&o, Step::Promote { node: name(1), member: id(1) });
 }
 
 #[test]
-fn after_the_pivot_the_cluster_grows_and_rests() {
+fn after_the_pivot_the_cluster_grows_and_settles() {
     let mut o = removed(3);
     if let Boot::Member { tombstone, .. } = &mut o.boot {
         *tombstone = Tombstone::Set;
@@ -133,15 +133,15 @@ fn after_the_pivot_the_cluster_grows_and_rests() {
     o.seats.extend([seat(4), seat(5)]);
     does(&o, Step::AddLearner { node: name(4) });
     o.seats.truncate(3);
-    // A learner has no vote: it goes, so that nobody has to wait for a human because of it.
+    // A surplus learner is removed at once, because it has no vote.
     o.spec.size = 3;
     o.seats.push(seat(4));
     list(&mut o, 4, learner(follower()));
-    does(&o, Step::RemoveMember { node: name(4), member: id(4) });
+    does(&o, Step::RemoveMember { node: name(4), member: id(4), cause: RemovalCause::ScaleIn });
 }
 
 #[test]
-fn seats_beyond_the_size_that_have_no_member_yet_are_given_back() {
+fn seats_beyond_the_size_that_have_no_member_yet_are_released() {
     let mut o = joined(5, 3);
     o.spec.size = 3;
     does(&o, Step::Unseat { node: name(5) });

@@ -1,9 +1,9 @@
-//! Another keeper on each seat, after an upgrade of the operator.
+//! The in-place upgrade of the keepers.
 
 use super::*;
 
 /// After the pivot: all seats vote and run.
-fn at_rest(size: u32) -> Observed {
+fn settled(size: u32) -> Observed {
     let mut o = removed(size);
     if let Boot::Member { tombstone, .. } = &mut o.boot {
         *tombstone = Tombstone::Set;
@@ -17,13 +17,13 @@ fn at_rest(size: u32) -> Observed {
 
 /// The operator was upgraded.
 fn upgraded(size: u32) -> Observed {
-    let mut o = at_rest(size);
+    let mut o = settled(size);
     o.seats.iter_mut().for_each(|s| s.binary = KeeperBinary::Outdated);
     o
 }
 
 #[test]
-fn keepers_are_handed_over_one_after_the_other() {
+fn keepers_are_upgraded_one_after_the_other() {
     for size in [1, 3, 5] {
         let mut o = upgraded(size);
         for n in 1..=size as usize {
@@ -39,16 +39,16 @@ fn keepers_are_handed_over_one_after_the_other() {
 }
 
 #[test]
-fn a_hand_over_that_was_refused_holds_and_no_other_follows() {
+fn a_refused_upgrade_holds_and_no_other_follows() {
     let mut o = upgraded(3);
     o.seats[1].binary =
         KeeperBinary::Refused { message: "its self-check ended with exit code 1".into() };
     holds(&o, HoldReason::KeeperHandOverFailed, "cp2: its self-check ended with exit code 1");
-    // It stands in the way of nothing.
+    // It blocks nothing else.
     o.spec.size = 5;
     does(&o, Step::AssignSeats { nodes: vec![name(4), name(5)] });
     o.spec.size = 3;
-    o.space.asked_ms = Some(o.now_ms);
+    o.space.requested_at = Some(o.now);
     does(&o, Step::Defragment { member: id(2) });
     o.seats[2].runs_with = RunsWith::Outdated;
     does(&o, Step::RollOut { node: name(3), restart: Restart::WhileQuorum });
@@ -57,7 +57,7 @@ fn a_hand_over_that_was_refused_holds_and_no_other_follows() {
 }
 
 #[test]
-fn nothing_is_handed_over_beside_anything_else() {
+fn no_keeper_is_upgraded_while_anything_else_is_wrong_or_in_progress() {
     let disturbed: [fn(&mut Observed); 9] = [
         |o| o.spec.paused = true,
         |o| o.spec.size = 4,
@@ -78,14 +78,14 @@ fn nothing_is_handed_over_beside_anything_else() {
         let is_other = !matches!(plan(&o), Plan::Do(Step::HandOverKeeper { .. }));
         assert!(is_other, "case {case}: {:?}", plan(&o));
     }
-    // A node without a seat is nobody's concern.
+    // A node without a seat does not matter.
     let mut o = upgraded(3);
     o.nodes[4].cordoned = true;
     does(&o, Step::HandOverKeeper { node: name(1) });
 }
 
 #[test]
-fn an_order_that_has_not_begun_is_called_off_when_something_is_not_well() {
+fn a_pending_upgrade_is_cancelled_if_anything_becomes_unhealthy() {
     let disturbed: [fn(&mut Observed); 5] = [
         |o| member(o, 2).health = EtcdHealth::Unknown,
         |o| member(o, 2).health = EtcdHealth::Unhealthy,
@@ -98,16 +98,16 @@ fn an_order_that_has_not_begun_is_called_off_when_something_is_not_well() {
         o.seats[0].binary = KeeperBinary::Ordered;
         disturb(&mut o);
         assert_eq!(plan(&o), Plan::Do(Step::CallOffHandOver { node: name(1) }), "case {case}");
-        // One that has begun is not: it is over in a moment.
+        // One that has started is not cancelled, because it finishes quickly.
         o.seats[0].binary = KeeperBinary::HandingOver;
         assert_ne!(plan(&o), Plan::Do(Step::CallOffHandOver { node: name(1) }), "case {case}");
     }
-    // Its own member may be down by the very hand-over, whose end is not known yet.
+    // Its own member may be down because of the upgrade, whose outcome is not known yet.
     let mut o = upgraded(3);
     o.seats[0].binary = KeeperBinary::Ordered;
     member(&mut o, 1).health = EtcdHealth::Unknown;
     assert_ne!(plan(&o), Plan::Do(Step::CallOffHandOver { node: name(1) }));
-    // What its own agent has to say does not end it: it would be ordered again at once.
+    // A problem of its own agent does not cancel it, because it would be requested again at once.
     let mut o = upgraded(3);
     o.seats[0].binary = KeeperBinary::Ordered;
     o.seats[0].keeper =
@@ -122,7 +122,7 @@ fn never_during_a_pivot() {
         seated(3),
         joined(3, 2),
         ready(3),
-        led_by_ours(3),
+        led_by_new_member(3),
         removed(3),
         ready(1),
     ] {
@@ -136,10 +136,10 @@ fn never_during_a_pivot() {
 
 #[test]
 fn a_keeper_of_which_nothing_is_known_is_left_alone() {
-    let mut o = at_rest(3);
+    let mut o = settled(3);
     o.seats[0].binary = KeeperBinary::Unknown;
     assert_eq!(plan(&o), Plan::Done);
-    // Its neighbours are not: they say what they are.
+    // The other keepers report their binaries, and are upgraded.
     o.seats[1].binary = KeeperBinary::Outdated;
     does(&o, Step::HandOverKeeper { node: name(2) });
 }

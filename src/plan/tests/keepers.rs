@@ -1,10 +1,10 @@
-//! What a keeper or a member says of itself, and what that means for the next step.
+//! How the reports of keepers and members affect the next step.
 
 use super::*;
 
 #[test]
 fn any_prepared_keeper_may_be_added_also_one_that_ran_before() {
-    // A keeper that was stopped by an abort is asked again when abort is taken away.
+    // A keeper that an abort has stopped is used again once the abort is unset.
     for keeper in [
         KeeperView::Waiting { reason: "WaitToBeAdded".into() },
         KeeperView::Running,
@@ -17,8 +17,8 @@ fn any_prepared_keeper_may_be_added_also_one_that_ran_before() {
 }
 
 #[test]
-fn a_keepers_word_is_no_reason_to_hold_a_learner_back_unless_it_refuses() {
-    // It comes by the API and may be older than what etcd says.
+fn only_a_refusal_of_its_keeper_holds_a_learner_back() {
+    // The report comes through the API, and may be older than etcd's.
     for keeper in [
         KeeperView::NotPrepared { why: "no pod".into() },
         KeeperView::Waiting { reason: "NotAddedYet".into() },
@@ -33,7 +33,7 @@ fn a_keepers_word_is_no_reason_to_hold_a_learner_back_unless_it_refuses() {
 }
 
 #[test]
-fn a_learner_that_answers_unwell_has_not_started() {
+fn an_unhealthy_learner_has_not_started() {
     for health in [EtcdHealth::Unknown, EtcdHealth::Unhealthy] {
         let mut o = joined(3, 1);
         list(&mut o, 2, learner(health));

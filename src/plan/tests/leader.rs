@@ -1,4 +1,4 @@
-//! A human names the node that is to lead.
+//! An administrator names the node that should lead.
 
 use super::*;
 
@@ -6,7 +6,7 @@ use super::*;
 fn named(n: usize) -> Observed {
     let mut o = after_the_pivot(3);
     o.nodes.truncate(3);
-    o.spec.leads = Some(name(n));
+    o.spec.leader = Some(name(n));
     o
 }
 
@@ -17,7 +17,7 @@ fn the_member_of_the_named_node_leads() {
 }
 
 #[test]
-fn who_has_not_caught_up_is_waited_for() {
+fn a_member_that_has_not_caught_up_is_waited_for() {
     for lag in [(0, None), (crate::CAUGHT_UP_ENTRIES + 1, Some(0))] {
         let mut o = named(3);
         member(&mut o, 3).health = lagging(lag.0, lag.1);
@@ -33,7 +33,7 @@ fn a_node_that_cannot_lead_holds_nothing_up() {
     assert_eq!(plan(&o), Plan::Done);
     let mut o = named(3);
     member(&mut o, 1).health = follower();
-    assert_eq!(plan(&o), Plan::Done, "nobody leads just now");
+    assert_eq!(plan(&o), Plan::Done, "no member leads");
 }
 
 #[test]

@@ -1,11 +1,11 @@
-//! What a human reads: members by the ID that etcdctl takes, nodes by name.
+//! Messages name members by the ID that etcdctl takes, and nodes by their name.
 
 use super::*;
 
 #[test]
 fn a_member_is_named_by_the_sixteen_hex_digits_that_etcdctl_takes() {
     let mut o = seated(3);
-    members(&mut o).push(EtcdMember {
+    members(&mut o).push(ListedMember {
         id: MemberId(0x8e9e_05c5_2164_694d),
         name: String::new(),
         peer_urls: vec!["https://10.9.9.9:2380".into(), "https://10.9.9.10:2380".into()],
@@ -14,12 +14,12 @@ fn a_member_is_named_by_the_sixteen_hex_digits_that_etcdctl_takes() {
     });
     let seen = "8e9e05c52164694d (https://10.9.9.9:2380,https://10.9.9.10:2380)";
     holds(&o, HoldReason::UnknownMember, seen);
-    // etcd prints no zeros in front of an ID, and takes it with and without them.
+    // etcd prints IDs without leading zeros, but accepts them with.
     assert_eq!(MemberId(0x66).to_string(), "0000000000000066");
 }
 
 #[test]
-fn a_hold_names_the_node_that_has_to_be_looked_at() {
+fn a_hold_names_the_node_to_check() {
     let mut o = joined(3, 1);
     list(&mut o, 2, learner(EtcdHealth::Unknown));
     o.seats[1].keeper =

@@ -1,5 +1,5 @@
-//! Who comes first where several could. The order must not hang on the order in which the API lists nodes and seats: two controllers, or
-//! one that was restarted, go on with the same one.
+//! The choice among equal candidates must not depend on the order in which the API lists nodes and
+//! seats, so that every controller continues with the same one.
 
 use super::*;
 
@@ -45,16 +45,16 @@ fn the_successor_is_judged_by_the_worse_of_its_two_samples() {
 }
 
 #[test]
-fn abort_removes_what_is_down_then_by_id_and_last_who_may_still_lead() {
+fn abort_removes_members_that_are_down_then_by_id_and_a_possible_leader_last() {
     let mut o = joined(3, 3);
     o.spec.abort = true;
     o.seats.reverse();
-    does(&o, Step::RemoveMember { node: name(1), member: id(1) });
+    does(&o, Step::RemoveMember { node: name(1), member: id(1), cause: RemovalCause::RollBack });
     member(&mut o, 2).health = EtcdHealth::Unhealthy;
-    o.seats.iter_mut().for_each(|s| s.down_since_ms = Some(NOW - 10_000));
-    does(&o, Step::RemoveMember { node: name(2), member: id(2) });
-    // Two say that they lead: one of them answered before it heard of the other.
+    o.seats.iter_mut().for_each(|s| s.down_since = Some(NOW - ms(10_000)));
+    does(&o, Step::RemoveMember { node: name(2), member: id(2), cause: RemovalCause::RollBack });
+    // Two report that they lead, because one responded before it heard of the other.
     member(&mut o, 2).health = follower();
     member(&mut o, 1).health = leader();
-    does(&o, Step::RemoveMember { node: name(2), member: id(2) });
+    does(&o, Step::RemoveMember { node: name(2), member: id(2), cause: RemovalCause::RollBack });
 }

@@ -1,4 +1,4 @@
-//! From nothing to seats: input, preflight, snapshot, seats.
+//! The steps up to the first seats: validation, preflight and snapshot.
 
 use super::*;
 
@@ -6,7 +6,7 @@ use super::*;
 fn sizes_out_of_range_are_refused_before_anything_else() {
     for size in [0, 10, 11, u32::MAX] {
         let mut o = before_the_first_change(3, size);
-        o.etcd = Etcd::Unknown { why: "down".into() };
+        o.etcd = Etcd::Unknown { why: "down".into(), cause: Unreachable::Members };
         holds(&o, HoldReason::InvalidSpec, "1 to 9");
     }
 }
@@ -22,7 +22,10 @@ fn paused_takes_no_step_whatever_is_to_be_done() {
 #[test]
 fn an_etcd_that_does_not_answer_holds_with_its_error() {
     for mut o in [before_the_first_change(3, 3), joined(3, 2), ready(1), removed(3)] {
-        o.etcd = Etcd::Unknown { why: "dial tcp: connection refused".into() };
+        o.etcd = Etcd::Unknown {
+            why: "dial tcp: connection refused".into(),
+            cause: Unreachable::Members,
+        };
         holds(&o, HoldReason::EtcdUnreachable, "connection refused");
     }
 }
@@ -66,7 +69,7 @@ fn the_snapshot_of_boot_comes_before_the_first_seat() {
         (Snapshot::None, Plan::Do(Step::SnapshotBoot)),
         (
             Snapshot::Pending,
-            Plan::Wait { what: WaitFor::BootSnapshot, look_again_ms: crate::FAST_LOOK_MS },
+            Plan::Wait { what: WaitFor::BootSnapshot, requeue_after: crate::FAST_REQUEUE },
         ),
         (Snapshot::Taken, Plan::Do(Step::AssignSeats { nodes: vec![name(1), name(2), name(3)] })),
         (
@@ -74,11 +77,11 @@ fn the_snapshot_of_boot_comes_before_the_first_seat() {
             Plan::Do(Step::AssignSeats { nodes: vec![name(1), name(2), name(3)] }),
         ),
     ];
-    for (state, answer) in steps {
+    for (state, expected) in steps {
         if let Boot::Member { snapshot, .. } = &mut o.boot {
             *snapshot = state;
         }
-        assert_eq!(plan(&o), answer, "{state:?}");
+        assert_eq!(plan(&o), expected, "{state:?}");
     }
 }
 
@@ -125,7 +128,7 @@ fn too_few_nodes_hold_and_none_at_all_names_the_label() {
 }
 
 #[test]
-fn a_boot_that_no_member_stands_for_is_unreachable() {
+fn a_boot_endpoint_that_no_member_advertises_is_unreachable() {
     let mut o = before_the_first_change(3, 3);
     if let Boot::Member { id, .. } = &mut o.boot {
         *id = None;
@@ -138,7 +141,7 @@ fn a_seat_is_no_change_yet_and_the_checks_are_asked_for_until_a_member_is_listed
     let mut o = seated(3);
     o.preflight = Preflight::NotRun;
     does(&o, Step::RunPreflight);
-    // Nor do they come back once all of them are.
+    // The checks are not repeated once the members are listed.
     let mut o = joined(3, 3);
     o.preflight = Preflight::NotRun;
     does(&o, Step::CountClients);

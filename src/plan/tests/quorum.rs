@@ -1,13 +1,14 @@
-//! The arithmetic under every membership step: votes, tolerance, and what may be promoted or removed.
+//! The arithmetic under every membership step: votes, tolerance, and what may be promoted or
+//! removed.
 
 use super::*;
-use crate::quorum::{Tolerance, may_promote, may_remove};
+use crate::base::quorum::{Tolerance, may_promote, may_remove};
 use crate::quorum_of;
 
 /// `healthy` voters with the IDs from 1, then `down` voters.
-fn voters(healthy: usize, down: usize) -> Vec<EtcdMember> {
+fn voters(healthy: usize, down: usize) -> Vec<ListedMember> {
     (1..=healthy + down)
-        .map(|n| EtcdMember {
+        .map(|n| ListedMember {
             id: id(n),
             name: format!("cp{n}-1"),
             peer_urls: vec![url(n)],
@@ -18,8 +19,8 @@ fn voters(healthy: usize, down: usize) -> Vec<EtcdMember> {
 }
 
 /// The same and a learner, whose ID is `LEARNER`.
-fn and_a_learner(mut members: Vec<EtcdMember>, health: EtcdHealth) -> Vec<EtcdMember> {
-    members.push(EtcdMember {
+fn and_a_learner(mut members: Vec<ListedMember>, health: EtcdHealth) -> Vec<ListedMember> {
+    members.push(ListedMember {
         id: LEARNER,
         name: String::new(),
         peer_urls: vec![url(9)],
@@ -110,7 +111,7 @@ fn a_learner_that_is_down_may_be_promoted_only_where_that_costs_no_tolerance() {
 #[test]
 fn a_healthy_voter_may_be_removed_where_one_more_may_fail_afterwards_or_could_never() {
     for (healthy, down, allowed) in [
-        // Nobody would be left.
+        // No voter would be left.
         (1, 0, false),
         // One alone tolerates nothing, and two didn't either.
         (2, 0, true),

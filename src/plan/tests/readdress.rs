@@ -1,4 +1,4 @@
-//! Nodes that have got another address, or that of another's member.
+//! Nodes whose address changes, possibly to that of another member.
 
 use super::*;
 
@@ -12,11 +12,11 @@ fn readdresses(o: &Observed) {
     does(o, Step::Readdress { node: name(3), member: Some(id(3)) });
 }
 
-/// Of so many voters, of which the first leads, the third is down for as long: its node is elsewhere.
+/// The third of `size` voters has been down for this long, and its node has another address.
 fn moved(size: u32, down_for_ms: u64) -> Observed {
     let mut o = after_the_pivot(size);
     member(&mut o, 3).health = EtcdHealth::Unknown;
-    (o.seats[2].address, o.seats[2].down_since_ms) = (to(TO), Some(NOW - down_for_ms));
+    (o.seats[2].address, o.seats[2].down_since) = (to(TO), Some(NOW - ms(down_for_ms)));
     o.seats[2].keeper = KeeperView::Waiting { reason: "EtcdExited".into() };
     o
 }
@@ -28,7 +28,7 @@ fn with_a_fourth_at(o: &mut Observed, url: &str) {
 }
 
 #[test]
-fn a_voter_goes_with_its_node_once_it_has_been_down_for_ten_seconds() {
+fn a_voter_follows_its_node_once_it_has_been_down_for_ten_seconds() {
     readdresses(&moved(3, 10_000));
     waits(&moved(3, 9_999), WaitFor::VotersHealthy);
     let mut o = moved(3, 60_000);
@@ -50,8 +50,8 @@ fn one_that_answers_is_left_alone() {
 }
 
 #[test]
-fn etcds_list_is_put_right_where_a_member_is_not_where_it_says() {
-    // etcd was told, and then the node had its address again; or a human has told it something else.
+fn a_wrong_peer_url_in_the_member_list_is_corrected() {
+    // The node got its address back after the update, or an administrator set another URL.
     for health in [follower(), EtcdHealth::Unknown] {
         let mut o = moved(3, 60_000);
         o.seats[2].address = Address::Mislisted;
@@ -62,7 +62,7 @@ fn etcds_list_is_put_right_where_a_member_is_not_where_it_says() {
             !matches!(plan(&o), Plan::Do(Step::Readdress { .. })),
             "a learner would be taken for a voter"
         );
-        // No quorum would take it.
+        // There is no quorum for the update.
         member(&mut o, 3).is_learner = false;
         (member(&mut o, 1).health, member(&mut o, 2).health) =
             (EtcdHealth::Unhealthy, EtcdHealth::Unhealthy);
@@ -85,11 +85,11 @@ fn not_without_its_agent_nor_without_a_quorum_of_the_others() {
 }
 
 #[test]
-fn a_learner_is_never_updated_and_gives_up_its_place_after_its_patience() {
+fn a_learner_is_never_updated_but_evicted_after_the_timeout() {
     let mut o = moved(3, 60_000);
     member(&mut o, 3).is_learner = true;
     waits(&o, WaitFor::LearnerStarts);
-    o.seats[2].no_progress_since_ms = Some(NOW - o.learner_patience_ms);
+    o.seats[2].no_progress_since = Some(NOW - o.learner_timeout);
     does(&o, Step::Evict { node: name(3), member: id(3) });
 }
 
@@ -110,18 +110,19 @@ fn a_seat_is_never_told_to_run_as_the_member_of_another() {
     o.seats[2].address = Address::Right;
     with_a_fourth_at(&mut o, "https://10.0.0.4:2380");
     o.seats[3].address = to(&url(3));
-    // Held only where nothing else would be done: etcd takes no learner beside one of three that is down.
+    // This holds only because there is no other step: etcd accepts no learner while one of three is
+    // down.
     holds(&o, HoldReason::MemberDown, "https://10.0.0.3:2380 is already used by 0000000000000003");
-    // Or had it first, as an order that is out of date.
+    // The seat's outdated order has that address.
     let mut o = after_the_pivot(3);
     with_a_fourth_at(&mut o, &url(3));
     o.seats[3].url_of = Some(id(3));
     holds(&o, HoldReason::MemberDown, "which etcd lists for 0000000000000003 on another node");
-    // It holds up no other.
+    // It blocks no other seat.
     o.spec.size = 5;
     o.seats.push(seat(5));
     does(&o, Step::AddLearner { node: name(5) });
-    // Nor is a seat given there.
+    // No seat is assigned to such a node.
     let mut o = after_the_pivot(3);
     o.spec.size = 4;
     o.nodes[3].is_taken = true;
@@ -133,7 +134,7 @@ fn an_address_that_another_has_is_held_and_holds_up_no_other() {
     let mut o = moved(3, 60_000);
     member(&mut o, 2).peer_urls.push(TO.into());
     holds(&o, HoldReason::MemberDown, "https://10.0.9.3:2380 is already used by 0000000000000002");
-    // A seat that waits, with an order that is out of date.
+    // A waiting seat's outdated order has the address.
     let mut o = moved(3, 60_000);
     with_a_fourth_at(&mut o, TO);
     holds(
@@ -141,16 +142,16 @@ fn an_address_that_another_has_is_held_and_holds_up_no_other() {
         HoldReason::MemberDown,
         "https://10.0.9.3:2380 is already used by the member planned on cp4",
     );
-    // Nor the next one that has moved.
+    // It does not block the next member that has moved.
     let mut o = moved(5, 60_000);
     member(&mut o, 3).peer_urls.push("https://10.0.9.2:2380".into());
     member(&mut o, 2).health = EtcdHealth::Unknown;
-    (o.seats[1].address, o.seats[1].down_since_ms) =
-        (to("https://10.0.9.2:2380"), Some(NOW - 60_000));
+    (o.seats[1].address, o.seats[1].down_since) =
+        (to("https://10.0.9.2:2380"), Some(NOW - ms(60_000)));
     readdresses(&o);
-    // What is lost is replaced beside it.
+    // A lost member is replaced meanwhile.
     let mut o = moved(5, 60_000);
     member(&mut o, 5).health = EtcdHealth::Unknown;
     o.seats[4].keeper = KeeperView::Refused { reason: "DataLost".into(), message: "gone".into() };
-    does(&o, Step::RemoveMember { node: name(5), member: id(5) });
+    does(&o, Step::RemoveMember { node: name(5), member: id(5), cause: RemovalCause::DataLost });
 }

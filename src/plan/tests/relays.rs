@@ -8,7 +8,7 @@ fn relayed(o: &mut Observed, reaches: &[MemberId]) {
 }
 
 #[test]
-fn boot_goes_without_the_backoff_once_every_relay_reaches_a_new_member() {
+fn boot_etcd_is_removed_without_the_backoff_once_every_relay_reaches_a_new_member() {
     let relay = |to_members: &[u32]| {
         vec![RemoteClient { ip: "10.0.0.9".into(), to_boot: 3, to_members: to_members.to_vec() }]
     };
@@ -35,10 +35,10 @@ fn a_relay_counts_as_a_client_where_boots_connections_cannot_be_seen() {
 }
 
 #[test]
-fn a_member_goes_without_the_backoff_once_every_relay_reaches_another() {
+fn a_member_is_removed_without_the_backoff_once_every_relay_reaches_another() {
     let mut o = after_the_pivot(3);
     o.spec.size = 2;
-    o.seats.iter_mut().for_each(|seat| seat.up_since_ms = Some(NOW - 10_000));
+    o.seats.iter_mut().for_each(|seat| seat.up_since = Some(NOW - ms(10_000)));
     let removed = |o: &Observed| match crate::plan(o) {
         Plan::Do(Step::RemoveMember { member, .. }) => Some(member),
         Plan::Wait { what: WaitFor::ApiServersReconnect, .. } => None,

@@ -1,14 +1,15 @@
 //! Voters that do not come back.
 
 use super::*;
+use crate::RemovalCause::{DataLost, NodeLost, ScaleIn};
 
-fn removes(o: &Observed, n: usize) {
-    does(o, Step::RemoveMember { node: name(n), member: id(n) });
+fn removes(o: &Observed, n: usize, cause: RemovalCause) {
+    does(o, Step::RemoveMember { node: name(n), member: id(n), cause });
 }
 
-/// It is removed, and its seat given back.
-fn goes(o: &mut Observed, n: usize) {
-    removes(o, n);
+/// Asserts that it is removed, and that its seat is released.
+fn is_removed(o: &mut Observed, n: usize, cause: RemovalCause) {
+    removes(o, n, cause);
     members(o).retain(|m| m.id != id(n));
     does(o, Step::Unseat { node: name(n) });
     o.seats.retain(|s| s.node != name(n));
@@ -34,7 +35,7 @@ fn away(nodes: usize) -> Observed {
 fn goes_away(o: &mut Observed, n: usize) {
     member(o, n).health = EtcdHealth::Unknown;
     let seat = o.seats.iter_mut().find(|s| s.node == name(n)).expect("seated");
-    (seat.down_since_ms, seat.away_since_ms, seat.is_leaving) =
+    (seat.down_since, seat.away_since, seat.is_leaving) =
         (Some(NOW - GRACE), Some(NOW - GRACE), true);
     o.nodes[n - 1].readiness = Readiness::NotReady;
     o.nodes[n - 1].agent = AgentView::Silent;
@@ -48,49 +49,50 @@ fn away_of_five(nodes: usize) -> Observed {
     o
 }
 
-/// What comparing the stores has shown.
+/// The result of a comparison of the hashes.
 fn stores(same: &[usize], other: &[usize]) -> crate::Stores {
     let ids = |of: &[usize]| of.iter().map(|n| id(*n)).collect();
     crate::Stores::Compared { same: ids(same), other: ids(other), down: ids(&[]) }
 }
 
 #[test]
-fn a_voter_that_does_not_run_on_its_data_goes_once_the_others_are_seen_to_be_equal() {
-    let mut o = refused(crate::DATA_IS_CORRUPT);
+fn a_voter_with_corrupt_data_is_removed_once_the_others_have_equal_hashes() {
+    let mut o = refused("DataCorrupt");
     does(&o, Step::CompareStores);
     o.stores = stores(&[1, 2], &[]);
-    goes(&mut o.clone(), 3);
-    // It may be the one that is right.
+    is_removed(&mut o.clone(), 3, DataLost);
+    // It may have the correct data.
     for unequal in
         [stores(&[1], &[2]), stores(&[1], &[]), crate::Stores::Unclear { why: "no hash".into() }]
     {
         o.stores = unequal;
         holds(&o, HoldReason::HashMismatch, "cp3");
     }
-    // Nor does it go as one too many, or as one whose node is away too.
+    // It is not removed as surplus or as lost with its node either.
     o.stores = stores(&[1], &[2]);
     o.spec.size = 1;
     holds(&o, HoldReason::HashMismatch, "cp3");
     o.spec.size = 3;
-    (o.seats[2].down_since_ms, o.seats[2].away_since_ms) = (Some(0), Some(0));
-    o.now_ms = o.now_ms.max(o.replace_after_ms);
+    (o.seats[2].down_since, o.seats[2].away_since) = (Some(EPOCH), Some(EPOCH));
+    o.now = o.now.max(EPOCH + o.replace_after);
     holds(&o, HoldReason::HashMismatch, "cp3");
-    let mut o = refused(crate::DATA_IS_CORRUPT);
-    // Of five, one that is dead beside it is replaced meanwhile, and nobody is asked for hashes.
+    let mut o = refused("DataCorrupt");
+    // Of five, another dead voter is replaced meanwhile, and no hashes are compared.
     let mut five = away_of_five(6);
     five.seats[1].keeper =
-        KeeperView::Refused { reason: crate::DATA_IS_CORRUPT.into(), message: "x".into() };
+        KeeperView::Refused { reason: "DataCorrupt".into(), message: "x".into() };
     member(&mut five, 2).health = EtcdHealth::Unknown;
     five.stores = crate::Stores::NotCompared;
     does(&five, Step::AssignSeats { nodes: vec![name(6)] });
     five.nodes.pop();
     holds(&five, HoldReason::MemberDown, "cp3");
-    // Nor while it runs again.
+    // It is not removed while it runs again.
     o.stores = stores(&[1, 2], &[]);
     o.seats[2].keeper = KeeperView::Running;
     waits(&o, WaitFor::VotersHealthy);
-    // What could not follow is not asked for: it costs the members time.
-    let mut o = refused(crate::DATA_IS_CORRUPT);
+    // The hashes are not compared if no removal could follow, because that blocks the members'
+    // writes.
+    let mut o = refused("DataCorrupt");
     member(&mut o, 2).health = EtcdHealth::Unknown;
     holds(&o, HoldReason::ToleranceTooLow, "cp3");
 }
@@ -99,7 +101,7 @@ fn a_voter_that_does_not_run_on_its_data_goes_once_the_others_are_seen_to_be_equ
 fn a_voter_without_its_data_is_removed_at_once_and_its_node_gets_a_new_one() {
     for reason in ["DataLost", "StateLost", "LogBehind"] {
         let mut o = refused(reason);
-        removes(&o, 3);
+        removes(&o, 3, DataLost);
         members(&mut o).retain(|m| m.id != id(3));
         does(&o, Step::Unseat { node: name(3) });
         o.seats.pop();
@@ -109,9 +111,9 @@ fn a_voter_without_its_data_is_removed_at_once_and_its_node_gets_a_new_one() {
 }
 
 #[test]
-fn what_may_pass_is_no_loss() {
+fn a_refusal_that_may_be_temporary_is_no_loss() {
     holds(&refused("ArchiveFull"), HoldReason::MemberRefused, "ArchiveFull");
-    // And what waits for a human holds up no other.
+    // A member that needs an administrator blocks no other.
     let mut o = after_the_pivot(5);
     member(&mut o, 3).health = EtcdHealth::Unknown;
     o.seats[2].keeper =
@@ -119,11 +121,11 @@ fn what_may_pass_is_no_loss() {
     members(&mut o).retain(|m| m.id != id(5));
     o.seats[4] = seat(5);
     does(&o, Step::AddLearner { node: name(5) });
-    // It answers: the keeper's word is of before.
+    // The member responds, so the keeper's report is outdated.
     let mut o = refused("DataLost");
     member(&mut o, 3).health = follower();
     holds(&o, HoldReason::MemberRefused, "DataLost");
-    // The word is of an earlier member of the seat.
+    // The report is about an earlier member of the seat.
     o = refused("DataLost");
     o.seats[2].ordered = Some(MemberId(99));
     does(&o, Step::StartMember { node: name(3), member: id(3) });
@@ -134,23 +136,23 @@ fn a_loss_beside_another_that_the_quorum_needs_is_held() {
     let mut o = after_the_pivot(5);
     member(&mut o, 5).health = EtcdHealth::Unknown;
     o.seats[4].keeper = KeeperView::Refused { reason: "DataLost".into(), message: "gone".into() };
-    removes(&o, 5);
+    removes(&o, 5, DataLost);
     member(&mut o, 4).health = EtcdHealth::Unknown;
-    removes(&o, 5);
+    removes(&o, 5, DataLost);
     // A list that was read just before the third died.
     member(&mut o, 3).health = EtcdHealth::Unknown;
     holds(&o, HoldReason::ToleranceTooLow, "bring the other unhealthy members back");
 }
 
 #[test]
-fn nothing_lost_is_removed_while_nobody_says_that_it_leads() {
+fn a_lost_member_is_not_removed_while_no_member_leads() {
     let mut o = refused("DataLost");
     member(&mut o, 1).health = follower();
     waits(&o, WaitFor::VotersHealthy);
 }
 
 #[test]
-fn a_node_that_is_gone_is_replaced_by_another_the_dead_one_going_when_the_new_one_has_caught_up() {
+fn a_member_on_a_lost_node_is_removed_once_its_replacement_has_caught_up() {
     let mut o = away_of_five(6);
     does(&o, Step::AssignSeats { nodes: vec![name(6)] });
     o.seats.push(seat(6));
@@ -160,14 +162,14 @@ fn a_node_that_is_gone_is_replaced_by_another_the_dead_one_going_when_the_new_on
     member(&mut o, 6).health = lagging(500, Some(500));
     waits(&o, WaitFor::LearnerCatchesUp);
     member(&mut o, 6).health = follower();
-    goes(&mut o, 3);
+    is_removed(&mut o, 3, NodeLost);
     does(&o, Step::Promote { node: name(6), member: id(6) });
     member(&mut o, 6).is_learner = false;
     assert_eq!(plan(&o), Plan::Done);
 }
 
 #[test]
-fn where_etcd_would_take_no_learner_beside_it_the_dead_one_goes_once_its_successor_is_prepared() {
+fn if_etcd_accepts_no_learner_the_lost_member_is_removed_once_its_replacement_is_prepared() {
     // Two of three are up: with a learner that counted as down, two of four would be.
     let mut o = away(4);
     does(&o, Step::AssignSeats { nodes: vec![name(4)] });
@@ -178,30 +180,30 @@ fn where_etcd_would_take_no_learner_beside_it_the_dead_one_goes_once_its_success
     o.nodes[3].agent = AgentView::Silent;
     waits(&o, WaitFor::Agents);
     o.nodes[3].agent = AgentView::Fresh;
-    goes(&mut o, 3);
+    is_removed(&mut o, 3, NodeLost);
     does(&o, Step::AddLearner { node: name(4) });
-    // Before 3.5.30 and 3.6.11, beside any.
+    // Before 3.5.30 and 3.6.11, etcd accepts none beside any dead voter.
     let mut o = away_of_five(6);
     o.adds_beside_dead = false;
     does(&o, Step::AssignSeats { nodes: vec![name(6)] });
     o.seats.push(seat(6));
-    removes(&o, 3);
-    // Not where nobody would come in its place.
+    removes(&o, 3, NodeLost);
+    // It stays if no node can replace it.
     holds(&away(3), HoldReason::MemberDown, "cp3");
 }
 
 #[test]
 fn nothing_is_added_that_etcd_would_refuse() {
-    // Somebody scales out in answer to a dead voter, before it is given up.
+    // The cluster is scaled out before the dead voter counts as lost.
     let mut o = away(5);
-    o.seats[2].down_since_ms = Some(NOW - 1_000);
+    o.seats[2].down_since = Some(NOW - ms(1_000));
     o.spec.size = 5;
     does(&o, Step::AssignSeats { nodes: vec![name(4), name(5)] });
     o.seats.extend([seat(4), seat(5)]);
-    assert_eq!(plan(&o), Plan::Wait { what: WaitFor::VotersHealthy, look_again_ms: 1_000 });
-    // Then it is.
-    o.seats[2].down_since_ms = Some(NOW - GRACE);
-    goes(&mut o, 3);
+    assert_eq!(plan(&o), Plan::Wait { what: WaitFor::VotersHealthy, requeue_after: ms(1_000) });
+    // Now it counts as lost.
+    o.seats[2].down_since = Some(NOW - GRACE);
+    is_removed(&mut o, 3, NodeLost);
     does(&o, Step::AddLearner { node: name(4) });
     list(&mut o, 4, voter());
     does(&o, Step::AddLearner { node: name(5) });
@@ -216,7 +218,7 @@ fn a_learner_that_has_caught_up_is_promoted_though_there_are_too_few_nodes() {
     o.spec.size = 5;
     o.seats.extend([seat(4), seat(5)]);
     list(&mut o, 4, learner(follower()));
-    goes(&mut o, 3);
+    is_removed(&mut o, 3, NodeLost);
     does(&o, Step::Promote { node: name(4), member: id(4) });
 }
 
@@ -226,10 +228,10 @@ fn one_spare_node_for_two_lost_voters_is_used() {
     goes_away(&mut o, 5);
     does(&o, Step::AssignSeats { nodes: vec![name(6)] });
     o.seats.push(seat(6));
-    goes(&mut o, 3);
+    is_removed(&mut o, 3, NodeLost);
     does(&o, Step::AddLearner { node: name(6) });
     list(&mut o, 6, learner(follower()));
-    goes(&mut o, 5);
+    is_removed(&mut o, 5, NodeLost);
     does(&o, Step::Promote { node: name(6), member: id(6) });
     member(&mut o, 6).is_learner = false;
     holds(&o, HoldReason::NotEnoughNodes, "spec.size is 5, but only 4");
@@ -241,7 +243,7 @@ fn a_size_raised_beside_a_lost_voter_uses_what_there_is() {
     o.spec.size = 4;
     does(&o, Step::AssignSeats { nodes: vec![name(4)] });
     o.seats.push(seat(4));
-    removes(&o, 3);
+    removes(&o, 3, NodeLost);
     members(&mut o).retain(|m| m.id != id(3));
     o.seats.remove(2);
     list(&mut o, 4, voter());
@@ -255,21 +257,22 @@ fn a_node_that_was_deleted_is_gone_too() {
     does(&o, Step::AssignSeats { nodes: vec![name(4)] });
     // But not while its member answers.
     member(&mut o, 3).health = follower();
-    o.seats[2].down_since_ms = None;
+    o.seats[2].down_since = None;
     assert_eq!(plan(&o), Plan::Done);
 }
 
 #[test]
 fn slow_paused_or_cut_off_is_not_dead() {
-    // Not for long enough: the member, or its node, which may have been rebooted just now to repair what the member waits for.
+    // The member or its node has not been down for long enough. The node may just have been
+    // rebooted for a repair.
     for (down, away_since) in [
-        (Some(NOW - GRACE + 1), Some(NOW - GRACE)),
-        (Some(NOW - GRACE), Some(NOW - GRACE + 1)),
+        (Some(NOW - GRACE + ms(1)), Some(NOW - GRACE)),
+        (Some(NOW - GRACE), Some(NOW - GRACE + ms(1))),
         (None, Some(NOW - GRACE)),
         (Some(NOW - GRACE), None),
     ] {
         let mut o = away(4);
-        (o.seats[2].down_since_ms, o.seats[2].away_since_ms) = (down, away_since);
+        (o.seats[2].down_since, o.seats[2].away_since) = (down, away_since);
         waits(&o, WaitFor::VotersHealthy);
         o.seats[2].keeper = KeeperView::Waiting { reason: "DiskMissing".into() };
         waits(&o, WaitFor::VotersHealthy);
@@ -281,14 +284,14 @@ fn one_that_comes_back_in_the_middle_makes_its_successor_superfluous() {
     let mut o = away(4);
     o.seats.push(seat(4));
     member(&mut o, 3).health = follower();
-    o.seats[2].down_since_ms = None;
+    o.seats[2].down_since = None;
     does(&o, Step::Unseat { node: name(4) });
     list(&mut o, 4, learner(follower()));
-    removes(&o, 4);
+    removes(&o, 4, ScaleIn);
 }
 
 #[test]
-fn where_no_node_can_take_over_it_is_waited_for_and_said() {
+fn it_holds_if_no_node_can_take_over() {
     let mut o = away(3);
     holds(&o, HoldReason::MemberDown, "cp3");
     o.nodes.push(node(4));
@@ -299,7 +302,7 @@ fn where_no_node_can_take_over_it_is_waited_for_and_said() {
     // The size is lowered instead.
     let mut o = away(3);
     o.spec.size = 1;
-    removes(&o, 3);
+    removes(&o, 3, ScaleIn);
 }
 
 #[test]
@@ -315,10 +318,10 @@ fn the_place_of_a_lost_voter_crowds_no_zone() {
 fn of_more_voters_than_wanted_a_lost_one_goes_without_a_successor() {
     let mut o = away_of_five(6);
     o.spec.size = 4;
-    removes(&o, 3);
+    removes(&o, 3, ScaleIn);
     o = away_of_five(6);
     o.spec.size = 3;
-    removes(&o, 3);
+    removes(&o, 3, ScaleIn);
 }
 
 #[test]
@@ -327,7 +330,7 @@ fn a_successor_that_is_not_prepared_holds_up_no_other() {
     o.spec.size = 5;
     o.seats.extend([seat(4), seat(5)]);
     o.seats[4].keeper = KeeperView::NotPrepared { why: "no image".into() };
-    goes(&mut o, 3);
+    is_removed(&mut o, 3, NodeLost);
     does(&o, Step::AddLearner { node: name(4) });
     list(&mut o, 4, voter());
     waits(&o, WaitFor::MembersPrepared);
@@ -338,19 +341,20 @@ fn a_lost_voter_is_replaced_in_a_pivot_too() {
     // Boot, cp1 and cp2 vote, cp3 has a seat, and cp2 is lost.
     let mut o = joined(3, 2);
     goes_away(&mut o, 2);
-    removes(&o, 2);
-    // With boot and three of ours etcd takes a learner; the dead one goes before its promotion.
+    removes(&o, 2, NodeLost);
+    // With boot etcd and three new voters etcd accepts a learner. The dead one is removed before
+    // the promotion.
     let mut o = joined(3, 3);
     goes_away(&mut o, 2);
     does(&o, Step::AssignSeats { nodes: vec![name(4)] });
     o.seats.push(seat(4));
     does(&o, Step::AddLearner { node: name(4) });
     list(&mut o, 4, learner(follower()));
-    removes(&o, 2);
+    removes(&o, 2, NodeLost);
 }
 
 #[test]
-fn whatever_the_keeper_of_a_lost_voter_said_last_it_is_replaced() {
+fn a_lost_voter_is_replaced_whatever_its_keeper_reported_last() {
     let mut o = away(4);
     o.seats[2].keeper =
         KeeperView::Refused { reason: "ArchiveFull".into(), message: "make room".into() };

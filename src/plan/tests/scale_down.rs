@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// `voters` of ours, the first leads, and the size is now `size`.
+/// `voters` voters, of which the first leads, with the size lowered to `size`.
 fn too_many(voters: u32, size: u32) -> Observed {
     let mut o = after_the_pivot(voters);
     o.spec.size = size;
@@ -10,7 +10,7 @@ fn too_many(voters: u32, size: u32) -> Observed {
 }
 
 fn removes(o: &Observed, n: usize) {
-    does(o, Step::RemoveMember { node: name(n), member: id(n) });
+    does(o, Step::RemoveMember { node: name(n), member: id(n), cause: RemovalCause::ScaleIn });
 }
 
 fn zones(o: &mut Observed, zones: &[&str]) {
@@ -18,7 +18,7 @@ fn zones(o: &mut Observed, zones: &[&str]) {
 }
 
 #[test]
-fn the_last_follower_goes_and_the_leader_stays_down_to_one() {
+fn the_last_follower_is_removed_and_the_leader_stays_down_to_size_one() {
     removes(&too_many(5, 3), 5);
     removes(&too_many(4, 3), 4);
     removes(&too_many(3, 1), 3);
@@ -27,15 +27,15 @@ fn the_last_follower_goes_and_the_leader_stays_down_to_one() {
 }
 
 #[test]
-fn whose_disk_has_the_backup_that_is_restored_stays_whoever_leads() {
+fn the_member_with_the_backup_being_restored_stays_even_if_another_leads() {
     let mut o = too_many(3, 1);
     o.spec.keeps = Some(name(3));
     removes(&o, 2);
     let mut o = too_many(2, 1);
     o.spec.keeps = Some(name(2));
     does(&o, Step::MoveLeader { from: id(1), to: id(2) });
-    // Not even where nobody else can go.
-    o.seats[0].drains_in_vain = 3;
+    // It stays even if no other can be removed.
+    o.seats[0].failed_drains = 3;
     assert!(
         matches!(plan(&o), Plan::Hold { reason: HoldReason::MemberNotStopped, .. }),
         "{:?}",
@@ -43,14 +43,14 @@ fn whose_disk_has_the_backup_that_is_restored_stays_whoever_leads() {
     );
     goes_down(&mut o, 2);
     assert!(!matches!(plan(&o), Plan::Do(_)), "{:?}", plan(&o));
-    // Nobody goes for a backup whose member is gone.
+    // No member is removed for a backup whose member is gone.
     let mut o = too_many(2, 1);
     o.spec.keeps = Some(name(3));
     assert!(!matches!(plan(&o), Plan::Do(_)), "{:?}", plan(&o));
 }
 
 #[test]
-fn a_learner_goes_before_any_voter() {
+fn a_learner_is_removed_before_any_voter() {
     let mut o = too_many(3, 1);
     member(&mut o, 2).is_learner = true;
     removes(&o, 2);
@@ -68,10 +68,10 @@ fn the_most_crowded_zone_gives_first_but_never_its_leader_before_a_follower() {
     removes(&o, 2);
 }
 
-/// Down for so long that it is no missed answer.
+/// Takes a member down for longer than a missed request explains.
 fn goes_down(o: &mut Observed, n: usize) {
     member(o, n).health = EtcdHealth::Unknown;
-    o.seats[n - 1].down_since_ms = Some(NOW - 10_000);
+    o.seats[n - 1].down_since = Some(NOW - ms(10_000));
 }
 
 fn is_leaving(o: &mut Observed, nodes: &[usize]) {
@@ -79,7 +79,7 @@ fn is_leaving(o: &mut Observed, nodes: &[usize]) {
 }
 
 #[test]
-fn a_member_that_is_down_goes_first_then_one_whose_node_is_about_to() {
+fn a_member_that_is_down_is_removed_first_then_one_whose_node_is_leaving() {
     let mut o = too_many(5, 3);
     goes_down(&mut o, 2);
     removes(&o, 2);
@@ -88,7 +88,7 @@ fn a_member_that_is_down_goes_first_then_one_whose_node_is_about_to() {
     let mut o = too_many(5, 3);
     is_leaving(&mut o, &[3]);
     removes(&o, 3);
-    // What is down costs nothing by going, whoever else is leaving.
+    // Removing a member that is down costs nothing, even if another is leaving.
     let mut o = too_many(3, 2);
     goes_down(&mut o, 2);
     is_leaving(&mut o, &[3]);
@@ -96,12 +96,12 @@ fn a_member_that_is_down_goes_first_then_one_whose_node_is_about_to() {
 }
 
 #[test]
-fn a_missed_answer_is_looked_at_again() {
+fn a_member_that_missed_one_request_is_waited_for() {
     let mut o = too_many(5, 3);
     goes_down(&mut o, 2);
-    for since in [None, Some(NOW), Some(NOW - 9_999)] {
-        o.seats[1].down_since_ms = since;
-        assert_eq!(plan(&o), Plan::Wait { what: WaitFor::VotersHealthy, look_again_ms: 1_000 });
+    for since in [None, Some(NOW), Some(NOW - ms(9_999))] {
+        o.seats[1].down_since = since;
+        assert_eq!(plan(&o), Plan::Wait { what: WaitFor::VotersHealthy, requeue_after: ms(1_000) });
     }
 }
 
@@ -109,12 +109,12 @@ fn a_missed_answer_is_looked_at_again() {
 fn one_that_may_be_defragmenting_is_not_down() {
     let mut o = too_many(5, 3);
     goes_down(&mut o, 2);
-    o.space.defragmented = vec![(id(2), NOW - 60_000)];
-    assert_eq!(plan(&o), Plan::Wait { what: WaitFor::VotersHealthy, look_again_ms: 1_000 });
+    o.space.defragmented = vec![(id(2), NOW - ms(60_000))];
+    assert_eq!(plan(&o), Plan::Wait { what: WaitFor::VotersHealthy, requeue_after: ms(1_000) });
 }
 
 #[test]
-fn a_new_leader_keeps_the_successor_of_a_voter_that_is_down() {
+fn a_new_controller_keeps_the_replacement_of_a_voter_that_is_down() {
     let mut o = too_many(5, 5);
     o.nodes.push(node(6));
     o.seats.push(seat(6));
@@ -123,21 +123,21 @@ fn a_new_leader_keeps_the_successor_of_a_voter_that_is_down() {
     goes_down(&mut o, 2);
     waits(&o, WaitFor::VotersHealthy);
     // It has been down for as long as it takes to replace it, and its node is there.
-    o.seats[1].down_since_ms = Some(NOW - GRACE);
+    o.seats[1].down_since = Some(NOW - GRACE);
     removes(&o, 6);
 }
 
 #[test]
 fn a_keeper_that_never_stops_its_member_is_named() {
     let mut o = too_many(3, 2);
-    o.seats.iter_mut().for_each(|s| s.drains_in_vain = 2);
+    o.seats.iter_mut().for_each(|s| s.failed_drains = 2);
     removes(&o, 3);
-    o.seats.iter_mut().for_each(|s| s.drains_in_vain = 3);
+    o.seats.iter_mut().for_each(|s| s.failed_drains = 3);
     holds(&o, HoldReason::MemberNotStopped, "keeper on cp3");
-    // Another one goes instead.
-    o.seats[1].drains_in_vain = 0;
+    // Another one is removed instead.
+    o.seats[1].failed_drains = 0;
     removes(&o, 2);
-    // One that is down needs nobody to stop it.
+    // A member that is down needs no drain.
     goes_down(&mut o, 3);
     removes(&o, 3);
 }
@@ -146,18 +146,21 @@ fn a_keeper_that_never_stops_its_member_is_named() {
 fn one_stays_that_the_api_servers_had_time_to_connect_to() {
     let mut o = too_many(3, 1);
     for (n, age) in [(1, 144_999), (2, 0), (3, 0)] {
-        o.seats[n - 1].up_since_ms = Some(NOW - age);
+        o.seats[n - 1].up_since = Some(NOW - ms(age));
     }
-    assert_eq!(plan(&o), Plan::Wait { what: WaitFor::ApiServersReconnect, look_again_ms: 5_000 });
-    o.seats[0].up_since_ms = Some(NOW - 145_000);
+    assert_eq!(
+        plan(&o),
+        Plan::Wait { what: WaitFor::ApiServersReconnect, requeue_after: ms(5_000) }
+    );
+    o.seats[0].up_since = Some(NOW - ms(145_000));
     removes(&o, 3);
-    // The leader has come back lately: it leads no more, and goes.
+    // The leader has only just returned, so it transfers its leadership and is removed.
     let mut o = too_many(2, 1);
-    o.seats[0].up_since_ms = Some(NOW);
+    o.seats[0].up_since = Some(NOW);
     does(&o, Step::MoveLeader { from: id(1), to: id(2) });
-    // What is down nobody is connected to.
+    // A member that is down has no clients.
     goes_down(&mut o, 2);
-    o.seats[1].up_since_ms = None;
+    o.seats[1].up_since = None;
     removes(&o, 2);
 }
 
@@ -170,11 +173,11 @@ fn a_voter_that_its_seat_was_not_told_is_not_waited_for() {
 }
 
 #[test]
-fn a_leader_on_a_cordoned_node_leads_no_more_before_it_goes() {
+fn a_leader_on_a_cordoned_node_transfers_its_leadership_before_its_removal() {
     let mut o = too_many(3, 2);
     is_leaving(&mut o, &[1]);
     does(&o, Step::MoveLeader { from: id(1), to: id(2) });
-    // Nobody has caught up.
+    // No follower has caught up.
     for n in [2, 3] {
         member(&mut o, n).health = lagging(101, Some(0));
     }
@@ -185,7 +188,7 @@ fn a_leader_on_a_cordoned_node_leads_no_more_before_it_goes() {
 }
 
 #[test]
-fn one_that_is_behind_goes_and_another_not_before_it_has_caught_up() {
+fn a_lagging_member_is_removed_first_or_must_catch_up_before_another_is() {
     let mut o = too_many(3, 2);
     member(&mut o, 2).health = lagging(5_000, Some(6_000));
     removes(&o, 2);
@@ -195,7 +198,7 @@ fn one_that_is_behind_goes_and_another_not_before_it_has_caught_up() {
 }
 
 #[test]
-fn none_goes_while_none_of_those_that_stay_leads() {
+fn no_member_is_removed_until_one_that_stays_leads() {
     let mut o = too_many(3, 2);
     member(&mut o, 1).health = follower();
     waits(&o, WaitFor::VotersHealthy);
@@ -213,7 +216,7 @@ fn too_few_would_be_left() {
         goes_down(&mut o, n);
     }
     removes(&o, 3);
-    // Two of three are on nodes that somebody is about to take down.
+    // Two of three are on nodes that are about to be taken down.
     let mut o = too_many(3, 2);
     is_leaving(&mut o, &[1, 2]);
     holds(&o, HoldReason::ToleranceTooLow, "set spec.size back to 3");
@@ -231,23 +234,23 @@ fn an_api_server_keeps_a_member_that_it_lists() {
         .collect();
     holds(&o, HoldReason::ApiServerWouldLoseEtcd, "on cp3");
     holds(&o, HoldReason::ApiServerWouldLoseEtcd, "set spec.size back to 3");
-    // One that lists none of ours loses nothing.
+    // An API server that lists no member loses nothing.
     o.api_servers[2].lists = Vec::new();
     removes(&o, 3);
-    // Another one goes instead, where it can.
+    // Another member is removed instead, if that is possible.
     let mut o = too_many(5, 4);
     o.api_servers = vec![ApiServer { node: name(5), lists: vec![id(5)], is_relayed: false }];
     removes(&o, 4);
-    // One that is down for a while comes back to its API server; with a machine that is gone both are.
+    // A member that is down may return to its API server. If the machine is gone, both are.
     let mut o = too_many(3, 2);
     o.api_servers = (1..=3)
         .map(|n| ApiServer { node: name(n), lists: vec![id(n)], is_relayed: false })
         .collect();
     goes_down(&mut o, 3);
     holds(&o, HoldReason::ApiServerWouldLoseEtcd, "on cp3");
-    o.seats[2].away_since_ms = Some(NOW - GRACE + 1);
+    o.seats[2].away_since = Some(NOW - GRACE + ms(1));
     holds(&o, HoldReason::ApiServerWouldLoseEtcd, "on cp3");
-    o.seats[2].away_since_ms = Some(NOW - GRACE);
+    o.seats[2].away_since = Some(NOW - GRACE);
     removes(&o, 3);
     o.api_servers[2].node = name(1);
     holds(&o, HoldReason::ApiServerWouldLoseEtcd, "on cp1 lists 0000000000000003");
@@ -262,7 +265,7 @@ fn an_api_server_keeps_a_member_that_it_lists() {
 }
 
 #[test]
-fn a_human_overrules_what_costs_no_quorum() {
+fn an_override_never_costs_the_quorum() {
     let mut o = too_many(3, 2);
     is_leaving(&mut o, &[1, 2]);
     holds(&o, HoldReason::ToleranceTooLow, "etcd.database.coreos.com/overrule=ToleranceTooLow");
@@ -281,7 +284,7 @@ fn a_human_overrules_what_costs_no_quorum() {
     );
     o.spec.overruled = Some(HoldReason::ApiServerWouldLoseEtcd);
     removes(&o, 3);
-    // Two of five are down, and a list that was read just before a third one died: no word takes the quorum.
+    // The list was read just before a third of five died. No override applies then.
     let mut o = too_many(5, 4);
     [1, 2, 3].into_iter().for_each(|n| goes_down(&mut o, n));
     o.spec.overruled = Some(HoldReason::ToleranceTooLow);
@@ -296,12 +299,12 @@ fn a_human_overrules_what_costs_no_quorum() {
 #[test]
 fn nothing_is_removed_beside_a_foreign_member() {
     let mut o = too_many(3, 2);
-    stranger(&mut o);
+    foreign_member(&mut o);
     holds(&o, HoldReason::UnknownMember, "https://10.9.9.9:2380");
 }
 
 #[test]
-fn the_seat_of_a_removed_member_is_given_back() {
+fn the_seat_of_a_removed_member_is_released() {
     let mut o = too_many(3, 2);
     members(&mut o).retain(|m| m.id != id(3));
     does(&o, Step::Unseat { node: name(3) });

@@ -1,12 +1,12 @@
-//! A size that is changed in the middle of a pivot. Only one member of ours that takes over from boot alone is hurried; any other set of
-//! members can wait, and is asked for everything.
+//! Changing the size during a pivot. Only a single new member beside boot etcd skips repeated
+//! checks. Any other set of members can wait for all of them.
 
 use super::*;
 
-/// Several of ours vote and one leads, boot is still listed, and the size is now 1.
+/// Several new members vote and one leads, boot etcd is still listed, and the size is now 1.
 fn lowered() -> [Observed; 2] {
     [2, 3].map(|size| {
-        let mut o = led_by_ours(size);
+        let mut o = led_by_new_member(size);
         o.spec.size = 1;
         o
     })
@@ -14,11 +14,11 @@ fn lowered() -> [Observed; 2] {
 
 #[test]
 fn more_members_than_wanted_do_not_keep_boot() {
-    // Scaling in is another matter, which is held after the pivot.
+    // Scaling in follows after the pivot.
     for o in lowered() {
         drains(&o, 1);
     }
-    let mut o = led_by_ours(5);
+    let mut o = led_by_new_member(5);
     o.spec.size = 3;
     drains(&o, 1);
 }
@@ -26,7 +26,7 @@ fn more_members_than_wanted_do_not_keep_boot() {
 #[test]
 fn a_lowered_size_makes_no_old_gate_good_enough() {
     for mut o in lowered() {
-        o.gate = Gate::Passed { at_ms: NOW - 5_001 };
+        o.gate = Gate::Passed { at: NOW - ms(5_001) };
         does(&o, Step::CheckGate);
     }
 }
@@ -40,7 +40,7 @@ fn a_lowered_size_does_not_get_past_hold() {
 }
 
 #[test]
-fn boot_is_signalled_three_times_before_a_lowered_size_holds_and_no_voter_goes() {
+fn boot_etcd_is_signalled_three_times_before_a_lowered_size_holds_and_no_voter_is_removed() {
     for mut o in lowered() {
         drain(&mut o, BootDrain::StartedAgain { attempt: 2 });
         drains(&o, 3);
@@ -56,18 +56,18 @@ fn a_seat_that_never_becomes_ready_goes_to_another_node() {
     o.seats.push(seat(4));
     o.seats[3].keeper = KeeperView::NotPrepared { why: "its keeper has not been heard of".into() };
     waits(&o, WaitFor::MembersPrepared);
-    o.seats[3].no_progress_since_ms = Some(NOW - PATIENCE + 1);
+    o.seats[3].no_progress_since = Some(NOW - LEARNER_TIMEOUT + ms(1));
     waits(&o, WaitFor::MembersPrepared);
-    o.seats[3].no_progress_since_ms = Some(NOW - PATIENCE);
+    o.seats[3].no_progress_since = Some(NOW - LEARNER_TIMEOUT);
     does(&o, Step::Unseat { node: name(4) });
-    // Nobody else would take it.
+    // No other node is free.
     o.nodes.truncate(4);
     waits(&o, WaitFor::MembersPrepared);
 }
 
 #[test]
 fn a_raised_size_gives_seats_though_boot_came_back_as_often_as_size_1_allows() {
-    let mut o = led_by_ours(1);
+    let mut o = led_by_new_member(1);
     drain(&mut o, BootDrain::StartedAgain { attempt: 2 });
     o.spec.size = 3;
     does(&o, Step::AssignSeats { nodes: vec![name(2), name(3)] });

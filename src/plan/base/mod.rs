@@ -1,0 +1,130 @@
+//! Questions about members and seats that all rules ask.
+
+pub(crate) mod quorum;
+pub(crate) mod reachability;
+
+use std::time::Duration;
+
+use etcd_operator_types::KeeperReason;
+use etcd_operator_types::names::OVERRULE;
+use quorum::is_healthy;
+
+use crate::{
+    AgentView, EtcdHealth, HoldReason, KeeperView, ListedMember, MemberId, Node, Observed, Plan,
+    Readiness, Seat, Step, Unreachable, WaitFor, is_data_lost,
+};
+
+/// Entries that a learner may lag behind the leader's commit index and still count as caught up. At
+/// 2,000 writes/s this is 50 ms.
+pub const CAUGHT_UP_ENTRIES: u64 = 100;
+
+/// A voter that has been unhealthy for less than this is waited for. It may only have missed one
+/// request, and a member that counts as dead is removed without a drain.
+const BRIEF_OUTAGE: Duration = Duration::from_secs(10);
+
+/// The member of a seat. It is found by its peer URL, because it has no name until it has started.
+pub(crate) fn listed<'a>(seat: &Seat, members: &'a [ListedMember]) -> Option<&'a ListedMember> {
+    members.iter().find(|m| seat.url_of.is_none() && m.peer_urls.contains(&seat.peer_url))
+}
+
+/// Whether a member reports that it is the leader.
+pub(crate) fn leads(member: &ListedMember) -> bool {
+    matches!(member.health, EtcdHealth::Healthy { is_leader: true, .. })
+}
+
+/// Whether a member is healthy and has applied what the others have.
+pub(crate) fn is_caught_up(member: &ListedMember) -> bool {
+    matches!(member.health, EtcdHealth::Healthy { lag: (now, _), .. } if now <= CAUGHT_UP_ENTRIES)
+}
+
+/// The best next leader, which is the voter with the least lag in both samples.
+pub(crate) fn successor(ours: &[&ListedMember]) -> Option<MemberId> {
+    ours.iter()
+        .filter_map(|m| match m.health {
+            EtcdHealth::Healthy { lag: (now, Some(before)), .. }
+                if now <= CAUGHT_UP_ENTRIES && before <= CAUGHT_UP_ENTRIES =>
+            {
+                Some((now.max(before), m.id))
+            }
+            EtcdHealth::Healthy { .. } | EtcdHealth::Unhealthy | EtcdHealth::Unknown => None,
+        })
+        .min()
+        .map(|(_, id)| id)
+}
+
+/// Transfers the leadership to the best of the candidates, or waits until one has caught up.
+pub(crate) fn move_leader(from: MemberId, candidates: &[&ListedMember]) -> Plan {
+    match successor(candidates) {
+        Some(to) => Plan::Do(Step::MoveLeader { from, to }),
+        None => Plan::wait(WaitFor::VotersHealthy),
+    }
+}
+
+/// Whether a voter has only just become unhealthy, or is being defragmented. One whose ID is not in
+/// its seat's order is not tracked, and not waited for.
+pub(crate) fn may_be_back_soon(o: &Observed, seat: &Seat, member: &ListedMember) -> bool {
+    let is_new = seat.down_since.is_none_or(|at| o.now.since(at) < BRIEF_OUTAGE);
+    let may_come_back = is_new || o.space.may_be_defragmenting(member.id, o.now);
+    !is_healthy(member) && !member.is_learner && seat.ordered == Some(member.id) && may_come_back
+}
+
+/// Whether the agent's reports are current. Otherwise its node may be off.
+pub(crate) fn is_agent_available(o: &Observed, seat: &Seat) -> bool {
+    let answers = |n: &Node| n.agent == AgentView::Fresh && n.readiness != Readiness::NotReady;
+    o.nodes.iter().any(|n| n.name == seat.node && answers(n))
+}
+
+/// Whether a learner could be added there now.
+pub(crate) fn is_prepared(o: &Observed, seat: &Seat) -> bool {
+    is_agent_available(o, seat)
+        && !matches!(seat.keeper, KeeperView::NotPrepared { .. } | KeeperView::Refused { .. })
+}
+
+/// Whether the keeper will never start this member again. Its other refusals may be temporary.
+pub(crate) fn has_lost_data(seat: &Seat) -> bool {
+    seat.keeper.refusal().is_some_and(is_data_lost)
+}
+
+/// Whether etcd cannot run on the seat's data, or found that it differs from its peers'.
+pub(crate) fn has_corrupt_data(seat: &Seat) -> bool {
+    seat.keeper.refusal() == Some(KeeperReason::DataCorrupt)
+}
+
+pub(crate) fn refused(seat: &Seat, reason: &str, message: &str) -> Plan {
+    Plan::hold(
+        HoldReason::MemberRefused,
+        format!("the keeper on {} refuses to start etcd: {reason}: {message}", seat.node),
+    )
+}
+
+/// The end of a message that says how to override a hold. The override lasts as long as the
+/// annotation.
+#[must_use]
+pub fn overrule(reason: HoldReason) -> String {
+    format!(
+        "; or, if you accept the risk, override this check with the annotation {OVERRULE}={reason}"
+    )
+}
+
+/// The hold while the member list cannot be read. `message` is used if the members are the cause.
+pub(crate) fn unreachable(cause: &Unreachable, why: &str, message: String) -> Plan {
+    match cause {
+        Unreachable::Members => Plan::hold(HoldReason::EtcdUnreachable, message),
+        Unreachable::Ca => Plan::hold(HoldReason::CaSecretUnusable, why),
+        Unreachable::Boot => Plan::hold(
+            HoldReason::BootUnreachable,
+            format!(
+                "boot etcd does not respond: {why}; check \
+                 spec.selfHosted.bootMemberClientEndpoint, and that boot etcd is running and \
+                 listening there with TLS"
+            ),
+        ),
+        Unreachable::Distrust { endpoint, secret } => Plan::hold(
+            HoldReason::CaNotTrustedByBoot,
+            format!(
+                "{endpoint} and the CA in Secret {secret} do not trust each other; store the CA \
+                 that signed boot etcd's certificates in that Secret ({why})"
+            ),
+        ),
+    }
+}

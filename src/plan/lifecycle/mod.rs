@@ -1,0 +1,10 @@
+//! The life cycle of an EtcdCluster and its EtcdMembers, apart from changes to etcd itself.
+
+pub mod certificates;
+pub mod deletion;
+pub mod leadership;
+pub mod member_sync;
+pub mod ownership;
+pub mod preflight;
+pub mod recovery;
+pub mod standalone;

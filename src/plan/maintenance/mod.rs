@@ -1,0 +1,8 @@
+//! etcd's alarms, defragmentation and the choice of the leader (see `docs/design/alarms.md`).
+
+pub mod alarm;
+pub mod comparison;
+pub(crate) mod corruption;
+pub(crate) mod defragment;
+pub(crate) mod leader;
+pub(crate) mod nospace;

@@ -1,0 +1,22 @@
+use super::*;
+use crate::tests::{NOW, id, ms, says};
+
+fn hash(n: usize, value: u32, compact_revision: i64) -> (MemberId, Hash) {
+    (id(n), Hash { value, compact_revision })
+}
+
+#[test]
+fn every_new_member_must_have_been_connected_for_six_seconds() {
+    let member = |time| NewMember { name: format!("m{time}"), connected_for: ms(time) };
+    assert_eq!(too_early(&[member(6_000)]), None);
+    says(too_early(&[member(6_000), member(5_999)]), "m5999 has been connected for less");
+}
+
+#[test]
+fn the_gate_passes_with_equal_hashes_at_one_compaction() {
+    assert_eq!(judge(9, &[], NOW), Gate::Passed { at: NOW });
+    assert_eq!(judge(9, &[hash(1, 7, 5), hash(2, 7, 5)], NOW), Gate::Passed { at: NOW });
+    assert!(matches!(judge(9, &[hash(1, 7, 5), hash(2, 8, 6)], NOW), Gate::NotYet { at: NOW, .. }));
+    let what = format!("at revision 9: {}: 00000007, {}: 00000008", id(1), id(2));
+    assert_eq!(judge(9, &[hash(1, 7, 5), hash(2, 8, 5)], NOW), Gate::HashMismatch { what });
+}

@@ -1,0 +1,9 @@
+//! Applying new settings, pods, versions and keepers (see `docs/design/rollout.md`).
+
+pub(crate) mod keeper_upgrade;
+pub mod pod;
+pub mod preparation;
+pub mod relay;
+pub(crate) mod restart;
+pub mod settings;
+pub mod version;
