@@ -8,7 +8,7 @@ use etcd_operator_types::KeeperPhase;
 use super::common::{Bed, Node, copy_dir, wait_for};
 
 fn voter(bed: &Bed, name: &str) -> Node {
-    bed.marking_voter(name, &["127.0.0.1", "127.0.0.2"])
+    bed.voter_with_watermark(name, &["127.0.0.1", "127.0.0.2"])
 }
 
 fn applied(bed: &Bed, node: &Node) -> u64 {
@@ -17,8 +17,8 @@ fn applied(bed: &Bed, node: &Node) -> u64 {
         .unwrap()
 }
 
-/// What the controller does.
-fn moves(bed: &Bed, node: &mut Node) {
+/// Changes the member's address, as the controller does.
+fn change_address(bed: &Bed, node: &mut Node) {
     let to = |url: &str| url.replace("127.0.0.1", "127.0.0.2");
     let flag = format!("--peer-urls={}", to(&node.order.etcd.peer_url));
     bed.etcdctl(&bed.boot().client, &["member", "update", &node.member_id(), &flag]);
@@ -28,8 +28,8 @@ fn moves(bed: &Bed, node: &mut Node) {
     });
 }
 
-/// It is where it is looked for now, as the member that it was, and has what the others have.
-fn is_there(bed: &Bed, node: &Node, id: &str) {
+/// Asserts that the same member runs at the new address and replicates writes.
+fn assert_moved(bed: &Bed, node: &Node, id: &str) {
     node.wait_state("its etcd at the new address", |s| {
         s.runs_with.as_ref() == Some(&node.order.etcd) && s.phase == KeeperPhase::Running
     });
@@ -46,13 +46,13 @@ fn an_etcd_that_runs_at_the_old_address_is_restarted_at_the_new_one() {
     let mut node = voter(&bed, "cp1");
     let _other = voter(&bed, "cp2");
     let id = node.member_id();
-    moves(&bed, &mut node);
-    is_there(&bed, &node, &id);
+    change_address(&bed, &mut node);
+    assert_moved(&bed, &node, &id);
     assert!(node.state().consumed.contains(&"moved".to_owned()));
 }
 
 #[test]
-fn a_member_that_was_down_runs_on_at_the_new_address_and_its_old_mark_still_counts() {
+fn a_stopped_member_starts_at_the_new_address_and_its_old_mark_still_applies() {
     let bed = Bed::with_boot();
     let mut node = voter(&bed, "cp1");
     let _other = voter(&bed, "cp2");
@@ -64,7 +64,7 @@ fn a_member_that_was_down_runs_on_at_the_new_address_and_its_old_mark_still_coun
     node.wait_ready();
     let before = applied(&bed, &node);
     let key = format!("etcd-operator/marks/{old}");
-    // A later one than what the image has: two more of them, with writes in between.
+    // Wait for two more marks, with writes in between, so that the mark is beyond the image.
     for _ in 0..2 {
         let version =
             || bed.etcdctl(&bed.boot().client, &["get", &key])["kvs"][0]["mod_revision"].as_u64();
@@ -78,14 +78,14 @@ fn a_member_that_was_down_runs_on_at_the_new_address_and_its_old_mark_still_coun
             },
         );
     }
-    assert_eq!(node.state().marked_as.as_ref(), Some(&old));
+    assert_eq!(node.state().watermark_peer_url.as_ref(), Some(&old));
     node.power_off();
     let newest = bed.tmp.path().join("newest");
     fs::rename(node.data_dir(), &newest).unwrap();
 
-    // The machine was made again from an old image of its disk, and has another address, too.
+    // The machine was rebuilt from an old image of its disk, and also has a new address.
     copy_dir(&image, &node.data_dir());
-    moves(&bed, &mut node);
+    change_address(&bed, &mut node);
     node.start_keeper();
     node.wait_phase(KeeperPhase::Refused, "LogBehind");
     node.power_off();
@@ -93,7 +93,7 @@ fn a_member_that_was_down_runs_on_at_the_new_address_and_its_old_mark_still_coun
     fs::remove_dir_all(node.data_dir()).unwrap();
     fs::rename(&newest, node.data_dir()).unwrap();
     node.start_keeper();
-    is_there(&bed, &node, &id);
+    assert_moved(&bed, &node, &id);
     let new = node.order.etcd.peer_url.clone();
-    node.wait_state("a mark at the new URL", |s| s.marked_as.as_ref() == Some(&new));
+    node.wait_state("a mark at the new URL", |s| s.watermark_peer_url.as_ref() == Some(&new));
 }

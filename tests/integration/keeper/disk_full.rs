@@ -10,14 +10,14 @@ use etcd_operator_bed::small_disk::SmallDisk;
 
 use super::common::{Bed, wait_for};
 
-/// Two of etcd's log segments, which have 64 MB each, and little more.
+/// Slightly more than two of etcd's log segments, which have 64 MB each.
 const MEBIBYTES: u32 = 160;
 
-/// What is left of the disk goes into this file.
-fn fill(ballast: &Path) {
-    let mut ballast = fs::OpenOptions::new().create(true).append(true).open(ballast).unwrap();
+/// Appends to this file until the disk is full.
+fn fill(filler: &Path) {
+    let mut filler = fs::OpenOptions::new().create(true).append(true).open(filler).unwrap();
     for chunk in [1 << 20, 4096] {
-        let full = std::iter::repeat_with(|| ballast.write_all(&vec![1; chunk]))
+        let full = std::iter::repeat_with(|| filler.write_all(&vec![1; chunk]))
             .find_map(Result::err)
             .unwrap();
         assert_eq!(full.kind(), ErrorKind::StorageFull, "{full}");
@@ -25,19 +25,19 @@ fn fill(ballast: &Path) {
 }
 
 #[test]
-fn a_member_comes_back_with_all_that_was_acknowledged_once_there_is_room_again() {
+fn a_member_recovers_all_acknowledged_writes_once_there_is_free_space() {
     let bed = Bed::new();
     let at = bed.tmp.path().join("disk");
     fs::create_dir(&at).unwrap();
     let disk = SmallDisk::mount(at, MEBIBYTES).unwrap();
-    let ballast = disk.path().join("ballast");
+    let filler = disk.path().join("filler");
     fs::create_dir(bed.tmp.path().join("cp1")).unwrap();
     for folder in ["operator", "etcd"] {
         fs::create_dir(disk.path().join(folder)).unwrap();
         symlink(disk.path().join(folder), bed.tmp.path().join("cp1").join(folder)).unwrap();
     }
     let node = bed.bootstrapped("cp1");
-    fill(&ballast);
+    fill(&filler);
     let value = "x".repeat(100_000);
     let mut written = 0;
     while bed.try_etcdctl(&node.client(), &["put", &format!("key-{written}"), &value]).is_ok() {
@@ -45,10 +45,10 @@ fn a_member_comes_back_with_all_that_was_acknowledged_once_there_is_room_again()
         assert!(written < 1_000, "100 MB fit on a full disk");
     }
     println!("{written} writes were acknowledged on the full disk");
-    // It is tried again and again meanwhile, by a keeper that can write nothing down.
+    // Meanwhile the keeper keeps restarting etcd, although it cannot save its state.
     std::thread::sleep(Duration::from_secs(5));
     assert_eq!(node.probe("/livez"), Some(200), "{}", node.log());
-    fs::remove_file(ballast).unwrap();
+    fs::remove_file(filler).unwrap();
     node.wait_ready();
     wait_for(
         "a write",

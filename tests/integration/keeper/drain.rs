@@ -1,4 +1,4 @@
-//! Drain, remove, kill: both ends, and a crash in between.
+//! Drains that lead to a removal, that time out, and that a crash interrupts.
 
 use std::time::{Duration, Instant};
 
@@ -16,7 +16,7 @@ fn a_member_that_is_removed_while_it_drains_is_killed_at_once() {
     let bed = Bed::with_boot();
     let mut node = bed.joined("cp1");
     let etcd = node.etcd_pid();
-    // A watch keeps the drain, and with it the member's vote, alive.
+    // A watch prolongs the drain, during which the member still votes.
     let watch = bed.watch(&node.client());
     node.change_order(|o| o.drain = drain("drain-1"));
     node.wait_phase(KeeperPhase::Draining, "Removing");
@@ -31,17 +31,17 @@ fn a_member_that_is_removed_while_it_drains_is_killed_at_once() {
     assert!(
         state.removed.contains(&node.member_id()) && state.consumed.contains(&"drain-1".to_owned())
     );
-    node.stays(KeeperPhase::Stopped, "MemberRemoved");
+    node.assert_stays_down(KeeperPhase::Stopped, "MemberRemoved");
     drop(watch);
 }
 
 #[test]
-fn a_voter_keeps_its_vote_while_it_drains_also_when_nobody_watches() {
+fn a_voter_keeps_its_vote_while_it_drains_even_without_a_client_watch() {
     let bed = Bed::with_boot();
     let mut node = bed.joined("cp1");
     node.change_order(|o| o.drain = drain("drain-1"));
     node.wait_phase(KeeperPhase::Draining, "Removing");
-    // Of two voters: without this one's vote nothing could be removed, and the drain would end in a start.
+    // With two voters the removal needs this member's vote. Without it etcd would be restarted.
     bed.remove(&bed.boot().client, &node.member_id());
     let state = node.wait_phase(KeeperPhase::Stopped, "MemberRemoved");
     assert_eq!(state.drain.unwrap().step, DrainStep::Gone, "{}", node.log());
@@ -51,7 +51,8 @@ fn a_voter_keeps_its_vote_while_it_drains_also_when_nobody_watches() {
 fn a_member_that_serves_http_on_its_client_port_keeps_its_vote_while_it_drains() {
     let bed = Bed::with_boot();
     let mut node = bed.joined("cp1");
-    let suites = "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256,TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305,TLS_RSA_WITH_AES_128_CBC_SHA256,\
+    let suites = "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256,\
+                  TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305,TLS_RSA_WITH_AES_128_CBC_SHA256,\
                   TLS_AES_256_GCM_SHA384";
     node.power_off();
     node.change_order(|o| {
@@ -74,7 +75,7 @@ fn a_member_that_serves_http_on_its_client_port_keeps_its_vote_while_it_drains()
     curl.arg(format!("{}/health", node.client())).current_dir(node.paths.pki());
     let mut is_healthy =
         || String::from_utf8_lossy(&curl.output().unwrap().stdout).contains(r#""health":"true""#);
-    common::wait_for("an answer over HTTP", || node.log(), || is_healthy().then_some(()));
+    common::wait_for("a response over HTTP", || node.log(), || is_healthy().then_some(()));
 
     node.change_order(|o| o.drain = drain("drain-1"));
     node.wait_phase(KeeperPhase::Draining, "Removing");
@@ -90,7 +91,7 @@ fn a_drain_waits_until_the_others_can_do_without_this_member() {
     let mut other = bed.joined("cp2");
     let etcd = node.etcd_pid();
     other.power_off();
-    // As if the order came late: boot alone is no quorum of the two that would be left.
+    // This simulates a late request: boot etcd alone is not a quorum of the two remaining voters.
     node.change_order(|o| o.drain = drain("drain-1"));
     common::wait_for(
         "the refusal",
@@ -104,23 +105,23 @@ fn a_drain_waits_until_the_others_can_do_without_this_member() {
     node.wait_phase(KeeperPhase::Draining, "Removing");
     bed.remove(&bed.boot().client, &node.member_id());
     node.wait_phase(KeeperPhase::Stopped, "MemberRemoved");
-    bed.boot.as_mut().unwrap().end();
+    bed.boot.as_mut().unwrap().kill();
 }
 
 #[test]
-fn a_drain_that_is_found_after_a_power_cut_needs_a_quorum_with_this_member_counted() {
+fn a_drain_found_after_a_power_loss_needs_a_quorum_with_this_member_counted() {
     let bed = Bed::with_boot();
     let mut node = bed.joined("cp1");
     node.power_off();
     node.change_order(|o| o.drain = drain("drain-1"));
     node.start_keeper();
-    // Of two voters the other one is well; but whoever ordered it may not be there to remove this one.
+    // The other voter is healthy, but there may be no controller to remove this one.
     node.wait_state("the refusal", |s| {
         s.message.contains("not drained yet: 1 of the 1 other voters")
     });
     std::thread::sleep(Duration::from_secs(3));
     assert_eq!(node.state().phase, KeeperPhase::Running);
-    // Ordered anew.
+    // A new request shows that the controller is running.
     node.change_order(|o| o.drain = drain("drain-2"));
     node.wait_phase(KeeperPhase::Draining, "Removing");
     bed.remove(&bed.boot().client, &node.member_id());
@@ -135,17 +136,17 @@ fn a_member_that_is_not_removed_is_started_again_and_not_drained_twice() {
     node.change_order(|o| o.drain = drain("drain-1"));
     let start = Instant::now();
     node.wait_phase(KeeperPhase::Draining, "Removing");
-    let state = node.wait_state("its return", |s| s.phase == KeeperPhase::Running);
+    let state = node.wait_state("its restart", |s| s.phase == KeeperPhase::Running);
     assert!(start.elapsed() > Duration::from_secs(9), "{:?}", start.elapsed());
     assert_eq!(state.drain.unwrap().step, DrainStep::StartedAgain);
     assert!(state.consumed.contains(&"drain-1".to_owned()) && state.etcd_pid != Some(etcd));
-    // The same order again, by a new keeper: it was carried out.
+    // A new keeper does not repeat the same request.
     node.power_off();
     node.start_keeper();
-    let state = node.wait_state("its return", |s| s.phase == KeeperPhase::Running);
+    let state = node.wait_state("its restart", |s| s.phase == KeeperPhase::Running);
     std::thread::sleep(Duration::from_secs(1));
     assert_eq!(node.state().etcd_pid, state.etcd_pid);
-    // Another one is another matter.
+    // A different request is carried out.
     node.change_order(|o| o.drain = drain("drain-2"));
     node.wait_phase(KeeperPhase::Draining, "Removing");
     bed.remove(&bed.boot().client, &node.member_id());
@@ -153,19 +154,19 @@ fn a_member_that_is_not_removed_is_started_again_and_not_drained_twice() {
 }
 
 #[test]
-fn no_answer_from_the_others_is_no_removal() {
+fn no_response_from_the_others_does_not_count_as_a_removal() {
     let mut bed = Bed::with_boot();
     let mut node = bed.learner("cp1");
     node.change_order(|o| o.drain = drain("drain-1"));
     node.wait_phase(KeeperPhase::Draining, "Removing");
-    bed.boot.as_mut().unwrap().end();
+    bed.boot.as_mut().unwrap().kill();
     let state = node.wait_phase(KeeperPhase::Running, "ColdStart");
     assert_eq!(state.drain.unwrap().step, DrainStep::StartedAgain);
     assert!(state.removed.is_empty());
 }
 
 #[test]
-fn a_keeper_that_finds_a_drain_open_decides_by_the_table() {
+fn after_an_interrupted_drain_the_start_table_decides() {
     let bed = Bed::with_boot();
     let mut node = bed.learner("cp1");
     node.change_order(|o| o.drain = drain("drain-1"));

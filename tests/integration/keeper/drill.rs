@@ -1,16 +1,17 @@
-//! A backup is restored for a try, with a real etcd beside the one that serves.
+//! Restore tests, with a real etcd next to the serving one.
 
 use std::fs;
 use std::process::Command;
 
-use etcd_operator_node::contract::{Drilled, Restored};
+use etcd_operator_node::contract::{DrillReport, Restored};
 use rustix::process::Signal;
 use sha2::{Digest as _, Sha256};
 
 use super::common::{Bed, Node, etcd_bin, kill, wait_for};
 
-/// What comes of a drill; its process ends when it is told to, and leaves nothing but that.
-fn drilled(node: &Node, id: &str) -> Result<Restored, String> {
+/// Runs a restore test and returns its outcome. Also asserts that it removes its data and exits on
+/// SIGTERM.
+fn run_drill(node: &Node, id: &str) -> Result<Restored, String> {
     let ip = node.client().trim_start_matches("https://").rsplit_once(':').unwrap().0.to_owned();
     let mut child = node
         .command()
@@ -22,19 +23,19 @@ fn drilled(node: &Node, id: &str) -> Result<Restored, String> {
         "the end of the drill",
         || node.log(),
         || {
-            let drilled: Drilled =
-                serde_json::from_slice(&fs::read(node.paths.drilled()).ok()?).ok()?;
-            (drilled.id == id).then_some(drilled)
+            let report: DrillReport =
+                serde_json::from_slice(&fs::read(node.paths.drill_report()).ok()?).ok()?;
+            (report.id == id).then_some(report)
         },
     );
-    assert!(!node.paths.drill().join("data").exists(), "the data is left");
+    assert!(!node.paths.drill().join("data").exists(), "the restored data was not removed");
     kill(child.id(), Signal::TERM);
     assert!(child.wait().unwrap().success());
     report.outcome
 }
 
 #[test]
-fn a_whole_backup_comes_up_with_all_its_keys_and_what_is_none_does_not() {
+fn an_intact_backup_restores_with_all_its_keys_and_a_damaged_one_fails() {
     let bed = Bed::new();
     let node = bed.bootstrapped("cp1");
     for (verb, key) in [("put", "a"), ("put", "b"), ("put", "b"), ("put", "c"), ("del", "c")] {
@@ -52,13 +53,13 @@ fn a_whole_backup_comes_up_with_all_its_keys_and_what_is_none_does_not() {
     bed.etcdctl(&node.client(), &["snapshot", "save", good.to_str().unwrap()]);
     // The keeper may have written its mark meanwhile.
     let keys = before..=count();
-    // Written since.
+    // This write is not in the snapshot.
     bed.etcdctl(&node.client(), &["put", "d", "value"]);
-    let restored = drilled(&node, "good").unwrap();
+    let restored = run_drill(&node, "good").unwrap();
     assert!(keys.contains(&restored.keys), "{restored:?}, {keys:?}");
     assert!(restored.revision >= 6, "{restored:?}");
 
-    // One of a cluster that was restored before.
+    // This snapshot comes from a cluster that was itself restored.
     let data = node.paths.drill().join("restored-before");
     let mut restore = Command::new(etcd_bin("etcdutl"));
     restore
@@ -70,22 +71,22 @@ fn a_whole_backup_comes_up_with_all_its_keys_and_what_is_none_does_not() {
     database.extend(Sha256::digest(&database));
     fs::write(node.paths.drill_snapshot("restored-before"), database).unwrap();
     fs::remove_dir_all(data).unwrap();
-    let again = drilled(&node, "restored-before").unwrap();
+    let again = run_drill(&node, "restored-before").unwrap();
     assert!(again.keys == restored.keys && again.revision > 1000, "{again:?}");
 
     let mut bytes = fs::read(&good).unwrap();
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
     fs::write(node.paths.drill_snapshot("flipped"), &bytes).unwrap();
-    let why = drilled(&node, "flipped").unwrap_err();
+    let why = run_drill(&node, "flipped").unwrap_err();
     println!("{why}");
     fs::write(node.paths.drill_snapshot("cut"), &bytes[..middle]).unwrap();
-    println!("{}", drilled(&node, "cut").unwrap_err());
-    // It was ended in the middle: not again beside a member that may need the memory.
-    fs::remove_file(node.paths.drilled()).unwrap();
-    let why = drilled(&node, "good").unwrap_err();
+    println!("{}", run_drill(&node, "cut").unwrap_err());
+    // An interrupted test is not repeated, because the member may need the memory.
+    fs::remove_file(node.paths.drill_report()).unwrap();
+    let why = run_drill(&node, "good").unwrap_err();
     assert!(why.contains("terminated before it finished"), "{why}");
-    // The one that serves was not disturbed.
+    // The serving member was not disturbed.
     node.wait_ready();
     assert_eq!(bed.etcdctl(&node.client(), &["get", "d"])["count"], 1);
 }

@@ -1,4 +1,4 @@
-//! Members go from one minor version of etcd to the next, one at a time, and back as long as the cluster has not gone up.
+//! Rolling upgrades and downgrades between etcd's minor versions.
 
 use std::path::Path;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use etcd_operator_types::KeeperPhase;
 
 use super::common::{Bed, Node, etcd_bin, other_etcd, wait_for};
 
-/// Another image: the pod ends, and begins anew with it.
+/// Restarts the pod with another image.
 fn restart_with(node: &mut Node, etcd: &Path) {
     node.stop_keeper();
     node.etcd = etcd.to_owned();
@@ -26,7 +26,7 @@ fn put(bed: &Bed, through: &Node, key: &str) {
     );
 }
 
-/// So many writes: etcd 3.6 takes a snapshot after 10,000.
+/// Writes this many keys. etcd 3.6 takes a snapshot after 10,000 writes.
 fn put_many(node: &Node, count: u32) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let (url, pki) = (node.client(), node.paths.pki());
@@ -52,8 +52,8 @@ fn put_many(node: &Node, count: u32) {
     });
 }
 
-/// Each member has all that was written.
-fn have(bed: &Bed, nodes: &[Node], keys: &[String]) {
+/// Asserts that each member has all keys.
+fn assert_have_keys(bed: &Bed, nodes: &[Node], keys: &[String]) {
     for node in nodes {
         for key in keys {
             let read = bed.etcdctl(&node.client(), &["get", key]);
@@ -72,8 +72,8 @@ fn versions(bed: &Bed, nodes: &[Node]) -> Vec<String> {
     nodes.iter().map(of).collect()
 }
 
-/// The minor version that each member's data is of.
-fn storage(nodes: &[Node]) -> Vec<String> {
+/// The storage version of each member.
+fn storage_versions(nodes: &[Node]) -> Vec<String> {
     nodes.iter().map(|node| status(node).storage_version).collect()
 }
 
@@ -90,8 +90,9 @@ fn client<T>(node: &Node, act: impl AsyncFnOnce(EtcdClient) -> T) -> T {
     })
 }
 
-/// Meanwhile etcd takes no member of the version that all have: the planner takes the conversion back before.
-fn nobody_joins(bed: &Bed, through: &Node, etcd: &Path) {
+/// During a downgrade etcd rejects a new member of the current version. The planner therefore
+/// cancels the downgrade first.
+fn assert_join_is_rejected(bed: &Bed, through: &Node, etcd: &Path) {
     let mut node = bed.node("cp4");
     node.etcd = etcd.to_owned();
     node.write_order();
@@ -100,7 +101,7 @@ fn nobody_joins(bed: &Bed, through: &Node, etcd: &Path) {
     let id = bed.add_learner(&through.client(), &node.order.etcd.peer_url);
     node.change_order(|order| {
         (order.member_id, order.cluster_id) = (Some(id.clone()), through.order.cluster_id.clone());
-        order.ask = vec![through.client()];
+        order.peers = vec![through.client()];
     });
     node.wait_state("its refusal", |s| {
         s.message.contains("incompatible with current running cluster")
@@ -109,44 +110,48 @@ fn nobody_joins(bed: &Bed, through: &Node, etcd: &Path) {
 }
 
 #[test]
-fn three_members_go_down_from_3_7_to_3_6_to_3_5_once_etcd_has_converted_their_data() {
+fn three_members_downgrade_from_3_7_to_3_6_to_3_5_once_etcd_has_converted_their_data() {
     let (new, middle, old) = (other_etcd("etcd-3.7"), etcd_bin("etcd"), other_etcd("etcd-3.5"));
     let bed = Bed::new();
     let mut nodes = bed.three_voters(&new);
     let mut keys = Vec::new();
     for (etcd, minor, before) in [(&middle, "3.6.0", "3.7.0"), (&old, "3.5.0", "3.6.0")] {
         let all_are = |nodes: &[Node], version: &str| {
-            storage(nodes).iter().all(|one| one == version).then_some(())
+            storage_versions(nodes).iter().all(|one| one == version).then_some(())
         };
         wait_for(
             "the version of the data",
-            || format!("{:?}", storage(&nodes)),
+            || format!("{:?}", storage_versions(&nodes)),
             || all_are(&nodes, before),
         );
-        // Not by two at once.
+        // etcd cannot downgrade by two minor versions at once.
         client(&nodes[0], async |client| client.enable_downgrade("3.4.0").await.unwrap_err());
         client(&nodes[0], async |client| client.enable_downgrade(minor).await.unwrap());
         assert_eq!(status(&nodes[1]).downgrade.as_deref(), Some(minor));
-        // A second controller that has not seen it yet.
+        // A second controller, which has not seen the downgrade yet, gets an error.
         client(&nodes[1], async |client| client.enable_downgrade(minor).await.unwrap_err());
-        // Taken back and begun anew.
+        // Cancel the downgrade, and start it again.
         client(&nodes[0], async |client| client.cancel_downgrade().await.unwrap());
         wait_for("no downgrade", String::new, || {
             status(&nodes[2]).downgrade.is_none().then_some(())
         });
         wait_for(
             "the version of the data",
-            || format!("{:?}", storage(&nodes)),
+            || format!("{:?}", storage_versions(&nodes)),
             || all_are(&nodes, before),
         );
         client(&nodes[0], async |client| client.enable_downgrade(minor).await.unwrap());
-        wait_for("the conversion", || format!("{:?}", storage(&nodes)), || all_are(&nodes, minor));
+        wait_for(
+            "the conversion",
+            || format!("{:?}", storage_versions(&nodes)),
+            || all_are(&nodes, minor),
+        );
         if minor == "3.6.0" {
-            nobody_joins(&bed, &nodes[0], &new);
+            assert_join_is_rejected(&bed, &nodes[0], &new);
         }
         for n in [1, 2, 0] {
             restart_with(&mut nodes[n], etcd);
-            // It can come back as long as the others are of that version.
+            // A member can return to the newer version while others still run it.
             if n == 2 {
                 restart_with(&mut nodes[n], if minor == "3.6.0" { &new } else { &middle });
                 restart_with(&mut nodes[n], etcd);
@@ -154,22 +159,22 @@ fn three_members_go_down_from_3_7_to_3_6_to_3_5_once_etcd_has_converted_their_da
             let key = format!("key-{}", keys.len());
             put(&bed, &nodes[(n + 1) % 3], &key);
             keys.push(key);
-            have(&bed, &nodes, &keys);
+            assert_have_keys(&bed, &nodes, &keys);
         }
         assert!(versions(&bed, &nodes).iter().all(|version| version.starts_with(&minor[..3])));
-        // etcd ends it by itself.
-        wait_for("its end", String::new, || {
+        // etcd finishes the downgrade on its own.
+        wait_for("the end of the downgrade", String::new, || {
             nodes.iter().all(|node| status(node).downgrade.is_none()).then_some(())
         });
     }
 }
 
 #[test]
-fn three_members_go_from_3_5_to_3_6_to_3_7_and_back_while_the_cluster_has_not_gone_up() {
+fn three_members_upgrade_from_3_5_to_3_7_and_roll_back_before_the_cluster_version_rises() {
     let (old, middle, new) = (other_etcd("etcd-3.5"), etcd_bin("etcd"), other_etcd("etcd-3.7"));
     let bed = Bed::new();
     let mut nodes = bed.three_voters(&old);
-    // All that `spec.etcd.extraArgs` may have: each version has to know it.
+    // Each version must know all flags that `spec.etcd.extraArgs` allows.
     let extra_args = [
         ("auto-compaction-mode", "revision"),
         ("auto-compaction-retention", "100000"),
@@ -194,23 +199,23 @@ fn three_members_go_from_3_5_to_3_6_to_3_7_and_back_while_the_cluster_has_not_go
         let key = format!("key-{}", keys.len());
         put(bed, &nodes[(n + 1) % 3], &key);
         keys.push(key);
-        have(bed, nodes, &keys);
+        assert_have_keys(bed, nodes, &keys);
     };
-    // Two go up, and come back: the third one has kept the cluster at 3.5.
+    // Two members are upgraded and rolled back. The third has kept the cluster version at 3.5.
     for (n, etcd) in [(1, &middle), (2, &middle), (2, &old), (1, &old)] {
         step(&bed, &mut nodes, n, etcd);
     }
     assert!(versions(&bed, &nodes).iter().all(|version| version.starts_with("3.5.")));
-    let snapshots = |nodes: &[Node]| {
+    let are_free_of_v2 = |nodes: &[Node]| {
         nodes.iter().all(|node| !wal::has_v2_requests(&node.data_dir().join("member/wal")).unwrap())
     };
     for (etcd, minor) in [(&middle, "3.6."), (&new, "3.7.")] {
         if minor == "3.7." {
-            // What 3.5 has written 3.7 could not read. It goes with a snapshot.
-            assert!(!snapshots(&nodes), "nothing of 3.5 is left, so that nothing is shown here");
+            // 3.7 cannot read the v2 requests that 3.5 has written. A snapshot gets rid of them.
+            assert!(!are_free_of_v2(&nodes), "no v2 request is left, so this case tests nothing");
             put_many(&nodes[0], 10_100);
-            wait_for("a snapshot of each", String::new, || snapshots(&nodes).then_some(()));
-            // Back once more, as long as the others are of 3.6.
+            wait_for("a snapshot of each", String::new, || are_free_of_v2(&nodes).then_some(()));
+            // A rollback is possible while the others run 3.6.
             step(&bed, &mut nodes, 1, &new);
             step(&bed, &mut nodes, 1, &middle);
         }
@@ -219,7 +224,7 @@ fn three_members_go_from_3_5_to_3_6_to_3_7_and_back_while_the_cluster_has_not_go
         }
         assert!(versions(&bed, &nodes).iter().all(|version| version.starts_with(minor)));
     }
-    // With that, what the planner refuses is what etcd would refuse.
+    // etcd itself refuses the version change that the planner refuses.
     nodes[1].stop_keeper();
     nodes[1].etcd = old;
     nodes[1].start_keeper();

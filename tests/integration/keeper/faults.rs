@@ -1,18 +1,19 @@
-//! What happens to a running member: killed, wiped, frozen, its disk or its order gone.
+//! Faults of a running member: it is killed, wiped or frozen, or loses its disk or its order.
 
 use std::fs;
 use std::process::Command;
 use std::time::Duration;
 
-use etcd_operator_node::ask::{Answer, Whose, ask};
 use etcd_operator_node::contract::{Restart, Run, State, Unless};
+use etcd_operator_node::files;
+use etcd_operator_node::peers::{ExpectedCluster, member_list};
 use etcd_operator_types::KeeperPhase;
 use rustix::process::Signal;
 
-use super::common::{self, Bed, Plain, is_etcd, kill, port, wait_for};
+use super::common::{self, Bed, Node, Plain, is_etcd, kill, port, wait_for};
 
 #[test]
-fn a_killed_etcd_is_decided_upon_and_started_again() {
+fn a_killed_etcd_is_restarted() {
     let bed = Bed::with_boot();
     let node = bed.joined("cp1");
     let etcd = node.etcd_pid();
@@ -33,17 +34,17 @@ fn data_wiped_under_a_running_etcd_never_joins_again() {
     fs::remove_dir_all(node.data_dir()).unwrap();
     kill(etcd, Signal::KILL);
     node.wait_phase(KeeperPhase::Refused, "DataLost");
-    node.stays(KeeperPhase::Refused, "DataLost");
+    node.assert_stays_down(KeeperPhase::Refused, "DataLost");
     assert_eq!((node.probe("/livez"), node.probe("/readyz")), (Some(200), Some(503)));
 }
 
 #[test]
-fn a_missing_disk_is_waited_for_and_then_the_container_ends() {
+fn a_missing_disk_is_waited_for_and_then_the_container_exits() {
     let bed = Bed::new();
     let mut node = bed.bootstrapped("cp1");
     node.power_off();
     node.set_env("KEEPER_DISK_WAIT_MS", "1500");
-    // Not mounted: the directory is there, without the marker and without data.
+    // The disk is not mounted: the directory exists, without the marker and without data.
     let mounted = node.paths.data.clone();
     let aside = mounted.with_extension("aside");
     fs::rename(&mounted, &aside).unwrap();
@@ -51,7 +52,7 @@ fn a_missing_disk_is_waited_for_and_then_the_container_ends() {
     node.start_keeper();
     node.wait_phase(KeeperPhase::Waiting, "DiskMissing");
     assert_eq!(node.wait_keeper().code(), Some(1));
-    // Mounted late, while it waits.
+    // The disk is mounted while the keeper waits.
     node.set_env("KEEPER_DISK_WAIT_MS", "60000");
     node.start_keeper();
     node.wait_phase(KeeperPhase::Waiting, "DiskMissing");
@@ -59,18 +60,18 @@ fn a_missing_disk_is_waited_for_and_then_the_container_ends() {
     fs::rename(&aside, &mounted).unwrap();
     node.wait_ready();
     node.power_off();
-    // Another disk in its place: marked, but neither its ID nor its marker is the one recorded.
+    // Another disk is mounted. It has a marker, but neither that nor its ID is the recorded one.
     let mut state: State = node.state();
     assert!(state.file_system.as_ref().unwrap().ends_with(" cp1"));
     state.file_system = Some("0000000000000bad other".into());
-    etcd_operator_node::files::write(&node.paths.state(), &state).unwrap();
+    files::write(&node.paths.state(), &state).unwrap();
     node.start_keeper();
     node.wait_phase(KeeperPhase::Waiting, "DiskMissing");
     assert!(node.stop_keeper().success());
 }
 
 #[test]
-fn a_boot_etcd_that_begins_anew_takes_no_member_out() {
+fn a_reinstalled_boot_etcd_does_not_make_a_member_count_as_removed() {
     let mut bed = Bed::with_boot();
     let mut node = bed.joined("cp1");
     let (peer, old, data) =
@@ -78,26 +79,27 @@ fn a_boot_etcd_that_begins_anew_takes_no_member_out() {
     let before = bed.cluster_id();
     let boot = bed.members(&old).into_iter().find(|id| *id != node.member_id()).unwrap();
     bed.remove(&node.client(), &boot);
-    node.wait_state("the members of now", |state| state.known_endpoints == [node.client()]);
-    // Boot led: until another one does, nobody but it may know that its removal counts.
+    node.wait_state("the current members", |state| state.known_endpoints == [node.client()]);
+    // Boot etcd was the leader. Until there is a new one, only it may know that its removal is
+    // committed.
     wait_for(
         "a leader",
         || node.log(),
         || bed.try_etcdctl(&node.client(), &["put", "key", "x"]).ok(),
     );
-    bed.boot.as_mut().unwrap().end();
+    bed.boot.as_mut().unwrap().kill();
     fs::remove_dir_all(data).unwrap();
-    // Its machine was installed anew, and starts it as on the first day: under the same cluster ID.
+    // Its machine was reinstalled, and bootstraps it again with the same cluster ID.
     bed.boot = Some(Plain::start_at(&bed, "boot", &format!("https://127.0.0.1:{}", port()), &peer));
-    let again = bed.boot().client.clone();
+    let new_boot = bed.boot().client.clone();
     assert_eq!(bed.cluster_id(), before);
-    node.change_order(|order| order.ask = vec![again]);
+    node.change_order(|order| order.peers = vec![new_boot]);
     for _ in 0..2 {
         node.power_off();
         node.start_keeper();
         node.wait_phase(KeeperPhase::Running, "ColdStart");
         node.wait_ready();
-        // It asks every half second.
+        // The keeper queries the member list every half second.
         let etcd = node.etcd_pid();
         std::thread::sleep(Duration::from_secs(4));
         assert_eq!(
@@ -107,20 +109,30 @@ fn a_boot_etcd_that_begins_anew_takes_no_member_out() {
             node.log()
         );
     }
-    // It grows: its list is as long as any cluster's. But this node's own etcd says that it is a member.
+    assert_own_listing_wins(&bed, &node, &before);
+}
+
+fn assert_own_listing_wins(bed: &Bed, node: &Node, cluster: &str) {
+    // The other cluster grows, so its list is no longer suspect. But this node's own etcd still
+    // lists the member.
     bed.etcdctl(
         &bed.boot().client,
         &["member", "add", "other", "--learner", "--peer-urls=https://127.0.0.1:1"],
     );
     let state = node.state();
     let own = node.member_id().parse().unwrap();
-    let whose = Whose::of(before.parse().unwrap(), Some(own), &state);
+    let expected = ExpectedCluster::new(cluster.parse().unwrap(), Some(own), &state);
     let all = [bed.boot().client.clone(), node.client()];
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     for _ in 0..30 {
-        let answer = runtime.block_on(ask(&node.paths.pki(), &all, &whose, Duration::from_secs(5)));
+        let answer = runtime.block_on(member_list(
+            &node.paths.pki(),
+            &all,
+            &expected,
+            Duration::from_secs(5),
+        ));
         assert!(
-            matches!(&answer, Answer::Members(list) if list.members.iter().any(|m| m.id == own)),
+            matches!(&answer, Ok(list) if list.members.iter().any(|m| m.id == own)),
             "{answer:?}"
         );
     }
@@ -133,7 +145,7 @@ fn a_frozen_keeper_does_not_touch_etcd() {
     let node = bed.bootstrapped("cp1");
     let etcd = node.etcd_pid();
     node.signal_keeper(Signal::STOP);
-    // The issue asks for 60 s; how long makes no difference to a keeper that does not run.
+    // The duration makes no difference, because a frozen keeper does not run.
     let seconds =
         std::env::var("KEEPER_FREEZE_SECONDS").ok().and_then(|s| s.parse().ok()).unwrap_or(3);
     std::thread::sleep(Duration::from_secs(seconds));
@@ -149,7 +161,7 @@ fn there_is_never_a_second_etcd_on_the_data() {
     let bed = Bed::new();
     let mut node = bed.bootstrapped("cp1");
     let etcd = node.etcd_pid();
-    // In a pod etcd dies with its PID 1; here it outlives the keeper.
+    // In a pod etcd dies with PID 1, but here it outlives the keeper.
     let mut keeper = node.keeper.take().unwrap();
     keeper.kill().unwrap();
     keeper.wait().unwrap();
@@ -162,12 +174,12 @@ fn there_is_never_a_second_etcd_on_the_data() {
 }
 
 #[test]
-fn a_torn_missing_or_older_order_leaves_etcd_alone_and_is_reported() {
+fn a_truncated_missing_or_older_order_leaves_etcd_alone_and_is_reported() {
     let bed = Bed::new();
     let mut node = bed.bootstrapped("cp1");
     let etcd = node.etcd_pid();
     fs::write(node.paths.order(), &fs::read(node.paths.order()).unwrap()[..50]).unwrap();
-    node.wait_state("the torn order", |s| {
+    node.wait_state("the truncated order", |s| {
         s.order_refused.as_ref().is_some_and(|why| why.contains("truncated"))
     });
     fs::remove_file(node.paths.order()).unwrap();
@@ -176,12 +188,12 @@ fn a_torn_missing_or_older_order_leaves_etcd_alone_and_is_reported() {
     });
     let mut older = node.order.clone();
     (older.sequence, older.run) = (0, Run::Stop);
-    etcd_operator_node::files::write(&node.paths.order(), &older).unwrap();
+    files::write(&node.paths.order(), &older).unwrap();
     node.wait_state("the older order", |s| {
         s.order_refused.as_ref().is_some_and(|why| why.contains("sequence 0"))
     });
     assert_eq!(node.etcd_pid(), etcd);
-    // A cold start with a torn order: the copy counts.
+    // A cold start with a truncated order uses the copy in the state.
     fs::write(node.paths.order(), b"{").unwrap();
     node.power_off();
     node.start_keeper();
@@ -194,23 +206,22 @@ fn a_torn_missing_or_older_order_leaves_etcd_alone_and_is_reported() {
 }
 
 #[test]
-fn other_settings_restart_etcd_only_by_an_order_of_its_own() {
+fn new_settings_restart_etcd_only_on_request() {
     let bed = Bed::new();
     let mut node = bed.bootstrapped("cp1");
     let etcd = node.etcd_pid();
-    node.change_order(|o| o.ask = vec!["https://127.0.0.1:9".into()]);
+    node.change_order(|o| o.peers = vec!["https://127.0.0.1:9".into()]);
     let sequence = node.order.sequence;
     node.wait_state("the order", |s| s.order_sequence == sequence);
     std::thread::sleep(Duration::from_secs(1));
     assert_eq!(node.etcd_pid(), etcd);
-    // From its next start on.
+    // New settings only apply from the next start.
     node.change_order(|o| o.etcd.quota_backend_bytes = 4 << 30);
     let sequence = node.order.sequence;
     node.wait_state("the order", |s| s.order_sequence == sequence);
     std::thread::sleep(Duration::from_secs(1));
     assert_eq!(node.etcd_pid(), etcd);
-    // Of one member: only a human can want that.
-    let restart = |id: &str| Some(Restart { id: format!("restart-{id}"), unless: Unless::Never });
+    // A cluster of one member only restarts if an administrator forces it.
     node.change_order(|o| {
         o.restart = Some(Restart { id: "r0".into(), unless: Unless::QuorumLost })
     });
@@ -220,26 +231,37 @@ fn other_settings_restart_etcd_only_by_an_order_of_its_own() {
         || node.log().contains("postponing the restart of etcd").then_some(()),
     );
     assert_eq!(node.etcd_pid(), etcd);
-    node.change_order(|o| o.restart = restart("r1"));
+    node.change_order(|o| o.restart = forced_restart("r1"));
     let state = node.wait_state("another etcd", |s| {
         s.phase == KeeperPhase::Running && s.etcd_pid.is_some_and(|pid| pid != etcd)
     });
     let flags = fs::read_to_string(format!("/proc/{}/cmdline", state.etcd_pid.unwrap())).unwrap();
     assert!(flags.contains("--quota-backend-bytes=4294967296"), "{flags}");
     let consumed = |id: &str| {
-        node.wait_state("the restart is done with", |s| {
+        node.wait_state("the consumed restart request", |s| {
             s.consumed.contains(&format!("restart-{id}"))
         })
     };
     assert_eq!(consumed("r1").runs_with.unwrap().quota_backend_bytes, 4 << 30);
     node.wait_ready();
-    // Once is once; and there is nothing to restart it for.
+    assert_no_needless_restart(&mut node);
+}
+
+fn forced_restart(id: &str) -> Option<Restart> {
+    Some(Restart { id: format!("restart-{id}"), unless: Unless::Never })
+}
+
+/// Expects that etcd runs with the order's settings, which have a quota of 4 GiB.
+fn assert_no_needless_restart(node: &mut Node) {
+    // A restart request without new settings is consumed without a restart.
     let etcd = node.etcd_pid();
-    node.change_order(|o| o.restart = restart("r2"));
-    node.wait_state("the restart is done with", |s| s.consumed.contains(&"restart-r2".to_owned()));
+    node.change_order(|o| o.restart = forced_restart("r2"));
+    node.wait_state("the consumed restart request", |s| {
+        s.consumed.contains(&"restart-r2".to_owned())
+    });
     std::thread::sleep(Duration::from_secs(1));
     assert_eq!(node.etcd_pid(), etcd);
-    // Taken back before it came: the settings wait for the next start.
+    // Without a restart request the settings wait for the next start.
     node.change_order(|o| (o.restart, o.etcd.quota_backend_bytes) = (None, 5 << 30));
     std::thread::sleep(Duration::from_secs(1));
     assert_eq!(
@@ -260,7 +282,7 @@ fn a_restart_waits_until_the_others_are_a_quorum_without_it() {
     let mut other = bed.joined("cp2");
     let etcd = node.etcd_pid();
     other.power_off();
-    // As if the order came late: boot alone is no quorum of three.
+    // This simulates a late request: boot etcd alone is not a quorum of three.
     node.change_order(|o| {
         o.etcd.heartbeat_ms = 200;
         (o.etcd.max_request_bytes, o.etcd.max_txn_ops, o.etcd.snapshot_count) =
@@ -280,7 +302,7 @@ fn a_restart_waits_until_the_others_are_a_quorum_without_it() {
     });
     assert_ne!(node.etcd_pid(), etcd);
     node.wait_ready();
-    bed.boot.as_mut().unwrap().end();
+    bed.boot.as_mut().unwrap().kill();
 }
 
 #[test]
@@ -298,7 +320,7 @@ fn missing_certificates_are_named_and_waited_for() {
 }
 
 #[test]
-fn an_image_without_a_working_etcd_is_said_so() {
+fn an_image_without_a_working_etcd_is_reported() {
     let bed = Bed::new();
     let mut node = bed.node("cp1");
     node.write_order();
@@ -316,7 +338,7 @@ fn an_image_without_a_working_etcd_is_said_so() {
 }
 
 #[test]
-fn self_check_says_what_it_would_decide_and_changes_nothing() {
+fn self_check_reports_what_it_would_decide_and_changes_nothing() {
     let bed = Bed::new();
     let mut node = bed.bootstrapped("cp1");
     node.power_off();
@@ -331,7 +353,7 @@ fn self_check_says_what_it_would_decide_and_changes_nothing() {
 }
 
 #[test]
-fn sigterm_ends_etcd_first_and_then_the_keeper() {
+fn sigterm_stops_etcd_before_the_keeper_exits() {
     let bed = Bed::new();
     let mut node = bed.bootstrapped("cp1");
     let etcd = node.etcd_pid();
@@ -342,13 +364,13 @@ fn sigterm_ends_etcd_first_and_then_the_keeper() {
         (state.phase, state.reason.as_str(), state.etcd_pid),
         (KeeperPhase::Stopped, "Terminated", None)
     );
-    // Nothing stands in the way of the next start.
+    // The next start succeeds.
     node.start_keeper();
     node.wait_ready();
 }
 
 #[test]
-fn a_first_start_waits_until_it_can_be_written_down() {
+fn a_first_start_waits_until_it_can_be_recorded() {
     let bed = Bed::with_boot();
     let boot = bed.boot().client.clone();
     let mut node = bed.node("cp1");
@@ -356,8 +378,8 @@ fn a_first_start_waits_until_it_can_be_written_down() {
     node.start_keeper();
     node.wait_phase(KeeperPhase::Waiting, "NotAddedYet");
     // The state can be read but not written.
-    let in_the_way = node.paths.dir.join(".state.json.tmp");
-    fs::create_dir(&in_the_way).unwrap();
+    let obstacle = node.paths.dir.join(".state.json.tmp");
+    fs::create_dir(&obstacle).unwrap();
     let (id, cluster) = (bed.add_learner(&boot, &node.order.etcd.peer_url), bed.cluster_id());
     node.change_order(|o| (o.member_id, o.cluster_id) = (Some(id.clone()), Some(cluster)));
     common::wait_for(
@@ -366,7 +388,7 @@ fn a_first_start_waits_until_it_can_be_written_down() {
         || node.log().contains("StateUnwritable").then_some(()),
     );
     assert!(!node.data_dir().exists());
-    fs::remove_dir(&in_the_way).unwrap();
+    fs::remove_dir(&obstacle).unwrap();
     let state = node.wait_phase(KeeperPhase::Running, "Joining");
-    assert_eq!(state.ran_here, [id]);
+    assert_eq!(state.started_members, [id]);
 }

@@ -1,4 +1,4 @@
-//! A member's life under the keeper, with real etcd: from a new cluster, or from a join, through restarts to its removal.
+//! A member's lifecycle under the keeper, with real etcd: bootstrap or join, restarts, and removal.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use etcd_operator_types::{ClusterId, KeeperPhase};
 use super::common::{self, Bed};
 
 #[test]
-fn a_new_cluster_is_started_once_by_permission_with_the_ids_foretold() {
+fn a_permission_bootstraps_one_cluster_with_the_predicted_ids() {
     let bed = Bed::new();
     let mut node = bed.bootstrapped("cp1");
     let state = node.state();
@@ -21,7 +21,7 @@ fn a_new_cluster_is_started_once_by_permission_with_the_ids_foretold() {
         node.order.cluster_id.clone().unwrap()
     );
     assert_eq!(bed.members(&node.client()), [node.member_id()]);
-    // A cold start: nobody else to ask.
+    // This is a cold start, because there is no other member.
     bed.etcdctl(&node.client(), &["put", "k", "v"]);
     node.power_off();
     node.start_keeper();
@@ -31,7 +31,7 @@ fn a_new_cluster_is_started_once_by_permission_with_the_ids_foretold() {
 }
 
 #[test]
-fn a_learner_tells_its_peers_the_hash_that_a_voter_tells_its_clients() {
+fn a_learners_peer_api_returns_the_same_hash_as_a_voters_client_api() {
     let bed = Bed::with_boot();
     let node = bed.learner("cp1");
     let boot = bed.boot().client.clone();
@@ -44,7 +44,7 @@ fn a_learner_tells_its_peers_the_hash_that_a_voter_tells_its_clients() {
         let revision = voter.status(Duration::from_secs(5)).await.unwrap().revision;
         let wanted = voter.hash_kv(revision).await.unwrap();
         let url = &node.order.etcd.peer_url;
-        // It may be a moment behind.
+        // The learner may lag for a moment.
         let got = loop {
             match peer::hash_kv(url, &tls, cluster, revision).await {
                 Ok(hash) => break hash,
@@ -74,7 +74,7 @@ fn a_member_joins_restarts_and_is_drained() {
     let cluster = bed.cluster_id();
     node.change_order(|o| (o.member_id, o.cluster_id) = (Some(id.clone()), Some(cluster)));
     let state = node.wait_phase(KeeperPhase::Running, "Joining");
-    assert_eq!(state.ran_here, std::slice::from_ref(&id));
+    assert_eq!(state.started_members, std::slice::from_ref(&id));
     bed.promote(&boot, &id);
     node.wait_ready();
     node.wait_state("the members' endpoints", |s| s.known_endpoints.len() == 2);

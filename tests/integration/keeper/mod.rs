@@ -1,16 +1,16 @@
 //! The keeper with real etcd members.
 
-mod another_address;
+mod address_change;
 pub mod common;
-mod corrupt;
+mod corruption;
+mod disk_full;
 mod drain;
 mod drill;
+mod etcd_versions;
 mod faults;
-mod full;
-mod hand_over;
 mod lifecycle;
-mod older_disk;
-mod recover;
+mod recovery;
 mod start_table;
-mod versions;
-mod wal_real;
+mod storage;
+mod upgrade;
+mod watermark;

@@ -7,8 +7,8 @@ use etcd_operator_types::KeeperPhase;
 
 use super::common::{self, Bed, Plain, copy_dir};
 
-/// An order for a member that boot's cluster lists; nothing runs yet.
-fn ordered(bed: &Bed, name: &str) -> common::Node {
+/// A node with an order for a member that boot etcd lists. Nothing runs on it yet.
+fn added_node(bed: &Bed, name: &str) -> common::Node {
     let mut node = bed.node(name);
     node.write_order();
     node.start_keeper();
@@ -25,15 +25,15 @@ fn segment(dir: &std::path::Path) -> std::path::PathBuf {
 }
 
 #[test]
-fn nobody_answers_and_the_data_is_empty_foreign_or_damaged_so_it_waits() {
+fn without_a_quorum_the_keeper_waits_on_empty_foreign_or_damaged_data() {
     let mut bed = Bed::with_boot();
-    let mut node = ordered(&bed, "cp1");
+    let mut node = added_node(&bed, "cp1");
     let boot = bed.boot.as_mut().unwrap();
-    boot.end();
+    boot.kill();
     let foreign = boot.data.clone();
     node.start_keeper();
     node.wait_phase(KeeperPhase::Waiting, "EmptyAndNoAnswer");
-    node.stays(KeeperPhase::Waiting, "EmptyAndNoAnswer");
+    node.assert_stays_down(KeeperPhase::Waiting, "EmptyAndNoAnswer");
     node.power_off();
 
     copy_dir(&foreign, &node.data_dir());
@@ -49,26 +49,26 @@ fn nobody_answers_and_the_data_is_empty_foreign_or_damaged_so_it_waits() {
     fs::remove_file(segment(&node.data_dir())).unwrap();
     node.start_keeper();
     node.wait_phase(KeeperPhase::Waiting, "DamagedData");
-    node.stays(KeeperPhase::Waiting, "DamagedData");
+    node.assert_stays_down(KeeperPhase::Waiting, "DamagedData");
     assert_eq!(node.archived(), Vec::<std::path::PathBuf>::new());
 }
 
 #[test]
-fn a_listed_member_that_ran_here_and_lost_its_data_never_comes_back() {
+fn a_listed_member_that_ran_here_and_lost_its_data_never_rejoins() {
     let bed = Bed::with_boot();
     let mut node = bed.learner("cp1");
     node.power_off();
     fs::remove_dir_all(node.data_dir()).unwrap();
     node.start_keeper();
     node.wait_phase(KeeperPhase::Refused, "DataLost");
-    node.stays(KeeperPhase::Refused, "DataLost");
+    node.assert_stays_down(KeeperPhase::Refused, "DataLost");
     node.power_off();
-    // The state lost as well: the list knows its name, so it ran somewhere.
+    // The state is lost too. The list has the name, so the member has run somewhere.
     fs::remove_file(node.paths.state()).unwrap();
     node.start_keeper();
     node.wait_phase(KeeperPhase::Refused, "DataLost");
     assert_eq!(node.state().etcd_starts, 0);
-    // The controller replaces it: another generation joins.
+    // The controller replaces the member, and the next generation joins.
     bed.remove(&bed.boot().client, &node.member_id());
     node.change_order(|o| (o.member_id, o.member_name) = (None, "cp1-2".into()));
     node.wait_phase(KeeperPhase::Waiting, "NotAddedYet");
@@ -86,29 +86,29 @@ fn a_listed_member_with_a_damaged_log_is_refused() {
     node.start_keeper();
     let state = node.wait_phase(KeeperPhase::Refused, "DataLost");
     assert!(state.message.contains("the WAL cannot be read"), "{}", state.message);
-    node.stays(KeeperPhase::Refused, "DataLost");
+    node.assert_stays_down(KeeperPhase::Refused, "DataLost");
 }
 
 #[test]
 fn a_listed_member_without_a_state_may_have_run_here_and_never_joins() {
     let bed = Bed::with_boot();
-    let mut node = ordered(&bed, "cp1");
+    let mut node = added_node(&bed, "cp1");
     fs::remove_file(node.paths.state()).unwrap();
     node.start_keeper();
     node.wait_phase(KeeperPhase::Refused, "StateLost");
-    node.stays(KeeperPhase::Refused, "StateLost");
-    // Nor after another restart, when there is a state again.
+    node.assert_stays_down(KeeperPhase::Refused, "StateLost");
+    // It is also refused after another restart, when there is a state again.
     node.power_off();
     node.start_keeper();
     node.wait_phase(KeeperPhase::Refused, "DataLost");
-    node.stays(KeeperPhase::Refused, "DataLost");
+    node.assert_stays_down(KeeperPhase::Refused, "DataLost");
 }
 
 #[test]
 fn another_members_data_is_archived_when_the_cluster_waits_for_this_member() {
     let bed = Bed::with_boot();
     let other = Bed::with_boot();
-    let mut node = ordered(&bed, "cp1");
+    let mut node = added_node(&bed, "cp1");
     copy_dir(&other.boot().data, &node.data_dir());
     node.start_keeper();
     node.wait_phase(KeeperPhase::Running, "Joining");
@@ -118,7 +118,7 @@ fn another_members_data_is_archived_when_the_cluster_waits_for_this_member() {
 }
 
 #[test]
-fn a_removed_member_never_runs_again_and_is_archived_on_order_only() {
+fn a_removed_member_never_runs_again_and_is_archived_only_on_request() {
     let mut bed = Bed::with_boot();
     let mut node = bed.learner("cp1");
     node.power_off();
@@ -127,51 +127,50 @@ fn a_removed_member_never_runs_again_and_is_archived_on_order_only() {
     let state = node.wait_phase(KeeperPhase::Stopped, "MemberRemoved");
     assert_eq!((state.removed, state.etcd_starts), (vec![node.member_id()], 0));
     node.power_off();
-    // Nobody answers any more: a cold start must not bring it back, with or without an order.
-    bed.boot.as_mut().unwrap().end();
+    // No member responds now. A cold start must not bring it back, with or without an order.
+    bed.boot.as_mut().unwrap().kill();
     node.start_keeper();
     node.wait_phase(KeeperPhase::Stopped, "MemberRemoved");
     fs::remove_file(node.paths.order()).unwrap();
     node.wait_state("the missing order", |s| {
         s.order_refused.is_some() && s.reason == "MemberRemoved"
     });
-    node.stays(KeeperPhase::Stopped, "MemberRemoved");
+    node.assert_stays_down(KeeperPhase::Stopped, "MemberRemoved");
     assert_eq!(node.archived().len(), 0);
     node.change_order(|o| o.archive = Some(OneShot { id: "archive-1".into() }));
     node.wait_state("the archive", |s| s.consumed.contains(&"archive-1".to_owned()));
     assert!(!node.data_dir().exists() && segment(&node.archived()[0]).is_file());
     node.wait_phase(KeeperPhase::Stopped, "MemberRemoved");
-    node.stays(KeeperPhase::Stopped, "MemberRemoved");
+    node.assert_stays_down(KeeperPhase::Stopped, "MemberRemoved");
 }
 
 #[test]
-fn what_a_removed_member_left_is_archived_when_the_next_one_joins_and_nothing_else_is() {
+fn only_the_orphaned_data_of_a_removed_member_is_archived_when_the_next_one_joins() {
     let bed = Bed::with_boot();
     let other = Bed::with_boot();
     let mut node = bed.learner("cp1");
     node.power_off();
     bed.remove(&bed.boot().client, &node.member_id());
     let old = node.data_dir();
-    // Another cluster's, a listed member's, a damaged one: not for the keeper to judge.
-    let lies = |name: &str| node.paths.member(name);
-    copy_dir(&other.boot().data, &lies("cp1-foreign"));
-    copy_dir(&bed.boot().data, &lies("cp1-listed"));
-    copy_dir(&old, &lies("cp1-damaged"));
-    fs::remove_dir_all(lies("cp1-damaged").join("member/wal")).unwrap();
-    for whole in ["cp1-foreign", "cp1-listed"] {
-        let data = etcd_operator_etcd::wal::classify(&lies(whole)).unwrap();
-        assert!(matches!(data, etcd_operator_etcd::wal::DataDir::Intact(_)), "{whole}: {data:?}");
+    // The keeper must leave alone the data of another cluster or of a listed member, and damaged
+    // data.
+    let dir_of = |name: &str| node.paths.member(name);
+    copy_dir(&other.boot().data, &dir_of("cp1-foreign"));
+    copy_dir(&bed.boot().data, &dir_of("cp1-listed"));
+    copy_dir(&old, &dir_of("cp1-damaged"));
+    fs::remove_dir_all(dir_of("cp1-damaged").join("member/wal")).unwrap();
+    for intact in ["cp1-foreign", "cp1-listed"] {
+        let data = etcd_operator_etcd::wal::classify(&dir_of(intact)).unwrap();
+        assert!(matches!(data, etcd_operator_etcd::wal::DataDir::Intact(_)), "{intact}: {data:?}");
     }
-    // The order that asked for the archive was overtaken by the next member's.
+    // The next member's order has replaced the one that requested the archiving.
     let id = bed.add_learner(&bed.boot().client, &node.order.etcd.peer_url);
     node.change_order(|o| (o.member_id, o.member_name) = (Some(id), "cp1-2".into()));
     node.start_keeper();
     node.wait_phase(KeeperPhase::Running, "Joining");
     let archived = node.archived();
-    assert!(
-        matches!(&archived[..], [one] if one.file_name().unwrap().to_str().unwrap().starts_with("cp1-1-")),
-        "{archived:?}"
-    );
+    let [only] = &archived[..] else { panic!("{archived:?}") };
+    assert!(only.file_name().unwrap().to_str().unwrap().starts_with("cp1-1-"), "{archived:?}");
     assert!(segment(&archived[0]).is_file() && !old.exists());
     for kept in ["cp1-foreign", "cp1-listed", "cp1-damaged"] {
         assert!(node.paths.member(kept).exists(), "{kept}");
@@ -179,7 +178,7 @@ fn what_a_removed_member_left_is_archived_when_the_next_one_joins_and_nothing_el
 }
 
 #[test]
-fn a_listed_member_that_ran_here_and_finds_anothers_data_archives_it_and_is_refused() {
+fn a_listed_member_that_ran_here_and_finds_foreign_data_archives_it_and_is_refused() {
     let bed = Bed::with_boot();
     let mut node = bed.learner("cp1");
     node.power_off();
@@ -187,18 +186,18 @@ fn a_listed_member_that_ran_here_and_finds_anothers_data_archives_it_and_is_refu
     copy_dir(&bed.boot().data, &node.data_dir());
     node.start_keeper();
     node.wait_phase(KeeperPhase::Refused, "DataLost");
-    node.stays(KeeperPhase::Refused, "DataLost");
+    node.assert_stays_down(KeeperPhase::Refused, "DataLost");
     assert_eq!(node.archived().len(), 1);
 }
 
 #[test]
-fn an_unlisted_member_waits_whatever_lies_there() {
+fn an_unlisted_member_waits_regardless_of_the_data() {
     let bed = Bed::with_boot();
     let mut node = bed.learner("cp1");
     bed.remove(&bed.boot().client, &node.member_id());
     node.wait_phase(KeeperPhase::Stopped, "MemberRemoved");
     node.power_off();
-    // Planned under a known ID that the cluster does not list.
+    // The order names an ID that the cluster does not list.
     node.change_order(|o| {
         (o.member_id, o.member_name) = (Some("00000000000000aa".into()), "cp1-2".into())
     });
@@ -212,13 +211,13 @@ fn an_unlisted_member_waits_whatever_lies_there() {
 }
 
 #[test]
-fn data_that_no_cluster_asks_for_is_left_alone() {
+fn foreign_data_is_left_alone_until_a_member_is_added() {
     let bed = Bed::with_boot();
     let mut node = bed.learner("cp1");
     bed.remove(&bed.boot().client, &node.member_id());
     node.wait_phase(KeeperPhase::Stopped, "MemberRemoved");
     node.power_off();
-    // A new member was planned but not added, and the data of the removed one lies in its place.
+    // A new member was planned but not added, and its directory has the removed member's data.
     let old = node.data_dir();
     node.change_order(|o| (o.member_id, o.member_name) = (None, "cp1-2".into()));
     fs::rename(old, node.data_dir()).unwrap();
@@ -226,7 +225,7 @@ fn data_that_no_cluster_asks_for_is_left_alone() {
     node.wait_phase(KeeperPhase::Waiting, "ForeignData");
     fs::remove_dir_all(node.data_dir().join("member/wal")).unwrap();
     node.wait_phase(KeeperPhase::Waiting, "DamagedData");
-    node.stays(KeeperPhase::Waiting, "DamagedData");
+    node.assert_stays_down(KeeperPhase::Waiting, "DamagedData");
     assert_eq!(node.archived().len(), 0);
 }
 
@@ -245,31 +244,32 @@ fn a_permission_is_used_once() {
     fs::remove_dir_all(node.data_dir()).unwrap();
     node.start_keeper();
     node.wait_phase(KeeperPhase::Waiting, "EmptyAndNoAnswer");
-    node.stays(KeeperPhase::Waiting, "EmptyAndNoAnswer");
+    node.assert_stays_down(KeeperPhase::Waiting, "EmptyAndNoAnswer");
 }
 
 #[test]
 fn a_permission_that_is_older_than_the_state_permits_nothing() {
     let bed = Bed::new();
     let mut node = bed.node("cp1");
-    // The machine was made anew, and its agent has brought the order of before.
+    // The machine was reinstalled, and its agent has written the old order again.
     node.order.permission = Some(bootstrap("boot-cp1"));
     node.write_order();
     node.start_keeper();
     node.wait_phase(KeeperPhase::Waiting, "NotAddedYet");
-    node.stays(KeeperPhase::Waiting, "NotAddedYet");
+    node.assert_stays_down(KeeperPhase::Waiting, "NotAddedYet");
     assert!(node.state().consumed.contains(&"boot-cp1".to_owned()));
 }
 
 #[test]
-fn a_beginning_that_came_to_nothing_before_there_was_a_log_is_made_again() {
+fn a_bootstrap_that_failed_before_there_was_a_log_is_retried() {
     let bed = Bed::new();
     let mut node = bed.node("cp1");
-    // Ends once, before it has made anything.
+    // This etcd exits once, before it has created anything.
     let (real, once) = (node.etcd.clone(), node.paths.keeper().with_file_name("once"));
     let script = once.with_file_name("etcd-that-fails-once");
     let text = format!(
-        "#!/bin/sh\ncase \"$1\" in --version) ;; *) [ -e {once} ] || {{ : >{once}; exit 1; }} ;; esac\nexec {real} \"$@\"\n",
+        "#!/bin/sh\ncase \"$1\" in --version) ;; *) [ -e {once} ] || {{ : >{once}; exit 1; }} ;; \
+         esac\nexec {real} \"$@\"\n",
         once = once.display(),
         real = real.display()
     );
@@ -291,64 +291,68 @@ fn a_beginning_that_came_to_nothing_before_there_was_a_log_is_made_again() {
 }
 
 #[test]
-fn without_an_order_nothing_starts_whatever_lies_there() {
+fn without_an_order_nothing_starts_regardless_of_the_data() {
     let bed = Bed::with_boot();
     let mut node = bed.node("cp1");
     copy_dir(&bed.boot().data, &node.data_dir());
     node.start_keeper();
     node.wait_phase(KeeperPhase::Waiting, "NoOrder");
-    node.stays(KeeperPhase::Waiting, "NoOrder");
+    node.assert_stays_down(KeeperPhase::Waiting, "NoOrder");
 }
 
 #[test]
-fn another_clusters_answer_is_no_answer() {
+fn a_response_from_another_cluster_is_ignored() {
     let mut bed = Bed::with_boot();
-    let mut node = ordered(&bed, "cp1");
-    bed.boot.as_mut().unwrap().end();
-    // Another cluster, of the same CA, at an address that the order names.
+    let mut node = added_node(&bed, "cp1");
+    bed.boot.as_mut().unwrap().kill();
+    // Another cluster with the same CA runs at an address that the order names.
     let other = Plain::start(&bed, "other");
-    node.change_order(|o| o.ask.push(other.client.clone()));
+    node.change_order(|o| o.peers.push(other.client.clone()));
     node.start_keeper();
     let state = node.wait_phase(KeeperPhase::Waiting, "EmptyAndNoAnswer");
     assert!(state.message.contains("belongs to cluster"), "{}", state.message);
-    node.stays(KeeperPhase::Waiting, "EmptyAndNoAnswer");
+    node.assert_stays_down(KeeperPhase::Waiting, "EmptyAndNoAnswer");
 }
 
 #[test]
-fn a_join_that_etcd_gave_up_before_it_took_part_is_tried_again_under_the_same_id() {
+fn a_join_that_failed_before_there_was_a_log_is_retried_under_the_same_id() {
     let bed = Bed::with_boot();
-    let mut node = ordered(&bed, "cp1");
+    let mut node = added_node(&bed, "cp1");
     // Its peers do not trust its certificate.
     let pki = node.paths.pki();
     let (good_crt, good_key) =
         (fs::read(pki.join("peer.crt")).unwrap(), fs::read(pki.join("peer.key")).unwrap());
-    let stranger = Bed::new();
-    let strange = stranger.tmp.path().join("pki");
-    stranger.ca.write(&strange, &["127.0.0.1".parse().unwrap()]);
+    let other = Bed::new();
+    let other_pki = other.tmp.path().join("pki");
+    other.ca.write(&other_pki, &["127.0.0.1".parse().unwrap()]);
     for file in ["peer.crt", "peer.key"] {
-        fs::copy(strange.join(file), pki.join(file)).unwrap();
+        fs::copy(other_pki.join(file), pki.join(file)).unwrap();
     }
     node.start_keeper();
     node.wait_phase(KeeperPhase::Waiting, "EtcdExited");
     fs::write(pki.join("peer.crt"), good_crt).unwrap();
     fs::write(pki.join("peer.key"), good_key).unwrap();
     let state = node
-        .wait_state("a join that lasts", |s| s.phase == KeeperPhase::Running && s.etcd_starts > 1);
-    assert_eq!(state.ran_here, [node.member_id()]);
+        .wait_state("a successful join", |s| s.phase == KeeperPhase::Running && s.etcd_starts > 1);
+    assert_eq!(state.started_members, [node.member_id()]);
     let id = node.member_id();
     bed.promote(&bed.boot().client, &id);
     node.wait_ready();
 }
 
 #[test]
-fn a_peer_url_that_the_cluster_does_not_list_is_said_before_etcd_starts() {
+fn a_peer_url_that_the_cluster_does_not_list_is_reported_before_etcd_starts() {
     let bed = Bed::with_boot();
-    let mut node = ordered(&bed, "cp1");
+    let mut node = added_node(&bed, "cp1");
     let listed = node.order.etcd.peer_url.clone();
     node.change_order(|o| o.etcd.peer_url = "https://127.0.0.1:9".into());
     node.start_keeper();
     let state = node.wait_phase(KeeperPhase::Waiting, "PeerUrlDiffers");
-    assert!(state.message.contains(&listed) && state.ran_here.is_empty(), "{}", state.message);
+    assert!(
+        state.message.contains(&listed) && state.started_members.is_empty(),
+        "{}",
+        state.message
+    );
     node.change_order(|o| o.etcd.peer_url = listed);
     node.wait_phase(KeeperPhase::Running, "Joining");
 }
@@ -364,7 +368,7 @@ fn several_learners_join_at_once() {
         node.wait_phase(KeeperPhase::Waiting, "NotAddedYet");
     }
     let cluster = bed.cluster_id();
-    // Added one by one and ordered to run at once, so that the list changes while the first ones join.
+    // Each is ordered to run as soon as it is added, so the list changes while the first ones join.
     for node in &mut nodes {
         let id = bed.add_learner(&boot, &node.order.etcd.peer_url);
         node.change_order(|o| (o.member_id, o.cluster_id) = (Some(id), Some(cluster.clone())));
@@ -373,24 +377,28 @@ fn several_learners_join_at_once() {
         let id = node.member_id();
         bed.promote(&boot, &id);
         node.wait_ready();
-        assert_eq!(node.state().ran_here, [id]);
+        assert_eq!(node.state().started_members, [id]);
     }
-    // A power cut of all of them; boot stays away.
+    // All three lose power, and boot etcd stays down.
     for node in &mut nodes {
         node.power_off();
     }
     bed.boot().signal(rustix::process::Signal::STOP);
-    let on = std::time::Instant::now();
+    let powered_on = std::time::Instant::now();
     for node in &mut nodes {
         node.start_keeper();
     }
     for node in &nodes {
         node.wait_ready();
     }
-    eprintln!("all three ready {:?} after the power cut; joins tried again: {}", on.elapsed(), {
-        nodes
-            .iter()
-            .map(|n| n.log().matches("exited during its first start").count())
-            .sum::<usize>()
-    });
+    eprintln!(
+        "all three ready {:?} after the power loss; joins retried: {}",
+        powered_on.elapsed(),
+        {
+            nodes
+                .iter()
+                .map(|n| n.log().matches("exited during its first start").count())
+                .sum::<usize>()
+        }
+    );
 }

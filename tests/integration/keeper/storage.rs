@@ -1,15 +1,17 @@
-//! The readers of log and database against those of a real etcd.
+//! The readers of the log and of the database, on a real etcd's files.
 
 use std::fs;
 use std::os::unix::fs::FileExt;
 use std::process::{Command, Stdio};
 
-use super::common::{Bed, etcd_bin, plain_flags, port, wait_for};
 use etcd_operator_etcd::db::{Db, DbError};
-use etcd_operator_etcd::wal::{Damage, DataDir, classify, reach};
+use etcd_operator_etcd::wal::{Damage, DataDir, classify, position};
+use etcd_operator_types::MinorVersion;
+
+use super::common::{Bed, etcd_bin, plain_flags, port, wait_for};
 
 #[test]
-fn a_real_log_names_its_owner_and_reaches_as_far_as_etcd_says() {
+fn a_real_log_names_its_owner_and_has_the_position_that_etcd_reports() {
     let mut bed = Bed::with_boot();
     let client = bed.boot().client.clone();
     for n in 0..20 {
@@ -20,12 +22,12 @@ fn a_real_log_names_its_owner_and_reaches_as_far_as_etcd_says() {
         status["header"]["cluster_id"].as_u64().unwrap(),
         status["header"]["member_id"].as_u64().unwrap(),
     );
-    bed.boot.as_mut().unwrap().end();
+    bed.boot.as_mut().unwrap().kill();
     let data = bed.boot().data.clone();
     let DataDir::Intact(owner) = classify(&data).unwrap() else { panic!("not intact") };
     assert_eq!((owner.cluster.0, owner.member.0), (cluster, member));
-    let got = reach(&data.join("member/wal")).unwrap();
-    eprintln!("{got:?}, etcd said {status}");
+    let got = position(&data.join("member/wal")).unwrap();
+    eprintln!("{got:?}, etcd reported {status}");
     assert!(
         got.last_index >= status["raftIndex"].as_u64().unwrap() && got.commit <= got.last_index
     );
@@ -34,7 +36,8 @@ fn a_real_log_names_its_owner_and_reaches_as_far_as_etcd_says() {
         (status["raftTerm"].as_u64().unwrap(), member, false)
     );
 
-    // Cut at every byte of what is written, as a power cut may leave it: never a panic, never a longer log, never another owner.
+    // A power loss may truncate the log at any byte. That must never cause a panic, a longer log or
+    // another owner.
     let segment = data.join("member/wal/0000000000000000-0000000000000000.wal");
     let bytes = fs::read(&segment).unwrap();
     let written = bytes.iter().rposition(|b| *b != 0).unwrap() + 1;
@@ -45,7 +48,7 @@ fn a_real_log_names_its_owner_and_reaches_as_far_as_etcd_says() {
             DataDir::Damaged(Damage::Wal(_)) => assert!(length < 256, "{length}"),
             other => panic!("{length}: {other:?}"),
         }
-        if let Ok(cut) = reach(&data.join("member/wal")) {
+        if let Ok(cut) = position(&data.join("member/wal")) {
             assert!(cut.last_index <= got.last_index);
         }
     }
@@ -60,7 +63,7 @@ fn an_etcd_killed_in_its_very_first_start_leaves_a_database_without_a_log() {
     bed.ca.write(&pki, &["127.0.0.1".parse().unwrap()]);
     let data = bed.tmp.path().join("data");
     let peer = format!("https://127.0.0.1:{}", port());
-    // A peer that accepts connections and never answers: etcd hangs after it made the database.
+    // This peer accepts connections but never responds, so etcd hangs after creating its database.
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let mut etcd = Command::new(etcd_bin("etcd"))
         .args(plain_flags("new", &data, &pki, &format!("https://127.0.0.1:{}", port()), &peer))
@@ -84,19 +87,19 @@ fn a_real_database_is_read_while_its_etcd_writes_it() {
         Db::open(&file).unwrap().newest(|found| found.ends_with(key.as_bytes())).unwrap()
     };
     let put = |key: &str, value: &str| drop(bed.etcdctl(&client, &["put", key, value]));
-    // It is written every 100 ms.
+    // etcd commits its database every 100 ms.
     let until = |key: &str, wanted: Option<&str>| {
-        let is_there = || (value(key).as_deref() == wanted.map(str::as_bytes)).then_some(());
-        wait_for(&format!("{key} is {wanted:?}"), String::new, is_there);
+        let is_stored = || (value(key).as_deref() == wanted.map(str::as_bytes)).then_some(());
+        wait_for(&format!("{key} is {wanted:?}"), String::new, is_stored);
     };
     put("/a/first", "x");
     until("/first", Some("x"));
-    // The cluster's version is settled some seconds after its start.
+    // etcd sets the cluster version a few seconds after its start.
     wait_for("its version", String::new, || {
-        (Db::open(&file).unwrap().version().unwrap() == Some((3, 6))).then_some(())
+        (Db::open(&file).unwrap().version().unwrap() == Some(MinorVersion(3, 6))).then_some(())
     });
     assert_eq!(value("/second"), None);
-    // More than a page, and then a tree of pages.
+    // Write a value that exceeds a page, and enough keys for a tree of pages.
     let large = "y".repeat(20_000);
     put("/a/large", &large);
     for n in 0..300 {
@@ -108,16 +111,16 @@ fn a_real_database_is_read_while_its_etcd_writes_it() {
     until("/0", Some(&"v".repeat(300)));
     bed.etcdctl(&client, &["del", "/a/first"]);
     until("/first", None);
-    bed.boot.as_mut().unwrap().end();
+    bed.boot.as_mut().unwrap().kill();
     let whole = fs::read(&file).unwrap();
     let copy = bed.tmp.path().join("copy.db");
     let open = |bytes: &[u8]| {
         fs::write(&copy, bytes).unwrap();
         Db::open(&copy)
     };
-    assert!(matches!(open(&whole[..8 << 10]), Err(DbError::CutShort { .. })));
-    assert!(matches!(open(&[7; 100_000]), Err(DbError::NoHead)));
-    // Whatever is damaged, it is an error or a value, and never a panic.
+    assert!(matches!(open(&whole[..8 << 10]), Err(DbError::Truncated { .. })));
+    assert!(matches!(open(&[7; 100_000]), Err(DbError::NoMetaPage)));
+    // Any damage must yield an error or a value, and never a panic.
     open(&whole).unwrap();
     let file = fs::OpenOptions::new().write(true).open(&copy).unwrap();
     let mut damaged = 0;

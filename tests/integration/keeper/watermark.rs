@@ -6,29 +6,29 @@ use etcd_operator_node::contract::{RecoveryStep, Source};
 use etcd_operator_types::KeeperPhase;
 
 use super::common::{Bed, Node, copy_dir, wait_for};
-use super::recover::{order, recovery, wait_step};
+use super::recovery::{recovery, request, wait_step};
 
-/// A voter beside two others, so that they answer while it is down; it leaves its marks often.
+/// A voter that writes its high-water mark often.
 fn voter(bed: &Bed, name: &str) -> Node {
-    bed.marking_voter(name, &["127.0.0.1"])
+    bed.voter_with_watermark(name, &["127.0.0.1"])
 }
 
-/// Another disk in the place of the one that is there.
+/// Replaces the node's data with a copy of `disk`.
 fn mount(node: &Node, disk: &std::path::Path) {
     fs::remove_dir_all(node.data_dir()).unwrap();
     copy_dir(disk, &node.data_dir());
 }
 
-/// Boot and another one are gone, and this one has lost its power, too: it is alone on the data that it has.
-fn comes_back_alone(bed: &mut Bed, other: &mut Node, node: &mut Node) {
-    bed.boot.as_mut().unwrap().end();
+/// Stops all members, and asserts that `node` gets a cold start on the data that it has.
+fn assert_cold_start(bed: &mut Bed, other: &mut Node, node: &mut Node) {
+    bed.boot.as_mut().unwrap().kill();
     other.power_off();
     node.power_off();
     node.start_keeper();
     node.wait_phase(KeeperPhase::Running, "ColdStart");
 }
 
-/// The mark that a node has left.
+/// The node's high-water mark.
 fn mark(bed: &Bed, node: &Node) -> Option<u64> {
     let key = format!("etcd-operator/marks/{}", node.order.etcd.peer_url);
     let read = bed.etcdctl(&bed.boot().client, &["get", &key, "--print-value-only=false"]);
@@ -53,8 +53,8 @@ fn decode(base64: &str) -> Vec<u8> {
     bytes.collect()
 }
 
-/// Writes until the node's mark is beyond what it had applied before.
-fn write_on(bed: &Bed, node: &Node) {
+/// Writes until the node's mark is beyond its current applied index.
+fn advance_mark(bed: &Bed, node: &Node) {
     let status = bed.etcdctl(&node.client(), &["endpoint", "status"]);
     let before = status[0]["Status"]["raftAppliedIndex"].as_u64().unwrap();
     wait_for(
@@ -67,7 +67,7 @@ fn write_on(bed: &Bed, node: &Node) {
     );
 }
 
-fn wal(node: &Node) -> std::path::PathBuf {
+fn last_segment(node: &Node) -> std::path::PathBuf {
     let mut segments: Vec<_> = fs::read_dir(node.data_dir().join("member/wal"))
         .unwrap()
         .map(|e| e.unwrap().path())
@@ -78,18 +78,18 @@ fn wal(node: &Node) -> std::path::PathBuf {
 }
 
 #[test]
-fn a_voter_whose_disk_was_rolled_back_or_whose_log_was_cut_short_is_refused() {
+fn a_voter_whose_disk_was_rolled_back_or_whose_log_was_truncated_is_refused() {
     let mut bed = Bed::with_boot();
     let mut node = voter(&bed, "cp1");
     let mut other = voter(&bed, "cp2");
     node.power_off();
     let image = bed.tmp.path().join("image");
     copy_dir(&node.data_dir(), &image);
-    // As it is it starts, of course.
+    // With its current data the member starts.
     node.start_keeper();
     node.wait_phase(KeeperPhase::Running, "Listed");
     node.wait_ready();
-    write_on(&bed, &node);
+    advance_mark(&bed, &node);
     node.power_off();
     let newest = bed.tmp.path().join("newest");
     fs::rename(node.data_dir(), &newest).unwrap();
@@ -98,43 +98,45 @@ fn a_voter_whose_disk_was_rolled_back_or_whose_log_was_cut_short_is_refused() {
     node.start_keeper();
     let state = node.wait_phase(KeeperPhase::Refused, "LogBehind");
     assert!(state.message.contains("the log ends at"), "{}", state.message);
-    node.stays(KeeperPhase::Refused, "LogBehind");
+    node.assert_stays_down(KeeperPhase::Refused, "LogBehind");
     node.power_off();
 
-    // Nor where nobody answers any more: with one other it would be a quorum that has forgotten.
+    // It also stays down without a quorum. With one other member it would form a quorum that has
+    // lost writes.
     other.power_off();
     node.start_keeper();
     node.wait_phase(KeeperPhase::Refused, "LogBehind");
-    node.stays(KeeperPhase::Refused, "LogBehind");
+    node.assert_stays_down(KeeperPhase::Refused, "LogBehind");
     node.power_off();
     other.start_keeper();
     other.wait_ready();
 
-    // etcd would cut off what it cannot read, and go on: a log that breaks off somewhere looks torn.
+    // etcd would treat a truncated log as a torn write, drop the rest, and continue.
     mount(&node, &newest);
-    let held = fs::metadata(image.join("member/wal").join(wal(&node).file_name().unwrap()))
-        .map(|m| m.len())
-        .unwrap();
-    assert_eq!(held, fs::metadata(wal(&node)).unwrap().len(), "both are preallocated");
-    let bytes = fs::read(wal(&node)).unwrap();
+    let size =
+        fs::metadata(image.join("member/wal").join(last_segment(&node).file_name().unwrap()))
+            .map(|m| m.len())
+            .unwrap();
+    assert_eq!(size, fs::metadata(last_segment(&node)).unwrap().len(), "both are preallocated");
+    let bytes = fs::read(last_segment(&node)).unwrap();
     let end = bytes.iter().rposition(|b| *b != 0).unwrap();
-    fs::write(wal(&node), &bytes[..end / 2]).unwrap();
+    fs::write(last_segment(&node), &bytes[..end / 2]).unwrap();
     node.start_keeper();
     node.wait_phase(KeeperPhase::Refused, "LogBehind");
     node.power_off();
 
-    // The right disk again, and then whoever answers.
+    // With the right disk the member starts, and a cold start is allowed again.
     mount(&node, &newest);
     node.start_keeper();
     node.wait_phase(KeeperPhase::Running, "Listed");
     node.wait_ready();
-    assert_eq!(node.state().held, None);
-    comes_back_alone(&mut bed, &mut other, &mut node);
+    assert_eq!(node.state().required_index, None);
+    assert_cold_start(&mut bed, &mut other, &mut node);
 }
 
-/// Or a comparison of what the nodes have would count a log that lacks what it once had.
+/// Otherwise `recover compare` would consider a log that has lost entries.
 #[test]
-fn a_disk_that_was_set_back_is_known_as_such_after_its_node_was_retired() {
+fn a_rolled_back_disk_is_still_recorded_after_its_node_was_fenced() {
     let mut bed = Bed::with_boot();
     let mut node = voter(&bed, "cp1");
     let mut other = voter(&bed, "cp2");
@@ -143,29 +145,29 @@ fn a_disk_that_was_set_back_is_known_as_such_after_its_node_was_retired() {
     copy_dir(&node.data_dir(), &image);
     node.start_keeper();
     node.wait_ready();
-    write_on(&bed, &node);
+    advance_mark(&bed, &node);
     node.power_off();
     mount(&node, &image);
     node.start_keeper();
     node.wait_phase(KeeperPhase::Refused, "LogBehind");
-    bed.boot.as_mut().unwrap().end();
+    bed.boot.as_mut().unwrap().kill();
     other.power_off();
-    order(&node, &recovery("retire", Source::Retire));
+    request(&node, &recovery("retire", Source::Retire));
     wait_step(&node, "retire", RecoveryStep::Done);
-    assert!(node.state().held.is_some());
+    assert!(node.state().required_index.is_some());
 }
 
 #[test]
-fn where_nobody_answers_it_starts_on_what_it_has() {
+fn without_a_quorum_a_member_starts_on_its_data() {
     let mut bed = Bed::with_boot();
     let mut node = voter(&bed, "cp1");
     let mut other = voter(&bed, "cp2");
-    write_on(&bed, &node);
-    comes_back_alone(&mut bed, &mut other, &mut node);
+    advance_mark(&bed, &node);
+    assert_cold_start(&mut bed, &mut other, &mut node);
 }
 
 #[test]
-fn a_mark_of_another_member_or_one_that_no_keeper_wrote_says_nothing() {
+fn a_foreign_or_malformed_mark_is_ignored() {
     let bed = Bed::with_boot();
     let mut node = voter(&bed, "cp1");
     let _other = voter(&bed, "cp2");

@@ -1,4 +1,4 @@
-//! A CA and leaf certificates as the agent and the controller make them: client certificates without SANs.
+//! A CA and leaf certificates like those of the operator, whose client certificates have no SANs.
 
 use std::fs;
 use std::net::IpAddr;
@@ -11,7 +11,7 @@ use rcgen::{
 
 pub struct Ca {
     pub certificate: String,
-    /// Its key, PEM.
+    /// Its key, in PEM.
     pub key: String,
     issuer: Issuer<'static, KeyPair>,
 }
@@ -24,7 +24,8 @@ impl Ca {
         Self { certificate, key: key.serialize_pem(), issuer: Issuer::new(params, key) }
     }
 
-    /// Another certificate of this CA, valid between the beginnings of these years.
+    /// Another certificate for this CA's key, valid from the start of one year to the start of the
+    /// other.
     pub fn again(&self, from: i32, to: i32) -> String {
         let mut params = authority();
         (params.not_before, params.not_after) =
@@ -32,7 +33,7 @@ impl Ca {
         params.self_signed(&KeyPair::from_pem(&self.key).unwrap()).unwrap().pem()
     }
 
-    /// The certificates that lie there, with the same keys and names, as if the time were over for which they were signed.
+    /// Replaces the leaf certificates with expired ones for the same keys and names.
     pub fn expire(&self, pki: &Path) {
         for name in ["peer", "server", "client"] {
             let key =

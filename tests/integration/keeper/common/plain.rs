@@ -1,4 +1,4 @@
-//! An etcd without a keeper: the boot member of the tests.
+//! An etcd without a keeper, which the tests use as boot etcd.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -6,7 +6,9 @@ use std::process::{Child, Command, Stdio};
 
 use rustix::process::Signal;
 
-use super::{Bed, etcd_bin, kill, port};
+use super::bed::Bed;
+use super::binaries::etcd_bin;
+use super::host::{kill, port};
 
 /// Plain etcd without a keeper.
 pub struct Plain {
@@ -43,7 +45,7 @@ impl Plain {
         kill(self.process.id(), signal);
     }
 
-    pub fn end(&mut self) {
+    pub fn kill(&mut self) {
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
@@ -67,7 +69,7 @@ pub fn plain_flags(name: &str, data: &Path, pki: &Path, client: &str, peer: &str
         format!("--peer-cert-file={}", file("peer.crt")),
         format!("--peer-key-file={}", file("peer.key")),
     ];
-    // As the keeper does; 3.5 has a constant of one learner.
+    // The keeper sets the same limit. etcd 3.5 has a fixed limit of one learner.
     let version = Command::new(etcd_bin("etcd")).arg("--version").output().unwrap();
     if !String::from_utf8_lossy(&version.stdout).contains("Version: 3.5.") {
         flags.push("--max-learners=9".into());
@@ -77,6 +79,6 @@ pub fn plain_flags(name: &str, data: &Path, pki: &Path, client: &str, peer: &str
 
 impl Drop for Plain {
     fn drop(&mut self) {
-        self.end();
+        self.kill();
     }
 }
