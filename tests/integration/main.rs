@@ -1,4 +1,5 @@
-//! Integration tests: real etcd members and API servers on loopback, in one binary so that it is linked once.
+//! Integration tests: real etcd members and API servers on loopback, in one binary so that it is
+//! linked once.
 
 #![allow(
     clippy::unwrap_used,

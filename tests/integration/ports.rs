@@ -3,11 +3,12 @@
 use std::net::TcpListener;
 use std::sync::atomic::{AtomicU16, Ordering};
 
-/// Below the kernel's ephemeral range, so that no outgoing connection takes a port before the test binds it.
+/// Below the kernel's ephemeral range, so that no outgoing connection takes a port before the test
+/// binds it.
 const FIRST: u16 = 11_000;
 const PER_PROCESS: u16 = 1_000;
 
-/// The first of `count` consecutive free ports.
+/// Returns the first of `count` consecutive free ports.
 pub fn reserve(count: u16) -> u16 {
     static NEXT: AtomicU16 = AtomicU16::new(0);
     // nextest runs each test in a process of its own, and no two running tests have the same slot.

@@ -3,10 +3,11 @@
 use serde::Deserialize as _;
 use serde_json::Value;
 
-use super::{Api, ROOT};
+use super::harness::{Api, ROOT};
 use crate::docs::markdown::{self, Block};
 
-/// The Kubernetes objects in a YAML block. Other YAML, such as Helm values or a kustomization, has no kind or no name.
+/// The Kubernetes objects in a YAML block. Other YAML, such as Helm values or a kustomization, has
+/// no kind or no name.
 fn objects(block: &Block) -> Vec<Value> {
     let documents = serde_yaml_ng::Deserializer::from_str(&block.text);
     let values = documents.map(|document| {
@@ -20,7 +21,7 @@ fn the_manifests_in_the_documents_pass_a_strict_dry_run() {
     let api = Api::up();
     api.ok(&["apply", "-k", &format!("{ROOT}/deploy")], None);
     api.ok(&["wait", "--for=condition=Established", "--timeout=30s", "crd", "--all"], None);
-    let (mut checked, mut refused) = (0, Vec::new());
+    let (mut checked, mut rejected) = (0, Vec::new());
     for block in markdown::blocks().iter().filter(|block| block.language == "yaml") {
         for object in objects(block) {
             checked += 1;
@@ -29,7 +30,7 @@ fn the_manifests_in_the_documents_pass_a_strict_dry_run() {
                 Some(&object),
             );
             if !output.status.success() {
-                refused.push(format!(
+                rejected.push(format!(
                     "{}: {}",
                     block.place,
                     String::from_utf8_lossy(&output.stderr)
@@ -38,5 +39,5 @@ fn the_manifests_in_the_documents_pass_a_strict_dry_run() {
         }
     }
     assert!(checked > 0, "found no manifests");
-    assert!(refused.is_empty(), "{}", refused.join("\n"));
+    assert!(rejected.is_empty(), "{}", rejected.join("\n"));
 }

@@ -44,7 +44,7 @@ fn calls(line: &str) -> Vec<Vec<String>> {
 
 #[test]
 fn command_lines_parse() {
-    let (mut checked, mut refused) = (0, Vec::new());
+    let (mut checked, mut rejected) = (0, Vec::new());
     for block in markdown::blocks() {
         for arguments in lines(&block).iter().flat_map(|line| calls(line)) {
             checked += 1;
@@ -55,12 +55,12 @@ fn command_lines_parse() {
                         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion
                     ) =>
                 {
-                    refused.push(format!("{}: {}\n{error}", block.place, arguments.join(" ")));
+                    rejected.push(format!("{}: {}\n{error}", block.place, arguments.join(" ")));
                 }
                 _ => {}
             }
         }
     }
     assert!(checked > 0, "found no command lines");
-    assert!(refused.is_empty(), "{}", refused.join("\n"));
+    assert!(rejected.is_empty(), "{}", rejected.join("\n"));
 }

@@ -1,4 +1,4 @@
-//! Links between documents, and from the code to documents, lead somewhere.
+//! Links between documents, and from the code to documents, must resolve.
 
 use std::collections::BTreeSet;
 use std::path::Path;

@@ -15,7 +15,7 @@ pub struct Block {
     pub text: String,
 }
 
-/// What the tests need of a Markdown file.
+/// The links, headings and code blocks of a Markdown file.
 #[derive(Default)]
 pub struct Page {
     pub path: PathBuf,
@@ -117,7 +117,7 @@ pub fn files(directory: &Path) -> Vec<PathBuf> {
     found
 }
 
-/// A path as seen from the repository's root.
+/// A path relative to the repository's root.
 pub fn relative(path: &Path) -> String {
     path.strip_prefix(ROOT).unwrap().display().to_string()
 }

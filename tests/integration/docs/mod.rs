@@ -1,92 +1,13 @@
 //! Documents that must not drift from the code.
 
 mod commands;
+mod crds;
 mod links;
 pub mod markdown;
+mod monitoring;
 mod reference;
 mod runbooks;
 
-use std::collections::BTreeSet;
-
 fn read(file: &str) -> String {
     std::fs::read_to_string(format!("{}/{file}", env!("CARGO_MANIFEST_DIR"))).unwrap()
-}
-
-fn rules() -> Vec<serde_json::Value> {
-    let file: serde_json::Value =
-        serde_yaml_ng::from_str(&read("deploy/monitoring/rules.yaml")).unwrap();
-    file["groups"]
-        .as_array()
-        .unwrap()
-        .iter()
-        .flat_map(|group| group["rules"].as_array().unwrap().clone())
-        .collect()
-}
-
-/// The names of our metrics in a text.
-fn metrics_in(text: &str) -> BTreeSet<String> {
-    let is_name = |c: char| c.is_ascii_alphanumeric() || c == '_';
-    let names = text
-        .match_indices("etcd_operator_")
-        .map(|(at, _)| text[at..].split(|c| !is_name(c)).next().unwrap().to_owned());
-    names.collect()
-}
-
-/// What `/metrics` serves once every metric has a value.
-fn all_metrics() -> String {
-    use etcd_operator_client::{ApiCall, CallObserver};
-    use etcd_operator_controller::metrics::{GAUGES, Metrics, Outcome, Sample};
-    let metrics = Metrics::default();
-    let sample = |gauge: &&'static _| Sample { gauge, labels: Vec::new(), value: 1.0 };
-    metrics.set_cluster("c", Some(GAUGES.iter().map(sample).collect()));
-    let second = std::time::Duration::from_secs(1);
-    metrics.pass("c", Outcome::Step, second, 1);
-    metrics.step("c", "Promote", "done");
-    metrics.etcd_call("Status", "ok", second);
-    metrics.called(&ApiCall {
-        verb: "get",
-        resource: String::new(),
-        code: Some(200),
-        took: second,
-    });
-    let backup = serde_json::json!({"apiVersion": "etcd.database.coreos.com/v1beta2", "kind": "EtcdBackup",
-        "metadata": {"name": "b"}, "spec": {"clusterName": "c"}, "status": {"lastSuccessDate": "2026-01-01T00:00:00Z",
-            "drill": {"id": "d", "path": "", "node": "", "began": "", "succeeded": true, "lastSuccessDate": "2026-01-01T00:00:00Z"}}});
-    let (backups, mut writer) = kube::runtime::reflector::store::<
-        kube::core::DeserializeGuard<etcd_operator_api::EtcdBackup>,
-    >();
-    writer.apply_watcher_event(&kube::runtime::watcher::Event::Apply(
-        serde_json::from_value(backup).unwrap(),
-    ));
-    metrics.backups.watch(backups);
-    metrics.text().unwrap()
-}
-
-#[test]
-fn alerts_and_dashboard_ask_for_metrics_that_exist() {
-    let existing = metrics_in(&all_metrics());
-    for file in ["rules.yaml", "rules.test.yaml", "dashboard.json"] {
-        let used = metrics_in(&read(&format!("deploy/monitoring/{file}")));
-        assert!(used.len() > 9, "{file}: {used:?}");
-        let unknown: Vec<_> = used.difference(&existing).collect();
-        assert!(unknown.is_empty(), "{file} asks for {unknown:?}");
-    }
-    let tested = read("deploy/monitoring/rules.test.yaml");
-    for rule in rules() {
-        let name = rule["alert"].as_str().unwrap();
-        assert!(
-            tested.matches(name).count() >= 2,
-            "{name}: once where it fires, once where it is silent"
-        );
-    }
-}
-
-#[test]
-fn the_crds_in_the_repository_are_those_of_the_types() {
-    for (name, crd) in etcd_operator_api::crds() {
-        let path = format!("{}/crds/{name}", env!("CARGO_MANIFEST_DIR"));
-        let text = std::fs::read_to_string(&path).unwrap();
-        let in_repository: serde_json::Value = serde_yaml_ng::from_str(&text).unwrap();
-        assert_eq!(in_repository, serde_json::to_value(&crd).unwrap(), "{path}: run `make crds`");
-    }
 }

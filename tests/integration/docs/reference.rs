@@ -1,4 +1,5 @@
-//! Renders the generated parts of docs/reference/ and compares them with the files. `make docs` (`UPDATE_DOCS=1`) rewrites them.
+//! Renders the generated parts of docs/reference/ and compares them with the files. `make docs`
+//! (`UPDATE_DOCS=1`) rewrites them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,9 +8,10 @@ use etcd_operator::cli::Cli;
 use serde_json::Value;
 
 use super::markdown::{ROOT, anchor};
-use super::{all_metrics, read};
+use super::monitoring::all_metrics;
+use super::read;
 
-/// What stands above this line in a page is written by hand.
+/// The part of a page above this line is written by hand.
 const MARKER: &str =
     "<!-- Generated from the code by `make docs`. Do not edit below this line. -->\n";
 
@@ -164,7 +166,7 @@ fn commands() -> Vec<Command> {
     with_subcommands(&root)
 }
 
-/// The command as one types it. `etcd-operator ctl` is documented under its usual name.
+/// The command as users type it. `etcd-operator ctl` is documented as `kubectl etcd`.
 fn name(command: &Command) -> String {
     as_plugin(command.get_bin_name().unwrap_or(command.get_name()))
 }
@@ -211,7 +213,8 @@ fn argument_row(arg: &Arg) -> [String; 3] {
     [format!("`{short}{arg}`"), default, help]
 }
 
-/// Help text as Markdown. A paragraph with line breaks of its own, such as a list of exit codes, keeps them.
+/// Help text as Markdown. A paragraph with line breaks of its own, such as a list of exit codes,
+/// keeps them.
 fn paragraphs(help: Option<&clap::builder::StyledStr>) -> String {
     let help = help.map(ToString::to_string).unwrap_or_default();
     let paragraph = |text: &str| {

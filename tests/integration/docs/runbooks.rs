@@ -2,18 +2,27 @@
 
 use std::collections::BTreeSet;
 
-use etcd_operator_types::{HoldReason, WaitFor};
-use strum::VariantArray as _;
+use etcd_operator_agent::ProblemReason;
+use etcd_operator_api::condition::ConditionReason;
+use etcd_operator_backup::FailureReason;
+use etcd_operator_controller::{BackupReason, RestoreReason};
+use etcd_operator_plan::Step;
+use etcd_operator_types::{HoldReason, KeeperReason, PivotPhase, WaitFor};
+use strum::VariantArray;
 
-use super::{read, rules};
+use super::monitoring::rules;
+use super::read;
+use crate::golden::reasons::all_steps;
+use crate::golden::sources::production_code;
 
-/// Reasons that no enum lists, by the file that has them as string literals.
-const LITERALS: [(&str, &[&str]); 4] = [
+/// Reasons that no enum lists, by the directory whose code has them as string literals.
+const LITERALS: [(&str, &[&str]); 2] = [
     (
-        "src/controller/status.rs",
+        "src/controller",
         &[
-            "Aborted",
             "ClientsNotServed",
+            "DrillFailed",
+            "DrillSucceeded",
             "EndpointsNotPublished",
             "EvictLearner",
             "GuardsNotApplied",
@@ -21,54 +30,57 @@ const LITERALS: [(&str, &[&str]); 4] = [
             "Recovered",
         ],
     ),
-    ("src/controller/backups/drill.rs", &["DrillFailed", "DrillSucceeded"]),
-    ("src/cli/kubectl/backup.rs", &["UnderWay"]),
-    // The steps that are reported as Events.
-    (
-        "src/plan/outcome.rs",
-        &[
-            "AddLearner",
-            "CancelDowngrade",
-            "Compact",
-            "Defragment",
-            "DisarmCorrupt",
-            "DisarmNoSpace",
-            "EnableDowngrade",
-            "HandOverKeeper",
-            "MoveLeader",
-            "Promote",
-            "Readdress",
-            "RemoveBoot",
-            "RemoveCorrupt",
-            "RemoveMember",
-            "RollBack",
-            "RollOut",
-        ],
-    ),
+    ("src/cli/kubectl", &["UnderWay"]),
+];
+
+/// The kinds of the steps that are reported as Events.
+const STEP_EVENTS: &[&str] = &[
+    "AddLearner",
+    "CancelDowngrade",
+    "Compact",
+    "Defragment",
+    "DisarmCorrupt",
+    "DisarmNoSpace",
+    "EnableDowngrade",
+    "HandOverKeeper",
+    "MoveLeader",
+    "Promote",
+    "Readdress",
+    "RemoveBoot",
+    "RemoveCorrupt",
+    "RemoveMember",
+    "RollBack",
+    "RollOut",
 ];
 
 #[test]
 fn each_reason_has_one_runbook_entry() {
-    let mut reasons: BTreeSet<String> =
-        HoldReason::VARIANTS.iter().map(ToString::to_string).collect();
-    reasons.extend(WaitFor::VARIANTS.iter().map(ToString::to_string));
-    reasons.extend(etcd_operator_types::KeeperReason::VARIANTS.iter().map(ToString::to_string));
-    reasons.extend(etcd_operator_agent::Reason::ALL.iter().map(|r| r.word().to_owned()));
-    reasons.extend(etcd_operator_controller::BackupReason::ALL.iter().map(ToString::to_string));
-    reasons.extend(etcd_operator_controller::RestoreReason::ALL.iter().map(ToString::to_string));
-    reasons.extend(etcd_operator_backup::Reason::ALL.iter().map(|r| r.word().to_owned()));
-    reasons.extend(etcd_operator_api::condition::Reason::ALL.iter().map(|r| r.as_str().to_owned()));
-    for (file, names) in LITERALS {
-        let source = read(file);
-        for name in names {
-            assert!(
-                source.contains(&format!("\"{name}\"")),
-                "{file} no longer has the reason {name}"
-            );
+    let mut reasons = BTreeSet::from([PivotPhase::Aborted.to_string()]);
+    reasons.extend(names::<HoldReason>());
+    reasons.extend(names::<WaitFor>());
+    reasons.extend(names::<KeeperReason>());
+    reasons.extend(names::<ProblemReason>());
+    reasons.extend(names::<BackupReason>());
+    reasons.extend(names::<RestoreReason>());
+    reasons.extend(names::<FailureReason>());
+    reasons.extend(names::<ConditionReason>());
+    for (dir, literals) in LITERALS {
+        let code = production_code(dir);
+        for name in literals {
+            assert!(code.contains(&format!("\"{name}\"")), "{dir} no longer has the reason {name}");
             reasons.insert((*name).to_owned());
         }
     }
+    let kinds: Vec<&str> = all_steps().iter().map(Step::kind).collect();
+    for name in STEP_EVENTS {
+        assert!(kinds.contains(name), "no step has the kind {name}");
+        reasons.insert((*name).to_owned());
+    }
     assert_explains("docs/runbooks/reasons.md", &reasons);
+}
+
+fn names<T: VariantArray + ToString>() -> impl Iterator<Item = String> {
+    T::VARIANTS.iter().map(ToString::to_string)
 }
 
 #[test]

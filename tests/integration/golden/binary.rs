@@ -13,7 +13,8 @@ pub fn path() -> PathBuf {
         .into()
 }
 
-/// The binary with space-separated arguments. The environment is empty, so that no kubeconfig, proxy or setting leaks in.
+/// The binary with space-separated arguments. The environment is empty, so that no kubeconfig,
+/// proxy or setting leaks in.
 pub fn command(args: &str) -> Command {
     let mut command = Command::new(path());
     command.env_clear().args(args.split_whitespace());
@@ -30,15 +31,16 @@ impl Drop for Running {
     }
 }
 
-/// An API server with canned responses, for commands whose output depends only on the objects that they read.
+/// An API server with canned responses, for commands whose output depends only on the objects that
+/// they read.
 pub struct StubApi {
     kubeconfig: tempfile::NamedTempFile,
     _runtime: tokio::runtime::Runtime,
 }
 
 impl StubApi {
-    /// `respond` gets the path below the namespace and the request body. It returns a document, plain text as a JSON string, or the
-    /// HTTP status of a failure.
+    /// `respond` gets the path below the namespace and the request body. It returns a document,
+    /// plain text as a JSON string, or the HTTP status of a failure.
     pub fn start(
         respond: impl Fn(&str, &str) -> Result<Value, u16> + Clone + Send + Sync + 'static,
     ) -> Self {
@@ -55,8 +57,14 @@ impl StubApi {
                     let reason = http.canonical_reason().unwrap().replace(' ', "");
                     (
                         http,
-                        json!({"kind": "Status", "status": "Failure", "code": code, "reason": reason, "message": "stub"})
-                            .to_string(),
+                        json!({
+                            "kind": "Status",
+                            "status": "Failure",
+                            "code": code,
+                            "reason": reason,
+                            "message": "stub",
+                        })
+                        .to_string(),
                     )
                 }
             })
@@ -67,10 +75,17 @@ impl StubApi {
             .build()
             .unwrap();
         let listener = runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).unwrap();
-        let config = json!({"apiVersion": "v1", "kind": "Config", "current-context": "stub",
+        let config = json!({
+            "apiVersion": "v1",
+            "kind": "Config",
+            "current-context": "stub",
             "contexts": [{"name": "stub", "context": {"cluster": "stub", "user": "stub"}}],
-            "clusters": [{"name": "stub", "cluster": {"server": format!("http://{}", listener.local_addr().unwrap())}}],
-            "users": [{"name": "stub", "user": {}}]});
+            "clusters": [{
+                "name": "stub",
+                "cluster": {"server": format!("http://{}", listener.local_addr().unwrap())},
+            }],
+            "users": [{"name": "stub", "user": {}}],
+        });
         runtime.spawn(axum::serve(listener, axum::Router::new().fallback(handler)).into_future());
         let kubeconfig = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&kubeconfig, config.to_string()).unwrap();

@@ -1,4 +1,5 @@
-//! Commands, flags and settings of `etcd-operator`, `kubectl etcd` and `bed`. Help texts are free to change.
+//! Commands, flags and settings of `etcd-operator`, `kubectl etcd` and `bed`. Help texts are free
+//! to change.
 
 use clap::{Arg, ArgAction, Command, CommandFactory as _};
 use etcd_operator::cli::Cli;
@@ -7,14 +8,15 @@ use etcd_operator_bed::{Layout, NodeStatus, Options, State, Status};
 use super::facts::{Facts, released};
 use super::{binary, read};
 
-// The bed's command line belongs to its binary, which tests of this package can neither link nor locate.
+// The bed's command line belongs to its binary, which tests of this package can neither link nor
+// locate.
 #[allow(dead_code, reason = "only the definition of the arguments is used")]
 #[path = "../../bed/src/cli.rs"]
 mod bed;
 
 #[test]
 fn commands_flags_and_settings() {
-    let mut facts = of(Cli::command());
+    let mut facts = facts_of(Cli::command());
     // clap does not expose the ranges of its value parsers, so their edges are tried.
     for accepted in [
         "controller --holder=a --learner-patience=60 --replace-after=60 --metrics-address=off",
@@ -54,7 +56,7 @@ fn the_plugin_has_the_commands_of_ctl() {
 
 #[test]
 fn bed_verbs_and_json() {
-    let mut facts = of(bed::Arguments::command());
+    let mut facts = facts_of(bed::Arguments::command());
     for process in
         "etcd boot-etcd keeper agent controller kube-apiserver kubelet kube-proxy containerd"
             .split(' ')
@@ -86,14 +88,15 @@ fn bed_verbs_and_json() {
     facts.assert_compatible("bed");
 }
 
-fn of(mut command: Command) -> Facts {
+fn facts_of(mut command: Command) -> Facts {
     command.build();
     let mut facts = Facts::default();
     add_command(&mut facts, command.get_name(), &command);
     facts
 }
 
-/// An alias counts as a name, so a command or flag may be renamed if its old name stays as an alias.
+/// An alias counts as a name, so a command or flag may be renamed if its old name stays as an
+/// alias.
 fn add_command(facts: &mut Facts, path: &str, command: &Command) {
     facts.add(path);
     for arg in command.get_arguments().filter(|arg| arg.get_id() != "help") {

@@ -1,4 +1,5 @@
-//! The CRDs, as `etcd-operator crds` writes them. Descriptions and validation messages are free to change.
+//! The CRDs, as `etcd-operator crds` writes them. Descriptions and validation messages are free to
+//! change.
 
 use serde_json::Value;
 
@@ -80,7 +81,8 @@ fn add_schema(facts: &mut Facts, path: &str, schema: &Value) {
             _ if keyword.starts_with("x-kubernetes-") => {
                 facts.add(format!("{path} {keyword} {value}"))
             }
-            // Every other keyword of OpenAPI restricts the values: format, minimum, maxLength, pattern and so on.
+            // Every other keyword of OpenAPI restricts the values: format, minimum, maxLength,
+            // pattern and so on.
             _ => facts.constrain(path, &format!("{keyword} {value}")),
         }
     }

@@ -15,7 +15,7 @@ const CONSTRAINT: &str = " ! ";
 pub struct Facts(BTreeSet<String>);
 
 impl Facts {
-    /// Something that is offered. Once released, it must stay.
+    /// Adds a feature of the interface. Once released, it must stay.
     pub fn add(&mut self, fact: impl Into<String>) {
         self.0.insert(fact.into());
     }
@@ -25,7 +25,8 @@ impl Facts {
         self.add(format!("{on}{CONSTRAINT}{constraint}"));
     }
 
-    /// The path and type of every field of a JSON document, and the values of the fields named in `enums`.
+    /// The path and type of every field of a JSON document, and the values of the fields named in
+    /// `enums`.
     pub fn add_shape(&mut self, path: &str, value: &Value, enums: &[&str]) {
         let kind = match value {
             Value::Null => "null",
@@ -83,7 +84,8 @@ impl Facts {
         removed.chain(tightened.map(|fact| format!("  new constraint: {fact}"))).collect()
     }
 
-    /// Reads the list. With `GOLDEN_RECORD` set, today's facts are added to it first; none is ever removed.
+    /// Reads the list. With `GOLDEN_RECORD` set, today's facts are added to it first; none is ever
+    /// removed.
     fn released(&self, subject: &str) -> BTreeSet<String> {
         if std::env::var_os("GOLDEN_RECORD").is_some() {
             let before = std::fs::read_to_string(list(subject)).unwrap_or_default();

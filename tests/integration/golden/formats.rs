@@ -1,4 +1,5 @@
-//! Stored formats: each document is read with today's types, written back, and must have lost nothing.
+//! Stored formats: each document is read with today's types, written back, and must have lost
+//! nothing.
 
 use etcd_operator_agent::stored;
 use etcd_operator_node::contract;
@@ -23,7 +24,7 @@ fn every_field_and_variant_survives_a_round_trip() {
 }
 
 #[test]
-fn files_written_by_the_release_open_whole() {
+fn files_written_by_the_release_survive_a_round_trip() {
     let documents = files_below(&repository("tests/fixtures/format-1/documents"));
     let manifests = files_below(&repository("tests/fixtures/format-1/backups"));
     let mut lost = Vec::new();
@@ -41,16 +42,16 @@ fn files_written_by_the_release_open_whole() {
     assert!(lost.is_empty(), "incompatible with tests/fixtures/format-1:\n{}", lost.join("\n"));
 }
 
-/// What a round trip through today's type of that format loses of a document.
+/// Describes what a document loses in a round trip through the current type of its format.
 fn losses(name: &str, format: &str, json: &str) -> Vec<String> {
     let written = match format {
         "order" => round_trip::<contract::Order>(json),
         "state" => round_trip::<contract::State>(json),
         "recover" => round_trip::<contract::Recovery>(json),
-        "proof" => round_trip::<contract::Proof>(json),
-        "drill-report" => round_trip::<contract::Drilled>(json),
+        "proof" => round_trip::<contract::ImageCheck>(json),
+        "drill-report" => round_trip::<contract::DrillReport>(json),
         "lineage" => round_trip::<etcd_operator_node::lineage::Record>(json),
-        "mark" => round_trip::<etcd_operator_keeper::Mark>(json),
+        "mark" => round_trip::<etcd_operator_keeper::Watermark>(json),
         "disk" => round_trip::<stored::DiskRecord>(json),
         "trial" => round_trip::<stored::Trial>(json),
         "drain" => round_trip::<stored::DrainJournal>(json),

@@ -1,21 +1,24 @@
-//! Names that exist only as string literals in private code: phases, condition types, Event reasons, labels, file names.
+//! Phases, condition types, Event reasons, labels, file names and similar released names.
 //!
-//! Renaming a Rust item cannot change them, so it is enough to find each literal in the code that writes it. This does not notice a
-//! change to one of several occurrences. Once a kind becomes an enum, add its values to the facts from that enum instead.
+//! A name that a public enum defines is taken from the enum. The others are searched for in the
+//! code that writes them, which does not notice a change to only one of several occurrences.
 
-use etcd_operator_types::KeeperPhase;
+use std::fmt::Display;
+use std::str::FromStr;
+
+use etcd_operator_api::condition::ConditionType;
+use etcd_operator_etcd::error::ErrorKind;
+use etcd_operator_types::{ClusterPhase, KeeperPhase, PivotPhase, RestorePhase};
 use strum::VariantArray as _;
 
 use super::facts::{Facts, released};
-use super::{files_below, read, repository};
+use super::sources::{kebab_case_literals, production_code};
 
-/// The first word of a fact, the directory whose code writes the name, and how the name appears there.
-const KINDS: &[(&str, &str, &str)] = &[
+/// The first word of a fact, the directory whose code writes the name, and how the name appears
+/// there.
+const SEARCHED: &[(&str, &str, &str)] = &[
     ("annotation-or-label", "src", r#""{}""#),
-    ("backup-condition", "src/controller", r#""{}""#),
     ("backup-directory", "src/controller", r#""{}""#),
-    ("cluster-condition", "src/controller", r#""{}""#),
-    ("cluster-phase", "src/controller", r#""{}""#),
     ("cluster-reason", "src/controller", r#""{}""#),
     ("etcd-key", "src", r#""{}""#),
     ("event-reason", "src/controller", r#""{}""#),
@@ -25,57 +28,65 @@ const KINDS: &[(&str, &str, &str)] = &[
     ("metric-gauge-label", "src/controller", r#"("{}", "#),
     ("metric-label-alarm", "src/controller", r#""{}""#),
     ("metric-label-call", "src/controller", r#""{}", self.inner"#),
-    ("metric-label-code", "src/etcd", r#"=> "{}""#),
     ("metric-label-outcome", "src/controller", r#"=> "{}""#),
     ("metric-label-role", "src/controller", r#""{}""#),
     ("metric-label-verb", "src/client", r#"=> "{}""#),
     ("node-file", "src/agent", r#""{}""#),
     ("object-name", "src", r#""{}""#),
-    ("pivot-phase", "src/controller", r#""{}""#),
     ("plugin-reason", "src/cli/kubectl", r#""{}""#),
     ("preflight-check", "src/agent", r#""{}""#),
     ("request-id-prefix", "src", r#""{}""#),
-    ("restore-phase", "src/controller", r#""{}""#),
     ("restore-refusal", "src/api", r#""{}""#),
 ];
 
+const ERROR_KINDS: [ErrorKind; 14] = [
+    ErrorKind::Unreachable,
+    ErrorKind::Timeout,
+    ErrorKind::MemberNotFound,
+    ErrorKind::PeerUrlExists,
+    ErrorKind::LearnerNotReady,
+    ErrorKind::NotLearner,
+    ErrorKind::UnhealthyCluster,
+    ErrorKind::TooManyLearners,
+    ErrorKind::NotLeader,
+    ErrorKind::NoLeader,
+    ErrorKind::LearnerCannotServe,
+    ErrorKind::Compacted,
+    ErrorKind::Denied,
+    ErrorKind::Other,
+];
+
 #[test]
-fn names_in_string_literals() {
-    let released = released("literals");
+fn released_names_still_exist() {
     let mut facts = Facts::default();
-    for (kind, dir, pattern) in KINDS {
-        let code = production_code(dir);
-        let names = released.iter().filter_map(|fact| fact.strip_prefix(kind)?.strip_prefix(' '));
-        for name in names.filter(|name| code.contains(&pattern.replace("{}", name))) {
-            facts.add(format!("{kind} {name}"));
+    for (kind, dir, pattern) in SEARCHED {
+        let mut code = production_code(dir);
+        code += &kebab_case_literals(&code);
+        for name in released_names(kind) {
+            if code.contains(&pattern.replace("{}", &name)) {
+                facts.add(format!("{kind} {name}"));
+            }
         }
     }
+    add_variants::<ConditionType>(&mut facts, "backup-condition");
+    add_variants::<ConditionType>(&mut facts, "cluster-condition");
+    add_variants::<ClusterPhase>(&mut facts, "cluster-phase");
+    add_variants::<PivotPhase>(&mut facts, "pivot-phase");
+    add_variants::<RestorePhase>(&mut facts, "restore-phase");
     KeeperPhase::VARIANTS.iter().for_each(|phase| facts.add(format!("keeper-phase {phase}")));
+    ERROR_KINDS.iter().for_each(|kind| facts.add(format!("metric-label-code {}", kind.as_str())));
     facts.assert_compatible("literals");
 }
 
-/// The code below a directory without tests and comments. Placeholders of format strings are emptied, as they name Rust variables.
-fn production_code(dir: &str) -> String {
-    let mut code = String::new();
-    let root = repository(dir);
-    for file in files_below(&root) {
-        let name = file.strip_prefix(&root).unwrap().to_str().unwrap();
-        if !name.ends_with(".rs")
-            || ["tests.rs", "testing.rs", "tests/"].iter().any(|test| name.contains(test))
-        {
-            continue;
-        }
-        let text = read(&file);
-        let lines = text.lines().take_while(|line| !line.ends_with("mod tests {"));
-        code.extend(
-            lines
-                .filter(|line| !line.trim_start().starts_with("//"))
-                .flat_map(|line| [line.trim(), " "]),
-        );
+/// Adds the released names of a kind as the enum `T` writes them after parsing them.
+fn add_variants<T: FromStr + Display>(facts: &mut Facts, kind: &str) {
+    for variant in released_names(kind).iter().filter_map(|name| name.parse::<T>().ok()) {
+        facts.add(format!("{kind} {variant}"));
     }
-    let emptied = code.split('{').map(|part| {
-        let rest = part.trim_start_matches(|c: char| c.is_ascii_alphanumeric() || c == '_');
-        if rest.starts_with('}') { rest } else { part }
-    });
-    emptied.collect::<Vec<_>>().join("{")
+}
+
+fn released_names(kind: &str) -> Vec<String> {
+    let facts = released("literals");
+    let names = facts.iter().filter_map(|fact| fact.strip_prefix(kind)?.strip_prefix(' '));
+    names.map(str::to_owned).collect()
 }

@@ -1,7 +1,7 @@
 //! Metric names, types and labels, and HTTP routes.
 //!
-//! The labels that a reconcile puts on the cluster's gauges are pinned in `literals.rs`, and compared on a running controller by the
-//! scenario `rollout::from_release`.
+//! The labels that a reconcile puts on the cluster's gauges are pinned in `literals.rs`, and
+//! compared on a running controller by the scenario `rollout::from_release`.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpStream;
@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use etcd_operator_client::{ApiCall, CallObserver as _};
 use etcd_operator_controller::metrics::{GAUGES, Metrics, Outcome, Sample};
+use etcd_operator_types::Timestamp;
 use kube::runtime::{reflector, watcher};
 use serde_json::json;
 
@@ -56,7 +57,7 @@ fn every_metric() -> String {
         Outcome::Conflict,
         Outcome::Error,
     ] {
-        metrics.pass("x", outcome, took, 1);
+        metrics.reconciled("x", outcome, took, Timestamp::from_millis(1));
     }
     metrics.step("x", "x", "x");
     metrics.etcd_call("x", "x", took);
@@ -64,10 +65,23 @@ fn every_metric() -> String {
         metrics.called(&ApiCall { verb: "x", resource: "x".into(), code, took });
     }
     let time = "2026-01-01T00:00:00Z";
-    let backup = json!({"apiVersion": "etcd.database.coreos.com/v1beta2", "kind": "EtcdBackup", "metadata": {"name": "x"},
+    let backup = json!({
+        "apiVersion": "etcd.database.coreos.com/v1beta2",
+        "kind": "EtcdBackup",
+        "metadata": {"name": "x"},
         "spec": {"clusterName": "x", "backupPolicy": {"backupIntervalInSecond": 60}},
-        "status": {"lastSuccessDate": time,
-            "drill": {"id": "d", "path": "", "node": "", "began": "", "succeeded": true, "lastSuccessDate": time}}});
+        "status": {
+            "lastSuccessDate": time,
+            "drill": {
+                "id": "d",
+                "path": "",
+                "node": "",
+                "began": "",
+                "succeeded": true,
+                "lastSuccessDate": time,
+            },
+        },
+    });
     let (backups, mut writer) = reflector::store();
     writer.apply_watcher_event(&watcher::Event::Apply(serde_json::from_value(backup).unwrap()));
     metrics.backups.watch(backups);

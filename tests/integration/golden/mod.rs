@@ -1,7 +1,8 @@
 //! Golden tests: everything that the release offers is still offered, under the same name.
 //!
-//! Each test collects today's facts about one subject and compares them with a list in `tests/fixtures/released/`; the README there
-//! explains the lists. When Rust names change, adapt the code that collects the facts and leave the lists alone.
+//! Each test collects today's facts about one subject and compares them with a list in
+//! `tests/fixtures/released/`; the README there explains the lists. When Rust names change, adapt
+//! the code that collects the facts and leave the lists alone.
 
 mod binary;
 mod cli;
@@ -13,7 +14,9 @@ mod literals;
 mod metrics;
 mod node;
 mod output;
-mod reasons;
+pub mod reasons;
+pub mod sources;
+mod stub_objects;
 
 use std::path::{Path, PathBuf};
 

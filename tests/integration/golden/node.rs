@@ -1,4 +1,4 @@
-//! What is on a node: paths, the static pod manifest and etcd's flags.
+//! Paths on nodes, the static pod manifest and etcd's flags.
 
 use std::path::Path;
 
@@ -6,7 +6,7 @@ use etcd_operator_agent::AgentArgs;
 use etcd_operator_agent::stored::{Replace, write_manifest};
 use etcd_operator_etcd::client::{Member, Members};
 use etcd_operator_node::contract::Paths;
-use etcd_operator_node::render::{EtcdVersion, InitialCheck, Start, flags};
+use etcd_operator_node::render::{InitialCheck, Start, flags, parse_version};
 use etcd_operator_types::{ClusterId, MemberId};
 use serde_json::{Value, json};
 
@@ -22,17 +22,17 @@ fn paths_on_nodes() {
         ("archive", paths.archive()),
         ("backups", paths.backups()),
         ("data marker", paths.marker()),
-        ("drill report", paths.drilled()),
+        ("drill report", paths.drill_report()),
         ("drill snapshot", paths.drill_snapshot("ID")),
         ("etcd log", paths.etcd_log()),
-        ("image check", paths.proof()),
+        ("image check", paths.image_check()),
         ("keeper", paths.keeper()),
         ("member data", paths.member("MEMBER")),
         ("next keeper", paths.keeper_next()),
         ("order", paths.order()),
         ("pki", paths.pki()),
         ("previous keeper", paths.keeper_prev()),
-        ("recovery request", paths.recovery_order()),
+        ("recovery request", paths.recovery_request()),
         ("recovery snapshot", paths.snapshot_to_recover("ID")),
         ("snapshots", paths.snapshots()),
         ("state", paths.state()),
@@ -42,18 +42,31 @@ fn paths_on_nodes() {
     facts.assert_compatible("paths");
 }
 
-/// The kubelet restarts etcd when the pod in its manifest changes. The release wrote YAML, and today it is JSON.
+/// The kubelet restarts etcd when the pod in its manifest changes. The release wrote YAML, and
+/// today it is JSON.
 fn pod(manifest: &str) -> Value {
     serde_yaml_ng::from_str(manifest).unwrap()
 }
 
 #[test]
 fn the_static_pod_manifest_is_unchanged() {
-    let seat = json!({"image": "registry.example/etcd:v3.6.16", "probePort": 2383,
-        "labels": {"team": "infra"}, "annotations": {"example.com/note": "a"},
-        "requests": {"cpu": "250m"}, "limits": {"memory": "2Gi"},
-        "order": {"sequence": 1, "run": "Run", "memberName": "cp1-1", "metricsPort": 2381, "clientHttpPort": 2382,
-            "peerURL": "https://192.0.2.11:2380", "clientURL": "https://192.0.2.11:2379"}});
+    let seat = json!({
+        "image": "registry.example/etcd:v3.6.16",
+        "probePort": 2383,
+        "labels": {"team": "infra"},
+        "annotations": {"example.com/note": "a"},
+        "requests": {"cpu": "250m"},
+        "limits": {"memory": "2Gi"},
+        "order": {
+            "sequence": 1,
+            "run": "Run",
+            "memberName": "cp1-1",
+            "metricsPort": 2381,
+            "clientHttpPort": 2382,
+            "peerURL": "https://192.0.2.11:2380",
+            "clientURL": "https://192.0.2.11:2379",
+        },
+    });
     let mut standalone = seat.clone();
     standalone["order"]["clientURL"] = "https://192.0.2.11:22379".into();
     standalone["template"] = 1.into();
@@ -68,7 +81,7 @@ fn the_static_pod_manifest_is_unchanged() {
 }
 
 #[test]
-fn a_member_of_the_release_gets_the_manifest_that_it_has() {
+fn a_member_created_by_the_release_keeps_its_manifest() {
     let fixture = |name: &str| read(&repository(&format!("tests/fixtures/format-1/{name}")));
     let member: Value =
         serde_json::from_str(&fixture("documents/etcdmembers.member.json")).unwrap();
@@ -81,16 +94,33 @@ fn a_member_of_the_release_gets_the_manifest_that_it_has() {
 #[test]
 fn etcd_flags_are_unchanged() {
     let order = |settings: Value| {
-        let mut order = json!({"format": 1, "lineage": 1, "sequence": 1, "memberName": "cp1-1", "run": "Run", "etcd": {
-            "peerUrl": "https://192.0.2.11:2380", "clientUrl": "https://192.0.2.11:2379", "metricsPort": 2381, "clientHttpPort": 2382}});
+        let mut order = json!({
+            "format": 1,
+            "lineage": 1,
+            "sequence": 1,
+            "memberName": "cp1-1",
+            "run": "Run",
+            "etcd": {
+                "peerUrl": "https://192.0.2.11:2380",
+                "clientUrl": "https://192.0.2.11:2379",
+                "metricsPort": 2381,
+                "clientHttpPort": 2382,
+            },
+        });
         order["etcd"].as_object_mut().unwrap().extend(settings.as_object().unwrap().clone());
         serde_json::from_value(order).unwrap()
     };
     let plain = order(json!({}));
-    let tuned = order(
-        json!({"maxLearners": 1, "quotaBackendBytes": 1 << 30, "heartbeatMs": 200, "electionMs": 2000,
-        "maxRequestBytes": 1 << 21, "maxTxnOps": 256, "snapshotCount": 5000, "extraArgs": {"log-level": "warn"}}),
-    );
+    let tuned = order(json!({
+        "maxLearners": 1,
+        "quotaBackendBytes": 1 << 30,
+        "heartbeatMs": 200,
+        "electionMs": 2000,
+        "maxRequestBytes": 1 << 21,
+        "maxTxnOps": 256,
+        "snapshotCount": 5000,
+        "extraArgs": {"log-level": "warn"},
+    }));
     let member = |id| {
         let peer_urls = vec![format!("https://192.0.2.{id}:2380")];
         Member {
@@ -111,8 +141,7 @@ fn etcd_flags_are_unchanged() {
         ("3.6.16", "join", &plain, Start::Join(&members, MemberId(11))),
         ("3.6.16", "bootstrap", &plain, Start::New("token")),
     ] {
-        let flags =
-            flags(order, &paths(), EtcdVersion::of_state(version).unwrap(), &start).unwrap();
+        let flags = flags(order, &paths(), &parse_version(version).unwrap(), &start).unwrap();
         flags.iter().for_each(|flag| facts.add(format!("{version} {case} {flag}")));
     }
     facts.assert_unchanged("etcd-flags");
@@ -136,14 +165,14 @@ fn paths() -> Paths {
 fn manifest(seat: Value, pod_seed: &str) -> String {
     let root = tempfile::tempdir().unwrap();
     let manifests = root.path().join("etc/kubernetes/manifests");
-    let notes = root.path().join("var/lib/etcd-operator/kube-system/kube-etcd/agent");
+    let agent_dir = root.path().join("var/lib/etcd-operator/kube-system/kube-etcd/agent");
     std::fs::create_dir_all(&manifests).unwrap();
-    std::fs::create_dir_all(&notes).unwrap();
-    std::fs::write(notes.join("pod-seed"), pod_seed).unwrap();
+    std::fs::create_dir_all(&agent_dir).unwrap();
+    std::fs::write(agent_dir.join("pod-seed"), pod_seed).unwrap();
     let args = agent(root.path(), seat["image"].as_str().unwrap().rsplit_once(':').unwrap().0);
     write_manifest(&args, "kube-etcd", &serde_json::from_value(seat).unwrap(), None, Replace::No)
         .unwrap();
     let manifest = read(&manifests.join("etcd-kube-etcd.yaml"));
-    assert_eq!(read(&notes.join("manifest.yaml")), manifest, "the agent's copy");
+    assert_eq!(read(&agent_dir.join("manifest.yaml")), manifest, "the agent's copy");
     manifest
 }

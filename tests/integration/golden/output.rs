@@ -10,20 +10,14 @@ use serde_json::{Value, json};
 use super::binary::{self, Running, StubApi};
 use super::facts::Facts;
 use super::repository;
+use super::stub_objects::{TIME, cluster, list, plugin_api};
 
-const TIME: &str = "2026-01-01T00:00:00Z";
+/// The fields of `pivot -o json` whose values are pinned.
+const PIVOT_ENUMS: &[&str] = &["outcome", "exitCode"];
 
 #[test]
 fn pivot() {
-    const ENUMS: &[&str] = &["outcome", "exitCode"];
     let mut facts = Facts::default();
-    let api = |status: Value, hold_fails: bool| {
-        StubApi::start(move |path, body| match path {
-            _ if hold_fails && body.contains(r#""holdBootRemoval":true"#) => Err(403),
-            "etcdclusters/kube-etcd" => Ok(cluster(&status)),
-            _ => Err(404),
-        })
-    };
     let in_phase = |phase: &str| json!({"pivot": {"phase": phase, "since": TIME}});
     for (case, status, args) in [
         ("complete", json!({}), ""),
@@ -42,49 +36,59 @@ fn pivot() {
         ),
         ("invalid size", json!({}), "--size=0"),
     ] {
+        let api = StubApi::start(move |path, _| serve_cluster(path, &status));
         observe(
             &mut facts,
             "pivot",
             case,
-            api(status, false).command(&format!("pivot -o json {args}")),
-            ENUMS,
+            api.command(&format!("pivot -o json {args}")),
+            PIVOT_ENUMS,
         );
     }
-    let hold_fails = api(in_phase("Joining"), true);
-    observe(
-        &mut facts,
-        "pivot",
-        "timeout and the hold fails",
-        hold_fails.command("pivot -o json --timeout=0"),
-        ENUMS,
-    );
+    let joining = in_phase("Joining");
+    let hold_fails = StubApi::start(move |path, body| {
+        if body.contains(r#""holdBootRemoval":true"#) {
+            Err(403)
+        } else {
+            serve_cluster(path, &joining)
+        }
+    });
+    let command = hold_fails.command("pivot -o json --timeout=0");
+    observe(&mut facts, "pivot", "timeout and the hold fails", command, PIVOT_ENUMS);
     for code in [401, 403] {
+        let api = StubApi::start(move |_, _| Err(code));
         observe(
             &mut facts,
             "pivot",
             &format!("HTTP {code}"),
-            StubApi::start(move |_, _| Err(code)).command("pivot -o json"),
-            ENUMS,
+            api.command("pivot -o json"),
+            PIVOT_ENUMS,
         );
     }
+    interrupt_pivot(&mut facts, in_phase("Joining"));
+    facts.assert_compatible("output-pivot");
+}
 
-    let joining = api(in_phase("Joining"), false);
-    let mut pivot =
-        Running(joining.command("pivot -o json").stdout(Stdio::piped()).spawn().unwrap());
+fn serve_cluster(path: &str, status: &Value) -> Result<Value, u16> {
+    if path == "etcdclusters/kube-etcd" { Ok(cluster(status)) } else { Err(404) }
+}
+
+fn interrupt_pivot(facts: &mut Facts, status: Value) {
+    let api = StubApi::start(move |path, _| serve_cluster(path, &status));
+    let mut pivot = Running(api.command("pivot -o json").stdout(Stdio::piped()).spawn().unwrap());
     let (mut stdout, mut printed) = (BufReader::new(pivot.0.stdout.take().unwrap()), String::new());
     // The signal handler is installed before the first line is printed.
     stdout.read_line(&mut printed).unwrap();
     kill_process(Pid::from_child(&pivot.0), Signal::INT).unwrap();
     stdout.read_to_string(&mut printed).unwrap();
     record(
-        &mut facts,
+        facts,
         "pivot",
         "SIGINT",
         pivot.0.wait().unwrap().code(),
         printed.as_bytes(),
-        ENUMS,
+        PIVOT_ENUMS,
     );
-    facts.assert_compatible("output-pivot");
 }
 
 #[test]
@@ -114,7 +118,11 @@ fn plugin() {
         ("blocked", json!({"reason": "MemberDown"})),
         (
             "pivoting",
-            json!({"pivot": {"phase": "Joining", "since": TIME}, "conditions": [], "memberStates": []}),
+            json!({
+                "pivot": {"phase": "Joining", "since": TIME},
+                "conditions": [],
+                "memberStates": [],
+            }),
         ),
     ] {
         observe(
@@ -143,9 +151,11 @@ fn plugin() {
     facts.assert_compatible("output-plugin");
 }
 
-/// The node has no keys, so these commands connect to nothing. The report of `recover inspect` is pinned in full in `formats.rs`.
+/// The node has no keys, so these commands connect to nothing. The report of `recover inspect` is
+/// pinned in full in `formats.rs`.
 #[test]
 fn commands_on_a_node() {
+    const ENUMS: &[&str] = &["decision", "phase", "step", "takesOver", "stateReadable"];
     let root = tempfile::tempdir().unwrap();
     let dir = root.path().join("kube-system/kube-etcd");
     std::fs::create_dir_all(&dir).unwrap();
@@ -156,13 +166,7 @@ fn commands_on_a_node() {
             .current_dir(&dir)
             .env("ETCD_OPERATOR_ROOT", root.path())
             .env("ETCD_OPERATOR_DATA_ROOT", root.path().join("data"));
-        observe(
-            &mut facts,
-            name,
-            case,
-            command,
-            &["decision", "phase", "step", "takesOver", "stateReadable"],
-        );
+        observe(&mut facts, name, case, command, ENUMS);
     };
     let self_check = "--self-check --dir=. --data=. --probe-port=1";
     run("keeper", "no data directory", self_check);
@@ -185,13 +189,20 @@ fn commands_on_a_node() {
     run("recover inspect", "this node", "-o json");
     run("recover inspect", "unknown cluster", "-o json --cluster=other");
     run("recover from-survivor", "no data", "--dry-run");
-    let mut report = json!({"format": 1, "node": "cp1", "time": jiff::Timestamp::now(), "namespace": "kube-system",
-        "cluster": "kube-etcd", "lineage": 1, "clusterID": "c", "memberID": "a", "removed": false, "phase": "Running", "reason": "",
-        "message": "", "etcdVersion": "3.6.16", "endpoints": [], "quorum": null, "noQuorum": "timeout", "data": []});
+    let mut report = report_without_data();
     write(&dir.join("report.json"), &report);
     run("recover inspect", "reports without a survivor", "-o json report.json");
-    report["data"] = json!([{"name": "cp1-1", "isOwn": true, "clusterID": "c", "memberID": "a", "lastTerm": 2, "lastIndex": 9,
-        "commit": 9, "dbMib": 1, "problem": ""}]);
+    report["data"] = json!([{
+        "name": "cp1-1",
+        "isOwn": true,
+        "clusterID": "c",
+        "memberID": "a",
+        "lastTerm": 2,
+        "lastIndex": 9,
+        "commit": 9,
+        "dbMib": 1,
+        "problem": "",
+    }]);
     write(&dir.join("report.json"), &report);
     run("recover inspect", "reports with a survivor", "-o json report.json");
     run("no-such-command", "usage error", "");
@@ -213,6 +224,29 @@ fn snapshot() {
         observe(&mut facts, name, case, command, &[]);
     }
     facts.assert_compatible("output-snapshot");
+}
+
+/// A report of `recover inspect` from a node that has no member data.
+fn report_without_data() -> Value {
+    json!({
+        "format": 1,
+        "node": "cp1",
+        "time": jiff::Timestamp::now(),
+        "namespace": "kube-system",
+        "cluster": "kube-etcd",
+        "lineage": 1,
+        "clusterID": "c",
+        "memberID": "a",
+        "removed": false,
+        "phase": "Running",
+        "reason": "",
+        "message": "",
+        "etcdVersion": "3.6.16",
+        "endpoints": [],
+        "quorum": null,
+        "noQuorum": "timeout",
+        "data": [],
+    })
 }
 
 fn observe(facts: &mut Facts, name: &str, case: &str, mut command: Command, enums: &[&str]) {
@@ -239,93 +273,4 @@ fn record(
 
 fn write(file: &Path, document: &Value) {
     std::fs::write(file, document.to_string()).unwrap();
-}
-
-fn object(kind: &str, name: &str, spec: Value, status: Value) -> Value {
-    json!({"apiVersion": "etcd.database.coreos.com/v1beta2", "kind": kind,
-        "metadata": {"name": name, "namespace": "kube-system", "generation": 0}, "spec": spec, "status": status})
-}
-
-fn list(items: &[Value]) -> Value {
-    json!({"apiVersion": "v1", "kind": "List", "metadata": {}, "items": items})
-}
-
-/// A healthy cluster after the pivot, with some fields of its status replaced.
-fn cluster(changes: &Value) -> Value {
-    let member = |(node, role): (&str, &str)| {
-        json!({"id": node, "name": node, "node": node, "role": role, "healthy": true, "message": "m", "leader": node == "cp1",
-            "version": "3.6.16", "dbSizeMib": 1, "lastDefragmentationTime": "2200-01-01T00:00:00Z", "lastTransitionTime": TIME})
-    };
-    let roles = [
-        ("cp1", "Voter"),
-        ("cp2", "Voter"),
-        ("cp3", "Voter"),
-        ("cp4", "Learner"),
-        ("cp5", "Boot"),
-        ("cp6", "Foreign"),
-    ];
-    let mut status = json!({"observedGeneration": 1, "phase": "Running", "size": 3, "currentVersion": "3.6.16",
-        "members": {"ready": ["cp1-1"], "unready": ["cp2-1"]}, "memberStates": roles.map(member),
-        "pivot": {"phase": "Complete", "since": TIME, "bootRemoved": TIME},
-        "conditions": [{"type": "Ready", "status": "True", "reason": "AsWanted", "lastTransitionTime": TIME}]});
-    status.as_object_mut().unwrap().extend(changes.as_object().unwrap().clone());
-    let spec =
-        json!({"size": 3, "selfHosted": {"bootMemberClientEndpoint": "https://192.0.2.11:12379"}});
-    object("EtcdCluster", "kube-etcd", spec, status)
-}
-
-/// One EtcdBackup per kind of store: successful, failed, running and suspended.
-fn backups() -> [Value; 4] {
-    let backup = |name: &str, mut spec: Value, status: Value| {
-        spec["clusterName"] = "kube-etcd".into();
-        object("EtcdBackup", name, spec, status)
-    };
-    let copy = json!({"node": "cp1", "path": "/b.db.zst", "time": TIME, "etcdVersion": "3.6.16", "clusterID": "c", "revision": 1,
-        "bytes": 1, "dbBytes": 1, "sha256": "0", "kept": 1, "notCleared": "m"});
-    let drill =
-        json!({"id": "d", "path": "/b.db.zst", "node": "cp1", "began": TIME, "succeeded": false});
-    let taken = json!({"succeeded": true, "reason": "Verified", "lastSuccessDate": TIME, "newest": [copy], "drill": drill});
-    [
-        backup("node", json!({}), taken),
-        backup(
-            "s3",
-            json!({"storageType": "S3", "backupPolicy": {"schedule": "0 3 * * *"}}),
-            json!({"reason": "StoreDenied"}),
-        ),
-        backup(
-            "abs",
-            json!({"storageType": "ABS", "backupPolicy": {"backupIntervalInSecond": 60}}),
-            json!({"run": {"id": "r", "due": TIME}}),
-        ),
-        backup("gcs", json!({"storageType": "GCS", "suspend": true}), json!({})),
-    ]
-}
-
-fn plugin_api(status: Value) -> StubApi {
-    let pem = rcgen::generate_simple_self_signed([]).unwrap().cert.pem();
-    let spec = json!({"clusterName": "kube-etcd", "nodeName": "cp1", "role": "Member",
-        "certificates": {"ca": pem, "peer": pem, "server": pem, "client": pem}});
-    let member = object("EtcdMember", "kube-etcd-cp1", spec, json!({"certificatesEnd": 1}));
-    StubApi::start(move |path, body| match path {
-        "etcdclusters" => Ok(list(&[cluster(&status)])),
-        "etcdclusters/kube-etcd" => Ok(cluster(&status)),
-        "etcdmembers" => Ok(list(std::slice::from_ref(&member))),
-        "etcdbackups" if body.is_empty() => Ok(list(&backups())),
-        "etcdbackups" | "etcdrestores" if !body.is_empty() => {
-            Ok(serde_json::from_str(body).unwrap())
-        }
-        _ if path.starts_with("etcdrestores/") => Err(500),
-        "events" => Ok(list(&[])),
-        "leases/etcd-operator" => {
-            Ok(json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": {},
-            "spec": {"holderIdentity": "a", "leaseDurationSeconds": 600, "renewTime": format!("{:.6}", jiff::Timestamp::now())}}))
-        }
-        "pods/a:23791/proxy/metrics" => {
-            Ok(r#"etcd_operator_member_lag_entries{cluster="kube-etcd",node="cp1"} 7"#.into())
-        }
-        _ => backups()
-            .into_iter()
-            .find(|backup| path.strip_prefix("etcdbackups/") == backup["metadata"]["name"].as_str())
-            .ok_or(404),
-    })
 }

@@ -1,9 +1,12 @@
 //! Reasons, steps and decisions whose wire names derive from Rust enums.
 
+use etcd_operator_agent::ProblemReason;
 use etcd_operator_api::boot_command::CommandStep;
+use etcd_operator_api::condition::ConditionReason;
+use etcd_operator_backup::FailureReason;
 use etcd_operator_controller::{BackupReason, RestoreReason};
-use etcd_operator_keeper::table::Decision;
-use etcd_operator_plan::{Removal, Restart, Step};
+use etcd_operator_keeper::Decision;
+use etcd_operator_plan::{Removal, RemovalCause, Restart, Step};
 use etcd_operator_types::{HoldReason, KeeperReason, MemberId, NodeName, WaitFor};
 use strum::VariantArray as _;
 
@@ -14,18 +17,12 @@ fn reasons() {
     let mut facts = Facts::default();
     HoldReason::VARIANTS.iter().for_each(|reason| facts.add(format!("cluster-blocked {reason}")));
     WaitFor::VARIANTS.iter().for_each(|reason| facts.add(format!("cluster-waiting {reason}")));
-    etcd_operator_api::condition::Reason::ALL
-        .iter()
-        .for_each(|reason| facts.add(format!("condition {}", reason.as_str())));
+    ConditionReason::VARIANTS.iter().for_each(|reason| facts.add(format!("condition {reason}")));
     KeeperReason::VARIANTS.iter().for_each(|reason| facts.add(format!("keeper {reason}")));
-    etcd_operator_agent::Reason::ALL
-        .iter()
-        .for_each(|reason| facts.add(format!("agent {}", reason.word())));
-    BackupReason::ALL.iter().for_each(|reason| facts.add(format!("backup {reason}")));
-    etcd_operator_backup::Reason::ALL
-        .iter()
-        .for_each(|reason| facts.add(format!("backup {}", reason.word())));
-    RestoreReason::ALL.iter().for_each(|reason| facts.add(format!("restore {reason}")));
+    ProblemReason::VARIANTS.iter().for_each(|reason| facts.add(format!("agent {reason}")));
+    BackupReason::VARIANTS.iter().for_each(|reason| facts.add(format!("backup {reason}")));
+    FailureReason::VARIANTS.iter().for_each(|reason| facts.add(format!("backup {reason}")));
+    RestoreReason::VARIANTS.iter().for_each(|reason| facts.add(format!("restore {reason}")));
     CommandStep::ALL
         .iter()
         .for_each(|step| facts.add(format!("boot-command-annotation {}", step.as_str())));
@@ -49,21 +46,22 @@ fn reasons() {
     facts.assert_compatible("reasons");
 }
 
-/// A step's kind is its Event reason and the label `step` of `etcd_operator_steps_total`. The controller writes the Debug form of a
-/// disruptive step to `status.intent.step`.
+/// A step's kind is its Event reason and the label `step` of `etcd_operator_steps_total`. The
+/// controller writes the intent text of a disruptive step to `status.intent.step`.
 #[test]
 fn steps() {
     let mut facts = Facts::default();
     for step in all_steps() {
         facts.add(format!("kind {}", step.kind()));
         if step.is_disruptive() {
-            facts.add(format!("status.intent.step {step:?}"));
+            facts.add(format!("status.intent.step {}", step.intent_text()));
         }
     }
     facts.assert_compatible("steps");
 }
 
-fn all_steps() -> Vec<Step> {
+/// A sample of each step.
+pub fn all_steps() -> Vec<Step> {
     let node = || NodeName("cp1".into());
     let member = MemberId(10);
     vec![
@@ -81,7 +79,7 @@ fn all_steps() -> Vec<Step> {
         Step::RemoveBoot { boot: member, how: Removal::Alive },
         Step::WithdrawBootDrain,
         Step::TombstoneBoot,
-        Step::RemoveMember { node: node(), member },
+        Step::RemoveMember { node: node(), member, cause: RemovalCause::ScaleIn },
         Step::Evict { node: node(), member },
         Step::Unseat { node: node() },
         Step::Readdress { node: node(), member: Some(member) },

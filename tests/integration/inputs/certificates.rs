@@ -1,11 +1,11 @@
-//! A CA as other tools make it. OpenSSL judges the certificates that we sign with it.
+//! CAs made by other tools. OpenSSL verifies the certificates that the operator signs with them.
 
 use etcd_operator_pki::Ca;
 
 use crate::install::harness::Shell;
 
 #[test]
-fn what_any_usual_ca_signs_passes_strict_verification() {
+fn certificates_from_any_common_ca_pass_strict_verification() {
     let shell = Shell::new();
     for (generate, subject) in [
         ("openssl genrsa -traditional -out ca.key 2048", "/CN=etcd-ca"),
@@ -17,7 +17,8 @@ fn what_any_usual_ca_signs_passes_strict_verification() {
         ("openssl genpkey -algorithm ed25519 -out ca.key", "/O=Example"),
     ] {
         let request = format!(
-            "openssl req -x509 -key ca.key -utf8 -subj '{subject}' -addext keyUsage=keyCertSign -out ca.crt"
+            "openssl req -x509 -key ca.key -utf8 -subj '{subject}' -addext keyUsage=keyCertSign \
+             -out ca.crt"
         );
         let windows =
             r"{ openssl x509 -in ca.crt -text; cat ca.key; } | sed 's/$/\r/' > windows.pem";
@@ -30,7 +31,7 @@ fn what_any_usual_ca_signs_passes_strict_verification() {
                 read("ca.crt"),
                 "the agents get the plain certificate, and never the key"
             );
-            let (leaf, _) = ca.client("client", etcd_operator_client::clock::now_ms()).unwrap();
+            let (leaf, _) = ca.client("client", etcd_operator_client::clock::now()).unwrap();
             std::fs::write(shell.path("leaf.crt"), leaf).unwrap();
             shell
                 .run("openssl verify -x509_strict -purpose sslclient -CAfile ca.crt leaf.crt")

@@ -1,4 +1,4 @@
-//! The commands, with the endpoints, snapshots and kubeconfigs that etcdctl and kubectl take.
+//! The commands accept the endpoints, snapshots and kubeconfigs that etcdctl and kubectl accept.
 
 use std::io::{Read as _, Write as _};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
@@ -12,7 +12,7 @@ const CLIENT: &str =
     "export ETCDCTL_CACERT=api/ca.crt ETCDCTL_CERT=api/admin.crt ETCDCTL_KEY=api/admin.key";
 
 #[test]
-fn snapshots_of_other_tools_are_read_or_named() {
+fn snapshots_of_other_tools_are_read_or_rejected_with_advice() {
     let cluster = Cluster::empty();
     let described: Value =
         serde_json::from_slice(&std::fs::read(cluster.shell.path("api/bed.json")).unwrap())
@@ -23,7 +23,11 @@ fn snapshots_of_other_tools_are_read_or_named() {
     };
     let operator = |line: &str| run(&format!("etcd-operator snapshot {line}"));
 
-    run(&format!("etcdctl --endpoints {endpoint} snapshot save plain.db; gzip -k plain.db; tar -czf all.tar.gz plain.db")).ok();
+    run(&format!(
+        "etcdctl --endpoints {endpoint} snapshot save plain.db; gzip -k plain.db; tar -czf \
+         all.tar.gz plain.db"
+    ))
+    .ok();
     operator("verify plain.db plain.db.gz").ok();
     operator("get plain.db.gz again.db; cmp plain.db again.db").ok();
     operator("verify all.tar.gz").fails(1, &["a tar archive; extract"]);

@@ -1,5 +1,6 @@
-//! Whatever pod the controller accepts, the kubelet can read and run. kubectl decodes a file with the kubelet's library, and the
-//! API server validates a pod with the kubelet's rules. `TEST_SEED` chooses the cases.
+//! Whatever pod the controller accepts, the kubelet can read and run. kubectl decodes a file with
+//! the kubelet's library, and the API server validates a pod with the kubelet's rules. `TEST_SEED`
+//! chooses the cases.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -28,7 +29,8 @@ fn word() -> impl Strategy<Value = String> {
 }
 
 fn key() -> impl Strategy<Value = String> {
-    let known = "(app|controller|a[.]beta)[.]kubernetes[.]io/(part-of|name|pod-deletion-cost)|kubernetes[.]io/config[.]mirror";
+    let known = "(app|controller|a[.]beta)[.]kubernetes[.]io/(part-of|name|pod-deletion-cost)|\
+        kubernetes[.]io/config[.]mirror";
     prop_oneof![8 => word(), 3 => "[a-z][a-z.-]{0,4}[a-z]/[a-z]{1,4}", 1 => known]
 }
 
@@ -70,7 +72,8 @@ fn case() -> impl Strategy<Value = (String, Pod)> {
     )
 }
 
-/// What an agent writes. Given that file alone, an agent must also read the same pod back.
+/// Returns the manifest that an agent writes. Given only that file, the agent must read the same
+/// pod back.
 fn manifest(cluster: &str, pod: &Pod) -> String {
     let root = tempfile::tempdir().unwrap();
     let (namespace, allowed_image_prefixes) = ("kube-system".into(), vec![REPOSITORY.into()]);
@@ -81,20 +84,27 @@ fn manifest(cluster: &str, pod: &Pod) -> String {
         ..AgentArgs::default()
     };
     std::fs::create_dir_all(args.static_pods()).unwrap();
-    let order = json!({"sequence": 1, "run": "Run", "memberName": "cp1-1", "metricsPort": 2381, "clientHttpPort": 2382,
-        "peerURL": "https://192.0.2.11:2380", "clientURL": "https://192.0.2.11:2379"});
+    let order = json!({
+        "sequence": 1,
+        "run": "Run",
+        "memberName": "cp1-1",
+        "metricsPort": 2381,
+        "clientHttpPort": 2382,
+        "peerURL": "https://192.0.2.11:2380",
+        "clientURL": "https://192.0.2.11:2379",
+    });
     let seat = Seat {
         pod: pod.clone(),
         ..serde_json::from_value(json!({"image": "", "probePort": 2383, "order": order})).unwrap()
     };
     assert!(write_manifest(&args, cluster, &seat, None, Replace::No).unwrap());
-    std::fs::remove_dir_all(args.reach(Path::new("/var"))).unwrap();
+    std::fs::remove_dir_all(args.local_path(Path::new("/var"))).unwrap();
     assert!(!write_manifest(&args, cluster, &seat, None, Replace::No).unwrap(), "{pod:?}");
     std::fs::read_to_string(args.static_pods().join(format!("etcd-{cluster}.yaml"))).unwrap()
 }
 
 #[test]
-fn an_accepted_pod_is_valid_and_its_text_stays_text() {
+fn an_accepted_pod_is_valid_and_its_strings_stay_strings() {
     let seed = std::env::var("TEST_SEED").map_or(1, |seed| seed.parse().unwrap());
     let mut runner =
         TestRunner::new(Config { rng_seed: RngSeed::Fixed(seed), ..Config::default() });

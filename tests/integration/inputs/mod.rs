@@ -1,4 +1,5 @@
-//! Files and objects as users bring them. What the user's own tool accepts is accepted, and a bad object affects only itself.
+//! Files and objects as users supply them. Whatever the user's own tool accepts must be accepted,
+//! and an invalid object must affect only itself.
 
 mod certificates;
 mod commands;

@@ -28,13 +28,23 @@ impl Drop for Controller {
 
 fn with_crds() -> Cluster {
     let cluster = Cluster::empty();
-    cluster.run(&format!("kubectl apply -k {ROOT}/crds; kubectl wait --for=condition=Established --timeout=120s crd --all")).ok();
+    cluster
+        .run(&format!(
+            "kubectl apply -k {ROOT}/crds; kubectl wait --for=condition=Established \
+             --timeout=120s crd --all"
+        ))
+        .ok();
     cluster
 }
 
 fn object(kind: &str, place: &str, spec: Value) -> Value {
     let (namespace, name) = place.split_once('/').unwrap();
-    json!({"apiVersion": "etcd.database.coreos.com/v1beta2", "kind": kind, "metadata": {"name": name, "namespace": namespace}, "spec": spec})
+    json!({
+        "apiVersion": "etcd.database.coreos.com/v1beta2",
+        "kind": kind,
+        "metadata": {"name": name, "namespace": namespace},
+        "spec": spec,
+    })
 }
 
 /// Boot etcd is at a port of this test on which nothing listens.
@@ -78,7 +88,7 @@ fn an_object_that_cannot_be_read_affects_only_itself() {
     let mut own = datastore();
     own["spec"]["pod"] = json!({"affinity": "DEEP"});
     create(&cluster, "", &deep(own)).ok();
-    // As a later release might store them: with a value that this one does not know.
+    // A later release might store these objects, with a value that this release does not know.
     for (kind, field, spec) in [
         ("EtcdBackup", "storageType", json!({"clusterName": "kube-etcd", "storageType": "Tape"})),
         ("EtcdMember", "role", json!({"clusterName": "other", "nodeName": "cp1", "role": "Tape"})),
@@ -89,8 +99,10 @@ fn an_object_that_cannot_be_read_affects_only_itself() {
         ),
     ] {
         let schema = "/spec/versions/0/schema/openAPIV3Schema/properties/spec";
-        let patch = json!([{"op": "add", "path": format!("{schema}/properties/{field}/enum/-"), "value": "Tape"},
-            {"op": "add", "path": format!("{schema}/x-kubernetes-validations"), "value": []}]);
+        let patch = json!([
+            {"op": "add", "path": format!("{schema}/properties/{field}/enum/-"), "value": "Tape"},
+            {"op": "add", "path": format!("{schema}/x-kubernetes-validations"), "value": []},
+        ]);
         cluster
             .run(&format!(
                 "kubectl patch crd {}s.etcd.database.coreos.com --type=json -p '{patch}'",
@@ -98,7 +110,12 @@ fn an_object_that_cannot_be_read_affects_only_itself() {
             ))
             .ok();
         let later = object(kind, "kube-system/later", spec);
-        cluster.run(&format!("for _ in {{1..60}}; do kubectl create -f - <<< '{later}' && exit; sleep 1; done; false")).ok();
+        cluster
+            .run(&format!(
+                "for _ in {{1..60}}; do kubectl create -f - <<< '{later}' && exit; sleep 1; done; \
+                 false"
+            ))
+            .ok();
     }
     cluster.create(&object("EtcdBackup", "kube-system/good", json!({"clusterName": "none"})));
     let restore = json!({"etcdCluster": {"name": "none"}, "node": {"backupName": "good"}});
@@ -120,7 +137,7 @@ fn an_object_that_cannot_be_read_affects_only_itself() {
 }
 
 #[test]
-fn a_ca_from_windows_is_used_a_corrected_schedule_counts_and_messages_are_escaped() {
+fn a_crlf_ca_is_used_a_corrected_schedule_applies_and_messages_are_escaped() {
     let cluster = with_crds();
     let controller = Controller::start(&cluster);
     let secret = r"openssl ec -in ca.key -out sec1.key; sed -i 's/$/\r/' ca.crt sec1.key
@@ -133,15 +150,19 @@ fn a_ca_from_windows_is_used_a_corrected_schedule_counts_and_messages_are_escape
     let spec = json!({"clusterName": "kube-etcd", "backupPolicy": {"schedule": "at night"}});
     cluster.create(&object("EtcdBackup", "kube-system/nightly", spec));
     wait_for_reason(&cluster, backup, "ScheduleInvalid");
-    cluster
-        .run(&format!(r#"kubectl patch {backup} --type=merge -p '{{"spec":{{"backupPolicy":{{"schedule":"0 0 29 2 *"}}}}}}'"#))
-        .ok();
+    let patch = r#"{"spec":{"backupPolicy":{"schedule":"0 0 29 2 *"}}}"#;
+    cluster.run(&format!("kubectl patch {backup} --type=merge -p '{patch}'")).ok();
     wait_for_reason(&cluster, backup, "");
 
     // A message may quote a user's text.
     let message = r#"{"status":{"message":"a\u001b[2J\u009b2J"}}"#;
     drop(controller);
-    cluster.run(&format!("kubectl patch -n kube-system etcd kube-etcd --subresource=status --type=merge -p '{message}'")).ok();
+    cluster
+        .run(&format!(
+            "kubectl patch -n kube-system etcd kube-etcd --subresource=status --type=merge -p \
+             '{message}'"
+        ))
+        .ok();
     for command in ["status", "status -o json"] {
         let shown = cluster.run(&format!("etcd-operator ctl {command}")).stdout;
         assert!(
@@ -179,9 +200,11 @@ fn the_schemas_accept_what_the_users_own_tools_do() {
     }
 
     // The list of the CIS benchmark, and the names of TLS 1.3.
-    let suites = "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256,TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256,TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305,\
-        TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384,TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305,TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384,\
-        TLS_RSA_WITH_AES_256_GCM_SHA384,TLS_RSA_WITH_AES_128_GCM_SHA256,TLS_AES_128_GCM_SHA256,TLS_CHACHA20_POLY1305_SHA256";
+    let suites = "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256,TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256,\
+        TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305,TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384,\
+        TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305,TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384,\
+        TLS_RSA_WITH_AES_256_GCM_SHA384,TLS_RSA_WITH_AES_128_GCM_SHA256,TLS_AES_128_GCM_SHA256,\
+        TLS_CHACHA20_POLY1305_SHA256";
     try_create("EtcdCluster", json!({"etcd": {"extraArgs": {"cipher-suites": suites}}})).ok();
     let mut with_http = datastore()["spec"].take();
     with_http["etcd"] = json!({"clientHTTP": true});

@@ -1,10 +1,11 @@
-//! The forms in which a CA arrives. OpenSSL writes the files, and judges the result.
+//! The formats in which users supply a CA. OpenSSL writes the files and verifies the result.
 
 use super::harness::{IMAGE, Run, Shell, objects, pair};
 
 fn render(shell: &Shell, flags: &str) -> Run {
     shell.run(&format!(
-        "etcd-operator install --dry-run=client -o yaml --api-server https://192.0.2.1:6443 --image {IMAGE} {flags}"
+        "etcd-operator install --dry-run=client -o yaml --api-server https://192.0.2.1:6443 \
+         --image {IMAGE} {flags}"
     ))
 }
 
@@ -13,7 +14,7 @@ fn read(shell: &Shell, name: &str) -> String {
 }
 
 #[test]
-fn every_usual_form_becomes_the_one_that_the_controller_reads() {
+fn every_common_format_is_converted_for_the_controller() {
     let shell = Shell::new();
     shell.make_ca("other");
     for generate in [
@@ -68,7 +69,7 @@ fn every_usual_form_becomes_the_one_that_the_controller_reads() {
 }
 
 #[test]
-fn a_ca_that_cannot_work_is_refused_with_the_way_out() {
+fn an_unusable_ca_is_rejected_with_advice() {
     let shell = Shell::new();
     shell.make_ca("ca");
     shell.make_ca("other");
@@ -76,7 +77,8 @@ fn a_ca_that_cannot_work_is_refused_with_the_way_out() {
         openssl pkcs8 -topk8 -in ca.key -passout pass:secret -out locked8.key
         openssl ec -in ca.key -aes256 -passout pass:secret -out locked.key
         openssl pkcs12 -export -in ca.crt -inkey ca.key -passout pass:secret -out ca.p12
-        openssl req -x509 -key ca.key -subj /CN=leaf -addext basicConstraints=CA:FALSE -out leaf.crt
+        openssl req -x509 -key ca.key -subj /CN=leaf \
+            -addext basicConstraints=CA:FALSE -out leaf.crt
         openssl req -x509 -newkey rsa:1024 -nodes -subj /CN=weak -keyout weak.key -out weak.crt
         head -n 3 ca.crt > cut.crt";
     shell.run(files).ok();

@@ -1,4 +1,4 @@
-//! The Helm chart, and that it installs the same as the command and the kustomization.
+//! The Helm chart, which must install the same objects as the command and the kustomization.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,8 @@ type Objects = BTreeMap<String, Value>;
 
 fn command(shell: &Shell, flags: &str) -> Objects {
     let line = format!(
-        "etcd-operator install --dry-run=client -o yaml --api-server {SERVER} --ca-cert ca.crt --ca-key ca.key {flags}"
+        "etcd-operator install --dry-run=client -o yaml --api-server {SERVER} --ca-cert ca.crt \
+         --ca-key ca.key {flags}"
     );
     let mut objects = objects(&shell.run(&line).ok());
     // The chart and the kustomization leave the CA's Secret to the user.
@@ -39,7 +40,8 @@ fn chart(shell: &Shell, flags: &str) -> Objects {
     objects
 }
 
-/// kustomize does not know that admission policies are cluster-scoped. The API server drops the namespace that it gives them.
+/// kustomize does not know that admission policies are cluster-scoped. The API server drops the
+/// namespace that it gives them.
 fn kustomization(shell: &Shell, line: &str) -> Objects {
     let mut objects = objects(&shell.run(line).ok());
     for (_, policy) in
@@ -87,33 +89,53 @@ fn command_chart_and_kustomization_are_equal_with_changed_values() {
     let shell = Shell::new();
     shell.make_ca("ca");
     // The names contain each other's defaults, which a careless replacement would trip over.
-    let flags = "-n etcd-system --cluster etcd-canary --ca-secret kube-etcd-ca --backup-secret s3 --standalone --image-pull-secret pull \
-        --selinux-type spc_t --etcd-repository registry.example/etcd --set ETCD_OPERATOR_ALLOWED_IMAGES=mirror.example/ \
-        --set ETCD_OPERATOR_REPLACE_AFTER=1000000 --set ETCD_OPERATOR_METRICS_ADDRESS=off \
-        --static-pod-path /etc/pods --data-root /mnt/etcd --operator-root /mnt/operator --boot-data /mnt/boot";
+    let flags = "-n etcd-system --cluster etcd-canary --ca-secret kube-etcd-ca --backup-secret s3 \
+        --standalone --image-pull-secret pull --selinux-type spc_t --etcd-repository \
+        registry.example/etcd --set ETCD_OPERATOR_ALLOWED_IMAGES=mirror.example/ --set \
+        ETCD_OPERATOR_REPLACE_AFTER=1000000 --set ETCD_OPERATOR_METRICS_ADDRESS=off \
+        --static-pod-path /etc/pods --data-root /mnt/etcd --operator-root /mnt/operator \
+        --boot-data /mnt/boot";
     let mut command = command(&shell, &format!("--image {IMAGE} {flags}"));
     // Helm cannot own the namespace of its release.
-    assert_eq!(
-        command.remove("Namespace etcd-system").unwrap()["metadata"]["labels"]["etcd.database.coreos.com/protected"],
-        ""
-    );
+    let namespace = command.remove("Namespace etcd-system").unwrap();
+    assert_eq!(namespace["metadata"]["labels"]["etcd.database.coreos.com/protected"], "");
 
     let values = json!({
-        "image": {"repository": "registry.example/etcd-operator", "tag": "v1"}, "imagePullSecrets": [{"name": "pull"}],
-        "clusterName": "etcd-canary", "ca": {"secretName": "kube-etcd-ca"}, "backupSecrets": ["s3"], "standalone": true,
-        "agent": {"seLinuxType": "spc_t"}, "etcdRepository": "registry.example/etcd", "allowedImages": ["mirror.example/"],
-        "settings": {"ETCD_OPERATOR_REPLACE_AFTER": 1_000_000, "ETCD_OPERATOR_METRICS_ADDRESS": "off"},
-        "paths": {"staticPods": "/etc/pods", "dataRoot": "/mnt/etcd", "operatorRoot": "/mnt/operator", "bootData": "/mnt/boot"}});
+        "image": {"repository": "registry.example/etcd-operator", "tag": "v1"},
+        "imagePullSecrets": [{"name": "pull"}],
+        "clusterName": "etcd-canary",
+        "ca": {"secretName": "kube-etcd-ca"},
+        "backupSecrets": ["s3"],
+        "standalone": true,
+        "agent": {"seLinuxType": "spc_t"},
+        "etcdRepository": "registry.example/etcd",
+        "allowedImages": ["mirror.example/"],
+        "settings": {
+            "ETCD_OPERATOR_REPLACE_AFTER": 1_000_000,
+            "ETCD_OPERATOR_METRICS_ADDRESS": "off",
+        },
+        "paths": {
+            "staticPods": "/etc/pods",
+            "dataRoot": "/mnt/etcd",
+            "operatorRoot": "/mnt/operator",
+            "bootData": "/mnt/boot",
+        },
+    });
     std::fs::write(shell.path("values.json"), values.to_string()).unwrap();
     assert_same(&command, &chart(&shell, "-n etcd-system -f values.json"));
 
     let edited = format!(
         r"mkdir deploy; cp {ROOT}/deploy/*.yaml deploy; cp -r {ROOT}/crds .; cd deploy
-        sed -i 's/kube-system/etcd-system/; s/kube-etcd/etcd-canary/g; s/\betcd-ca\b/kube-etcd-ca/; s/etcd-backup]/etcd-backup, s3]/' *.yaml
-        sed -i 's|/var/lib/etcd-|/mnt/|; s|/var/lib/etcd|/mnt/etcd|; s|/etc/kubernetes/manifests|/etc/pods|' agent.yaml
+        sed -i -e 's/kube-system/etcd-system/; s/kube-etcd/etcd-canary/g' \
+            -e 's/\betcd-ca\b/kube-etcd-ca/; s/etcd-backup]/etcd-backup, s3]/' *.yaml
+        sed -i -e 's|/var/lib/etcd-|/mnt/|; s|/var/lib/etcd|/mnt/etcd|' \
+            -e 's|/etc/kubernetes/manifests|/etc/pods|' agent.yaml
         sed -i 's/^\( *\)runAsUser: 0/&\n\1seLinuxOptions: {{type: spc_t}}/' agent.yaml
-        sed -i 's/^\( *\)hostNetwork: true/&\n\1imagePullSecrets: [{{name: pull}}]/' agent.yaml controller.yaml
-        sed -i 's|  - agent.yaml|&\n  - standalone.yaml|; s|newTag: v.*|newTag: v1\n    newName: registry.example/etcd-operator|' kustomization.yaml
+        sed -i 's/^\( *\)hostNetwork: true/&\n\1imagePullSecrets: [{{name: pull}}]/' \
+            agent.yaml controller.yaml
+        sed -i -e 's|  - agent.yaml|&\n  - standalone.yaml|' \
+            -e 's|newTag: v.*|newTag: v1\n    newName: registry.example/etcd-operator|' \
+            kustomization.yaml
         kubectl kustomize ."
     );
     assert_same(&without_settings(command), &kustomization(&shell, &edited));
@@ -133,7 +155,8 @@ fn the_chart_refuses_bad_values_and_ships_the_monitoring_files() {
         template(&shell, &format!("--set image.repository=operator {flags}")).fails(1, &[message]);
     }
 
-    let all = "monitoring.podMonitor.enabled=true,monitoring.rules.enabled=true,monitoring.dashboard.enabled=true";
+    let all = "monitoring.podMonitor.enabled=true,monitoring.rules.enabled=true,\
+        monitoring.dashboard.enabled=true";
     let objects = chart(
         &shell,
         &format!("--set image.repository=operator,agent.resources.limits.memory=1Gi,{all}"),
@@ -153,8 +176,8 @@ fn the_chart_refuses_bad_values_and_ships_the_monitoring_files() {
         selector("PodMonitor etcd-operator"),
         selector("Deployment etcd-operator-controller")
     );
-    let resources = &objects["DaemonSet etcd-operator-agent"]["spec"]["template"]["spec"]["containers"]
-        [0]["resources"];
+    let agent = &objects["DaemonSet etcd-operator-agent"]["spec"]["template"]["spec"];
+    let resources = &agent["containers"][0]["resources"];
     assert_eq!(
         *resources,
         json!({"limits": {"memory": "1Gi"}, "requests": {"cpu": "10m", "memory": "32Mi"}})

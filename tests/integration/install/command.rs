@@ -14,7 +14,12 @@ fn a_failed_check_or_a_dry_run_changes_nothing() {
     cluster.add_node("cp1", Some("192.0.2.1"));
     cluster.add_node("cp2", None);
     cluster.first_install("").fails(3, &["no InternalIP on control-plane node cp2"]);
-    cluster.run("kubectl delete node cp2; kubectl create ns strict; kubectl label ns strict pod-security.kubernetes.io/enforce=baseline").ok();
+    cluster
+        .run(
+            "kubectl delete node cp2; kubectl create ns strict; kubectl label ns strict \
+             pod-security.kubernetes.io/enforce=baseline",
+        )
+        .ok();
     cluster.first_install("-n strict").fails(3, &["Pod Security level baseline"]);
     cluster.first_install("--boot-data /var/lib/etcd/").fails(2, &["--boot-data and --data-root"]);
     cluster.first_install("--data-root data").fails(2, &["absolute path"]);
@@ -22,17 +27,20 @@ fn a_failed_check_or_a_dry_run_changes_nothing() {
     // This user may apply everything but the very last object.
     let user = "
         kubectl create clusterrole read --verb=get,list --resource='*.*'
-        kubectl create clusterrole write --verb='*' --resource=crd,sa,secrets,cm,deploy,roles,rolebindings,clusterroles,clusterrolebindings,\
-            validatingadmissionpolicies,validatingadmissionpolicybindings
+        kubectl create clusterrole write --verb='*' \
+            --resource=crd,sa,secrets,cm,deploy,roles,rolebindings,clusterroles,\
+            clusterrolebindings,validatingadmissionpolicies,validatingadmissionpolicybindings
         kubectl create clusterrolebinding read --clusterrole=read --user=limited
         kubectl create clusterrolebinding write --clusterrole=write --user=limited
-        sed 's/user: {client/user: {as: limited, client/' api/admin.kubeconfig > api/limited.kubeconfig
+        sed 's/user: {client/user: {as: limited, client/' \
+            api/admin.kubeconfig > api/limited.kubeconfig
         until kubectl auth can-i create secrets --as limited; do sleep 0.1; done";
     cluster.run(user).ok();
     let refusal = ["DaemonSet kube-system/etcd-operator-agent would be rejected", "cluster-admin"];
     cluster.first_install("--kubeconfig api/limited.kubeconfig").fails(3, &refusal);
 
-    let flags = "-n etcd-system --set ETCD_OPERATOR_METRICS_ADDRESS=off --set ETCD_OPERATOR_REPLACE_AFTER=600";
+    let flags = "-n etcd-system --set ETCD_OPERATOR_METRICS_ADDRESS=off --set \
+        ETCD_OPERATOR_REPLACE_AFTER=600";
     cluster.first_install(&format!("{flags} --dry-run -o yaml > all.yaml")).ok();
     assert_eq!(cluster.versions().keys().collect::<Vec<_>>(), [] as [&str; 0]);
 
@@ -50,7 +58,8 @@ fn an_existing_ca_is_kept_or_renewed_but_never_replaced() {
     let by_hand = r"
         openssl ec -in ca.key -out sec1.key
         sed 's/$/\r/' ca.crt > crlf.crt
-        kubectl -n kube-system create secret generic etcd-ca --from-file=tls.crt=crlf.crt --from-file=tls.key=sec1.key";
+        kubectl -n kube-system create secret generic etcd-ca \
+            --from-file=tls.crt=crlf.crt --from-file=tls.key=sec1.key";
     cluster.run(by_hand).ok();
     cluster.install(&format!("--image {IMAGE}")).ok();
     let (cert, key) = stored();
@@ -74,34 +83,18 @@ fn an_existing_ca_is_kept_or_renewed_but_never_replaced() {
 }
 
 #[test]
-fn the_wait_says_why_the_operator_is_not_running() {
+fn waiting_reports_why_the_operator_is_not_running() {
     let cluster = Cluster::up();
     let wait = || cluster.run("etcd-operator install --timeout 0");
     let status = |object: &str, status| cluster.set_status("kube-system", object, &status);
     cluster.first_install("").ok();
-    let servers = "https://192.0.2.1:16443,https://192.0.2.1:6443,https://192.0.2.2:6443,https://192.0.2.2:16443";
+    let servers = "https://192.0.2.1:16443,https://192.0.2.1:6443,https://192.0.2.2:6443,\
+        https://192.0.2.2:16443";
     assert_eq!(cluster.settings("kube-system")["ETCD_OPERATOR_API_SERVERS"], servers);
     wait().fails(4, &["is kube-controller-manager running?"]);
 
-    // From here on the test stands in for the controller manager and the kubelets. The agent's node does not exist, so the API server
-    // has no kubelet to ask for its log.
-    for (component, node) in [("controller", "cp1"), ("agent", "absent")] {
-        cluster.create(&json!({"apiVersion": "v1", "kind": "Pod",
-            "metadata": {"name": component, "namespace": "kube-system",
-                "labels": {"app.kubernetes.io/name": "etcd-operator", "app.kubernetes.io/component": component}},
-            "spec": {"nodeName": node, "serviceAccountName": "etcd-operator-agent", "containers": [{"name": "c", "image": IMAGE}]}}));
-    }
-    let container = |state| json!({"containerStatuses": [{"name": "c", "image": IMAGE, "imageID": "", "ready": false, "restartCount": 0, "state": state}]});
-    status(
-        "pod/controller",
-        container(json!({"waiting": {"reason": "ImagePullBackOff", "message": "no such image"}})),
-    );
-    status("pod/agent", container(json!({"terminated": {"exitCode": 2, "message": "bad flag"}})));
-    status(CONTROLLER, json!({"observedGeneration": 1}));
-    status(
-        AGENT,
-        json!({"observedGeneration": 1, "desiredNumberScheduled": 2, "updatedNumberScheduled": 1, "numberAvailable": 1}),
-    );
+    // From here on the test stands in for the controller manager and the kubelets.
+    pretend_failing_pods(&cluster);
     wait().fails(
         4,
         &[
@@ -119,14 +112,70 @@ fn the_wait_says_why_the_operator_is_not_running() {
         json!({"replicas": 2, "updatedReplicas": 2, "readyReplicas": 2, "availableReplicas": 2}),
     );
     status("node/cp2", json!({"conditions": [{"type": "Ready", "status": "Unknown"}]}));
-    cluster.create(&json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease",
-        "metadata": {"name": "etcd-operator", "namespace": "kube-system"}, "spec": {"holderIdentity": "an-earlier-pod"}}));
+    cluster.create(&json!({
+        "apiVersion": "coordination.k8s.io/v1",
+        "kind": "Lease",
+        "metadata": {"name": "etcd-operator", "namespace": "kube-system"},
+        "spec": {"holderIdentity": "an-earlier-pod"},
+    }));
     wait().fails(4, &["no controller holds Lease etcd-operator"]);
 
-    cluster.run(r#"kubectl -n kube-system patch lease etcd-operator -p '{"spec": {"holderIdentity": "controller"}}'"#).ok();
+    let patch = r#"{"spec": {"holderIdentity": "controller"}}"#;
+    cluster.run(&format!("kubectl -n kube-system patch lease etcd-operator -p '{patch}'")).ok();
     let output = wait().ok();
     assert!(
         output.contains("The operator is running: 1 controller, 1 agent (unreachable: cp2)"),
         "{output}"
+    );
+}
+
+fn pretend_failing_pods(cluster: &Cluster) {
+    let status = |object: &str, status| cluster.set_status("kube-system", object, &status);
+    // The agent's node does not exist, so the API server has no kubelet to ask for its log.
+    for (component, node) in [("controller", "cp1"), ("agent", "absent")] {
+        cluster.create(&json!({
+            "apiVersion": "v1",
+            "kind": "Pod",
+            "metadata": {
+                "name": component,
+                "namespace": "kube-system",
+                "labels": {
+                    "app.kubernetes.io/name": "etcd-operator",
+                    "app.kubernetes.io/component": component,
+                },
+            },
+            "spec": {
+                "nodeName": node,
+                "serviceAccountName": "etcd-operator-agent",
+                "containers": [{"name": "c", "image": IMAGE}],
+            },
+        }));
+    }
+    let container = |state| {
+        json!({
+            "containerStatuses": [{
+                "name": "c",
+                "image": IMAGE,
+                "imageID": "",
+                "ready": false,
+                "restartCount": 0,
+                "state": state,
+            }],
+        })
+    };
+    status(
+        "pod/controller",
+        container(json!({"waiting": {"reason": "ImagePullBackOff", "message": "no such image"}})),
+    );
+    status("pod/agent", container(json!({"terminated": {"exitCode": 2, "message": "bad flag"}})));
+    status(CONTROLLER, json!({"observedGeneration": 1}));
+    status(
+        AGENT,
+        json!({
+            "observedGeneration": 1,
+            "desiredNumberScheduled": 2,
+            "updatedNumberScheduled": 1,
+            "numberAvailable": 1,
+        }),
     );
 }

@@ -9,11 +9,10 @@ fn the_release_files_agree_with_each_other() {
     let shell = Shell::new();
     let dist = |variables: &str| {
         shell.run(&format!(
-            "DIST_BINARY=$(command -v etcd-operator) IMAGE={IMAGE} DIST_DIR=dist {variables} {ROOT}/deploy/dist.sh"
+            "DIST_BINARY=$(command -v etcd-operator) IMAGE={IMAGE} DIST_DIR=dist {variables} \
+             {ROOT}/deploy/dist.sh"
         ))
     };
-    let json = |line: &str| serde_json::from_str::<Value>(&shell.run(line).ok()).unwrap();
-    let sum = |file: &str| shell.run(&format!("sha256sum {file}")).ok()[..64].to_owned();
     dist("IMAGE=etcd-operator").fails(1, &["expected HOST/NAME:TAG"]);
     dist("DIST_BINARY=/bin/ls").fails(1, &["is not static"]);
     dist("DIST_URL=https://files.example/v1/").ok();
@@ -23,56 +22,35 @@ fn the_release_files_agree_with_each_other() {
         std::fs::read_dir(shell.path("dist")).unwrap().count()
     );
 
-    let binary = sum("$(command -v etcd-operator)");
+    let binary = sha256(&shell, "$(command -v etcd-operator)");
     assert!(
         shell
             .run("tar -xf dist/*.tar.gz; ./kubectl-etcd --help")
             .ok()
             .contains("Usage: kubectl etcd")
     );
-    assert_eq!(sum("etcd-operator"), binary);
+    assert_eq!(sha256(&shell, "etcd-operator"), binary);
 
     let platform =
         &objects(&shell.run("cat dist/etcd.yaml").ok())["Plugin etcd"]["spec"]["platforms"][0];
     let archive =
         platform["uri"].as_str().unwrap().strip_prefix("https://files.example/v1/").unwrap();
-    assert_eq!(platform["sha256"], sum(&format!("dist/{archive}")));
+    assert_eq!(platform["sha256"], sha256(&shell, &format!("dist/{archive}")));
 
-    shell.run("mkdir oci layer; tar -xf dist/*.oci.tar -C oci").ok();
-    let blob = |descriptor: &Value| {
-        let digest = descriptor["digest"].as_str().unwrap().strip_prefix("sha256:").unwrap();
-        let file = format!("oci/blobs/sha256/{digest}");
-        assert_eq!(
-            (sum(&file).as_str(), json!(shell.path(&file).metadata().unwrap().len())),
-            (digest, descriptor["size"].clone())
-        );
-        file
-    };
-    let index = json("cat oci/index.json");
-    assert_eq!(index["manifests"][0]["annotations"]["io.containerd.image.name"], IMAGE);
-    let manifest = json(&format!("cat {}", blob(&index["manifests"][0])));
-    let (config, layer) = (blob(&manifest["config"]), blob(&manifest["layers"][0]));
-    assert_eq!(
-        json(&format!("cat {config}"))["rootfs"]["diff_ids"],
-        json!([manifest["layers"][0]["digest"]])
-    );
-    assert_eq!(
-        json("cat oci/manifest.json"),
-        json!([{"Config": config[4..], "RepoTags": [IMAGE], "Layers": [layer[4..]]}])
-    );
-    shell.run(&format!("tar -xf {layer} -C layer")).ok();
-    assert_eq!(sum("layer/etcd-operator"), binary);
+    check_image(&shell, &binary);
 
     let chart = objects(
         &shell.run("helm template op dist/*.tgz --set 'apiServers={https://192.0.2.1:6443}'").ok(),
     );
-    assert_eq!(
-        chart["DaemonSet etcd-operator-agent"]["spec"]["template"]["spec"]["containers"][0]["image"],
-        IMAGE
-    );
+    let agent = &chart["DaemonSet etcd-operator-agent"]["spec"]["template"]["spec"];
+    assert_eq!(agent["containers"][0]["image"], IMAGE);
     assert_eq!(chart.keys().filter(|key| key.starts_with("CustomResourceDefinition")).count(), 4);
 
-    let sbom = json("cat dist/*.cdx.json");
+    check_sbom(&shell, &binary);
+}
+
+fn check_sbom(shell: &Shell, binary: &str) {
+    let sbom = json_output(shell, "cat dist/*.cdx.json");
     assert_eq!(sbom["metadata"]["component"]["hashes"][0]["content"], binary);
     let component = |name: &str| {
         sbom["components"].as_array().unwrap().iter().find(|component| component["name"] == name)
@@ -87,4 +65,39 @@ fn the_release_files_agree_with_each_other() {
         .find(|entry| entry["ref"] == sbom["metadata"]["component"]["bom-ref"]);
     assert!(root.unwrap()["dependsOn"].as_array().unwrap().contains(&rustls["bom-ref"]));
     assert_eq!(component("etcd-operator-bed"), None, "test dependencies are not shipped");
+}
+
+fn check_image(shell: &Shell, binary: &str) {
+    shell.run("mkdir oci layer; tar -xf dist/*.oci.tar -C oci").ok();
+    let blob = |descriptor: &Value| {
+        let digest = descriptor["digest"].as_str().unwrap().strip_prefix("sha256:").unwrap();
+        let file = format!("oci/blobs/sha256/{digest}");
+        assert_eq!(
+            (sha256(shell, &file).as_str(), json!(shell.path(&file).metadata().unwrap().len())),
+            (digest, descriptor["size"].clone())
+        );
+        file
+    };
+    let index = json_output(shell, "cat oci/index.json");
+    assert_eq!(index["manifests"][0]["annotations"]["io.containerd.image.name"], IMAGE);
+    let manifest = json_output(shell, &format!("cat {}", blob(&index["manifests"][0])));
+    let (config, layer) = (blob(&manifest["config"]), blob(&manifest["layers"][0]));
+    assert_eq!(
+        json_output(shell, &format!("cat {config}"))["rootfs"]["diff_ids"],
+        json!([manifest["layers"][0]["digest"]])
+    );
+    assert_eq!(
+        json_output(shell, "cat oci/manifest.json"),
+        json!([{"Config": config[4..], "RepoTags": [IMAGE], "Layers": [layer[4..]]}])
+    );
+    shell.run(&format!("tar -xf {layer} -C layer")).ok();
+    assert_eq!(sha256(shell, "layer/etcd-operator"), binary);
+}
+
+fn json_output(shell: &Shell, line: &str) -> Value {
+    serde_json::from_str(&shell.run(line).ok()).unwrap()
+}
+
+fn sha256(shell: &Shell, file: &str) -> String {
+    shell.run(&format!("sha256sum {file}")).ok()[..64].to_owned()
 }

@@ -95,17 +95,30 @@ impl Cluster {
         cluster
     }
 
-    /// The same with two control-plane nodes, a worker, and a temporary API server on port 16443 of the first node. The addresses
-    /// are only data: nothing connects to them.
+    /// Like [`Self::empty`], with two control-plane nodes, a worker, and a temporary API server on
+    /// port 16443 of the first node. Nothing connects to these addresses.
     pub fn up() -> Self {
         let cluster = Self::empty();
         cluster.add_node("cp1", Some("192.0.2.1"));
         cluster.add_node("cp2", Some("192.0.2.2"));
-        cluster.create(&json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "worker"},
-            "status": {"addresses": [{"type": "InternalIP", "address": "192.0.2.99"}]}}));
-        cluster.create(&json!({"apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice", "addressType": "IPv4",
-            "metadata": {"name": "kubernetes", "namespace": "default", "labels": {"kubernetes.io/service-name": "kubernetes"}},
-            "endpoints": [{"addresses": ["192.0.2.1"]}], "ports": [{"name": "https", "port": 16443}]}));
+        cluster.create(&json!({
+            "apiVersion": "v1",
+            "kind": "Node",
+            "metadata": {"name": "worker"},
+            "status": {"addresses": [{"type": "InternalIP", "address": "192.0.2.99"}]},
+        }));
+        cluster.create(&json!({
+            "apiVersion": "discovery.k8s.io/v1",
+            "kind": "EndpointSlice",
+            "addressType": "IPv4",
+            "metadata": {
+                "name": "kubernetes",
+                "namespace": "default",
+                "labels": {"kubernetes.io/service-name": "kubernetes"},
+            },
+            "endpoints": [{"addresses": ["192.0.2.1"]}],
+            "ports": [{"name": "https", "port": 16443}],
+        }));
         cluster
     }
 
@@ -133,10 +146,12 @@ impl Cluster {
     pub fn add_node(&self, name: &str, ip: Option<&str>) {
         let addresses: Vec<Value> =
             ip.iter().map(|ip| json!({"type": "InternalIP", "address": ip})).collect();
-        self.create(
-            &json!({"apiVersion": "v1", "kind": "Node", "status": {"addresses": addresses},
-            "metadata": {"name": name, "labels": {"node-role.kubernetes.io/control-plane": ""}}}),
-        );
+        self.create(&json!({
+            "apiVersion": "v1",
+            "kind": "Node",
+            "status": {"addresses": addresses},
+            "metadata": {"name": name, "labels": {"node-role.kubernetes.io/control-plane": ""}},
+        }));
     }
 
     pub fn create(&self, object: &Value) {
@@ -186,8 +201,9 @@ impl Cluster {
 
     /// The resourceVersion of everything that an installation consists of, by kind and name.
     pub fn versions(&self) -> BTreeMap<String, String> {
-        let kinds = "namespaces,crds,serviceaccounts,roles,rolebindings,clusterroles,clusterrolebindings,secrets,configmaps,deployments,\
-                     daemonsets,validatingadmissionpolicies,validatingadmissionpolicybindings";
+        let kinds = "namespaces,crds,serviceaccounts,roles,rolebindings,clusterroles,\
+            clusterrolebindings,secrets,configmaps,deployments,daemonsets,\
+            validatingadmissionpolicies,validatingadmissionpolicybindings";
         let columns = "custom-columns=:.kind,:.metadata.name,:.metadata.resourceVersion";
         let table = self.run(&format!("kubectl get -A {kinds} --no-headers -o {columns}")).ok();
         let rows = table.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
@@ -200,19 +216,38 @@ impl Cluster {
     pub fn pretend_pivot(&self, namespace: &str, name: &str, ca_secret: &str) {
         self.run("kubectl wait --for=condition=Established crd --all").ok();
         let api = "etcd.database.coreos.com/v1beta2";
-        self.create(&json!({"apiVersion": api, "kind": "EtcdCluster", "metadata": {"name": name, "namespace": namespace},
-            "spec": {"selfHosted": {"bootMemberClientEndpoint": "https://192.0.2.1:12379"}, "TLS": {"ca": {"secretName": ca_secret}}}}));
+        self.create(&json!({
+            "apiVersion": api,
+            "kind": "EtcdCluster",
+            "metadata": {"name": name, "namespace": namespace},
+            "spec": {
+                "selfHosted": {"bootMemberClientEndpoint": "https://192.0.2.1:12379"},
+                "TLS": {"ca": {"secretName": ca_secret}},
+            },
+        }));
         self.set_status(
             namespace,
             &format!("etcd/{name}"),
             &json!({"pivot": {"phase": "Complete", "preflightID": "1"}}),
         );
-        let order = json!({"sequence": 1, "run": "Run", "memberName": "cp1-1", "peerURL": "https://192.0.2.1:2380",
-            "clientURL": "https://192.0.2.1:2379", "metricsPort": 2381, "clientHttpPort": 2382, "maxLearners": 1});
+        let order = json!({
+            "sequence": 1,
+            "run": "Run",
+            "memberName": "cp1-1",
+            "peerURL": "https://192.0.2.1:2380",
+            "clientURL": "https://192.0.2.1:2379",
+            "metricsPort": 2381,
+            "clientHttpPort": 2382,
+            "maxLearners": 1,
+        });
         let seat =
             json!({"image": "registry.example/etcd:v3.6.16", "probePort": 2383, "order": order});
-        self.create(&json!({"apiVersion": api, "kind": "EtcdMember", "metadata": {"name": "member-cp1", "namespace": namespace},
-            "spec": {"clusterName": name, "nodeName": "cp1", "role": "Member", "seat": seat}}));
+        self.create(&json!({
+            "apiVersion": api,
+            "kind": "EtcdMember",
+            "metadata": {"name": "member-cp1", "namespace": namespace},
+            "spec": {"clusterName": name, "nodeName": "cp1", "role": "Member", "seat": seat},
+        }));
     }
 
     /// A member's pod as the kubelet mirrors it, with its data below `data_root`.
@@ -221,10 +256,27 @@ impl Cluster {
             "/var/lib/etcd-operator/kube-system/kube-etcd",
             format!("{data_root}/kube-system/kube-etcd"),
         );
-        self.create(&json!({"apiVersion": "v1", "kind": "Pod",
-            "metadata": {"name": "etcd-kube-etcd-cp1", "namespace": "kube-system", "annotations": {"kubernetes.io/config.mirror": "1"},
-                "labels": {"app.kubernetes.io/name": "etcd", "etcd.database.coreos.com/cluster": "kube-etcd"}},
-            "spec": {"nodeName": "cp1", "containers": [{"name": "etcd", "image": "etcd", "command": ["keeper", "--dir", dir, "--data", data]}]}}));
+        self.create(&json!({
+            "apiVersion": "v1",
+            "kind": "Pod",
+            "metadata": {
+                "name": "etcd-kube-etcd-cp1",
+                "namespace": "kube-system",
+                "annotations": {"kubernetes.io/config.mirror": "1"},
+                "labels": {
+                    "app.kubernetes.io/name": "etcd",
+                    "etcd.database.coreos.com/cluster": "kube-etcd",
+                },
+            },
+            "spec": {
+                "nodeName": "cp1",
+                "containers": [{
+                    "name": "etcd",
+                    "image": "etcd",
+                    "command": ["keeper", "--dir", dir, "--data", data],
+                }],
+            },
+        }));
     }
 }
 

@@ -1,4 +1,5 @@
-//! `install`, `uninstall`, the chart and the release files. The API server is real; there is no kubelet and no controller manager.
+//! `install`, `uninstall`, the chart and the release files. The API server is real; there is no
+//! kubelet and no controller manager.
 
 mod ca;
 mod chart;

@@ -12,11 +12,18 @@ fn uninstall_refuses_while_there_are_clusters_and_keeps_the_users_data() {
     cluster.first_install("-n etcd-system --standalone").ok();
     cluster.pretend_pivot("etcd-system", "kube-etcd", "etcd-ca");
     let api = "etcd.database.coreos.com/v1beta2";
-    cluster.create(
-        &json!({"apiVersion": api, "kind": "EtcdCluster", "metadata": {"name": "orders", "namespace": "default"}, "spec": {}}),
-    );
-    cluster.create(&json!({"apiVersion": api, "kind": "EtcdBackup", "metadata": {"name": "nightly", "namespace": "etcd-system"},
-        "spec": {"clusterName": "kube-etcd"}}));
+    cluster.create(&json!({
+        "apiVersion": api,
+        "kind": "EtcdCluster",
+        "metadata": {"name": "orders", "namespace": "default"},
+        "spec": {},
+    }));
+    cluster.create(&json!({
+        "apiVersion": api,
+        "kind": "EtcdBackup",
+        "metadata": {"name": "nightly", "namespace": "etcd-system"},
+        "spec": {"clusterName": "kube-etcd"},
+    }));
     cluster.run("kubectl -n etcd-system create configmap kube-etcd-endpoints").ok();
     let installed = cluster.versions();
 
@@ -27,7 +34,8 @@ fn uninstall_refuses_while_there_are_clusters_and_keeps_the_users_data() {
     cluster
         .run("etcd-operator uninstall -n kube-system")
         .fails(3, &["installed in namespace etcd-system"]);
-    let delete = "kubectl -n etcd-system annotate etcd kube-etcd etcd.database.coreos.com/allow-deletion=kube-etcd; kubectl delete etcd --all -A";
+    let delete = "kubectl -n etcd-system annotate etcd kube-etcd \
+        etcd.database.coreos.com/allow-deletion=kube-etcd; kubectl delete etcd --all -A";
     cluster.run(delete).ok();
     uninstall().fails(3, &["without an EtcdCluster (EtcdMember member-cp1)"]);
     cluster.run("kubectl delete etcdmembers --all -A").ok();
@@ -41,7 +49,10 @@ fn uninstall_refuses_while_there_are_clusters_and_keeps_the_users_data() {
 
     uninstall().ok();
     cluster
-        .run("for k in clusters members restores; do kubectl wait --for=delete crd/etcd$k.etcd.database.coreos.com; done")
+        .run(
+            "for k in clusters members restores; do kubectl wait --for=delete \
+             crd/etcd$k.etcd.database.coreos.com; done",
+        )
         .ok();
     let kept = [
         "CustomResourceDefinition etcdbackups.etcd.database.coreos.com",

@@ -16,12 +16,14 @@ fn granted_secrets(cluster: &Cluster, namespace: &str) -> Value {
 }
 
 #[test]
-fn a_later_run_keeps_what_its_flags_do_not_name() {
+fn a_reinstall_keeps_the_settings_that_its_flags_omit() {
     let cluster = Cluster::up();
     let ns = "etcd-system";
-    let flags = "-n etcd-system --cluster main --ca-secret main-ca --backup-secret s3 --standalone --api-server https://192.0.2.9:443 \
-        --etcd-repository registry.example/etcd --set ETCD_OPERATOR_REPLACE_AFTER=600 --image-pull-secret pull --selinux-type spc_t \
-        --static-pod-path /etc/pods --data-root /mnt/etcd/ --operator-root /mnt/operator --boot-data /mnt/boot";
+    let flags = "-n etcd-system --cluster main --ca-secret main-ca --backup-secret s3 \
+        --standalone --api-server https://192.0.2.9:443 --etcd-repository registry.example/etcd \
+        --set ETCD_OPERATOR_REPLACE_AFTER=600 --image-pull-secret pull --selinux-type spc_t \
+        --static-pod-path /etc/pods --data-root /mnt/etcd/ --operator-root /mnt/operator \
+        --boot-data /mnt/boot";
     let first = cluster.first_install(flags).ok();
     assert!(
         first.contains("pivot --namespace etcd-system --name main --ca-secret main-ca"),
@@ -44,9 +46,12 @@ fn a_later_run_keeps_what_its_flags_do_not_name() {
     assert_eq!(cluster.mounts(ns), ["/etc/pods", "/mnt/boot", "/mnt/etcd", "/mnt/operator"]);
 
     let versions = cluster.versions();
-    cluster
-        .create(&json!({"apiVersion": "etcd.database.coreos.com/v1beta2", "kind": "EtcdCluster",
-        "metadata": {"name": "orders", "namespace": ns}, "spec": {}}));
+    cluster.create(&json!({
+        "apiVersion": "etcd.database.coreos.com/v1beta2",
+        "kind": "EtcdCluster",
+        "metadata": {"name": "orders", "namespace": ns},
+        "spec": {},
+    }));
     for (flags, message) in [
         ("--data-root /var/lib/etcd", "pass --data-root /mnt/etcd"),
         ("--operator-root /srv", "pass --operator-root /mnt/operator"),
@@ -60,55 +65,15 @@ fn a_later_run_keeps_what_its_flags_do_not_name() {
     }
     assert_eq!(cluster.versions(), versions);
 
-    // A changed setting restarts both kinds of pods.
-    let templates = || {
-        [CONTROLLER, AGENT].map(|workload| cluster.get(ns, workload)["spec"]["template"].clone())
-    };
-    let before = templates();
-    cluster.run("kubectl -n etcd-system delete etcd orders").ok();
-    cluster
-        .install("--etcd-repository mirror.example/etcd --unset ETCD_OPERATOR_REPLACE_AFTER --api-server auto --standalone=false")
-        .ok();
-    assert!(before.iter().zip(templates()).all(|(before, after)| *before != after));
-    let settings = cluster.settings(ns);
-    assert_eq!(
-        settings["ETCD_OPERATOR_ALLOWED_IMAGES"],
-        "registry.example/etcd,mirror.example/etcd"
-    );
-    assert_eq!(settings.get("ETCD_OPERATOR_REPLACE_AFTER"), None);
-    assert!(
-        settings["ETCD_OPERATOR_API_SERVERS"].as_str().unwrap().contains("https://192.0.2.2:6443")
-    );
-    assert!(!cluster.versions().contains_key("Role etcd-operator-standalone"));
-    assert_eq!(granted_secrets(&cluster, ns), json!(["main-ca", "etcd-backup", "s3"]));
-
-    // The settings alone are enough to restore the agent's mounts.
-    cluster.run(&format!("kubectl -n {ns} delete {AGENT}")).ok();
-    cluster.install("").ok();
-    assert_eq!(
-        cluster.mounts(ns),
-        ["/etc/pods", "/mnt/etcd", "/mnt/operator", "/var/lib/etcd-boot"]
-    );
+    changed_settings_restart_both_workloads(&cluster, ns);
+    the_settings_suffice_to_restore_the_agents_mounts(&cluster, ns);
 }
 
 #[test]
 fn the_released_kustomization_is_upgraded_with_its_edits() {
     let cluster = Cluster::up();
     let ns = "kube-system";
-    let released = format!(
-        r"git -C {ROOT} archive 90f1caf deploy crds | tar -x
-        sed -i -e 's|/var/lib/etcd$|/mnt/etcd|; s|/var/lib/etcd-boot|/mnt/boot|; s|/var/lib/etcd-operator|/mnt/operator|' \
-            -e 's|args: .agent.|args: [agent, --operator-root, /mnt/operator]|; s| path: /etc/kubernetes/manifests| path: /etc/pods|' \
-            -e 's|memory: 256Mi|memory: 1Gi|' deploy/agent.yaml
-        sed -i 's|etcd-ca, etcd-backup|&, s3|' deploy/rbac-controller.yaml
-        sed -i '/^kind: Role$/,/^rules:/s/^rules:/&\n  - {{apiGroups: [added.example], resources: [things], verbs: [get]}}/' deploy/rbac-controller.yaml
-        kubectl -n kube-system create secret tls etcd-ca --cert=ca.crt --key=ca.key
-        kubectl -n kube-system create configmap etcd-operator --from-literal=ETCD_OPERATOR_DATA_ROOT=/mnt/etcd \
-            --from-literal=ETCD_OPERATOR_API_SERVERS=https://192.0.2.9:443 --from-literal=ETCD_OPERATOR_REPLACE_AFTER=600 \
-            --from-literal=ETCD_OPERATOR_ALLOWED_IMAGES=registry.example/
-        kubectl apply -k deploy"
-    );
-    cluster.run(&released).ok();
+    apply_edited_release(&cluster);
     cluster.pretend_pivot(ns, "kube-etcd", "etcd-ca");
     let (agent, secret) = (cluster.get(ns, AGENT), cluster.get(ns, "secret/etcd-ca"));
 
@@ -129,9 +94,13 @@ fn the_released_kustomization_is_upgraded_with_its_edits() {
             .contains("added.example")
     );
     let settings = json!({
-        "ETCD_OPERATOR_API_SERVERS": "https://192.0.2.9:443", "ETCD_OPERATOR_ALLOWED_IMAGES": "registry.example/",
-        "ETCD_OPERATOR_REPLACE_AFTER": "600", "ETCD_OPERATOR_DATA_ROOT": "/mnt/etcd", "ETCD_OPERATOR_ROOT": "/mnt/operator",
-        "ETCD_OPERATOR_STATIC_POD_PATH": "/etc/kubernetes/manifests"});
+        "ETCD_OPERATOR_API_SERVERS": "https://192.0.2.9:443",
+        "ETCD_OPERATOR_ALLOWED_IMAGES": "registry.example/",
+        "ETCD_OPERATOR_REPLACE_AFTER": "600",
+        "ETCD_OPERATOR_DATA_ROOT": "/mnt/etcd",
+        "ETCD_OPERATOR_ROOT": "/mnt/operator",
+        "ETCD_OPERATOR_STATIC_POD_PATH": "/etc/kubernetes/manifests",
+    });
     assert_eq!(cluster.settings(ns), settings);
     cluster
         .install("--static-pod-path /etc/kubernetes/manifests")
@@ -168,7 +137,11 @@ fn edits_that_would_be_misread_are_refused() {
         ),
         ("0", json!({"name": "sidecar", "image": "sidecar"}), "another container in front"),
     ] {
-        let patch = json!([{"op": "add", "path": format!("/spec/template/spec/containers/{path}"), "value": value}]);
+        let patch = json!([{
+            "op": "add",
+            "path": format!("/spec/template/spec/containers/{path}"),
+            "value": value,
+        }]);
         cluster.run(&format!("kubectl -n kube-system patch {AGENT} --type=json -p '{patch}'")).ok();
         cluster.install("").fails(3, &[message]);
     }
@@ -178,7 +151,12 @@ fn edits_that_would_be_misread_are_refused() {
 fn renewing_the_ca_keeps_the_other_trusted_cas() {
     let cluster = Cluster::up();
     cluster.shell.make_ca("clients");
-    cluster.run("cat ca.crt clients.crt > bundle.crt; openssl x509 -in ca.crt -signkey ca.key -days 3650 -out renewed.crt").ok();
+    cluster
+        .run(
+            "cat ca.crt clients.crt > bundle.crt; openssl x509 -in ca.crt -signkey ca.key -days \
+             3650 -out renewed.crt",
+        )
+        .ok();
     cluster.install(&format!("--image {IMAGE} --ca-cert bundle.crt --ca-key ca.key")).ok();
     cluster.install("--ca-cert renewed.crt --ca-key ca.key").ok();
     let expected = cluster.run("cat renewed.crt clients.crt").ok();
@@ -198,4 +176,62 @@ fn the_data_directory_is_found_in_the_members_pods_when_all_else_is_deleted() {
     cluster
         .run("etcd-operator uninstall")
         .fails(3, &["without an EtcdCluster (pod etcd-kube-etcd-cp1)"]);
+}
+
+fn changed_settings_restart_both_workloads(cluster: &Cluster, ns: &str) {
+    let templates = || {
+        [CONTROLLER, AGENT].map(|workload| cluster.get(ns, workload)["spec"]["template"].clone())
+    };
+    let before = templates();
+    cluster.run("kubectl -n etcd-system delete etcd orders").ok();
+    cluster
+        .install(
+            "--etcd-repository mirror.example/etcd --unset ETCD_OPERATOR_REPLACE_AFTER \
+             --api-server auto --standalone=false",
+        )
+        .ok();
+    assert!(before.iter().zip(templates()).all(|(before, after)| *before != after));
+    let settings = cluster.settings(ns);
+    assert_eq!(
+        settings["ETCD_OPERATOR_ALLOWED_IMAGES"],
+        "registry.example/etcd,mirror.example/etcd"
+    );
+    assert_eq!(settings.get("ETCD_OPERATOR_REPLACE_AFTER"), None);
+    assert!(
+        settings["ETCD_OPERATOR_API_SERVERS"].as_str().unwrap().contains("https://192.0.2.2:6443")
+    );
+    assert!(!cluster.versions().contains_key("Role etcd-operator-standalone"));
+    assert_eq!(granted_secrets(cluster, ns), json!(["main-ca", "etcd-backup", "s3"]));
+}
+
+fn the_settings_suffice_to_restore_the_agents_mounts(cluster: &Cluster, ns: &str) {
+    cluster.run(&format!("kubectl -n {ns} delete {AGENT}")).ok();
+    cluster.install("").ok();
+    assert_eq!(
+        cluster.mounts(ns),
+        ["/etc/pods", "/mnt/etcd", "/mnt/operator", "/var/lib/etcd-boot"]
+    );
+}
+
+/// Applies the kustomization of the release, with edits that a user might have made.
+fn apply_edited_release(cluster: &Cluster) {
+    let released = format!(
+        r#"git -C {ROOT} archive 90f1caf deploy crds | tar -x
+        sed -i -e 's|/var/lib/etcd$|/mnt/etcd|; s|/var/lib/etcd-boot|/mnt/boot|' \
+            -e 's|/var/lib/etcd-operator|/mnt/operator|' \
+            -e 's|args: .agent.|args: [agent, --operator-root, /mnt/operator]|' \
+            -e 's| path: /etc/kubernetes/manifests| path: /etc/pods|' \
+            -e 's|memory: 256Mi|memory: 1Gi|' deploy/agent.yaml
+        sed -i 's|etcd-ca, etcd-backup|&, s3|' deploy/rbac-controller.yaml
+        rule='{{apiGroups: [added.example], resources: [things], verbs: [get]}}'
+        sed -i '/^kind: Role$/,/^rules:/s/^rules:/&\n  - '"$rule"/ deploy/rbac-controller.yaml
+        kubectl -n kube-system create secret tls etcd-ca --cert=ca.crt --key=ca.key
+        kubectl -n kube-system create configmap etcd-operator \
+            --from-literal=ETCD_OPERATOR_DATA_ROOT=/mnt/etcd \
+            --from-literal=ETCD_OPERATOR_API_SERVERS=https://192.0.2.9:443 \
+            --from-literal=ETCD_OPERATOR_REPLACE_AFTER=600 \
+            --from-literal=ETCD_OPERATOR_ALLOWED_IMAGES=registry.example/
+        kubectl apply -k deploy"#
+    );
+    cluster.run(&released).ok();
 }

@@ -1,4 +1,5 @@
-//! `recover inspect` on what real etcds left behind: three members, of which one fell behind before all of them died.
+//! Runs `recover inspect` on the data of three real etcd members, one of which fell behind before
+//! all were killed.
 //!
 //! Needs `ETCD_BIN` (see tests/tools.sh).
 
@@ -10,7 +11,13 @@ use serde_json::{Value, json};
 
 const NODES: [&str; 3] = ["cp1", "cp2", "cp3"];
 
-/// Killed when it goes.
+/// The client and peer URL of each node.
+type Urls = [(String, String); 3];
+
+/// The report file of each node.
+type Files<'a> = [&'a str; 3];
+
+/// An etcd process that is killed when dropped.
 struct Etcd(Child);
 
 impl Drop for Etcd {
@@ -27,12 +34,12 @@ fn bin(name: &str) -> PathBuf {
     .join(name)
 }
 
-/// A node's roots, as the operator lays them out.
+/// A member's data directory in the operator's layout.
 fn data_dir(root: &Path, node: &str) -> PathBuf {
     root.join(node).join(format!("data/kube-system/kube-etcd/{node}-1"))
 }
 
-fn etcd(root: &Path, node: &str, urls: &[(String, String); 3]) -> Etcd {
+fn etcd(root: &Path, node: &str, urls: &Urls) -> Etcd {
     let n = NODES.iter().position(|name| *name == node).unwrap();
     let (client, peer) = &urls[n];
     let all: Vec<String> =
@@ -52,7 +59,7 @@ fn etcd(root: &Path, node: &str, urls: &[(String, String); 3]) -> Etcd {
             format!("--initial-advertise-peer-urls={peer}"),
         ])
         .arg(format!("--initial-cluster={}", all.join(",")))
-        // So that the members stand in a snapshot's mark.
+        // This forces a Raft snapshot, whose record in the log lists the members.
         .arg("--snapshot-count=10")
         .stdin(Stdio::null())
         .stdout(log.try_clone().unwrap())
@@ -72,9 +79,9 @@ fn etcdctl(endpoint: &str, args: &[&str]) -> Option<String> {
 }
 
 fn until(what: &str, condition: impl Fn() -> bool) {
-    let began = Instant::now();
+    let started = Instant::now();
     while !condition() {
-        assert!(began.elapsed() < Duration::from_secs(60), "not within 60 s: {what}");
+        assert!(started.elapsed() < Duration::from_secs(60), "not within 60 s: {what}");
         std::thread::sleep(Duration::from_millis(100));
     }
 }
@@ -88,7 +95,7 @@ fn recover(args: &[&str]) -> (bool, String) {
     (out.status.success(), String::from_utf8_lossy(&[out.stdout, out.stderr].concat()).into_owned())
 }
 
-/// The report of a node, as a file.
+/// Inspects a node, and returns the report's file and content.
 fn report(root: &Path, node: &str) -> (PathBuf, Value) {
     let home = root.join(node);
     let roots =
@@ -109,15 +116,21 @@ fn report(root: &Path, node: &str) -> (PathBuf, Value) {
     (file, serde_json::from_str(&text).unwrap())
 }
 
+/// Compares report files.
+fn verdict(files: &[&str]) -> Value {
+    let (_, text) = recover(&[&["-o", "json"], files].concat());
+    serde_json::from_str(&text).unwrap_or_else(|error| panic!("{error}: {text}"))
+}
+
 #[test]
-fn the_node_with_the_most_is_named_and_what_may_be_lost_without_the_others() {
+fn inspect_picks_the_most_advanced_node_and_reports_possible_loss() {
     let dir = tempfile::tempdir().unwrap();
     let root = dir.path();
     let port = || std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
     let urls = [(); 3]
         .map(|()| (format!("http://127.0.0.1:{}", port()), format!("http://127.0.0.1:{}", port())));
-    let mut all: Vec<Etcd> = NODES.iter().map(|node| etcd(root, node, &urls)).collect();
-    until("all serve", || {
+    let all: Vec<Etcd> = NODES.iter().map(|node| etcd(root, node, &urls)).collect();
+    until("all members are healthy", || {
         urls.iter().all(|(client, _)| etcdctl(client, &["endpoint", "health"]).is_some())
     });
     let list: Value =
@@ -125,40 +138,16 @@ fn the_node_with_the_most_is_named_and_what_may_be_lost_without_the_others() {
             .unwrap();
     let cluster = format!("{:016x}", list["header"]["cluster_id"].as_u64().unwrap());
     let id = |node: &str| {
-        let of_node = |m: &&Value| m["name"] == format!("{node}-1");
+        let is_on_node = |m: &&Value| m["name"] == format!("{node}-1");
         format!(
             "{:016x}",
-            list["members"].as_array().unwrap().iter().find(of_node).unwrap()["ID"]
+            list["members"].as_array().unwrap().iter().find(is_on_node).unwrap()["ID"]
                 .as_u64()
                 .unwrap()
         )
     };
-    for (n, node) in NODES.into_iter().enumerate() {
-        // As the agent and the keeper write them.
-        let order = json!({
-            "format": 1, "lineage": 0, "sequence": 3, "clusterId": cluster, "memberId": id(node), "memberName": format!("{node}-1"),
-            "run": "Run", "etcd": {"peerUrl": format!("https://127.0.0.{}:2380", n + 1),
-                "clientUrl": format!("https://127.0.0.{}:2379", n + 1), "metricsPort": 2381, "clientHttpPort": 2382},
-        });
-        let others: Vec<String> = (1..=3).map(|n| format!("https://127.0.0.{n}:2379")).collect();
-        let state = json!({"format": 1, "phase": "Waiting", "reason": "EmptyAndNoAnswer", "message": "as a test says",
-            "knownEndpoints": others, "lastOrder": order, "orderSequence": 3});
-        let home = root.join(node).join("operator/kube-system/kube-etcd");
-        std::fs::create_dir_all(&home).unwrap();
-        std::fs::write(home.join("state.json"), state.to_string()).unwrap();
-    }
-    for n in 0..20 {
-        etcdctl(&urls[0].0, &["put", "key", &n.to_string()]).unwrap();
-    }
-    // cp3 dies; what is acknowledged from now on it does not have.
-    drop(all.pop());
-    until("two of three elect a leader", || {
-        etcdctl(&urls[0].0, &["put", "key", "later"]).is_some()
-    });
-    for n in 0..20 {
-        etcdctl(&urls[1].0, &["put", "key", &format!("later {n}")]).unwrap();
-    }
-    drop(all);
+    write_keeper_states(root, &cluster, id);
+    write_and_kill_members(all, &urls);
 
     let reports: Vec<(PathBuf, Value)> = NODES.iter().map(|node| report(root, node)).collect();
     for ((_, report), node) in reports.iter().zip(NODES) {
@@ -179,45 +168,101 @@ fn the_node_with_the_most_is_named_and_what_may_be_lost_without_the_others() {
         );
         let mut voters = NODES.map(id);
         voters.sort();
-        assert_eq!(report["data"][0]["voters"], json!([voters]), "as the log says: {report:#}");
+        assert_eq!(
+            report["data"][0]["voters"],
+            json!([voters]),
+            "the voters in the log: {report:#}"
+        );
     }
+    let files: Files = [0, 1, 2].map(|n| reports[n].0.to_str().unwrap());
+    the_most_advanced_node_is_the_survivor(&reports, &files);
+    a_damaged_log_is_reported(root, &files, &reports[1].1);
+    a_damaged_database_is_reported(root);
+    a_node_without_log_or_data_is_no_survivor(root, &files);
+    bad_arguments_are_explained(root);
+}
+
+fn write_keeper_states(root: &Path, cluster: &str, id: impl Fn(&str) -> String) {
+    for (n, node) in NODES.into_iter().enumerate() {
+        // The files have the format that the agent and the keeper write.
+        let order = json!({
+            "format": 1,
+            "lineage": 0,
+            "sequence": 3,
+            "clusterId": cluster,
+            "memberId": id(node),
+            "memberName": format!("{node}-1"),
+            "run": "Run",
+            "etcd": {
+                "peerUrl": format!("https://127.0.0.{}:2380", n + 1),
+                "clientUrl": format!("https://127.0.0.{}:2379", n + 1),
+                "metricsPort": 2381,
+                "clientHttpPort": 2382,
+            },
+        });
+        let others: Vec<String> = (1..=3).map(|n| format!("https://127.0.0.{n}:2379")).collect();
+        let state = json!({
+            "format": 1,
+            "phase": "Waiting",
+            "reason": "EmptyAndNoAnswer",
+            "message": "written by the test",
+            "knownEndpoints": others,
+            "lastOrder": order,
+            "orderSequence": 3,
+        });
+        let home = root.join(node).join("operator/kube-system/kube-etcd");
+        std::fs::create_dir_all(&home).unwrap();
+        std::fs::write(home.join("state.json"), state.to_string()).unwrap();
+    }
+}
+
+fn write_and_kill_members(mut all: Vec<Etcd>, urls: &Urls) {
+    for n in 0..20 {
+        etcdctl(&urls[0].0, &["put", "key", &n.to_string()]).unwrap();
+    }
+    // cp3 dies and misses all later writes.
+    drop(all.pop());
+    until("two of three elect a leader", || {
+        etcdctl(&urls[0].0, &["put", "key", "later"]).is_some()
+    });
+    for n in 0..20 {
+        etcdctl(&urls[1].0, &["put", "key", &format!("later {n}")]).unwrap();
+    }
+    drop(all);
+}
+
+fn the_most_advanced_node_is_the_survivor(reports: &[(PathBuf, Value)], files: &Files) {
     let index = |n: usize| reports[n].1["data"][0]["lastIndex"].as_u64().unwrap();
-    // The first 20 were written to the database while the others elected a leader; the last ones may be in the log only.
+    // The first 20 writes reached the database during the election. The last ones may be only in
+    // the log.
     let revision = reports[0].1["data"][0]["revision"].as_u64().unwrap();
     assert!((21..=42).contains(&revision), "{revision}");
     assert!(index(2) + 20 <= index(0), "cp3 is behind: {} of {}", index(2), index(0));
-    let file = |n: usize| reports[n].0.to_str().unwrap();
-    let verdict = |files: &[&str]| -> Value {
-        let (_, text) = recover(&[&["-o", "json"], files].concat());
-        serde_json::from_str(&text).unwrap_or_else(|error| panic!("{error}: {text}"))
-    };
-    let of_all = verdict(&[file(2), file(1), file(0)]);
+    let all_three = verdict(&[files[2], files[1], files[0]]);
     assert!(
-        of_all["survivor"] == "cp1" || index(1) > index(0) && of_all["survivor"] == "cp2",
-        "{of_all:#}"
+        all_three["survivor"] == "cp1" || index(1) > index(0) && all_three["survivor"] == "cp2",
+        "{all_three:#}"
     );
-    assert_eq!(of_all["complete"], true);
-    let of_two = verdict(&[file(2), file(1)]);
+    assert_eq!(all_three["complete"], true);
+    let two = verdict(&[files[2], files[1]]);
     assert_eq!(
-        (&of_two["survivor"], &of_two["complete"]),
+        (&two["survivor"], &two["complete"]),
         (&json!("cp2"), &json!(true)),
-        "every majority met one of them"
+        "every majority includes one of the two"
     );
-    let of_one = verdict(&[file(2)]);
-    assert_eq!(
-        (&of_one["survivor"], &of_one["complete"]),
-        (&json!("cp3"), &json!(false)),
-        "{of_one:#}"
-    );
-    let (ok, text) = recover(&[file(2)]);
+    let one = verdict(&[files[2]]);
+    assert_eq!((&one["survivor"], &one["complete"]), (&json!("cp3"), &json!(false)), "{one:#}");
+    let (ok, text) = recover(&[files[2]]);
     assert!(ok && text.contains("so acknowledged writes may be missing"), "{text}");
+}
 
-    // Bytes that a disk changed in the middle of the log: what follows may have been acknowledged.
+/// Entries after a flipped bit may have been acknowledged, so the node's data is incomplete.
+fn a_damaged_log_is_reported(root: &Path, files: &Files, undamaged: &Value) {
     let segment = std::fs::read_dir(data_dir(root, "cp2").join("member/wal"))
         .unwrap()
         .map(|entry| entry.unwrap().path());
     let segment = segment
-        .filter(|path| path.extension().is_some_and(|ending| ending == "wal"))
+        .filter(|path| path.extension().is_some_and(|extension| extension == "wal"))
         .max()
         .unwrap();
     let log = std::fs::read(&segment).unwrap();
@@ -227,29 +272,32 @@ fn the_node_with_the_most_is_named_and_what_may_be_lost_without_the_others() {
         flipped[at] ^= 1;
         std::fs::write(&segment, &flipped).unwrap();
         let (_, suspect) = report(root, "cp2");
-        let says = |field: &str| suspect["data"][0][field].as_str().unwrap().to_owned();
-        let is_padding = suspect["data"][0]["lastIndex"] == reports[1].1["data"][0]["lastIndex"];
+        let field = |name: &str| suspect["data"][0][name].as_str().unwrap().to_owned();
+        let is_padding = suspect["data"][0]["lastIndex"] == undamaged["data"][0]["lastIndex"];
         assert!(
             is_padding
-                || says("suspect").contains("unreadable data follows")
-                || !says("problem").is_empty(),
+                || field("suspect").contains("unreadable data follows")
+                || !field("problem").is_empty(),
             "byte {at}: {suspect:#}"
         );
         if !is_padding {
-            assert_eq!(verdict(&[file(1), file(2)])["complete"], false, "byte {at}");
+            assert_eq!(verdict(&[files[1], files[2]])["complete"], false, "byte {at}");
         }
     }
-    // Torn as by a power cut it is whole.
+    // A tail that a power cut has torn is not damage.
     let mut torn = log.clone();
     torn[end - 4..].fill(0);
     std::fs::write(&segment, &torn).unwrap();
-    let (_, report_of_torn) = report(root, "cp2");
-    assert_eq!(report_of_torn["data"][0]["suspect"], "", "{report_of_torn:#}");
+    let (_, torn_report) = report(root, "cp2");
+    assert_eq!(torn_report["data"][0]["suspect"], "", "{torn_report:#}");
     std::fs::write(&segment, &log).unwrap();
-    // A database that was cut short, and one that is none.
+}
+
+/// The database is truncated, empty or garbage.
+fn a_damaged_database_is_reported(root: &Path) {
     let db = data_dir(root, "cp1").join("member/snap/db");
-    let whole = std::fs::read(&db).unwrap();
-    for bad in [&whole[..8 << 10], &whole[..0], &[7_u8; 100_000]] {
+    let intact = std::fs::read(&db).unwrap();
+    for bad in [&intact[..8 << 10], &intact[..0], &[7_u8; 100_000]] {
         std::fs::write(&db, bad).unwrap();
         let (_, report) = report(root, "cp1");
         assert!(
@@ -257,20 +305,24 @@ fn the_node_with_the_most_is_named_and_what_may_be_lost_without_the_others() {
             "{report:#}"
         );
     }
-    std::fs::write(&db, &whole).unwrap();
+    std::fs::write(&db, &intact).unwrap();
+}
 
-    // A disk that lost its log, or its data, is no survivor.
+fn a_node_without_log_or_data_is_no_survivor(root: &Path, files: &Files) {
     std::fs::remove_dir_all(data_dir(root, "cp1").join("member/wal")).unwrap();
     std::fs::remove_dir_all(data_dir(root, "cp2")).unwrap();
     for node in ["cp1", "cp2"] {
         report(root, node);
     }
-    let after = verdict(&[file(0), file(1), file(2)]);
+    let after = verdict(&[files[0], files[1], files[2]]);
     assert_eq!(
         (&after["survivor"], &after["complete"]),
         (&json!("cp3"), &json!(false)),
         "{after:#}"
     );
+}
+
+fn bad_arguments_are_explained(root: &Path) {
     let (_, text) = recover(&[
         "--cluster",
         "another",

@@ -1,5 +1,5 @@
-//! `recover` on a node, with real etcds under real keepers: members whose certificates have all ended find each other again; whom `renew-certs` refuses; and what
-//! `from-snapshot` and `retire` look at.
+//! Runs `recover` on nodes with real etcd members and keepers: certificate renewal, and the checks
+//! of `from-snapshot` and `retire`.
 //!
 //! Needs `ETCD_BIN` (see tests/tools.sh), and the keeper's example.
 
@@ -7,15 +7,15 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use etcd_operator_agent::restore::has_cluster;
-use etcd_operator_node::ARCHIVE_LIMIT;
-use etcd_operator_node::recover::starts_with;
+use etcd_operator_agent::has_cluster;
+use etcd_operator_node::recover::check_backup_version;
+use etcd_operator_node::{ARCHIVE_LIMIT, clock};
 use etcd_operator_pki::{is_due, names};
 use etcd_operator_types::KeeperPhase;
 
 use crate::keeper::common::{Bed, Node, Plain, etcd_bin, pki, port, wait_for};
 
-/// `recover …` on a node; what it printed, and whether it succeeded.
+/// Runs `recover` on a node and returns its output, as an error if it failed.
 fn recover(node: &Node, args: &[&str]) -> Result<String, String> {
     let root = |path: &Path| path.ancestors().nth(2).unwrap().to_owned();
     let mut command = Command::new(env!("CARGO_BIN_EXE_etcd-operator"));
@@ -35,8 +35,8 @@ fn renew(node: &Node, ca_key: &Path, more: &[&str]) -> Result<String, String> {
     recover(node, &[&["renew-certs", "--ca-key", ca_key.to_str().unwrap()], more].concat())
 }
 
-/// A file of the installer's.
-fn file(bed: &Bed, name: &str, text: &str) -> PathBuf {
+/// Writes a file that the administrator supplies.
+fn write_file(bed: &Bed, name: &str, text: &str) -> PathBuf {
     let path = bed.tmp.path().join(name);
     fs::write(&path, text).unwrap();
     path
@@ -56,25 +56,21 @@ fn certificate(node: &Node, name: &str) -> String {
     fs::read_to_string(node.paths.pki().join(format!("{name}.crt"))).unwrap()
 }
 
-fn all(node: &Node) -> [String; 4] {
+fn certificates(node: &Node) -> [String; 4] {
     ["ca", "peer", "server", "client"].map(|name| certificate(node, name))
 }
 
-fn now_ms() -> u64 {
-    etcd_operator_keeper::clock::unix_millis()
-}
-
 #[test]
-fn members_whose_certificates_have_all_ended_come_back_with_their_data() {
+fn members_with_expired_certificates_recover_with_their_data() {
     let bed = Bed::new();
-    let ca_key = file(&bed, "ca.key", &bed.ca.key);
+    let ca_key = write_file(&bed, "ca.key", &bed.ca.key);
     let mut nodes = bed.three_voters(&etcd_bin("etcd"));
-    let stored = |text: &str| {
+    let store_secret = |text: &str| {
         bed.etcdctl(&nodes[0].client(), &["put", "/registry/secrets/kube-system/etcd-ca", text])
     };
-    // Of an earlier CA.
-    stored(&secret(&pki::Ca::new().key));
-    stored(&secret(&bed.ca.key));
+    // The first revision of the Secret holds the key of an earlier CA.
+    store_secret(&secret(&pki::Ca::new().key));
+    store_secret(&secret(&bed.ca.key));
     bed.etcdctl(&nodes[0].client(), &["put", "key", "acknowledged"]);
     nodes.iter_mut().for_each(Node::power_off);
     for node in &mut nodes {
@@ -84,7 +80,7 @@ fn members_whose_certificates_have_all_ended_come_back_with_their_data() {
     for node in &nodes {
         node.wait_phase(KeeperPhase::Running, "ColdStart");
         wait_for(
-            "a peer that is turned away",
+            "a rejected peer connection",
             || node.log(),
             || node.log().contains("certificate has expired").then_some(()),
         );
@@ -95,20 +91,24 @@ fn members_whose_certificates_have_all_ended_come_back_with_their_data() {
         inspected.contains("no quorum: ") && inspected.contains("peer.crt expired at 2021-01-01"),
         "{inspected}"
     );
-    // It looks like a lost quorum, and is none.
-    let why = recover(&nodes[0], &["from-survivor", "--may-lose-writes"]).unwrap_err();
-    assert!(why.contains("renew-certs"), "{why}");
+    // Expired certificates look like a lost quorum, but need no data recovery.
+    let error = recover(&nodes[0], &["from-survivor", "--may-lose-writes"]).unwrap_err();
+    assert!(error.contains("renew-certs"), "{error}");
 
     let pids: Vec<u32> = nodes.iter().map(Node::etcd_pid).collect();
     renew(&nodes[0], &ca_key, &[]).unwrap();
-    // The others have the key in their data.
+    // The other nodes find the CA's key in their data.
     for node in &nodes[1..] {
         recover(node, &["renew-certs"]).unwrap();
     }
     nodes.iter().for_each(Node::wait_ready);
     assert_eq!(bed.etcdctl(&nodes[2].client(), &["get", "key"])["count"], 1);
     bed.etcdctl(&nodes[1].client(), &["put", "key", "later"]);
-    assert_eq!(nodes.iter().map(Node::etcd_pid).collect::<Vec<_>>(), pids, "none was restarted");
+    assert_eq!(
+        nodes.iter().map(Node::etcd_pid).collect::<Vec<_>>(),
+        pids,
+        "no member was restarted"
+    );
     let inspected = recover(&nodes[0], &["inspect"]).unwrap();
     assert!(
         inspected.contains("the cluster has quorum") && inspected.contains("all valid"),
@@ -117,9 +117,9 @@ fn members_whose_certificates_have_all_ended_come_back_with_their_data() {
 }
 
 #[test]
-fn a_ca_that_has_ended_itself_gets_a_new_certificate_of_its_key() {
+fn an_expired_ca_is_renewed_with_the_same_key() {
     let bed = Bed::new();
-    let ca_key = file(&bed, "ca.key", &bed.ca.key);
+    let ca_key = write_file(&bed, "ca.key", &bed.ca.key);
     let mut node = bed.bootstrapped("cp1");
     bed.etcdctl(&node.client(), &["put", "key", "acknowledged"]);
     node.stop_keeper();
@@ -127,15 +127,16 @@ fn a_ca_that_has_ended_itself_gets_a_new_certificate_of_its_key() {
     node.start_keeper();
     node.wait_ready();
     bed.try_etcdctl(&node.client(), &["get", "key"]).unwrap_err();
-    let why = renew(&node, &ca_key, &[]).unwrap_err();
+    let error = renew(&node, &ca_key, &[]).unwrap_err();
     assert!(
-        why.contains("the CA's own certificate expired at 2020-01-01") && why.contains("--ca-cert"),
-        "{why}"
+        error.contains("the CA's own certificate expired at 2020-01-01")
+            && error.contains("--ca-cert"),
+        "{error}"
     );
-    let new = file(&bed, "new.crt", &bed.ca.again(2015, 2999));
-    let said = renew(&node, &ca_key, &["--ca-cert", new.to_str().unwrap()]).unwrap();
-    assert!(said.contains("Restart it on this node"), "{said}");
-    // As the command says.
+    let new = write_file(&bed, "new.crt", &bed.ca.again(2015, 2999));
+    let output = renew(&node, &ca_key, &["--ca-cert", new.to_str().unwrap()]).unwrap();
+    assert!(output.contains("Restart it on this node"), "{output}");
+    // The command asks for a restart.
     node.stop_keeper();
     node.start_keeper();
     node.wait_ready();
@@ -143,60 +144,64 @@ fn a_ca_that_has_ended_itself_gets_a_new_certificate_of_its_key() {
 }
 
 #[test]
-fn only_what_is_due_is_signed_anew_and_names_what_it_did() {
+fn only_due_certificates_are_renewed_and_keep_their_addresses() {
     let bed = Bed::new();
-    let ca_key = file(&bed, "ca.key", &bed.ca.key);
+    let ca_key = write_file(&bed, "ca.key", &bed.ca.key);
     let node = bed.node("cp1");
     node.write_order();
     bed.ca.expire(&node.paths.pki());
-    let ended = all(&node);
-    let said = renew(&node, &ca_key, &["--dry-run"]).unwrap();
+    let expired = certificates(&node);
+    let output = renew(&node, &ca_key, &["--dry-run"]).unwrap();
     assert!(
-        said.contains("peer.crt expired at 2021-01-01T00:00:00Z: would be renewed for 127.0.0.1"),
-        "{said}"
+        output.contains("peer.crt expired at 2021-01-01T00:00:00Z: would be renewed for 127.0.0.1"),
+        "{output}"
     );
-    assert_eq!(all(&node), ended);
+    assert_eq!(certificates(&node), expired);
     renew(&node, &ca_key, &[]).unwrap();
-    let new = all(&node);
+    let new = certificates(&node);
     for (n, kind) in ["ca", "peer", "server", "client"].into_iter().enumerate() {
-        assert_eq!(new[n] == ended[n], kind == "ca", "{kind}");
-        assert!(kind == "ca" || !is_due(&new[n], now_ms()), "{kind}");
+        assert_eq!(new[n] == expired[n], kind == "ca", "{kind}");
+        assert!(kind == "ca" || !is_due(&new[n], clock::now()), "{kind}");
         let loopback: Vec<std::net::IpAddr> = vec!["127.0.0.1".parse().unwrap()];
         assert_eq!(names(&new[n]).0, if n == 0 || n == 3 { vec![] } else { loopback }, "{kind}");
     }
-    let said = renew(&node, &ca_key, &[]).unwrap();
-    assert!(said.contains("unchanged") && !said.contains("renewed"), "{said}");
-    assert_eq!(all(&node), new);
-    // One that was lost or torn is made anew, and the others stay.
+    let output = renew(&node, &ca_key, &[]).unwrap();
+    assert!(output.contains("unchanged") && !output.contains("renewed"), "{output}");
+    assert_eq!(certificates(&node), new);
+    // A missing or damaged certificate is reissued, and the others are kept.
     fs::write(node.paths.pki().join("server.crt"), "torn").unwrap();
     renew(&node, &ca_key, &[]).unwrap();
-    let mended = all(&node);
-    assert_eq!((&mended[1], &mended[3]), (&new[1], &new[3]));
-    assert!(!is_due(&mended[2], now_ms()));
+    let repaired = certificates(&node);
+    assert_eq!((&repaired[1], &repaired[3]), (&new[1], &new[3]));
+    assert!(!is_due(&repaired[2], clock::now()));
     renew(&node, &ca_key, &["--address=10.0.0.7,fd00::7"]).unwrap();
-    let moved = all(&node);
+    let moved = certificates(&node);
     let wanted: Vec<std::net::IpAddr> =
         ["127.0.0.1", "10.0.0.7", "fd00::7"].map(|ip| ip.parse().unwrap()).into();
     assert_eq!((names(&moved[1]).0, names(&moved[2]).0), (wanted.clone(), wanted));
-    assert_eq!(moved[3], mended[3], "a client's names nothing");
+    assert_eq!(moved[3], repaired[3], "a client certificate has no addresses");
     renew(&node, &ca_key, &["--force"]).unwrap();
-    assert!(all(&node).iter().zip(&moved).skip(1).all(|(forced, before)| forced != before));
+    assert!(
+        certificates(&node).iter().zip(&moved).skip(1).all(|(forced, before)| forced != before)
+    );
 }
 
 #[test]
-fn what_nobody_would_take_is_not_signed() {
+fn renewal_is_refused_if_the_certificates_would_be_unusable() {
     let bed = Bed::new();
     let (ca_key, ca_cert) =
-        (file(&bed, "ca.key", &bed.ca.key), file(&bed, "ca.crt", &bed.ca.certificate));
+        (write_file(&bed, "ca.key", &bed.ca.key), write_file(&bed, "ca.crt", &bed.ca.certificate));
     let other = pki::Ca::new();
-    let (other_key, other_cert) =
-        (file(&bed, "other.key", &other.key), file(&bed, "other.crt", &other.certificate));
+    let (other_key, other_cert) = (
+        write_file(&bed, "other.key", &other.key),
+        write_file(&bed, "other.crt", &other.certificate),
+    );
     let node = bed.node("cp1");
-    let refused = |ca_key: &Path, more: &[&str], word: &str| {
-        let before = all(&node);
-        let why = renew(&node, ca_key, more).unwrap_err();
-        assert!(why.contains(word), "{word}: {why}");
-        assert_eq!(all(&node), before, "{word}");
+    let refused = |ca_key: &Path, more: &[&str], message: &str| {
+        let before = certificates(&node);
+        let error = renew(&node, ca_key, more).unwrap_err();
+        assert!(error.contains(message), "{message}: {error}");
+        assert_eq!(certificates(&node), before, "{message}");
     };
     refused(&ca_key, &[], "there is no member on this node");
     node.write_order();
@@ -205,14 +210,14 @@ fn what_nobody_would_take_is_not_signed() {
     refused(&other_key, &[&with(&other_cert)], "is not the CA that this node's member trusts");
     refused(&other_key, &[&with(&ca_cert)], "the key does not belong to the certificate");
     refused(&other_key, &[], "the key does not belong to the certificate");
-    refused(&file(&bed, "torn.key", "torn"), &[], "the key cannot be used");
+    refused(&write_file(&bed, "torn.key", "torn"), &[], "the key cannot be used");
     refused(&bed.tmp.path().join("nowhere.key"), &[], "nowhere.key: No such file");
     refused(&ca_key, &[&with(&bed.tmp.path().join("nowhere.crt"))], "nowhere.crt: No such file");
     let leaf = node.paths.pki().join("peer.crt");
     refused(&ca_key, &[&with(&leaf)], "is not the CA");
-    let why = recover(&node, &["renew-certs"]).unwrap_err();
-    assert!(why.contains("--ca-key"), "there is no data yet: {why}");
-    // All or nothing.
+    let error = recover(&node, &["renew-certs"]).unwrap_err();
+    assert!(error.contains("--ca-key"), "there is no data yet: {error}");
+    // One damaged key must leave all certificates unchanged.
     let key = node.paths.pki().join("client.key");
     let client = fs::read(&key).unwrap();
     fs::write(&key, "torn").unwrap();
@@ -222,36 +227,11 @@ fn what_nobody_would_take_is_not_signed() {
 }
 
 #[test]
-fn a_recovery_looks_first_whether_it_can_end_well_and_last_whether_it_is_alone() {
+fn a_recovery_checks_its_preconditions_and_detects_a_concurrent_recovery() {
     let bed = Bed::new();
     let mut nodes = bed.three_voters(&etcd_bin("etcd"));
     let saved = bed.tmp.path().join("saved.db");
-    let save = || bed.etcdctl(&nodes[0].client(), &["snapshot", "save", saved.to_str().unwrap()]);
-    save();
-    let why = has_cluster(&saved, "kube-system", "kube-etcd", None).unwrap_err();
-    assert!(
-        why.contains(
-            "does not contain /etcd.database.coreos.com/etcdclusters/kube-system/kube-etcd"
-        ),
-        "{why}"
-    );
-    let object = r#"{"metadata": {"uid": "a"}}"#;
-    bed.etcdctl(
-        &nodes[0].client(),
-        &["put", "/registry/etcd.database.coreos.com/etcdclusters/kube-system/kube-etcd", object],
-    );
-    save();
-    let of = |uid| has_cluster(&saved, "kube-system", "kube-etcd", uid);
-    assert_eq!([of(None), of(Some("")), of(Some("a"))], [Ok(()), Ok(()), Ok(())]);
-    assert!(
-        of(Some("b")).unwrap_err().contains("etcd.database.coreos.com/overrule=AnotherCluster")
-    );
-    assert_eq!(starts_with("3.6.16", &saved), Ok(()));
-    assert!(
-        starts_with("3.5.33", &saved)
-            .unwrap_err()
-            .contains("set spec.version of the EtcdCluster to 3.6.x first")
-    );
+    snapshots_of_other_clusters_or_versions_are_rejected(&bed, &nodes[0], &saved);
 
     nodes[0].wait_state("the others' endpoints", |state| state.known_endpoints.len() == 3);
     bed.remove(&nodes[0].client(), &nodes[2].member_id());
@@ -259,33 +239,66 @@ fn a_recovery_looks_first_whether_it_can_end_well_and_last_whether_it_is_alone()
     nodes[1].power_off();
     assert!(recover(&nodes[2], &["retire"]).unwrap().contains("there is nothing to retire"));
 
-    // All of them are at one address here.
+    // All nodes share one address in this test.
     let args = ["from-snapshot", saved.to_str().unwrap(), "--gone=10.0.0.2,10.0.0.3"];
     let old = nodes[0].paths.archive().join("old");
     fs::create_dir_all(nodes[0].paths.archive()).unwrap();
     fs::File::create(&old).unwrap().set_len(ARCHIVE_LIMIT).unwrap();
-    let why = recover(&nodes[0], &args).unwrap_err();
+    let error = recover(&nodes[0], &args).unwrap_err();
     assert!(
-        why.contains("Delete archived data that is no longer needed")
-            && !nodes[0].paths.recovery_order().exists(),
-        "{why}"
+        error.contains("Delete archived data that is no longer needed")
+            && !nodes[0].paths.recovery_request().exists(),
+        "{error}"
     );
     fs::remove_file(old).unwrap();
 
     // Another node is recovered at the same time.
-    let beside = nodes[1].client();
-    let why = std::thread::scope(|scope| {
+    let other_url = nodes[1].client();
+    let error = std::thread::scope(|scope| {
         let recovery = scope.spawn(|| recover(&nodes[0], &args));
-        wait_for("the order", String::new, || {
-            nodes[0].paths.recovery_order().exists().then_some(())
+        wait_for("the recovery request", String::new, || {
+            nodes[0].paths.recovery_request().exists().then_some(())
         });
         let _other =
-            Plain::start_at(&bed, "other", &beside, &format!("https://127.0.0.1:{}", port()));
+            Plain::start_at(&bed, "other", &other_url, &format!("https://127.0.0.1:{}", port()));
         recovery.join().unwrap().unwrap_err()
     });
     assert!(
-        why.contains("etcd is serving after")
-            && why.contains("API servers that list both nodes use both"),
-        "{why}"
+        error.contains("etcd is serving after")
+            && error.contains("API servers that list both nodes use both"),
+        "{error}"
+    );
+}
+
+/// Leaves a usable snapshot at `saved`.
+fn snapshots_of_other_clusters_or_versions_are_rejected(bed: &Bed, node: &Node, saved: &Path) {
+    let save = || bed.etcdctl(&node.client(), &["snapshot", "save", saved.to_str().unwrap()]);
+    save();
+    let error = has_cluster(saved, "kube-system", "kube-etcd", None).unwrap_err().to_string();
+    assert!(
+        error.contains(
+            "does not contain /etcd.database.coreos.com/etcdclusters/kube-system/kube-etcd"
+        ),
+        "{error}"
+    );
+    let object = r#"{"metadata": {"uid": "a"}}"#;
+    bed.etcdctl(
+        &node.client(),
+        &["put", "/registry/etcd.database.coreos.com/etcdclusters/kube-system/kube-etcd", object],
+    );
+    save();
+    let check = |uid| {
+        has_cluster(saved, "kube-system", "kube-etcd", uid).map_err(|error| error.to_string())
+    };
+    assert_eq!([check(None), check(Some("")), check(Some("a"))], [Ok(()), Ok(()), Ok(())]);
+    assert!(
+        check(Some("b")).unwrap_err().contains("etcd.database.coreos.com/overrule=AnotherCluster")
+    );
+    check_backup_version("3.6.16", saved).unwrap();
+    assert!(
+        check_backup_version("3.5.33", saved)
+            .unwrap_err()
+            .to_string()
+            .contains("set spec.version of the EtcdCluster to 3.6.x first")
     );
 }

@@ -1,5 +1,5 @@
-//! The witness against a real API server and a real etcd on loopback: a quiet run is clean, and what is done to etcd
-//! behind its back is seen. (Needs the programs of `tests/tools.sh`, which builds them if they are missing.)
+//! Runs the witness against a real API server and etcd on loopback. An undisturbed run is clean,
+//! and faults in etcd are detected. `tests/tools.sh` builds the programs if they are missing.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use etcd_operator_witness::{Invariant, Options, Running, Verdict, Witness, sleep};
 
-/// An etcd and an API server that end with the test.
+/// An etcd and an API server that are stopped when the test finishes.
 struct Loopback {
     folder: tempfile::TempDir,
     port: u16,
@@ -55,7 +55,7 @@ impl Drop for Loopback {
     }
 }
 
-async fn seconds(seconds: u64) {
+async fn sleep_seconds(seconds: u64) {
     sleep(Duration::from_secs(seconds)).await;
 }
 
@@ -64,10 +64,10 @@ fn journal_lines(loopback: &Loopback) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_quiet_run_is_clean_and_leaves_no_type_out() {
+async fn an_undisturbed_run_is_clean_and_covers_every_type() {
     let loopback = Loopback::up();
     let running = loopback.witness().await;
-    seconds(8).await;
+    sleep_seconds(8).await;
     let verdict: Verdict = running.stop().await.unwrap();
     assert!(verdict.clean, "{verdict}");
     assert!(
@@ -89,21 +89,21 @@ async fn a_quiet_run_is_clean_and_leaves_no_type_out() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_etcd_that_stands_still_for_three_seconds_is_seen() {
+async fn an_etcd_that_freezes_for_three_seconds_is_detected() {
     let loopback = Loopback::up();
     let running = loopback.witness().await;
-    seconds(3).await;
+    sleep_seconds(3).await;
     loopback.signal("etcd", "STOP");
-    // On a busy machine the API server still answers for a while what etcd had committed.
+    // On a busy machine, the API server keeps acknowledging committed writes for a while.
     loop {
         let acknowledged = journal_lines(&loopback);
-        seconds(3).await;
+        sleep_seconds(3).await;
         if journal_lines(&loopback) == acknowledged {
             break;
         }
     }
     loopback.signal("etcd", "CONT");
-    seconds(3).await;
+    sleep_seconds(3).await;
     let verdict = running.stop().await.unwrap();
     assert!(verdict.writes.longest_gap_ms > 2_500.0, "{verdict}");
     assert!(verdict.writes.max_ms > 2_500.0, "latency counts from the due time: {verdict}");
@@ -112,24 +112,25 @@ async fn an_etcd_that_stands_still_for_three_seconds_is_seen() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_etcd_that_comes_back_without_its_last_seconds_is_seen() {
+async fn an_etcd_that_loses_acknowledged_writes_is_detected() {
     let loopback = Loopback::up();
     let running = loopback.witness().await;
-    seconds(4).await;
-    // What a disk that loses acknowledged writes looks like: everything stops, the data of some seconds ago is back.
+    sleep_seconds(4).await;
+    // Simulates a disk that loses acknowledged writes: both processes die and restart on older
+    // data.
     let data = loopback.path("data");
     let old = loopback.path("old");
     loopback.signal("etcd", "STOP");
     let copied = Command::new("cp").arg("-a").arg(&data).arg(&old).status().unwrap();
     loopback.signal("etcd", "CONT");
     assert!(copied.success());
-    seconds(4).await;
+    sleep_seconds(4).await;
     loopback.signal("etcd", "KILL");
     loopback.signal("kube-apiserver", "KILL");
     std::fs::rename(&data, loopback.path("new")).unwrap();
     std::fs::rename(&old, &data).unwrap();
     loopback.script("again");
-    seconds(4).await;
+    sleep_seconds(4).await;
     let verdict = running.stop().await.unwrap();
     assert!(verdict.broke(Invariant::FailedWrite), "{verdict}");
     assert!(verdict.broke(Invariant::I3), "{verdict}");

@@ -1,4 +1,5 @@
 //! The witness must report each kind of violation.
 
+mod histories;
 mod loopback;
 mod violations;
