@@ -19,7 +19,7 @@ export CARGO_TARGET_DIR ?= $(BED_CACHE)/target-$(shell sed -n 's/^channel = "\(.
 BUILT = $(CARGO_TARGET_DIR)/$(shell uname -m)-unknown-linux-gnu/debug
 export BED = $(BUILT)/bed
 EXHAUSTIVE = WORLD_ALL=1 PATH="$$(tests/tools.sh nextest):$$PATH" \
-	cargo nextest run --locked --workspace --cargo-profile exhaustive --profile exhaustive --test simulation --no-capture
+	cargo nextest run --locked --cargo-profile exhaustive --profile exhaustive --no-capture
 
 .PHONY: help demo bed pivot handover bed-down check test soak model model-relay conformance crash-points bench bench-backup bench-relay mutants fuzz crds docs dist build packages
 
@@ -58,7 +58,7 @@ soak: packages ## Every test and scenario once; FILTER=backup runs those whose n
 	@tests/suites.sh soak
 
 model: packages ## The whole model check: any two faults for up to 3 members, any one for 4 and 5; FILTER=
-	@$(EXHAUSTIVE) -E 'test(/^model::/) & test(/$(or $(FILTER),.)/)'
+	@$(EXHAUSTIVE) -p etcd-operator-model --test model -E 'test(/^model::/) & test(/$(or $(FILTER),.)/)'
 
 model-relay: ## The model check of the relay's protocol, with any three faults; RELAY_FAULTS=
 	@RELAY_FAULTS=$(or $(RELAY_FAULTS),3) cargo test --locked --profile exhaustive -p etcd-operator-relay --lib model:: -- --nocapture
@@ -67,7 +67,7 @@ conformance: build ## The relay under the API server's storage tests and a linea
 	@RELAY_BIN=$(BUILT)/etcd-operator tests/conformance/run.sh $(FILTER)
 
 crash-points: packages ## The simulated controller and agents crash at every one of their calls; FILTER=
-	@$(EXHAUSTIVE) -E 'test(/^operator::/) & test(/$(or $(FILTER),.)/)'
+	@$(EXHAUSTIVE) -p etcd-operator-simulation --test simulation -E 'test(/^operator::/) & test(/$(or $(FILTER),.)/)'
 
 bench: build ## Benchmarks on the bed; BENCH=pivot (default), relay, manual_baseline, fifty_clusters or many_nodes
 	@$(if $(filter-out pivot,$(BENCH)),FILTER=$(BENCH) tests/suites.sh bench,tests/bench/run.sh)

@@ -39,7 +39,7 @@ part() {
 
 part plan --package etcd-operator-plan
 # Only the unit tests: the others need a real etcd.
-part keeper --package etcd-operator-keeper --file src/keeper/table.rs -- --lib
+part keeper --package etcd-operator-keeper --file src/keeper/start/table.rs -- --lib
 
 printf '\n'
 printf '%s\n' "${summary[@]}"

@@ -23,8 +23,8 @@ echo "tier $tier, TEST_SEED=$TEST_SEED"
 unit='kind(lib) | kind(bin)'
 pinned='binary(integration) & test(/^(golden|docs)::/)'
 integration="binary(integration) - ($pinned)"
-model_sample='binary(simulation) & test(/^planner::|^model::a_pivot_survives/)'
-simulation="binary(simulation) - ($model_sample)"
+model_sample='binary(model) & test(/^planner::|^model::a_pivot_survives/)'
+simulation="(binary(model) | binary(simulation)) - ($model_sample)"
 benchmarks='binary(e2e) & test(/^bench::/)'
 # These look at the whole machine, so they run outside of the lanes.
 bed_itself='binary(e2e) & test(/^bed::(faults|lanes|power_cut)::/)'

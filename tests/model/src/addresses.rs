@@ -1,35 +1,43 @@
-//! Nodes that get another address, or the one before back. As `controller/readdress.rs` has it, as long as no two nodes claim the same one.
+//! Nodes that get another address, or their previous one back. No two nodes claim the same address.
 
+use etcd_operator_plan::membership::address::{AddressFacts, Listing};
 use etcd_operator_plan::{Address, MemberId, quorum_of};
+use etcd_operator_types::url;
 
 use crate::api::{Restart, SeatObject};
 use crate::execute::Failure;
 use crate::observe::Observation;
 use crate::raft::Refusal;
-use crate::world::{World, host, url};
+use crate::world::{World, host};
 
 /// The peer URL that etcd lists for the member in a seat's order.
 pub(crate) fn listed<'a>(world: &'a World, seat: &SeatObject) -> Option<&'a String> {
     world.raft.listed(seat.ordered?).map(|member| &member.peer_url)
 }
 
-/// As the planner takes it.
+/// Whether the seat has to move.
 pub(crate) fn address(world: &World, seat: &SeatObject) -> Address {
     let own = world.address(seat.node);
     let listed = listed(world, seat);
-    if host(&seat.peer_url) == own {
-        return if listed.is_some_and(|url| *url != seat.peer_url) {
-            Address::Mislisted
-        } else {
-            Address::Right
-        };
+    let elsewhere = listed.filter(|url| **url != seat.peer_url);
+    // This is asked in every observation, and parsing the addresses would dominate its cost.
+    if host(&seat.peer_url) == own && elsewhere.is_none() {
+        return Address::Right;
     }
-    // Where a member is listed its agent has to say that the address is gone.
-    let is_gone = listed.is_none() || world.nodes[seat.node].agent_answers();
-    if is_gone { Address::Moved { to: url(own) } } else { Address::Right }
+    let (Some(ordered), Ok(own)) = (url::address(&seat.peer_url), own.parse()) else {
+        return Address::Right;
+    };
+    let listing = match (listed, elsewhere) {
+        (None, _) => Listing::Unlisted,
+        (Some(_), None) => Listing::AsOrdered,
+        (Some(_), Some(other)) => Listing::Elsewhere(host(other).parse().ok()),
+    };
+    let is_gone = world.nodes[seat.node].agent_answers().then_some(true);
+    AddressFacts { ordered, listing, of_node: &[own], is_gone }.judge()
 }
 
-/// MemberUpdate, and in the next pass the order: whoever does the one may die before the other.
+/// Calls MemberUpdate, and changes the order in the next reconcile. The controller may crash in
+/// between.
 pub(crate) fn readdress(
     world: &mut World,
     node: usize,
@@ -56,8 +64,9 @@ pub(crate) fn readdress(
     Ok(())
 }
 
-/// A node gets another address, or the one before. Not if its member is needed: of voters all the others run, where their nodes are, and are a quorum.
-pub(crate) fn turns(world: &mut World, node: usize) {
+/// Switches a node to its other address, but only if all other voters are running at their nodes'
+/// addresses and form a quorum.
+pub(crate) fn change_address(world: &mut World, node: usize) {
     let own = world.member_on(node);
     let is_well = |id: &MemberId| {
         let at = world.raft.listed(*id).map(|m| host(&m.peer_url));

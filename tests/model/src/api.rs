@@ -1,13 +1,15 @@
-//! The API objects, as far as the planner's inputs need them. Spec is the controller's, status the agents'; `changed_at` lets an
-//! agent see an order only after its watch has brought it.
+//! The API objects, as far as the planner needs them. The controller writes the specs and the
+//! agents the statuses. `changed_at` delays an order until the agent's watch has delivered it.
 
+use etcd_operator_plan::rollout::preparation::Requests;
+use etcd_operator_plan::rollout::settings::{MemberSettings, RestartRequest};
 use etcd_operator_plan::{BootDrain, KeeperView, MemberId, Snapshot, Spec, Tombstone};
 
 use crate::Ms;
-use crate::beginning::Beginning;
+use crate::bootstrap::BootstrapState;
 use crate::pods::{Pod, PodOrder, PodStatus};
 
-/// What the API holds.
+/// The API's content.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Api {
     /// The EtcdCluster's spec.
@@ -16,15 +18,15 @@ pub struct Api {
     pub settings: u8,
     /// The pod that the spec wants.
     pub pod: Pod,
-    /// The beginning of a cluster without a boot member.
-    pub beginning: Option<Beginning>,
-    /// Counts the intents: a disruptive step compares and swaps it.
+    /// The bootstrap of a cluster without boot etcd.
+    pub bootstrap: Option<BootstrapState>,
+    /// The number of intents. A disruptive step compares and swaps it.
     pub version: u64,
     /// EtcdMembers with the role Member.
     pub seats: Vec<SeatObject>,
-    /// The EtcdMember of boot.
+    /// Boot etcd's EtcdMember.
     pub boot: BootObject,
-    /// When preflight was asked for.
+    /// When the preflight was requested.
     pub preflight_at: Option<Ms>,
     /// Nodes (by index) that answered preflight.
     pub preflight_answers: Vec<usize>,
@@ -34,14 +36,14 @@ pub struct Api {
     pub counts: Vec<Option<Counted>>,
     /// Per node (by index): when a learner of it was evicted last.
     pub evicted: Vec<Option<Ms>>,
-    /// How many were since a member of it voted.
+    /// The number of evictions from each node since it last had a voter.
     pub evictions: Vec<u32>,
 }
 
 /// What one agent counted on its node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Counted {
-    /// Connections to boot, per API server (by index); empty where boot doesn't run.
+    /// Each API server's connections to boot etcd; empty on other nodes.
     pub to_boot: Vec<u32>,
     /// Connections to the member on this node, per API server; empty if it doesn't listen.
     pub to_member: Vec<u32>,
@@ -60,7 +62,7 @@ pub struct SeatObject {
     pub ordered: Option<MemberId>,
     /// The peer URL in its order.
     pub peer_url: String,
-    /// Whether its keeper may begin the cluster.
+    /// Whether its keeper may bootstrap the cluster.
     pub is_permitted: bool,
     /// The settings in its order.
     pub settings: u8,
@@ -68,54 +70,76 @@ pub struct SeatObject {
     pub restart: Option<Restart>,
     /// The settings with which its etcd runs, as the agent reported.
     pub runs_with: Option<u8>,
-    /// The order to restart that its keeper has done with, as the agent reported.
+    /// The last restart that its keeper has finished, as the agent reported.
     pub restarted: Option<u64>,
     /// The pod in its order.
     pub pod: PodOrder,
-    /// What the agent reported of it.
+    /// The image that its agent is to check.
+    pub requests: Requests<Pod>,
+    /// What the agent reported about the pod.
     pub pod_status: Option<PodStatus>,
-    /// What the agent reported.
+    /// What the agent reported about the keeper.
     pub keeper: KeeperView,
+}
+
+impl SeatObject {
+    /// Its settings, as the planner's rules take them.
+    pub(crate) fn member_settings(&self) -> MemberSettings<u8> {
+        let restart = match self.restart {
+            None => RestartRequest::None,
+            Some(restart) if self.restarted == Some(restart.id) => RestartRequest::Done,
+            Some(_) => RestartRequest::Open,
+        };
+        MemberSettings {
+            ordered: self.settings,
+            running: self.runs_with,
+            restart,
+            // The keeper's delay in reading its order is not modelled.
+            is_order_read: true,
+            is_etcd_running: self.runs_with.is_some(),
+            is_keeper_current: true,
+        }
+    }
 }
 
 /// An order to restart etcd.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Restart {
-    /// Unique.
+    /// Its unique ID.
     pub id: u64,
-    /// The faults up to the observation that it rests on, for the checks.
+    /// The number of faults before the observation on which it is based.
     pub faults_seen: u64,
 }
 
-/// Boot's EtcdMember.
+/// Boot etcd's EtcdMember.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct BootObject {
     /// Whether its agent finds its process.
     pub found: bool,
-    /// Whether a snapshot was asked for, and the agent's answer.
+    /// The state of its snapshot.
     pub snapshot: Snapshot,
-    /// The order to drain that stands in the spec.
+    /// The request for a drain in the spec.
     pub drain_order: Option<DrainOrder>,
-    /// What the agent reported last, and on which order.
+    /// The agent's last report, with the ID of its request.
     pub drain_report: Option<(u64, BootDrain)>,
-    /// Whether a tombstone was asked for, and the agent's answer.
+    /// The state of its tombstone.
     pub tombstone: Tombstone,
     /// When its spec changed.
     pub changed_at: Ms,
 }
 
-/// An order to drain boot.
+/// A request to drain boot etcd.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct DrainOrder {
-    /// Unique.
+    /// Its unique ID.
     pub id: u64,
-    /// Counts the attempts, from 1.
+    /// The attempt, counted from 1.
     pub attempt: u32,
 }
 
 impl BootObject {
-    /// Order and report together, as the controller reads them. A withdrawn order takes its report with it, save a signal that was
-    /// sent or a process that is gone: these are facts.
+    /// Combines request and report as the controller does. The report on a withdrawn request counts
+    /// only if the signal was sent or the process is gone.
     #[must_use]
     pub fn drain(&self) -> BootDrain {
         match (self.drain_order, self.drain_report) {

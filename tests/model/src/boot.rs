@@ -1,49 +1,50 @@
-//! Boot etcd as a static pod: its kubelet starts it whenever it is down and its manifest is there, which makes the kubelet the
-//! dead-man of a drain. The agent of its node signals it, asks the others whether it is still listed, and kills or lets it come back.
-//! Its journal is on disk and needs no API.
+//! Boot etcd as a static pod. Its kubelet restarts it as long as the manifest exists, which undoes
+//! an unfinished drain. The node's agent signals it, asks the other members whether it is still
+//! listed, and then kills it or lets it restart. The agent's journal is on disk and needs no API.
 
 use etcd_operator_plan::{BootDrain, Snapshot, Tombstone};
 
 use crate::Ms;
 use crate::api::DrainOrder;
 use crate::nodes::KUBELET_START_MS;
-use crate::raft::{DRAIN_MS, Life};
+use crate::raft::{DRAIN_MS, ProcessState};
 use crate::world::{BOOT, World};
 
-/// How long after the signal a boot that is still listed is started again, ms.
+/// The time after the signal at which a boot etcd that is still listed is restarted.
 pub const GIVE_UP_MS: Ms = 10_000;
-/// From the removal, as its agent sees it, to SIGKILL, ms.
+/// The time from the agent seeing the removal to SIGKILL.
 const KILL_AFTER_MS: Ms = 200;
-/// The kubelet's restart of a container that ended, ms.
+/// The kubelet's delay before it restarts a container.
 const RESTART_MS: Ms = 1_000;
 
-/// Where boot runs.
+/// Where boot etcd runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum BootHost {
-    /// As a static pod on this node (index).
+    /// It is a static pod on the node with this index.
     Node(usize),
-    /// Where no agent is.
+    /// It runs where there is no agent.
     Elsewhere,
 }
 
-/// Boot's machine.
+/// Boot etcd's machine.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct BootMachine {
     /// Where it runs.
     pub host: BootHost,
-    /// Whether its manifest is away and its data dir is unusable.
+    /// Whether its manifest is archived and its data directory is unusable.
     pub tombstone: bool,
     /// Whether the controller that removes it holds a stream open on it.
     pub stream: bool,
-    /// The agent's journal: the drain under way.
+    /// The agent's journal of the drain in progress.
     pub journal: Option<Journal>,
-    /// What came of the last drain, and of which order.
+    /// The outcome of the last drain, with the ID of its request.
     pub(crate) outcome: Option<(u64, BootDrain)>,
-    pub(crate) down_since: Option<Ms>,
+    /// When its process last exited.
+    pub down_since: Option<Ms>,
     pub(crate) clients_at_signal: bool,
 }
 
-/// A drain under way.
+/// A drain in progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Journal {
     /// The order that it carries out.
@@ -80,7 +81,7 @@ impl BootMachine {
 
 pub(crate) fn tick(world: &mut World) {
     end_of_drain(world);
-    hears_of_its_removal(world);
+    exit_if_removed(world);
     watch_the_removal(world);
     kubelet(world);
 }
@@ -88,23 +89,24 @@ pub(crate) fn tick(world: &mut World) {
 /// etcd stops when its streams are closed, at the latest after 7 s.
 fn end_of_drain(world: &mut World) {
     let streams = world.boot.stream || world.boot.clients_at_signal;
-    if let Some(Life::Draining { until }) = world.raft.processes.get(&BOOT).map(|p| p.life)
+    if let Some(ProcessState::Draining { until }) = world.raft.processes.get(&BOOT).map(|p| p.state)
         && (world.now >= until || !streams)
     {
         stop(world);
     }
 }
 
-/// A boot that was removed alive stops by itself; one that drains no longer hears of it.
-fn hears_of_its_removal(world: &mut World) {
+/// A boot etcd that is removed while running exits by itself. One that is draining does not learn
+/// of its removal.
+fn exit_if_removed(world: &mut World) {
     if !world.boot_listed()
-        && matches!(world.raft.processes.get(&BOOT).map(|p| p.life), Some(Life::Up { .. }))
+        && matches!(world.raft.processes.get(&BOOT).map(|p| p.state), Some(ProcessState::Up { .. }))
     {
         stop(world);
     }
 }
 
-/// The agent's journal: every tick, without the API.
+/// The agent follows its journal on every tick, without the API.
 fn watch_the_removal(world: &mut World) {
     let now = world.now;
     let BootHost::Node(index) = world.boot.host else { return };
@@ -139,9 +141,9 @@ fn kubelet(world: &mut World) {
         }
         BootHost::Elsewhere => true,
     };
-    let rested = world.boot.down_since.is_none_or(|at| now >= at + RESTART_MS);
-    // A removed boot that starts is refused by its peers and serves nothing: as good as down.
-    if powered && rested && world.boot_listed() {
+    let is_restart_due = world.boot.down_since.is_none_or(|at| now >= at + RESTART_MS);
+    // A removed boot etcd would be rejected by its peers and serve nothing, so it stays down.
+    if powered && is_restart_due && world.boot_listed() {
         world.boot.down_since = None;
         world.raft.start(now, BOOT);
     }
@@ -157,7 +159,7 @@ pub(crate) fn obey(world: &mut World) {
     if world.boot.journal.is_some() || world.boot.outcome.is_some_and(|(id, _)| id == order.id) {
         return;
     }
-    if !matches!(world.raft.processes.get(&BOOT).map(|p| p.life), Some(Life::Up { .. })) {
+    if !matches!(world.raft.processes.get(&BOOT).map(|p| p.state), Some(ProcessState::Up { .. })) {
         world.boot.outcome = Some((order.id, BootDrain::Failed { attempt: order.attempt }));
         return;
     }
@@ -165,18 +167,18 @@ pub(crate) fn obey(world: &mut World) {
     sigterm(world);
 }
 
-/// Boot gets SIGTERM.
-pub(crate) fn sigterm(world: &mut World) {
+/// Sends SIGTERM to boot etcd.
+pub fn sigterm(world: &mut World) {
     world.boot.clients_at_signal = world.servers.iter().any(|s| s.sockets_to(BOOT) > 0);
     if let Some(process) = world.raft.processes.get_mut(&BOOT) {
-        process.life = Life::Draining { until: world.now + DRAIN_MS };
+        process.state = ProcessState::Draining { until: world.now + DRAIN_MS };
     }
     world.trace.signals += 1;
     let now = world.now;
-    world.trace.tell(now, "boot gets SIGTERM");
+    world.trace.record(now, "boot gets SIGTERM");
 }
 
-/// Boot's process ends: kill -9, or the end of its drain.
+/// Boot etcd exits, by SIGKILL or at the end of its drain.
 pub fn stop(world: &mut World) {
     world.raft.stop(BOOT);
     world.boot.down_since = Some(world.now);
@@ -191,7 +193,7 @@ pub(crate) fn power_cut(world: &mut World, index: usize) {
     }
 }
 
-/// A snapshot is asked for: answered at once where boot runs as a pod.
+/// Requests the snapshot, which the agent takes at once.
 pub(crate) fn ask_snapshot(world: &mut World) {
     if world.api.boot.snapshot == Snapshot::None {
         world.api.boot.snapshot = Snapshot::Pending;

@@ -1,5 +1,6 @@
-//! The invariants (listed in `tests/witness/README.md`), checked during a run. A check judges a step of the operator only if no
-//! fault hit between its observation and the step: a node that dies in that instant is not the operator's doing.
+//! The invariants, which `tests/witness/README.md` lists. A step is judged only if no fault
+//! occurred since its observation, because the operator cannot foresee that a node dies in that
+//! instant.
 
 use std::collections::BTreeMap;
 
@@ -7,10 +8,10 @@ use etcd_operator_plan::{AgentView, MemberId, NOBODY, NodeName, Observed};
 
 use crate::Ms;
 use crate::stores::Compared;
-use crate::world::{BOOT, PATIENCE_MS, World};
+use crate::world::{BOOT, LEARNER_TIMEOUT_MS, World};
 
-/// How old the gate may be at boot's removal, ms: 5 s until the order, the time that a controller waits for the signal, and the 5 s
-/// deadline of MemberRemove.
+/// How old the gate may be at boot etcd's removal: 5 s until the request, the wait for the signal,
+/// and MemberRemove's deadline of 5 s.
 const GATE_AT_REMOVAL_MS: Ms = 20_000;
 
 /// An invariant that was broken.
@@ -21,101 +22,103 @@ pub enum Violation {
         /// Its index.
         index: u64,
     },
-    /// I5: a step of ours left fewer living voters than a quorum.
+    /// I5: a step left fewer running voters than a quorum.
     QuorumLostByUs {
         /// The step.
         step: String,
     },
     /// I5: a second learner was added beside several voters.
     SecondChangeInFlight,
-    /// I8: boot was removed a second time.
+    /// I8: boot etcd was removed twice.
     BootRemovedTwice,
-    /// I8: boot was removed although something was missing.
+    /// I8: boot etcd was removed before all conditions were met.
     BootRemovedTooEarly {
         /// What was missing.
         why: String,
     },
-    /// The member that was removed led: the cluster has no leader for an election.
+    /// The leader was removed, which costs an election.
     LeaderRemoved {
-        /// Which.
+        /// Which one.
         member: MemberId,
     },
-    /// A learner was evicted that was getting on, or sooner than the patience after it had been.
+    /// A learner was evicted although it had made progress within the learner timeout.
     EvictedTooEarly {
-        /// Which.
+        /// Which one.
         member: MemberId,
     },
-    /// A voter was removed that ran, although there were no more of them than wanted.
+    /// A running voter was removed although there were not too many.
     LivingMemberRemoved {
-        /// Which.
+        /// Which one.
         member: MemberId,
     },
-    /// An etcd was put on data that it cannot read.
+    /// An etcd was started on data that it cannot read.
     TooOld {
-        /// Whose.
+        /// The member.
         member: MemberId,
     },
-    /// etcd's alarm was taken back while whom it accuses served another store.
+    /// An alarm was disarmed while its member served corrupt data.
     CorruptServes {
-        /// Who.
+        /// The member.
         member: MemberId,
     },
-    /// More than one database was defragmented at a time, or the leader's, or the alarm taken back of one that is full.
-    DatabaseHurt {
-        /// Whose.
+    /// Two databases were defragmented at once, or the leader's was, or an alarm was disarmed while
+    /// a database was full.
+    BadDefragmentation {
+        /// The member.
         member: MemberId,
         /// What was wrong.
         why: &'static str,
     },
-    /// The cluster was begun a second time.
-    BegunTwice,
+    /// The cluster was bootstrapped twice.
+    BootstrappedTwice,
     /// A member was restarted while another voter was down.
     RestartedBesideDeadVoter {
-        /// Which.
+        /// Which one.
         member: MemberId,
     },
-    /// A member was removed for its store, though no quorum has equal ones that differ from it.
+    /// A member was removed as corrupt although no quorum has equal data that differs from its own.
     RightStoreRemoved {
-        /// Which.
+        /// Which one.
         member: MemberId,
     },
-    /// A learner was promoted although a voter that was to remain did not run, and no more members could fail after it.
+    /// A learner was promoted while a remaining voter was down, without improving the fault
+    /// tolerance.
     PromotedBesideDeadVoter,
 }
 
 /// What happened.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Trace {
-    /// The entry `(index, term)` of the newest write that was acknowledged to a client. All earlier ones stand before it in the log of
-    /// whoever has it (raft's log matching).
+    /// The `(index, term)` of the newest acknowledged write. By Raft's log matching, a log that has
+    /// it has all earlier ones.
     pub acked: Option<(u64, u64)>,
     /// How many writes were acknowledged.
     pub acks: u64,
     /// When writes failed.
     pub failed: Vec<Ms>,
-    /// The longest time without an acknowledged write, ms.
+    /// The longest time without an acknowledged write.
     pub longest_gap: Ms,
     last_ack: Option<Ms>,
-    /// How often boot got SIGTERM.
+    /// How often boot etcd got SIGTERM.
     pub signals: u32,
-    /// How often boot was removed.
+    /// How often boot etcd was removed.
     pub boot_removals: u32,
-    /// How often the cluster was begun.
-    pub beginnings: u32,
-    /// How often there was an election (a moved leader is none).
+    /// How often the cluster was bootstrapped.
+    pub bootstraps: u32,
+    /// The number of elections, without leadership transfers.
     pub elections: u32,
-    /// Counts the faults: a step is judged only if none hit since its observation.
+    /// The number of faults so far.
     pub faults: u64,
     /// When the gate was passed, and with which members listed.
     pub gates: Vec<(Ms, Vec<MemberId>)>,
-    /// How far each learner has got, and since when: what an eviction is judged by.
+    /// Each learner's highest log index, and when it reached it. Evictions are judged by this.
     pub grown: BTreeMap<MemberId, (u64, Ms)>,
     /// When each member's hash was taken last.
     pub hashed: BTreeMap<MemberId, Ms>,
-    /// Whether nobody reads the story: the model checker tells it anew from the path.
+    /// Whether the log is off. The model checker rebuilds it from the path of a failure.
     pub silent: bool,
-    /// What the controllers did, for a human who reads a failed history.
-    pub story: Vec<(Ms, String)>,
+    /// What the controllers did, for the reader of a failed history.
+    pub log: Vec<(Ms, String)>,
     /// What was broken.
     pub violations: Vec<Violation>,
 }
@@ -130,10 +133,10 @@ impl Trace {
         self.acks += 1;
     }
 
-    /// Notes something for the reader.
-    pub fn tell(&mut self, now: Ms, what: impl Into<String>) {
+    /// Adds a line to the log.
+    pub fn record(&mut self, now: Ms, what: impl Into<String>) {
         if !self.silent {
-            self.story.push((now, what.into()));
+            self.log.push((now, what.into()));
         }
     }
 }
@@ -142,11 +145,11 @@ impl Trace {
 pub(crate) fn after_election(world: &mut World) {
     world.trace.elections += 1;
     let now = world.now;
-    world.trace.tell(now, format!("elected {:?}", world.raft.leader));
+    world.trace.record(now, format!("elected {:?}", world.raft.leader));
     acked_writes_present(world);
 }
 
-/// I1: every acknowledged entry stands in the leader's log.
+/// I1: every acknowledged entry is in the leader's log.
 pub fn acked_writes_present(world: &mut World) {
     let Some(leader) = world.raft.leader.and_then(|l| world.raft.processes.get(&l)) else { return };
     let lost = world.trace.acked.filter(|(index, term)| leader.log.term_at(*index) != Some(*term));
@@ -176,13 +179,14 @@ pub(crate) fn each_tick(world: &mut World, _tick: Ms) {
 
 /// What a step is judged against.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Before {
+pub struct Before {
     spare: i64,
     leader: Option<MemberId>,
     fair: bool,
 }
 
-pub(crate) fn before(world: &World, faults_seen: u64) -> Before {
+/// Notes the state before a step.
+pub fn before(world: &World, faults_seen: u64) -> Before {
     Before {
         spare: world.raft.spare_voters(),
         leader: world.raft.leader,
@@ -190,7 +194,7 @@ pub(crate) fn before(world: &World, faults_seen: u64) -> Before {
     }
 }
 
-/// After MemberPromote: boot may be dead by then, no other voter, unless the new one makes up for it.
+/// After MemberPromote no voter but boot etcd may be down, unless the new one compensates for it.
 pub(crate) fn at_promotion(world: &mut World, before: &Before) {
     let makes_up = world.raft.listed(BOOT).is_none() && world.raft.spare_voters() > before.spare;
     if before.fair && !makes_up && world.our_voters().iter().any(|id| !world.raft.runs(*id)) {
@@ -198,23 +202,24 @@ pub(crate) fn at_promotion(world: &mut World, before: &Before) {
     }
 }
 
-/// A learner goes only if its data has not grown for the patience, as far as its node's agent could tell. What it got after the
-/// controller looked is not held against it.
+/// A learner may be evicted only if its data has not grown for the learner timeout, as far as its
+/// agent could tell. Progress after the observation is ignored.
 pub(crate) fn at_eviction(world: &mut World, seen: &Observed, node: &NodeName, member: MemberId) {
     let answers = seen.nodes.iter().any(|n| n.name == *node && n.agent == AgentView::Fresh);
-    let grown = world.trace.grown.get(&member).map(|(_, at)| *at).filter(|at| *at <= seen.now_ms);
-    // Its data is gone: it will not get on.
+    let now = seen.now.as_millis();
+    let grown = world.trace.grown.get(&member).map(|(_, at)| *at).filter(|at| *at <= now);
+    // A learner that lost its data cannot make progress.
     let is_wiped = world
         .nodes
         .iter()
         .filter_map(|n| n.keeper.as_ref())
-        .any(|k| k.ran_here.contains(&member) && k.data != Some(member));
-    if answers && !is_wiped && grown.is_some_and(|at| seen.now_ms - at < PATIENCE_MS) {
+        .any(|k| k.started_members.contains(&member) && k.data != Some(member));
+    if answers && !is_wiped && grown.is_some_and(|at| now - at < LEARNER_TIMEOUT_MS) {
         world.trace.violations.push(Violation::EvictedTooEarly { member });
     }
 }
 
-/// Before MemberRemove of a member of ours, where it is not the way back to boot: slow, paused or cut off is not dead.
+/// After the pivot, a member that is only slow, paused or partitioned must not be removed.
 pub(crate) fn at_removal(world: &mut World, seen: &Observed, before: &Before, member: MemberId) {
     let ours = world.our_voters();
     let is_too_many = ours.len() > seen.spec.size as usize;
@@ -228,20 +233,21 @@ pub(crate) fn at_removal(world: &mut World, seen: &Observed, before: &Before, me
     }
 }
 
-/// Before a member is removed for its store, by what comparing them has shown.
+/// A member that is removed as corrupt must really be corrupt.
 pub(crate) fn at_removal_for_its_store(
     world: &mut World,
     compared: Option<&Compared>,
     member: MemberId,
 ) {
-    if !compared.is_some_and(|compared| compared.is_past(&world.raft))
+    if !compared.is_some_and(|compared| compared.is_outdated(&world.raft))
         && !world.raft.is_wrong(member)
     {
         world.trace.violations.push(Violation::RightStoreRemoved { member });
     }
 }
 
-/// Whether a member's etcd ends as a peer has another store; that one may be the wrong one.
+/// Whether a member's etcd exits because its data differs from a peer's. The peer may be the
+/// corrupt one.
 pub(crate) fn is_removed_for_its_store(world: &World, seen: &Observed, member: MemberId) -> bool {
     let is_on = (0..world.nodes.len())
         .any(|n| world.member_on(n) == Some(member) && world.nodes[n].on_since.is_some());
@@ -249,8 +255,8 @@ pub(crate) fn is_removed_for_its_store(world: &World, seen: &Observed, member: M
     !is_too_many && is_on && !world.raft.runs(member) && world.raft.refuses(member)
 }
 
-/// Before etcd's alarm is taken back: whoever is accused must not serve what is wrong.
-pub(crate) fn at_disarm(world: &mut World, accused: MemberId) {
+/// When an alarm is disarmed, its member must not be serving corrupt data.
+pub fn at_disarm(world: &mut World, alarmed: MemberId) {
     let raft = &world.raft;
     let running: Vec<MemberId> =
         raft.config.iter().map(|m| m.id).filter(|id| raft.runs(*id)).collect();
@@ -258,19 +264,19 @@ pub(crate) fn at_disarm(world: &mut World, accused: MemberId) {
         raft.store(*id) != 0 && running.iter().any(|other| raft.store(*other) != raft.store(*id))
     };
     let serves =
-        running.iter().copied().find(|id| (*id == accused || accused == NOBODY) && is_odd(id));
+        running.iter().copied().find(|id| (*id == alarmed || alarmed == NOBODY) && is_odd(id));
     world.trace.violations.extend(serves.map(|member| Violation::CorruptServes { member }));
 }
 
-/// A keeper has begun the cluster.
-pub(crate) fn at_beginning(world: &mut World) {
-    world.trace.beginnings += 1;
-    if world.trace.beginnings > 1 {
-        world.trace.violations.push(Violation::BegunTwice);
+/// Counts a bootstrap.
+pub(crate) fn at_bootstrap(world: &mut World) {
+    world.trace.bootstraps += 1;
+    if world.trace.bootstraps > 1 {
+        world.trace.violations.push(Violation::BootstrappedTwice);
     }
 }
 
-/// A member is stopped, to be started again with other settings or another pod.
+/// Stops a member for a restart with other settings or another pod.
 pub(crate) fn restarts(world: &mut World, member: MemberId, faults_seen: u64) {
     let before = before(world, faults_seen);
     if before.fair && world.raft.voters().any(|id| id != member && !world.raft.runs(id)) {
@@ -281,7 +287,7 @@ pub(crate) fn restarts(world: &mut World, member: MemberId, faults_seen: u64) {
 }
 
 /// I5 after a step that changed the membership.
-pub(crate) fn after(world: &mut World, before: &Before, step: &str, removed: Option<MemberId>) {
+pub fn after(world: &mut World, before: &Before, step: &str, removed: Option<MemberId>) {
     if before.fair && before.spare >= 0 && world.raft.spare_voters() < 0 {
         world.trace.violations.push(Violation::QuorumLostByUs { step: step.to_owned() });
     }
@@ -293,8 +299,14 @@ pub(crate) fn after(world: &mut World, before: &Before, step: &str, removed: Opt
     }
 }
 
-/// I8, judged just before MemberRemove of boot. `seats` are the nodes that had one when the removal was decided.
-pub(crate) fn judge_boot_removal(world: &World, seats: &[usize], fair: bool) -> Vec<Violation> {
+/// I8, just before boot etcd's MemberRemove. `seats` are the nodes that had one when the removal
+/// was decided.
+pub(crate) fn judge_boot_removal(
+    world: &World,
+    seats: &[usize],
+    faults_seen: u64,
+) -> Vec<Violation> {
+    let fair = faults_seen == world.trace.faults;
     let mut found = Vec::new();
     if world.trace.boot_removals > 0 {
         found.push(Violation::BootRemovedTwice);
@@ -313,8 +325,9 @@ pub(crate) fn judge_boot_removal(world: &World, seats: &[usize], fair: bool) -> 
     found
 }
 
-/// I8 where the shipped controller removes: what it compared is seen by the calls that it made.
-pub(crate) fn judge_removal_by_the_shipped(world: &World, fair: bool) -> Vec<Violation> {
+/// I8 for the real controller, whose comparison of hashes is known from its calls.
+pub fn judge_real_boot_removal(world: &World, faults_seen: u64) -> Vec<Violation> {
+    let fair = faults_seen == world.trace.faults;
     let mut found = Vec::new();
     if world.trace.boot_removals > 0 {
         found.push(Violation::BootRemovedTwice);
@@ -335,7 +348,7 @@ pub(crate) fn judge_removal_by_the_shipped(world: &World, fair: bool) -> Vec<Vio
     } else if fair && ours.iter().any(|id| !world.raft.runs(*id)) {
         Some("a voter is down".to_owned())
     } else if !ours.iter().all(fresh) {
-        Some("a member's hash was not compared lately".to_owned())
+        Some("a member's hash was not compared recently".to_owned())
     } else {
         None
     };
@@ -343,8 +356,8 @@ pub(crate) fn judge_removal_by_the_shipped(world: &World, fair: bool) -> Vec<Vio
     found
 }
 
-/// At size 1 the gate comes before the promotion, and the time with two voters may be long if controllers die in it: there it only
-/// has to be of the same members. Otherwise it must be fresh.
+/// The gate must be fresh. At size 1 it only has to cover the same members, because it precedes the
+/// promotion and crashes may prolong the time with two voters.
 fn no_gate(world: &World) -> Option<String> {
     let listed: Vec<MemberId> = world.raft.config.iter().map(|m| m.id).collect();
     let Some((at, _)) = world.trace.gates.iter().rev().find(|(_, ids)| *ids == listed) else {

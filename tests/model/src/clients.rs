@@ -1,25 +1,27 @@
-//! API servers as etcd clients: one channel per resource type, each with its own connections and its own reconnect backoff
-//! (1.6ⁿ s up to 120 s ± 20 %), so that one channel that has arrived at a new member proves nothing about the others. Each channel
-//! writes; a write that is acknowledged must be there for ever.
+//! API servers as etcd clients. Each has one channel per resource type, with its own connections
+//! and reconnect backoff (1.6ⁿ s up to 120 s ± 20 %), so one channel at a new member proves nothing
+//! about the others. Each channel writes, and no acknowledged write may be lost.
 
 use etcd_operator_plan::MemberId;
 
 use crate::Ms;
 use crate::boot::BootHost;
-use crate::raft::Life;
+use crate::raft::ProcessState;
 use crate::world::{BOOT, World};
 
 /// Channels per API server.
 const CHANNELS: usize = 3;
-/// Connections that each of them stands for: an API server has one per resource, which is more than a few.
+/// The connections that each channel stands for. The total must exceed what the planner attributes
+/// to a keeper.
 const PER_CHANNEL: usize = 2;
-/// How often each channel writes, ms; one after the other, so that there are moments without a write in flight.
+/// The interval of each channel's writes. They are staggered, so that there are moments without a
+/// write in flight.
 const WRITE_EVERY_MS: Ms = 150;
 /// How long a write waits for a leader before it fails, ms (etcd: 5 s + 2 × election timeout).
 const WRITE_TIMEOUT_MS: Ms = 7_000;
 /// How long a connection to a host that lost power looks alive, ms (keepalive 30 s + 10 s).
 const KEEPALIVE_MS: Ms = 40_000;
-/// gRPC's longest backoff without its jitter, ms.
+/// gRPC's longest backoff without its jitter.
 const LONGEST_BACKOFF_MS: f64 = 120_000.0;
 
 /// An API server.
@@ -27,14 +29,14 @@ const LONGEST_BACKOFF_MS: f64 = 120_000.0;
 pub struct ApiServer {
     /// The node it runs on.
     pub node: usize,
-    /// From when it runs; `None` = it has no power.
+    /// When it starts, or `None` without power.
     up_from: Option<Ms>,
     channels: Vec<Channel>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Channel {
-    /// Boot's endpoint first, then the seats in the order of the nodes; as listed in `--etcd-servers`.
+    /// One for each entry of `--etcd-servers`: boot etcd, then the seats by node.
     connections: Vec<Connection>,
     seed: u64,
     next_write: Ms,
@@ -46,7 +48,7 @@ enum Connection {
     Open {
         member: MemberId,
     },
-    /// The other side lost power: nobody has told us yet.
+    /// The other side lost power, which the client has not noticed yet.
     Dead {
         until: Ms,
     },
@@ -76,8 +78,8 @@ impl ApiServer {
         u32::try_from(open.count() * PER_CHANNEL).unwrap_or(u32::MAX)
     }
 
-    /// All that decides its future; a time that lies ahead is told as such. When a refused connection tries again counts only while somebody
-    /// listens there: else no two moments would be alike.
+    /// Reports all that determines its future, with a flag for times that lie ahead. A retry time
+    /// counts only while a member listens there, or no two states would be equal.
     pub(crate) fn shape(&self, world: &World, put: &mut impl FnMut(Ms, bool)) {
         put(u64::from(self.up_from.is_some()), false);
         put(self.up_from.unwrap_or(0), true);
@@ -139,7 +141,8 @@ fn channels(server: usize, seats: usize, refused_before: u32) -> Vec<Channel> {
         .collect()
 }
 
-/// gRPC's backoff after `attempt` refusals, with a jitter that depends on nothing but the channel and the attempt.
+/// gRPC's backoff after `attempt` refusals, with a jitter that depends on nothing but the channel
+/// and the attempt.
 fn backoff(attempt: u32, seed: u64) -> Ms {
     let base = (1_000.0 * 1.6_f64.powi(i32::try_from(attempt).unwrap_or(i32::MAX)))
         .min(LONGEST_BACKOFF_MS);
@@ -152,7 +155,7 @@ fn backoff(attempt: u32, seed: u64) -> Ms {
 }
 
 impl Channel {
-    /// A member that would carry out a write, learners left out: the client goes on to the next one when a learner refuses.
+    /// A voter that would carry out a write. The client skips learners, which reject it.
     fn usable(&self, world: &World) -> Option<MemberId> {
         self.connections.iter().find_map(|c| match c {
             Connection::Open { member } => (world.raft.serves(*member)
@@ -189,10 +192,10 @@ impl Channel {
 
 /// Whether its process takes and keeps clients: a draining one sends GOAWAY.
 fn up(world: &World, member: MemberId) -> bool {
-    world.raft.processes.get(&member).is_some_and(|p| matches!(p.life, Life::Up { .. }))
+    world.raft.processes.get(&member).is_some_and(|p| matches!(p.state, ProcessState::Up { .. }))
 }
 
-/// Who listens at an endpoint. Before there is a quorum etcd's client port serves nothing.
+/// The member that serves an endpoint. etcd serves no clients without a quorum.
 fn listening(world: &World, endpoint: usize) -> Option<MemberId> {
     let member = match endpoint.checked_sub(1) {
         None => Some(BOOT),

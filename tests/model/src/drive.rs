@@ -1,15 +1,15 @@
-//! Drives a World: controllers that pass, faults, edits of the spec, and the closure with all faults healed.
+//! Drives a world through reconciles, faults and edits of the spec, and lets it settle.
 
 use etcd_operator_plan::{Etcd, HoldReason, Observed, Plan, Readiness, Step};
 
-use crate::execute::{Failure, Interrupt, execute, go_on};
+use crate::execute::{Failure, Interrupt, execute, resume};
 use crate::nodes::{power_cut, power_on};
-use crate::observe::{Controller, Observation, Sight, observe};
+use crate::observe::{Controller, Observation, Visibility, observe};
 use crate::pods::Pod;
 use crate::world::{Setup, TICK_MS, World};
 use crate::{Ms, boot};
 
-/// A planner: the real one, or a wrong one for the red cases.
+/// The real planner, or a wrong one for a negative control.
 pub type Planner = fn(&Observed) -> Plan;
 
 /// Something that happens.
@@ -20,44 +20,45 @@ pub enum Event {
         /// Which controller, 0 or 1.
         who: usize,
         /// What it cannot see.
-        sight: Sight,
+        visibility: Visibility,
         /// What goes wrong.
         interrupt: Interrupt,
     },
-    /// A controller passes undisturbed until it has begun to remove boot, or for so many passes: what comes next hits the removal.
+    /// A controller reconciles until it starts to remove boot etcd, so that the next event hits the
+    /// removal.
     ToRemoval {
-        /// Which.
+        /// Which one.
         who: usize,
-        /// At most.
+        /// The most reconciles to run.
         passes: u32,
     },
     /// A controller observes and plans, and is then paused.
     Think {
-        /// Which.
+        /// Which one.
         who: usize,
         /// What it cannot see.
-        sight: Sight,
+        visibility: Visibility,
     },
-    /// It goes on where it was paused, with what it saw then.
+    /// The paused controller acts on what it observed before.
     Act {
-        /// Which.
+        /// Which one.
         who: usize,
     },
-    /// A controller dies and begins anew.
+    /// A controller crashes and restarts.
     Crash {
-        /// Which.
+        /// Which one.
         who: usize,
     },
-    /// What happens at the next moment between SIGTERM to boot and its MemberRemove.
+    /// What happens the next time between boot etcd's SIGTERM and its MemberRemove.
     AtSignal(AtSignal),
     /// Time passes.
     Wait {
-        /// ms.
+        /// How much.
         ms: Ms,
     },
-    /// The world goes wrong.
+    /// A fault occurs.
     Fault(Fault),
-    /// A human edits the spec.
+    /// An administrator edits the spec.
     Edit(Edit),
 }
 
@@ -66,7 +67,7 @@ pub enum Event {
 pub enum AtSignal {
     /// The controller dies.
     Crash,
-    /// The controller is paused for so many ms, and then goes on.
+    /// The controller is paused for this long.
     Pause(Ms),
     /// The controller dies, and this happens.
     CrashAnd(Fault),
@@ -83,7 +84,7 @@ pub enum Fault {
     PowerOn(usize),
     /// All nodes lose power, and get it again.
     PowerCutAll,
-    /// Boot's process is killed.
+    /// Boot etcd is killed.
     KillBoot,
     /// A member's etcd is killed; its keeper starts it again.
     KillEtcd(usize),
@@ -91,17 +92,17 @@ pub enum Fault {
     AgentDies(usize),
     /// A node's agent is back.
     AgentBack(usize),
-    /// A node is cordoned, or no longer.
+    /// A node is cordoned or uncordoned.
     Cordon(usize),
     /// A node becomes NotReady.
     NotReady(usize),
     /// The data of a node's member is gone, unless too few others have it.
     Wipe(usize),
-    /// A node's link to the others carries nothing that a learner needs.
+    /// A node's link stops carrying data to its learner.
     Starve(usize),
-    /// It does again.
+    /// The link works again.
     Feed(usize),
-    /// Bits flip in the store of a node's member.
+    /// Bits flip in the database of a node's member.
     FlipBits(usize),
     /// A node gets another address, or the one before, unless its member is needed.
     Moves(usize),
@@ -112,11 +113,11 @@ pub enum Fault {
 pub enum Edit {
     /// `spec.size`.
     Size(u32),
-    /// `holdBootRemoval` is turned over.
+    /// `holdBootRemoval` is toggled.
     Hold,
-    /// `skipBootMemberRemoval` is turned over.
+    /// `skipBootMemberRemoval` is toggled.
     Skip,
-    /// `abort` is turned over.
+    /// `abort` is toggled.
     Abort,
     /// etcd's settings.
     Settings(u8),
@@ -124,18 +125,18 @@ pub enum Edit {
     Pod(Pod),
 }
 
-/// Where the closure came to rest.
+/// The state in which a world without faults has settled.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Rest {
-    /// The planner says Done, again and again.
+pub enum FinalState {
+    /// The planner keeps returning `Done`.
     Done,
-    /// The planner holds, again and again, for this reason.
+    /// The planner keeps holding for this reason.
     Hold(HoldReason, String),
-    /// It never rested: the last answers.
+    /// It never settled. These are the last plans.
     Never(Vec<String>),
 }
 
-/// A World with two controllers in it.
+/// A world with two controllers.
 #[derive(Clone, Debug)]
 pub struct Run {
     /// The world.
@@ -150,7 +151,7 @@ pub struct Run {
 }
 
 impl Run {
-    /// Begins.
+    /// Starts a run.
     #[must_use]
     pub fn new(setup: &Setup, planner: Planner) -> Self {
         let controllers = [Controller::new("A"), Controller::new("B")];
@@ -165,12 +166,12 @@ impl Run {
         }
     }
 
-    /// Another planner from here on.
+    /// Switches to another planner.
     pub fn plan_with(&mut self, planner: Planner) {
         self.planner = planner;
     }
 
-    /// Lets time pass; removals under way go on.
+    /// Lets time pass, while removals in progress continue.
     pub fn advance(&mut self, ms: Ms) {
         let until = self.world.now + ms;
         while self.world.now < until {
@@ -180,19 +181,19 @@ impl Run {
                 continue;
             }
             for controller in &mut self.controllers {
-                go_on(&mut self.world, controller);
+                resume(&mut self.world, controller);
             }
         }
     }
 
     fn interrupt_removals(&mut self) {
-        let signalled =
-            self.world.boot.journal.is_some() && self.controllers.iter().any(|c| c.doing.is_some());
+        let signalled = self.world.boot.journal.is_some()
+            && self.controllers.iter().any(|c| c.removal.is_some());
         let Some(what) = self.at_signal.take_if(|_| signalled) else { return };
         let mut crash = || {
             self.controllers
                 .iter_mut()
-                .filter(|c| c.doing.is_some())
+                .filter(|c| c.removal.is_some())
                 .for_each(|c| c.crash(&mut self.world))
         };
         match what {
@@ -206,31 +207,37 @@ impl Run {
         }
     }
 
-    /// One pass. `None` = there was none: the API doesn't answer, or the controller is in the middle of a removal.
-    pub fn pass(&mut self, who: usize, sight: &Sight, interrupt: Interrupt) -> Option<Plan> {
-        let (plan, seen) = self.think(who, sight)?;
+    /// Runs one reconcile. Returns `None` if the API does not respond or the controller is in the
+    /// middle of a removal.
+    pub fn pass(
+        &mut self,
+        who: usize,
+        visibility: &Visibility,
+        interrupt: Interrupt,
+    ) -> Option<Plan> {
+        let (plan, seen) = self.think(who, visibility)?;
         self.act(who, &plan, &seen, interrupt);
         Some(plan)
     }
 
-    fn think(&mut self, who: usize, sight: &Sight) -> Option<(Plan, Observation)> {
+    fn think(&mut self, who: usize, visibility: &Visibility) -> Option<(Plan, Observation)> {
         let controller = self.controllers.get_mut(who)?;
-        if controller.doing.is_some() {
+        if controller.removal.is_some() {
             return None;
         }
-        let seen = observe(&self.world, controller, sight)?;
-        if let Some(beginning) = &mut self.world.api.beginning {
-            beginning.is_seen |= matches!(seen.observed.etcd, Etcd::Known { .. });
+        let seen = observe(&self.world, controller, visibility)?;
+        if let Some(bootstrap) = &mut self.world.api.bootstrap {
+            bootstrap.is_seen |= matches!(seen.observed.etcd, Etcd::Known { .. });
         }
         if self.world.takes_writes() {
-            crate::execute::put_right(&mut self.world);
+            crate::execute::sync(&mut self.world);
         }
         Some(((self.planner)(&seen.observed), seen))
     }
 
     fn act(&mut self, who: usize, plan: &Plan, seen: &Observation, interrupt: Interrupt) {
         if let (Plan::Do(step), Some(controller)) = (plan, self.controllers.get_mut(who)) {
-            // The controller says what failed by looking again.
+            // The controller learns the outcome from its next observation.
             let done = execute(&mut self.world, controller, step, seen, interrupt);
             self.is_refused = matches!(done, Err(Failure::Etcd(_)));
         }
@@ -239,25 +246,25 @@ impl Run {
     /// Lets an event happen, and a little time pass.
     pub fn happen(&mut self, event: &Event) {
         match event {
-            Event::Pass { who, sight, interrupt } => {
-                self.pass(*who, sight, *interrupt);
+            Event::Pass { who, visibility, interrupt } => {
+                self.pass(*who, visibility, *interrupt);
                 self.advance(100);
             }
             Event::ToRemoval { who, passes } => {
                 for _ in 0..*passes {
-                    if self.controllers.get(*who).is_some_and(|c| c.doing.is_some()) {
+                    if self.controllers.get(*who).is_some_and(|c| c.removal.is_some()) {
                         break;
                     }
-                    self.pass(*who, &Sight::default(), Interrupt::None);
-                    if self.controllers.get(*who).is_some_and(|c| c.doing.is_none()) {
+                    self.pass(*who, &Visibility::default(), Interrupt::None);
+                    if self.controllers.get(*who).is_some_and(|c| c.removal.is_none()) {
                         self.advance(200);
                     }
                 }
             }
-            Event::Think { who, sight } => {
-                let thought = self.think(*who, sight);
+            Event::Think { who, visibility } => {
+                let planned = self.think(*who, visibility);
                 if let Some(paused) = self.paused.get_mut(*who) {
-                    *paused = thought;
+                    *paused = planned;
                 }
             }
             Event::Act { who } => {
@@ -285,7 +292,7 @@ impl Run {
         let world = &mut self.world;
         world.trace.faults += 1;
         let now = world.now;
-        world.trace.tell(now, format!("{fault:?}"));
+        world.trace.record(now, format!("{fault:?}"));
         let last = world.nodes.len().saturating_sub(1);
         match fault {
             Fault::PowerCut(node) => power_cut(world, node.min(last)),
@@ -314,7 +321,7 @@ impl Run {
             Fault::Feed(node) => {
                 world.raft.slow.remove(&world.peer_url(node.min(last)));
             }
-            Fault::Moves(node) => crate::addresses::turns(world, node.min(last)),
+            Fault::Moves(node) => crate::addresses::change_address(world, node.min(last)),
             Fault::FlipBits(node) => {
                 if let Some(id) = world.member_on(node.min(last)) {
                     world.raft.flip_bits_unseen(now, id);
@@ -328,7 +335,7 @@ impl Run {
             return;
         }
         let now = self.world.now;
-        self.world.trace.tell(now, format!("{edit:?}"));
+        self.world.trace.record(now, format!("{edit:?}"));
         let spec = &mut self.world.api.spec;
         match edit {
             Edit::Size(size) => spec.size = size,
@@ -342,16 +349,16 @@ impl Run {
 
     /// Whether the first controller is in the middle of a removal.
     pub(crate) fn is_removing(&self) -> bool {
-        self.controllers.first().is_some_and(|c| c.doing.is_some())
+        self.controllers.first().is_some_and(|c| c.removal.is_some())
     }
 
-    /// Whether a controller is paused between thinking and acting.
-    pub(crate) fn has_thought(&self, who: usize) -> bool {
+    /// Whether a controller is paused between planning and acting.
+    pub(crate) fn has_planned(&self, who: usize) -> bool {
         self.paused.get(who).is_some_and(Option::is_some)
     }
 
-    /// Nothing more goes wrong, and what was wrong is put right; the controllers live on.
-    pub(crate) fn calm(&mut self) {
+    /// Repairs all faults, without restarting the controllers.
+    pub(crate) fn stop_faults(&mut self) {
         for index in 0..self.world.nodes.len() {
             power_on(&mut self.world, index);
             let node = &mut self.world.nodes[index];
@@ -366,56 +373,56 @@ impl Run {
         self.world.trace.faults += 1;
     }
 
-    /// All faults are healed: power, agents, nodes. Edits of the spec stay: they are what is wanted.
+    /// Repairs all faults and restarts the controllers. Edits of the spec stay.
     pub fn heal(&mut self) {
-        self.calm();
+        self.stop_faults();
         for controller in &mut self.controllers {
             controller.crash(&mut self.world);
         }
         let now = self.world.now;
-        self.world.trace.tell(now, "all faults are healed");
+        self.world.trace.record(now, "all faults are healed");
     }
 
-    /// Passes of one controller, without faults, until the planner's answer has been the same Done or Hold for a minute.
-    pub fn settle(&mut self, passes: usize) -> Rest {
-        const REST_MS: Ms = 60_000;
+    /// Reconciles without faults until the plan has been the same `Done` or `Hold` for a minute.
+    pub fn settle(&mut self, passes: usize) -> FinalState {
+        const SETTLE_MS: Ms = 60_000;
         let mut resting: Option<(Plan, Ms)> = None;
         let mut last = Vec::new();
         for _ in 0..passes {
-            let Some(plan) = self.pass(0, &Sight::default(), Interrupt::None) else {
+            let Some(plan) = self.pass(0, &Visibility::default(), Interrupt::None) else {
                 self.advance(100);
                 continue;
             };
             last.push(format!("{} {plan:?}", self.world.now));
-            let rests = match &plan {
-                Plan::Done | Plan::Hold { .. } => !self.world.is_restless(),
+            let is_final = match &plan {
+                Plan::Done | Plan::Hold { .. } => !self.world.is_unsettled(),
                 Plan::Do(_) | Plan::Wait { .. } => false,
             };
             let pause = match &plan {
                 Plan::Do(_) => 100,
-                Plan::Wait { look_again_ms, .. } => *look_again_ms,
+                Plan::Wait { requeue_after, .. } => crate::millis(*requeue_after),
                 Plan::Done | Plan::Hold { .. } => 1_000,
             };
             let since = match resting.take() {
-                Some((same, since)) if rests && same_kind(&same, &plan) => since,
+                Some((same, since)) if is_final && same_kind(&same, &plan) => since,
                 Some(_) | None => self.world.now,
             };
-            if rests && self.world.now >= since + REST_MS {
+            if is_final && self.world.now >= since + SETTLE_MS {
                 return match plan {
-                    Plan::Hold { reason, next_step } => Rest::Hold(reason, next_step),
-                    Plan::Done | Plan::Do(_) | Plan::Wait { .. } => Rest::Done,
+                    Plan::Hold { reason, next_step } => FinalState::Hold(reason, next_step),
+                    Plan::Done | Plan::Do(_) | Plan::Wait { .. } => FinalState::Done,
                 };
             }
-            resting = rests.then_some((plan, since));
+            resting = is_final.then_some((plan, since));
             self.advance(pause);
         }
-        Rest::Never(last.split_off(last.len().saturating_sub(12)))
+        FinalState::Never(last.split_off(last.len().saturating_sub(12)))
     }
 
-    /// The steps taken so far that stand in the story, for tests.
+    /// How often a step appears in the log.
     #[must_use]
     pub fn took(&self, step: &str) -> usize {
-        self.world.trace.story.iter().filter(|(_, what)| what.contains(step)).count()
+        self.world.trace.log.iter().filter(|(_, what)| what.contains(step)).count()
     }
 }
 
@@ -426,7 +433,7 @@ fn same_kind(a: &Plan, b: &Plan) -> bool {
     }
 }
 
-/// Whether a plan is this kind of step, for wrong planners.
+/// Whether the step removes boot etcd.
 #[must_use]
 pub fn is_removal(step: &Step) -> bool {
     matches!(step, Step::RemoveBoot { .. })

@@ -2,30 +2,31 @@
 
 use crate::model::Action;
 use crate::pods::{BAD, Pod};
-use crate::{Edit, Event, Fault, Interrupt, Run, Sight, World};
+use crate::{Edit, Event, Fault, Interrupt, Run, Visibility, World};
 
 /// What is explored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Explored {
     Pivot,
-    /// Of a cluster without a boot member.
-    Beginning,
+    /// The bootstrap of a cluster without boot etcd.
+    Bootstrap,
     After(Change),
 }
 
 impl Explored {
     /// All that may go wrong in a situation.
-    pub(crate) fn mishaps(self, world: &World) -> Vec<Action> {
+    pub(crate) fn faults(self, world: &World) -> Vec<Action> {
         let mut actions = Vec::new();
         actions.extend(
             [Interrupt::AnswerLost, Interrupt::CrashBefore, Interrupt::CrashAfter]
                 .map(Action::Pass),
         );
         actions.extend([Action::Other, Action::Think]);
-        actions.push(Action::Blind(Sight { no_etcd: true, ..Sight::default() }));
-        actions.push(Action::Blind(Sight { stale_api: true, ..Sight::default() }));
+        actions.push(Action::Blind(Visibility { no_etcd: true, ..Visibility::default() }));
+        actions.push(Action::Blind(Visibility { stale_api: true, ..Visibility::default() }));
         for position in 0..world.raft.config.len() {
-            actions.push(Action::Blind(Sight { mute: 1 << position, ..Sight::default() }));
+            actions
+                .push(Action::Blind(Visibility { mute: 1 << position, ..Visibility::default() }));
         }
         actions.push(Action::Fault(Fault::PowerCutAll));
         for node in 0..world.nodes.len() {
@@ -34,7 +35,7 @@ impl Explored {
                     .map(Action::Fault),
             );
         }
-        // Only a learner minds.
+        // A dead link affects only a learner.
         let raft = &world.raft;
         let learns = |url: &str| raft.config.iter().any(|m| m.learner && m.peer_url == url);
         let url = |node: &usize| world.peer_url(*node);
@@ -66,7 +67,7 @@ impl Explored {
                     (0..world.nodes.len()).map(|node| Action::Fault(Fault::FlipBits(node))),
                 );
             }
-            Self::After(Change::Size(_)) | Self::Pivot | Self::Beginning => {}
+            Self::After(Change::Size(_)) | Self::Pivot | Self::Bootstrap => {}
         }
         let size = world.api.spec.size;
         actions.extend(
@@ -76,7 +77,7 @@ impl Explored {
     }
 }
 
-/// What is different once the pivot is over.
+/// What changes after the pivot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Change {
     /// `spec.size`.
@@ -85,37 +86,36 @@ pub enum Change {
     Settings,
     /// `spec.version` and `spec.pod`.
     Pod(Pod),
-    /// A node has got another address.
-    Address(Whose),
-    /// Bits have flipped in the store of a member.
+    /// A node gets another address.
+    Address(Target),
+    /// Bits flip in a member's database.
     FlippedBits {
-        /// Whose.
-        of: Whose,
-        /// Whether etcd's alarm says so.
+        /// The member.
+        of: Target,
+        /// Whether etcd's alarm names it.
         alarm: Alarm,
     },
 }
 
 /// A member after a pivot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Whose {
-    /// The one that leads.
+pub enum Target {
+    /// The leader.
     Leader,
-    /// The first of the others.
+    /// The first follower.
     Follower,
 }
 
-/// Whom etcd's alarm CORRUPT accuses where it can tell.
+/// Which member the CORRUPT alarm names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Alarm {
-    /// The member with the wrong store: from 3.6 on.
+    /// It names the corrupt member, as etcd does since 3.6.
     Named,
-    /// Nobody in particular.
+    /// It names no member.
     Nameless,
 }
 
-/// Makes it so.
-pub(crate) fn happens(run: &mut Run, change: Change) {
+pub(crate) fn apply_change(run: &mut Run, change: Change) {
     match change {
         Change::Size(size) => run.happen(&Event::Edit(Edit::Size(size))),
         Change::Settings => run.happen(&Event::Edit(Edit::Settings(1))),
@@ -129,12 +129,12 @@ pub(crate) fn happens(run: &mut Run, change: Change) {
     }
 }
 
-fn node_of(run: &Run, whose: Whose) -> usize {
+fn node_of(run: &Run, target: Target) -> usize {
     let leads = |node: &usize| run.world.member_on(*node) == run.world.raft.leader;
     let mut nodes = 0..run.world.api.seats.len();
-    match whose {
-        Whose::Leader => nodes.find(leads),
-        Whose::Follower => nodes.find(|node| !leads(node)),
+    match target {
+        Target::Leader => nodes.find(leads),
+        Target::Follower => nodes.find(|node| !leads(node)),
     }
     .unwrap_or(0)
 }

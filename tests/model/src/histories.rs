@@ -1,20 +1,22 @@
-//! Random histories: what happens, in which order, to which setup. A failing one is shrunk, and told with its seed.
+//! Random setups and histories. A failing one is shrunk and printed with its seed.
 
 use proptest::prelude::*;
 use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
 
-use crate::{AtSignal, BootHost, Edit, Event, Fault, Interrupt, Setup, Sight};
+use crate::{AtSignal, BootHost, Edit, Event, Fault, Interrupt, Setup, Visibility};
 
-/// How a history may go wrong.
+/// The faults that a history may contain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Mishaps {
-    /// Everything: power, agents, killed processes, crashes, lost answers, stale caches, two controllers, edits.
+pub enum FaultSet {
+    /// Everything: power, agents, killed processes, crashes, lost answers, stale caches, two
+    /// controllers, edits.
     All,
     /// Two controllers, stale caches, muted members, edits; but nothing dies.
-    OnlyConfusion,
+    NoCrashes,
 }
 
-/// The runner of a property: `WORLD_CASES` histories (default `cases`), from `WORLD_SEED` (default: the time, printed).
+/// The runner of a property: `WORLD_CASES` histories (default `cases`), from `WORLD_SEED` (default:
+/// the time, printed).
 #[must_use]
 pub fn runner(name: &str, cases: u32) -> TestRunner {
     let number = |key: &str| std::env::var(key).ok().and_then(|v| v.parse::<u64>().ok());
@@ -59,35 +61,40 @@ pub fn setups() -> impl Strategy<Value = Setup> {
 }
 
 /// Histories of 10 to 80 events.
-pub fn histories(mishaps: Mishaps) -> impl Strategy<Value = Vec<Event>> {
-    let event = match mishaps {
-        Mishaps::All => all().boxed(),
-        Mishaps::OnlyConfusion => confusion().boxed(),
+pub fn histories(faults: FaultSet) -> impl Strategy<Value = Vec<Event>> {
+    let event = match faults {
+        FaultSet::All => all().boxed(),
+        FaultSet::NoCrashes => harmless().boxed(),
     };
     prop::collection::vec(event, 10..80)
 }
 
 fn all() -> impl Strategy<Value = Event> {
     prop_oneof![
-        20 => confusion(),
+        20 => harmless(),
         2 => (50_u64..1_500).prop_map(|ms| Event::Wait { ms }),
-        3 => (who(), sights(), interrupts()).prop_map(|(who, sight, interrupt)| Event::Pass { who, sight, interrupt }),
+        3 => (who(), visibilities(), interrupts())
+            .prop_map(|(who, seen, how)| pass(who, seen, how)),
         2 => at_signal().prop_map(Event::AtSignal),
         1 => who().prop_map(|who| Event::Crash { who }),
         2 => faults().prop_map(Event::Fault),
     ]
 }
 
-fn confusion() -> impl Strategy<Value = Event> {
+fn harmless() -> impl Strategy<Value = Event> {
     prop_oneof![
-        24 => who().prop_map(|who| Event::Pass { who, sight: Sight::default(), interrupt: Interrupt::None }),
-        3 => (who(), sights()).prop_map(|(who, sight)| Event::Pass { who, sight, interrupt: Interrupt::None }),
+        24 => who().prop_map(|who| pass(who, Visibility::default(), Interrupt::None)),
+        3 => (who(), visibilities()).prop_map(|(who, seen)| pass(who, seen, Interrupt::None)),
         2 => (who(), 10_u32..200).prop_map(|(who, passes)| Event::ToRemoval { who, passes }),
-        2 => (who(), sights()).prop_map(|(who, sight)| Event::Think { who, sight }),
+        2 => (who(), visibilities()).prop_map(|(who, visibility)| Event::Think { who, visibility }),
         2 => who().prop_map(|who| Event::Act { who }),
         5 => waits(),
         1 => edits().prop_map(Event::Edit),
     ]
+}
+
+fn pass(who: usize, visibility: Visibility, interrupt: Interrupt) -> Event {
+    Event::Pass { who, visibility, interrupt }
 }
 
 fn who() -> impl Strategy<Value = usize> {
@@ -99,9 +106,9 @@ fn waits() -> impl Strategy<Value = Event> {
         .prop_map(|ms| Event::Wait { ms })
 }
 
-fn sights() -> impl Strategy<Value = Sight> {
+fn visibilities() -> impl Strategy<Value = Visibility> {
     (prop::bool::weighted(0.2), prop_oneof![1 => Just(0_u8), 2 => 0_u8..64], any::<bool>())
-        .prop_map(|(no_etcd, mute, stale_api)| Sight { no_etcd, mute, stale_api })
+        .prop_map(|(no_etcd, mute, stale_api)| Visibility { no_etcd, mute, stale_api })
 }
 
 fn interrupts() -> impl Strategy<Value = Interrupt> {
@@ -139,5 +146,11 @@ fn faults() -> impl Strategy<Value = Fault> {
 }
 
 fn edits() -> impl Strategy<Value = Edit> {
-    prop_oneof![3 => (1_u32..=5).prop_map(Edit::Size), 2 => Just(Edit::Hold), 1 => Just(Edit::Skip), 2 => Just(Edit::Abort), 2 => (0_u8..3).prop_map(Edit::Settings)]
+    prop_oneof![
+        3 => (1_u32..=5).prop_map(Edit::Size),
+        2 => Just(Edit::Hold),
+        1 => Just(Edit::Skip),
+        2 => Just(Edit::Abort),
+        2 => (0_u8..3).prop_map(Edit::Settings),
+    ]
 }

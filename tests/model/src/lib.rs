@@ -1,24 +1,27 @@
-//! One simulated World for the planner: etcd's membership with real quorum semantics, boot under its kubelet, agents, keepers, API
-//! servers as clients with their backoff, and controllers that crash, lose answers and see stale things. No IO, no threads, no
-//! randomness, time as a number: a history always ends in the same World.
+//! A simulated cluster for the planner.
 //!
-//! Where to read: [`World::advance`] is how time passes; [`observe`](observe()) and [`execute`](execute()) are the controller's two
-//! sides; [`Run`] drives; `checks.rs` holds the invariants. The properties stand in `tests/properties.rs`, the wrong planners that
-//! each check must catch in `tests/negative_controls.rs`.
+//! It has etcd's membership and quorum, boot etcd under its kubelet, agents, keepers, API servers
+//! that reconnect with a backoff, and controllers that crash, lose responses and read stale data.
+//! There is no IO, no thread and no randomness, so a history always leads to the same [`World`].
+//!
+//! [`World::advance`] lets time pass, [`observe`](observe()) and [`execute`](execute()) stand for
+//! the controller, and [`Run`] drives them. `checks.rs` has the invariants, and
+//! `tests/negative_controls.rs` the wrong planners that each check must catch.
 #![allow(
     clippy::indexing_slicing,
-    reason = "node indexes come from the world itself; a wrong one is a bug of the test's own"
+    reason = "node indexes come from the world itself; so a wrong one is a bug in the test"
 )]
 
 pub mod addresses;
 pub mod api;
-pub mod beginning;
 pub mod boot;
+pub mod bootstrap;
 pub mod checks;
 pub mod clients;
 pub mod drive;
 pub mod execute;
 mod explored;
+pub mod final_state;
 pub mod histories;
 pub mod log;
 pub mod model;
@@ -26,21 +29,35 @@ pub mod nodes;
 pub mod observe;
 pub mod pods;
 pub mod raft;
-pub mod rest;
 pub mod shape;
-pub mod shipped;
+
 pub mod stores;
 pub mod world;
 
+use std::time::Duration;
+
+use etcd_operator_types::Timestamp;
+
 pub use boot::BootHost;
 pub use checks::{Trace, Violation};
-pub use drive::{AtSignal, Edit, Event, Fault, Planner, Rest, Run};
+pub use drive::{AtSignal, Edit, Event, Fault, FinalState, Planner, Run};
 pub use execute::{Failure, Interrupt, execute};
-pub use observe::{Controller, Observation, Sight, observe};
+pub use observe::{Controller, Observation, Visibility, observe};
 pub use world::{BOOT, Setup, World};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Milliseconds, on a clock that begins with the World.
+/// Milliseconds on a clock that starts with the world.
 pub type Ms = u64;
+
+/// Converts a time for the planner.
+#[must_use]
+pub const fn time(at: Ms) -> Timestamp {
+    Timestamp::from_millis(at)
+}
+
+/// Converts a duration from the planner.
+pub(crate) fn millis(duration: Duration) -> Ms {
+    Ms::try_from(duration.as_millis()).unwrap_or(Ms::MAX)
+}

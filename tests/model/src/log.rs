@@ -1,12 +1,13 @@
-//! A raft log, as far as durability needs it: which term each index was written in. Two logs agree up to the last index at which
-//! their terms are equal (raft's log matching), so that segments of one term are enough and a history of days stays small.
+//! A raft log, as far as durability needs it: which term each index was written in. Two logs agree
+//! up to the last index at which their terms are equal (raft's log matching), so that segments of
+//! one term are enough and a history of days stays small.
 
 /// A raft log: segments `(term, last index)`, both rising.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Log(Vec<(u64, u64)>);
 
 impl Log {
-    /// A log that holds `entries` entries of term 1: the data that is there when the story begins.
+    /// A log with the initial data: this many entries of term 1.
     #[must_use]
     pub fn with(entries: u64) -> Self {
         if entries == 0 { Self::default() } else { Self(vec![(1, entries)]) }
@@ -30,7 +31,7 @@ impl Log {
         self.0.iter().find(|s| s.1 >= index).map(|s| s.0)
     }
 
-    /// Appends one entry; the answer is its index.
+    /// Appends one entry and returns its index.
     pub(crate) fn append(&mut self, term: u64) -> u64 {
         match self.0.last_mut() {
             Some(last) if last.0 == term => {
@@ -61,7 +62,8 @@ impl Log {
         agreed
     }
 
-    /// Becomes a copy of the leader's log up to `budget` entries past the point of agreement; what disagrees is cut off.
+    /// Becomes a copy of the leader's log up to `budget` entries past the point of agreement; what
+    /// disagrees is cut off.
     pub(crate) fn follow(&mut self, leader: &Self, budget: u64) {
         let agreed = self.agrees_up_to(leader);
         let until = leader.last_index().min(agreed.saturating_add(budget));

@@ -1,8 +1,9 @@
-//! The World for the model checker: a pivot, what may befall a cluster after one, or the beginning of one without boot; and at each situation everything
-//! that may go wrong (`explored.rs`), a given number of times.
+//! The model checker's view of the world: a pivot, a change after one, or a bootstrap, with a given
+//! number of faults (`explored.rs`) at any point.
 //!
-//! One action goes from one situation to the next: the controller passes until its answer, the members or who is up changes. That is
-//! where faults are put; what happens in the midst of a wait is for the random histories. Power and agents come back by themselves.
+//! One action leads from one situation to the next: the controller reconciles until its plan, the
+//! members or the running processes change. Faults are injected there, and those in the middle of a
+//! wait are left to the random histories. Power and agents return by themselves.
 
 use std::collections::HashSet;
 use std::fmt;
@@ -12,34 +13,36 @@ use std::sync::{Mutex, PoisonError};
 use etcd_operator_plan::{MemberId, Plan, Step};
 use stateright::{Model, Property};
 
-pub use crate::explored::{Alarm, Change, Whose};
-use crate::explored::{Explored, happens};
-use crate::raft::Life;
-use crate::rest::rests_rightly;
+pub use crate::explored::{Alarm, Change, Target};
+use crate::explored::{Explored, apply_change};
+use crate::final_state::check_final_state;
+use crate::raft::ProcessState;
 use crate::shape::shape;
 use crate::stores::COMPARED_MS;
-use crate::world::{PATIENCE_MS, REPLACE_AFTER_MS};
-use crate::{Edit, Event, Fault, Interrupt, Ms, Planner, Rest, Run, Setup, Sight, World};
+use crate::world::{LEARNER_TIMEOUT_MS, REPLACE_AFTER_MS};
+use crate::{
+    Edit, Event, Fault, FinalState, Interrupt, Ms, Planner, Run, Setup, Visibility, World,
+};
 
-/// How long a node is without power, and an agent away, ms.
+/// How long a node is without power, or an agent is down.
 const AWAY_MS: Ms = 4_000;
-/// How long a node is gone, ms: another one takes over in that time.
+/// How long a lost node stays away, which is long enough for it to be replaced.
 const GONE_MS: Ms = REPLACE_AFTER_MS + 12_000;
-/// How long a learner's link is dead: it is evicted in that time.
-const STARVES_MS: Ms = PATIENCE_MS + 3_000;
-/// How long an answer must stay the same to be a rest, ms.
-const REST_MS: Ms = 12_000;
-/// So many equal answers are a rest.
-const RESTED: u8 = 3;
-/// Passes within one action: gRPC's longest backoff at 200 ms a look.
+/// How long a learner's link is dead, which is long enough for it to be evicted.
+const STARVES_MS: Ms = LEARNER_TIMEOUT_MS + 3_000;
+/// How long a plan must stay the same for the world to count as settled.
+const SETTLE_MS: Ms = 12_000;
+/// How many equal plans count as settled.
+const SETTLED: u8 = 3;
+/// The most reconciles in one action, which cover gRPC's longest backoff at 200 ms each.
 const PASSES: usize = 2_000;
-/// Actions within which a World without faults must rest.
+/// The most actions that a world without faults may need to settle.
 const ACTIONS: usize = 400;
 
 /// No check of `checks.rs` has found anything.
-pub const UNBROKEN: &str = "no invariant is broken";
-/// From each state, with nothing more going wrong.
-pub const RESTS: &str = "without further faults it comes to rest where it may";
+pub const INVARIANTS_HOLD: &str = "no invariant is broken";
+/// The liveness property, which is checked from every state.
+pub const CONVERGES: &str = "without further faults it settles in an allowed state";
 
 /// A pivot that is explored.
 pub struct Pivot {
@@ -47,16 +50,16 @@ pub struct Pivot {
     pub setup: Setup,
     /// How many things go wrong on one path.
     pub faults: u8,
-    /// The planner: the real one, or a wrong one that must be found out.
+    /// The real planner, or a wrong one that must be caught.
     pub planner: Planner,
     explored: Explored,
-    /// Whether keepers do not look before a restart.
-    blind_keepers: bool,
-    /// Shapes from which a World without faults is known to come to rest.
+    /// Whether keepers skip their own quorum check before a restart.
+    unchecked_restarts: bool,
+    /// The shapes from which a world without faults is known to converge.
     good: Mutex<HashSet<u64>>,
 }
 
-/// A state: a run, what may still go wrong, what heals when.
+/// A run, with the faults that may still occur and the repairs that are due.
 #[derive(Clone)]
 pub struct State {
     run: Run,
@@ -65,32 +68,32 @@ pub struct State {
     /// The planner's last answer to the first controller.
     answer: Answer,
     /// How often it was the same Done or Hold.
-    rested: u8,
+    settled: u8,
     shape: u64,
 }
 
 /// What happens.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
-    /// The first controller passes, until something is different.
+    /// The first controller reconciles until something changes.
     Go,
-    /// Something goes wrong in its pass.
+    /// Its reconcile is interrupted.
     Pass(Interrupt),
-    /// It does not see all.
-    Blind(Sight),
-    /// The second controller passes.
+    /// Its observation is incomplete.
+    Blind(Visibility),
+    /// The second controller reconciles.
     Other,
-    /// The second controller thinks, and acts later by what it saw.
+    /// The second controller plans, and is paused.
     Think,
-    /// The second controller acts by what it saw.
+    /// The second controller carries out that plan.
     Act,
     /// Something breaks.
     Fault(Fault),
-    /// A node loses power, for so long that another takes over from it.
+    /// A node loses power for long enough to be replaced.
     Gone(usize),
-    /// Somebody edits the spec.
+    /// An administrator edits the spec.
     Edit(Edit),
-    /// The compaction comes that shows that stores differ. It comes anyway.
+    /// The compaction that detects corruption comes early. This is not a fault.
     Compaction,
 }
 
@@ -132,8 +135,8 @@ pub const STEPS: [&str; 24] = [
     "Found",
 ];
 
-/// The reasons to hold that a World can give. Others are of what it does not have: preflight's findings, keepers that refuse, foreign
-/// members; the planner's tables have them.
+/// The holds that the world can produce. The planner's table tests cover the others, such as failed
+/// preflights, refusing keepers and foreign members.
 pub const HOLDS: [&str; 10] = [
     "EtcdUnreachable",
     "HoldBootRemoval",
@@ -165,11 +168,11 @@ impl Answer {
 }
 
 impl State {
-    /// What makes it another state than others.
+    /// What distinguishes it from other states.
     fn key(&self) -> (u64, u8, Answer, u8, Vec<(Ms, Fault)>) {
         let now = self.run.world.now;
         let heals = self.heals.iter().map(|(at, fault)| (at.saturating_sub(now), *fault)).collect();
-        (self.shape, self.faults_left, self.answer, self.rested, heals)
+        (self.shape, self.faults_left, self.answer, self.settled, heals)
     }
 }
 
@@ -196,7 +199,7 @@ impl fmt::Debug for State {
     }
 }
 
-/// What makes a situation another one.
+/// What distinguishes one situation from the next.
 #[derive(PartialEq)]
 struct Situation {
     members: Vec<(MemberId, bool)>,
@@ -209,14 +212,14 @@ struct Situation {
 
 fn situation(run: &Run) -> Situation {
     let world = &run.world;
-    let life = |life: &Life| match life {
-        Life::Down => 0,
-        Life::Up { .. } => 1,
-        Life::Draining { .. } => 2,
+    let state = |state: &ProcessState| match state {
+        ProcessState::Down => 0,
+        ProcessState::Up { .. } => 1,
+        ProcessState::Draining { .. } => 2,
     };
     Situation {
         members: world.raft.config.iter().map(|m| (m.id, m.learner)).collect(),
-        up: world.raft.processes.iter().map(|(id, p)| (*id, life(&p.life))).collect(),
+        up: world.raft.processes.iter().map(|(id, p)| (*id, state(&p.state))).collect(),
         leader: world.raft.leader,
         drains: world.boot.journal.is_some(),
         nodes: world.nodes.iter().filter(|n| n.agent_answers()).count(),
@@ -225,7 +228,7 @@ fn situation(run: &Run) -> Situation {
 }
 
 impl Pivot {
-    /// A pivot in which so many things go wrong.
+    /// A pivot with this many faults.
     #[must_use]
     pub fn new(setup: Setup, faults: u8, planner: Planner) -> Self {
         Self {
@@ -233,71 +236,65 @@ impl Pivot {
             faults,
             planner,
             explored: Explored::Pivot,
-            blind_keepers: false,
+            unchecked_restarts: false,
             good: Mutex::default(),
         }
     }
 
-    /// The pivot is over, and this is different.
+    /// Explores a change after the pivot instead.
     #[must_use]
     pub fn then(mut self, change: Change) -> Self {
         self.explored = Explored::After(change);
         self
     }
 
-    /// There is no pivot: the cluster begins with a member of ours.
+    /// Explores a bootstrap without boot etcd instead.
     #[must_use]
     pub fn without_boot(mut self) -> Self {
-        self.explored = Explored::Beginning;
+        self.explored = Explored::Bootstrap;
         self
     }
 
-    /// Keepers restart on order, whatever the others do.
+    /// Keepers restart on request, even if the others have no quorum.
     #[must_use]
-    pub fn with_blind_keepers(mut self) -> Self {
-        self.blind_keepers = true;
+    pub fn with_unchecked_restarts(mut self) -> Self {
+        self.unchecked_restarts = true;
         self
     }
 
-    /// The same, with nothing known yet.
+    /// A copy without the cached results.
     #[must_use]
-    pub fn again(&self) -> Self {
+    pub fn fresh(&self) -> Self {
         Self { good: Mutex::default(), setup: self.setup.clone(), ..*self }
     }
 
-    /// Plays a path again, and tells its story.
+    /// Replays a path and returns its log.
     #[must_use]
-    pub fn story(&self, actions: &[Action]) -> String {
-        let mut state = self.begin();
+    pub fn log(&self, actions: &[Action]) -> String {
+        let mut state = self.initial_state();
         state.run.world.trace.silent = false;
         for action in actions {
             let now = state.run.world.now;
-            state.run.world.trace.tell(now, format!("-- {action:?}"));
+            state.run.world.trace.record(now, format!("-- {action:?}"));
             state = step(&state, action);
         }
-        let end = closes(&state, &Mutex::default());
-        let lines: Vec<String> = state
-            .run
-            .world
-            .trace
-            .story
-            .iter()
-            .map(|(at, what)| format!("{at:>8} {what}"))
-            .collect();
+        let end = converges(&state, &Mutex::default());
+        let lines: Vec<String> =
+            state.run.world.trace.log.iter().map(|(at, what)| format!("{at:>8} {what}")).collect();
         format!("{}\n{:?}\n{end:?}", lines.join("\n"), state.run.world.trace.violations)
     }
 
-    fn begin(&self) -> State {
+    fn initial_state(&self) -> State {
         let mut run = Run::new(&self.setup, self.planner);
-        if self.explored == Explored::Beginning {
+        if self.explored == Explored::Bootstrap {
             run.world = World::without_etcd(&self.setup);
         }
         run.world.trace.silent = true;
-        run.world.keepers_look = !self.blind_keepers;
+        run.world.keepers_check_quorum = !self.unchecked_restarts;
         if let Explored::After(change) = self.explored {
             let rest = run.settle(ACTIONS * 10);
-            assert_eq!(rest, Rest::Done, "the pivot before it");
-            happens(&mut run, change);
+            assert_eq!(rest, FinalState::Done, "the pivot before it");
+            apply_change(&mut run, change);
         }
         let shape = shape(&run);
         State {
@@ -305,13 +302,13 @@ impl Pivot {
             faults_left: self.faults,
             heals: Vec::new(),
             answer: Answer::None,
-            rested: 0,
+            settled: 0,
             shape,
         }
     }
 }
 
-/// Time passes; what is to heal heals.
+/// Lets time pass, and makes the repairs that are due.
 fn advance(state: &mut State, ms: Ms) {
     state.run.advance(ms);
     let now = state.run.world.now;
@@ -323,27 +320,27 @@ fn advance(state: &mut State, ms: Ms) {
     }
 }
 
-/// The first controller passes until something is different, at least once.
+/// The first controller reconciles at least once, and until something changes.
 fn go(state: &mut State) -> Option<Plan> {
     let before = situation(&state.run);
     let mut last: Option<Option<Plan>> = None;
     for _ in 0..PASSES {
-        let plan = state.run.pass(0, &Sight::default(), Interrupt::None);
+        let plan = state.run.pass(0, &Visibility::default(), Interrupt::None);
         let pause = match &plan {
             None if state.run.is_removing() => 50,
             None | Some(Plan::Do(_)) => 100,
-            Some(Plan::Wait { look_again_ms, .. }) => (*look_again_ms).min(1_000),
+            Some(Plan::Wait { requeue_after, .. }) => crate::millis(*requeue_after).min(1_000),
             Some(Plan::Done | Plan::Hold { .. }) => 1_000,
         };
         advance(state, pause);
-        let rests = match plan {
-            // What etcd refuses for some seconds is a wait, too.
+        let is_final = match plan {
+            // A step that etcd rejects for a few seconds counts as a wait.
             Some(Plan::Do(_)) => !state.run.is_refused,
             Some(Plan::Done | Plan::Hold { .. }) => !state.run.world.is_unseen(),
             Some(Plan::Wait { .. }) | None => false,
         };
         let same = last.as_ref().is_none_or(|l| *l == plan) && situation(&state.run) == before;
-        if rests || !same {
+        if is_final || !same {
             return plan;
         }
         last = Some(plan);
@@ -356,24 +353,26 @@ fn step(state: &State, action: &Action) -> State {
     let now = next.run.world.now;
     match action {
         Action::Go => {}
-        Action::Act | Action::Compaction => next.rested = 0,
-        _ => (next.faults_left, next.rested) = (state.faults_left - 1, 0),
+        Action::Act | Action::Compaction => next.settled = 0,
+        _ => (next.faults_left, next.settled) = (state.faults_left - 1, 0),
     }
-    let pass = |who, sight, interrupt| Event::Pass { who, sight, interrupt };
+    let pass = |who, visibility, interrupt| Event::Pass { who, visibility, interrupt };
     match action {
         Action::Go => {
             let plan = go(&mut next);
             next.answer = Answer::of(plan.as_ref());
-            let rests = matches!(plan, Some(Plan::Done | Plan::Hold { .. }))
+            let is_final = matches!(plan, Some(Plan::Done | Plan::Hold { .. }))
                 && next.answer == state.answer
                 && next.heals.is_empty()
                 && !next.run.world.is_unseen();
-            next.rested = if rests { state.rested + 1 } else { 0 };
+            next.settled = if is_final { state.settled + 1 } else { 0 };
         }
-        Action::Pass(interrupt) => next.run.happen(&pass(0, Sight::default(), *interrupt)),
-        Action::Blind(sight) => next.run.happen(&pass(0, sight.clone(), Interrupt::None)),
-        Action::Other => next.run.happen(&pass(1, Sight::default(), Interrupt::None)),
-        Action::Think => next.run.happen(&Event::Think { who: 1, sight: Sight::default() }),
+        Action::Pass(interrupt) => next.run.happen(&pass(0, Visibility::default(), *interrupt)),
+        Action::Blind(visibility) => next.run.happen(&pass(0, visibility.clone(), Interrupt::None)),
+        Action::Other => next.run.happen(&pass(1, Visibility::default(), Interrupt::None)),
+        Action::Think => {
+            next.run.happen(&Event::Think { who: 1, visibility: Visibility::default() })
+        }
         Action::Act => next.run.happen(&Event::Act { who: 1 }),
         Action::Fault(fault) => {
             next.run.happen(&Event::Fault(*fault));
@@ -399,10 +398,10 @@ fn step(state: &State, action: &Action) -> State {
     next
 }
 
-/// Whether a World in which nothing more goes wrong comes to rest, and where it may. What is known to is not tried again.
-fn closes(state: &State, good: &Mutex<HashSet<u64>>) -> Result<(), String> {
+/// Whether a world without further faults settles in an allowed state. Successes are cached.
+fn converges(state: &State, good: &Mutex<HashSet<u64>>) -> Result<(), String> {
     let mut state = state.clone();
-    state.run.calm();
+    state.run.stop_faults();
     state.heals.clear();
     let mut passed = HashSet::new();
     let mut since: Option<(Answer, Ms)> = None;
@@ -413,9 +412,9 @@ fn closes(state: &State, good: &Mutex<HashSet<u64>>) -> Result<(), String> {
             good().extend(passed);
             return Ok(());
         }
-        // What follows from equal shapes is equal.
+        // Equal shapes have equal futures, so this is a cycle.
         if !passed.insert(key) && since.is_none() {
-            return Err("it goes round and round".into());
+            return Err("it is in a cycle".into());
         }
         let plan = go(&mut state);
         let violations = &state.run.world.trace.violations;
@@ -424,35 +423,37 @@ fn closes(state: &State, good: &Mutex<HashSet<u64>>) -> Result<(), String> {
         }
         let (now, answer) = (state.run.world.now, Answer::of(plan.as_ref()));
         let rest = match plan {
-            Some(Plan::Done) => Rest::Done,
-            Some(Plan::Hold { reason, next_step }) => Rest::Hold(reason, next_step),
-            // Again and again, while it is held for what that shows.
+            Some(Plan::Done) => FinalState::Done,
+            Some(Plan::Hold { reason, next_step }) => FinalState::Hold(reason, next_step),
+            // The comparison is repeated while its result causes a hold.
             Some(Plan::Do(Step::CompareStores)) => continue,
             Some(Plan::Do(_) | Plan::Wait { .. }) | None => {
                 since = None;
                 continue;
             }
         };
-        if state.run.world.is_restless() {
+        if state.run.world.is_unsettled() {
             since = None;
             continue;
         }
         let (same, at) = since.filter(|(same, _)| *same == answer).unwrap_or((answer, now));
         since = Some((same, at));
-        // A comparison that is made anew may end what holds it.
+        // A new comparison may end the hold.
         let compared_ms = if state.run.world.raft.alarms.is_empty() { 0 } else { COMPARED_MS };
-        if now >= at + REST_MS + compared_ms {
-            rests_rightly(&state.run.world, &rest)?;
+        if now >= at + SETTLE_MS + compared_ms {
+            check_final_state(&state.run.world, &rest)?;
             good().extend(passed);
             return Ok(());
         }
     }
-    Err("it never rests".into())
+    Err("it never settles".into())
 }
 
 macro_rules! reached {
     ($kind:ident, $names:expr, $($n:literal),+) => {
-        vec![$(Property::<Pivot>::sometimes($names[$n], |_, s: &State| s.answer == Answer::$kind($n))),+]
+        vec![$(
+            Property::<Pivot>::sometimes($names[$n], |_, s: &State| s.answer == Answer::$kind($n))
+        ),+]
     };
 }
 
@@ -461,23 +462,23 @@ impl Model for Pivot {
     type Action = Action;
 
     fn init_states(&self) -> Vec<State> {
-        vec![self.begin()]
+        vec![self.initial_state()]
     }
 
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {
-        // A broken World has nothing more to tell, nor has one that rests and in which all has been tried.
-        if !state.run.world.trace.violations.is_empty() || state.rested >= RESTED {
+        // Nothing follows a violation, or a settled state.
+        if !state.run.world.trace.violations.is_empty() || state.settled >= SETTLED {
             return;
         }
         actions.push(Action::Go);
-        if state.run.has_thought(1) {
+        if state.run.has_planned(1) {
             actions.push(Action::Act);
         }
-        if state.run.world.is_unseen() && state.run.world.raft.would_tell() {
+        if state.run.world.is_unseen() && state.run.world.raft.would_detect() {
             actions.push(Action::Compaction);
         }
         if state.faults_left > 0 {
-            actions.extend(self.explored.mishaps(&state.run.world));
+            actions.extend(self.explored.faults(&state.run.world));
         }
     }
 
@@ -487,10 +488,12 @@ impl Model for Pivot {
 
     fn properties(&self) -> Vec<Property<Self>> {
         let mut all = vec![
-            Property::<Self>::always(UNBROKEN, |_, s: &State| {
+            Property::<Self>::always(INVARIANTS_HOLD, |_, s: &State| {
                 s.run.world.trace.violations.is_empty()
             }),
-            Property::<Self>::always(RESTS, |m: &Self, s: &State| closes(s, &m.good).is_ok()),
+            Property::<Self>::always(CONVERGES, |m: &Self, s: &State| {
+                converges(s, &m.good).is_ok()
+            }),
             Property::<Self>::sometimes("boot is removed", |_, s: &State| {
                 s.run.world.trace.boot_removals == 1
             }),

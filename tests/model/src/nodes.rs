@@ -1,24 +1,26 @@
-//! Nodes: power, the agent (needs the API) and the keeper (needs only its disk). The keeper here follows
-//! `src/keeper/table.rs` as far as a disk that is never wiped needs it.
+//! The nodes: their power, the agent, which needs the API, and the keeper, which needs only its
+//! disk. The keeper is a simplified `src/keeper/start/table.rs`.
 
-use etcd_operator_plan::{DATA_IS_CORRUPT, KeeperView, MemberId, Readiness, Snapshot, Tombstone};
+use etcd_operator_plan::{KeeperView, MemberId, Readiness, Snapshot, Tombstone};
+use etcd_operator_types::KeeperReason;
 
 use crate::api::{Counted, Restart};
+use crate::explored::Alarm;
 use crate::pods::{BAD, Pod, PodStatus};
-use crate::raft::{Life, QUOTA_MIB};
+use crate::raft::{ProcessState, QUOTA_MIB, Raft};
 use crate::world::World;
 use crate::{Ms, boot::BootHost};
 
-/// How long an agent's watch takes to bring an order, ms.
+/// How long an agent's watch takes to bring an order.
 pub const AGENT_DELAY_MS: Ms = 100;
-/// How long certificate, image proof and pod take on a node, ms.
+/// How long the certificates, the image check and the pod take on a node.
 const PREPARE_MS: Ms = 1_500;
-/// From the order of other settings until etcd serves again, its drain left out, ms.
+/// From the order of other settings until etcd serves again, its drain left out.
 const RESTART_MS: Ms = 2_000;
-/// From power to the first process of the kubelet's static pods, ms.
-pub(crate) const KUBELET_START_MS: Ms = 1_000;
+/// From power to the first process of the kubelet's static pods.
+pub const KUBELET_START_MS: Ms = 1_000;
 
-/// A control node.
+/// A control-plane node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Node {
     /// Its name.
@@ -37,7 +39,7 @@ pub struct Node {
     pub keeper: Option<Keeper>,
 }
 
-/// The keeper: what stands on its disk.
+/// The keeper's state on disk.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Keeper {
     /// When the agent wrote the manifest.
@@ -47,33 +49,33 @@ pub struct Keeper {
     /// Whose data lies in the data directory.
     pub data: Option<MemberId>,
     /// Member IDs that ran here.
-    pub ran_here: Vec<MemberId>,
+    pub started_members: Vec<MemberId>,
     /// Member IDs whose removal it learned.
     pub removed: Vec<MemberId>,
     /// The settings in its order.
     pub settings: u8,
     /// An order to restart etcd with them.
     pub restart: Option<Restart>,
-    /// The one that it has done with.
+    /// The last restart that it has finished.
     pub restarted: Option<u64>,
     /// The settings with which its etcd runs, or ran last.
     pub runs_with: u8,
-    /// Until when it restarts etcd with other ones.
+    /// When the restart in progress ends.
     pub restarts_until: Option<Ms>,
-    /// The pod that lies there.
+    /// The pod in the manifest.
     pub pod: Pod,
-    /// The pod that was proven there.
-    pub proven: Option<Pod>,
-    /// When the spec changed that its agent has read last.
+    /// The pod whose image was checked.
+    pub checked: Option<Pod>,
+    /// When the last spec that its agent has read was written.
     pub read: Ms,
-    /// The member as which it began a cluster.
+    /// The ID with which it bootstrapped a cluster.
     pub founded: Option<MemberId>,
     /// Its order is for an address that its node does not have.
     pub elsewhere: bool,
 }
 
 /// A node's name.
-pub(crate) fn name(index: usize) -> String {
+pub fn name(index: usize) -> String {
     format!("cp{}", index + 1)
 }
 
@@ -101,7 +103,7 @@ pub(crate) fn tick(world: &mut World) {
     for index in 0..world.nodes.len() {
         keep(world, index);
     }
-    if world.shipped {
+    if world.has_real_agents {
         return;
     }
     if world.now % AGENT_DELAY_MS >= crate::world::TICK_MS || !world.api_answers() {
@@ -117,7 +119,7 @@ pub(crate) fn tick(world: &mut World) {
     }
 }
 
-/// One look of the keeper on a node.
+/// One iteration of a node's keeper.
 fn keep(world: &mut World, index: usize) {
     let now = world.now;
     if world.nodes[index].on_since.is_none_or(|on| now < on + KUBELET_START_MS) {
@@ -125,7 +127,7 @@ fn keep(world: &mut World, index: usize) {
     }
     let address = world.address(index);
     let (looks, reachable, raft) =
-        (world.keepers_look, world.raft.leader.is_some(), &mut world.raft);
+        (world.keepers_check_quorum, world.raft.leader.is_some(), &mut world.raft);
     let Some(keeper) = world.nodes[index].keeper.as_mut() else { return };
     if let Some(data) = keeper.data
         && reachable
@@ -136,7 +138,7 @@ fn keep(world: &mut World, index: usize) {
         raft.stop(data);
     }
     let Some(order) = keeper.order.filter(|id| !keeper.removed.contains(id)) else { return };
-    // Nor do its peers find it where they do not look.
+    // A member is unreachable if its order or etcd's list has another address.
     if keeper.elsewhere
         || raft.listed(order).is_some_and(|m| crate::world::host(&m.peer_url) != address)
     {
@@ -153,7 +155,7 @@ fn keep(world: &mut World, index: usize) {
             keeper.restarted = Some(restart.id);
             return;
         }
-        // The keeper's own look: the others must be a quorum without it.
+        // The keeper checks by itself that the others form a quorum.
         let voters: Vec<MemberId> = raft.voters().collect();
         let well = voters.iter().filter(|id| **id != order && reachable && raft.runs(**id)).count();
         if looks && voters.contains(&order) && well < etcd_operator_plan::quorum_of(voters.len()) {
@@ -163,6 +165,11 @@ fn keep(world: &mut World, index: usize) {
         crate::checks::restarts(world, order, restart.faults_seen);
         return;
     }
+    start_etcd(keeper, raft, order, now);
+}
+
+/// Starts etcd on its data, or joins on an empty disk.
+fn start_etcd(keeper: &mut Keeper, raft: &mut Raft, order: MemberId, now: Ms) {
     if keeper.restarts_until.take_if(|until| now >= *until).is_none()
         && keeper.restarts_until.is_some()
     {
@@ -176,62 +183,67 @@ fn keep(world: &mut World, index: usize) {
             started(keeper);
         }
         raft.start(now, order);
-    } else if reachable && raft.listed(order).is_some() && !keeper.ran_here.contains(&order) {
+    } else if raft.leader.is_some()
+        && raft.listed(order).is_some()
+        && !keeper.started_members.contains(&order)
+    {
         // Its version is not the one above the cluster's (etcd: `allowedVersionRange`).
         if raft.downgrade.is_some() {
             return;
         }
-        // Data of a removed member is archived first; data of a member that is still listed is not ours to touch.
+        // The data of a removed member is archived first. That of a listed one is left alone.
         if keeper.data.is_some_and(|d| !keeper.removed.contains(&d)) {
             return;
         }
-        keeper.ran_here.push(order);
+        keeper.started_members.push(order);
         keeper.data = Some(order);
         started(keeper);
         raft.start(now, order);
     }
 }
 
-/// etcd is started with what the order has.
+/// Notes that etcd was started with the order's settings.
 fn started(keeper: &mut Keeper) {
     keeper.runs_with = keeper.settings;
     keeper.restarted = keeper.restart.map(|restart| restart.id);
 }
 
-/// What the keeper on a node says.
+/// What a node's keeper reports.
 pub(crate) fn view(world: &World, index: usize) -> KeeperView {
     let node = &world.nodes[index];
     let Some(keeper) = &node.keeper else {
         return KeeperView::NotPrepared { why: "no pod yet".into() };
     };
     if world.now < keeper.since + PREPARE_MS {
-        return KeeperView::NotPrepared { why: "proving the image".into() };
+        return KeeperView::NotPrepared { why: "checking the image".into() };
     }
     match keeper.data {
         Some(data) if keeper.removed.contains(&data) => KeeperView::Stopped,
         Some(data) if world.raft.runs(data) => KeeperView::Running,
         Some(data) if is_refused(world, data) => KeeperView::Refused {
-            reason: DATA_IS_CORRUPT.into(),
-            message: "its peers have another store".into(),
+            reason: KeeperReason::DataCorrupt.to_string(),
+            message: "its data differs from its peers'".into(),
         },
-        None if is_lost(world, index) => {
-            KeeperView::Refused { reason: "DataLost".into(), message: "no data".into() }
-        }
+        None if is_lost(world, index) => KeeperView::Refused {
+            reason: KeeperReason::DataLost.to_string(),
+            message: "no data".into(),
+        },
         Some(_) | None => KeeperView::Waiting { reason: "WaitToBeAdded".into() },
     }
 }
 
-/// Whether etcd ends again and again, as its peers have another store.
-pub(crate) fn is_refused(world: &World, data: MemberId) -> bool {
+/// Whether etcd keeps exiting because its data differs from its peers'.
+pub fn is_refused(world: &World, data: MemberId) -> bool {
     world.raft.refuses(data) && world.raft.listed(data).is_some() && !world.raft.runs(data)
 }
 
-/// Whether the keeper of a node refuses an empty directory: only a linearizable answer that lists the member makes it a loss.
-pub(crate) fn is_lost(world: &World, index: usize) -> bool {
+/// Whether the keeper of a node refuses an empty directory: only a linearizable answer that lists
+/// the member makes it a loss.
+pub fn is_lost(world: &World, index: usize) -> bool {
     let Some(keeper) = world.nodes.get(index).and_then(|n| n.keeper.as_ref()) else { return false };
     let is_listed = |id: MemberId| world.raft.leader.is_some() && world.raft.listed(id).is_some();
     keeper.data.is_none()
-        && keeper.order.is_some_and(|id| keeper.ran_here.contains(&id) && is_listed(id))
+        && keeper.order.is_some_and(|id| keeper.started_members.contains(&id) && is_listed(id))
 }
 
 /// The agent carries out what its watch has brought.
@@ -246,13 +258,13 @@ fn obey(world: &mut World, index: usize) {
                 (seat.ordered, seat.settings, seat.restart);
             keeper.read = seat.changed_at;
             keeper.elsewhere = crate::world::host(&seat.peer_url) != address;
-            // It has begun, and goes on as that one before it is told its ID.
+            // A keeper that has bootstrapped runs as that member until its order has the ID.
             keeper.order = keeper.order.or(keeper.founded);
             let is_permitted = seat.is_permitted;
-            let pod = seat.pod.clone();
-            crate::pods::obey(world, index, &pod);
+            let (pod, check) = (seat.pod.clone(), seat.requests.check);
+            crate::pods::obey(world, index, &pod, check);
             if is_permitted {
-                crate::beginning::begin(world, index);
+                crate::bootstrap::start(world, index);
             }
         }
         None if world.api.seats.iter().all(|s| s.node != index) => {
@@ -283,9 +295,9 @@ fn report(world: &mut World, index: usize) {
     let runs_with = running.map(|k| k.runs_with);
     let restarted = world.nodes[index].keeper.as_ref().and_then(|k| k.restarted);
     let pod = world.nodes[index].keeper.as_ref().map(|k| PodStatus {
-        there: k.pod,
+        manifest: k.pod,
         runs: k.restarts_until.is_none_or(|until| world.now >= until),
-        proven: k.proven,
+        checked: k.checked,
         read: k.read,
     });
     if let Some(seat) = world.api.seats.iter_mut().find(|s| s.node == index) {
@@ -317,11 +329,12 @@ fn count(world: &World, index: usize) -> Counted {
     } else {
         Vec::new()
     };
-    let running =
-        world.member_on(index).and_then(|id| match world.raft.processes.get(&id).map(|p| p.life) {
-            Some(Life::Up { since }) => Some((id, since)),
-            Some(Life::Down | Life::Draining { .. }) | None => None,
-        });
+    let running = world.member_on(index).and_then(|id| {
+        match world.raft.processes.get(&id).map(|p| p.state) {
+            Some(ProcessState::Up { since }) => Some((id, since)),
+            Some(ProcessState::Down | ProcessState::Draining { .. }) | None => None,
+        }
+    });
     Counted {
         to_boot,
         to_member: running.map(|(id, _)| here(id)).unwrap_or_default(),
@@ -346,9 +359,9 @@ pub fn power_cut(world: &mut World, index: usize) {
     }
 }
 
-/// The data directory of a node's member is emptied. Not if it is needed: of three voters or more, while all the others have their data and run,
-/// and boot is not just leaving.
-pub(crate) fn wipe(world: &mut World, index: usize) {
+/// Empties the data directory of a node's member. A voter's is emptied only if at least two others
+/// exist, all of them are running, and boot etcd is not being removed.
+pub fn wipe(world: &mut World, index: usize) {
     if world.boot_listed() && (world.boot.journal.is_some() || world.api.boot.drain_order.is_some())
     {
         return;
@@ -366,7 +379,7 @@ pub(crate) fn wipe(world: &mut World, index: usize) {
 }
 
 /// The node gets another address. Its etcd is cut off.
-pub(crate) fn moves(world: &mut World, index: usize) {
+pub fn moves(world: &mut World, index: usize) {
     world.nodes[index].moved = true;
     if let Some(keeper) = &mut world.nodes[index].keeper {
         keeper.elsewhere = true;
@@ -377,14 +390,15 @@ pub(crate) fn moves(world: &mut World, index: usize) {
     }
 }
 
-/// Bits flip in the store of a node's member, and etcd finds out. Not if that leaves no quorum of good ones.
-pub(crate) fn flip_bits(world: &mut World, index: usize, is_named: bool) {
+/// Flips bits in the database of a node's member, and lets etcd detect it. Does nothing if no
+/// quorum of good members would remain.
+pub fn flip_bits(world: &mut World, index: usize, alarm: Alarm) {
     let Some(id) = world.member_on(index) else { return };
     let good = world.raft.voters().filter(|other| *other != id && world.raft.runs(*other)).count();
     if good < etcd_operator_plan::quorum_of(world.raft.voters().count()) {
         return;
     }
-    world.raft.alarms_name = is_named;
+    world.raft.alarms_name = alarm == Alarm::Named;
     world.raft.flip_bits(id);
     world.raft.compare(world.now);
     if world.raft.alarms.is_empty() {
@@ -392,15 +406,16 @@ pub(crate) fn flip_bits(world: &mut World, index: usize, is_named: bool) {
     }
 }
 
-/// All databases have reached their quota with old revisions, and the first write that did not fit has raised the alarm.
-pub(crate) fn fill(world: &mut World) {
+/// All databases have reached their quota with old revisions, and the first write that did not fit
+/// has raised the alarm.
+pub fn fill(world: &mut World) {
     let voters: Vec<_> = world.raft.voters().collect();
     world.raft.databases.full.extend(voters.first());
     world.raft.databases.sizes =
         voters.into_iter().map(|id| (id, (QUOTA_MIB, QUOTA_MIB))).collect();
 }
 
-/// The node gets power again: the kubelet starts what stands in its manifest directory, the agent comes with the API.
+/// Restores a node's power. The kubelet starts the static pods, and the agent returns with the API.
 pub fn power_on(world: &mut World, index: usize) {
     let now = world.now;
     let Some(node) = world.nodes.get_mut(index).filter(|n| n.on_since.is_none()) else { return };

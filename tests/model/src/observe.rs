@@ -1,51 +1,56 @@
-//! What a controller sees of the World: the planner's [`Observed`], with what faults hide from it as `Unknown`, and with the API as
-//! its cache holds it.
+//! Builds the planner's [`Observed`] from the world and the controller's cache of the API. What
+//! faults hide is `Unknown`.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
+use etcd_operator_plan::rollout::settings::RestartRequest;
 use etcd_operator_plan::{
-    Absences, AgentView, Boot, ClientCounts, ClusterId, Etcd, EtcdHealth, EtcdMember, Gate,
-    KeeperBinary, KeeperView, MemberId, Node, NodeName, Observed, Preflight, Progress, Readiness,
-    RemoteClient, RunsWith, Sample, Seat, SeatSeen, Stores,
+    Absences, AgentView, Boot, ClientCounts, ClusterId, Etcd, EtcdHealth, Gate, KeeperBinary,
+    KeeperView, ListedMember, MemberId, Node, NodeName, Observed, Preflight, Progress, Readiness,
+    RemoteClient, Sample, Seat, SeatSeen, Stores, Unreachable,
 };
 
-use crate::addresses;
 use crate::api::{Api, SeatObject};
 use crate::boot::BootHost;
-use crate::execute::Doing;
+use crate::execute::BootRemoval;
 use crate::pods::{self, Pod};
-use crate::raft::{Life, Listed};
+use crate::raft::{Listed, ProcessState};
 use crate::stores::{self, Compared};
-use crate::world::{BOOT, PATIENCE_MS, REPLACE_AFTER_MS, World};
+use crate::world::{BOOT, LEARNER_TIMEOUT_MS, REPLACE_AFTER_MS, World};
+use crate::{addresses, time};
 
-/// A controller's memory: gone when it crashes.
+const LEARNER_TIMEOUT: Duration = Duration::from_millis(LEARNER_TIMEOUT_MS);
+const REPLACE_AFTER: Duration = Duration::from_millis(REPLACE_AFTER_MS);
+
+/// A controller's state, which is lost when it crashes.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Controller {
-    /// Its name in the story.
+    /// Its name in the log.
     pub name: &'static str,
     /// The gate as it last checked it, and the members listed then.
     pub(crate) gate: (Gate, Vec<MemberId>),
     /// A removal that it is carrying out.
-    pub(crate) doing: Option<Doing>,
+    pub(crate) removal: Option<BootRemoval>,
     pub(crate) lags: BTreeMap<MemberId, u64>,
     pub(crate) progress: BTreeMap<MemberId, Progress>,
     /// Voters that are down, and nodes of seats that are away.
     pub(crate) absences: Absences<usize>,
     pub(crate) cache: Option<Api>,
-    /// The last comparison of the stores.
+    /// The last comparison of the members' hashes.
     pub(crate) compared: Option<Compared>,
-    /// When it removed a member for its store.
+    /// When it last removed a corrupt member.
     pub(crate) removed_corrupt: Option<crate::Ms>,
 }
 
 impl Controller {
-    /// One that has just started.
+    /// A controller that has just started.
     #[must_use]
     pub fn new(name: &'static str) -> Self {
         Self {
             name,
             gate: (Gate::NotChecked, Vec::new()),
-            doing: None,
+            removal: None,
             lags: BTreeMap::new(),
             progress: BTreeMap::new(),
             absences: Absences::default(),
@@ -55,46 +60,50 @@ impl Controller {
         }
     }
 
-    /// It dies, and another begins: its open stream on boot is closed.
+    /// Restarts it, which closes its stream on boot etcd.
     pub fn crash(&mut self, world: &mut World) {
-        if self.doing.is_some() {
+        if self.removal.is_some() {
             world.boot.stream = false;
         }
         let now = world.now;
-        world.trace.tell(now, format!("{} crashes", self.name));
+        world.trace.record(now, format!("{} crashes", self.name));
         *self = Self::new(self.name);
     }
 }
 
-/// What is hidden from a controller in a round.
+/// What is hidden from a controller in one reconcile.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Sight {
-    /// No linearizable answer.
+pub struct Visibility {
+    /// etcd gives no linearizable response.
     pub no_etcd: bool,
-    /// Members (by position in the list, as bits) whose Status does not come back.
+    /// The members whose Status call fails, as bits by position in the list.
     pub mute: u8,
-    /// The watch lags: the API as in the round before.
+    /// The watch lags, so the API appears as in the previous reconcile.
     pub stale_api: bool,
 }
 
-/// What a round of observation gives.
+/// The result of one observation.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Observation {
     /// The planner's input.
     pub observed: Observed,
     /// The version that an intent has to be swapped against.
     pub version: u64,
-    /// The faults up to then, for the checks.
+    /// The number of faults so far.
     pub faults_seen: u64,
 }
 
-/// Observes. `None` = the API does not answer and nothing was ever read: there is no pass.
-pub fn observe(world: &World, controller: &mut Controller, sight: &Sight) -> Option<Observation> {
-    if world.api_answers() && !(sight.stale_api && controller.cache.is_some()) {
+/// Observes the world. Returns `None` if the API does not respond and has never been read.
+pub fn observe(
+    world: &World,
+    controller: &mut Controller,
+    visibility: &Visibility,
+) -> Option<Observation> {
+    if world.api_answers() && !(visibility.stale_api && controller.cache.is_some()) {
         controller.cache = Some(world.api.clone());
     }
     let api = controller.cache.clone()?;
-    let etcd = etcd(world, controller, sight);
+    let etcd = etcd(world, controller, visibility);
     let is_seen = matches!(etcd, Etcd::Known { .. });
     note_progress(world, controller, &etcd);
     note_down(world, controller, &etcd);
@@ -102,7 +111,7 @@ pub fn observe(world: &World, controller: &mut Controller, sight: &Sight) -> Opt
     let ids: Vec<MemberId> = world.raft.config.iter().map(|m| m.id).collect();
     let gate = if controller.gate.1 == ids { controller.gate.0.clone() } else { Gate::NotChecked };
     let observed = Observed {
-        now_ms: world.now,
+        now: time(world.now),
         spec: api.spec.clone(),
         nodes: world
             .nodes
@@ -113,24 +122,24 @@ pub fn observe(world: &World, controller: &mut Controller, sight: &Sight) -> Opt
             .collect(),
         seats: seats.iter().map(|s| seat(world, controller, s, (api.settings, api.pod))).collect(),
         boot: boot(world, &api),
-        founding: crate::beginning::founding(world, &api),
+        founding: crate::bootstrap::founding(world, &api),
         etcd,
         clients: clients(world, &api, &seats),
         gate,
         preflight: preflight(world, &api),
-        learner_patience_ms: PATIENCE_MS,
-        replace_after_ms: REPLACE_AFTER_MS,
-        roll_out_timeout_ms: etcd_operator_plan::RollOutTimers::default().timeout_ms,
+        learner_timeout: LEARNER_TIMEOUT,
+        replace_after: REPLACE_AFTER,
+        roll_out_timeout: etcd_operator_plan::RollOutTimers::default().timeout,
         adds_beside_dead: true,
         roll_out_refused: None,
         rolled_back: pods::rolled_back(&api),
-        roll_out: pods::preparation(&api),
+        roll_out: pods::preparation(world, &api),
         downgrade: etcd_operator_plan::Downgrade::None,
-        // They list all seats, or only boot (`clients.rs`).
+        // They list either all seats or only boot etcd (`clients.rs`).
         api_servers: Vec::new(),
         all_relayed: false,
         learners_at_once: world.raft.max_learners,
-        accused: if is_seen { world.raft.alarms.iter().copied().collect() } else { Vec::new() },
+        alarmed: if is_seen { world.raft.alarms.iter().copied().collect() } else { Vec::new() },
         stores: if is_seen { stores::known(world, controller) } else { Stores::NotCompared },
         space: etcd_operator_plan::Space::default(),
     };
@@ -143,15 +152,15 @@ fn sorted(seats: &[SeatObject]) -> Vec<&SeatObject> {
     seats
 }
 
-fn node(node: &crate::nodes::Node, evicted_ms: Option<crate::Ms>, evictions: u32) -> Node {
+fn node(node: &crate::nodes::Node, evicted_at: Option<crate::Ms>, evictions: u32) -> Node {
     Node {
         name: NodeName(node.name.clone()),
         zone: String::new(),
-        // The kubelet's Lease runs out.
+        // The node's Lease expires without power.
         readiness: if node.on_since.is_some() { node.readiness } else { Readiness::NotReady },
         cordoned: node.cordoned,
         agent: if node.agent_answers() { AgentView::Fresh } else { AgentView::Silent },
-        evicted_ms,
+        evicted_at: evicted_at.map(time),
         evictions,
         is_taken: false,
     }
@@ -159,6 +168,13 @@ fn node(node: &crate::nodes::Node, evicted_ms: Option<crate::Ms>, evictions: u32
 
 fn seat(world: &World, controller: &Controller, seat: &SeatObject, wanted: (u8, Pod)) -> Seat {
     let name = &world.nodes[seat.node].name;
+    let (settings, report) = (seat.member_settings(), seat.pod_report());
+    let restart_ordered_at = match settings.restart {
+        RestartRequest::Open => Some(seat.changed_at),
+        RestartRequest::None | RestartRequest::Done => {
+            report.and_then(|report| seat.pod.pending(&report)).map(|request| request.at)
+        }
+    };
     Seat {
         node: NodeName(name.clone()),
         member_name: format!("{name}-1"),
@@ -167,57 +183,37 @@ fn seat(world: &World, controller: &Controller, seat: &SeatObject, wanted: (u8, 
         url_of: None,
         ordered: seat.ordered,
         keeper: match &seat.keeper {
-            // What it said before may be long past.
+            // The report of a silent agent may be outdated.
             KeeperView::Refused { .. } if !world.nodes[seat.node].agent_answers() => {
                 KeeperView::NotPrepared { why: "its agent has not answered".into() }
             }
             said => said.clone(),
         },
-        // Nobody upgrades the operator here; `shipped/` does.
+        // Upgrades of the operator are covered by `tests/simulation`.
         binary: KeeperBinary::Unknown,
-        restart_ordered_ms: seat
-            .restart
-            .filter(|restart| seat.restarted != Some(restart.id))
-            .map(|_| seat.changed_at)
-            .or_else(|| seat.pod_ordered_ms()),
-        replaced_ms: seat.pod_replaced_ms(),
-        may_go_back: seat.may_go_back(),
-        runs_with: both(
-            seat.pod_runs_with(wanted.1),
-            match seat.runs_with {
-                Some(_)
-                    if seat.restart.is_some_and(|restart| seat.restarted != Some(restart.id)) =>
-                {
-                    RunsWith::UnderWay
-                }
-                Some(runs) if runs != wanted.0 => RunsWith::Outdated,
-                None if seat.settings != wanted.0 => RunsWith::Outdated,
-                Some(_) | None => RunsWith::Current,
-            },
-        ),
+        restart_ordered_at: restart_ordered_at.map(time),
+        replaced_at: report
+            .and_then(|report| seat.pod.applied(&report))
+            .map(|request| time(request.at)),
+        may_roll_back: seat.pod.previous().is_some(),
+        runs_with: settings.runs_with(&wanted.0).and(seat.pod_runs_with(wanted.1)),
         problem: None,
-        no_progress_since_ms: seat
+        no_progress_since: seat
             .ordered
             .and_then(|id| controller.progress.get(&id))
-            .map(Progress::since_ms),
-        away_since_ms: controller.absences.away_since(&seat.node),
-        up_since_ms: seat.ordered.and_then(|id| world.raft.up_since(id)),
+            .map(Progress::since),
+        away_since: controller.absences.away_since(&seat.node),
+        up_since: seat.ordered.and_then(|id| world.raft.up_since(id)).map(time),
         is_leaving: is_away(world, seat.node) || world.nodes[seat.node].cordoned,
-        // A drain is one instant here; `shipped/` has its ends.
-        drains_in_vain: 0,
-        unsettled_since_ms: seat.ordered.and_then(|id| controller.absences.down_since(id)),
-        down_since_ms: seat.ordered.and_then(|id| controller.absences.down_since(id)),
+        // A drain takes no time here. Failed ones are covered by `tests/simulation`.
+        failed_drains: 0,
+        unsettled_since: seat.ordered.and_then(|id| controller.absences.down_since(id)),
+        down_since: seat.ordered.and_then(|id| controller.absences.down_since(id)),
     }
 }
 
-/// What is said of the settings and of the pod, as one.
-fn both(pod: RunsWith, settings: RunsWith) -> RunsWith {
-    let worst = [RunsWith::UnderWay, RunsWith::Unknown, RunsWith::Outdated];
-    worst.into_iter().find(|one| pod == *one || settings == *one).unwrap_or(RunsWith::Current)
-}
-
 fn boot(world: &World, api: &Api) -> Boot {
-    if api.beginning.is_some() {
+    if api.bootstrap.is_some() {
         return Boot::None;
     }
     let host = match world.boot.host {
@@ -234,19 +230,23 @@ fn boot(world: &World, api: &Api) -> Boot {
     }
 }
 
-fn etcd(world: &World, controller: &mut Controller, sight: &Sight) -> Etcd {
-    if sight.no_etcd || world.raft.leader.is_none() || world.raft.spare_voters() < 0 {
-        return Etcd::Unknown { why: "no leader, or no answer".into() };
+fn etcd(world: &World, controller: &mut Controller, visibility: &Visibility) -> Etcd {
+    if visibility.no_etcd || world.raft.leader.is_none() || world.raft.spare_voters() < 0 {
+        return Etcd::Unknown {
+            why: "no leader, or no response".into(),
+            cause: Unreachable::Members,
+        };
     }
     let before = std::mem::take(&mut controller.lags);
     let members = world.raft.config.iter().enumerate().map(|(position, listed)| {
-        let muted =
-            sight.mute & 1_u8.checked_shl(u32::try_from(position).unwrap_or(8)).unwrap_or(0) != 0;
+        let muted = visibility.mute
+            & 1_u8.checked_shl(u32::try_from(position).unwrap_or(8)).unwrap_or(0)
+            != 0;
         let health = if muted { EtcdHealth::Unknown } else { health(world, listed, &before) };
         if let EtcdHealth::Healthy { lag, .. } = health {
             controller.lags.insert(listed.id, lag.0);
         }
-        EtcdMember {
+        ListedMember {
             id: listed.id,
             name: listed.name.clone(),
             peer_urls: vec![listed.peer_url.clone()],
@@ -257,7 +257,7 @@ fn etcd(world: &World, controller: &mut Controller, sight: &Sight) -> Etcd {
     Etcd::Known { cluster: ClusterId(7), members: members.collect() }
 }
 
-/// How the learners get on: their data's size by the node's agent, what they have applied by themselves.
+/// Tracks the learners' progress, from their agents' sizes and their own applied indexes.
 fn note_progress(world: &World, controller: &mut Controller, etcd: &Etcd) {
     let Etcd::Known { members, .. } = etcd else { return };
     let learner = |id: &MemberId| members.iter().any(|m| m.id == *id && m.is_learner);
@@ -274,15 +274,15 @@ fn note_progress(world: &World, controller: &mut Controller, etcd: &Etcd) {
         controller
             .progress
             .entry(member.id)
-            .and_modify(|p| p.note(world.now, sample, PATIENCE_MS))
-            .or_insert_with(|| Progress::begin(world.now, sample));
+            .and_modify(|p| p.note(time(world.now), sample, LEARNER_TIMEOUT))
+            .or_insert_with(|| Progress::begin(time(world.now), sample));
     }
 }
 
 fn note_down(world: &World, controller: &mut Controller, etcd: &Etcd) {
     let Etcd::Known { members, .. } = etcd else { return };
     let is_down =
-        |m: &&EtcdMember| !m.is_learner && !matches!(m.health, EtcdHealth::Healthy { .. });
+        |m: &&ListedMember| !m.is_learner && !matches!(m.health, EtcdHealth::Healthy { .. });
     let down: Vec<MemberId> = members.iter().filter(is_down).map(|m| m.id).collect();
     let seat = |seat: &SeatObject| SeatSeen {
         node: seat.node,
@@ -290,26 +290,28 @@ fn note_down(world: &World, controller: &mut Controller, etcd: &Etcd) {
         member: seat.ordered,
     };
     let seats: Vec<_> = controller.cache.iter().flat_map(|api| &api.seats).map(seat).collect();
-    controller.absences.note(world.now, REPLACE_AFTER_MS, &down, &seats);
+    controller.absences.note(time(world.now), REPLACE_AFTER, &down, &seats);
 }
 
-/// The kubelet's Lease runs out.
+/// The node's Lease expires without power.
 fn is_away(world: &World, node: usize) -> bool {
     let node = &world.nodes[node];
     node.on_since.is_none() || node.readiness == Readiness::NotReady
 }
 
 fn health(world: &World, listed: &Listed, before: &BTreeMap<MemberId, u64>) -> EtcdHealth {
-    match world.raft.processes.get(&listed.id).map(|p| p.life) {
-        // It has not published itself, and serves nobody.
-        Some(Life::Up { .. }) if listed.name.is_empty() => EtcdHealth::Unknown,
-        Some(Life::Up { .. }) if world.raft.alarms.contains(&listed.id) => EtcdHealth::Unhealthy,
-        Some(Life::Up { .. }) => EtcdHealth::Healthy {
+    match world.raft.processes.get(&listed.id).map(|p| p.state) {
+        // It has not published its name, and serves no clients.
+        Some(ProcessState::Up { .. }) if listed.name.is_empty() => EtcdHealth::Unknown,
+        Some(ProcessState::Up { .. }) if world.raft.alarms.contains(&listed.id) => {
+            EtcdHealth::Unhealthy
+        }
+        Some(ProcessState::Up { .. }) => EtcdHealth::Healthy {
             is_leader: world.raft.leader == Some(listed.id),
             lag: (world.raft.lag(listed.id), before.get(&listed.id).copied()),
         },
         // A draining member takes no new client.
-        Some(Life::Draining { .. } | Life::Down) | None => EtcdHealth::Unknown,
+        Some(ProcessState::Draining { .. } | ProcessState::Down) | None => EtcdHealth::Unknown,
     }
 }
 
@@ -331,7 +333,7 @@ fn preflight(world: &World, api: &Api) -> Preflight {
     }
 }
 
-/// The agents' counts, put together. An agent that doesn't answer counts for nothing it said before.
+/// Combines the agents' counts. Those of an agent that does not respond are discarded.
 fn clients(world: &World, api: &Api, seats: &[&SeatObject]) -> ClientCounts {
     let unknown = |missing: &str| ClientCounts::Unknown { missing: missing.to_owned() };
     if api.count_at.is_none() {
@@ -341,11 +343,11 @@ fn clients(world: &World, api: &Api, seats: &[&SeatObject]) -> ClientCounts {
         api.counts.get(node).and_then(Option::as_ref).filter(|_| world.nodes[node].agent_answers())
     };
     let mut to_members = Vec::new();
-    let mut listening_since_ms = 0;
+    let mut listening_since = 0;
     for seat in seats {
         match answer(seat.node).map(|c| (c.listening_since, &c.to_member)) {
             Some((Some(since), counts)) => {
-                listening_since_ms = listening_since_ms.max(since);
+                listening_since = listening_since.max(since);
                 to_members.push(counts);
             }
             Some((None, _)) | None => return unknown(&world.nodes[seat.node].name),
@@ -364,5 +366,5 @@ fn clients(world: &World, api: &Api, seats: &[&SeatObject]) -> ClientCounts {
         to_members: to_members.iter().map(|m| m.get(server).copied().unwrap_or(0)).collect(),
     };
     let remotes = (0..world.servers.len()).map(remote).collect();
-    ClientCounts::Known { listening_since_ms, remotes }
+    ClientCounts::Known { listening_since: time(listening_since), remotes }
 }

@@ -1,248 +1,176 @@
-//! Pods: what the spec wants, what a seat's order has, what runs there. As `controller/pods.rs` and `agent/manifest.rs` have it, as far as images go whose
-//! etcd can read the data of the others.
+//! The members' pods. The controller's part calls the planner's rules; the agent's part is modelled
+//! here.
+//!
+//! All images have the same etcd version, so each can read the data of the others.
 
-use etcd_operator_plan::{KeeperView, MemberId, Preparation, RunsWith};
+use std::time::Duration;
+
+use etcd_operator_plan::rollout::pod::{self, MemberHealth, PodReport};
+use etcd_operator_plan::rollout::preparation::{
+    ImageChange, ImageCheck, Outdated, SnapshotRequest,
+};
+use etcd_operator_plan::{KeeperView, MemberId, Preparation, RollOutTimers, RunsWith};
 
 use crate::api::{Api, SeatObject};
-use crate::raft::Life;
+use crate::raft::ProcessState;
 use crate::world::World;
-use crate::{Ms, checks};
+use crate::{Ms, checks, time};
 
-/// What a pod is made from, as a number.
+/// A number that stands for a pod.
 pub type Pod = u8;
-/// One whose image proves itself, and whose etcd does not come up.
+/// A pod whose image passes the check, and whose etcd fails to start.
 pub const BAD: Pod = 9;
-/// One whose image cannot be run.
+/// A pod whose image cannot be run.
 pub const BROKEN: Pod = 8;
 
-/// From the new manifest until its keeper runs, ms.
+/// The time from a new manifest until its keeper runs.
 const REPLACED_MS: Ms = 2_000;
+const VERSION: &str = "3.6.16";
 
-/// The pod in a seat's order.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct PodOrder {
-    /// What it is to be.
-    pub pod: Pod,
-    /// The order to put it in the place of the one that runs.
-    pub roll_out: Option<RollOut>,
-    /// What did not come up, and was taken back.
-    pub rolled_back: Option<Pod>,
-    /// What the agent is to prove.
-    pub prove: Option<Pod>,
-}
+/// The pod in a seat's spec.
+pub type PodOrder = pod::PodOrder<Pod, Request>;
 
-/// An order to replace a pod.
+/// The identity of a request to replace a pod.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct RollOut {
-    /// When it was given.
+pub struct Request {
+    /// When it was made.
     pub at: Ms,
-    /// What was there before.
-    pub before: Option<Pod>,
-    /// It was taken back: what runs stays.
-    pub stays: bool,
-    /// The faults up to the observation that it rests on, for the checks.
+    /// The number of faults before the observation on which it is based.
     pub faults_seen: u64,
 }
 
-/// What an agent says of the pod on its node.
+/// What an agent reports about the pod on its node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct PodStatus {
-    /// What lies there.
-    pub there: Pod,
-    /// Whether that is what runs.
+    /// The pod in the manifest.
+    pub manifest: Pod,
+    /// Whether that pod is running.
     pub runs: bool,
-    /// What it has proven.
-    pub proven: Option<Pod>,
-    /// When the spec changed that it has read last.
+    /// The pod whose image was checked.
+    pub checked: Option<Pod>,
+    /// When the last spec that the agent has read was written.
     pub read: Ms,
 }
 
 impl SeatObject {
-    /// Whether its agent may still act on an earlier spec.
-    fn is_unread(&self) -> bool {
-        self.pod_status.is_some_and(|status| status.read < self.changed_at)
+    /// The agent's report, as the planner's rules take it.
+    pub(crate) fn pod_report(&self) -> Option<PodReport<Pod>> {
+        self.pod_status.map(|status| PodReport {
+            pod: status.manifest,
+            is_running: Some(status.runs),
+            is_stale: status.read < self.changed_at,
+            has_rolled_back: false,
+        })
     }
 
-    /// As the planner takes the pod.
     pub(crate) fn pod_runs_with(&self, wanted: Pod) -> RunsWith {
-        let (order, roll_out) = (&self.pod, self.pod.roll_out);
-        let Some(status) = self.pod_status else {
-            return match roll_out {
-                Some(_) => RunsWith::UnderWay,
-                None if order.pod == wanted => RunsWith::Current,
-                None => RunsWith::Unknown,
-            };
-        };
-        match roll_out {
-            Some(RollOut { before: None, stays: false, .. })
-                if order.pod == status.there && order.pod != wanted =>
-            {
-                RunsWith::Outdated
-            }
-            _ if !status.runs => RunsWith::UnderWay,
-            Some(_) => RunsWith::UnderWay,
-            None if status.there == wanted => RunsWith::Current,
-            None if self.is_unread() => RunsWith::UnderWay,
-            None => RunsWith::Outdated,
-        }
-    }
-
-    /// When the pod that has not been replaced yet was ordered.
-    pub(crate) fn pod_ordered_ms(&self) -> Option<Ms> {
-        let status = self.pod_status?;
-        self.pod
-            .roll_out
-            .filter(|_| self.pod.pod != status.there || !status.runs)
-            .map(|order| order.at)
-    }
-
-    /// When the pod that is there now was ordered.
-    pub(crate) fn pod_replaced_ms(&self) -> Option<Ms> {
-        let status = self.pod_status?;
-        self.pod.roll_out.filter(|_| self.pod.pod == status.there).map(|order| order.at)
-    }
-
-    /// Whether the pod before can be put back.
-    pub(crate) fn may_go_back(&self) -> bool {
-        self.pod.roll_out.is_some_and(|order| order.before.is_some())
-    }
-
-    /// The order to put what the spec wants there; whether it is another pod.
-    pub(crate) fn roll_out(&mut self, wanted: Pod, now: Ms, faults_seen: u64) -> bool {
-        let Some(there) =
-            self.pod_status.map(|status| status.there).filter(|there| *there != wanted)
-        else {
-            return false;
-        };
-        self.pod.pod = wanted;
-        self.pod.roll_out =
-            Some(RollOut { at: now, before: Some(there), stays: false, faults_seen });
-        true
-    }
-
-    /// No other pod after all.
-    pub(crate) fn call_off_pod(&mut self) {
-        let Some(order) = self.pod.roll_out.take() else { return };
-        let given_back = self.pod.rolled_back.take();
-        let runs = self.pod_status.filter(|status| status.runs).map(|status| status.there);
-        if let Some(stays) = order.before.or(runs).or(given_back) {
-            self.pod.pod = stays;
-        }
-    }
-
-    /// The pod that was there before is put back.
-    pub(crate) fn roll_back(&mut self, now: Ms, faults_seen: u64) {
-        let Some(before) = self.pod.roll_out.and_then(|order| order.before) else { return };
-        self.pod.rolled_back = Some(std::mem::replace(&mut self.pod.pod, before));
-        self.pod.roll_out = Some(RollOut { at: now, before: None, stays: false, faults_seen });
+        self.pod.runs_with(self.pod_report().as_ref(), &wanted)
     }
 }
 
-/// What was taken back, where the spec still wants it.
+/// Names the pod that was rolled back, if the spec still wants it.
 pub(crate) fn rolled_back(api: &Api) -> Option<String> {
-    let is_refused = |seat: &SeatObject| seat.pod.rolled_back == Some(api.pod);
-    api.seats.iter().any(is_refused).then(|| format!("pod {} did not come up", api.pod))
+    let has_failed = |seat: &SeatObject| seat.pod.rolled_back == Some(api.pod);
+    api.seats.iter().any(has_failed).then(|| format!("pod {} failed to start", api.pod))
 }
 
-/// What is there of that which must be before the first member is restarted with another image.
-pub(crate) fn preparation(api: &Api) -> Preparation {
-    let outdated =
-        || api.seats.iter().filter(|s| s.pod_status.is_some_and(|status| status.there != api.pod));
-    let proven = |seat: &SeatObject| seat.pod_status.and_then(|status| status.proven);
-    if outdated().any(|seat| seat.pod.prove != Some(api.pod)) {
-        Preparation::NotAsked
-    } else if let Some(seat) = outdated().find(|seat| proven(seat) != Some(api.pod)) {
-        // How long that takes is not told: nobody here waits for five minutes for it.
-        Preparation::Pending { missing: format!("the proof on {}", seat.node), since_ms: Ms::MAX }
-    } else if api.pod == BROKEN && outdated().next().is_some() {
-        Preparation::Failed { why: "the image cannot be run".into() }
-    } else {
-        Preparation::Ready
+/// How far the checks of the wanted image are.
+pub(crate) fn preparation(world: &World, api: &Api) -> Preparation {
+    let version = if api.pod == BROKEN { "" } else { VERSION };
+    let check = ImageCheck { version, message: "it is broken", reads_log: Some(true) };
+    let outdated = api.seats.iter().filter_map(|seat| {
+        let status = seat.pod_status.filter(|status| status.manifest != api.pod)?;
+        Some(Outdated {
+            node: &world.nodes[seat.node].name,
+            image: "old",
+            responds: true,
+            is_check_requested: seat.requests.check == Some(api.pod),
+            check: (status.checked == Some(api.pod)).then_some(check),
+        })
+    });
+    let change = ImageChange {
+        cluster: "c",
+        image: "new",
+        version: VERSION,
+        outdated: outdated.collect(),
+        members: &[],
+        // Neither the snapshot nor the timeout of the preparation is modelled.
+        snapshot: Some(SnapshotRequest { node: "", is_taken: true, problem: "" }),
+        pending_since: time(Ms::MAX),
+    };
+    change.preparation()
+}
+
+/// The pod of a new seat.
+pub(crate) fn of_new(world: &World) -> Pod {
+    let is_up = |seat: &&SeatObject| seat.ordered.is_some_and(|id| is_up(world, id));
+    let manifest =
+        |seat: &SeatObject| seat.pod_status.map_or(seat.pod.pod, |status| status.manifest);
+    pod::for_new_member(world.api.seats.iter().filter(is_up).map(manifest), world.api.pod, |pod| {
+        *pod
+    })
+}
+
+/// Whether a member that is down with a new pod has yet to be rolled back.
+pub(crate) fn awaits_roll_back(world: &World) -> bool {
+    let is_down = |seat: &SeatObject| !seat.ordered.is_some_and(|id| is_up(world, id));
+    world.api.seats.iter().any(|seat| seat.pod.previous().is_some() && is_down(seat))
+}
+
+/// Finishes or withdraws the requests for pods, as the controller does before it plans.
+pub(crate) fn sync(world: &mut World) {
+    let (wanted, now) = (world.api.pod, world.now);
+    let is_over = rolled_back(&world.api).is_some()
+        || world.api.seats.iter().all(|seat| seat.pod_runs_with(wanted) == RunsWith::Current);
+    let timers = RollOutTimers { settle: Duration::ZERO, ..RollOutTimers::default() };
+    for index in 0..world.api.seats.len() {
+        let is_healthy = world.api.seats[index].ordered.is_some_and(|id| is_up(world, id));
+        let seat = &mut world.api.seats[index];
+        let Some(report) = seat.pod_report() else { continue };
+        let health = MemberHealth {
+            is_running: seat.keeper == KeeperView::Running,
+            is_healthy,
+            may_roll_back: seat.pod.previous().is_some(),
+            ..MemberHealth::default()
+        };
+        let (pod, check) = (seat.pod.clone(), seat.requests.check);
+        seat.pod.sync(&report, &wanted, pod.outcome(&report, &health, time(now), timers));
+        seat.requests.sync((!is_over).then_some(&wanted));
+        if seat.pod != pod || seat.requests.check != check {
+            seat.changed_at = now;
+        }
     }
 }
 
-/// Asks for the proofs that are missing.
+/// Requests the missing image checks.
 pub(crate) fn prepare(world: &mut World) {
     let (wanted, now) = (world.api.pod, world.now);
     for seat in world
         .api
         .seats
         .iter_mut()
-        .filter(|s| s.pod_status.is_some_and(|status| status.there != wanted))
+        .filter(|s| s.pod_status.is_some_and(|status| status.manifest != wanted))
     {
-        (seat.pod.prove, seat.changed_at) = (Some(wanted), now);
+        (seat.requests.check, seat.changed_at) = (Some(wanted), now);
     }
-}
-
-/// Of a member that is made now: what the spec wants, unless that is still to be rolled out.
-pub(crate) fn of_new(world: &World) -> Pod {
-    let is_up = |seat: &&SeatObject| seat.ordered.is_some_and(|id| is_up(world, id));
-    let there = |seat: &SeatObject| seat.pod_status.map_or(seat.pod.pod, |status| status.there);
-    let pods = world.api.seats.iter().filter(is_up).map(there);
-    pods.filter(|pod| *pod != world.api.pod).min().unwrap_or(world.api.pod)
 }
 
 fn is_up(world: &World, id: MemberId) -> bool {
     world.raft.leader.is_some()
-        && matches!(world.raft.processes.get(&id).map(|p| p.life), Some(Life::Up { .. }))
+        && matches!(world.raft.processes.get(&id).map(|p| p.state), Some(ProcessState::Up { .. }))
 }
 
-/// Whether a member that was given another pod, and is not up, has still to be given back the one before.
-pub(crate) fn is_awaited(world: &World) -> bool {
-    let is_down = |seat: &SeatObject| !seat.ordered.is_some_and(|id| is_up(world, id));
-    world.api.seats.iter().any(|seat| seat.may_go_back() && is_down(seat))
-}
-
-/// Puts orders right, as the controller does before it plans: one that is done with goes; so does one whose pod nobody wants any more.
-pub(crate) fn put_right(world: &mut World) {
-    let (wanted, now) = (world.api.pod, world.now);
-    let is_over = rolled_back(&world.api).is_some()
-        || world.api.seats.iter().all(|seat| seat.pod_runs_with(wanted) == RunsWith::Current);
-    for index in 0..world.api.seats.len() {
-        let is_healthy = world.api.seats[index].ordered.is_some_and(|id| is_up(world, id));
-        let seat = &mut world.api.seats[index];
-        let Some(right) =
-            right(seat, wanted, is_healthy, is_over).filter(|right| *right != seat.pod)
-        else {
-            continue;
-        };
-        (seat.pod, seat.changed_at) = (right, now);
-    }
-}
-
-fn right(seat: &SeatObject, wanted: Pod, is_healthy: bool, is_over: bool) -> Option<PodOrder> {
-    let status = seat.pod_status?;
-    let mut right = seat.pod.clone();
-    let (is_read, is_there) = (!seat.is_unread(), right.pod == status.there);
-    let is_well =
-        is_there && status.runs && is_read && seat.keeper == KeeperView::Running && is_healthy;
-    let is_refused = right.rolled_back == Some(wanted);
-    let stays = right.roll_out.is_some_and(|order| order.stays);
-    if status.there == wanted && status.runs && !is_there && !is_refused {
-        right.pod = wanted;
-        right.roll_out.iter_mut().for_each(|order| (order.before, order.stays) = (None, true));
-    } else if is_well || stays && is_read && is_there {
-        right.roll_out = None;
-    } else if stays && is_read {
-        (right.pod, right.roll_out) = (status.there, None);
-    } else if is_there && right.pod != wanted && !seat.may_go_back() {
-        right.roll_out.iter_mut().for_each(|order| order.before = None);
-    }
-    right.rolled_back = right.rolled_back.filter(|pod| *pod == wanted);
-    right.prove = right.prove.filter(|pod| !is_over && *pod == wanted);
-    Some(right)
-}
-
-/// The agent's part: it proves what it is asked to, and replaces the pod where that is ordered and the others are a quorum without it.
-pub(crate) fn obey(world: &mut World, node: usize, order: &PodOrder) {
-    let (now, looks) = (world.now, world.keepers_look);
+/// The agent checks the requested image, and replaces the pod on request if the other members form
+/// a quorum.
+pub(crate) fn obey(world: &mut World, node: usize, order: &PodOrder, check: Option<Pod>) {
+    let (now, looks) = (world.now, world.keepers_check_quorum);
     let Some(keeper) = world.nodes[node].keeper.as_mut() else { return };
-    keeper.proven = order.prove;
+    keeper.checked = check;
     if keeper.pod == order.pod {
         return;
     }
     let own = keeper.data.filter(|data| world.raft.runs(*data));
-    let roll_out = order.roll_out.filter(|roll_out| !roll_out.stays);
+    let roll_out = order.roll_out.filter(|roll_out| !roll_out.is_cancelled);
     if roll_out.is_none() && keeper.order.is_some() {
         return;
     }
@@ -255,6 +183,10 @@ pub(crate) fn obey(world: &mut World, node: usize, order: &PodOrder) {
     }
     (keeper.pod, keeper.restarts_until) = (order.pod, Some(now + REPLACED_MS));
     if let Some(own) = own {
-        checks::restarts(world, own, roll_out.map_or(u64::MAX, |roll_out| roll_out.faults_seen));
+        checks::restarts(
+            world,
+            own,
+            roll_out.map_or(u64::MAX, |roll_out| roll_out.request.faults_seen),
+        );
     }
 }

@@ -1,9 +1,11 @@
-//! etcd as the operator meets it: one committed configuration, processes with their logs, elections, and the checks that etcd makes
-//! before a membership change. A change commits with a quorum of the configuration before it (raft's simple change); what it does to
-//! the configuration after it is for the checks in `checks.rs` to judge.
+//! etcd as the operator sees it: one committed configuration, processes with their logs, elections,
+//! and etcd's checks before a membership change. A change commits with a quorum of the previous
+//! configuration, and `checks.rs` judges its effect.
 //!
-//! Left out: partitions of voters. All living voters of one cluster reach each other; what a controller cannot see is `observe.rs`'s matter.
-//! A learner may be on a slow or dead link.
+//! Partitions between voters are not modelled, so all running voters reach each other. `observe.rs`
+//! models what a controller cannot see. A learner may have a slow or dead link.
+
+mod membership;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,20 +16,19 @@ use crate::log::Log;
 
 /// etcd's election timeout, ms (`--election-timeout`).
 pub const ELECTION_MS: Ms = 1_000;
-/// After how long without the API a controller has lost its Lease, and with it what it knew, ms.
+/// How long without the API it takes a controller to lose its Lease, and with it its state.
 pub(crate) const LEASE_MS: Ms = 15_000;
-/// How long every voter must have been connected before etcd accepts a MemberAdd, ms (etcd: `HealthInterval`).
+/// How long every voter must have been connected before etcd accepts a MemberAdd, ms (etcd:
+/// `HealthInterval`).
 pub const STRICT_CHECK_MS: Ms = 5_000;
-/// How long etcd's drain after SIGTERM lasts while a client's stream is open on it, ms (measured, testbed).
+/// How long etcd drains after SIGTERM while a client's stream is open, as measured on the test bed.
 pub const DRAIN_MS: Ms = 7_000;
 /// Entries per ms that a learner receives: 50,000 entries take 2.5 s.
 const LEARNER_ENTRIES_PER_MS: u64 = 20;
-/// A learner may be promoted when it has this share of the leader's log, in tenths (etcd: `readyPercentThreshold`).
-const PROMOTE_TENTHS: u64 = 9;
 
 /// Whether a process runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Life {
+pub enum ProcessState {
     /// It does not.
     Down,
     /// It runs.
@@ -48,7 +49,7 @@ pub struct Process {
     /// Its log on disk: survives power cuts.
     pub log: Log,
     /// Whether it runs.
-    pub life: Life,
+    pub state: ProcessState,
 }
 
 /// A member as listed.
@@ -87,11 +88,11 @@ pub const QUOTA_MIB: u64 = 8 << 10;
 /// The members' databases.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Databases {
-    /// Size, and how much of it is in use, MiB, of those that have grown.
+    /// The size and the part in use of the databases that have grown, in MiB.
     pub sizes: BTreeMap<MemberId, (u64, u64)>,
-    /// Whom the alarms NOSPACE name: no write passes.
+    /// The members that the NOSPACE alarms name. No write succeeds meanwhile.
     pub full: BTreeSet<MemberId>,
-    /// Until when a member is being defragmented: it answers nobody.
+    /// Until when each member is being defragmented, and serves no clients.
     pub busy: BTreeMap<MemberId, Ms>,
 }
 
@@ -106,46 +107,48 @@ pub struct Raft {
     pub leader: Option<MemberId>,
     /// The commit index.
     pub commit: u64,
-    /// Names that members publish when they start; others get one of their peer URL.
+    /// The names that members publish when they start. The default is derived from the peer URL.
     pub names: BTreeMap<MemberId, String>,
-    /// Versions of etcd, where members run others than the World's own.
+    /// The members' etcd versions, if they differ from the default.
     pub versions: BTreeMap<MemberId, String>,
-    /// The version that the data is of: with it an older etcd cannot read it.
+    /// The storage version. An older etcd cannot read the data.
     pub data_version: String,
-    /// Since when all voters run a newer etcd and none holds it down, ms.
+    /// Since when all voters run a newer etcd than that, with no downgrade enabled.
     pub rises_since: Option<Ms>,
-    /// The version that etcd was told to convert it for, and when (ms).
+    /// The target of the enabled downgrade, and when it was enabled.
     pub downgrade: Option<(String, Ms)>,
-    /// Peer URLs on whose link a learner gets so many entries per second: 0 = a dead link.
+    /// The entries per second that a learner receives at each slow peer URL. Zero is a dead link.
     pub slow: BTreeMap<String, u64>,
-    /// Members whose store is not the one that their log makes, and which one it is (`stores.rs`).
+    /// The corrupt members, each with a number for its data (`stores.rs`).
     pub corrupt: BTreeMap<MemberId, u8>,
-    /// Whom the alarms CORRUPT accuse: no write passes.
+    /// The members that the CORRUPT alarms name. No write succeeds meanwhile.
     pub alarms: BTreeSet<MemberId>,
     /// Since when.
     pub(crate) alarmed_at: Ms,
-    /// Whether they say who it is: from 3.6 on.
+    /// Whether the alarms can name a member, as they do since etcd 3.6.
     pub alarms_name: bool,
     /// The databases, where their sizes matter.
     pub databases: Databases,
-    /// Whether a member that starts compares its store with each peer's, as etcd does: one that is right then finds a wrong one, too.
+    /// Whether a starting member compares its hash with each peer's, as etcd does. A correct member
+    /// then refuses to start beside a corrupt one.
     pub compares_with_each: bool,
-    /// When the next compaction shows whether the stores are equal.
+    /// When the next compaction compares the hashes.
     pub(crate) compacts_at: Option<Ms>,
-    /// `--strict-reconfig-check`, as far as removals go: a red case takes it away.
+    /// `--strict-reconfig-check` for removals. A negative control turns it off.
     pub strict: bool,
     /// `--max-learners`, the same everywhere.
     pub max_learners: usize,
     pub(crate) term: u64,
     pub(crate) leaderless_since: Ms,
-    /// When the last outage ended that was longer than a controller's Lease: nobody knows since when its members have been serving, but not before that.
+    /// The end of the last outage that was longer than the Lease. No controller has seen a member
+    /// serve for longer than that.
     pub(crate) outage_ended: Ms,
     pub(crate) changed_at: Ms,
     pub(crate) next_id: u64,
 }
 
 impl Raft {
-    /// A cluster of boot alone, with data in it.
+    /// A cluster of boot etcd alone, with some data.
     #[must_use]
     pub fn of_boot(boot: MemberId, peer_url: &str, entries: u64) -> Self {
         let listed =
@@ -154,7 +157,7 @@ impl Raft {
             config: vec![listed],
             processes: BTreeMap::from([(
                 boot,
-                Process { log: Log::with(entries), life: Life::Up { since: 0 } },
+                Process { log: Log::with(entries), state: ProcessState::Up { since: 0 } },
             )]),
             leader: Some(boot),
             commit: entries,
@@ -188,7 +191,7 @@ impl Raft {
         Self { config: Vec::new(), processes: BTreeMap::new(), leader: None, ..raft }
     }
 
-    /// A new cluster of one member; on an empty disk, and never beside another one.
+    /// Bootstraps a cluster of one member on an empty disk.
     pub fn found(&mut self, now: Ms, id: MemberId, peer_url: &str) {
         self.config.push(Listed {
             id,
@@ -196,13 +199,13 @@ impl Raft {
             peer_url: peer_url.into(),
             learner: false,
         });
-        self.processes.insert(id, Process { log: Log::with(1), life: Life::Down });
+        self.processes.insert(id, Process { log: Log::with(1), state: ProcessState::Down });
         (self.commit, self.next_id) = (1, id.0.wrapping_add(1).max(2));
         self.changed(now);
         self.start(now, id);
     }
 
-    /// Whether an alarm is raised. Deletes, which would pass with NOSPACE, are none of the World's.
+    /// Whether an alarm is raised. Deletes, which succeed during NOSPACE, are not modelled.
     #[must_use]
     pub fn refuses_writes(&self) -> bool {
         !self.alarms.is_empty() || !self.databases.full.is_empty()
@@ -222,21 +225,22 @@ impl Raft {
     /// Whether its process runs, draining or not.
     #[must_use]
     pub fn runs(&self, id: MemberId) -> bool {
-        self.processes.get(&id).is_some_and(|p| p.life != Life::Down)
+        self.processes.get(&id).is_some_and(|p| p.state != ProcessState::Down)
     }
 
     /// Since when it is up, as a controller knows it.
     pub(crate) fn up_since(&self, id: MemberId) -> Option<Ms> {
-        match self.processes.get(&id)?.life {
-            Life::Up { since } => Some(since.max(self.outage_ended)),
-            Life::Down | Life::Draining { .. } => None,
+        match self.processes.get(&id)?.state {
+            ProcessState::Up { since } => Some(since.max(self.outage_ended)),
+            ProcessState::Down | ProcessState::Draining { .. } => None,
         }
     }
 
     /// Whether a new client gets an answer from it: it runs, is not draining, and knows a leader.
     #[must_use]
     pub fn serves(&self, id: MemberId) -> bool {
-        let up = self.processes.get(&id).is_some_and(|p| matches!(p.life, Life::Up { .. }));
+        let up =
+            self.processes.get(&id).is_some_and(|p| matches!(p.state, ProcessState::Up { .. }));
         up && self.leader.is_some() && self.listed(id).is_some()
     }
 
@@ -264,7 +268,8 @@ impl Raft {
         self.leader.is_some_and(|l| self.runs(l)) && self.spare_voters() >= 0
     }
 
-    /// Lets `ms` pass: the leader steps down or is elected, members follow it. Whether a new leader was elected.
+    /// Lets `ms` pass, in which the leader steps down or is elected and the members follow it.
+    /// Returns whether there was an election.
     pub(crate) fn tick(&mut self, now: Ms, ms: Ms) -> bool {
         if self.leader.is_some()
             && !(self.works() && self.leader.is_some_and(|l| self.listed(l).is_some()))
@@ -287,7 +292,7 @@ impl Raft {
             return false;
         }
         let draining = |id: &MemberId| {
-            matches!(self.processes.get(id).map(|p| p.life), Some(Life::Draining { .. }))
+            matches!(self.processes.get(id).map(|p| p.state), Some(ProcessState::Draining { .. }))
         };
         let candidates = self.voters().filter(|id| self.runs(*id));
         let best = candidates
@@ -298,7 +303,8 @@ impl Raft {
         best.is_some()
     }
 
-    /// A new leader begins its term with an empty entry: only entries of its own term are committed by counting (raft §5.4.2).
+    /// A new leader begins its term with an empty entry: only entries of its own term are committed
+    /// by counting (raft §5.4.2).
     fn lead(&mut self, winner: MemberId) {
         self.term += 1;
         self.leader = Some(winner);
@@ -309,14 +315,16 @@ impl Raft {
         self.follow(0);
     }
 
-    /// Voters follow at once; learners by what their link carries in so many ms, unless they have caught up.
+    /// Voters follow at once; learners by what their link carries in so many ms, unless they have
+    /// caught up.
     fn follow(&mut self, ms: Ms) {
         let Some(leader) = self.leader.and_then(|l| self.processes.get(&l)).map(|p| p.log.clone())
         else {
             return;
         };
         for member in &self.config {
-            let Some(process) = self.processes.get_mut(&member.id).filter(|p| p.life != Life::Down)
+            let Some(process) =
+                self.processes.get_mut(&member.id).filter(|p| p.state != ProcessState::Down)
             else {
                 continue;
             };
@@ -352,7 +360,8 @@ impl Raft {
         if self.config.iter().all(|m| !m.name.is_empty()) || !self.works() {
             return;
         }
-        // A learner serves nobody before it has the data; on a link of full speed that is soon enough not to matter here.
+        // A learner serves no clients until it has the data. That delay matters only on a slow
+        // link.
         let starves =
             |m: &Listed| self.slow.contains_key(&m.peer_url) && m.learner && self.lag(m.id) > 0;
         let ready: Vec<MemberId> =
@@ -379,140 +388,15 @@ impl Raft {
         (self.commit >= index).then_some((index, term))
     }
 
-    /// MemberAdd as learner.
-    ///
-    /// # Errors
-    /// etcd's own refusals.
-    pub fn add_learner(&mut self, now: Ms, peer_url: &str) -> Result<MemberId, Refusal> {
-        self.quorum()?;
-        if self.config.iter().any(|m| m.peer_url == peer_url) {
-            return Err(Refusal::PeerUrlExists);
-        }
-        let connected = |id: MemberId| {
-            self.processes
-                .get(&id)
-                .is_some_and(|p| matches!(p.life, Life::Up { since } if now.saturating_sub(since) >= STRICT_CHECK_MS))
-        };
-        // The learner is counted as a voter that is down (`mayAddMember`, from 3.5.30 and 3.6.11 on).
-        let (voters, up) =
-            self.voters().fold((0, 0), |(n, up), id| (n + 1, up + usize::from(connected(id))));
-        if voters > 1
-            && (now.saturating_sub(self.changed_at) < STRICT_CHECK_MS || up < quorum_of(voters + 1))
-        {
-            return Err(Refusal::Unhealthy);
-        }
-        if self.config.iter().filter(|m| m.learner).count() >= self.max_learners {
-            return Err(Refusal::TooManyLearners);
-        }
-        let id = MemberId(self.next_id);
-        self.next_id += 1;
-        // It gets the leader's store.
-        if let Some(store) = self.leader.and_then(|leader| self.corrupt.get(&leader).copied()) {
-            self.corrupt.insert(id, store);
-        }
-        self.config.push(Listed {
-            id,
-            name: String::new(),
-            peer_url: peer_url.into(),
-            learner: true,
-        });
-        self.changed(now);
-        Ok(id)
-    }
-
-    /// MemberUpdate.
-    ///
-    /// # Errors
-    /// etcd's own refusals.
-    pub fn update(&mut self, id: MemberId, peer_url: &str) -> Result<(), Refusal> {
-        self.quorum()?;
-        if self.config.iter().any(|m| m.id != id && m.peer_url == peer_url) {
-            return Err(Refusal::PeerUrlExists);
-        }
-        let listed = self.config.iter_mut().find(|m| m.id == id).ok_or(Refusal::NotFound)?;
-        peer_url.clone_into(&mut listed.peer_url);
-        Ok(())
-    }
-
-    /// MemberPromote.
-    ///
-    /// # Errors
-    /// etcd's own refusals.
-    pub fn promote(&mut self, now: Ms, id: MemberId) -> Result<(), Refusal> {
-        self.quorum()?;
-        if !self.listed(id).is_some_and(|m| m.learner) {
-            return Err(Refusal::NotFound);
-        }
-        let last =
-            self.leader.and_then(|l| self.processes.get(&l)).map_or(0, |p| p.log.last_index());
-        let own = self.processes.get(&id).map_or(0, |p| self.matched(&p.log));
-        // Nobody asks whether it still runs.
-        if own * 10 < last * PROMOTE_TENTHS {
-            return Err(Refusal::LearnerNotReady);
-        }
-        if let Some(member) = self.config.iter_mut().find(|m| m.id == id) {
-            member.learner = false;
-        }
-        self.changed(now);
-        Ok(())
-    }
-
-    /// MemberRemove. etcd itself refuses only what would leave too few started members.
-    ///
-    /// # Errors
-    /// etcd's own refusals.
-    pub fn remove(&mut self, now: Ms, id: MemberId) -> Result<(), Refusal> {
-        self.quorum()?;
-        let Some(member) = self.listed(id) else { return Err(Refusal::NotFound) };
-        let started = |m: &&Listed| !m.learner && !m.name.is_empty() && m.id != id;
-        let left = self.config.iter().filter(|m| !m.learner && m.id != id).count();
-        if !member.learner
-            && (left == 0 || self.config.iter().filter(started).count() < quorum_of(left))
-        {
-            return Err(Refusal::Unhealthy);
-        }
-        // One that is down is safe to remove; a living one must leave a quorum of living ones (`mayRemoveMember`).
-        let (voters, up) =
-            self.voters().fold((0, 0), |(n, up), v| (n + 1, up + usize::from(self.runs(v))));
-        if self.strict && !member.learner && self.runs(id) && up - 1 < quorum_of(voters - 1) {
-            return Err(Refusal::Unhealthy);
-        }
-        self.config.retain(|m| m.id != id);
-        if self.leader == Some(id) {
-            self.leader = None;
-            self.leaderless_since = now;
-        }
-        self.changed(now);
-        Ok(())
-    }
-
-    /// MoveLeader, sent to the leader `from`.
-    ///
-    /// # Errors
-    /// etcd's own refusals.
-    pub fn move_leader(&mut self, from: MemberId, to: MemberId) -> Result<(), Refusal> {
-        self.quorum()?;
-        let is_voter = self.listed(to).is_some_and(|m| !m.learner);
-        if self.leader != Some(from) || !is_voter || !self.runs(to) {
-            return Err(Refusal::NotFound);
-        }
-        self.lead(to);
-        Ok(())
-    }
-
-    fn quorum(&self) -> Result<(), Refusal> {
-        if self.works() { Ok(()) } else { Err(Refusal::NoQuorum) }
-    }
-
     fn changed(&mut self, now: Ms) {
         self.changed_at = now;
         self.propose();
     }
 
     /// The process of a member stops.
-    pub(crate) fn stop(&mut self, id: MemberId) {
+    pub fn stop(&mut self, id: MemberId) {
         if let Some(process) = self.processes.get_mut(&id) {
-            process.life = Life::Down;
+            process.state = ProcessState::Down;
         }
     }
 
@@ -526,10 +410,12 @@ impl Raft {
         if self.refuses(id) {
             return;
         }
-        let process =
-            self.processes.entry(id).or_insert(Process { log: Log::default(), life: Life::Down });
-        if process.life == Life::Down {
-            process.life = Life::Up { since: now };
+        let process = self
+            .processes
+            .entry(id)
+            .or_insert(Process { log: Log::default(), state: ProcessState::Down });
+        if process.state == ProcessState::Down {
+            process.state = ProcessState::Up { since: now };
         }
     }
 }

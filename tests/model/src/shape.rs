@@ -1,5 +1,6 @@
-//! What of a Run decides its future, as one number: two runs of the same shape go on alike. Times count as ages, and only up to the
-//! longest that anybody waits for; how long the log is does not count, who lags by how much does.
+//! A hash of all that determines a run's future, so that two runs of the same shape continue alike.
+//! Times count as ages, up to the longest wait that depends on them. Each member's lag counts, but
+//! the length of the log does not.
 
 use std::hash::{Hash, Hasher};
 
@@ -7,16 +8,16 @@ use etcd_operator_plan::{Gate, MemberId};
 
 use crate::api::{Api, Restart, SeatObject};
 use crate::clients::ApiServer;
-use crate::raft::{LEASE_MS, Life, Raft};
+use crate::raft::{LEASE_MS, ProcessState, Raft};
 use crate::stores::is_explained;
-use crate::world::{PATIENCE_MS, REPLACE_AFTER_MS, World};
+use crate::world::{LEARNER_TIMEOUT_MS, REPLACE_AFTER_MS, World};
 use crate::{Controller, Ms, Run};
 
 /// gRPC's longest backoff with its jitter, and the planner's 145 s.
 const LONGEST_MS: Ms = 150_000;
-/// After 10 min a human is told that a pod has not been replaced; after 5 the one before is put back.
+/// A pod is rolled back after 5 min, and an unfinished restart is reported after 10.
 const ROLL_OUT_MS: Ms = 601_000;
-/// The agents look every so often.
+/// The agents' polling interval.
 const BEAT_MS: Ms = 100;
 
 /// Feeds the shape into a hasher.
@@ -45,13 +46,13 @@ impl<H: Hasher> Shape<'_, H> {
         value.hash(self.into);
     }
 
-    /// How long ago, at most so long.
+    /// Hashes the age of a time, capped at `most`.
     fn age(&mut self, at: Ms, most: Ms) {
         let age = self.now.saturating_sub(at).min(most);
         self.put(&age);
     }
 
-    /// In how long.
+    /// Hashes the time that is left until `at`.
     fn due(&mut self, at: Ms) {
         let due = at.saturating_sub(self.now);
         self.put(&due);
@@ -78,7 +79,7 @@ impl<H: Hasher> Shape<'_, H> {
             ));
             if let Some(keeper) = &node.keeper {
                 self.age(keeper.since, 3_000);
-                self.put(&(keeper.order, keeper.data, &keeper.ran_here, &keeper.removed));
+                self.put(&(keeper.order, keeper.data, &keeper.started_members, &keeper.removed));
                 let open = keeper.restart.filter(|restart| keeper.restarted != Some(restart.id));
                 self.put(&(
                     keeper.settings,
@@ -86,7 +87,7 @@ impl<H: Hasher> Shape<'_, H> {
                     open.map(|restart| restart.faults_seen == world.trace.faults),
                 ));
                 self.put(&keeper.restarts_until.map(|until| until.saturating_sub(world.now)));
-                self.put(&(keeper.pod, keeper.proven, keeper.founded, keeper.elsewhere));
+                self.put(&(keeper.pod, keeper.checked, keeper.founded, keeper.elsewhere));
             }
         }
         let boot = &world.boot;
@@ -105,7 +106,7 @@ impl<H: Hasher> Shape<'_, H> {
         self.put(&(trace.violations.len(), trace.boot_removals, trace.signals.min(3)));
         for (id, (_, at)) in &trace.grown {
             self.put(id);
-            self.age(*at, PATIENCE_MS);
+            self.age(*at, LEARNER_TIMEOUT_MS);
         }
         let gate = trace.gates.last();
         self.put(&gate.map(|(_, ids)| ids));
@@ -137,21 +138,21 @@ impl<H: Hasher> Shape<'_, H> {
                 let agreed = best.agrees_up_to(&process.log);
                 (best.last_index() - agreed, process.log.last_index() - agreed)
             });
-            // A voter that is back has all at once; a member that is out gets nothing more.
+            // A returning voter catches up at once, and a removed member receives nothing.
             let most = match raft.listed(*id) {
                 Some(member) if member.learner => u64::MAX,
                 Some(_) => 1,
                 None => 0,
             };
             self.put(&(id, rank, behind.min(most), own));
-            match process.life {
-                Life::Down => self.put(&0_u8),
-                Life::Up { since } => {
+            match process.state {
+                ProcessState::Down => self.put(&0_u8),
+                ProcessState::Up { since } => {
                     self.put(&1_u8);
                     // The planner counts how long all have been listening.
                     self.age(since, LONGEST_MS);
                 }
-                Life::Draining { until } => {
+                ProcessState::Draining { until } => {
                     self.put(&2_u8);
                     self.due(until);
                 }
@@ -168,9 +169,9 @@ impl<H: Hasher> Shape<'_, H> {
             .iter()
             .map(|n| n.keeper.as_ref().and_then(|k| k.restart).map(|r| r.id))
             .collect();
-        self.put(&(&api.spec, api.settings, api.pod, api.beginning));
+        self.put(&(&api.spec, api.settings, api.pod, api.bootstrap));
         for evicted in &api.evicted {
-            self.maybe(*evicted, 64 * PATIENCE_MS);
+            self.maybe(*evicted, 64 * LEARNER_TIMEOUT_MS);
         }
         self.put(&api.evictions);
         for seat in &api.seats {
@@ -185,12 +186,12 @@ impl<H: Hasher> Shape<'_, H> {
             self.put(&(
                 pod.pod,
                 pod.rolled_back,
-                pod.prove,
-                pod.roll_out.map(|r| (r.before, r.stays, r.faults_seen == faults)),
+                seat.requests.check,
+                pod.roll_out.map(|r| (r.previous, r.is_cancelled, r.request.faults_seen == faults)),
             ));
-            self.maybe(pod.roll_out.map(|r| r.at), ROLL_OUT_MS);
+            self.maybe(pod.roll_out.map(|r| r.request.at), ROLL_OUT_MS);
             self.put(
-                &seat.pod_status.map(|s| (s.there, s.runs, s.proven, s.read < seat.changed_at)),
+                &seat.pod_status.map(|s| (s.manifest, s.runs, s.checked, s.read < seat.changed_at)),
             );
             let read = world.nodes[seat.node].keeper.as_ref().map(|k| k.read);
             self.put(&read.map(|read| read < seat.changed_at));
@@ -213,46 +214,17 @@ impl<H: Hasher> Shape<'_, H> {
         });
     }
 
-    fn controller(&mut self, controller: &Controller, world: &World) {
-        let (gate, ids) = &controller.gate;
-        match gate {
-            Gate::NotChecked => self.put(&0_u8),
-            Gate::Passed { at_ms } => {
-                self.put(&(1_u8, ids));
-                self.age(*at_ms, 30_000);
-            }
-            Gate::NotYet { at_ms, .. } => {
-                self.put(&(2_u8, ids));
-                self.age(*at_ms, 30_000);
-            }
-            Gate::HashMismatch { .. } => self.put(&(3_u8, ids)),
-        }
-        self.put(&controller.lags);
-        // One of other members never counts again.
-        let is_of_these = |ids: &[MemberId]| world.raft.config.iter().map(|m| &m.id).eq(ids);
-        if let Some(compared) =
-            controller.compared.as_ref().filter(|compared| is_of_these(&compared.ids))
-        {
-            self.put(&(
-                &compared.ids,
-                compared.is_alarmed,
-                &compared.stores,
-                compared.is_past(&world.raft),
-            ));
-            self.age(compared.at, compared.lasts());
-        }
-        // Not for how long: it counts for minutes, and only where the alarm is raised again.
-        self.put(&is_explained(world, controller));
+    fn timers(&mut self, controller: &Controller, world: &World) {
         for (id, progress) in &controller.progress {
             let has = world.raft.processes.get(id).map_or(0, |p| p.log.last_index());
-            // What was seen already decides whether what comes next is growth, not how much it was.
+            // Only whether the learner is ahead of the maximum so far matters, not by how much.
             let unseen = |most: Option<u64>| {
                 most.map(|most| i128::from(has).saturating_sub(i128::from(most)).min(1))
             };
             let (size, applied) = progress.most();
             self.put(&(id, unseen(size), unseen(applied)));
-            self.age(progress.since_ms(), PATIENCE_MS);
-            self.age(progress.seen_ms(), PATIENCE_MS / 4 + 1);
+            self.age(progress.since().as_millis(), LEARNER_TIMEOUT_MS);
+            self.age(progress.seen_ms(), LEARNER_TIMEOUT_MS / 4 + 1);
         }
         let (down, away) = controller.absences.times();
         let is_rolled_out = world.api.seats.iter().any(|seat| seat.pod.roll_out.is_some());
@@ -267,16 +239,49 @@ impl<H: Hasher> Shape<'_, H> {
             self.age(since, REPLACE_AFTER_MS);
             self.age(seen, REPLACE_AFTER_MS / 4 + 1);
         }
+    }
+
+    fn controller(&mut self, controller: &Controller, world: &World) {
+        let (gate, ids) = &controller.gate;
+        match gate {
+            Gate::NotChecked => self.put(&0_u8),
+            Gate::Passed { at } => {
+                self.put(&(1_u8, ids));
+                self.age(at.as_millis(), 30_000);
+            }
+            Gate::NotYet { at, .. } => {
+                self.put(&(2_u8, ids));
+                self.age(at.as_millis(), 30_000);
+            }
+            Gate::HashMismatch { .. } => self.put(&(3_u8, ids)),
+        }
+        self.put(&controller.lags);
+        // A comparison of other members never counts again.
+        let is_of_these = |ids: &[MemberId]| world.raft.config.iter().map(|m| &m.id).eq(ids);
+        if let Some(compared) =
+            controller.compared.as_ref().filter(|compared| is_of_these(&compared.ids))
+        {
+            self.put(&(
+                &compared.ids,
+                compared.is_alarmed,
+                &compared.stores,
+                compared.is_outdated(&world.raft),
+            ));
+            self.age(compared.at, compared.lasts());
+        }
+        // Its age is left out, because it lasts for minutes and matters only if the alarm returns.
+        self.put(&is_explained(world, controller));
+        self.timers(controller, world);
         self.put(
-            &controller.doing.as_ref().map(|d| (&d.seats, d.faults_seen == world.trace.faults)),
+            &controller.removal.as_ref().map(|d| (&d.seats, d.faults_seen == world.trace.faults)),
         );
-        self.maybe(controller.doing.as_ref().map(|d| d.since), 12_000);
+        self.maybe(controller.removal.as_ref().map(|d| d.since), 12_000);
         let is_current = controller.cache.as_ref() == Some(&world.api);
         self.put(&is_current);
         if let (false, Some(cache)) = (is_current, &controller.cache) {
             self.put(&world.api.version.saturating_sub(cache.version));
             self.api(cache, world);
-            // Who may begin is written only over what was read.
+            // The permission to bootstrap is written only over the version that was read.
             let is_same = |seat: &SeatObject| {
                 world
                     .api
@@ -284,7 +289,7 @@ impl<H: Hasher> Shape<'_, H> {
                     .iter()
                     .any(|s| (s.node, s.changed_at) == (seat.node, seat.changed_at))
             };
-            self.put(&cache.beginning.map(|_| cache.seats.iter().map(is_same).collect::<Vec<_>>()));
+            self.put(&cache.bootstrap.map(|_| cache.seats.iter().map(is_same).collect::<Vec<_>>()));
         }
     }
 }

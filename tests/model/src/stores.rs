@@ -1,4 +1,5 @@
-//! Stores that differ: bits flip in one, etcd finds out at a compaction or when a member starts, and a controller compares them.
+//! Corruption: bits flip in one member's data, etcd detects that at a compaction or a start, and a
+//! controller compares the hashes.
 
 use std::collections::BTreeMap;
 
@@ -6,29 +7,29 @@ use etcd_operator_plan::{Etcd, EtcdHealth, MemberId, NOBODY, Stores, quorum_of};
 
 use crate::Ms;
 use crate::observe::{Controller, Observation};
-use crate::raft::{Life, Listed, Raft};
+use crate::raft::{Listed, ProcessState, Raft};
 use crate::world::World;
 
-/// How often there is a compaction that may show that stores differ, ms: seldom enough that a lost member is replaced before it, as with the API servers'
-/// 5 min. The model checker also has it sooner.
+/// The interval of compactions, which detect corruption. As with the API servers' 5 min, a lost
+/// member is replaced sooner. The model checker also tries an earlier one.
 const COMPACTION_MS: Ms = 40_000;
-/// How long a comparison of the stores counts while the alarm is raised, ms; while it is not, and all were equal, or not, or nothing came of it
-/// (`controller/corrupt.rs`).
+/// How long a comparison counts during an alarm, and otherwise by its result
+/// (`src/plan/maintenance/comparison.rs`).
 pub(crate) const COMPARED_MS: Ms = 30_000;
 const EQUAL_MS: Ms = 300_000;
 const DIFFERENT_MS: Ms = 1_200_000;
 const UNCLEAR_MS: Ms = 120_000;
-/// How long a removal explains an alarm that names nobody, ms (there, too).
+/// How long a removal explains an alarm that names no member.
 const EXPLAINS_MS: Ms = 300_000;
 
 impl Raft {
-    /// Which store a member has: 0 = the one that its log makes.
+    /// A number for a member's data. Zero is the correct data.
     #[must_use]
     pub fn store(&self, id: MemberId) -> u8 {
         self.corrupt.get(&id).copied().unwrap_or(0)
     }
 
-    /// Bits flip in the store of a member: it is like no other one.
+    /// Makes a member's data differ from that of every other.
     pub(crate) fn flip_bits(&mut self, id: MemberId) {
         self.corrupt.insert(id, self.flips().saturating_add(1));
     }
@@ -37,32 +38,32 @@ impl Raft {
         self.corrupt.values().max().copied().unwrap_or(0)
     }
 
-    /// The same, with compactions to come.
+    /// Does the same, and leaves the detection to a later compaction.
     pub(crate) fn flip_bits_unseen(&mut self, now: Ms, id: MemberId) {
         self.flip_bits(id);
         self.compacts_at.get_or_insert(now + COMPACTION_MS);
     }
 
-    /// Whether its peers can ask it for a hash: it runs, and has what they have.
-    fn tells_hash(&self, member: &Listed) -> bool {
+    /// Whether its peers can get its hash, which requires it to run and to have caught up.
+    fn serves_hash(&self, member: &Listed) -> bool {
         self.runs(member.id) && !(member.learner && self.lag(member.id) > 0)
     }
 
-    /// Who answers the leader when it compares the stores.
+    /// The members that respond to the leader's comparison.
     fn asked(&self) -> Vec<MemberId> {
-        self.config.iter().filter(|m| self.tells_hash(m)).map(|m| m.id).collect()
+        self.config.iter().filter(|m| self.serves_hash(m)).map(|m| m.id).collect()
     }
 
-    /// Whether a compaction would show now that stores differ.
-    pub(crate) fn would_tell(&self) -> bool {
+    /// Whether a compaction would detect corruption now.
+    pub(crate) fn would_detect(&self) -> bool {
         let stores: Vec<u8> = self.asked().into_iter().map(|id| self.store(id)).collect();
         self.leader.is_some() && stores.iter().min() != stores.iter().max()
     }
 
-    /// The check of a compaction (`CompactHashCheck`): the leader accuses who differs from a quorum of all members, or nobody in particular where
-    /// there is none.
+    /// The check at a compaction (`CompactHashCheck`). The alarm names the members that differ from
+    /// a quorum, or no member if there is no quorum.
     pub fn compare(&mut self, now: Ms) {
-        if !self.would_tell() {
+        if !self.would_detect() {
             return;
         }
         let asked = self.asked();
@@ -76,7 +77,8 @@ impl Raft {
         self.alarms.extend(odd.into_iter().map(|id| if is_known { id } else { NOBODY }));
     }
 
-    /// Compactions come until all stores are equal; none while the alarm is raised, as it is a write.
+    /// Compacts periodically until all data is equal. A compaction is a write, so there is none
+    /// during an alarm.
     pub(crate) fn compact(&mut self, now: Ms) {
         let Some(at) = self.compacts_at else { return };
         let first = self.config.first().map(|m| self.store(m.id));
@@ -88,10 +90,11 @@ impl Raft {
         }
     }
 
-    /// Whether an etcd ends at its start, as a peer has another store (`InitialCorruptCheck`). Where no quorum answers nobody looks.
+    /// Whether an etcd exits at its start because a peer's data differs (`InitialCorruptCheck`).
+    /// Without a quorum it does not check.
     pub(crate) fn refuses(&self, id: MemberId) -> bool {
         let differs =
-            |m: &Listed| m.id != id && self.tells_hash(m) && self.store(m.id) != self.store(id);
+            |m: &Listed| m.id != id && self.serves_hash(m) && self.store(m.id) != self.store(id);
         let is_odd = if self.compares_with_each {
             self.processes.contains_key(&id) && self.config.iter().any(differs)
         } else {
@@ -100,18 +103,18 @@ impl Raft {
         self.leader.is_some() && is_odd
     }
 
-    /// Whether a quorum of the voters has equal stores, and this member another one.
+    /// Whether a quorum of the voters has equal data, and this member's differs.
     #[must_use]
     pub fn is_wrong(&self, id: MemberId) -> bool {
         self.right_store().is_some_and(|right| self.store(id) != right)
     }
 
-    /// The store that a quorum of the voters has, running or not.
+    /// The data that a quorum of the voters has, running or not.
     fn right_store(&self) -> Option<u8> {
         self.store_of_quorum(|_| true)
     }
 
-    /// Whether a quorum of equal stores runs, so that anybody could say which one is wrong.
+    /// Whether a quorum with equal data is running, so that the corrupt member can be identified.
     #[must_use]
     pub fn has_equal_quorum(&self) -> bool {
         self.store_of_quorum(|id| self.runs(id)).is_some()
@@ -127,11 +130,11 @@ impl Raft {
     }
 }
 
-/// A comparison of the stores, in a controller's memory.
+/// A controller's comparison of the hashes.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Compared {
     pub(crate) at: Ms,
-    /// Of these members.
+    /// The members that were listed.
     pub(crate) ids: Vec<MemberId>,
     pub(crate) is_alarmed: bool,
     pub(crate) stores: Stores,
@@ -140,12 +143,13 @@ pub(crate) struct Compared {
 }
 
 impl Compared {
-    /// Whether bits have flipped since, and etcd has not said so yet: what rests on it is then not the operator's fault.
-    pub(crate) fn is_past(&self, raft: &Raft) -> bool {
+    /// Whether bits have flipped since, without an alarm. A step based on it is then not the
+    /// operator's fault.
+    pub(crate) fn is_outdated(&self, raft: &Raft) -> bool {
         self.flips != raft.flips() && self.at >= raft.alarmed_at
     }
 
-    /// How long it counts, ms.
+    /// How long it counts.
     pub(crate) fn lasts(&self) -> Ms {
         match &self.stores {
             _ if self.is_alarmed => COMPARED_MS,
@@ -156,7 +160,7 @@ impl Compared {
     }
 }
 
-/// What comparing the stores has shown, as long as it counts.
+/// The result of the last comparison, while it counts.
 pub(crate) fn known(world: &World, controller: &Controller) -> Stores {
     let ids: Vec<MemberId> = world.raft.config.iter().map(|m| m.id).collect();
     let is_alarmed = !world.raft.alarms.is_empty();
@@ -170,7 +174,7 @@ pub(crate) fn known(world: &World, controller: &Controller) -> Stores {
         .map_or(Stores::NotCompared, |one| one.stores.clone())
 }
 
-/// Compares the stores of all members that answer.
+/// Compares the hashes of all members that respond.
 pub(crate) fn compare(world: &World, controller: &mut Controller, seen: &Observation) {
     let Etcd::Known { members, .. } = &seen.observed.etcd else { return };
     let raft = &world.raft;
@@ -178,7 +182,7 @@ pub(crate) fn compare(world: &World, controller: &mut Controller, seen: &Observa
     let mut down = Vec::new();
     for member in members {
         let answers = member.health != EtcdHealth::Unknown;
-        if answers && raft.listed(member.id).is_some_and(|m| raft.tells_hash(m)) {
+        if answers && raft.listed(member.id).is_some_and(|m| raft.serves_hash(m)) {
             groups.entry(raft.store(member.id)).or_default().push(member.id);
         } else if !answers && (is_closed(world, member.id) || is_explained(world, controller)) {
             down.push(member.id);
@@ -196,9 +200,10 @@ pub(crate) fn compare(world: &World, controller: &mut Controller, seen: &Observa
     controller.compared = Some(Compared { at: world.now, ids, is_alarmed, stores, flips });
 }
 
-/// Whether the machine of a member answers that nobody listens there.
+/// Whether a member's machine refuses connections to its port.
 fn is_closed(world: &World, id: MemberId) -> bool {
-    let is_up = matches!(world.raft.processes.get(&id).map(|p| p.life), Some(Life::Up { .. }));
+    let is_up =
+        matches!(world.raft.processes.get(&id).map(|p| p.state), Some(ProcessState::Up { .. }));
     let node = (0..world.nodes.len()).find(|node| world.member_on(*node) == Some(id));
     !is_up && node.is_none_or(|node| world.nodes[node].on_since.is_some())
 }

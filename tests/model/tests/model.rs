@@ -1,23 +1,27 @@
-//! All orders of the events of a pivot, of what may follow it, and of the beginning of a cluster without one, with one thing or two going wrong at any situation.
+//! Explores every order of the events of a pivot, of the changes after it, and of a bootstrap, with
+//! one or two faults at any point.
 //!
-//! `make test` explores one fault; `make soak` and `make model` (`WORLD_ALL=1`) two for up to three members.
+//! `make test` explores one fault. `make model` (`WORLD_ALL=1`) explores two for up to three
+//! members.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::sync::Mutex;
 use std::time::Duration;
 
+use etcd_operator_model::model::{
+    Alarm, CONVERGES, Change, HOLDS, INVARIANTS_HOLD, Pivot, STEPS, Target,
+};
+use etcd_operator_model::pods::{BAD, BROKEN};
+use etcd_operator_model::{BOOT, BootHost, Setup};
 use etcd_operator_plan::{
     Etcd, Founding, MemberId, Observed, Plan, Removal, Restart, RunsWith, Step, Stores, WaitFor,
     plan,
 };
-use etcd_operator_world::model::{Alarm, Change, HOLDS, Pivot, RESTS, STEPS, UNBROKEN, Whose};
-use etcd_operator_world::pods::{BAD, BROKEN};
-use etcd_operator_world::{BOOT, BootHost, Setup};
 use stateright::report::{ReportData, ReportDiscovery, Reporter};
 use stateright::{Checker, HasDiscoveries, Model};
 
-/// Says how far it is, where it takes longer.
+/// Prints the progress of a long exploration.
 struct Heartbeat {
     name: String,
     said: Duration,
@@ -44,10 +48,10 @@ impl<M: Model> Reporter<M> for Heartbeat {
     }
 }
 
-/// Explores, and returns what was found out about each property.
+/// Explores a model, and returns the properties for which it found an example or a counterexample.
 fn explore(name: &str, pivot: Pivot) -> BTreeSet<&'static str> {
-    let (faults, again) = (pivot.faults, pivot.again());
-    let broken: BTreeSet<&'static str> = [UNBROKEN, RESTS].into();
+    let (faults, fresh) = (pivot.faults, pivot.fresh());
+    let broken: BTreeSet<&'static str> = [INVARIANTS_HOLD, CONVERGES].into();
     let checker = pivot.checker().finish_when(HasDiscoveries::AnyOf(broken.clone())).spawn_dfs();
     let checker =
         checker.join_and_report(&mut Heartbeat { name: name.to_owned(), said: Duration::ZERO });
@@ -60,7 +64,7 @@ fn explore(name: &str, pivot: Pivot) -> BTreeSet<&'static str> {
     for (property, path) in checker.discoveries() {
         if broken.contains(property) {
             let (last, actions) = (format!("{:?}", path.last_state()), path.into_actions());
-            println!("{name}: not so: {property}\n{last}\n{actions:?}\n{}", again.story(&actions));
+            println!("{name}: violated: {property}\n{last}\n{actions:?}\n{}", fresh.log(&actions));
         }
         found.insert(property);
     }
@@ -70,7 +74,7 @@ fn explore(name: &str, pivot: Pivot) -> BTreeSet<&'static str> {
 /// A pivot to explore, and its name.
 type Job = (String, Pivot);
 
-/// Explores all, several at a time: one alone leaves most cores idle.
+/// Explores several models at a time, because one leaves most cores idle.
 fn explore_all(jobs: Vec<Job>) -> Vec<(String, BTreeSet<&'static str>)> {
     let workers = std::thread::available_parallelism().map_or(2, usize::from).min(jobs.len());
     let (jobs, found) = (Mutex::new(jobs.into_iter()), Mutex::new(Vec::new()));
@@ -87,22 +91,25 @@ fn explore_all(jobs: Vec<Job>) -> Vec<(String, BTreeSet<&'static str>)> {
     found.into_inner().unwrap()
 }
 
-/// Explores all, none of which may break anything; returns what was reached.
+/// Explores models that must not break any property, and returns what they reached.
 fn survive(jobs: Vec<Job>) -> BTreeSet<&'static str> {
     let mut reached = BTreeSet::new();
     for (name, found) in explore_all(jobs) {
-        assert!(!found.contains(UNBROKEN) && !found.contains(RESTS), "{name}: see above");
+        assert!(
+            !found.contains(INVARIANTS_HOLD) && !found.contains(CONVERGES),
+            "{name}: see above"
+        );
         reached.extend(found);
     }
     reached
 }
 
-/// How many things go wrong at most.
+/// The most faults on one path.
 fn most() -> u8 {
     if std::env::var_os("WORLD_ALL").is_some() { 2 } else { 1 }
 }
 
-/// What happens after a pivot: nodes, size, how many things go wrong at most, and what.
+/// One job for each row of nodes, size, most faults and change after the pivot.
 fn after(changes: &[(usize, u32, u8, Change)]) -> Vec<Job> {
     let job = |(nodes, size, faults, change): &(usize, u32, u8, Change)| {
         let pivot = Pivot::new(Setup::of(*nodes, *size), (*faults).min(most()), plan).then(*change);
@@ -116,25 +123,26 @@ fn assert_reached(reached: &BTreeSet<&'static str>, all: &[&str]) {
 }
 
 #[test]
-fn two_stores_that_differ_are_held_and_one_of_three_is_replaced_whatever_else_goes_wrong() {
+fn corruption_is_held_at_size_two_and_repaired_at_size_three_despite_faults() {
     let flipped = |of, alarm| Change::FlippedBits { of, alarm };
     let reached = survive(after(&[
-        (2, 2, 1, flipped(Whose::Leader, Alarm::Named)),
-        (3, 3, 1, flipped(Whose::Leader, Alarm::Named)),
-        (3, 3, 1, flipped(Whose::Follower, Alarm::Nameless)),
+        (2, 2, 1, flipped(Target::Leader, Alarm::Named)),
+        (3, 3, 1, flipped(Target::Leader, Alarm::Named)),
+        (3, 3, 1, flipped(Target::Follower, Alarm::Nameless)),
     ]));
     assert_reached(&reached, &["CompareStores", "HashMismatch", "RemoveCorrupt", "DisarmCorrupt"]);
 }
 
 #[test]
-fn another_pod_is_rolled_out_or_taken_back_whatever_else_goes_wrong() {
+fn a_new_pod_is_rolled_out_or_rolled_back_despite_faults() {
     let reached = survive(after(&[
         (1, 1, 2, Change::Pod(1)),
         (2, 2, 2, Change::Pod(1)),
         (3, 3, 2, Change::Pod(1)),
         (3, 3, 1, Change::Pod(BAD)),
         (3, 3, 1, Change::Pod(BROKEN)),
-        // One fault more only in a soak: five restarts, each after 145 s of waiting for the API servers, take their time.
+        // These get a fault only in a full run, because five restarts with 145 s of waiting each
+        // are slow.
         (4, 4, most() - 1, Change::Pod(1)),
         (5, 5, most() - 1, Change::Pod(1)),
     ]));
@@ -145,30 +153,33 @@ fn another_pod_is_rolled_out_or_taken_back_whatever_else_goes_wrong() {
 }
 
 #[test]
-fn a_node_with_another_address_keeps_its_member_whatever_else_goes_wrong() {
+fn a_node_with_another_address_keeps_its_member_despite_faults() {
     let reached = survive(after(&[
-        (3, 3, 2, Change::Address(Whose::Follower)),
-        (3, 3, 2, Change::Address(Whose::Leader)),
-        (4, 4, 1, Change::Address(Whose::Leader)),
-        (5, 5, 1, Change::Address(Whose::Leader)),
+        (3, 3, 2, Change::Address(Target::Follower)),
+        (3, 3, 2, Change::Address(Target::Leader)),
+        (4, 4, 1, Change::Address(Target::Leader)),
+        (5, 5, 1, Change::Address(Target::Leader)),
     ]));
     assert_reached(&reached, &["Readdress"]);
 }
 
 #[test]
-fn a_cluster_without_a_boot_member_begins_once_whatever_goes_wrong() {
-    let beginning = |size| {
-        (format!("begins with {size}"), Pivot::new(Setup::of(3, size), most(), plan).without_boot())
+fn a_standalone_cluster_is_bootstrapped_once_despite_faults() {
+    let bootstrap = |size| {
+        (
+            format!("bootstrap of {size}"),
+            Pivot::new(Setup::of(3, size), most(), plan).without_boot(),
+        )
     };
-    assert_reached(&survive([1, 2, 3].map(beginning).into()), &["Found", "AddLearner"]);
+    assert_reached(&survive([1, 2, 3].map(bootstrap).into()), &["Found", "AddLearner"]);
 }
 
 #[test]
-fn a_change_of_size_and_the_loss_of_members_survive_whatever_goes_wrong() {
+fn scaling_and_replacement_survive_faults() {
     let pairs = |sizes: RangeInclusive<u32>| {
         sizes.clone().flat_map(move |from| sizes.clone().map(move |to| (from, to)))
     };
-    // Where the size stays there is a node to take over.
+    // If the size stays, there is a spare node for a replacement.
     let nodes = |from: u32, to: u32| (from.max(to) + u32::from(from == to)).max(3) as usize;
     let small = pairs(1..=3).map(|(from, to)| (nodes(from, to), from, 2, Change::Size(to)));
     let large = pairs(3..=5)
@@ -179,7 +190,7 @@ fn a_change_of_size_and_the_loss_of_members_survive_whatever_goes_wrong() {
 }
 
 #[test]
-fn other_settings_are_rolled_out_whatever_goes_wrong() {
+fn new_settings_are_rolled_out_despite_faults() {
     let jobs = || {
         after(
             &[(1, 2), (2, 2), (3, 2), (4, 1), (5, 1)]
@@ -187,16 +198,16 @@ fn other_settings_are_rolled_out_whatever_goes_wrong() {
         )
     };
     let blind = |(name, pivot): Job| {
-        (format!("{name}, keepers that do not look"), pivot.with_blind_keepers())
+        (format!("{name}, unchecked restarts"), pivot.with_unchecked_restarts())
     };
     let reached = survive(jobs().into_iter().chain(jobs().into_iter().map(blind)).collect());
     assert_reached(&reached, &["RollOut", "CallOffRollOut", "ToleranceTooLow"]);
 }
 
-/// What a pivot never comes to: there no machine is gone for so long.
+/// What a pivot never reaches, because no node is down for that long in it.
 const AFTER_A_PIVOT: [&str; 4] = ["MemberDown", "RollOut", "CallOffRollOut", "ToleranceTooLow"];
 
-/// What only other pods, addresses, stores and beginnings come to.
+/// What only rollouts, address changes, corruption and bootstraps reach.
 const ELSEWHERE: [&str; 10] = [
     "CompareStores",
     "RemoveCorrupt",
@@ -211,7 +222,7 @@ const ELSEWHERE: [&str; 10] = [
 ];
 
 #[test]
-fn a_pivot_survives_whatever_goes_wrong_at_any_of_its_situations() {
+fn a_pivot_survives_faults_at_any_point() {
     let faults = most();
     let boot_only = Setup { boot_only_servers: 1, ..Setup::of(1, 1) };
     let elsewhere = Setup { boot: BootHost::Elsewhere, ..Setup::of(1, 1) };
@@ -231,7 +242,7 @@ fn a_pivot_survives_whatever_goes_wrong_at_any_of_its_situations() {
     assert!(faults < 2 || missing.is_empty(), "never reached: {missing:?}");
 }
 
-/// Removes boot at once where the real planner would look at the gate first.
+/// Removes boot etcd without checking the gate.
 fn without_gate(o: &Observed) -> Plan {
     match plan(o) {
         Plan::Do(Step::CheckGate) => {
@@ -241,17 +252,17 @@ fn without_gate(o: &Observed) -> Plan {
     }
 }
 
-/// Waits for ever where the real planner puts boot's data away.
+/// Waits forever instead of setting the tombstone.
 fn without_tombstone(o: &Observed) -> Plan {
     match plan(o) {
         Plan::Do(Step::TombstoneBoot) => {
-            Plan::Wait { what: WaitFor::BootTombstone, look_again_ms: 200 }
+            Plan::Wait { what: WaitFor::BootTombstone, requeue_after: Duration::from_millis(200) }
         }
         other => other,
     }
 }
 
-/// Restarts the next one while the one before is under way.
+/// Restarts the next member while the previous restart is in progress.
 fn hasty(o: &Observed) -> Plan {
     let next = o.seats.iter().find(|seat| seat.runs_with == RunsWith::Outdated);
     match (plan(o), next) {
@@ -263,19 +274,19 @@ fn hasty(o: &Observed) -> Plan {
 }
 
 #[test]
-fn wrong_planners_are_found_out() {
+fn wrong_planners_are_caught() {
     let wrong = |planner| Pivot::new(Setup::of(3, 3), 0, planner);
-    assert!(explore("without gate", wrong(without_gate)).contains(UNBROKEN));
-    assert!(explore("without tombstone", wrong(without_tombstone)).contains(RESTS));
+    assert!(explore("without gate", wrong(without_gate)).contains(INVARIANTS_HOLD));
+    assert!(explore("without tombstone", wrong(without_tombstone)).contains(CONVERGES));
     let hasty = || wrong(hasty).then(Change::Settings);
-    assert!(explore("hasty", hasty().with_blind_keepers()).contains(UNBROKEN));
-    // That is what the keepers' own look is for.
-    assert!(!explore("hasty, and keepers that look", hasty()).contains(UNBROKEN));
+    assert!(explore("hasty", hasty().with_unchecked_restarts()).contains(INVARIANTS_HOLD));
+    // The keepers' own quorum check prevents the violation.
+    assert!(!explore("hasty, with checked restarts", hasty()).contains(INVARIANTS_HOLD));
 }
 
-/// Takes etcd's alarm back without a look at the stores.
+/// Disarms the alarm without comparing the hashes.
 fn forgiving(o: &Observed) -> Plan {
-    match (plan(o), o.accused.first()) {
+    match (plan(o), o.alarmed.first()) {
         (Plan::Do(Step::CompareStores), Some(member)) => {
             Plan::Do(Step::DisarmCorrupt { member: *member })
         }
@@ -283,7 +294,7 @@ fn forgiving(o: &Observed) -> Plan {
     }
 }
 
-/// Takes the last of the members for the wrong one, without a look at the stores.
+/// Takes the last member for the corrupt one without comparing the hashes.
 fn prejudiced(o: &Observed) -> Plan {
     let Etcd::Known { members, .. } = &o.etcd else { return plan(o) };
     let mut same: Vec<MemberId> = members.iter().map(|m| m.id).collect();
@@ -291,10 +302,10 @@ fn prejudiced(o: &Observed) -> Plan {
     plan(&Observed { stores: Stores::Compared { same, other, down: Vec::new() }, ..o.clone() })
 }
 
-/// Believes a keeper whose etcd has found its store to differ from a peer's, without a look at the others'.
+/// Believes a keeper that reports corrupt data without comparing the others' hashes.
 fn credulous(o: &Observed) -> Plan {
     let Etcd::Known { members, .. } = &o.etcd else { return plan(o) };
-    if !o.accused.is_empty() {
+    if !o.alarmed.is_empty() {
         return plan(o);
     }
     let same = members.iter().map(|m| m.id).collect();
@@ -304,11 +315,11 @@ fn credulous(o: &Observed) -> Plan {
     })
 }
 
-/// Leaves a pod that does not come up where it is.
-fn without_way_back(o: &Observed) -> Plan {
+/// Never rolls back a pod that fails to start.
+fn without_rollback(o: &Observed) -> Plan {
     match plan(o) {
         Plan::Do(Step::RollBack { .. }) => {
-            Plan::Wait { what: WaitFor::MemberRestart, look_again_ms: 1_000 }
+            Plan::Wait { what: WaitFor::MemberRestart, requeue_after: Duration::from_millis(1_000) }
         }
         other => other,
     }
@@ -318,13 +329,13 @@ fn without_way_back(o: &Observed) -> Plan {
 fn stubborn(o: &Observed) -> Plan {
     match plan(o) {
         Plan::Do(Step::Readdress { .. }) => {
-            Plan::Wait { what: WaitFor::VotersHealthy, look_again_ms: 1_000 }
+            Plan::Wait { what: WaitFor::VotersHealthy, requeue_after: Duration::from_millis(1_000) }
         }
         other => other,
     }
 }
 
-/// Begins anew on another node where the first member takes its time.
+/// Bootstraps again on another node if the first member is slow.
 fn impatient(o: &Observed) -> Plan {
     let chosen = match &o.founding {
         Founding::Chosen { node, is_permitted: true } => Some(node),
@@ -339,24 +350,33 @@ fn impatient(o: &Observed) -> Plan {
 }
 
 #[test]
-fn planners_that_are_wrong_about_what_comes_after_a_pivot_are_found_out() {
+fn planners_that_are_wrong_after_the_pivot_are_caught() {
     let after = |faults, planner, change| Pivot::new(Setup::of(3, 3), faults, planner).then(change);
-    let flipped = |alarm| Change::FlippedBits { of: Whose::Leader, alarm };
-    assert!(explore("forgiving", after(0, forgiving, flipped(Alarm::Named))).contains(UNBROKEN));
+    let flipped = |alarm| Change::FlippedBits { of: Target::Leader, alarm };
     assert!(
-        explore("prejudiced", after(0, prejudiced, flipped(Alarm::Nameless))).contains(UNBROKEN)
+        explore("forgiving", after(0, forgiving, flipped(Alarm::Named))).contains(INVARIANTS_HOLD)
     );
-    assert!(explore("credulous", after(1, credulous, flipped(Alarm::Named))).contains(UNBROKEN));
+    assert!(
+        explore("prejudiced", after(0, prejudiced, flipped(Alarm::Nameless)))
+            .contains(INVARIANTS_HOLD)
+    );
+    assert!(
+        explore("credulous", after(1, credulous, flipped(Alarm::Named))).contains(INVARIANTS_HOLD)
+    );
     let hasty = || after(0, hasty, Change::Pod(1));
-    assert!(explore("hasty with pods", hasty().with_blind_keepers()).contains(UNBROKEN));
     assert!(
-        explore("without way back", after(0, without_way_back, Change::Pod(BAD))).contains(RESTS)
+        explore("hasty with pods", hasty().with_unchecked_restarts()).contains(INVARIANTS_HOLD)
     );
     assert!(
-        explore("stubborn", after(0, stubborn, Change::Address(Whose::Follower))).contains(RESTS)
+        explore("without rollback", after(0, without_rollback, Change::Pod(BAD)))
+            .contains(CONVERGES)
+    );
+    assert!(
+        explore("stubborn", after(0, stubborn, Change::Address(Target::Follower)))
+            .contains(CONVERGES)
     );
     assert!(
         explore("impatient", Pivot::new(Setup::of(3, 3), 0, impatient).without_boot())
-            .contains(UNBROKEN)
+            .contains(INVARIANTS_HOLD)
     );
 }

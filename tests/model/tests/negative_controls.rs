@@ -1,16 +1,23 @@
-//! Red cases: deliberately wrong planners. Each check must flag the one that breaks it, else it is blind.
+//! Negative controls: deliberately wrong planners, each of which its check must flag.
 
-use etcd_operator_plan::{
-    Etcd, Gate, Observed, Plan, Preflight, RemoteClient, Removal, Step, WaitFor, plan,
+use std::time::Duration;
+
+use etcd_operator_model::{
+    BOOT, Edit, Event, Fault, FinalState, Interrupt, Run, Setup, Violation, Visibility, World,
+    checks, execute, time,
 };
-use etcd_operator_world::{
-    BOOT, Edit, Event, Fault, Interrupt, Rest, Run, Setup, Sight, Violation, World, checks, execute,
+use etcd_operator_plan::{
+    Etcd, Gate, Observed, Plan, Preflight, RemoteClient, Removal, RemovalCause, Step, WaitFor, plan,
 };
 
 fn drive(planner: fn(&Observed) -> Plan, setup: &Setup, passes: usize) -> World {
     let mut run = Run::new(setup, planner);
     for _ in 0..passes {
-        run.happen(&Event::Pass { who: 0, sight: Sight::default(), interrupt: Interrupt::None });
+        run.happen(&Event::Pass {
+            who: 0,
+            visibility: Visibility::default(),
+            interrupt: Interrupt::None,
+        });
     }
     run.world
 }
@@ -23,7 +30,7 @@ fn remove_boot() -> Plan {
 fn without_gate(o: &Observed) -> Plan {
     let mut o = o.clone();
     if matches!(o.gate, Gate::NotChecked) {
-        o.gate = Gate::Passed { at_ms: o.now_ms };
+        o.gate = Gate::Passed { at: o.now };
     }
     plan(&o)
 }
@@ -34,7 +41,7 @@ fn without_waiting_for_clients(o: &Observed) -> Plan {
     let everywhere =
         RemoteClient { ip: "10.0.1.0".into(), to_boot: 60, to_members: vec![60; o.seats.len()] };
     o.clients = etcd_operator_plan::ClientCounts::Known {
-        listening_since_ms: 0,
+        listening_since: time(0),
         remotes: vec![everywhere],
     };
     plan(&o)
@@ -75,7 +82,7 @@ fn promotes_beside_a_dead_voter(o: &Observed) -> Plan {
     }
 }
 
-/// Removes a living voter of ours while another one is dead.
+/// Removes a running voter while another one is dead.
 fn removes_a_living_voter(o: &Observed) -> Plan {
     let Etcd::Known { members, .. } = &o.etcd else { return plan(o) };
     let dead = members
@@ -87,7 +94,11 @@ fn removes_a_living_voter(o: &Observed) -> Plan {
             member.health,
             etcd_operator_plan::EtcdHealth::Healthy { is_leader: false, .. }
         );
-        follows.then(|| Step::RemoveMember { node: s.node.clone(), member: member.id })
+        follows.then(|| Step::RemoveMember {
+            node: s.node.clone(),
+            member: member.id,
+            cause: RemovalCause::ScaleIn,
+        })
     });
     match (dead, living) {
         (true, Some(step)) => Plan::Do(step),
@@ -159,18 +170,18 @@ fn a_second_learner_is_flagged() {
     );
 }
 
-/// The real planner, without the patience.
+/// The real planner with a learner timeout of zero.
 fn impatient(o: &Observed) -> Plan {
-    plan(&Observed { learner_patience_ms: 0, ..o.clone() })
+    plan(&Observed { learner_timeout: Duration::ZERO, ..o.clone() })
 }
 
-/// The real planner, with a patience that never ends.
+/// The real planner with a learner timeout that never expires.
 fn patient(o: &Observed) -> Plan {
-    plan(&Observed { learner_patience_ms: u64::MAX, ..o.clone() })
+    plan(&Observed { learner_timeout: Duration::MAX, ..o.clone() })
 }
 
 #[test]
-fn evicting_a_learner_that_gets_on_is_flagged() {
+fn evicting_a_learner_that_makes_progress_is_flagged() {
     let world = drive(impatient, &Setup::of(3, 3), 300);
     assert!(
         matches!(world.trace.violations[..], [Violation::EvictedTooEarly { .. }, ..]),
@@ -180,24 +191,24 @@ fn evicting_a_learner_that_gets_on_is_flagged() {
 }
 
 #[test]
-fn a_node_on_a_dead_link_holds_nobody_up_where_there_is_another() {
+fn a_node_on_a_dead_link_blocks_nothing_if_there_is_another() {
     for (planner, ends) in [(plan as fn(&Observed) -> Plan, true), (patient, false)] {
         let mut run = Run::new(&Setup::of(4, 3), planner);
         run.happen(&Event::Fault(Fault::Starve(1)));
         let rest = run.settle(6_000);
-        assert_eq!(rest == Rest::Done && !run.world.boot_listed(), ends, "{rest:?}");
+        assert_eq!(rest == FinalState::Done && !run.world.boot_listed(), ends, "{rest:?}");
         assert_eq!(run.world.trace.violations, []);
     }
 }
 
 #[test]
-fn a_node_without_power_holds_nobody_up_where_there_is_another() {
+fn a_node_without_power_blocks_nothing_if_there_is_another() {
     for (planner, ends) in [(plan as fn(&Observed) -> Plan, true), (patient, false)] {
         let mut run = Run::new(&Setup::of(4, 3), planner);
         for _ in 0..2_000 {
             run.happen(&Event::Pass {
                 who: 0,
-                sight: Sight::default(),
+                visibility: Visibility::default(),
                 interrupt: Interrupt::None,
             });
             if run.world.raft.config.iter().any(|m| m.learner)
@@ -208,12 +219,13 @@ fn a_node_without_power_holds_nobody_up_where_there_is_another() {
         }
         run.happen(&Event::Fault(Fault::PowerCut(1)));
         let rest = run.settle(6_000);
-        assert_eq!(rest == Rest::Done && !run.world.boot_listed(), ends, "{rest:?}");
+        assert_eq!(rest == FinalState::Done && !run.world.boot_listed(), ends, "{rest:?}");
         assert_eq!(run.world.trace.violations, []);
     }
 }
 
-/// Drives until the third learner is listed, with `voters` voters, then kills the given nodes for good.
+/// Drives until the third learner is listed, with `voters` voters, then kills the given nodes for
+/// good.
 fn with_dead_nodes(
     planner: fn(&Observed) -> Plan,
     size: u32,
@@ -233,7 +245,11 @@ fn played(
     let mut run = Run::new(&Setup::of(5, size), planner);
     set_up(&mut run.world);
     for _ in 0..2_000 {
-        run.happen(&Event::Pass { who: 0, sight: Sight::default(), interrupt: Interrupt::None });
+        run.happen(&Event::Pass {
+            who: 0,
+            visibility: Visibility::default(),
+            interrupt: Interrupt::None,
+        });
         if run.world.raft.config.iter().any(|m| m.learner)
             && run.world.raft.voters().count() == voters
         {
@@ -244,14 +260,18 @@ fn played(
         run.happen(&Event::Fault(Fault::PowerCut(*node)));
     }
     for _ in 0..200 {
-        run.happen(&Event::Pass { who: 0, sight: Sight::default(), interrupt: Interrupt::None });
+        run.happen(&Event::Pass {
+            who: 0,
+            visibility: Visibility::default(),
+            interrupt: Interrupt::None,
+        });
     }
     run
 }
 
 #[test]
 fn promoting_beside_a_dead_voter_is_flagged() {
-    // Boot, cp1 and cp2 vote, cp3 learns; cp2 dies.
+    // Boot etcd, cp1 and cp2 vote, cp3 is a learner, and cp2 dies.
     let run = with_dead_nodes(promotes_beside_a_dead_voter, 3, 3, &[1]);
     let violations = &run.world.trace.violations;
     assert!(violations.contains(&Violation::PromotedBesideDeadVoter), "{violations:?}");
@@ -266,13 +286,13 @@ fn removing_a_living_voter_beside_a_dead_one_is_flagged() {
     let run = played(removes_a_living_voter, 5, 4, &[1], |world| world.raft.strict = false);
     let found =
         run.world.trace.violations.iter().any(|v| matches!(v, Violation::QuorumLostByUs { .. }));
-    assert!(found, "{:#?}", run.world.trace.story);
+    assert!(found, "{:#?}", run.world.trace.log);
 }
 
-/// Takes silence for death: replaces whoever does not answer, though its node is there.
+/// Replaces any member that does not respond, even if its node is up.
 fn hasty_healer(o: &Observed) -> Plan {
     let mut o = o.clone();
-    o.replace_after_ms = 1_000;
+    o.replace_after = Duration::from_secs(1);
     let etcd_operator_plan::Etcd::Known { members, .. } = &o.etcd else { return plan(&o) };
     let silent = |s: &etcd_operator_plan::Seat| {
         members.iter().any(|m| {
@@ -284,7 +304,7 @@ fn hasty_healer(o: &Observed) -> Plan {
         .iter_mut()
         .zip(gone)
         .filter(|(_, gone)| *gone)
-        .for_each(|(s, _)| s.away_since_ms = s.down_since_ms);
+        .for_each(|(s, _)| s.away_since = s.down_since);
     plan(&o)
 }
 
@@ -292,11 +312,11 @@ fn hasty_healer(o: &Observed) -> Plan {
 fn replacing_a_voter_that_only_does_not_answer_the_controller_is_flagged() {
     for (planner, is_wrong) in [(hasty_healer as fn(&Observed) -> Plan, true), (plan, false)] {
         let mut run = Run::new(&Setup::of(4, 3), plan);
-        assert_eq!(run.settle(6_000), Rest::Done);
+        assert_eq!(run.settle(6_000), FinalState::Done);
         run.plan_with(planner);
         for _ in 0..400 {
-            let sight = Sight { mute: 0b010, ..Sight::default() };
-            run.happen(&Event::Pass { who: 0, sight, interrupt: Interrupt::None });
+            let visibility = Visibility { mute: 0b010, ..Visibility::default() };
+            run.happen(&Event::Pass { who: 0, visibility, interrupt: Interrupt::None });
         }
         let found = run
             .world
@@ -304,22 +324,26 @@ fn replacing_a_voter_that_only_does_not_answer_the_controller_is_flagged() {
             .violations
             .iter()
             .any(|v| matches!(v, Violation::LivingMemberRemoved { .. }));
-        assert_eq!(found, is_wrong, "{:#?}", run.world.trace.story);
+        assert_eq!(found, is_wrong, "{:#?}", run.world.trace.log);
     }
 }
 
-/// Shrinks from the front, whoever leads.
+/// Scales in by removing the leader.
 fn shrinks_from_the_front(o: &Observed) -> Plan {
     match plan(o) {
         Plan::Do(Step::RemoveMember { .. }) if o.spec.size < 3 => {
             let etcd_operator_plan::Etcd::Known { members, .. } = &o.etcd else { return plan(o) };
-            let leads = |m: &&etcd_operator_plan::EtcdMember| {
+            let leads = |m: &&etcd_operator_plan::ListedMember| {
                 matches!(m.health, etcd_operator_plan::EtcdHealth::Healthy { is_leader: true, .. })
             };
             let leader = members.iter().find(leads).expect("a leader");
             let seat =
                 o.seats.iter().find(|s| leader.peer_urls.contains(&s.peer_url)).expect("its seat");
-            Plan::Do(Step::RemoveMember { node: seat.node.clone(), member: leader.id })
+            Plan::Do(Step::RemoveMember {
+                node: seat.node.clone(),
+                member: leader.id,
+                cause: RemovalCause::ScaleIn,
+            })
         }
         other => other,
     }
@@ -328,13 +352,13 @@ fn shrinks_from_the_front(o: &Observed) -> Plan {
 #[test]
 fn scaling_in_by_the_leader_is_flagged() {
     let mut run = Run::new(&Setup::of(3, 3), plan);
-    assert_eq!(run.settle(6_000), Rest::Done);
+    assert_eq!(run.settle(6_000), FinalState::Done);
     run.plan_with(shrinks_from_the_front);
     run.happen(&Event::Edit(Edit::Size(1)));
     run.settle(6_000);
     let found =
         run.world.trace.violations.iter().any(|v| matches!(v, Violation::LeaderRemoved { .. }));
-    assert!(found, "{:#?}", run.world.trace.story);
+    assert!(found, "{:#?}", run.world.trace.log);
 }
 
 #[test]
@@ -351,8 +375,8 @@ fn a_second_removal_of_boot_is_flagged() {
     let mut run = Run::new(&Setup::of(3, 3), plan);
     run.settle(6_000);
     assert_eq!(run.world.trace.violations, []);
-    // Somebody brings boot back into the list, and it is removed again.
-    let boot = etcd_operator_world::raft::Listed {
+    // Boot etcd is added to the list again, and removed a second time.
+    let boot = etcd_operator_model::raft::Listed {
         id: BOOT,
         name: "boot".into(),
         peer_url: "https://boot:12380".into(),
@@ -364,17 +388,17 @@ fn a_second_removal_of_boot_is_flagged() {
     assert!(
         run.world.trace.violations.contains(&Violation::BootRemovedTwice),
         "{:#?}",
-        run.world.trace.story
+        run.world.trace.log
     );
 }
 
 #[test]
 fn a_step_that_names_nothing_is_refused() {
     let mut world = World::new(&Setup::of(1, 1));
-    let mut controller = etcd_operator_world::Controller::new("A");
-    let seen = etcd_operator_world::observe(&world, &mut controller, &Sight::default())
+    let mut controller = etcd_operator_model::Controller::new("A");
+    let seen = etcd_operator_model::observe(&world, &mut controller, &Visibility::default())
         .expect("the API answers");
     let step = Step::AddLearner { node: etcd_operator_plan::NodeName("nowhere".into()) };
     let failure = execute(&mut world, &mut controller, &step, &seen, Interrupt::None);
-    assert_eq!(failure, Err(etcd_operator_world::Failure::NoSuchThing));
+    assert_eq!(failure, Err(etcd_operator_model::Failure::NoSuchThing));
 }

@@ -1,4 +1,4 @@
-//! Every call that a process under test makes to the outside passes here, and may be its last one.
+//! Every outgoing call of a process under test passes through here, and may be a crash point.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -21,24 +21,25 @@ impl When {
     pub const ALL: [Self; 3] = [Self::Before, Self::After, Self::AnswerLost];
 }
 
-/// The calls of one life of one process.
+/// The calls of one run of a process.
 #[derive(Clone)]
 pub(crate) struct Calls(Arc<Shared>);
 
 struct Shared {
     state: Mutex<State>,
-    /// The faults up to its last look at the membership: a fault after that is not its doing.
+    /// The number of faults before it last read the member list. It cannot be blamed for later
+    /// ones.
     faults_seen: AtomicU64,
 }
 
 #[derive(Default)]
 struct State {
-    /// What it called, in order; those that only look are marked by a leading `?`.
+    /// Its calls in order. Reads are marked by a leading `?`.
     log: Vec<String>,
-    /// When.
+    /// When it made each of them.
     times: Vec<Instant>,
     /// Which call goes wrong, from 0, and how.
-    wrong: Option<(usize, When)>,
+    fault: Option<(usize, When)>,
     is_dead: bool,
 }
 
@@ -47,23 +48,23 @@ struct State {
 pub(crate) struct Lost;
 
 impl Calls {
-    /// A new life, in which one call goes wrong.
-    pub(crate) fn new(wrong: Option<(usize, When)>) -> Self {
+    /// Starts a run in which at most one call goes wrong.
+    pub(crate) fn new(fault: Option<(usize, When)>) -> Self {
         Self(Arc::new(Shared {
-            state: Mutex::new(State { wrong, ..State::default() }),
+            state: Mutex::new(State { fault, ..State::default() }),
             faults_seen: AtomicU64::new(0),
         }))
     }
 
-    /// Makes a call. Whoever is dead never returns from it.
+    /// Makes a call. It never returns in a process that has crashed.
     pub(crate) async fn make<T>(
         &self,
         name: impl FnOnce() -> String,
         call: impl Future<Output = T>,
     ) -> Result<T, Lost> {
-        let Some(wrong) = self.enter(name()) else { return std::future::pending().await };
+        let Some(fault) = self.enter(name()) else { return std::future::pending().await };
         let answer = call.await;
-        match wrong {
+        match fault {
             Some(When::AnswerLost) => Err(Lost),
             Some(When::After) => {
                 self.kill();
@@ -73,17 +74,17 @@ impl Calls {
         }
     }
 
-    /// A call that is over at once. `None` = the process died before it.
+    /// Makes a synchronous call. Returns `None` if the process crashed before it.
     pub(crate) fn at_once<T>(&self, name: String, call: impl FnOnce() -> T) -> Option<T> {
-        let wrong = self.enter(name)?;
+        let fault = self.enter(name)?;
         let answer = call();
-        if wrong == Some(When::After) {
+        if fault == Some(When::After) {
             self.kill();
         }
         Some(answer)
     }
 
-    /// `None` = dead; else what goes wrong in this call.
+    /// Logs a call and returns its fault, or `None` if the process has crashed.
     fn enter(&self, name: String) -> Option<Option<When>> {
         let mut state = self.0.state.lock().unwrap_or_else(PoisonError::into_inner);
         if state.is_dead {
@@ -92,13 +93,13 @@ impl Calls {
         let number = state.log.len();
         state.log.push(name);
         state.times.push(Instant::now());
-        let wrong = state.wrong.filter(|(at, _)| *at == number).map(|(_, when)| when);
+        let fault = state.fault.filter(|(at, _)| *at == number).map(|(_, when)| when);
         drop(state);
-        if wrong == Some(When::Before) {
+        if fault == Some(When::Before) {
             self.kill();
             return None;
         }
-        Some(wrong)
+        Some(fault)
     }
 
     /// The process dies, whatever it was doing.
@@ -106,9 +107,9 @@ impl Calls {
         self.0.state.lock().unwrap_or_else(PoisonError::into_inner).is_dead = true;
     }
 
-    /// From here on nothing goes wrong any more.
-    pub(crate) fn spare(&self) {
-        self.0.state.lock().unwrap_or_else(PoisonError::into_inner).wrong = None;
+    /// Cancels the fault, if it has not occurred yet.
+    pub(crate) fn stop_faults(&self) {
+        self.0.state.lock().unwrap_or_else(PoisonError::into_inner).fault = None;
     }
 
     /// Whether it died.
@@ -116,12 +117,12 @@ impl Calls {
         self.0.state.lock().unwrap_or_else(PoisonError::into_inner).is_dead
     }
 
-    /// It looked at the membership.
-    pub(crate) fn looked(&self, faults: u64) {
+    /// Notes that the process has read the member list.
+    pub(crate) fn observed(&self, faults: u64) {
         self.0.faults_seen.store(faults, Ordering::Relaxed);
     }
 
-    /// The faults up to its last look.
+    /// The number of faults before it last read the member list.
     pub(crate) fn faults_seen(&self) -> u64 {
         self.0.faults_seen.load(Ordering::Relaxed)
     }

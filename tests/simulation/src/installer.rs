@@ -1,41 +1,42 @@
-//! An installer whose boot is a plain process: what runs of the pivot command while it waits, shipped code, and the program that it calls,
-//! the World's. The program outlives whoever calls it, as a script's watchdog does.
+//! An installer whose boot etcd is a plain process. The `pivot` command's part is the real code,
+//! and the program that it calls is simulated. The program's watchdog outlives its caller, as a
+//! script's does.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use etcd_operator::clock;
-use etcd_operator::pivot::{Attendant, BootCommand, Verb};
+use etcd_operator::pivot::{BootCommand, BootCommandError, BootStopper, Verb};
+use etcd_operator_client::clock;
 use futures::future::BoxFuture;
 use kube::{Api, Client};
 
-use super::calls::Calls;
-use super::{CLUSTER, NAMESPACE, SharedWorld, disk, lock};
-use crate::Ms;
-use crate::boot::{GIVE_UP_MS, sigterm, stop};
-use crate::raft::Life;
-use crate::world::{BOOT, World};
+use crate::calls::Calls;
+use crate::{CLUSTER, NAMESPACE, SharedWorld, disk, lock};
+use etcd_operator_model::Ms;
+use etcd_operator_model::boot::{GIVE_UP_MS, sigterm, stop};
+use etcd_operator_model::raft::ProcessState;
+use etcd_operator_model::world::{BOOT, World};
 
 /// How long a call of the program takes.
 const CALL: Duration = Duration::from_millis(100);
-/// How often the pivot command looks.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+/// The `pivot` command's polling interval.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// What the program left behind on boot's machine.
+/// The program's state on boot etcd's machine.
 #[derive(Clone, Default)]
 pub(super) struct Machine(Arc<Mutex<State>>);
 
 #[derive(Default)]
 struct State {
-    /// When boot is started again.
+    /// When boot etcd is restarted.
     watchdog: Option<Ms>,
-    /// `kill` came.
+    /// Whether `kill` was called.
     is_dead: bool,
 }
 
 impl Machine {
-    /// The watchdog that `drain` left. No kubelet stands beside such a boot.
+    /// Runs the watchdog that `drain` left. Such a boot etcd has no kubelet.
     pub(super) fn tick(&self, world: &mut World) {
         world.boot.tombstone = true;
         let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -51,12 +52,12 @@ impl State {
         if self.is_dead || world.raft.runs(BOOT) {
             return;
         }
-        // A removed one is refused by its peers and serves nothing: as good as down.
+        // A removed boot etcd would be rejected by its peers and serve nothing, so it stays down.
         if world.boot_listed() {
             let now = world.now;
             world.boot.down_since = None;
             world.raft.start(now, BOOT);
-            world.trace.tell(now, "boot is started again by its program");
+            world.trace.record(now, "boot is started again by its program");
         }
     }
 }
@@ -70,20 +71,22 @@ struct Program {
 }
 
 impl BootCommand for Program {
-    fn call(&self, verb: Verb) -> BoxFuture<'_, Result<(), String>> {
+    fn call(&self, verb: Verb) -> BoxFuture<'_, Result<(), BootCommandError>> {
         Box::pin(async move {
             let run = async {
                 clock::sleep(CALL).await;
                 let mut world = lock(&self.world);
                 let mut state = self.machine.0.lock().unwrap_or_else(PoisonError::into_inner);
                 match verb {
-                    Verb::Drain => match world.raft.processes.get(&BOOT).map(|p| p.life) {
-                        Some(Life::Up { .. }) => {
+                    Verb::Drain => match world.raft.processes.get(&BOOT).map(|p| p.state) {
+                        Some(ProcessState::Up { .. }) => {
                             sigterm(&mut world);
                             state.watchdog = Some(world.now + GIVE_UP_MS);
                         }
-                        Some(Life::Draining { .. }) => {}
-                        Some(Life::Down) | None => return Err("boot does not run".to_owned()),
+                        Some(ProcessState::Draining { .. }) => {}
+                        Some(ProcessState::Down) | None => {
+                            return Err("boot does not run".into());
+                        }
                     },
                     Verb::Kill => {
                         state.is_dead = true;
@@ -99,12 +102,12 @@ impl BootCommand for Program {
             self.calls
                 .make(|| verb.as_str().into(), run)
                 .await
-                .unwrap_or_else(|_| Err("its end was not heard of".into()))
+                .unwrap_or_else(|_| Err("its result was lost".into()))
         })
     }
 }
 
-/// The pivot command, as far as it attends to boot.
+/// The part of the `pivot` command that stops and starts boot etcd.
 pub(super) async fn pivot_command(
     client: Client,
     machine: Machine,
@@ -113,11 +116,11 @@ pub(super) async fn pivot_command(
     root: PathBuf,
 ) {
     let api: Api<_> = Api::namespaced(client, NAMESPACE);
-    let mut attendant = Attendant::new(Arc::new(Program { machine, world, calls, root }));
+    let mut stopper = BootStopper::new(Arc::new(Program { machine, world, calls, root }));
     loop {
         if let Ok(Some(cluster)) = api.get_opt(CLUSTER).await {
-            attendant.look(&api, CLUSTER, &cluster).await;
+            stopper.reconcile(&api, CLUSTER, &cluster).await;
         }
-        clock::sleep(LOOK_EVERY).await;
+        clock::sleep(POLL_INTERVAL).await;
     }
 }
