@@ -94,7 +94,7 @@ async fn make_container(server: &Server, protocol: Protocol) {
     AzureAuthorizer::new(&key, ID).try_authorize(&mut request).unwrap();
     let response =
         ReqwestConnector::default().connect(&client).unwrap().execute(request).await.unwrap();
-    assert!([201, 409].contains(&response.status().as_u16()), "{answer:?}");
+    assert!([201, 409].contains(&response.status().as_u16()), "{response:?}");
 }
 
 async fn backups_are_taken_listed_verified_and_pruned(protocol: Protocol) {
