@@ -9,7 +9,7 @@ use super::api_servers::internal_ip;
 use super::desired::{Desired, ca_secret_of};
 use super::error::InstallError;
 use super::installed::{CONTROL_PLANE_LABEL, Installed, has_begun_pivot, is_self_hosted};
-use super::manifests::{CONFIG_MAP, POD_SECURITY_LABEL};
+use super::names::{CONFIG_MAP, POD_SECURITY_LABEL};
 use super::objects::{items, text};
 use super::paths::NodePath;
 

@@ -8,12 +8,12 @@ use etcd_operator_api::cluster::DEFAULT_CA_SECRET;
 use kube::ResourceExt as _;
 use serde_json::Value;
 
-use super::InstallArgs;
 use super::api_servers::AUTO;
+use super::args::{DryRun, InstallArgs};
 use super::ca::CaPair;
 use super::error::InstallError;
 use super::installed::Installed;
-use super::manifests::{DEFAULT_CLUSTER, GROUP, SECRET_NAME_IN_POLICY};
+use super::names::{DEFAULT_CLUSTER, GROUP, SECRET_NAME_IN_POLICY};
 use super::objects::{items, text};
 use super::paths::{Mount, NodePath};
 use super::settings::{
@@ -194,9 +194,7 @@ fn merge_settings(
         merged.insert(ALLOWED_IMAGES.into(), allowed);
     }
 
-    if args.dry_run == Some(super::DryRun::Client)
-        && settings::items(&merged, API_SERVERS).is_empty()
-    {
+    if args.dry_run == Some(DryRun::Client) && settings::items(&merged, API_SERVERS).is_empty() {
         return Err(InstallError::Usage(
             "--dry-run=client cannot discover the API servers; name them with --api-server".into(),
         ));

@@ -7,7 +7,7 @@ use kube::{Api, Client};
 use serde_json::Value;
 
 use super::error::InstallError;
-use super::manifests::{
+use super::names::{
     AGENT, CONFIG_MAP, CONTROLLER, DEFAULT_NAMESPACE, GROUP, PROTECTION, RBAC, STANDALONE,
 };
 use super::objects::{Id, get, list, text};

@@ -13,13 +13,14 @@ mod desired;
 mod error;
 mod installed;
 mod manifests;
+mod names;
 mod objects;
 mod paths;
+mod print;
 mod rollout;
 mod settings;
 pub mod uninstall;
 
-use std::io::Write as _;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -36,6 +37,7 @@ use desired::Desired;
 use error::InstallError;
 use installed::Installed;
 use objects::{Changes, Id};
+use print::{count, say};
 pub use uninstall::UninstallArgs;
 
 /// Runs `install`.
@@ -129,8 +131,8 @@ async fn finish(
     }
     if installed.datastore().is_none() {
         let flags = [
-            ("--namespace", desired.namespace.as_str(), manifests::DEFAULT_NAMESPACE),
-            ("--name", &desired.cluster, manifests::DEFAULT_CLUSTER),
+            ("--namespace", desired.namespace.as_str(), names::DEFAULT_NAMESPACE),
+            ("--name", &desired.cluster, names::DEFAULT_CLUSTER),
             ("--ca-secret", &desired.ca_secret, DEFAULT_CA_SECRET),
         ];
         let flags: String = flags
@@ -170,13 +172,4 @@ fn print_yaml(manifests: &[Value]) -> Result<(), InstallError> {
         say(&format!("---\n{}", text.strip_suffix('\n').unwrap_or(&text)));
     }
     Ok(())
-}
-
-/// Prints a line. A closed pipe (`| head`) must not abort an installation half way.
-fn say(line: &str) {
-    let _ = writeln!(std::io::stdout(), "{}", crate::output::printable(line));
-}
-
-fn count(number: usize, noun: &str) -> String {
-    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }

@@ -6,7 +6,7 @@ use std::path::{Component, Path, PathBuf};
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::Value;
 
-use super::InstallArgs;
+use super::args::InstallArgs;
 use super::objects::{items, text};
 use super::settings::Settings;
 

@@ -9,11 +9,12 @@ use k8s_openapi::api::core::v1::{Event, Node, Pod};
 use kube::api::{ListParams, LogParams};
 use kube::{Api, Client, ResourceExt as _};
 
-use super::count;
 use super::error::{InstallError, describe};
 use super::installed::CONTROL_PLANE_LABEL;
-use super::manifests::{self, AGENT, CONTROLLER};
+use super::manifests;
+use super::names::{AGENT, CONTROLLER};
 use super::objects::{self, Id, items, text};
+use super::print::count;
 use crate::output::errln;
 use etcd_operator_client::clock;
 

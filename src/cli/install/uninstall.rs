@@ -10,9 +10,10 @@ use serde_json::{Value, json};
 use super::args::{self, Connection};
 use super::error::InstallError;
 use super::installed::{Installed, custom_resources, has_begun_pivot};
-use super::manifests::{self, CONFIG_MAP, GROUP};
+use super::manifests;
+use super::names::{CONFIG_MAP, GROUP};
 use super::objects::{self, Id, items, text};
-use super::{count, say};
+use super::print::{count, say};
 
 /// Remove the operator
 ///

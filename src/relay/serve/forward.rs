@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 use tonic::Status;
 
 use super::stream::{Responder, Retry, Stop};
-use super::{Backoff, outcome_unknown, wait};
+use super::wait::{Backoff, outcome_unknown, wait};
 use crate::protocol::write::Outcome;
 use crate::upstream::Upstream;
 use crate::upstream::link::{Failure, Head, Incoming, Lane, Link};

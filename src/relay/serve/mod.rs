@@ -3,6 +3,7 @@
 mod forward;
 mod pool;
 mod stream;
+mod wait;
 mod watch;
 mod write;
 
@@ -21,6 +22,7 @@ use tonic::Status;
 
 use self::pool::Pool;
 use self::stream::{REQUEST_BUDGET, Request, Requests, Responder, Retry};
+use self::wait::wait;
 use crate::upstream::Upstream;
 use crate::upstream::link::{CONNECTION_WINDOW, Head, Lane};
 use crate::wire::messages::{LeaseGrant, Range};
@@ -248,41 +250,5 @@ impl Server {
         let status =
             response.map(|frame| responder.send(frame)).err().unwrap_or_else(|| Status::ok(""));
         responder.finish(&status, Retry::Unsafe);
-    }
-}
-
-/// Awaits a result for as long as the client does.
-async fn wait<T>(
-    responder: &mut Responder,
-    limit: Option<Duration>,
-    result: impl Future<Output = Result<T, Status>>,
-) -> Result<T, Status> {
-    tokio::select! {
-        biased;
-        result = result => result,
-        () = responder.gone() => Err(Status::cancelled("the client is gone")),
-        () = sleep(limit.unwrap_or_default()), if limit.is_some() => Err(outcome_unknown()),
-    }
-}
-
-/// etcd's client repeats a write after some texts, so this one is the relay's own.
-fn outcome_unknown() -> Status {
-    Status::unavailable("relay: etcd has not confirmed the write, which may or may not be applied")
-}
-
-/// The pauses between the tries of one call.
-struct Backoff(Duration);
-
-impl Backoff {
-    const FIRST: Duration = Duration::from_millis(5);
-    const LONGEST: Duration = Duration::from_millis(500);
-
-    fn new() -> Self {
-        Self(Self::FIRST)
-    }
-
-    async fn pause(&mut self) {
-        sleep(self.0).await;
-        self.0 = (self.0 * 2).min(Self::LONGEST);
     }
 }

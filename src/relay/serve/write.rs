@@ -8,7 +8,8 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use super::stream::Request;
-use super::{Backoff, Server, forward, outcome_unknown};
+use super::wait::{Backoff, outcome_unknown};
+use super::{Server, forward};
 use crate::protocol::write::{Call, Next, Outcome, Receipt, Reply, Stored, Write};
 use crate::upstream::link::{Failure, Head};
 use crate::wire::messages::{Header, RangeResponse, TxnResponse};

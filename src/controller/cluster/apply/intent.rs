@@ -80,7 +80,7 @@ async fn announce(
     object: EtcdCluster,
 ) -> Result<bool, ControllerError> {
     let intent = Intent {
-        step: format!("{step:?}"),
+        step: step.intent_text(),
         holder: context.args.holder.clone(),
         expires: (clock::now() + INTENT_LIFETIME).to_string(),
         cluster_id: view.reading()?.cluster_id.to_string(),

@@ -50,10 +50,11 @@ async fn create(context: &Context, view: &View, node: &NodeName, listed: Option<
     }
     let created =
         members::create(context, &members::name_of(&cluster, node.as_str()), None, spec).await;
-    created.inspect_err(|error| {
-        tracing::warn!(%node, %error, "failed to create the node's EtcdMember");
-    })
-    .is_ok()
+    created
+        .inspect_err(|error| {
+            tracing::warn!(%node, %error, "failed to create the node's EtcdMember");
+        })
+        .is_ok()
 }
 
 async fn create_boot(context: &Context, view: &View) -> Result<bool, ControllerError> {
