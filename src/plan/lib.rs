@@ -24,7 +24,7 @@ pub use base::quorum::Tolerance;
 pub use base::{CAUGHT_UP_ENTRIES, overrule};
 pub use etcd_operator_types::{ClusterId, HoldReason, MemberId, NodeName, WaitFor, quorum_of};
 pub use membership::absence::{Absences, SeatSeen};
-pub use membership::evict::wait_ms;
+pub use membership::evict::eviction_backoff;
 pub use membership::progress::{Progress, Sample};
 pub use observed::{
     Address, AgentView, ApiServer, Boot, BootDrain, BootHost, ClientCounts, Database, Defragment,

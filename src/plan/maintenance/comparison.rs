@@ -10,7 +10,7 @@ use crate::{MemberId, Stores};
 /// The size from which reading a database from disk takes over a second and a half, in bytes.
 pub const LARGE_DATABASE: i64 = 100 << 20;
 /// During an alarm no write can be delayed, and a member that returns may change the result.
-const DURING_ALARM: Duration = Duration::from_secs(30);
+pub const DURING_ALARM: Duration = Duration::from_secs(30);
 /// Otherwise a comparison blocks each member's writes for 0.9 s per GB, so it is rarely repeated.
 const IF_EQUAL: Duration = Duration::from_secs(300);
 const IF_DIFFERENT: Duration = Duration::from_secs(1200);
@@ -45,13 +45,18 @@ impl Comparison {
     /// Whether it is recent enough to act on.
     #[must_use]
     pub fn is_fresh(&self, now: Timestamp) -> bool {
-        let lifetime = match &self.result {
+        now.since(self.at) < self.lifetime()
+    }
+
+    /// For how long it counts.
+    #[must_use]
+    pub fn lifetime(&self) -> Duration {
+        match &self.result {
             _ if self.is_alarmed => DURING_ALARM,
             Stores::Compared { other, .. } if other.is_empty() => IF_EQUAL,
             Stores::Compared { .. } => IF_DIFFERENT,
             Stores::Unclear { .. } | Stores::NotCompared => IF_UNCLEAR,
-        };
-        now.since(self.at) < lifetime
+        }
     }
 }
 

@@ -68,14 +68,16 @@ impl<N: Clone + Ord> Absences<N> {
         self.away.get(node).map(|(since, _)| *since)
     }
 
-    /// When each absence was first and last observed, in the model checker's milliseconds.
-    pub fn times(
-        &self,
-    ) -> (impl Iterator<Item = (&MemberId, u64, u64)>, impl Iterator<Item = (&N, u64, u64)>) {
-        (
-            self.down.iter().map(|(k, (a, b))| (k, a.as_millis(), b.as_millis())),
-            self.away.iter().map(|(k, (a, b))| (k, a.as_millis(), b.as_millis())),
-        )
+    /// When each voter was first and last observed to be unhealthy.
+    #[must_use]
+    pub fn down(&self) -> &Periods<MemberId> {
+        &self.down
+    }
+
+    /// When each node was first and last observed to be away.
+    #[must_use]
+    pub fn away(&self) -> &Periods<N> {
+        &self.away
     }
 }
 
@@ -118,9 +120,8 @@ mod tests {
             (2_500, true, true),
         ]);
         assert_eq!((seen.down_since(ID), seen.away_since(&1)), (Some(time(500)), Some(time(500))));
-        let (down, away) = seen.times();
-        assert_eq!(down.collect::<Vec<_>>(), [(&ID, 500, 2_500)]);
-        assert_eq!(away.collect::<Vec<_>>(), [(&1, 500, 2_500)]);
+        assert_eq!(*seen.down(), Periods::from([(ID, (time(500), time(2_500)))]));
+        assert_eq!(*seen.away(), Periods::from([(1, (time(500), time(2_500)))]));
     }
 
     #[test]

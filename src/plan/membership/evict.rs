@@ -4,6 +4,8 @@
 //! the seat to the node whose last eviction is the oldest. If there is no other node, the same one
 //! gets a member with a new name and ID.
 
+use std::time::Duration;
+
 use etcd_operator_types::Timestamp;
 
 use crate::base::quorum::may_remove;
@@ -45,22 +47,16 @@ const MAX_DOUBLINGS: u32 = 6;
 /// Whether a node may have a seat again: at once the first time, then after 2, 4, 8 … learner
 /// timeouts. Each attempt transfers the data and leaves a directory on the node's disk.
 pub(crate) fn may_return(o: &Observed, node: &Node) -> bool {
-    node.evicted_at.is_none_or(|at| {
-        o.now.since(at) >= o.learner_timeout.saturating_mul(backoff(node.evictions))
-    })
+    let backoff = eviction_backoff(node.evictions, o.learner_timeout);
+    node.evicted_at.is_none_or(|at| o.now.since(at) >= backoff)
 }
 
-/// How long a node waits after this many evictions, in the model checker's milliseconds.
+/// How long a node waits for a seat after this many evictions.
 #[must_use]
-pub fn wait_ms(evictions: u32, timeout_ms: u64) -> u64 {
-    timeout_ms.saturating_mul(backoff(evictions).into())
-}
-
-/// The same in learner timeouts.
-fn backoff(evictions: u32) -> u32 {
+pub fn eviction_backoff(evictions: u32, learner_timeout: Duration) -> Duration {
     match evictions.saturating_sub(1).min(MAX_DOUBLINGS) {
-        0 => 0,
-        doublings => 1 << doublings,
+        0 => Duration::ZERO,
+        doublings => learner_timeout.saturating_mul(1 << doublings),
     }
 }
 

@@ -69,9 +69,9 @@ impl Progress {
         (self.size, self.applied)
     }
 
-    /// When it was last observed, in the model checker's milliseconds.
+    /// When it was last observed.
     #[must_use]
-    pub fn seen_ms(&self) -> u64 {
-        self.last_seen.as_millis()
+    pub fn last_seen(&self) -> Timestamp {
+        self.last_seen
     }
 }

@@ -284,6 +284,9 @@ mod progress {
         let mut progress = Progress::begin(time(TIMEOUT_MS / 2 + 1), size(5));
         // A clock that is set back causes no eviction.
         progress.note(time(1_000), size(5), LEARNER_TIMEOUT);
-        assert_eq!((progress.since().as_millis(), progress.seen_ms()), (TIMEOUT_MS / 2 + 1, 1_000));
+        assert_eq!(
+            (progress.since().as_millis(), progress.last_seen().as_millis()),
+            (TIMEOUT_MS / 2 + 1, 1_000)
+        );
     }
 }

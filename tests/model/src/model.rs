@@ -10,6 +10,7 @@ use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::sync::{Mutex, PoisonError};
 
+use etcd_operator_plan::maintenance::comparison::DURING_ALARM;
 use etcd_operator_plan::{MemberId, Plan, Step};
 use stateright::{Model, Property};
 
@@ -18,7 +19,6 @@ use crate::explored::{Explored, apply_change};
 use crate::final_state::check_final_state;
 use crate::raft::ProcessState;
 use crate::shape::shape;
-use crate::stores::COMPARED_MS;
 use crate::world::{LEARNER_TIMEOUT_MS, REPLACE_AFTER_MS};
 use crate::{
     Edit, Event, Fault, FinalState, Interrupt, Ms, Planner, Run, Setup, Visibility, World,
@@ -439,7 +439,8 @@ fn converges(state: &State, good: &Mutex<HashSet<u64>>) -> Result<(), String> {
         let (same, at) = since.filter(|(same, _)| *same == answer).unwrap_or((answer, now));
         since = Some((same, at));
         // A new comparison may end the hold.
-        let compared_ms = if state.run.world.raft.alarms.is_empty() { 0 } else { COMPARED_MS };
+        let compared_ms =
+            if state.run.world.raft.alarms.is_empty() { 0 } else { crate::millis(DURING_ALARM) };
         if now >= at + SETTLE_MS + compared_ms {
             check_final_state(&state.run.world, &rest)?;
             good().extend(passed);

@@ -17,10 +17,9 @@ use crate::execute::BootRemoval;
 use crate::pods::{self, Pod};
 use crate::raft::{Listed, ProcessState};
 use crate::stores::{self, Compared};
-use crate::world::{BOOT, LEARNER_TIMEOUT_MS, REPLACE_AFTER_MS, World};
+use crate::world::{BOOT, LEARNER_TIMEOUT, REPLACE_AFTER_MS, World};
 use crate::{addresses, time};
 
-const LEARNER_TIMEOUT: Duration = Duration::from_millis(LEARNER_TIMEOUT_MS);
 const REPLACE_AFTER: Duration = Duration::from_millis(REPLACE_AFTER_MS);
 
 /// A controller's state, which is lost when it crashes.

@@ -4,6 +4,7 @@
 
 use std::hash::{Hash, Hasher};
 
+use etcd_operator_plan::maintenance::comparison::Comparison;
 use etcd_operator_plan::{Gate, MemberId};
 
 use crate::api::{Api, Restart, SeatObject};
@@ -224,20 +225,19 @@ impl<H: Hasher> Shape<'_, H> {
             let (size, applied) = progress.most();
             self.put(&(id, unseen(size), unseen(applied)));
             self.age(progress.since().as_millis(), LEARNER_TIMEOUT_MS);
-            self.age(progress.seen_ms(), LEARNER_TIMEOUT_MS / 4 + 1);
+            self.age(progress.last_seen().as_millis(), LEARNER_TIMEOUT_MS / 4 + 1);
         }
-        let (down, away) = controller.absences.times();
         let is_rolled_out = world.api.seats.iter().any(|seat| seat.pod.roll_out.is_some());
         let longest = if is_rolled_out { ROLL_OUT_MS } else { REPLACE_AFTER_MS };
-        for (id, since, seen) in down {
+        for (id, (since, seen)) in controller.absences.down() {
             self.put(id);
-            self.age(since, longest);
-            self.age(seen, REPLACE_AFTER_MS / 4 + 1);
+            self.age(since.as_millis(), longest);
+            self.age(seen.as_millis(), REPLACE_AFTER_MS / 4 + 1);
         }
-        for (node, since, seen) in away {
+        for (node, (since, seen)) in controller.absences.away() {
             self.put(node);
-            self.age(since, REPLACE_AFTER_MS);
-            self.age(seen, REPLACE_AFTER_MS / 4 + 1);
+            self.age(since.as_millis(), REPLACE_AFTER_MS);
+            self.age(seen.as_millis(), REPLACE_AFTER_MS / 4 + 1);
         }
     }
 
@@ -258,16 +258,14 @@ impl<H: Hasher> Shape<'_, H> {
         self.put(&controller.lags);
         // A comparison of other members never counts again.
         let is_of_these = |ids: &[MemberId]| world.raft.config.iter().map(|m| &m.id).eq(ids);
-        if let Some(compared) =
-            controller.compared.as_ref().filter(|compared| is_of_these(&compared.ids))
+        if let Some(compared) = controller
+            .compared
+            .as_ref()
+            .filter(|compared| is_of_these(&compared.comparison.members))
         {
-            self.put(&(
-                &compared.ids,
-                compared.is_alarmed,
-                &compared.stores,
-                compared.is_outdated(&world.raft),
-            ));
-            self.age(compared.at, compared.lasts());
+            let Comparison { at, members, is_alarmed, result } = &compared.comparison;
+            self.put(&(members, is_alarmed, result, compared.is_outdated(&world.raft)));
+            self.age(at.as_millis(), crate::millis(compared.comparison.lifetime()));
         }
         // Its age is left out, because it lasts for minutes and matters only if the alarm returns.
         self.put(&is_explained(world, controller));

@@ -1,26 +1,17 @@
 //! Corruption: bits flip in one member's data, etcd detects that at a compaction or a start, and a
 //! controller compares the hashes.
 
-use std::collections::BTreeMap;
-
+use etcd_operator_plan::maintenance::comparison::{self, Comparison, Hash};
 use etcd_operator_plan::{Etcd, EtcdHealth, MemberId, NOBODY, Stores, quorum_of};
 
-use crate::Ms;
 use crate::observe::{Controller, Observation};
 use crate::raft::{Listed, ProcessState, Raft};
 use crate::world::World;
+use crate::{Ms, time};
 
 /// The interval of compactions, which detect corruption. As with the API servers' 5 min, a lost
 /// member is replaced sooner. The model checker also tries an earlier one.
 const COMPACTION_MS: Ms = 40_000;
-/// How long a comparison counts during an alarm, and otherwise by its result
-/// (`src/plan/maintenance/comparison.rs`).
-pub(crate) const COMPARED_MS: Ms = 30_000;
-const EQUAL_MS: Ms = 300_000;
-const DIFFERENT_MS: Ms = 1_200_000;
-const UNCLEAR_MS: Ms = 120_000;
-/// How long a removal explains an alarm that names no member.
-const EXPLAINS_MS: Ms = 300_000;
 
 impl Raft {
     /// A number for a member's data. Zero is the correct data.
@@ -133,11 +124,7 @@ impl Raft {
 /// A controller's comparison of the hashes.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Compared {
-    pub(crate) at: Ms,
-    /// The members that were listed.
-    pub(crate) ids: Vec<MemberId>,
-    pub(crate) is_alarmed: bool,
-    pub(crate) stores: Stores,
+    pub(crate) comparison: Comparison,
     /// How often bits had flipped by then, for the checks.
     flips: u8,
 }
@@ -146,17 +133,7 @@ impl Compared {
     /// Whether bits have flipped since, without an alarm. A step based on it is then not the
     /// operator's fault.
     pub(crate) fn is_outdated(&self, raft: &Raft) -> bool {
-        self.flips != raft.flips() && self.at >= raft.alarmed_at
-    }
-
-    /// How long it counts.
-    pub(crate) fn lasts(&self) -> Ms {
-        match &self.stores {
-            _ if self.is_alarmed => COMPARED_MS,
-            Stores::Compared { other, .. } if other.is_empty() => EQUAL_MS,
-            Stores::Compared { .. } => DIFFERENT_MS,
-            Stores::Unclear { .. } | Stores::NotCompared => UNCLEAR_MS,
-        }
+        self.flips != raft.flips() && self.comparison.at >= time(raft.alarmed_at)
     }
 }
 
@@ -164,40 +141,37 @@ impl Compared {
 pub(crate) fn known(world: &World, controller: &Controller) -> Stores {
     let ids: Vec<MemberId> = world.raft.config.iter().map(|m| m.id).collect();
     let is_alarmed = !world.raft.alarms.is_empty();
-    let is_of_now = |one: &&Compared| {
-        one.ids == ids && one.is_alarmed == is_alarmed && world.now < one.at + one.lasts()
+    let last = controller.compared.as_ref().map(|compared| &compared.comparison);
+    let counts = |last: &&Comparison| {
+        last.members == ids && last.is_alarmed == is_alarmed && last.is_fresh(time(world.now))
     };
-    controller
-        .compared
-        .as_ref()
-        .filter(is_of_now)
-        .map_or(Stores::NotCompared, |one| one.stores.clone())
+    last.filter(counts).map_or(Stores::NotCompared, |last| last.result.clone())
 }
 
 /// Compares the hashes of all members that respond.
 pub(crate) fn compare(world: &World, controller: &mut Controller, seen: &Observation) {
     let Etcd::Known { members, .. } = &seen.observed.etcd else { return };
     let raft = &world.raft;
-    let mut groups: BTreeMap<u8, Vec<MemberId>> = BTreeMap::new();
+    let mut hashes = Vec::new();
     let mut down = Vec::new();
     for member in members {
         let answers = member.health != EtcdHealth::Unknown;
         if answers && raft.listed(member.id).is_some_and(|m| raft.serves_hash(m)) {
-            groups.entry(raft.store(member.id)).or_default().push(member.id);
+            hashes.push((
+                member.id,
+                Hash { value: raft.store(member.id).into(), compact_revision: 0 },
+            ));
         } else if !answers && (is_closed(world, member.id) || is_explained(world, controller)) {
             down.push(member.id);
         }
     }
-    let most = groups.iter().max_by_key(|(_, ids)| ids.len()).map(|(store, _)| *store);
-    let stores = match most.and_then(|store| groups.remove(&store)) {
-        Some(same) => {
-            Stores::Compared { same, other: groups.into_values().flatten().collect(), down }
-        }
-        None => Stores::Unclear { why: "no member answers".into() },
+    let comparison = Comparison {
+        at: time(world.now),
+        members: raft.config.iter().map(|m| m.id).collect(),
+        is_alarmed: !raft.alarms.is_empty(),
+        result: comparison::group(&hashes, down),
     };
-    let ids = raft.config.iter().map(|m| m.id).collect();
-    let (is_alarmed, flips) = (!raft.alarms.is_empty(), raft.flips());
-    controller.compared = Some(Compared { at: world.now, ids, is_alarmed, stores, flips });
+    controller.compared = Some(Compared { comparison, flips: raft.flips() });
 }
 
 /// Whether a member's machine refuses connections to its port.
@@ -209,5 +183,5 @@ fn is_closed(world: &World, id: MemberId) -> bool {
 }
 
 pub(crate) fn is_explained(world: &World, controller: &Controller) -> bool {
-    controller.removed_corrupt.is_some_and(|at| world.now < at + EXPLAINS_MS)
+    comparison::is_explained(controller.removed_corrupt.map(time), time(world.now))
 }

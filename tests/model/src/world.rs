@@ -2,8 +2,9 @@
 //! the same world, which can be cloned, compared and explored.
 
 use std::sync::LazyLock;
+use std::time::Duration;
 
-use etcd_operator_plan::{MemberId, Snapshot, Spec, Tombstone, wait_ms};
+use etcd_operator_plan::{MemberId, Snapshot, Spec, Tombstone, eviction_backoff};
 
 use crate::api::{Api, BootObject};
 use crate::boot::{BootHost, BootMachine};
@@ -20,6 +21,7 @@ pub const BOOT: MemberId = MemberId(1);
 /// The learner timeout. It is longer than a node's outage in a history, and short enough to occur
 /// often.
 pub const LEARNER_TIMEOUT_MS: Ms = 10_000;
+pub(crate) const LEARNER_TIMEOUT: Duration = Duration::from_millis(LEARNER_TIMEOUT_MS);
 /// How long a voter and its node must be down before it is replaced. It is longer than a node's
 /// outage in a history.
 pub const REPLACE_AFTER_MS: Ms = 20_000;
@@ -167,7 +169,9 @@ impl World {
     #[must_use]
     pub fn is_unsettled(&self) -> bool {
         let waits = |(at, count): (&Option<Ms>, &u32)| {
-            at.is_some_and(|at| self.now < at + wait_ms(*count, LEARNER_TIMEOUT_MS))
+            at.is_some_and(|at| {
+                self.now < at + crate::millis(eviction_backoff(*count, LEARNER_TIMEOUT))
+            })
         };
         !self.api_answers()
             || self.is_unseen()
