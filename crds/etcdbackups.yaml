@@ -53,16 +53,17 @@ spec:
                 properties:
                   absSecret:
                     description: |-
-                      Name of a Secret with the keys `storage-account` and `storage-key`. Without `storage-key`, the workload identity of the
-                      controller's pod is used. The controller may read the Secret `etcd-backup`; add any other name to its Role.
+                      Name of a Secret with the keys `storage-account` and `storage-key`. Without `storage-key`,
+                      the workload identity of the controller's pod is used. The controller may read the Secret
+                      `etcd-backup`; add any other name to its Role.
                     type: string
                     x-kubernetes-validations:
                     - message: 'spec.abs.absSecret: must be the name of a Secret'
                       rule: self.size() >= 1 && self.size() <= 253
                   caSecret:
                     description: |-
-                      Name of a Secret whose `ca.crt` signs the store's certificate. It may be the same Secret as `absSecret`. Defaults to the
-                      public root CAs.
+                      Name of a Secret whose `ca.crt` signs the store's certificate. It may be the same Secret as
+                      `absSecret`. Defaults to the public root CAs.
                     type: string
                     x-kubernetes-validations:
                     - message: 'spec.abs.caSecret: must be the name of a Secret'
@@ -75,8 +76,8 @@ spec:
                       rule: self == '' || (self.matches('^https://[^?#@ ]+$') && self.size() <= 255)
                   path:
                     description: |-
-                      Location in the store. In an EtcdBackup it is `<container>/<prefix>`, which several EtcdBackups may share; in an
-                      EtcdRestore it also includes the file name.
+                      Location in the store. In an EtcdBackup it is `<container>/<prefix>`, which several
+                      EtcdBackups may share; in an EtcdRestore it also includes the file name.
                     type: string
                     x-kubernetes-validations:
                     - message: 'spec.abs.path: must be <container>/<prefix>, without empty, . or .. segments'
@@ -91,8 +92,8 @@ spec:
                 properties:
                   backupIntervalInSecond:
                     description: |-
-                      Interval between backups in seconds, at least 60. Mutually exclusive with `schedule`. If neither is set, a single backup
-                      is taken; 0 counts as unset.
+                      Interval between backups in seconds, at least 60. Mutually exclusive with `schedule`. If
+                      neither is set, a single backup is taken; 0 counts as unset.
                     format: int64
                     nullable: true
                     type: integer
@@ -100,7 +101,9 @@ spec:
                     - message: 'spec.backupPolicy.backupIntervalInSecond: must be at least 60, or 0 for a single backup'
                       rule: self == 0 || self >= 60
                   maxAgeInSecond:
-                    description: Maximum age of a backup in seconds; unset or 0 means no limit. The newest backup of each etcd cluster is always retained.
+                    description: |-
+                      Maximum age of a backup in seconds; unset or 0 means no limit. The newest backup of each
+                      etcd cluster is always retained.
                     format: int64
                     nullable: true
                     type: integer
@@ -109,8 +112,8 @@ spec:
                       rule: self >= 0
                   maxBackups:
                     description: |-
-                      Number of backups to retain in each location; 0 retains all. Defaults to 10 on nodes and to all in an object store. The
-                      newest backup of each etcd cluster is always retained.
+                      Number of backups to retain in each location; 0 retains all. Defaults to 10 on nodes and to
+                      all in an object store. The newest backup of each etcd cluster is always retained.
                     format: int64
                     nullable: true
                     type: integer
@@ -119,8 +122,8 @@ spec:
                       rule: self >= 0 && self <= 10000
                   schedule:
                     description: |-
-                      Schedule in cron format (minute, hour, day of month, month, day of week), or a macro such as `@daily`. Missed runs are
-                      caught up with a single backup.
+                      Schedule in cron format (minute, hour, day of month, month, day of week), or a macro such as
+                      `@daily`. Missed runs are caught up with a single backup.
                     nullable: true
                     type: string
                     x-kubernetes-validations:
@@ -134,7 +137,9 @@ spec:
                     - message: 'spec.backupPolicy.timeZone: must be at most 64 characters'
                       rule: self.size() <= 64
                   timeoutInSecond:
-                    description: Timeout of one backup in seconds, applied to each node separately. Defaults to 600 if unset or 0.
+                    description: |-
+                      Timeout of one backup in seconds, applied to each node separately. Defaults to 600 if unset
+                      or 0.
                     format: int64
                     nullable: true
                     type: integer
@@ -148,21 +153,23 @@ spec:
                 - message: 'spec.backupPolicy.timeZone: allowed only together with schedule'
                   rule: '!has(self.timeZone) || has(self.schedule)'
               clientTLSSecret:
-                description: 'Ignored: the operator uses its own client certificate. Accepted for compatibility with coreos/etcd-operator.'
+                description: |-
+                  Ignored: the operator uses its own client certificate. Accepted for compatibility with
+                  coreos/etcd-operator.
                 type: string
               clusterName:
                 default: ''
                 description: |-
-                  Name of the EtcdCluster to back up, in the same namespace. If unset, the operator fills in the cluster that serves at
-                  `etcdEndpoints`. Immutable once set.
+                  Name of the EtcdCluster to back up, in the same namespace. If unset, the operator fills in
+                  the cluster that serves at `etcdEndpoints`. Immutable once set.
                 type: string
                 x-kubernetes-validations:
                 - message: 'spec.clusterName: must be the name of an EtcdCluster in this namespace'
                   rule: self.size() <= 40
               etcdEndpoints:
                 description: |-
-                  Alternative to `clusterName`, for compatibility with coreos/etcd-operator: URLs of the cluster's Service
-                  `<cluster>-client` or of its members. Ignored when `clusterName` is set.
+                  Alternative to `clusterName`, for compatibility with coreos/etcd-operator: URLs of the
+                  cluster's Service `<cluster>-client` or of its members. Ignored when `clusterName` is set.
                 items:
                   type: string
                 type: array
@@ -172,8 +179,8 @@ spec:
                 properties:
                   caSecret:
                     description: |-
-                      Name of a Secret whose `ca.crt` signs the store's certificate. It may be the same Secret as `gcpSecret`. Defaults to the
-                      public root CAs.
+                      Name of a Secret whose `ca.crt` signs the store's certificate. It may be the same Secret as
+                      `gcpSecret`. Defaults to the public root CAs.
                     type: string
                     x-kubernetes-validations:
                     - message: 'spec.gcs.caSecret: must be the name of a Secret'
@@ -186,17 +193,18 @@ spec:
                       rule: self == '' || (self.matches('^https://[^?#@ ]+$') && self.size() <= 255)
                   gcpSecret:
                     description: |-
-                      Name of a Secret with either `credentials.json` (a service account key) or `access-token`. An access token expires after
-                      an hour and cannot sign the URLs from which nodes download a backup to restore it. If unset, the workload identity of the
-                      controller's pod is used. The controller may read the Secret `etcd-backup`; add any other name to its Role.
+                      Name of a Secret with either `credentials.json` (a service account key) or `access-token`.
+                      An access token expires after an hour and cannot sign the URLs from which nodes download a
+                      backup to restore it. If unset, the workload identity of the controller's pod is used. The
+                      controller may read the Secret `etcd-backup`; add any other name to its Role.
                     type: string
                     x-kubernetes-validations:
                     - message: 'spec.gcs.gcpSecret: must be the name of a Secret'
                       rule: self.size() <= 253
                   path:
                     description: |-
-                      Location in the store. In an EtcdBackup it is `<bucket>/<prefix>`, which several EtcdBackups may share; in an EtcdRestore
-                      it also includes the file name.
+                      Location in the store. In an EtcdBackup it is `<bucket>/<prefix>`, which several EtcdBackups
+                      may share; in an EtcdRestore it also includes the file name.
                     type: string
                     x-kubernetes-validations:
                     - message: 'spec.gcs.path: must be <bucket>/<prefix>, without empty, . or .. segments'
@@ -211,8 +219,8 @@ spec:
                   copies:
                     default: 2
                     description: |-
-                      Number of nodes that each store a backup of their own member, from 1 to 9. Fewer copies are taken if fewer members are
-                      healthy. Defaults to 2.
+                      Number of nodes that each store a backup of their own member, from 1 to 9. Fewer copies are
+                      taken if fewer members are healthy. Defaults to 2.
                     format: int32
                     type: integer
                     x-kubernetes-validations:
@@ -221,9 +229,10 @@ spec:
                 type: object
               restoreDrill:
                 description: |-
-                  Periodic restore test of the newest backup: a temporary etcd is started from it on a member's node, checked for its
-                  revision and key count, and discarded. The test needs free disk space of twice the database size and as much memory as a
-                  member. If unset, no restore tests run.
+                  Periodic restore test of the newest backup: a temporary etcd is started from it on a
+                  member's node, checked for its revision and key count, and discarded. The test needs free
+                  disk space of twice the database size and as much memory as a member. If unset, no restore
+                  tests run.
                 nullable: true
                 properties:
                   intervalInSecond:
@@ -242,25 +251,25 @@ spec:
                 properties:
                   awsSecret:
                     description: |-
-                      Name of a Secret with the key `credentials` and optionally `config`, in the format of the AWS CLI files (profile
-                      `default`). If unset, the workload identity of the controller's pod is used. The controller may read the Secret
-                      `etcd-backup`; add any other name to its Role.
+                      Name of a Secret with the key `credentials` and optionally `config`, in the format of the
+                      AWS CLI files (profile `default`). If unset, the workload identity of the controller's pod
+                      is used. The controller may read the Secret `etcd-backup`; add any other name to its Role.
                     type: string
                     x-kubernetes-validations:
                     - message: 'spec.s3.awsSecret: must be the name of a Secret'
                       rule: self.size() <= 253
                   caSecret:
                     description: |-
-                      Name of a Secret whose `ca.crt` signs the store's certificate. It may be the same Secret as `awsSecret`. Defaults to the
-                      public root CAs.
+                      Name of a Secret whose `ca.crt` signs the store's certificate. It may be the same Secret as
+                      `awsSecret`. Defaults to the public root CAs.
                     type: string
                     x-kubernetes-validations:
                     - message: 'spec.s3.caSecret: must be the name of a Secret'
                       rule: self.size() <= 253
                   endpoint:
                     description: |-
-                      HTTPS URL of the store. Its host may be a Service, as `<name>.<namespace>.svc`. Defaults to `endpoint_url` in the Secret,
-                      or to Amazon S3.
+                      HTTPS URL of the store. Its host may be a Service, as `<name>.<namespace>.svc`. Defaults to
+                      `endpoint_url` in the Secret, or to Amazon S3.
                     type: string
                     x-kubernetes-validations:
                     - message: 'spec.s3.endpoint: must be https://<host>[:<port>]; TLS is required because a backup contains every Secret of the cluster'
@@ -268,19 +277,22 @@ spec:
                   forcePathStyle:
                     default: false
                     description: |-
-                      Addresses the bucket as `https://<endpoint>/<bucket>` instead of `https://<bucket>.<endpoint>`. That is done anyway if the
-                      bucket's name has a dot, or the endpoint is an IP address or a Service.
+                      Addresses the bucket as `https://<endpoint>/<bucket>` instead of
+                      `https://<bucket>.<endpoint>`. That is done anyway if the bucket's name has a dot, or the
+                      endpoint is an IP address or a Service.
                     type: boolean
                   kmsKeyID:
-                    description: 'ID, ARN or alias of the KMS key. It implies `serverSideEncryption: aws:kms`. Defaults to the key that Amazon manages.'
+                    description: |-
+                      ID, ARN or alias of the KMS key. It implies `serverSideEncryption: aws:kms`. Defaults to the
+                      key that Amazon manages.
                     type: string
                     x-kubernetes-validations:
                     - message: 'spec.s3.kmsKeyID: must be the ID, ARN or alias of a KMS key'
                       rule: self.matches('^[!-~]*$') && self.size() <= 2048
                   path:
                     description: |-
-                      Location in the store. In an EtcdBackup it is `<bucket>/<prefix>`, which several EtcdBackups may share; in an EtcdRestore
-                      it also includes the file name.
+                      Location in the store. In an EtcdBackup it is `<bucket>/<prefix>`, which several EtcdBackups
+                      may share; in an EtcdRestore it also includes the file name.
                     type: string
                     x-kubernetes-validations:
                     - message: 'spec.s3.path: must be <bucket>/<prefix>, without empty, . or .. segments'
@@ -293,8 +305,8 @@ spec:
                       rule: self.matches('^[a-zA-Z0-9-]*$') && self.size() <= 64
                   serverSideEncryption:
                     description: |-
-                      Server-side encryption to request for each object, for buckets whose policy demands it: `AES256`, `aws:kms` or
-                      `aws:kms:dsse`. Defaults to the bucket's own setting.
+                      Server-side encryption to request for each object, for buckets whose policy demands it:
+                      `AES256`, `aws:kms` or `aws:kms:dsse`. Defaults to the bucket's own setting.
                     type: string
                     x-kubernetes-validations:
                     - message: 'spec.s3.serverSideEncryption: must be AES256, aws:kms or aws:kms:dsse'
@@ -305,8 +317,9 @@ spec:
               storageType:
                 default: Node
                 description: |-
-                  Type of storage for the backups: Node, S3, ABS or GCS. Node, the default, stores them on nodes that run members, in
-                  `/var/lib/etcd-operator/<namespace>/<cluster>/backups/<name>`, and depends on no other service.
+                  Type of storage for the backups: Node, S3, ABS or GCS. Node, the default, stores them on
+                  nodes that run members, in `/var/lib/etcd-operator/<namespace>/<cluster>/backups/<name>`,
+                  and depends on no other service.
                 enum:
                 - Node
                 - S3
@@ -360,8 +373,8 @@ spec:
                       type: string
                     type:
                       description: |-
-                        Type of the condition. An EtcdCluster has Available, Progressing, Degraded, PivotComplete, Ready, KeepersCurrent,
-                        MembersReconciled and FieldIgnored; an EtcdBackup has Succeeded.
+                        Type of the condition. An EtcdCluster has Available, Progressing, Degraded, PivotComplete,
+                        Ready, KeepersCurrent, MembersReconciled and FieldIgnored; an EtcdBackup has Succeeded.
                       type: string
                   required:
                   - lastTransitionTime

@@ -61,12 +61,15 @@ spec:
                 properties:
                   ca:
                     description: |-
-                      The CA that signs the members' certificates. For a pivot, it must be the CA that boot etcd trusts. Defaults to the Secret
-                      `etcd-ca` with `selfHosted`, and otherwise to a CA that the operator generates. Immutable once set.
+                      The CA that signs the members' certificates. For a pivot, it must be the CA that boot etcd
+                      trusts. Defaults to the Secret `etcd-ca` with `selfHosted`, and otherwise to a CA that the
+                      operator generates. Immutable once set.
                     nullable: true
                     properties:
                       secretName:
-                        description: Name of a Secret of type `kubernetes.io/tls`, in the same namespace, that holds the CA's certificate and key.
+                        description: |-
+                          Name of a Secret of type `kubernetes.io/tls`, in the same namespace, that holds the CA's
+                          certificate and key.
                         type: string
                     required:
                     - secretName
@@ -82,23 +85,25 @@ spec:
                 x-kubernetes-preserve-unknown-fields: true
               etcd:
                 description: |-
-                  Configuration of etcd. Unset fields use etcd's defaults, except for the quota. A change restarts the members one at a
-                  time, the leader last.
+                  Configuration of etcd. Unset fields use etcd's defaults, except for the quota. A change
+                  restarts the members one at a time, the leader last.
                 nullable: true
                 properties:
                   clientHTTP:
                     description: |-
-                      Serves HTTP (the JSON gateway, `/health`, `/metrics`) on the client port beside gRPC, with the same client certificates.
-                      Allowed only without `selfHosted`. If unset, a new cluster serves HTTP and an existing one stays as it is.
+                      Serves HTTP (the JSON gateway, `/health`, `/metrics`) on the client port beside gRPC, with
+                      the same client certificates. Allowed only without `selfHosted`. If unset, a new cluster
+                      serves HTTP and an existing one stays as it is.
                     nullable: true
                     type: boolean
                   defragment:
                     description: |-
-                      When to defragment a member whose database consists mostly of unused pages. The member serves no requests meanwhile, for about
-                      one second per 100 MB. Auto, the default, defragments one member at a time while all are healthy and the others form a quorum,
-                      which takes three or more members. Always also defragments in clusters of one or two members, and when an API server lists
-                      only that member, at the cost of a pause. Never disables routine defragmentation. A database that has reached its quota is
-                      defragmented regardless of this field.
+                      When to defragment a member whose database consists mostly of unused pages. The member serves no
+                      requests meanwhile, for about one second per 100 MB. Auto, the default, defragments one member
+                      at a time while all are healthy and the others form a quorum, which takes three or more members.
+                      Always also defragments in clusters of one or two members, and when an API server lists only
+                      that member, at the cost of a pause. Never disables routine defragmentation. A database that has
+                      reached its quota is defragmented regardless of this field.
                     enum:
                     - Auto
                     - Always
@@ -107,8 +112,8 @@ spec:
                     type: string
                   electionTimeout:
                     description: |-
-                      Election timeout in milliseconds (`--election-timeout`), from 100 to 50000 and at least five times `heartbeatInterval`.
-                      Defaults to 1000.
+                      Election timeout in milliseconds (`--election-timeout`), from 100 to 50000 and at least five
+                      times `heartbeatInterval`. Defaults to 1000.
                     format: int32
                     nullable: true
                     type: integer
@@ -117,8 +122,9 @@ spec:
                       rule: self >= 100 && self <= 50000
                   exposeMetrics:
                     description: |-
-                      Serves etcd's own `/metrics` and `/health` on the node's address too, over plain HTTP and without authentication, so that
-                      Prometheus can scrape them. The port is 2381, or `firstPort` + 2. Defaults to false: loopback only.
+                      Serves etcd's own `/metrics` and `/health` on the node's address too, over plain HTTP and
+                      without authentication, so that Prometheus can scrape them. The port is 2381, or `firstPort`
+                      + 2. Defaults to false: loopback only.
                     nullable: true
                     type: boolean
                   extraArgs:
@@ -126,9 +132,9 @@ spec:
                       maxLength: 1000
                       type: string
                     description: |-
-                      Additional etcd flags, without leading dashes, such as `log-level: warn`. The allowed flags are `auto-compaction-mode` and
-                      `auto-compaction-retention` (neither with `selfHosted`), `cipher-suites`, `enable-pprof`, `log-level`, `metrics` and
-                      `tls-min-version`.
+                      Additional etcd flags, without leading dashes, such as `log-level: warn`. The allowed flags
+                      are `auto-compaction-mode` and `auto-compaction-retention` (neither with `selfHosted`),
+                      `cipher-suites`, `enable-pprof`, `log-level`, `metrics` and `tls-min-version`.
                     maxProperties: 7
                     type: object
                     x-kubernetes-validations:
@@ -142,8 +148,8 @@ spec:
                       rule: '!(''cipher-suites'' in self) || self[''cipher-suites''].contains(''TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256'')'
                   heartbeatInterval:
                     description: |-
-                      Heartbeat interval in milliseconds (`--heartbeat-interval`), from 10 to 5000. Set it to at least the round-trip time
-                      between members. Defaults to 100.
+                      Heartbeat interval in milliseconds (`--heartbeat-interval`), from 10 to 5000. Set it to at
+                      least the round-trip time between members. Defaults to 100.
                     format: int32
                     nullable: true
                     type: integer
@@ -152,8 +158,9 @@ spec:
                       rule: self >= 10 && self <= 5000
                   maxRequestBytes:
                     description: |-
-                      Maximum size of a client request in bytes (`--max-request-bytes`), from 1572864 (1.5 MiB, the default) to 10485760 (10
-                      MiB, the largest size that etcd recommends). API servers have their own limit of about 3 MB.
+                      Maximum size of a client request in bytes (`--max-request-bytes`), from 1572864 (1.5 MiB,
+                      the default) to 10485760 (10 MiB, the largest size that etcd recommends). API servers have
+                      their own limit of about 3 MB.
                     format: int32
                     nullable: true
                     type: integer
@@ -161,7 +168,9 @@ spec:
                     - message: 'spec.etcd.maxRequestBytes: must be 1572864 (1.5 MiB) to 10485760 (10 MiB)'
                       rule: self >= 1572864 && self <= 10485760
                   maxTxnOps:
-                    description: Maximum number of operations in a transaction (`--max-txn-ops`), from 128 (the default) to 10000.
+                    description: |-
+                      Maximum number of operations in a transaction (`--max-txn-ops`), from 128 (the default) to
+                      10000.
                     format: int32
                     nullable: true
                     type: integer
@@ -170,8 +179,9 @@ spec:
                       rule: self >= 128 && self <= 10000
                   quotaBackendBytes:
                     description: |-
-                      Database size limit (`--quota-backend-bytes`), in bytes or as a quantity, from 1Gi to 16Gi. Must exceed the current
-                      database size. Defaults to 8Gi, the largest size that etcd recommends.
+                      Database size limit (`--quota-backend-bytes`), in bytes or as a quantity, from 1Gi to 16Gi.
+                      Must exceed the current database size. Defaults to 8Gi, the largest size that etcd
+                      recommends.
                     nullable: true
                     x-kubernetes-int-or-string: true
                     x-kubernetes-validations:
@@ -179,8 +189,9 @@ spec:
                       rule: 'type(self) == int ? self >= 1073741824 && self <= 17179869184 : self.size() <= 32 && isQuantity(self) && !quantity(self).isLessThan(quantity(''1Gi'')) && !quantity(self).isGreaterThan(quantity(''16Gi''))'
                   snapshotCount:
                     description: |-
-                      Number of writes between Raft snapshots (`--snapshot-count`), from 1000 to 1000000. Lower values use less memory. Defaults
-                      to etcd's own default: 10000 since 3.6, and 100000 in earlier versions.
+                      Number of writes between Raft snapshots (`--snapshot-count`), from 1000 to 1000000. Lower
+                      values use less memory. Defaults to etcd's own default: 10000 since 3.6, and 100000 in
+                      earlier versions.
                     format: int32
                     nullable: true
                     type: integer
@@ -193,9 +204,10 @@ spec:
                   rule: '(has(self.electionTimeout) ? self.electionTimeout : 1000) >= 5 * (has(self.heartbeatInterval) ? self.heartbeatInterval : 100)'
               firstPort:
                 description: |-
-                  First of the five consecutive ports that each member uses on its node: client, peer, metrics, HTTP client and probes (the
-                  last three on loopback). Defaults to the lowest free port of 22379, 22389 and so on. Immutable. Allowed only without
-                  `selfHosted`, and only if the operator is installed with support for standalone clusters.
+                  First of the five consecutive ports that each member uses on its node: client, peer,
+                  metrics, HTTP client and probes (the last three on loopback). Defaults to the lowest free
+                  port of 22379, 22389 and so on. Immutable. Allowed only without `selfHosted`, and only if
+                  the operator is installed with support for standalone clusters.
                 format: int32
                 nullable: true
                 type: integer
@@ -209,7 +221,9 @@ spec:
                 description: Stops the operator from making any change to this cluster while true.
                 type: boolean
               pod:
-                description: Settings of the etcd pods. They are static pods, so fields that only concern the scheduler are ignored.
+                description: |-
+                  Settings of the etcd pods. They are static pods, so fields that only concern the scheduler
+                  are ignored.
                 nullable: true
                 properties:
                   affinity:
@@ -266,8 +280,8 @@ spec:
                         additionalProperties:
                           x-kubernetes-int-or-string: true
                         description: |-
-                          Requests for `cpu` and `memory`. A resource with neither a request nor a limit gets a request of 100m (`cpu`) or 100Mi
-                          (`memory`).
+                          Requests for `cpu` and `memory`. A resource with neither a request nor a limit gets a
+                          request of 100m (`cpu`) or 100Mi (`memory`).
                         type: object
                     type: object
                   securityContext:
@@ -282,8 +296,9 @@ spec:
               repository:
                 default: ''
                 description: |-
-                  Repository of the etcd image, without a tag. The tag is `v` followed by `version`. Defaults to the controller's
-                  `--default-repository`; without that, to the repository that the members run, or else `registry.k8s.io/etcd`.
+                  Repository of the etcd image, without a tag. The tag is `v` followed by `version`. Defaults
+                  to the controller's `--default-repository`; without that, to the repository that the members
+                  run, or else `registry.k8s.io/etcd`.
                 type: string
                 x-kubernetes-validations:
                 - message: 'spec.repository: must be an image repository without a tag, using letters, digits and ._:/-'
@@ -294,18 +309,20 @@ spec:
                 x-kubernetes-preserve-unknown-fields: true
               selfHosted:
                 description: |-
-                  Makes this etcd cluster the datastore of the Kubernetes cluster that hosts it, by a pivot from a temporary boot etcd.
-                  Cannot be removed once set.
+                  Makes this etcd cluster the datastore of the Kubernetes cluster that hosts it, by a pivot
+                  from a temporary boot etcd. Cannot be removed once set.
                 nullable: true
                 properties:
                   abort:
                     default: false
-                    description: Rolls the pivot back, leaving boot etcd as the only member. Possible until boot etcd has been removed.
+                    description: |-
+                      Rolls the pivot back, leaving boot etcd as the only member. Possible until boot etcd has
+                      been removed.
                     type: boolean
                   bootMemberClientEndpoint:
                     description: |-
-                      Client URL of boot etcd, the temporary etcd with which the control plane was started, exactly as it advertises it:
-                      `https://<IPv4>:<port>`. Cannot be changed during a pivot.
+                      Client URL of boot etcd, the temporary etcd with which the control plane was started,
+                      exactly as it advertises it: `https://<IPv4>:<port>`. Cannot be changed during a pivot.
                     type: string
                     x-kubernetes-validations:
                     - message: 'spec.selfHosted.bootMemberClientEndpoint: must be https://<IPv4>:<port>; plain http and host names are rejected, because boot etcd must use TLS and DNS may depend on this etcd'
@@ -324,9 +341,10 @@ spec:
                     type: boolean
                   stopBoot:
                     description: |-
-                      How to stop a boot etcd that is not a static pod. The only value is Command: `etcd-operator pivot --boot-command` stops it,
-                      and must keep running until the pivot completes. If unset, boot etcd is removed while it is running, and a write in flight may
-                      fail. Has no effect if the agent on boot etcd's node finds its static pod.
+                      How to stop a boot etcd that is not a static pod. The only value is Command: `etcd-operator
+                      pivot --boot-command` stops it, and must keep running until the pivot completes. If unset, boot
+                      etcd is removed while it is running, and a write in flight may fail. Has no effect if the agent
+                      on boot etcd's node finds its static pod.
                     enum:
                     - Command
                     nullable: true
@@ -336,7 +354,9 @@ spec:
                 type: object
               size:
                 default: 3
-                description: Number of members, from 1 to 9; an odd number is recommended. `kubectl scale` sets this field. Defaults to 3.
+                description: |-
+                  Number of members, from 1 to 9; an odd number is recommended. `kubectl scale` sets this
+                  field. Defaults to 3.
                 format: int32
                 type: integer
                 x-kubernetes-validations:
@@ -375,8 +395,8 @@ spec:
                 type: string
               conditions:
                 description: |-
-                  Conditions of the cluster: Available, Progressing, Degraded, PivotComplete, Ready, KeepersCurrent, MembersReconciled and
-                  FieldIgnored.
+                  Conditions of the cluster: Available, Progressing, Degraded, PivotComplete, Ready,
+                  KeepersCurrent, MembersReconciled and FieldIgnored.
                 items:
                   description: One aspect of the current state of an object.
                   properties:
@@ -400,8 +420,8 @@ spec:
                       type: string
                     type:
                       description: |-
-                        Type of the condition. An EtcdCluster has Available, Progressing, Degraded, PivotComplete, Ready, KeepersCurrent,
-                        MembersReconciled and FieldIgnored; an EtcdBackup has Succeeded.
+                        Type of the condition. An EtcdCluster has Available, Progressing, Degraded, PivotComplete,
+                        Ready, KeepersCurrent, MembersReconciled and FieldIgnored; an EtcdBackup has Succeeded.
                       type: string
                   required:
                   - lastTransitionTime
@@ -428,7 +448,9 @@ spec:
                 nullable: true
                 type: integer
               founding:
-                description: Record of the bootstrap of a cluster without `selfHosted`. It ensures that the cluster is bootstrapped only once.
+                description: |-
+                  Record of the bootstrap of a cluster without `selfHosted`. It ensures that the cluster is
+                  bootstrapped only once.
                 nullable: true
                 properties:
                   clusterID:
@@ -442,8 +464,8 @@ spec:
                     type: string
                   token:
                     description: |-
-                      Token from which etcd derives the cluster ID (`--initial-cluster-token`). It is also the ID of the permission to
-                      bootstrap.
+                      Token from which etcd derives the cluster ID (`--initial-cluster-token`). It is also the ID
+                      of the permission to bootstrap.
                     type: string
                 required:
                 - clusterID
@@ -452,14 +474,16 @@ spec:
                 - token
                 type: object
               givenUpRestores:
-                description: IDs of the last 50 EtcdRestores that failed or were cancelled. None of them starts again if its object is re-created.
+                description: |-
+                  IDs of the last 50 EtcdRestores that failed or were cancelled. None of them starts again if
+                  its object is re-created.
                 items:
                   type: string
                 type: array
               intent:
                 description: |-
-                  The disruptive step that a controller has announced, which keeps other controllers from taking one. It is ignored if its
-                  cluster ID or lineage is not the current one.
+                  The disruptive step that a controller has announced, which keeps other controllers from
+                  taking one. It is ignored if its cluster ID or lineage is not the current one.
                 nullable: true
                 properties:
                   clusterID:
@@ -497,8 +521,8 @@ spec:
                   properties:
                     dbSizeMiB:
                       description: |-
-                        Size of the member's database in MiB, as of the last change to another field of this entry. The metrics have the current
-                        size.
+                        Size of the member's database in MiB, as of the last change to another field of this entry.
+                        The metrics have the current size.
                       format: int64
                       nullable: true
                       type: integer
@@ -531,7 +555,9 @@ spec:
                       description: Name of the node that runs the member. Empty if it is none of this cluster's nodes.
                       type: string
                     role:
-                      description: 'Role of the member: Voter, Learner, Boot (the temporary boot etcd) or Foreign (not added by the operator).'
+                      description: |-
+                        Role of the member: Voter, Learner, Boot (the temporary boot etcd) or Foreign (not added by
+                        the operator).
                       enum:
                       - Voter
                       - Learner
@@ -568,7 +594,9 @@ spec:
                 type: object
               message:
                 default: ''
-                description: Human-readable description of what the operator is doing or waiting for, with the action to take, if any.
+                description: |-
+                  Human-readable description of what the operator is doing or waiting for, with the action to
+                  take, if any.
                 type: string
               observedGeneration:
                 default: 0
@@ -578,8 +606,8 @@ spec:
               phase:
                 default: ''
                 description: |-
-                  Phase of the cluster: Creating, Running (from the promotion of the first new member on) or Failed (user action is
-                  required).
+                  Phase of the cluster: Creating, Running (from the promotion of the first new member on) or
+                  Failed (user action is required).
                 type: string
               pivot:
                 description: Progress of the pivot from boot etcd to the members that the operator manages.
@@ -587,8 +615,9 @@ spec:
                 properties:
                   bootDrain:
                     description: |-
-                      Request to `etcd-operator pivot --boot-command` to stop boot etcd; see `spec.selfHosted.stopBoot`. The command responds in
-                      the annotation `etcd.database.coreos.com/boot-command`.
+                      Request to `etcd-operator pivot --boot-command` to stop boot etcd; see
+                      `spec.selfHosted.stopBoot`. The command responds in the annotation
+                      `etcd.database.coreos.com/boot-command`.
                     nullable: true
                     properties:
                       id:
@@ -606,7 +635,9 @@ spec:
                     nullable: true
                     type: string
                   bootRemoved:
-                    description: Time at which boot etcd was first observed to be absent from the member list, in RFC 3339 format.
+                    description: |-
+                      Time at which boot etcd was first observed to be absent from the member list, in RFC 3339
+                      format.
                     nullable: true
                     type: string
                   listeningSince:
@@ -616,13 +647,13 @@ spec:
                   phase:
                     default: ''
                     description: |-
-                      Phase of the pivot: Preflight, Snapshot, Preparing, Joining, WaitingForClients, Gate, MovingLeader, RemovingBoot,
-                      Tombstone, Complete, Aborting, Aborted or PreflightPassed.
+                      Phase of the pivot: Preflight, Snapshot, Preparing, Joining, WaitingForClients, Gate,
+                      MovingLeader, RemovingBoot, Tombstone, Complete, Aborting, Aborted or PreflightPassed.
                     type: string
                   preflightID:
                     description: |-
-                      ID of the preflight that passed, which is then not repeated. The value is `found` if boot etcd had already been removed
-                      when this status was first written.
+                      ID of the preflight that passed, which is then not repeated. The value is `found` if boot
+                      etcd had already been removed when this status was first written.
                     nullable: true
                     type: string
                   since:
@@ -636,10 +667,14 @@ spec:
                 type: object
               reason:
                 default: ''
-                description: Machine-readable reason why the operator is waiting or blocked, in CamelCase. Empty when the cluster matches its spec.
+                description: |-
+                  Machine-readable reason why the operator is waiting or blocked, in CamelCase. Empty when the
+                  cluster matches its spec.
                 type: string
               relayEndpoint:
-                description: The `--etcd-servers` of the API servers, while every one of them reaches etcd through a healthy relay on its node.
+                description: |-
+                  The `--etcd-servers` of the API servers, while every one of them reaches etcd through a
+                  healthy relay on its node.
                 nullable: true
                 type: string
               restore:
@@ -660,7 +695,9 @@ spec:
                     type: string
                   proven:
                     default: false
-                    description: Whether the backup has been verified. Once it is, the members on the other nodes are removed.
+                    description: |-
+                      Whether the backup has been verified. Once it is, the members on the other nodes are
+                      removed.
                     type: boolean
                   uid:
                     description: The `metadata.uid` of the EtcdRestore.
@@ -672,7 +709,9 @@ spec:
                 - path
                 type: object
               restored:
-                description: IDs of the EtcdRestores that have been applied to this cluster's data. None of them is applied again.
+                description: |-
+                  IDs of the EtcdRestores that have been applied to this cluster's data. None of them is
+                  applied again.
                 items:
                   type: string
                 type: array

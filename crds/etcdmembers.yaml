@@ -77,15 +77,17 @@ spec:
                 type: array
               boot:
                 description: |-
-                  Operations to perform on boot etcd. Each has an ID and is performed once; the status reports its result under that ID.
-                  Required when `role` is Boot.
+                  Operations to perform on boot etcd. Each has an ID and is performed once; the status reports
+                  its result under that ID. Required when `role` is Boot.
                 nullable: true
                 properties:
                   clientEndpoint:
                     description: Client URL of boot etcd, with an IP address as its host.
                     type: string
                   drain:
-                    description: Request to send SIGTERM to boot etcd, and to kill it once it is no longer in the member list.
+                    description: |-
+                      Request to send SIGTERM to boot etcd, and to kill it once it is no longer in the member
+                      list.
                     nullable: true
                     properties:
                       ask:
@@ -100,7 +102,9 @@ spec:
                         description: Unique ID of the request.
                         type: string
                       memberID:
-                        description: Member ID of boot etcd, in hexadecimal. The process is killed only once this ID is absent from the member list.
+                        description: |-
+                          Member ID of boot etcd, in hexadecimal. The process is killed only once this ID is absent
+                          from the member list.
                         type: string
                     required:
                     - ask
@@ -113,14 +117,18 @@ spec:
                     nullable: true
                     type: string
                   tombstone:
-                    description: 'ID of a request to fence boot etcd: its manifest is archived, and its data directory is made unusable for etcd.'
+                    description: |-
+                      ID of a request to fence boot etcd: its manifest is archived, and its data directory is made
+                      unusable for etcd.
                     nullable: true
                     type: string
                 required:
                 - clientEndpoint
                 type: object
               certificates:
-                description: The CA certificate, and the certificates that the controller signed for the requests in `status.csr`.
+                description: |-
+                  The CA certificate, and the certificates that the controller signed for the requests in
+                  `status.csr`.
                 nullable: true
                 properties:
                   ca:
@@ -128,8 +136,8 @@ spec:
                     type: string
                   client:
                     description: |-
-                      Client certificate with which this node's keeper and agent connect to etcd, in PEM format. It has no subject alternative
-                      names.
+                      Client certificate with which this node's keeper and agent connect to etcd, in PEM format.
+                      It has no subject alternative names.
                     type: string
                   peer:
                     description: Certificate for etcd's peer port, in PEM format. Absent for boot etcd.
@@ -147,19 +155,23 @@ spec:
                 description: Name of the EtcdCluster that this object belongs to, in the same namespace.
                 type: string
               countClients:
-                description: Listeners on this node (`ip:port`) whose client connections the agent counts. Set only while the pivot waits for clients.
+                description: |-
+                  Listeners on this node (`ip:port`) whose client connections the agent counts. Set only while
+                  the pivot waits for clients.
                 items:
                   type: string
                 type: array
               countOwn:
                 description: |-
-                  Addresses (`ip:port`) to which the agent counts the connections of the operator's own processes on this node, so that they
-                  can be excluded from the client counts.
+                  Addresses (`ip:port`) to which the agent counts the connections of the operator's own
+                  processes on this node, so that they can be excluded from the client counts.
                 items:
                   type: string
                 type: array
               drill:
-                description: 'Request for a restore test: a backup is restored into a temporary etcd next to the member, and then discarded.'
+                description: |-
+                  Request for a restore test: a backup is restored into a temporary etcd next to the member,
+                  and then discarded.
                 nullable: true
                 properties:
                   id:
@@ -176,7 +188,9 @@ spec:
                         description: IP address to connect to instead of resolving the URL's host. Set if that host is a Service.
                         type: string
                       ca:
-                        description: Certificates of the CAs that sign the store's certificate, in PEM format. Defaults to the public root CAs.
+                        description: |-
+                          Certificates of the CAs that sign the store's certificate, in PEM format. Defaults to the
+                          public root CAs.
                         type: string
                       dbBytes:
                         description: Size of the uncompressed snapshot in bytes.
@@ -186,7 +200,9 @@ spec:
                         description: SHA-256 (hexadecimal) of the database.
                         type: string
                       url:
-                        description: Signed URL of the backup, valid for 15 minutes. Anyone who can read this field can read every Secret in the backup.
+                        description: |-
+                          Signed URL of the backup, valid for 15 minutes. Anyone who can read this field can read
+                          every Secret in the backup.
                         type: string
                     required:
                     - dbBytes
@@ -199,8 +215,8 @@ spec:
                 type: object
               evicted:
                 description: |-
-                  Time at which a learner on this node was last evicted, in RFC 3339 format. Cleared when a member on this node becomes a
-                  voter.
+                  Time at which a learner on this node was last evicted, in RFC 3339 format. Cleared when a
+                  member on this node becomes a voter.
                 nullable: true
                 type: string
               evictions:
@@ -210,7 +226,9 @@ spec:
                 type: integer
               generation:
                 default: 0
-                description: Sequence number of the member on this node; it is never reused. The member is named `<node>-<generation>`.
+                description: |-
+                  Sequence number of the member on this node; it is never reused. The member is named
+                  `<node>-<generation>`.
                 format: int64
                 type: integer
               lineage:
@@ -258,7 +276,9 @@ spec:
                     type: array
                   seats:
                     default: []
-                    description: Client URLs of all potential members. An API server should list all of them in `--etcd-servers`.
+                    description: |-
+                      Client URLs of all potential members. An API server should list all of them in
+                      `--etcd-servers`.
                     items:
                       type: string
                     type: array
@@ -267,8 +287,8 @@ spec:
                 type: object
               relay:
                 description: |-
-                  The node's relay, the proxy through which its API server reaches etcd. Set only for the cluster's own datastore. A relay
-                  that exists is never removed.
+                  The node's relay, the proxy through which its API server reaches etcd. Set only for the
+                  cluster's own datastore. A relay that exists is never removed.
                 nullable: true
                 properties:
                   binary:
@@ -284,7 +304,9 @@ spec:
                       type: string
                     type: array
                   image:
-                    description: Image for the relay's pod, if the node has no relay yet. While this is unset, only an existing relay is configured.
+                    description: |-
+                      Image for the relay's pod, if the node has no relay yet. While this is unset, only an
+                      existing relay is configured.
                     nullable: true
                     type: string
                   lineage:
@@ -314,12 +336,14 @@ spec:
                     type: array
                   clusterUID:
                     description: |-
-                      The `metadata.uid` of the EtcdCluster. In a backup of the Kubernetes cluster's own datastore, the stored EtcdCluster must
-                      have the same UID. If empty, any UID is accepted.
+                      The `metadata.uid` of the EtcdCluster. In a backup of the Kubernetes cluster's own
+                      datastore, the stored EtcdCluster must have the same UID. If empty, any UID is accepted.
                     type: string
                   go:
                     default: false
-                    description: Replaces the data if true. Otherwise the backup is only verified and unpacked next to the data.
+                    description: |-
+                      Replaces the data if true. Otherwise the backup is only verified and unpacked next to the
+                      data.
                     type: boolean
                   id:
                     description: ID of the restore. Each ID is restored at most once.
@@ -335,7 +359,9 @@ spec:
                         description: IP address to connect to instead of resolving the URL's host. Set if that host is a Service.
                         type: string
                       ca:
-                        description: Certificates of the CAs that sign the store's certificate, in PEM format. Defaults to the public root CAs.
+                        description: |-
+                          Certificates of the CAs that sign the store's certificate, in PEM format. Defaults to the
+                          public root CAs.
                         type: string
                       dbBytes:
                         description: Size of the uncompressed snapshot in bytes.
@@ -345,7 +371,9 @@ spec:
                         description: SHA-256 (hexadecimal) of the database.
                         type: string
                       url:
-                        description: Signed URL of the backup, valid for 15 minutes. Anyone who can read this field can read every Secret in the backup.
+                        description: |-
+                          Signed URL of the backup, valid for 15 minutes. Anyone who can read this field can read
+                          every Secret in the backup.
                         type: string
                     required:
                     - dbBytes
@@ -358,15 +386,17 @@ spec:
                 type: object
               role:
                 description: |-
-                  What this object represents: Candidate (an eligible node without a member), Member (a node that is assigned a member) or
-                  Boot (the temporary boot etcd).
+                  What this object represents: Candidate (an eligible node without a member), Member (a node
+                  that is assigned a member) or Boot (the temporary boot etcd).
                 enum:
                 - Candidate
                 - Member
                 - Boot
                 type: string
               seat:
-                description: 'The member assigned to this node: its static pod and the desired state of its etcd. Required when `role` is Member.'
+                description: |-
+                  The member assigned to this node: its static pod and the desired state of its etcd. Required
+                  when `role` is Member.
                 nullable: true
                 properties:
                   annotations:
@@ -379,8 +409,8 @@ spec:
                     type: string
                   keeper:
                     description: |-
-                      SHA-256 (hexadecimal) of the keeper binary to run on this node. If unset, the current keeper keeps running. The agent can
-                      install only its own binary as the keeper.
+                      SHA-256 (hexadecimal) of the keeper binary to run on this node. If unset, the current keeper
+                      keeps running. The agent can install only its own binary as the keeper.
                     nullable: true
                     type: string
                   labels:
@@ -394,10 +424,14 @@ spec:
                     description: Resource limits of the etcd container (`cpu` and `memory`).
                     type: object
                   measureData:
-                    description: Requests the size of the member's data in `status.data`. Set only while the member is a learner that is catching up.
+                    description: |-
+                      Requests the size of the member's data in `status.data`. Set only while the member is a
+                      learner that is catching up.
                     type: boolean
                   order:
-                    description: Desired state of etcd. The agent writes it to the node as `order.json`, which the keeper follows.
+                    description: |-
+                      Desired state of etcd. The agent writes it to the node as `order.json`, which the keeper
+                      follows.
                     properties:
                       archive:
                         description: ID of a request to archive the data of this member after its removal.
@@ -427,12 +461,16 @@ spec:
                         nullable: true
                         type: string
                       drain:
-                        description: 'ID of a request to drain this member: etcd receives SIGTERM because the member is being removed.'
+                        description: |-
+                          ID of a request to drain this member: etcd receives SIGTERM because the member is being
+                          removed.
                         nullable: true
                         type: string
                       maxLearners:
                         default: 0
-                        description: Value of etcd's `--max-learners`. It is taken from boot etcd, because all members must use the same value. 0 means 9.
+                        description: |-
+                          Value of etcd's `--max-learners`. It is taken from boot etcd, because all members must use
+                          the same value. 0 means 9.
                         format: uint16
                         maximum: 65535.0
                         minimum: 0.0
@@ -462,20 +500,22 @@ spec:
                             type: string
                           overruled:
                             default: false
-                            description: Forces the restart even if the other voters do not form a quorum. Set when an administrator overrides that check.
+                            description: |-
+                              Forces the restart even if the other voters do not form a quorum. Set when an administrator
+                              overrides that check.
                             type: boolean
                         required:
                         - id
                         type: object
                       retire:
                         description: |-
-                          Archives the data although the member was not removed, because the whole cluster is being deleted. Allowed only when `run`
-                          is Stop.
+                          Archives the data although the member was not removed, because the whole cluster is being
+                          deleted. Allowed only when `run` is Stop.
                         type: boolean
                       run:
                         description: |-
-                          Whether etcd should run: Wait (check the image and wait), Run (start etcd if the keeper finds it safe) or Stop (stay
-                          stopped).
+                          Whether etcd should run: Wait (check the image and wait), Run (start etcd if the keeper
+                          finds it safe) or Stop (stay stopped).
                         enum:
                         - Wait
                         - Run
@@ -520,7 +560,9 @@ spec:
                             type: integer
                           quotaBackendBytes:
                             default: 0
-                            description: Database size limit in bytes (`--quota-backend-bytes`). 0 means the operator's default of 8 GiB.
+                            description: |-
+                              Database size limit in bytes (`--quota-backend-bytes`). 0 means the operator's default of 8
+                              GiB.
                             format: int64
                             type: integer
                           snapshotCount:
@@ -544,7 +586,9 @@ spec:
                     minimum: 0.0
                     type: integer
                   prove:
-                    description: 'Image to check on this node: it is pulled, and `etcd --version` is run in it, next to the running pod.'
+                    description: |-
+                      Image to check on this node: it is pulled, and `etcd --version` is run in it, next to the
+                      running pod.
                     nullable: true
                     type: string
                   requests:
@@ -553,7 +597,9 @@ spec:
                     description: Resource requests of the etcd container (`cpu` and `memory`).
                     type: object
                   rollOut:
-                    description: Request to replace the running pod. Without it, changes to the pod are applied only while etcd is not running.
+                    description: |-
+                      Request to replace the running pod. Without it, changes to the pod are applied only while
+                      etcd is not running.
                     nullable: true
                     properties:
                       before:
@@ -596,12 +642,14 @@ spec:
                         type: string
                       overruled:
                         default: false
-                        description: Forces the rollout even if the other voters do not form a quorum. Set when an administrator overrides that check.
+                        description: |-
+                          Forces the rollout even if the other voters do not form a quorum. Set when an administrator
+                          overrides that check.
                         type: boolean
                       stays:
                         description: |-
-                          Whether the request is cancelled, so that the running pod stays. The request is kept until the agent has observed the
-                          cancellation.
+                          Whether the request is cancelled, so that the running pod stays. The request is kept until
+                          the agent has observed the cancellation.
                         type: boolean
                     required:
                     - id
@@ -665,7 +713,9 @@ spec:
             nullable: true
             properties:
               addressGone:
-                description: Whether the address in the member's URLs is missing from all of the node's interfaces, so that etcd cannot listen on it.
+                description: |-
+                  Whether the address in the member's URLs is missing from all of the node's interfaces, so
+                  that etcd cannot listen on it.
                 type: boolean
               agentVersion:
                 default: ''
@@ -766,9 +816,9 @@ spec:
                     type: string
                   drainStep:
                     description: |-
-                      Progress of the drain: Signalled (SIGTERM was sent), Gone (boot etcd was removed and its process has exited), StartedAgain
-                      (its removal was not confirmed within 10 s, so the kubelet restarts it) or Failed (the process could not be found or
-                      signalled).
+                      Progress of the drain: Signalled (SIGTERM was sent), Gone (boot etcd was removed and its process
+                      has exited), StartedAgain (its removal was not confirmed within 10 s, so the kubelet restarts
+                      it) or Failed (the process could not be found or signalled).
                     enum:
                     - Signalled
                     - Gone
@@ -782,8 +832,8 @@ spec:
                     type: string
                   maxLearners:
                     description: |-
-                      Value of boot etcd's `--max-learners`, read from its static pod or else from its process. It is 1, etcd's default, if the
-                      flag is not set.
+                      Value of boot etcd's `--max-learners`, read from its static pod or else from its process. It
+                      is 1, etcd's default, if the flag is not set.
                     format: uint16
                     maximum: 65535.0
                     minimum: 0.0
@@ -811,7 +861,9 @@ spec:
                         description: Path of the snapshot on the node.
                         type: string
                       sha256:
-                        description: SHA-256 (hexadecimal) of the database, verified against the digest that etcd appends to the snapshot.
+                        description: |-
+                          SHA-256 (hexadecimal) of the database, verified against the digest that etcd appends to the
+                          snapshot.
                         type: string
                     required:
                     - bytes
@@ -826,8 +878,8 @@ spec:
                 type: object
               certificatesEnd:
                 description: |-
-                  Earliest expiry of the certificates installed on this node, in seconds since the Unix epoch. These may differ from the
-                  certificates in the spec. Unset if none are installed.
+                  Earliest expiry of the certificates installed on this node, in seconds since the Unix epoch.
+                  These may differ from the certificates in the spec. Unset if none are installed.
                 format: int64
                 nullable: true
                 type: integer
@@ -843,7 +895,9 @@ spec:
                       additionalProperties:
                         format: int64
                         type: integer
-                      description: Number of established connections for each remote IP address, including those of the operator itself.
+                      description: |-
+                        Number of established connections for each remote IP address, including those of the
+                        operator itself.
                       type: object
                   required:
                   - listener
@@ -881,7 +935,9 @@ spec:
                     description: Name of the member whose data was measured, `<node>-<generation>`.
                     type: string
                   mib:
-                    description: Size of the member's files in MiB, rounded down. It includes a snapshot that is still being received.
+                    description: |-
+                      Size of the member's files in MiB, rounded down. It includes a snapshot that is still being
+                      received.
                     format: int64
                     type: integer
                 required:
@@ -890,8 +946,8 @@ spec:
                 type: object
               directClients:
                 description: |-
-                  IP addresses that have as many connections to this node's member as an API server without a relay has. Absent if the
-                  member's port is not open on the node.
+                  IP addresses that have as many connections to this node's member as an API server without a
+                  relay has. Absent if the member's port is not open on the node.
                 items:
                   type: string
                 nullable: true
@@ -915,7 +971,9 @@ spec:
                 - succeeded
                 type: object
               duplicateManifest:
-                description: Names the files if the static pod directory has a second manifest of the member's pod. That blocks rollouts.
+                description: |-
+                  Names the files if the static pod directory has a second manifest of the member's pod. That
+                  blocks rollouts.
                 type: string
               fileSystem:
                 description: ID of the file system that holds the data directory (`f_fsid`), in hexadecimal.
@@ -947,7 +1005,9 @@ spec:
                     nullable: true
                     type: string
                   handOver:
-                    description: State of the current or last in-place upgrade of the keeper. etcd keeps running during such an upgrade.
+                    description: |-
+                      State of the current or last in-place upgrade of the keeper. etcd keeps running during such
+                      an upgrade.
                     nullable: true
                     properties:
                       message:
@@ -955,9 +1015,10 @@ spec:
                         type: string
                       step:
                         description: |-
-                          Progress of the upgrade: Begun (the old keeper is about to execute the new one), Proving (the new keeper runs on
-                          probation, and a restart would still start the old one), Done (the kubelet starts the new one) or Refused (the upgrade
-                          failed, and is retried once `spec.seat.keeper` has been removed).
+                          Progress of the upgrade: Begun (the old keeper is about to execute the new one), Proving
+                          (the new keeper runs on probation, and a restart would still start the old one), Done (the
+                          kubelet starts the new one) or Refused (the upgrade failed, and is retried once
+                          `spec.seat.keeper` has been removed).
                         enum:
                         - Begun
                         - Proving
@@ -1004,7 +1065,9 @@ spec:
                       type: string
                     type: array
                   runsWith:
-                    description: Configuration with which etcd is running. Absent if etcd is not running or the keeper does not report it.
+                    description: |-
+                      Configuration with which etcd is running. Absent if etcd is not running or the keeper does
+                      not report it.
                     nullable: true
                     properties:
                       clientHTTP:
@@ -1038,7 +1101,9 @@ spec:
                         type: integer
                       quotaBackendBytes:
                         default: 0
-                        description: Database size limit in bytes (`--quota-backend-bytes`). 0 means the operator's default of 8 GiB.
+                        description: |-
+                          Database size limit in bytes (`--quota-backend-bytes`). 0 means the operator's default of 8
+                          GiB.
                         format: int64
                         type: integer
                       snapshotCount:
@@ -1052,7 +1117,9 @@ spec:
                     type: string
                 type: object
               leftoverGiB:
-                description: Size in GiB, rounded down, of the data that earlier members of this cluster left on the node. Unset below 1 GiB.
+                description: |-
+                  Size in GiB, rounded down, of the data that earlier members of this cluster left on the
+                  node. Unset below 1 GiB.
                 format: int64
                 type: integer
               observedGeneration:
@@ -1069,7 +1136,9 @@ spec:
                 nullable: true
                 type: string
               own:
-                description: Connections from the operator's own processes on this node to each address in `spec.countOwn`.
+                description: |-
+                  Connections from the operator's own processes on this node to each address in
+                  `spec.countOwn`.
                 items:
                   description: Established connections of the operator's own processes on this node.
                   properties:
@@ -1121,13 +1190,15 @@ spec:
                     description: Resource requests of the etcd container (`cpu` and `memory`).
                     type: object
                   runs:
-                    description: Whether the running keeper was started from this manifest. Absent if the keeper does not report it.
+                    description: |-
+                      Whether the running keeper was started from this manifest. Absent if the keeper does not
+                      report it.
                     nullable: true
                     type: boolean
                   takenBack:
                     description: |-
-                      ID of the last `spec.seat.rollOut` that this node rolled back on its own, because it was forced without a quorum of the
-                      other members and etcd did not stay up.
+                      ID of the last `spec.seat.rollOut` that this node rolled back on its own, because it was
+                      forced without a quorum of the other members and etcd did not stay up.
                     nullable: true
                     type: string
                   template:
@@ -1170,7 +1241,9 @@ spec:
                 - id
                 type: object
               problem:
-                description: Machine-readable reason why the agent could not apply the spec, in CamelCase. Empty if it was applied.
+                description: |-
+                  Machine-readable reason why the agent could not apply the spec, in CamelCase. Empty if it
+                  was applied.
                 type: string
               problemMessage:
                 description: Human-readable explanation of `problem`, with the action to take.
@@ -1186,7 +1259,9 @@ spec:
                     description: Human-readable reason why the image could not be run.
                     type: string
                   readsLog:
-                    description: Whether etcd in the image can read the write-ahead log of this node's member. Absent until that has been checked.
+                    description: |-
+                      Whether etcd in the image can read the write-ahead log of this node's member. Absent until
+                      that has been checked.
                     nullable: true
                     type: boolean
                   version:
@@ -1204,7 +1279,9 @@ spec:
                     nullable: true
                     type: string
                   endpoint:
-                    description: Value for the `--etcd-servers` flag of the API server on this node. Empty if the relay is not installed.
+                    description: |-
+                      Value for the `--etcd-servers` flag of the API server on this node. Empty if the relay is
+                      not installed.
                     type: string
                   healthy:
                     default: false
@@ -1216,7 +1293,9 @@ spec:
                       type: string
                     type: array
                   message:
-                    description: Human-readable reason why the relay is not installed, not healthy or not upgraded, with the action to take.
+                    description: |-
+                      Human-readable reason why the relay is not installed, not healthy or not upgraded, with the
+                      action to take.
                     type: string
                   upgrading:
                     description: Whether an upgrade has begun and is not complete.
@@ -1234,8 +1313,9 @@ spec:
                     type: string
                   step:
                     description: |-
-                      Progress of the restore: Proven (the backup is verified and unpacked), Replacing (the keeper is replacing the data), Done
-                      (the node runs the restored cluster) or Failed (nothing was changed).
+                      Progress of the restore: Proven (the backup is verified and unpacked), Replacing (the keeper
+                      is replacing the data), Done (the node runs the restored cluster) or Failed (nothing was
+                      changed).
                     enum:
                     - Proven
                     - Replacing
@@ -1261,7 +1341,9 @@ spec:
                     description: Path of the snapshot on the node.
                     type: string
                   sha256:
-                    description: SHA-256 (hexadecimal) of the database, verified against the digest that etcd appends to the snapshot.
+                    description: |-
+                      SHA-256 (hexadecimal) of the database, verified against the digest that etcd appends to the
+                      snapshot.
                     type: string
                 required:
                 - bytes

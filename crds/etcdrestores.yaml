@@ -40,22 +40,23 @@ spec:
             properties:
               abs:
                 description: |-
-                  The backup to restore from Azure Blob Storage. Required when `backupStorageType` is ABS. `path` names the backup file, as
-                  in an EtcdBackup's `status.newest` without `abs://`.
+                  The backup to restore from Azure Blob Storage. Required when `backupStorageType` is ABS.
+                  `path` names the backup file, as in an EtcdBackup's `status.newest` without `abs://`.
                 nullable: true
                 properties:
                   absSecret:
                     description: |-
-                      Name of a Secret with the keys `storage-account` and `storage-key`. Without `storage-key`, the workload identity of the
-                      controller's pod is used. The controller may read the Secret `etcd-backup`; add any other name to its Role.
+                      Name of a Secret with the keys `storage-account` and `storage-key`. Without `storage-key`,
+                      the workload identity of the controller's pod is used. The controller may read the Secret
+                      `etcd-backup`; add any other name to its Role.
                     type: string
                     x-kubernetes-validations:
                     - message: 'spec.abs.absSecret: must be the name of a Secret'
                       rule: self.size() >= 1 && self.size() <= 253
                   caSecret:
                     description: |-
-                      Name of a Secret whose `ca.crt` signs the store's certificate. It may be the same Secret as `absSecret`. Defaults to the
-                      public root CAs.
+                      Name of a Secret whose `ca.crt` signs the store's certificate. It may be the same Secret as
+                      `absSecret`. Defaults to the public root CAs.
                     type: string
                     x-kubernetes-validations:
                     - message: 'spec.abs.caSecret: must be the name of a Secret'
@@ -68,8 +69,8 @@ spec:
                       rule: self == '' || (self.matches('^https://[^?#@ ]+$') && self.size() <= 255)
                   path:
                     description: |-
-                      Location in the store. In an EtcdBackup it is `<container>/<prefix>`, which several EtcdBackups may share; in an
-                      EtcdRestore it also includes the file name.
+                      Location in the store. In an EtcdBackup it is `<container>/<prefix>`, which several
+                      EtcdBackups may share; in an EtcdRestore it also includes the file name.
                     type: string
                     x-kubernetes-validations:
                     - message: 'spec.abs.path: must be <container>/<prefix>, without empty, . or .. segments'
@@ -81,8 +82,8 @@ spec:
               backupStorageType:
                 default: Node
                 description: |-
-                  Type of storage that holds the backup: Node (the default), S3, ABS or GCS. An object store must be reachable from a node
-                  that runs a member.
+                  Type of storage that holds the backup: Node (the default), S3, ABS or GCS. An object store
+                  must be reachable from a node that runs a member.
                 enum:
                 - Node
                 - S3
@@ -90,7 +91,9 @@ spec:
                 - GCS
                 type: string
               etcdCluster:
-                description: The EtcdCluster to restore, in the same namespace. It keeps serving until its data is replaced.
+                description: |-
+                  The EtcdCluster to restore, in the same namespace. It keeps serving until its data is
+                  replaced.
                 properties:
                   name:
                     description: Name of the EtcdCluster.
@@ -103,14 +106,14 @@ spec:
                 type: object
               gcs:
                 description: |-
-                  The backup to restore from Google Cloud Storage. Required when `backupStorageType` is GCS. `path` names the backup file,
-                  as in an EtcdBackup's `status.newest` without `gs://`.
+                  The backup to restore from Google Cloud Storage. Required when `backupStorageType` is GCS.
+                  `path` names the backup file, as in an EtcdBackup's `status.newest` without `gs://`.
                 nullable: true
                 properties:
                   caSecret:
                     description: |-
-                      Name of a Secret whose `ca.crt` signs the store's certificate. It may be the same Secret as `gcpSecret`. Defaults to the
-                      public root CAs.
+                      Name of a Secret whose `ca.crt` signs the store's certificate. It may be the same Secret as
+                      `gcpSecret`. Defaults to the public root CAs.
                     type: string
                     x-kubernetes-validations:
                     - message: 'spec.gcs.caSecret: must be the name of a Secret'
@@ -123,17 +126,18 @@ spec:
                       rule: self == '' || (self.matches('^https://[^?#@ ]+$') && self.size() <= 255)
                   gcpSecret:
                     description: |-
-                      Name of a Secret with either `credentials.json` (a service account key) or `access-token`. An access token expires after
-                      an hour and cannot sign the URLs from which nodes download a backup to restore it. If unset, the workload identity of the
-                      controller's pod is used. The controller may read the Secret `etcd-backup`; add any other name to its Role.
+                      Name of a Secret with either `credentials.json` (a service account key) or `access-token`.
+                      An access token expires after an hour and cannot sign the URLs from which nodes download a
+                      backup to restore it. If unset, the workload identity of the controller's pod is used. The
+                      controller may read the Secret `etcd-backup`; add any other name to its Role.
                     type: string
                     x-kubernetes-validations:
                     - message: 'spec.gcs.gcpSecret: must be the name of a Secret'
                       rule: self.size() <= 253
                   path:
                     description: |-
-                      Location in the store. In an EtcdBackup it is `<bucket>/<prefix>`, which several EtcdBackups may share; in an EtcdRestore
-                      it also includes the file name.
+                      Location in the store. In an EtcdBackup it is `<bucket>/<prefix>`, which several EtcdBackups
+                      may share; in an EtcdRestore it also includes the file name.
                     type: string
                     x-kubernetes-validations:
                     - message: 'spec.gcs.path: must be <bucket>/<prefix>, without empty, . or .. segments'
@@ -147,7 +151,9 @@ spec:
                 properties:
                   backupName:
                     default: ''
-                    description: Name of an EtcdBackup whose newest backup is restored. Mutually exclusive with `nodeName` and `path`.
+                    description: |-
+                      Name of an EtcdBackup whose newest backup is restored. Mutually exclusive with `nodeName`
+                      and `path`.
                     type: string
                   nodeName:
                     default: ''
@@ -158,7 +164,9 @@ spec:
                       rule: self.size() <= 63
                   path:
                     default: ''
-                    description: Path of the backup on that node, as shown by an EtcdBackup's `status.newest` or by `etcd-operator snapshot list`.
+                    description: |-
+                      Path of the backup on that node, as shown by an EtcdBackup's `status.newest` or by
+                      `etcd-operator snapshot list`.
                     type: string
                     x-kubernetes-validations:
                     - message: 'spec.node.path: must be the absolute path of a backup on that node'
@@ -171,31 +179,32 @@ spec:
                   rule: (self.nodeName != '') == (self.path != '')
               s3:
                 description: |-
-                  The backup to restore from an S3-compatible store. Required when `backupStorageType` is S3. `path` names the backup file,
-                  `<bucket>/<prefix>/<time>-<id>.db.zst`, as in an EtcdBackup's `status.newest` without `s3://`.
+                  The backup to restore from an S3-compatible store. Required when `backupStorageType` is S3.
+                  `path` names the backup file, `<bucket>/<prefix>/<time>-<id>.db.zst`, as in an EtcdBackup's
+                  `status.newest` without `s3://`.
                 nullable: true
                 properties:
                   awsSecret:
                     description: |-
-                      Name of a Secret with the key `credentials` and optionally `config`, in the format of the AWS CLI files (profile
-                      `default`). If unset, the workload identity of the controller's pod is used. The controller may read the Secret
-                      `etcd-backup`; add any other name to its Role.
+                      Name of a Secret with the key `credentials` and optionally `config`, in the format of the
+                      AWS CLI files (profile `default`). If unset, the workload identity of the controller's pod
+                      is used. The controller may read the Secret `etcd-backup`; add any other name to its Role.
                     type: string
                     x-kubernetes-validations:
                     - message: 'spec.s3.awsSecret: must be the name of a Secret'
                       rule: self.size() <= 253
                   caSecret:
                     description: |-
-                      Name of a Secret whose `ca.crt` signs the store's certificate. It may be the same Secret as `awsSecret`. Defaults to the
-                      public root CAs.
+                      Name of a Secret whose `ca.crt` signs the store's certificate. It may be the same Secret as
+                      `awsSecret`. Defaults to the public root CAs.
                     type: string
                     x-kubernetes-validations:
                     - message: 'spec.s3.caSecret: must be the name of a Secret'
                       rule: self.size() <= 253
                   endpoint:
                     description: |-
-                      HTTPS URL of the store. Its host may be a Service, as `<name>.<namespace>.svc`. Defaults to `endpoint_url` in the Secret,
-                      or to Amazon S3.
+                      HTTPS URL of the store. Its host may be a Service, as `<name>.<namespace>.svc`. Defaults to
+                      `endpoint_url` in the Secret, or to Amazon S3.
                     type: string
                     x-kubernetes-validations:
                     - message: 'spec.s3.endpoint: must be https://<host>[:<port>]; TLS is required because a backup contains every Secret of the cluster'
@@ -203,19 +212,22 @@ spec:
                   forcePathStyle:
                     default: false
                     description: |-
-                      Addresses the bucket as `https://<endpoint>/<bucket>` instead of `https://<bucket>.<endpoint>`. That is done anyway if the
-                      bucket's name has a dot, or the endpoint is an IP address or a Service.
+                      Addresses the bucket as `https://<endpoint>/<bucket>` instead of
+                      `https://<bucket>.<endpoint>`. That is done anyway if the bucket's name has a dot, or the
+                      endpoint is an IP address or a Service.
                     type: boolean
                   kmsKeyID:
-                    description: 'ID, ARN or alias of the KMS key. It implies `serverSideEncryption: aws:kms`. Defaults to the key that Amazon manages.'
+                    description: |-
+                      ID, ARN or alias of the KMS key. It implies `serverSideEncryption: aws:kms`. Defaults to the
+                      key that Amazon manages.
                     type: string
                     x-kubernetes-validations:
                     - message: 'spec.s3.kmsKeyID: must be the ID, ARN or alias of a KMS key'
                       rule: self.matches('^[!-~]*$') && self.size() <= 2048
                   path:
                     description: |-
-                      Location in the store. In an EtcdBackup it is `<bucket>/<prefix>`, which several EtcdBackups may share; in an EtcdRestore
-                      it also includes the file name.
+                      Location in the store. In an EtcdBackup it is `<bucket>/<prefix>`, which several EtcdBackups
+                      may share; in an EtcdRestore it also includes the file name.
                     type: string
                     x-kubernetes-validations:
                     - message: 'spec.s3.path: must be <bucket>/<prefix>, without empty, . or .. segments'
@@ -228,8 +240,8 @@ spec:
                       rule: self.matches('^[a-zA-Z0-9-]*$') && self.size() <= 64
                   serverSideEncryption:
                     description: |-
-                      Server-side encryption to request for each object, for buckets whose policy demands it: `AES256`, `aws:kms` or
-                      `aws:kms:dsse`. Defaults to the bucket's own setting.
+                      Server-side encryption to request for each object, for buckets whose policy demands it:
+                      `AES256`, `aws:kms` or `aws:kms:dsse`. Defaults to the bucket's own setting.
                     type: string
                     x-kubernetes-validations:
                     - message: 'spec.s3.serverSideEncryption: must be AES256, aws:kms or aws:kms:dsse'
@@ -251,8 +263,9 @@ spec:
               rule: has(self.gcs) == (self.backupStorageType == 'GCS')
           status:
             description: |-
-              Observed state of the restore. Restoring the Kubernetes cluster's own datastore discards this object along with everything
-              else written after the backup; in that case, see the Events and `status.restored` of the EtcdCluster.
+              Observed state of the restore. Restoring the Kubernetes cluster's own datastore discards this
+              object along with everything else written after the backup; in that case, see the Events and
+              `status.restored` of the EtcdCluster.
             nullable: true
             properties:
               message:

@@ -56,22 +56,24 @@ pub use store::{AbsStore, Bucket, GcsStore, S3Store};
     .message("spec.clusterName: cannot be changed, because the existing backups belong to that \
               cluster; create another EtcdBackup"))]
 pub struct EtcdBackupSpec {
-    /// Name of the EtcdCluster to back up, in the same namespace. If unset, the operator fills in the cluster that serves at
-    /// `etcdEndpoints`. Immutable once set.
+    /// Name of the EtcdCluster to back up, in the same namespace. If unset, the operator fills in
+    /// the cluster that serves at `etcdEndpoints`. Immutable once set.
     // Always serialized: older controllers require the field.
     #[serde(default)]
     #[x_kube(validation = Rule::new("self.size() <= 40")
         .message("spec.clusterName: must be the name of an EtcdCluster in this namespace"))]
     pub cluster_name: String,
-    /// Alternative to `clusterName`, for compatibility with coreos/etcd-operator: URLs of the cluster's Service
-    /// `<cluster>-client` or of its members. Ignored when `clusterName` is set.
+    /// Alternative to `clusterName`, for compatibility with coreos/etcd-operator: URLs of the
+    /// cluster's Service `<cluster>-client` or of its members. Ignored when `clusterName` is set.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub etcd_endpoints: Vec<String>,
-    /// Ignored: the operator uses its own client certificate. Accepted for compatibility with coreos/etcd-operator.
+    /// Ignored: the operator uses its own client certificate. Accepted for compatibility with
+    /// coreos/etcd-operator.
     #[serde(default, rename = "clientTLSSecret", skip_serializing_if = "String::is_empty")]
     pub client_tls_secret: String,
-    /// Type of storage for the backups: Node, S3, ABS or GCS. Node, the default, stores them on nodes that run members, in
-    /// `/var/lib/etcd-operator/<namespace>/<cluster>/backups/<name>`, and depends on no other service.
+    /// Type of storage for the backups: Node, S3, ABS or GCS. Node, the default, stores them on
+    /// nodes that run members, in `/var/lib/etcd-operator/<namespace>/<cluster>/backups/<name>`,
+    /// and depends on no other service.
     #[serde(default)]
     pub storage_type: StorageType,
     /// Schedule and retention of the backups. If unset, a single backup is taken immediately.
@@ -80,9 +82,10 @@ pub struct EtcdBackupSpec {
     /// Prevents new backups from starting while true. A backup in progress still finishes.
     #[serde(default)]
     pub suspend: bool,
-    /// Periodic restore test of the newest backup: a temporary etcd is started from it on a member's node, checked for its
-    /// revision and key count, and discarded. The test needs free disk space of twice the database size and as much memory as a
-    /// member. If unset, no restore tests run.
+    /// Periodic restore test of the newest backup: a temporary etcd is started from it on a
+    /// member's node, checked for its revision and key count, and discarded. The test needs free
+    /// disk space of twice the database size and as much memory as a member. If unset, no restore
+    /// tests run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore_drill: Option<RestoreDrill>,
     /// Options for `storageType` Node.
@@ -132,21 +135,22 @@ pub enum StorageType {
 #[x_kube(validation = Rule::new("!has(self.timeZone) || has(self.schedule)")
     .message("spec.backupPolicy.timeZone: allowed only together with schedule"))]
 pub struct BackupPolicy {
-    /// Timeout of one backup in seconds, applied to each node separately. Defaults to 600 if unset or 0.
+    /// Timeout of one backup in seconds, applied to each node separately. Defaults to 600 if unset
+    /// or 0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[x_kube(validation = Rule::new("self >= 0 && self <= 86400")
         .message("spec.backupPolicy.timeoutInSecond: must be 1 to 86400, or 0 for the default of \
                   600"))]
     pub timeout_in_second: Option<i64>,
-    /// Interval between backups in seconds, at least 60. Mutually exclusive with `schedule`. If neither is set, a single backup
-    /// is taken; 0 counts as unset.
+    /// Interval between backups in seconds, at least 60. Mutually exclusive with `schedule`. If
+    /// neither is set, a single backup is taken; 0 counts as unset.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[x_kube(validation = Rule::new("self == 0 || self >= 60")
         .message("spec.backupPolicy.backupIntervalInSecond: must be at least 60, or 0 for a single \
                   backup"))]
     pub backup_interval_in_second: Option<i64>,
-    /// Schedule in cron format (minute, hour, day of month, month, day of week), or a macro such as `@daily`. Missed runs are
-    /// caught up with a single backup.
+    /// Schedule in cron format (minute, hour, day of month, month, day of week), or a macro such as
+    /// `@daily`. Missed runs are caught up with a single backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[x_kube(validation = Rule::new("self.size() <= 128")
         .message("spec.backupPolicy.schedule: must be at most 128 characters"))]
@@ -156,13 +160,14 @@ pub struct BackupPolicy {
     #[x_kube(validation = Rule::new("self.size() <= 64")
         .message("spec.backupPolicy.timeZone: must be at most 64 characters"))]
     pub time_zone: Option<String>,
-    /// Number of backups to retain in each location; 0 retains all. Defaults to 10 on nodes and to all in an object store. The
-    /// newest backup of each etcd cluster is always retained.
+    /// Number of backups to retain in each location; 0 retains all. Defaults to 10 on nodes and to
+    /// all in an object store. The newest backup of each etcd cluster is always retained.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[x_kube(validation = Rule::new("self >= 0 && self <= 10000")
         .message("spec.backupPolicy.maxBackups: must be 1 to 10000, or 0 to retain all backups"))]
     pub max_backups: Option<i64>,
-    /// Maximum age of a backup in seconds; unset or 0 means no limit. The newest backup of each etcd cluster is always retained.
+    /// Maximum age of a backup in seconds; unset or 0 means no limit. The newest backup of each
+    /// etcd cluster is always retained.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[x_kube(validation = Rule::new("self >= 0")
         .message("spec.backupPolicy.maxAgeInSecond: must not be negative; use 0 for no limit"))]
@@ -183,8 +188,8 @@ pub struct RestoreDrill {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, KubeSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct NodeStore {
-    /// Number of nodes that each store a backup of their own member, from 1 to 9. Fewer copies are taken if fewer members are
-    /// healthy. Defaults to 2.
+    /// Number of nodes that each store a backup of their own member, from 1 to 9. Fewer copies are
+    /// taken if fewer members are healthy. Defaults to 2.
     #[serde(default = "default_copies")]
     #[x_kube(validation = Rule::new("self >= 1 && self <= 9")
         .message("spec.node.copies: must be 1 to 9"))]

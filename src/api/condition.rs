@@ -8,8 +8,8 @@ use strum::{Display, EnumString, IntoStaticStr, VariantArray};
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Condition {
-    /// Type of the condition. An EtcdCluster has Available, Progressing, Degraded, PivotComplete, Ready, KeepersCurrent,
-    /// MembersReconciled and FieldIgnored; an EtcdBackup has Succeeded.
+    /// Type of the condition. An EtcdCluster has Available, Progressing, Degraded, PivotComplete,
+    /// Ready, KeepersCurrent, MembersReconciled and FieldIgnored; an EtcdBackup has Succeeded.
     #[serde(rename = "type")]
     pub type_: String,
     /// Status of the condition: True, False or Unknown.

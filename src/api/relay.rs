@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RelaySpec {
-    /// Image for the relay's pod, if the node has no relay yet. While this is unset, only an existing relay is configured.
+    /// Image for the relay's pod, if the node has no relay yet. While this is unset, only an
+    /// existing relay is configured.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image: Option<String>,
     /// Loopback port for a new relay. Its status and metrics are on the next port.
@@ -28,7 +29,8 @@ pub struct RelaySpec {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RelayStatus {
-    /// Value for the `--etcd-servers` flag of the API server on this node. Empty if the relay is not installed.
+    /// Value for the `--etcd-servers` flag of the API server on this node. Empty if the relay is
+    /// not installed.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub endpoint: String,
     /// Whether the relay is running and has a member to send requests to.
@@ -43,7 +45,8 @@ pub struct RelayStatus {
     /// Whether an upgrade has begun and is not complete.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub upgrading: bool,
-    /// Human-readable reason why the relay is not installed, not healthy or not upgraded, with the action to take.
+    /// Human-readable reason why the relay is not installed, not healthy or not upgraded, with the
+    /// action to take.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub message: String,
 }

@@ -50,25 +50,27 @@ pub const PREFIX: &str = "restore-";
 #[x_kube(validation = Rule::new("has(self.gcs) == (self.backupStorageType == 'GCS')")
     .message("spec.gcs: required when spec.backupStorageType is GCS, and not allowed otherwise"))]
 pub struct EtcdRestoreSpec {
-    /// The EtcdCluster to restore, in the same namespace. It keeps serving until its data is replaced.
+    /// The EtcdCluster to restore, in the same namespace. It keeps serving until its data is
+    /// replaced.
     pub etcd_cluster: ClusterRef,
-    /// Type of storage that holds the backup: Node (the default), S3, ABS or GCS. An object store must be reachable from a node
-    /// that runs a member.
+    /// Type of storage that holds the backup: Node (the default), S3, ABS or GCS. An object store
+    /// must be reachable from a node that runs a member.
     #[serde(default)]
     pub backup_storage_type: StorageType,
     /// The backup to restore from a node. Required when `backupStorageType` is Node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<NodeBackup>,
-    /// The backup to restore from an S3-compatible store. Required when `backupStorageType` is S3. `path` names the backup file,
-    /// `<bucket>/<prefix>/<time>-<id>.db.zst`, as in an EtcdBackup's `status.newest` without `s3://`.
+    /// The backup to restore from an S3-compatible store. Required when `backupStorageType` is S3.
+    /// `path` names the backup file, `<bucket>/<prefix>/<time>-<id>.db.zst`, as in an EtcdBackup's
+    /// `status.newest` without `s3://`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub s3: Option<S3Store>,
-    /// The backup to restore from Azure Blob Storage. Required when `backupStorageType` is ABS. `path` names the backup file, as
-    /// in an EtcdBackup's `status.newest` without `abs://`.
+    /// The backup to restore from Azure Blob Storage. Required when `backupStorageType` is ABS.
+    /// `path` names the backup file, as in an EtcdBackup's `status.newest` without `abs://`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub abs: Option<AbsStore>,
-    /// The backup to restore from Google Cloud Storage. Required when `backupStorageType` is GCS. `path` names the backup file,
-    /// as in an EtcdBackup's `status.newest` without `gs://`.
+    /// The backup to restore from Google Cloud Storage. Required when `backupStorageType` is GCS.
+    /// `path` names the backup file, as in an EtcdBackup's `status.newest` without `gs://`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gcs: Option<GcsStore>,
 }
@@ -98,7 +100,8 @@ pub struct ClusterRef {
 #[x_kube(validation = Rule::new("(self.nodeName != '') == (self.path != '')")
     .message("spec.node: nodeName and path must be set together"))]
 pub struct NodeBackup {
-    /// Name of an EtcdBackup whose newest backup is restored. Mutually exclusive with `nodeName` and `path`.
+    /// Name of an EtcdBackup whose newest backup is restored. Mutually exclusive with `nodeName`
+    /// and `path`.
     #[serde(default)]
     pub backup_name: String,
     /// Name of the node that stores `path`.
@@ -106,7 +109,8 @@ pub struct NodeBackup {
     #[x_kube(validation = Rule::new("self.size() <= 63")
         .message("spec.node.nodeName: must be the name of a node"))]
     pub node_name: String,
-    /// Path of the backup on that node, as shown by an EtcdBackup's `status.newest` or by `etcd-operator snapshot list`.
+    /// Path of the backup on that node, as shown by an EtcdBackup's `status.newest` or by
+    /// `etcd-operator snapshot list`.
     #[serde(default)]
     #[x_kube(validation = Rule::new("self == '' || (self.matches('^/[a-zA-Z0-9._/-]+$') && \
             self.size() <= 512)")
@@ -114,8 +118,9 @@ pub struct NodeBackup {
     pub path: String,
 }
 
-/// Observed state of the restore. Restoring the Kubernetes cluster's own datastore discards this object along with everything
-/// else written after the backup; in that case, see the Events and `status.restored` of the EtcdCluster.
+/// Observed state of the restore. Restoring the Kubernetes cluster's own datastore discards this
+/// object along with everything else written after the backup; in that case, see the Events and
+/// `status.restored` of the EtcdCluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct EtcdRestoreStatus {
@@ -156,7 +161,8 @@ pub struct Restore {
     pub node: String,
     /// Path of the backup on that node, or its URL in an object store.
     pub path: String,
-    /// Whether the backup has been verified. Once it is, the members on the other nodes are removed.
+    /// Whether the backup has been verified. Once it is, the members on the other nodes are
+    /// removed.
     #[serde(default)]
     pub proven: bool,
 }

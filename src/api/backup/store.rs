@@ -15,13 +15,13 @@ const IS_URL: &str = "self == '' || (self.matches('^https://[^?#@ ]+$') && self.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, KubeSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct S3Store {
-    /// Location in the store. In an EtcdBackup it is `<bucket>/<prefix>`, which several EtcdBackups may share; in an EtcdRestore
-    /// it also includes the file name.
+    /// Location in the store. In an EtcdBackup it is `<bucket>/<prefix>`, which several EtcdBackups
+    /// may share; in an EtcdRestore it also includes the file name.
     #[x_kube(validation = Rule::new(IS_PATH)
         .message("spec.s3.path: must be <bucket>/<prefix>, without empty, . or .. segments"))]
     pub path: String,
-    /// HTTPS URL of the store. Its host may be a Service, as `<name>.<namespace>.svc`. Defaults to `endpoint_url` in the Secret,
-    /// or to Amazon S3.
+    /// HTTPS URL of the store. Its host may be a Service, as `<name>.<namespace>.svc`. Defaults to
+    /// `endpoint_url` in the Secret, or to Amazon S3.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     #[x_kube(validation = Rule::new(IS_URL)
         .message("spec.s3.endpoint: must be https://<host>[:<port>]; TLS is required because a \
@@ -32,30 +32,32 @@ pub struct S3Store {
     #[x_kube(validation = Rule::new("self.matches('^[a-zA-Z0-9-]*$') && self.size() <= 64")
         .message("spec.s3.region: must consist of letters, digits and '-'"))]
     pub region: String,
-    /// Addresses the bucket as `https://<endpoint>/<bucket>` instead of `https://<bucket>.<endpoint>`. That is done anyway if the
-    /// bucket's name has a dot, or the endpoint is an IP address or a Service.
+    /// Addresses the bucket as `https://<endpoint>/<bucket>` instead of
+    /// `https://<bucket>.<endpoint>`. That is done anyway if the bucket's name has a dot, or the
+    /// endpoint is an IP address or a Service.
     #[serde(default)]
     pub force_path_style: bool,
-    /// Server-side encryption to request for each object, for buckets whose policy demands it: `AES256`, `aws:kms` or
-    /// `aws:kms:dsse`. Defaults to the bucket's own setting.
+    /// Server-side encryption to request for each object, for buckets whose policy demands it:
+    /// `AES256`, `aws:kms` or `aws:kms:dsse`. Defaults to the bucket's own setting.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     #[x_kube(validation = Rule::new("self in ['', 'AES256', 'aws:kms', 'aws:kms:dsse']")
         .message("spec.s3.serverSideEncryption: must be AES256, aws:kms or aws:kms:dsse"))]
     pub server_side_encryption: String,
-    /// ID, ARN or alias of the KMS key. It implies `serverSideEncryption: aws:kms`. Defaults to the key that Amazon manages.
+    /// ID, ARN or alias of the KMS key. It implies `serverSideEncryption: aws:kms`. Defaults to the
+    /// key that Amazon manages.
     #[serde(default, rename = "kmsKeyID", skip_serializing_if = "String::is_empty")]
     #[x_kube(validation = Rule::new("self.matches('^[!-~]*$') && self.size() <= 2048")
         .message("spec.s3.kmsKeyID: must be the ID, ARN or alias of a KMS key"))]
     pub kms_key_id: String,
-    /// Name of a Secret with the key `credentials` and optionally `config`, in the format of the AWS CLI files (profile
-    /// `default`). If unset, the workload identity of the controller's pod is used. The controller may read the Secret
-    /// `etcd-backup`; add any other name to its Role.
+    /// Name of a Secret with the key `credentials` and optionally `config`, in the format of the
+    /// AWS CLI files (profile `default`). If unset, the workload identity of the controller's pod
+    /// is used. The controller may read the Secret `etcd-backup`; add any other name to its Role.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     #[x_kube(validation = Rule::new("self.size() <= 253")
         .message("spec.s3.awsSecret: must be the name of a Secret"))]
     pub aws_secret: String,
-    /// Name of a Secret whose `ca.crt` signs the store's certificate. It may be the same Secret as `awsSecret`. Defaults to the
-    /// public root CAs.
+    /// Name of a Secret whose `ca.crt` signs the store's certificate. It may be the same Secret as
+    /// `awsSecret`. Defaults to the public root CAs.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     #[x_kube(validation = Rule::new("self.size() <= 253")
         .message("spec.s3.caSecret: must be the name of a Secret"))]
@@ -66,13 +68,14 @@ pub struct S3Store {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, KubeSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct AbsStore {
-    /// Location in the store. In an EtcdBackup it is `<container>/<prefix>`, which several EtcdBackups may share; in an
-    /// EtcdRestore it also includes the file name.
+    /// Location in the store. In an EtcdBackup it is `<container>/<prefix>`, which several
+    /// EtcdBackups may share; in an EtcdRestore it also includes the file name.
     #[x_kube(validation = Rule::new(IS_PATH)
         .message("spec.abs.path: must be <container>/<prefix>, without empty, . or .. segments"))]
     pub path: String,
-    /// Name of a Secret with the keys `storage-account` and `storage-key`. Without `storage-key`, the workload identity of the
-    /// controller's pod is used. The controller may read the Secret `etcd-backup`; add any other name to its Role.
+    /// Name of a Secret with the keys `storage-account` and `storage-key`. Without `storage-key`,
+    /// the workload identity of the controller's pod is used. The controller may read the Secret
+    /// `etcd-backup`; add any other name to its Role.
     #[x_kube(validation = Rule::new("self.size() >= 1 && self.size() <= 253")
         .message("spec.abs.absSecret: must be the name of a Secret"))]
     pub abs_secret: String,
@@ -82,8 +85,8 @@ pub struct AbsStore {
         .message("spec.abs.endpoint: must be https://<host>[:<port>][/<account>]; TLS is required \
                   because a backup contains every Secret of the cluster"))]
     pub endpoint: String,
-    /// Name of a Secret whose `ca.crt` signs the store's certificate. It may be the same Secret as `absSecret`. Defaults to the
-    /// public root CAs.
+    /// Name of a Secret whose `ca.crt` signs the store's certificate. It may be the same Secret as
+    /// `absSecret`. Defaults to the public root CAs.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     #[x_kube(validation = Rule::new("self.size() <= 253")
         .message("spec.abs.caSecret: must be the name of a Secret"))]
@@ -94,14 +97,15 @@ pub struct AbsStore {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, KubeSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct GcsStore {
-    /// Location in the store. In an EtcdBackup it is `<bucket>/<prefix>`, which several EtcdBackups may share; in an EtcdRestore
-    /// it also includes the file name.
+    /// Location in the store. In an EtcdBackup it is `<bucket>/<prefix>`, which several EtcdBackups
+    /// may share; in an EtcdRestore it also includes the file name.
     #[x_kube(validation = Rule::new(IS_PATH)
         .message("spec.gcs.path: must be <bucket>/<prefix>, without empty, . or .. segments"))]
     pub path: String,
-    /// Name of a Secret with either `credentials.json` (a service account key) or `access-token`. An access token expires after
-    /// an hour and cannot sign the URLs from which nodes download a backup to restore it. If unset, the workload identity of the
-    /// controller's pod is used. The controller may read the Secret `etcd-backup`; add any other name to its Role.
+    /// Name of a Secret with either `credentials.json` (a service account key) or `access-token`.
+    /// An access token expires after an hour and cannot sign the URLs from which nodes download a
+    /// backup to restore it. If unset, the workload identity of the controller's pod is used. The
+    /// controller may read the Secret `etcd-backup`; add any other name to its Role.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     #[x_kube(validation = Rule::new("self.size() <= 253")
         .message("spec.gcs.gcpSecret: must be the name of a Secret"))]
@@ -112,8 +116,8 @@ pub struct GcsStore {
         .message("spec.gcs.endpoint: must be https://<host>[:<port>]; TLS is required because a \
                   backup contains every Secret of the cluster"))]
     pub endpoint: String,
-    /// Name of a Secret whose `ca.crt` signs the store's certificate. It may be the same Secret as `gcpSecret`. Defaults to the
-    /// public root CAs.
+    /// Name of a Secret whose `ca.crt` signs the store's certificate. It may be the same Secret as
+    /// `gcpSecret`. Defaults to the public root CAs.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     #[x_kube(validation = Rule::new("self.size() <= 253")
         .message("spec.gcs.caSecret: must be the name of a Secret"))]

@@ -63,8 +63,8 @@ pub struct PodPolicy {
 /// Compute resources of a container.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 pub struct Resources {
-    /// Requests for `cpu` and `memory`. A resource with neither a request nor a limit gets a request of 100m (`cpu`) or 100Mi
-    /// (`memory`).
+    /// Requests for `cpu` and `memory`. A resource with neither a request nor a limit gets a
+    /// request of 100m (`cpu`) or 100Mi (`memory`).
     #[serde(
         default,
         skip_serializing_if = "BTreeMap::is_empty",

@@ -87,7 +87,8 @@ use crate::serde_helpers::any_value;
     .message("spec.TLS.ca: cannot be changed; members that trust different CAs cannot \
               communicate"))]
 pub struct EtcdClusterSpec {
-    /// Number of members, from 1 to 9; an odd number is recommended. `kubectl scale` sets this field. Defaults to 3.
+    /// Number of members, from 1 to 9; an odd number is recommended. `kubectl scale` sets this
+    /// field. Defaults to 3.
     #[serde(default = "default_size")]
     #[x_kube(validation = Rule::new("self >= 1 && self <= 9")
         .message("spec.size: must be 1 to 9 (preferably odd: an even size adds no fault \
@@ -100,8 +101,9 @@ pub struct EtcdClusterSpec {
             <= 32")
         .message("spec.version: must be an etcd version such as 3.6.16"))]
     pub version: String,
-    /// Repository of the etcd image, without a tag. The tag is `v` followed by `version`. Defaults to the controller's
-    /// `--default-repository`; without that, to the repository that the members run, or else `registry.k8s.io/etcd`.
+    /// Repository of the etcd image, without a tag. The tag is `v` followed by `version`. Defaults
+    /// to the controller's `--default-repository`; without that, to the repository that the members
+    /// run, or else `registry.k8s.io/etcd`.
     #[serde(default)]
     #[x_kube(validation = Rule::new("self.matches('^[a-zA-Z0-9._:/-]*$') && self.size() <= 255")
         .message("spec.repository: must be an image repository without a tag, using letters, \
@@ -110,20 +112,22 @@ pub struct EtcdClusterSpec {
     /// Stops the operator from making any change to this cluster while true.
     #[serde(default)]
     pub paused: bool,
-    /// Settings of the etcd pods. They are static pods, so fields that only concern the scheduler are ignored.
+    /// Settings of the etcd pods. They are static pods, so fields that only concern the scheduler
+    /// are ignored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pod: Option<PodPolicy>,
-    /// Configuration of etcd. Unset fields use etcd's defaults, except for the quota. A change restarts the members one at a
-    /// time, the leader last.
+    /// Configuration of etcd. Unset fields use etcd's defaults, except for the quota. A change
+    /// restarts the members one at a time, the leader last.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub etcd: Option<EtcdPolicy>,
-    /// Makes this etcd cluster the datastore of the Kubernetes cluster that hosts it, by a pivot from a temporary boot etcd.
-    /// Cannot be removed once set.
+    /// Makes this etcd cluster the datastore of the Kubernetes cluster that hosts it, by a pivot
+    /// from a temporary boot etcd. Cannot be removed once set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub self_hosted: Option<SelfHosted>,
-    /// First of the five consecutive ports that each member uses on its node: client, peer, metrics, HTTP client and probes (the
-    /// last three on loopback). Defaults to the lowest free port of 22379, 22389 and so on. Immutable. Allowed only without
-    /// `selfHosted`, and only if the operator is installed with support for standalone clusters.
+    /// First of the five consecutive ports that each member uses on its node: client, peer,
+    /// metrics, HTTP client and probes (the last three on loopback). Defaults to the lowest free
+    /// port of 22379, 22389 and so on. Immutable. Allowed only without `selfHosted`, and only if
+    /// the operator is installed with support for standalone clusters.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[x_kube(validation = Rule::new("self >= 1024 && self <= 65531")
         .message("spec.firstPort: must be 1024 to 65531, because five consecutive ports are used"))]
@@ -242,8 +246,8 @@ pub fn default_version() -> String {
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct SelfHosted {
-    /// Client URL of boot etcd, the temporary etcd with which the control plane was started, exactly as it advertises it:
-    /// `https://<IPv4>:<port>`. Cannot be changed during a pivot.
+    /// Client URL of boot etcd, the temporary etcd with which the control plane was started,
+    /// exactly as it advertises it: `https://<IPv4>:<port>`. Cannot be changed during a pivot.
     #[x_kube(validation = Rule::new(
         "self.matches('^https://[0-9]{1,3}([.][0-9]{1,3}){3}:[0-9]{1,5}$')")
         .message("spec.selfHosted.bootMemberClientEndpoint: must be https://<IPv4>:<port>; plain \
@@ -256,7 +260,8 @@ pub struct SelfHosted {
     /// Pauses the pivot before the removal of boot etcd while true.
     #[serde(default)]
     pub hold_boot_removal: bool,
-    /// Rolls the pivot back, leaving boot etcd as the only member. Possible until boot etcd has been removed.
+    /// Rolls the pivot back, leaving boot etcd as the only member. Possible until boot etcd has
+    /// been removed.
     #[serde(default)]
     pub abort: bool,
     /// Runs only the preflight checks and changes nothing.
@@ -267,9 +272,10 @@ pub struct SelfHosted {
     pub stop_boot: Option<StopBoot>,
 }
 
-/// How to stop a boot etcd that is not a static pod. The only value is Command: `etcd-operator pivot --boot-command` stops it,
-/// and must keep running until the pivot completes. If unset, boot etcd is removed while it is running, and a write in flight may
-/// fail. Has no effect if the agent on boot etcd's node finds its static pod.
+/// How to stop a boot etcd that is not a static pod. The only value is Command: `etcd-operator
+/// pivot --boot-command` stops it, and must keep running until the pivot completes. If unset, boot
+/// etcd is removed while it is running, and a write in flight may fail. Has no effect if the agent
+/// on boot etcd's node finds its static pod.
 // For an optional enum, the CRD shows the description of the type and not that of the field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 pub enum StopBoot {
@@ -282,8 +288,9 @@ pub enum StopBoot {
 /// TLS configuration of a cluster.
 #[derive(JsonSchema, Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 pub struct TlsPolicy {
-    /// The CA that signs the members' certificates. For a pivot, it must be the CA that boot etcd trusts. Defaults to the Secret
-    /// `etcd-ca` with `selfHosted`, and otherwise to a CA that the operator generates. Immutable once set.
+    /// The CA that signs the members' certificates. For a pivot, it must be the CA that boot etcd
+    /// trusts. Defaults to the Secret `etcd-ca` with `selfHosted`, and otherwise to a CA that the
+    /// operator generates. Immutable once set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca: Option<CaRef>,
     /// Ignored: each node generates its own private keys, which never leave it.
@@ -296,7 +303,8 @@ pub struct TlsPolicy {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct CaRef {
-    /// Name of a Secret of type `kubernetes.io/tls`, in the same namespace, that holds the CA's certificate and key.
+    /// Name of a Secret of type `kubernetes.io/tls`, in the same namespace, that holds the CA's
+    /// certificate and key.
     pub secret_name: String,
 }
 

@@ -11,14 +11,16 @@ use crate::restore::Restore;
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct EtcdClusterStatus {
-    /// Phase of the cluster: Creating, Running (from the promotion of the first new member on) or Failed (user action is
-    /// required).
+    /// Phase of the cluster: Creating, Running (from the promotion of the first new member on) or
+    /// Failed (user action is required).
     #[serde(default)]
     pub phase: String,
-    /// Machine-readable reason why the operator is waiting or blocked, in CamelCase. Empty when the cluster matches its spec.
+    /// Machine-readable reason why the operator is waiting or blocked, in CamelCase. Empty when the
+    /// cluster matches its spec.
     #[serde(default)]
     pub reason: String,
-    /// Human-readable description of what the operator is doing or waiting for, with the action to take, if any.
+    /// Human-readable description of what the operator is doing or waiting for, with the action to
+    /// take, if any.
     #[serde(default)]
     pub message: String,
     /// Number of ready voting members.
@@ -49,13 +51,15 @@ pub struct EtcdClusterStatus {
     /// First of the five ports that each member uses. Set only for clusters without `selfHosted`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub first_port: Option<i32>,
-    /// Record of the bootstrap of a cluster without `selfHosted`. It ensures that the cluster is bootstrapped only once.
+    /// Record of the bootstrap of a cluster without `selfHosted`. It ensures that the cluster is
+    /// bootstrapped only once.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub founding: Option<Founding>,
     /// Client URLs of the ready voting members. Once set, the list never becomes empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub endpoints: Vec<String>,
-    /// The `--etcd-servers` of the API servers, while every one of them reaches etcd through a healthy relay on its node.
+    /// The `--etcd-servers` of the API servers, while every one of them reaches etcd through a
+    /// healthy relay on its node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub relay_endpoint: Option<String>,
     /// Progress of the pivot from boot etcd to the members that the operator manages.
@@ -64,21 +68,23 @@ pub struct EtcdClusterStatus {
     /// The EtcdRestore in progress, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore: Option<Restore>,
-    /// IDs of the EtcdRestores that have been applied to this cluster's data. None of them is applied again.
+    /// IDs of the EtcdRestores that have been applied to this cluster's data. None of them is
+    /// applied again.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub restored: Vec<String>,
-    /// IDs of the last 50 EtcdRestores that failed or were cancelled. None of them starts again if its object is re-created.
+    /// IDs of the last 50 EtcdRestores that failed or were cancelled. None of them starts again if
+    /// its object is re-created.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub given_up_restores: Vec<String>,
-    /// The disruptive step that a controller has announced, which keeps other controllers from taking one. It is ignored if its
-    /// cluster ID or lineage is not the current one.
+    /// The disruptive step that a controller has announced, which keeps other controllers from
+    /// taking one. It is ignored if its cluster ID or lineage is not the current one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub intent: Option<Intent>,
     /// The `metadata.generation` from which this status was computed.
     #[serde(default)]
     pub observed_generation: i64,
-    /// Conditions of the cluster: Available, Progressing, Degraded, PivotComplete, Ready, KeepersCurrent, MembersReconciled and
-    /// FieldIgnored.
+    /// Conditions of the cluster: Available, Progressing, Degraded, PivotComplete, Ready,
+    /// KeepersCurrent, MembersReconciled and FieldIgnored.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     pub conditions: Vec<Condition>,
@@ -104,8 +110,8 @@ impl EtcdClusterStatus {
 pub struct Founding {
     /// Name of the node of the first member.
     pub node: String,
-    /// Token from which etcd derives the cluster ID (`--initial-cluster-token`). It is also the ID of the permission to
-    /// bootstrap.
+    /// Token from which etcd derives the cluster ID (`--initial-cluster-token`). It is also the ID
+    /// of the permission to bootstrap.
     pub token: String,
     /// Expected ID of the first member, in hexadecimal.
     #[serde(rename = "memberID")]
@@ -138,7 +144,8 @@ pub struct MemberState {
     /// Name of the node that runs the member. Empty if it is none of this cluster's nodes.
     #[serde(default)]
     pub node: String,
-    /// Role of the member: Voter, Learner, Boot (the temporary boot etcd) or Foreign (not added by the operator).
+    /// Role of the member: Voter, Learner, Boot (the temporary boot etcd) or Foreign (not added by
+    /// the operator).
     pub role: MemberRole,
     /// Whether the member responds, has a leader and raises no alarm.
     pub healthy: bool,
@@ -151,8 +158,8 @@ pub struct MemberState {
     /// Version of etcd that the member runs. Empty while the member does not respond.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub version: String,
-    /// Size of the member's database in MiB, as of the last change to another field of this entry. The metrics have the current
-    /// size.
+    /// Size of the member's database in MiB, as of the last change to another field of this entry.
+    /// The metrics have the current size.
     #[serde(default, rename = "dbSizeMiB", skip_serializing_if = "Option::is_none")]
     pub db_size_mib: Option<i64>,
     /// Time at which the operator last defragmented the member, in RFC 3339 format.
@@ -179,8 +186,8 @@ pub enum MemberRole {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct PivotStatus {
-    /// Phase of the pivot: Preflight, Snapshot, Preparing, Joining, WaitingForClients, Gate, MovingLeader, RemovingBoot,
-    /// Tombstone, Complete, Aborting, Aborted or PreflightPassed.
+    /// Phase of the pivot: Preflight, Snapshot, Preparing, Joining, WaitingForClients, Gate,
+    /// MovingLeader, RemovingBoot, Tombstone, Complete, Aborting, Aborted or PreflightPassed.
     #[serde(default)]
     pub phase: String,
     /// Time at which the current phase started, in RFC 3339 format.
@@ -189,8 +196,8 @@ pub struct PivotStatus {
     /// Member ID of boot etcd as first observed, in hexadecimal.
     #[serde(default, rename = "bootMemberID", skip_serializing_if = "Option::is_none")]
     pub boot_member_id: Option<String>,
-    /// ID of the preflight that passed, which is then not repeated. The value is `found` if boot etcd had already been removed
-    /// when this status was first written.
+    /// ID of the preflight that passed, which is then not repeated. The value is `found` if boot
+    /// etcd had already been removed when this status was first written.
     #[serde(default, rename = "preflightID", skip_serializing_if = "Option::is_none")]
     pub preflight_id: Option<String>,
     /// Time since which all new members have been listening, in RFC 3339 format.
@@ -199,11 +206,13 @@ pub struct PivotStatus {
     /// Location of the snapshot of boot etcd, as `<node>:<path>`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot: Option<String>,
-    /// Time at which boot etcd was first observed to be absent from the member list, in RFC 3339 format.
+    /// Time at which boot etcd was first observed to be absent from the member list, in RFC 3339
+    /// format.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub boot_removed: Option<String>,
-    /// Request to `etcd-operator pivot --boot-command` to stop boot etcd; see `spec.selfHosted.stopBoot`. The command responds in
-    /// the annotation `etcd.database.coreos.com/boot-command`.
+    /// Request to `etcd-operator pivot --boot-command` to stop boot etcd; see
+    /// `spec.selfHosted.stopBoot`. The command responds in the annotation
+    /// `etcd.database.coreos.com/boot-command`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub boot_drain: Option<CommandOrder>,
 }

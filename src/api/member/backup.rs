@@ -88,7 +88,8 @@ pub struct RestoreRequest {
     pub id: String,
     /// Path of the backup, within this cluster's backup directory on the node.
     pub path: String,
-    /// Replaces the data if true. Otherwise the backup is only verified and unpacked next to the data.
+    /// Replaces the data if true. Otherwise the backup is only verified and unpacked next to the
+    /// data.
     #[serde(default, rename = "go")]
     pub commit: bool,
     /// IDs of the cluster's earlier restores, to be recorded in the restored cluster.
@@ -97,8 +98,8 @@ pub struct RestoreRequest {
     /// Source from which to download the backup if it is in an object store.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub remote: Option<RemoteBackup>,
-    /// The `metadata.uid` of the EtcdCluster. In a backup of the Kubernetes cluster's own datastore, the stored EtcdCluster must
-    /// have the same UID. If empty, any UID is accepted.
+    /// The `metadata.uid` of the EtcdCluster. In a backup of the Kubernetes cluster's own
+    /// datastore, the stored EtcdCluster must have the same UID. If empty, any UID is accepted.
     #[serde(default, rename = "clusterUID", skip_serializing_if = "String::is_empty")]
     pub cluster_uid: String,
 }
@@ -107,9 +108,11 @@ pub struct RestoreRequest {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RemoteBackup {
-    /// Signed URL of the backup, valid for 15 minutes. Anyone who can read this field can read every Secret in the backup.
+    /// Signed URL of the backup, valid for 15 minutes. Anyone who can read this field can read
+    /// every Secret in the backup.
     pub url: String,
-    /// Certificates of the CAs that sign the store's certificate, in PEM format. Defaults to the public root CAs.
+    /// Certificates of the CAs that sign the store's certificate, in PEM format. Defaults to the
+    /// public root CAs.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub ca: String,
     /// IP address to connect to instead of resolving the URL's host. Set if that host is a Service.
@@ -126,8 +129,9 @@ pub struct RemoteBackup {
 pub struct RestoreReport {
     /// ID of the restore.
     pub id: String,
-    /// Progress of the restore: Proven (the backup is verified and unpacked), Replacing (the keeper is replacing the data), Done
-    /// (the node runs the restored cluster) or Failed (nothing was changed).
+    /// Progress of the restore: Proven (the backup is verified and unpacked), Replacing (the keeper
+    /// is replacing the data), Done (the node runs the restored cluster) or Failed (nothing was
+    /// changed).
     pub step: RestoreStep,
     /// Human-readable description of the current activity, or the cause of the failure.
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -180,6 +184,7 @@ pub struct SnapshotStatus {
     pub path: String,
     /// Size of the snapshot in bytes.
     pub bytes: i64,
-    /// SHA-256 (hexadecimal) of the database, verified against the digest that etcd appends to the snapshot.
+    /// SHA-256 (hexadecimal) of the database, verified against the digest that etcd appends to the
+    /// snapshot.
     pub sha256: String,
 }

@@ -14,10 +14,12 @@ pub struct BootSpec {
     /// ID of a request to take a snapshot of boot etcd and store it on the node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot: Option<String>,
-    /// Request to send SIGTERM to boot etcd, and to kill it once it is no longer in the member list.
+    /// Request to send SIGTERM to boot etcd, and to kill it once it is no longer in the member
+    /// list.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub drain: Option<BootDrain>,
-    /// ID of a request to fence boot etcd: its manifest is archived, and its data directory is made unusable for etcd.
+    /// ID of a request to fence boot etcd: its manifest is archived, and its data directory is made
+    /// unusable for etcd.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tombstone: Option<String>,
 }
@@ -47,7 +49,8 @@ impl BootSpec {
 pub struct BootDrain {
     /// Unique ID of the request.
     pub id: String,
-    /// Member ID of boot etcd, in hexadecimal. The process is killed only once this ID is absent from the member list.
+    /// Member ID of boot etcd, in hexadecimal. The process is killed only once this ID is absent
+    /// from the member list.
     #[serde(rename = "memberID")]
     pub member_id: String,
     /// ID of the etcd cluster, in hexadecimal. Responses from any other cluster are ignored.
@@ -65,8 +68,8 @@ pub struct BootStatus {
     /// Path of boot etcd's static pod manifest on the node, if it is a static pod.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub manifest: Option<String>,
-    /// Value of boot etcd's `--max-learners`, read from its static pod or else from its process. It is 1, etcd's default, if the
-    /// flag is not set.
+    /// Value of boot etcd's `--max-learners`, read from its static pod or else from its process. It
+    /// is 1, etcd's default, if the flag is not set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_learners: Option<u16>,
     /// Whether the boot etcd process was found and can be signalled.
@@ -89,9 +92,9 @@ pub struct BootStatus {
     pub message: String,
 }
 
-/// Progress of the drain: Signalled (SIGTERM was sent), Gone (boot etcd was removed and its process has exited), StartedAgain
-/// (its removal was not confirmed within 10 s, so the kubelet restarts it) or Failed (the process could not be found or
-/// signalled).
+/// Progress of the drain: Signalled (SIGTERM was sent), Gone (boot etcd was removed and its process
+/// has exited), StartedAgain (its removal was not confirmed within 10 s, so the kubelet restarts
+/// it) or Failed (the process could not be found or signalled).
 // For an optional enum, the CRD shows the description of the type and not that of the field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 pub enum BootDrainStep {

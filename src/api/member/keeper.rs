@@ -49,10 +49,12 @@ pub struct KeeperStatus {
     /// SHA-256 (hexadecimal) of the running keeper binary.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub binary: Option<String>,
-    /// State of the current or last in-place upgrade of the keeper. etcd keeps running during such an upgrade.
+    /// State of the current or last in-place upgrade of the keeper. etcd keeps running during such
+    /// an upgrade.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hand_over: Option<HandOverStatus>,
-    /// Configuration with which etcd is running. Absent if etcd is not running or the keeper does not report it.
+    /// Configuration with which etcd is running. Absent if etcd is not running or the keeper does
+    /// not report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub runs_with: Option<Settings>,
 }
@@ -88,9 +90,10 @@ pub const ORDER_REJECTED: &str = "desired state rejected";
 pub struct HandOverStatus {
     /// SHA-256 (hexadecimal) of the new keeper binary.
     pub to: String,
-    /// Progress of the upgrade: Begun (the old keeper is about to execute the new one), Proving (the new keeper runs on
-    /// probation, and a restart would still start the old one), Done (the kubelet starts the new one) or Refused (the upgrade
-    /// failed, and is retried once `spec.seat.keeper` has been removed).
+    /// Progress of the upgrade: Begun (the old keeper is about to execute the new one), Proving
+    /// (the new keeper runs on probation, and a restart would still start the old one), Done (the
+    /// kubelet starts the new one) or Refused (the upgrade failed, and is retried once
+    /// `spec.seat.keeper` has been removed).
     pub step: KeeperHandOverStep,
     /// Human-readable reason why the upgrade failed.
     #[serde(default, skip_serializing_if = "String::is_empty")]

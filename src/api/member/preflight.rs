@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct PreflightSpec {
-    /// Client URLs of all potential members. An API server should list all of them in `--etcd-servers`.
+    /// Client URLs of all potential members. An API server should list all of them in
+    /// `--etcd-servers`.
     #[serde(default)]
     pub seats: Vec<String>,
     /// Unique ID of the request, echoed in `status.preflight`.

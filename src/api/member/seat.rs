@@ -17,26 +17,30 @@ pub struct Seat {
     pub pod: Pod,
     /// Loopback port on which the keeper, the process that supervises etcd, serves its probes.
     pub probe_port: u16,
-    /// Requests the size of the member's data in `status.data`. Set only while the member is a learner that is catching up.
+    /// Requests the size of the member's data in `status.data`. Set only while the member is a
+    /// learner that is catching up.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub measure_data: bool,
-    /// SHA-256 (hexadecimal) of the keeper binary to run on this node. If unset, the current keeper keeps running. The agent can
-    /// install only its own binary as the keeper.
+    /// SHA-256 (hexadecimal) of the keeper binary to run on this node. If unset, the current keeper
+    /// keeps running. The agent can install only its own binary as the keeper.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keeper: Option<String>,
-    /// Request to replace the running pod. Without it, changes to the pod are applied only while etcd is not running.
+    /// Request to replace the running pod. Without it, changes to the pod are applied only while
+    /// etcd is not running.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub roll_out: Option<RollOut>,
     /// The pod that failed to start on this node and was rolled back.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rolled_back: Option<Pod>,
-    /// Image to check on this node: it is pulled, and `etcd --version` is run in it, next to the running pod.
+    /// Image to check on this node: it is pulled, and `etcd --version` is run in it, next to the
+    /// running pod.
     #[serde(default, rename = "prove", skip_serializing_if = "Option::is_none")]
     pub check_image: Option<String>,
     /// ID of a request to take a snapshot of this member and store it on the node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot: Option<String>,
-    /// Desired state of etcd. The agent writes it to the node as `order.json`, which the keeper follows.
+    /// Desired state of etcd. The agent writes it to the node as `order.json`, which the keeper
+    /// follows.
     pub order: OrderSpec,
 }
 
@@ -80,14 +84,15 @@ impl Pod {
 pub struct RollOut {
     /// Unique ID of the rollout. It includes the time of the request.
     pub id: String,
-    /// Forces the rollout even if the other voters do not form a quorum. Set when an administrator overrides that check.
+    /// Forces the rollout even if the other voters do not form a quorum. Set when an administrator
+    /// overrides that check.
     #[serde(default)]
     pub overruled: bool,
     /// The pod being replaced, kept for a rollback. Absent if this request is itself a rollback.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub before: Option<Pod>,
-    /// Whether the request is cancelled, so that the running pod stays. The request is kept until the agent has observed the
-    /// cancellation.
+    /// Whether the request is cancelled, so that the running pod stays. The request is kept until
+    /// the agent has observed the cancellation.
     #[serde(default, rename = "stays", skip_serializing_if = "std::ops::Not::not")]
     pub cancelled: bool,
 }
@@ -98,8 +103,8 @@ pub struct RollOut {
 pub struct OrderSpec {
     /// Sequence number of this desired state. Each change within a lineage increments it.
     pub sequence: i64,
-    /// Whether etcd should run: Wait (check the image and wait), Run (start etcd if the keeper finds it safe) or Stop (stay
-    /// stopped).
+    /// Whether etcd should run: Wait (check the image and wait), Run (start etcd if the keeper
+    /// finds it safe) or Stop (stay stopped).
     pub run: RunSpec,
     /// ID of the etcd cluster, as 16 hexadecimal digits.
     #[serde(default, rename = "clusterID", skip_serializing_if = "Option::is_none")]
@@ -119,7 +124,8 @@ pub struct OrderSpec {
     pub metrics_port: u16,
     /// Loopback port of etcd's HTTP gateway.
     pub client_http_port: u16,
-    /// Value of etcd's `--max-learners`. It is taken from boot etcd, because all members must use the same value. 0 means 9.
+    /// Value of etcd's `--max-learners`. It is taken from boot etcd, because all members must use
+    /// the same value. 0 means 9.
     #[serde(default)]
     pub max_learners: u16,
     /// Configuration of etcd. It takes effect at the next start of etcd.
@@ -134,14 +140,15 @@ pub struct OrderSpec {
     /// ID of a one-shot permission to bootstrap a new cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bootstrap: Option<String>,
-    /// ID of a request to drain this member: etcd receives SIGTERM because the member is being removed.
+    /// ID of a request to drain this member: etcd receives SIGTERM because the member is being
+    /// removed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub drain: Option<String>,
     /// ID of a request to archive the data of this member after its removal.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub archive: Option<String>,
-    /// Archives the data although the member was not removed, because the whole cluster is being deleted. Allowed only when `run`
-    /// is Stop.
+    /// Archives the data although the member was not removed, because the whole cluster is being
+    /// deleted. Allowed only when `run` is Stop.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub retire: bool,
 }
@@ -151,7 +158,8 @@ pub struct OrderSpec {
 pub struct RestartSpec {
     /// Unique ID of the restart.
     pub id: String,
-    /// Forces the restart even if the other voters do not form a quorum. Set when an administrator overrides that check.
+    /// Forces the restart even if the other voters do not form a quorum. Set when an administrator
+    /// overrides that check.
     #[serde(default)]
     pub overruled: bool,
 }
@@ -160,7 +168,8 @@ pub struct RestartSpec {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Settings {
-    /// Database size limit in bytes (`--quota-backend-bytes`). 0 means the operator's default of 8 GiB.
+    /// Database size limit in bytes (`--quota-backend-bytes`). 0 means the operator's default of 8
+    /// GiB.
     #[serde(default)]
     pub quota_backend_bytes: i64,
     /// Heartbeat interval in milliseconds (`--heartbeat-interval`). 0 means etcd's default.

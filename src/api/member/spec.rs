@@ -39,10 +39,11 @@ pub struct EtcdMemberSpec {
     pub cluster_name: String,
     /// Name of the node whose agent applies this spec.
     pub node_name: String,
-    /// What this object represents: Candidate (an eligible node without a member), Member (a node that is assigned a member) or
-    /// Boot (the temporary boot etcd).
+    /// What this object represents: Candidate (an eligible node without a member), Member (a node
+    /// that is assigned a member) or Boot (the temporary boot etcd).
     pub role: Role,
-    /// Sequence number of the member on this node; it is never reused. The member is named `<node>-<generation>`.
+    /// Sequence number of the member on this node; it is never reused. The member is named
+    /// `<node>-<generation>`.
     #[serde(default)]
     pub generation: i64,
     /// Incarnation of the cluster's data. Each recovery or restore increments it.
@@ -51,25 +52,28 @@ pub struct EtcdMemberSpec {
     /// Value that the agent echoes in `status.observedNonce` to show that the status is current.
     #[serde(default)]
     pub nonce: String,
-    /// The CA certificate, and the certificates that the controller signed for the requests in `status.csr`.
+    /// The CA certificate, and the certificates that the controller signed for the requests in
+    /// `status.csr`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificates: Option<Certificates>,
-    /// The member assigned to this node: its static pod and the desired state of its etcd. Required when `role` is Member.
+    /// The member assigned to this node: its static pod and the desired state of its etcd. Required
+    /// when `role` is Member.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub seat: Option<Seat>,
-    /// Operations to perform on boot etcd. Each has an ID and is performed once; the status reports its result under that ID.
-    /// Required when `role` is Boot.
+    /// Operations to perform on boot etcd. Each has an ID and is performed once; the status reports
+    /// its result under that ID. Required when `role` is Boot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub boot: Option<BootSpec>,
-    /// The node's relay, the proxy through which its API server reaches etcd. Set only for the cluster's own datastore. A relay
-    /// that exists is never removed.
+    /// The node's relay, the proxy through which its API server reaches etcd. Set only for the
+    /// cluster's own datastore. A relay that exists is never removed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub relay: Option<RelaySpec>,
-    /// Listeners on this node (`ip:port`) whose client connections the agent counts. Set only while the pivot waits for clients.
+    /// Listeners on this node (`ip:port`) whose client connections the agent counts. Set only while
+    /// the pivot waits for clients.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub count_clients: Vec<String>,
-    /// Addresses (`ip:port`) to which the agent counts the connections of the operator's own processes on this node, so that they
-    /// can be excluded from the client counts.
+    /// Addresses (`ip:port`) to which the agent counts the connections of the operator's own
+    /// processes on this node, so that they can be excluded from the client counts.
     #[serde(default, rename = "countOwn", skip_serializing_if = "Vec::is_empty")]
     pub count_operator_connections: Vec<String>,
     /// Preflight checks to run on the node before anything is changed.
@@ -81,11 +85,12 @@ pub struct EtcdMemberSpec {
     /// Request to replace the cluster's data with a backup on this node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore: Option<RestoreRequest>,
-    /// Request for a restore test: a backup is restored into a temporary etcd next to the member, and then discarded.
+    /// Request for a restore test: a backup is restored into a temporary etcd next to the member,
+    /// and then discarded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub drill: Option<DrillRequest>,
-    /// Time at which a learner on this node was last evicted, in RFC 3339 format. Cleared when a member on this node becomes a
-    /// voter.
+    /// Time at which a learner on this node was last evicted, in RFC 3339 format. Cleared when a
+    /// member on this node becomes a voter.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub evicted: Option<String>,
     /// Number of learners evicted from this node since a member on it was last a voter.
@@ -118,8 +123,8 @@ pub struct Certificates {
     /// Certificate for etcd's client port, in PEM format. Absent for boot etcd.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub server: Option<String>,
-    /// Client certificate with which this node's keeper and agent connect to etcd, in PEM format. It has no subject alternative
-    /// names.
+    /// Client certificate with which this node's keeper and agent connect to etcd, in PEM format.
+    /// It has no subject alternative names.
     pub client: String,
 }
 

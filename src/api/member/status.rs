@@ -35,17 +35,19 @@ pub struct EtcdMemberStatus {
     /// Certificate signing requests for the private keys generated on this node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub csr: Option<Csr>,
-    /// Earliest expiry of the certificates installed on this node, in seconds since the Unix epoch. These may differ from the
-    /// certificates in the spec. Unset if none are installed.
+    /// Earliest expiry of the certificates installed on this node, in seconds since the Unix epoch.
+    /// These may differ from the certificates in the spec. Unset if none are installed.
     #[serde(default, rename = "certificatesEnd", skip_serializing_if = "Option::is_none")]
     pub certificates_expire_at: Option<i64>,
-    /// Machine-readable reason why the agent could not apply the spec, in CamelCase. Empty if it was applied.
+    /// Machine-readable reason why the agent could not apply the spec, in CamelCase. Empty if it
+    /// was applied.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub problem: String,
     /// Human-readable explanation of `problem`, with the action to take.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub problem_message: String,
-    /// Names the files if the static pod directory has a second manifest of the member's pod. That blocks rollouts.
+    /// Names the files if the static pod directory has a second manifest of the member's pod. That
+    /// blocks rollouts.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub duplicate_manifest: String,
     /// ID of the file system that holds the data directory (`f_fsid`), in hexadecimal.
@@ -78,7 +80,8 @@ pub struct EtcdMemberStatus {
     /// Client connections of each listener in `spec.countClients`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub clients: Vec<ClientCount>,
-    /// Connections from the operator's own processes on this node to each address in `spec.countOwn`.
+    /// Connections from the operator's own processes on this node to each address in
+    /// `spec.countOwn`.
     #[serde(default, rename = "own", skip_serializing_if = "Vec::is_empty")]
     pub operator_connections: Vec<OwnCount>,
     /// Results of the checks requested in `spec.preflight`.
@@ -90,17 +93,19 @@ pub struct EtcdMemberStatus {
     /// State of the node's relay. Absent if the node has none and none is requested.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub relay: Option<RelayStatus>,
-    /// IP addresses that have as many connections to this node's member as an API server without a relay has. Absent if the
-    /// member's port is not open on the node.
+    /// IP addresses that have as many connections to this node's member as an API server without a
+    /// relay has. Absent if the member's port is not open on the node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub direct_clients: Option<Vec<String>>,
     /// Size of the member's data. Reported only while `spec.seat.measureData` is true.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data: Option<DataSize>,
-    /// Size in GiB, rounded down, of the data that earlier members of this cluster left on the node. Unset below 1 GiB.
+    /// Size in GiB, rounded down, of the data that earlier members of this cluster left on the
+    /// node. Unset below 1 GiB.
     #[serde(default, rename = "leftoverGiB", skip_serializing_if = "is_zero")]
     pub leftover_gib: i64,
-    /// Whether the address in the member's URLs is missing from all of the node's interfaces, so that etcd cannot listen on it.
+    /// Whether the address in the member's URLs is missing from all of the node's interfaces, so
+    /// that etcd cannot listen on it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub address_gone: bool,
 }
@@ -112,14 +117,15 @@ pub struct PodStatus {
     /// The inputs from which the manifest was rendered.
     #[serde(flatten)]
     pub pod: Pod,
-    /// Whether the running keeper was started from this manifest. Absent if the keeper does not report it.
+    /// Whether the running keeper was started from this manifest. Absent if the keeper does not
+    /// report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub runs: Option<bool>,
     /// Human-readable reason why the rollout in `spec.seat.rollOut` has not been performed yet.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub message: String,
-    /// ID of the last `spec.seat.rollOut` that this node rolled back on its own, because it was forced without a quorum of the
-    /// other members and etcd did not stay up.
+    /// ID of the last `spec.seat.rollOut` that this node rolled back on its own, because it was
+    /// forced without a quorum of the other members and etcd did not stay up.
     #[serde(default, rename = "takenBack", skip_serializing_if = "Option::is_none")]
     pub rolled_back: Option<String>,
     /// Whether the manifest is absent, so that the kubelet does not run the pod.
@@ -138,7 +144,8 @@ pub struct ProofStatus {
     /// Human-readable reason why the image could not be run.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub message: String,
-    /// Whether etcd in the image can read the write-ahead log of this node's member. Absent until that has been checked.
+    /// Whether etcd in the image can read the write-ahead log of this node's member. Absent until
+    /// that has been checked.
     #[serde(default, rename = "readsLog", skip_serializing_if = "Option::is_none")]
     pub reads_log: Option<bool>,
 }
@@ -156,7 +163,8 @@ pub struct ApiServerStatus {
 pub struct DataSize {
     /// Name of the member whose data was measured, `<node>-<generation>`.
     pub member: String,
-    /// Size of the member's files in MiB, rounded down. It includes a snapshot that is still being received.
+    /// Size of the member's files in MiB, rounded down. It includes a snapshot that is still being
+    /// received.
     pub mib: i64,
 }
 
@@ -178,7 +186,8 @@ pub struct Csr {
 pub struct ClientCount {
     /// Address (`ip:port`) of the listener.
     pub listener: String,
-    /// Number of established connections for each remote IP address, including those of the operator itself.
+    /// Number of established connections for each remote IP address, including those of the
+    /// operator itself.
     pub remotes: BTreeMap<String, i64>,
 }
 
