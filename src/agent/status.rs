@@ -16,6 +16,9 @@ const FIELD_MANAGER: &str = "etcd-operator-agent";
 /// The backoff after a failed write.
 const MIN_BACKOFF: Duration = Duration::from_millis(250);
 const MAX_BACKOFF: Duration = Duration::from_secs(5);
+/// How often a status is sent again while the CRD lacks some of its fields. Nothing else shows that
+/// the CRD was updated.
+const SCHEMA_RECHECK: Duration = Duration::from_secs(15);
 
 /// Writes each new status that differs from the object's. Returns when the worker stops.
 pub(crate) async fn write(
@@ -54,7 +57,7 @@ pub(crate) async fn write(
             }
         }
         let retry_timer = async {
-            match retry {
+            match retry.or((!undeclared.is_empty()).then_some(SCHEMA_RECHECK)) {
                 Some(backoff) => clock::sleep(backoff).await,
                 None => std::future::pending().await,
             }
@@ -62,7 +65,7 @@ pub(crate) async fn write(
         tokio::select! {
             outcome = statuses.changed() => if outcome.is_err() { return },
             outcome = members.changed() => if outcome.is_err() { return },
-            () = retry_timer => {}
+            () = retry_timer => if !undeclared.is_empty() { last = None },
         }
     }
 }

@@ -240,14 +240,7 @@ async fn the_nonce_is_echoed_while_the_crd_lacks_status_fields() {
         .await;
     assert!(!has_csr(&member));
 
-    // The API server loads a CRD asynchronously, so the nonce changes until it has.
     let crd = serde_json::to_value(<EtcdMember as kube::CustomResourceExt>::crd()).unwrap();
     bed.patch_crd(json!([{ "op": "replace", "path": FIELDS, "value": crd.pointer(FIELDS) }])).await;
-    let nonce = std::sync::atomic::AtomicU32::new(3);
-    eventually("the next change sends the full status", SOON, || async {
-        let nonce = nonce.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
-        bed.patch(MEMBER, json!({ "nonce": format!("n{nonce}") })).await;
-        bed.members().get(MEMBER).await.is_ok_and(|member| has_csr(&member))
-    })
-    .await;
+    bed.wait(MEMBER, "the full status without a new nonce", 3 * SOON, has_csr).await;
 }

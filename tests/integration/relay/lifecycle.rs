@@ -247,6 +247,10 @@ fn a_relay_starts_over_when_its_clusters_data_is_replaced_by_an_older_copy() {
     member.start();
     let relay = Relay::started(&bed, "n0", &member.url);
     (0..5).for_each(|_| drop(bed.etcdctl(&relay.url(), &["put", "newer", "x"])));
+    // The relay learns revisions from its probes, and probes a member before it uses it again.
+    member.stop(Signal::TERM);
+    member.start();
+    assert!(!bed.etcdctl(&relay.url(), &["get", "newer"])["kvs"].is_null());
     member.stop(Signal::TERM);
     fs::remove_dir_all(dir.join("data")).unwrap();
     fs::rename(dir.join("older"), dir.join("data")).unwrap();
