@@ -127,7 +127,7 @@ impl Command {
                 block_on(etcd_operator_agent::run(flags.into()))
             }
             Self::Guard => block_on::<std::convert::Infallible>(async {
-                process::told_to_stop().await;
+                process::shutdown_signal().await;
                 Ok(())
             }),
             Self::Install(args) => crate::install::main(&args),

@@ -15,6 +15,7 @@ pub mod metrics;
 mod nodes;
 mod objects;
 mod restore;
+mod schedule;
 mod state;
 mod stores;
 mod uploads;
@@ -26,7 +27,7 @@ pub use args::{ControllerArgs, RollOutTimers};
 pub use backup::BackupReason;
 pub use cluster::{PodError, check_pod};
 pub use error::ControllerError;
-use etcd_operator_client::process::told_to_stop;
+use etcd_operator_client::process::shutdown_signal;
 use etcd_operator_client::{ApiServers, clock};
 use etcd_operator_etcd::dial::{Dial, Grpc};
 use etcd_operator_node::binary;
@@ -60,7 +61,7 @@ pub async fn run(mut args: ControllerArgs) -> Result<(), ControllerError> {
     let stuck = OnceLock::new();
     let shutdown = async {
         tokio::select! {
-            () = told_to_stop() => {}
+            () = shutdown_signal() => {}
             why = metrics::http::watchdog(metrics) => drop(stuck.set(why)),
         }
     };

@@ -165,7 +165,7 @@ pub(crate) const fn secs(seconds: u64) -> Duration {
 
 /// Asserts that there is a message, and that it contains `part`.
 #[track_caller]
-pub(crate) fn says(message: Option<impl AsRef<str>>, part: &str) {
+pub(crate) fn assert_contains(message: Option<impl AsRef<str>>, part: &str) {
     let message = message.as_ref().map(AsRef::as_ref);
     assert!(message.is_some_and(|text| text.contains(part)), "{part:?} is not in {message:?}");
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::Args;
 use etcd_operator_api::EtcdClusterStatus;
 use etcd_operator_api::cluster::MemberRole;
-use etcd_operator_client::process::told_to_stop;
+use etcd_operator_client::process::shutdown_signal;
 use etcd_operator_types::names::LEADER;
 use kube::ResourceExt;
 
@@ -45,7 +45,7 @@ impl MoveLeader {
         let poll = async || Ok(poll_status(session, &name, |status| progress(status, node)).await);
         let moved = tokio::select! {
             moved = follow(Duration::from_secs(self.timeout), poll) => moved,
-            () = told_to_stop() => Ok(None),
+            () = shutdown_signal() => Ok(None),
         };
         // The request is not permanent: from now on etcd elects its leader freely again.
         let removed = follow(CLEANUP_TIMEOUT, async || {

@@ -8,7 +8,7 @@ use etcd_operator_api::condition::{ConditionType, is_true};
 use etcd_operator_api::restore::{ClusterRef, EtcdRestoreSpec, NodeBackup};
 use etcd_operator_api::{EtcdBackup, EtcdCluster, EtcdRestore};
 use etcd_operator_client::clock;
-use etcd_operator_client::process::told_to_stop;
+use etcd_operator_client::process::shutdown_signal;
 use etcd_operator_controller::restore_id;
 use etcd_operator_types::{RestorePhase, Timestamp};
 use kube::ResourceExt;
@@ -87,7 +87,7 @@ impl Restore {
         let poll = async || Ok(poll(session, &created, &cluster).await);
         let outcome = tokio::select! {
             outcome = follow(Duration::from_secs(self.timeout), poll) => outcome?,
-            () = told_to_stop() => None,
+            () = shutdown_signal() => None,
         };
         match outcome {
             Some(Outcome::Restored) => {

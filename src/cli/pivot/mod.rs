@@ -22,7 +22,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use etcd_operator_api::cluster::EtcdCluster;
-use etcd_operator_client::process::told_to_stop;
+use etcd_operator_client::process::shutdown_signal;
 use etcd_operator_client::{ApiServers, clock};
 use kube::{Api, Client};
 
@@ -92,13 +92,13 @@ async fn run(args: PivotArgs) -> Result<Outcome, PivotError> {
 
 /// Returns at the first signal, or at the second while this command is stopping boot etcd.
 async fn interrupted(stops_boot: &AtomicBool, progress: &Progress) {
-    told_to_stop().await;
+    shutdown_signal().await;
     if stops_boot.load(Ordering::SeqCst) {
         progress.note(
             "Boot etcd is being stopped, and this command exits when that is done. Interrupt again \
              to exit now, then rerun it soon.",
         );
-        told_to_stop().await;
+        shutdown_signal().await;
     }
 }
 

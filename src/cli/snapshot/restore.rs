@@ -7,7 +7,7 @@ use clap::Args;
 use etcd_operator_backup::{
     DiskReserve, Expected, SpaceCheck as _, Verified, counted, manifest_beside, unpack,
 };
-use etcd_operator_client::process::told_to_stop;
+use etcd_operator_client::process::shutdown_signal;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::error::SnapshotError;
@@ -34,7 +34,7 @@ impl Restore {
     pub(super) async fn run(&self) -> Result<(), SnapshotError> {
         tokio::select! {
             restored = self.restore() => restored,
-            () = told_to_stop() => Err(SnapshotError::Interrupted),
+            () = shutdown_signal() => Err(SnapshotError::Interrupted),
             () = hung_up() => Err(SnapshotError::TerminalClosed),
         }
     }

@@ -71,16 +71,11 @@ pub(super) fn member_on<'a>(members: &'a [EtcdMember], node: &NodeName) -> Optio
 
 pub(super) fn idle(backup: &EtcdBackup, now: Timestamp) -> schedule::Idle {
     let status = backup.status.clone().unwrap_or_default();
-    let policy = backup.spec.backup_policy.clone().unwrap_or_default();
     let created = backup.creation_timestamp().and_then(|time| Timestamp::from_jiff(time.0));
     schedule::Idle {
         now,
         created: created.unwrap_or(Timestamp::EPOCH),
-        policy: schedule::Policy {
-            schedule: policy.schedule,
-            time_zone: policy.time_zone,
-            interval_seconds: policy.backup_interval_in_second,
-        },
+        policy: crate::schedule::policy(backup),
         is_suspended: backup.spec.suspend,
         was_rejected: status.reason.parse() == Ok(BackupReason::ScheduleInvalid),
         last_due: status.last_execution_date.as_deref().and_then(Timestamp::parse),

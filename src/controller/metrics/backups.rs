@@ -5,7 +5,6 @@ use std::sync::{Arc, OnceLock};
 
 use etcd_operator_api::EtcdBackup;
 use etcd_operator_api::backup::Drill;
-use etcd_operator_plan::backup::schedule::Policy;
 use etcd_operator_types::Timestamp;
 use kube::ResourceExt as _;
 use kube::core::DeserializeGuard;
@@ -107,13 +106,7 @@ fn due(backup: &EtcdBackup) -> Option<Timestamp> {
     let success = last_success(backup).max(scheduled);
     let created = backup.creation_timestamp().and_then(|time| Timestamp::from_jiff(time.0));
     let created = created.unwrap_or(Timestamp::EPOCH);
-    let policy = backup.spec.backup_policy.clone().unwrap_or_default();
-    let policy = Policy {
-        schedule: policy.schedule,
-        time_zone: policy.time_zone,
-        interval_seconds: policy.backup_interval_in_second,
-    };
-    match policy.parse() {
+    match crate::schedule::policy(backup).parse() {
         Ok(schedule) => schedule.first_after(created, success),
         // No backup will ever be taken, so it is overdue.
         Err(_) => Some(success.unwrap_or(created)),

@@ -19,7 +19,7 @@ pub(crate) async fn request(
     timeout_seconds: i64,
     now: Timestamp,
 ) -> Result<String, ControllerError> {
-    let order = BackupRequest {
+    let request = BackupRequest {
         name: kind.name().into(),
         id: kind.id(now),
         keep: KEEP,
@@ -28,11 +28,11 @@ pub(crate) async fn request(
         cluster_uid: String::new(),
     };
     let edit = |spec: &mut EtcdMemberSpec| {
-        spec.backups.retain(|other| other.name != order.name);
-        spec.backups.push(order.clone());
+        spec.backups.retain(|other| other.name != request.name);
+        spec.backups.push(request.clone());
     };
     members::change(context, member, edit).await?;
-    Ok(order.id)
+    Ok(request.id)
 }
 
 /// The backups on which a node's agent has reported.
@@ -42,7 +42,11 @@ pub(crate) fn reports(member: &EtcdMember) -> impl Iterator<Item = &BackupReport
 
 /// The requests for which its agent has reported no outcome.
 pub(crate) fn open(member: &EtcdMember) -> impl Iterator<Item = &BackupRequest> {
-    member.spec.backups.iter().filter(|order| !reports(member).any(|report| report.is_of(order)))
+    member
+        .spec
+        .backups
+        .iter()
+        .filter(|request| !reports(member).any(|report| report.is_of(request)))
 }
 
 /// Withdraws open requests that nothing waits for any more, because they block defragmentation.
@@ -53,8 +57,10 @@ pub(crate) async fn withdraw(
 ) -> Result<(), ControllerError> {
     for member in members {
         if open(member).any(&is_over) {
-            members::change(context, member, |spec| spec.backups.retain(|order| !is_over(order)))
-                .await?;
+            members::change(context, member, |spec| {
+                spec.backups.retain(|request| !is_over(request))
+            })
+            .await?;
         }
     }
     Ok(())

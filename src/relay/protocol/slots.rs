@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 /// The slots that one worker may use.
-pub const MOST_SLOTS: u16 = 1024;
+pub const MAX_SLOTS: u16 = 1024;
 /// Slots per claim. etcd allows 128 operations in a transaction.
 const BATCH: usize = 64;
 
@@ -82,7 +82,7 @@ mod tests {
 
     #[test]
     fn every_slot_is_claimed_once_in_batches_that_etcd_accepts() {
-        let mut slots = Slots::new(MOST_SLOTS);
+        let mut slots = Slots::new(MAX_SLOTS);
         assert_eq!(slots.take(), None);
         while let claim @ [_, ..] = slots.claim().as_slice() {
             assert!(claim.len() <= 128);
@@ -92,6 +92,6 @@ mod tests {
         let mut taken: Vec<u16> =
             std::iter::from_fn(|| slots.take()).map(|slot| slot.index).collect();
         taken.sort_unstable();
-        assert_eq!(taken, (0..MOST_SLOTS).collect::<Vec<_>>());
+        assert_eq!(taken, (0..MAX_SLOTS).collect::<Vec<_>>());
     }
 }

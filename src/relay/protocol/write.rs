@@ -13,7 +13,7 @@ use crate::protocol::slots::Slot;
 /// How long the first call may stay unanswered.
 const FIRST_TIMEOUT: Duration = Duration::from_secs(1);
 /// The timeout grows to 32 s, about the API server's deadline for a write.
-const MOST_DOUBLINGS: u32 = 5;
+const MAX_DOUBLINGS: u32 = 5;
 
 /// Identifies an attempt among all of all relays.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -140,7 +140,7 @@ pub struct Write {
     phase: Phase,
     slot: Option<Slot>,
     id: AttemptId,
-    /// Calls with an unknown outcome so far, up to `MOST_DOUBLINGS`.
+    /// Calls with an unknown outcome so far, up to `MAX_DOUBLINGS`.
     doubts: u32,
     has_replied: bool,
 }
@@ -195,7 +195,7 @@ impl Write {
     /// The open call has ended.
     pub fn on(&mut self, outcome: Outcome) -> Step {
         if outcome == Outcome::Unknown {
-            self.doubts = (self.doubts + 1).min(MOST_DOUBLINGS);
+            self.doubts = (self.doubts + 1).min(MAX_DOUBLINGS);
         }
         match self.phase {
             Phase::Attempting => self.after_attempt(outcome),

@@ -31,7 +31,7 @@ use crate::wire::{frame, method};
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Each list may hold 1 MiB.
-const MOST_LISTS: usize = 64;
+const MAX_LISTS: usize = 64;
 /// A worker that stops spreads its GOAWAYs over this time, so that the clients do not all reconnect
 /// at once.
 const DRAIN_SPREAD_MS: u64 = 2000;
@@ -90,7 +90,7 @@ impl Server {
             upstream,
             slots: Pool::new(slots),
             budget: Arc::new(Semaphore::new(REQUEST_BUDGET)),
-            lists: Semaphore::new(MOST_LISTS),
+            lists: Semaphore::new(MAX_LISTS),
             draining: CancellationToken::new(),
         }
     }

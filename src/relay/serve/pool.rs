@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::forward;
 use crate::lock;
-use crate::protocol::slots::{MOST_SLOTS, Slot, Slots};
+use crate::protocol::slots::{MAX_SLOTS, Slot, Slots};
 use crate::protocol::write::AttemptId;
 use crate::upstream::Upstream;
 use crate::upstream::link::Head;
@@ -33,7 +33,7 @@ impl Pool {
     pub(super) fn new(keys: SlotKeys) -> Self {
         Self {
             keys,
-            slots: Mutex::new(Slots::new(MOST_SLOTS)),
+            slots: Mutex::new(Slots::new(MAX_SLOTS)),
             claiming: tokio::sync::Mutex::new(None),
             random: RandomState::new().hash_one(()),
             writes: AtomicU64::new(0),

@@ -199,7 +199,7 @@ impl Upstream {
         let _ = self.late.subscribe().wait_for(|count| *count > 0).await;
     }
 
-    /// A call that Raft may drop without a word. It is given up when the member becomes unfit, the
+    /// A call that Raft may drop silently. It is abandoned when the member becomes unfit, the
     /// term rises or time runs out.
     pub(crate) async fn propose(
         &self,

@@ -49,7 +49,7 @@ async fn run_controller(mut args: ControllerArgs) -> Result<(), ControllerError>
         args,
         client,
         Arc::new(etcd::FaultyDialer(injector)),
-        process::told_to_stop(),
+        process::shutdown_signal(),
     )
     .await;
     Ok(())
@@ -71,7 +71,7 @@ async fn run_agent(mut args: AgentArgs) -> Result<(), AgentError> {
     tokio::select! {
         // This exits at once, as `etcd_operator_agent::run` does.
         _ = etcd_operator_agent::serve(args, injected, host) => std::process::exit(1),
-        () = process::told_to_stop() => {}
+        () = process::shutdown_signal() => {}
     }
     Ok(())
 }

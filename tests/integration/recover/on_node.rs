@@ -123,7 +123,7 @@ fn an_expired_ca_is_renewed_with_the_same_key() {
     let mut node = bed.bootstrapped("cp1");
     bed.etcdctl(&node.client(), &["put", "key", "acknowledged"]);
     node.stop_keeper();
-    fs::write(node.paths.pki().join("ca.crt"), bed.ca.again(2010, 2020)).unwrap();
+    fs::write(node.paths.pki().join("ca.crt"), bed.ca.reissue(2010, 2020)).unwrap();
     node.start_keeper();
     node.wait_ready();
     bed.try_etcdctl(&node.client(), &["get", "key"]).unwrap_err();
@@ -133,7 +133,7 @@ fn an_expired_ca_is_renewed_with_the_same_key() {
             && error.contains("--ca-cert"),
         "{error}"
     );
-    let new = write_file(&bed, "new.crt", &bed.ca.again(2015, 2999));
+    let new = write_file(&bed, "new.crt", &bed.ca.reissue(2015, 2999));
     let output = renew(&node, &ca_key, &["--ca-cert", new.to_str().unwrap()]).unwrap();
     assert!(output.contains("Restart it on this node"), "{output}");
     // The command asks for a restart.

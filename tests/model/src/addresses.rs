@@ -68,12 +68,12 @@ pub(crate) fn readdress(
 /// addresses and form a quorum.
 pub(crate) fn change_address(world: &mut World, node: usize) {
     let own = world.member_on(node);
-    let is_well = |id: &MemberId| {
+    let is_healthy = |id: &MemberId| {
         let at = world.raft.listed(*id).map(|m| host(&m.peer_url));
         world.raft.runs(*id) && (0..world.nodes.len()).any(|n| Some(world.address(n)) == at)
     };
     let others = || world.raft.voters().filter(|id| Some(*id) != own);
-    let is_spare = others().all(|id| is_well(&id))
+    let is_spare = others().all(|id| is_healthy(&id))
         && others().count() >= quorum_of(world.raft.voters().count());
     if own.is_some() && !is_spare {
         return;

@@ -46,7 +46,7 @@ pub struct Keeper {
     pub since: Ms,
     /// The member ID in its order.
     pub order: Option<MemberId>,
-    /// Whose data lies in the data directory.
+    /// Whose data is in the data directory.
     pub data: Option<MemberId>,
     /// Member IDs that ran here.
     pub started_members: Vec<MemberId>,
@@ -157,8 +157,10 @@ fn keep(world: &mut World, index: usize) {
         }
         // The keeper checks by itself that the others form a quorum.
         let voters: Vec<MemberId> = raft.voters().collect();
-        let well = voters.iter().filter(|id| **id != order && reachable && raft.runs(**id)).count();
-        if looks && voters.contains(&order) && well < etcd_operator_plan::quorum_of(voters.len()) {
+        let healthy =
+            voters.iter().filter(|id| **id != order && reachable && raft.runs(**id)).count();
+        if looks && voters.contains(&order) && healthy < etcd_operator_plan::quorum_of(voters.len())
+        {
             return;
         }
         keeper.restarts_until = Some(now + RESTART_MS);

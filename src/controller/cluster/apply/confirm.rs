@@ -1,4 +1,4 @@
-//! Asks agents for what the planner needs to know before it gives up a member.
+//! Asks agents for what the planner needs to know before it replaces a member.
 
 use std::time::Duration;
 

@@ -29,7 +29,7 @@ pub(super) fn boot(view: &View, state: &Pivot) -> Boot {
         member.and_then(|member| member.spec.boot.as_ref()),
         member.and_then(|member| member.boot_status()),
     );
-    // A signal cannot be withdrawn, so the command's report counts whoever stops boot etcd by now.
+    // A signal cannot be withdrawn, so the command's report counts even if an agent has taken over.
     let drain = match (command_drain(view), agent_drain(spec, status)) {
         (BootDrain::Signalled { attempt }, _) if is_overdue => BootDrain::StartedAgain { attempt },
         (BootDrain::None, BootDrain::Signalled { attempt }) if is_overdue && is_silent => {

@@ -1,5 +1,5 @@
 use super::*;
-use crate::tests::{NOW, says, secs};
+use crate::tests::{NOW, assert_contains, secs};
 
 fn unclear(evidence: &Evidence) -> Option<String> {
     let Kind::Unclear { why } = Kind::of(evidence) else { return None };
@@ -49,10 +49,10 @@ fn an_etcd_of_an_earlier_cluster_makes_the_kind_unclear() {
         NodeEvidence { is_running: true, ..seated() },
         NodeEvidence { knows_later_order: true, ..seated() },
     ] {
-        says(unclear(&on(node.clone())), "node cp1");
-        says(unclear(&on(node)), "spec.selfHosted");
+        assert_contains(unclear(&on(node.clone())), "node cp1");
+        assert_contains(unclear(&on(node)), "spec.selfHosted");
     }
-    says(
+    assert_contains(
         unclear(&Evidence { foreign_member: Some("c-cp1".into()), ..on(empty()) }),
         "EtcdMember c-cp1",
     );
@@ -81,6 +81,9 @@ fn the_datastore_is_the_claim_that_has_come_furthest_or_the_oldest() {
     assert!(!claim("a", 1, new).counts_in("other"));
 
     assert_eq!(duplicate("ns", "a", &[claim("a", 1, new)]), None);
-    says(duplicate("ns", "b", &[claim("a", 1, new)]), "delete either ns/a");
-    says(duplicate("other", "a", &[claim("a", 1, running)]), "only one; delete this one");
+    assert_contains(duplicate("ns", "b", &[claim("a", 1, new)]), "delete either ns/a");
+    assert_contains(
+        duplicate("other", "a", &[claim("a", 1, running)]),
+        "only one; delete this one",
+    );
 }

@@ -1,6 +1,6 @@
 use super::*;
 use crate::lifecycle::member_sync::Listed;
-use crate::tests::{NOW, id, says, secs};
+use crate::tests::{NOW, assert_contains, id, secs};
 use etcd_operator_types::EtcdVersion;
 
 type Change = fn(&mut Checks<'_>);
@@ -78,7 +78,7 @@ fn run(boot: &mut BootEtcd<'_>, version: &str, minor: u32) {
 fn fails(result: Preflight, expected: HoldReason, text: &str) {
     let Preflight::Failed { reason, message } = result else { panic!("{result:?}") };
     assert_eq!(reason, expected, "{message}");
-    says(Some(message), text);
+    assert_contains(Some(message), text);
 }
 
 #[test]

@@ -1,5 +1,5 @@
 use super::*;
-use crate::tests::{name, says};
+use crate::tests::{assert_contains, name};
 
 type Change = fn(&mut Bootstrap<'static>);
 
@@ -61,10 +61,10 @@ fn a_bootstrap_that_is_not_allowed_says_why_and_what_to_do() {
         (|c| (c.has_finalizer, c.forbidden) = (false, Some("no rights")), "no rights"),
     ];
     for (change, text) in table {
-        says(refusal(&cluster(change)), text);
+        assert_contains(refusal(&cluster(change)), text);
     }
     let kind = Kind::Unclear { why: "another cluster's".into() };
-    says(refusal(&Bootstrap { kind: &kind, ..cluster(|_| ()) }), "another cluster's");
+    assert_contains(refusal(&Bootstrap { kind: &kind, ..cluster(|_| ()) }), "another cluster's");
 }
 
 #[test]

@@ -1,5 +1,5 @@
 use super::*;
-use crate::tests::{NOW, id, ms, says};
+use crate::tests::{NOW, assert_contains, id, ms};
 
 fn hash(n: usize, value: u32, compact_revision: i64) -> (MemberId, Hash) {
     (id(n), Hash { value, compact_revision })
@@ -9,7 +9,10 @@ fn hash(n: usize, value: u32, compact_revision: i64) -> (MemberId, Hash) {
 fn every_new_member_must_have_been_connected_for_six_seconds() {
     let member = |time| NewMember { name: format!("m{time}"), connected_for: ms(time) };
     assert_eq!(too_early(&[member(6_000)]), None);
-    says(too_early(&[member(6_000), member(5_999)]), "m5999 has been connected for less");
+    assert_contains(
+        too_early(&[member(6_000), member(5_999)]),
+        "m5999 has been connected for less",
+    );
 }
 
 #[test]

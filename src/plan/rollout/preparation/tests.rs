@@ -1,5 +1,5 @@
 use super::*;
-use crate::tests::{NOW, id, name, says};
+use crate::tests::{NOW, assert_contains, id, name};
 use etcd_operator_types::MinorVersion;
 
 const CHECKED: ImageCheck<'_> =
@@ -42,9 +42,12 @@ fn the_image_must_have_run_on_every_outdated_node() {
     assert_eq!(current.preparation(), Preparation::Ready);
     let unasked = Outdated { is_check_requested: false, ..SEAT };
     assert_eq!(change(unasked, &[]).preparation(), Preparation::NotAsked);
-    says(missing(&with(None)), "cp1 has not run etcd:v3.6.17 yet (pod proof-etcd-c-cp1)");
+    assert_contains(
+        missing(&with(None)),
+        "cp1 has not run etcd:v3.6.17 yet (pod proof-etcd-c-cp1)",
+    );
     for (reads_log, text) in [(None, "has not been checked"), (Some(false), "cannot read")] {
-        says(missing(&with(Some(ImageCheck { reads_log, ..CHECKED }))), text);
+        assert_contains(missing(&with(Some(ImageCheck { reads_log, ..CHECKED }))), text);
     }
     for (version, why) in [
         ("", "etcd:v3.6.17 cannot be run on cp1: no shell"),
@@ -70,11 +73,17 @@ fn a_downgrade_waits_until_all_data_is_converted() {
     let (old, new) = (Some(MinorVersion(3, 6)), Some(MinorVersion(3, 7)));
     let at = |storage, downgrade| [MemberVersion { storage, downgrade, ..member("3.7.1") }];
     assert_eq!(change(SEAT, &at(new, None)).preparation(), Preparation::Unconverted);
-    says(missing(&change(SEAT, &at(new, old))), &format!("storage version of {} yet", id(1)));
+    assert_contains(
+        missing(&change(SEAT, &at(new, old))),
+        &format!("storage version of {} yet", id(1)),
+    );
     assert_eq!(change(SEAT, &at(old, old)).preparation(), Preparation::Ready);
 
     let silent = |image| Outdated { image, responds: false, ..SEAT };
-    says(missing(&change(silent("etcd:v3.7.1"), &at(old, old))), "storage version is unknown");
+    assert_contains(
+        missing(&change(silent("etcd:v3.7.1"), &at(old, old))),
+        "storage version is unknown",
+    );
     assert_eq!(change(silent("etcd:v3.6.16"), &at(old, old)).preparation(), Preparation::Ready);
     assert_eq!(
         change(silent("etcd:v3.7.1"), &[member("3.6.16")]).preparation(),

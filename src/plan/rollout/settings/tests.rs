@@ -1,5 +1,5 @@
 use super::*;
-use crate::tests::says;
+use crate::tests::assert_contains;
 use RestartRequest::{Done, Open};
 use RunsWith::{Current, Outdated, UnderWay, Unknown};
 
@@ -80,10 +80,10 @@ fn timers_that_cannot_coexist_are_refused_with_a_remedy() {
     };
     assert_eq!((beside_defaults(200, 2000), beside_defaults(500, 5000)), (None, None));
     for text in ["heartbeat interval of 501 ms", "timeout of 1000 ms", "in steps"] {
-        says(beside_defaults(501, 5000), text);
+        assert_contains(beside_defaults(501, 5000), text);
     }
-    says(beside_defaults(1000, 10_000), "of 1000 ms");
-    says(beside_defaults(10, 199), "heartbeat interval of 100 ms");
+    assert_contains(beside_defaults(1000, 10_000), "of 1000 ms");
+    assert_contains(beside_defaults(10, 199), "heartbeat interval of 100 ms");
 }
 
 #[test]
@@ -91,7 +91,7 @@ fn a_full_database_refuses_only_a_lower_quota() {
     assert_eq!(quota_conflict(1000, &[Some(2000)], 900), None);
     assert_eq!(quota_conflict(1000, &[Some(1000), Some(500)], 901), None);
     for current in [Some(2000), None] {
-        says(quota_conflict(1000, &[Some(1000), current], 901), "901 bytes");
-        says(quota_conflict(1000, &[current], 901), "raise the quota");
+        assert_contains(quota_conflict(1000, &[Some(1000), current], 901), "901 bytes");
+        assert_contains(quota_conflict(1000, &[current], 901), "raise the quota");
     }
 }

@@ -1,5 +1,5 @@
 use super::*;
-use crate::tests::{id, says};
+use crate::tests::{assert_contains, id};
 
 const V5: MinorVersion = MinorVersion(3, 5);
 const V6: MinorVersion = MinorVersion(3, 6);
@@ -37,14 +37,14 @@ fn the_version_may_change_by_one_minor_version() {
 
 #[test]
 fn any_other_change_is_refused_with_a_remedy() {
-    says(refusal(&["3.5.33"; 3], "3.7.1"), "set spec.version to 3.6.x first");
-    says(refusal(&["3.7.1", "3.5.33"], "3.7.1"), "3.6.x first");
-    says(refusal(&["3.7.1"; 3], "3.5.33"), "set spec.version to 3.6.x");
-    says(refusal(&["3.7.1", "3.6.16"], "3.5.33"), "set spec.version to 3.6.x first");
-    says(refusal(&["3.6.16"; 3], "4.0.0"), "3.7.x first");
-    says(refusal(&["3.5.21"; 3], "3.6.16"), "3.5.26 or a later patch release first");
-    says(refusal(&["3.5.33"; 3], "3.5.9"), "oldest");
-    says(refusal(&["3.5.33"; 3], "latest"), "such as 3.6.16");
+    assert_contains(refusal(&["3.5.33"; 3], "3.7.1"), "set spec.version to 3.6.x first");
+    assert_contains(refusal(&["3.7.1", "3.5.33"], "3.7.1"), "3.6.x first");
+    assert_contains(refusal(&["3.7.1"; 3], "3.5.33"), "set spec.version to 3.6.x");
+    assert_contains(refusal(&["3.7.1", "3.6.16"], "3.5.33"), "set spec.version to 3.6.x first");
+    assert_contains(refusal(&["3.6.16"; 3], "4.0.0"), "3.7.x first");
+    assert_contains(refusal(&["3.5.21"; 3], "3.6.16"), "3.5.26 or a later patch release first");
+    assert_contains(refusal(&["3.5.33"; 3], "3.5.9"), "oldest");
+    assert_contains(refusal(&["3.5.33"; 3], "latest"), "such as 3.6.16");
 }
 
 #[test]

@@ -26,7 +26,7 @@ impl Ca {
 
     /// Another certificate for this CA's key, valid from the start of one year to the start of the
     /// other.
-    pub fn again(&self, from: i32, to: i32) -> String {
+    pub fn reissue(&self, from: i32, to: i32) -> String {
         let mut params = authority();
         (params.not_before, params.not_after) =
             (rcgen::date_time_ymd(from, 1, 1), rcgen::date_time_ymd(to, 1, 1));
