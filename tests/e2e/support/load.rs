@@ -10,8 +10,8 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::Fixture;
 
-/// The number of concurrent clients of a [`Load`].
-const CLIENTS: u32 = 50;
+/// The number of concurrent writers of a [`Load`].
+const WRITERS: u32 = 50;
 /// The same request timeout as the witness uses.
 const DEADLINE: Duration = Duration::from_secs(10);
 
@@ -40,13 +40,13 @@ impl Load {
             std::fs::read(fixture.bed.layout.path("").join(path)).unwrap()
         };
         let tls = Tls { ca: file("ca"), cert: file("cert"), key: file("key") };
-        for number in 0..CLIENTS {
-            let (endpoint, tls, is_stopped) =
-                (endpoint.to_owned(), tls.clone(), Arc::clone(&load.is_stopped));
+        // The operator would take many connections for an API server without a relay, and wait.
+        let client = Arc::new(load.runtime.block_on(EtcdClient::new(endpoint, &tls)).unwrap());
+        for number in 0..WRITERS {
+            let (client, is_stopped) = (Arc::clone(&client), Arc::clone(&load.is_stopped));
             let (written, failed) = (Arc::clone(&load.written), Arc::clone(&load.failed));
             load.runtime.spawn(async move {
-                let client = EtcdClient::new(&endpoint, &tls).await.unwrap();
-                let mut due = interval(Duration::from_secs(1) * CLIENTS / rate);
+                let mut due = interval(Duration::from_secs(1) * WRITERS / rate);
                 // Late writes are still sent.
                 due.set_missed_tick_behavior(MissedTickBehavior::Burst);
                 while !is_stopped.load(Ordering::Relaxed) {
