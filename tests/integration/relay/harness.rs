@@ -16,7 +16,7 @@ use etcd_client::{
 use etcd_operator_relay::files::Paths;
 use rustix::process::Signal;
 
-use crate::keeper::common::{Bed, etcd_bin, kill, plain_flags, port, wait_for};
+use crate::keeper::common::{Bed, PATIENCE, etcd_bin, kill, plain_flags, port, wait_for};
 
 pub struct Member {
     process: Child,
@@ -217,6 +217,8 @@ impl Relay {
         let mut response = String::new();
         if let Ok(mut stream) = TcpStream::connect(("127.0.0.1", self.port + 1)) {
             let _ = (
+                // A worker that hangs must not hang the test.
+                stream.set_read_timeout(Some(PATIENCE)),
                 write!(stream, "GET {path} HTTP/1.0\r\n\r\n"),
                 stream.read_to_string(&mut response),
             );
