@@ -16,10 +16,11 @@ pub fn strict_address(url: &str) -> Option<SocketAddr> {
     url.strip_prefix("https://")?.parse().ok()
 }
 
-/// The address in a URL with any scheme or none, if it has an IP and a port.
+/// The address in an HTTP or HTTPS URL without a path, or in `<IP>:<port>`.
 #[must_use]
 pub fn address(url: &str) -> Option<SocketAddr> {
-    authority(url).parse().ok()
+    let rest = url.strip_prefix("https://").or_else(|| url.strip_prefix("http://"));
+    rest.unwrap_or(url).trim_end_matches('/').parse().ok()
 }
 
 /// `host:port` of a URL. Text that is not a URL is returned as it is.
@@ -48,6 +49,8 @@ mod tests {
         let url = https("fd00::1".parse().unwrap(), 2380);
         assert_eq!(strict_address(&url), "[fd00::1]:2380".parse().ok());
         assert_eq!(host_and_port(&url), Some(("[fd00::1]".to_owned(), Some(2380))));
-        assert_eq!(address("https://etcd.example:2379"), None);
+        for url in ["https://etcd.example:2379", "unixs://10.0.0.1:2379", "https://10.0.0.1:1/a"] {
+            assert_eq!(address(url), None, "{url}");
+        }
     }
 }

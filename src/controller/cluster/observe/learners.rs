@@ -44,7 +44,9 @@ pub(crate) fn note_progress(view: &View, state: &mut ClusterState, timeout: Dura
     let of_learner = |member: &EtcdMember| {
         learner_id(view, member).map(|id| (id, sample(view, &state.health, member, id)))
     };
-    let learners = view.seats().into_iter().filter_map(of_learner).collect();
+    // Without its agent's report, a long snapshot transfer would look like no progress.
+    let has_agent = |member: &&EtcdMember| member.agent_binary().is_some();
+    let learners = view.seats().into_iter().filter(has_agent).filter_map(of_learner).collect();
     let unprepared = view.seats().into_iter().filter(|member| is_unprepared(view, state, member));
     let unprepared = unprepared.map(|member| (member.node(), Sample::default())).collect();
     track(&mut state.membership.learners, learners, view.now, timeout);
@@ -91,5 +93,26 @@ pub(super) fn limits(view: &View) -> LearnerLimits {
         },
         has_etcd_3_5: view.statuses().any(|status| is_3_5(&status.version)),
         largest_database: view.statuses().map(|status| status.db_size).max().unwrap_or(0),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::cluster::testing;
+    use crate::state::Listed;
+
+    #[test]
+    fn a_learner_is_timed_only_once_its_agent_reports() {
+        for (status, is_timed) in [(json!({}), false), (json!({"offers": "abc"}), true)] {
+            let (mut view, mut state) = (testing::view(Vec::new()), testing::state());
+            view.members = vec![testing::seated("etcd:v3.6.16", status)];
+            let learner = Listed { is_learner: true, ..testing::listed(7, None) };
+            view.etcd = testing::reading(vec![learner]);
+            note_progress(&view, &mut state, Duration::from_secs(1));
+            assert_eq!(state.membership.learners.contains_key(&MemberId(7)), is_timed);
+        }
     }
 }
