@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use crate::cmd::{self, progress, run_prepared, wait_for};
 use crate::error::{At, Error, Result};
-use crate::layout::{API_URL, Layout, Node, Options};
+use crate::layout::{API_URL, Installer, Layout, Node, Options};
 use crate::state::{NodeStatus, State, Status, is_ready, switched_on};
 use crate::teardown::{clean_machine, down, remove, remove_files};
 use crate::{
@@ -40,8 +40,7 @@ impl Bed {
         Ok(Self { layout, state })
     }
 
-    /// Creates a bed with a temporary control plane on one boot etcd, and waits until all nodes are
-    /// Ready. Removes the leftovers of an earlier bed first. Ctrl-C cleans everything up; any other
+    /// Creates a bed, and waits until all nodes are Ready. Removes the leftovers of an earlier bed first. Ctrl-C cleans everything up; any other
     /// error leaves the bed for inspection, and `down` removes it.
     pub fn up(layout: Layout, options: Options) -> Result<Self> {
         options.validate()?;
@@ -70,9 +69,12 @@ impl Bed {
         state::claim(&layout)?;
         prereq::raise_sysctls()?;
         let store = images::seed(&layout, programs)?;
-        pki::create(&layout)?;
-        config::create_admin(&layout)?;
-        let bed = Self { layout, state: State { options, handed_over: false } };
+        if options.installer == Installer::Boot {
+            pki::create(&layout)?;
+            config::create_admin(&layout)?;
+        }
+        let handed_over = options.installer == Installer::Kubeadm;
+        let bed = Self { layout, state: State { options, handed_over } };
         bed.state.save(&bed.layout)?;
         progress(format!("making {} nodes ...", bed.options().nodes));
         for node in bed.options().all() {
@@ -80,8 +82,10 @@ impl Bed {
         }
         bed.create_network()?;
         bed.settle_disk()?;
-        bed.first_start()?;
-        bed.label_nodes()?;
+        match bed.options().installer {
+            Installer::Boot => bed.first_start().and_then(|()| bed.label_nodes())?,
+            Installer::Kubeadm => bed.create_with_kubeadm()?,
+        }
         let nodes = bed.options().all();
         // The leases are not checked: a kubelet creates its first one 10 s after it registers.
         bed.wait_nodes_ready(&nodes, None)?;
@@ -143,6 +147,9 @@ impl Bed {
     /// Gives a node a new, empty disk: only what an installer puts there stays (keys,
     /// configuration, the bed's own manifests). The node is off afterwards.
     pub fn wipe(&self, node: &Node) -> Result<()> {
+        if self.options().installer == Installer::Kubeadm {
+            return self.wipe_etcd_data(node);
+        }
         self.empty_disk(node)?;
         let has_api_server = self.state.handed_over || node.name == self.options().boot_node;
         let mut endpoints = manifests::seats(self.options());

@@ -7,7 +7,8 @@ use std::process::Command;
 
 use crate::cmd::{progress, run_long};
 use crate::error::{At, Error, Result};
-use crate::layout::{Layout, Operator, Options};
+use crate::kubeadm::release::ImageNames;
+use crate::layout::{Installer, Layout, Operator, Options};
 
 /// Folders of installed programs; a folder's path changes with its content.
 #[derive(Debug, Clone)]
@@ -20,20 +21,36 @@ pub struct Programs {
     pub etcd_image: String,
     /// The sandbox's first process.
     pub pause: PathBuf,
+    /// The images' other names, if kubeadm creates the cluster.
+    pub kubeadm: Option<ImageNames>,
 }
 
 /// Installs the programs (once per version) and puts those that run on nodes and on the host into
 /// `bin/`.
 pub fn build(layout: &Layout, options: &Options) -> Result<Programs> {
     let etcd = tool(layout, &["etcd"])?;
-    let programs = Programs {
-        etcd: if options.has_etcd_3_5() { tool(layout, &["etcd-3.5"])? } else { etcd.clone() },
-        etcd_image: options.etcd_image(),
-        kubernetes: tool(layout, &["kubernetes", &options.kubernetes])?,
-        pause: build_go_program(layout, "pause")?,
-    };
+    let kubernetes = tool(layout, &["kubernetes", &options.kubernetes])?;
     let bin = layout.path("bin");
     fs::create_dir_all(&bin).at(&bin)?;
+    let kubeadm = match options.installer {
+        Installer::Boot => None,
+        Installer::Kubeadm => {
+            place(&kubernetes.join("kubeadm"), &bin.join("kubeadm"))?;
+            Some(ImageNames::of(&bin.join("kubeadm"))?)
+        }
+    };
+    let of_members = match &kubeadm {
+        Some(names) => names.etcd_tool(),
+        None if options.has_etcd_3_5() => "etcd-3.5",
+        None => "etcd",
+    };
+    let programs = Programs {
+        etcd: tool(layout, &[of_members])?,
+        etcd_image: kubeadm.as_ref().map_or(options.etcd_image(), |names| names.etcd.clone()),
+        kubernetes,
+        pause: build_go_program(layout, "pause")?,
+        kubeadm,
+    };
     for (from, names) in [
         (&programs.kubernetes, ["kubectl", "kubelet", "kube-proxy"]),
         (&etcd, ["etcd", "etcdctl", "etcdutl"]),

@@ -8,7 +8,7 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 use etcd_operator_bed::faults::{self, Direction, Process, Signal};
 use etcd_operator_bed::layout::Node;
 use etcd_operator_bed::{
-    ApiServerEtcd, Bed, Error, Layout, Options, Result, State, binaries, cmd, down, lane, node,
+    ApiServerEtcd, Bed, Error, Installer, Layout, Options, Result, State, binaries, cmd, down, lane, node,
     node_init,
 };
 
@@ -45,7 +45,7 @@ enum Verb {
         #[arg(long)]
         wait: bool,
     },
-    /// Give a node an empty disk; it is off afterwards
+    /// Give a node an empty disk (with kubeadm: empty etcd's data directory); it is off afterwards
     Wipe {
         /// Node
         node: String,
@@ -149,6 +149,9 @@ struct Up {
     /// 1.33, 1.34 or 1.37 [default: 1.34 if micromamba is on the PATH, else 1.37]
     #[arg(long, env = "KUBERNETES_VERSION")]
     kubernetes_version: Option<String>,
+    /// Create the cluster with kubeadm init and join, and load the operator's image
+    #[arg(long, conflicts_with = "api_server_etcd")]
+    kubeadm: bool,
     /// Do not build the operator, which will come from a package
     #[arg(long)]
     no_build: bool,
@@ -269,6 +272,7 @@ fn create_bed(layout: Layout, up: &Up) -> Result<()> {
     let kubernetes = up.kubernetes_version.clone().unwrap_or_default();
     let options = Options {
         nodes: up.nodes,
+        installer: if up.kubeadm { Installer::Kubeadm } else { Installer::Boot },
         boot_node: up.boot_node.clone(),
         api_server_etcd,
         kubernetes,
@@ -279,7 +283,8 @@ fn create_bed(layout: Layout, up: &Up) -> Result<()> {
     if !up.no_build {
         binaries::compile_operator(&layout, options.operator)?;
     }
-    Bed::up(layout, options).map(|_| ())
+    let bed = Bed::up(layout, options)?;
+    if up.kubeadm && !up.no_build { bed.load_operator() } else { Ok(()) }
 }
 
 fn report_api_ready(bed: &Bed) -> Result<()> {
@@ -319,13 +324,15 @@ fn status(bed: &Bed, output: Option<Output>) -> Result<()> {
         println!("{text}");
         return Ok(());
     }
-    let phase = if status.handed_over { "handed over" } else { "temporary control plane" };
-    println!(
-        "API {} {} ({phase}, boot node {})",
-        bed.url(),
-        if status.api_ready { "ready" } else { "NOT READY" },
-        status.boot_node
-    );
+    let phase = match bed.options().installer {
+        Installer::Kubeadm => "kubeadm".to_owned(),
+        Installer::Boot if status.handed_over => {
+            format!("handed over, boot node {}", status.boot_node)
+        }
+        Installer::Boot => format!("temporary control plane, boot node {}", status.boot_node),
+    };
+    let readiness = if status.api_ready { "ready" } else { "NOT READY" };
+    println!("API {} {readiness} ({phase})", bed.url());
     println!("API servers in use: {}", status.api_servers.join(" "));
     for node in &status.nodes {
         let ready = match node.ready {

@@ -22,10 +22,16 @@ pub fn create_for_node(layout: &Layout, options: &Options, node: &Node) -> Resul
         write(&kubernetes.join(file), pretty(&component_kubeconfig(user, key, API_URL)), 0o600)?;
     }
     write(&kubernetes.join("kubelet.yaml"), pretty(&kubelet(options, node)), 0o644)?;
+    write(&kubernetes.join("audit.yaml"), pretty(&audit_policy()), 0o644)?;
+    create_runtime(layout, node)
+}
+
+/// Writes the configuration of containerd, the pod network and kube-proxy.
+pub(crate) fn create_runtime(layout: &Layout, node: &Node) -> Result<()> {
+    let kubernetes = layout.disk(node, "etc/kubernetes");
     write(&kubernetes.join("kube-proxy.yaml"), pretty(&kube_proxy(node)), 0o644)?;
     write(&kubernetes.join("containerd.toml"), containerd(), 0o644)?;
     write(&kubernetes.join("cni/10-bed.conflist"), pretty(&cni(node)), 0o644)?;
-    write(&kubernetes.join("audit.yaml"), pretty(&audit_policy()), 0o644)?;
     let manifests = kubernetes.join("manifests");
     std::fs::create_dir_all(&manifests).at(&manifests)
 }

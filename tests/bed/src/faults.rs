@@ -229,7 +229,7 @@ impl Process {
         match self {
             Self::Etcd => program == "etcd" && !boot,
             Self::BootEtcd => program == "etcd" && boot,
-            Self::Keeper => operator("keeper"),
+            Self::Keeper => operator("keeper") && rest.first().is_none_or(|a| a != "stand-in"),
             Self::Relay => {
                 program.starts_with("relay") && rest.get(1).is_some_and(|verb| verb == "worker")
             }

@@ -25,7 +25,7 @@ pub fn digest(bytes: &[u8]) -> String {
 }
 
 struct Image<'a> {
-    name: &'a str,
+    names: Vec<&'a str>,
     /// Path in the image, file on the host.
     files: Vec<(String, PathBuf)>,
     entrypoint: Option<&'a str>,
@@ -35,12 +35,13 @@ struct Image<'a> {
 /// directory.
 pub fn seed(layout: &Layout, programs: &Programs) -> Result<PathBuf> {
     let name = |p: &Path| p.to_string_lossy().into_owned();
-    let parts = [
+    let mut parts = vec![
         VERSION.to_owned(),
         name(&programs.kubernetes),
         name(&programs.etcd),
         name(&programs.pause),
     ];
+    parts.extend(programs.kubeadm.as_ref().map(|names| format!("{names:?}")));
     let key = digest(parts.join("\n").as_bytes());
     let store = layout.cache()?.join(format!("images-{}", key.get(..16).unwrap_or(&key)));
     // Lanes may want the same store at the same time.
@@ -59,6 +60,16 @@ pub fn seed(layout: &Layout, programs: &Programs) -> Result<PathBuf> {
     Ok(store.join("containerd"))
 }
 
+/// Builds the etcd, Kubernetes and sandbox images for nodes that are running, and returns the
+/// archives' paths inside a node.
+pub(crate) fn base_archives(layout: &Layout, programs: &Programs) -> Result<Vec<PathBuf>> {
+    let dir = layout.path("images");
+    fs::create_dir_all(&dir).at(&dir)?;
+    let archives = build_base_images(programs, &dir)?;
+    let names = archives.iter().filter_map(|archive| archive.file_name());
+    Ok(names.map(|name| Path::new("/run/bed/images").join(name)).collect())
+}
+
 /// Builds the etcd, Kubernetes and sandbox images in `work` and returns their archives.
 fn build_base_images(programs: &Programs, work: &Path) -> Result<Vec<PathBuf>> {
     let at_bin = |dir: &Path, names: &[&str]| -> Vec<(String, PathBuf)> {
@@ -73,15 +84,23 @@ fn build_base_images(programs: &Programs, work: &Path) -> Result<Vec<PathBuf>> {
         &["kube-apiserver", "kube-controller-manager", "kube-scheduler"],
     );
     kubernetes.extend(loader_and_libraries(&programs.kubernetes.join("kubelet"))?);
+    let (mut kube_names, mut pause_names) = (vec![KUBE_IMAGE], vec![PAUSE_IMAGE]);
+    let mut etcd_programs = vec!["etcd", "etcdctl", "etcdutl"];
+    if let Some(names) = &programs.kubeadm {
+        kube_names.extend(names.control_plane.iter().map(String::as_str));
+        pause_names.push(&names.pause);
+        // The images of 3.5 that Kubernetes builds have no etcdutl.
+        etcd_programs.retain(|program| *program != "etcdutl" || names.etcd_tool() != "etcd-3.5");
+    }
     let images = [
         Image {
-            name: &programs.etcd_image,
-            files: at_bin(&programs.etcd, &["etcd", "etcdctl", "etcdutl"]),
+            names: vec![&programs.etcd_image],
+            files: at_bin(&programs.etcd, &etcd_programs),
             entrypoint: None,
         },
-        Image { name: KUBE_IMAGE, files: kubernetes, entrypoint: None },
+        Image { names: kube_names, files: kubernetes, entrypoint: None },
         Image {
-            name: PAUSE_IMAGE,
+            names: pause_names,
             files: vec![("pause".into(), programs.pause.join("pause"))],
             entrypoint: Some("/pause"),
         },
@@ -114,7 +133,7 @@ pub fn operator(layout: &Layout) -> Result<()> {
     fs::create_dir_all(&dir).at(&dir)?;
     let binary = layout.bin("etcd-operator");
     let image = Image {
-        name: OPERATOR_IMAGE,
+        names: vec![OPERATOR_IMAGE],
         files: vec![("etcd-operator".into(), binary)],
         entrypoint: Some("/etcd-operator"),
     };
@@ -132,7 +151,7 @@ pub fn etcd(layout: &Layout, programs: &Path, tag: &str) -> Result<PathBuf> {
     fs::create_dir_all(&dir).at(&dir)?;
     let (name, file) = (format!("{ETCD_REPOSITORY}:{tag}"), format!("etcd-{tag}.tar"));
     let image = Image {
-        name: &name,
+        names: vec![&name],
         files: vec![("usr/local/bin/etcd".into(), programs.join("etcd"))],
         entrypoint: None,
     };
@@ -179,7 +198,7 @@ fn build(image: &Image<'_>, stage: &Path, archive: &Path) -> Result<()> {
     }
     write(&stage.join("config.json"), config.to_string(), 0o644)?;
     let manifest =
-        json!([{ "Config": "config.json", "RepoTags": [image.name], "Layers": ["layer.tar"] }]);
+        json!([{ "Config": "config.json", "RepoTags": image.names, "Layers": ["layer.tar"] }]);
     write(&stage.join("manifest.json"), manifest.to_string(), 0o644)?;
     tar(archive, stage, &["manifest.json", "config.json", "layer.tar"])?;
     fs::remove_dir_all(stage).at(stage)

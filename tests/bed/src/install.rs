@@ -185,7 +185,7 @@ impl Bed {
     }
 
     /// `archive` is the path that the nodes see.
-    fn import(&self, archive: &Path) -> Result<()> {
+    pub(crate) fn import(&self, archive: &Path) -> Result<()> {
         let import = ["ctr", "-n", "k8s.io", "images", "import", &archive.to_string_lossy()];
         switched_on(self.options()).iter().try_for_each(|node| node::exec(node, &import).map(drop))
     }

@@ -110,6 +110,17 @@ pub enum ApiServerEtcd {
     BootOnly,
 }
 
+/// What creates the bed's cluster.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Installer {
+    /// The bed itself, with a temporary control plane on boot etcd.
+    #[default]
+    Boot,
+    /// `kubeadm init` and `kubeadm join`.
+    Kubeadm,
+}
+
 /// Which operator the bed runs.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -146,6 +157,9 @@ impl Operator {
 pub struct Options {
     /// Number of nodes, 1–5.
     pub nodes: u8,
+    /// What creates the cluster.
+    #[serde(default)]
+    pub installer: Installer,
     /// The node with boot etcd and the temporary control plane.
     pub boot_node: String,
     /// What the temporary API server lists.
@@ -169,6 +183,7 @@ impl Default for Options {
     fn default() -> Self {
         Self {
             nodes: 3,
+            installer: Installer::Boot,
             boot_node: "cp1".into(),
             api_server_etcd: ApiServerEtcd::All,
             one_learner: false,

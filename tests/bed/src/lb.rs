@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use crate::error::{At, Error, Result};
-use crate::layout::{API_PORT, BOOT_API_PORT, LB_IP, Layout, Options, RUN, write};
+use crate::layout::{API_PORT, BOOT_API_PORT, Installer, LB_IP, Layout, Options, RUN, write};
 
 /// Starts haproxy. It knows the temporary and the permanent API servers, and uses those whose
 /// `/readyz` succeeds.
@@ -34,7 +34,11 @@ pub fn start(layout: &Layout, options: &Options) -> Result<()> {
 }
 
 fn text(layout: &Layout, options: &Options) -> Result<String> {
-    let ca = layout.path("pki/ca.crt");
+    let verify = match options.installer {
+        Installer::Boot => format!("required ca-file {}", layout.path("pki/ca.crt").display()),
+        // kubeadm needs the load balancer before it has created its CA.
+        Installer::Kubeadm => "none".to_owned(),
+    };
     let mut servers = String::new();
     for node in options.all() {
         servers += &format!("    server {} {}:{API_PORT}\n", node.name, node.ip());
@@ -51,9 +55,8 @@ fn text(layout: &Layout, options: &Options) -> Result<String> {
          backend api\n    balance roundrobin\n    option httpchk GET /readyz\n    http-check \
          expect status 200\n    \
          option redispatch\n    retries 3\n    \
-         default-server check check-ssl verify required ca-file {} inter 1s fastinter 200ms \
-         downinter 300ms fall 3 rise 1 on-marked-down shutdown-sessions\n{servers}",
-        ca.display()
+         default-server check check-ssl verify {verify} inter 1s fastinter 200ms \
+         downinter 300ms fall 3 rise 1 on-marked-down shutdown-sessions\n{servers}"
     ))
 }
 

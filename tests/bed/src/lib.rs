@@ -18,6 +18,7 @@ mod freeze;
 mod handover;
 mod images;
 mod install;
+mod kubeadm;
 pub mod lane;
 pub mod layout;
 pub mod lb;
@@ -36,7 +37,7 @@ mod teardown;
 
 pub use bed::{Bed, TestBed};
 pub use error::{Error, Result};
-pub use layout::{ApiServerEtcd, Layout, Operator, Options};
+pub use layout::{ApiServerEtcd, Installer, Layout, Operator, Options};
 pub use lock::wait_for_lock;
 pub use pki::rfc3339_now as now;
 pub use state::{NodeStatus, State, Status};

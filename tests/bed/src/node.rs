@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use crate::cmd::wait_for;
 use crate::error::{At, Error, Result};
-use crate::layout::{Layout, Node, Options, RUN, write};
+use crate::layout::{Installer, Layout, Node, Options, RUN, write};
 use crate::{cgroup, config, images, manifests, network, pki};
 
 /// Makes a node's disk: keys, configuration, images; on the boot node also the temporary control
@@ -23,6 +23,9 @@ pub fn create_disk(layout: &Layout, options: &Options, node: &Node, store: &Path
         fs::create_dir_all(&dir).at(&dir)?;
     }
     images::link_store(store, &layout.disk(node, "var/lib/containerd"))?;
+    if options.installer == Installer::Kubeadm {
+        return config::create_runtime(layout, node);
+    }
     pki::create_for_node(layout, options, node)?;
     config::create_for_node(layout, options, node)?;
     if node.name == options.boot_node {

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use crate::cmd::{progress, run};
 use crate::error::{At, Error, Result};
-use crate::layout::{Layout, Node, Options, RUN};
+use crate::layout::{Installer, Layout, Node, Options, RUN, write};
 
 /// The delay before an exited service is restarted, as with systemd (kubeadm's kubelet: 10 s).
 const RESTART_AFTER: Duration = Duration::from_secs(1);
@@ -27,7 +27,7 @@ pub fn main(layout: &Layout, options: &Options, node: &Node) -> Result<()> {
     rustix::system::sethostname(node.name.as_bytes())
         .map_err(|e| Error::State(format!("sethostname: {e}")))?;
     file_system(layout, options, node)?;
-    supervise(&services(node))
+    supervise(&services(options, node))
 }
 
 /// Mounts the host's root through an overlay whose upper layer is in memory, so that writes outside
@@ -70,6 +70,11 @@ fn file_system(layout: &Layout, options: &Options, node: &Node) -> Result<()> {
     cgroups(&hierarchies, &at("sys/fs/cgroup"))?;
 
     write_name_files(options, node, &root)?;
+    if options.installer == Installer::Kubeadm {
+        for (path, script) in crate::kubeadm::SCRIPTS {
+            write(&at(path), script, 0o755)?;
+        }
+    }
 
     let old = at("run/old-root");
     fs::create_dir_all(&old).at(&old)?;
@@ -139,24 +144,25 @@ struct Service {
     command: Vec<String>,
 }
 
-fn services(node: &Node) -> Vec<Service> {
+fn services(options: &Options, node: &Node) -> Vec<Service> {
     let words = |text: String| text.split_whitespace().map(str::to_owned).collect();
+    let kubelet = match options.installer {
+        Installer::Boot => format!(
+            "/usr/local/bin/kubelet --config=/etc/kubernetes/kubelet.yaml \
+             --kubeconfig=/etc/kubernetes/kubelet.conf \
+             --hostname-override={} --node-ip={} --node-labels=topology.kubernetes.io/zone={}",
+            node.name,
+            node.ip(),
+            node.zone()
+        ),
+        Installer::Kubeadm => "/usr/bin/kubelet-service".to_owned(),
+    };
     vec![
         Service {
             name: "containerd",
             command: words("containerd --config /etc/kubernetes/containerd.toml".into()),
         },
-        Service {
-            name: "kubelet",
-            command: words(format!(
-                "/usr/local/bin/kubelet --config=/etc/kubernetes/kubelet.yaml \
-                 --kubeconfig=/etc/kubernetes/kubelet.conf \
-                 --hostname-override={} --node-ip={} --node-labels=topology.kubernetes.io/zone={}",
-                node.name,
-                node.ip(),
-                node.zone()
-            )),
-        },
+        Service { name: "kubelet", command: words(kubelet) },
         Service {
             name: "kube-proxy",
             command: words(

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use crate::config::{pretty, read_json};
 use crate::error::{Error, Result};
 use crate::layout::{
-    API_PORT, API_URL, BOOT_API_PORT, CLUSTER, Layout, NAMESPACE, Node, Options, RUN, write,
+    API_PORT, API_URL, BOOT_API_PORT, CLUSTER, Installer, Layout, NAMESPACE, Node, OPERATOR_IMAGE, Options, RUN, write,
 };
 
 /// Kept in `state.json` of the bed's folder.
@@ -63,6 +63,11 @@ impl State {
 
     fn bed_json(&self, layout: &Layout) -> Result<Value> {
         let boot = self.options.boot()?;
+        // With kubeadm, the first member takes the place of boot etcd.
+        let first_endpoint = match self.options.installer {
+            Installer::Boot => crate::manifests::boot_client_url(&boot),
+            Installer::Kubeadm => format!("https://{}:2379", boot.ip()),
+        };
         let nodes: Vec<_> =
             self.options.all().iter().map(|n| json!({ "name": n.name, "ip": n.ip() })).collect();
         let pki = |name: &str| layout.path("pki").join(name);
@@ -72,10 +77,9 @@ impl State {
             "cluster": CLUSTER,
             "nodes": nodes,
             "etcdVersion": self.options.etcd_version(),
-            "boot": {
-                "node": boot.name,
-                "clientEndpoint": crate::manifests::boot_client_url(&boot),
-            },
+            "installer": self.options.installer,
+            "operatorImage": OPERATOR_IMAGE,
+            "boot": { "node": boot.name, "clientEndpoint": first_endpoint },
             "etcdClient": {
                 "ca": pki("etcd-ca.crt"),
                 "cert": pki("etcd-client.crt"),

@@ -182,7 +182,7 @@ fn fingerprint(layout: &Layout, options: &Options, binary: &Path) -> String {
     digest.update(format!("{options:?}"));
     digest.update(std::fs::read(binary).unwrap());
     for folder in
-        ["deploy", "crds", "tests/bed/src", "tests/bed/overlay", options.operator.overlay()]
+        ["deploy", "crds", "tests/bed/src", "tests/bed/src/kubeadm", "tests/bed/overlay", options.operator.overlay()]
     {
         let mut files: Vec<_> = std::fs::read_dir(layout.checkout.join(folder))
             .unwrap()

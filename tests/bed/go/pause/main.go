@@ -8,6 +8,10 @@ import (
 )
 
 func main() {
+	// kubeadm upgrade runs "pause -v" as a Job and waits for it to complete.
+	if len(os.Args) > 1 {
+		return
+	}
 	signals := make(chan os.Signal, 8)
 	signal.Notify(signals, syscall.SIGINT, syscall.SIGTERM, syscall.SIGCHLD)
 	for s := range signals {

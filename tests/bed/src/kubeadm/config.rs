@@ -1,0 +1,81 @@
+//! kubeadm's configuration. It differs from the defaults only where the bed is not a machine of its
+//! own. All timers are the defaults.
+
+use serde_json::{Value, json};
+
+use super::release::REPOSITORY;
+use crate::layout::{API_PORT, LB_IP, Node, SERVICE_CIDR};
+
+const API_VERSION: &str = "kubeadm.k8s.io/v1beta4";
+/// These secrets are public. The cluster is reachable only from the machine that runs the bed.
+const TOKEN: &str = "etcbed.0123456789abcdef";
+const CERTIFICATE_KEY: &str = "0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef";
+
+pub(super) fn init(node: &Node, version: &str) -> String {
+    let init = json!({
+        "apiVersion": API_VERSION,
+        "kind": "InitConfiguration",
+        "bootstrapTokens": [{ "token": TOKEN }],
+        "certificateKey": CERTIFICATE_KEY,
+        "localAPIEndpoint": { "advertiseAddress": node.ip() },
+        "nodeRegistration": registration(node),
+    });
+    let cluster = json!({
+        "apiVersion": API_VERSION,
+        "kind": "ClusterConfiguration",
+        "kubernetesVersion": version,
+        "imageRepository": REPOSITORY,
+        "controlPlaneEndpoint": format!("{LB_IP}:{API_PORT}"),
+        "networking": { "serviceSubnet": SERVICE_CIDR },
+        "dns": { "disabled": true },
+        "proxy": { "disabled": true },
+    });
+    let kubelet = json!({
+        "apiVersion": "kubelet.config.k8s.io/v1beta1",
+        "kind": "KubeletConfiguration",
+        "cgroupDriver": "cgroupfs",
+        "cgroupsPerQOS": false,
+        "enforceNodeAllocatable": [],
+        "failCgroupV1": false,
+        "failSwapOn": false,
+        "resolvConf": "/etc/resolv.conf",
+        "evictionHard": { "memory.available": "50Mi" },
+        "imageGCHighThresholdPercent": 100,
+        "imageGCLowThresholdPercent": 99,
+        "logging": { "verbosity": 2 },
+    });
+    format!("{init:#}\n---\n{cluster:#}\n---\n{kubelet:#}\n")
+}
+
+pub(super) fn join(node: &Node) -> String {
+    let join = json!({
+        "apiVersion": API_VERSION,
+        "kind": "JoinConfiguration",
+        "discovery": {
+            "bootstrapToken": {
+                "token": TOKEN,
+                "apiServerEndpoint": format!("{LB_IP}:{API_PORT}"),
+                "unsafeSkipCAVerification": true,
+            },
+        },
+        "controlPlane": {
+            "certificateKey": CERTIFICATE_KEY,
+            "localAPIEndpoint": { "advertiseAddress": node.ip() },
+        },
+        "nodeRegistration": registration(node),
+    });
+    format!("{join:#}\n")
+}
+
+fn registration(node: &Node) -> Value {
+    json!({
+        "criSocket": "unix:///run/containerd/containerd.sock",
+        "imagePullPolicy": "Never",
+        // The checks of ports and directories stay, because scenarios depend on them.
+        "ignorePreflightErrors": ["SystemVerification", "Swap", "NumCPU", "Mem"],
+        "kubeletExtraArgs": [
+            { "name": "node-ip", "value": node.ip() },
+            { "name": "node-labels", "value": format!("topology.kubernetes.io/zone={}", node.zone()) },
+        ],
+    })
+}

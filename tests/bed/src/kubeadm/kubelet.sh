@@ -1,0 +1,10 @@
+#!/bin/sh
+# Starts the kubelet as kubeadm's systemd drop-in does. The node's init runs this again whenever the kubelet exits.
+while [ -e /run/kubelet.stopped ] || [ ! -e /var/lib/kubelet/config.yaml ]; do sleep 0.2; done
+KUBELET_KUBEADM_ARGS=
+# shellcheck source=/dev/null
+[ ! -e /var/lib/kubelet/kubeadm-flags.env ] || . /var/lib/kubelet/kubeadm-flags.env
+echo $$ > /run/kubelet.pid
+# shellcheck disable=SC2086
+exec kubelet --bootstrap-kubeconfig=/etc/kubernetes/bootstrap-kubelet.conf --kubeconfig=/etc/kubernetes/kubelet.conf \
+    --config=/var/lib/kubelet/config.yaml $KUBELET_KUBEADM_ARGS "$@"

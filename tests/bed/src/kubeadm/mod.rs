@@ -1,0 +1,92 @@
+//! A bed whose cluster is made by the real `kubeadm init` and `kubeadm join`.
+
+mod config;
+pub(crate) mod release;
+
+use std::fs;
+use std::path::Path;
+
+use crate::bed::Bed;
+use crate::cmd::progress;
+use crate::error::{At, Result};
+use crate::layout::{Node, write};
+use crate::{binaries, images, node};
+
+/// The scripts that stand in for systemd, by their paths on a node.
+pub(crate) const SCRIPTS: [(&str, &str); 2] = [
+    ("usr/bin/systemctl", include_str!("systemctl.sh")),
+    ("usr/bin/kubelet-service", include_str!("kubelet.sh")),
+];
+/// kubeadm's configuration on a node's disk. `kubeadm reset` leaves it there.
+const CONFIG: &str = "etc/kubernetes/kubeadm.yaml";
+
+impl Bed {
+    /// Runs `kubeadm init` on the first node, and `kubeadm join` on the others.
+    pub(crate) fn create_with_kubeadm(&self) -> Result<()> {
+        let nodes = self.options().all();
+        self.start(&nodes)?;
+        let Some((first, others)) = nodes.split_first() else { return Ok(()) };
+        self.kubeadm_init(first)?;
+        others.iter().try_for_each(|node| self.kubeadm_join(node))
+    }
+
+    /// Runs kubeadm on a node and returns its standard output.
+    pub fn kubeadm(&self, node: &Node, args: &[&str]) -> Result<String> {
+        node::exec(node, &[&["/usr/local/bin/kubeadm"], args].concat())
+    }
+
+    /// Creates a cluster on this node, and copies its credentials to the host.
+    pub fn kubeadm_init(&self, node: &Node) -> Result<()> {
+        progress(format!("kubeadm init on {} ...", node.name));
+        let version = release::version(&self.layout.bin("kubeadm"))?;
+        write(&self.layout.disk(node, CONFIG), config::init(node, &version), 0o600)?;
+        self.kubeadm(node, &["init", "--upload-certs", &format!("--config=/{CONFIG}")])?;
+        for (from, to) in [
+            ("admin.conf", "admin.kubeconfig"),
+            ("pki/ca.crt", "pki/ca.crt"),
+            ("pki/etcd/ca.crt", "pki/etcd-ca.crt"),
+            ("pki/etcd/healthcheck-client.crt", "pki/etcd-client.crt"),
+            ("pki/etcd/healthcheck-client.key", "pki/etcd-client.key"),
+        ] {
+            copy(&self.layout.disk(node, "etc/kubernetes").join(from), &self.layout.path(to))?;
+        }
+        self.authorize_kube_proxy(node)
+    }
+
+    /// Joins this node to the control plane.
+    pub fn kubeadm_join(&self, node: &Node) -> Result<()> {
+        progress(format!("kubeadm join on {} ...", node.name));
+        write(&self.layout.disk(node, CONFIG), config::join(node), 0o600)?;
+        self.kubeadm(node, &["join", &format!("--config=/{CONFIG}")])?;
+        self.authorize_kube_proxy(node)
+    }
+
+    /// Installs the packages of another Kubernetes version, and its images on the nodes that are
+    /// on. Each kubelet keeps its version until it restarts. Returns the version, such as
+    /// `v1.34.3`.
+    pub fn install_packages(&self, kubernetes: &str) -> Result<String> {
+        let options = crate::Options { kubernetes: kubernetes.into(), ..self.options().clone() };
+        let programs = binaries::build(&self.layout, &options)?;
+        for archive in images::base_archives(&self.layout, &programs)? {
+            self.import(&archive)?;
+        }
+        release::version(&self.layout.bin("kubeadm"))
+    }
+
+    /// The bed's kube-proxy is a service of the node, so it has no service account.
+    fn authorize_kube_proxy(&self, node: &Node) -> Result<()> {
+        copy(&self.layout.kubeconfig(), &self.layout.disk(node, "etc/kubernetes/kube-proxy.conf"))
+    }
+
+    /// Empties etcd's data directory. The rest of the disk stays, because it holds the kubelet's
+    /// credentials.
+    pub(crate) fn wipe_etcd_data(&self, node: &Node) -> Result<()> {
+        node::power_cut(node)?;
+        let data = self.layout.disk(node, "var/lib/etcd");
+        fs::remove_dir_all(&data).and_then(|()| fs::create_dir(&data)).at(&data)
+    }
+}
+
+fn copy(from: &Path, to: &Path) -> Result<()> {
+    write(to, fs::read(from).at(from)?, 0o600)
+}
