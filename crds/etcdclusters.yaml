@@ -216,6 +216,29 @@ spec:
                   rule: self >= 1024 && self <= 65531
                 - message: 'spec.firstPort: ports 2379 to 2383 are reserved for the cluster''s own datastore'
                   rule: self < 2375 || self > 2383
+              kubeadm:
+                description: |-
+                  Adopts the etcd that kubeadm has set up on the control-plane nodes, in place. kubeadm still
+                  decides which members there are, and which version they run. Cannot be added or removed.
+                nullable: true
+                properties:
+                  allowPause:
+                    default: false
+                    description: |-
+                      Allows restarts of a member without which the others have no quorum, even if the API is
+                      expected to pause for more than 4 s.
+                    type: boolean
+                  checkOnly:
+                    default: false
+                    description: Runs only the preflight checks. Has no effect once the adoption has started.
+                    type: boolean
+                  release:
+                    default: false
+                    description: |-
+                      Gives all members back to kubeadm's own pods, and removes the operator's pods and files from
+                      the nodes. Backups stay.
+                    type: boolean
+                type: object
               paused:
                 default: false
                 description: Stops the operator from making any change to this cluster while true.
@@ -385,6 +408,12 @@ spec:
               rule: '!has(oldSelf.firstPort) || (has(self.firstPort) && self.firstPort == oldSelf.firstPort)'
             - message: 'spec.TLS.ca: cannot be changed; members that trust different CAs cannot communicate'
               rule: '!has(oldSelf.TLS) || !has(oldSelf.TLS.ca) || (has(self.TLS) && has(self.TLS.ca) && self.TLS.ca == oldSelf.TLS.ca)'
+            - message: 'spec.kubeadm: cannot be added or removed; use `etcd-operator adopt` and `etcd-operator release`'
+              rule: has(self.kubeadm) == has(oldSelf.kubeadm)
+            - message: 'spec.kubeadm: not allowed with selfHosted, firstPort, TLS or pod, because kubeadm''s manifest decides about ports, certificates and the pod'
+              rule: '!has(self.kubeadm) || !(has(self.selfHosted) || has(self.firstPort) || has(self.TLS) || has(self.pod))'
+            - message: 'spec.etcd: with spec.kubeadm, the quota, the snapshot count, the listeners and the compaction are kubeadm''s; set them in etcd.local.extraArgs of its ClusterConfiguration'
+              rule: '!has(self.kubeadm) || !has(self.etcd) || !(has(self.etcd.quotaBackendBytes) || has(self.etcd.snapshotCount) || has(self.etcd.exposeMetrics) || has(self.etcd.clientHTTP) || (has(self.etcd.extraArgs) && self.etcd.extraArgs.exists(k, k.startsWith(''auto-compaction''))))'
           status:
             description: Observed state of the etcd cluster.
             nullable: true
@@ -396,7 +425,7 @@ spec:
               conditions:
                 description: |-
                   Conditions of the cluster: Available, Progressing, Degraded, PivotComplete, Ready,
-                  KeepersCurrent, MembersReconciled and FieldIgnored.
+                  KeepersCurrent, ManifestsApplied, MembersReconciled and FieldIgnored.
                 items:
                   description: One aspect of the current state of an object.
                   properties:
@@ -508,6 +537,52 @@ spec:
                 - holder
                 - lineage
                 - step
+                type: object
+              kubeadm:
+                description: Progress of the adoption. Set only with `spec.kubeadm`.
+                nullable: true
+                properties:
+                  backup:
+                    description: Location of the backup that was taken before the first change, as `<node>:<path>`.
+                    nullable: true
+                    type: string
+                  nodes:
+                    description: State of each control-plane node.
+                    items:
+                      description: State of a control-plane node of a kubeadm cluster.
+                      properties:
+                        image:
+                          description: The etcd image in the node's `etcd.yaml`.
+                          type: string
+                        name:
+                          description: Name of the node.
+                          type: string
+                        state:
+                          description: |-
+                            Who runs its member: Kubeadm, Adopting, Adopted, Outdated (adopted, and `etcd.yaml` has
+                            changed since), Releasing, Unsupported or Unknown.
+                          type: string
+                      required:
+                      - name
+                      - state
+                      type: object
+                    type: array
+                  pauseSeconds:
+                    default: 0
+                    description: |-
+                      Estimated time in seconds for which the API pauses while a member is restarted. Zero if the
+                      other members form a quorum.
+                    format: int64
+                    type: integer
+                  phase:
+                    default: ''
+                    description: 'Phase of the adoption: Checking, Checked, Adopting, Adopted, Releasing or Released.'
+                    type: string
+                  size:
+                    default: 0
+                    description: Number of members that the cluster should have. `spec.size` follows it.
+                    format: int32
+                    type: integer
                 type: object
               lineage:
                 default: 0
@@ -742,6 +817,8 @@ spec:
           rule: '!has(self.spec.selfHosted) || !has(oldSelf.spec.selfHosted) || self.spec.selfHosted.bootMemberClientEndpoint == oldSelf.spec.selfHosted.bootMemberClientEndpoint || (has(oldSelf.status) && has(oldSelf.status.pivot) && has(oldSelf.status.pivot.bootRemoved))'
         - message: 'spec.firstPort: cannot be changed; the members'' URLs are derived from status.firstPort'
           rule: '!has(self.spec.firstPort) || !has(oldSelf.status) || !has(oldSelf.status.firstPort) || self.spec.firstPort == oldSelf.status.firstPort'
+        - message: 'spec.size: kubeadm owns the members of this cluster; add one with `kubeadm join --control-plane` and remove one with `kubeadm reset`, or with Cluster API scale the KubeadmControlPlane'
+          rule: '!has(self.spec.kubeadm) || self.spec.size == oldSelf.spec.size || (has(oldSelf.status) && has(oldSelf.status.kubeadm) && self.spec.size == oldSelf.status.kubeadm.size)'
     served: true
     storage: true
     subresources:

@@ -231,6 +231,38 @@ spec:
                   `<node>-<generation>`.
                 format: int64
                 type: integer
+              kubeadm:
+                description: Set if the node's etcd was set up by kubeadm.
+                nullable: true
+                properties:
+                  clientRequests:
+                    description: |-
+                      Requests of the controller's replicas for a client certificate. The agent signs them with
+                      the CA's key on its node.
+                    items:
+                      description: A request for a client certificate that is valid for one day.
+                      properties:
+                        csr:
+                          description: The certificate signing request, in PEM format.
+                          type: string
+                        holder:
+                          description: Identity of the controller replica.
+                          type: string
+                      required:
+                      - csr
+                      - holder
+                      type: object
+                    type: array
+                  replaces:
+                    description: |-
+                      ID of the member, in hexadecimal, that the operator has removed from this node and is to
+                      replace. A member that somebody else has removed is not replaced.
+                    nullable: true
+                    type: string
+                  uninstall:
+                    description: Removes the operator's pods and files from the node, once kubeadm's own pod runs the member.
+                    type: boolean
+                type: object
               lineage:
                 default: 0
                 description: Incarnation of the cluster's data. Each recovery or restore increments it.
@@ -433,6 +465,22 @@ spec:
                       Desired state of etcd. The agent writes it to the node as `order.json`, which the keeper
                       follows.
                     properties:
+                      adopt:
+                        description: Request to take the member over from kubeadm's own pod.
+                        nullable: true
+                        properties:
+                          id:
+                            description: Unique ID of the restart.
+                            type: string
+                          overruled:
+                            default: false
+                            description: |-
+                              Forces the restart even if the other voters do not form a quorum. Set when an administrator
+                              overrides that check.
+                            type: boolean
+                        required:
+                        - id
+                        type: object
                       archive:
                         description: ID of a request to archive the data of this member after its removal.
                         nullable: true
@@ -480,7 +528,7 @@ spec:
                         nullable: true
                         type: string
                       memberName:
-                        description: Name of the member, `<node>-<generation>`.
+                        description: 'Name of the member: `<node>-<generation>`, or `<node>` on a kubeadm node.'
                         type: string
                       metricsPort:
                         description: Loopback port on which etcd serves metrics and `/readyz`.
@@ -491,6 +539,22 @@ spec:
                       peerURL:
                         description: Peer URL of the member, such as `https://<node IP>:2380`.
                         type: string
+                      release:
+                        description: Request to give the member back to kubeadm's own pod.
+                        nullable: true
+                        properties:
+                          id:
+                            description: Unique ID of the restart.
+                            type: string
+                          overruled:
+                            default: false
+                            description: |-
+                              Forces the restart even if the other voters do not form a quorum. Set when an administrator
+                              overrides that check.
+                            type: boolean
+                        required:
+                        - id
+                        type: object
                       restart:
                         description: Request to restart etcd if it runs with a different configuration.
                         nullable: true
@@ -1114,6 +1178,67 @@ spec:
                   version:
                     default: ''
                     description: Version of the keeper.
+                    type: string
+                type: object
+              kubeadm:
+                description: State of kubeadm's manifest, and who runs its member. Reported only with `spec.kubeadm`.
+                nullable: true
+                properties:
+                  ca:
+                    description: Certificate of etcd's CA, in PEM format.
+                    type: string
+                  clientCertificates:
+                    description: The certificates for `spec.kubeadm.clientRequests`, in PEM format.
+                    items:
+                      type: string
+                    type: array
+                  failure:
+                    description: Human-readable reason why the last adoption or release was undone.
+                    type: string
+                  held:
+                    default: false
+                    description: Whether the keeper runs the member. Otherwise kubeadm's own pod does.
+                    type: boolean
+                  installed:
+                    default: false
+                    description: Whether the node has pods or files of the operator, other than backups and archived data.
+                    type: boolean
+                  manifest:
+                    description: What `etcd.yaml` describes. Absent if that file is missing or not supported.
+                    nullable: true
+                    properties:
+                      address:
+                        description: IP address in the member's URLs.
+                        type: string
+                      digest:
+                        description: Digest of what the file says about a running member.
+                        type: string
+                      image:
+                        description: Image of etcd.
+                        type: string
+                      quotaBackendBytes:
+                        description: Value of etcd's `--quota-backend-bytes`.
+                        format: int64
+                        type: integer
+                      standIn:
+                        description: Whether the file is the stand-in, which runs no etcd.
+                        type: boolean
+                    required:
+                    - address
+                    - digest
+                    - image
+                    - quotaBackendBytes
+                    - standIn
+                    type: object
+                  outdated:
+                    default: false
+                    description: Whether the keeper's pod was made from an earlier content of `etcd.yaml`.
+                    type: boolean
+                  refusal:
+                    description: Human-readable reason why the member cannot be adopted, with the action to take.
+                    type: string
+                  signingError:
+                    description: Human-readable reason why those requests are not signed.
                     type: string
                 type: object
               leftoverGiB:

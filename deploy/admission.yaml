@@ -77,6 +77,8 @@ spec:
         || (request.resource.resource == 'secrets' && request.namespace == 'kube-system' && oldObject.metadata.name == 'etcd-ca')
         || (request.resource.resource == 'namespaces'
             && has(oldObject.metadata.labels) && 'etcd.database.coreos.com/protected' in oldObject.metadata.labels)
+        || (request.resource.resource == 'etcdclusters' && has(oldObject.status) && has(oldObject.status.kubeadm)
+            && oldObject.status.kubeadm.phase in ['Adopting', 'Adopted', 'Releasing'])
         || (request.resource.resource == 'etcdclusters'
             && has(oldObject.spec.selfHosted) && has(oldObject.status) && has(oldObject.status.pivot)
             && has(oldObject.status.pivot.preflightID)

@@ -48,6 +48,11 @@ rules:
   - apiGroups: [etcd.database.coreos.com]
     resources: [etcdmembers]
     verbs: [get, list, watch, create, update]
+  # spec.size of an adopted kubeadm cluster follows its members.
+  - apiGroups: [etcd.database.coreos.com]
+    resources: [etcdclusters/scale]
+    resourceNames: [kube-etcd]
+    verbs: [patch]
   # The controller schedules backups and restores, and the agents carry them out.
   - apiGroups: [etcd.database.coreos.com]
     resources: [etcdbackups, etcdrestores]

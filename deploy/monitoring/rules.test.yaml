@@ -42,6 +42,7 @@ tests:
       - {alertname: EtcdBackupOverdue, eval_time: 110m}
       - {alertname: EtcdBackupNotRestorable, eval_time: 110m}
       - {alertname: EtcdNodeProblem, eval_time: 110m}
+      - {alertname: EtcdRolloutPending, eval_time: 110m}
       - {alertname: EtcdLeftoverDataLarge, eval_time: 110m}
       - {alertname: EtcdOperatorHolds, eval_time: 110m}
       - {alertname: EtcdOperatorNotLed, eval_time: 110m}
@@ -142,6 +143,19 @@ tests:
       - alertname: EtcdAnswersSlowly
         eval_time: 110m
         exp_alerts: [{exp_labels: {severity: warning, call: Status}, exp_annotations: {summary: "The p99 latency of etcd Status calls is 2.038s"}}]
+
+  - name: an adopted cluster whose upgrade has not been rolled out
+    interval: 30s
+    input_series:
+      - {series: 'etcd_operator_leading{instance="a"}', values: '1x240'}
+      - {series: 'etcd_operator_condition{cluster="c",etcd_cluster="c",type="ManifestsApplied",instance="a"}', values: '0x240'}
+    alert_rule_test:
+      - alertname: EtcdRolloutPending
+        eval_time: 110m
+        exp_alerts: [{exp_labels: {severity: warning, etcd_cluster: c, type: ManifestsApplied, instance: a}, exp_annotations: {summary: "c: a member does not run what kubeadm's etcd.yaml says"}}]
+      - alertname: EtcdNotManaged
+        eval_time: 110m
+        exp_alerts: []
 
   - name: no operator at all
     interval: 30s

@@ -13,7 +13,7 @@ groups:
         annotations:
           summary: "No controller replica is leader: etcd may have lost quorum, and healing, scaling and certificate renewal have stopped"
       - alert: EtcdNotManaged
-        expr: max(etcd_operator_leading) == 1 unless on () count(etcd_operator_condition{type="PivotComplete"}) > 0
+        expr: max(etcd_operator_leading) == 1 unless on () count(etcd_operator_condition{type=~"PivotComplete|ManifestsApplied"}) > 0
         for: 1h
         labels: {severity: warning}
         annotations:
@@ -95,6 +95,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.etcd_cluster }}: an agent or a keeper cannot apply its desired state"
+      - alert: EtcdRolloutPending
+        expr: max without (cluster) (etcd_operator_condition{type="ManifestsApplied"} == 0)
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.etcd_cluster }}: a member does not run what kubeadm's etcd.yaml says"
       - alert: EtcdLeftoverDataLarge
         # The archive of a cluster on a node takes no more than this.
         expr: max without (cluster) (etcd_operator_leftover_data_bytes >= 32 * 2^30)

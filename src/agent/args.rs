@@ -74,13 +74,18 @@ impl AgentArgs {
     /// A cluster's paths on the node, which the keeper uses too.
     #[must_use]
     pub fn node_paths(&self, cluster: &str) -> Paths {
-        Paths::new(&self.operator_root, &self.data_root, &self.namespace, cluster)
+        let local = self.paths(cluster);
+        let on_node = |path: &Path| match path.strip_prefix(&self.host_root) {
+            Ok(relative) => Path::new("/").join(relative),
+            Err(_) => path.to_owned(),
+        };
+        Paths { dir: on_node(&local.dir), data: on_node(&local.data), ..local }
     }
 
     /// A cluster's paths in the agent's container.
     #[must_use]
     pub fn paths(&self, cluster: &str) -> Paths {
-        Paths::new(
+        Paths::find(
             &self.local_path(&self.operator_root),
             &self.local_path(&self.data_root),
             &self.namespace,

@@ -18,6 +18,7 @@ mod boot;
 mod error;
 pub mod host;
 mod job;
+mod kubeadm;
 mod member;
 mod problem;
 mod reconcile;

@@ -10,7 +10,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use etcd_operator_api::member::{EtcdMember, EtcdMemberStatus, SnapshotStatus};
+use etcd_operator_api::member::{EtcdMember, EtcdMemberStatus, KubeadmStatus, SnapshotStatus};
 use etcd_operator_api::relay::RelayStatus;
 use etcd_operator_client::clock;
 use kube::ResourceExt as _;
@@ -24,6 +24,8 @@ use crate::boot::{self, BootJobs};
 use crate::error::AgentError;
 use crate::host::sockets;
 use crate::job::Job;
+use crate::kubeadm::ArchiveJob;
+use crate::kubeadm::takeover::TakeoverJob;
 use crate::member::seat;
 use crate::problem::{Problem, ProblemReason};
 use crate::relay;
@@ -55,8 +57,11 @@ pub(crate) struct Reconciler {
     restore: RestoreJob,
     drill: DrillJob,
     wal_check: WalCheck,
+    takeover: TakeoverJob,
+    archive: ArchiveJob,
     api_servers: ApiServerTracker,
     relay: Option<RelayStatus>,
+    kubeadm: Option<KubeadmStatus>,
     direct_clients: Option<Vec<String>>,
 }
 
@@ -73,8 +78,11 @@ impl Reconciler {
             restore: RestoreJob::default(),
             drill: DrillJob::default(),
             wal_check: WalCheck::default(),
+            takeover: TakeoverJob::default(),
+            archive: ArchiveJob::default(),
             api_servers: ApiServerTracker::default(),
             relay: None,
+            kubeadm: None,
             direct_clients: None,
         }
     }
@@ -119,6 +127,7 @@ impl Reconciler {
             member_address(member).is_some_and(|ip| !self.agent.host.has_address(ip));
         status.api_servers = self.api_servers.update(api_servers, &previous.api_servers);
         self.relay.clone_from(&status.relay);
+        self.kubeadm.clone_from(&status.kubeadm);
         match scan {
             Scan::Full => self.direct_clients.clone_from(&status.direct_clients),
             Scan::Quick => status.direct_clients.clone_from(&self.direct_clients),
@@ -132,6 +141,13 @@ impl Reconciler {
         status.restore = self.restore.reconcile(agent, member, restore, changed);
         status.drill = self.drill.reconcile(agent, member, drill, changed);
         status.backups = self.backups.reconcile(agent, member, &previous.backups, changed);
+        if let Some(kubeadm) = status.kubeadm.as_mut().filter(|kubeadm| kubeadm.installed) {
+            let failure = self.takeover.reconcile(agent, member, changed);
+            if let Some(why) = failure.filter(|_| !kubeadm.failure.is_empty()) {
+                kubeadm.failure = why;
+            }
+            self.archive.reconcile(agent, agent.args.paths(&member.spec.cluster_name), changed);
+        }
         problems.extend(self.check_wal(member, &mut status).err());
         (status, problems)
     }
@@ -145,15 +161,16 @@ impl Reconciler {
         scan: Scan,
     ) -> Outcome {
         let last_relay = self.relay.as_ref().or(previous.relay.as_ref());
-        let relay = relay::fetch_status(&self.agent, last_relay).await;
+        let relay = relay::fetch_status(&self.agent, member, last_relay).await;
         let quorum = seat::check_quorum(&self.agent, member).await;
         let (agent, member, boot_pki) =
             (Arc::clone(&self.agent), Arc::clone(member), boot.pki.clone());
+        let kubeadm = self.kubeadm.clone().or_else(|| previous.kubeadm.clone());
         let span = tracing::Span::current();
         // A disk can stall for seconds, which must not block timers and connections.
         let task = tokio::task::spawn_blocking(move || {
             let _span = span.enter();
-            node_files::sync(&agent, &member, boot_pki, scan, quorum.as_ref(), relay)
+            node_files::sync(&agent, &member, boot_pki, scan, quorum.as_ref(), relay, kubeadm)
         });
         task.await.unwrap_or_else(|error| {
             let message = format!("the reconcile was interrupted: {error}; see the agent's log");

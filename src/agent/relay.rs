@@ -9,8 +9,9 @@ use std::path::PathBuf;
 use etcd_operator_api::member::{EtcdMember, Role};
 use etcd_operator_api::relay::{RelaySpec, RelayStatus};
 use etcd_operator_node::contract::Order;
+use etcd_operator_node::kubeadm::{HELD, RUN_DIR};
 use etcd_operator_node::order::is_self_hosted;
-use etcd_operator_relay::files::{Config, FORMAT, Paths, State, failure_of};
+use etcd_operator_relay::files::{Config, FORMAT, Kubeadm, Paths, State, failure_of};
 use etcd_operator_relay::status::Status;
 use etcd_operator_types::Ports;
 use etcd_operator_types::url::strict_address;
@@ -20,8 +21,9 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use crate::agent::Agent;
 use crate::args::AgentArgs;
-use crate::host::static_pods::{self, Priority};
+use crate::host::static_pods::{self, Access, Priority};
 use crate::host::{binary, files, sockets};
+use crate::kubeadm::Supported;
 use crate::member::keys::{self, KeySet};
 use crate::problem::{Problem, ProblemReason};
 use crate::validate::allow_image;
@@ -133,11 +135,7 @@ impl<'a> Relay<'a> {
             files::write_json(&self.paths.config(), config, files::SECRET)?;
         }
         if let Some(image) = image.filter(|_| !self.manifest().exists()) {
-            files::write(
-                &self.manifest(),
-                self.render(image, config.port)?.as_bytes(),
-                files::SECRET,
-            )?;
+            files::write(&self.manifest(), self.render(image, config)?.as_bytes(), files::SECRET)?;
             tracing::info!(cluster = self.cluster, image, "wrote the relay's static pod manifest");
         }
         Ok(())
@@ -154,13 +152,18 @@ impl<'a> Relay<'a> {
     fn apply(
         &self,
         spec: &RelaySpec,
+        kubeadm: Option<&Supported>,
         own: Option<&str>,
         running: Option<&str>,
     ) -> Result<(), Problem> {
-        let image = spec.image.as_deref().filter(|_| !self.manifest().exists());
-        image.map_or(Ok(()), |image| {
-            allow_image("spec.relay.image", image, &self.args.allowed_image_prefixes)
-        })?;
+        let image = match (spec.image.as_deref().filter(|_| !self.manifest().exists()), kubeadm) {
+            (Some(_), Some(kubeadm)) => Some(kubeadm.manifest.image()),
+            (Some(image), None) => {
+                allow_image("spec.relay.image", image, &self.args.allowed_image_prefixes)?;
+                Some(image)
+            }
+            (None, _) => None,
+        };
         let installed =
             match self.config()?.map_or_else(|| self.lost_config(), |config| Ok(Some(config)))? {
                 Some(config) => config,
@@ -179,6 +182,14 @@ impl<'a> Relay<'a> {
             cluster_id: Some(spec.cluster_id.clone()),
             lineage: u64::try_from(spec.lineage).unwrap_or_default(),
             endpoints: spec.endpoints.clone(),
+            kubeadm: kubeadm.map(|Supported { member, .. }| Kubeadm {
+                address: member.loopback,
+                held: HELD.into(),
+                member: vec![
+                    (Ipv4Addr::LOCALHOST, Ports::SELF_HOSTED.client_http).into(),
+                    member.client,
+                ],
+            }),
             ..installed
         };
         self.install(&config, image)?;
@@ -209,7 +220,7 @@ impl<'a> Relay<'a> {
 
     /// The pod has no liveness probe: a restart would close the port, and the supervisor watches
     /// its worker itself.
-    fn render(&self, image: &str, port: u16) -> Result<String, Problem> {
+    fn render(&self, image: &str, config: &Config) -> Result<String, Problem> {
         let dir = self.args.node_paths(self.cluster).dir.to_string_lossy().into_owned();
         let requests = [("cpu", "100m"), ("memory", "32Mi")]
             .map(|(name, amount)| (name.to_owned(), Quantity(amount.to_owned())));
@@ -234,28 +245,42 @@ impl<'a> Relay<'a> {
             }]),
             ..Container::default()
         };
+        let mut spec = PodSpec {
+            containers: vec![container],
+            volumes: Some(vec![static_pods::host_directory("operator", &dir)]),
+            ..static_pods::host_pod(Priority::NODE_CRITICAL)
+        };
+        if config.kubeadm.is_some() {
+            static_pods::mount(&mut spec, "run", RUN_DIR.as_ref(), Access::Create);
+            static_pods::mount_linked_certificates(&mut spec, &self.args.paths(self.cluster));
+        }
         static_pods::encode(&Pod {
             metadata: ObjectMeta {
                 name: Some(format!("relay-etcd-{}", self.cluster)),
                 namespace: Some(self.args.namespace.clone()),
                 uid: Some(static_pods::uid(&format!("relay {image} {dir}"), &self.args.node_name)),
                 labels: Some([(CLUSTER_LABEL.to_owned(), self.cluster.to_owned())].into()),
-                annotations: Some([(PORT_ANNOTATION.to_owned(), port.to_string())].into()),
+                annotations: Some([(PORT_ANNOTATION.to_owned(), config.port.to_string())].into()),
                 ..ObjectMeta::default()
             },
-            spec: Some(PodSpec {
-                containers: vec![container],
-                volumes: Some(vec![static_pods::host_directory("operator", &dir)]),
-                ..static_pods::host_pod(Priority::NODE_CRITICAL)
-            }),
+            spec: Some(spec),
             status: None,
         })
     }
 }
 
 /// Fetches the status of the relay that the last reconcile found, if any.
-pub(crate) async fn fetch_status(agent: &Agent, last: Option<&RelayStatus>) -> Option<Status> {
-    agent.host.relay_status(strict_address(&last?.endpoint)?.port()).await
+pub(crate) async fn fetch_status(
+    agent: &Agent,
+    member: &EtcdMember,
+    last: Option<&RelayStatus>,
+) -> Option<Status> {
+    let port = match member.spec.kubeadm {
+        // The endpoint may be etcd's own port.
+        Some(_) => Relay::new(&agent.args, &member.spec.cluster_name).config().ok()??.port,
+        None => strict_address(&last?.endpoint)?.port(),
+    };
+    agent.host.relay_status(port).await
 }
 
 /// Applies `spec`, if given, and returns the relay's status. A problem stays out of
@@ -264,12 +289,13 @@ pub(crate) fn reconcile(
     agent: &Agent,
     member: &EtcdMember,
     spec: Option<&RelaySpec>,
+    kubeadm: Option<&Supported>,
     reported: Option<Status>,
 ) -> Option<RelayStatus> {
     let relay = Relay::new(&agent.args, &member.spec.cluster_name);
     let running = reported.as_ref().and_then(|status| status.binary.as_deref());
     let problem = spec
-        .and_then(|spec| relay.apply(spec, agent.hashes.own(), running).err())
+        .and_then(|spec| relay.apply(spec, kubeadm, agent.hashes.own(), running).err())
         .map(|problem| problem.message);
     let Some(config) = relay.config().ok().flatten() else {
         return problem.map(|message| RelayStatus { message, ..RelayStatus::default() });
@@ -284,9 +310,11 @@ pub(crate) fn reconcile(
         }
         Some(_) => None,
     };
-    let Status { binary, members, .. } = reported.unwrap_or_default();
+    let Status { binary, members, has_taken_over, .. } = reported.unwrap_or_default();
+    let of_etcd =
+        config.kubeadm.filter(|_| has_taken_over).map(|it| format!("https://{}", it.address));
     Some(RelayStatus {
-        endpoint: etcd_operator_relay::url(config.port),
+        endpoint: of_etcd.unwrap_or_else(|| etcd_operator_relay::url(config.port)),
         healthy: health.is_none(),
         members,
         binary,
@@ -312,9 +340,14 @@ pub(crate) fn direct_clients(args: &AgentArgs, member: &EtcdMember) -> Option<Ve
     sockets::listener(&sockets, &listener)?;
     let remotes =
         sockets::clients(&sockets, &[listener]).into_iter().flat_map(|count| count.remotes);
+    // On a kubeadm node, the client port on loopback is the relay's.
+    let is_relayed = |ip: &str| {
+        member.spec.kubeadm.is_some()
+            && ip.parse().is_ok_and(|ip: std::net::IpAddr| ip.is_loopback())
+    };
     Some(
         remotes
-            .filter(|(_, connections)| *connections >= DIRECT_CONNECTIONS)
+            .filter(|(ip, connections)| *connections >= DIRECT_CONNECTIONS && !is_relayed(ip))
             .map(|(ip, _)| ip)
             .collect(),
     )
@@ -350,12 +383,12 @@ mod tests {
         let state = State { format: FORMAT, installation: "install-1".into(), ..State::default() };
         files::write_json(&relay.paths.state(), &state, files::SECRET).unwrap();
         std::fs::write(relay.paths.config(), "{").unwrap();
-        relay.apply(&spec(), None, None).unwrap();
+        relay.apply(&spec(), None, None, None).unwrap();
         let config = relay.config().unwrap().unwrap();
         assert_eq!((config.port, config.installation.as_str()), (4000, "install-1"));
 
         std::fs::remove_dir_all(&relay.paths.dir).unwrap();
-        relay.apply(&spec(), None, None).unwrap();
+        relay.apply(&spec(), None, None, None).unwrap();
         assert_eq!(relay.config().unwrap().unwrap().port, 4000);
     }
 
@@ -366,14 +399,14 @@ mod tests {
         let (relay, spec) = (installed(&args), RelaySpec { binary: Some("new".into()), ..spec() });
         let staged = relay.paths.staged("new");
         std::fs::write(failure_of(&staged), "it stopped responding").unwrap();
-        let message = relay.apply(&spec, Some("new"), Some("old")).unwrap_err().message;
+        let message = relay.apply(&spec, None, Some("new"), Some("old")).unwrap_err().message;
         assert!(
             message.contains("it stopped responding") && message.contains("relay-new.failed"),
             "{message}"
         );
         assert!(!staged.exists());
         std::fs::remove_file(failure_of(&staged)).unwrap();
-        relay.apply(&spec, Some("new"), Some("old")).unwrap();
+        relay.apply(&spec, None, Some("new"), Some("old")).unwrap();
         assert!(staged.exists());
     }
 }

@@ -53,6 +53,7 @@ pub(crate) fn member() -> EtcdMember {
             certificates: None,
             seat: Some(seat()),
             boot: None,
+            kubeadm: None,
             relay: None,
             count_clients: Vec::new(),
             count_operator_connections: Vec::new(),
@@ -110,6 +111,8 @@ fn seat() -> Seat {
             drain: None,
             archive: None,
             retire: false,
+            adopt: None,
+            release: None,
         },
     }
 }

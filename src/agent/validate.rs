@@ -49,6 +49,10 @@ pub fn validate(member: &EtcdMember) -> Result<(), Problem> {
     if let Some(relay) = &spec.relay {
         check_relay(relay)?;
     }
+    if spec.kubeadm.as_ref().is_some_and(|kubeadm| kubeadm.client_requests.len() > ENTRIES) {
+        let rule = format!("has more than {ENTRIES} entries");
+        return Err(invalid("spec.kubeadm.clientRequests", &rule));
+    }
     addresses("spec.countClients", &spec.count_clients)?;
     addresses("spec.countOwn", &spec.count_operator_connections)?;
     if let Some(preflight) = &spec.preflight {
@@ -72,7 +76,7 @@ pub fn validate(member: &EtcdMember) -> Result<(), Problem> {
 /// Checks that the spec has the sections of its role and no others.
 fn check_role(spec: &EtcdMemberSpec) -> Result<(), Problem> {
     match (spec.role, &spec.seat, &spec.boot) {
-        (Role::Member, Some(seat), None) => check_seat(seat, &spec.node_name, spec.generation)?,
+        (Role::Member, Some(seat), None) => check_seat(seat, spec)?,
         (Role::Member, None, _) => {
             return Err(invalid("spec.seat", "is required with role Member"));
         }
@@ -80,7 +84,7 @@ fn check_role(spec: &EtcdMemberSpec) -> Result<(), Problem> {
         (Role::Boot, _, None) => return Err(invalid("spec.boot", "is required with role Boot")),
         (Role::Candidate, None, None) => {}
         (Role::Candidate, Some(seat), None) if seat.order.run == RunSpec::Stop => {
-            check_seat(seat, &spec.node_name, spec.generation)?;
+            check_seat(seat, spec)?;
         }
         (Role::Candidate, Some(_), None) => {
             return Err(invalid(
@@ -159,7 +163,7 @@ fn check_backups(orders: &[BackupRequest]) -> Result<(), Problem> {
     Ok(())
 }
 
-fn check_seat(seat: &Seat, node: &str, generation: i64) -> Result<(), Problem> {
+fn check_seat(seat: &Seat, spec: &EtcdMemberSpec) -> Result<(), Problem> {
     validate_pod(&seat.pod)?;
     if let Some(image) = &seat.check_image {
         check_image("spec.seat.prove", image)?;
@@ -178,7 +182,7 @@ fn check_seat(seat: &Seat, node: &str, generation: i64) -> Result<(), Problem> {
             &format!("{} must be a SHA-256 of 64 lower-case hex digits", shown(hash)),
         ));
     }
-    check_order(&seat.order, node, generation)?;
+    check_order(&seat.order, spec)?;
     let mut ports = BTreeSet::new();
     let listeners = [&seat.order.peer_url, &seat.order.client_url]
         .map(|url| endpoint("", url).map_or(0, |address| address.port()));
@@ -200,7 +204,7 @@ fn check_seat(seat: &Seat, node: &str, generation: i64) -> Result<(), Problem> {
     Ok(())
 }
 
-fn check_order(order: &OrderSpec, node: &str, generation: i64) -> Result<(), Problem> {
+fn check_order(order: &OrderSpec, spec: &EtcdMemberSpec) -> Result<(), Problem> {
     if order.sequence < 0 {
         return Err(invalid("spec.seat.order.sequence", "must not be negative"));
     }
@@ -212,10 +216,10 @@ fn check_order(order: &OrderSpec, node: &str, generation: i64) -> Result<(), Pro
     }
     // The name is that of a directory next to the archive and to other members' data, so only this
     // exact value is safe.
-    if order.member_name != format!("{node}-{generation}") {
+    if order.member_name != spec.member_name() {
         return Err(invalid(
             "spec.seat.order.memberName",
-            "must be <spec.nodeName>-<spec.generation>",
+            "must be <spec.nodeName>-<spec.generation>, or <spec.nodeName> with spec.kubeadm",
         ));
     }
     check_finalize(order)?;
@@ -228,12 +232,15 @@ fn check_order(order: &OrderSpec, node: &str, generation: i64) -> Result<(), Pro
     if let Some(member) = &order.member_id {
         hex_id("spec.seat.order.memberID", member)?;
     }
-    let restart = order.restart.as_ref().map(|restart| restart.id.clone());
+    let [restart, adopt, release] = [&order.restart, &order.adopt, &order.release]
+        .map(|request| request.as_ref().map(|request| request.id.clone()));
     for (field, value) in [
         ("bootstrap", &order.bootstrap),
         ("drain", &order.drain),
         ("archive", &order.archive),
         ("restart", &restart),
+        ("adopt", &adopt),
+        ("release", &release),
     ] {
         if let Some(value) = value {
             id(&format!("spec.seat.order.{field}"), value)?;

@@ -3,11 +3,13 @@
 //! translated, ignored or rejected.
 
 mod etcd;
+mod kubeadm;
 mod pod;
 mod spec;
 mod status;
 
 pub use etcd::{Defragment, EtcdPolicy};
+pub use kubeadm::{AdoptedNode, AdoptionStatus, Kubeadm};
 pub use pod::{PodPolicy, Resources};
 pub use spec::{
     CONTROL_PLANE_LABEL, CaRef, DEFAULT_CA_SECRET, DEFAULT_REPOSITORY, EtcdCluster,

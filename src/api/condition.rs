@@ -47,6 +47,8 @@ pub enum ConditionType {
     FieldIgnored,
     /// All keepers run the operator's version.
     KeepersCurrent,
+    /// The adopted members run what kubeadm's manifests say.
+    ManifestsApplied,
     /// The last run of an EtcdBackup produced a backup.
     Succeeded,
 }
@@ -75,6 +77,8 @@ pub enum ConditionReason {
     AsWanted,
     /// Some keepers do not run the operator's version.
     KeepersOutdated,
+    /// kubeadm's manifest has changed on some nodes, and their members have not been restarted.
+    RolloutPending,
     /// An agent or a keeper cannot apply its desired state.
     NodeProblem,
     /// The spec has fields that have no effect.

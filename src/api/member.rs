@@ -3,6 +3,7 @@
 mod backup;
 mod boot;
 mod keeper;
+mod kubeadm;
 mod preflight;
 mod seat;
 mod spec;
@@ -14,6 +15,7 @@ pub use backup::{
 };
 pub use boot::{BootDrain, BootDrainStep, BootSpec, BootStatus};
 pub use keeper::{HandOverStatus, KeeperHandOverStep, KeeperStatus, ORDER_REJECTED};
+pub use kubeadm::{ClientRequest, KubeadmSpec, KubeadmStatus, ManifestStatus};
 pub use preflight::{Check, PreflightSpec, PreflightStatus};
 pub use seat::{OrderSpec, Pod, RestartSpec, RollOut, RunSpec, Seat, Settings};
 pub use spec::{Certificates, ENTRIES, EtcdMember, EtcdMemberSpec, Role, boot_name, lists_url};

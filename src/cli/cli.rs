@@ -12,6 +12,8 @@ use etcd_operator_keeper::{DrillArgs, ImageCheckArgs};
 use crate::completion::{self, CompletionFlags};
 use crate::crds::CrdsFlags;
 use crate::flags::{AgentFlags, ControllerFlags, DrillFlags, ImageCheckFlags, KeeperFlags};
+use crate::install::kubeadm::adopt::{self, AdoptArgs};
+use crate::install::kubeadm::release::{self, ReleaseArgs};
 use crate::install::{InstallArgs, UninstallArgs};
 use crate::kubectl::KubectlArgs;
 use crate::pivot::PivotArgs;
@@ -53,17 +55,27 @@ pub fn run() -> ExitCode {
 /// What to run.
 #[derive(Subcommand)]
 pub enum Command {
-    // These two take their help text from their arguments' types.
+    // These four take their help text from their arguments' types.
     #[allow(missing_docs)]
     Install(Box<InstallArgs>),
     #[allow(missing_docs)]
     Uninstall(UninstallArgs),
+    #[allow(missing_docs)]
+    Adopt(Box<AdoptArgs>),
+    #[allow(missing_docs)]
+    Release(ReleaseArgs),
     /// Run the controller, which reconciles EtcdClusters, backups and restores (a Deployment).
     Controller(ControllerFlags),
     /// Run the agent, which manages the members on one node (a DaemonSet).
     Agent(AgentFlags),
     /// Supervise etcd as PID 1 of its static pod (internal).
     Keeper(KeeperFlags),
+    /// Idle in the place of kubeadm's etcd (internal).
+    StandIn {
+        /// The command of kubeadm's pod, which is not run.
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        command: Vec<String>,
+    },
     /// Check an etcd image before a rollout (internal).
     Prove(ImageCheckFlags),
     /// Test that a backup can be restored (internal).
@@ -110,6 +122,10 @@ impl Command {
                 process::start_logging();
                 flags.run()
             }
+            Self::StandIn { .. } => {
+                process::start_logging();
+                etcd_operator_keeper::stand_in()
+            }
             Self::Prove(ImageCheckFlags { dir, etcd, image }) => {
                 process::start_logging();
                 etcd_operator_keeper::check_image(ImageCheckArgs { dir, etcd, image })
@@ -132,6 +148,8 @@ impl Command {
             }),
             Self::Install(args) => crate::install::main(&args),
             Self::Uninstall(args) => crate::install::uninstall::main(&args),
+            Self::Adopt(args) => adopt::main(&args),
+            Self::Release(args) => release::main(&args),
             Self::Pivot(args) => crate::pivot::main(args),
             Self::Relay(args) => crate::relay::main(args),
             Self::Snapshot(args) => crate::snapshot::main(args),

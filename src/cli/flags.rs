@@ -9,7 +9,8 @@ use clap::Args;
 use etcd_operator_agent::AgentArgs;
 use etcd_operator_client::ClientOptions;
 use etcd_operator_controller::{ControllerArgs, LeaseTimes, Metrics, RollOutTimers};
-use etcd_operator_keeper::KeeperArgs;
+use etcd_operator_keeper::{KeeperArgs, KubeadmArgs};
+use etcd_operator_node::kubeadm::{Arguments, HELD};
 
 /// How to reach the Kubernetes API.
 #[derive(Args, Clone, Debug)]
@@ -88,6 +89,16 @@ pub struct ControllerFlags {
         value_name = "SECONDS"
     )]
     replace_after: u64,
+    /// How long a member must stay healthy with a new pod, or after its adoption or release, before
+    /// the next member follows. From 5 to 120.
+    #[arg(
+        long,
+        env = "ETCD_OPERATOR_SETTLE_TIME",
+        default_value_t = RollOutTimers::default().settle.as_secs(),
+        value_parser = clap::value_parser!(u64).range(5..=120),
+        value_name = "SECONDS"
+    )]
+    settle_time: u64,
     /// Address for /metrics, /livez and /readyz over plain HTTP, or "off". Replicas on the same
     /// node use the next free port, of four in all.
     #[arg(
@@ -169,7 +180,10 @@ impl From<ControllerFlags> for ControllerArgs {
                 .collect(),
             learner_timeout: Duration::from_secs(flags.learner_patience),
             replace_after: Duration::from_secs(flags.replace_after),
-            roll_out: RollOutTimers::default(),
+            roll_out: RollOutTimers {
+                settle: Duration::from_secs(flags.settle_time),
+                ..RollOutTimers::default()
+            },
             lease: LeaseTimes {
                 duration: Duration::from_secs(flags.lease_duration),
                 renew_deadline: Duration::from_secs(flags.lease_renew_deadline),
@@ -282,6 +296,15 @@ pub struct KeeperFlags {
     /// Loopback port of the probes.
     #[arg(long, value_name = "PORT")]
     probe_port: u16,
+    /// kubeadm's `etcd.yaml`, if this member was adopted. `--data` is then etcd's own directory.
+    #[arg(long, value_name = "FILE", requires = "image")]
+    kubeadm_manifest: Option<PathBuf>,
+    /// The image of this pod, for an adopted member.
+    #[arg(long)]
+    image: Option<String>,
+    /// An argument with which kubeadm's pod ran etcd (repeatable).
+    #[arg(long = "etcd-arg", value_name = "ARGUMENT", allow_hyphen_values = true)]
+    etcd_args: Vec<String>,
     /// Read the files, print what would be done, and exit.
     #[arg(long)]
     self_check: bool,
@@ -298,6 +321,12 @@ impl KeeperFlags {
             probe_port: self.probe_port,
             archive_limit: etcd_operator_node::ARCHIVE_LIMIT,
             timing: etcd_operator_keeper::clock::Timing::default(),
+            kubeadm: self.kubeadm_manifest.zip(self.image).map(|(manifest, image)| KubeadmArgs {
+                manifest,
+                held: HELD.into(),
+                image,
+                arguments: Arguments::new(self.etcd_args.iter().map(String::as_str)),
+            }),
         };
         if self.self_check {
             etcd_operator_keeper::self_check(args)

@@ -132,6 +132,16 @@ pub enum CaError {
          certificate can only be renewed with the same key and subject"
     )]
     Replaced { secret: String, member: String },
+    /// This is the normal state of a kubeadm cluster: the controller has only a client certificate.
+    #[error("the CA's key stays on the nodes")]
+    OnNodes,
+    #[error("no agent has signed the controller's client certificate yet")]
+    NotSignedYet,
+    #[error(
+        "no agent can sign the controller's client certificate: {0}; with an external CA, give one \
+         with `etcd-operator adopt --client-cert`"
+    )]
+    CannotSign(String),
 }
 
 /// Why etcd's state is unknown.

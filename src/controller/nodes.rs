@@ -29,6 +29,8 @@ use crate::error::{ControllerError, api_error};
 
 /// How long a cluster that is not at rest uses one list.
 const LIST_LIFETIME: Duration = Duration::from_secs(2);
+/// Cluster API puts this annotation on the Nodes of its Machines.
+const MACHINE: &str = "cluster.x-k8s.io/machine";
 /// A watch that no cluster has read for so long is stopped.
 const UNUSED: Duration = Duration::from_secs(300);
 
@@ -209,16 +211,20 @@ async fn follow(api: Api<Node>, selector: String, shared: Arc<Mutex<Option<ByNam
     }
 }
 
+/// Whether a Node belongs to a Machine of Cluster API.
+pub(crate) fn is_machine(node: &Node) -> bool {
+    node.annotations().contains_key(MACHINE)
+}
+
 /// Keeps only what is read; the rest is most of a Node.
 fn entry(mut node: Node) -> (String, Node) {
-    (node.metadata.managed_fields, node.metadata.annotations) = (None, None);
-    node.status =
-        node.status.map(|NodeStatus { addresses, allocatable, mut conditions, .. }| {
-            conditions
-                .iter_mut()
-                .for_each(|all| all.retain(|condition| condition.type_ == "Ready"));
-            NodeStatus { addresses, allocatable, conditions, ..NodeStatus::default() }
-        });
+    node.metadata.managed_fields = None;
+    node.annotations_mut().retain(|name, _| name == MACHINE);
+    node.status = node.status.map(|status| {
+        let NodeStatus { addresses, allocatable, mut conditions, node_info, .. } = status;
+        conditions.iter_mut().for_each(|all| all.retain(|condition| condition.type_ == "Ready"));
+        NodeStatus { addresses, allocatable, conditions, node_info, ..NodeStatus::default() }
+    });
     (node.name_any(), node)
 }
 

@@ -22,7 +22,7 @@ mod segment;
 mod v2;
 
 pub use commit::commit_all;
-pub use data_dir::{Damage, DataDir, classify, owner};
+pub use data_dir::{Damage, DataDir, classify, classify_shared, owner};
 pub use error::WalError;
 pub use frame::{Record, crc32c};
 pub use history::{History, history};

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use etcd_operator_node::contract::Paths;
+use etcd_operator_node::kubeadm::Arguments;
 
 use crate::clock::Timing;
 
@@ -21,10 +22,26 @@ pub struct KeeperArgs {
     pub archive_limit: u64,
     /// Intervals and timeouts.
     pub timing: Timing,
+    /// Set on a node whose etcd was set up by kubeadm. [`Self::data`] is then kubeadm's directory.
+    pub kubeadm: Option<KubeadmArgs>,
+}
+
+/// What the keeper needs on a kubeadm node.
+#[derive(Clone, Debug)]
+pub struct KubeadmArgs {
+    /// kubeadm's `etcd.yaml`.
+    pub manifest: PathBuf,
+    /// The file that exists while the keeper runs the member. A reboot must remove it.
+    pub held: PathBuf,
+    /// The image of the keeper's pod.
+    pub image: String,
+    /// The arguments with which kubeadm's pod ran that image.
+    pub arguments: Arguments,
 }
 
 impl KeeperArgs {
     pub(crate) fn paths(&self) -> Paths {
-        Paths { dir: self.dir.clone(), data: self.data.clone() }
+        let paths = Paths::of(self.dir.clone(), self.data.clone());
+        if self.kubeadm.is_some() { paths.with_kubeadm(&self.data) } else { paths }
     }
 }

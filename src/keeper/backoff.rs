@@ -49,6 +49,11 @@ impl Backoff {
         delay
     }
 
+    /// How often in a row etcd has exited early.
+    pub fn failures(&self) -> u32 {
+        self.failures
+    }
+
     pub fn may_retry_join(&self) -> bool {
         self.failed_joins < MAX_JOIN_RETRIES
     }

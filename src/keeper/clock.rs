@@ -40,6 +40,11 @@ pub struct Timing {
     pub quorum_loss: Duration,
     /// How long a new keeper must run before it becomes the binary that the kubelet starts.
     pub probation: Duration,
+    /// How long etcd may be down before the member is left to kubeadm's pod, if its manifest is in
+    /// place. kubeadm's etcd needs up to 14 s to stop.
+    pub stall: Duration,
+    /// How long the kubelet may take to start kubeadm's etcd before a release is undone.
+    pub release: Duration,
 }
 
 impl Default for Timing {
@@ -60,6 +65,8 @@ impl Default for Timing {
             self_check: Duration::from_secs(10),
             quorum_loss: Duration::from_secs(10),
             probation: Duration::from_secs(60),
+            stall: Duration::from_secs(30),
+            release: Duration::from_secs(60),
         }
     }
 }

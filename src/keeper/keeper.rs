@@ -16,6 +16,7 @@ use etcd_operator_types::{EtcdVersion, KeeperPhase, KeeperReason, MemberId};
 
 use crate::args::KeeperArgs;
 use crate::backoff::Backoff;
+use crate::kubeadm::facts::Kubeadm;
 use crate::probes::Health;
 use crate::process::events::Events;
 
@@ -34,6 +35,7 @@ pub struct Keeper {
     pub unknown_history: Option<MemberId>,
     pub backoff: Backoff,
     pub upgrade: UpgradeTracker,
+    pub kubeadm: Option<Kubeadm>,
     /// The ID of a pending recovery request, and when this process first saw it without a quorum.
     pub recovery_seen: Option<(String, Instant)>,
     order_stamp: Stamp,
@@ -73,6 +75,7 @@ impl Keeper {
             logged_mismatch: None,
         };
         Self {
+            kubeadm: args.kubeadm.clone().map(|kubeadm| Kubeadm::new(kubeadm, args.timing.stall)),
             args,
             paths,
             file,

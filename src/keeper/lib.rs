@@ -9,6 +9,7 @@
 //! - `recovery`: starts a new lineage from a snapshot or from a surviving member.
 //! - `start`: gathers the facts, decides with the start table, and launches etcd.
 //! - `keeper`: the state that all of these share.
+//! - `kubeadm`: decides whether the keeper or kubeadm's own pod runs the member.
 //! - `records`: the high-water mark and the lineage record, which are stored in etcd.
 //! - `process`: child processes, their output and their readiness.
 //!
@@ -19,6 +20,7 @@ mod backoff;
 pub mod clock;
 mod error;
 mod keeper;
+mod kubeadm;
 mod oneshot;
 mod probes;
 mod process;
@@ -30,7 +32,8 @@ mod upgrade;
 
 use std::process::ExitCode;
 
-pub use args::KeeperArgs;
+pub use args::{KeeperArgs, KubeadmArgs};
+pub use kubeadm::table as custody;
 pub use oneshot::drill::DrillArgs;
 pub use oneshot::image_check::ImageCheckArgs;
 use process::events::Events;
@@ -60,6 +63,23 @@ pub fn self_check(args: KeeperArgs) -> ExitCode {
 #[must_use]
 pub fn check_image(args: ImageCheckArgs) -> ExitCode {
     with_events(async |events| oneshot::image_check::run(args, events).await)
+}
+
+/// The stand-in's process, which idles until it is terminated.
+#[must_use]
+pub fn stand_in() -> ExitCode {
+    tracing::info!(
+        "this pod is a stand-in: etcd-operator runs this member, and etcd's log is in the pod \
+         etcd-<cluster>-<node>; `etcd-operator release --local` puts kubeadm's own pod back"
+    );
+    with_events(async |mut events| {
+        let far = || clock::instant() + std::time::Duration::from_secs(3600);
+        while events.next(far()).await != process::events::Event::Terminate {
+            // The processes of `kubectl exec` may leave orphans.
+            process::child::reap_orphans();
+        }
+        ExitCode::SUCCESS
+    })
 }
 
 /// Tests that a backup can be restored.

@@ -5,12 +5,12 @@ use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use etcd_operator_etcd::wal;
-use rustix::fs::{FlockOperation, fcntl_lock, flock, statvfs};
+use etcd_operator_etcd::wal::{self, DataDir};
+use rustix::fs::{CWD, FlockOperation, RenameFlags, fcntl_lock, flock, renameat_with, statvfs};
 use rustix::io::Errno;
 
 use crate::clock;
-use crate::contract::Paths;
+use crate::contract::{Layout, Paths};
 use crate::files::sync_dir;
 
 /// Identifies the data directory's file system by its ID and by the content of the marker file.
@@ -33,9 +33,9 @@ impl FileSystem {
     pub fn of(paths: &Paths) -> io::Result<Option<Self>> {
         let marker = match fs::read(paths.marker()) {
             Ok(marker) => marker,
-            Err(error) if is_missing(&error) => {
-                return Ok(None);
-            }
+            // An administrator or `kubeadm reset` may have emptied etcd's own directory.
+            Err(error) if is_missing(&error) && paths.layout == Layout::Kubeadm => Vec::new(),
+            Err(error) if is_missing(&error) => return Ok(None),
             Err(error) => return Err(error),
         };
         let marker = String::from_utf8_lossy(&marker)
@@ -61,6 +61,51 @@ impl FileSystem {
         let (id, marker) = recorded.split_once(' ').unwrap_or((recorded, ""));
         self.id == id || (!marker.is_empty() && self.marker == marker)
     }
+}
+
+/// Inspects a member's data.
+///
+/// # Errors
+/// When the file system fails.
+pub fn classify(paths: &Paths, member_name: &str) -> io::Result<DataDir> {
+    match paths.layout {
+        Layout::PerMember => wal::classify(&paths.member(member_name)),
+        Layout::Kubeadm if paths.tombstone().is_file() => Ok(DataDir::Empty),
+        Layout::Kubeadm => wal::classify_shared(&paths.data),
+    }
+}
+
+/// Whether anything is in the place of a member's data, other than a tombstone.
+#[must_use]
+pub fn has_files(paths: &Paths, member_name: &str) -> bool {
+    let files = paths.member_files(member_name);
+    files.exists() && !(paths.layout == Layout::Kubeadm && files.is_file())
+}
+
+/// Moves the data directory `from` into the place of a member's, which must have no files.
+///
+/// # Errors
+/// When the file system fails.
+pub fn install(paths: &Paths, member_name: &str, from: &Path) -> io::Result<()> {
+    let (to, files) = (paths.member_files(member_name), from.join("member"));
+    match paths.layout {
+        Layout::PerMember => fs::rename(from, to)?,
+        Layout::Kubeadm if to.is_file() => exchange(&files, &to)?,
+        Layout::Kubeadm => fs::rename(files, to)?,
+    }
+    sync_dir(&paths.data)
+}
+
+fn exchange(one: &Path, other: &Path) -> io::Result<()> {
+    Ok(renameat_with(CWD, one, CWD, other, RenameFlags::EXCHANGE)?)
+}
+
+/// Moves kubeadm's data into the new directory `to`, and leaves a tombstone in the same step.
+fn leave_tombstone(paths: &Paths, to: &Path) -> io::Result<()> {
+    fs::create_dir(to)?;
+    File::create(to.join("member"))?.sync_all()?;
+    exchange(&to.join("member"), &paths.tombstone())?;
+    sync_dir(to)
 }
 
 /// Why data cannot be locked or moved.
@@ -162,7 +207,7 @@ pub fn fits_archive(paths: &Paths, member_name: &str, limit: u64) -> Result<(), 
         size => Ok(size.unwrap_or(0)),
     };
     let archive = paths.archive();
-    let (held, more) = (size_of(archive.clone())?, size_of(paths.member(member_name))?);
+    let (held, more) = (size_of(archive.clone())?, size_of(paths.member_files(member_name))?);
     if held.saturating_add(more) > limit {
         return Err(ArchiveError::Full { archive, held, more, limit });
     }
@@ -193,7 +238,10 @@ pub fn archive(paths: &Paths, member_name: &str, limit: u64) -> Result<PathBuf, 
             Ok(_) => number += 1,
         }
     };
-    fs::rename(&from, &to).map_err(io(&to))?;
+    match paths.layout {
+        Layout::PerMember => fs::rename(&from, &to).map_err(io(&to))?,
+        Layout::Kubeadm => leave_tombstone(paths, &to).map_err(io(&to))?,
+    }
     sync_dir(&archive).map_err(io(&archive))?;
     sync_dir(&paths.data).map_err(io(&paths.data))?;
     Ok(to)
@@ -222,7 +270,7 @@ mod tests {
     use super::*;
 
     fn paths(dir: &Path) -> Paths {
-        let paths = Paths { dir: dir.join("op"), data: dir.join("data") };
+        let paths = Paths::of(dir.join("op"), dir.join("data"));
         fs::create_dir_all(paths.member("cp1-1").join("member/snap")).unwrap();
         fs::create_dir_all(paths.member("cp1-1").join("member/wal")).unwrap();
         fs::write(paths.member("cp1-1").join("member/snap/db"), [0; 1000]).unwrap();

@@ -8,6 +8,7 @@ pub mod disk;
 pub mod files;
 pub mod host;
 pub mod identity;
+pub mod kubeadm;
 pub mod lineage;
 pub mod order;
 pub mod peers;

@@ -97,6 +97,13 @@ pub fn flags(
     }
     flags.extend(version_flags(etcd, version, start));
     flags.extend(tuning_flags(etcd));
+    flags.extend(start_flags(order, start)?);
+    Ok(flags)
+}
+
+/// The flags that say which cluster etcd joins or bootstraps if it finds no data.
+pub(crate) fn start_flags(order: &Order, start: &Start<'_>) -> Result<Vec<String>, PeerUrlDiffers> {
+    let (name, etcd, mut flags) = (&order.member_name, &order.etcd, Vec::new());
     match start {
         Start::Data(_) => {
             flags.push(format!("--initial-cluster={name}={}", etcd.peer_url));
@@ -155,7 +162,7 @@ fn version_flags(etcd: &EtcdSettings, version: &EtcdVersion, start: &Start<'_>) 
 }
 
 /// The settings that override etcd's defaults.
-fn tuning_flags(etcd: &EtcdSettings) -> Vec<String> {
+pub(crate) fn tuning_flags(etcd: &EtcdSettings) -> Vec<String> {
     let mut flags = Vec::new();
     for (flag, value) in [
         ("quota-backend-bytes", etcd.quota_backend_bytes),
@@ -228,7 +235,7 @@ mod tests {
     use crate::order::tests::order;
 
     fn rendered(version: &str, start: &Start<'_>) -> Vec<String> {
-        let paths = Paths { dir: "/op".into(), data: "/data".into() };
+        let paths = Paths::of("/op".into(), "/data".into());
         let version =
             parse_version_output(&format!("etcd Version: {version}\nGit SHA: x\n")).unwrap();
         flags(&order(1, 1), &paths, &version, start).unwrap()
@@ -268,7 +275,7 @@ mod tests {
                         member-00000000000000a2=https://10.0.0.2:2380";
         assert!(flags.contains(&expected.to_owned()), "{flags:#?}");
         assert!(flags.contains(&"--initial-cluster-state=existing".to_owned()));
-        let paths = Paths { dir: "/op".into(), data: "/data".into() };
+        let paths = Paths::of("/op".into(), "/data".into());
         let moved =
             Members { members: vec![member(0xa1, "", &["https://10.0.0.7:2380"])], ..members };
         let version = EtcdVersion::new(3, 6, 16);

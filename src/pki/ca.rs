@@ -21,6 +21,12 @@ const CA_VALIDITY: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 /// accept it.
 const BACKDATE: Duration = Duration::from_secs(24 * 3600);
 
+/// The name in the controller's client certificate.
+pub const CONTROLLER: &str = "etcd-operator-controller";
+/// How long a controller's certificate is valid if an agent signs it.
+const CONTROLLER_VALIDITY: Duration = Duration::from_secs(24 * 3600);
+const CONTROLLER_BACKDATE: Duration = Duration::from_secs(3600);
+
 /// Why a CA cannot be loaded, or a certificate cannot be signed.
 #[derive(Debug, thiserror::Error)]
 pub enum PkiError {
@@ -122,6 +128,21 @@ impl Ca {
             .map_err(to_error)
     }
 
+    /// Signs the CSR of a controller that has no access to this CA's key, for one day.
+    ///
+    /// # Errors
+    /// When the CSR cannot be parsed, or its signature is wrong.
+    pub fn sign_controller(&self, csr: &str, now: Timestamp) -> Result<String, PkiError> {
+        let sign = || {
+            let mut params = leaf(CONTROLLER, Usage::Client, Names::default(), now)?;
+            let now = UNIX_EPOCH + now.since(Timestamp::EPOCH);
+            params.not_before = (now - CONTROLLER_BACKDATE).into();
+            params.not_after = (now + CONTROLLER_VALIDITY).into();
+            self.issuer.sign(params, &CertificateSigningRequestParams::from_pem(csr)?.public_key)
+        };
+        sign().map_err(controller_error)
+    }
+
     /// Issues a client certificate for this process. Its key stays in memory.
     ///
     /// # Errors
@@ -170,6 +191,20 @@ impl Ca {
         params.not_after = (now + CA_VALIDITY).into();
         Ok((params.self_signed(&key).map_err(to_error)?.pem(), key.serialize_pem()))
     }
+}
+
+/// Generates a controller's key, and returns its CSR and the key in PEM format.
+///
+/// # Errors
+/// When key generation fails.
+pub fn controller_request() -> Result<(String, String), PkiError> {
+    let key = KeyPair::generate().map_err(controller_error)?;
+    let request = CertificateParams::default().serialize_request(&key);
+    Ok((request.and_then(|request| request.pem()).map_err(controller_error)?, key.serialize_pem()))
+}
+
+fn controller_error(error: rcgen::Error) -> PkiError {
+    PkiError::Csr { node: CONTROLLER.to_owned(), usage: Usage::Client, why: error.to_string() }
 }
 
 fn leaf(

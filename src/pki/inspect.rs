@@ -32,7 +32,11 @@ pub fn is_due(cert: &str, now: Timestamp) -> bool {
 #[must_use]
 pub fn expiries(member: &EtcdMember) -> Vec<(&'static str, Timestamp)> {
     let Some(Certificates { ca, peer, server, client }) = &member.spec.certificates else {
-        return Vec::new();
+        // kubeadm's certificates are only on the node.
+        let status = member.status.as_ref().filter(|status| status.kubeadm.is_some());
+        let seconds = status.and_then(|status| u64::try_from(status.certificates_expire_at?).ok());
+        let expiry = seconds.map(|seconds| Timestamp::from_millis(seconds.saturating_mul(1000)));
+        return expiry.map(|expiry| ("server", expiry)).into_iter().collect();
     };
     let installed =
         member.status.as_ref().and_then(|status| status.certificates_expire_at).unwrap_or(i64::MAX);

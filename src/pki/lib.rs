@@ -1,11 +1,11 @@
-//! The CA of an etcd cluster, and the certificates that it signs. Agents never have its key.
+//! The CA of an etcd cluster, and the certificates that it signs.
 
 mod ca;
 mod inspect;
 mod issuer;
 mod read;
 
-pub use ca::{Ca, Names, PkiError, Usage};
+pub use ca::{CONTROLLER, Ca, Names, PkiError, Usage, controller_request};
 pub use inspect::{
     covers, expiries, is_due, is_same, matches, names, names_issuer, same_key, validity,
 };

@@ -10,6 +10,7 @@
 pub mod admission;
 pub mod backup;
 mod base;
+pub mod kubeadm;
 pub mod lifecycle;
 pub mod maintenance;
 pub mod membership;
@@ -27,10 +28,11 @@ pub use membership::absence::{Absences, SeatSeen};
 pub use membership::evict::eviction_backoff;
 pub use membership::progress::{Progress, Sample};
 pub use observed::{
-    Address, AgentView, ApiServer, Boot, BootDrain, BootHost, ClientCounts, Database, Defragment,
-    Downgrade, Etcd, EtcdHealth, Founding, Gate, KeeperBinary, KeeperView, ListedMember, NOBODY,
-    Node, Observed, Preflight, Preparation, Readiness, RemoteClient, RunsWith, Seat, Snapshot,
-    Space, Spec, Stores, Tombstone, Unreachable, is_data_lost,
+    Address, AgentView, ApiServer, Backup, Boot, BootDrain, BootHost, ClientCounts, Custody,
+    Database, Defragment, Downgrade, Etcd, EtcdHealth, Founding, Gate, Goal, KeeperBinary,
+    KeeperView, Kubeadm, KubeadmNode, ListedMember, NOBODY, Node, Observed, Preflight, Preparation,
+    Readiness, RemoteClient, RunsWith, Seat, Snapshot, Space, Spec, Stores, Tombstone, Unreachable,
+    is_data_lost,
 };
 pub use phase::Decision;
 pub use rollout::restart::RollOutTimers;

@@ -109,6 +109,10 @@ fn of_step(o: &Observed, step: &Step) -> PivotPhase {
         | Step::RollOut { .. }
         | Step::RollBack { .. }
         | Step::CallOffRollOut { .. }
+        | Step::SeatVoter { .. }
+        | Step::BackUp { .. }
+        | Step::AdoptMember { .. }
+        | Step::ReleaseMember { .. }
         | Step::HandOverKeeper { .. }
         | Step::CallOffHandOver { .. } => PivotPhase::Complete,
     }
@@ -130,6 +134,13 @@ fn of_wait(what: WaitFor) -> Option<PivotPhase> {
         WaitFor::RollOutPrepared | WaitFor::MemberRestart | WaitFor::KeeperHandOver => {
             PivotPhase::Complete
         }
-        WaitFor::Unpause | WaitFor::MemberDrain | WaitFor::ApiServersReconnect => return None,
+        WaitFor::ClientCertificate
+        | WaitFor::AdoptionBackup
+        | WaitFor::MemberHandOver
+        | WaitFor::MembersSettle
+        | WaitFor::KubeadmChanges
+        | WaitFor::Unpause
+        | WaitFor::MemberDrain
+        | WaitFor::ApiServersReconnect => return None,
     })
 }

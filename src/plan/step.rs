@@ -191,6 +191,32 @@ pub enum Step {
         /// The seat's node.
         node: NodeName,
     },
+    /// Give a seat to a voter that kubeadm's pod runs. Its keeper and its relay start and wait.
+    SeatVoter {
+        /// Its node.
+        node: NodeName,
+        /// Its ID.
+        member: MemberId,
+    },
+    /// Have a node take and verify a backup.
+    BackUp {
+        /// The seat's node.
+        node: NodeName,
+    },
+    /// Have the keeper take a member over from kubeadm's pod.
+    AdoptMember {
+        /// The seat's node.
+        node: NodeName,
+        /// What its agent must check right before.
+        restart: Restart,
+    },
+    /// Have the keeper give a member back to kubeadm's pod.
+    ReleaseMember {
+        /// The seat's node.
+        node: NodeName,
+        /// What its agent must check right before.
+        restart: Restart,
+    },
 }
 
 /// What a keeper must check before it restarts its etcd.
@@ -243,6 +269,8 @@ impl Step {
             // It has a compare-and-swap of its own.
             | Self::Found { .. }
             | Self::StartMember { .. }
+            | Self::SeatVoter { .. }
+            | Self::BackUp { .. }
             | Self::CountClients
             | Self::CheckGate
             | Self::PrepareRollOut
@@ -270,6 +298,8 @@ impl Step {
             | Self::CancelDowngrade
             | Self::RollOut { .. }
             | Self::RollBack { .. }
+            | Self::AdoptMember { .. }
+            | Self::ReleaseMember { .. }
             | Self::Promote { .. }
             | Self::MoveLeader { .. }
             | Self::RemoveBoot { .. }

@@ -16,6 +16,7 @@ mod intents;
 mod joining;
 mod keeper_upgrade;
 mod keepers;
+mod kubeadm;
 mod leader;
 mod messages;
 mod ordering;
@@ -59,6 +60,7 @@ const BOOT: MemberId = MemberId(0xb);
 /// Boot etcd is alone, the preflight has passed, the snapshot is taken, and there is no seat.
 fn before_the_first_change(nodes: usize, size: u32) -> Observed {
     Observed {
+        kubeadm: None,
         now: NOW,
         spec: Spec {
             size,

@@ -1,6 +1,7 @@
 //! The relay's files on a node, in the cluster's directory
 //! `/var/lib/etcd-operator/NAMESPACE/CLUSTER`.
 
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
@@ -96,6 +97,21 @@ pub struct Config {
     pub lineage: u64,
     /// Client URLs at which there is a member, or may be one later.
     pub endpoints: Vec<String>,
+    /// Set on a node whose etcd was set up by kubeadm. It takes effect when a worker starts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kubeadm: Option<Kubeadm>,
+}
+
+/// The relay's place on a kubeadm node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Kubeadm {
+    /// The loopback address at which the API server expects etcd.
+    pub address: SocketAddr,
+    /// The relay listens there while this file of the keeper exists.
+    pub held: PathBuf,
+    /// The addresses at which the node's own member may listen, in the order in which they are tried.
+    pub member: Vec<SocketAddr>,
 }
 
 /// `relay-state.json`: what the relay has learned and needs after a power cut.

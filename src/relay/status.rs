@@ -25,6 +25,9 @@ pub struct Status {
     pub members: Vec<String>,
     /// Why there is no home.
     pub message: String,
+    /// On a kubeadm node, whether the relay listens on etcd's loopback port.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_taken_over: bool,
 }
 
 /// Asks the relay that serves API servers on `port`.

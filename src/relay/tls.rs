@@ -11,6 +11,8 @@ use rustls::server::{VerifierBuilderError, WebPkiClientVerifier};
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
+pub(crate) const HTTP2: &[u8] = b"h2";
+
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
     #[error("cannot read {0}: {1}")]
@@ -35,6 +37,8 @@ pub(crate) struct Pem {
 pub(crate) struct Tls {
     pub(crate) acceptor: TlsAcceptor,
     pub(crate) connector: TlsConnector,
+    /// For connections that do not speak HTTP/2.
+    pub(crate) plain_connector: TlsConnector,
 }
 
 impl Pem {
@@ -64,9 +68,11 @@ impl Pem {
                 certificates(&self.client.0)?,
                 PrivateKeyDer::from_pem_slice(&self.client.1)?,
             )?;
-        server.alpn_protocols = vec![b"h2".to_vec()];
-        client.alpn_protocols = vec![b"h2".to_vec()];
-        Ok(Tls { acceptor: Arc::new(server).into(), connector: Arc::new(client).into() })
+        let plain_connector = Arc::new(client.clone()).into();
+        server.alpn_protocols = vec![HTTP2.to_vec(), b"http/1.1".to_vec()];
+        client.alpn_protocols = vec![HTTP2.to_vec()];
+        let (acceptor, connector) = (Arc::new(server).into(), Arc::new(client).into());
+        Ok(Tls { acceptor, connector, plain_connector })
     }
 }
 

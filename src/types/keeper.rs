@@ -126,6 +126,16 @@ pub enum KeeperReason {
     KeeperStarted,
     /// The keeper was upgraded in place while etcd kept running.
     TakenOver,
+    /// kubeadm's own pod runs the member.
+    StoodAside,
+    /// The keeper is waiting for kubeadm's etcd to stop.
+    Adopting,
+    /// The keeper has stopped its etcd, and is waiting for kubeadm's.
+    Releasing,
+    /// kubeadm's `etcd.yaml` is missing.
+    ManifestMissing,
+    /// The stand-in names another data directory than the member's.
+    ManifestMismatch,
 }
 
 impl KeeperReason {
@@ -246,6 +256,16 @@ impl KeeperReason {
                 "the keeper has started and is checking the desired state, the disk and the peers"
             }
             Self::TakenOver => "the keeper was upgraded in place; etcd kept running",
+            Self::StoodAside => "kubeadm's own pod runs this member",
+            Self::Adopting => "waiting for kubeadm's etcd to stop, to take its member over",
+            Self::Releasing => "waiting for kubeadm's etcd pod to run this member again",
+            Self::ManifestMissing => {
+                "etcd is stopped while etcd.yaml is missing from the static pod directory"
+            }
+            Self::ManifestMismatch => {
+                "etcd.yaml names another data directory than the one that was adopted. Revert \
+                 that edit, or run `etcd-operator release --local` on this node"
+            }
         }
     }
 }

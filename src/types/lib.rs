@@ -12,7 +12,7 @@ mod version;
 
 pub use ids::{ClusterId, MemberId, NodeName};
 pub use keeper::{KeeperPhase, KeeperReason};
-pub use phase::{ClusterPhase, PivotPhase, RestorePhase};
+pub use phase::{AdoptionPhase, ClusterPhase, PivotPhase, RestorePhase};
 pub use ports::Ports;
 pub use reason::{HoldReason, WaitFor};
 pub use time::Timestamp;

@@ -11,3 +11,5 @@ pub const LEADER: &str = "etcd.database.coreos.com/leader";
 pub const DEFRAGMENT: &str = "etcd.database.coreos.com/defragment";
 /// The name of the Lease that the leading controller holds.
 pub const LEASE: &str = "etcd-operator";
+/// The annotation of an adopted EtcdCluster with the ID of a removed member that is to be replaced.
+pub const REJOIN: &str = "etcd.database.coreos.com/rejoin";

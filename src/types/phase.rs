@@ -58,3 +58,20 @@ pub enum RestorePhase {
     /// The cluster has kept its data.
     Failed,
 }
+
+/// `status.kubeadm.phase` of an EtcdCluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Display, EnumString, IntoStaticStr)]
+pub enum AdoptionPhase {
+    /// The nodes and etcd are being checked.
+    Checking,
+    /// The checks have passed, and nothing else was requested.
+    Checked,
+    /// The members are being taken over from kubeadm's pods.
+    Adopting,
+    /// All members have been taken over. Those that kubeadm adds later follow.
+    Adopted,
+    /// The members are being given back.
+    Releasing,
+    /// Nothing of the operator runs on the nodes.
+    Released,
+}

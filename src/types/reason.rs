@@ -64,6 +64,14 @@ pub enum HoldReason {
     RollOutFailed,
     /// A keeper's in-place upgrade failed.
     KeeperHandOverFailed,
+    /// The etcd of a kubeadm node cannot be adopted as it is.
+    AdoptionRefused,
+    /// An adoption or a release was undone, because etcd did not become ready.
+    AdoptionFailed,
+    /// A restart would pause the API for longer than is allowed.
+    PauseTooLong,
+    /// The step would change the members, which Cluster API owns.
+    MembershipNotOwned,
 }
 
 /// What the operator is waiting for.
@@ -107,4 +115,14 @@ pub enum WaitFor {
     MemberRestart,
     /// A keeper is being upgraded in place.
     KeeperHandOver,
+    /// No agent has signed the controller's client certificate yet.
+    ClientCertificate,
+    /// The backup before the adoption is being taken.
+    AdoptionBackup,
+    /// A member is being taken over from kubeadm's pod, or given back to it.
+    MemberHandOver,
+    /// The members have not been healthy for long enough since the last change.
+    MembersSettle,
+    /// kubeadm may still be joining or upgrading nodes.
+    KubeadmChanges,
 }

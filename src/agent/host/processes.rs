@@ -51,6 +51,13 @@ fn is_etcd(proc: &Path, pid: i32, endpoint: SocketAddr) -> bool {
     program.is_some_and(|name| name == "etcd") && listens
 }
 
+/// Whether a process was started from a program in this directory.
+pub(crate) fn runs_from(proc: &Path, dir: &Path) -> bool {
+    let entries = std::fs::read_dir(proc).into_iter().flatten().flatten();
+    let mut pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
+    pids.any(|pid| command_line(proc, pid).first().is_some_and(|it| Path::new(it).starts_with(dir)))
+}
+
 /// `--etcd-servers` of the API servers that run on the node.
 pub(crate) fn api_servers(proc: &Path) -> Vec<Vec<String>> {
     let Ok(entries) = std::fs::read_dir(proc) else { return Vec::new() };

@@ -2,8 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
+use etcd_operator_node::contract::Paths;
 use k8s_openapi::api::core::v1::{
     Capabilities, HostPathVolumeSource, Pod, PodSpec, SeccompProfile, SecurityContext, Volume,
+    VolumeMount,
 };
 use sha2::{Digest as _, Sha256};
 
@@ -78,6 +80,37 @@ pub(crate) fn host_directory(name: &str, path: &str) -> Volume {
             type_: Some("Directory".into()),
         }),
         ..Volume::default()
+    }
+}
+
+/// How a pod uses a directory of the node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Access {
+    Read,
+    /// It writes there, and the kubelet creates the directory if it is missing.
+    Create,
+}
+
+/// Mounts a directory of the node at the same path.
+pub(crate) fn mount(spec: &mut PodSpec, name: &str, path: &Path, access: Access) {
+    let mount_path = path.to_string_lossy().into_owned();
+    let mut volume = host_directory(name, &mount_path);
+    if let (Access::Create, Some(host)) = (access, &mut volume.host_path) {
+        host.type_ = Some("DirectoryOrCreate".into());
+    }
+    spec.volumes.get_or_insert_default().push(volume);
+    let read_only = (access == Access::Read).then_some(true);
+    let mount = VolumeMount { name: name.into(), mount_path, read_only, ..VolumeMount::default() };
+    for container in &mut spec.containers {
+        container.volume_mounts.get_or_insert_default().push(mount.clone());
+    }
+}
+
+/// Mounts kubeadm's certificates, if the cluster's are links to them.
+pub(crate) fn mount_linked_certificates(spec: &mut PodSpec, paths: &Paths) {
+    let target = std::fs::read_link(paths.pki().join("ca.crt")).ok();
+    if let Some(dir) = target.as_deref().and_then(Path::parent) {
+        mount(spec, "certificates", dir, Access::Read);
     }
 }
 

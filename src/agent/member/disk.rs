@@ -12,9 +12,10 @@ use std::path::PathBuf;
 use etcd_operator_node::contract::Paths;
 use serde::{Deserialize, Serialize};
 
-use crate::args::agent_dir;
+use crate::args::{AgentArgs, agent_dir};
 use crate::host::files;
 use crate::problem::{Problem, ProblemReason};
+use etcd_operator_node::kubeadm::{MANIFEST, Manifest};
 
 /// The content of `disk.json`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,6 +53,21 @@ pub(crate) fn prepare(paths: &Paths) -> Result<String, Problem> {
         files::write(&paths.marker(), token.as_bytes(), files::SECRET)?;
     }
     Ok(current)
+}
+
+/// Gives a cluster that is new on a kubeadm node a data directory that `kubeadm reset` does not
+/// empty.
+pub(crate) fn avoid_kubeadm(args: &AgentArgs, paths: &Paths) -> Result<(), Problem> {
+    let is_new = !record_file(paths).exists() && !paths.data.exists();
+    if is_new && is_kubeadms_directory(args) {
+        files::make_dir(&paths.own_data(), 0o700)?;
+    }
+    Ok(())
+}
+
+fn is_kubeadms_directory(args: &AgentArgs) -> bool {
+    let manifest = Manifest::read(&args.static_pods().join(MANIFEST)).ok().flatten();
+    manifest.is_some_and(|it| it.is_kubeadms() && it.data_dir().as_ref() == Some(&args.data_root))
 }
 
 fn record_file(paths: &Paths) -> PathBuf {

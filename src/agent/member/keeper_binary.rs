@@ -10,7 +10,7 @@ use crate::problem::Problem;
 
 /// Installs the node's first keeper. Only the controller requests later ones, so that a cold start
 /// never depends on a keeper that has not run on this node.
-pub(super) fn install(args: &AgentArgs, paths: &Paths) -> Result<(), Problem> {
+pub(crate) fn install(args: &AgentArgs, paths: &Paths) -> Result<(), Problem> {
     files::make_dir(&paths.bin(), 0o755)?;
     if paths.keeper().exists() { Ok(()) } else { copy_own(args, &paths.keeper()) }
 }
@@ -18,7 +18,7 @@ pub(super) fn install(args: &AgentArgs, paths: &Paths) -> Result<(), Problem> {
 /// Stages the agent's binary beside the running keeper, if it is the one that the controller
 /// requests. If not, the agents are being rolled out, and a later one will stage it. Only the
 /// keeper replaces `bin/keeper`.
-pub(super) fn stage_upgrade(
+pub(crate) fn stage_upgrade(
     args: &AgentArgs,
     hashes: &BinaryHashes,
     paths: &Paths,

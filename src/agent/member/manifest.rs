@@ -4,6 +4,7 @@
 //! never because a newer agent would render it differently. The manifest has a digest of its inputs
 //! in an annotation. The agent keeps a copy, and restores it if the file is edited or deleted.
 
+mod kubeadm;
 mod template;
 
 use std::path::{Path, PathBuf};
@@ -13,6 +14,7 @@ use etcd_operator_api::member::{PodStatus, RunSpec, Seat};
 use etcd_operator_node::contract::Paths;
 use etcd_operator_node::order::is_self_hosted;
 
+pub(crate) use self::kubeadm::{KubeadmPod, apply_kubeadm, runs_kubeadm};
 pub(crate) use self::template::Manifest;
 use self::template::{Inputs, digest, parse, render};
 use super::rollback;

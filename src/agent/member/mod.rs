@@ -3,10 +3,10 @@
 pub(crate) mod certificates;
 pub(crate) mod data_size;
 pub(crate) mod disk;
-mod keeper_binary;
+pub(crate) mod keeper_binary;
 pub(crate) mod keeper_status;
 pub(crate) mod keys;
 pub(crate) mod manifest;
-mod order;
+pub(crate) mod order;
 pub(crate) mod rollback;
 pub(crate) mod seat;

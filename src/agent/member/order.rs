@@ -12,7 +12,7 @@ use crate::problem::{Problem, ProblemReason};
 use crate::spec::quota;
 
 /// Writes the seat's order, unless the one on disk is newer or the keeper could not read it.
-pub(super) fn write(paths: &Paths, lineage: i64, seat: &Seat) -> Result<(), Problem> {
+pub(crate) fn write(paths: &Paths, lineage: i64, seat: &Seat) -> Result<(), Problem> {
     let wanted = Order { keeper: seat.keeper.clone(), ..from_spec(lineage, &seat.order) };
     // An order to stop that no keeper has read does not show that a member was ever here.
     let is_void = |current: &Order| current.run == Run::Stop && !paths.state().exists();
@@ -73,7 +73,7 @@ fn check_keeper_format(paths: &Paths) -> Result<(), Problem> {
 
 /// Converts the spec's order to the keeper's format. The spec is destructured so that a new field
 /// fails to compile until it is passed on.
-pub(super) fn from_spec(lineage: i64, spec: &OrderSpec) -> Order {
+pub(crate) fn from_spec(lineage: i64, spec: &OrderSpec) -> Order {
     let OrderSpec {
         sequence,
         run,
@@ -93,6 +93,8 @@ pub(super) fn from_spec(lineage: i64, spec: &OrderSpec) -> Order {
         archive,
         retire,
         restart,
+        adopt,
+        release,
     } = spec.clone();
     let once = |id: Option<String>| id.map(|id| OneShot { id });
     Order {
@@ -119,6 +121,8 @@ pub(super) fn from_spec(lineage: i64, spec: &OrderSpec) -> Order {
             unless: if overruled { Unless::Never } else { Unless::QuorumLost },
         }),
         keeper: None,
+        adopt: once(adopt.map(|request| request.id)),
+        release: once(release.map(|request| request.id)),
     }
 }
 

@@ -75,48 +75,56 @@ pub(crate) struct QuorumCheck {
 }
 
 impl QuorumCheck {
-    fn allows_restart(&self) -> bool {
+    pub(crate) fn allows_restart(&self) -> bool {
         self.result.is_ok() && clock::instant().duration_since(self.at) <= QUORUM_CHECK_VALIDITY
     }
 }
 
 #[derive(Debug, thiserror::Error)]
-enum RestartBlocked {
+pub(crate) enum RestartBlocked {
     #[error("its desired state has no member ID")]
     NoMemberId,
     #[error(transparent)]
     NoQuorum(HostError),
 }
 
-/// If a rollout is pending, asks the other members whether the running pod may be replaced. The
+/// If a rollout or a release is pending, asks the other members whether the running pod may be replaced. The
 /// request alone is not enough, because it may be old, for example after a power cut.
 pub(crate) async fn check_quorum(agent: &Agent, member: &EtcdMember) -> Option<QuorumCheck> {
     let seat = active_seat(member)?;
-    let request = seat.roll_out.as_ref().filter(|request| !request.cancelled)?;
     let (args, cluster) = (&agent.args, &member.spec.cluster_name);
-    let status = manifest::status(args, cluster, None).ok()??;
-    let paths = args.paths(cluster);
-    let state: State = files::read_json(&paths.state()).ok()??;
-    if status.pod == seat.pod || !is_etcd_running(&state) {
-        return None;
-    }
-    let result = if request.overruled {
-        Ok(())
-    } else if let Some(owner) = owner(seat) {
-        let order = order::from_spec(member.spec.lineage, &seat.order);
-        let others = peers::other_endpoints(&order, &state);
-        let result = agent.host.others_are_a_quorum(&paths.pki(), &others, owner).await;
-        result.map_err(RestartBlocked::NoQuorum)
+    let state = || files::read_json::<State>(&args.paths(cluster).state()).ok().flatten();
+    let is_overruled = if let Some(release) = &seat.order.release {
+        state().filter(|state| !state.has_consumed(&release.id))?;
+        release.overruled
     } else {
-        Err(RestartBlocked::NoMemberId)
+        let request = seat.roll_out.as_ref().filter(|request| !request.cancelled)?;
+        let status = manifest::status(args, cluster, None).ok()??;
+        state().filter(|state| status.pod != seat.pod && is_etcd_running(state))?;
+        request.overruled
     };
+    let result = if is_overruled { Ok(()) } else { others_are_a_quorum(agent, member, seat).await };
     if let Err(why) = &result {
         tracing::debug!(%why, "postponing the replacement of the pod");
     }
     Some(QuorumCheck { result, at: clock::instant() })
 }
 
-fn owner(seat: &Seat) -> Option<Owner> {
+pub(crate) async fn others_are_a_quorum(
+    agent: &Agent,
+    member: &EtcdMember,
+    seat: &Seat,
+) -> Result<(), RestartBlocked> {
+    let paths = agent.args.paths(&member.spec.cluster_name);
+    let state: State = files::read_json(&paths.state()).ok().flatten().unwrap_or_default();
+    let others =
+        peers::other_endpoints(&order::from_spec(member.spec.lineage, &seat.order), &state);
+    let owner = owner(seat).ok_or(RestartBlocked::NoMemberId)?;
+    let result = agent.host.others_are_a_quorum(&paths.pki(), &others, owner).await;
+    result.map_err(RestartBlocked::NoQuorum)
+}
+
+pub(crate) fn owner(seat: &Seat) -> Option<Owner> {
     Some(Owner {
         cluster: seat.order.cluster_id.as_deref()?.parse().ok()?,
         member: seat.order.member_id.as_deref()?.parse().ok()?,

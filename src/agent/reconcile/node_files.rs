@@ -2,12 +2,15 @@
 
 use std::path::{Path, PathBuf};
 
-use etcd_operator_api::member::{ApiServerStatus, EtcdMember, EtcdMemberStatus, Role};
+use etcd_operator_api::member::{
+    ApiServerStatus, EtcdMember, EtcdMemberStatus, KubeadmStatus, Role,
+};
 use etcd_operator_relay::status::Status;
 
 use super::api_servers;
 use crate::agent::Agent;
 use crate::args::AgentArgs;
+use crate::kubeadm::Node;
 use crate::member::certificates::{self, CaChange};
 use crate::member::keys::{self, KeySet};
 use crate::member::seat::{self, QuorumCheck};
@@ -54,9 +57,9 @@ pub(super) fn sync(
     scan: Scan,
     quorum: Option<&QuorumCheck>,
     relay_status: Option<Status>,
+    last_kubeadm: Option<KubeadmStatus>,
 ) -> Outcome {
     let (args, spec) = (&agent.args, &member.spec);
-    let paths = args.paths(&spec.cluster_name);
     // The first call blocks, so it is made here. The status then uses the cached hash.
     agent.hashes.own();
     let mut outcome = Outcome::default();
@@ -69,13 +72,19 @@ pub(super) fn sync(
         outcome.sync_pki(args, member, &boot_pki, KeySet::ClientOnly);
         return outcome;
     }
-    let certificates = outcome.sync_pki(args, member, &paths.pki(), KeySet::Member);
-    let applied = outcome.apply_seat(agent, member, certificates, quorum);
-    outcome.record(applied);
-    let relay_spec = spec.relay.as_ref().filter(|_| certificates == Certificates::Installed);
-    outcome.status.relay = relay::reconcile(agent, member, relay_spec, relay_status);
+    match &spec.kubeadm {
+        Some(kubeadm) => outcome.sync_kubeadm(
+            agent,
+            member,
+            &Node::new(agent, member, kubeadm, last_kubeadm),
+            quorum,
+            relay_status,
+        ),
+        None => outcome.sync_own(agent, member, quorum, relay_status),
+    }
     if scan == Scan::Full {
-        let current = active_seat(member).map(|seat| paths.member(&seat.order.member_name));
+        let paths = args.paths(&spec.cluster_name);
+        let current = active_seat(member).map(|seat| paths.member_files(&seat.order.member_name));
         outcome.leftover_gib = data_size::leftover_gib(&paths.data, current.as_deref());
     }
     outcome.observe_member(args, member, quorum);
@@ -94,6 +103,37 @@ impl Outcome {
     /// Returns the value of a step, or records its problem.
     fn record<T>(&mut self, result: Result<T, Problem>) -> Option<T> {
         result.map_err(|problem| self.problems.push(problem)).ok()
+    }
+
+    fn sync_own(
+        &mut self,
+        agent: &Agent,
+        member: &EtcdMember,
+        quorum: Option<&QuorumCheck>,
+        relay_status: Option<Status>,
+    ) {
+        let pki = agent.args.paths(&member.spec.cluster_name).pki();
+        let certificates = self.sync_pki(&agent.args, member, &pki, KeySet::Member);
+        let applied = self.apply_seat(agent, member, certificates, quorum);
+        self.record(applied);
+        let relay = member.spec.relay.as_ref().filter(|_| certificates == Certificates::Installed);
+        self.status.relay = relay::reconcile(agent, member, relay, None, relay_status);
+    }
+
+    fn sync_kubeadm(
+        &mut self,
+        agent: &Agent,
+        member: &EtcdMember,
+        node: &Node<'_>,
+        quorum: Option<&QuorumCheck>,
+        relay_status: Option<Status>,
+    ) {
+        self.record(node.apply(quorum));
+        let relay = member.spec.relay.as_ref().filter(|_| node.for_relay().is_some());
+        self.status.relay = relay::reconcile(agent, member, relay, node.for_relay(), relay_status);
+        self.status.kubeadm = Some(node.status());
+        let pki = agent.args.paths(&member.spec.cluster_name).pki();
+        self.status.certificates_expire_at = certificates::first_expiry(&pki);
     }
 
     fn sync_pki(
@@ -125,6 +165,7 @@ impl Outcome {
         if spec.role == Role::Candidate {
             return spec.seat.as_ref().map_or(Ok(()), |seat| seat::release(args, member, seat));
         }
+        disk::avoid_kubeadm(args, &args.paths(&spec.cluster_name))?;
         self.status.file_system = Some(disk::prepare(&args.paths(&spec.cluster_name))?);
         match spec.seat.as_ref().filter(|_| certificates == Certificates::Installed) {
             Some(seat) => seat::apply(args, &agent.hashes, member, seat, quorum),

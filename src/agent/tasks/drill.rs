@@ -17,6 +17,7 @@ use crate::args::AgentArgs;
 use crate::host::static_pods::ETCD;
 use crate::host::{binary, files};
 use crate::job::Job;
+use crate::member::manifest as member_manifest;
 use crate::problem::{Problem, ProblemReason};
 use crate::spec::{active_seat, member_address};
 
@@ -56,9 +57,15 @@ pub(crate) fn sync(args: &AgentArgs, member: &EtcdMember) -> Result<Option<Progr
         files::write_json(&paths.drill_report(), &result, files::SECRET)?;
         return sync(args, member);
     }
-    image_check::check_allowed(args, &seat.pod.image)?;
+    let image = if member.spec.kubeadm.is_some() {
+        let Some(running) = member_manifest::on_disk(args, cluster)? else { return Ok(None) };
+        running.pod.image
+    } else {
+        image_check::check_allowed(args, &seat.pod.image)?;
+        seat.pod.image.clone()
+    };
     let Some(ip) = member_address(member) else { return Ok(None) };
-    start_pod(args, cluster, &request.id, &seat.pod.image, ip)?;
+    start_pod(args, cluster, &request.id, &image, ip)?;
     Ok(Some(Progress::Restoring))
 }
 

@@ -37,7 +37,7 @@ pub(super) fn render(
         }]),
         ..Container::default()
     };
-    let pod = Pod {
+    let mut pod = Pod {
         metadata: ObjectMeta {
             labels: Some([(CLUSTER_LABEL.to_owned(), cluster.to_owned())].into()),
             name: Some(name.to_owned()),
@@ -56,5 +56,8 @@ pub(super) fn render(
         }),
         status: None,
     };
+    if let Some(spec) = &mut pod.spec {
+        static_pods::mount_linked_certificates(spec, &args.paths(cluster));
+    }
     static_pods::encode(&pod)
 }

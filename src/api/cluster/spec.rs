@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::etcd::EtcdPolicy;
+use super::kubeadm::Kubeadm;
 use super::pod::PodPolicy;
 use super::status::EtcdClusterStatus;
 use crate::serde_helpers::any_value;
@@ -47,6 +48,12 @@ use crate::serde_helpers::any_value;
             !has(oldSelf.status.firstPort) || self.spec.firstPort == oldSelf.status.firstPort")
         .message("spec.firstPort: cannot be changed; the members' URLs are derived from \
                   status.firstPort"),
+    validation = Rule::new("!has(self.spec.kubeadm) || self.spec.size == oldSelf.spec.size || \
+            (has(oldSelf.status) && has(oldSelf.status.kubeadm) && \
+            self.spec.size == oldSelf.status.kubeadm.size)")
+        .message("spec.size: kubeadm owns the members of this cluster; add one with `kubeadm join \
+                  --control-plane` and remove one with `kubeadm reset`, or with Cluster API scale \
+                  the KubeadmControlPlane"),
     printcolumn = r#"{"name":"Size","type":"integer","jsonPath":".spec.size"}"#,
     printcolumn = r#"{"name":"Ready","type":"integer","jsonPath":".status.size"}"#,
     printcolumn = r#"{"name":"Version","type":"string","jsonPath":".status.currentVersion"}"#,
@@ -86,6 +93,20 @@ use crate::serde_helpers::any_value;
         has(self.TLS.ca) && self.TLS.ca == oldSelf.TLS.ca)")
     .message("spec.TLS.ca: cannot be changed; members that trust different CAs cannot \
               communicate"))]
+#[x_kube(validation = Rule::new("has(self.kubeadm) == has(oldSelf.kubeadm)")
+    .message("spec.kubeadm: cannot be added or removed; use `etcd-operator adopt` and \
+              `etcd-operator release`"))]
+#[x_kube(validation = Rule::new("!has(self.kubeadm) || !(has(self.selfHosted) || \
+        has(self.firstPort) || has(self.TLS) || has(self.pod))")
+    .message("spec.kubeadm: not allowed with selfHosted, firstPort, TLS or pod, because kubeadm's \
+              manifest decides about ports, certificates and the pod"))]
+#[x_kube(validation = Rule::new("!has(self.kubeadm) || !has(self.etcd) || \
+        !(has(self.etcd.quotaBackendBytes) || has(self.etcd.snapshotCount) || \
+        has(self.etcd.exposeMetrics) || has(self.etcd.clientHTTP) || (has(self.etcd.extraArgs) && \
+        self.etcd.extraArgs.exists(k, k.startsWith('auto-compaction'))))")
+    .message("spec.etcd: with spec.kubeadm, the quota, the snapshot count, the listeners and the \
+              compaction are kubeadm's; set them in etcd.local.extraArgs of its \
+              ClusterConfiguration"))]
 pub struct EtcdClusterSpec {
     /// Number of members, from 1 to 9; an odd number is recommended. `kubectl scale` sets this
     /// field. Defaults to 3.
@@ -124,6 +145,10 @@ pub struct EtcdClusterSpec {
     /// from a temporary boot etcd. Cannot be removed once set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub self_hosted: Option<SelfHosted>,
+    /// Adopts the etcd that kubeadm has set up on the control-plane nodes, in place. kubeadm still
+    /// decides which members there are, and which version they run. Cannot be added or removed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kubeadm: Option<Kubeadm>,
     /// First of the five consecutive ports that each member uses on its node: client, peer,
     /// metrics, HTTP client and probes (the last three on loopback). Defaults to the lowest free
     /// port of 22379, 22389 and so on. Immutable. Allowed only without `selfHosted`, and only if
@@ -161,6 +186,7 @@ impl Default for EtcdClusterSpec {
             pod,
             etcd,
             self_hosted,
+            kubeadm: None,
             first_port,
             tls,
             backup,
@@ -176,6 +202,8 @@ impl EtcdClusterSpec {
         let pod = self.pod.clone().unwrap_or_default();
         let tls = self.tls.clone().unwrap_or_default();
         [
+            ("spec.version", self.kubeadm.is_some() && self.version != default_version()),
+            ("spec.repository", self.kubeadm.is_some() && !self.repository.is_empty()),
             ("spec.backup", self.backup.is_some()),
             ("spec.restore", self.restore.is_some()),
             ("spec.TLS.static", tls.static_.is_some()),
@@ -194,6 +222,12 @@ impl EtcdClusterSpec {
         .into_iter()
         .filter_map(|(name, set)| set.then_some(name))
         .collect()
+    }
+
+    /// Whether this is the etcd of the Kubernetes cluster that hosts it.
+    #[must_use]
+    pub fn is_datastore(&self) -> bool {
+        self.self_hosted.is_some() || self.kubeadm.is_some()
     }
 
     /// The version without a leading `v`.

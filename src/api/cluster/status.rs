@@ -4,6 +4,7 @@ use etcd_operator_types::{ClusterPhase, PivotPhase};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::kubeadm::AdoptionStatus;
 use crate::condition::Condition;
 use crate::restore::Restore;
 
@@ -65,6 +66,9 @@ pub struct EtcdClusterStatus {
     /// Progress of the pivot from boot etcd to the members that the operator manages.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pivot: Option<PivotStatus>,
+    /// Progress of the adoption. Set only with `spec.kubeadm`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kubeadm: Option<AdoptionStatus>,
     /// The EtcdRestore in progress, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore: Option<Restore>,
@@ -84,7 +88,7 @@ pub struct EtcdClusterStatus {
     #[serde(default)]
     pub observed_generation: i64,
     /// Conditions of the cluster: Available, Progressing, Degraded, PivotComplete, Ready,
-    /// KeepersCurrent, MembersReconciled and FieldIgnored.
+    /// KeepersCurrent, ManifestsApplied, MembersReconciled and FieldIgnored.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     pub conditions: Vec<Condition>,

@@ -112,7 +112,7 @@ pub struct OrderSpec {
     /// ID of the member, as 16 hexadecimal digits.
     #[serde(default, rename = "memberID", skip_serializing_if = "Option::is_none")]
     pub member_id: Option<String>,
-    /// Name of the member, `<node>-<generation>`.
+    /// Name of the member: `<node>-<generation>`, or `<node>` on a kubeadm node.
     pub member_name: String,
     /// Peer URL of the member, such as `https://<node IP>:2380`.
     #[serde(rename = "peerURL")]
@@ -134,6 +134,12 @@ pub struct OrderSpec {
     /// Request to restart etcd if it runs with a different configuration.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restart: Option<RestartSpec>,
+    /// Request to take the member over from kubeadm's own pod.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub adopt: Option<RestartSpec>,
+    /// Request to give the member back to kubeadm's own pod.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub release: Option<RestartSpec>,
     /// Client endpoints from which the keeper reads the member list.
     #[serde(default, rename = "ask")]
     pub peers: Vec<String>,

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::backup::{BackupRequest, DrillRequest, RestoreRequest};
 use super::boot::BootSpec;
+use super::kubeadm::KubeadmSpec;
 use super::preflight::PreflightSpec;
 use super::seat::Seat;
 use super::status::EtcdMemberStatus;
@@ -64,6 +65,9 @@ pub struct EtcdMemberSpec {
     /// its result under that ID. Required when `role` is Boot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub boot: Option<BootSpec>,
+    /// Set if the node's etcd was set up by kubeadm.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kubeadm: Option<KubeadmSpec>,
     /// The node's relay, the proxy through which its API server reaches etcd. Set only for the
     /// cluster's own datastore. A relay that exists is never removed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -99,6 +103,17 @@ pub struct EtcdMemberSpec {
     /// Whether the Node object no longer exists. If so, the status is stale.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub node_gone: bool,
+}
+
+impl EtcdMemberSpec {
+    /// The name of the member of this generation. kubeadm and Cluster API expect the node's name.
+    #[must_use]
+    pub fn member_name(&self) -> String {
+        match self.kubeadm {
+            Some(_) => self.node_name.clone(),
+            None => format!("{}-{}", self.node_name, self.generation),
+        }
+    }
 }
 
 /// What an EtcdMember represents.

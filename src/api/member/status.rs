@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::backup::{BackupReport, DrillReport, RestoreReport, SnapshotStatus};
 use super::boot::BootStatus;
 use super::keeper::KeeperStatus;
+use super::kubeadm::KubeadmStatus;
 use super::preflight::PreflightStatus;
 use super::seat::Pod;
 use crate::relay::RelayStatus;
@@ -77,6 +78,9 @@ pub struct EtcdMemberStatus {
     /// State of boot etcd, and results of the operations requested in `spec.boot`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub boot: Option<BootStatus>,
+    /// State of kubeadm's manifest, and who runs its member. Reported only with `spec.kubeadm`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kubeadm: Option<KubeadmStatus>,
     /// Client connections of each listener in `spec.countClients`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub clients: Vec<ClientCount>,

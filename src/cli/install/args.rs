@@ -15,7 +15,7 @@ use super::{api_servers, paths, settings};
 ///
 /// Exit codes: 0 installed; 1 an API request failed; 2 invalid flag or file; 3 a check failed and
 /// nothing was changed; 4 applied, but the operator was not running before the timeout.
-#[derive(Args, Debug)]
+#[derive(Args, Debug, Default)]
 pub struct InstallArgs {
     /// The operator's image. Required for the first installation
     #[arg(long, value_parser = image)]
@@ -148,6 +148,9 @@ pub struct InstallArgs {
         help_heading = "Paths on the nodes"
     )]
     pub(super) boot_data: Option<String>,
+    /// The directory of kubeadm's etcd certificates. Only `adopt` sets it.
+    #[arg(skip)]
+    pub(super) kubeadm_pki: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -161,7 +164,7 @@ pub(super) enum Output {
     Yaml,
 }
 
-#[derive(Args, Debug)]
+#[derive(Args, Clone, Debug, Default)]
 pub(super) struct Connection {
     /// Path of the kubeconfig [default: $KUBECONFIG, ~/.kube/config, or the pod's service account]
     #[arg(long, value_name = "FILE")]
@@ -185,7 +188,7 @@ impl Connection {
     }
 }
 
-fn image(text: &str) -> Result<String, String> {
+pub(super) fn image(text: &str) -> Result<String, String> {
     let is_valid = text.starts_with(|c: char| c.is_ascii_alphanumeric())
         && text.ends_with(|c: char| c.is_ascii_alphanumeric())
         && text.chars().all(|c| c.is_ascii_alphanumeric() || "./:@_-".contains(c))
@@ -229,7 +232,7 @@ fn cluster_name(text: &str) -> Result<String, String> {
     label(text, 40)
 }
 
-fn object_name(text: &str) -> Result<String, String> {
+pub(super) fn object_name(text: &str) -> Result<String, String> {
     let is_valid = text.len() <= 253 && text.split('.').all(|part| is_label(part, 253));
     is_valid
         .then(|| text.to_owned())

@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::api_servers::internal_ip;
 use super::desired::{Desired, ca_secret_of};
 use super::error::InstallError;
-use super::installed::{CONTROL_PLANE_LABEL, Installed, has_begun_pivot, is_self_hosted};
+use super::installed::{CONTROL_PLANE_LABEL, Installed, has_begun_pivot, is_datastore};
 use super::names::{CONFIG_MAP, POD_SECURITY_LABEL};
 use super::objects::{items, text};
 use super::paths::NodePath;
@@ -181,7 +181,7 @@ fn names(desired: &Desired, installed: &Installed) -> Option<String> {
 }
 
 fn standalone(desired: &Desired, installed: &Installed) -> Option<String> {
-    let clusters = installed.own_clusters().filter(|cluster| !is_self_hosted(cluster));
+    let clusters = installed.own_clusters().filter(|cluster| !is_datastore(cluster));
     let names: Vec<&str> = clusters.filter_map(|cluster| text(cluster, "/metadata/name")).collect();
     (desired.ends_standalone(installed) && !names.is_empty()).then(|| {
         format!("--standalone=false would orphan EtcdCluster {}; delete it first", names.join(", "))

@@ -29,6 +29,8 @@ pub(super) struct Desired {
     pub(super) ca_secret: String,
     /// `None` leaves the Secret as it is.
     pub(super) ca: Option<CaPair>,
+    /// The directory of kubeadm's etcd certificates, which the agent mounts.
+    pub(super) kubeadm_pki: Option<String>,
     pub(super) backup_secrets: Vec<String>,
     /// Empty keeps the installed ones.
     pub(super) image_pull_secrets: Vec<String>,
@@ -71,6 +73,7 @@ impl Desired {
                 .unwrap_or(DEFAULT_CA_SECRET)
                 .to_owned(),
             ca: None,
+            kubeadm_pki: args.kubeadm_pki.as_deref().or(installed.kubeadm_pki()).map(str::to_owned),
             backup_secrets: args.backup_secrets.clone(),
             image_pull_secrets: args.image_pull_secrets.clone(),
             selinux_type: args.selinux_type.clone(),

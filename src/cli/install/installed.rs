@@ -8,9 +8,10 @@ use serde_json::Value;
 
 use super::error::InstallError;
 use super::names::{
-    AGENT, CONFIG_MAP, CONTROLLER, DEFAULT_NAMESPACE, GROUP, PROTECTION, RBAC, STANDALONE,
+    AGENT, CONFIG_MAP, CONTROLLER, DEFAULT_NAMESPACE, GROUP, KUBEADM_PKI, PROTECTION, RBAC,
+    STANDALONE,
 };
-use super::objects::{Id, get, list, text};
+use super::objects::{Id, get, items, list, text};
 use super::settings::Settings;
 
 pub(super) use etcd_operator_api::cluster::CONTROL_PLANE_LABEL;
@@ -108,7 +109,7 @@ impl Installed {
     /// The self-hosted EtcdCluster. If there are several, the controller serves the one that has
     /// begun its pivot.
     pub(super) fn datastore(&self) -> Option<&Value> {
-        let self_hosted = self.own_clusters().filter(|cluster| is_self_hosted(cluster));
+        let self_hosted = self.own_clusters().filter(|cluster| is_datastore(cluster));
         self_hosted.min_by_key(|cluster| {
             (!has_begun_pivot(cluster), text(cluster, "/metadata/creationTimestamp"))
         })
@@ -116,6 +117,12 @@ impl Installed {
 
     pub(super) fn has_members(&self) -> bool {
         !self.members.is_empty() || !self.member_pods.is_empty()
+    }
+
+    /// The directory of kubeadm's etcd certificates, if `adopt` has given it to the agent.
+    pub(super) fn kubeadm_pki(&self) -> Option<&str> {
+        let mut volumes = items(self.agent.as_ref()?, "/spec/template/spec/volumes").iter();
+        text(volumes.find(|volume| text(volume, "/name") == Some(KUBEADM_PKI))?, "/hostPath/path")
     }
 
     /// The Helm release that owns the controller.
@@ -129,8 +136,8 @@ impl Installed {
     }
 }
 
-pub(super) fn is_self_hosted(cluster: &Value) -> bool {
-    cluster.pointer("/spec/selfHosted").is_some()
+pub(super) fn is_datastore(cluster: &Value) -> bool {
+    cluster.pointer("/spec/selfHosted").or(cluster.pointer("/spec/kubeadm")).is_some()
 }
 
 /// The same condition as in the protection policy of `deploy/admission.yaml`.

@@ -10,8 +10,8 @@ use super::desired::Desired;
 use super::error::InstallError;
 use super::installed::Installed;
 use super::names::{
-    AGENT, CONFIG_MAP, CONTROLLER, DEFAULT_CLUSTER, DEFAULT_NAMESPACE, GROUP, POD_SECURITY_LABEL,
-    PROTECTION, RBAC, SECRET_NAME_IN_POLICY, STANDALONE,
+    AGENT, CONFIG_MAP, CONTROLLER, DEFAULT_CLUSTER, DEFAULT_NAMESPACE, GROUP, KUBEADM_PKI,
+    POD_SECURITY_LABEL, PROTECTION, RBAC, SECRET_NAME_IN_POLICY, STANDALONE,
 };
 use super::objects::{Cleanup, Id, items, items_mut, set, text};
 use super::settings;
@@ -259,6 +259,17 @@ fn customize_agent(agent: &mut Value, desired: &Desired) {
                 .iter_mut()
                 .filter(|item| text(item, "/name") == Some(which.volume()));
             named.for_each(|item| set(item, field, path.as_str()));
+        }
+    }
+    if let Some(dir) = &desired.kubeadm_pki {
+        let volume = json!({"name": KUBEADM_PKI, "hostPath": {"path": dir, "type": "Directory"}});
+        let mount = json!({"name": KUBEADM_PKI, "mountPath": dir, "readOnly": true});
+        for (list, item) in [
+            ("/spec/template/spec/volumes", volume),
+            ("/spec/template/spec/containers/0/volumeMounts", mount),
+        ] {
+            let all = [items(agent, list), &[item]].concat();
+            set(agent, list, all);
         }
     }
     if let Some(selinux_type) = &desired.selinux_type {

@@ -1,4 +1,4 @@
-//! `etcd-operator install` and `uninstall`.
+//! `etcd-operator install` and `uninstall`, and `adopt` and `release`, which build on them.
 //!
 //! An installation reads the cluster ([`installed`]), merges what it finds with the flags
 //! ([`desired`]), checks the result ([`checks`]), renders the manifests of `deploy/`
@@ -12,6 +12,7 @@ mod checks;
 mod desired;
 mod error;
 mod installed;
+pub mod kubeadm;
 mod manifests;
 mod names;
 mod objects;
@@ -43,7 +44,7 @@ pub use uninstall::UninstallArgs;
 /// Runs `install`.
 #[must_use]
 pub fn main(args: &InstallArgs) -> ExitCode {
-    run("install", install(args))
+    run("install", async { install(args).await.map(drop) })
 }
 
 fn run(command: &str, work: impl Future<Output = Result<(), InstallError>>) -> ExitCode {
@@ -58,7 +59,7 @@ fn run(command: &str, work: impl Future<Output = Result<(), InstallError>>) -> E
     })
 }
 
-async fn install(args: &InstallArgs) -> Result<(), InstallError> {
+async fn install(args: &InstallArgs) -> Result<Desired, InstallError> {
     let given_ca = args
         .ca_cert
         .as_deref()
@@ -84,6 +85,8 @@ async fn install(args: &InstallArgs) -> Result<(), InstallError> {
     )
     .await?;
     match ca::to_write(given_ca, secret.as_ref()) {
+        // The CA of a kubeadm cluster stays on its nodes.
+        _ if desired.kubeadm_pki.is_some() => {}
         Ok(ca) => desired.ca = ca,
         Err(problem) => {
             failures.push(format!("Secret {}/{} {problem}", desired.namespace, desired.ca_secret))
@@ -107,12 +110,12 @@ async fn install(args: &InstallArgs) -> Result<(), InstallError> {
     let changes = Changes { removed: cleanups.len(), ..changes };
     if args.dry_run.is_some() {
         report(format!("Dry run in namespace {}: {changes}", desired.namespace));
-        return args.output.map_or(Ok(()), |Output::Yaml| print_yaml(&manifests));
+        return args.output.map_or(Ok(()), |Output::Yaml| print_yaml(&manifests)).map(|()| desired);
     }
     objects::apply(&client, &manifests).await?;
     objects::clean_up(&client, &cleanups).await?;
     report(format!("Applied {} in namespace {}: {changes}", desired.image, desired.namespace));
-    finish(&client, args, &desired, &installed).await
+    finish(&client, args, &desired, &installed).await.map(|()| desired)
 }
 
 async fn finish(
@@ -129,7 +132,7 @@ async fn finish(
             rollout::operator_running(client, &desired.namespace, timeout).await?
         ));
     }
-    if installed.datastore().is_none() {
+    if installed.datastore().is_none() && desired.kubeadm_pki.is_none() {
         let flags = [
             ("--namespace", desired.namespace.as_str(), names::DEFAULT_NAMESPACE),
             ("--name", &desired.cluster, names::DEFAULT_CLUSTER),
@@ -148,17 +151,15 @@ async fn finish(
 }
 
 /// `--dry-run=client`: what a first installation would apply, without a cluster.
-fn render_offline(args: &InstallArgs, ca: Option<CaPair>) -> Result<(), InstallError> {
+fn render_offline(args: &InstallArgs, ca: Option<CaPair>) -> Result<Desired, InstallError> {
     let installed = Installed::nothing(args.namespace.as_deref());
     let desired = Desired { ca, ..Desired::merge(args, &installed, &[])? };
     let manifests = manifests::render(&desired, &installed)?;
     match args.output {
-        Some(Output::Yaml) => print_yaml(&manifests),
-        None => {
-            manifests.iter().for_each(|object| say(&Id::of(object).to_string()));
-            Ok(())
-        }
+        Some(Output::Yaml) => print_yaml(&manifests)?,
+        None => manifests.iter().for_each(|object| say(&Id::of(object).to_string())),
     }
+    Ok(desired)
 }
 
 fn print_yaml(manifests: &[Value]) -> Result<(), InstallError> {

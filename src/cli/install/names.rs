@@ -12,3 +12,5 @@ pub(super) const CONFIG_MAP: &str = "etcd-operator";
 pub(super) const POD_SECURITY_LABEL: &str = "pod-security.kubernetes.io/enforce";
 /// In the protection policy's condition, the quoted name of the CA's Secret follows this text.
 pub(super) const SECRET_NAME_IN_POLICY: &str = "oldObject.metadata.name == ";
+/// The agent's volume with kubeadm's etcd certificates.
+pub(super) const KUBEADM_PKI: &str = "kubeadm-pki";

@@ -126,7 +126,14 @@ impl NodePath {
             .flatten()
             .map(String::as_str)
             .collect();
-        Some(Path::new(flag_value(&command, flag)?).parent()?.parent()?.to_str()?.to_owned())
+        let (dir, path) = (flag_value(&command, "--dir")?, Path::new(flag_value(&command, flag)?));
+        let root = match self {
+            Self::DataRoot if flag_value(&command, "--kubeadm-manifest").is_some() => path,
+            // A cluster that was created on a kubeadm node does not use the data root.
+            Self::DataRoot if path.starts_with(dir) => return None,
+            _ => path.parent()?.parent()?,
+        };
+        Some(root.to_str()?.to_owned())
     }
 }
 

@@ -44,40 +44,57 @@ pub fn main(args: &UninstallArgs) -> ExitCode {
 async fn uninstall(args: &UninstallArgs) -> Result<(), InstallError> {
     let client = args.connection.connect().await?.client();
     let installed = Installed::read(&client, args.namespace.as_deref()).await?;
-    let refusals = refusals(&installed);
+    if args.dry_run {
+        let (existing, _) = removable(&client, &installed).await?;
+        existing.iter().for_each(|id| say(&format!("Would delete {id}")));
+        return Ok(());
+    }
+    remove(&client, &installed).await
+}
+
+/// The objects to delete, and the CRDs that stay.
+async fn removable(
+    client: &Client,
+    installed: &Installed,
+) -> Result<(Vec<Id>, Vec<Id>), InstallError> {
+    let refusals = refusals(installed);
     if !refusals.is_empty() {
         return Err(InstallError::Checks(refusals));
     }
-    let namespace = &installed.namespace;
-    let (unused_crds, used_crds) = partition_crds(&client).await?;
+    let (unused_crds, used_crds) = partition_crds(client).await?;
     let mut existing = Vec::new();
-    for id in deletion_order(&installed, unused_crds)? {
-        if objects::get(&client, &id).await?.is_some() {
+    for id in deletion_order(installed, unused_crds)? {
+        if objects::get(client, &id).await?.is_some() {
             existing.push(id);
         }
     }
     if existing.is_empty() {
-        say(&format!("The operator is not installed in namespace {namespace}"));
-        return Ok(());
+        say(&format!("The operator is not installed in namespace {}", installed.namespace));
     }
-    if args.dry_run {
-        existing.iter().for_each(|id| say(&format!("Would delete {id}")));
+    Ok((existing, used_crds))
+}
+
+pub(super) async fn remove(client: &Client, installed: &Installed) -> Result<(), InstallError> {
+    let (namespace, (existing, used_crds)) =
+        (&installed.namespace, removable(client, installed).await?);
+    if existing.is_empty() {
         return Ok(());
     }
     for id in &existing {
         if id.kind == "CustomResourceDefinition" {
             let consent =
                 json!({"metadata": {"annotations": {format!("{GROUP}/allow-deletion"): id.name}}});
-            objects::patch(&client, id, &consent).await?;
+            objects::patch(client, id, &consent).await?;
         }
-        objects::delete(&client, id).await?;
+        objects::delete(client, id).await?;
     }
     say(&format!(
         "Removed the operator from namespace {namespace}: {} deleted",
         count(existing.len(), "object")
     ));
     let crds: String = used_crds.iter().map(|id| format!(", CRD {}", id.name)).collect();
-    say(&format!("Kept: the CA's Secret, the namespace, all files on the nodes{crds}"));
+    let secret = if installed.kubeadm_pki().is_some() { "" } else { "the CA's Secret, " };
+    say(&format!("Kept: {secret}the namespace, all files on the nodes{crds}"));
     Ok(())
 }
 
@@ -112,7 +129,11 @@ fn refusals(installed: &Installed) -> Vec<String> {
 fn cluster_refusal(cluster: &Value) -> String {
     let field = |pointer| text(cluster, pointer).unwrap_or_default();
     let (namespace, name) = (field("/metadata/namespace"), field("/metadata/name"));
-    if has_begun_pivot(cluster) {
+    if cluster.pointer("/spec/kubeadm").is_some() {
+        format!(
+            "EtcdCluster {namespace}/{name} has adopted kubeadm's etcd; use etcd-operator release"
+        )
+    } else if has_begun_pivot(cluster) {
         let can_abort = cluster.pointer("/status/pivot/bootRemoved").is_none();
         format!(
             "EtcdCluster {namespace}/{name} is this cluster's datastore; without the operator, its \

@@ -247,6 +247,7 @@ fn new_cluster(args: &PivotArgs, endpoint: &str) -> EtcdCluster {
         .map(|secret_name| TlsPolicy { ca: Some(CaRef { secret_name }), static_: None });
     let spec = EtcdClusterSpec {
         size: args.size.unwrap_or(DEFAULT_SIZE),
+        kubeadm: None,
         // The CRD's default.
         version: args
             .etcd_version

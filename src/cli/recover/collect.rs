@@ -7,7 +7,7 @@ use std::time::Duration;
 use etcd_operator_client::clock;
 use etcd_operator_etcd::db::{Db, DbError};
 use etcd_operator_etcd::wal;
-use etcd_operator_node::contract::{Order, Paths, RequiredIndex, State};
+use etcd_operator_node::contract::{Layout, Order, Paths, RequiredIndex, State};
 use etcd_operator_node::files::read;
 use etcd_operator_node::host::has_address;
 use etcd_operator_node::peers::{self, ExpectedCluster};
@@ -119,18 +119,9 @@ fn data_dirs(
     required: Option<&RequiredIndex>,
     report: &Report,
 ) -> Result<Vec<Data>, RecoverError> {
-    let entries = match std::fs::read_dir(&paths.data) {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
-        entries => entries.map_err(RecoverError::file(&paths.data))?,
-    };
     let mut all = Vec::new();
-    for entry in entries {
-        let path = entry.map_err(RecoverError::file(&paths.data))?.path();
-        let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        if !path.is_dir() || path == paths.archive() || path == paths.recovery() {
-            continue;
-        }
-        let mut data = data_dir(&path);
+    for name in member_names(paths, own_name)? {
+        let mut data = data_dir(paths, &name);
         data.is_own = own_name == Some(name.as_str());
         if data.is_own
             && data.problem.is_empty()
@@ -158,9 +149,27 @@ fn data_dirs(
     Ok(all)
 }
 
-fn data_dir(dir: &Path) -> Data {
-    let mut data = Data::default();
-    match wal::classify(dir) {
+fn member_names(paths: &Paths, own_name: Option<&str>) -> Result<Vec<String>, RecoverError> {
+    if paths.layout == Layout::Kubeadm {
+        return Ok(vec![own_name.unwrap_or_default().to_owned()]);
+    }
+    let entries = match std::fs::read_dir(&paths.data) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
+        entries => entries.map_err(RecoverError::file(&paths.data))?,
+    };
+    let mut names = Vec::new();
+    for entry in entries {
+        let path = entry.map_err(RecoverError::file(&paths.data))?.path();
+        if path.is_dir() && path != paths.archive() && path != paths.recovery() {
+            names.push(path.file_name().unwrap_or_default().to_string_lossy().into_owned());
+        }
+    }
+    Ok(names)
+}
+
+fn data_dir(paths: &Paths, name: &str) -> Data {
+    let (mut data, dir) = (Data::default(), paths.member(name));
+    match etcd_operator_node::disk::classify(paths, name) {
         Ok(wal::DataDir::Empty) => data.problem = "it is empty".into(),
         Ok(wal::DataDir::Damaged(damage)) => data.problem = damage.to_string(),
         Ok(wal::DataDir::Intact(owner)) => {

@@ -160,6 +160,13 @@ pub(super) enum RecoverError {
     InvalidCa(String),
     #[error("this node has a relay and no etcd data; pass the CA's key with --ca-key")]
     RelayOnly,
+    #[error("this node's certificates are kubeadm's; run `kubeadm certs renew all`")]
+    KubeadmCertificates,
+    #[error(
+        "kubeadm's own pod runs this node's member; stop it by moving etcd.yaml out of the static \
+         pod directory, and recover on a node that is adopted, or with etcd's own tools"
+    )]
+    NotAdopted,
     #[error("{db}: {source}. Pass the CA's key with --ca-key; the cluster's installer has it")]
     CaSecret { db: PathBuf, source: SecretError },
     #[error(

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use etcd_operator_client::clock;
-use etcd_operator_node::contract::{Order, Paths};
+use etcd_operator_node::contract::{Layout, Order, Paths};
 use etcd_operator_node::files::write_text;
 use etcd_operator_node::{order, peers};
 use etcd_operator_pki::{self as pki, Ca, Names, Usage};
@@ -77,6 +77,9 @@ struct Addresses {
 impl RenewCerts {
     pub(super) fn run(self) -> Result<(), RecoverError> {
         let (paths, node) = (self.target.paths(), self.target.node_name());
+        if paths.layout == Layout::Kubeadm {
+            return Err(RecoverError::KubeadmCertificates);
+        }
         let (order, peers) = member(&paths)?;
         let now = clock::now();
         outln!("{node}: the time on this node is {now}; make sure that is correct");

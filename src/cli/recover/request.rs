@@ -127,6 +127,9 @@ impl<'a> Request<'a> {
 
     /// Checks that the keeper has no other request, and can archive the old data.
     fn check_keeper(&self) -> Result<(), RecoverError> {
+        if keeper_state(self.paths).and_then(|state| state.kubeadm).is_some_and(|it| !it.holds) {
+            return Err(RecoverError::NotAdopted);
+        }
         if let Ok(Some(open)) = read::<Recovery>(&self.paths.recovery_request())
             && let Some(state) = keeper_state(self.paths)
             && !state.consumed.contains(&open.id)

@@ -38,7 +38,7 @@ pub(super) struct Target {
 
 impl Target {
     pub(super) fn paths(&self) -> Paths {
-        Paths::new(&self.operator_root, &self.data_root, &self.namespace, &self.cluster)
+        Paths::find(&self.operator_root, &self.data_root, &self.namespace, &self.cluster)
     }
 
     pub(super) fn node_name(&self) -> String {

@@ -53,8 +53,9 @@ pub(crate) fn new_pod(view: &View, candidate: Candidate) -> Pod {
 
 pub(crate) fn settings(view: &View) -> Settings {
     let etcd = view.cluster.spec.etcd.clone().unwrap_or_default();
+    let of_kubeadm = view.node_members().filter_map(|it| Some(it.manifest()?.quota_backend_bytes));
     with_quota(Settings {
-        quota_backend_bytes: etcd.quota_backend_bytes.unwrap_or_default(),
+        quota_backend_bytes: of_kubeadm.min().or(etcd.quota_backend_bytes).unwrap_or_default(),
         heartbeat_ms: etcd.heartbeat_interval.unwrap_or_default(),
         election_ms: etcd.election_timeout.unwrap_or_default(),
         max_request_bytes: etcd.max_request_bytes.unwrap_or_default(),
@@ -152,7 +153,11 @@ pub(crate) fn seat(view: &View, node: &str, ip: IpAddr, generation: i64) -> Seat
             run: RunSpec::Wait,
             cluster_id: None,
             member_id: None,
-            member_name: format!("{node}-{generation}"),
+            member_name: if view.is_kubeadm() {
+                node.to_owned()
+            } else {
+                format!("{node}-{generation}")
+            },
             peer_url: url::https(ip, ports.peer),
             client_url: url::https(ip, ports.client),
             metrics_port: ports.metrics,
@@ -165,6 +170,8 @@ pub(crate) fn seat(view: &View, node: &str, ip: IpAddr, generation: i64) -> Seat
             archive: None,
             retire: false,
             restart: None,
+            adopt: None,
+            release: None,
         },
     }
 }

@@ -49,6 +49,7 @@ async fn run(
         Rule::Deletion => return apply::deletion::run(context, view, state).await,
         Rule::Duplicate => return apply::ownership::block_duplicate(context, view, state).await,
         Rule::Alarm => return apply::alarm::run(context, view, state).await,
+        Rule::Kubeadm => apply::kubeadm::configure(context, view, state).await?,
         Rule::Standby => return Ok(Some(End::waiting(SLOW_REQUEUE))),
         Rule::Recovery => apply::recovery::adopt(context, view, state).await?,
         Rule::Progress => {

@@ -64,6 +64,15 @@ impl View {
         self.kind == Kind::Standalone
     }
 
+    pub(crate) fn is_kubeadm(&self) -> bool {
+        self.cluster.spec.kubeadm.is_some()
+    }
+
+    /// Why the controller has no client certificate.
+    pub(crate) fn credentials_error(&self) -> Option<&Arc<CaError>> {
+        self.ca.as_ref().err().filter(|error| !matches!(***error, CaError::OnNodes))
+    }
+
     /// The owners of the cluster's resources. The datastore's are never garbage-collected.
     pub(crate) fn owners(&self) -> Option<Vec<OwnerReference>> {
         self.cluster.owner_ref(&()).filter(|_| self.is_standalone()).map(|owner| vec![owner])
@@ -134,6 +143,11 @@ impl View {
     /// A Node's addresses, without those that another eligible Node claims. What other Nodes claim
     /// does not count, because a worker's kubelet can report anything.
     pub(crate) fn own_ips(&self, node: &Node) -> Vec<IpAddr> {
+        if self.is_kubeadm() {
+            // kubeadm uses the API server's address, which need not be one of the Node's.
+            let manifest = self.member_of(&node.name_any()).and_then(|member| member.manifest());
+            return manifest.and_then(|it| it.address.parse().ok()).into_iter().collect();
+        }
         let others = self.nodes.iter().filter(|other| other.metadata.name != node.metadata.name);
         let claimed: Vec<IpAddr> = others.flat_map(ips).collect();
         ips(node).into_iter().filter(|ip| !claimed.contains(ip)).collect()
@@ -296,6 +310,9 @@ impl View {
         let mut all: Vec<String> = started
             .map(|order| order.client_url.clone())
             .chain(boot)
+            .chain(
+                self.nodes.iter().filter(|_| self.is_kubeadm()).flat_map(|it| self.client_urls(it)),
+            )
             .chain(self.status.endpoints.clone())
             .collect();
         all.sort();

@@ -1,6 +1,8 @@
 //! Typed access to the optional parts of an EtcdMember.
 
-use etcd_operator_api::member::{BootStatus, EtcdMember, KeeperStatus, OrderSpec, PodStatus, Role};
+use etcd_operator_api::member::{
+    BootStatus, EtcdMember, KeeperStatus, KubeadmStatus, ManifestStatus, OrderSpec, PodStatus, Role,
+};
 use etcd_operator_plan::membership::confirm::Nonce;
 use etcd_operator_plan::membership::numbering::OrderVersion;
 use etcd_operator_types::{KeeperPhase, MemberId, NodeName};
@@ -44,6 +46,15 @@ pub(crate) trait MemberExt {
 
     fn boot_status(&self) -> Option<&BootStatus> {
         self.object().status.as_ref()?.boot.as_ref()
+    }
+
+    fn kubeadm_status(&self) -> Option<&KubeadmStatus> {
+        self.object().status.as_ref()?.kubeadm.as_ref()
+    }
+
+    /// What kubeadm's manifest on its node describes.
+    fn manifest(&self) -> Option<&ManifestStatus> {
+        self.kubeadm_status()?.manifest.as_ref()
     }
 
     /// The SHA-256 of its agent's binary, to which the keeper and the relay can be upgraded.

@@ -43,6 +43,7 @@ pub(crate) fn blank(cluster: &str, node: &str, role: Role, lineage: i64) -> Etcd
         certificates: None,
         seat: None,
         boot: None,
+        kubeadm: None,
         relay: None,
         count_clients: Vec::new(),
         count_operator_connections: Vec::new(),

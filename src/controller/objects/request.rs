@@ -10,12 +10,14 @@ use etcd_operator_types::Timestamp;
 #[strum(serialize_all = "kebab-case")]
 pub(crate) enum Request {
     Address,
+    Adopt,
     BeforeChanges,
     BeforeRestore,
     Count,
     Loss,
     Pod,
     Preflight,
+    Release,
     Restart,
     Seat,
     Snapshot,

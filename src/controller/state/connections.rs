@@ -20,11 +20,19 @@ pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) struct Credentials {
     /// The resourceVersion of the CA's Secret.
     pub(crate) version: String,
-    pub(crate) ca: Arc<Ca>,
+    /// `None` for a kubeadm cluster.
+    pub(crate) ca: Option<Arc<Ca>>,
     pub(crate) tls: Tls,
 }
 
+/// A key for which the agents of a kubeadm cluster have yet to sign a certificate.
+pub(crate) struct ClientKey {
+    pub(crate) csr: String,
+    pub(crate) key: String,
+}
+
 pub(crate) struct Connections {
+    pub(crate) pending_key: Option<ClientKey>,
     pub(crate) dial: Arc<dyn Dial>,
     credentials: Option<Credentials>,
     clients: HashMap<String, Arc<dyn Endpoint>>,
@@ -32,7 +40,13 @@ pub(crate) struct Connections {
 
 impl Connections {
     pub(super) fn new(dial: Arc<dyn Dial>) -> Self {
-        Self { dial, credentials: None, clients: HashMap::new() }
+        Self { pending_key: None, dial, credentials: None, clients: HashMap::new() }
+    }
+
+    /// Closes all connections, and keeps the credentials. A new certificate may need a write.
+    pub(super) fn reopened(&mut self) -> Self {
+        let (credentials, pending_key) = (self.credentials.take(), self.pending_key.take());
+        Self { credentials, pending_key, ..Self::new(self.dial.clone()) }
     }
 
     pub(crate) fn credentials(&self) -> Option<&Credentials> {

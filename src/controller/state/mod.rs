@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-pub(crate) use connections::{Connections, Credentials, READ_TIMEOUT};
+pub(crate) use connections::{ClientKey, Connections, Credentials, READ_TIMEOUT};
 use etcd_operator_client::clock;
 use etcd_operator_etcd::dial::Dial;
 use etcd_operator_plan::admission::Rejected;
@@ -86,7 +86,8 @@ impl ClusterState {
         }
         if self.term != term || set_back > CLOCK_STEP {
             let repairs = std::mem::take(&mut self.maintenance.repairs);
-            *self = Self::new(self.connections.dial.clone(), term);
+            let connections = self.connections.reopened();
+            *self = Self { connections, ..Self::new(self.connections.dial.clone(), term) };
             self.maintenance.repairs = repairs;
             self.maintenance.repairs.last_disarm.take_if(|at| *at > now);
         }
@@ -109,6 +110,8 @@ pub(crate) struct Lifecycle {
     pub(crate) unsigned: BTreeMap<String, String>,
     /// Since when something has been missing for the rollout of another image.
     pub(crate) preparing_since: Option<Timestamp>,
+    /// A digest of what kubeadm changes, and since when it has had this value.
+    pub(crate) kubeadm_change: Option<(u64, Timestamp)>,
 }
 
 #[derive(Default)]
@@ -120,6 +123,8 @@ pub(crate) struct Membership {
     pub(crate) address_loss: Confirmations<NodeName>,
     /// When a lost member was last removed.
     pub(crate) lost_at: Option<Timestamp>,
+    /// The corrupt member that was last removed. That could not be recorded during its alarm.
+    pub(crate) corrupt: Option<MemberId>,
     pub(crate) failed_drains: FailedDrains,
 }
 

@@ -58,6 +58,19 @@ impl fmt::Display for Damage {
 /// # Errors
 /// When the file system fails, which says nothing about the data.
 pub fn classify(data_dir: &Path) -> io::Result<DataDir> {
+    classify_with(data_dir, data_dir)
+}
+
+/// Like [`classify`], for a directory in which other programs keep files beside `member`.
+///
+/// # Errors
+/// When the file system fails.
+pub fn classify_shared(data_dir: &Path) -> io::Result<DataDir> {
+    classify_with(data_dir, &data_dir.join("member"))
+}
+
+/// Any file below `exclusive` is etcd's.
+fn classify_with(data_dir: &Path, exclusive: &Path) -> io::Result<DataDir> {
     let member = data_dir.join("member");
     let db = exists(&member.join("snap").join("db"))?;
     let wal_dir = member.join("wal");
@@ -74,7 +87,7 @@ pub fn classify(data_dir: &Path) -> io::Result<DataDir> {
         },
         (true, false) => Ok(DataDir::Damaged(Damage::DbWithoutWal)),
         (false, true) => Ok(DataDir::Damaged(Damage::WalWithoutDb)),
-        (false, false) => Ok(match unexpected_file(data_dir, 0)? {
+        (false, false) => Ok(match unexpected_file(exclusive, 0)? {
             Some(path) => DataDir::Damaged(Damage::UnexpectedFile(path)),
             None => DataDir::Empty,
         }),

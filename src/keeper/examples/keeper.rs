@@ -58,6 +58,7 @@ fn main() -> ExitCode {
         probe_port,
         archive_limit: ARCHIVE_LIMIT,
         timing,
+        kubeadm: None,
     };
     if mode == "--self-check" { self_check(args) } else { run(args) }
 }

@@ -31,7 +31,7 @@ pub struct ImageCheckArgs {
 
 /// Runs `etcd --version` and writes the result, periodically until it is terminated.
 pub async fn run(args: ImageCheckArgs, mut events: Events) -> ExitCode {
-    let path = Paths { dir: args.dir, data: PathBuf::new() }.image_check();
+    let path = Paths::of(args.dir, PathBuf::new()).image_check();
     loop {
         let version = version::query(&args.etcd).await;
         let delay = if version.is_ok() { DELAY_AFTER_SUCCESS } else { DELAY_AFTER_FAILURE };

@@ -23,6 +23,15 @@ pub struct Child {
     pub started: Instant,
 }
 
+/// etcd also reads flags from its environment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Environment {
+    /// Only the rendered flags apply.
+    WithoutFlags,
+    /// The pod's variables apply too, as they do in kubeadm's pod.
+    Inherited,
+}
+
 /// Why a process cannot be adopted.
 #[derive(Debug, thiserror::Error)]
 pub enum ProcessError {
@@ -40,15 +49,21 @@ pub enum ProcessError {
 
 impl Child {
     /// Starts a binary. Its output goes to `output`, or else to the keeper's log.
-    pub fn spawn(binary: &Path, flags: &[String], output: Option<File>) -> io::Result<Self> {
+    pub fn spawn(
+        binary: &Path,
+        flags: &[String],
+        output: Option<File>,
+        environment: Environment,
+    ) -> io::Result<Self> {
         let mut command = Command::new(binary);
         command.args(flags).stdin(Stdio::null());
         if let Some(output) = output {
             command.stdout(output.try_clone()?).stderr(output);
         }
-        // etcd also reads flags from the environment, but only the rendered ones should apply.
         for (name, _) in std::env::vars_os() {
-            if name.to_string_lossy().starts_with("ETCD_") {
+            if environment == Environment::WithoutFlags
+                && name.to_string_lossy().starts_with("ETCD_")
+            {
                 command.env_remove(name);
             }
         }

@@ -185,7 +185,7 @@ mod tests {
     #[test]
     fn the_output_is_forwarded_once_and_the_file_does_not_grow() {
         let dir = tempfile::tempdir().unwrap();
-        let paths = Paths { dir: dir.path().to_owned(), data: dir.path().to_owned() };
+        let paths = Paths::of(dir.path().to_owned(), dir.path().to_owned());
         let (mut output, mut etcd) = CapturedOutput::create(&paths).unwrap();
         let mut copied = Vec::new();
         etcd.write_all(b"one\n").unwrap();

@@ -6,7 +6,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::child::{Child, Exit, reap_orphans};
+use super::child::{Child, Environment, Exit, reap_orphans};
 use super::events::{Event, Events};
 use super::exit_log::{MAX_MESSAGE, last_error};
 use super::readiness::{self, Check};
@@ -60,7 +60,8 @@ impl Tool {
         // An earlier exit must not be mistaken for this child's.
         reap_orphans();
         let output = File::create(&log).map_err(at(&log))?;
-        let child = Child::spawn(binary, args, Some(output)).map_err(at(binary))?;
+        let child = Child::spawn(binary, args, Some(output), Environment::WithoutFlags)
+            .map_err(at(binary))?;
         Ok(Self { child, log })
     }
 
@@ -161,7 +162,10 @@ impl SnapshotRestore<'_> {
             format!("--data-dir={}", data_dir.display()),
         ];
         args.extend(extra_args);
-        let tool = Tool::spawn(&etcd.with_file_name("etcdutl"), &args, log)?;
+        // The images of 3.5 that Kubernetes builds have no etcdutl. Their etcdctl has this command.
+        let [etcdutl, etcdctl] = ["etcdutl", "etcdctl"].map(|name| etcd.with_file_name(name));
+        let program = if !etcdutl.exists() && etcdctl.exists() { etcdctl } else { etcdutl };
+        let tool = Tool::spawn(&program, &args, log)?;
         let exit = tool.wait(events).await?;
         if exit.is_success() { Ok(()) } else { Err(ToolError::Restore(exit, tool.log_tail())) }
     }

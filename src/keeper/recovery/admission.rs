@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use etcd_operator_etcd::client::Members;
-use etcd_operator_etcd::wal::{self, DataDir};
+use etcd_operator_etcd::wal::DataDir;
 use etcd_operator_node::binary::boot_id;
 use etcd_operator_node::contract::{FORMAT, Order, Recovery, RecoveryStep, Source};
 use etcd_operator_node::recover::{known_lineage, retired};
-use etcd_operator_node::{files, identity};
+use etcd_operator_node::{disk, files, identity};
 use etcd_operator_types::MemberId;
 
 use crate::clock::{instant, now};
@@ -164,7 +164,7 @@ impl Keeper {
             return Err(Refusal::MemberRemoved);
         }
         let own = observed.identity.or_else(|| identity::of(retired(&self.file.state)?));
-        let data = wal::classify(&self.paths.member(&order.member_name)).ok();
+        let data = disk::classify(&self.paths, &order.member_name).ok();
         if own.is_some_and(|own| {
             own.member.to_string() == member && data == Some(DataDir::Intact(own))
         }) {

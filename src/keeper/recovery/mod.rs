@@ -11,10 +11,10 @@ mod switch;
 
 use std::time::Duration;
 
-use etcd_operator_etcd::wal::{self, DataDir, Owner};
+use etcd_operator_etcd::wal::{DataDir, Owner};
 use etcd_operator_node::binary::boot_id;
 use etcd_operator_node::contract::{Order, Recovery, RecoveryStep, Source};
-use etcd_operator_node::identity;
+use etcd_operator_node::{disk, identity};
 use etcd_operator_types::{KeeperPhase, KeeperReason};
 
 use self::admission::{Refusal, check_fresh};
@@ -92,7 +92,7 @@ impl Keeper {
             Some(RecoveryStep::Switching) => {
                 // If there was no old data to move, abandoning the recovery loses nothing.
                 let has_moved = self.file.state.recovery.as_ref().is_some_and(|state| state.moved);
-                let is_in_place = wal::classify(&self.paths.member(&order.member_name)).ok()
+                let is_in_place = disk::classify(&self.paths, &order.member_name).ok()
                     == Some(DataDir::Intact(owner));
                 if (has_moved || is_in_place) && !self.has_old_data(order, owner) {
                     Stage::Irreversible

@@ -7,7 +7,6 @@ use etcd_operator_node::contract::{
     Identity, Order, Recovery, RecoveryStep, Run, StartedLineage, State,
 };
 use etcd_operator_node::disk::{self, ArchiveError};
-use etcd_operator_node::files::sync_dir;
 use etcd_operator_node::identity;
 use etcd_operator_node::recover::RETIRED_SEQUENCE;
 use etcd_operator_node::state_file::insert_unique;
@@ -35,7 +34,7 @@ impl Keeper {
     pub(super) fn switch(&mut self, recovery: &Recovery, order: &Order, owner: Owner) -> Next {
         // This must be on disk before anything is moved.
         if let Some(state) = &mut self.file.state.recovery {
-            state.moved |= self.paths.member(&order.member_name).exists();
+            state.moved |= disk::has_files(&self.paths, &order.member_name);
         }
         if !self.save("recovered data complete") {
             return self.block_recovery(STATE_UNWRITABLE);
@@ -54,7 +53,7 @@ impl Keeper {
 
     /// Whether the data directory still holds data other than that of the new member `owner`.
     pub(super) fn has_old_data(&self, order: &Order, owner: Owner) -> bool {
-        match wal::classify(&self.paths.member(&order.member_name)) {
+        match disk::classify(&self.paths, &order.member_name) {
             Ok(DataDir::Intact(found)) => found != owner,
             Ok(DataDir::Damaged(_)) => true,
             Ok(DataDir::Empty) | Err(_) => false,
@@ -65,20 +64,18 @@ impl Keeper {
     fn replace_data(&self, order: &Order, owner: Owner) -> Result<(), SwitchError> {
         let new_data = self.paths.recovery().join(NEW_DATA);
         let data_dir = self.paths.member(&order.member_name);
-        if wal::classify(&data_dir).ok() == Some(DataDir::Intact(owner)) {
+        if disk::classify(&self.paths, &order.member_name).ok() == Some(DataDir::Intact(owner)) {
             return Ok(());
         }
         let found = wal::classify(&new_data).map_err(at(&new_data))?;
         if found != DataDir::Intact(owner) {
             return Err(SwitchError::WrongData(new_data, found));
         }
-        if data_dir.exists() {
+        if disk::has_files(&self.paths, &order.member_name) {
             let to = disk::archive(&self.paths, &order.member_name, self.args.archive_limit)?;
             tracing::warn!(to = %to.display(), "archived the data from before the recovery");
         }
-        std::fs::rename(&new_data, &data_dir)
-            .and_then(|()| sync_dir(&self.paths.data))
-            .map_err(at(&data_dir))?;
+        disk::install(&self.paths, &order.member_name, &new_data).map_err(at(&data_dir))?;
         Ok(())
     }
 
@@ -167,6 +164,8 @@ fn set_own_order(state: &mut State, order: Order) {
         archive: None,
         finalize: false,
         restart: None,
+        adopt: None,
+        release: None,
         ..order
     }));
     (state.watermark_peer_url, state.drain) = (None, None);

@@ -4,8 +4,10 @@ use std::io;
 
 use etcd_operator_etcd::client::Members;
 use etcd_operator_etcd::wal::{self, DataDir, Owner, WalError};
-use etcd_operator_node::contract::{Order, Paths, PermissionKind, RequiredIndex, Run, State};
-use etcd_operator_node::disk::FileSystem;
+use etcd_operator_node::contract::{
+    Layout, Order, Paths, PermissionKind, RequiredIndex, Run, State,
+};
+use etcd_operator_node::disk::{self, FileSystem};
 use etcd_operator_node::identity;
 use etcd_operator_node::lineage::Record;
 use etcd_operator_node::peers::{self, ExpectedCluster};
@@ -64,6 +66,7 @@ pub async fn observe(
     let file_system = observer.file_system();
     let identity = order.and_then(|order| identity::newest(order, state));
     let facts = Facts {
+        layout: paths.layout,
         disk: if file_system.is_some() { Disk::Mounted } else { Disk::Missing },
         order: order.map_or(OrderFact::Absent, |order| match order.run {
             Run::Wait => OrderFact::Wait,
@@ -185,12 +188,16 @@ impl Observer<'_> {
     fn data(&mut self, order: &Order, identity: Option<Owner>) -> io::Result<DataFact> {
         let path = self.paths.member(&order.member_name);
         let dir = path.display();
-        Ok(match wal::classify(&path)? {
+        Ok(match disk::classify(self.paths, &order.member_name)? {
             DataDir::Empty => DataFact::Empty,
             DataDir::Intact(owner) if Some(owner) == identity => DataFact::Own,
             DataDir::Intact(Owner { member, cluster }) => {
                 self.findings
                     .push(format!("{dir} belongs to member {member} of cluster {cluster}"));
+                if self.paths.layout == Layout::Kubeadm {
+                    self.findings
+                        .push("after a restore, run `etcd-operator release --local`".into());
+                }
                 DataFact::Foreign
             }
             DataDir::Damaged(damage) => {

@@ -7,6 +7,7 @@ use etcd_operator_etcd::wal::Owner;
 use etcd_operator_node::contract::{DrainStep, Identity, Order};
 use etcd_operator_node::disk::{self, ArchiveError};
 use etcd_operator_node::identity;
+use etcd_operator_node::kubeadm::Listeners;
 use etcd_operator_node::render::{self, InitialCheck, PeerUrlDiffers, Start};
 use etcd_operator_node::state_file::insert_unique;
 use etcd_operator_types::{EtcdVersion, KeeperPhase, KeeperReason};
@@ -16,7 +17,7 @@ use super::orphaned_data;
 use super::table::Decision;
 use crate::error::{PathError, at};
 use crate::keeper::Keeper;
-use crate::process::child::Child;
+use crate::process::child::{Child, Environment};
 use crate::process::exit_log::CapturedOutput;
 use crate::process::first_start::FirstStart;
 use crate::process::running::{Running, comparable_flags};
@@ -40,6 +41,8 @@ pub enum LaunchError {
     Lock(ArchiveError),
     #[error("no member ID yet")]
     NoIdentity,
+    #[error("a new member starts only once the agent has put the stand-in in place")]
+    NotCovered,
     #[error(transparent)]
     PeerUrl(#[from] PeerUrlDiffers),
     #[error(transparent)]
@@ -56,7 +59,7 @@ impl LaunchError {
             Self::Lock(ArchiveError::Full { .. } | ArchiveError::Io { .. }) => {
                 KeeperReason::DiskUnreadable
             }
-            Self::NoIdentity => KeeperReason::NotAddedYet,
+            Self::NoIdentity | Self::NotCovered => KeeperReason::NotAddedYet,
             Self::PeerUrl(_) => KeeperReason::PeerUrlDiffers,
             Self::StateUnwritable(_) => KeeperReason::StateUnwritable,
             Self::Spawn(_) => KeeperReason::EtcdNotRunnable,
@@ -78,20 +81,37 @@ impl Keeper {
         drop(disk::lock(&data_dir).map_err(LaunchError::Lock)?);
         let (owner, start) =
             start_mode(order, observed, &data_dir).ok_or(LaunchError::NoIdentity)?;
-        let flags = render::flags(order, &self.paths, version, &start)?;
+        let (flags, environment) = match &self.kubeadm {
+            None => {
+                (render::flags(order, &self.paths, version, &start)?, Environment::WithoutFlags)
+            }
+            Some(kubeadm) => {
+                let failures = self.backoff.failures();
+                let flags = kubeadm.flags(order, version, &start, Listeners::Public, failures)?;
+                (flags, Environment::Inherited)
+            }
+        };
+        let is_first = matches!(observed.decision, Decision::Join(_) | Decision::Bootstrap(_));
+        // A power loss could leave the directory empty for kubeadm's pod.
+        if is_first && self.kubeadm.as_ref().is_some_and(|kubeadm| !kubeadm.is_covered()) {
+            return Err(LaunchError::NotCovered);
+        }
         // This may take a moment, so it comes before the start is recorded.
-        if let Some(members) = &observed.members {
+        if let (Some(members), None) = (&observed.members, &self.kubeadm) {
             let (superseded, limit) =
                 (&self.file.state.superseded_clusters, self.args.archive_limit);
             orphaned_data::archive(&self.paths, &order.member_name, members, superseded, limit);
         }
         self.record_before_start(order, observed, owner)?;
-        let is_first = matches!(observed.decision, Decision::Join(_) | Decision::Bootstrap(_));
+        if is_first && self.kubeadm.is_some() && self.paths.tombstone().is_file() {
+            let tombstone = self.paths.tombstone();
+            std::fs::remove_file(&tombstone).map_err(at(&tombstone)).map_err(LaunchError::Spawn)?;
+        }
         let first_start = if is_first { FirstStart::watch(&data_dir) } else { None };
         let reason = observed.decision.reason();
         tracing::info!(?reason, member = %owner.member, ?flags, "starting etcd");
         let (output, output_file) = self.capture_output().unzip();
-        let etcd = Child::spawn(&self.args.etcd, &flags, output_file)
+        let etcd = Child::spawn(&self.args.etcd, &flags, output_file, environment)
             .map_err(at(&self.args.etcd))
             .map_err(LaunchError::Spawn)?;
         self.record_after_start(order, &etcd, reason);

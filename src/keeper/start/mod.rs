@@ -1,6 +1,6 @@
 //! Starting etcd: gather the [`facts`], decide with the [`table`], and launch.
 
 pub mod facts;
-mod launch;
+pub mod launch;
 mod orphaned_data;
 pub mod table;

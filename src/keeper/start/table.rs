@@ -4,11 +4,13 @@
 //! itself: a voter that has lost its log and starts on an empty directory rejoins under its old ID,
 //! which breaks raft's guarantees. Only this table prevents that.
 
+use etcd_operator_node::contract::Layout;
 use etcd_operator_types::KeeperReason;
 
 /// The input of the start table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Facts {
+    pub layout: Layout,
     pub disk: Disk,
     pub order: OrderFact,
     pub identity: IdentityFact,
@@ -224,7 +226,17 @@ pub fn decide(facts: &Facts) -> Decision {
 
 /// Decides for a node that has an identity.
 fn decide_with_identity(facts: &Facts) -> Decision {
+    let is_kubeadm = facts.layout == Layout::Kubeadm;
+    let is_new = (facts.peers, facts.history) == (PeersFact::Unstarted, History::NeverRan);
     match (facts.peers, facts.data) {
+        // In kubeadm's directory, a new member finds what its predecessor has left.
+        (_, DataFact::Foreign | DataFact::Damaged) if is_kubeadm && is_new => {
+            Decision::Archive(KeeperReason::ArchivingForeign)
+        }
+        // An administrator has restored a snapshot there.
+        (PeersFact::Unstarted | PeersFact::Started, DataFact::Foreign) if is_kubeadm => {
+            Decision::Wait(KeeperReason::ForeignData)
+        }
         (PeersFact::NoAnswer, DataFact::Own) => match facts.log {
             // No member can be queried, so only this node's own records apply.
             LogFact::Complete | LogFact::Unknown => Decision::Start(KeeperReason::ColdStart),

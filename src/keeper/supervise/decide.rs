@@ -13,6 +13,7 @@ use crate::process::child::reap_orphans;
 use crate::process::events::Event;
 use crate::process::version;
 use crate::start::facts::{Observation, observe};
+use crate::start::launch::LaunchError;
 use crate::start::table::{Decision, Disk};
 
 impl Keeper {
@@ -20,6 +21,15 @@ impl Keeper {
     /// that starts etcd, this returns when etcd has stopped.
     pub(super) async fn decide_and_act(&mut self) -> Next {
         self.load_order();
+        if let Some(next) = self.settle_custody() {
+            // The version shows that the image runs, which the controller needs to know first.
+            if let Ok(version) = version::supported(self.version.clone(), &self.args.etcd).await {
+                self.file.state.etcd_version = Some(version.to_string());
+                self.version = Some(version);
+                self.save("etcd's version");
+            }
+            return next;
+        }
         let order = self.order.clone();
         let order = order.as_ref();
         // These run concurrently to keep a cold start short.
@@ -47,9 +57,11 @@ impl Keeper {
             && observed.facts.disk == Disk::Mounted
             && self.may_recover_while_stopped(&recovery)
         {
+            self.note_decision(None);
             return self.recover(&recovery, order, &observed).await;
         }
         tracing::debug!(facts = ?observed.facts, decision = ?observed.decision, "decided");
+        self.note_decision(Some(observed.decision));
         self.act(order, &observed, &version).await
     }
 
@@ -71,6 +83,9 @@ impl Keeper {
                 }
                 match self.launch(order, observed, version) {
                     Ok(running) => self.supervise_etcd(running).await,
+                    Err(LaunchError::Lock(ArchiveError::InUse(_))) if self.kubeadm.is_some() => {
+                        self.await_data(order).await
+                    }
                     Err(error) => {
                         self.wait(KeeperPhase::Waiting, error.reason(), &error.to_string())
                     }
@@ -78,6 +93,10 @@ impl Keeper {
             }
             (Decision::Archive(reason), Some(order)) => self.archive(order, reason, detail),
             (Decision::RecordRemoval(_), Some(_)) => self.record_removal(observed),
+            (Decision::Wait(reason @ KeeperReason::ForeignData), _) if self.kubeadm.is_some() => {
+                let hint = "after a restore by hand, run `etcd-operator release --local` here";
+                self.wait(KeeperPhase::Waiting, reason, &format!("{detail}; {hint}"))
+            }
             (Decision::Wait(reason), _) => self.wait(KeeperPhase::Waiting, reason, detail),
             (Decision::Refuse(reason), _) => {
                 // This is saved with the phase. Otherwise etcd would get a cold start as soon as

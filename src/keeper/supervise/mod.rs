@@ -1,6 +1,7 @@
 //! The main loop: load the order, observe, decide and act, and repeat whenever something changes.
 
 mod cluster_checks;
+mod custody;
 mod decide;
 mod drain;
 mod monitor;
@@ -21,6 +22,7 @@ use etcd_operator_types::{KeeperPhase, KeeperReason};
 use crate::args::KeeperArgs;
 use crate::clock::instant;
 use crate::keeper::{Keeper, Next};
+use crate::kubeadm::facts::Kubeadm;
 use crate::probes::{self, Health};
 use crate::process::child::reap_orphans;
 use crate::process::events::{Event, Events};
@@ -108,7 +110,7 @@ impl Keeper {
                 self.backoff.reset();
                 return Next::Decide;
             }
-            if instant() >= deadline {
+            if instant() >= deadline || self.kubeadm.as_ref().is_some_and(Kubeadm::has_changed) {
                 return Next::Decide;
             }
             // No upgrade starts while etcd waits for its restart, which a self-check could delay.

@@ -30,6 +30,7 @@ impl Keeper {
             StopCause::Terminated => self.shut_down(&running.etcd).await,
             StopCause::Stop(reason) => self.stop(&running.etcd, reason).await,
             StopCause::Drain(id) => self.drain(&running, &id).await,
+            StopCause::Release => self.release(&running).await,
             StopCause::Superseded(record) => {
                 tracing::warn!(
                     lineage = record.lineage,
@@ -63,6 +64,7 @@ impl Keeper {
             self.check_recovery_request(running, cluster).await?;
             self.write_lineage_record(running, cluster).await;
             is_order_new = self.reload_order();
+            self.check_custody(running)?;
             if !is_order_new {
                 self.check_upgrade_request(running).await?;
             }

@@ -31,6 +31,8 @@ pub enum StopCause {
     Drain(String),
     /// The cluster was recovered on another node.
     Superseded(Record),
+    /// The member is given back to kubeadm's pod.
+    Release,
 }
 
 /// What the keeper does once etcd has stopped.

@@ -17,12 +17,12 @@ pub use order::{
     EtcdSettings, MAX_LEARNERS, OneShot, Order, Permission, PermissionKind, QUOTA_BYTES, Restart,
     Run, Unless,
 };
-pub use paths::Paths;
+pub use paths::{Layout, Paths};
 pub use recovery::{Recovery, RecoveryState, RecoveryStep, Source, StartedLineage};
 pub use reports::{DrillReport, ImageCheck, Restored};
 pub use state::{
-    DrainState, DrainStep, Identity, InheritedEtcd, KEEPER_POD, NOT_DRAINED, RequiredIndex, State,
-    Upgrade, UpgradeStep,
+    DrainState, DrainStep, Identity, InheritedEtcd, KEEPER_POD, KubeadmState, NOT_DRAINED,
+    RequiredIndex, State, Upgrade, UpgradeStep,
 };
 
 /// The format of the order, the state and the recovery request that this release writes and reads.

@@ -65,6 +65,12 @@ pub struct Order {
     /// once this binary is in `bin/keeper.next`. `None` keeps the running keeper.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keeper: Option<String>,
+    /// Requests that the keeper take the member over from kubeadm's pod.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub adopt: Option<OneShot>,
+    /// Requests that the keeper give the member back, once kubeadm's manifest is in place.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub release: Option<OneShot>,
 }
 
 /// Whether etcd should run.
@@ -123,6 +129,14 @@ pub struct EtcdSettings {
     /// Whether the client port also serves HTTP.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub client_http: bool,
+}
+
+impl EtcdSettings {
+    /// On a kubeadm node, the URL at which the member serves the node's relay.
+    #[must_use]
+    pub fn local_url(&self) -> String {
+        format!("https://127.0.0.1:{}", self.client_http_port)
+    }
 }
 
 /// A request that is carried out once. The keeper records its ID when it is done.

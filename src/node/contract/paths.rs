@@ -7,18 +7,91 @@ use std::path::{Path, PathBuf};
 pub struct Paths {
     /// `/var/lib/etcd-operator/<namespace>/<cluster>`
     pub dir: PathBuf,
-    /// `/var/lib/etcd/<namespace>/<cluster>`
+    /// `/var/lib/etcd/<namespace>/<cluster>`, or kubeadm's data directory.
     pub data: PathBuf,
+    /// How the members' data is arranged in [`Self::data`].
+    pub layout: Layout,
+}
+
+/// How the members' data is arranged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Layout {
+    /// Each member has a subdirectory with its name.
+    PerMember,
+    /// The directory is etcd's own, and a new member has the name of the previous one.
+    Kubeadm,
 }
 
 impl Paths {
     /// The paths of a cluster under the two configurable roots.
     #[must_use]
     pub fn new(operator_root: &Path, data_root: &Path, namespace: &str, cluster: &str) -> Self {
-        Self {
-            dir: operator_root.join(namespace).join(cluster),
-            data: data_root.join(namespace).join(cluster),
+        let under = |root: &Path| root.join(namespace).join(cluster);
+        Self::of(under(operator_root), under(data_root))
+    }
+
+    /// Like [`Self::new`], but looks at the node to see where this cluster keeps its data.
+    #[must_use]
+    pub fn find(operator_root: &Path, data_root: &Path, namespace: &str, cluster: &str) -> Self {
+        let paths = Self::new(operator_root, data_root, namespace, cluster);
+        if paths.kubeadm_flag().exists() {
+            paths.with_kubeadm(data_root)
+        } else if paths.own_data().is_dir() {
+            Self { data: paths.own_data(), ..paths }
+        } else {
+            paths
         }
+    }
+
+    /// The data directory of a cluster that was created on a kubeadm node, where the data root is
+    /// kubeadm's to empty.
+    #[must_use]
+    pub fn own_data(&self) -> PathBuf {
+        self.dir.join("data")
+    }
+
+    /// With [`Layout::Kubeadm`], where the agent moves the content of [`Self::archive`].
+    #[must_use]
+    pub fn moved_archive(&self) -> PathBuf {
+        self.dir.join("archive")
+    }
+
+    /// The paths of a cluster with these two directories.
+    #[must_use]
+    pub fn of(dir: PathBuf, data: PathBuf) -> Self {
+        Self { dir, data, layout: Layout::PerMember }
+    }
+
+    /// The same paths on a kubeadm node, whose data directory is the root.
+    #[must_use]
+    pub fn with_kubeadm(self, data_root: &Path) -> Self {
+        Self { data: data_root.to_owned(), layout: Layout::Kubeadm, ..self }
+    }
+
+    /// An empty file that exists while the cluster has [`Layout::Kubeadm`] on this node.
+    #[must_use]
+    pub fn kubeadm_flag(&self) -> PathBuf {
+        self.dir.join("kubeadm")
+    }
+
+    /// An empty file with which `release --local` keeps the agent from adopting the node again.
+    #[must_use]
+    pub fn released_flag(&self) -> PathBuf {
+        self.dir.join("released")
+    }
+
+    /// kubeadm's manifest, while a stand-in has its place.
+    #[must_use]
+    pub fn original_manifest(&self) -> PathBuf {
+        self.dir.join("kubeadm-etcd.yaml")
+    }
+
+    /// With [`Layout::Kubeadm`], the directory that holds the member's log and database. While the
+    /// node has no data it is a file, on which kubeadm's etcd exits instead of bootstrapping an
+    /// empty cluster.
+    #[must_use]
+    pub fn tombstone(&self) -> PathBuf {
+        self.data.join("member")
     }
 
     /// The agent's order.
@@ -129,7 +202,19 @@ impl Paths {
     /// A member's `--data-dir`.
     #[must_use]
     pub fn member(&self, member_name: &str) -> PathBuf {
-        self.data.join(member_name)
+        match self.layout {
+            Layout::PerMember => self.data.join(member_name),
+            Layout::Kubeadm => self.data.clone(),
+        }
+    }
+
+    /// Everything that belongs to a member's data, and that is moved with it.
+    #[must_use]
+    pub fn member_files(&self, member_name: &str) -> PathBuf {
+        match self.layout {
+            Layout::PerMember => self.member(member_name),
+            Layout::Kubeadm => self.tombstone(),
+        }
     }
 
     /// The directory to which data is moved instead of being deleted. It is on the data's file

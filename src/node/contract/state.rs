@@ -99,6 +99,23 @@ pub struct State {
     /// The current or last in-place upgrade of the keeper.
     #[serde(rename = "handOver")]
     pub upgrade: Option<Upgrade>,
+    /// Who runs the member on a kubeadm node.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub kubeadm: Option<KubeadmState>,
+}
+
+/// Who runs the member on a kubeadm node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct KubeadmState {
+    /// Whether the keeper does. After a reboot this is outdated until the keeper has decided.
+    pub holds: bool,
+    /// When this or [`Self::is_serving`] last changed, in milliseconds since 1970.
+    pub since_ms: u64,
+    /// Whether the keeper's etcd is ready.
+    pub is_serving: bool,
+    /// Why the last adoption or release was undone.
+    pub failure: Option<String>,
 }
 
 impl State {

@@ -37,6 +37,8 @@ pub(crate) fn order(lineage: u64, sequence: u64) -> Order {
         finalize: false,
         restart: None,
         keeper: None,
+        adopt: None,
+        release: None,
     }
 }
 

@@ -102,6 +102,8 @@ impl PreChange {
         match step {
             _ if self.is_boot_listed => false,
             Step::RemoveMember { .. } => !is_loss(step, &self.silent),
+            // kubeadm's pod may run another version.
+            Step::ReleaseMember { .. } => true,
             Step::AddLearner { .. } => {
                 let replaces =
                     self.lost_at.is_some_and(|at| self.now.since(at) < REPLACEMENT_WITHIN);

@@ -109,7 +109,9 @@ pub fn overrule(reason: HoldReason) -> String {
 /// The hold while the member list cannot be read. `message` is used if the members are the cause.
 pub(crate) fn unreachable(cause: &Unreachable, why: &str, message: String) -> Plan {
     match cause {
-        Unreachable::Members => Plan::hold(HoldReason::EtcdUnreachable, message),
+        Unreachable::Members | Unreachable::Certificate => {
+            Plan::hold(HoldReason::EtcdUnreachable, message)
+        }
         Unreachable::Ca => Plan::hold(HoldReason::CaSecretUnusable, why),
         Unreachable::Boot => Plan::hold(
             HoldReason::BootUnreachable,

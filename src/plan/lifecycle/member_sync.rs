@@ -16,6 +16,8 @@ use crate::{MemberId, NodeName};
 pub struct Cluster<'a> {
     /// Whether it is a standalone cluster.
     pub is_standalone: bool,
+    /// Whether its etcd was set up by kubeadm.
+    pub is_kubeadm: bool,
     /// The lineage in its status.
     pub lineage: i64,
     /// Whether its status has a cluster ID.
@@ -209,8 +211,9 @@ pub fn lineage(cluster: &Cluster<'_>) -> Vec<Action> {
 /// Creates the EtcdMembers that are missing, and corrects the others. Nothing here changes etcd.
 #[must_use]
 pub fn objects(cluster: &Cluster<'_>) -> Vec<Action> {
-    // While etcd is silent, it is unknown whether a node has a member already.
-    let is_known = cluster.listed.is_some() || !cluster.has_cluster_id;
+    // While etcd is silent, it is unknown whether a node has a member already. In a kubeadm cluster
+    // it stays silent until an agent has signed the controller's certificate.
+    let is_known = cluster.listed.is_some() || !cluster.has_cluster_id || cluster.is_kubeadm;
     let create = |(node, addresses): &(NodeName, Vec<IpAddr>)| {
         Action::Create(node.clone(), cluster.find(node.as_str(), addresses))
     };
@@ -269,7 +272,9 @@ impl Cluster<'_> {
     fn find(&self, node: &str, addresses: &[IpAddr]) -> Option<Match> {
         addresses.iter().find_map(|ip| {
             let member = self.listed.iter().flatten().find(|member| self.is_at(member, &[*ip]))?;
-            Some(Match { id: member.id, ip: *ip, generation: generation_in(member.name, node)? })
+            let of_kubeadm = (self.is_kubeadm && member.name == node).then_some(0);
+            let generation = generation_in(member.name, node).or(of_kubeadm)?;
+            Some(Match { id: member.id, ip: *ip, generation })
         })
     }
 
@@ -285,7 +290,8 @@ impl Cluster<'_> {
     /// A candidate's node has a member if the object was created while etcd was silent, or is older
     /// than the member.
     fn adopt(&self, object: &Object<'_>) -> Option<Edit> {
-        let is_candidate = object.role == Role::Candidate && object.is_eligible;
+        // A kubeadm cluster's members get their seats after its preflight checks.
+        let is_candidate = object.role == Role::Candidate && object.is_eligible && !self.is_kubeadm;
         let found = self.find(object.node, &object.addresses).filter(|_| is_candidate)?;
         Some(self.reseat(object, found))
     }

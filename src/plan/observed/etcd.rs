@@ -28,6 +28,8 @@ pub enum Unreachable {
     Members,
     /// The CA's Secret is unusable, so the controller has no client certificate.
     Ca,
+    /// No agent has signed the controller's client certificate yet.
+    Certificate,
     /// Boot etcd has never responded.
     Boot,
     /// Boot etcd and the CA do not trust each other.

@@ -2,6 +2,7 @@
 
 mod boot;
 mod etcd;
+mod kubeadm;
 mod seat;
 mod space;
 
@@ -10,6 +11,7 @@ use std::time::Duration;
 pub use boot::{Boot, BootDrain, BootHost, ClientCounts, Gate, RemoteClient, Snapshot, Tombstone};
 pub use etcd::{Downgrade, Etcd, EtcdHealth, ListedMember, NOBODY, Stores, Unreachable};
 use etcd_operator_types::{HoldReason, MemberId, NodeName, Timestamp};
+pub use kubeadm::{Backup, Custody, Goal, Kubeadm, KubeadmNode};
 pub use seat::{Address, KeeperBinary, KeeperView, RunsWith, Seat, is_data_lost};
 pub(crate) use space::LONGEST_DEFRAGMENTATION;
 pub use space::{Database, Defragment, Space};
@@ -66,6 +68,8 @@ pub struct Observed {
     pub stores: Stores,
     /// The members' databases.
     pub space: Space,
+    /// Set if the cluster's etcd was set up by kubeadm.
+    pub kubeadm: Option<Kubeadm>,
 }
 
 /// The preparation for a new image: a check of it on each node and, if the version changes, a

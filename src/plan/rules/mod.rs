@@ -13,6 +13,8 @@ pub enum Rule {
     Duplicate,
     /// Repairs etcd while an alarm makes it reject writes: [`crate::maintenance::alarm`].
     Alarm,
+    /// Asks the agents of a kubeadm cluster for this replica's client certificate.
+    Kubeadm,
     /// Leaves everything else to the replica that holds the Lease.
     Standby,
     /// Adopts a cluster that was recovered on a node: [`crate::lifecycle::recovery`].
@@ -46,11 +48,13 @@ pub enum Rule {
 }
 
 /// All rules, in the order in which they are tried, and when each applies.
-pub const RULES: [(Rule, When); 18] = [
+pub const RULES: [(Rule, When); 19] = [
     (Rule::Deletion, When::Leader),
     (Rule::Duplicate, When::Always),
     // The Lease cannot be renewed during an alarm, so every replica repairs etcd.
     (Rule::Alarm, When::Always),
+    // Every replica needs a certificate of its own for that.
+    (Rule::Kubeadm, When::Always),
     (Rule::Standby, When::NotLeader),
     (Rule::Recovery, When::Always),
     (Rule::Progress, When::Always),

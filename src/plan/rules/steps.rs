@@ -9,7 +9,9 @@ use crate::base::unreachable;
 use crate::maintenance::{corruption, defragment, leader, nospace};
 use crate::membership::{bootstrap, evict, readdress, replace, scale_down, scale_up};
 use crate::rollout::{keeper_upgrade, restart};
-use crate::{Etcd, HoldReason, ListedMember, Observed, Plan, SLOW_REQUEUE, WaitFor, pivot};
+use crate::{
+    Etcd, HoldReason, ListedMember, Observed, Plan, SLOW_REQUEUE, WaitFor, kubeadm, pivot,
+};
 
 /// The sizes that a cluster may have. etcd recommends at most 7, and 9 still works.
 pub const SIZES: RangeInclusive<u32> = 1..=9;
@@ -49,6 +51,38 @@ const STEP_RULES: [StepRule; 27] = [
     UnlessDeferred(pivot::await_tombstone),
 ];
 
+/// The step rules of a cluster whose etcd was set up by kubeadm.
+const KUBEADM_RULES: [StepRule; 23] = [
+    Decides(paused),
+    Decides(kubeadm::preflight::before_etcd),
+    Decides(etcd_unreachable),
+    // Nothing is repaired before the adoption has begun.
+    Decides(kubeadm::preflight::plan),
+    Decides(corruption::plan),
+    Decides(nospace::plan),
+    Decides(kubeadm::membership::unseat_removed),
+    Decides(kubeadm::preflight::seat_voters),
+    Decides(keeper_upgrade::cancel),
+    Decides(restart::cancel),
+    Decides(kubeadm::membership::remove_deleted),
+    Decides(kubeadm::membership::await_join),
+    Decides(replace::plan),
+    Decides(kubeadm::membership::before_restore),
+    Decides(evict::plan),
+    Defers(scale_up::after_pivot, |reason, _| {
+        // During a release the members outlive their seats.
+        matches!(reason, HoldReason::NotEnoughNodes | HoldReason::UnknownMember)
+    }),
+    Decides(kubeadm::custody::in_progress),
+    Defers(restart::plan, |_, members| members.iter().all(is_healthy)),
+    PrefersDeferred(unhealthy_members),
+    // From here on, all members are healthy. Defragmentation goes on while kubeadm is awaited.
+    Decides(kubeadm::defragment),
+    Decides(kubeadm::custody::plan),
+    Defers(keeper_upgrade::plan, |_, _| true),
+    Decides(leader::plan),
+];
+
 /// A rule's plan, or `None` if it has nothing to do. The list is empty while etcd is unreachable.
 type Check = fn(&Observed, &[ListedMember]) -> Option<Plan>;
 
@@ -71,12 +105,19 @@ enum StepRule {
 /// Chooses the one next step.
 #[must_use]
 pub fn plan(o: &Observed) -> Plan {
+    match o.kubeadm {
+        None => first_plan(o, &STEP_RULES),
+        Some(_) => kubeadm::membership::veto(o, first_plan(o, &KUBEADM_RULES)),
+    }
+}
+
+fn first_plan(o: &Observed, rules: &[StepRule]) -> Plan {
     let members = match &o.etcd {
         Etcd::Known { members, .. } => members.as_slice(),
         Etcd::Unknown { .. } => &[],
     };
     let mut deferred = None;
-    for rule in STEP_RULES {
+    for &rule in rules {
         let result = match rule {
             UnlessDeferred(_) if deferred.is_some() => None,
             Decides(check) | UnlessDeferred(check) => check(o, members),

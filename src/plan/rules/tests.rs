@@ -15,6 +15,7 @@ fn the_leader_tries_the_rules_in_this_order() {
             Deletion,
             Duplicate,
             Alarm,
+            Kubeadm,
             Recovery,
             Progress,
             Certificates,
@@ -38,7 +39,7 @@ fn a_paused_or_unmanaged_cluster_still_gets_its_certificates_and_status() {
     for scope in [Scope { is_paused: true, ..LEADER }, Scope { is_managed: false, ..LEADER }] {
         assert_eq!(
             applied(scope),
-            [Deletion, Duplicate, Alarm, Recovery, Progress, Certificates, NextStep]
+            [Deletion, Duplicate, Alarm, Kubeadm, Recovery, Progress, Certificates, NextStep]
         );
     }
 }
@@ -46,6 +47,7 @@ fn a_paused_or_unmanaged_cluster_still_gets_its_certificates_and_status() {
 #[test]
 fn another_replica_repairs_alarms_and_then_stands_by() {
     assert!(
-        applied(Scope { is_leader: false, ..LEADER }).starts_with(&[Duplicate, Alarm, Standby])
+        applied(Scope { is_leader: false, ..LEADER })
+            .starts_with(&[Duplicate, Alarm, Kubeadm, Standby])
     );
 }

@@ -9,6 +9,7 @@
 
 mod http;
 mod supervisor;
+mod takeover;
 mod worker;
 
 use std::io;
@@ -63,10 +64,14 @@ pub enum RelayError {
 
 /// With `is_shared`, the old and the new worker can both listen during an upgrade.
 fn listen(port: u16, is_shared: bool) -> io::Result<TcpListener> {
-    let socket = TcpSocket::new_v4()?;
+    listen_at(SocketAddr::from((Ipv4Addr::LOCALHOST, port)), is_shared)
+}
+
+fn listen_at(address: SocketAddr, is_shared: bool) -> io::Result<TcpListener> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
     socket.set_reuseaddr(true)?;
     socket.set_reuseport(is_shared)?;
-    socket.bind(SocketAddr::from((Ipv4Addr::LOCALHOST, port)))?;
+    socket.bind(address)?;
     socket.listen(BACKLOG)
 }
 

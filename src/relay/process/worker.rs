@@ -11,6 +11,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{sleep, timeout};
 
+use super::takeover::Takeover;
 use super::{RelayError, http, read_config};
 use crate::files::{Paths, State};
 use crate::serve::Server;
@@ -60,12 +61,13 @@ pub async fn work(args: WorkerArgs) -> Result<(), RelayError> {
         if args.is_standby {
             self_check(&server, &upstream).await?;
         }
-        let mut connections = JoinSet::new();
+        let (mut connections, mut taken_over) = (JoinSet::new(), JoinSet::new());
         let serving = async {
             tracing::info!(port, slots = args.slots, "accepting connections");
             let status = http::serve(Arc::clone(&upstream), port.saturating_add(1));
             tokio::select! {
                 () = accept(&listener, &server, &mut connections) => {}
+                () = take_over(&upstream, &server, &mut taken_over) => {}
                 () = status => {}
                 () = heartbeat() => {}
             }
@@ -77,7 +79,10 @@ pub async fn work(args: WorkerArgs) -> Result<(), RelayError> {
         }
         tracing::info!("finishing the calls in flight");
         server.draining.cancel();
-        let _ = timeout(DRAIN_TIMEOUT, connections.join_all()).await;
+        let _ = timeout(DRAIN_TIMEOUT, async {
+            tokio::join!(connections.join_all(), taken_over.join_all())
+        })
+        .await;
         Ok(())
     };
     tokio::select! {
@@ -121,6 +126,14 @@ async fn accept(listener: &TcpListener, server: &Arc<Server>, connections: &mut 
                 sleep(ACCEPT_PAUSE).await;
             }
         }
+        while connections.try_join_next().is_some() {}
+    }
+}
+
+async fn take_over(upstream: &Upstream, server: &Arc<Server>, connections: &mut JoinSet<()>) {
+    let mut takeover = Takeover::default();
+    loop {
+        connections.spawn(Arc::clone(server).connection(takeover.accept(upstream).await));
         while connections.try_join_next().is_some() {}
     }
 }

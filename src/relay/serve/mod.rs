@@ -1,6 +1,7 @@
 //! The relay's side towards the API server: its connections, and which handler gets a call.
 
 mod forward;
+mod local;
 mod pool;
 mod stream;
 mod wait;
@@ -23,6 +24,8 @@ use tonic::Status;
 use self::pool::Pool;
 use self::stream::{REQUEST_BUDGET, Request, Requests, Responder, Retry};
 use self::wait::wait;
+use crate::files::Kubeadm;
+use crate::tls::HTTP2;
 use crate::upstream::Upstream;
 use crate::upstream::link::{CONNECTION_WINDOW, Head, Lane};
 use crate::wire::messages::{LeaseGrant, Range};
@@ -109,6 +112,9 @@ impl Server {
             }
             Ok(Err(_)) | Err(_) => return,
         };
+        if self.upstream.kubeadm().is_some() && tls.get_ref().1.alpn_protocol() != Some(HTTP2) {
+            return local::splice(&self.upstream, tls).await;
+        }
         // The client is authenticated, so h2's limits against floods would only close the
         // connections of a busy API server.
         let handshake = h2::server::Builder::new()
@@ -138,12 +144,26 @@ impl Server {
         self.upstream.metrics.connections.dec();
     }
 
+    /// The node's own member, if this call is for it alone.
+    fn local_member(&self, path: &str) -> Option<&Kubeadm> {
+        self.upstream.kubeadm().filter(|kubeadm| match path {
+            // Cluster API expects the local member's status. An API server is content with any.
+            method::STATUS => self.upstream.is_fit_at(&kubeadm.member),
+            method::WATCH | "/etcdserverpb.KV/RangeStream" => false,
+            _ => Handler::of(path, &Bytes::new()).is_none(),
+        })
+    }
+
     async fn call(
         self: Arc<Self>,
         request: http::Request<RecvStream>,
         respond: SendResponse<Bytes>,
         closing: CancellationToken,
     ) {
+        if let Some(kubeadm) = self.local_member(request.uri().path()) {
+            self.upstream.metrics.requests.inc("local");
+            return local::pass(&self.upstream, kubeadm, request, respond).await;
+        }
         let (http::request::Parts { uri, mut headers, .. }, body) = request.into_parts();
         let Some(method) = uri.into_parts().path_and_query else { return };
         // With `hasleader`, etcd would end a watch for good during an election. The client enforces

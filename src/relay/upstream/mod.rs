@@ -6,10 +6,13 @@ pub(crate) mod link;
 mod view;
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use etcd_operator_types::url::address;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
@@ -17,7 +20,7 @@ use tokio_util::task::AbortOnDropHandle;
 use self::link::{Failure, Head, Link};
 pub(crate) use self::view::Restart;
 use self::view::{Route, View};
-use crate::files::{Config, State};
+use crate::files::{Config, Kubeadm, State};
 use crate::lock;
 use crate::metrics::Metrics;
 use crate::status::Status;
@@ -31,6 +34,9 @@ const TICK: Duration = Duration::from_millis(250);
 pub(crate) struct Upstream {
     pub(crate) metrics: Metrics,
     pub(crate) tls: watch::Sender<Tls>,
+    /// Whether the relay listens on etcd's loopback port.
+    pub(crate) has_taken_over: AtomicBool,
+    kubeadm: Option<Kubeadm>,
     view: Mutex<View>,
     route: watch::Sender<Route>,
     /// The number of calls that are late.
@@ -42,6 +48,8 @@ impl Upstream {
         Self {
             metrics: Metrics::new(),
             tls: watch::Sender::new(tls),
+            has_taken_over: AtomicBool::new(false),
+            kubeadm: config.kubeadm.clone(),
             view: Mutex::new(View::new(config, state)),
             route: watch::Sender::new(Route::default()),
             late: watch::Sender::new(0),
@@ -114,7 +122,19 @@ impl Upstream {
     }
 
     pub(crate) fn status(&self) -> Status {
-        lock(&self.view).status(&self.route.borrow())
+        let has_taken_over = self.has_taken_over.load(Ordering::Relaxed);
+        Status { has_taken_over, ..lock(&self.view).status(&self.route.borrow()) }
+    }
+
+    pub(crate) fn kubeadm(&self) -> Option<&Kubeadm> {
+        self.kubeadm.as_ref()
+    }
+
+    /// Whether a member at one of these addresses is fit.
+    pub(crate) fn is_fit_at(&self, addresses: &[SocketAddr]) -> bool {
+        let is_there =
+            |link: &Arc<Link>| address(&link.url).is_some_and(|it| addresses.contains(&it));
+        self.route.borrow().fit.iter().any(is_there)
     }
 
     /// Waits until the route has what `find` looks for.

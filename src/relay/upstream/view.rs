@@ -278,6 +278,7 @@ impl View {
             home,
             members: members.iter().map(ToString::to_string).collect(),
             message: causes.join("; "),
+            has_taken_over: false,
         }
     }
 }
@@ -286,9 +287,10 @@ fn pinned(state: &State) -> Option<ClusterId> {
     state.cluster_id.as_ref()?.parse().ok()
 }
 
-/// The operator names a member `<node>-<generation>`.
+/// The operator names a member `<node>-<generation>`, and kubeadm `<node>`.
 fn is_on(member: &str, node: &str) -> bool {
-    member
-        .rsplit_once('-')
-        .is_some_and(|(name, generation)| name == node && generation.parse::<u64>().is_ok())
+    member == node
+        || member
+            .rsplit_once('-')
+            .is_some_and(|(name, generation)| name == node && generation.parse::<u64>().is_ok())
 }

@@ -25,6 +25,7 @@ fn spec(role: Role) -> EtcdMemberSpec {
         cluster_name: CLUSTER.into(),
         node_name: NODE.into(),
         role,
+        kubeadm: None,
         generation: 1,
         lineage: 0,
         nonce: "n1".into(),
@@ -64,6 +65,8 @@ fn seat() -> Seat {
         order: OrderSpec {
             sequence: 1,
             run: RunSpec::Wait,
+            adopt: None,
+            release: None,
             cluster_id: None,
             member_id: None,
             member_name: "cp1-1".into(),

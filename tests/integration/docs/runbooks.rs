@@ -36,6 +36,8 @@ const LITERALS: [(&str, &[&str]); 2] = [
 /// The kinds of the steps that are reported as Events.
 const STEP_EVENTS: &[&str] = &[
     "AddLearner",
+    "AdoptMember",
+    "ReleaseMember",
     "CancelDowngrade",
     "Compact",
     "Defragment",

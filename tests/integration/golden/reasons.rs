@@ -99,5 +99,9 @@ pub fn all_steps() -> Vec<Step> {
         Step::CallOffRollOut { node: node() },
         Step::HandOverKeeper { node: node() },
         Step::CallOffHandOver { node: node() },
+        Step::SeatVoter { node: node(), member },
+        Step::BackUp { node: node() },
+        Step::AdoptMember { node: node(), restart: Restart::WhileQuorum },
+        Step::ReleaseMember { node: node(), restart: Restart::WhileQuorum },
     ]
 }

@@ -184,6 +184,10 @@ fn apply(
         | Step::Compact
         | Step::Defragment { .. }
         | Step::DisarmNoSpace { .. }
+        | Step::SeatVoter { .. }
+        | Step::BackUp { .. }
+        | Step::AdoptMember { .. }
+        | Step::ReleaseMember { .. }
         | Step::HandOverKeeper { .. }
         | Step::CallOffHandOver { .. } => {
             return Err(Failure::NoSuchThing);

@@ -23,6 +23,7 @@ pub mod execute;
 mod explored;
 pub mod final_state;
 pub mod histories;
+pub mod kubeadm;
 pub mod log;
 pub mod model;
 pub mod nodes;

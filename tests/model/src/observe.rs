@@ -112,6 +112,7 @@ pub fn observe(
     let observed = Observed {
         now: time(world.now),
         spec: api.spec.clone(),
+        kubeadm: None,
         nodes: world
             .nodes
             .iter()

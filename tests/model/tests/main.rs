@@ -8,6 +8,7 @@
     reason = "a test fails by panicking"
 )]
 
+mod kubeadm;
 mod model;
 mod negative_controls;
 mod planner;

@@ -15,6 +15,7 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use serde::Serialize;
 use sha2::{Digest as _, Sha256};
 
+use super::KubeadmPod;
 use crate::args::AgentArgs;
 use crate::host::files;
 use crate::host::static_pods::{
@@ -49,6 +50,10 @@ pub(super) struct Inputs<'a> {
     probe_port: u16,
     dir: &'a Path,
     data: &'a Path,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    kubeadm: Option<&'a KubeadmPod>,
+    #[serde(skip)]
+    args: &'a AgentArgs,
 }
 
 impl<'a> Inputs<'a> {
@@ -74,7 +79,13 @@ impl<'a> Inputs<'a> {
             probe_port,
             dir,
             data,
+            kubeadm: None,
+            args,
         }
+    }
+
+    pub(super) fn with(self, kubeadm: &'a KubeadmPod) -> Self {
+        Self { kubeadm: Some(kubeadm), ..self }
     }
 }
 
@@ -119,7 +130,7 @@ pub(super) fn render(
     ]
     .map(ToOwned::to_owned);
 
-    let pod = RenderedPod {
+    let mut pod = RenderedPod {
         metadata: ObjectMeta {
             name: Some(format!("etcd-{}", inputs.cluster)),
             namespace: Some(inputs.namespace.into()),
@@ -140,6 +151,9 @@ pub(super) fn render(
         }),
         status: None,
     };
+    if let (Some(kubeadm), Some(spec)) = (inputs.kubeadm, &mut pod.spec) {
+        kubeadm.extend(inputs.args, spec);
+    }
     static_pods::encode(&pod)
 }
 

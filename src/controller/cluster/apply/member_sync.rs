@@ -1,7 +1,7 @@
 //! Creates and corrects EtcdMembers. Nothing here changes etcd.
 
 use etcd_operator_api::member::{
-    BootSpec, EtcdMember, EtcdMemberSpec, Pod, Role, RunSpec, Seat, boot_name,
+    BootSpec, EtcdMember, EtcdMemberSpec, KubeadmSpec, Pod, Role, RunSpec, Seat, boot_name,
 };
 use etcd_operator_client::unique_id;
 use etcd_operator_plan::lifecycle::member_sync::{Action, Cluster, Edit, Match};
@@ -9,7 +9,7 @@ use etcd_operator_plan::rollout::pod::Candidate;
 use etcd_operator_types::{NodeName, PivotPhase};
 use kube::ResourceExt as _;
 
-use super::seats;
+use super::{kubeadm, seats};
 use crate::cluster::view::View;
 use crate::cluster::{desired, observe};
 use crate::context::Context;
@@ -44,6 +44,7 @@ async fn create(context: &Context, view: &View, node: &NodeName, listed: Option<
     let cluster = view.name();
     let mut spec =
         members::blank(&cluster, node.as_str(), Role::Candidate, view.status.lineage.max(1));
+    spec.kubeadm = view.is_kubeadm().then(KubeadmSpec::default);
     if let Some(listed) = listed {
         tracing::info!(%node, member = %listed.id, "re-creating the EtcdMember of a listed member");
         seat_listed(view, &mut spec, listed, 1);
@@ -98,7 +99,9 @@ async fn apply(
             })
             .await
         }
-        Edit::Release(lineage) => seats::release(context, member, *lineage).await,
+        Edit::Release(lineage) => {
+            seats::release(context, &kubeadm::mark_replaced(context, member).await?, *lineage).await
+        }
         Edit::CancelDrain => {
             members::update_order(context, member, |order| order.drain = None).await
         }
@@ -120,7 +123,7 @@ async fn apply(
 }
 
 /// Gives the spec the seat of a member that etcd lists.
-fn seat_listed(view: &View, spec: &mut EtcdMemberSpec, listed: Match, sequence: i64) {
+pub(super) fn seat_listed(view: &View, spec: &mut EtcdMemberSpec, listed: Match, sequence: i64) {
     let mut seat = desired::seat(view, &spec.node_name, listed.ip, listed.generation);
     seats::assign_id(view, &mut seat.order, listed.id);
     seat.order.sequence = sequence;
@@ -131,7 +134,7 @@ fn seat_listed(view: &View, spec: &mut EtcdMemberSpec, listed: Match, sequence: 
 fn raise_sequence(spec: &mut EtcdMemberSpec, sequence: i64) {
     let Some(seat) = &mut spec.seat else { return };
     seat.order.sequence = sequence;
-    if seat.order.run == RunSpec::Wait {
+    if seat.order.run == RunSpec::Wait && spec.kubeadm.is_none() {
         spec.generation = spec.generation.max(sequence);
         seat.order.member_name = format!("{}-{}", spec.node_name, spec.generation);
     }

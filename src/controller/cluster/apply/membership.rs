@@ -8,7 +8,7 @@ use etcd_operator_types::{MemberId, NodeName, url};
 
 use super::drain::{Leaving, SIGNAL_TIMEOUT};
 use super::etcd::{Applied, StepResult, any_voter, applied, still_healthy, voter_urls};
-use super::seats;
+use super::{kubeadm, seats};
 use crate::cluster::observe::{self, learners};
 use crate::cluster::view::View;
 use crate::context::Context;
@@ -46,8 +46,8 @@ pub(super) async fn remove(
     node: &NodeName,
     id: MemberId,
 ) -> StepResult {
-    let member = view.require(node)?;
     let Some(listed) = view.by_id(id) else { return Ok(Applied::NotYet) };
+    let member = &kubeadm::mark_replaced(context, view.require(node)?).await?;
     if !listed.is_learner && listed.is_healthy() {
         return drain_and_remove(context, view, state, member, id).await;
     }
@@ -135,7 +135,7 @@ pub(super) async fn evict(
     node: &NodeName,
     id: MemberId,
 ) -> StepResult {
-    let member = view.require(node)?;
+    let member = &kubeadm::mark_replaced(context, view.require(node)?).await?;
     let Some(learner) = view.by_id(id).filter(|_| learners::learner_id(view, member) == Some(id))
     else {
         return Ok(Applied::NotYet);

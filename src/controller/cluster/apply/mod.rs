@@ -9,6 +9,7 @@ mod drain;
 mod etcd;
 mod hashes;
 pub(super) mod intent;
+pub(super) mod kubeadm;
 mod leader;
 pub(super) mod member_sync;
 mod membership;

@@ -38,7 +38,10 @@ pub(crate) async fn block_duplicate(
 /// Yields the Lease if this replica reaches the API, but not the datastore on which that runs.
 pub(crate) fn yield_if_cut_off(context: &Context, view: &View, state: &mut ClusterState) {
     let previous = state.lifecycle.etcd_silence.take();
-    if view.boot_endpoint().is_none() || view.status.cluster_id.is_none() || view.ca.is_err() {
+    if !view.cluster.spec.is_datastore()
+        || view.status.cluster_id.is_none()
+        || view.credentials_error().is_some()
+    {
         return;
     }
     let silence = Silence::until(previous, view.now);

@@ -56,13 +56,17 @@ fn common_spec(view: &View, port: u16) -> Option<RelaySpec> {
         .iter()
         .filter_map(|node| Some(url::https(*ips(node).first()?, view.ports().client)));
     // After a recovery, the node's own member may have an address that is not listed anywhere.
-    let own = url::https(Ipv4Addr::LOCALHOST.into(), view.ports().client);
+    // On a kubeadm node, the relay itself has the client port on loopback.
+    let own_port = if view.is_kubeadm() { view.ports().client_http } else { view.ports().client };
+    let own = url::https(Ipv4Addr::LOCALHOST.into(), own_port);
     let is_valid =
         |endpoint: &String| endpoint.starts_with("https://") && url::address(endpoint).is_some();
     let endpoints: BTreeSet<String> =
         listed.chain([own]).chain(possible).filter(is_valid).take(ENTRIES).collect();
     // An aborted pivot must leave no relay behind.
-    let is_pivoted = view.is_boot_removed() || view.pivot_phase() == Some(PivotPhase::Complete);
+    let is_pivoted = view.is_kubeadm()
+        || view.is_boot_removed()
+        || view.pivot_phase() == Some(PivotPhase::Complete);
     Some(RelaySpec {
         image: image(view).filter(|_| is_pivoted),
         port,

@@ -121,7 +121,9 @@ pub(super) async fn start(
         // The nonce shows whether the agent is there to deliver the order.
         spec.nonce.clone_from(&restart.id);
         let Some(seat) = &mut spec.seat else { return };
-        if !edit_pod(seat, |order| order.start(report.as_ref(), &pod, request.clone())) {
+        if view.is_kubeadm()
+            || !edit_pod(seat, |order| order.start(report.as_ref(), &pod, request.clone()))
+        {
             seat.order.restart = Some(restart.clone());
         }
         seat.order.settings = Some(settings.clone());

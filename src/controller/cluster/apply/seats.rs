@@ -6,6 +6,7 @@ use etcd_operator_plan::membership::numbering::{History, Release, generation_in}
 use etcd_operator_types::{MemberId, NodeName};
 
 use super::etcd::{Applied, StepResult};
+use super::kubeadm;
 use crate::cluster::desired;
 use crate::cluster::view::View;
 use crate::context::Context;
@@ -98,6 +99,9 @@ pub(super) async fn unseat(
     if facts.is_eviction(context.args.learner_timeout) {
         member = record_eviction(context, view, &member).await?;
     }
+    if state.membership.corrupt.is_some_and(|id| member.member_id() == Some(id)) {
+        member = kubeadm::mark_replaced(context, &member).await?;
+    }
     release(context, &member, member.spec.lineage).await?;
     Ok(Applied::Done)
 }
@@ -115,7 +119,9 @@ pub(super) async fn release(
     let edit = |spec: &mut EtcdMemberSpec| {
         (spec.role, spec.lineage) = (Role::Candidate, lineage);
         let Some(seat) = &mut spec.seat else { return };
-        seat.order.archive = seat.order.member_id.is_some().then(|| archive.clone());
+        // The data of a member that kubeadm has removed, or that it runs again, is kubeadm's.
+        let is_ours = spec.kubeadm.as_ref().is_none_or(|it| it.replaces == seat.order.member_id);
+        seat.order.archive = (is_ours && seat.order.member_id.is_some()).then(|| archive.clone());
         seat.order.sequence += 1;
         seat.order.run = RunSpec::Stop;
         seat.measure_data = false;

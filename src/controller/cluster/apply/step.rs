@@ -4,10 +4,13 @@ use etcd_operator_plan::Step;
 use etcd_operator_plan::backup::pre_change;
 
 use super::etcd::{Applied, StepResult};
-use super::{boot, hashes, leader, membership, preflight, rollout, seats, space, standalone};
+use super::{
+    boot, hashes, kubeadm, leader, membership, preflight, rollout, seats, space, standalone,
+};
 use crate::cluster::observe::admission;
 use crate::cluster::view::View;
 use crate::context::Context;
+use crate::objects::Request;
 use crate::state::ClusterState;
 
 /// Carries out a step, and counts it in the metrics.
@@ -67,6 +70,7 @@ async fn dispatch(
         Step::MoveLeader { from, to } => leader::transfer(view, connections, *from, *to).await,
         Step::CompareStores => hashes::compare(view, state).await,
         Step::RemoveCorrupt { member, .. } => {
+            state.membership.corrupt = Some(*member);
             membership::remove_corrupt(view, connections, *member).await
         }
         Step::DisarmCorrupt { member } => hashes::disarm(view, connections, *member).await,
@@ -79,6 +83,14 @@ async fn dispatch(
         Step::RollOut { node, restart } => rollout::start(context, view, node, *restart).await,
         Step::RollBack { node } => rollout::roll_back(context, view, node).await,
         Step::CallOffRollOut { node } => rollout::cancel(context, view, node).await,
+        Step::SeatVoter { node, member } => kubeadm::seat_voter(context, view, node, *member).await,
+        Step::BackUp { node } => kubeadm::back_up(context, view, node).await,
+        Step::AdoptMember { node, restart } => {
+            kubeadm::hand_over(context, view, node, Request::Adopt, *restart).await
+        }
+        Step::ReleaseMember { node, restart } => {
+            kubeadm::hand_over(context, view, node, Request::Release, *restart).await
+        }
         Step::HandOverKeeper { node } => rollout::upgrade_keeper(context, view, node).await,
         Step::CallOffHandOver { node } => rollout::cancel_keeper_upgrade(context, view, node).await,
     }

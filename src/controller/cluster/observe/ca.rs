@@ -4,13 +4,14 @@ use std::sync::Arc;
 
 use etcd_operator_api::cluster::DEFAULT_CA_SECRET;
 use etcd_operator_api::{EtcdCluster, EtcdMember};
+use etcd_operator_etcd::client::Tls;
 use etcd_operator_pki::{self as pki, Ca};
 use etcd_operator_plan::lifecycle::ownership::Kind;
 use etcd_operator_types::Timestamp;
 use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt as _;
 
-use super::ownership;
+use super::{client_certificate, ownership};
 use crate::cluster::desired::ca_name;
 use crate::context::Context;
 use crate::error::{CaError, ControllerError, api_error};
@@ -34,6 +35,12 @@ impl Subject<'_> {
         context: &Context,
         connections: &mut Connections,
     ) -> Result<CaState, ControllerError> {
+        if self.cluster.spec.kubeadm.is_some() {
+            let given = self.given_certificate(context, connections).await?;
+            let state = given
+                .unwrap_or_else(|| client_certificate::read(self.members, connections, self.now));
+            return Ok(Err(Arc::new(state)));
+        }
         let name = self.secret_name();
         let loaded = match self.kind {
             Kind::Unclear { why } => Err(CaError::UnclearKind(why.clone())),
@@ -59,6 +66,27 @@ impl Subject<'_> {
             other => other,
         };
         Ok(loaded.map_err(Arc::new))
+    }
+
+    /// With an external CA, the Secret holds a client certificate of the administrator's.
+    async fn given_certificate(
+        &self,
+        context: &Context,
+        connections: &mut Connections,
+    ) -> Result<Option<CaError>, ControllerError> {
+        let secret = context.api::<Secret>().get_opt(DEFAULT_CA_SECRET).await;
+        let secret = secret.map_err(api_error("reading the client certificate's Secret"))?;
+        let credentials = secret.and_then(|secret| {
+            let file = |key: &str| Some(secret.data.as_ref()?.get(key)?.0.clone());
+            let tls = Tls { ca: file("ca.crt")?, cert: file("tls.crt")?, key: file("tls.key")? };
+            Some(Credentials { version: secret.resource_version()?, ca: None, tls })
+        });
+        let Some(credentials) = credentials else { return Ok(None) };
+        if connections.credentials().is_none_or(|known| known.version != credentials.version) {
+            connections.pending_key = None;
+            connections.set_credentials(credentials);
+        }
+        Ok(Some(CaError::OnNodes))
     }
 
     fn secret_name(&self) -> String {
@@ -100,15 +128,16 @@ impl Subject<'_> {
             known.version == version
                 && !pki::is_due(&String::from_utf8_lossy(&known.tls.cert), self.now)
         };
-        if let Some(known) = connections.credentials().filter(is_current) {
-            return Ok(known.ca.clone());
+        if let Some(ca) = connections.credentials().filter(is_current).and_then(|it| it.ca.clone())
+        {
+            return Ok(ca);
         }
         let data = secret.data.unwrap_or_default();
         let bytes = |key: &str| data.get(key).map(|value| value.0.as_slice()).unwrap_or_default();
         let ca =
             Arc::new(Ca::from_pem(&format!("Secret {name}"), bytes("tls.crt"), bytes("tls.key"))?);
-        let tls = ca.own_client("etcd-operator-controller", self.now)?;
-        connections.set_credentials(Credentials { version, ca: ca.clone(), tls });
+        let tls = ca.own_client(pki::CONTROLLER, self.now)?;
+        connections.set_credentials(Credentials { version, ca: Some(ca.clone()), tls });
         Ok(ca)
     }
 

@@ -13,7 +13,7 @@ use futures::future::join_all;
 use kube::{Resource as _, ResourceExt as _};
 
 use crate::cluster::view::View;
-use crate::error::ReadError;
+use crate::error::{CaError, ReadError};
 use crate::objects::MemberExt as _;
 use crate::state::{ClusterState, Connections, Health, Listed, READ_TIMEOUT, Reading};
 
@@ -29,7 +29,9 @@ pub(crate) async fn read(
     state: &mut ClusterState,
     settle: Duration,
 ) -> Result<Reading, ReadError> {
-    view.ca.as_ref().map_err(|error| ReadError::Ca(error.clone()))?;
+    if let Some(error) = view.credentials_error() {
+        return Err(ReadError::Ca(error.clone()));
+    }
     // Another boot etcd may have started at the old one's endpoint.
     let unrecorded = unrecorded_endpoints(view, &mut state.connections).await;
     let endpoints = if unrecorded.is_empty() { view.endpoints() } else { unrecorded };
@@ -117,16 +119,21 @@ pub(super) fn members(view: &View, health: &Health) -> Etcd {
         Err(error) => error,
     };
     // Until etcd has been seen, only boot etcd could have responded.
-    let (why, cause) =
-        match (&view.ca, view.boot_endpoint().filter(|_| view.status.cluster_id.is_none())) {
-            (Err(error), _) => (error.to_string(), Unreachable::Ca),
-            (Ok(_), Some(endpoint)) if error.is_distrust() => {
-                let secret = view.cluster.spec.ca_secret().to_owned();
-                (error.to_string(), Unreachable::Distrust { endpoint: endpoint.to_owned(), secret })
-            }
-            (Ok(_), Some(_)) => (error.to_string(), Unreachable::Boot),
-            (Ok(_), None) => (error.to_string(), Unreachable::Members),
-        };
+    let (why, cause) = match (
+        view.credentials_error(),
+        view.boot_endpoint().filter(|_| view.status.cluster_id.is_none()),
+    ) {
+        (Some(error), _) if matches!(**error, CaError::NotSignedYet) => {
+            (error.to_string(), Unreachable::Certificate)
+        }
+        (Some(error), _) => (error.to_string(), Unreachable::Ca),
+        (None, Some(endpoint)) if error.is_distrust() => {
+            let secret = view.cluster.spec.ca_secret().to_owned();
+            (error.to_string(), Unreachable::Distrust { endpoint: endpoint.to_owned(), secret })
+        }
+        (None, Some(_)) => (error.to_string(), Unreachable::Boot),
+        (None, None) => (error.to_string(), Unreachable::Members),
+    };
     Etcd::Unknown { why, cause }
 }
 

@@ -88,6 +88,7 @@ pub(super) fn limits(view: &View) -> LearnerLimits {
     LearnerLimits {
         max_learners: match desired::max_learners(view) {
             0 if view.is_pivoting() => None,
+            0 if view.is_kubeadm() => Some(1),
             0 => Some(MAX_LEARNERS as usize),
             limit => Some(limit.into()),
         },

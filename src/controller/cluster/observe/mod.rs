@@ -5,8 +5,10 @@ pub(super) mod admission;
 mod api_servers;
 pub(super) mod boot;
 mod ca;
+mod client_certificate;
 pub(super) mod clients;
 pub(super) mod etcd;
+pub(super) mod kubeadm;
 pub(super) mod learners;
 pub(super) mod maintenance;
 pub(super) mod member_sync;
@@ -57,6 +59,7 @@ pub(super) async fn view(
     }
     seats::note_absences(&view, state, context.args.replace_after);
     rollout::note_preparation(&view, state);
+    kubeadm::note_changes(&view, state);
     Ok(Some(view))
 }
 
@@ -162,6 +165,7 @@ pub(super) fn observed(context: &Context, view: &View, state: &ClusterState) -> 
         alarmed: maintenance::corrupt(view),
         stores: maintenance::stores(view, &state.maintenance),
         space,
+        kubeadm: kubeadm::observed(view, state, args.roll_out.settle),
     }
 }
 
@@ -171,7 +175,11 @@ fn spec(view: &View) -> Spec {
     let restore = view.status.restore.as_ref().filter(|restore| restore.proven);
     Spec {
         // A restore replaces the data of one member, from which the others are then rebuilt.
-        size: if restore.is_some() { 1 } else { u32::try_from(spec.size).unwrap_or(0) },
+        size: match restore {
+            Some(_) => 1,
+            None if view.is_kubeadm() => u32::try_from(kubeadm::size(view)).unwrap_or(0),
+            None => u32::try_from(spec.size).unwrap_or(0),
+        },
         keeps: restore.map(|restore| NodeName::from(&restore.node)),
         paused: spec.paused,
         hold_boot_removal: hosted.hold_boot_removal,

@@ -5,7 +5,7 @@
 
 use std::borrow::Cow;
 
-use etcd_operator_api::cluster::SelfHosted;
+use etcd_operator_api::cluster::{Kubeadm, SelfHosted};
 use etcd_operator_api::{EtcdCluster, EtcdClusterSpec};
 use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -44,6 +44,7 @@ struct Identity {
 #[serde(rename_all = "camelCase")]
 struct Spec {
     self_hosted: Option<IgnoredAny>,
+    kubeadm: Option<IgnoredAny>,
 }
 
 impl From<Fields> for Outline {
@@ -62,6 +63,7 @@ impl From<Fields> for Outline {
             },
             spec: EtcdClusterSpec {
                 self_hosted: spec.self_hosted.map(|_| SelfHosted::default()),
+                kubeadm: spec.kubeadm.map(|_| Kubeadm::default()),
                 ..EtcdClusterSpec::default()
             },
             status: serde_json::from_value(status).ok(),

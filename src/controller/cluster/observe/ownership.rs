@@ -40,7 +40,7 @@ pub(crate) fn kind(cluster: &EtcdCluster, members: &[EtcdMember]) -> Kind {
         knows_later_order: member.is_behind_keeper() || member.is_order_rejected(),
     };
     Kind::of(&Evidence {
-        is_self_hosted: cluster.spec.self_hosted.is_some(),
+        is_self_hosted: cluster.spec.is_datastore(),
         has_boot_member: members.iter().any(|member| member.spec.role == Role::Boot),
         has_cluster_id: status.is_some_and(|status| status.cluster_id.is_some()),
         has_first_port: status.is_some_and(|status| status.first_port.is_some()),
@@ -114,9 +114,9 @@ pub(crate) fn deleted(view: &View) -> Option<Deleted> {
     })
 }
 
-/// Returns `None` for a cluster without `spec.selfHosted`.
+/// Returns `None` for a standalone cluster.
 pub(crate) fn claim(cluster: &EtcdCluster) -> Option<Claim> {
-    cluster.spec.self_hosted.as_ref()?;
+    cluster.spec.is_datastore().then_some(())?;
     let status = cluster.status.clone().unwrap_or_default();
     let pivot = status.pivot.as_ref();
     Some(Claim {

@@ -60,7 +60,9 @@ pub(crate) fn pod_order(seat: &Seat) -> SeatPod {
     }
 }
 
+/// A kubeadm node's pod follows its manifest, and not the seat.
 pub(crate) fn pod_report(member: &EtcdMember) -> Option<PodReport<Pod>> {
+    member.spec.kubeadm.is_none().then_some(())?;
     let (status, seat) = (member.pod_status()?, member.spec.seat.as_ref()?);
     Some(PodReport {
         pod: status.pod.clone(),
@@ -75,7 +77,8 @@ pub(crate) fn pod_report(member: &EtcdMember) -> Option<PodReport<Pod>> {
 
 pub(crate) fn pod_runs_with(member: &EtcdMember, wanted: &Pod) -> RunsWith {
     let runs_with = |seat: &Seat| pod_order(seat).runs_with(pod_report(member).as_ref(), wanted);
-    member.spec.seat.as_ref().map_or(RunsWith::Current, runs_with)
+    let seat = member.spec.seat.as_ref().filter(|_| member.spec.kubeadm.is_none());
+    seat.map_or(RunsWith::Current, runs_with)
 }
 
 /// Whether every member has the spec's pod.
@@ -151,7 +154,8 @@ pub(crate) fn wanted_minor(view: &View) -> Option<MinorVersion> {
 }
 
 pub(super) fn downgrade(view: &View) -> Downgrade {
-    wanted_minor(view).map_or(Downgrade::None, |wanted| version::downgrade(wanted, &versions(view)))
+    let wanted = wanted_minor(view).filter(|_| !view.is_kubeadm());
+    wanted.map_or(Downgrade::None, |wanted| version::downgrade(wanted, &versions(view)))
 }
 
 /// Why the spec's pod must not be rolled out.
@@ -246,6 +250,9 @@ fn snapshot_request<'a>(view: &View, member: &'a EtcdMember) -> Option<SnapshotR
 }
 
 pub(super) fn preparation(view: &View, state: &ClusterState) -> Preparation {
+    if view.is_kubeadm() {
+        return Preparation::Ready;
+    }
     image_change(view, state, &desired::pod(view).image, &versions(view)).preparation()
 }
 

@@ -7,13 +7,13 @@ use etcd_operator_plan::lifecycle::ownership::Kind;
 use etcd_operator_plan::membership::address::{AddressFacts, Listing};
 use etcd_operator_plan::membership::numbering::generation_in;
 use etcd_operator_plan::{
-    self as plan, Address, AgentView, KeeperBinary, KeeperView, Progress, SeatSeen,
+    self as plan, Address, AgentView, KeeperBinary, KeeperView, Progress, RunsWith, SeatSeen,
 };
 use etcd_operator_types::{KeeperPhase, KeeperReason, MemberId, NodeName, Timestamp, url};
 use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt as _;
 
-use super::rollout;
+use super::{kubeadm, rollout};
 use crate::cluster::desired;
 use crate::cluster::view::View;
 use crate::nodes;
@@ -47,6 +47,11 @@ pub(crate) fn evicted_at(member: &EtcdMember, now: Timestamp) -> Option<Timestam
 
 /// Whether a new member on this node could collide with another etcd.
 fn is_taken(view: &View, member: &EtcdMember) -> bool {
+    // The keeper must know that the previous member is gone, because the next one has its name.
+    let is_read = member.order().is_some_and(|it| it.sequence <= member.known_order().sequence);
+    if view.is_kubeadm() && !(kubeadm::is_replaced(view, member) && is_read) {
+        return true;
+    }
     let (name, ip) = (&member.spec.node_name, view.member_ip(&member.spec.node_name));
     let may_have_etcd = !member.has_reported() || view.has_foreign_etcd(member);
     if view.kind != Kind::Datastore && (ip.is_none() || may_have_etcd) {
@@ -103,7 +108,11 @@ pub(super) fn seat(
         url_of: view.url_owner(member),
         ordered: id,
         keeper: keeper(state, member),
-        runs_with: settings.and(rollout::pod_runs_with(member, &desired::pod(view))),
+        runs_with: match member.kubeadm_status() {
+            // kubeadm's own pod does not follow the order.
+            Some(status) if !status.held => RunsWith::Current,
+            _ => settings.and(rollout::pod_runs_with(member, &desired::pod(view))),
+        },
         binary,
         restart_ordered_at: rollout::restart_ordered_at(member),
         replaced_at: rollout::replaced_at(member),
@@ -213,7 +222,7 @@ fn unprepared(state: &ClusterState, member: &EtcdMember) -> Option<String> {
     }
     let is_running = member.keeper_phase() == Some(KeeperPhase::Running);
     let why = match (member.keeper(), &member.spec.seat) {
-        _ if member.spec.certificates.is_none() => {
+        _ if member.spec.certificates.is_none() && member.spec.kubeadm.is_none() => {
             "its certificates are not signed yet: the agent has not sent its requests"
         }
         (None, _) => {
@@ -234,7 +243,7 @@ fn unprepared(state: &ClusterState, member: &EtcdMember) -> Option<String> {
             // The spec may have changed since the seat was made, and a running pod may be about to
             // be replaced.
             let wanted = seat.pod.image.rsplit_once(":v").map_or("", |(_, version)| version);
-            return (version != wanted && !is_running)
+            return (version != wanted && !is_running && member.spec.kubeadm.is_none())
                 .then(|| format!("its image contains etcd {version}, not {wanted}"));
         }
     };

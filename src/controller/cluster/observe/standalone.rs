@@ -28,7 +28,7 @@ pub(crate) fn bootstrap<'a>(
         kind: &view.kind,
         standalones,
         name: cluster.metadata.name.as_deref().unwrap_or_default(),
-        lacks_self_hosted: cluster.spec.self_hosted.is_none()
+        lacks_self_hosted: !cluster.spec.is_datastore()
             && status.cluster_id.is_none()
             && view.etcd.is_err(),
         is_deleted: cluster.metadata.deletion_timestamp.is_some(),

@@ -11,6 +11,7 @@ use etcd_operator_plan::{
 };
 use etcd_operator_types::{KeeperPhase, PivotPhase, Timestamp};
 
+use super::kubeadm;
 use super::messages::{agent_problem, unhealthy_voters};
 use crate::cluster::observe::rollout;
 use crate::cluster::view::View;
@@ -71,6 +72,10 @@ pub(super) fn record(
         Conditions { all: &mut all, now: view.now, generation: status.observed_generation };
     record_health(view, observed, plan, status, &mut conditions);
     conditions.unless(Type::MembersReconciled, &node_problems(view), Reason::NodeProblem);
+    if view.is_kubeadm() {
+        let pending = kubeadm::nodes(observed, kubeadm::pending_rollout);
+        conditions.unless(Type::ManifestsApplied, &pending, Reason::RolloutPending);
+    }
     let ignored = view.cluster.spec.ignored_fields().join(", ");
     if ignored.is_empty() {
         conditions.all.retain(|condition| condition.type_ != Type::FieldIgnored.to_string());

@@ -65,6 +65,8 @@ pub(crate) async fn step(
         | Step::CancelDowngrade
         | Step::RollOut { .. }
         | Step::RollBack { .. }
+        | Step::AdoptMember { .. }
+        | Step::ReleaseMember { .. }
         | Step::HandOverKeeper { .. } => (Normal, step.kind()),
         _ => return,
     };

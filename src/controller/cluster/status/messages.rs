@@ -31,6 +31,7 @@ pub(super) fn step(observed: &Observed, step: &Step) -> String {
         Step::Evict { node, .. } => &eviction(observed, node),
         Step::Unseat { node } => &format!("releasing node {node}"),
         Step::Readdress { node, .. } => &readdress(observed, node),
+        Step::CompareStores if observed.alarmed.is_empty() => "comparing the members' hashes",
         Step::CompareStores => COMPARING,
         Step::RemoveCorrupt { node, member } => &format!("removing {member} on {node}: {CORRUPT}"),
         Step::DisarmCorrupt { member } => {
@@ -52,6 +53,14 @@ pub(super) fn step(observed: &Observed, step: &Step) -> String {
         }
         Step::CallOffRollOut { node } => {
             &format!("cancelling the restart of etcd on {node}: {UNHEALTHY}")
+        }
+        Step::SeatVoter { node, .. } => &format!("preparing the keeper and the relay on {node}"),
+        Step::BackUp { node } => &format!("taking a backup on {node}"),
+        Step::AdoptMember { node, .. } => {
+            &format!("taking the member on {node} over from kubeadm's pod")
+        }
+        Step::ReleaseMember { node, .. } => {
+            &format!("giving the member on {node} back to kubeadm's pod")
         }
         Step::HandOverKeeper { node } => &format!("upgrading the keeper on {node}"),
         Step::CallOffHandOver { node } => {

@@ -7,6 +7,7 @@ mod conditions;
 pub(super) mod deletion;
 pub(super) mod events;
 mod gauges;
+mod kubeadm;
 mod members;
 mod messages;
 mod waits;
@@ -92,7 +93,10 @@ fn compute(
     let mut status = view.status.clone();
     status.observed_generation = view.cluster.metadata.generation.unwrap_or(0);
     status.selector = format!("{CLUSTER_LABEL}={}", view.name());
-    status.target_version = view.cluster.spec.plain_version().to_owned();
+    status.kubeadm = kubeadm::status(view, observed, &decision.plan);
+    if !view.is_kubeadm() {
+        status.target_version = view.cluster.spec.plain_version().to_owned();
+    }
     (status.reason, status.message) = match &decision.plan {
         Plan::Do(step) => (String::new(), messages::step(observed, step)),
         Plan::Wait { what, .. } => (what.to_string(), waits::message(view, observed, *what)),

@@ -7,6 +7,7 @@ use etcd_operator_plan::{
     Observed, Preflight, Preparation, Readiness, RunsWith, Seat, WaitFor,
 };
 
+use super::kubeadm;
 use super::messages::{agent_problem, unhealthy_voters};
 use crate::cluster::view::View;
 use crate::objects::MemberExt as _;
@@ -17,8 +18,8 @@ const STALL_REPORTED_AFTER: Duration = Duration::from_secs(60);
 /// The message starts with "Waiting for", because a reason such as `VotersHealthy` reads as its
 /// opposite.
 pub(super) fn message(view: &View, observed: &Observed, what: WaitFor) -> String {
-    let awaited = match (&view.ca, what) {
-        (Err(error), WaitFor::MembersPrepared | WaitFor::FirstMember) => {
+    let awaited = match (view.credentials_error(), what) {
+        (Some(error), WaitFor::MembersPrepared | WaitFor::FirstMember) => {
             format!("a usable CA: {error}")
         }
         _ => awaited(view, observed, what),
@@ -67,6 +68,17 @@ fn awaited(view: &View, observed: &Observed, what: WaitFor) -> String {
             _ => "the rollout to be prepared".into(),
         },
         WaitFor::MemberRestart => restart(observed),
+        WaitFor::ClientCertificate => "an agent to sign the controller's client certificate".into(),
+        WaitFor::AdoptionBackup => "the backup before the adoption".into(),
+        WaitFor::MemberHandOver => match kubeadm::nodes(observed, kubeadm::in_transition) {
+            nodes if nodes.is_empty() => "the operator's pods to be removed from the nodes".into(),
+            nodes => with_detail("a member to be handed over", &nodes.join("; ")),
+        },
+        WaitFor::MembersSettle => "the last member to stay healthy for a minute".into(),
+        WaitFor::KubeadmChanges => "kubeadm to finish: all members must be voters on uncordoned \
+                                    nodes with the same etcd image, and unchanged for 5 min; two \
+                                    members are restarted only with spec.kubeadm.allowPause"
+            .into(),
         WaitFor::KeeperHandOver => {
             let nodes = nodes_where(observed, |seat| {
                 matches!(seat.binary, KeeperBinary::Ordered | KeeperBinary::HandingOver)
@@ -111,7 +123,11 @@ fn unprepared(observed: &Observed) -> String {
         KeeperView::NotPrepared { why } => Some(format!("{}: {why}", seat.node)),
         _ => None,
     };
-    observed.seats.iter().filter_map(describe).collect::<Vec<_>>().join("; ")
+    let mut all: Vec<String> = observed.seats.iter().filter_map(describe).collect();
+    if all.is_empty() {
+        all = kubeadm::nodes(observed, kubeadm::unprepared);
+    }
+    all.join("; ")
 }
 
 fn first_member(view: &View) -> String {

@@ -7,6 +7,7 @@ use strum::VariantArray as _;
 use super::*;
 
 const BASE: Facts = Facts {
+    layout: Layout::PerMember,
     disk: Disk::Mounted,
     order: OrderFact::Run,
     identity: IdentityFact::Known,
@@ -478,4 +479,22 @@ fn each_reason_has_its_own_name_and_message() {
     for facts in all() {
         assert!(KeeperReason::VARIANTS.contains(&decide(&facts).reason()));
     }
+}
+
+#[test]
+fn in_kubeadms_directory_only_a_new_member_archives_what_is_not_its_own() {
+    let mut differences = 0;
+    for facts in all() {
+        let (usual, decision) =
+            (decide(&facts), decide(&Facts { layout: Layout::Kubeadm, ..facts }));
+        if decision == Decision::Archive(KeeperReason::ArchivingForeign) {
+            assert_eq!((facts.peers, facts.history), (PeersFact::Unstarted, History::NeverRan));
+        }
+        if decision != usual {
+            differences += 1;
+            assert!(matches!(facts.data, DataFact::Foreign | DataFact::Damaged), "{facts:?}");
+            assert!(matches!(decision, Decision::Archive(_) | Decision::Wait(_)), "{facts:?}");
+        }
+    }
+    assert!(differences > 0);
 }

@@ -58,6 +58,7 @@ fn cluster() -> Cluster<'static> {
     };
     Cluster {
         is_standalone: false,
+        is_kubeadm: false,
         lineage: 2,
         has_cluster_id: true,
         has_foreign_intent: false,

@@ -47,6 +47,8 @@ impl Node {
             format: FORMAT,
             lineage: 1,
             sequence: 1,
+            adopt: None,
+            release: None,
             cluster_id: None,
             member_id: None,
             member_name: format!("{name}-1"),

@@ -175,7 +175,7 @@ impl Etcds {
         let mut state = testing::state();
         state.connections.set_credentials(Credentials {
             version: "1".into(),
-            ca: self.ca.clone(),
+            ca: Some(self.ca.clone()),
             tls: self.tls.clone(),
         });
         let args = ControllerArgs {

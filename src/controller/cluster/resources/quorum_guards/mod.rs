@@ -10,6 +10,7 @@ mod manifests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use etcd_operator_plan::Goal;
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
@@ -18,6 +19,7 @@ use kube::api::{Patch, PatchParams};
 use serde_json::json;
 
 use self::manifests::{Group, Placement};
+use crate::cluster::observe::kubeadm;
 use crate::cluster::status::events::{self, Resource};
 use crate::cluster::view::View;
 use crate::context::Context;
@@ -29,8 +31,12 @@ const READING: &str = "reading the quorum guards";
 
 /// There are no guards until boot etcd is removed, because it is part of the quorum.
 pub(super) async fn apply(context: &Context, view: &View, state: &mut ClusterState) {
-    if view.is_pivoting() || view.cluster.spec.paused {
+    if view.is_pivoting() || view.cluster.spec.paused || kubeadm::goal(view) == Some(Goal::Check) {
         return;
+    }
+    // Cluster API drains a node at two members, which a guard would block for ever.
+    if kubeadm::is_cluster_api(view) {
+        return remove(context, view, state).await;
     }
     let voters = view.seats().into_iter().filter(|member| view.is_voter(member));
     let nodes = voters
@@ -156,9 +162,11 @@ async fn apply_deployments(context: &Context, guards: &Guards) -> Result<(), Con
         .into_iter()
         .partition(|(node, _)| covered.as_ref().is_none_or(|covered| covered.contains(node)));
     let replicas = manifests::replicas(guards);
-    match frozen {
-        Some(_) => scale(context, &name, replicas.min(main.len())).await?,
-        None => apply_group(context, guards, Group::Main, &main).await?,
+    // Without a node, the pods would have no port to probe.
+    if frozen.is_some() || main.is_empty() {
+        scale(context, &name, replicas.min(main.len())).await?;
+    } else {
+        apply_group(context, guards, Group::Main, &main).await?;
     }
     if late.is_empty() || replicas == 0 {
         return scale(context, &Group::Late.name(&guards.cluster), 0).await;

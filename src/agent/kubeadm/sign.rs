@@ -1,0 +1,40 @@
+//! Signs the controller's client certificates, so that the CA's key need not leave the node.
+
+use std::path::Path;
+
+use etcd_operator_api::member::{KubeadmSpec, KubeadmStatus};
+use etcd_operator_client::clock;
+use etcd_operator_pki::{self as pki, Ca, PkiError};
+
+#[derive(Debug, thiserror::Error)]
+enum SignError {
+    #[error("cannot read the CA's key: {0}")]
+    Key(#[from] std::io::Error),
+    #[error(transparent)]
+    Pki(#[from] PkiError),
+}
+
+/// Each request is signed once, so one that stays in the spec does not extend anybody's access.
+pub(super) fn sign(
+    dir: &Path,
+    spec: &KubeadmSpec,
+    previous: Option<&KubeadmStatus>,
+    status: &mut KubeadmStatus,
+) {
+    status.ca = std::fs::read_to_string(dir.join("ca.crt")).unwrap_or_default();
+    let previous = previous.filter(|previous| previous.ca == status.ca);
+    for request in &spec.client_requests {
+        let mut signed = previous.iter().flat_map(|previous| &previous.client_certificates);
+        let known = signed.find(|certificate| pki::matches(certificate, &request.csr)).cloned();
+        match known.map_or_else(|| issue(dir, &status.ca, &request.csr), Ok) {
+            Ok(certificate) => status.client_certificates.push(certificate),
+            Err(error) => status.signing_error = error.to_string(),
+        }
+    }
+}
+
+fn issue(dir: &Path, certificate: &str, csr: &str) -> Result<String, SignError> {
+    let key = pki::read_file(&dir.join("ca.key"))?;
+    let ca = Ca::from_pem(&dir.to_string_lossy(), certificate, key)?;
+    Ok(ca.sign_controller(csr, clock::now())?)
+}

@@ -1,0 +1,112 @@
+use std::fs;
+use std::sync::Arc;
+
+use etcd_operator_api::member::RunSpec;
+
+use super::*;
+use crate::host::Linux;
+use crate::testing;
+
+const STOCK: &str = include_str!("../../../tests/fixtures/kubeadm/etcd.yaml");
+
+/// A node as kubeadm has left it, apart from etcd's data.
+struct Fixture {
+    _root: tempfile::TempDir,
+    agent: Arc<Agent>,
+    member: EtcdMember,
+}
+
+impl Fixture {
+    fn new() -> Self {
+        let root = tempfile::tempdir().unwrap();
+        let (args, pki) = (testing::node(root.path()), root.path().join("pki"));
+        for dir in [&args.data_root, &pki] {
+            fs::create_dir(dir).unwrap();
+        }
+        fs::write(pki.join("ca.crt"), "").unwrap();
+        let text = STOCK.replace("/var/lib/etcd", args.data_root.to_str().unwrap());
+        fs::write(file(&args), text.replace("/etc/kubernetes/pki/etcd", pki.to_str().unwrap()))
+            .unwrap();
+        Self { _root: root, agent: Agent::new(args, Arc::new(Linux)), member: testing::member() }
+    }
+
+    /// With the operator's files, for a member that is about to be added.
+    fn installed() -> Self {
+        let mut fixture = Self::new();
+        let order = &mut fixture.member.spec.seat.as_mut().unwrap().order;
+        (order.run, order.member_id) = (RunSpec::Wait, None);
+        fixture.apply().unwrap();
+        fixture
+    }
+
+    fn paths(&self) -> Paths {
+        self.agent.args.paths("kube-etcd")
+    }
+
+    fn apply(&self) -> Result<(), Problem> {
+        Node::new(&self.agent, &self.member, &KubeadmSpec::default(), None).apply(None)
+    }
+
+    /// What `kubeadm reset` and a restore by hand have in common. Returns the manifest.
+    fn remove_data_and_manifests(&self) -> String {
+        let (args, text) = (&self.agent.args, fs::read_to_string(file(&self.agent.args)).unwrap());
+        for dir in [&args.data_root, &args.static_pod_path] {
+            fs::remove_dir_all(dir).and_then(|()| fs::create_dir(dir)).unwrap();
+        }
+        text
+    }
+}
+
+#[test]
+fn nothing_is_installed_over_a_directory_without_the_members_data() {
+    let fixture = Fixture::new();
+    assert_eq!(fixture.apply().unwrap_err().reason, ProblemReason::DataDirNotOurs);
+    assert_eq!(fs::read_dir(&fixture.agent.args.data_root).unwrap().count(), 0);
+    assert!(!manifest::exists(&fixture.agent.args, "kube-etcd"));
+}
+
+#[test]
+fn a_member_that_is_to_be_added_keeps_kubeadms_pod_from_bootstrapping() {
+    let fixture = Fixture::installed();
+    assert!(fixture.agent.args.data_root.join("member").is_file());
+}
+
+#[test]
+fn the_files_go_after_a_reset_and_stay_during_a_restore_by_hand() {
+    let fixture = Fixture::installed();
+    let stock = fixture.remove_data_and_manifests();
+    fixture.apply().unwrap();
+    assert!(fixture.paths().keeper().exists() && fixture.paths().order().exists());
+
+    fs::write(file(&fixture.agent.args), stock).unwrap();
+    fixture.apply().unwrap();
+    assert!(!fixture.paths().keeper().exists() && !fixture.paths().order().exists());
+    assert_eq!(fs::read_dir(&fixture.agent.args.data_root).unwrap().count(), 0);
+}
+
+#[test]
+fn no_pod_comes_back_after_a_local_release() {
+    let fixture = Fixture::installed();
+    assert!(manifest::exists(&fixture.agent.args, "kube-etcd"));
+    fs::write(fixture.paths().released_flag(), "").unwrap();
+    // A restore by hand has replaced the data directory.
+    fs::remove_file(fixture.paths().marker()).unwrap();
+    for _ in 0..3 {
+        fixture.apply().unwrap();
+        assert!(!manifest::exists(&fixture.agent.args, "kube-etcd"));
+    }
+}
+
+#[test]
+fn an_archive_leaves_the_directory_that_kubeadm_wipes() {
+    let fixture = Fixture::installed();
+    let paths = fixture.paths().with_kubeadm(&fixture.agent.args.data_root);
+    let entry = paths.archive().join("cp1-old");
+    fs::create_dir_all(entry.join("member")).unwrap();
+    fs::write(entry.join("member/db"), "data").unwrap();
+    archive::move_out(&entry, &paths, 100).unwrap_err();
+    assert!(entry.exists());
+    archive::move_out(&entry, &paths, 0).unwrap();
+    assert_eq!(fs::read(paths.moved_archive().join("cp1-old/member/db")).unwrap(), b"data");
+    assert!(!entry.exists());
+}

@@ -1,0 +1,235 @@
+//! `etcd-operator adopt`.
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::Args;
+use etcd_operator_api::EtcdCluster;
+use etcd_operator_api::cluster::{AdoptionStatus, DEFAULT_CA_SECRET, EtcdClusterSpec, Kubeadm};
+use etcd_operator_client::clock;
+use etcd_operator_node::kubeadm::Member;
+use etcd_operator_types::AdoptionPhase;
+use k8s_openapi::ByteString;
+use k8s_openapi::api::core::v1::Pod;
+use kube::api::{Patch, PatchParams, PostParams};
+use kube::{Api, Client};
+use serde_json::json;
+
+use super::follow::follow;
+use super::{KubeadmError, discover};
+use crate::install::args::{self, Connection, InstallArgs};
+use crate::install::error::InstallError;
+use crate::install::installed::{Installed, is_datastore};
+use crate::install::objects::{self, text};
+use crate::install::print::{count, say};
+use crate::install::{ca, install, paths, settings};
+use crate::output::errln;
+
+/// How long a kubelet may take to create the mirror pod of a static pod that has changed.
+const MIRROR_POD_DELAY: Duration = Duration::from_secs(30);
+
+/// Adopt the etcd of a kubeadm cluster, in place
+///
+/// Installs the operator, checks the nodes, takes a backup, and takes the members over from
+/// kubeadm's pods, one at a time. No member is added or removed, no API server is restarted, and
+/// the CA's key stays on the nodes. It is safe to run again, and `release` undoes it.
+///
+/// Exit codes: 0 complete; 1 an API request failed; 2 invalid flag or file; 3 blocked, and the
+/// operator continues once that is resolved; 4 timed out; 6 refused, and nothing was changed; 130
+/// interrupted.
+#[derive(Args, Debug)]
+pub struct AdoptArgs {
+    /// The operator's image. Required unless the operator is installed
+    #[arg(long, value_parser = args::image)]
+    image: Option<String>,
+    /// Install the operator and run the checks, but change nothing about etcd
+    #[arg(long)]
+    check: bool,
+    /// With one or two members, accept that the API pauses for more than 4 s
+    #[arg(long)]
+    allow_pause: bool,
+    /// How long to wait, in seconds
+    #[arg(long, value_name = "SECONDS", default_value_t = 1800)]
+    timeout: u64,
+    /// Set one of the operator's settings, as for `install` (repeatable)
+    #[arg(long, value_name = "KEY=VALUE", value_parser = settings::parse_assignment)]
+    set: Vec<(String, String)>,
+    /// Secret for pulling the operator's image (repeatable)
+    #[arg(long = "image-pull-secret", value_name = "NAME", value_parser = args::object_name)]
+    image_pull_secrets: Vec<String>,
+    /// The kubelet's static pod directory [default: /etc/kubernetes/manifests]
+    #[arg(long, value_name = "DIR", value_parser = paths::parse)]
+    static_pod_path: Option<String>,
+    #[command(flatten)]
+    connection: Connection,
+    /// Client certificate for the controller, if the key of etcd's CA is not on the nodes
+    #[arg(
+        long,
+        value_name = "FILE",
+        requires_all = ["client_key", "ca_cert"],
+        help_heading = "External CA"
+    )]
+    client_cert: Option<PathBuf>,
+    /// Private key of that certificate
+    #[arg(long, value_name = "FILE", requires = "client_cert", help_heading = "External CA")]
+    client_key: Option<PathBuf>,
+    /// Certificate of etcd's CA
+    #[arg(long, value_name = "FILE", requires = "client_cert", help_heading = "External CA")]
+    ca_cert: Option<PathBuf>,
+}
+
+/// Runs `adopt`.
+#[must_use]
+pub fn main(args: &AdoptArgs) -> ExitCode {
+    super::run("adopt", adopt(args))
+}
+
+async fn adopt(args: &AdoptArgs) -> Result<(), KubeadmError> {
+    let client_files = args.client_files()?;
+    let client = args.connection.connect().await.map_err(InstallError::from)?.client();
+    let installed = Installed::read(&client, None).await?;
+    let member = inspect(&client, &installed).await?;
+    let desired = install(&args.for_install(&member)).await?;
+    if let Some(data) = client_files {
+        let metadata = json!({"name": DEFAULT_CA_SECRET, "namespace": desired.namespace});
+        let secret =
+            json!({"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "data": data});
+        objects::apply(&client, &[secret]).await?;
+    }
+    let api = Api::namespaced(client, &desired.namespace);
+    let cluster = args.request(&api, &desired.cluster, installed.nodes.len()).await?;
+    let is_done = |status: &AdoptionStatus| match status.phase() {
+        Some(AdoptionPhase::Checked | AdoptionPhase::Adopting) => args.check,
+        Some(AdoptionPhase::Adopted) => {
+            args.check || status.nodes.iter().all(|node| node.state == "Adopted")
+        }
+        _ => false,
+    };
+    let status = follow(&api, &cluster, Duration::from_secs(args.timeout), is_done).await?;
+    say(&summary(&status));
+    Ok(())
+}
+
+/// Refuses what cannot be adopted, before anything is changed.
+async fn inspect(client: &Client, installed: &Installed) -> Result<Member, KubeadmError> {
+    let pivoted = installed.clusters.iter().find(|it| it.pointer("/spec/selfHosted").is_some());
+    if let Some(name) = pivoted.and_then(|cluster| text(cluster, "/metadata/name")) {
+        let why = format!("EtcdCluster {name} is this cluster's datastore already");
+        return Err(KubeadmError::refused(why));
+    }
+    if let Some(release) = installed.helm_release() {
+        return Err(KubeadmError::refused(format!(
+            "Helm release {release} manages the operator, and the chart cannot adopt; uninstall it \
+             first"
+        )));
+    }
+    let started = clock::instant();
+    let (member, pods) = loop {
+        let pods = Api::<Pod>::namespaced(client.clone(), "kube-system");
+        let pods = objects::list(pods, "tier=control-plane").await;
+        let pods = pods.map_err(InstallError::api("cannot list Pods"))?;
+        match discover::member(&installed.nodes, &pods) {
+            Ok(member) => break (member, pods),
+            Err(why) if why.may_pass() && started.elapsed() < MIRROR_POD_DELAY => {
+                clock::sleep(Duration::from_secs(1)).await;
+            }
+            Err(why) => return Err(KubeadmError::refused(why.to_string())),
+        }
+    };
+    for node in discover::bypassing(&pods, &member) {
+        errln!(
+            "Warning: the API server on {node} does not use https://{} alone, so its requests may \
+             fail while a member restarts",
+            member.loopback
+        );
+    }
+    let standalone = installed.own_clusters().filter(|cluster| !is_datastore(cluster));
+    for name in standalone.filter_map(|cluster| text(cluster, "/metadata/name")) {
+        errln!(
+            "Warning: EtcdCluster {name} may keep its data in {}, which `kubeadm reset` empties \
+             and `kubeadm upgrade` copies",
+            member.data_dir.display()
+        );
+    }
+    Ok(member)
+}
+
+impl AdoptArgs {
+    fn client_files(&self) -> Result<Option<serde_json::Value>, InstallError> {
+        let (Some(cert), Some(key), Some(ca)) =
+            (&self.client_cert, &self.client_key, &self.ca_cert)
+        else {
+            return Ok(None);
+        };
+        Ok(Some(json!({
+            "tls.crt": ByteString(ca::read_file("--client-cert", cert)?),
+            "tls.key": ByteString(ca::read_file("--client-key", key)?),
+            "ca.crt": ByteString(ca::read_file("--ca-cert", ca)?),
+        })))
+    }
+
+    fn for_install(&self, member: &Member) -> InstallArgs {
+        InstallArgs {
+            image: self.image.clone(),
+            set: self.set.clone(),
+            image_pull_secrets: self.image_pull_secrets.clone(),
+            static_pod_path: self.static_pod_path.clone(),
+            data_root: Some(member.data_dir.to_string_lossy().into_owned()),
+            kubeadm_pki: Some(member.pki_dir.to_string_lossy().into_owned()),
+            timeout: self.timeout,
+            connection: self.connection.clone(),
+            ..InstallArgs::default()
+        }
+    }
+
+    /// Creates the EtcdCluster, or updates the one of an earlier run.
+    async fn request(
+        &self,
+        api: &Api<EtcdCluster>,
+        name: &str,
+        nodes: usize,
+    ) -> Result<EtcdCluster, KubeadmError> {
+        let existing =
+            api.get_opt(name).await.map_err(InstallError::api("cannot read the EtcdCluster"))?;
+        let earlier = existing.as_ref().and_then(|cluster| cluster.spec.kubeadm.as_ref());
+        if self.check && earlier.is_some_and(|earlier| earlier.release) {
+            return Err(KubeadmError::refused(
+                "a release is in progress; run `release` to finish it",
+            ));
+        }
+        let kubeadm = Kubeadm {
+            check_only: self.check,
+            allow_pause: self.allow_pause || earlier.is_some_and(|earlier| earlier.allow_pause),
+            release: false,
+        };
+        let written = if existing.is_some() {
+            let patch = Patch::Merge(json!({"spec": {"kubeadm": kubeadm}}));
+            api.patch(name, &PatchParams::default(), &patch).await
+        } else {
+            let size = i32::try_from(nodes).unwrap_or(i32::MAX);
+            let spec =
+                EtcdClusterSpec { size, kubeadm: Some(kubeadm), ..EtcdClusterSpec::default() };
+            api.create(&PostParams::default(), &EtcdCluster::new(name, spec)).await
+        };
+        Ok(written.map_err(InstallError::api(format!("cannot write EtcdCluster {name}")))?)
+    }
+}
+
+fn summary(status: &AdoptionStatus) -> String {
+    let members = count(status.nodes.len(), "member");
+    match status.phase() {
+        Some(AdoptionPhase::Checked) => {
+            let pause = match status.pause_seconds {
+                0 => "The other members serve meanwhile".to_owned(),
+                seconds => format!("The API would pause for about {seconds} s"),
+            };
+            format!(
+                "Checks passed. Without --check, the operator takes a backup and restarts {members}, \
+                 one at a time. {pause}."
+            )
+        }
+        Some(AdoptionPhase::Adopting) => "The adoption is in progress.".to_owned(),
+        _ => format!("Adopted {members}. To undo: etcd-operator release"),
+    }
+}

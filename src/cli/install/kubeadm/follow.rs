@@ -1,0 +1,122 @@
+//! Prints the operator's progress, one line for each change, until there is an outcome.
+
+use std::time::Duration;
+
+use etcd_operator_api::EtcdCluster;
+use etcd_operator_api::cluster::{AdoptionStatus, EtcdClusterStatus};
+use etcd_operator_client::clock::{self, Instant};
+use etcd_operator_types::HoldReason;
+use kube::{Api, ResourceExt as _};
+
+use super::KubeadmError;
+use crate::install::print::say;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// How long the operator must be blocked before the command exits. Short blocks clear by themselves.
+const BLOCKED_GRACE_PERIOD: Duration = Duration::from_secs(10);
+/// The same while etcd is unreachable, as when its only member restarts.
+const UNREACHABLE_GRACE_PERIOD: Duration = Duration::from_secs(120);
+/// A status message is printed once it has lasted this long, because many hint at a fault.
+const NORMAL_WAIT: Duration = Duration::from_secs(30);
+
+/// Waits until `is_done`. API errors are retried, because etcd is being restarted.
+pub(super) async fn follow(
+    api: &Api<EtcdCluster>,
+    requested: &EtcdCluster,
+    timeout: Duration,
+    is_done: impl Fn(&AdoptionStatus) -> bool,
+) -> Result<AdoptionStatus, KubeadmError> {
+    let (name, generation) = (requested.name_any(), requested.metadata.generation.unwrap_or(0));
+    let mut progress = Progress::new(requested.status.as_ref().and_then(|it| it.kubeadm.clone()));
+    while progress.started.elapsed() < timeout {
+        match api.get_opt(&name).await {
+            Ok(None) => return Err(KubeadmError::Deleted(name)),
+            Ok(Some(EtcdCluster { status: Some(status), .. }))
+                if status.observed_generation >= generation =>
+            {
+                progress.show(&status);
+                if let Some(done) = status.kubeadm.as_ref().filter(|status| is_done(status)) {
+                    return Ok(done.clone());
+                }
+                progress.check_blocked(status)?;
+            }
+            Ok(Some(_)) | Err(_) => {}
+        }
+        clock::sleep(POLL_INTERVAL).await;
+    }
+    Err(KubeadmError::TimedOut(progress.message))
+}
+
+struct Progress {
+    started: Instant,
+    message: String,
+    /// Since when the status has had that message, until it is printed.
+    unprinted_since: Option<Instant>,
+    /// The status that was printed last.
+    shown: AdoptionStatus,
+    blocked: Option<(HoldReason, Instant)>,
+}
+
+impl Progress {
+    fn new(before: Option<AdoptionStatus>) -> Self {
+        Self {
+            started: clock::instant(),
+            message: "the controller has not reconciled the EtcdCluster".to_owned(),
+            unprinted_since: None,
+            shown: before.unwrap_or_default(),
+            blocked: None,
+        }
+    }
+
+    fn show(&mut self, status: &EtcdClusterStatus) {
+        if let Some(now) = &status.kubeadm {
+            changes(&self.shown, now).iter().for_each(|line| self.print(line));
+            self.shown.clone_from(now);
+        }
+        if !status.message.is_empty() && status.message != self.message {
+            self.message.clone_from(&status.message);
+            self.unprinted_since = Some(clock::instant());
+        }
+        if self.unprinted_since.take_if(|since| since.elapsed() >= NORMAL_WAIT).is_some() {
+            self.print(&self.message);
+        }
+    }
+
+    fn print(&self, line: &str) {
+        let seconds = self.started.elapsed().as_secs();
+        say(&format!("{}:{:02}  {line}", seconds / 60, seconds % 60));
+    }
+
+    fn check_blocked(&mut self, status: EtcdClusterStatus) -> Result<(), KubeadmError> {
+        let hold = status.reason.parse().ok();
+        let same = self.blocked.filter(|(reason, _)| Some(*reason) == hold);
+        self.blocked = same.or(hold.map(|reason| (reason, clock::instant())));
+        let is_blocked = self.blocked.is_some_and(|(reason, since)| match reason {
+            HoldReason::EtcdUnreachable => since.elapsed() >= UNREACHABLE_GRACE_PERIOD,
+            _ => since.elapsed() >= BLOCKED_GRACE_PERIOD,
+        });
+        let EtcdClusterStatus { reason, message, .. } = status;
+        if is_blocked { Err(KubeadmError::Blocked { reason, message }) } else { Ok(()) }
+    }
+}
+
+/// One line for each event between two statuses.
+fn changes(before: &AdoptionStatus, now: &AdoptionStatus) -> Vec<String> {
+    let backup = now.backup.iter().filter(|_| before.backup != now.backup);
+    let mut lines: Vec<String> = backup.map(|at| format!("Took a backup: {at}")).collect();
+    for node in &now.nodes {
+        let was = before.nodes.iter().find(|it| it.name == node.name).map(|it| it.state.as_str());
+        let event = match (was, node.state.as_str()) {
+            (Some(was), is) if was == is => continue,
+            (_, "Adopting") => "taking over from kubeadm's pod",
+            (_, "Adopted") => "the operator runs the member",
+            (_, "Releasing") => "starting kubeadm's pod",
+            (Some("Adopting" | "Adopted" | "Outdated" | "Releasing"), "Kubeadm") => {
+                "kubeadm's pod runs the member"
+            }
+            _ => continue,
+        };
+        lines.push(format!("{}: {event}", node.name));
+    }
+    lines
+}

@@ -1,0 +1,65 @@
+//! `etcd-operator adopt` and `release`. The controller does the work, and goes on without them.
+
+pub mod adopt;
+mod discover;
+mod follow;
+mod local;
+pub mod release;
+
+use std::process::ExitCode;
+
+use etcd_operator_client::process::shutdown_signal;
+
+use super::error::InstallError;
+use crate::output::errln;
+use crate::runtime::{self, Threads};
+
+#[derive(Debug, thiserror::Error)]
+enum KubeadmError {
+    #[error(transparent)]
+    Install(#[from] InstallError),
+    #[error(transparent)]
+    Local(#[from] local::LocalError),
+    #[error("blocked ({reason}): {message}\nThe operator continues once that is resolved.")]
+    Blocked { reason: String, message: String },
+    #[error("timed out: {0}\nThe operator continues; run the command again to follow it.")]
+    TimedOut(String),
+    #[error("interrupted; the operator continues without this command")]
+    Interrupted,
+    #[error("EtcdCluster {0} was deleted")]
+    Deleted(String),
+}
+
+impl KubeadmError {
+    fn refused(why: impl Into<String>) -> Self {
+        InstallError::Checks(vec![why.into()]).into()
+    }
+
+    /// These are the codes of `pivot`.
+    fn exit_code(&self) -> u8 {
+        match self {
+            Self::Install(InstallError::Checks(_)) => 6,
+            Self::Install(error) => error.exit_code(),
+            Self::Local(_) | Self::Deleted(_) => 1,
+            Self::Blocked { .. } => 3,
+            Self::TimedOut(_) => 4,
+            Self::Interrupted => 130,
+        }
+    }
+}
+
+fn run(command: &str, work: impl Future<Output = Result<(), KubeadmError>>) -> ExitCode {
+    runtime::run(Threads::Current, async {
+        let result = tokio::select! {
+            result = work => result,
+            () = shutdown_signal() => Err(KubeadmError::Interrupted),
+        };
+        match result {
+            Ok(()) => ExitCode::SUCCESS,
+            Err(error) => {
+                errln!("etcd-operator {command}: {error}");
+                ExitCode::from(error.exit_code())
+            }
+        }
+    })
+}

@@ -1,0 +1,127 @@
+//! `etcd-operator release`.
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::Args;
+use etcd_operator_api::cluster::AdoptionStatus;
+use etcd_operator_api::{EtcdCluster, EtcdMember};
+use etcd_operator_client::clock;
+use etcd_operator_types::AdoptionPhase;
+use etcd_operator_types::names::CLUSTER_LABEL;
+use kube::api::{DeleteParams, Patch, PatchParams};
+use kube::{Api, Client, ResourceExt as _};
+use serde_json::json;
+
+use super::KubeadmError;
+use super::follow::follow;
+use super::local::LocalArgs;
+use crate::install::args::Connection;
+use crate::install::error::InstallError;
+use crate::install::installed::Installed;
+use crate::install::objects::{self, text};
+use crate::install::print::say;
+use crate::install::uninstall;
+
+/// How long the kubelets may take to delete the mirror pods of the keepers.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Give an adopted etcd back to kubeadm
+///
+/// Puts kubeadm's manifests back, one node at a time, and then removes the operator. Backups stay
+/// on the nodes. It is safe to run again. The exit codes are those of `adopt`.
+#[derive(Args, Debug)]
+pub struct ReleaseArgs {
+    /// With one or two members, accept that the API pauses for more than 4 s
+    #[arg(long)]
+    allow_pause: bool,
+    /// Leave the operator installed. It also stays while it has other EtcdClusters
+    #[arg(long)]
+    keep_operator: bool,
+    /// How long to wait, in seconds
+    #[arg(long, value_name = "SECONDS", default_value_t = 1800)]
+    timeout: u64,
+    #[command(flatten)]
+    connection: Connection,
+    /// Release only the node on which this runs, at once and without the API
+    #[arg(long, help_heading = "On a node", conflicts_with_all = ["allow_pause", "keep_operator"])]
+    local: bool,
+    #[command(flatten)]
+    node: LocalArgs,
+}
+
+/// Runs `release`.
+#[must_use]
+pub fn main(args: &ReleaseArgs) -> ExitCode {
+    super::run("release", async {
+        if args.local { Ok(args.node.release()?) } else { release(args).await }
+    })
+}
+
+async fn release(args: &ReleaseArgs) -> Result<(), KubeadmError> {
+    let client = args.connection.connect().await.map_err(InstallError::from)?.client();
+    let installed = Installed::read(&client, None).await?;
+    let adopted = installed.own_clusters().find(|it| it.pointer("/spec/kubeadm").is_some());
+    match adopted.and_then(|cluster| text(cluster, "/metadata/name")) {
+        Some(name) => release_cluster(args, &client, &installed.namespace, name).await?,
+        // An earlier run may have been interrupted after it had deleted the EtcdCluster.
+        None if installed.kubeadm_pki().is_some() || installed.controller.is_none() => {}
+        None => return Err(KubeadmError::refused("this cluster's etcd was not adopted")),
+    }
+    delete_members(&client, &installed.namespace).await?;
+    let installed = await_cleanup(&client).await?;
+    say("kubeadm's own pods run etcd.");
+    if args.keep_operator || !installed.clusters.is_empty() || installed.controller.is_none() {
+        return Ok(());
+    }
+    Ok(uninstall::remove(&client, &installed).await?)
+}
+
+async fn release_cluster(
+    args: &ReleaseArgs,
+    client: &Client,
+    namespace: &str,
+    name: &str,
+) -> Result<(), KubeadmError> {
+    let api = Api::<EtcdCluster>::namespaced(client.clone(), namespace);
+    let mut kubeadm = serde_json::Map::from_iter([("release".to_owned(), json!(true))]);
+    kubeadm.extend(args.allow_pause.then(|| ("allowPause".to_owned(), json!(true))));
+    let patch = Patch::Merge(json!({"spec": {"kubeadm": kubeadm}}));
+    let cluster = api.patch(name, &PatchParams::default(), &patch).await;
+    let cluster = cluster.map_err(InstallError::api(format!("cannot write EtcdCluster {name}")))?;
+    let is_done = |status: &AdoptionStatus| status.phase() == Some(AdoptionPhase::Released);
+    follow(&api, &cluster, Duration::from_secs(args.timeout), is_done).await?;
+    let deleted = api.delete(name, &DeleteParams::default()).await;
+    deleted.map_err(InstallError::api(format!("cannot delete EtcdCluster {name}")))?;
+    Ok(())
+}
+
+/// The EtcdMembers of a datastore are not garbage-collected.
+async fn delete_members(client: &Client, namespace: &str) -> Result<(), InstallError> {
+    let api = Api::<EtcdMember>::namespaced(client.clone(), namespace);
+    let members = objects::list(api.clone(), CLUSTER_LABEL).await;
+    for member in members.map_err(InstallError::api("cannot list the EtcdMembers"))? {
+        let status = member.status.as_ref().and_then(|status| status.kubeadm.as_ref());
+        if member.spec.kubeadm.is_some() && status.is_none_or(|status| !status.installed) {
+            let deleted = api.delete(&member.name_any(), &DeleteParams::default()).await;
+            deleted.map_err(InstallError::api("cannot delete the EtcdMembers"))?;
+        }
+    }
+    Ok(())
+}
+
+async fn await_cleanup(client: &Client) -> Result<Installed, KubeadmError> {
+    let started = clock::instant();
+    loop {
+        let installed = Installed::read(client, None).await?;
+        if !installed.has_members() || !installed.clusters.is_empty() {
+            return Ok(installed);
+        }
+        if started.elapsed() > CLEANUP_TIMEOUT {
+            return Err(KubeadmError::TimedOut(
+                "some EtcdMembers or their pods still exist".into(),
+            ));
+        }
+        clock::sleep(Duration::from_secs(1)).await;
+    }
+}

@@ -1,0 +1,105 @@
+//! Writes the requests to the nodes of a kubeadm cluster.
+
+use etcd_operator_api::member::{ClientRequest, EtcdMember, EtcdMemberSpec, RestartSpec};
+use etcd_operator_plan::lifecycle::member_sync::Match;
+use etcd_operator_plan::membership::numbering::OrderVersion;
+use etcd_operator_plan::{Goal, Restart};
+use etcd_operator_types::{MemberId, NodeName};
+
+use super::etcd::{Applied, StepResult};
+use super::member_sync::seat_listed;
+use crate::cluster::observe::kubeadm;
+use crate::cluster::view::View;
+use crate::context::Context;
+use crate::error::ControllerError;
+use crate::objects::{MemberExt as _, Request, backups, members};
+use crate::state::ClusterState;
+
+/// Two replicas, and the two that replace them.
+const CLIENT_REQUESTS: usize = 4;
+/// The adoption does not start without its backup, so that gets more time than one before a change.
+const BACKUP_TIMEOUT_SECONDS: i64 = 3600;
+
+/// Writes `spec.kubeadm` of the EtcdMembers. Returns whether anything has changed.
+pub(crate) async fn configure(
+    context: &Context,
+    view: &View,
+    state: &ClusterState,
+) -> Result<bool, ControllerError> {
+    let Some(goal) = kubeadm::goal(view) else { return Ok(false) };
+    let holder = &context.args.holder;
+    let request = state.connections.pending_key.as_ref();
+    let request = request.map(|key| ClientRequest { holder: holder.clone(), csr: key.csr.clone() });
+    let edit = |spec: &mut EtcdMemberSpec| {
+        let kubeadm = spec.kubeadm.get_or_insert_default();
+        kubeadm.uninstall = goal == Goal::Release && view.seats().is_empty();
+        let requests = &mut kubeadm.client_requests;
+        if let Some(request) = request.as_ref().filter(|request| !requests.contains(request)) {
+            requests.retain(|other| other.holder != *holder);
+            requests.insert(0, request.clone());
+            requests.truncate(CLIENT_REQUESTS);
+        }
+    };
+    let mut is_changed = false;
+    for member in view.node_members().collect::<Vec<_>>() {
+        is_changed |= members::update(context, member, edit).await?;
+    }
+    Ok(is_changed)
+}
+
+pub(super) async fn seat_voter(
+    context: &Context,
+    view: &View,
+    node: &NodeName,
+    id: MemberId,
+) -> StepResult {
+    let member = view.require(node)?;
+    let Some(ip) = view.member_ip(node.as_str()) else { return Ok(Applied::NotYet) };
+    let lineage = view.status.lineage.max(member.spec.lineage).max(member.known_order().lineage);
+    let ordered = member.order().map_or(0, |order| order.sequence);
+    let OrderVersion { sequence: known, .. } = member.known_order();
+    let edit = |spec: &mut EtcdMemberSpec| {
+        seat_listed(view, spec, Match { id, ip, generation: 0 }, ordered.max(known) + 1);
+        spec.lineage = lineage.max(1);
+    };
+    members::change(context, member, edit).await?;
+    Ok(Applied::Done)
+}
+
+pub(super) async fn back_up(context: &Context, view: &View, node: &NodeName) -> StepResult {
+    let (member, kind) = (view.require(node)?, Request::BeforeChanges);
+    backups::request(context, member, kind, BACKUP_TIMEOUT_SECONDS, view.now).await?;
+    Ok(Applied::Done)
+}
+
+/// `kind` is [`Request::Adopt`] or [`Request::Release`].
+pub(super) async fn hand_over(
+    context: &Context,
+    view: &View,
+    node: &NodeName,
+    kind: Request,
+    restart: Restart,
+) -> StepResult {
+    if view.is_stale() {
+        return Ok(Applied::NotYet);
+    }
+    let request = RestartSpec { id: kind.id(view.now), overruled: restart == Restart::Overruled };
+    let of = |wanted| (kind == wanted).then(|| request.clone());
+    members::update_order(context, view.require(node)?, |order| {
+        (order.adopt, order.release) = (of(Request::Adopt), of(Request::Release));
+    })
+    .await?;
+    Ok(Applied::Done)
+}
+
+/// Records that the operator itself removes this node's member, so that it may add another.
+pub(super) async fn mark_replaced(
+    context: &Context,
+    member: &EtcdMember,
+) -> Result<EtcdMember, ControllerError> {
+    let id = member.order().and_then(|order| order.member_id.clone());
+    let edit = |spec: &mut EtcdMemberSpec| {
+        spec.kubeadm.iter_mut().for_each(|kubeadm| kubeadm.replaces.clone_from(&id));
+    };
+    members::change(context, member, edit).await
+}

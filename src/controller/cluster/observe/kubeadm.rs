@@ -1,0 +1,180 @@
+//! What the agents report about kubeadm's manifests, as the planner's input.
+
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::time::Duration;
+
+use etcd_operator_api::cluster::AdoptionStatus;
+use etcd_operator_api::member::{EtcdMember, KubeadmStatus, RestartSpec, Role};
+use etcd_operator_plan::{Backup, Custody, Goal, Kubeadm, KubeadmNode};
+use etcd_operator_types::{AdoptionPhase, KeeperReason, NodeName, Timestamp, names, url};
+use k8s_openapi::api::core::v1::Node;
+use kube::ResourceExt as _;
+
+use crate::cluster::view::View;
+use crate::nodes;
+use crate::objects::{MemberExt as _, Request, backups};
+use crate::state::ClusterState;
+
+/// The age up to which a backup counts, and a failed one is reported.
+const BACKUP_VALID: Duration = Duration::from_secs(3600);
+const BACKUP_RETRY: Duration = Duration::from_secs(60);
+
+pub(crate) fn goal(view: &View) -> Option<Goal> {
+    let spec = view.cluster.spec.kubeadm.as_ref()?;
+    Some(match (spec.release, spec.check_only && view.seats().is_empty()) {
+        (true, _) => Goal::Release,
+        (false, true) => Goal::Check,
+        (false, false) => Goal::Adopt,
+    })
+}
+
+pub(crate) fn is_cluster_api(view: &View) -> bool {
+    view.is_kubeadm() && view.nodes.iter().any(nodes::is_machine)
+}
+
+pub(super) fn observed(view: &View, state: &ClusterState, settle: Duration) -> Option<Kubeadm> {
+    let phase = view.status.kubeadm.as_ref().and_then(AdoptionStatus::phase);
+    let seats = view.seats();
+    let deleted = seats.iter().filter(|member| view.node(&member.spec.node_name).is_none());
+    Some(Kubeadm {
+        goal: goal(view)?,
+        allows_pause: view.cluster.spec.kubeadm.as_ref()?.allow_pause,
+        was_adopted: phase == Some(AdoptionPhase::Adopted),
+        is_cluster_api: is_cluster_api(view),
+        nodes: view.nodes.iter().map(|node| of_node(view, node)).collect(),
+        deleted: deleted.map(|member| member.node()).collect(),
+        backup: backup(view),
+        changed_at: state.lifecycle.kubeadm_change.map_or(view.now, |(_, at)| at),
+        requested_at: seats.into_iter().filter_map(requested_at).filter(|at| *at <= view.now).max(),
+        settle,
+    })
+}
+
+/// Notes when kubeadm last changed something. A new controller has not seen the time before it.
+pub(super) fn note_changes(view: &View, state: &mut ClusterState) {
+    let Some(reading) = view.etcd.as_ref().ok().filter(|_| view.is_kubeadm()) else { return };
+    let mut hasher = DefaultHasher::new();
+    reading.ids().hash(&mut hasher);
+    for node in &view.nodes {
+        let manifest = view.member_of(&node.name_any()).and_then(|member| member.manifest());
+        let info = node.status.as_ref().and_then(|status| status.node_info.as_ref());
+        (manifest.map(|it| &it.digest), info.map(|it| &it.kubelet_version)).hash(&mut hasher);
+        nodes::is_cordoned(node).hash(&mut hasher);
+    }
+    let (digest, last) = (hasher.finish(), &mut state.lifecycle.kubeadm_change);
+    *last = last.filter(|(known, _)| *known == digest).or(Some((digest, view.now)));
+}
+
+fn of_node(view: &View, node: &Node) -> KubeadmNode {
+    let member = view.member_of(&node.name_any());
+    let status = member.and_then(|member| member.kubeadm_status());
+    let failure = status.map(|status| status.failure.clone()).filter(|why| !why.is_empty());
+    let ip = view.own_ips(node).first().copied();
+    KubeadmNode {
+        name: NodeName(node.name_any()),
+        peer_url: ip.map(|ip| url::https(ip, view.ports().peer)).unwrap_or_default(),
+        image: member.and_then(|it| Some(it.manifest()?.image.clone())).unwrap_or_default(),
+        custody: member
+            .zip(status)
+            .map_or(Custody::Unknown, |(member, status)| custody(member, status)),
+        is_installed: status.is_some_and(|status| status.installed),
+        failure: failure.zip(member.and_then(requested_at)),
+    }
+}
+
+fn custody(member: &EtcdMember, status: &KubeadmStatus) -> Custody {
+    let Some(manifest) = status.manifest.as_ref().filter(|_| status.refusal.is_empty()) else {
+        return Custody::Unsupported { why: status.refusal.clone(), is_held: status.held };
+    };
+    let (order, keeper) = (member.seated_order(), member.keeper());
+    // A node without the operator's files has forgotten which requests it has carried out.
+    let is_open = |request: Option<&RestartSpec>| {
+        status.installed
+            && request
+                .is_some_and(|it| keeper.is_none_or(|keeper| !keeper.consumed.contains(&it.id)))
+    };
+    let reason = keeper.and_then(|keeper| keeper.reason());
+    if is_open(order.and_then(|it| it.release.as_ref())) || reason == Some(KeeperReason::Releasing)
+    {
+        return Custody::Releasing;
+    }
+    match (status.held, manifest.stand_in) {
+        (true, true) if status.outdated => Custody::Outdated,
+        (true, true) => Custody::Adopted,
+        (false, false) if !is_open(order.and_then(|order| order.adopt.as_ref())) => {
+            Custody::Kubeadm { missing: missing(member, status) }
+        }
+        _ => Custody::Adopting,
+    }
+}
+
+/// What is missing before the keeper can take over.
+fn missing(member: &EtcdMember, status: &KubeadmStatus) -> Option<String> {
+    let relay = member.status.as_ref().and_then(|status| status.relay.as_ref());
+    member.problem().or_else(|| match (member.keeper(), relay) {
+        (Some(keeper), _) if keeper.reason() != Some(KeeperReason::StoodAside) => {
+            Some(keeper.message.clone())
+        }
+        (Some(keeper), _) if status.outdated || keeper.etcd_version.is_none() => {
+            Some("its keeper has not run etcd 3.5.11 or newer from the image yet".into())
+        }
+        (None, _) => Some("its keeper has not reported yet".into()),
+        (_, None) => Some("its relay is not installed yet".into()),
+        (_, Some(relay)) => (!relay.healthy).then(|| relay.message.clone()),
+    })
+}
+
+fn requested_at(member: &EtcdMember) -> Option<Timestamp> {
+    let order = member.seated_order()?;
+    let adopted = order.adopt.as_ref().and_then(|request| Request::Adopt.issued_at(&request.id));
+    adopted.or_else(|| Request::Release.issued_at(&order.release.as_ref()?.id))
+}
+
+/// The location of the newest of the operator's own backups, if it is recent.
+pub(crate) fn recent_backup(view: &View) -> Option<String> {
+    view.seats().into_iter().find_map(|member| {
+        let mut own =
+            backups::reports(member).filter(|it| it.name == Request::BeforeChanges.name());
+        let taken = own.find_map(|report| report.taken.as_ref())?;
+        let is_recent = view.now.since(Timestamp::parse(&taken.time)?) < BACKUP_VALID;
+        is_recent.then(|| format!("{}:{}", member.spec.node_name, taken.path))
+    })
+}
+
+fn backup(view: &View) -> Backup {
+    let (seats, kind) = (view.seats(), Request::BeforeChanges);
+    let mut open = seats.iter().flat_map(|member| backups::open(member));
+    let mut reports = seats.iter().flat_map(|member| backups::reports(member));
+    let is_recent =
+        |id: &str| kind.issued_at(id).is_some_and(|at| view.now.since(at) < BACKUP_RETRY);
+    if recent_backup(view).is_some() {
+        Backup::Taken
+    } else if open.any(|request| request.name == kind.name()) {
+        Backup::Pending
+    } else {
+        let failed = reports.find(|report| is_recent(&report.id));
+        failed.map_or(Backup::None, |report| Backup::Failed { why: report.message.clone() })
+    }
+}
+
+/// Whether the operator is to add a member on this node, in place of one that it has removed.
+pub(crate) fn is_replaced(view: &View, member: &EtcdMember) -> bool {
+    let of_spec = member.spec.kubeadm.as_ref().and_then(|kubeadm| kubeadm.replaces.as_ref());
+    let is_marked = |id: &String| {
+        let annotated =
+            view.cluster.annotations().get(names::REJOIN).and_then(|it| it.parse().ok());
+        of_spec == Some(id) || annotated.is_some() && annotated == member.member_id()
+    };
+    // `kubeadm reset` has been run on a node that has nothing of the operator's.
+    let is_there = view.eligible_node(&member.spec.node_name).is_some()
+        && member.kubeadm_status().is_some_and(|status| status.installed);
+    member.spec.role == Role::Candidate
+        && is_there
+        && member.order().is_some_and(|order| order.member_id.as_ref().is_none_or(is_marked))
+}
+
+/// The number of members that there are, and that are about to be replaced.
+pub(crate) fn size(view: &View) -> usize {
+    let is_pending = |member: &&EtcdMember| is_replaced(view, member);
+    view.seats().len() + view.members.iter().filter(is_pending).count()
+}

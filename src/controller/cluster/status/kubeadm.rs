@@ -1,0 +1,68 @@
+//! What the status says about the adoption of a kubeadm cluster's etcd.
+
+use etcd_operator_api::cluster::{AdoptedNode, AdoptionStatus};
+use etcd_operator_plan::{Custody, KubeadmNode, Observed, Plan, kubeadm};
+use etcd_operator_types::AdoptionPhase;
+
+use crate::cluster::observe;
+use crate::cluster::view::View;
+
+pub(super) fn status(view: &View, observed: &Observed, plan: &Plan) -> Option<AdoptionStatus> {
+    let (phase, previous) = (kubeadm::phase(observed, plan)?, view.status.kubeadm.clone());
+    let previous = previous.unwrap_or_default();
+    let is_known = view.etcd.is_ok();
+    let size = view.listed().len().max(observe::kubeadm::size(view));
+    let pause = i64::try_from(kubeadm::pause(observed).as_secs()).unwrap_or(i64::MAX);
+    let backup = observe::kubeadm::recent_backup(view).filter(|_| phase == AdoptionPhase::Adopting);
+    let node = |node: &KubeadmNode| AdoptedNode {
+        name: node.name.to_string(),
+        state: state(&node.custody).to_owned(),
+        image: node.image.clone(),
+    };
+    Some(AdoptionStatus {
+        phase: phase.to_string(),
+        size: if is_known { i32::try_from(size).unwrap_or(i32::MAX) } else { previous.size },
+        pause_seconds: if is_known { pause } else { previous.pause_seconds },
+        backup: backup.or(previous.backup),
+        nodes: observed.kubeadm.as_ref()?.nodes.iter().map(node).collect(),
+    })
+}
+
+fn state(custody: &Custody) -> &'static str {
+    match custody {
+        Custody::Unknown => "Unknown",
+        Custody::Unsupported { .. } => "Unsupported",
+        Custody::Kubeadm { .. } => "Kubeadm",
+        Custody::Adopting => "Adopting",
+        Custody::Adopted => "Adopted",
+        Custody::Outdated => "Outdated",
+        Custody::Releasing => "Releasing",
+    }
+}
+
+/// Describes the nodes for which `describe` has a text.
+pub(super) fn nodes(
+    observed: &Observed,
+    describe: fn(&KubeadmNode) -> Option<String>,
+) -> Vec<String> {
+    let nodes = observed.kubeadm.iter().flat_map(|kubeadm| &kubeadm.nodes);
+    nodes.filter_map(|node| Some(format!("{}: {}", node.name, describe(node)?))).collect()
+}
+
+/// kubeadm reports an upgrade as soon as it has written the manifest.
+pub(super) fn pending_rollout(node: &KubeadmNode) -> Option<String> {
+    (node.custody == Custody::Outdated)
+        .then(|| format!("the member does not run its changed manifest ({}) yet", node.image))
+}
+
+pub(super) fn unprepared(node: &KubeadmNode) -> Option<String> {
+    if let Custody::Kubeadm { missing } = &node.custody { missing.clone() } else { None }
+}
+
+pub(super) fn in_transition(node: &KubeadmNode) -> Option<String> {
+    match node.custody {
+        Custody::Adopting => Some("taking over from kubeadm's pod".into()),
+        Custody::Releasing => Some("starting kubeadm's pod".into()),
+        _ => None,
+    }
+}

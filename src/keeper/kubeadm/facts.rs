@@ -1,0 +1,151 @@
+//! What the keeper knows about kubeadm's manifest, and about its own hold on the member.
+
+use std::fs;
+use std::time::{Duration, Instant};
+
+use etcd_operator_etcd::wal::DataDir;
+use etcd_operator_node::contract::{Order, Paths, State};
+use etcd_operator_node::files::{Stamp, remove_if_there, stamp};
+use etcd_operator_node::kubeadm::{Arguments, Listeners, Manifest};
+use etcd_operator_node::render::{PeerUrlDiffers, Start};
+use etcd_operator_node::{disk, identity};
+use etcd_operator_types::EtcdVersion;
+
+use super::table::{Data, Facts, Holding, ManifestFact, Request};
+use crate::args::KubeadmArgs;
+use crate::clock::instant;
+use crate::process::readiness::ReadinessWatch;
+
+/// How long `etcd.yaml` may be missing before etcd is stopped.
+const ABSENT_AFTER: Duration = Duration::from_secs(5);
+
+/// The keeper's view of a kubeadm node.
+pub struct Kubeadm {
+    pub args: KubeadmArgs,
+    stall: Duration,
+    stamp: Stamp,
+    /// `None` if the file is missing or is not a pod.
+    manifest: Option<Manifest>,
+    absent_since: Option<Instant>,
+    /// Since when the keeper has failed to run a member that kubeadm's pod might run.
+    pub failing_since: Option<Instant>,
+    /// Whether etcd was stopped because the file was missing.
+    pub was_stopped: bool,
+    /// Follows kubeadm's etcd while that runs the member.
+    pub stock_readiness: Option<ReadinessWatch>,
+}
+
+impl Kubeadm {
+    pub fn new(args: KubeadmArgs, stall: Duration) -> Self {
+        Self {
+            args,
+            stall,
+            stamp: None,
+            manifest: None,
+            absent_since: None,
+            failing_since: None,
+            was_stopped: false,
+            stock_readiness: None,
+        }
+    }
+
+    pub fn has_changed(&self) -> bool {
+        stamp(&self.args.manifest) != self.stamp
+    }
+
+    pub fn manifest(&mut self) -> ManifestFact {
+        if self.has_changed() {
+            self.stamp = stamp(&self.args.manifest);
+            self.manifest = Manifest::read(&self.args.manifest).ok().flatten();
+        }
+        if self.stamp.is_some() {
+            self.absent_since = None;
+            return if self.is_covered() { ManifestFact::StandIn } else { ManifestFact::Stock };
+        }
+        let is_brief = self.absent_since.get_or_insert_with(instant).elapsed() < ABSENT_AFTER;
+        if is_brief { ManifestFact::BrieflyAbsent } else { ManifestFact::Absent }
+    }
+
+    pub fn is_covered(&self) -> bool {
+        self.manifest.as_ref().is_some_and(Manifest::is_stand_in)
+    }
+
+    /// Whether the file names another data directory, as after a restore by hand.
+    pub fn names_other_data(&self, paths: &Paths) -> bool {
+        self.manifest.as_ref().and_then(Manifest::data_dir).is_some_and(|dir| dir != paths.data)
+    }
+
+    /// Whether kubeadm's pod would start an empty cluster in the place of this one.
+    fn would_bootstrap(&self, paths: &Paths) -> bool {
+        let joins =
+            |file: &Manifest| file.arguments().get("initial-cluster-state") == Some("existing");
+        !disk::has_files(paths, "")
+            && !self.names_other_data(paths)
+            && !self.manifest.as_ref().is_some_and(joins)
+    }
+
+    pub fn facts(&mut self, paths: &Paths, state: &State, order: Option<&Order>) -> Facts {
+        let manifest = self.manifest();
+        let is_stalled = self.failing_since.is_some_and(|at| at.elapsed() >= self.stall)
+            && !self.would_bootstrap(paths);
+        let own = order.and_then(|order| identity::newest(order, state));
+        Facts {
+            manifest,
+            holding: match (self.is_held(state), is_stalled) {
+                (false, _) => Holding::No,
+                (true, false) => Holding::Yes,
+                (true, true) => Holding::Stalled,
+            },
+            request: request(order, state),
+            data: match disk::classify(paths, "") {
+                Ok(DataDir::Intact(owner)) if Some(owner) == own => Data::Own,
+                _ if paths.tombstone().is_file() => Data::Tombstone,
+                _ => Data::Other,
+            },
+        }
+    }
+
+    /// The file is gone after a reboot, and the state after `kubeadm reset`.
+    fn is_held(&self, state: &State) -> bool {
+        state.kubeadm.as_ref().is_some_and(|kubeadm| kubeadm.holds) && self.args.held.exists()
+    }
+
+    /// Creates or removes the file that tells the relay to take the API server's port.
+    pub fn mark_held(&self, is_held: bool) {
+        let held = &self.args.held;
+        let result = if is_held { fs::write(held, "") } else { remove_if_there(held).map(drop) };
+        if let Err(error) = result {
+            tracing::error!(%error, path = %held.display(), "cannot signal the relay");
+        }
+    }
+
+    /// Renders etcd's flags from those that kubeadm's pod last ran with. After every other failure
+    /// the file's are tried, because the node's address may have changed.
+    pub fn flags(
+        &self,
+        order: &Order,
+        version: &EtcdVersion,
+        start: &Start<'_>,
+        listeners: Listeners,
+        failures: u32,
+    ) -> Result<Vec<String>, PeerUrlDiffers> {
+        // The flags of another version could end this one.
+        let is_usable = |file: &&Manifest| file.image() == self.args.image && file.member().is_ok();
+        let of_file = self.manifest.as_ref().filter(|_| failures % 2 == 1).filter(is_usable);
+        let arguments = of_file.map_or_else(|| self.args.arguments.clone(), Manifest::arguments);
+        let is_in_environment = |flag: &str| std::env::var_os(Arguments::variable(flag)).is_some();
+        arguments.render(order, version, start, listeners, is_in_environment)
+    }
+}
+
+pub fn request(order: Option<&Order>, state: &State) -> Request {
+    match order {
+        Some(order) if order.release.as_ref().is_some_and(|it| !state.has_consumed(&it.id)) => {
+            Request::Release
+        }
+        Some(order) if order.adopt.as_ref().is_some_and(|it| !state.has_consumed(&it.id)) => {
+            Request::Adopt
+        }
+        _ => Request::None,
+    }
+}

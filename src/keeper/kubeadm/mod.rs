@@ -1,0 +1,4 @@
+//! The keeper on a node whose etcd was set up by kubeadm. See `docs/design/kubeadm.md`.
+
+pub mod facts;
+pub mod table;

@@ -1,0 +1,212 @@
+//! etcd's arguments in kubeadm's manifest, and the keeper's changes to them. Flags that this
+//! release does not know are passed on.
+
+use std::net::SocketAddr;
+
+use etcd_operator_types::{EtcdVersion, MinorVersion, url};
+
+use crate::contract::{EtcdSettings, Order};
+use crate::render::{self, InitialCheck, PeerUrlDiffers, Start};
+
+/// etcd ignores these flags once it has data, and `kubeadm upgrade` rewrites them.
+const INITIAL_CLUSTER: [&str; 3] =
+    ["initial-cluster", "initial-cluster-state", "initial-cluster-token"];
+const CHECK_FLAGS: [&str; 2] =
+    ["experimental-initial-corrupt-check", "experimental-compact-hash-check-enabled"];
+const CHECK_GATES: [&str; 2] = ["InitialCorruptCheck", "CompactHashCheck"];
+
+/// The arguments of an etcd, each in the form `--name=value` or `--name`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Arguments(Vec<String>);
+
+/// Where the keeper's etcd listens. Neither includes the loopback port of the API server, which the
+/// relay has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Listeners {
+    /// At the addresses in kubeadm's manifest, and on a loopback port for the relay.
+    Public,
+    /// Only on loopback, for the relay. kubeadm's etcd can then open all its ports, and waits for
+    /// the lock on the database instead of exiting. This works only for a sole member.
+    Private,
+}
+
+impl Arguments {
+    /// Also accepts `--name value`.
+    pub fn new<'a>(words: impl IntoIterator<Item = &'a str>) -> Self {
+        let mut arguments: Vec<String> = Vec::new();
+        for word in words {
+            match arguments.last_mut().filter(|last| !last.contains('=')) {
+                Some(name) if !word.starts_with('-') => *name = format!("{name}={word}"),
+                _ => arguments.push(format!("--{}", word.trim_start_matches('-'))),
+            }
+        }
+        Self(arguments)
+    }
+
+    /// The name of a flag's environment variable.
+    #[must_use]
+    pub fn variable(flag: &str) -> String {
+        format!("ETCD_{}", flag.to_ascii_uppercase().replace('-', "_"))
+    }
+
+    /// The value of a flag. As in etcd, the last one counts.
+    #[must_use]
+    pub fn get(&self, name: &str) -> Option<&str> {
+        self.0.iter().rev().map(|word| split(word)).find(|flag| flag.0 == name).map(|flag| flag.1)
+    }
+
+    /// The items of a flag's comma-separated value.
+    pub fn list(&self, name: &str) -> impl Iterator<Item = &str> {
+        self.get(name).unwrap_or_default().split(',').filter(|item| !item.is_empty())
+    }
+
+    /// The arguments that matter to a member with data.
+    #[must_use]
+    pub fn without_initial_cluster(mut self) -> Vec<String> {
+        self.remove(&INITIAL_CLUSTER);
+        self.0
+    }
+
+    /// The loopback address at which kubeadm's etcd serves its node's API server.
+    #[must_use]
+    pub fn loopback(&self) -> Option<SocketAddr> {
+        let listeners = self.list("listen-client-urls").filter_map(url::address);
+        // The tests' nodes have other addresses of 127.0.0.0/8, which they advertise.
+        let advertised: Vec<_> = self.list("advertise-client-urls").map(url::address).collect();
+        listeners
+            .filter(|address| !advertised.contains(&Some(*address)))
+            .find(|address| address.ip().is_loopback())
+    }
+
+    /// The flags with which the keeper starts etcd. `is_in_environment` tells whether the pod sets a
+    /// flag by its environment variable.
+    ///
+    /// # Errors
+    /// When the joining member is listed with another peer URL.
+    pub fn render(
+        mut self,
+        order: &Order,
+        version: &EtcdVersion,
+        start: &Start<'_>,
+        listeners: Listeners,
+        is_in_environment: impl Fn(&str) -> bool,
+    ) -> Result<Vec<String>, PeerUrlDiffers> {
+        self.set_listeners(&order.etcd, listeners);
+        self.set_checks(version, matches!(start, Start::Data(InitialCheck::On)));
+        // The members that kubeadm adds have the quota of the manifest, and all must have the same.
+        let settings = EtcdSettings { quota_backend_bytes: 0, ..order.etcd.clone() };
+        for flag in render::tuning_flags(&settings) {
+            let name = split(&flag).0;
+            if self.get(name).is_none() && !is_in_environment(name) {
+                self.0.push(flag);
+            }
+        }
+        // The order's address is outdated after a change of the node's.
+        let peer_url = self.get("initial-advertise-peer-urls").unwrap_or_default().to_owned();
+        let order = Order { etcd: EtcdSettings { peer_url, ..settings }, ..order.clone() };
+        Ok([self.without_initial_cluster(), render::start_flags(&order, start)?].concat())
+    }
+
+    fn set_listeners(&mut self, etcd: &EtcdSettings, listeners: Listeners) {
+        let for_relay = etcd.local_url();
+        match listeners {
+            Listeners::Public => {
+                let of_relay = self.loopback();
+                let kept =
+                    self.list("listen-client-urls").filter(|it| url::address(it) != of_relay);
+                let urls: Vec<&str> = kept.chain([for_relay.as_str()]).collect();
+                self.set("listen-client-urls", &urls.join(","));
+            }
+            Listeners::Private => {
+                self.remove(&["listen-metrics-urls", "listen-client-http-urls"]);
+                self.set("listen-client-urls", &for_relay);
+                self.set("listen-peer-urls", "https://127.0.0.1:0");
+            }
+        }
+    }
+
+    fn set_checks(&mut self, version: &EtcdVersion, has_initial_check: bool) {
+        self.remove(&CHECK_FLAGS);
+        let values = [has_initial_check, true];
+        if version.minor() < MinorVersion(3, 6) {
+            for (flag, value) in CHECK_FLAGS.into_iter().zip(values) {
+                self.set(flag, &value.to_string());
+            }
+            return;
+        }
+        let is_other = |gate: &&str| !CHECK_GATES.contains(&split(gate).0);
+        let own = CHECK_GATES.into_iter().zip(values).map(|(gate, on)| format!("{gate}={on}"));
+        let gates: Vec<String> =
+            self.list("feature-gates").filter(is_other).map(str::to_owned).chain(own).collect();
+        self.set("feature-gates", &gates.join(","));
+    }
+
+    fn set(&mut self, name: &str, value: &str) {
+        self.remove(&[name]);
+        self.0.push(format!("--{name}={value}"));
+    }
+
+    fn remove(&mut self, names: &[&str]) {
+        self.0.retain(|word| !names.contains(&split(word).0));
+    }
+}
+
+fn split(word: &str) -> (&str, &str) {
+    let word = word.trim_start_matches('-');
+    word.split_once('=').unwrap_or((word, "true"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kubeadm::Manifest;
+    use crate::kubeadm::testing::STOCK;
+    use crate::order::tests::order;
+
+    fn rendered(extra: &[&str], minor: u64, listeners: Listeners) -> Arguments {
+        let mut stock = Manifest::parse(STOCK.into()).unwrap().arguments();
+        stock.0.extend(Arguments::new(extra.iter().copied()).0);
+        let mut order = order(1, 1);
+        let etcd = &mut order.etcd;
+        (etcd.quota_backend_bytes, etcd.snapshot_count) = (8 << 30, 7);
+        (etcd.max_txn_ops, etcd.max_request_bytes) = (256, 9);
+        let (version, start) = (EtcdVersion::new(3, minor, 30), Start::Data(InitialCheck::Off));
+        let is_in_environment = |name: &str| name == "max-request-bytes";
+        Arguments(stock.render(&order, &version, &start, listeners, is_in_environment).unwrap())
+    }
+
+    #[test]
+    fn the_keepers_etcd_cannot_bootstrap_and_leaves_the_loopback_port_to_the_relay() {
+        let flags = rendered(&["--initial-cluster-state", "new"], 6, Listeners::Public);
+        assert_eq!(flags.get("initial-cluster-state"), Some("existing"));
+        let listeners = "https://10.0.0.1:2379,https://127.0.0.1:2382";
+        assert_eq!(flags.get("listen-client-urls"), Some(listeners));
+        assert_eq!(flags.get("data-dir"), Some("/var/lib/etcd"));
+    }
+
+    #[test]
+    fn a_private_etcd_has_no_port_of_kubeadms() {
+        let flags = rendered(&[], 6, Listeners::Private);
+        let listeners = flags.0.iter().filter(|flag| flag.starts_with("--listen-"));
+        let ports: Vec<_> = listeners.map(|flag| flag.rsplit_once(':').unwrap().1).collect();
+        assert_eq!(ports, ["2382", "0"]);
+    }
+
+    #[test]
+    fn only_what_the_manifest_does_not_name_is_tuned() {
+        let flags = rendered(&["--new-flag"], 6, Listeners::Public);
+        let names = ["snapshot-count", "max-txn-ops", "max-request-bytes", "quota-backend-bytes"];
+        assert_eq!(names.map(|name| flags.get(name)), [Some("10000"), Some("256"), None, None]);
+        assert_eq!((flags.get("new-flag"), flags.get("max-learners")), (Some("true"), None));
+    }
+
+    #[test]
+    fn the_corruption_checks_are_the_keepers_in_each_version() {
+        let gates = ["--feature-gates=Other=true,InitialCorruptCheck=true"];
+        let expected = "Other=true,InitialCorruptCheck=false,CompactHashCheck=true";
+        assert_eq!(rendered(&gates, 6, Listeners::Public).get("feature-gates"), Some(expected));
+        let old = ["--experimental-initial-corrupt-check=true"];
+        assert_eq!(rendered(&old, 6, Listeners::Public).get(CHECK_FLAGS[0]), None);
+        assert_eq!(rendered(&old, 5, Listeners::Public).get(CHECK_FLAGS[0]), Some("false"));
+    }
+}

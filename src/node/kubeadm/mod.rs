@@ -1,0 +1,22 @@
+//! A node on which kubeadm has set up etcd. See `docs/design/kubeadm.md`.
+
+mod arguments;
+mod manifest;
+mod stand_in;
+mod supported;
+#[cfg(test)]
+mod testing;
+
+pub use arguments::{Arguments, Listeners};
+pub use manifest::{Manifest, ManifestError};
+pub use stand_in::{StandIn, cover, uncover};
+pub use supported::{Member, Unsupported};
+
+/// The name of kubeadm's manifest in the static pod directory.
+pub const MANIFEST: &str = "etcd.yaml";
+/// The file with which that one is exchanged. The kubelet ignores names that start with a dot.
+pub const EXCHANGED: &str = ".etcd.yaml.exchange";
+/// A directory on the node that a reboot empties.
+pub const RUN_DIR: &str = "/run/etcd-operator";
+/// The file that exists while the keeper runs the member.
+pub const HELD: &str = "/run/etcd-operator/held";

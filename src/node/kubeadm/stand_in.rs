@@ -1,0 +1,198 @@
+//! Replaces kubeadm's manifest with a stand-in, and back.
+//!
+//! The stand-in is kubeadm's own pod with an idle program in front of its command. kubeadm, Cluster
+//! API and monitoring find the pod that they expect, and the keeper runs etcd.
+
+use std::path::Path;
+use std::{fs, io};
+
+use rustix::fs::{CWD, RenameFlags, renameat_with};
+use serde_json::{Map, Value, json};
+
+use super::manifest::{
+    CONTAINER, COVERED_AT, Manifest, ManifestError, REPLACED, REPLACED_FIELDS, SUBCOMMAND, VOLUME,
+};
+use crate::contract::Paths;
+use crate::{clock, files};
+
+/// What a stand-in needs of the operator.
+#[derive(Clone, Copy, Debug)]
+pub struct StandIn<'a> {
+    /// The keeper's binary on the node.
+    pub keeper: &'a Path,
+    /// The keeper's port for probes.
+    pub probe_port: u16,
+}
+
+/// Saves kubeadm's manifest, and replaces it with a stand-in.
+///
+/// # Errors
+/// When the file is no longer `stock`, or the file system fails.
+pub fn cover(
+    file: &Path,
+    stock: &Manifest,
+    paths: &Paths,
+    stand_in: StandIn<'_>,
+) -> Result<(), ManifestError> {
+    files::write_text(&paths.original_manifest(), stock.text.as_bytes())?;
+    exchange(file, &stock.text, &encode(&stand_in.of(stock).ok_or(ManifestError::NotAPod)?)?)
+}
+
+/// Puts kubeadm's manifest back, byte for byte. If the stand-in was edited, the edits stay.
+///
+/// # Errors
+/// When the file is no longer `stand_in`, or the file system fails.
+pub fn uncover(file: &Path, stand_in: &Manifest, paths: &Paths) -> Result<(), ManifestError> {
+    let saved = Manifest::read(&paths.original_manifest()).ok().flatten();
+    let text = match saved.filter(|saved| saved.pod == stand_in.pod) {
+        Some(saved) => saved.text,
+        None => encode(&stand_in.pod)?,
+    };
+    exchange(file, &stand_in.text, &text)
+}
+
+impl StandIn<'_> {
+    fn of(self, stock: &Manifest) -> Option<Value> {
+        let mut pod = stock.pod.clone();
+        let bin = self.keeper.parent()?;
+        let container = pod.pointer_mut(CONTAINER)?.as_object_mut()?;
+        let take = |name: &str| container.remove_entry(name);
+        let replaced: Map<String, Value> = REPLACED_FIELDS.into_iter().filter_map(take).collect();
+        let probe = json!({
+            "httpGet": { "host": "127.0.0.1", "path": "/readyz", "port": self.probe_port },
+            "periodSeconds": 1,
+            "timeoutSeconds": 15,
+        });
+        container.insert("readinessProbe".into(), probe);
+        let prefix = [json!(self.keeper), json!(SUBCOMMAND)];
+        container.get_mut("command")?.as_array_mut()?.splice(..0, prefix);
+        let mount = json!({ "name": VOLUME, "mountPath": bin, "readOnly": true });
+        container.get_mut("volumeMounts")?.as_array_mut()?.push(mount);
+        let volume = json!({ "name": VOLUME, "hostPath": { "path": bin, "type": "Directory" } });
+        pod.pointer_mut("/spec/volumes")?.as_array_mut()?.push(volume);
+        let annotations = pod.pointer_mut("/metadata/annotations")?.as_object_mut()?;
+        annotations.insert(REPLACED.into(), Value::Object(replaced).to_string().into());
+        annotations.insert(COVERED_AT.into(), clock::now().to_string().into());
+        Some(pod)
+    }
+}
+
+/// The kubelet reads YAML 1.1, so strings such as `yes` must be quoted. This emitter does that.
+fn encode(pod: &Value) -> io::Result<String> {
+    serde_saphyr::to_string(pod).map_err(io::Error::other)
+}
+
+/// Replaces the file if it has the expected content. kubeadm takes no lock, so the files are
+/// exchanged atomically, and exchanged back if the one that came out is another.
+fn exchange(file: &Path, expected: &str, text: &str) -> Result<(), ManifestError> {
+    let is_expected = |path: &Path| fs::read_to_string(path).is_ok_and(|found| found == expected);
+    // The kubelet ignores a name that starts with a dot.
+    let other = file.with_file_name(super::EXCHANGED);
+    let swap = || renameat_with(CWD, &other, CWD, file, RenameFlags::EXCHANGE);
+    files::write_text(&other, text.as_bytes())?;
+    let result = (|| {
+        if !is_expected(file) {
+            return Err(ManifestError::Changed);
+        }
+        swap().map_err(io::Error::from)?;
+        if is_expected(&other) {
+            return Ok(());
+        }
+        swap().map_err(io::Error::from)?;
+        Err(ManifestError::Changed)
+    })();
+    fs::remove_file(&other)?;
+    files::sync_parent(file)?;
+    result
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::PathBuf;
+
+    use super::*;
+    use crate::kubeadm::testing::STOCK;
+
+    struct Node {
+        root: tempfile::TempDir,
+    }
+
+    impl Node {
+        fn new() -> Self {
+            let node = Self { root: tempfile::tempdir().unwrap() };
+            fs::write(node.file(), STOCK).unwrap();
+            node
+        }
+
+        fn file(&self) -> PathBuf {
+            self.root.path().join("etcd.yaml")
+        }
+
+        fn paths(&self) -> Paths {
+            Paths::of(self.root.path().into(), PathBuf::new())
+        }
+
+        fn read(&self) -> Manifest {
+            Manifest::read(&self.file()).unwrap().unwrap()
+        }
+
+        fn cover(&self, stock: &Manifest) -> Result<(), ManifestError> {
+            let stand_in = StandIn { keeper: "/op/bin/keeper".as_ref(), probe_port: 2383 };
+            cover(&self.file(), stock, &self.paths(), stand_in)
+        }
+    }
+
+    #[test]
+    fn a_stand_in_looks_like_kubeadms_pod_but_starts_no_etcd() {
+        let node = Node::new();
+        let stock = node.read();
+        node.cover(&stock).unwrap();
+        let stand_in = node.read();
+        assert!(stand_in.is_stand_in() && !stock.is_stand_in());
+        assert_eq!(stand_in.pod, stock.pod);
+        let written: Value = serde_yaml_ng::from_str(&stand_in.text).unwrap();
+        let container = written.pointer(CONTAINER).unwrap();
+        assert_eq!(container["command"][0], "/op/bin/keeper");
+        assert_eq!(container["readinessProbe"]["httpGet"]["port"], 2383);
+        assert!(container.get("livenessProbe").is_none() && container.get("ports").is_none());
+        assert_eq!(written["metadata"]["labels"], stock.pod["metadata"]["labels"]);
+        // kubeadm waits for the pod's hash to change, and the kubelet would report a UID instead.
+        assert!(written["metadata"].get("uid").is_none());
+    }
+
+    #[test]
+    fn the_original_comes_back_byte_for_byte() {
+        let node = Node::new();
+        node.cover(&node.read()).unwrap();
+        uncover(&node.file(), &node.read(), &node.paths()).unwrap();
+        assert_eq!(fs::read_to_string(node.file()).unwrap(), STOCK);
+    }
+
+    #[test]
+    fn edits_of_the_stand_in_stay_and_a_lost_copy_does_not_matter() {
+        let edit = |text: &str| text.replace("snapshot-count=10000", "snapshot-count=500");
+        let node = Node::new();
+        node.cover(&node.read()).unwrap();
+        fs::write(node.file(), edit(&node.read().text)).unwrap();
+        uncover(&node.file(), &node.read(), &node.paths()).unwrap();
+        let expected = Manifest::parse(edit(STOCK)).unwrap().pod;
+        assert_eq!((node.read().pod, node.read().is_stand_in()), (expected.clone(), false));
+
+        node.cover(&node.read()).unwrap();
+        fs::remove_file(node.paths().original_manifest()).unwrap();
+        uncover(&node.file(), &node.read(), &node.paths()).unwrap();
+        assert_eq!((node.read().pod, node.read().is_stand_in()), (expected, false));
+    }
+
+    #[test]
+    fn a_file_that_kubeadm_has_replaced_or_moved_away_is_left_alone() {
+        let node = Node::new();
+        let (stale, newer) = (node.read(), STOCK.replace("3.6.5-0", "3.6.8-0"));
+        fs::write(node.file(), &newer).unwrap();
+        assert!(matches!(node.cover(&stale), Err(ManifestError::Changed)));
+        assert_eq!(node.read().text, newer);
+        fs::remove_file(node.file()).unwrap();
+        assert!(matches!(node.cover(&stale), Err(ManifestError::Changed)));
+        assert!(!node.file().exists());
+    }
+}

@@ -1,0 +1,67 @@
+//! Follows the members that kubeadm adds and removes.
+
+use crate::base::quorum::{is_healthy, may_remove};
+use crate::base::{leads, listed};
+use crate::membership::scale_down;
+use crate::{
+    Goal, HoldReason, ListedMember, Observed, Plan, RemovalCause, SLOW_REQUEUE, Seat, Step, WaitFor,
+};
+
+/// Releases the seat of a member that is no longer listed. kubeadm may already have added another
+/// one at the same URL, which is kubeadm's to start and to promote.
+pub(crate) fn unseat_removed(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
+    let is_over =
+        |seat: &&Seat| seat.ordered.is_some_and(|id| members.iter().all(|it| it.id != id));
+    o.seats.iter().find(is_over).map(|seat| Plan::Do(Step::Unseat { node: seat.node.clone() }))
+}
+
+/// Removes a dead member once an administrator has deleted its Node. kubeadm cannot add a member
+/// beside it.
+pub(crate) fn remove_deleted(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
+    let kubeadm = o.kubeadm.as_ref().filter(|kubeadm| !kubeadm.is_cluster_api)?;
+    let is_dead = |seat: &&Seat| {
+        kubeadm.deleted.contains(&seat.node)
+            && seat.down_since.is_some_and(|since| o.now.since(since) >= kubeadm.settle)
+    };
+    o.seats.iter().filter(is_dead).find_map(|seat| {
+        let member = listed(seat, members).filter(|member| !is_healthy(member))?.id;
+        let step =
+            Step::RemoveMember { node: seat.node.clone(), member, cause: RemovalCause::NodeLost };
+        (may_remove(members, member) && members.iter().any(leads)).then_some(Plan::Do(step))
+    })
+}
+
+/// Waits while kubeadm has a member that has no seat yet. Nothing is added or restarted beside it.
+pub(crate) fn await_join(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
+    let has_seat =
+        |it: &ListedMember| o.seats.iter().any(|seat| it.peer_urls.contains(&seat.peer_url));
+    let is_release = o.kubeadm.as_ref()?.goal == Goal::Release;
+    (!is_release && !members.iter().all(has_seat))
+        .then_some(Plan::Wait { what: WaitFor::KubeadmChanges, requeue_after: SLOW_REQUEUE })
+}
+
+/// Only a restore removes healthy members.
+pub(crate) fn before_restore(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
+    o.spec.keeps.as_ref().and_then(|_| scale_down::plan(o, members))
+}
+
+/// Under Cluster API, turns a plan that would change the members into a hold.
+pub(crate) fn veto(o: &Observed, plan: Plan) -> Plan {
+    let node = match &plan {
+        _ if !o.kubeadm.as_ref().is_some_and(|kubeadm| kubeadm.is_cluster_api) => return plan,
+        Plan::Do(
+            Step::RemoveMember { node, .. }
+            | Step::RemoveCorrupt { node, .. }
+            | Step::AddLearner { node },
+        ) => node,
+        _ => return plan,
+    };
+    Plan::hold(
+        HoldReason::MembershipNotOwned,
+        format!(
+            "the member on {node} would have to be removed or added, but Cluster API owns the \
+             members; delete that node's Machine, or for a restore scale the KubeadmControlPlane \
+             to 1 first"
+        ),
+    )
+}

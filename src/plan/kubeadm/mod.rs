@@ -1,0 +1,68 @@
+//! The adoption of a kubeadm cluster's etcd, and its release (see `docs/design/kubeadm.md`).
+//!
+//! kubeadm decides which members there are, and what they run. The operator decides only who runs
+//! them, and replaces a member whose data is lost on the same node.
+
+pub(crate) mod custody;
+pub(crate) mod membership;
+pub(crate) mod preflight;
+
+use std::time::Duration;
+
+use etcd_operator_types::AdoptionPhase;
+
+use crate::{
+    Custody, Etcd, Goal, Kubeadm, KubeadmNode, ListedMember, NodeName, Observed, Plan, Seat,
+};
+
+/// The pause of the API apart from opening the database: the drain, etcd's start and its election.
+const BASE_PAUSE: Duration = Duration::from_secs(2);
+/// How many bytes of its database etcd opens in a second.
+const OPENED_PER_SECOND: u64 = 256 << 20;
+
+/// For how long the API is expected to pause while one member restarts.
+#[must_use]
+pub fn pause(o: &Observed) -> Duration {
+    let Etcd::Known { members, .. } = &o.etcd else { return Duration::ZERO };
+    if members.iter().filter(|member| !member.is_learner).count() > 2 {
+        return Duration::ZERO;
+    }
+    let size = o.space.databases.iter().map(|database| database.size).max().unwrap_or(0);
+    BASE_PAUSE + Duration::from_secs(size / OPENED_PER_SECOND)
+}
+
+/// The phase in which a plan leaves the adoption.
+#[must_use]
+pub fn phase(o: &Observed, plan: &Plan) -> Option<AdoptionPhase> {
+    let kubeadm = o.kubeadm.as_ref()?;
+    let is_adopted = |node: &NodeName| kubeadm.node(node).is_some_and(|it| it.custody.is_adopted());
+    let has_all = matches!(&o.etcd, Etcd::Known { members, .. } if members.len() == o.seats.len());
+    Some(match kubeadm.goal {
+        Goal::Release if o.seats.is_empty() && kubeadm.is_uninstalled() => AdoptionPhase::Released,
+        Goal::Release => AdoptionPhase::Releasing,
+        _ if kubeadm.was_adopted => AdoptionPhase::Adopted,
+        Goal::Check if o.seats.is_empty() && *plan == Plan::Done => AdoptionPhase::Checked,
+        _ if o.seats.is_empty() => AdoptionPhase::Checking,
+        _ if has_all && o.seats.iter().all(|seat| is_adopted(&seat.node)) => AdoptionPhase::Adopted,
+        _ => AdoptionPhase::Adopting,
+    })
+}
+
+/// A member in kubeadm's pod is not defragmented, because its API server has no relay that would
+/// avoid it meanwhile.
+pub(crate) fn defragment(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
+    let kubeadm = o.kubeadm.as_ref()?;
+    let is_adopted =
+        |seat: &Seat| kubeadm.node(&seat.node).is_some_and(|it| it.custody.is_adopted());
+    o.seats.iter().all(is_adopted).then(|| crate::maintenance::defragment::plan(o, members))?
+}
+
+impl Kubeadm {
+    fn is_uninstalled(&self) -> bool {
+        self.nodes.iter().all(|node| !node.is_installed && node.custody != Custody::Unknown)
+    }
+
+    fn node(&self, name: &NodeName) -> Option<&KubeadmNode> {
+        self.nodes.iter().find(|node| node.name == *name)
+    }
+}

@@ -1,0 +1,115 @@
+//! What is known about a cluster whose etcd was set up by kubeadm.
+
+use std::time::Duration;
+
+use etcd_operator_types::{NodeName, Timestamp};
+
+/// A kubeadm cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Kubeadm {
+    /// What the spec asks for.
+    pub goal: Goal,
+    /// `spec.kubeadm.allowPause`.
+    pub allows_pause: bool,
+    /// Whether all members had been adopted at some time since the last release.
+    pub was_adopted: bool,
+    /// Whether Cluster API manages the nodes. It removes any member that it does not expect.
+    pub is_cluster_api: bool,
+    /// The control-plane nodes.
+    pub nodes: Vec<KubeadmNode>,
+    /// The nodes that have a seat, but no Node object.
+    pub deleted: Vec<NodeName>,
+    /// The backup before the first change.
+    pub backup: Backup,
+    /// When the members, the manifests or the kubelets were last seen to change.
+    pub changed_at: Timestamp,
+    /// When a member was last requested to be adopted or released.
+    pub requested_at: Option<Timestamp>,
+    /// [`crate::RollOutTimers::settle`].
+    pub settle: Duration,
+}
+
+/// What the spec asks for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Goal {
+    /// Only the preflight checks.
+    Check,
+    /// The keepers run the members.
+    Adopt,
+    /// kubeadm's pods run the members, and nothing of the operator's is on the nodes.
+    Release,
+}
+
+/// A control-plane node.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct KubeadmNode {
+    /// Its name.
+    pub name: NodeName,
+    /// The peer URL in its manifest; empty if that is unknown.
+    pub peer_url: String,
+    /// The image in its manifest.
+    pub image: String,
+    /// Who runs its member.
+    pub custody: Custody,
+    /// Whether it has pods or files of the operator.
+    pub is_installed: bool,
+    /// Why its last adoption or release was undone, and when that had been requested.
+    pub failure: Option<(String, Timestamp)>,
+}
+
+/// Who runs a node's member.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum Custody {
+    /// The agent has not reported.
+    Unknown,
+    /// The keeper cannot run what the manifest describes.
+    Unsupported {
+        /// Why not.
+        why: String,
+        /// Whether it still runs the member as it was before.
+        is_held: bool,
+    },
+    /// kubeadm's pod does.
+    Kubeadm {
+        /// What is missing before the keeper can take over, if anything.
+        missing: Option<String>,
+    },
+    /// The keeper is taking over, or has done so and the stand-in is not in place yet.
+    Adopting,
+    /// The keeper does.
+    Adopted,
+    /// The keeper does, but not as the manifest says now.
+    Outdated,
+    /// The keeper is giving the member back.
+    Releasing,
+}
+
+impl Custody {
+    /// Whether the keeper runs the member, and the stand-in is in place.
+    #[must_use]
+    pub fn is_adopted(&self) -> bool {
+        matches!(self, Self::Adopted | Self::Outdated)
+    }
+
+    /// Whether the member is known to be left to kubeadm's pod.
+    #[must_use]
+    pub fn is_kubeadms(&self) -> bool {
+        matches!(self, Self::Kubeadm { .. } | Self::Unsupported { is_held: false, .. })
+    }
+}
+
+/// The backup before the first change.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum Backup {
+    /// There is no recent one.
+    None,
+    /// It is being taken.
+    Pending,
+    /// The last attempt has just failed.
+    Failed {
+        /// Why.
+        why: String,
+    },
+    /// A recent one was verified.
+    Taken,
+}

@@ -1,0 +1,96 @@
+//! On a kubeadm node the relay has etcd's own loopback port, where tools expect this node's member.
+//! What an API server does not call goes to that member unchanged, on a connection of its own.
+
+use std::future::poll_fn;
+use std::io;
+
+use bytes::Bytes;
+use h2::server::SendResponse;
+use h2::{Reason, RecvStream, SendStream};
+use http::{Request, Response};
+use rustls::pki_types::ServerName;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::files::Kubeadm;
+use crate::upstream::Upstream;
+
+/// Passes on a connection that does not speak HTTP/2.
+pub(super) async fn splice(upstream: &Upstream, mut client: impl AsyncRead + AsyncWrite + Unpin) {
+    let connector = upstream.tls.borrow().plain_connector.clone();
+    if let Some(kubeadm) = upstream.kubeadm()
+        && let Ok(mut member) = connect(kubeadm, &connector).await
+    {
+        let _ = tokio::io::copy_bidirectional(&mut client, &mut member).await;
+    }
+}
+
+/// Passes on one HTTP/2 stream, and its response.
+pub(super) async fn pass(
+    upstream: &Upstream,
+    kubeadm: &Kubeadm,
+    request: Request<RecvStream>,
+    mut respond: SendResponse<Bytes>,
+) {
+    let connector = upstream.tls.borrow().connector.clone();
+    let Ok(tls) = connect(kubeadm, &connector).await else {
+        // gRPC reports this as Unavailable.
+        return respond.send_reset(Reason::REFUSED_STREAM);
+    };
+    if let Err(error) = exchange(tls, request, &mut respond).await {
+        respond.send_reset(error.reason().unwrap_or(Reason::INTERNAL_ERROR));
+    }
+}
+
+/// The keeper's etcd has a loopback port. kubeadm's has none while the relay has its own.
+async fn connect(kubeadm: &Kubeadm, tls: &TlsConnector) -> io::Result<TlsStream<TcpStream>> {
+    let tcp = TcpStream::connect(kubeadm.member.as_slice()).await?;
+    tcp.set_nodelay(true)?;
+    tls.connect(ServerName::from(tcp.peer_addr()?.ip()), tcp).await
+}
+
+async fn exchange(
+    tls: TlsStream<TcpStream>,
+    request: Request<RecvStream>,
+    respond: &mut SendResponse<Bytes>,
+) -> Result<(), h2::Error> {
+    let (sender, connection) = h2::client::handshake(tls).await?;
+    let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
+    let (head, body) = request.into_parts();
+    let is_empty = body.is_end_stream();
+    let (response, upload) =
+        sender.ready().await?.send_request(Request::from_parts(head, ()), is_empty)?;
+    let _upload = (!is_empty).then(|| AbortOnDropHandle::new(tokio::spawn(copy(body, upload))));
+    let (head, body) = tokio::select! {
+        response = response => response?.into_parts(),
+        reset = poll_fn(|context| respond.poll_reset(context)) => return reset.map(drop),
+    };
+    let is_empty = body.is_end_stream();
+    let download = respond.send_response(Response::from_parts(head, ()), is_empty)?;
+    if is_empty { Ok(()) } else { copy(body, download).await }
+}
+
+/// Takes no more from the sender than the receiver has room for.
+async fn copy(mut from: RecvStream, mut to: SendStream<Bytes>) -> Result<(), h2::Error> {
+    loop {
+        let next = tokio::select! {
+            next = from.data() => next,
+            reset = poll_fn(|context| to.poll_reset(context)) => return reset.map(drop),
+        };
+        let Some(mut data) = next.transpose()? else { break };
+        while !data.is_empty() {
+            to.reserve_capacity(data.len());
+            let room = poll_fn(|context| to.poll_capacity(context)).await;
+            let part = data.split_to(room.ok_or(Reason::CANCEL)??.min(data.len()));
+            from.flow_control().release_capacity(part.len())?;
+            to.send_data(part, false)?;
+        }
+    }
+    match from.trailers().await? {
+        Some(trailers) => to.send_trailers(trailers),
+        None => to.send_data(Bytes::new(), true),
+    }
+}
