@@ -18,10 +18,11 @@ export CARGO_TARGET_DIR ?= $(BED_CACHE)/target-$(shell sed -n 's/^channel = "\(.
 
 BUILT = $(CARGO_TARGET_DIR)/$(shell uname -m)-unknown-linux-gnu/debug
 export BED = $(BUILT)/bed
+ON_BED = KUBECONFIG=target/bed/admin.kubeconfig target/bed/bin/etcd-operator
 EXHAUSTIVE = WORLD_ALL=1 PATH="$$(tests/tools.sh nextest):$$PATH" \
 	cargo nextest run --locked --cargo-profile exhaustive --profile exhaustive --no-capture
 
-.PHONY: help demo bed pivot handover bed-down check test soak model model-relay conformance crash-points bench bench-backup bench-relay mutants fuzz crds docs dist build packages
+.PHONY: help demo demo-kubeadm bed bed-kubeadm adopt release pivot handover bed-down check test soak model model-relay conformance crash-points bench bench-backup bench-relay mutants fuzz crds docs dist build packages
 
 help: ## This list
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 14
@@ -36,6 +37,9 @@ build: packages
 demo: ## Installs the package on a real control plane, pivots, and cuts the power of nodes (KEEP=1 leaves the bed up)
 	@tests/demo.sh
 
+demo-kubeadm: ## The same on a cluster that kubeadm creates, whose etcd is adopted and released
+	@tests/demo.sh kubeadm
+
 bed: build ## A control plane on one boot etcd, with the operator installed, just before the pivot
 	@$(BED) up --api-server-etcd $(API_SERVER_ETCD) && $(BED) install
 
@@ -44,6 +48,15 @@ pivot: ## Runs the pivot on that bed
 
 handover: ## Replaces the temporary control plane by one on each node
 	@target/bed/bin/bed handover
+
+bed-kubeadm: build ## A cluster made by kubeadm init and join, with the operator's image on its nodes
+	@$(BED) up --kubeadm
+
+adopt: ## Adopts the etcd of that cluster; ARGS=--check
+	@$(ON_BED) adopt --image "$$(jq -r .operatorImage target/bed/bed.json)" --set ETCD_OPERATOR_BACKUP_RESERVE=1 $(ARGS)
+
+release: ## Gives it back to kubeadm; ARGS=
+	@$(ON_BED) release $(ARGS)
 
 bed-down: ## Removes the bed
 	@[ ! -x target/bed/bin/bed ] || target/bed/bin/bed down
@@ -69,7 +82,7 @@ conformance: build ## The relay under the API server's storage tests and a linea
 crash-points: packages ## The simulated controller and agents crash at every one of their calls; FILTER=
 	@$(EXHAUSTIVE) -p etcd-operator-simulation --test simulation -E 'test(/^operator::/) & test(/$(or $(FILTER),.)/)'
 
-bench: build ## Benchmarks on the bed; BENCH=pivot (default), relay, manual_baseline, fifty_clusters or many_nodes
+bench: build ## Benchmarks on the bed; BENCH=pivot (default), relay, adoption, manual_baseline, fifty_clusters or many_nodes
 	@$(if $(filter-out pivot,$(BENCH)),FILTER=$(BENCH) tests/suites.sh bench,tests/bench/run.sh)
 
 bench-backup: packages ## Backups compared with etcdctl, zstd and etcdutl; GB=4

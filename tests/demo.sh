@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Builds the package, installs it on a real control plane, pivots, and cuts the power of the leader's node and of all nodes. Removes the bed at the end, also after
 # Ctrl-C; KEEP=1 leaves it. The output of the builds and of the bed goes to target/demo.log.
+# usage: demo.sh [kubeadm]   With kubeadm, that creates the control plane, whose etcd is adopted and released.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 built=${CARGO_TARGET_DIR:?run this through make demo}/$(uname -m)-unknown-linux-gnu/demo
@@ -70,7 +71,7 @@ make_package() {
 }
 
 start_bed() {
-    "$bed" up --no-build --api-server-etcd "${API_SERVER_ETCD:?}"
+    "$bed" up --no-build "$@"
     "$bed" load-image "$package"/*.oci.tar
 }
 
@@ -90,21 +91,36 @@ power_cut() {
     timeout 180 bash -c 'until kubectl etcd status; do sleep 1; done'
 }
 
+described() { jq -r "$1" target/bed/bed.json; }
+
+install_and_pivot() {
+    step "Starting ${BED_NODES:-3} nodes and a temporary control plane on one boot etcd" start_bed --api-server-etcd "${API_SERVER_ETCD:?}"
+    show etcd-operator install --image "$image" --etcd-repository etcd.test/etcd \
+        --ca-cert target/bed/pki/etcd-ca.crt --ca-key target/bed/pki/etcd-ca.key
+    show etcd-operator pivot --boot-endpoint "$(described .boot.clientEndpoint)" --size "${SIZE:-3}" --etcd-version "$(described .etcdVersion)"
+    echo
+    step "Replacing the temporary control plane by one on each node" "$bed" handover
+    [ "${SIZE:-3}" -lt 3 ] || cut_leader
+    step "Cutting the power of all nodes, and waiting until etcd is healthy again" power_cut
+    show kubectl etcd status
+}
+
+adopt_and_release() {
+    step "Running kubeadm init and join on ${BED_NODES:-3} nodes" start_bed --kubeadm
+    # The nodes share this machine's disk, which may be almost full.
+    show etcd-operator adopt --image "$image" --set ETCD_OPERATOR_SETTLE_TIME=5 --set ETCD_OPERATOR_BACKUP_RESERVE=1
+    echo
+    [ "${BED_NODES:-3}" -lt 3 ] || cut_leader
+    step "Cutting the power of all nodes, and waiting until etcd is healthy again" power_cut
+    show kubectl etcd status
+    show etcd-operator release
+}
+
 [ ! -e target/bed/state.json ] || { echo "A bed is up already: run make bed-down first." >&2; exit 1; }
 echo "The details are in $log."
 step "Installing packages and Kubernetes (without micromamba, the first time: 7 min)" install_tools
 step "Building the operator and etcd (the first time: 6 min on 2 cores)" build
 step "Packaging" make_package
 has_bed=1
-step "Starting ${BED_NODES:-3} nodes and a temporary control plane on one boot etcd" start_bed
-
 export KUBECONFIG=$PWD/target/bed/admin.kubeconfig PATH=$package:$PWD/target/bed/bin:$PATH
-described() { jq -r "$1" target/bed/bed.json; }
-show etcd-operator install --image "$image" --etcd-repository etcd.test/etcd \
-    --ca-cert target/bed/pki/etcd-ca.crt --ca-key target/bed/pki/etcd-ca.key
-show etcd-operator pivot --boot-endpoint "$(described .boot.clientEndpoint)" --size "${SIZE:-3}" --etcd-version "$(described .etcdVersion)"
-echo
-step "Replacing the temporary control plane by one on each node" "$bed" handover
-[ "${SIZE:-3}" -lt 3 ] || cut_leader
-step "Cutting the power of all nodes, and waiting until etcd is healthy again" power_cut
-show kubectl etcd status
+if [ "${1:-}" = kubeadm ]; then adopt_and_release; else install_and_pivot; fi

@@ -23,14 +23,14 @@ echo "tier $tier, TEST_SEED=$TEST_SEED"
 unit='kind(lib) | kind(bin)'
 pinned='binary(integration) & test(/^(golden|docs)::/)'
 integration="binary(integration) - ($pinned)"
-model_sample='binary(model) & test(/^planner::|^model::a_pivot_survives/)'
+model_sample='binary(model) & test(/^(planner|kubeadm)::|^model::a_pivot_survives/)'
 simulation="(binary(model) | binary(simulation)) - ($model_sample)"
 benchmarks='binary(e2e) & test(/^bench::/)'
 # These look at the whole machine, so they run outside of the lanes.
 bed_itself='binary(e2e) & test(/^bed::(faults|lanes|power_cut)::/)'
 scenarios="binary(e2e) - ($benchmarks) - ($bed_itself)"
-always='test(/^install::|^pivot::three_members::a_pivot_to_three|^pivot::preflight::(what_cannot|an_enemys)|^relay::operations::a_relayed_pivot/)'
-command -v micromamba > /dev/null || scenarios+=' - test(/kubernetes_1_3[34]/)'
+always='test(/^install::|^pivot::three_members::a_pivot_to_three|^pivot::preflight::(what_cannot|an_enemys)|^relay::operations::a_relayed_pivot|^kubeadm::.*one_node_is_checked/)'
+command -v micromamba > /dev/null || scenarios+=' - test(/kubernetes_1_3[34]|^kubeadm::.*1_33/)'
 
 log=$(mktemp -d)
 WORLD_DISKS=$(mktemp -d -p /dev/shm)
@@ -154,6 +154,10 @@ on_beds() {
     needs from_release tests/tools.sh release
     needs kubernetes_1_33 tests/tools.sh etcd-3.5
     for minor in 33 34 37; do needs "kubernetes_1_$minor" tests/tools.sh kubernetes "1.$minor"; done
+    needs 'kubeadm::.*1_33' tests/tools.sh kubernetes 1.33
+    needs 'kubeadm::.*1_33' tests/tools.sh kubernetes 1.34
+    needs 'kubeadm::.*1_33' tests/tools.sh etcd-3.5
+    needs kubeadm:: tests/tools.sh etcd-3.7
     needs inputs::metrics tests/tools.sh prometheus
     needs slow_members tests/packages.sh strace
     has_beds=1

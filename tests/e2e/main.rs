@@ -7,6 +7,7 @@ mod bench;
 mod healing;
 mod inputs;
 mod install;
+mod kubeadm;
 mod maintenance;
 mod pivot;
 mod recovery;

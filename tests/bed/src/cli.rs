@@ -8,8 +8,8 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 use etcd_operator_bed::faults::{self, Direction, Process, Signal};
 use etcd_operator_bed::layout::Node;
 use etcd_operator_bed::{
-    ApiServerEtcd, Bed, Error, Installer, Layout, Options, Result, State, binaries, cmd, down, lane, node,
-    node_init,
+    ApiServerEtcd, Bed, Error, Installer, Layout, Options, Result, State, binaries, cmd, down,
+    lane, node, node_init,
 };
 
 /// A real Kubernetes control plane on one Linux machine.

@@ -9,7 +9,8 @@ use serde_json::{Value, json};
 use crate::config::{pretty, read_json};
 use crate::error::{Error, Result};
 use crate::layout::{
-    API_PORT, API_URL, BOOT_API_PORT, CLUSTER, Installer, Layout, NAMESPACE, Node, OPERATOR_IMAGE, Options, RUN, write,
+    API_PORT, API_URL, BOOT_API_PORT, CLUSTER, Installer, Layout, NAMESPACE, Node, OPERATOR_IMAGE,
+    Options, RUN, write,
 };
 
 /// Kept in `state.json` of the bed's folder.

@@ -1,5 +1,6 @@
 //! Benchmarks: `make bench` runs them, the test tiers do not.
 
+mod adoption;
 mod fifty_clusters;
 mod manual_baseline;
 mod many_nodes;

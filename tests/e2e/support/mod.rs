@@ -4,6 +4,7 @@
 pub mod backups;
 mod cluster;
 mod fixture;
+pub mod kubeadm;
 pub mod load;
 mod logs;
 mod members;

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use etcd_operator_bed::faults::{self, Process};
 use etcd_operator_bed::{
-    ApiServerEtcd, Bed, Layout, Operator, Options, TestBed, binaries, down, wait_for_lock,
+    ApiServerEtcd, Bed, Installer, Layout, Operator, Options, TestBed, binaries, down,
+    wait_for_lock,
 };
 use sha2::{Digest, Sha256};
 
@@ -114,6 +115,39 @@ impl Fixture {
         fixture
     }
 
+    /// A cluster of this many nodes as kubeadm made it, with the operator's image on them.
+    #[must_use]
+    pub fn kubeadm(nodes: u8) -> Self {
+        Self::kubeadm_with(&by_kubeadm(nodes))
+    }
+
+    /// Like [`Self::kubeadm`], with this version of Kubernetes.
+    #[must_use]
+    pub fn kubeadm_of(kubernetes: &str, nodes: u8) -> Self {
+        Self::kubeadm_with(&Options { kubernetes: kubernetes.into(), ..by_kubeadm(nodes) })
+    }
+
+    /// Like [`Self::kubeadm`], after `adopt`.
+    #[must_use]
+    pub fn adopted(nodes: u8) -> Self {
+        let fixture = Self::frozen("adopted", &by_kubeadm(nodes), || {
+            let fixture = Self::kubeadm(nodes);
+            fixture.adopt(&[]);
+            fixture
+        });
+        fixture.until_api_servers_are_ready();
+        fixture.wait_for("Ready", LIMIT);
+        fixture
+    }
+
+    fn kubeadm_with(options: &Options) -> Self {
+        let name = format!("scenario-kubeadm-{}", fingerprint(options, None));
+        let fixture = Self::thawed(&name, options, || Self::up(options));
+        fixture.until_api_servers_are_ready();
+        fixture.wait_converged();
+        fixture
+    }
+
     /// Before the pivot, with the operator running.
     pub fn new(options: &Options) -> Self {
         Self::frozen("installed", options, || {
@@ -133,19 +167,24 @@ impl Fixture {
 
     /// Thaws a copy of the bed that `make` creates. `make` runs only if there is no frozen copy
     /// yet.
-    fn frozen(state: &str, options: &Options, make: impl FnOnce() -> Self) -> Self {
+    fn thawed(name: &str, options: &Options, make: impl FnOnce() -> Self) -> Self {
         let layout = Layout::find(None).unwrap();
-        let binary = binaries::built(options.operator.package()).unwrap();
-        let name = format!("scenario-{state}-{}", fingerprint(&layout, options, &binary));
         let lock = wait_for_lock(&layout.frozen().join(format!("{name}.lock"))).unwrap();
-        if !Bed::is_frozen(&layout, &name) {
-            make().bed.freeze(&name).unwrap();
+        if !Bed::is_frozen(&layout, name) {
+            make().bed.freeze(name).unwrap();
         }
         drop(lock);
         down(&layout).unwrap();
-        Bed::stage_binary(&layout, &binary).unwrap();
+        Bed::stage_binary(&layout, &binaries::built(options.operator.package()).unwrap()).unwrap();
+        Self { bed: TestBed::new(Bed::thaw(layout, name).unwrap()) }
+    }
+
+    /// Like [`Self::thawed`], for a bed with the operator, for which it waits.
+    fn frozen(state: &str, options: &Options, make: impl FnOnce() -> Self) -> Self {
+        let binary = binaries::built(options.operator.package()).unwrap();
+        let name = format!("scenario-{state}-{}", fingerprint(options, Some(&binary)));
+        let fixture = Self::thawed(&name, options, make);
         let since = etcd_operator_bed::now();
-        let fixture = Self { bed: TestBed::new(Bed::thaw(layout, &name).unwrap()) };
         // The pod status may date from before the freeze, so this checks the processes and the
         // Lease.
         let lease = [
@@ -175,15 +214,22 @@ fn relayed(nodes: u8) -> Options {
     Options { nodes, api_server_etcd: ApiServerEtcd::Relay, ..Options::default() }
 }
 
-/// A digest of everything that a frozen copy depends on: the operator's binary, the manifests, the
-/// bed and its options.
-fn fingerprint(layout: &Layout, options: &Options, binary: &Path) -> String {
+fn by_kubeadm(nodes: u8) -> Options {
+    Options { nodes, installer: Installer::Kubeadm, ..Options::default() }
+}
+
+/// A digest of everything that a frozen copy depends on: the bed and its options, and the binary
+/// and the manifests of an installed operator.
+fn fingerprint(options: &Options, operator: Option<&Path>) -> String {
+    let layout = Layout::find(None).unwrap();
     let mut digest = Sha256::new();
     digest.update(format!("{options:?}"));
-    digest.update(std::fs::read(binary).unwrap());
-    for folder in
-        ["deploy", "crds", "tests/bed/src", "tests/bed/src/kubeadm", "tests/bed/overlay", options.operator.overlay()]
-    {
+    let mut folders = vec!["tests/bed/src", "tests/bed/src/kubeadm"];
+    if let Some(binary) = operator {
+        digest.update(std::fs::read(binary).unwrap());
+        folders.extend(["deploy", "crds", "tests/bed/overlay", options.operator.overlay()]);
+    }
+    for folder in folders {
         let mut files: Vec<_> = std::fs::read_dir(layout.checkout.join(folder))
             .unwrap()
             .map(|e| e.unwrap().path())

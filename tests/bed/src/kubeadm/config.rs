@@ -19,6 +19,8 @@ pub(super) fn init(node: &Node, version: &str) -> String {
         "certificateKey": CERTIFICATE_KEY,
         "localAPIEndpoint": { "advertiseAddress": node.ip() },
         "nodeRegistration": registration(node),
+        // A kubelet with a wrong configuration would be awaited for 4 min.
+        "timeouts": { "kubeletHealthCheck": "60s" },
     });
     let cluster = json!({
         "apiVersion": API_VERSION,
@@ -35,7 +37,7 @@ pub(super) fn init(node: &Node, version: &str) -> String {
         "kind": "KubeletConfiguration",
         "cgroupDriver": "cgroupfs",
         "cgroupsPerQOS": false,
-        "enforceNodeAllocatable": [],
+        "enforceNodeAllocatable": ["none"],
         "failCgroupV1": false,
         "failSwapOn": false,
         "resolvConf": "/etc/resolv.conf",

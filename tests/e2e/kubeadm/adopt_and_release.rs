@@ -1,0 +1,61 @@
+//! The members change hands under load, and no client notices.
+
+use crate::support::Fixture;
+use crate::support::kubeadm::LIMIT;
+use crate::support::workload::{Fault, RATE, assert_unnoticed};
+
+#[test]
+fn three_nodes_are_adopted_outlive_their_leader_and_are_released() {
+    let fixture = Fixture::kubeadm(3);
+    let (manifests, before) = (fixture.manifests(), fixture.untouched());
+
+    let adoption = fixture.under_workload(None, RATE, || drop(fixture.adopt(&[])));
+    assert_unnoticed("adopt", &adoption);
+    assert_eq!(fixture.untouched(), before);
+    let secrets = fixture.bed.kubectl(&["get", "secrets", "-A", "-o", "name"]).unwrap();
+    assert!(!secrets.contains("etcd"), "{secrets}");
+
+    let direct = ["get", "etcdmembers", "-A", "-o", "jsonpath={.items[*].status.directClients[*]}"];
+    assert_eq!(fixture.bed.kubectl(&direct).unwrap().trim(), "");
+
+    assert!(fixture.inject_fault(Fault::LeaderDies, RATE).is_clean());
+    fixture.wait_converged();
+
+    let before = fixture.untouched();
+    assert_unnoticed("release", &fixture.under_workload(None, RATE, || fixture.release(&[])));
+    assert_eq!(fixture.untouched(), before);
+    assert_eq!(fixture.manifests(), manifests);
+    fixture.bed.options().all().iter().for_each(|node| fixture.assert_left_to_kubeadm(node));
+    fixture.until("no object of the operator's is left", LIMIT, || {
+        let objects = fixture.bed.kubectl(&["get", "deployments,pdb,crds", "-A", "-o", "name"]);
+        objects.is_ok_and(|objects| !objects.contains("etcd"))
+    });
+
+    // Otherwise the leader's death above has proved nothing.
+    assert!(!fixture.inject_fault(Fault::LeaderDies, RATE).failures.is_empty());
+}
+
+#[test]
+fn one_node_is_checked_adopted_and_released() {
+    let fixture = Fixture::kubeadm(1);
+    let node = &fixture.bed.options().all()[0];
+    let (manifests, before) = (fixture.manifests(), fixture.untouched());
+
+    let report = fixture.adopt(&["--check"]);
+    assert!(report.contains("The API would pause for about"), "{report}");
+    assert_eq!(fixture.files(node, "etc/kubernetes/manifests").len(), 4);
+    assert_eq!(fixture.files(node, "var/lib/etcd"), ["member"]);
+
+    // etcd closes its two listeners in random order. `RUNS=10` is likely to see both.
+    for _ in 0..std::env::var("RUNS").map_or(1, |runs| runs.parse().unwrap()) {
+        let adoption = fixture.under_workload(None, RATE, || drop(fixture.adopt(&[])));
+        assert_unnoticed("adopt", &adoption);
+        assert!(fixture.has_stand_in(node) && fixture.is_held(node));
+        assert!(fixture.adopt(&[]).contains("Adopted 1 member."));
+
+        assert_unnoticed("release", &fixture.under_workload(None, RATE, || fixture.release(&[])));
+        assert_eq!(fixture.untouched(), before);
+        assert_eq!(fixture.manifests(), manifests);
+        fixture.assert_left_to_kubeadm(node);
+    }
+}

@@ -1,0 +1,64 @@
+//! What administrators do to `etcd.yaml` and the data directory, knowing nothing of the operator.
+
+use etcd_operator_bed::faults::{self, Process};
+use etcd_operator_bed::layout::Node;
+use etcd_operator_bed::node;
+
+use crate::support::Fixture;
+use crate::support::backups::{assert_has_backup, create_marker};
+use crate::support::kubeadm::LIMIT;
+use crate::support::on_node::OPERATOR;
+
+const MANIFEST: &str = "/etc/kubernetes/manifests/etcd.yaml";
+
+fn shell(node: &Node, script: &str) -> String {
+    node::exec(node, &["sh", "-ec", script]).unwrap()
+}
+
+/// Runs `script` while `etcd.yaml` is moved away, which stops etcd.
+fn while_stopped(fixture: &Fixture, node: &Node, script: &str) {
+    shell(node, &format!("mv {MANIFEST} /etc/kubernetes/"));
+    fixture.until("etcd stops", LIMIT, || faults::find(node, Process::Etcd).unwrap().is_empty());
+    shell(node, &format!("{script}; mv /etc/kubernetes/etcd.yaml {MANIFEST}"));
+}
+
+#[test]
+fn the_manifest_is_moved_and_edited_and_a_restore_by_hand_ends_with_a_local_release() {
+    let fixture = Fixture::adopted(1);
+    let node = &fixture.bed.options().all()[0];
+
+    while_stopped(&fixture, node, "true");
+    fixture.until_api_servers_are_ready();
+
+    shell(node, &format!("sed -i s/snapshot-count=10000/snapshot-count=9000/ {MANIFEST}"));
+    fixture.until("the keeper's etcd runs with the edited flag", LIMIT, || {
+        let has_flag = faults::find(node, Process::Etcd).unwrap().iter().any(|pid| {
+            let flags = std::fs::read_to_string(format!("/proc/{pid}/cmdline"));
+            flags.is_ok_and(|flags| flags.contains("--snapshot-count=9000"))
+        });
+        has_flag && fixture.has_stand_in(node)
+    });
+    fixture.until_adopted(1, LIMIT);
+
+    create_marker(&fixture, "before-the-backup");
+    let snapshot = fixture.bed.layout.disk(node, "var/lib/snapshot.db");
+    let endpoint = format!("https://{}:2379", node.ip());
+    fixture.bed.etcdctl(&endpoint, &["snapshot", "save", snapshot.to_str().unwrap()]).unwrap();
+    create_marker(&fixture, "after-the-backup");
+    let restore = "mv /var/lib/etcd /var/lib/etcd.old; etcdutl snapshot restore \
+        /var/lib/snapshot.db --data-dir=/var/lib/etcd";
+    while_stopped(&fixture, node, restore);
+    let state = format!("cat /{OPERATOR}/state.json");
+    fixture.until("the keeper names the way out", LIMIT, || {
+        shell(node, &state).contains("release --local")
+    });
+
+    println!("{}", shell(node, &format!("/{OPERATOR}/bin/keeper release --local")));
+    fixture.until_api_servers_are_ready();
+    // The Kubernetes documentation has all components restarted, because their caches are ahead.
+    fixture.power_cut_and_back();
+    assert_has_backup(&fixture);
+    assert!(fixture.manifests()[0].contains("--snapshot-count=9000"));
+    fixture.release(&[]);
+    fixture.assert_left_to_kubeadm(node);
+}

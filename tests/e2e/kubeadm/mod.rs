@@ -1,0 +1,9 @@
+//! Clusters that kubeadm has made: adoption, release, and all that happens between the two.
+
+mod adopt_and_release;
+mod by_hand;
+mod cluster_api;
+mod join_and_reset;
+mod operations;
+mod power_cut;
+mod upgrade;

@@ -1,0 +1,81 @@
+//! `kubeadm upgrade` replaces the stand-ins and restarts no member. The operator's rollout follows.
+
+use std::time::Duration;
+
+use etcd_operator_bed::faults::{self, Process};
+use etcd_operator_bed::layout::Node;
+use etcd_operator_bed::node;
+
+use crate::support::Fixture;
+use crate::support::backups::create_marker;
+use crate::support::kubeadm::LIMIT;
+use crate::support::workload::{RATE, assert_unnoticed};
+
+/// The bed is not a machine of its own, and has no CoreDNS.
+const IGNORED: &str = "--ignore-preflight-errors=SystemVerification,Swap,NumCPU,Mem,\
+    CoreDNSUnsupportedPlugins,CoreDNSMigration";
+
+fn versions(fixture: &Fixture) -> Vec<String> {
+    let of = |node: &Node| {
+        let status = fixture.endpoint_status(&format!("https://{}:2379", node.ip()));
+        status["version"].as_str().unwrap_or_default().chars().take(3).collect()
+    };
+    fixture.bed.options().all().iter().map(of).collect()
+}
+
+/// After kubeadm's upgrade, kubespray writes `etcd.yaml` once more from its own configuration.
+fn rewrite_like_kubespray(fixture: &Fixture, node: &Node, version: &str) {
+    let config = "/etc/kubernetes/kubeadm.yaml";
+    node::exec(node, &["sed", "-i", "-E", &format!("s/v1[.]33[.][0-9]+/{version}/"), config])
+        .unwrap();
+    fixture.run_kubeadm(node, &["init", "phase", "etcd", "local", "--config", config]);
+}
+
+fn upgrade(count: u8) {
+    let fixture = Fixture::kubeadm_of("1.33", count);
+    let nodes = fixture.bed.options().all();
+    let etcds = || -> Vec<Vec<i32>> {
+        nodes.iter().map(|node| faults::find(node, Process::Etcd).unwrap()).collect()
+    };
+    create_marker(&fixture, "before");
+    fixture.adopt(&[]);
+    let (before, members) = (etcds(), fixture.untouched().members);
+    // Without a controller, the rollout cannot begin before the checks below.
+    fixture.scale_controllers(0);
+
+    let version = fixture.bed.install_packages("1.34").unwrap();
+    let plan = fixture.run_kubeadm(&nodes[0], &["upgrade", "plan", &version, IGNORED]);
+    assert!(plan.contains("3.5.") && plan.contains("3.6."), "{plan}");
+    fixture.run_kubeadm(&nodes[0], &["upgrade", "apply", &version, "--yes", IGNORED]);
+    for node in &nodes[1..] {
+        fixture.run_kubeadm(node, &["upgrade", "node", IGNORED]);
+    }
+    rewrite_like_kubespray(&fixture, &nodes[0], &version);
+    fixture.until("the new manifests are covered", LIMIT, || {
+        nodes.iter().all(|node| fixture.has_stand_in(node)) && etcds() == before
+    });
+    assert!(versions(&fixture).iter().all(|version| version == "3.5"));
+    fixture.until_api_servers_are_ready();
+
+    fixture.scale_controllers(1);
+    let report = fixture.under_workload(None, RATE, || {
+        fixture.until("all members run 3.6", Duration::from_secs(600), || {
+            std::thread::sleep(Duration::from_secs(2));
+            versions(&fixture).iter().all(|version| version == "3.6")
+        });
+        fixture.until_adopted(nodes.len(), LIMIT);
+    });
+    assert_unnoticed("the rollout", &report);
+    assert_eq!(fixture.untouched().members, members);
+    fixture.assert_has_marker("before");
+}
+
+#[test]
+fn three_nodes_go_from_1_33_to_1_34() {
+    upgrade(3);
+}
+
+#[test]
+fn one_node_goes_from_1_33_to_1_34() {
+    upgrade(1);
+}
