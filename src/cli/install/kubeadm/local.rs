@@ -73,8 +73,8 @@ impl LocalArgs {
             removed.map_err(|error| LocalError::File(pod, error))?;
         }
         say(
-            "kubeadm's manifest is back, and the kubelet starts its etcd within a minute. Once the \
-             API is up, run `etcd-operator release` for the rest.",
+            "kubeadm's manifest is back, and the kubelet starts its etcd. Without an API that takes \
+             about 2 min. Once the API is up, run `etcd-operator release` for the rest.",
         );
         Ok(())
     }
