@@ -37,7 +37,10 @@ async fn contend(mut client: Client, stop: Arc<AtomicBool>) -> Vec<i64> {
             other => panic!("not the response to this transaction: {other:?}"),
         };
         successes.extend(response.succeeded().then_some(revision));
-        client.get(KEY, None).await.unwrap();
+        // A response that has begun cannot be sent again. etcd's Go client repeats such a read.
+        while let Err(error) = client.get(KEY, None).await {
+            assert!(error.to_string().contains("the member failed during its response"), "{error}");
+        }
     }
     successes
 }
