@@ -29,8 +29,10 @@ benchmarks='binary(e2e) & test(/^bench::/)'
 # These look at the whole machine, so they run outside of the lanes.
 bed_itself='binary(e2e) & test(/^bed::(faults|lanes|power_cut)::/)'
 scenarios="binary(e2e) - ($benchmarks) - ($bed_itself)"
-always='test(/^install::|^pivot::three_members::a_pivot_to_three|^pivot::preflight::(what_cannot|an_enemys)|^relay::operations::a_relayed_pivot|^kubeadm::.*one_node_is_checked/)'
+always='test(/^install::|^pivot::three_members::a_pivot_to_three|^pivot::preflight::(what_cannot|an_enemys)|^relay::operations::a_relayed_pivot/)'
 command -v micromamba > /dev/null || scenarios+=' - test(/kubernetes_1_3[34]|^kubeadm::.*1_33/)'
+# Without a prebuilt Kubernetes, kubeadm's scenarios are left to the soak.
+! command -v micromamba > /dev/null || always+=' | test(/^kubeadm::.*one_node_is_checked/)'
 
 log=$(mktemp -d)
 WORLD_DISKS=$(mktemp -d -p /dev/shm)
