@@ -88,8 +88,8 @@ pub(crate) enum RestartBlocked {
     NoQuorum(HostError),
 }
 
-/// If a rollout or a release is pending, asks the other members whether the running pod may be replaced. The
-/// request alone is not enough, because it may be old, for example after a power cut.
+/// If a rollout or a release is pending, asks the other members whether the running pod may be
+/// replaced. The request alone is not enough, because it may be old, for example after a power cut.
 pub(crate) async fn check_quorum(agent: &Agent, member: &EtcdMember) -> Option<QuorumCheck> {
     let seat = active_seat(member)?;
     let (args, cluster) = (&agent.args, &member.spec.cluster_name);

@@ -51,7 +51,8 @@ impl Keeper {
         let reason = match custody {
             Custody::Stop => KeeperReason::ManifestMissing,
             Custody::Hold | Custody::Adopt => {
-                // The request is recorded first, so that it is not carried out again after a reboot.
+                // The request is recorded first, so that it is not carried out again after a
+                // reboot.
                 if custody == Custody::Adopt || facts.request == Request::Adopt {
                     self.consume_request();
                 }

@@ -18,7 +18,8 @@ pub(crate) fn before_etcd(o: &Observed, _: &[ListedMember]) -> Option<Plan> {
     let (kubeadm, Etcd::Unknown { cause, why }) = (o.kubeadm.as_ref()?, &o.etcd) else {
         return None;
     };
-    // After a restore by hand and `release --local`, etcd is no longer the cluster that was adopted.
+    // After a restore by hand and `release --local`, etcd is no longer the cluster that was
+    // adopted.
     if kubeadm.goal == Goal::Release && kubeadm.nodes.iter().all(|it| it.custody.is_kubeadms()) {
         let unseat = |seat: &Seat| Plan::Do(Step::Unseat { node: seat.node.clone() });
         return Some(o.seats.first().map_or_else(|| await_removal(kubeadm), unseat));

@@ -1,4 +1,5 @@
-//! Plays the calls that Cluster API makes to the pods `etcd-<node>`. Cluster API itself does not run.
+//! Plays the calls that Cluster API makes to the pods `etcd-<node>`. Cluster API itself does not
+//! run.
 
 use std::process::{Command, Stdio};
 

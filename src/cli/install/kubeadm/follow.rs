@@ -12,7 +12,8 @@ use super::KubeadmError;
 use crate::install::print::say;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// How long the operator must be blocked before the command exits. Short blocks clear by themselves.
+/// How long the operator must be blocked before the command exits. Short blocks clear by
+/// themselves.
 const BLOCKED_GRACE_PERIOD: Duration = Duration::from_secs(10);
 /// The same while etcd is unreachable, as when its only member restarts.
 const UNREACHABLE_GRACE_PERIOD: Duration = Duration::from_secs(120);
