@@ -36,7 +36,8 @@ impl Node<'_> {
         let is_new = seat.order.run == RunSpec::Wait;
         if !paths.kubeadm_flag().exists() && !is_own && !is_new {
             let message = format!(
-                "{} does not hold the data of the member that etcd lists for this node",
+                "{} does not hold the data of the member that etcd lists for this node; put that \
+                 data back, or run `kubeadm reset` there and join the node again",
                 paths.data.display()
             );
             return Err(Problem::new(ProblemReason::DataDirNotOurs, message));
@@ -75,9 +76,10 @@ impl Node<'_> {
     /// So does a restore by hand, but only `init` and `join` go on to write kubeadm's own manifest.
     /// The IDs cannot tell: `kubeadm init` at the same address gives the same ones again.
     pub(super) fn was_reset(&self) -> bool {
+        let is_missing = |path: &Path| path.try_exists().is_ok_and(|exists| !exists);
         self.paths.kubeadm_flag().exists()
-            && !self.paths.marker().exists()
-            && !self.paths.released_flag().exists()
+            && is_missing(&self.paths.marker())
+            && is_missing(&self.paths.released_flag())
             && !manifest::exists(&self.agent.args, self.cluster())
             && self.found.as_ref().is_ok_and(|found| !found.manifest.is_stand_in())
     }

@@ -209,9 +209,12 @@ impl<'a> Node<'a> {
         Ok((!is_busy || self.paths.released_flag().exists()) && !self.is_covered())
     }
 
+    /// A file that cannot be read may be the stand-in, which needs the keeper.
     fn is_covered(&self) -> bool {
-        let manifest = Manifest::read(&file(&self.agent.args));
-        manifest.is_ok_and(|manifest| manifest.is_some_and(|manifest| manifest.is_stand_in()))
+        match Manifest::read(&file(&self.agent.args)) {
+            Ok(manifest) => manifest.is_some_and(|manifest| manifest.is_stand_in()),
+            Err(error) => matches!(error, ManifestError::Io(_)),
+        }
     }
 
     fn state(&self) -> Result<State, Problem> {

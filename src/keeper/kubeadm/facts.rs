@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use etcd_operator_etcd::wal::DataDir;
 use etcd_operator_node::contract::{Order, Paths, State};
 use etcd_operator_node::files::{Stamp, remove_if_there, stamp};
-use etcd_operator_node::kubeadm::{Arguments, Listeners, Manifest};
+use etcd_operator_node::kubeadm::{Arguments, Listeners, Manifest, ManifestError};
 use etcd_operator_node::render::{PeerUrlDiffers, Start};
 use etcd_operator_node::{disk, identity};
 use etcd_operator_types::EtcdVersion;
@@ -55,8 +55,12 @@ impl Kubeadm {
 
     pub fn manifest(&mut self) -> ManifestFact {
         if self.has_changed() {
-            self.stamp = stamp(&self.args.manifest);
-            self.manifest = Manifest::read(&self.args.manifest).ok().flatten();
+            let stamp = stamp(&self.args.manifest);
+            match Manifest::read(&self.args.manifest) {
+                // A failing disk or mount says nothing about the file, so the last reading stands.
+                Err(ManifestError::Io(_)) => {}
+                read => (self.stamp, self.manifest) = (stamp, read.ok().flatten()),
+            }
         }
         if self.stamp.is_some() {
             self.absent_since = None;
@@ -147,5 +151,33 @@ pub fn request(order: Option<&Order>, state: &State) -> Request {
             Request::Adopt
         }
         _ => Request::None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_manifest_that_is_known_to_be_missing_stops_etcd() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("etcd.yaml");
+        fs::write(&file, include_str!("../../../tests/fixtures/kubeadm/etcd.yaml")).unwrap();
+        let args = KubeadmArgs {
+            manifest: file.clone(),
+            held: dir.path().join("held"),
+            image: String::new(),
+            arguments: Arguments::default(),
+        };
+        let mut kubeadm = Kubeadm::new(args, Duration::ZERO);
+        assert_eq!(kubeadm.manifest(), ManifestFact::Stock);
+
+        // A link to itself makes every call fail with another error than ENOENT.
+        fs::remove_file(&file).unwrap();
+        std::os::unix::fs::symlink(&file, &file).unwrap();
+        assert_eq!(kubeadm.manifest(), ManifestFact::Stock);
+
+        fs::remove_file(&file).unwrap();
+        assert_eq!(kubeadm.manifest(), ManifestFact::BrieflyAbsent);
     }
 }

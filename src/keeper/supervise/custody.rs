@@ -208,7 +208,8 @@ impl Keeper {
         AfterStop::Decide
     }
 
-    /// The quorum guard of this node asks the keeper whether the member is ready, whoever runs it.
+    /// The node's quorum guard asks the keeper whether the member is ready, also while kubeadm's
+    /// pod runs it.
     fn watch_stock(&mut self) {
         if let (Some(kubeadm), Some(order)) = (&mut self.kubeadm, &self.order) {
             let (port, interval) = (order.etcd.metrics_port, self.args.timing.ready_poll);
