@@ -113,6 +113,7 @@ fn of_step(o: &Observed, step: &Step) -> PivotPhase {
         | Step::BackUp { .. }
         | Step::AdoptMember { .. }
         | Step::ReleaseMember { .. }
+        | Step::LeaveToKubeadm { .. }
         | Step::HandOverKeeper { .. }
         | Step::CallOffHandOver { .. } => PivotPhase::Complete,
     }

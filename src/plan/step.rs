@@ -217,6 +217,11 @@ pub enum Step {
         /// What its agent must check right before.
         restart: Restart,
     },
+    /// Release the seat of a member that kubeadm's pod runs.
+    LeaveToKubeadm {
+        /// The seat's node.
+        node: NodeName,
+    },
 }
 
 /// What a keeper must check before it restarts its etcd.
@@ -270,6 +275,7 @@ impl Step {
             | Self::Found { .. }
             | Self::StartMember { .. }
             | Self::SeatVoter { .. }
+            | Self::LeaveToKubeadm { .. }
             | Self::BackUp { .. }
             | Self::CountClients
             | Self::CheckGate

@@ -62,17 +62,7 @@ fn before_the_first_change(nodes: usize, size: u32) -> Observed {
     Observed {
         kubeadm: None,
         now: NOW,
-        spec: Spec {
-            size,
-            paused: false,
-            hold_boot_removal: false,
-            skip_boot_removal: false,
-            abort: false,
-            preflight_only: false,
-            keeps: None,
-            overruled: None,
-            leader: None,
-        },
+        spec: Spec::of_size(size),
         nodes: (1..=nodes).map(node).collect(),
         seats: Vec::new(),
         boot: Boot::Member {

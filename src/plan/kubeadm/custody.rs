@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use super::preflight::{long_pause, refuse, too_long};
+use super::preflight::{leave_to_kubeadm, long_pause, refuse, too_long};
 use crate::base::quorum::{may_be_down, voluntary};
 use crate::base::{is_agent_available, is_caught_up, leads, listed, move_leader};
 use crate::{
@@ -59,7 +59,7 @@ pub(crate) fn plan(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
         // move until then.
         return match first(Custody::is_adopted) {
             Some(own) => Some(release(o, kubeadm, members, *own)),
-            None => all.first().map(|own| Plan::Do(Step::Unseat { node: own.seat.node.clone() })),
+            None => all.first().map(|own| leave_to_kubeadm(own.seat)),
         };
     }
     if let Some(own) = first(|it| matches!(it, Custody::Kubeadm { .. })) {

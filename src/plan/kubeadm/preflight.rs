@@ -21,8 +21,7 @@ pub(crate) fn before_etcd(o: &Observed, _: &[ListedMember]) -> Option<Plan> {
     // After a restore by hand and `release --local`, etcd is no longer the cluster that was
     // adopted.
     if kubeadm.goal == Goal::Release && kubeadm.nodes.iter().all(|it| it.custody.is_kubeadms()) {
-        let unseat = |seat: &Seat| Plan::Do(Step::Unseat { node: seat.node.clone() });
-        return Some(o.seats.first().map_or_else(|| await_removal(kubeadm), unseat));
+        return Some(o.seats.first().map_or_else(|| await_removal(kubeadm), leave_to_kubeadm));
     }
     let refusal = unsupported(kubeadm).filter(|_| o.seats.is_empty());
     refusal.or(match cause {
@@ -59,6 +58,10 @@ pub(crate) fn plan(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
         Goal::Check => Some(Plan::Done),
         Goal::Adopt | Goal::Release => None,
     })
+}
+
+pub(super) fn leave_to_kubeadm(seat: &Seat) -> Plan {
+    Plan::Do(Step::LeaveToKubeadm { node: seat.node.clone() })
 }
 
 fn await_removal(kubeadm: &Kubeadm) -> Plan {

@@ -130,6 +130,24 @@ pub struct Spec {
     pub leader: Option<NodeName>,
 }
 
+impl Spec {
+    /// A spec that sets only the size.
+    #[must_use]
+    pub fn of_size(size: u32) -> Self {
+        Self {
+            size,
+            keeps: None,
+            paused: false,
+            hold_boot_removal: false,
+            skip_boot_removal: false,
+            abort: false,
+            preflight_only: false,
+            overruled: None,
+            leader: None,
+        }
+    }
+}
+
 /// A node that may carry a member.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Node {

@@ -147,7 +147,7 @@ fn an_upgrade_is_rolled_out_once_kubeadm_has_done_all_nodes() {
 }
 
 #[test]
-fn a_member_that_somebody_else_has_removed_is_not_added_again() {
+fn a_member_that_the_operator_has_not_removed_is_not_added_again() {
     let mut o = adopted();
     members(&mut o).pop();
     does(&o, Step::Unseat { node: name(3) });
@@ -175,7 +175,7 @@ fn a_release_unseats_only_once_all_members_are_back() {
     kubeadm(&mut o).nodes[1..].iter_mut().for_each(|node| node.custody = PREPARED);
     assert!(matches!(plan(&o), Plan::Do(Step::MoveLeader { .. })));
     kubeadm(&mut o).nodes[0].custody = PREPARED;
-    does(&o, Step::Unseat { node: name(2) });
+    does(&o, Step::LeaveToKubeadm { node: name(2) });
 }
 
 #[test]

@@ -100,6 +100,7 @@ pub fn all_steps() -> Vec<Step> {
         Step::HandOverKeeper { node: node() },
         Step::CallOffHandOver { node: node() },
         Step::SeatVoter { node: node(), member },
+        Step::LeaveToKubeadm { node: node() },
         Step::BackUp { node: node() },
         Step::AdoptMember { node: node(), restart: Restart::WhileQuorum },
         Step::ReleaseMember { node: node(), restart: Restart::WhileQuorum },

@@ -188,6 +188,7 @@ fn apply(
         | Step::BackUp { .. }
         | Step::AdoptMember { .. }
         | Step::ReleaseMember { .. }
+        | Step::LeaveToKubeadm { .. }
         | Step::HandOverKeeper { .. }
         | Step::CallOffHandOver { .. } => {
             return Err(Failure::NoSuchThing);

@@ -236,17 +236,7 @@ pub fn ip(node: usize) -> &'static str {
 }
 
 fn initial_api(setup: &Setup) -> Api {
-    let spec = Spec {
-        size: setup.size,
-        paused: false,
-        hold_boot_removal: false,
-        skip_boot_removal: false,
-        abort: false,
-        preflight_only: false,
-        keeps: None,
-        overruled: None,
-        leader: None,
-    };
+    let spec = Spec::of_size(setup.size);
     let elsewhere = setup.boot == BootHost::Elsewhere;
     let boot = BootObject {
         found: true,

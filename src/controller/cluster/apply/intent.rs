@@ -35,11 +35,7 @@ pub(crate) async fn take(
     step: &Step,
     object: EtcdCluster,
 ) -> Result<End, ControllerError> {
-    // An announcement names the etcd cluster, which a restore by hand has replaced. The planner
-    // then unseats only members that kubeadm's pods run.
-    let is_handed_back =
-        view.etcd.is_err() && view.is_kubeadm() && matches!(step, Step::Unseat { .. });
-    if !step.is_disruptive() || is_handed_back {
+    if !step.is_disruptive() {
         tracing::info!(?step, "step");
         step::run(context, view, state, step).await?;
         return Ok(if *step == Step::CountClients {

@@ -55,7 +55,9 @@ async fn dispatch(
         Step::Found { node } => standalone::bootstrap(context, view, node).await,
         Step::AssignSeats { nodes } => seats::assign(context, view, nodes).await,
         Step::StartMember { node, member } => seats::start(context, view, node, *member).await,
-        Step::Unseat { node } => seats::unseat(context, view, state, node).await,
+        Step::Unseat { node } | Step::LeaveToKubeadm { node } => {
+            seats::unseat(context, view, state, node).await
+        }
         Step::AddLearner { node } => membership::add_learner(view, connections, node).await,
         Step::Promote { member, .. } => membership::promote(view, connections, *member).await,
         Step::RemoveMember { node, member, .. } => {

@@ -29,7 +29,7 @@ pub(super) fn step(observed: &Observed, step: &Step) -> String {
         Step::TombstoneBoot => "archiving boot etcd's manifest and data",
         Step::RemoveMember { node, cause, .. } => &removal(observed, node, *cause),
         Step::Evict { node, .. } => &eviction(observed, node),
-        Step::Unseat { node } => &format!("releasing node {node}"),
+        Step::Unseat { node } | Step::LeaveToKubeadm { node } => &format!("releasing node {node}"),
         Step::Readdress { node, .. } => &readdress(observed, node),
         Step::CompareStores if observed.alarmed.is_empty() => "comparing the members' hashes",
         Step::CompareStores => COMPARING,

@@ -86,7 +86,9 @@ impl Cluster {
             Step::SeatVoter { node, member } => {
                 self.nodes[observe::index(&node)].seat = Some(member)
             }
-            Step::Unseat { node } => self.nodes[observe::index(&node)].unseat(),
+            Step::Unseat { node } | Step::LeaveToKubeadm { node } => {
+                self.nodes[observe::index(&node)].unseat()
+            }
             Step::AdoptMember { node, .. } => self.nodes[observe::index(&node)].request_adoption(),
             Step::ReleaseMember { node, .. } => self.nodes[observe::index(&node)].request_release(),
             Step::MoveLeader { to, .. } => {

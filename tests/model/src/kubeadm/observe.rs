@@ -33,7 +33,7 @@ pub(super) fn observe(cluster: &Cluster) -> Observed {
     let same = listed().map(|(_, node)| node.id).collect();
     Observed {
         now: time(10_000_000),
-        spec: spec(seats.len()),
+        spec: plan::Spec::of_size(u32::try_from(seats.len()).unwrap_or_default()),
         kubeadm: Some(kubeadm(cluster)),
         nodes: nodes().map(|(index, _)| ready_node(index)).collect(),
         seats,
@@ -57,20 +57,6 @@ pub(super) fn observe(cluster: &Cluster) -> Observed {
         alarmed: Vec::new(),
         stores: plan::Stores::Compared { same, other: Vec::new(), down: Vec::new() },
         space: plan::Space::default(),
-    }
-}
-
-fn spec(seats: usize) -> plan::Spec {
-    plan::Spec {
-        size: u32::try_from(seats).unwrap_or_default(),
-        paused: false,
-        hold_boot_removal: false,
-        skip_boot_removal: false,
-        abort: false,
-        preflight_only: false,
-        keeps: None,
-        overruled: None,
-        leader: None,
     }
 }
 
