@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 use clap::Args;
+use etcd_operator_api::cluster::DEFAULT_CA_SECRET;
 use etcd_operator_types::names::LEASE;
 use kube::{Client, ResourceExt as _};
 use serde_json::{Value, json};
@@ -93,7 +94,14 @@ pub(super) async fn remove(client: &Client, installed: &Installed) -> Result<(),
         count(existing.len(), "object")
     ));
     let crds: String = used_crds.iter().map(|id| format!(", CRD {}", id.name)).collect();
-    let secret = if installed.kubeadm_pki().is_some() { "" } else { "the CA's Secret, " };
+    let client_certificate = Id::new("v1", "Secret", Some(namespace), DEFAULT_CA_SECRET);
+    let secret = if installed.kubeadm_pki().is_none() {
+        "the CA's Secret, "
+    } else if objects::get(client, &client_certificate).await?.is_some() {
+        &format!("the client certificate in Secret {DEFAULT_CA_SECRET}, ")
+    } else {
+        ""
+    };
     say(&format!("Kept: {secret}the namespace, all files on the nodes{crds}"));
     Ok(())
 }

@@ -228,6 +228,7 @@ fn helm_upgrades_the_crds_and_cannot_take_the_datastore_down() {
     assert_eq!(cluster.settings("kube-system"), discovered["ConfigMap etcd-operator"]["data"]);
     cluster.install("").fails(3, &["use helm upgrade"]);
     cluster.run("etcd-operator uninstall").fails(3, &["use helm uninstall"]);
+    cluster.run("etcd-operator adopt").fails(6, &["Helm release op"]);
 
     cluster.pretend_pivot("kube-system", "kube-etcd", "etcd-ca");
     let secret = cluster.get("kube-system", "secret/etcd-ca")["data"].clone();

@@ -225,8 +225,8 @@ fn summary(status: &AdoptionStatus) -> String {
                 seconds => format!("The API would pause for about {seconds} s"),
             };
             format!(
-                "Checks passed. Without --check, the operator takes a backup and restarts {members}, \
-                 one at a time. {pause}."
+                "Checks passed. Without --check, the operator takes a backup and restarts \
+                 {members}, one at a time. {pause}."
             )
         }
         Some(AdoptionPhase::Adopting) => "The adoption is in progress.".to_owned(),

@@ -72,10 +72,8 @@ impl LocalArgs {
             let removed = files::remove_if_there(&pod).and_then(|_| files::sync_parent(&pod));
             removed.map_err(|error| LocalError::File(pod, error))?;
         }
-        say(
-            "kubeadm's manifest is back, and the kubelet starts its etcd. Without an API that takes \
-             about 2 min. Once the API is up, run `etcd-operator release` for the rest.",
-        );
+        say("kubeadm's manifest is back, and the kubelet starts its etcd. Without an API that \
+             takes about 2 min. Once the API is up, run `etcd-operator release` for the rest.");
         Ok(())
     }
 }
