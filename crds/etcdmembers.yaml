@@ -256,7 +256,7 @@ spec:
                   replaces:
                     description: |-
                       ID of the member, in hexadecimal, that the operator has removed from this node and is to
-                      replace. A member that somebody else has removed is not replaced.
+                      replace. A member that the operator has not removed is not replaced.
                     nullable: true
                     type: string
                   uninstall:

@@ -110,7 +110,8 @@ pub struct Kubeadm {
     pub address: SocketAddr,
     /// The relay listens there while this file of the keeper exists.
     pub held: PathBuf,
-    /// The addresses at which the node's own member may listen, in the order in which they are tried.
+    /// The addresses at which the node's own member may listen, in the order in which they are
+    /// tried.
     pub member: Vec<SocketAddr>,
 }
 

@@ -12,7 +12,7 @@ pub struct KubeadmSpec {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub client_requests: Vec<ClientRequest>,
     /// ID of the member, in hexadecimal, that the operator has removed from this node and is to
-    /// replace. A member that somebody else has removed is not replaced.
+    /// replace. A member that the operator has not removed is not replaced.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replaces: Option<String>,
     /// Removes the operator's pods and files from the node, once kubeadm's own pod runs the member.

@@ -78,8 +78,8 @@ impl Arguments {
             .find(|address| address.ip().is_loopback())
     }
 
-    /// The flags with which the keeper starts etcd. `is_in_environment` tells whether the pod sets a
-    /// flag by its environment variable.
+    /// The flags with which the keeper starts etcd. `is_in_environment` tells whether the pod sets
+    /// a flag by its environment variable.
     ///
     /// # Errors
     /// When the joining member is listed with another peer URL.
