@@ -93,7 +93,7 @@ bench-relay: packages ## Latency, throughput, memory and CPU of a release build 
 	@cargo build --locked --release --bin etcd-operator
 	@RELAY_BIN=$(BUILT)/../release/etcd-operator tests/conformance/run.sh cost
 
-mutants: ## Mutation tests; FILTER=plan or keeper; needs cargo-mutants
+mutants: ## Mutation tests; FILTER=plan, keeper, or parts such as plan/lifecycle
 	@tests/mutants.sh $(FILTER)
 
 fuzz: packages ## Fuzzes the parsers; SECONDS=60 for each, FILTER=log, db, backup, schedule, member or relay

@@ -1,14 +1,24 @@
 #!/usr/bin/env bash
-# Mutation tests of the two pure tables, the planner and the keeper's start table: each change that cargo-mutants makes to them must fail
+# Mutation tests of the pure decisions, the planner and the keeper's tables: each change that cargo-mutants makes to them must fail
 # one of their own unit tests. None is exempt. One that no test can tell from the original goes into .cargo/mutants.toml, with the reason.
-# usage: mutants.sh [plan|keeper]
+# usage: mutants.sh [plan|keeper|plan/PATH...]   PATH is a folder or a file of src/plan
 set -euo pipefail
-only=${1:-}
-case $only in "" | plan | keeper) ;; *) echo "FILTER=$only: use plan or keeper" >&2; exit 2 ;; esac
 cd "$(dirname "$0")/.."
-cargo mutants --version > /dev/null 2>&1 || {
-    echo "cargo-mutants is missing; get it by: cargo install cargo-mutants --locked" >&2; exit 1
-}
+parts=() files=()
+for name in "$@"; do
+    if [ "$name" = plan ] || [ "$name" = keeper ]; then
+        parts+=("$name")
+    elif [[ $name == plan/* && -e src/$name ]]; then
+        parts+=(plan)
+        if [ -d "src/$name" ]; then files+=(--file "src/${name%/}/**"); else files+=(--file "src/$name"); fi
+    else
+        echo "FILTER=$name: use plan, keeper, or a folder or file such as plan/lifecycle" >&2
+        exit 2
+    fi
+done
+PATH=$(tests/tools.sh mutants):$PATH
+# Each mutant is compiled for a few milliseconds of tests.
+export CARGO_PROFILE_DEV_OPT_LEVEL=0
 out=$PWD/target/mutants
 # Not the target directory of the other builds: the mutants are built from a copy of the checkout, which Cargo cannot tell from the
 # checkout itself, so that the next build would take the last mutant for the real thing.
@@ -22,7 +32,7 @@ lines() { if [ -e "$1" ]; then wc -l < "$1"; else echo 0; fi; }
 # name, argument…: mutates what the arguments select.
 part() {
     local name=$1; shift
-    [ "${only:-$name}" = "$name" ] || return 0
+    [[ " ${parts[*]:-$name} " == *" $name "* ]] || return 0
     local code=0
     printf '\n== %s: cargo mutants %s\n' "$name" "$*"
     cargo mutants --output "$out/$name" --jobs 1 "$@" || code=$?
@@ -37,9 +47,9 @@ part() {
     if [ "$caught" = 0 ] || [ "$missed" != 0 ]; then failed=1; fi
 }
 
-part plan --package etcd-operator-plan
+part plan --package etcd-operator-plan "${files[@]}"
 # Only the unit tests: the others need a real etcd.
-part keeper --package etcd-operator-keeper --file src/keeper/start/table.rs -- --lib
+part keeper --package etcd-operator-keeper --file 'src/keeper/*/table.rs' -- --lib
 
 printf '\n'
 printf '%s\n' "${summary[@]}"

@@ -3,7 +3,7 @@
 # With micromamba on the PATH it comes prebuilt from conda-forge where that has it; otherwise it is built from source.
 #
 # usage: tools.sh kubernetes [VERSION]   1.33, 1.34 or 1.37; default: $KUBERNETES_VERSION, else 1.34 with micromamba and 1.37 without
-#        tools.sh etcd|etcd-3.5|etcd-3.7|etcd-too-old|s3|helm|nextest|deny|prometheus
+#        tools.sh etcd|etcd-3.5|etcd-3.7|etcd-too-old|s3|helm|nextest|deny|mutants|prometheus
 #        tools.sh release                the binary, deploy/ and crds/ of the released commit
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -74,6 +74,7 @@ case ${1:-} in
     helm) prebuilt_or helm-4.2.0 kubernetes-helm=4.2.0 from_go helm.sh/helm/v4/cmd/helm@v4.2.0 ;;
     nextest) prebuilt_or nextest-0.9.132 cargo-nextest=0.9.132 from_cargo cargo-nextest@0.9.132 ;;
     deny) prebuilt_or deny-0.19.0 cargo-deny=0.19.0 from_cargo cargo-deny@0.19.0 ;;
+    mutants) once mutants-27.1.0 from_cargo cargo-mutants@27.1.0 ;;
     prometheus) once prometheus from_debian prometheus ;;
     release) once "release-$release" from_git ;;
     *) sed -n 's/^# \(usage: tools\|       tools\)/\1/p' tests/tools.sh >&2; exit 2 ;;
