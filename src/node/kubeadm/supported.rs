@@ -72,22 +72,30 @@ impl Manifest {
         let ca =
             arguments.get("trusted-ca-file").map(Path::new).filter(|ca| ca.ends_with("ca.crt"));
         let pki_dir = ca.and_then(Path::parent).filter(|dir| self.is_host_path(dir));
+        let data_dir = arguments.get("data-dir").map(Path::new).filter(|it| self.is_host_path(it));
         let quota = self.value(&arguments, "quota-backend-bytes").and_then(|it| it.parse().ok());
         Ok(Member {
             name: arguments.get("name").unwrap_or_default().to_owned(),
             peer,
             client,
             loopback,
-            data_dir: self.data_dir().ok_or(not_on_node("data-dir"))?,
+            data_dir: data_dir.ok_or(not_on_node("data-dir"))?.to_owned(),
             pki_dir: pki_dir.ok_or(not_on_node("trusted-ca-file"))?.to_owned(),
             quota: quota.filter(|quota| *quota > 0).unwrap_or(DEFAULT_QUOTA),
         })
     }
 
-    /// etcd's data directory, if that has the same path on the node and in the container.
+    /// Where etcd's data is on the node. A restore by hand often changes only the volume's path.
     #[must_use]
     pub fn data_dir(&self) -> Option<PathBuf> {
-        self.arguments().get("data-dir").map(PathBuf::from).filter(|dir| self.is_host_path(dir))
+        let dir = PathBuf::from(self.arguments().get("data-dir")?);
+        let below = |mount| Some((mount, dir.strip_prefix(text(mount, "/mountPath")?).ok()?));
+        let mounts = items(self.of_container("volumeMounts")).filter_map(below);
+        let (mount, rest) = mounts.min_by_key(|(_, rest)| rest.components().count())?;
+        let volume =
+            items(self.field("/spec/volumes")).find(|it| it.get("name") == mount.get("name"))?;
+        let root = Path::new(text(volume, "/hostPath/path")?);
+        Some(root.join(text(mount, "/subPath").unwrap_or_default()).join(rest).iter().collect())
     }
 
     fn check_pod(&self) -> Result<(), Unsupported> {
@@ -186,6 +194,15 @@ mod tests {
         let variable = "    env: [{name: ETCD_QUOTA_BACKEND_BYTES, value: '77'}]\n    image:";
         assert_eq!(member("    image:", variable).unwrap().quota, 77);
         assert!(member("--snapshot-count=10000", "--force-new-cluster=false").is_ok());
+    }
+
+    #[test]
+    fn the_data_directory_is_the_one_on_the_node() {
+        let edited = |from, to| Manifest::parse(STOCK.replacen(from, to, 1)).unwrap().data_dir();
+        assert_eq!(edited("path: /var/lib/etcd", "path: /restored"), Some("/restored".into()));
+        let flag = "--data-dir=/var/lib/etcd";
+        assert_eq!(edited(flag, "--data-dir=/var/lib/etcd/new"), Some("/var/lib/etcd/new".into()));
+        assert_eq!(edited(flag, "--data-dir=/in-the-container"), None);
     }
 
     #[test]

@@ -22,6 +22,37 @@ fn while_stopped(fixture: &Fixture, node: &Node, script: &str) {
     shell(node, &format!("{script}; mv /etc/kubernetes/etcd.yaml {MANIFEST}"));
 }
 
+fn save_snapshot(fixture: &Fixture, node: &Node) {
+    create_marker(fixture, "before-the-backup");
+    let snapshot = fixture.bed.layout.disk(node, "var/lib/snapshot.db");
+    let endpoint = format!("https://{}:2379", node.ip());
+    fixture.bed.etcdctl(&endpoint, &["snapshot", "save", snapshot.to_str().unwrap()]).unwrap();
+    create_marker(fixture, "after-the-backup");
+}
+
+fn until_keeper_names_the_way_out(fixture: &Fixture, node: &Node) {
+    let state = format!("cat /{OPERATOR}/state.json");
+    fixture.until("the keeper names the way out", LIMIT, || {
+        shell(node, &state).contains("release --local")
+    });
+}
+
+#[test]
+fn a_restore_into_another_directory_stops_the_keepers_etcd_and_ends_with_a_local_release() {
+    let fixture = Fixture::adopted(1);
+    let node = &fixture.bed.options().all()[0];
+    save_snapshot(&fixture, node);
+
+    shell(node, "etcdutl snapshot restore /var/lib/snapshot.db --data-dir=/var/lib/restored");
+    shell(node, &format!("sed -i 's|path: /var/lib/etcd$|path: /var/lib/restored|' {MANIFEST}"));
+    until_keeper_names_the_way_out(&fixture, node);
+    assert!(faults::find(node, Process::Etcd).unwrap().is_empty());
+
+    shell(node, &format!("/{OPERATOR}/bin/keeper release --local"));
+    fixture.power_cut_and_back();
+    assert_has_backup(&fixture);
+}
+
 #[test]
 fn the_manifest_is_moved_and_edited_and_a_restore_by_hand_ends_with_a_local_release() {
     let fixture = Fixture::adopted(1);
@@ -40,18 +71,11 @@ fn the_manifest_is_moved_and_edited_and_a_restore_by_hand_ends_with_a_local_rele
     });
     fixture.until_adopted(1, LIMIT);
 
-    create_marker(&fixture, "before-the-backup");
-    let snapshot = fixture.bed.layout.disk(node, "var/lib/snapshot.db");
-    let endpoint = format!("https://{}:2379", node.ip());
-    fixture.bed.etcdctl(&endpoint, &["snapshot", "save", snapshot.to_str().unwrap()]).unwrap();
-    create_marker(&fixture, "after-the-backup");
+    save_snapshot(&fixture, node);
     let restore = "mv /var/lib/etcd /var/lib/etcd.old; etcdutl snapshot restore \
         /var/lib/snapshot.db --data-dir=/var/lib/etcd";
     while_stopped(&fixture, node, restore);
-    let state = format!("cat /{OPERATOR}/state.json");
-    fixture.until("the keeper names the way out", LIMIT, || {
-        shell(node, &state).contains("release --local")
-    });
+    until_keeper_names_the_way_out(&fixture, node);
 
     println!("{}", shell(node, &format!("/{OPERATOR}/bin/keeper release --local")));
     fixture.until_api_servers_are_ready();
