@@ -143,7 +143,10 @@ fn boot_dies_around_each_join() {
         },
         || {
             pivot_with(&fixture, &points, |_, _, release| {
-                faults::signal(&node, Process::BootEtcd, Signal::Kill).unwrap();
+                // With two other voters, the pivot goes on before the kubelet has restarted it.
+                fixture.until("boot etcd runs and is killed", LIMIT, || {
+                    faults::signal(&node, Process::BootEtcd, Signal::Kill).is_ok()
+                });
                 release();
             });
         },

@@ -8,6 +8,10 @@ use etcd_operator_witness::{Invariant, Options as WitnessOptions, Verdict, Witne
 
 use super::Fixture;
 
+/// Writes per second in a scenario whose writes may fail, which shares the machine with another. At
+/// the default rate its bed would take 1.5 cores.
+const SHARED_RATE: u32 = 15;
+
 impl Fixture {
     /// Runs `act` under the witness, with a quiet period before and after it.
     pub fn under_witness(
@@ -27,15 +31,16 @@ impl Fixture {
         let _ = std::fs::remove_dir_all(&out);
         let mut options = WitnessOptions::new(self.bed.layout.path("bed.json"), out);
         options.size = size;
+        let default_rate = options.rate;
         configure(&mut options);
-        // Another lane that starts its API server must not delay these writes, especially if none
-        // may fail.
-        cgroup::set_lane_weight(if options.allow.contains(&Invariant::FailedWrite) {
-            8
+        if options.allow.contains(&Invariant::FailedWrite) {
+            if options.rate == default_rate {
+                options.rate = SHARED_RATE;
+            }
         } else {
-            cgroup::URGENT
-        })
-        .unwrap();
+            // Another lane that starts its API server must not delay these writes.
+            cgroup::set_lane_weight(cgroup::URGENT).unwrap();
+        }
         let running = runtime.block_on(Witness::start(options)).unwrap();
         std::thread::sleep(Duration::from_secs(3));
         act();
