@@ -40,8 +40,9 @@ impl Bed {
         Ok(Self { layout, state })
     }
 
-    /// Creates a bed, and waits until all nodes are Ready. Removes the leftovers of an earlier bed first. Ctrl-C cleans everything up; any other
-    /// error leaves the bed for inspection, and `down` removes it.
+    /// Creates a bed, and waits until all nodes are Ready. Removes the leftovers of an earlier bed
+    /// first. Ctrl-C cleans everything up; any other error leaves the bed for inspection, and
+    /// `down` removes it.
     pub fn up(layout: Layout, options: Options) -> Result<Self> {
         options.validate()?;
         prereq::check(&layout)?;

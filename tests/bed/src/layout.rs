@@ -160,6 +160,9 @@ pub struct Options {
     /// What creates the cluster.
     #[serde(default)]
     pub installer: Installer,
+    /// Whether kubeadm makes ECDSA keys, keeps them where kubespray does, and sets a small quota.
+    #[serde(default)]
+    pub customized: bool,
     /// The node with boot etcd and the temporary control plane.
     pub boot_node: String,
     /// What the temporary API server lists.
@@ -184,6 +187,7 @@ impl Default for Options {
         Self {
             nodes: 3,
             installer: Installer::Boot,
+            customized: false,
             boot_node: "cp1".into(),
             api_server_etcd: ApiServerEtcd::All,
             one_learner: false,

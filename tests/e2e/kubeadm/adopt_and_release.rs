@@ -1,5 +1,7 @@
 //! The members change hands under load, and no client notices.
 
+use etcd_operator_bed::node;
+
 use crate::support::Fixture;
 use crate::support::kubeadm::LIMIT;
 use crate::support::workload::{Fault, RATE, assert_unnoticed};
@@ -52,6 +54,9 @@ fn one_node_is_checked_adopted_and_released() {
         assert_unnoticed("adopt", &adoption);
         assert!(fixture.has_stand_in(node) && fixture.is_held(node));
         assert!(fixture.adopt(&[]).contains("Adopted 1 member."));
+        // Monitoring finds the pod by its labels, and scrapes its node at kubeadm's port.
+        let metrics = node::exec(node, &["curl", "-sS", "http://127.0.0.1:2381/metrics"]).unwrap();
+        assert!(metrics.contains("etcd_server_has_leader 1"));
 
         assert_unnoticed("release", &fixture.under_workload(None, RATE, || fixture.release(&[])));
         assert_eq!(fixture.untouched(), before);

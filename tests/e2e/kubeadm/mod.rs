@@ -2,8 +2,10 @@
 
 mod adopt_and_release;
 mod by_hand;
+mod certificates;
 mod cluster_api;
 mod join_and_reset;
+mod kind;
 mod operations;
 mod power_cut;
 mod upgrade;

@@ -8,6 +8,8 @@ use crate::support::backups::{assert_has_backup, create_marker};
 use crate::support::kubeadm::LIMIT;
 use crate::support::objects::{NAMESPACE, kubectl, object, status};
 use crate::support::on_node::recover;
+use crate::support::space::{are_small, churn, compact, create, fill};
+use crate::support::workload::{RATE, assert_unnoticed};
 
 /// Takes a backup between two markers, waits for its drill, and returns its path on its node.
 fn back_up(fixture: &Fixture) -> String {
@@ -84,4 +86,23 @@ fn the_image_of_1_33_has_no_etcdutl_and_drills_restores_and_recovers() {
     });
     fixture.until_api_servers_are_ready();
     assert_has_backup(&fixture);
+}
+
+#[test]
+fn databases_are_defragmented_and_a_full_one_takes_writes_again() {
+    let fixture = Fixture::kubeadm_customized(3);
+    fixture.adopt(&[]);
+
+    churn(&fixture, 300);
+    assert!(!are_small(&fixture));
+    let defragmentation = fixture.under_workload(None, RATE, || {
+        compact(&fixture);
+        fixture.until("each database is defragmented", LIMIT, || are_small(&fixture));
+    });
+    assert_unnoticed("defragment", &defragmentation);
+
+    fill(&fixture);
+    fixture.until("writes pass again", LIMIT, || create(&fixture, 0).is_ok());
+    fixture.wait_for("Ready", LIMIT);
+    assert!(are_small(&fixture));
 }

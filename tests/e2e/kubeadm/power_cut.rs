@@ -1,4 +1,4 @@
-//! All nodes lose their power at each step of an adoption and of a release.
+//! All nodes lose their power, or the agents die, at each step of an adoption and of a release.
 
 use std::time::{Duration, Instant};
 
@@ -7,8 +7,11 @@ use etcd_operator_bed::layout::Node;
 
 use crate::support::backups::create_marker;
 use crate::support::kubeadm::LIMIT;
-use crate::support::on_node::keeper_state;
+use crate::support::objects::NAMESPACE;
+use crate::support::on_node::{keeper_state, recover};
 use crate::support::{Fixture, KillOnDrop};
+
+const AGENTS: &str = "app.kubernetes.io/component=agent";
 
 /// Whether a step has been reached on a node.
 type Step = (&'static str, fn(&Fixture, &Node) -> bool);
@@ -33,28 +36,42 @@ fn until_reached(fixture: &Fixture, (name, is_reached): Step) {
     }
 }
 
-fn cut_at(fixture: &Fixture, steps: &[Step]) {
+fn cut_power(fixture: &Fixture) {
+    fixture.power_cut_and_back();
+}
+
+fn kill_agents(fixture: &Fixture) {
+    for node in &fixture.bed.options().all() {
+        // The agent may still be down after the last step.
+        let _ = faults::signal(node, Process::Agent, Signal::Kill);
+    }
+    // A new pod has no restart backoff, which would add up to minutes.
+    let delete = ["delete", "pods", "-n", NAMESPACE, "--selector", AGENTS, "--wait=false"];
+    fixture.until("the agents' pods are deleted", LIMIT, || fixture.bed.kubectl(&delete).is_ok());
+}
+
+fn fail_at(fixture: &Fixture, steps: &[Step], fault: fn(&Fixture)) {
     for &(name, is_reached) in steps {
         until_reached(fixture, (name, is_reached));
-        fixture.power_cut_and_back();
+        fault(fixture);
         fixture.until_api_servers_are_ready();
         fixture.assert_has_marker("before");
-        println!("== the same data serves after a power cut at the step {name}");
+        println!("== the same data serves after the fault at the step {name}");
     }
 }
 
-fn adopt_and_release_with_cuts(nodes: u8) {
+fn adopt_and_release_with(nodes: u8, fault: fn(&Fixture)) {
     let fixture = Fixture::kubeadm(nodes);
     let (manifests, members) = (fixture.manifests(), fixture.members());
     create_marker(&fixture, "before");
 
     let command = KillOnDrop(fixture.adopt_command().spawn().unwrap());
-    cut_at(&fixture, &ADOPTION);
+    fail_at(&fixture, &ADOPTION, fault);
     drop(command);
     fixture.adopt(&[]);
 
     let command = KillOnDrop(fixture.operator_command(&["release"]).spawn().unwrap());
-    cut_at(&fixture, &RELEASE);
+    fail_at(&fixture, &RELEASE, fault);
     drop(command);
     fixture.release(&[]);
 
@@ -65,12 +82,17 @@ fn adopt_and_release_with_cuts(nodes: u8) {
 
 #[test]
 fn one_node_comes_back_at_each_step() {
-    adopt_and_release_with_cuts(1);
+    adopt_and_release_with(1, cut_power);
 }
 
 #[test]
 fn three_nodes_come_back_at_each_step() {
-    adopt_and_release_with_cuts(3);
+    adopt_and_release_with(3, cut_power);
+}
+
+#[test]
+fn the_agent_dies_at_each_step() {
+    adopt_and_release_with(1, kill_agents);
 }
 
 #[test]
@@ -92,4 +114,9 @@ fn kubeadms_pod_serves_again_if_the_keepers_etcd_fails_and_there_is_no_agent() {
     fixture.until_api_servers_are_ready();
     fixture.assert_has_marker("before");
     assert!(!fixture.is_held(node) && !fixture.has_stand_in(node));
+
+    // Without a quorum, only the keeper's state stands in the way of a recovery.
+    faults::signal(node, Process::Etcd, Signal::Pause).unwrap();
+    let refusal = recover(node, &["from-survivor", "--may-lose-writes"]).unwrap_err();
+    assert!(refusal.contains("kubeadm's own pod runs"), "{refusal}");
 }

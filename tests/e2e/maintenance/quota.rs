@@ -4,9 +4,10 @@
 use std::time::{Duration, Instant};
 
 use crate::support::runbook::Runbook;
+use crate::support::space::{are_small, churn, compact, create, fill, sizes};
 use crate::support::{Fixture, assert_clean};
 use etcd_operator_bed::layout::Node;
-use serde_json::{Value, json};
+use serde_json::json;
 
 const LIMIT: Duration = Duration::from_secs(300);
 /// What the runbook's commands use.
@@ -19,45 +20,6 @@ const ETCDCTL: &str = concat!(
 const URL: &str = "U=https://<node IP>:2379";
 /// The smallest allowed quota.
 const QUOTA: i64 = 1 << 30;
-/// etcd limits a request to 1.5 MB.
-const VALUE_BYTES: usize = 1_000_000;
-
-/// Repeatedly overwrites one key outside of the API server's prefix.
-fn churn(fixture: &Fixture, times: usize) {
-    let value = vec![b'x'; VALUE_BYTES];
-    let endpoint = format!("https://{}:2379", fixture.bed.options().all()[0].ip());
-    // The write is rejected at the quota.
-    let put = || fixture.bed.etcdctl_with_input(&endpoint, &["put", "ballast"], &value).is_ok();
-    let written = (0..times).take_while(|_| put()).count();
-    println!("== {written} MB of old revisions");
-}
-
-/// The total and the used size of each database, in MB.
-fn sizes(fixture: &Fixture) -> Vec<(i64, i64)> {
-    let of = |node: &Node| {
-        let status = fixture.endpoint_status(&format!("https://{}:2379", node.ip()));
-        let megabytes = |name: &str| Some(status[name].as_i64()? / 1_000_000);
-        Some((megabytes("dbSize")?, megabytes("dbSizeInUse")?))
-    };
-    fixture.bed.options().all().iter().filter_map(of).collect()
-}
-
-fn are_small(fixture: &Fixture) -> bool {
-    let sizes = sizes(fixture);
-    sizes.len() == 3 && sizes.iter().all(|(size, _)| *size < 200)
-}
-
-/// Creates another large ConfigMap. Returns the API's error if it is rejected.
-fn create(fixture: &Fixture, number: usize) -> Result<(), String> {
-    let metadata = json!({"name": format!("ballast-{number}"), "namespace": "default"});
-    let object = json!({
-        "apiVersion": "v1",
-        "kind": "ConfigMap",
-        "metadata": metadata,
-        "data": {"text": "x".repeat(VALUE_BYTES / 4)},
-    });
-    fixture.bed.apply(&object).map_err(|error| error.to_string())
-}
 
 fn with_small_quota() -> Fixture {
     let fixture = Fixture::relayed(3);
@@ -69,15 +31,6 @@ fn with_small_quota() -> Fixture {
     fixture
 }
 
-fn fill(fixture: &Fixture) {
-    let mut number = 0;
-    fixture.until("the API refuses a write", LIMIT, || {
-        churn(fixture, 2_000);
-        number += 1;
-        create(fixture, number).err().unwrap_or_default().contains("database space exceeded")
-    });
-}
-
 #[test]
 fn databases_shrink_under_load_and_a_full_one_takes_writes_again_by_itself() {
     let fixture = with_small_quota();
@@ -87,13 +40,7 @@ fn databases_shrink_under_load_and_a_full_one_takes_writes_again_by_itself() {
         Some(3),
         |_| {},
         || {
-            let endpoint = format!("https://{}:2379", fixture.bed.options().all()[0].ip());
-            let text =
-                fixture.bed.etcdctl(&endpoint, &["get", "no-such-key", "-w", "json"]).unwrap();
-            let revision =
-                serde_json::from_str::<Value>(&text).unwrap()["header"]["revision"].to_string();
-            // The API servers do this every 5 min.
-            fixture.bed.etcdctl(&endpoint, &["compact", &revision]).unwrap();
+            compact(&fixture);
             fixture.until("each database is defragmented", LIMIT, || are_small(&fixture));
         },
     );

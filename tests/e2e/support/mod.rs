@@ -14,6 +14,7 @@ mod pivot;
 mod process;
 pub mod runbook;
 pub mod seed_data;
+pub mod space;
 pub mod standalone;
 mod start;
 pub mod usage;

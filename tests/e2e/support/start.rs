@@ -127,6 +127,12 @@ impl Fixture {
         Self::kubeadm_with(&Options { kubernetes: kubernetes.into(), ..by_kubeadm(nodes) })
     }
 
+    /// Like [`Self::kubeadm`], with ECDSA keys in another directory, and a small quota.
+    #[must_use]
+    pub fn kubeadm_customized(nodes: u8) -> Self {
+        Self::kubeadm_with(&Options { customized: true, ..by_kubeadm(nodes) })
+    }
+
     /// Like [`Self::kubeadm`], after `adopt`.
     #[must_use]
     pub fn adopted(nodes: u8) -> Self {

@@ -1,17 +1,21 @@
-//! kubeadm's configuration. It differs from the defaults only where the bed is not a machine of its
-//! own. All timers are the defaults.
+//! kubeadm's configuration. Unless it is customized, it differs from the defaults only where the
+//! bed is not a machine of its own. All timers are the defaults.
 
 use serde_json::{Value, json};
 
 use super::release::REPOSITORY;
-use crate::layout::{API_PORT, LB_IP, Node, SERVICE_CIDR};
+use crate::layout::{API_PORT, LB_IP, Node, Options, SERVICE_CIDR};
 
 const API_VERSION: &str = "kubeadm.k8s.io/v1beta4";
 /// These secrets are public. The cluster is reachable only from the machine that runs the bed.
 const TOKEN: &str = "etcbed.0123456789abcdef";
 const CERTIFICATE_KEY: &str = "0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef";
 
-pub(super) fn init(node: &Node, version: &str) -> String {
+pub(super) fn certificates_dir(options: &Options) -> &'static str {
+    if options.customized { "etc/kubernetes/ssl" } else { "etc/kubernetes/pki" }
+}
+
+pub(super) fn init(node: &Node, options: &Options, version: &str) -> String {
     let init = json!({
         "apiVersion": API_VERSION,
         "kind": "InitConfiguration",
@@ -22,16 +26,22 @@ pub(super) fn init(node: &Node, version: &str) -> String {
         // A kubelet with a wrong configuration would be awaited for 4 min.
         "timeouts": { "kubeletHealthCheck": "60s" },
     });
-    let cluster = json!({
+    let mut cluster = json!({
         "apiVersion": API_VERSION,
         "kind": "ClusterConfiguration",
         "kubernetesVersion": version,
         "imageRepository": REPOSITORY,
+        "certificatesDir": format!("/{}", certificates_dir(options)),
         "controlPlaneEndpoint": format!("{LB_IP}:{API_PORT}"),
         "networking": { "serviceSubnet": SERVICE_CIDR },
         "dns": { "disabled": true },
         "proxy": { "disabled": true },
     });
+    if options.customized {
+        let quota = json!({ "name": "quota-backend-bytes", "value": (512 << 20).to_string() });
+        cluster["etcd"] = json!({ "local": { "extraArgs": [quota] } });
+        cluster["encryptionAlgorithm"] = json!("ECDSA-P256");
+    }
     let kubelet = json!({
         "apiVersion": "kubelet.config.k8s.io/v1beta1",
         "kind": "KubeletConfiguration",
@@ -70,6 +80,7 @@ pub(super) fn join(node: &Node) -> String {
 }
 
 fn registration(node: &Node) -> Value {
+    let zone = format!("topology.kubernetes.io/zone={}", node.zone());
     json!({
         "criSocket": "unix:///run/containerd/containerd.sock",
         "imagePullPolicy": "Never",
@@ -77,7 +88,7 @@ fn registration(node: &Node) -> Value {
         "ignorePreflightErrors": ["SystemVerification", "Swap", "NumCPU", "Mem"],
         "kubeletExtraArgs": [
             { "name": "node-ip", "value": node.ip() },
-            { "name": "node-labels", "value": format!("topology.kubernetes.io/zone={}", node.zone()) },
+            { "name": "node-labels", "value": zone },
         ],
     })
 }

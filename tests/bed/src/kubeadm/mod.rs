@@ -39,16 +39,18 @@ impl Bed {
     pub fn kubeadm_init(&self, node: &Node) -> Result<()> {
         progress(format!("kubeadm init on {} ...", node.name));
         let version = release::version(&self.layout.bin("kubeadm"))?;
-        write(&self.layout.disk(node, CONFIG), config::init(node, &version), 0o600)?;
+        let config = config::init(node, self.options(), &version);
+        write(&self.layout.disk(node, CONFIG), config, 0o600)?;
         self.kubeadm(node, &["init", "--upload-certs", &format!("--config=/{CONFIG}")])?;
+        copy(&self.layout.disk(node, "etc/kubernetes/admin.conf"), &self.layout.kubeconfig())?;
+        let certificates = self.layout.disk(node, config::certificates_dir(self.options()));
         for (from, to) in [
-            ("admin.conf", "admin.kubeconfig"),
-            ("pki/ca.crt", "pki/ca.crt"),
-            ("pki/etcd/ca.crt", "pki/etcd-ca.crt"),
-            ("pki/etcd/healthcheck-client.crt", "pki/etcd-client.crt"),
-            ("pki/etcd/healthcheck-client.key", "pki/etcd-client.key"),
+            ("ca.crt", "pki/ca.crt"),
+            ("etcd/ca.crt", "pki/etcd-ca.crt"),
+            ("etcd/healthcheck-client.crt", "pki/etcd-client.crt"),
+            ("etcd/healthcheck-client.key", "pki/etcd-client.key"),
         ] {
-            copy(&self.layout.disk(node, "etc/kubernetes").join(from), &self.layout.path(to))?;
+            copy(&certificates.join(from), &self.layout.path(to))?;
         }
         self.authorize_kube_proxy(node)
     }

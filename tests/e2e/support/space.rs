@@ -1,0 +1,71 @@
+//! Makes the members' databases grow, and reads their sizes.
+
+use std::time::Duration;
+
+use etcd_operator_bed::layout::Node;
+use serde_json::{Value, json};
+
+use super::Fixture;
+
+const LIMIT: Duration = Duration::from_secs(300);
+/// etcd limits a request to 1.5 MB.
+const VALUE_BYTES: usize = 1_000_000;
+
+/// Repeatedly overwrites one key outside of the API server's prefix.
+pub fn churn(fixture: &Fixture, times: usize) {
+    let value = vec![b'x'; VALUE_BYTES];
+    let endpoint = format!("https://{}:2379", fixture.bed.options().all()[0].ip());
+    // The write is rejected at the quota.
+    let put = || fixture.bed.etcdctl_with_input(&endpoint, &["put", "ballast"], &value).is_ok();
+    let written = (0..times).take_while(|_| put()).count();
+    println!("== {written} MB of old revisions");
+}
+
+/// The total and the used size of each database, in MB.
+#[must_use]
+pub fn sizes(fixture: &Fixture) -> Vec<(i64, i64)> {
+    let of = |node: &Node| {
+        let status = fixture.endpoint_status(&format!("https://{}:2379", node.ip()));
+        let megabytes = |name: &str| Some(status[name].as_i64()? / 1_000_000);
+        Some((megabytes("dbSize")?, megabytes("dbSizeInUse")?))
+    };
+    fixture.bed.options().all().iter().filter_map(of).collect()
+}
+
+/// Whether all three databases are below 200 MB.
+#[must_use]
+pub fn are_small(fixture: &Fixture) -> bool {
+    let sizes = sizes(fixture);
+    sizes.len() == 3 && sizes.iter().all(|(size, _)| *size < 200)
+}
+
+/// Creates another large ConfigMap. Returns the API's error if it is rejected.
+#[allow(clippy::missing_errors_doc, reason = "the summary says it")]
+pub fn create(fixture: &Fixture, number: usize) -> Result<(), String> {
+    let metadata = json!({"name": format!("ballast-{number}"), "namespace": "default"});
+    let object = json!({
+        "apiVersion": "v1",
+        "kind": "ConfigMap",
+        "metadata": metadata,
+        "data": {"text": "x".repeat(VALUE_BYTES / 4)},
+    });
+    fixture.bed.apply(&object).map_err(|error| error.to_string())
+}
+
+/// Writes old revisions until the API refuses a write.
+pub fn fill(fixture: &Fixture) {
+    let mut number = 0;
+    fixture.until("the API refuses a write", LIMIT, || {
+        churn(fixture, 2_000);
+        number += 1;
+        create(fixture, number).err().unwrap_or_default().contains("database space exceeded")
+    });
+}
+
+/// Compacts all old revisions, as the API servers do every 5 min.
+pub fn compact(fixture: &Fixture) {
+    let endpoint = format!("https://{}:2379", fixture.bed.options().all()[0].ip());
+    let text = fixture.bed.etcdctl(&endpoint, &["get", "no-such-key", "-w", "json"]).unwrap();
+    let revision = serde_json::from_str::<Value>(&text).unwrap()["header"]["revision"].to_string();
+    fixture.bed.etcdctl(&endpoint, &["compact", &revision]).unwrap();
+}
