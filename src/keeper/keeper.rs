@@ -75,7 +75,10 @@ impl Keeper {
             logged_mismatch: None,
         };
         Self {
-            kubeadm: args.kubeadm.clone().map(|kubeadm| Kubeadm::new(kubeadm, args.timing.stall)),
+            kubeadm: args
+                .kubeadm
+                .clone()
+                .map(|kubeadm| Kubeadm::new(kubeadm, &paths.data, args.timing.stall)),
             args,
             paths,
             file,

@@ -260,7 +260,7 @@ impl KeeperReason {
             Self::Adopting => "waiting for kubeadm's etcd to stop, to take its member over",
             Self::Releasing => "waiting for kubeadm's etcd pod to run this member again",
             Self::ManifestMissing => {
-                "etcd is stopped while etcd.yaml is missing from the static pod directory"
+                "etcd is stopped while the static pod directory has no valid etcd.yaml"
             }
             Self::ManifestMismatch => {
                 "etcd.yaml names another data directory than the one that was adopted. Revert \

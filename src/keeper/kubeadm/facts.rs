@@ -1,16 +1,18 @@
 //! What the keeper knows about kubeadm's manifest, and about its own hold on the member.
 
 use std::fs;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use etcd_operator_etcd::wal::DataDir;
 use etcd_operator_node::contract::{Order, Paths, State};
 use etcd_operator_node::files::{Stamp, remove_if_there, stamp};
-use etcd_operator_node::kubeadm::{Arguments, Listeners, Manifest, ManifestError};
+use etcd_operator_node::kubeadm::{Arguments, Listeners, Manifest};
 use etcd_operator_node::render::{PeerUrlDiffers, Start};
 use etcd_operator_node::{disk, identity};
 use etcd_operator_types::EtcdVersion;
 
+use super::data_dir::DataDirWatch;
 use super::table::{Data, Facts, Holding, ManifestFact, Request};
 use crate::args::KubeadmArgs;
 use crate::clock::instant;
@@ -24,24 +26,29 @@ pub struct Kubeadm {
     pub args: KubeadmArgs,
     stall: Duration,
     stamp: Stamp,
-    /// `None` if the file is missing or is not a pod.
+    /// What the file held when it could last be read. `None` if it is missing.
     manifest: Option<Manifest>,
+    /// Why the file cannot be read now.
+    pub error: Option<String>,
+    pub data_dir: DataDirWatch,
     absent_since: Option<Instant>,
     /// Since when the keeper has failed to run a member that kubeadm's pod might run.
     pub failing_since: Option<Instant>,
-    /// Whether etcd was stopped because the file was missing.
+    /// Whether etcd was stopped because the file was missing. Another disk may be mounted since.
     pub was_stopped: bool,
     /// Follows kubeadm's etcd while that runs the member.
     pub stock_readiness: Option<ReadinessWatch>,
 }
 
 impl Kubeadm {
-    pub fn new(args: KubeadmArgs, stall: Duration) -> Self {
+    pub fn new(args: KubeadmArgs, data: &Path, stall: Duration) -> Self {
         Self {
             args,
             stall,
             stamp: None,
             manifest: None,
+            error: None,
+            data_dir: DataDirWatch::new(data),
             absent_since: None,
             failing_since: None,
             was_stopped: false,
@@ -54,20 +61,29 @@ impl Kubeadm {
     }
 
     pub fn manifest(&mut self) -> ManifestFact {
-        if self.has_changed() {
-            let stamp = stamp(&self.args.manifest);
-            match Manifest::read(&self.args.manifest) {
-                // A failing disk or mount says nothing about the file, so the last reading stands.
-                Err(ManifestError::Io(_)) => {}
-                read => (self.stamp, self.manifest) = (stamp, read.ok().flatten()),
-            }
+        if self.has_changed() || self.error.is_some() {
+            self.read();
         }
-        if self.stamp.is_some() {
+        if self.manifest.is_some() {
             self.absent_since = None;
             return if self.is_covered() { ManifestFact::StandIn } else { ManifestFact::Stock };
         }
         let is_brief = self.absent_since.get_or_insert_with(instant).elapsed() < ABSENT_AFTER;
         if is_brief { ManifestFact::BrieflyAbsent } else { ManifestFact::Absent }
+    }
+
+    /// A failing disk or a typo says nothing about who is to run the member, so the last reading
+    /// stands.
+    fn read(&mut self) {
+        self.stamp = stamp(&self.args.manifest);
+        match Manifest::read(&self.args.manifest) {
+            Ok(manifest) => (self.manifest, self.error) = (manifest, None),
+            Err(error) => {
+                if self.error.replace(format!("it cannot be read: {error}")).is_none() {
+                    tracing::error!(%error, "cannot read etcd.yaml");
+                }
+            }
+        }
     }
 
     pub fn is_covered(&self) -> bool {
@@ -76,7 +92,7 @@ impl Kubeadm {
 
     /// Whether the file names another data directory, as after a restore by hand.
     pub fn names_other_data(&self, paths: &Paths) -> bool {
-        self.manifest.as_ref().and_then(Manifest::data_dir).is_some_and(|dir| dir != paths.data)
+        self.manifest.as_ref().is_some_and(|file| file.data_dir().as_ref() != Some(&paths.data))
     }
 
     /// Whether kubeadm's pod would start an empty cluster in the place of this one.
@@ -169,8 +185,15 @@ mod tests {
             image: String::new(),
             arguments: Arguments::default(),
         };
-        let mut kubeadm = Kubeadm::new(args, Duration::ZERO);
+        let mut kubeadm = Kubeadm::new(args.clone(), dir.path(), Duration::ZERO);
         assert_eq!(kubeadm.manifest(), ManifestFact::Stock);
+
+        fs::write(&file, "spec: [").unwrap();
+        assert_eq!(kubeadm.manifest(), ManifestFact::Stock);
+        // Without an earlier reading, the keeper waits and can say why.
+        let mut restarted = Kubeadm::new(args, dir.path(), Duration::ZERO);
+        assert_eq!(restarted.manifest(), ManifestFact::BrieflyAbsent);
+        assert!(restarted.error.unwrap().contains("not valid YAML"));
 
         // A link to itself makes every call fail with another error than ENOENT.
         fs::remove_file(&file).unwrap();

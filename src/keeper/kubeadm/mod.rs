@@ -1,4 +1,5 @@
 //! The keeper on a node whose etcd was set up by kubeadm. See `docs/design/kubeadm.md`.
 
+pub mod data_dir;
 pub mod facts;
 pub mod table;

@@ -42,14 +42,20 @@ impl Keeper {
         let facts = kubeadm.facts(&self.paths, &self.file.state, self.order.as_ref());
         let (custody, names_other_data) =
             (table::decide(&facts), kubeadm.names_other_data(&self.paths));
-        if std::mem::replace(&mut kubeadm.was_stopped, facts.manifest == ManifestFact::Absent)
-            && custody != Custody::Stop
-        {
-            tracing::info!("exiting, so that a data directory that was replaced is mounted again");
+        kubeadm.was_stopped |= facts.manifest == ManifestFact::Absent;
+        if (kubeadm.was_stopped || kubeadm.data_dir.is_moved()) && custody != Custody::Stop {
+            tracing::info!("exiting, so that the data directory is mounted again");
             return Some(Next::Exit(ExitCode::SUCCESS));
         }
         let reason = match custody {
-            Custody::Stop => KeeperReason::ManifestMissing,
+            Custody::Stop => {
+                let detail = kubeadm.error.clone().unwrap_or_default();
+                return Some(self.wait(
+                    KeeperPhase::Waiting,
+                    KeeperReason::ManifestMissing,
+                    &detail,
+                ));
+            }
             Custody::Hold | Custody::Adopt => {
                 // The request is recorded first, so that it is not carried out again after a
                 // reboot.
@@ -96,7 +102,7 @@ impl Keeper {
         kubeadm.failing_since.take_if(|_| !is_failing);
     }
 
-    /// Stops etcd if the manifest is gone or names other data, or the member is to be released.
+    /// Stops etcd if the manifest is gone, the data is replaced, or the member is to be released.
     pub(super) fn check_custody(&mut self, running: &Running) -> ControlFlow<StopCause> {
         let Some(kubeadm) = &mut self.kubeadm else { return Continue(()) };
         let (order, state) = (self.order.as_ref(), &self.file.state);
@@ -114,6 +120,13 @@ impl Keeper {
         if kubeadm.names_other_data(&self.paths) {
             return Break(StopCause::Stop(KeeperReason::ManifestMismatch));
         }
+        if kubeadm.data_dir.is_moved()
+            || running.was_ready && kubeadm.data_dir.is_member_replaced(running.etcd.pid())
+        {
+            tracing::warn!("etcd's data was moved away while it ran");
+            return Break(StopCause::Stop(KeeperReason::ForeignData));
+        }
+        kubeadm.was_stopped |= facts.manifest == ManifestFact::Absent;
         if running.was_ready {
             kubeadm.failing_since = None;
         }
@@ -182,11 +195,12 @@ impl Keeper {
         self.finish_stop(after)
     }
 
-    /// The kubelet needs the API to replace the stand-in, so a sole member keeps serving its relay
-    /// until kubeadm's etcd is there.
+    /// The kubelet needs the API to replace the stand-in, so a member without which there is no
+    /// quorum keeps serving until kubeadm's etcd is there.
     fn start_private(&self, order: &Order) -> Option<Child> {
-        let kubeadm =
-            self.kubeadm.as_ref().filter(|_| self.file.state.known_endpoints.len() == 1)?;
+        // The list is empty until the first poll after etcd's start has succeeded.
+        let is_needed = self.file.state.known_endpoints.len() <= 2;
+        let kubeadm = self.kubeadm.as_ref().filter(|_| is_needed)?;
         let start = Start::Data(InitialCheck::Off);
         let flags = kubeadm.flags(order, self.version.as_ref()?, &start, Listeners::Private, 0);
         Child::spawn(&self.args.etcd, &flags.ok()?, None, Environment::Inherited)

@@ -10,15 +10,20 @@ use crate::support::kubeadm::LIMIT;
 use crate::support::on_node::OPERATOR;
 
 const MANIFEST: &str = "/etc/kubernetes/manifests/etcd.yaml";
+const RESTORE: &str = "etcdutl snapshot restore /var/lib/snapshot.db --data-dir";
 
 fn shell(node: &Node, script: &str) -> String {
     node::exec(node, &["sh", "-ec", script]).unwrap()
 }
 
+fn until_etcd_stops(fixture: &Fixture, node: &Node) {
+    fixture.until("etcd stops", LIMIT, || faults::find(node, Process::Etcd).unwrap().is_empty());
+}
+
 /// Runs `script` while `etcd.yaml` is moved away, which stops etcd.
 fn while_stopped(fixture: &Fixture, node: &Node, script: &str) {
     shell(node, &format!("mv {MANIFEST} /etc/kubernetes/"));
-    fixture.until("etcd stops", LIMIT, || faults::find(node, Process::Etcd).unwrap().is_empty());
+    until_etcd_stops(fixture, node);
     shell(node, &format!("{script}; mv /etc/kubernetes/etcd.yaml {MANIFEST}"));
 }
 
@@ -43,14 +48,38 @@ fn a_restore_into_another_directory_stops_the_keepers_etcd_and_ends_with_a_local
     let node = &fixture.bed.options().all()[0];
     save_snapshot(&fixture, node);
 
-    shell(node, "etcdutl snapshot restore /var/lib/snapshot.db --data-dir=/var/lib/restored");
+    shell(node, &format!("{RESTORE}=/var/lib/restored"));
     shell(node, &format!("sed -i 's|path: /var/lib/etcd$|path: /var/lib/restored|' {MANIFEST}"));
     until_keeper_names_the_way_out(&fixture, node);
-    assert!(faults::find(node, Process::Etcd).unwrap().is_empty());
+    until_etcd_stops(&fixture, node);
 
-    shell(node, &format!("/{OPERATOR}/bin/keeper release --local"));
+    let release = format!("/{OPERATOR}/bin/keeper release --local");
+    shell(node, &format!("sed -i 's|--data-dir=/var/lib/etcd|--data-dir=/typo|' {MANIFEST}"));
+    let refusal = node::exec(node, &["sh", "-c", &release]).unwrap_err().to_string();
+    assert!(refusal.contains("empty cluster"), "{refusal}");
+    shell(node, &format!("sed -i 's|--data-dir=/typo|--data-dir=/var/lib/etcd|' {MANIFEST}"));
+
+    shell(node, &release);
+    // The other test waits for the kubelet, which takes 2 min without an API.
     fixture.power_cut_and_back();
     assert_has_backup(&fixture);
+}
+
+#[test]
+fn no_write_goes_to_data_that_was_moved_away_under_the_running_etcd() {
+    let fixture = Fixture::adopted(1);
+    let node = &fixture.bed.options().all()[0];
+
+    shell(node, "mv /var/lib/etcd/member /var/lib/member");
+    until_etcd_stops(&fixture, node);
+    shell(node, "mv /var/lib/member /var/lib/etcd/member");
+    fixture.until_api_servers_are_ready();
+
+    save_snapshot(&fixture, node);
+    shell(node, &format!("{RESTORE}=/var/lib/restored"));
+    shell(node, "mv /var/lib/etcd /var/lib/etcd.old; mv /var/lib/restored /var/lib/etcd");
+    until_keeper_names_the_way_out(&fixture, node);
+    until_etcd_stops(&fixture, node);
 }
 
 #[test]
@@ -72,9 +101,8 @@ fn the_manifest_is_moved_and_edited_and_a_restore_by_hand_ends_with_a_local_rele
     fixture.until_adopted(1, LIMIT);
 
     save_snapshot(&fixture, node);
-    let restore = "mv /var/lib/etcd /var/lib/etcd.old; etcdutl snapshot restore \
-        /var/lib/snapshot.db --data-dir=/var/lib/etcd";
-    while_stopped(&fixture, node, restore);
+    let restore = format!("mv /var/lib/etcd /var/lib/etcd.old; {RESTORE}=/var/lib/etcd");
+    while_stopped(&fixture, node, &restore);
     until_keeper_names_the_way_out(&fixture, node);
 
     println!("{}", shell(node, &format!("/{OPERATOR}/bin/keeper release --local")));

@@ -42,6 +42,11 @@ pub(super) enum LocalError {
          into it first, or run `kubeadm reset` and join the node again"
     )]
     NoData(PathBuf),
+    #[error(
+        "--data-dir in {0} is not in a hostPath volume, so kubeadm's pod would start an empty \
+         cluster; make it match the volume's mountPath"
+    )]
+    NotOnNode(PathBuf),
 }
 
 impl LocalArgs {
@@ -57,7 +62,8 @@ impl LocalArgs {
             say("kubeadm's own pod runs etcd on this node already.");
             return Ok(());
         }
-        if let Some(data) = manifest.data_dir().filter(|data| !data.join("member/wal").is_dir()) {
+        let data = manifest.data_dir().ok_or_else(|| LocalError::NotOnNode(file.clone()))?;
+        if !data.join("member/wal").is_dir() {
             return Err(LocalError::NoData(data));
         }
         // This comes first, or the agent would undo the rest. A full disk must not block it.
