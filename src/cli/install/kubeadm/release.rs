@@ -99,8 +99,12 @@ async fn release_cluster(
 /// The EtcdMembers of a datastore are not garbage-collected.
 async fn delete_members(client: &Client, namespace: &str) -> Result<(), InstallError> {
     let api = Api::<EtcdMember>::namespaced(client.clone(), namespace);
-    let members = objects::list(api.clone(), CLUSTER_LABEL).await;
-    for member in members.map_err(InstallError::api("cannot list the EtcdMembers"))? {
+    let members = match objects::list(api.clone(), CLUSTER_LABEL).await {
+        // An earlier run has removed the CRD.
+        Err(kube::Error::Api(status)) if status.code == 404 => return Ok(()),
+        members => members.map_err(InstallError::api("cannot list the EtcdMembers"))?,
+    };
+    for member in members {
         let status = member.status.as_ref().and_then(|status| status.kubeadm.as_ref());
         if member.spec.kubeadm.is_some() && status.is_none_or(|status| !status.installed) {
             let deleted = api.delete(&member.name_any(), &DeleteParams::default()).await;
