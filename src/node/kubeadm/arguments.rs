@@ -26,7 +26,8 @@ pub enum Listeners {
     /// At the addresses in kubeadm's manifest, and on a loopback port for the relay.
     Public,
     /// Only on loopback, for the relay. kubeadm's etcd can then open all its ports, and waits for
-    /// the lock on the database instead of exiting. This works only for a sole member.
+    /// the lock on the database instead of exiting. It still reaches its peers, because
+    /// it opens those connections itself.
     Private,
 }
 

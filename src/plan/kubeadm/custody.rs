@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use super::preflight::{leave_to_kubeadm, long_pause, refuse, too_long};
+use super::preflight::{leave_to_kubeadm, long_pause, refuse};
 use crate::base::quorum::{may_be_down, voluntary};
 use crate::base::{is_agent_available, is_caught_up, leads, listed, move_leader};
 use crate::{
@@ -132,11 +132,6 @@ fn adopt(o: &Observed, kubeadm: &Kubeadm, members: &[ListedMember], own: Own<'_>
 }
 
 fn release(o: &Observed, kubeadm: &Kubeadm, members: &[ListedMember], own: Own<'_>) -> Plan {
-    if members.len() == 2 && !kubeadm.allows_pause {
-        return too_long(
-            "the kubelet needs it to replace a pod, and one of two members is no quorum",
-        );
-    }
     let others: Vec<&ListedMember> = members.iter().filter(|it| it.id != own.member.id).collect();
     obstacle(o, kubeadm, members, own).unwrap_or_else(|| {
         if leads(own.member) && !others.is_empty() {

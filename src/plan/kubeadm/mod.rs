@@ -17,8 +17,8 @@ use crate::{
 
 /// The pause of the API apart from opening the database: the drain, etcd's start and its election.
 const BASE_PAUSE: Duration = Duration::from_secs(2);
-/// How many bytes of its database etcd opens in a second.
-const OPENED_PER_SECOND: u64 = 256 << 20;
+/// How many bytes of its database etcd opens in a second, if it also reads a WAL of that size.
+const OPENED_PER_SECOND: u64 = 128 << 20;
 
 /// For how long the API is expected to pause while one member restarts.
 #[must_use]

@@ -126,18 +126,13 @@ fn unhealthy(members: &[ListedMember]) -> Option<Plan> {
 pub(super) fn long_pause(o: &Observed, kubeadm: &Kubeadm) -> Option<Plan> {
     let seconds = pause(o).as_secs();
     (pause(o) > LONGEST_PAUSE && !kubeadm.allows_pause).then(|| {
-        too_long(&format!("no quorum remains while a member restarts, for about {seconds} s"))
+        let message = format!(
+            "the API would pause: no quorum remains while a member restarts, for about {seconds} \
+             s; accept that with --allow-pause (spec.kubeadm.allowPause), or use three \
+             control-plane nodes"
+        );
+        Plan::hold(HoldReason::PauseTooLong, message)
     })
-}
-
-pub(super) fn too_long(why: &str) -> Plan {
-    Plan::hold(
-        HoldReason::PauseTooLong,
-        format!(
-            "the API would pause: {why}; accept that with --allow-pause (spec.kubeadm.allowPause), \
-             or use three control-plane nodes"
-        ),
-    )
 }
 
 pub(super) fn refuse(why: String) -> Plan {

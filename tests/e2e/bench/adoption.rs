@@ -14,8 +14,9 @@ fn pause_of_one_node() {
         seed_data::fill(&fixture, &endpoint, megabytes);
         let adoption =
             fixture.under_workload(None, RATE, || drop(fixture.adopt(&["--allow-pause"])));
+        println!("== {megabytes} MB, adopt: {adoption}");
         let release = fixture.under_workload(None, RATE, || fixture.release(&["--allow-pause"]));
-        println!("== {megabytes} MB, adopt: {adoption}\n== {megabytes} MB, release: {release}");
+        println!("== {megabytes} MB, release: {release}");
         assert!(adoption.discrepancies.is_empty() && release.discrepancies.is_empty());
     }
 }

@@ -63,4 +63,20 @@ fn one_node_is_checked_adopted_and_released() {
         assert_eq!(fixture.manifests(), manifests);
         fixture.assert_left_to_kubeadm(node);
     }
+
+    fixture.until("the CRDs are gone", LIMIT, || {
+        fixture.bed.kubectl(&["get", "crds", "-o", "name"]).is_ok_and(|crds| crds.trim().is_empty())
+    });
+    fixture.release(&[]);
+}
+
+#[test]
+fn two_nodes_are_adopted_and_released() {
+    let fixture = Fixture::kubeadm(2);
+    let (manifests, before) = (fixture.manifests(), fixture.untouched());
+
+    assert_unnoticed("adopt", &fixture.under_workload(None, RATE, || drop(fixture.adopt(&[]))));
+    assert_unnoticed("release", &fixture.under_workload(None, RATE, || fixture.release(&[])));
+
+    assert_eq!((fixture.manifests(), fixture.untouched().members), (manifests, before.members));
 }
