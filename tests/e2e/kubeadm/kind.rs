@@ -50,5 +50,6 @@ fn a_node_comes_back_with_another_address() {
     fixture.until("the API serves the same data", LIMIT, || {
         fixture.bed.kubectl(&[&server, "get", "configmap", "before", "-n", "kube-system"]).is_ok()
     });
-    assert!(fixture.is_held(&moved));
+    assert!(fixture.has_stand_in(&moved));
+    fixture.bed.kubectl(&[&server, "create", "configmap", "after"]).unwrap();
 }

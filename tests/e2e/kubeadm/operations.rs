@@ -1,5 +1,7 @@
 //! The operator's features on an adopted cluster.
 
+use std::time::Duration;
+
 use etcd_operator_bed::faults::{self, Process};
 use serde_json::json;
 
@@ -8,7 +10,7 @@ use crate::support::backups::{assert_has_backup, create_marker};
 use crate::support::kubeadm::LIMIT;
 use crate::support::objects::{NAMESPACE, kubectl, object, status};
 use crate::support::on_node::recover;
-use crate::support::space::{are_small, churn, compact, create, fill};
+use crate::support::space::{are_small, churn, compact, create, fill, revision, sizes};
 use crate::support::workload::{RATE, assert_unnoticed};
 
 /// Takes a backup between two markers, waits for its drill, and returns its path on its node.
@@ -93,10 +95,19 @@ fn databases_are_defragmented_and_a_full_one_takes_writes_again() {
     let fixture = Fixture::kubeadm_customized(3);
     fixture.adopt(&[]);
 
+    // The compaction of such large values stalls etcd by itself, so it is not measured.
+    fixture.patch_spec(&json!({"etcd": {"defragment": "Never"}}));
     churn(&fixture, 300);
-    assert!(!are_small(&fixture));
+    let old = revision(&fixture);
+    // A watch that moves to another member needs the revisions since its last progress
+    // notification. The API servers compact only what is 5 min old.
+    std::thread::sleep(Duration::from_secs(6));
+    compact(&fixture, old);
+    fixture.until("each database is mostly unused", LIMIT, || {
+        sizes(&fixture).iter().filter(|(size, used)| *size > 200 && *used < 50).count() == 3
+    });
     let defragmentation = fixture.under_workload(None, RATE, || {
-        compact(&fixture);
+        fixture.patch_spec(&json!({"etcd": {"defragment": "Auto"}}));
         fixture.until("each database is defragmented", LIMIT, || are_small(&fixture));
     });
     assert_unnoticed("defragment", &defragmentation);

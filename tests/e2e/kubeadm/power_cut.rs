@@ -42,8 +42,11 @@ fn cut_power(fixture: &Fixture) {
 
 fn kill_agents(fixture: &Fixture) {
     for node in &fixture.bed.options().all() {
-        // The agent may still be down after the last step.
-        let _ = faults::signal(node, Process::Agent, Signal::Kill);
+        // The agent may still be down after the step before, and is gone at the end of a release.
+        fixture.until("the agent is killed", LIMIT, || {
+            faults::signal(node, Process::Agent, Signal::Kill).is_ok()
+                || fixture.files(node, "etc/kubernetes/manifests").len() == 4
+        });
     }
     // A new pod has no restart backoff, which would add up to minutes.
     let delete = ["delete", "pods", "-n", NAMESPACE, "--selector", AGENTS, "--wait=false"];

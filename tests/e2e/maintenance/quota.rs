@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use crate::support::runbook::Runbook;
-use crate::support::space::{are_small, churn, compact, create, fill, sizes};
+use crate::support::space::{are_small, churn, compact, create, fill, revision, sizes};
 use crate::support::{Fixture, assert_clean};
 use etcd_operator_bed::layout::Node;
 use serde_json::json;
@@ -40,7 +40,7 @@ fn databases_shrink_under_load_and_a_full_one_takes_writes_again_by_itself() {
         Some(3),
         |_| {},
         || {
-            compact(&fixture);
+            compact(&fixture, revision(&fixture));
             fixture.until("each database is defragmented", LIMIT, || are_small(&fixture));
         },
     );

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use etcd_operator_bed::layout::Node;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::Fixture;
 
@@ -62,10 +62,13 @@ pub fn fill(fixture: &Fixture) {
     });
 }
 
-/// Compacts all old revisions, as the API servers do every 5 min.
-pub fn compact(fixture: &Fixture) {
-    let endpoint = format!("https://{}:2379", fixture.bed.options().all()[0].ip());
-    let text = fixture.bed.etcdctl(&endpoint, &["get", "no-such-key", "-w", "json"]).unwrap();
-    let revision = serde_json::from_str::<Value>(&text).unwrap()["header"]["revision"].to_string();
-    fixture.bed.etcdctl(&endpoint, &["compact", &revision]).unwrap();
+/// The current revision.
+#[must_use]
+pub fn revision(fixture: &Fixture) -> i64 {
+    fixture.endpoint_status(&fixture.endpoints()[0])["header"]["revision"].as_i64().unwrap()
+}
+
+/// Compacts the revisions before this one, as the API servers do every 5 min.
+pub fn compact(fixture: &Fixture, revision: i64) {
+    fixture.bed.etcdctl(&fixture.endpoints()[0], &["compact", &revision.to_string()]).unwrap();
 }

@@ -359,9 +359,11 @@ impl Client {
                 ledger.objects.get(name)
             ));
         }
+        // A cache is also initialized when its CRD is installed again, as by a second adoption.
         let relisted = self
             .initializations
             .iter()
+            .filter(|(series, _)| !series.contains("etcd.database.coreos.com"))
             .filter(|(series, count)| initializations.get(*series) != Some(count))
             .count();
         found.extend((relisted > 0).then(|| format!("{relisted} watch caches listed again")));
