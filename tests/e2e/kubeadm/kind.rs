@@ -42,9 +42,7 @@ fn a_node_comes_back_with_another_address() {
     let moved = fixture.bed.readdress(node).unwrap();
     assert_eq!(moved.ip(), address);
     let config = "--config=/etc/kubernetes/kubeadm.yaml";
-    fixture.until("the node has booted, and renews the certificate", LIMIT, || {
-        fixture.bed.kubeadm(&moved, &["init", "phase", "certs", "apiserver", config]).is_ok()
-    });
+    fixture.run_kubeadm(&moved, &["init", "phase", "certs", "apiserver", config]);
 
     let server = format!("--server=https://{address}:6443");
     fixture.until("the API serves the same data", LIMIT, || {

@@ -5,9 +5,10 @@ pub(crate) mod release;
 
 use std::fs;
 use std::path::Path;
+use std::time::Duration;
 
 use crate::bed::Bed;
-use crate::cmd::progress;
+use crate::cmd::{progress, wait_for};
 use crate::error::{At, Result};
 use crate::layout::{Node, write};
 use crate::{binaries, images, node};
@@ -19,6 +20,8 @@ pub(crate) const SCRIPTS: [(&str, &str); 2] = [
 ];
 /// kubeadm's configuration on a node's disk. `kubeadm reset` leaves it there.
 const CONFIG: &str = "etc/kubernetes/kubeadm.yaml";
+const KUBEADM: &str = "/usr/local/bin/kubeadm";
+const BOOT_LIMIT: Duration = Duration::from_secs(60);
 
 impl Bed {
     /// Runs `kubeadm init` on the first node, and `kubeadm join` on the others.
@@ -32,7 +35,15 @@ impl Bed {
 
     /// Runs kubeadm on a node and returns its standard output.
     pub fn kubeadm(&self, node: &Node, args: &[&str]) -> Result<String> {
-        node::exec(node, &[&["/usr/local/bin/kubeadm"], args].concat())
+        // The node may have just been switched on.
+        wait_for("the node's containerd", BOOT_LIMIT, "its var/log/containerd.log", || {
+            node::exec(
+                node,
+                &["test", "-x", KUBEADM, "-a", "-S", "/run/containerd/containerd.sock"],
+            )
+            .map_err(|error| error.to_string())
+        })?;
+        node::exec(node, &[&[KUBEADM], args].concat())
     }
 
     /// Creates a cluster on this node, and copies its credentials to the host.
