@@ -1,7 +1,6 @@
 //! A real kube-apiserver and real etcd members on loopback. All files are in one temporary
 //! directory, and each process is killed when its handle is dropped.
 
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -28,7 +27,7 @@ pub const NODE: &str = "cp1";
 pub const CLUSTER: &str = "kube-etcd";
 
 pub fn free_port() -> u16 {
-    TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
+    crate::ports::reserve(1)
 }
 
 /// Stands in for the controller's etcd CA.

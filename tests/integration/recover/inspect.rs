@@ -126,7 +126,7 @@ fn verdict(files: &[&str]) -> Value {
 fn inspect_picks_the_most_advanced_node_and_reports_possible_loss() {
     let dir = tempfile::tempdir().unwrap();
     let root = dir.path();
-    let port = || std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    let port = || crate::ports::reserve(1);
     let urls = [(); 3]
         .map(|()| (format!("http://127.0.0.1:{}", port()), format!("http://127.0.0.1:{}", port())));
     let all: Vec<Etcd> = NODES.iter().map(|node| etcd(root, node, &urls)).collect();

@@ -26,22 +26,22 @@ pub(super) fn init(node: &Node, options: &Options, version: &str) -> String {
         // A kubelet with a wrong configuration would be awaited for 4 min.
         "timeouts": { "kubeletHealthCheck": "60s" },
     });
-    let mut cluster = json!({
+    let quota = json!({ "name": "quota-backend-bytes", "value": (512 << 20).to_string() });
+    let (keys, etcd_arguments) =
+        if options.customized { ("ECDSA-P256", vec![quota]) } else { ("RSA-2048", Vec::new()) };
+    let cluster = json!({
         "apiVersion": API_VERSION,
         "kind": "ClusterConfiguration",
         "kubernetesVersion": version,
         "imageRepository": REPOSITORY,
         "certificatesDir": format!("/{}", certificates_dir(options)),
+        "encryptionAlgorithm": keys,
+        "etcd": { "local": { "extraArgs": etcd_arguments } },
         "controlPlaneEndpoint": format!("{LB_IP}:{API_PORT}"),
         "networking": { "serviceSubnet": SERVICE_CIDR },
         "dns": { "disabled": true },
         "proxy": { "disabled": true },
     });
-    if options.customized {
-        let quota = json!({ "name": "quota-backend-bytes", "value": (512 << 20).to_string() });
-        cluster["etcd"] = json!({ "local": { "extraArgs": [quota] } });
-        cluster["encryptionAlgorithm"] = json!("ECDSA-P256");
-    }
     let kubelet = json!({
         "apiVersion": "kubelet.config.k8s.io/v1beta1",
         "kind": "KubeletConfiguration",
