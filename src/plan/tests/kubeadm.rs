@@ -188,3 +188,31 @@ fn a_release_does_not_end_while_a_node_without_a_seat_is_adopted() {
     members(&mut o).pop();
     holds(&o, HoldReason::AdoptionRefused, "cp3 has the operator's pods");
 }
+
+#[test]
+fn a_dead_member_is_removed_only_once_its_node_is_deleted() {
+    let mut o = adopted();
+    let removal = |o: &Observed| {
+        let Etcd::Known { members, .. } = &o.etcd else { unreachable!() };
+        crate::kubeadm::membership::remove_deleted(o, members)
+    };
+    o.seats[2].down_since = Some(EPOCH);
+    kubeadm(&mut o).deleted = [name(3)].into();
+    assert_eq!(removal(&o), None, "the member is healthy");
+
+    members(&mut o)[2].health = EtcdHealth::Unknown;
+    let step = Step::RemoveMember { node: name(3), member: id(3), cause: RemovalCause::NodeLost };
+    assert_eq!(removal(&o), Some(Plan::Do(step)));
+
+    let changes: [fn(&mut Observed); 4] = [
+        |o| kubeadm(o).deleted.clear(),
+        |o| kubeadm(o).is_cluster_api = true,
+        |o| o.seats[2].down_since = Some(NOW),
+        |o| members(o)[1].health = EtcdHealth::Unknown,
+    ];
+    for (number, change) in changes.into_iter().enumerate() {
+        let mut changed = o.clone();
+        change(&mut changed);
+        assert_eq!(removal(&changed), None, "change {number}");
+    }
+}
