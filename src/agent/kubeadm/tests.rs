@@ -78,7 +78,7 @@ fn the_files_go_after_a_reset_and_stay_during_a_restore_by_hand() {
     fixture.apply().unwrap();
     assert!(fixture.paths().keeper().exists() && fixture.paths().order().exists());
 
-    // A link to itself makes the look for the marker fail with another error than ENOENT.
+    // A link to itself makes `stat` of the marker fail with an error other than ENOENT.
     fs::write(file(&fixture.agent.args), stock).unwrap();
     let marker = fixture.paths().with_kubeadm(&fixture.agent.args.data_root).marker();
     std::os::unix::fs::symlink(&marker, &marker).unwrap();

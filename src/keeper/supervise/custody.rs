@@ -126,7 +126,9 @@ impl Keeper {
             tracing::warn!("etcd's data was moved away while it ran");
             return Break(StopCause::Stop(KeeperReason::ForeignData));
         }
-        kubeadm.was_stopped |= facts.manifest == ManifestFact::Absent;
+        // A keeper that was upgraded beside its running etcd has no earlier reading of the file.
+        let is_unreadable = kubeadm.error.is_some();
+        kubeadm.was_stopped |= facts.manifest == ManifestFact::Absent && !is_unreadable;
         if running.was_ready {
             kubeadm.failing_since = None;
         }
@@ -137,6 +139,7 @@ impl Keeper {
             self.save("etcd's readiness");
         }
         match table::decide(&facts) {
+            Custody::Stop if is_unreadable => Continue(()),
             Custody::Stop => Break(StopCause::Stop(KeeperReason::ManifestMissing)),
             Custody::Release => Break(StopCause::Release),
             Custody::Hold | Custody::Adopt | Custody::StandAside => Continue(()),
