@@ -35,7 +35,8 @@ part() {
     [[ " ${parts[*]:-$name} " == *" $name "* ]] || return 0
     local code=0
     printf '\n== %s: cargo mutants %s\n' "$name" "$*"
-    cargo mutants --output "$out/$name" --jobs 1 "$@" || code=$?
+    # Only the unit tests: the keeper's others need a real etcd, and without --lib each mutant is compiled twice.
+    cargo mutants --output "$out/$name" --jobs 1 --cargo-arg=--lib "$@" || code=$?
     local found=$out/$name/mutants.out
     local caught missed unviable
     # A mutant that hangs its test was found out as well.
@@ -48,8 +49,7 @@ part() {
 }
 
 part plan --package etcd-operator-plan "${files[@]}"
-# Only the unit tests: the others need a real etcd.
-part keeper --package etcd-operator-keeper --file 'src/keeper/*/table.rs' -- --lib
+part keeper --package etcd-operator-keeper --file 'src/keeper/*/table.rs'
 
 printf '\n'
 printf '%s\n' "${summary[@]}"

@@ -1,0 +1,166 @@
+//! Who runs the members: their adoption, their release, and the rollout of a changed manifest.
+
+use super::*;
+
+#[test]
+fn a_long_pause_of_a_sole_member_needs_consent() {
+    let mut o = cluster(&[PREPARED]);
+    let step = Step::AdoptMember { node: name(1), restart: Restart::Overruled };
+    does(&o, step.clone());
+    o.space.databases =
+        vec![Database { member: id(1), size: 4 << 30, in_use: 4 << 30, quota: 8 << 30 }];
+    holds(&o, HoldReason::PauseTooLong, "--allow-pause");
+    kubeadm(&mut o).allows_pause = true;
+    does(&o, step);
+}
+
+#[test]
+fn nothing_is_adopted_before_a_backup_and_equal_hashes() {
+    let mut o = cluster(&[PREPARED, PREPARED, PREPARED]);
+    o.stores = Stores::NotCompared;
+    kubeadm(&mut o).backup = Backup::None;
+    does(&o, Step::BackUp { node: name(2) });
+    kubeadm(&mut o).backup = Backup::Pending;
+    waits(&o, WaitFor::AdoptionBackup);
+    kubeadm(&mut o).backup = Backup::Taken;
+    does(&o, Step::CompareStores);
+    o.stores = Stores::Compared { same: vec![id(1), id(2)], other: vec![id(3)], down: Vec::new() };
+    holds(&o, HoldReason::HashMismatch, "differ");
+}
+
+#[test]
+fn members_are_adopted_one_at_a_time_and_the_leader_last() {
+    does(&cluster(&[PREPARED, PREPARED, PREPARED]), adopt(2));
+    waits(&cluster(&[PREPARED, Custody::Adopting, PREPARED]), WaitFor::MemberHandOver);
+    let mut o = cluster(&[PREPARED, Custody::Adopted, PREPARED]);
+    does(&o, adopt(3));
+    kubeadm(&mut o).requested_at = Some(NOW - secs(30));
+    waits(&o, WaitFor::MembersSettle);
+    does(&cluster(&[PREPARED, Custody::Adopted, Custody::Adopted]), adopt(1));
+}
+
+#[test]
+fn a_failure_on_one_node_stops_the_others() {
+    let mut o = cluster(&[PREPARED, PREPARED, PREPARED]);
+    kubeadm(&mut o).nodes[2].failure = Some(("etcd exited".into(), NOW - secs(100)));
+    holds(&o, HoldReason::AdoptionFailed, "on cp3, etcd exited");
+}
+
+#[test]
+fn an_upgrade_is_rolled_out_once_kubeadm_has_done_all_nodes() {
+    let mut o = adopted();
+    for node in &mut kubeadm(&mut o).nodes[..2] {
+        (node.custody, node.image) = (Custody::Outdated, "etcd:3.6".into());
+    }
+    waits(&o, WaitFor::KubeadmChanges);
+    kubeadm(&mut o).nodes[2].image = "etcd:3.6".into();
+    does(&o, release(2));
+    kubeadm(&mut o).changed_at = NOW - secs(200);
+    waits(&o, WaitFor::KubeadmChanges);
+}
+
+#[test]
+fn a_release_unseats_only_once_all_members_are_back() {
+    let mut o = adopted();
+    kubeadm(&mut o).goal = Goal::Release;
+    does(&o, release(2));
+    kubeadm(&mut o).nodes[1..].iter_mut().for_each(|node| node.custody = PREPARED);
+    assert!(matches!(plan(&o), Plan::Do(Step::MoveLeader { .. })));
+    kubeadm(&mut o).nodes[0].custody = PREPARED;
+    does(&o, Step::LeaveToKubeadm { node: name(2) });
+}
+
+#[test]
+fn nothing_is_adopted_until_every_node_is_prepared() {
+    let unprepared = Custody::Kubeadm { missing: Some("the image".into()) };
+    waits(&cluster(&[PREPARED, PREPARED, unprepared.clone()]), WaitFor::MembersPrepared);
+    waits(&cluster(&[PREPARED, Custody::Adopted, unprepared]), WaitFor::MembersPrepared);
+    waits(&cluster(&[PREPARED, Custody::Adopted, Custody::Unknown]), WaitFor::Agents);
+    let mut o = cluster(&[PREPARED, PREPARED, PREPARED]);
+    kubeadm(&mut o).nodes.pop();
+    waits(&o, WaitFor::Agents);
+}
+
+#[test]
+fn a_sole_member_is_compared_with_nothing() {
+    let mut o = cluster(&[PREPARED]);
+    o.stores = Stores::NotCompared;
+    does(&o, Step::AdoptMember { node: name(1), restart: Restart::Overruled });
+}
+
+#[test]
+fn an_unsupported_manifest_stops_a_release_only_where_the_keeper_runs_the_member() {
+    let mut o = cluster(&[Custody::Adopted, Custody::Adopted, unsupported(false)]);
+    holds(&o, HoldReason::AdoptionRefused, "on cp3");
+    kubeadm(&mut o).goal = Goal::Release;
+    does(&o, release(2));
+    kubeadm(&mut o).nodes[2].custody = unsupported(true);
+    holds(&o, HoldReason::AdoptionRefused, "on cp3");
+}
+
+#[test]
+fn a_member_is_restarted_only_if_its_agent_reports_and_the_others_form_a_quorum() {
+    let prepared = cluster(&[PREPARED, PREPARED, PREPARED]);
+    let mut o = prepared.clone();
+    o.nodes[1].readiness = Readiness::NotReady;
+    waits(&o, WaitFor::Agents);
+    let mut o = prepared.clone();
+    member(&mut o, 3).health = lagging(1_000, Some(1_000));
+    waits(&o, WaitFor::VotersHealthy);
+    let mut o = prepared;
+    o.seats[2].is_leaving = true;
+    holds(&o, HoldReason::ToleranceTooLow, "etcd on cp2 must be restarted");
+}
+
+#[test]
+fn the_next_member_waits_for_the_handover_and_the_time_to_settle() {
+    let mut o = cluster(&[PREPARED, Custody::Adopted, PREPARED]);
+    kubeadm(&mut o).requested_at = Some(NOW - ms(69_999));
+    waits(&o, WaitFor::MembersSettle);
+    assert!(matches!(plan(&o), Plan::Wait { requeue_after, .. }
+        if !requeue_after.is_zero() && requeue_after < crate::SLOW_REQUEUE));
+    kubeadm(&mut o).requested_at = Some(NOW - secs(70));
+    does(&o, adopt(3));
+}
+
+#[test]
+fn a_member_that_kubeadm_has_added_is_adopted_once_the_control_plane_is_quiet() {
+    let mut o = adopted();
+    kubeadm(&mut o).nodes[2].custody = PREPARED;
+    kubeadm(&mut o).backup = Backup::None;
+    does(&o, adopt(3));
+    kubeadm(&mut o).changed_at = NOW - secs(299);
+    waits(&o, WaitFor::KubeadmChanges);
+    kubeadm(&mut o).changed_at = EPOCH;
+    o.seats[2].is_leaving = true;
+    waits(&o, WaitFor::KubeadmChanges);
+}
+
+#[test]
+fn a_second_member_is_adopted_only_with_consent_because_a_third_usually_follows() {
+    let mut o = cluster(&[Custody::Adopted, PREPARED]);
+    kubeadm(&mut o).was_adopted = true;
+    waits(&o, WaitFor::KubeadmChanges);
+    kubeadm(&mut o).allows_pause = true;
+    does(&o, Step::AdoptMember { node: name(2), restart: Restart::Overruled });
+}
+
+#[test]
+fn a_leader_is_released_in_place_only_if_it_is_alone() {
+    let mut o = cluster(&[Custody::Adopted]);
+    kubeadm(&mut o).goal = Goal::Release;
+    does(&o, Step::ReleaseMember { node: name(1), restart: Restart::Overruled });
+    let mut o = cluster(&[Custody::Adopted, PREPARED]);
+    kubeadm(&mut o).goal = Goal::Release;
+    does(&o, Step::MoveLeader { from: id(1), to: id(2) });
+}
+
+#[test]
+fn databases_are_defragmented_only_once_the_keepers_run_all_members() {
+    let mut o = adopted();
+    o.space.defragment = crate::Defragment::Always;
+    o.space.databases = vec![Database { in_use: 1 << 20, ..database_for(id(2), 8) }];
+    does(&o, Step::Defragment { member: id(2) });
+    kubeadm(&mut o).nodes[2].custody = PREPARED;
+    does(&o, adopt(3));
+}

@@ -1,0 +1,55 @@
+//! The phase that the status reports.
+
+use etcd_operator_types::AdoptionPhase;
+
+use super::*;
+
+#[track_caller]
+fn is_in(o: &Observed, phase: AdoptionPhase) {
+    assert_eq!(crate::kubeadm::phase(o, &plan(o)), Some(phase));
+}
+
+#[test]
+fn a_check_is_complete_once_it_has_passed() {
+    let mut o = untouched(3);
+    is_in(&o, AdoptionPhase::Checking);
+    kubeadm(&mut o).goal = Goal::Check;
+    is_in(&o, AdoptionPhase::Checked);
+    foreign_member(&mut o);
+    is_in(&o, AdoptionPhase::Checking);
+}
+
+#[test]
+fn a_cluster_is_adopted_once_the_keepers_run_all_listed_members() {
+    is_in(&cluster(&[Custody::Adopted, PREPARED, Custody::Adopted]), AdoptionPhase::Adopting);
+    let mut o = cluster(&[Custody::Adopted, Custody::Adopted, Custody::Adopted]);
+    is_in(&o, AdoptionPhase::Adopted);
+    kubeadm(&mut o).goal = Goal::Check;
+    is_in(&o, AdoptionPhase::Adopted);
+    foreign_member(&mut o);
+    is_in(&o, AdoptionPhase::Adopting);
+}
+
+#[test]
+fn a_cluster_stays_adopted_while_kubeadm_runs_a_new_member() {
+    let mut o = adopted();
+    kubeadm(&mut o).nodes[2].custody = PREPARED;
+    is_in(&o, AdoptionPhase::Adopted);
+}
+
+#[test]
+fn a_release_is_complete_once_no_node_can_have_anything_of_the_operator() {
+    let mut released = untouched(3);
+    kubeadm(&mut released).goal = Goal::Release;
+    is_in(&released, AdoptionPhase::Released);
+    let changes: [fn(&mut Observed); 3] = [
+        |o| o.seats.push(seat(1)),
+        |o| kubeadm(o).nodes[2].is_installed = true,
+        |o| kubeadm(o).nodes[2].custody = Custody::Unknown,
+    ];
+    for change in changes {
+        let mut o = released.clone();
+        change(&mut o);
+        is_in(&o, AdoptionPhase::Releasing);
+    }
+}
