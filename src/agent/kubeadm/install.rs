@@ -80,7 +80,7 @@ impl Node<'_> {
         self.paths.kubeadm_flag().exists()
             && is_missing(&self.paths.marker())
             && is_missing(&self.paths.released_flag())
-            && !manifest::exists(&self.agent.args, self.cluster())
+            && manifest::on_disk(&self.agent.args, self.cluster()).is_ok_and(|it| it.is_none())
             && self.found.as_ref().is_ok_and(|found| !found.manifest.is_stand_in())
     }
 

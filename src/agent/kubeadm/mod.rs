@@ -209,12 +209,10 @@ impl<'a> Node<'a> {
         Ok((!is_busy || self.paths.released_flag().exists()) && !self.is_covered())
     }
 
-    /// A file that cannot be read may be the stand-in, which needs the keeper.
+    /// A file that cannot be read or parsed may be the stand-in, which needs the keeper.
     fn is_covered(&self) -> bool {
-        match Manifest::read(&file(&self.agent.args)) {
-            Ok(manifest) => manifest.is_some_and(|manifest| manifest.is_stand_in()),
-            Err(error) => matches!(error, ManifestError::Io(_)),
-        }
+        Manifest::read(&file(&self.agent.args))
+            .map_or(true, |manifest| manifest.is_some_and(|manifest| manifest.is_stand_in()))
     }
 
     fn state(&self) -> Result<State, Problem> {

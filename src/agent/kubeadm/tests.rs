@@ -105,6 +105,15 @@ fn no_pod_comes_back_after_a_local_release() {
 }
 
 #[test]
+fn the_keeper_stays_while_a_typo_hides_whether_the_stand_in_runs() {
+    let fixture = Fixture::installed();
+    fs::write(fixture.paths().released_flag(), "").unwrap();
+    fs::write(file(&fixture.agent.args), "spec: [").unwrap();
+    fixture.apply().unwrap();
+    assert!(manifest::exists(&fixture.agent.args, "kube-etcd"));
+}
+
+#[test]
 fn an_archive_leaves_the_directory_that_kubeadm_wipes() {
     let fixture = Fixture::installed();
     let paths = fixture.paths().with_kubeadm(&fixture.agent.args.data_root);
