@@ -81,6 +81,7 @@ pub(super) async fn remove(client: &Client, installed: &Installed) -> Result<(),
     if existing.is_empty() {
         return Ok(());
     }
+    let kept = kept_secret(client, installed).await?;
     for id in &existing {
         if id.kind == "CustomResourceDefinition" {
             let consent =
@@ -94,16 +95,20 @@ pub(super) async fn remove(client: &Client, installed: &Installed) -> Result<(),
         count(existing.len(), "object")
     ));
     let crds: String = used_crds.iter().map(|id| format!(", CRD {}", id.name)).collect();
-    let client_certificate = Id::new("v1", "Secret", Some(namespace), DEFAULT_CA_SECRET);
-    let secret = if installed.kubeadm_pki().is_none() {
-        "the CA's Secret, "
-    } else if objects::get(client, &client_certificate).await?.is_some() {
-        &format!("the client certificate in Secret {DEFAULT_CA_SECRET}, ")
-    } else {
-        ""
-    };
-    say(&format!("Kept: {secret}the namespace, all files on the nodes{crds}"));
+    say(&format!("Kept: {kept}the namespace, all files on the nodes{crds}"));
     Ok(())
+}
+
+/// The Secret that stays, as the start of a list.
+async fn kept_secret(client: &Client, installed: &Installed) -> Result<String, InstallError> {
+    if installed.kubeadm_pki().is_none() {
+        return Ok("the CA's Secret, ".into());
+    }
+    let id = Id::new("v1", "Secret", Some(&installed.namespace), DEFAULT_CA_SECRET);
+    let secret = objects::get(client, &id).await?;
+    Ok(secret
+        .map(|_| format!("the client certificate in Secret {DEFAULT_CA_SECRET}, "))
+        .unwrap_or_default())
 }
 
 fn refusals(installed: &Installed) -> Vec<String> {
