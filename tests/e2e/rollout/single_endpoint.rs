@@ -35,8 +35,12 @@ fn the_only_member_that_an_api_server_lists_is_not_restarted() {
     let overrule = "etcd.database.coreos.com/overrule=ApiServerWouldLoseEtcd";
     kubectl(&fixture, &["annotate", "etcd", "kube-etcd", "-n", NAMESPACE, overrule]);
     fixture.until("the member is restarted", LIMIT, || {
-        faults::find(&node, Process::Etcd).unwrap() != before
+        let etcd = faults::find(&node, Process::Etcd).unwrap();
+        !etcd.is_empty() && etcd != before
     });
-    fixture.bed.wait_api().unwrap();
-    fixture.wait_for("Ready", LIMIT);
+    // The API servers had no etcd meanwhile, and the load balancer takes them back one by one.
+    fixture.until("the rollout is complete", LIMIT, || {
+        let wait = ["wait", "--for=condition=Ready", "-n", NAMESPACE, "etcd/kube-etcd"];
+        fixture.bed.kubectl(&wait).is_ok()
+    });
 }
