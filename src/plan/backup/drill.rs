@@ -247,6 +247,8 @@ mod tests {
             after(recently, State::Running { requested: None, report: None }),
             Action::Request
         );
+        let of_earlier = State::Running { requested: Some("drill-0".into()), report: None };
+        assert_eq!(after(recently, of_earlier), Action::Request);
         assert_eq!(after(recently, running(None)), Action::Wait);
         assert_eq!(after(recently, running(Some("drill-0"))), Action::Wait);
         assert_eq!(after(recently, running(Some("drill-1"))), Action::Finish(succeeded.clone()));

@@ -32,6 +32,12 @@ fn a_follower_is_asked_before_an_addition_and_the_leader_before_a_removal() {
 }
 
 #[test]
+fn a_backup_is_taken_before_kubeadms_pod_gets_a_member_back() {
+    let release = Step::ReleaseMember { node: name(3), restart: crate::Restart::WhileQuorum };
+    assert_eq!(cluster().decide(&release), Action::Request(name(1)));
+}
+
+#[test]
 fn a_backup_of_the_last_hour_counts_if_its_member_stays() {
     for (age, step, proceeds) in
         [(3599, remove(3), true), (3600, remove(3), false), (0, remove(1), false)]

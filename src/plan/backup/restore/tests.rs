@@ -102,14 +102,15 @@ fn a_restore_does_not_wait_for_a_lost_member() {
         restore.decide() == Step::Abandon(Failure::MemberLost)
     };
     assert!(!is_lost(Member { since: Some(NOW - 10 * MINUTE), ..voter("cp1") }));
-    assert!(!is_lost(unhealthy("cp1", MINUTE)));
-    assert!(is_lost(unhealthy("cp1", 3 * MINUTE)));
+    assert!(!is_lost(unhealthy("cp1", LOST_AFTER)));
+    assert!(is_lost(unhealthy("cp1", LOST_AFTER + MILLISECOND)));
     assert!(is_lost(voter("cp3")));
 }
 
 #[test]
 fn a_restore_times_out_until_the_agent_has_read_the_commit() {
     let late = |restore| Active { age: REPLACE_TIMEOUT + MILLISECOND, ..restore }.decide();
+    assert_eq!(Active { age: REPLACE_TIMEOUT, ..prepared() }.decide(), Step::Commit);
     assert_eq!(late(prepared()), Step::Abandon(Failure::TimedOut));
     assert_eq!(late(committed(Stage::Verified)), Step::Abandon(Failure::TimedOut));
     assert_eq!(late(committed(Stage::Replacing)), Step::Replacing);

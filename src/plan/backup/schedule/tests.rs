@@ -59,8 +59,22 @@ fn intervals_count_from_the_last_run_and_missed_runs_are_made_up_once() {
     assert_eq!(due(1_000, 200_000), Due::Since(ms(181_000)));
     assert_eq!(due(YEAR, 1_000), Due::Since(ms(1_000)), "the clock was a year ahead");
     assert_eq!(due(1_500, 1_000), Due::At(ms(61_000)), "another controller's clock is ahead");
+    assert_eq!(minutely.due(ms(0), Some(ms(0) + CLOCK_SKEW), ms(0)), Due::At(ms(60_000)));
     let daily = cron("@daily", None).unwrap();
     assert_eq!(daily.due(ms(0), Some(ms(YEAR)), ms(1_000)), Due::Since(ms(1_000)));
+    let midnight = time("1970-01-02T00:00:00Z");
+    assert_eq!(daily.due(ms(0), None, midnight), Due::Since(midnight));
+}
+
+#[test]
+fn the_first_backup_is_due_at_the_creation_and_the_next_after_a_success() {
+    let (created, success) = (ms(1_000), Some(ms(100_000_000)));
+    assert_eq!(Schedule::Once.first_after(created, None), Some(created));
+    assert_eq!(Schedule::Once.first_after(created, success), None);
+    assert_eq!(every(60).first_after(created, success), Some(ms(100_060_000)));
+    let daily = cron("@daily", None).unwrap();
+    assert_eq!(daily.first_after(created, None), Some(time("1970-01-02T00:00:00Z")));
+    assert_eq!(daily.first_after(created, success), Some(time("1970-01-03T00:00:00Z")));
 }
 
 #[test]

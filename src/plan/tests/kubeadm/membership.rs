@@ -13,6 +13,14 @@ fn a_member_that_the_operator_has_not_removed_is_not_added_again() {
 }
 
 #[test]
+fn a_member_that_kubeadm_adds_at_the_url_of_a_removed_one_is_left_to_it() {
+    let mut o = adopted();
+    let added = member(&mut o, 3);
+    (added.id, added.is_learner) = (id(9), true);
+    does(&o, Step::Unseat { node: name(3) });
+}
+
+#[test]
 fn under_cluster_api_lost_data_changes_no_membership() {
     let mut o = adopted();
     member(&mut o, 3).health = EtcdHealth::Unknown;
