@@ -34,13 +34,25 @@ fn with_small_quota() -> Fixture {
 #[test]
 fn databases_shrink_under_load_and_a_full_one_takes_writes_again_by_itself() {
     let fixture = with_small_quota();
-
+    let pause = |paused: bool| {
+        let patch = json!({"spec": {"paused": paused}}).to_string();
+        let args = ["patch", "etcd/kube-etcd", "-n", "kube-system", "--type=merge", "-p", &patch];
+        fixture.bed.kubectl(&args).unwrap();
+    };
+    // This compaction can stall all members for seconds, which is not the operator's doing.
+    pause(true);
     churn(&fixture, 400);
+    compact(&fixture, revision(&fixture));
+    fixture.until("each database is compacted", LIMIT, || {
+        sizes(&fixture).iter().filter(|(_, in_use)| *in_use < 20).count() == 3
+    });
+    fixture.until_api_servers_are_ready();
+    assert!(sizes(&fixture).iter().all(|(size, _)| *size > 400), "{:?}", sizes(&fixture));
     let verdict = fixture.under_witness(
         Some(3),
         |_| {},
         || {
-            compact(&fixture, revision(&fixture));
+            pause(false);
             fixture.until("each database is defragmented", LIMIT, || are_small(&fixture));
         },
     );
