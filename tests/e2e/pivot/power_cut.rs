@@ -5,6 +5,7 @@ use std::process::{Child, Stdio};
 use std::time::Duration;
 
 use crate::support::Fixture;
+use crate::support::objects::status;
 use etcd_operator_bed::faults::{self, Process, Signal};
 
 /// Pauses the boot node's agent and the controllers between the request to stop boot etcd and its
@@ -14,12 +15,12 @@ fn at_the_window(size: u32) -> Option<(Fixture, Child)> {
     let nodes = fixture.bed.options().all();
     let boot_node = &nodes[0];
     let mut pivot = fixture.pivot_command(size).stdout(Stdio::null()).spawn().unwrap();
+    // The command may not have created the EtcdCluster yet.
+    let phase = || status(&fixture, "etcd", "kube-etcd")["pivot"]["phase"].clone();
     // The agent is paused once only boot etcd's removal is left, which keeps the window open.
-    let phase =
-        || fixture.cluster()["status"]["pivot"]["phase"].as_str().unwrap_or_default().to_owned();
     let near = ["WaitingForClients", "Gate", "MovingLeader", "RemovingBoot"];
     fixture.until("the pivot waits for clients", Duration::from_secs(300), || {
-        near.contains(&phase().as_str())
+        near.contains(&phase().as_str().unwrap_or_default())
     });
     fixture.until("the drain is requested", Duration::from_secs(300), || {
         faults::signal(boot_node, Process::Agent, Signal::Pause).unwrap();
