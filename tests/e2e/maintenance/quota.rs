@@ -34,13 +34,8 @@ fn with_small_quota() -> Fixture {
 #[test]
 fn databases_shrink_under_load_and_a_full_one_takes_writes_again_by_itself() {
     let fixture = with_small_quota();
-    let pause = |paused: bool| {
-        let patch = json!({"spec": {"paused": paused}}).to_string();
-        let args = ["patch", "etcd/kube-etcd", "-n", "kube-system", "--type=merge", "-p", &patch];
-        fixture.bed.kubectl(&args).unwrap();
-    };
     // This compaction can stall all members for seconds, which is not the operator's doing.
-    pause(true);
+    fixture.patch_spec(&json!({"paused": true}));
     churn(&fixture, 400);
     compact(&fixture, revision(&fixture));
     fixture.until("each database is compacted", LIMIT, || {
@@ -52,7 +47,7 @@ fn databases_shrink_under_load_and_a_full_one_takes_writes_again_by_itself() {
         Some(3),
         |_| {},
         || {
-            pause(false);
+            fixture.patch_spec(&json!({"paused": false}));
             fixture.until("each database is defragmented", LIMIT, || are_small(&fixture));
         },
     );

@@ -25,8 +25,8 @@ pub(super) const SIGNAL_TIMEOUT: Duration = Duration::from_secs(10);
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL: Duration = Duration::from_millis(20);
 /// The time for requests in flight between the signal and the removal. A removed member stops its
-/// Raft node at once, whether or not it is draining. An overloaded API server needs more than half
-/// a second to leave it.
+/// Raft node at once, whether or not it is draining. On an overloaded machine, a request can still
+/// be in flight after half a second.
 const FINISH_REQUESTS: Duration = Duration::from_secs(1);
 /// How long the watch stays open after the removal, so that the last responses are sent.
 const LINGER: Duration = Duration::from_millis(300);

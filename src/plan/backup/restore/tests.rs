@@ -102,6 +102,8 @@ fn a_restore_does_not_wait_for_a_lost_member() {
         restore.decide() == Step::Abandon(Failure::MemberLost)
     };
     assert!(!is_lost(Member { since: Some(NOW - 10 * MINUTE), ..voter("cp1") }));
+    assert!(!is_lost(unhealthy("cp1", MINUTE)));
+    assert!(is_lost(unhealthy("cp1", 3 * MINUTE)));
     assert!(!is_lost(unhealthy("cp1", LOST_AFTER)));
     assert!(is_lost(unhealthy("cp1", LOST_AFTER + MILLISECOND)));
     assert!(is_lost(voter("cp3")));
