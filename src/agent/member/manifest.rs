@@ -5,6 +5,7 @@
 //! in an annotation. The agent keeps a copy, and restores it if the file is edited or deleted.
 
 mod kubeadm;
+mod kubeadm_pod;
 mod template;
 
 use std::path::{Path, PathBuf};
@@ -14,7 +15,8 @@ use etcd_operator_api::member::{PodStatus, RunSpec, Seat};
 use etcd_operator_node::contract::Paths;
 use etcd_operator_node::order::is_self_hosted;
 
-pub(crate) use self::kubeadm::{KubeadmPod, apply_kubeadm, runs_kubeadm};
+pub(crate) use self::kubeadm::{apply_kubeadm, runs_kubeadm};
+pub(crate) use self::kubeadm_pod::KubeadmPod;
 pub(crate) use self::template::Manifest;
 use self::template::{Inputs, digest, parse, render};
 use super::rollback;

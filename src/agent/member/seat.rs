@@ -11,14 +11,13 @@ use etcd_operator_node::peers;
 use etcd_operator_types::{KeeperPhase, KeeperReason};
 
 use super::manifest::{self, Replace};
-use super::{keeper_binary, order, rollback};
+use super::{image_check, keeper_binary, order, rollback};
 use crate::agent::Agent;
 use crate::args::AgentArgs;
 use crate::host::binary::BinaryHashes;
 use crate::host::{HostError, files};
 use crate::problem::Problem;
 use crate::spec::active_seat;
-use crate::tasks::image_check;
 
 /// How long a successful quorum check stays valid. A stalled disk can delay its use.
 const QUORUM_CHECK_VALIDITY: Duration = Duration::from_millis(500);

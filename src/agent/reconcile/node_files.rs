@@ -14,11 +14,11 @@ use crate::kubeadm::Node;
 use crate::member::certificates::{self, CaChange};
 use crate::member::keys::{self, KeySet};
 use crate::member::seat::{self, QuorumCheck};
-use crate::member::{data_size, disk, keeper_status, manifest};
+use crate::member::{data_size, disk, image_check, keeper_status, manifest};
 use crate::problem::Problem;
 use crate::relay;
 use crate::spec::active_seat;
-use crate::tasks::{drill, image_check, restore};
+use crate::tasks::{drill, restore};
 
 /// Whether a reconcile includes the expensive observations: API servers, direct clients and
 /// leftover data.

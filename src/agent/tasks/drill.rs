@@ -11,13 +11,12 @@ use etcd_operator_node::contract::DrillReport as DrillResult;
 use tokio::sync::Notify;
 
 use super::unpack::{PackedBackup, PrepareError};
-use super::{helper_pod, image_check};
 use crate::agent::Agent;
 use crate::args::AgentArgs;
 use crate::host::static_pods::ETCD;
-use crate::host::{binary, files};
+use crate::host::{binary, files, helper_pod};
 use crate::job::Job;
-use crate::member::manifest as member_manifest;
+use crate::member::{image_check, manifest as member_manifest};
 use crate::problem::{Problem, ProblemReason};
 use crate::spec::{active_seat, member_address};
 

@@ -3,8 +3,6 @@
 pub(crate) mod backup;
 pub(crate) mod backup_owner;
 pub(crate) mod drill;
-mod helper_pod;
-pub(crate) mod image_check;
 pub(crate) mod preflight;
 pub(crate) mod restore;
 mod unpack;

@@ -15,7 +15,7 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use serde::Serialize;
 use sha2::{Digest as _, Sha256};
 
-use super::KubeadmPod;
+use super::kubeadm_pod::KubeadmPod;
 use crate::args::AgentArgs;
 use crate::host::files;
 use crate::host::static_pods::{

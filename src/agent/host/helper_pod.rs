@@ -12,7 +12,7 @@ const CLUSTER_LABEL: &str = "etcd.database.coreos.com/proof-of";
 
 /// Renders a pod that runs one of the operator's programs in an etcd image. It mounts only the
 /// operator's directory, to which `program` is relative.
-pub(super) fn render(
+pub(crate) fn render(
     args: &AgentArgs,
     cluster: &str,
     name: &str,

@@ -4,10 +4,9 @@
 use etcd_operator_api::member::ProofStatus;
 use etcd_operator_node::contract::ImageCheck;
 
-use super::helper_pod;
 use crate::args::AgentArgs;
-use crate::host::files;
 use crate::host::static_pods::ETCD;
+use crate::host::{files, helper_pod};
 use crate::problem::Problem;
 use crate::validate::allow_image;
 
