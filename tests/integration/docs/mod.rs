@@ -2,6 +2,7 @@
 
 mod commands;
 mod crds;
+mod imports;
 mod links;
 pub mod markdown;
 mod monitoring;
