@@ -94,7 +94,7 @@ pub fn adds_beside_dead(version: &EtcdVersion) -> bool {
     match version.minor() {
         MinorVersion(3, 5) => version.patch() >= 30,
         MinorVersion(3, 6) => version.patch() >= 11,
-        other => other > MinorVersion(3, 6),
+        other => other >= MinorVersion(3, 7),
     }
 }
 

@@ -75,6 +75,15 @@ fn a_deferred_hold_blocks_nothing_else() {
 }
 
 #[test]
+fn an_unknown_member_blocks_defragmentation() {
+    let mut o = after_the_pivot(3);
+    o.space.requested_at = Some(o.now);
+    does(&o, Step::Defragment { member: id(2) });
+    foreign_member(&mut o);
+    holds(&o, HoldReason::UnknownMember, "https://10.9.9.9:2380");
+}
+
+#[test]
 fn one_that_cannot_keep_up_comes_first() {
     let mut o = outdated(3);
     // What it runs with may be why.
