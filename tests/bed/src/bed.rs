@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use crate::cmd::{self, progress, run_prepared, wait_for};
 use crate::error::{At, Error, Result};
-use crate::layout::{API_URL, Installer, Layout, Node, Options};
+use crate::layout::{Installer, Layout, Node, Options};
 use crate::state::{NodeStatus, State, Status, is_ready, switched_on};
 use crate::teardown::{clean_machine, down, remove, remove_files};
 use crate::{
@@ -72,7 +72,7 @@ impl Bed {
         let store = images::seed(&layout, programs)?;
         if options.installer == Installer::Boot {
             pki::create(&layout)?;
-            config::create_admin(&layout)?;
+            config::create_admin(&layout, options.family)?;
         }
         let handed_over = options.installer == Installer::Kubeadm;
         let bed = Self { layout, state: State { options, handed_over } };
@@ -102,7 +102,7 @@ impl Bed {
     }
 
     pub(crate) fn create_network(&self) -> Result<()> {
-        network::create_bridge()?;
+        network::create_bridge(self.options().family)?;
         network::create_lb(self.options())?;
         lb::start(&self.layout, self.options())
     }
@@ -388,8 +388,8 @@ impl Bed {
 
     /// The server's URL, for messages.
     #[must_use]
-    pub fn url(&self) -> &'static str {
-        API_URL
+    pub fn url(&self) -> String {
+        self.options().family.api_url()
     }
 }
 

@@ -8,8 +8,8 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 use etcd_operator_bed::faults::{self, Direction, Process, Signal};
 use etcd_operator_bed::layout::Node;
 use etcd_operator_bed::{
-    ApiServerEtcd, Bed, Error, Installer, Layout, Options, Result, State, binaries, cmd, down,
-    lane, node, node_init,
+    ApiServerEtcd, Bed, Error, Family, Installer, Layout, Options, Result, State, binaries, cmd,
+    down, lane, node, node_init,
 };
 
 /// A real Kubernetes control plane on one Linux machine.
@@ -140,6 +140,9 @@ struct Up {
     /// Number of nodes, 1 to 5
     #[arg(long, env = "BED_NODES", default_value_t = 3)]
     nodes: u8,
+    /// The IP families of nodes, pods and Services; etcd and the API use the first
+    #[arg(long, env = "BED_FAMILY", value_enum, default_value = "ipv4")]
+    family: Family,
     /// The node with boot etcd and the temporary control plane
     #[arg(long, env = "BOOT_NODE", default_value = "cp1")]
     boot_node: String,
@@ -273,6 +276,7 @@ fn create_bed(layout: Layout, up: &Up) -> Result<()> {
     let options = Options {
         nodes: up.nodes,
         installer: if up.kubeadm { Installer::Kubeadm } else { Installer::Boot },
+        family: up.family,
         boot_node: up.boot_node.clone(),
         api_server_etcd,
         kubernetes,

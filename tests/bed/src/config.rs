@@ -5,21 +5,22 @@ use std::path::Path;
 use serde_json::{Value, json};
 
 use crate::error::{At, Result};
+use crate::family::{Family, Network};
 use crate::layout::{
-    API_URL, BOOT_API_PORT, Layout, NAMESPACE, Node, Operator, Options, PAUSE_IMAGE, POD_CIDR,
-    write,
+    BOOT_API_PORT, Layout, NAMESPACE, Node, Operator, Options, PAUSE_IMAGE, write,
 };
 
 /// Writes a node's configuration to its disk.
 pub fn create_for_node(layout: &Layout, options: &Options, node: &Node) -> Result<()> {
     let kubernetes = layout.disk(node, "etc/kubernetes");
-    write_kubelet_conf(layout, node, &format!("https://{}:{BOOT_API_PORT}", options.boot()?.ip()))?;
+    write_kubelet_conf(layout, node, &options.boot()?.url(BOOT_API_PORT))?;
+    let api = options.family.api_url();
     for (file, user, key) in [
         ("controller-manager.conf", "controller-manager", "controller-manager"),
         ("scheduler.conf", "scheduler", "scheduler"),
         ("kube-proxy.conf", "kube-proxy", "kube-proxy"),
     ] {
-        write(&kubernetes.join(file), pretty(&component_kubeconfig(user, key, API_URL)), 0o600)?;
+        write(&kubernetes.join(file), pretty(&component_kubeconfig(user, key, &api)), 0o600)?;
     }
     write(&kubernetes.join("kubelet.yaml"), pretty(&kubelet(options, node)), 0o644)?;
     write(&kubernetes.join("audit.yaml"), pretty(&audit_policy()), 0o644)?;
@@ -61,14 +62,14 @@ fn component_kubeconfig(user: &str, key: &str, server: &str) -> Value {
 
 /// Writes the admin's kubeconfig on the host. The certificates are embedded, so that it can be
 /// copied.
-pub fn create_admin(layout: &Layout) -> Result<()> {
+pub fn create_admin(layout: &Layout, family: Family) -> Result<()> {
     let encode = |name: &str| -> Result<String> {
         let path = layout.path("pki").join(name);
         Ok(base64(&std::fs::read(&path).at(&path)?))
     };
     let config = kubeconfig(
         "kubernetes-admin",
-        API_URL,
+        &family.api_url(),
         json!({ "certificate-authority-data": encode("ca.crt")? }),
         &json!({
             "client-certificate-data": encode("admin.crt")?,
@@ -166,7 +167,7 @@ fn kube_proxy(node: &Node) -> Value {
         "kind": "KubeProxyConfiguration",
         "mode": "iptables",
         "clientConnection": { "kubeconfig": "/etc/kubernetes/kube-proxy.conf" },
-        "clusterCIDR": POD_CIDR,
+        "clusterCIDR": node.family.list(Network::pods),
         "hostnameOverride": node.name,
         // Conntrack's limits belong to the whole machine.
         "conntrack": {
@@ -181,6 +182,9 @@ fn kube_proxy(node: &Node) -> Value {
 }
 
 fn cni(node: &Node) -> Value {
+    let ranges: Vec<_> = node.pod_cidrs().iter().map(|it| json!([{ "subnet": it }])).collect();
+    let networks = node.family.networks().iter();
+    let routes: Vec<_> = networks.map(|it| json!({ "dst": it.default_route() })).collect();
     json!({
         "cniVersion": "0.4.0",
         "name": "bed",
@@ -193,8 +197,8 @@ fn cni(node: &Node) -> Value {
                 "hairpinMode": true,
                 "ipam": {
                     "type": "host-local",
-                    "ranges": [[{ "subnet": node.pod_cidr() }]],
-                    "routes": [{ "dst": "0.0.0.0/0" }],
+                    "ranges": ranges,
+                    "routes": routes,
                 },
             },
             { "type": "portmap", "capabilities": { "portMappings": true } },

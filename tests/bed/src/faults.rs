@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use crate::cmd::{run, succeeds};
 use crate::error::{Error, Result};
-use crate::layout::{LB_IP, Node, Options};
+use crate::family::Network;
+use crate::layout::{Node, Options};
 use crate::network::lb_netns;
 
 /// Our chain in a network namespace's raw table: it sees every packet first, those to pods too.
@@ -17,31 +18,38 @@ const CHAIN: &str = "EB-FAULT";
 /// One end of a link: a node or the load balancer.
 struct End {
     netns: String,
-    /// Its own address and its pod CIDR.
-    sources: Vec<String>,
+    /// Its own addresses and its pod CIDRs.
+    sources: Vec<(Network, String)>,
 }
 
 fn end(options: &Options, name: &str) -> Result<End> {
+    let networks = options.family.networks().iter().copied();
     if name == "lb" {
-        return Ok(End { netns: lb_netns(), sources: vec![LB_IP.into()] });
+        let sources = networks.map(|it| (it, it.ip(Network::LB).to_string())).collect();
+        return Ok(End { netns: lb_netns(), sources });
     }
     let node =
         options.node(name).map_err(|e| Error::State(format!("{e}, or `lb`, the load balancer")))?;
-    Ok(End { netns: node.netns(), sources: vec![node.ip(), node.pod_cidr()] })
+    let sources = networks.clone().zip(node.ips()).chain(networks.zip(node.pod_cidrs())).collect();
+    Ok(End { netns: node.netns(), sources })
 }
 
-fn iptables(netns: &str, args: &[&str]) -> Result<String> {
+fn iptables(network: Network, netns: &str, args: &[&str]) -> Result<String> {
     let netns = format!("--net=/run/netns/{netns}");
-    let mut command = vec!["nsenter", &netns, "iptables", "-w", "-t", "raw"];
+    let mut command = vec!["nsenter", &netns, network.iptables(), "-w", "-t", "raw"];
     command.extend(args);
     run(&command)
 }
 
-fn chain(netns: &str) -> Result<()> {
-    if iptables(netns, &["-n", "-L", CHAIN]).is_err() {
-        iptables(netns, &["-N", CHAIN])?;
-        iptables(netns, &["-I", "PREROUTING", "-j", CHAIN])?;
-        iptables(netns, &["-I", "OUTPUT", "-j", CHAIN])?;
+fn chain(network: Network, netns: &str) -> Result<()> {
+    if iptables(network, netns, &["-n", "-L", CHAIN]).is_err() {
+        iptables(network, netns, &["-N", CHAIN])?;
+        iptables(network, netns, &["-I", "PREROUTING", "-j", CHAIN])?;
+        iptables(network, netns, &["-I", "OUTPUT", "-j", CHAIN])?;
+        if network == Network::V6 {
+            // Like ARP, neighbour discovery passes, so that a sender gets no error.
+            iptables(network, netns, &["-A", CHAIN, "-p", "ipv6-icmp", "-j", "ACCEPT"])?;
+        }
     }
     Ok(())
 }
@@ -65,9 +73,10 @@ pub fn partition(options: &Options, a: &str, b: &str, direction: Direction) -> R
         return Err(Error::State(format!("partition {a} {b}: name two different ends")));
     }
     let drop_from = |receiver: &End, sender: &End| -> Result<()> {
-        chain(&receiver.netns)?;
-        sender.sources.iter().try_for_each(|s| {
-            iptables(&receiver.netns, &["-A", CHAIN, "-s", s, "-j", "DROP"]).map(|_| ())
+        sender.sources.iter().try_for_each(|(network, source)| {
+            chain(*network, &receiver.netns)?;
+            iptables(*network, &receiver.netns, &["-A", CHAIN, "-s", source, "-j", "DROP"])
+                .map(drop)
         })
     };
     drop_from(&first, &second)?;
@@ -89,7 +98,6 @@ pub fn link(node: &Node, loss: Option<&str>, rate: Option<&str>) -> Result<()> {
         let percent =
             percent.ok_or_else(|| Error::State(format!("--loss {loss}: a percentage like 30%")))?;
         let probability = format!("{:.4}", percent / 100.0);
-        chain(&netns)?;
         for side in ["-i", "-o"] {
             let random = ["-m", "statistic", "--mode", "random", "--probability", &probability];
             // -o has no meaning in PREROUTING, so each direction has a rule in the hook that knows
@@ -98,7 +106,10 @@ pub fn link(node: &Node, loss: Option<&str>, rate: Option<&str>) -> Result<()> {
             let mut rule = vec!["-A", hook, side, "eth0"];
             rule.extend(random);
             rule.extend(["-m", "comment", "--comment", CHAIN, "-j", "DROP"]);
-            iptables(&netns, &rule)?;
+            for network in node.family.networks() {
+                chain(*network, &netns)?;
+                iptables(*network, &netns, &rule)?;
+            }
         }
     }
     if let Some(rate) = rate {
@@ -124,8 +135,10 @@ pub fn heal(options: &Options) -> Result<()> {
     spaces.push(lb_netns());
     for netns in spaces.iter().filter(|n| std::path::Path::new("/run/netns").join(n).exists()) {
         // Only the bed uses the raw table.
-        iptables(netns, &["-F"])?;
-        let _ = iptables(netns, &["-X", CHAIN]);
+        for network in options.family.networks() {
+            iptables(*network, netns, &["-F"])?;
+            let _ = iptables(*network, netns, &["-X", CHAIN]);
+        }
     }
     for node in &nodes {
         for command in [
@@ -147,9 +160,9 @@ pub fn active(node: &Node) -> Vec<String> {
         return Vec::new();
     }
     let mut found = Vec::new();
-    for line in
-        iptables(&netns, &["-S"]).unwrap_or_default().lines().filter(|l| l.ends_with("-j DROP"))
-    {
+    let networks = node.family.networks().iter();
+    let rules: Vec<_> = networks.filter_map(|it| iptables(*it, &netns, &["-S"]).ok()).collect();
+    for line in rules.iter().flat_map(|it| it.lines()).filter(|l| l.ends_with("-j DROP")) {
         let words: Vec<_> = line.split_whitespace().collect();
         let after = |flag: &str| words.iter().skip_while(|w| **w != flag).nth(1).copied();
         match (after("-s"), after("--probability"), after("-i")) {

@@ -50,11 +50,7 @@ impl Bed {
             nodes.len()
         ));
         for node in &nodes {
-            config::write_kubelet_conf(
-                &self.layout,
-                node,
-                &format!("https://{}:{API_PORT}", node.ip()),
-            )?;
+            config::write_kubelet_conf(&self.layout, node, &node.url(API_PORT))?;
             faults::signal(node, Process::Kubelet, Signal::Terminate)?;
         }
         self.remove_temporary_control_plane()?;

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use crate::bed::Bed;
 use crate::cmd::{progress, wait_for};
 use crate::error::{At, Error, Result};
-use crate::layout::{API_URL, ETCD_REPOSITORY, NAMESPACE, OPERATOR_IMAGE, write};
+use crate::layout::{ETCD_REPOSITORY, NAMESPACE, OPERATOR_IMAGE, write};
 use crate::state::switched_on;
 use crate::{binaries, config, images, node};
 
@@ -99,7 +99,7 @@ impl Bed {
             "apiVersion": "v1", "kind": "ConfigMap",
             "metadata": { "name": "etcd-operator", "namespace": NAMESPACE },
             "data": {
-                "ETCD_OPERATOR_API_SERVERS": API_URL,
+                "ETCD_OPERATOR_API_SERVERS": self.url(),
                 "ETCD_OPERATOR_DEFAULT_REPOSITORY": ETCD_REPOSITORY,
                 "ETCD_OPERATOR_ALLOWED_IMAGES": ETCD_REPOSITORY,
                 // The nodes' disks are directories on a developer's disk, which may be nearly full.

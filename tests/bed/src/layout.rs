@@ -1,11 +1,13 @@
 //! Names, addresses and paths of the bed, all in one place.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
 use crate::error::{At, Error, Result};
+use crate::family::Family;
 
 /// Prefix of bridge, network namespaces and cgroups.
 pub const PREFIX: &str = "etcdbed";
@@ -13,12 +15,8 @@ pub const PREFIX: &str = "etcdbed";
 pub const VETH: &str = "eb-";
 /// The bridge between the nodes.
 pub const BRIDGE: &str = "etcdbed0";
-/// The host's address on the bridge.
+/// The host's IPv4 address on the bridge.
 pub const HOST_IP: &str = "10.83.0.1";
-/// The load balancer in front of the API servers.
-pub const LB_IP: &str = "10.83.0.2";
-/// URL of the API through the load balancer.
-pub const API_URL: &str = "https://10.83.0.2:6443";
 /// Port of the API servers after the hand-over.
 pub const API_PORT: u16 = 6443;
 /// Port of the temporary API server.
@@ -27,12 +25,6 @@ pub const BOOT_API_PORT: u16 = 16443;
 pub const BOOT_CLIENT_PORT: u16 = 12379;
 /// Peer port of boot etcd.
 pub const BOOT_PEER_PORT: u16 = 12380;
-/// All pods.
-pub const POD_CIDR: &str = "10.244.0.0/16";
-/// All Services.
-pub const SERVICE_CIDR: &str = "10.96.0.0/16";
-/// The Service `kubernetes`.
-pub const SERVICE_IP: &str = "10.96.0.1";
 /// Namespace of the operator and of the control plane's pods.
 pub const NAMESPACE: &str = "kube-system";
 /// Name of the EtcdCluster.
@@ -63,23 +55,40 @@ pub struct Node {
     pub index: u8,
     /// The number from which its IP address is derived. It changes when the node is readdressed.
     pub address: u8,
+    /// The IP families of its addresses.
+    pub family: Family,
 }
 
 impl Node {
     /// The node with this number.
     #[must_use]
     pub fn new(index: u8) -> Self {
-        Self { name: format!("cp{index}"), index, address: index }
+        Self { name: format!("cp{index}"), index, address: index, family: Family::Ipv4 }
     }
-    /// Its address on the bridge.
+    /// Its number on the bridge.
+    #[must_use]
+    pub fn number(&self) -> u8 {
+        10 + self.address
+    }
+    /// Its primary address on the bridge.
     #[must_use]
     pub fn ip(&self) -> String {
-        format!("10.83.0.{}", 10 + u16::from(self.address))
+        self.family.primary().ip(self.number()).to_string()
     }
-    /// Its pods' addresses.
+    /// Its addresses on the bridge, the primary one first.
     #[must_use]
-    pub fn pod_cidr(&self) -> String {
-        format!("10.244.{}.0/24", self.index)
+    pub fn ips(&self) -> Vec<String> {
+        self.family.networks().iter().map(|it| it.ip(self.number()).to_string()).collect()
+    }
+    /// The HTTPS URL of a port at its primary address.
+    #[must_use]
+    pub fn url(&self, port: u16) -> String {
+        format!("https://{}", SocketAddr::new(self.family.primary().ip(self.number()), port))
+    }
+    /// Its pods' addresses, in the order of [`Self::ips`].
+    #[must_use]
+    pub fn pod_cidrs(&self) -> Vec<String> {
+        self.family.networks().iter().map(|it| it.pods_of(self.index)).collect()
     }
     /// Its zone, `a` …
     #[must_use]
@@ -160,6 +169,9 @@ pub struct Options {
     /// What creates the cluster.
     #[serde(default)]
     pub installer: Installer,
+    /// The IP families of nodes, pods and Services.
+    #[serde(default)]
+    pub family: Family,
     /// Whether kubeadm makes ECDSA keys, keeps them where kubespray does, and sets a small quota.
     #[serde(default)]
     pub customized: bool,
@@ -187,6 +199,7 @@ impl Default for Options {
         Self {
             nodes: 3,
             installer: Installer::Boot,
+            family: Family::Ipv4,
             customized: false,
             boot_node: "cp1".into(),
             api_server_etcd: ApiServerEtcd::All,
@@ -219,6 +232,7 @@ impl Options {
     pub fn all(&self) -> Vec<Node> {
         let of = |index| Node {
             address: self.addresses.get(&index).copied().unwrap_or(index),
+            family: self.family,
             ..Node::new(index)
         };
         (1..=self.nodes).map(of).collect()

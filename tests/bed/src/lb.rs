@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use crate::error::{At, Error, Result};
-use crate::layout::{API_PORT, BOOT_API_PORT, Installer, LB_IP, Layout, Options, RUN, write};
+use crate::layout::{API_PORT, BOOT_API_PORT, Installer, Layout, Options, RUN, write};
 
 /// Starts haproxy. It knows the temporary and the permanent API servers, and uses those whose
 /// `/readyz` succeeds.
@@ -45,13 +45,15 @@ fn text(layout: &Layout, options: &Options) -> Result<String> {
     }
     let boot = options.boot()?;
     servers += &format!("    server boot {}:{BOOT_API_PORT}\n", boot.ip());
+    // haproxy takes what follows the last colon as the port, also after an IPv6 address.
+    let lb = options.family.api().ip();
     Ok(format!(
         "global\n    maxconn 4000\n    stats socket {RUN}/haproxy.sock mode 600\n\
          defaults\n    mode tcp\n    log global\n    option dontlognull\n    timeout connect \
          2s\n    \
          timeout client 24h\n    timeout server 24h\n    timeout check 2s\n    option \
          clitcpka\n    option srvtcpka\n\
-         frontend api\n    bind {LB_IP}:6443\n    default_backend api\n\
+         frontend api\n    bind {lb}:{API_PORT}\n    default_backend api\n\
          backend api\n    balance roundrobin\n    option httpchk GET /readyz\n    http-check \
          expect status 200\n    \
          option redispatch\n    retries 3\n    \

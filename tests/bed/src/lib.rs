@@ -13,6 +13,7 @@ pub mod cgroup;
 pub mod cmd;
 mod config;
 mod error;
+mod family;
 pub mod faults;
 mod freeze;
 mod handover;
@@ -37,6 +38,7 @@ mod teardown;
 
 pub use bed::{Bed, TestBed};
 pub use error::{Error, Result};
+pub use family::{Family, Network};
 pub use layout::{ApiServerEtcd, Installer, Layout, Operator, Options};
 pub use lock::wait_for_lock;
 pub use pki::rfc3339_now as now;

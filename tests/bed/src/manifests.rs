@@ -1,11 +1,14 @@
 //! Static pods: boot etcd, the temporary control plane on the boot node, and the permanent control
 //! plane.
 
+use std::net::SocketAddr;
+
 use serde_json::{Value, json};
 
+use crate::family::Network;
 use crate::layout::{
     API_PORT, ApiServerEtcd, BOOT_API_PORT, BOOT_CLIENT_PORT, BOOT_PEER_PORT, KUBE_IMAGE,
-    MAX_LEARNERS, NAMESPACE, Node, Options, SERVICE_CIDR,
+    MAX_LEARNERS, NAMESPACE, Node, Options,
 };
 
 /// A manifest's file name and content.
@@ -59,29 +62,27 @@ pub fn permanent(options: &Options, node: &Node, etcd_servers: &[String]) -> Vec
 /// Boot etcd's client URL.
 #[must_use]
 pub fn boot_client_url(node: &Node) -> String {
-    format!("https://{}:{BOOT_CLIENT_PORT}", node.ip())
+    node.url(BOOT_CLIENT_PORT)
 }
 
 /// The client URLs that the operator's members will have.
 #[must_use]
 pub fn seats(options: &Options) -> Vec<String> {
-    options.all().iter().map(|n| format!("https://{}:2379", n.ip())).collect()
+    options.all().iter().map(|n| n.url(2379)).collect()
 }
 
 fn boot_etcd(options: &Options, node: &Node) -> Value {
-    let ip = node.ip();
+    let (client, peer) = (boot_client_url(node), node.url(BOOT_PEER_PORT));
+    let loopback = SocketAddr::new(options.family.primary().loopback(), BOOT_CLIENT_PORT);
     let mut command = vec![
         "/usr/local/bin/etcd".to_owned(),
         "--name=boot".into(),
         "--data-dir=/var/lib/etcd-boot".into(),
-        format!(
-            "--listen-client-urls=https://{ip}:{BOOT_CLIENT_PORT},\
-             https://127.0.0.1:{BOOT_CLIENT_PORT}"
-        ),
-        format!("--advertise-client-urls=https://{ip}:{BOOT_CLIENT_PORT}"),
-        format!("--listen-peer-urls=https://{ip}:{BOOT_PEER_PORT}"),
-        format!("--initial-advertise-peer-urls=https://{ip}:{BOOT_PEER_PORT}"),
-        format!("--initial-cluster=boot=https://{ip}:{BOOT_PEER_PORT}"),
+        format!("--listen-client-urls={client},https://{loopback}"),
+        format!("--advertise-client-urls={client}"),
+        format!("--listen-peer-urls={peer}"),
+        format!("--initial-advertise-peer-urls={peer}"),
+        format!("--initial-cluster=boot={peer}"),
         "--initial-cluster-state=new".into(),
         format!("--trusted-ca-file={PKI}/etcd/ca.crt"),
         format!("--cert-file={PKI}/etcd/server.crt"),
@@ -125,7 +126,7 @@ fn api_server(
         "--service-account-issuer=https://kubernetes.default.svc.cluster.local".into(),
         format!("--service-account-key-file={PKI}/sa.pub"),
         format!("--service-account-signing-key-file={PKI}/sa.key"),
-        format!("--service-cluster-ip-range={SERVICE_CIDR}"),
+        format!("--service-cluster-ip-range={}", options.family.list(Network::services)),
         "--authorization-mode=Node,RBAC".into(),
         "--enable-admission-plugins=NodeRestriction".into(),
         "--allow-privileged=true".into(),

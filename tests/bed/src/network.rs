@@ -4,7 +4,8 @@ use std::path::Path;
 
 use crate::cmd::{run, succeeds};
 use crate::error::Result;
-use crate::layout::{BRIDGE, HOST_IP, LB_IP, Node, Options, PREFIX, VETH};
+use crate::family::{Family, Network};
+use crate::layout::{BRIDGE, Node, Options, PREFIX, VETH};
 
 /// The load balancer's network namespace.
 #[must_use]
@@ -13,22 +14,25 @@ pub fn lb_netns() -> String {
 }
 
 /// Makes the bridge on the host.
-pub fn create_bridge() -> Result<()> {
+pub fn create_bridge(family: Family) -> Result<()> {
     run(&["ip", "link", "add", BRIDGE, "type", "bridge"])?;
-    run(&["ip", "address", "add", &format!("{HOST_IP}/24"), "dev", BRIDGE])?;
     run(&["ip", "link", "set", BRIDGE, "up"])?;
-    // A host whose FORWARD policy is DROP (docker's) filters bridged frames too when br_netfilter
-    // is loaded.
-    let policy = run(&["iptables", "-S", "FORWARD"]).unwrap_or_default();
-    if !policy.contains("-P FORWARD ACCEPT") {
-        run(&accept_rule("-I"))?;
+    for network in family.networks() {
+        let address = format!("address add {} dev {BRIDGE}\n", network.assignment(Network::HOST));
+        crate::cmd::run_with_input(&["ip", "-batch", "-"], address.as_bytes())?;
+        // A host whose FORWARD policy is DROP (docker's) filters bridged frames too when
+        // br_netfilter is loaded.
+        let policy = run(&[network.iptables(), "-S", "FORWARD"]).unwrap_or_default();
+        if !policy.contains("-P FORWARD ACCEPT") {
+            run(&accept_rule(*network, "-I"))?;
+        }
     }
     Ok(())
 }
 
-fn accept_rule(action: &'static str) -> [&'static str; 12] {
+fn accept_rule(network: Network, action: &'static str) -> [&'static str; 12] {
     [
-        "iptables",
+        network.iptables(),
         action,
         "FORWARD",
         "-i",
@@ -43,19 +47,24 @@ fn accept_rule(action: &'static str) -> [&'static str; 12] {
     ]
 }
 
-/// Makes a network namespace with an address on the bridge.
-fn create_namespace(netns: &str, veth: &str, ip: &str) -> Result<()> {
+/// Makes a network namespace with the addresses of this number on the bridge.
+fn create_namespace(netns: &str, veth: &str, family: Family, number: u8) -> Result<()> {
     let peer = format!("{veth}-");
     // A machine keeps its MAC address over a power cut, so others' ARP entries stay right.
-    let number = ip.rsplit('.').next().and_then(|n| n.parse::<u8>().ok()).unwrap_or(0);
     let mac = format!("02:eb:00:00:00:{number:02x}");
     run(&["ip", "netns", "add", netns])?;
     run(&["ip", "link", "add", veth, "type", "veth", "peer", "name", &peer])?;
     run(&["ip", "link", "set", &peer, "netns", netns])?;
-    let inside = format!(
-        "link set lo up\nlink set {peer} name eth0 address {mac}\naddress add {ip}/24 dev eth0\n\
-         link set eth0 up\nroute add default via {HOST_IP}\n"
-    );
+    let mut inside =
+        format!("link set lo up\nlink set {peer} name eth0 address {mac}\nlink set eth0 up\n");
+    for network in family.networks() {
+        inside += &format!(
+            "address add {} dev eth0\nroute add {} via {}\n",
+            network.assignment(number),
+            network.default_route(),
+            network.ip(Network::HOST)
+        );
+    }
     crate::cmd::run_with_input(&["ip", "-n", netns, "-batch", "-"], inside.as_bytes())?;
     run(&["ip", "link", "set", veth, "master", BRIDGE, "up"])?;
     Ok(())
@@ -63,13 +72,14 @@ fn create_namespace(netns: &str, veth: &str, ip: &str) -> Result<()> {
 
 /// The routes to the pods of `nodes`, but not of `except`.
 fn pod_routes(nodes: &[Node], except: Option<&Node>) -> String {
-    let routes = nodes.iter().filter(|n| Some(*n) != except);
-    routes.map(|n| format!("route replace {} via {}\n", n.pod_cidr(), n.ip())).collect()
+    let nodes = nodes.iter().filter(|n| Some(*n) != except);
+    let routes = nodes.flat_map(|n| n.pod_cidrs().into_iter().zip(n.ips()));
+    routes.map(|(pods, ip)| format!("route replace {pods} via {ip}\n")).collect()
 }
 
 /// The load balancer's namespace, and the host's routes to pods.
 pub fn create_lb(options: &Options) -> Result<()> {
-    create_namespace(&lb_netns(), &format!("{VETH}lb"), LB_IP)?;
+    create_namespace(&lb_netns(), &format!("{VETH}lb"), options.family, Network::LB)?;
     let routes = pod_routes(&options.all(), None);
     crate::cmd::run_with_input(&["ip", "-n", &lb_netns(), "-batch", "-"], routes.as_bytes())?;
     crate::cmd::run_with_input(&["ip", "-batch", "-"], routes.as_bytes())?;
@@ -79,15 +89,19 @@ pub fn create_lb(options: &Options) -> Result<()> {
 /// Creates a node's network. It is re-created at each start, so that no state survives a power cut.
 pub fn create_node(options: &Options, node: &Node) -> Result<()> {
     remove_node(node);
-    create_namespace(&node.netns(), &node.veth(), &node.ip())?;
+    create_namespace(&node.netns(), &node.veth(), node.family, node.number())?;
     let netns = node.netns();
     let routes = pod_routes(&options.all(), Some(node));
     crate::cmd::run_with_input(&["ip", "-n", &netns, "-batch", "-"], routes.as_bytes())?;
     // These sysctls are per network namespace. The second exists only with br_netfilter.
-    let sysctls = "echo 1 > /proc/sys/net/ipv4/ip_forward; \
-                   [ ! -e /proc/sys/net/bridge/bridge-nf-call-iptables ] || echo 1 > \
-                   /proc/sys/net/bridge/bridge-nf-call-iptables";
-    run(&["nsenter", &format!("--net=/run/netns/{netns}"), "sh", "-c", sysctls])?;
+    for network in node.family.networks() {
+        let bridged = format!("/proc/sys/net/bridge/bridge-nf-call-{}", network.iptables());
+        let sysctls = format!(
+            "echo 1 > /proc/sys/net/{} && if [ -e {bridged} ]; then echo 1 > {bridged}; fi",
+            network.forwarding()
+        );
+        run(&["nsenter", &format!("--net=/run/netns/{netns}"), "sh", "-c", &sysctls])?;
+    }
     Ok(())
 }
 
@@ -146,5 +160,7 @@ pub fn remove_all() {
     if Path::new("/sys/class/net").join(BRIDGE).exists() {
         succeeds(&["ip", "link", "delete", BRIDGE]);
     }
-    while succeeds(&accept_rule("-C")) && succeeds(&accept_rule("-D")) {}
+    for network in [Network::V4, Network::V6] {
+        while succeeds(&accept_rule(network, "-C")) && succeeds(&accept_rule(network, "-D")) {}
+    }
 }

@@ -92,7 +92,7 @@ fn write_name_files(options: &Options, node: &Node, root: &Path) -> Result<()> {
     let names: String = options.all().iter().map(|n| format!("{} {}\n", n.ip(), n.name)).collect();
     for (file, text) in [
         ("etc/hostname", format!("{}\n", node.name)),
-        ("etc/hosts", format!("127.0.0.1 localhost\n{names}")),
+        ("etc/hosts", format!("127.0.0.1 localhost\n::1 localhost\n{names}")),
         // The host's file may be a symlink into its /run.
         ("etc/resolv.conf", "# no DNS in the bed\n".to_owned()),
     ] {
@@ -152,7 +152,7 @@ fn services(options: &Options, node: &Node) -> Vec<Service> {
              --kubeconfig=/etc/kubernetes/kubelet.conf \
              --hostname-override={} --node-ip={} --node-labels=topology.kubernetes.io/zone={}",
             node.name,
-            node.ip(),
+            node.ips().join(","),
             node.zone()
         ),
         Installer::Kubeadm => "/usr/bin/kubelet-service".to_owned(),

@@ -10,7 +10,7 @@ use rcgen::{
 };
 
 use crate::error::{At, Error, Result};
-use crate::layout::{LB_IP, Layout, Node, Options, SERVICE_IP, write};
+use crate::layout::{Layout, Node, Options, write};
 
 /// Who a certificate is for.
 pub struct Subject<'a> {
@@ -104,9 +104,10 @@ fn issue_node_certificates(
         &Subject { name: &user, group: None, sans: &[&ip, &node.name, "127.0.0.1"] },
     )?;
     let nodes: Vec<_> = options.all().iter().map(Node::ip).collect();
+    let lb = options.family.api().ip().to_string();
     let mut sans = vec![
-        LB_IP,
-        SERVICE_IP,
+        &lb,
+        options.family.primary().api_service(),
         "127.0.0.1",
         "localhost",
         "kubernetes",
@@ -123,7 +124,7 @@ fn issue_node_certificates(
 
     // Boot etcd and a manual pivot use these, in kubeadm's layout. The operator issues its own.
     let etcd = Authority::load(shared, "etcd-ca")?;
-    let sans = [ip.as_str(), "127.0.0.1", "localhost", &node.name];
+    let sans = [ip.as_str(), "127.0.0.1", "::1", "localhost", &node.name];
     for file in ["server", "peer"] {
         etcd.issue(
             &pki.join("etcd"),

@@ -143,16 +143,14 @@ fn disk_space_problems(layout: &Layout) -> Result<Vec<String>> {
 
 fn address_conflicts() -> Vec<String> {
     let mut problems = Vec::new();
-    for line in run(&["ip", "-o", "-4", "address"]).unwrap_or_default().lines() {
+    for line in run(&["ip", "-o", "address"]).unwrap_or_default().lines() {
         let fields: Vec<_> = line.split_whitespace().collect();
         let [_, device, _, address, ..] = fields.as_slice() else {
             continue;
         };
-        if *device != BRIDGE && ["10.83.0.", "10.244."].iter().any(|ours| address.starts_with(ours))
-        {
-            problems.push(format!(
-                "  the networks 10.83.0.0/24 and 10.244.0.0/16 for itself: {device} has {address}"
-            ));
+        let ours = ["10.83.0.", "10.244.", "fd00:83::", "fd00:244:"];
+        if let Some(prefix) = ours.iter().find(|it| *device != BRIDGE && address.starts_with(*it)) {
+            problems.push(format!("  the addresses {prefix}* for itself: {device} has {address}"));
         }
     }
     problems

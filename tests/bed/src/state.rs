@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 use crate::config::{pretty, read_json};
 use crate::error::{Error, Result};
 use crate::layout::{
-    API_PORT, API_URL, BOOT_API_PORT, CLUSTER, Installer, Layout, NAMESPACE, Node, OPERATOR_IMAGE,
-    Options, RUN, write,
+    API_PORT, BOOT_API_PORT, CLUSTER, Installer, Layout, NAMESPACE, Node, OPERATOR_IMAGE, Options,
+    RUN, write,
 };
 
 /// Kept in `state.json` of the bed's folder.
@@ -52,14 +52,9 @@ impl State {
     /// If the boot node is not a node.
     pub fn api_servers(&self) -> Result<Vec<String>> {
         if self.handed_over {
-            return Ok(self
-                .options
-                .all()
-                .iter()
-                .map(|n| format!("https://{}:{API_PORT}", n.ip()))
-                .collect());
+            return Ok(self.options.all().iter().map(|n| n.url(API_PORT)).collect());
         }
-        Ok(vec![format!("https://{}:{BOOT_API_PORT}", self.options.boot()?.ip())])
+        Ok(vec![self.options.boot()?.url(BOOT_API_PORT)])
     }
 
     fn bed_json(&self, layout: &Layout) -> Result<Value> {
@@ -67,16 +62,17 @@ impl State {
         // With kubeadm, the first member takes the place of boot etcd.
         let first_endpoint = match self.options.installer {
             Installer::Boot => crate::manifests::boot_client_url(&boot),
-            Installer::Kubeadm => format!("https://{}:2379", boot.ip()),
+            Installer::Kubeadm => boot.url(2379),
         };
-        let nodes: Vec<_> =
-            self.options.all().iter().map(|n| json!({ "name": n.name, "ip": n.ip() })).collect();
+        let describe = |n: &Node| json!({ "name": n.name, "ip": n.ip(), "ips": n.ips() });
+        let nodes: Vec<_> = self.options.all().iter().map(describe).collect();
         let pki = |name: &str| layout.path("pki").join(name);
         Ok(json!({
             "version": 1,
             "namespace": NAMESPACE,
             "cluster": CLUSTER,
             "nodes": nodes,
+            "family": self.options.family,
             "etcdVersion": self.options.etcd_version(),
             "installer": self.options.installer,
             "operatorImage": OPERATOR_IMAGE,
@@ -86,7 +82,7 @@ impl State {
                 "cert": pki("etcd-client.crt"),
                 "key": pki("etcd-client.key"),
             },
-            "api": { "loadBalancer": API_URL, "servers": self.api_servers()? },
+            "api": { "loadBalancer": self.options.family.api_url(), "servers": self.api_servers()? },
             "kubeconfig": layout.kubeconfig(),
         }))
     }

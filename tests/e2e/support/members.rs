@@ -76,18 +76,14 @@ impl Fixture {
 
     /// The client URLs of all possible seats.
     pub(super) fn endpoints(&self) -> Vec<String> {
-        self.bed.options().all().iter().map(|n| format!("https://{}:2379", n.ip())).collect()
+        self.bed.options().all().iter().map(|n| n.url(2379)).collect()
     }
 
     /// The node whose member leads.
     #[must_use]
     pub fn leader(&self) -> String {
         let nodes = self.bed.options().all();
-        nodes
-            .into_iter()
-            .find(|n| self.leads(&format!("https://{}:2379", n.ip())))
-            .expect("a leader")
-            .name
+        nodes.into_iter().find(|n| self.leads(&n.url(2379))).expect("a leader").name
     }
 
     /// Makes boot etcd the leader.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use etcd_operator_bed::cgroup;
 use etcd_operator_bed::faults::{self, Process, Signal};
-use etcd_operator_bed::layout::Node;
+use etcd_operator_bed::layout::{API_PORT, BOOT_API_PORT, Node};
 use etcd_operator_witness::workload::{Report, Workload};
 
 use super::Fixture;
@@ -34,7 +34,11 @@ impl Fixture {
     /// Runs `act` under a workload on the API servers of all nodes but `spared`.
     pub fn under_workload(&self, spared: Option<&Node>, rate: u32, act: impl FnOnce()) -> Report {
         let mut servers = self.bed.state.api_servers().unwrap();
-        servers.retain(|url| spared.is_none_or(|node| !url.contains(&format!("//{}:", node.ip()))));
+        servers.retain(|url| {
+            spared.is_none_or(|node| {
+                ![API_PORT, BOOT_API_PORT].map(|port| node.url(port)).contains(url)
+            })
+        });
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .enable_all()

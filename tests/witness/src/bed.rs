@@ -1,5 +1,6 @@
 //! The test bed's description, `bed.json`.
 
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
@@ -24,7 +25,7 @@ pub struct Bed {
 #[derive(Clone, Debug, Deserialize)]
 pub struct BedNode {
     /// Its address.
-    pub ip: String,
+    pub ip: IpAddr,
 }
 
 /// Boot etcd.
@@ -72,7 +73,7 @@ impl Bed {
             if self.boot.client_endpoint.starts_with("http://") { "http" } else { "https" };
         let mut endpoints = vec![self.boot.client_endpoint.trim_end_matches('/').to_string()];
         for node in &self.nodes {
-            let url = format!("{scheme}://{}:2379", node.ip);
+            let url = format!("{scheme}://{}", SocketAddr::new(node.ip, 2379));
             if !endpoints.contains(&url) {
                 endpoints.push(url);
             }

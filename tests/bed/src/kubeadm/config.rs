@@ -4,7 +4,8 @@
 use serde_json::{Value, json};
 
 use super::release::REPOSITORY;
-use crate::layout::{API_PORT, LB_IP, Node, Options, SERVICE_CIDR};
+use crate::family::Network;
+use crate::layout::{Node, Options};
 
 const API_VERSION: &str = "kubeadm.k8s.io/v1beta4";
 /// These secrets are public. The cluster is reachable only from the machine that runs the bed.
@@ -37,8 +38,8 @@ pub(super) fn init(node: &Node, options: &Options, version: &str) -> String {
         "certificatesDir": format!("/{}", certificates_dir(options)),
         "encryptionAlgorithm": keys,
         "etcd": { "local": { "extraArgs": etcd_arguments } },
-        "controlPlaneEndpoint": format!("{LB_IP}:{API_PORT}"),
-        "networking": { "serviceSubnet": SERVICE_CIDR },
+        "controlPlaneEndpoint": options.family.api(),
+        "networking": { "serviceSubnet": options.family.list(Network::services) },
         "dns": { "disabled": true },
         "proxy": { "disabled": true },
     });
@@ -66,7 +67,7 @@ pub(super) fn join(node: &Node) -> String {
         "discovery": {
             "bootstrapToken": {
                 "token": TOKEN,
-                "apiServerEndpoint": format!("{LB_IP}:{API_PORT}"),
+                "apiServerEndpoint": node.family.api(),
                 "unsafeSkipCAVerification": true,
             },
         },
@@ -87,7 +88,7 @@ fn registration(node: &Node) -> Value {
         // The checks of ports and directories stay, because scenarios depend on them.
         "ignorePreflightErrors": ["SystemVerification", "Swap", "NumCPU", "Mem"],
         "kubeletExtraArgs": [
-            { "name": "node-ip", "value": node.ip() },
+            { "name": "node-ip", "value": node.ips().join(",") },
             { "name": "node-labels", "value": zone },
         ],
     })
