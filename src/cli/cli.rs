@@ -43,6 +43,7 @@ struct Plugin {
 /// Parses the command line and runs the command.
 #[must_use]
 pub fn run() -> ExitCode {
+    etcd_operator_node::host::raise_open_files_limit();
     let executable = std::env::args_os().next().map(PathBuf::from);
     match executable.as_deref().and_then(Path::file_name).and_then(OsStr::to_str) {
         Some("kubectl-etcd") => crate::kubectl::main(Plugin::parse().args),

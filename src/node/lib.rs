@@ -14,6 +14,7 @@ pub mod order;
 pub mod peers;
 pub mod quorum;
 pub mod recover;
+pub mod relay;
 pub mod render;
 pub mod state_file;
 

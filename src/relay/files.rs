@@ -22,7 +22,7 @@ impl Paths {
     /// The [`Config`].
     #[must_use]
     pub fn config(&self) -> PathBuf {
-        self.dir.join("relay.json")
+        self.dir.join(crate::status::CONFIG_FILE)
     }
 
     /// The [`State`].

@@ -9,17 +9,19 @@
 //! - [`process`]: the supervisor that owns the port, and the worker that it starts and upgrades.
 //! - [`files`] and [`status`]: the contract with the agent.
 
+mod clients;
 pub mod files;
 mod metrics;
 pub mod process;
 pub mod protocol;
 mod serve;
-pub mod status;
 mod tls;
 mod upstream;
 pub mod wire;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
+
+pub use etcd_operator_node::relay as status;
 
 /// The loopback port for API servers, unless another one is set. Status and metrics are on the next
 /// port.

@@ -10,6 +10,7 @@ use axum::response::IntoResponse;
 use axum::routing::get;
 use etcd_operator_node::binary;
 
+use super::RelayError;
 use crate::status::Status;
 use crate::upstream::Upstream;
 
@@ -29,7 +30,10 @@ pub(super) async fn serve(upstream: Arc<Upstream>, port: u16) {
         .route("/readyz", get(ready));
     let routes = routes.with_state(upstream);
     loop {
-        let served = async { axum::serve(super::listen(port, true)?, routes.clone()).await };
+        let served = async {
+            let listener = super::listen_once_free(port, true).await?;
+            axum::serve(listener, routes.clone()).await.map_err(RelayError::Io)
+        };
         if let Err(error) = served.await {
             tracing::error!(port, %error, "cannot serve status and metrics");
         }

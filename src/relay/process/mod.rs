@@ -15,10 +15,12 @@ mod worker;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
+use std::time::Duration;
 
 use etcd_operator_node::files;
 pub use supervisor::supervise;
 use tokio::net::{TcpListener, TcpSocket};
+use tokio::time::sleep;
 pub use worker::{WorkerArgs, work};
 
 use crate::files::{Config, FORMAT, Paths};
@@ -27,12 +29,14 @@ use crate::upstream::Restart;
 
 /// An API server opens a connection for each resource, all at once.
 const BACKLOG: u32 = 4096;
+/// How often a port is tried while another process has it.
+const PORT_RETRY: Duration = Duration::from_millis(50);
 
 /// Why a process of the relay exits.
 #[derive(Debug, thiserror::Error)]
 pub enum RelayError {
-    /// The port is taken.
-    #[error("cannot listen on 127.0.0.1:{0}: {1}; stop the process that uses this port")]
+    /// The port cannot be used, although nobody has it.
+    #[error("cannot listen on 127.0.0.1:{0}: {1}")]
     Listen(u16, #[source] io::Error),
     /// `relay.json` is missing or unusable.
     #[error(
@@ -65,6 +69,23 @@ pub enum RelayError {
 /// With `is_shared`, the old and the new worker can both listen during an upgrade.
 fn listen(port: u16, is_shared: bool) -> io::Result<TcpListener> {
     listen_at(SocketAddr::from((Ipv4Addr::LOCALHOST, port)), is_shared)
+}
+
+/// Waits for the port, which the previous container's processes may still hold. After an exit, the
+/// kubelet's backoff would keep the API down.
+async fn listen_once_free(port: u16, is_shared: bool) -> Result<TcpListener, RelayError> {
+    let mut is_logged = false;
+    loop {
+        match listen(port, is_shared) {
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
+                if !std::mem::replace(&mut is_logged, true) {
+                    tracing::warn!(port, "waiting for the port, which another process uses");
+                }
+                sleep(PORT_RETRY).await;
+            }
+            result => return result.map_err(|error| RelayError::Listen(port, error)),
+        }
+    }
 }
 
 fn listen_at(address: SocketAddr, is_shared: bool) -> io::Result<TcpListener> {

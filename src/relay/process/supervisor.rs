@@ -32,18 +32,25 @@ const RESTART_DELAY: Duration = Duration::from_millis(500);
 /// Runs until SIGTERM or SIGINT. A new binary is on trial for the time given.
 ///
 /// # Errors
-/// If there is no configuration, or the port is taken.
+/// If there is no configuration, or the port cannot be used.
 pub async fn supervise(paths: Paths, trial: Duration) -> Result<(), RelayError> {
     let (mut terminate, mut interrupt) =
         (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    let mut stopped = std::pin::pin!(async {
+        tokio::select! {
+            _ = terminate.recv() => {}
+            _ = interrupt.recv() => {}
+        }
+    });
     let port = super::read_config(&paths)?.port;
-    let listener = super::listen(port, false).and_then(tokio::net::TcpListener::into_std);
-    let listener = listener.map_err(|error| RelayError::Listen(port, error))?;
+    let listener = tokio::select! {
+        listener = super::listen_once_free(port, false) => listener?.into_std()?,
+        () = &mut stopped => return Ok(()),
+    };
     let mut supervisor = Supervisor { launcher: Launcher { paths, listener }, trial, worker: None };
     tokio::select! {
         () = supervisor.run() => {}
-        _ = terminate.recv() => {}
-        _ = interrupt.recv() => {}
+        () = stopped => {}
     }
     if let Some(worker) = supervisor.worker {
         worker.stop().await;

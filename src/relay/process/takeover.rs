@@ -1,11 +1,13 @@
 //! On a kubeadm node, the relay also listens where the API server expects etcd, for as long as the
-//! keeper runs the member. Connections that were accepted there outlive the listener.
+//! keeper runs the member. Connections that were accepted there outlive the listener if they serve
+//! an API server. Otherwise they are closed, so that it turns to kubeadm's etcd.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
 
 use crate::upstream::Upstream;
 
@@ -21,6 +23,8 @@ const FAST_TRIES: u32 = 15_000;
 pub(super) struct Takeover {
     listener: Option<TcpListener>,
     tries: u32,
+    /// Closes the connections that were accepted.
+    pub(super) cut: CancellationToken,
 }
 
 impl Takeover {
@@ -29,11 +33,15 @@ impl Takeover {
         loop {
             let Some(kubeadm) = upstream.kubeadm() else { return std::future::pending().await };
             if !kubeadm.held.exists() {
-                *self = Self::default();
+                if self.listener.is_some() && !upstream.clients.is_api_server_served() {
+                    std::mem::take(&mut self.cut).cancel();
+                }
+                (self.listener, self.tries) = (None, 0);
             } else if self.listener.is_none() {
                 // With SO_REUSEPORT, the old and the new worker of an upgrade both listen.
                 self.listener = super::listen_at(kubeadm.address, true).ok();
                 self.tries = self.tries.saturating_add(1);
+                upstream.clients.start_over();
             }
             let is_listening = self.listener.is_some();
             if upstream.has_taken_over.swap(is_listening, Ordering::Relaxed) != is_listening {

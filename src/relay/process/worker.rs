@@ -10,6 +10,7 @@ use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
 
 use super::takeover::Takeover;
 use super::{RelayError, http, read_config};
@@ -118,9 +119,12 @@ async fn self_check(server: &Arc<Server>, upstream: &Upstream) -> Result<(), Rel
 }
 
 async fn accept(listener: &TcpListener, server: &Arc<Server>, connections: &mut JoinSet<()>) {
+    let never = CancellationToken::new();
     loop {
         match listener.accept().await {
-            Ok((tcp, _)) => drop(connections.spawn(Arc::clone(server).connection(tcp))),
+            Ok((tcp, _)) => {
+                drop(connections.spawn(Arc::clone(server).connection(tcp, never.clone())))
+            }
             Err(error) => {
                 tracing::error!(%error, "cannot accept a connection");
                 sleep(ACCEPT_PAUSE).await;
@@ -133,7 +137,8 @@ async fn accept(listener: &TcpListener, server: &Arc<Server>, connections: &mut 
 async fn take_over(upstream: &Upstream, server: &Arc<Server>, connections: &mut JoinSet<()>) {
     let mut takeover = Takeover::default();
     loop {
-        connections.spawn(Arc::clone(server).connection(takeover.accept(upstream).await));
+        let tcp = takeover.accept(upstream).await;
+        connections.spawn(Arc::clone(server).connection(tcp, takeover.cut.clone()));
         while connections.try_join_next().is_some() {}
     }
 }

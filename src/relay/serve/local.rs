@@ -22,7 +22,7 @@ use crate::upstream::Upstream;
 pub(super) async fn splice(upstream: &Upstream, mut client: impl AsyncRead + AsyncWrite + Unpin) {
     let connector = upstream.tls.borrow().plain_connector.clone();
     if let Some(kubeadm) = upstream.kubeadm()
-        && let Ok(mut member) = connect(kubeadm, &connector).await
+        && let Ok(mut member) = connect(upstream, kubeadm, &connector).await
     {
         let _ = tokio::io::copy_bidirectional(&mut client, &mut member).await;
     }
@@ -36,7 +36,7 @@ pub(super) async fn pass(
     mut respond: SendResponse<Bytes>,
 ) {
     let connector = upstream.tls.borrow().connector.clone();
-    let Ok(tls) = connect(kubeadm, &connector).await else {
+    let Ok(tls) = connect(upstream, kubeadm, &connector).await else {
         // gRPC reports this as Unavailable.
         return respond.send_reset(Reason::REFUSED_STREAM);
     };
@@ -46,8 +46,15 @@ pub(super) async fn pass(
 }
 
 /// The keeper's etcd has a loopback port. kubeadm's has none while the relay has its own.
-async fn connect(kubeadm: &Kubeadm, tls: &TlsConnector) -> io::Result<TlsStream<TcpStream>> {
+async fn connect(
+    upstream: &Upstream,
+    kubeadm: &Kubeadm,
+    tls: &TlsConnector,
+) -> io::Result<TlsStream<TcpStream>> {
     let tcp = TcpStream::connect(kubeadm.member.as_slice()).await?;
+    if !upstream.clients.has_room_for(&tcp) {
+        return Err(io::ErrorKind::QuotaExceeded.into());
+    }
     tcp.set_nodelay(true)?;
     tls.connect(ServerName::from(tcp.peer_addr()?.ip()), tcp).await
 }

@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use self::pool::Pool;
-use self::stream::{REQUEST_BUDGET, Request, Requests, Responder, Retry};
+use self::stream::{Origin, REQUEST_BUDGET, Request, Requests, Responder, Retry};
 use self::wait::wait;
 use crate::files::Kubeadm;
 use crate::tls::HTTP2;
@@ -38,8 +38,6 @@ const MAX_LISTS: usize = 64;
 /// A worker that stops spreads its GOAWAYs over this time, so that the clients do not all reconnect
 /// at once.
 const DRAIN_SPREAD_MS: u64 = 2000;
-/// A watch that ends sooner after the GOAWAY might resume on the same connection.
-const WATCHES_END_AFTER: Duration = Duration::from_millis(100);
 /// How long a write is held if its client set no deadline.
 const DEFAULT_DEADLINE: Duration = Duration::from_secs(30);
 
@@ -98,17 +96,20 @@ impl Server {
         }
     }
 
-    /// Serves one connection until it is closed.
-    pub(crate) async fn connection(self: Arc<Self>, tcp: TcpStream) {
+    /// Serves one connection until the client closes it, or `cut` is cancelled.
+    pub(crate) async fn connection(self: Arc<Self>, tcp: TcpStream, cut: CancellationToken) {
+        if !self.upstream.clients.has_room_for(&tcp) {
+            return;
+        }
         let _ = tcp.set_nodelay(true);
+        let is_api_servers_port = self.upstream.kubeadm().is_none_or(|kubeadm| {
+            tcp.local_addr().is_ok_and(|local| local.port() == kubeadm.address.port())
+        });
         let acceptor = self.upstream.tls.borrow().acceptor.clone();
         let tls = match timeout(HANDSHAKE_TIMEOUT, acceptor.accept(tcp)).await {
             Ok(Ok(tls)) => tls,
             Ok(Err(error)) if error.kind() == std::io::ErrorKind::InvalidData => {
-                return tracing::warn!(
-                    %error,
-                    "a TLS handshake failed; clients need a certificate that etcd's CA has signed"
-                );
+                return self.upstream.clients.refuse(format!("the TLS handshake failed: {error}"));
             }
             Ok(Err(_)) | Err(_) => return,
         };
@@ -124,7 +125,9 @@ impl Server {
             .handshake(tls);
         let Ok(Ok(mut connection)) = timeout(HANDSHAKE_TIMEOUT, handshake).await else { return };
         self.upstream.metrics.connections.inc();
+        let _counted = is_api_servers_port.then(|| self.upstream.clients.connections.add());
         let closing = CancellationToken::new();
+        let origin = Origin { closing: closing.clone(), is_api_servers_port };
         let mut turn = std::pin::pin!(async {
             self.draining.cancelled().await;
             sleep(Duration::from_millis(RandomState::new().hash_one(()) % DRAIN_SPREAD_MS)).await;
@@ -133,8 +136,9 @@ impl Server {
             tokio::select! {
                 accepted = connection.accept() => {
                     let Some(Ok((request, respond))) = accepted else { break };
-                    tokio::spawn(Arc::clone(&self).call(request, respond, closing.clone()));
+                    tokio::spawn(Arc::clone(&self).call(request, respond, origin.clone()));
                 }
+                () = cut.cancelled() => break,
                 () = &mut turn, if !closing.is_cancelled() => {
                     connection.graceful_shutdown();
                     closing.cancel();
@@ -158,7 +162,7 @@ impl Server {
         self: Arc<Self>,
         request: http::Request<RecvStream>,
         respond: SendResponse<Bytes>,
-        closing: CancellationToken,
+        origin: Origin,
     ) {
         if let Some(kubeadm) = self.local_member(request.uri().path()) {
             self.upstream.metrics.requests.inc("local");
@@ -175,11 +179,7 @@ impl Server {
             (Requests::new(body, Arc::clone(&self.budget)), Responder::new(respond));
         if head.method == method::WATCH {
             self.upstream.metrics.requests.inc("watch");
-            let closes = async {
-                closing.cancelled().await;
-                sleep(WATCHES_END_AFTER).await;
-            };
-            return watch::serve(&self.upstream, &head, requests, responder, wants_leader, closes)
+            return watch::serve(&self.upstream, &head, requests, responder, wants_leader, origin)
                 .await;
         }
         let request = tokio::select! {
@@ -191,8 +191,8 @@ impl Server {
         };
         match request {
             Ok(request) => {
-                self.unary(head, request, responder, (!has_deadline).then_some(DEFAULT_DEADLINE))
-                    .await
+                let write_limit = (!has_deadline).then_some(DEFAULT_DEADLINE);
+                self.unary(head, request, responder, write_limit, &origin).await
             }
             Err(status) => responder.finish(&status, Retry::Unsafe),
         }
@@ -204,6 +204,7 @@ impl Server {
         request: Request,
         mut responder: Responder,
         write_limit: Option<Duration>,
+        origin: &Origin,
     ) {
         let (upstream, requests) = (&self.upstream, &self.upstream.metrics.requests);
         let frame = request.frame.clone();
@@ -251,12 +252,12 @@ impl Server {
             Some(Handler::Guarded(guardable)) => {
                 requests.inc("write");
                 drop(frame);
-                wait(
-                    &mut responder,
-                    write_limit,
-                    write::apply(Arc::clone(&self), head, request, guardable),
-                )
-                .await
+                let applied = write::apply(Arc::clone(&self), head, request, guardable);
+                let response = wait(&mut responder, write_limit, applied).await;
+                if response.is_ok() && origin.is_api_servers_port {
+                    upstream.clients.wrote();
+                }
+                response
             }
             None => {
                 requests.inc("unsupported");

@@ -8,6 +8,7 @@ use h2::server::SendResponse;
 use h2::{Reason, RecvStream, SendStream};
 use http::{HeaderMap, HeaderValue, header};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use crate::upstream::link::{Failure, Incoming};
@@ -15,6 +16,15 @@ use crate::wire::frame::{self, Boundaries};
 
 /// The bytes of all requests that the relay holds. Beyond it, bodies are not read.
 pub(super) const REQUEST_BUDGET: usize = 64 << 20;
+
+/// The connection on which a call arrived.
+#[derive(Clone)]
+pub(super) struct Origin {
+    /// Cancelled once the client was sent GOAWAY.
+    pub(super) closing: CancellationToken,
+    /// Whether it was accepted on the port that the node's API server uses.
+    pub(super) is_api_servers_port: bool,
+}
 
 /// One request message.
 pub(super) struct Request {
@@ -121,7 +131,7 @@ impl Responder {
 
     /// Passes on the next bytes from etcd, once the client has taken the previous ones. Cancel
     /// safe.
-    pub(super) async fn pass(&mut self, incoming: &mut Incoming) -> Result<(), Stop> {
+    pub(super) async fn pass(&mut self, incoming: &mut Incoming) -> Result<Bytes, Stop> {
         if let Some(body) = &mut self.body {
             body.reserve_capacity(1);
             while body.capacity() == 0 {
@@ -136,8 +146,8 @@ impl Responder {
             chunk = incoming.next() => chunk.map_err(Stop::Failed)?.ok_or(Stop::Complete)?,
             () = self.gone() => return Err(Stop::ClientGone),
         };
-        self.send(chunk);
-        Ok(())
+        self.send(chunk.clone());
+        Ok(chunk)
     }
 
     /// Ends the call. Trailers inside a message would become the error Internal, so the stream is

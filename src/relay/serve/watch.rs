@@ -7,13 +7,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use h2::SendStream;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tonic::Status;
 
-use super::stream::{Requests, Responder, Retry, Stop};
+use super::stream::{Origin, Requests, Responder, Retry, Stop};
+use crate::clients::Count;
 use crate::upstream::Upstream;
 use crate::upstream::link::{Failure, Head, Incoming, Lane};
-use crate::wire::messages::{WatchAction, WatchRequest};
+use crate::wire::messages::{WatchAction, WatchRequest, WatchResponse};
 use crate::wire::{errors, frame};
 
 /// A watch that resumes from an old revision stalls its new member, so a silent one is brought up
@@ -22,18 +23,24 @@ const PROGRESS_AFTER: Duration = Duration::from_secs(6);
 /// How long the answer to a progress request is waited for. etcd sends none while a watch is
 /// catching up.
 const PROGRESS_TIMEOUT: Duration = Duration::from_millis(100);
+/// A watch that ends sooner after the GOAWAY might resume on the same connection.
+const END_AFTER_GOAWAY: Duration = Duration::from_millis(100);
 /// The API server's compactor watches this key without asking for progress.
 const COMPACTOR_KEY: &str = "compact_rev_key";
 
-/// Serves a stream until it ends, has to move, or `closes` resolves.
+/// Serves a stream until it ends, has to move, or its connection is closing.
 pub(super) async fn serve(
     upstream: &Upstream,
     head: &Head,
     requests: Requests,
     mut responder: Responder,
     wants_leader: bool,
-    closes: impl Future<Output = ()>,
+    origin: Origin,
 ) {
+    let closes = async {
+        origin.closing.cancelled().await;
+        sleep(END_AFTER_GOAWAY).await;
+    };
     let mut ends = std::pin::pin!(async {
         tokio::select! {
             () = closes => resume(),
@@ -58,8 +65,9 @@ pub(super) async fn serve(
         watches: Watches::None,
         asked: None,
     };
+    let count = origin.is_api_servers_port.then_some(&upstream.clients.watches);
     let status = tokio::select! {
-        status = stream.run() => return stream.responder.finish(&status, Retry::Safe),
+        status = stream.run(count) => return stream.responder.finish(&status, Retry::Safe),
         status = ends => status,
         () = upstream.watches_leave(&link) => resume(),
     };
@@ -71,6 +79,13 @@ pub(super) async fn serve(
 
 fn resume() -> Status {
     Status::unavailable("relay: resume the watch on a new stream")
+}
+
+/// Adds a chunk to the start of a response, and returns its first message once that is there.
+fn complete(start: &mut Vec<u8>, chunk: &[u8]) -> Option<WatchResponse> {
+    start.extend_from_slice(chunk);
+    let first = Bytes::copy_from_slice(start.get(..frame::size(start)?)?);
+    Some(frame::decode(&first).unwrap_or_default())
 }
 
 /// The watches that the client has created on a stream.
@@ -95,8 +110,9 @@ struct Stream {
 }
 
 impl Stream {
-    /// Passes messages both ways. Cancel safe.
-    async fn run(&mut self) -> Status {
+    /// Passes messages both ways, and is in `count` once etcd has created a watch. Cancel safe.
+    async fn run(&mut self, mut count: Option<&Count>) -> Status {
+        let (mut first, mut _counted) = (Vec::new(), None);
         let mut active = Instant::now();
         let mut timer = std::pin::pin!(sleep_until(active + PROGRESS_AFTER));
         loop {
@@ -106,7 +122,13 @@ impl Stream {
             let request = async { self.requests.as_mut()?.next().await.transpose() };
             tokio::select! {
                 passed = self.responder.pass(&mut self.incoming) => match passed {
-                    Ok(()) => active = Instant::now(),
+                    Ok(chunk) => {
+                        active = Instant::now();
+                        if count.is_some() && let Some(response) = complete(&mut first, &chunk) {
+                            let is_created = response.created && !response.canceled;
+                            _counted = count.take().filter(|_| is_created).map(Count::add);
+                        }
+                    }
                     Err(Stop::Failed(failure)) => {
                         return Failure::permanent(failure).unwrap_or_else(resume);
                     }

@@ -20,6 +20,7 @@ use tokio_util::task::AbortOnDropHandle;
 use self::link::{Failure, Head, Link};
 pub(crate) use self::view::Restart;
 use self::view::{Route, View};
+use crate::clients::Clients;
 use crate::files::{Config, Kubeadm, State};
 use crate::lock;
 use crate::metrics::Metrics;
@@ -33,6 +34,7 @@ const TICK: Duration = Duration::from_millis(250);
 
 pub(crate) struct Upstream {
     pub(crate) metrics: Metrics,
+    pub(crate) clients: Clients,
     pub(crate) tls: watch::Sender<Tls>,
     /// Whether the relay listens on etcd's loopback port.
     pub(crate) has_taken_over: AtomicBool,
@@ -47,6 +49,7 @@ impl Upstream {
     pub(crate) fn new(config: Config, state: &State, tls: Tls) -> Self {
         Self {
             metrics: Metrics::new(),
+            clients: Clients::default(),
             tls: watch::Sender::new(tls),
             has_taken_over: AtomicBool::new(false),
             kubeadm: config.kubeadm.clone(),
@@ -123,7 +126,8 @@ impl Upstream {
 
     pub(crate) fn status(&self) -> Status {
         let has_taken_over = self.has_taken_over.load(Ordering::Relaxed);
-        Status { has_taken_over, ..lock(&self.view).status(&self.route.borrow()) }
+        let status = lock(&self.view).status(&self.route.borrow());
+        self.clients.report(Status { has_taken_over, ..status })
     }
 
     pub(crate) fn kubeadm(&self) -> Option<&Kubeadm> {

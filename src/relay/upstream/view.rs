@@ -273,12 +273,11 @@ impl View {
         let causes: Vec<String> =
             self.endpoints.iter().filter(|_| home.is_none()).map(describe).collect();
         Status {
-            binary: None,
             cluster_id: self.cluster.map(|id| id.to_string()),
             home,
             members: members.iter().map(ToString::to_string).collect(),
             message: causes.join("; "),
-            has_taken_over: false,
+            ..Status::default()
         }
     }
 }

@@ -165,6 +165,14 @@ pub struct WatchCreate {
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
+pub struct WatchResponse {
+    #[prost(bool, tag = "3")]
+    pub created: bool,
+    #[prost(bool, tag = "4")]
+    pub canceled: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Message)]
 pub struct StatusResponse {
     #[prost(message, optional, tag = "1")]
     pub header: Option<Header>,

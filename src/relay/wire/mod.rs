@@ -1,5 +1,5 @@
-//! Bytes on the wire. Responses to reads and watches are never parsed; only their message
-//! boundaries are tracked.
+//! Bytes on the wire. Responses to reads and the events of watches are never parsed; only their
+//! message boundaries are tracked.
 
 pub mod errors;
 pub mod frame;

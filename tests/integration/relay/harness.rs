@@ -3,7 +3,7 @@
 
 use std::fs::File;
 use std::io::{Read as _, Write as _};
-use std::net::{Shutdown, TcpListener, TcpStream};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::path::PathBuf;
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::Arc;
@@ -12,8 +12,11 @@ use std::thread;
 
 use etcd_client::{
     Certificate, Client, Compare, CompareOp, ConnectOptions, Identity, TlsOptions, Txn, TxnOp,
+    WatchStream,
 };
-use etcd_operator_relay::files::Paths;
+use etcd_operator_node::files;
+use etcd_operator_relay::files::{Config, Kubeadm, Paths};
+use etcd_operator_types::url;
 use rustix::process::Signal;
 
 use crate::keeper::common::{Bed, PATIENCE, etcd_bin, kill, plain_flags, port, wait_for};
@@ -134,6 +137,9 @@ pub struct Relay {
     root: PathBuf,
     pub paths: Paths,
     pub port: u16,
+    /// The soft and the hard limit on open files.
+    pub open_files: &'static str,
+    pub trial_seconds: u32,
     supervisor: Option<Child>,
 }
 
@@ -144,7 +150,8 @@ impl Relay {
         std::fs::write(root.join("ca.pem"), format!("{}{}", bed.ca.certificate, bed.ca.key))
             .unwrap();
         let paths = Paths { dir: root.join("operator/kube-system/kube-etcd") };
-        Self { root, paths, port: crate::ports::reserve(2), supervisor: None }
+        let port = crate::ports::reserve(2);
+        Self { root, paths, port, open_files: "1024:", trial_seconds: 2, supervisor: None }
     }
 
     /// Installs and starts one that knows this endpoint.
@@ -176,20 +183,43 @@ impl Relay {
     }
 
     pub fn start(&mut self) {
-        let log = File::options().create(true).append(true).open(self.root.join("log")).unwrap();
-        let mut command = Command::new(self.paths.binary());
-        self.supervisor = Some(
-            command
-                .args(["relay", "run", "--trial=2", "--dir"])
-                .arg(&self.paths.dir)
-                .stderr(log)
-                .spawn()
-                .unwrap(),
-        );
+        self.spawn();
         self.until("it reports", |relay| !relay.get("/status").is_empty());
     }
 
-    /// As a power cut would.
+    pub fn spawn(&mut self) {
+        let log = File::options().create(true).append(true).open(self.root.join("log")).unwrap();
+        let mut command = Command::new("prlimit");
+        command.arg(format!("--nofile={}", self.open_files)).arg(self.paths.binary());
+        command.args(["relay", "run", &format!("--trial={}", self.trial_seconds), "--dir"]);
+        self.supervisor = Some(command.arg(&self.paths.dir).stderr(log).spawn().unwrap());
+    }
+
+    pub fn change_config(&self, change: impl FnOnce(&mut Config)) {
+        let mut config = files::read(&self.paths.config()).unwrap().unwrap();
+        change(&mut config);
+        files::write(&self.paths.config(), &config).unwrap();
+    }
+
+    /// Restarts it as on a kubeadm node with this member. Returns the URL that it has taken over.
+    pub fn take_over(&mut self, member: &Member) -> String {
+        let (address, held) = (SocketAddr::from(([127, 0, 0, 1], port())), self.root.join("held"));
+        let member = [&member.direct, &member.url].map(|url| url::address(url).unwrap()).into();
+        self.change_config(|config| config.kubeadm = Some(Kubeadm { address, held, member }));
+        self.kill();
+        self.start();
+        self.set_held(true);
+        format!("https://{address}")
+    }
+
+    /// Tells it, as the keeper does, whether it is to have etcd's loopback port.
+    pub fn set_held(&self, is_held: bool) {
+        let held = self.root.join("held");
+        if is_held { std::fs::write(held, "") } else { std::fs::remove_file(held) }.unwrap();
+        self.until("it follows", |relay| relay.status().has_taken_over == is_held);
+    }
+
+    /// As the end of its container would. A worker may hold the port for a moment longer.
     pub fn kill(&mut self) {
         let workers = self.workers();
         if let Some(mut supervisor) = self.supervisor.take() {
@@ -265,6 +295,20 @@ pub async fn client(bed: &Bed, url: &str) -> Client {
     let tls = TlsOptions::new().ca_certificate(Certificate::from_pem(read("ca.crt")));
     let tls = tls.identity(Identity::from_pem(read("client.crt"), read("client.key")));
     Client::connect([url], Some(ConnectOptions::new().with_tls(tls))).await.unwrap()
+}
+
+pub async fn watching(etcd: &mut Client) -> WatchStream {
+    let mut watch = etcd.watch("/any", None).await.unwrap();
+    assert!(watch.message().await.unwrap().unwrap().created());
+    watch
+}
+
+/// A client that has a watch and has written, as an API server.
+pub async fn api_server(bed: &Bed, url: &str) -> (Client, WatchStream) {
+    let mut etcd = client(bed, url).await;
+    etcd.txn(create("/lease", "x")).await.unwrap();
+    let watch = watching(&mut etcd).await;
+    (etcd, watch)
 }
 
 /// A write as the API server sends it.

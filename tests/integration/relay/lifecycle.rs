@@ -6,19 +6,12 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::process::Command;
 
 use etcd_operator_node::binary::sha256;
-use etcd_operator_node::files;
 use etcd_operator_node::lineage::{KEY, Record};
 use etcd_operator_relay::files::{Config, State, failure_of};
 use rustix::process::Signal;
 
 use super::harness::{Member, Relay, client, cluster, create};
-use crate::keeper::common::{Bed, etcd_bin, kill};
-
-fn change_config(relay: &Relay, change: impl FnOnce(&mut Config)) {
-    let mut config = serde_json::from_slice(&fs::read(relay.paths.config()).unwrap()).unwrap();
-    change(&mut config);
-    files::write(&relay.paths.config(), &config).unwrap();
-}
+use crate::keeper::common::{Bed, etcd_bin, kill, wait_for};
 
 fn cluster_id(bed: &Bed, member: &Member) -> String {
     format!(
@@ -124,6 +117,21 @@ async fn a_cold_start_finds_the_members_from_the_disk_and_a_crashed_worker_is_re
 }
 
 #[test]
+fn a_relay_whose_port_is_still_held_by_its_predecessors_worker_waits_for_it() {
+    let bed = Bed::new();
+    let members = cluster(&bed, 1, &[]);
+    let mut relay = Relay::started(&bed, "n0", &members[0].url);
+    relay.kill();
+    let held = wait_for("the port", String::new, || {
+        std::net::TcpListener::bind(("127.0.0.1", relay.port)).ok()
+    });
+    relay.spawn();
+    relay.until("it waits", |relay| relay.log().contains("waiting for the port"));
+    drop(held);
+    bed.etcdctl(&relay.url(), &["get", "any"]);
+}
+
+#[test]
 fn a_worker_that_hangs_is_replaced() {
     let bed = Bed::new();
     let members = cluster(&bed, 1, &[]);
@@ -201,7 +209,7 @@ fn another_cluster_is_followed_only_as_the_successor_of_a_silent_one() {
         (&stale, &"00000000000000aa".to_owned(), 9),
     ] {
         relay.until("it serves", |relay| relay.status().home.is_some());
-        change_config(relay, |config| {
+        relay.change_config(|config| {
             config.endpoints.push(new[0].url.clone());
             (config.cluster_id, config.lineage) = (Some(id.clone()), lineage);
         });

@@ -1,5 +1,6 @@
 //! The relay's processes, between clients and real etcd members.
 
+mod clients;
 mod harness;
 mod lifecycle;
 mod streams;

@@ -1,17 +1,20 @@
 //! What a running relay reports about itself, at `/status` on the port after its own.
 
 use std::net::Ipv4Addr;
+use std::path::Path;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
+/// The relay's configuration, in the cluster's directory.
+pub const CONFIG_FILE: &str = "relay.json";
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// Another program may listen on that port.
 const LONGEST_RESPONSE: u64 = 64 << 10;
 
-/// A relay's view of etcd. It does not change while the cluster is at rest.
+/// A relay's view of etcd and of its clients.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Status {
@@ -28,17 +31,43 @@ pub struct Status {
     /// On a kubeadm node, whether the relay listens on etcd's loopback port.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_taken_over: bool,
+    /// Whether the clients of the API server's port have a watch that etcd has created, and have
+    /// had a transaction acknowledged since this worker began to listen there. An API server does
+    /// both within 10 s, and tools do not. It is false for a moment while the watches move.
+    pub serves_api_server: bool,
+    /// The open HTTP/2 connections of the API server's port. On a kubeadm node that is etcd's
+    /// loopback port, and otherwise the relay's own.
+    pub connections: u64,
+    /// Why a client was last refused, as in a failed TLS handshake. Empty while an API server is
+    /// served.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub refused: String,
+}
+
+/// The port of the relay that is installed in the cluster's directory `dir`.
+#[must_use]
+pub fn port(dir: &Path) -> Option<u16> {
+    #[derive(Deserialize)]
+    struct Config {
+        port: u16,
+    }
+    Some(crate::files::read::<Config>(&dir.join(CONFIG_FILE)).ok()??.port)
 }
 
 /// Asks the relay that serves API servers on `port`.
 pub async fn fetch(port: u16) -> Option<Status> {
+    serde_json::from_str(&page(port, "/status").await?).ok()
+}
+
+/// The body of one of that relay's pages.
+pub async fn page(port: u16, path: &str) -> Option<String> {
     let ask = async {
         let mut stream =
             TcpStream::connect((Ipv4Addr::LOCALHOST, port.checked_add(1)?)).await.ok()?;
-        stream.write_all(b"GET /status HTTP/1.0\r\n\r\n").await.ok()?;
+        stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes()).await.ok()?;
         let mut response = String::new();
         stream.take(LONGEST_RESPONSE).read_to_string(&mut response).await.ok()?;
-        serde_json::from_str(response.split_once("\r\n\r\n")?.1).ok()
+        Some(response.split_once("\r\n\r\n")?.1.to_owned())
     };
     tokio::time::timeout(TIMEOUT, ask).await.ok().flatten()
 }
