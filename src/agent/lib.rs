@@ -35,6 +35,7 @@ mod testing;
 
 pub use args::AgentArgs;
 pub use error::AgentError;
+pub use kubeadm::rehearsal::{RehearsalArgs, rehearse};
 pub use problem::{Problem, ProblemReason};
 pub use tasks::backup_owner::{WrongBackup, has_cluster};
 pub use validate::validate;

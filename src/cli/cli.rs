@@ -11,7 +11,9 @@ use etcd_operator_keeper::{DrillArgs, ImageCheckArgs};
 
 use crate::completion::{self, CompletionFlags};
 use crate::crds::CrdsFlags;
-use crate::flags::{AgentFlags, ControllerFlags, DrillFlags, ImageCheckFlags, KeeperFlags};
+use crate::flags::{
+    AgentFlags, ControllerFlags, DrillFlags, ImageCheckFlags, KeeperFlags, RehearsalFlags,
+};
 use crate::install::kubeadm::adopt::{self, AdoptArgs};
 use crate::install::kubeadm::release::{self, ReleaseArgs};
 use crate::install::{InstallArgs, UninstallArgs};
@@ -79,6 +81,8 @@ pub enum Command {
     },
     /// Check an etcd image before a rollout (internal).
     Prove(ImageCheckFlags),
+    /// Rehearse the takeover of kubeadm's member (internal).
+    Rehearse(RehearsalFlags),
     /// Test that a backup can be restored (internal).
     Drill(DrillFlags),
     /// Move the cluster's datastore from boot etcd to members on the control-plane nodes.
@@ -134,6 +138,10 @@ impl Command {
             Self::Drill(DrillFlags { dir, etcd, id, ip }) => {
                 process::start_logging();
                 etcd_operator_keeper::drill(DrillArgs { dir, etcd, id, ip })
+            }
+            Self::Rehearse(flags) => {
+                process::start_logging();
+                block_on(etcd_operator_agent::rehearse(flags.into()))
             }
             Self::Controller(flags) => {
                 process::start_logging();

@@ -350,6 +350,37 @@ pub struct ImageCheckFlags {
     pub(crate) image: String,
 }
 
+/// Flags of `rehearse`.
+#[derive(Args)]
+pub struct RehearsalFlags {
+    /// The cluster's state directory, `/var/lib/etcd-operator/NAMESPACE/CLUSTER`.
+    #[arg(long)]
+    dir: PathBuf,
+    /// The client address of kubeadm's etcd.
+    #[arg(long, value_name = "IP:PORT")]
+    member: SocketAddr,
+    /// Its loopback address, if the API server uses no other.
+    #[arg(long, value_name = "IP:PORT")]
+    loopback: Option<SocketAddr>,
+    /// The API server's flag of this name.
+    #[arg(long, value_name = "FILE")]
+    etcd_cafile: PathBuf,
+    /// The API server's flag of this name.
+    #[arg(long, value_name = "FILE")]
+    etcd_certfile: PathBuf,
+    /// The API server's flag of this name.
+    #[arg(long, value_name = "FILE")]
+    etcd_keyfile: PathBuf,
+}
+
+impl From<RehearsalFlags> for etcd_operator_agent::RehearsalArgs {
+    fn from(flags: RehearsalFlags) -> Self {
+        let RehearsalFlags { dir, member, loopback, etcd_cafile, etcd_certfile, etcd_keyfile } =
+            flags;
+        Self { dir, member, loopback, ca: etcd_cafile, cert: etcd_certfile, key: etcd_keyfile }
+    }
+}
+
 /// Flags of `drill`.
 #[derive(Args)]
 pub struct DrillFlags {

@@ -45,6 +45,12 @@ pub struct Timing {
     pub stall: Duration,
     /// How long the kubelet may take to start kubeadm's etcd before a release is undone.
     pub release: Duration,
+    /// How long etcd may take to become ready after a takeover. kubeadm's startup probe allows the
+    /// same.
+    pub trial_start: Duration,
+    /// How long the API server may then go unserved without progress. It renews its leases every
+    /// 10 s, and the kubelet restarts kubeadm's etcd about 30 s after the takeover.
+    pub trial: Duration,
 }
 
 impl Default for Timing {
@@ -67,6 +73,8 @@ impl Default for Timing {
             probation: Duration::from_secs(60),
             stall: Duration::from_secs(30),
             release: Duration::from_secs(60),
+            trial_start: Duration::from_secs(250),
+            trial: Duration::from_secs(20),
         }
     }
 }

@@ -2,8 +2,10 @@
 //!
 //! The member's flags, image and certificates come from the node and never through the API.
 
+mod api_server;
 mod archive;
 mod install;
+pub(crate) mod rehearsal;
 mod sign;
 pub(crate) mod takeover;
 
@@ -20,9 +22,10 @@ use etcd_operator_node::contract::{KubeadmState, Paths, State};
 use etcd_operator_node::kubeadm::{self, MANIFEST, Manifest, ManifestError, Member, StandIn};
 use etcd_operator_types::{KeeperReason, Timestamp};
 
+use self::rehearsal::Report;
 use crate::agent::Agent;
 use crate::args::AgentArgs;
-use crate::host::files;
+use crate::host::{files, static_pods};
 use crate::member::manifest::{self, KubeadmPod};
 use crate::member::seat::QuorumCheck;
 use crate::member::{keeper_binary, order};
@@ -31,6 +34,9 @@ use crate::problem::{Problem, ProblemReason};
 /// How long the keeper's etcd must have been ready, and kubeadm's manifest unchanged, before that
 /// is covered. A stand-in over a dead member would keep kubeadm's pod from running it.
 const COVER_AFTER: Duration = Duration::from_secs(10);
+
+/// etcd's default `--election-timeout`, in milliseconds.
+const ELECTION_TIMEOUT: u64 = 1000;
 
 /// A manifest whose member the keeper can run.
 pub(crate) struct Supported {
@@ -50,8 +56,9 @@ pub(crate) enum Refusal {
     #[error("the member is named {0}, and must have the name of its node")]
     Name(String),
     #[error(
-        "etcd's data is in {0}, and the operator was installed for {1}; after a restore into \
-         another directory, run `etcd-operator release --local` on this node"
+        "etcd's data is in {0}, and the operator was installed for {1}; if you restored a \
+         snapshot there and no member runs on the old data, run `etcd-operator release --local` on \
+         this node"
     )]
     DataDir(PathBuf, PathBuf),
     #[error(
@@ -64,6 +71,12 @@ pub(crate) enum Refusal {
 
 fn file(args: &AgentArgs) -> PathBuf {
     args.static_pods().join(MANIFEST)
+}
+
+/// Fails if another file defines kubeadm's pod too. The kubelet would run either, so the copy could
+/// start etcd beside the keeper's, or idle in the place of kubeadm's.
+pub(crate) fn check_no_copy(args: &AgentArgs) -> Result<(), Problem> {
+    static_pods::check_no_copy(&file(args), Some("kube-system"), "etcd")
 }
 
 pub(crate) fn inspect(args: &AgentArgs) -> Result<Supported, Refusal> {
@@ -112,6 +125,14 @@ impl<'a> Node<'a> {
     pub(crate) fn for_relay(&self) -> Option<&Supported> {
         let is_wanted = self.paths.order().exists() && self.object.spec.role == Role::Member;
         self.found.as_ref().ok().filter(|_| is_wanted && !self.paths.released_flag().exists())
+    }
+
+    /// Runs the rehearsal for as long as the member waits to be taken over.
+    pub(crate) fn rehearse(&self) -> Result<(), Problem> {
+        let relay = etcd_operator_relay::files::Paths { dir: self.paths.dir.clone() };
+        let is_wanted =
+            self.spec.rehearse && relay.binary().exists() && self.is_left_to_kubeadm()?;
+        rehearsal::apply(&self.agent.args, self.cluster(), self.for_relay().filter(|_| is_wanted))
     }
 
     /// Applies the spec. `quorum` is the check for a pending release.
@@ -189,7 +210,9 @@ impl<'a> Node<'a> {
         let changed = std::fs::metadata(file(&self.agent.args)).map(|file| file.ctime());
         let is_unchanged =
             changed.is_ok_and(|seconds| is_old(u64::try_from(seconds).unwrap_or(0) * 1000));
-        let is_stable = |keeper: &KubeadmState| keeper.is_serving && is_old(keeper.since_ms);
+        let is_stable = |keeper: &KubeadmState| {
+            keeper.is_serving && !keeper.is_on_trial && is_old(keeper.since_ms)
+        };
         // The state outlives a power cut, and the keeper's process does not.
         let has_etcd =
             || self.found.as_ref().is_ok_and(|found| takeover::is_ours(self.agent, found));
@@ -229,7 +252,12 @@ impl<'a> Node<'a> {
         let released = self.paths.released_flag().exists().then(|| {
             Refusal::Released(args.node_paths(self.cluster()).released_flag()).to_string()
         });
+        let report = rehearsal::report(&self.paths);
+        let rehearsed = report.is_some();
+        let Report { findings, reconnect_seconds } = report.unwrap_or_default();
         let mut status = KubeadmStatus {
+            findings: [keeper.findings, findings].concat(),
+            rehearsed,
             refusal: released
                 .or(self.found.as_ref().err().map(Refusal::to_string))
                 .unwrap_or_default(),
@@ -243,6 +271,9 @@ impl<'a> Node<'a> {
         status.outdated = self.object.spec.seat.as_ref().is_some_and(|seat| {
             !manifest::runs_kubeadm(args, self.cluster(), seat, &pod).unwrap_or(false)
         });
+        let election = manifest.arguments().get("election-timeout").and_then(|ms| ms.parse().ok());
+        let restart = election.unwrap_or(ELECTION_TIMEOUT).div_ceil(1000) + reconnect_seconds;
+        status.restart_seconds = u32::try_from(restart).unwrap_or(u32::MAX);
         status.manifest = Some(ManifestStatus {
             stand_in: manifest.is_stand_in(),
             image: manifest.image().to_owned(),

@@ -7,11 +7,12 @@ use std::time::Duration;
 
 use etcd_operator_api::member::EtcdMember;
 use etcd_operator_client::clock;
-use etcd_operator_node::contract::State;
+use etcd_operator_node::contract::{State, Takeover};
 use etcd_operator_types::{KeeperReason, Timestamp};
 use rustix::process::Signal;
 use tokio::sync::Notify;
 
+use super::api_server::{self, ApiServer, ApiServerError};
 use super::{Refusal, Supported, inspect};
 use crate::agent::Agent;
 use crate::host::{files, processes, sockets};
@@ -38,6 +39,10 @@ enum TakeoverError {
     Refused(#[from] Refusal),
     #[error("{}", .0.message)]
     Node(#[from] Problem),
+    #[error(transparent)]
+    ApiServer(#[from] ApiServerError),
+    #[error("the API server has no connection to etcd, so the takeover could not be verified")]
+    NoClient,
     #[error("the relay is not healthy")]
     Relay,
     #[error("the other members are not a quorum: {0}")]
@@ -90,13 +95,22 @@ async fn stop(agent: Arc<Agent>, member: Arc<EtcdMember>) -> Result<(), Takeover
     let relay = host.relay_status(port.ok_or(TakeoverError::Relay)?).await;
     relay.and_then(|status| status.home).ok_or(TakeoverError::Relay)?;
     let seat = active_seat(&member).ok_or(TakeoverError::Late)?;
-    if !seat.order.adopt.as_ref().is_some_and(|request| request.overruled) {
+    let request = seat.order.adopt.as_ref().ok_or(TakeoverError::Late)?;
+    if !request.overruled {
         seat::others_are_a_quorum(&agent, &member, seat).await?;
     }
     let pids = processes::boot_etcds(&args.proc, stock.client);
     let [pid] = pids[..] else { return Err(TakeoverError::Processes(pids.len())) };
     let addresses = [stock.client, stock.loopback];
     let listeners = listeners_at(&agent, &addresses)?;
+    let connections = if ApiServer::read(args)?.uses_only(stock.loopback) {
+        let open = api_server::connections(&sockets::read(args)?, stock.loopback);
+        Some(open).filter(|open| *open > 0).ok_or(TakeoverError::NoClient)?
+    } else {
+        0
+    };
+    let takeover = Takeover { id: request.id.clone(), connections };
+    files::write_json(&args.paths(&member.spec.cluster_name).takeover(), &takeover, files::SECRET)?;
     if !is_awaited(&agent, &member) {
         return Err(TakeoverError::Late);
     }

@@ -10,7 +10,7 @@ use etcd_operator_relay::status::Status;
 use super::api_servers;
 use crate::agent::Agent;
 use crate::args::AgentArgs;
-use crate::kubeadm::Node;
+use crate::kubeadm::{self, Node};
 use crate::member::certificates::{self, CaChange};
 use crate::member::keys::{self, KeySet};
 use crate::member::seat::{self, QuorumCheck};
@@ -91,11 +91,12 @@ pub(super) fn sync(
     outcome.restore = outcome.record(restore::sync(args, member)).flatten();
     outcome.drill = outcome.record(drill::sync(args, member)).flatten();
     // A duplicate is not among the problems, which would block the healing of this member.
-    if spec.role == Role::Member
-        && let Err(problem) = manifest::check_no_copy(args, &spec.cluster_name)
-    {
-        outcome.status.duplicate_manifest = problem.to_string();
-    }
+    let copies = [
+        (spec.role == Role::Member).then(|| manifest::check_no_copy(args, &spec.cluster_name)),
+        spec.kubeadm.as_ref().map(|_| kubeadm::check_no_copy(args)),
+    ];
+    let copies = copies.into_iter().filter_map(|checked| Some(checked?.err()?.to_string()));
+    outcome.status.duplicate_manifest = copies.collect::<Vec<_>>().join("; ");
     outcome
 }
 
@@ -129,6 +130,7 @@ impl Outcome {
         relay_status: Option<Status>,
     ) {
         self.record(node.apply(quorum));
+        self.record(node.rehearse());
         let relay = member.spec.relay.as_ref().filter(|_| node.for_relay().is_some());
         self.status.relay = relay::reconcile(agent, member, relay, node.for_relay(), relay_status);
         self.status.kubeadm = Some(node.status());

@@ -4,11 +4,14 @@ use etcd_operator_types::AdoptionPhase;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::member::is_zero;
+
 /// Settings of the adoption of a kubeadm cluster's etcd.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Kubeadm {
-    /// Runs only the preflight checks. Has no effect once the adoption has started.
+    /// Does all that precedes the first takeover, and then removes the operator's pods and files
+    /// from the nodes. Has no effect once a takeover was requested.
     #[serde(default)]
     pub check_only: bool,
     /// Allows restarts of a member without which the others have no quorum, even if the API is
@@ -19,6 +22,10 @@ pub struct Kubeadm {
     /// the nodes. Backups stay.
     #[serde(default)]
     pub release: bool,
+    /// Number of the current attempt. After an adoption or a release of a member has failed, no
+    /// member changes hands until this is increased.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub attempt: u32,
 }
 
 /// Progress of the adoption of a kubeadm cluster's etcd.

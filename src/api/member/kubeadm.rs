@@ -3,6 +3,8 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::is_zero;
+
 /// Desired state of a node whose etcd was set up by kubeadm.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
@@ -15,6 +17,13 @@ pub struct KubeadmSpec {
     /// replace. A member that the operator has not removed is not replaced.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replaces: Option<String>,
+    /// Rehearses the takeover while kubeadm's own pod runs the member.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub rehearse: bool,
+    /// Value of the EtcdCluster's `spec.kubeadm.attempt` when the last adoption or release of this
+    /// member was requested.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub attempt: u32,
     /// Removes the operator's pods and files from the node, once kubeadm's own pod runs the member.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub uninstall: bool,
@@ -51,6 +60,16 @@ pub struct KubeadmStatus {
     /// Human-readable reason why the last adoption or release was undone.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub failure: String,
+    /// Whether the takeover was rehearsed with the API server's credentials.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub rehearsed: bool,
+    /// Human-readable reasons why a takeover would fail, each with the action to take.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub findings: Vec<String>,
+    /// Estimated time in seconds that a restart of the member needs on this node for an election,
+    /// and for the API server to reconnect.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub restart_seconds: u32,
     /// Certificate of etcd's CA, in PEM format.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub ca: String,

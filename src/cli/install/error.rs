@@ -44,6 +44,12 @@ pub(super) fn describe(error: &kube::Error) -> String {
         kube::Error::Api(status) if status.code == 403 => {
             format!("{}; use a kubeconfig with the role cluster-admin", status.message)
         }
+        error if is_database_full(error) => {
+            "etcd's database has reached its quota, and refuses all writes (alarm NOSPACE). Run \
+             `etcdctl compact`, `etcdctl defrag` on one member at a time, and `etcdctl alarm \
+             disarm`; docs/kubeadm.md#if-etcd-is-out-of-space has the commands"
+                .into()
+        }
         kube::Error::Api(status) => status.message.clone(),
         other => {
             let causes = std::iter::successors(Some(other as &dyn std::error::Error), |error| {
@@ -52,6 +58,11 @@ pub(super) fn describe(error: &kube::Error) -> String {
             causes.last().map(ToString::to_string).unwrap_or_default()
         }
     }
+}
+
+/// Whether etcd has refused the write. A dry run does not reach etcd, and so passes.
+pub(super) fn is_database_full(error: &kube::Error) -> bool {
+    matches!(error, kube::Error::Api(status) if status.message.contains("database space exceeded"))
 }
 
 fn list(items: &[String]) -> String {

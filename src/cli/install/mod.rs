@@ -100,8 +100,10 @@ async fn install(args: &InstallArgs) -> Result<Desired, InstallError> {
     for warning in checks::warnings(&desired, &installed, &discovered.running) {
         errln!("Warning: {warning}");
     }
+    // The checks of an adoption follow the installation.
+    let verdict = if args.kubeadm_pki.is_some() { "Found" } else { "Checks passed:" };
     report(format!(
-        "Checks passed: Kubernetes {version}, {}",
+        "{verdict} Kubernetes {version}, {}",
         count(installed.nodes.len(), "control-plane node")
     ));
     report(format!("API servers: {}", desired.api_servers().join(", ")));

@@ -10,7 +10,7 @@ use kube::api::{
 use kube::{Api, Client};
 use serde_json::Value;
 
-use super::error::{InstallError, describe};
+use super::error::{InstallError, describe, is_database_full};
 use etcd_operator_client::clock;
 
 const FIELD_MANAGER: &str = "etcd-operator-install";
@@ -179,13 +179,12 @@ fn content(mut object: Value) -> Value {
 pub(super) async fn apply(client: &Client, objects: &[Value]) -> Result<(), InstallError> {
     for object in objects {
         let id = Id::of(object);
-        let action =
-            format!("the installation is incomplete, so run the command again; cannot apply {id}");
         let params = PatchParams::apply(FIELD_MANAGER).force();
-        id.api(client)
-            .patch(&id.name, &params, &Patch::Apply(object))
-            .await
-            .map_err(InstallError::api(action))?;
+        if let Err(error) = id.api(client).patch(&id.name, &params, &Patch::Apply(object)).await {
+            let advice = if is_database_full(&error) { "" } else { ", so run the command again" };
+            let action = format!("the installation is incomplete{advice}; cannot apply {id}");
+            return Err(InstallError::api(action)(error));
+        }
     }
     Ok(())
 }

@@ -96,15 +96,8 @@ impl State {
         let nodes = Api::<Node>::all(client.clone())
             .list(&ListParams::default().labels(CONTROL_PLANE_LABEL))
             .await?;
-        // Ready=False does not count: a node without CNI reports it, and runs pods on the host's
-        // network all the same.
-        let is_unreachable = |node: &&Node| {
-            let mut conditions =
-                node.status.iter().flat_map(|status| status.conditions.iter().flatten());
-            conditions.any(|condition| condition.type_ == "Ready" && condition.status == "Unknown")
-        };
         let unreachable: Vec<String> =
-            nodes.iter().filter(is_unreachable).map(Node::name_any).collect();
+            nodes.iter().filter(|node| is_unreachable(node)).map(Node::name_any).collect();
         let controller = Api::namespaced(client.clone(), namespace).get(CONTROLLER).await?;
         let agent = Api::namespaced(client.clone(), namespace).get(AGENT).await?;
         let ours = ListParams::default().labels(
@@ -212,6 +205,13 @@ impl State {
         }
         problems
     }
+}
+
+/// Whether a node's kubelet no longer reports. Ready=False does not count: a node without CNI
+/// reports it, and runs pods on the host's network all the same.
+pub(super) fn is_unreachable(node: &Node) -> bool {
+    let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    conditions.any(|condition| condition.type_ == "Ready" && condition.status == "Unknown")
 }
 
 fn node_of(pod: &Pod) -> Option<&str> {

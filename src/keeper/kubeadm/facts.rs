@@ -1,8 +1,8 @@
 //! What the keeper knows about kubeadm's manifest, and about its own hold on the member.
 
-use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant};
+use std::{fs, io};
 
 use etcd_operator_etcd::wal::DataDir;
 use etcd_operator_node::contract::{Order, Paths, State};
@@ -14,6 +14,7 @@ use etcd_operator_types::EtcdVersion;
 
 use super::data_dir::DataDirWatch;
 use super::table::{Data, Facts, Holding, ManifestFact, Request};
+use super::trial::Trial;
 use crate::args::KubeadmArgs;
 use crate::clock::instant;
 use crate::process::readiness::ReadinessWatch;
@@ -38,6 +39,10 @@ pub struct Kubeadm {
     pub was_stopped: bool,
     /// Follows kubeadm's etcd while that runs the member.
     pub stock_readiness: Option<ReadinessWatch>,
+    /// The takeover whose result has not been seen yet.
+    pub trial: Option<Trial>,
+    /// The flags that the image's etcd has accepted in a rehearsal.
+    pub accepted_flags: Vec<String>,
 }
 
 impl Kubeadm {
@@ -53,6 +58,8 @@ impl Kubeadm {
             failing_since: None,
             was_stopped: false,
             stock_readiness: None,
+            trial: None,
+            accepted_flags: Vec::new(),
         }
     }
 
@@ -104,17 +111,23 @@ impl Kubeadm {
             && !self.manifest.as_ref().is_some_and(joins)
     }
 
+    /// Why the takeover has failed its trial, if it has.
+    pub fn trial_failure(&self) -> Option<String> {
+        self.trial.as_ref()?.failure(instant())
+    }
+
     pub fn facts(&mut self, paths: &Paths, state: &State, order: Option<&Order>) -> Facts {
         let manifest = self.manifest();
-        let is_stalled = self.failing_since.is_some_and(|at| at.elapsed() >= self.stall)
-            && !self.would_bootstrap(paths);
+        let is_stalled = self.failing_since.is_some_and(|at| at.elapsed() >= self.stall);
+        let has_failed =
+            (is_stalled || self.trial_failure().is_some()) && !self.would_bootstrap(paths);
         let own = order.and_then(|order| identity::newest(order, state));
         Facts {
             manifest,
-            holding: match (self.is_held(state), is_stalled) {
+            holding: match (self.is_held(state), has_failed) {
                 (false, _) => Holding::No,
                 (true, false) => Holding::Yes,
-                (true, true) => Holding::Stalled,
+                (true, true) => Holding::Failed,
             },
             request: request(order, state),
             data: match disk::classify(paths, "") {
@@ -131,12 +144,12 @@ impl Kubeadm {
     }
 
     /// Creates or removes the file that tells the relay to take the API server's port.
-    pub fn mark_held(&self, is_held: bool) {
+    pub fn mark_held(&self, is_held: bool) -> io::Result<()> {
         let held = &self.args.held;
         let result = if is_held { fs::write(held, "") } else { remove_if_there(held).map(drop) };
-        if let Err(error) = result {
+        result.inspect_err(|error| {
             tracing::error!(%error, path = %held.display(), "cannot signal the relay");
-        }
+        })
     }
 
     /// Renders etcd's flags from those that kubeadm's pod last ran with. After every other failure

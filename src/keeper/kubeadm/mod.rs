@@ -2,4 +2,6 @@
 
 pub mod data_dir;
 pub mod facts;
+pub mod rehearsal;
 pub mod table;
+pub mod trial;

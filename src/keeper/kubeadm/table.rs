@@ -38,8 +38,9 @@ pub enum Holding {
     No,
     /// It has.
     Yes,
-    /// It has, but its etcd has been down for a while on data that kubeadm's pod could run.
-    Stalled,
+    /// It has, but has failed: its etcd has been down for a while on data that kubeadm's pod could
+    /// run, or the API server was not served after the takeover.
+    Failed,
 }
 
 /// The order's request that has not been carried out.
@@ -88,7 +89,7 @@ pub fn decide(facts: &Facts) -> Custody {
         (ManifestFact::Absent, _) | (ManifestFact::BrieflyAbsent, Holding::No) => Custody::Stop,
         (ManifestFact::StandIn | ManifestFact::BrieflyAbsent, _) => Custody::Hold,
         (ManifestFact::Stock, _) if facts.data == Data::Tombstone => Custody::Hold,
-        (ManifestFact::Stock, Holding::Stalled) => Custody::StandAside,
+        (ManifestFact::Stock, Holding::Failed) => Custody::StandAside,
         (ManifestFact::Stock, Holding::Yes) => match (facts.request, facts.data) {
             // On an empty directory, kubeadm's flags would bootstrap an empty cluster.
             (Request::Release, Data::Own) => Custody::Release,
@@ -156,7 +157,7 @@ mod tests {
         };
         assert_eq!(of(ManifestFact::BrieflyAbsent, Holding::Yes), Custody::Hold);
         assert_eq!(of(ManifestFact::Stock, Holding::Yes), Custody::Hold);
-        assert_eq!(of(ManifestFact::Stock, Holding::Stalled), Custody::StandAside);
+        assert_eq!(of(ManifestFact::Stock, Holding::Failed), Custody::StandAside);
         assert_eq!(of(ManifestFact::Absent, Holding::Yes), Custody::Stop);
     }
 }

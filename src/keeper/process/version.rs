@@ -22,24 +22,34 @@ pub enum VersionError {
     Interrupted(#[from] JoinError),
     #[error("`{0} --version` did not exit within {seconds} s", seconds = TIMEOUT.as_secs())]
     Timeout(PathBuf),
-    #[error("`{0} --version` printed no version ({1})")]
-    NoVersion(PathBuf, ExitStatus),
+    #[error("`{0} --version` printed no version ({1}): {2}")]
+    NoVersion(PathBuf, ExitStatus, String),
     #[error("version {0} is older than {OLDEST}")]
     TooOld(EtcdVersion),
 }
 
 /// The version that the binary reports.
 pub async fn query(binary: &Path) -> Result<EtcdVersion, VersionError> {
-    let path = binary.to_owned();
-    let run =
-        spawn_blocking(move || Command::new(path).arg("--version").stdin(Stdio::null()).output());
+    query_with(binary, Vec::new()).await
+}
+
+/// The same, if the binary accepts these flags.
+pub async fn query_with(binary: &Path, flags: Vec<String>) -> Result<EtcdVersion, VersionError> {
+    let mut command = Command::new(binary);
+    command.args(flags).arg("--version").stdin(Stdio::null());
+    let run = spawn_blocking(move || command.output());
     let Ok(joined) = tokio::time::timeout(TIMEOUT, run).await else {
         return Err(VersionError::Timeout(binary.to_owned()));
     };
     let output = joined?.map_err(at(binary))?;
     parse_version_output(&String::from_utf8_lossy(&output.stdout))
         .filter(|_| output.status.success())
-        .ok_or_else(|| VersionError::NoVersion(binary.to_owned(), output.status))
+        .ok_or_else(|| {
+            // The first line names the cause, and the usage follows.
+            let errors = String::from_utf8_lossy(&output.stderr);
+            let cause = errors.lines().next().unwrap_or("no output").to_owned();
+            VersionError::NoVersion(binary.to_owned(), output.status, cause)
+        })
 }
 
 /// The binary's version, if it is supported. A pod's image cannot change, so the binary is not run

@@ -18,7 +18,7 @@ use tokio::net::TcpStream;
 use super::stop::{AfterStop, StopCause};
 use crate::clock::{instant, now};
 use crate::keeper::{Keeper, Next};
-use crate::kubeadm::facts::request;
+use crate::kubeadm::facts::{Kubeadm, request};
 use crate::kubeadm::table::{self, Custody, Data, Holding, ManifestFact, Request};
 use crate::probes::Readiness;
 use crate::process::child::{Child, Environment, reap_orphans};
@@ -34,6 +34,9 @@ const POLL: Duration = Duration::from_millis(20);
 const DRAIN: Duration = Duration::from_millis(400);
 /// How long kubeadm's etcd may be gone after it has appeared.
 const GONE_AFTER: Duration = Duration::from_secs(5);
+/// How long kubeadm's etcd is awaited after a failed takeover. The kubelet's longest backoff is
+/// 5 min.
+const LONGEST_BACKOFF: Duration = Duration::from_secs(330);
 
 impl Keeper {
     /// Returns `None` if the keeper is to run the member.
@@ -42,6 +45,7 @@ impl Keeper {
         let facts = kubeadm.facts(&self.paths, &self.file.state, self.order.as_ref());
         let (custody, names_other_data) =
             (table::decide(&facts), kubeadm.names_other_data(&self.paths));
+        let trial_failure = kubeadm.trial_failure();
         kubeadm.was_stopped |= facts.manifest == ManifestFact::Absent;
         if (kubeadm.was_stopped || kubeadm.data_dir.is_moved()) && custody != Custody::Stop {
             tracing::info!("exiting, so that the data directory is mounted again");
@@ -62,19 +66,28 @@ impl Keeper {
                 if custody == Custody::Adopt || facts.request == Request::Adopt {
                     self.consume_request();
                 }
+                if custody == Custody::Adopt {
+                    // Without the relay on its port, the API server would have no etcd.
+                    if let Err(error) = self.kubeadm.as_ref()?.mark_held(true) {
+                        self.fail_request(format!("the keeper cannot signal the relay: {error}"));
+                        return Some(Next::Decide);
+                    }
+                    self.kubeadm_state().is_on_trial = true;
+                }
                 self.set_holding(true);
+                self.begin_trial();
                 self.kubeadm.as_mut()?.failing_since.get_or_insert_with(instant);
                 return names_other_data
                     .then(|| self.wait(KeeperPhase::Waiting, KeeperReason::ManifestMismatch, ""));
             }
             Custody::StandAside | Custody::Release => {
-                let last = self.file.state.message.clone();
+                let stalled = format!("the keeper could not run etcd: {}", self.file.state.message);
                 self.consume_request();
+                if facts.holding == Holding::Failed {
+                    self.fail_request(trial_failure.unwrap_or(stalled));
+                }
                 self.set_holding(false);
                 self.watch_stock();
-                if facts.holding == Holding::Stalled {
-                    self.fail_request(format!("the keeper could not run etcd: {last}"));
-                }
                 if facts.data == Data::Own {
                     KeeperReason::StoodAside
                 } else {
@@ -102,7 +115,8 @@ impl Keeper {
         kubeadm.failing_since.take_if(|_| !is_failing);
     }
 
-    /// Stops etcd if the manifest is gone, the data is replaced, or the member is to be released.
+    /// Stops etcd if the manifest is gone, the data is replaced, the member is to be released, or
+    /// its takeover has failed.
     pub(super) fn check_custody(&mut self, running: &Running) -> ControlFlow<StopCause> {
         let Some(kubeadm) = &mut self.kubeadm else { return Continue(()) };
         let (order, state) = (self.order.as_ref(), &self.file.state);
@@ -111,7 +125,7 @@ impl Keeper {
             Request::Release => kubeadm.facts(&self.paths, state, order),
             request => table::Facts {
                 manifest: kubeadm.manifest(),
-                holding: Holding::Yes,
+                holding: kubeadm.trial_failure().map_or(Holding::Yes, |_| Holding::Failed),
                 request,
                 data: Data::Own,
             },
@@ -142,6 +156,7 @@ impl Keeper {
             Custody::Stop if is_unreadable => Continue(()),
             Custody::Stop => Break(StopCause::Stop(KeeperReason::ManifestMissing)),
             Custody::Release => Break(StopCause::Release),
+            Custody::StandAside if facts.holding == Holding::Failed => Break(StopCause::Release),
             Custody::Hold | Custody::Adopt | Custody::StandAside => Continue(()),
         }
     }
@@ -162,16 +177,24 @@ impl Keeper {
         Next::Decide
     }
 
-    /// Gives the member to kubeadm's pod, and takes it back if that does not become ready.
+    /// Gives the member to kubeadm's pod. Takes it back if that does not become ready, unless the
+    /// keeper's own takeover has failed.
     pub(super) async fn release(&mut self, running: &Running) -> Next {
         // This comes first, because the agent replaces the pod of a keeper that has nothing to do.
         self.publish(KeeperPhase::Waiting, KeeperReason::Releasing, "");
         self.consume_request();
+        let failure = self.kubeadm.as_ref().and_then(Kubeadm::trial_failure);
+        let may_take_back = failure.is_none();
+        // It is on disk before anything else happens, so that no reboot leads to another attempt.
+        if let Some(why) = failure {
+            self.fail_request(why);
+        }
         self.set_holding(false);
         let mut after = self.drain_briefly(&running.etcd).await;
         self.file.state.etcd_pid = None;
         let mut private = self.start_private(&running.order);
-        let mut deadline = instant() + self.args.timing.release;
+        let patience = if may_take_back { self.args.timing.release } else { LONGEST_BACKOFF };
+        let mut deadline = instant() + patience;
         while after == AfterStop::Decide {
             if is_listening(&running.order).await {
                 deadline = instant() + GONE_AFTER;
@@ -183,8 +206,12 @@ impl Keeper {
                     break;
                 }
             } else if instant() >= deadline {
-                self.set_holding(true);
-                self.fail_request("kubeadm's etcd pod did not become ready; see its log".into());
+                if may_take_back {
+                    self.set_holding(true);
+                    self.fail_request(
+                        "kubeadm's etcd pod did not become ready; see its log".into(),
+                    );
+                }
                 break;
             }
             private.take_if(|etcd| etcd.reap().is_some());
@@ -246,11 +273,17 @@ impl Keeper {
             state.since_ms = now().as_millis();
         }
         (state.holds, state.is_serving) = (holds, false);
+        state.is_on_trial &= holds;
+        if holds {
+            state.findings.clear();
+        }
         if is_change {
             self.save("who runs the member");
         }
         if let Some(kubeadm) = &mut self.kubeadm {
-            kubeadm.mark_held(holds);
+            // The failure is logged, and each decision tries again.
+            let _ = kubeadm.mark_held(holds);
+            kubeadm.trial.take_if(|_| !holds);
             kubeadm.stock_readiness.take_if(|_| holds);
             kubeadm.failing_since.take_if(|_| !holds);
         }

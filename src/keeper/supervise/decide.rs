@@ -22,12 +22,7 @@ impl Keeper {
     pub(super) async fn decide_and_act(&mut self) -> Next {
         self.load_order();
         if let Some(next) = self.settle_custody() {
-            // The version shows that the image runs, which the controller needs to know first.
-            if let Ok(version) = version::supported(self.version.clone(), &self.args.etcd).await {
-                self.file.state.etcd_version = Some(version.to_string());
-                self.version = Some(version);
-                self.save("etcd's version");
-            }
+            self.rehearse().await;
             return next;
         }
         let order = self.order.clone();
@@ -93,10 +88,6 @@ impl Keeper {
             }
             (Decision::Archive(reason), Some(order)) => self.archive(order, reason, detail),
             (Decision::RecordRemoval(_), Some(_)) => self.record_removal(observed),
-            (Decision::Wait(reason @ KeeperReason::ForeignData), _) if self.kubeadm.is_some() => {
-                let hint = "after a restore by hand, run `etcd-operator release --local` here";
-                self.wait(KeeperPhase::Waiting, reason, &format!("{detail}; {hint}"))
-            }
             (Decision::Wait(reason), _) => self.wait(KeeperPhase::Waiting, reason, detail),
             (Decision::Refuse(reason), _) => {
                 // This is saved with the phase. Otherwise etcd would get a cold start as soon as

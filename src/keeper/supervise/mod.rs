@@ -8,6 +8,7 @@ mod monitor;
 mod order_checks;
 mod poller;
 mod stop;
+mod takeover;
 
 use std::io;
 use std::process::ExitCode;

@@ -8,7 +8,9 @@ use etcd_operator_types::KeeperReason;
 
 use super::cluster_checks::ClusterChecks;
 use super::order_checks::OrderChecks;
+use super::poller::Poller;
 use super::stop::StopCause;
+use super::takeover::RELAY_POLL;
 use crate::clock::instant;
 use crate::keeper::{Keeper, Next};
 use crate::probes::Readiness;
@@ -54,6 +56,7 @@ impl Keeper {
         // An adopted etcd may have exited before this keeper listened for SIGCHLD.
         check_exit(running)?;
         let mut is_order_new = true;
+        let mut relay = Poller::new(RELAY_POLL);
         loop {
             if is_order_new {
                 self.apply_order(running, order)?;
@@ -64,6 +67,7 @@ impl Keeper {
             self.check_recovery_request(running, cluster).await?;
             self.write_lineage_record(running, cluster).await;
             is_order_new = self.reload_order();
+            self.advance_trial(running, &mut relay).await;
             self.check_custody(running)?;
             if !is_order_new {
                 self.check_upgrade_request(running).await?;

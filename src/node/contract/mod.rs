@@ -12,6 +12,7 @@ mod paths;
 mod recovery;
 mod reports;
 mod state;
+mod takeover;
 
 pub use order::{
     EtcdSettings, MAX_LEARNERS, OneShot, Order, Permission, PermissionKind, QUOTA_BYTES, Restart,
@@ -24,6 +25,7 @@ pub use state::{
     DrainState, DrainStep, Identity, InheritedEtcd, KEEPER_POD, KubeadmState, NOT_DRAINED,
     RequiredIndex, State, Upgrade, UpgradeStep,
 };
+pub use takeover::Takeover;
 
 /// The format of the order, the state and the recovery request that this release writes and reads.
 pub const FORMAT: u32 = 1;

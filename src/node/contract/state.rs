@@ -116,6 +116,12 @@ pub struct KubeadmState {
     pub is_serving: bool,
     /// Why the last adoption or release was undone.
     pub failure: Option<String>,
+    /// Whether the keeper has taken the member over, and has not seen the API server served yet.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_on_trial: bool,
+    /// What would keep the keeper from taking the member over.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub findings: Vec<String>,
 }
 
 impl State {

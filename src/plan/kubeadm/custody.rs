@@ -3,20 +3,20 @@
 
 use std::time::Duration;
 
-use super::preflight::{leave_to_kubeadm, long_pause, refuse};
+use super::findings;
+use super::preflight::{leave_to_kubeadm, long_pause, refuse, refuse_all};
 use crate::base::quorum::{may_be_down, voluntary};
 use crate::base::{is_agent_available, is_caught_up, leads, listed, move_leader};
+use crate::rollout::keeper_upgrade;
 use crate::{
-    Backup, Custody, Goal, HoldReason, Kubeadm, KubeadmNode, ListedMember, Observed, Plan, Restart,
-    SLOW_REQUEUE, Seat, Step, Stores, WaitFor,
+    Backup, Custody, Goal, HoldReason, KeeperBinary, Kubeadm, KubeadmNode, ListedMember, Observed,
+    Plan, Restart, SLOW_REQUEUE, Seat, Step, Stores, WaitFor,
 };
 
 /// How long a takeover or a release takes, after which the member's time to settle begins.
 const HAND_OVER: Duration = Duration::from_secs(10);
 /// So many settling times after its last change, kubeadm is taken to have finished.
 const QUIET: u32 = 5;
-/// An adoption or a release that was undone is retried after this time.
-const RETRY_AFTER: Duration = Duration::from_secs(600);
 
 /// A member with its seat and its node.
 #[derive(Clone, Copy)]
@@ -47,12 +47,14 @@ pub(crate) fn plan(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
         return Some(Plan::wait(WaitFor::Agents));
     }
     let is_release = kubeadm.goal == Goal::Release;
-    for own in &all {
-        if let Custody::Unsupported { why, is_held } = &own.node.custody
-            && (*is_held || !is_release)
-        {
-            return Some(refuse(format!("on {}, {why}", own.node.name)));
-        }
+    // What is wrong with a member that kubeadm's pod runs does not stand in the way of a release.
+    let concerned =
+        || all.iter().map(|own| own.node).filter(|node| !is_release || !node.custody.is_kubeadms());
+    let hold = concerned().find_map(|node| failed(node, kubeadm.goal));
+    if let Some(hold) =
+        hold.or_else(|| refuse_all(concerned().flat_map(findings::of_node).collect()))
+    {
+        return Some(hold);
     }
     if is_release {
         // The relays keep their API servers' connections until the seats go, so the leadership may
@@ -74,6 +76,19 @@ pub(crate) fn plan(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
     let has_one_image = all.iter().all(|other| other.node.image == own.node.image);
     let busy = kubeadm_is_busy(o, kubeadm, members).or((!has_one_image).then(await_kubeadm));
     Some(busy.unwrap_or_else(|| release(o, kubeadm, members, *own)))
+}
+
+/// What failed on one node is tried on no other, and not again until the administrator asks.
+fn failed(node: &KubeadmNode, goal: Goal) -> Option<Plan> {
+    let runner = if node.custody.is_kubeadms() { "kubeadm's pod" } else { "the keeper" };
+    let command = if goal == Goal::Release { "release" } else { "adopt" };
+    let message = format!(
+        "on {}, {}; {runner} runs the member again, and no other member changes hands until you run \
+         `etcd-operator {command} --retry`",
+        node.name,
+        node.failure.as_ref()?
+    );
+    Some(Plan::hold(HoldReason::AdoptionFailed, message))
 }
 
 fn await_kubeadm() -> Plan {
@@ -117,7 +132,8 @@ fn first_gate(o: &Observed, kubeadm: &Kubeadm, all: &[Own<'_>]) -> Option<Plan> 
         HoldReason::HashMismatch,
         format!(
             "the members' hashes {why}; compare them with `etcdctl endpoint hashkv --cluster`, and \
-             reset and join the node whose data differs"
+             save a snapshot of each before you replace any (see HashMismatch in \
+             docs/runbooks/reasons.md)"
         ),
     ))
 }
@@ -125,6 +141,11 @@ fn first_gate(o: &Observed, kubeadm: &Kubeadm, all: &[Own<'_>]) -> Option<Plan> 
 fn adopt(o: &Observed, kubeadm: &Kubeadm, members: &[ListedMember], own: Own<'_>) -> Plan {
     if own.node.custody != (Custody::Kubeadm { missing: None }) {
         return Plan::wait(WaitFor::MembersPrepared);
+    }
+    // A keeper of an earlier release would not verify the takeover.
+    let is_current = matches!(own.seat.binary, KeeperBinary::Current | KeeperBinary::Unknown);
+    if let Some(upgrade) = keeper_upgrade::plan(o, members).filter(|_| !is_current) {
+        return upgrade;
     }
     let node = own.seat.node.clone();
     obstacle(o, kubeadm, members, own)
@@ -153,15 +174,7 @@ fn obstacle(
     members: &[ListedMember],
     own: Own<'_>,
 ) -> Option<Plan> {
-    let is_recent = |at, limit| o.now.since(at) < limit;
-    for node in &kubeadm.nodes {
-        if let Some((why, _)) = node.failure.as_ref().filter(|(_, at)| is_recent(*at, RETRY_AFTER))
-        {
-            let message = format!("on {}, {why}; this is retried after 10 min", node.name);
-            return Some(Plan::hold(HoldReason::AdoptionFailed, message));
-        }
-    }
-    if kubeadm.requested_at.is_some_and(|at| is_recent(at, HAND_OVER + kubeadm.settle)) {
+    if kubeadm.requested_at.is_some_and(|at| o.now.since(at) < HAND_OVER + kubeadm.settle) {
         return Some(Plan::Wait { what: WaitFor::MembersSettle, requeue_after: SLOW_REQUEUE / 5 });
     }
     if !is_agent_available(o, own.seat) {

@@ -56,12 +56,16 @@ pub(crate) fn veto(o: &Observed, plan: Plan) -> Plan {
         ) => node,
         _ => return plan,
     };
+    // Backups on a node are deleted with its Machine.
+    let advice = match o.spec.keeps {
+        Some(_) => "copy the backup off the nodes, then scale the KubeadmControlPlane to 1",
+        None => "delete that node's Machine",
+    };
     Plan::hold(
         HoldReason::MembershipNotOwned,
         format!(
             "the member on {node} would have to be removed or added, but Cluster API owns the \
-             members; delete that node's Machine, or for a restore scale the KubeadmControlPlane \
-             to 1 first"
+             members; {advice}"
         ),
     )
 }

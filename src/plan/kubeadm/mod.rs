@@ -4,6 +4,7 @@
 //! them, and replaces a member whose data is lost on the same node.
 
 pub(crate) mod custody;
+mod findings;
 pub(crate) mod membership;
 pub(crate) mod preflight;
 
@@ -12,11 +13,11 @@ use std::time::Duration;
 use etcd_operator_types::AdoptionPhase;
 
 use crate::{
-    Custody, Etcd, Goal, Kubeadm, KubeadmNode, ListedMember, NodeName, Observed, Plan, Seat,
+    Custody, Etcd, Goal, Kubeadm, KubeadmNode, ListedMember, NodeName, Observed, Plan, Seat, Step,
 };
 
-/// The pause of the API apart from opening the database: the drain, etcd's start and its election.
-const BASE_PAUSE: Duration = Duration::from_secs(2);
+/// The part of the API's pause that is the drain and etcd's start.
+const BASE_PAUSE: Duration = Duration::from_secs(1);
 /// How many bytes of its database etcd opens in a second, if it also reads a WAL of that size.
 const OPENED_PER_SECOND: u64 = 128 << 20;
 
@@ -28,7 +29,8 @@ pub fn pause(o: &Observed) -> Duration {
         return Duration::ZERO;
     }
     let size = o.space.databases.iter().map(|database| database.size).max().unwrap_or(0);
-    BASE_PAUSE + Duration::from_secs(size / OPENED_PER_SECOND)
+    let restarts = o.kubeadm.iter().flat_map(|kubeadm| &kubeadm.nodes).map(|node| node.restart);
+    BASE_PAUSE + restarts.max().unwrap_or_default() + Duration::from_secs(size / OPENED_PER_SECOND)
 }
 
 /// The phase in which a plan leaves the adoption.
@@ -37,12 +39,14 @@ pub fn phase(o: &Observed, plan: &Plan) -> Option<AdoptionPhase> {
     let kubeadm = o.kubeadm.as_ref()?;
     let is_adopted = |node: &NodeName| kubeadm.node(node).is_some_and(|it| it.custody.is_adopted());
     let has_all = matches!(&o.etcd, Etcd::Known { members, .. } if members.len() == o.seats.len());
+    let is_leaving = matches!(plan, Plan::Do(Step::LeaveToKubeadm { .. }));
     Some(match kubeadm.goal {
         Goal::Release if o.seats.is_empty() && kubeadm.is_uninstalled() => AdoptionPhase::Released,
         Goal::Release => AdoptionPhase::Releasing,
         _ if kubeadm.was_adopted => AdoptionPhase::Adopted,
-        Goal::Check if o.seats.is_empty() && *plan == Plan::Done => AdoptionPhase::Checked,
-        _ if o.seats.is_empty() => AdoptionPhase::Checking,
+        // A check gives up its seats once it has passed.
+        Goal::Check if kubeadm.was_checked || is_leaving => AdoptionPhase::Checked,
+        _ if o.seats.is_empty() || kubeadm.goal == Goal::Check => AdoptionPhase::Checking,
         _ if has_all && o.seats.iter().all(|seat| is_adopted(&seat.node)) => AdoptionPhase::Adopted,
         _ => AdoptionPhase::Adopting,
     })
@@ -58,11 +62,20 @@ pub(crate) fn defragment(o: &Observed, members: &[ListedMember]) -> Option<Plan>
 }
 
 impl Kubeadm {
+    /// Whether a takeover has been requested.
+    fn has_begun(&self) -> bool {
+        let is_untouched = |node: &KubeadmNode| {
+            node.failure.is_none()
+                && (node.custody.is_kubeadms() || node.custody == Custody::Unknown)
+        };
+        self.was_adopted || self.requested_at.is_some() || !self.nodes.iter().all(is_untouched)
+    }
+
     fn is_uninstalled(&self) -> bool {
         self.nodes.iter().all(|node| !node.is_installed && node.custody != Custody::Unknown)
     }
 
-    fn node(&self, name: &NodeName) -> Option<&KubeadmNode> {
+    pub(crate) fn node(&self, name: &NodeName) -> Option<&KubeadmNode> {
         self.nodes.iter().find(|node| node.name == *name)
     }
 }

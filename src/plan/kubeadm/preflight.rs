@@ -1,13 +1,11 @@
-//! The checks before any node gets a pod or a file of the operator's.
+//! All that precedes the first takeover. `adopt --check` takes the same steps, and stops there.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::pause;
-use crate::base::quorum::is_healthy;
+use super::{custody, findings, membership, pause};
 use crate::{
-    Custody, Etcd, Goal, HoldReason, Kubeadm, ListedMember, Observed, Plan, SLOW_REQUEUE, Seat,
-    Step, Unreachable, WaitFor,
+    Custody, Etcd, Goal, HoldReason, Kubeadm, ListedMember, Observed, Plan, Seat, Step,
+    Unreachable, WaitFor,
 };
 
 /// Beyond this pause, the control plane's components begin to lose their leases.
@@ -20,10 +18,12 @@ pub(crate) fn before_etcd(o: &Observed, _: &[ListedMember]) -> Option<Plan> {
     };
     // After a restore by hand and `release --local`, etcd is no longer the cluster that was
     // adopted.
-    if kubeadm.goal == Goal::Release && kubeadm.nodes.iter().all(|it| it.custody.is_kubeadms()) {
-        return Some(o.seats.first().map_or_else(|| await_removal(kubeadm), leave_to_kubeadm));
+    if kubeadm.was_checked
+        || kubeadm.goal == Goal::Release && kubeadm.nodes.iter().all(|it| it.custody.is_kubeadms())
+    {
+        return Some(withdraw(o, kubeadm));
     }
-    let refusal = unsupported(kubeadm).filter(|_| o.seats.is_empty());
+    let refusal = refuse_all(findings::of_nodes(kubeadm)).filter(|_| o.seats.is_empty());
     refusal.or(match cause {
         Unreachable::Ca => Some(Plan::hold(HoldReason::AdoptionRefused, why)),
         Unreachable::Certificate => Some(Plan::wait(WaitFor::ClientCertificate)),
@@ -31,41 +31,70 @@ pub(crate) fn before_etcd(o: &Observed, _: &[ListedMember]) -> Option<Plan> {
     })
 }
 
-/// Runs the checks while there is no seat, and then gives every member one.
+/// Decides alone until a takeover has been requested, so that nothing is repaired before.
 pub(crate) fn plan(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
-    let kubeadm = o.kubeadm.as_ref().filter(|_| o.seats.is_empty())?;
-    if kubeadm.nodes.iter().any(|node| node.custody == Custody::Unknown) {
+    let kubeadm = o.kubeadm.as_ref()?;
+    match kubeadm.goal {
+        Goal::Release if o.seats.is_empty() => Some(finish_release(o, kubeadm, members)),
+        Goal::Release => None,
+        // The EtcdMembers of an adopted cluster may have been deleted, and its members need care.
+        Goal::Adopt | Goal::Check if kubeadm.has_begun() => (o.seats.is_empty()
+            && findings::awaits_agent(o, kubeadm))
+        .then_some(Plan::wait(WaitFor::Agents)),
+        Goal::Check if kubeadm.was_checked => Some(withdraw(o, kubeadm)),
+        Goal::Check => Some(match prepare(o, kubeadm, members)? {
+            Plan::Do(Step::AdoptMember { .. }) => withdraw(o, kubeadm),
+            earlier => earlier,
+        }),
+        Goal::Adopt => prepare(o, kubeadm, members),
+    }
+}
+
+/// The next step towards the first takeover, or that takeover.
+fn prepare(o: &Observed, kubeadm: &Kubeadm, members: &[ListedMember]) -> Option<Plan> {
+    if let Some(plan) = membership::unseat_removed(o, members) {
+        return Some(plan);
+    }
+    if findings::awaits_agent(o, kubeadm) {
         return Some(Plan::wait(WaitFor::Agents));
     }
-    if kubeadm.goal == Goal::Release {
-        let held = kubeadm.nodes.iter().find(|node| !node.custody.is_kubeadms());
-        return seat_voters(o, members).or(Some(match held {
-            None => await_removal(kubeadm),
-            Some(node) => refuse(format!(
-                "{} has the operator's pods, and no member that could be released; run `kubeadm \
-                 reset` or `etcd-operator release --local` there",
-                node.name
-            )),
-        }));
+    let (mut all, pause) = (findings::all(o, kubeadm, members), long_pause(o, kubeadm));
+    if let (Some(Plan::Hold { next_step, .. }), false) = (&pause, all.is_empty()) {
+        all.push(next_step.clone());
     }
-    // The EtcdMembers of an adopted cluster may have been deleted, and its members need care.
-    let is_first = kubeadm.nodes.iter().all(|node| !node.is_installed);
-    let failure = unsupported(kubeadm)
-        .or_else(|| mismatch(kubeadm, members))
-        .or_else(|| unhealthy(members))
-        .or_else(|| long_pause(o, kubeadm));
-    failure.filter(|_| is_first).or(match kubeadm.goal {
-        Goal::Check => Some(Plan::Done),
-        Goal::Adopt | Goal::Release => None,
+    refuse_all(all)
+        .or(pause)
+        .or_else(|| seat_voters(o, members))
+        .or_else(|| membership::await_join(o, members))
+        .or_else(|| custody::plan(o, members))
+}
+
+fn finish_release(o: &Observed, kubeadm: &Kubeadm, members: &[ListedMember]) -> Plan {
+    if kubeadm.nodes.iter().any(|node| node.custody == Custody::Unknown) {
+        return Plan::wait(WaitFor::Agents);
+    }
+    let held = kubeadm.nodes.iter().find(|node| !node.custody.is_kubeadms());
+    seat_voters(o, members).unwrap_or_else(|| match held {
+        None => withdraw(o, kubeadm),
+        Some(node) => refuse(format!(
+            "{} has the operator's pods, and no member that could be released; run `etcd-operator \
+             release --local` there",
+            node.name
+        )),
     })
+}
+
+/// Gives up the seats, and waits until the operator's pods and files have left the nodes.
+fn withdraw(o: &Observed, kubeadm: &Kubeadm) -> Plan {
+    match o.seats.first() {
+        Some(seat) => leave_to_kubeadm(seat),
+        None if kubeadm.is_uninstalled() => Plan::Done,
+        None => Plan::wait(WaitFor::MemberHandOver),
+    }
 }
 
 pub(super) fn leave_to_kubeadm(seat: &Seat) -> Plan {
     Plan::Do(Step::LeaveToKubeadm { node: seat.node.clone() })
-}
-
-fn await_removal(kubeadm: &Kubeadm) -> Plan {
-    if kubeadm.is_uninstalled() { Plan::Done } else { Plan::wait(WaitFor::MemberHandOver) }
 }
 
 /// Gives a seat to the voters that kubeadm has added. During a release, only a member that the
@@ -77,49 +106,10 @@ pub(crate) fn seat_voters(o: &Observed, members: &[ListedMember]) -> Option<Plan
             && (kubeadm.goal != Goal::Release || node.custody.is_adopted())
     });
     unseated.find_map(|node| {
-        let member = members.iter().find(|it| it.peer_urls == [node.peer_url.as_str()])?;
+        let member = members.iter().find(|it| it.peer_urls.contains(&node.peer_url))?;
         let step = Step::SeatVoter { node: node.name.clone(), member: member.id };
-        (!member.is_learner && member.name == node.name.as_str()).then_some(Plan::Do(step))
+        (!member.is_learner && !member.name.is_empty()).then_some(Plan::Do(step))
     })
-}
-
-fn unsupported(kubeadm: &Kubeadm) -> Option<Plan> {
-    kubeadm.nodes.iter().find_map(|node| match &node.custody {
-        Custody::Unsupported { why, .. } => Some(refuse(format!("on {}, {why}", node.name))),
-        _ => None,
-    })
-}
-
-fn mismatch(kubeadm: &Kubeadm, members: &[ListedMember]) -> Option<Plan> {
-    let is_on = |member: &ListedMember, url: &String| member.peer_urls == [url.as_str()];
-    let stray =
-        members.iter().find(|it| kubeadm.nodes.iter().all(|node| !is_on(it, &node.peer_url)));
-    if let Some(member) = stray {
-        return Some(refuse(format!(
-            "etcd lists {} ({}), which runs on no control-plane node; remove it with `etcdctl \
-             member remove`",
-            member.id,
-            member.peer_urls.join(",")
-        )));
-    }
-    let node =
-        kubeadm.nodes.iter().find(|node| members.iter().all(|it| !is_on(it, &node.peer_url)));
-    if let Some(node) = node {
-        return Some(refuse(format!(
-            "etcd does not list the member of {} ({}); join that node again, or delete its Node",
-            node.name, node.peer_url
-        )));
-    }
-    let images: BTreeSet<&str> = kubeadm.nodes.iter().map(|node| node.image.as_str()).collect();
-    (images.len() > 1).then(|| {
-        let images = Vec::from_iter(images).join(", ");
-        refuse(format!("the nodes run different images ({images}); finish `kubeadm upgrade` first"))
-    })
-}
-
-fn unhealthy(members: &[ListedMember]) -> Option<Plan> {
-    let is_fit = members.iter().all(|member| is_healthy(member) && !member.is_learner);
-    (!is_fit).then_some(Plan::Wait { what: WaitFor::VotersHealthy, requeue_after: SLOW_REQUEUE })
 }
 
 /// The hold for a restart that would pause the API for too long.
@@ -137,4 +127,9 @@ pub(super) fn long_pause(o: &Observed, kubeadm: &Kubeadm) -> Option<Plan> {
 
 pub(super) fn refuse(why: String) -> Plan {
     Plan::hold(HoldReason::AdoptionRefused, why)
+}
+
+/// The hold for these findings, if there are any.
+pub(super) fn refuse_all(findings: Vec<String>) -> Option<Plan> {
+    (!findings.is_empty()).then(|| refuse(findings.join(".\n")))
 }

@@ -13,6 +13,8 @@ pub struct Kubeadm {
     pub allows_pause: bool,
     /// Whether all members had been adopted at some time since the last release.
     pub was_adopted: bool,
+    /// Whether the checks have passed for the current spec, which asks only for them.
+    pub was_checked: bool,
     /// Whether Cluster API manages the nodes. It removes any member that it does not expect.
     pub is_cluster_api: bool,
     /// The control-plane nodes.
@@ -32,7 +34,7 @@ pub struct Kubeadm {
 /// What the spec asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Goal {
-    /// Only the preflight checks.
+    /// Only what precedes the first takeover.
     Check,
     /// The keepers run the members.
     Adopt,
@@ -53,8 +55,13 @@ pub struct KubeadmNode {
     pub custody: Custody,
     /// Whether it has pods or files of the operator.
     pub is_installed: bool,
-    /// Why its last adoption or release was undone, and when that had been requested.
-    pub failure: Option<(String, Timestamp)>,
+    /// Why its member must not change hands now, each with the way out.
+    pub findings: Vec<String>,
+    /// Why its last adoption or release was undone, unless the administrator has since asked for
+    /// another attempt.
+    pub failure: Option<String>,
+    /// How long an election and the API server's reconnects take there.
+    pub restart: Duration,
 }
 
 /// Who runs a node's member.

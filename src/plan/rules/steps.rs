@@ -78,7 +78,10 @@ const KUBEADM_RULES: [StepRule; 23] = [
     PrefersDeferred(unhealthy_members),
     // From here on, all members are healthy. Defragmentation goes on while kubeadm is awaited.
     Decides(kubeadm::defragment),
-    Decides(kubeadm::custody::plan),
+    // The way out of these may be a new keeper.
+    Defers(kubeadm::custody::plan, |reason, _| {
+        matches!(reason, HoldReason::AdoptionFailed | HoldReason::AdoptionRefused)
+    }),
     Defers(keeper_upgrade::plan, |_, _| true),
     Decides(leader::plan),
 ];

@@ -27,12 +27,15 @@ fn cluster(custodies: &[Custody]) -> Observed {
         image: "etcd:3.5".into(),
         custody: custody.clone(),
         is_installed: true,
+        findings: Vec::new(),
         failure: None,
+        restart: secs(1),
     };
     o.kubeadm = Some(Kubeadm {
         goal: Goal::Adopt,
         allows_pause: false,
         was_adopted: false,
+        was_checked: false,
         is_cluster_api: false,
         nodes: (1..).zip(custodies).map(node).collect(),
         deleted: Vec::new(),

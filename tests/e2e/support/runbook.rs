@@ -63,6 +63,14 @@ impl Runbook {
         )
     }
 
+    /// Like [`Self::run`], for all its commands. The first that fails ends the script.
+    #[allow(clippy::missing_errors_doc, reason = "the summary says it")]
+    pub fn run_all(&self, on: &Node, placeholders: &[(&str, &str)]) -> Result<String, String> {
+        let script = self.filled(&self.code_lines().collect::<Vec<_>>(), placeholders);
+        let output = node::inside(on).unwrap().args(["bash", "-ec", &script]).output().unwrap();
+        report(&on.name, &script, &output)
+    }
+
     /// Like [`Self::run`], on the administrator's machine. The commands before the last one define
     /// what it uses.
     #[allow(clippy::missing_errors_doc, reason = "the summary says it")]

@@ -9,18 +9,19 @@ use etcd_operator_api::EtcdCluster;
 use etcd_operator_api::cluster::{AdoptionStatus, DEFAULT_CA_SECRET, EtcdClusterSpec, Kubeadm};
 use etcd_operator_client::clock;
 use etcd_operator_node::kubeadm::Member;
-use etcd_operator_types::AdoptionPhase;
+use etcd_operator_types::{AdoptionPhase, HoldReason};
 use k8s_openapi::ByteString;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::api::{Patch, PatchParams, PostParams};
 use kube::{Api, Client};
 use serde_json::json;
 
+use super::discover::NotKubeadm;
 use super::follow::follow;
 use super::{KubeadmError, discover};
 use crate::install::args::{self, Connection, InstallArgs};
 use crate::install::error::InstallError;
-use crate::install::installed::{Installed, is_datastore};
+use crate::install::installed::{CONTROL_PLANE_LABEL, Installed, is_datastore};
 use crate::install::objects::{self, text};
 use crate::install::print::{count, say};
 use crate::install::{ca, install, paths, settings};
@@ -28,24 +29,29 @@ use crate::output::errln;
 
 /// How long a kubelet may take to create the mirror pod of a static pod that has changed.
 const MIRROR_POD_DELAY: Duration = Duration::from_secs(30);
+/// How often the Nodes are read during the installation.
+const NODE_POLL: Duration = Duration::from_secs(5);
 
 /// Adopt the etcd of a kubeadm cluster, in place
 ///
-/// Installs the operator, checks the nodes, takes a backup, and takes the members over from
-/// kubeadm's pods, one at a time. No member is added or removed, no API server is restarted, and
-/// the CA's key stays on the nodes. It is safe to run again, and `release` undoes it.
+/// Installs the operator, rehearses on each node, takes a backup, and takes the members over from
+/// kubeadm's pods, one at a time. A node whose API server is then not served gives its member back.
+/// No member is added or removed, no API server is restarted, and the CA's key stays on the nodes.
+/// It is safe to run again, and `release` undoes it.
 ///
-/// Exit codes: 0 complete; 1 an API request failed; 2 invalid flag or file; 3 blocked, and the
-/// operator continues once that is resolved; 4 timed out; 6 refused, and nothing was changed; 130
-/// interrupted.
+/// Exit codes: 0 complete; 1 an API request failed; 2 invalid flag or file; 3 blocked, or a takeover
+/// was undone; 4 timed out; 6 refused, and nothing was changed; 130 interrupted.
 #[derive(Args, Debug)]
 pub struct AdoptArgs {
     /// The operator's image. Required unless the operator is installed
     #[arg(long, value_parser = args::image)]
     image: Option<String>,
-    /// Install the operator and run the checks, but change nothing about etcd
+    /// Do all that precedes the first takeover, and leave etcd to kubeadm
     #[arg(long)]
     check: bool,
+    /// Try again after a takeover has failed
+    #[arg(long, conflicts_with = "check")]
+    retry: bool,
     /// With one or two members, accept that the API pauses for more than 4 s
     #[arg(long)]
     allow_pause: bool,
@@ -90,7 +96,12 @@ async fn adopt(args: &AdoptArgs) -> Result<(), KubeadmError> {
     let client = args.connection.connect().await.map_err(InstallError::from)?.client();
     let installed = Installed::read(&client, None).await?;
     let member = inspect(&client, &installed).await?;
-    let desired = install(&args.for_install(&member)).await?;
+    let for_install = args.for_install(&member);
+    let desired = tokio::select! {
+        desired = install(&for_install) => desired?,
+        // A controller that was scheduled to a dead node would be awaited for minutes.
+        lost = until_node_is_lost(&client), if is_first(&installed) => return Err(lost),
+    };
     if let Some(data) = client_files {
         let metadata = json!({"name": DEFAULT_CA_SECRET, "namespace": desired.namespace});
         let secret =
@@ -99,8 +110,10 @@ async fn adopt(args: &AdoptArgs) -> Result<(), KubeadmError> {
     }
     let api = Api::namespaced(client, &desired.namespace);
     let cluster = args.request(&api, &desired.cluster, installed.nodes.len()).await?;
-    let is_done = |status: &AdoptionStatus| match status.phase() {
-        Some(AdoptionPhase::Checked | AdoptionPhase::Adopting) => args.check,
+    let is_done = |status: &AdoptionStatus, reason: &str| match status.phase() {
+        // Without a reason, the check's pods have left the nodes.
+        Some(AdoptionPhase::Checked) => args.check && reason.is_empty(),
+        Some(AdoptionPhase::Adopting) => args.check && reason.parse::<HoldReason>().is_err(),
         Some(AdoptionPhase::Adopted) => {
             args.check || status.nodes.iter().all(|node| node.state == "Adopted")
         }
@@ -109,6 +122,22 @@ async fn adopt(args: &AdoptArgs) -> Result<(), KubeadmError> {
     let status = follow(&api, &cluster, Duration::from_secs(args.timeout), is_done).await?;
     say(&summary(&status));
     Ok(())
+}
+
+/// The operator of an adopted cluster has to be reachable by this command with a node down.
+fn is_first(installed: &Installed) -> bool {
+    installed.clusters.iter().all(|cluster| cluster.pointer("/spec/kubeadm").is_none())
+}
+
+/// The Node of a machine that has died stays ready for up to 50 s.
+async fn until_node_is_lost(client: &Client) -> KubeadmError {
+    loop {
+        clock::sleep(NODE_POLL).await;
+        let nodes = objects::list(Api::<Node>::all(client.clone()), CONTROL_PLANE_LABEL).await;
+        if let Some(lost) = discover::lost(&nodes.unwrap_or_default()).next() {
+            return KubeadmError::NodeLost(lost.to_string());
+        }
+    }
 }
 
 /// Refuses what cannot be adopted, before anything is changed.
@@ -129,13 +158,16 @@ async fn inspect(client: &Client, installed: &Installed) -> Result<Member, Kubea
         let pods = Api::<Pod>::namespaced(client.clone(), "kube-system");
         let pods = objects::list(pods, "tier=control-plane").await;
         let pods = pods.map_err(InstallError::api("cannot list Pods"))?;
+        let mut all: Vec<_> =
+            discover::lost(&installed.nodes).filter(|_| is_first(installed)).collect();
         match discover::member(&installed.nodes, &pods) {
-            Ok(member) => break (member, pods),
-            Err(why) if why.may_pass() && started.elapsed() < MIRROR_POD_DELAY => {
-                clock::sleep(Duration::from_secs(1)).await;
-            }
-            Err(why) => return Err(KubeadmError::refused(why.to_string())),
+            Ok(member) if all.is_empty() => break (member, pods),
+            found => all.extend(found.err().into_iter().flatten()),
         }
+        if !all.iter().all(NotKubeadm::may_pass) || started.elapsed() >= MIRROR_POD_DELAY {
+            return Err(InstallError::Checks(all.iter().map(ToString::to_string).collect()).into());
+        }
+        clock::sleep(Duration::from_secs(1)).await;
     };
     for node in discover::bypassing(&pods, &member) {
         errln!(
@@ -198,7 +230,13 @@ impl AdoptArgs {
                 "a release is in progress; run `release` to finish it",
             ));
         }
+        // A check that has passed is repeated only for a changed spec.
+        let status = existing.as_ref().and_then(|it| it.status.as_ref()?.kubeadm.as_ref());
+        let was_checked = status.and_then(AdoptionStatus::phase) == Some(AdoptionPhase::Checked);
+        let is_new_attempt = self.retry || self.check && was_checked;
         let kubeadm = Kubeadm {
+            attempt: earlier
+                .map_or(0, |earlier| earlier.attempt.saturating_add(is_new_attempt.into())),
             check_only: self.check,
             allow_pause: self.allow_pause || earlier.is_some_and(|earlier| earlier.allow_pause),
             release: false,
@@ -225,8 +263,7 @@ fn summary(status: &AdoptionStatus) -> String {
                 seconds => format!("The API would pause for about {seconds} s"),
             };
             format!(
-                "Checks passed. Without --check, the operator takes a backup and restarts \
-                 {members}, one at a time. {pause}."
+                "Checks passed. Without --check, the operator restarts {members}, one at a time. {pause}."
             )
         }
         Some(AdoptionPhase::Adopting) => "The adoption is in progress.".to_owned(),

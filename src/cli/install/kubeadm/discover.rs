@@ -5,6 +5,8 @@ use etcd_operator_types::url;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::ResourceExt as _;
 
+use crate::install::rollout::is_unreachable;
+
 /// Distributions that run etcd in their own way, and how their Nodes show it.
 const DISTRIBUTIONS: [(&str, &str); 4] =
     [("k3s", "+k3s"), ("RKE2", "+rke2"), ("k0s", "+k0s"), ("Talos", "Talos")];
@@ -26,8 +28,14 @@ pub(super) enum NotKubeadm {
          managed control plane nor a systemd service can be adopted"
     )]
     NoPods,
-    #[error("control-plane node {0} has no etcd pod; repair that node, or delete its Node")]
+    #[error("control-plane node {0} has no etcd pod; check its kubelet and its etcd.yaml")]
     NoPodOn(String),
+    #[error(
+        "control-plane node {0} does not respond; bring it back. If it is gone for good, remove its \
+         member as in docs/runbooks/member-lost.md#remove-a-member-by-hand, and run `kubectl delete \
+         node {0}`"
+    )]
+    Lost(String),
     #[error("pod {pod} {why}")]
     Unsupported { pod: String, why: String },
     #[error("the nodes have different directories for etcd's data or certificates")]
@@ -41,27 +49,41 @@ impl NotKubeadm {
     }
 }
 
-/// A member whose directories all members share. `pods` are those of the control plane.
-pub(super) fn member(nodes: &[Node], pods: &[Pod]) -> Result<Member, NotKubeadm> {
+/// The nodes whose kubelet no longer reports.
+pub(super) fn lost(nodes: &[Node]) -> impl Iterator<Item = NotKubeadm> {
+    nodes.iter().filter(|node| is_unreachable(node)).map(|node| NotKubeadm::Lost(node.name_any()))
+}
+
+/// A member whose directories all members share, or all findings. `pods` are those of the control
+/// plane.
+pub(super) fn member(nodes: &[Node], pods: &[Pod]) -> Result<Member, Vec<NotKubeadm>> {
     for info in nodes.iter().filter_map(|node| node.status.as_ref()?.node_info.as_ref()) {
         let shows =
             |sign: &str| info.kubelet_version.contains(sign) || info.os_image.contains(sign);
         if let Some((name, _)) = DISTRIBUTIONS.into_iter().find(|(_, sign)| shows(sign)) {
-            return Err(NotKubeadm::Distribution(name));
+            return Err(vec![NotKubeadm::Distribution(name)]);
         }
     }
-    let members: Vec<Member> = of_component(pods, "etcd").map(parse).collect::<Result<_, _>>()?;
-    let first = members.first().ok_or_else(|| elsewhere(nodes, pods))?;
+    if of_component(pods, "etcd").next().is_none() {
+        return Err(vec![elsewhere(nodes, pods)]);
+    }
+    let (mut members, mut findings) = (Vec::new(), Vec::new());
+    for parsed in of_component(pods, "etcd").map(parse) {
+        match parsed {
+            Ok(member) => members.push(member),
+            Err(finding) => findings.push(finding),
+        }
+    }
     let is_on = |pod: &Pod, node: &Node| {
         pod.spec.as_ref().is_some_and(|spec| spec.node_name == node.metadata.name)
     };
-    if let Some(node) =
-        nodes.iter().find(|node| !of_component(pods, "etcd").any(|pod| is_on(pod, node)))
-    {
-        return Err(NotKubeadm::NoPodOn(node.name_any()));
+    let bare = nodes.iter().filter(|node| !of_component(pods, "etcd").any(|pod| is_on(pod, node)));
+    findings.extend(bare.map(|node| NotKubeadm::NoPodOn(node.name_any())));
+    let Some(first) = members.first() else { return Err(findings) };
+    if members.iter().any(|it| it.data_dir != first.data_dir || it.pki_dir != first.pki_dir) {
+        findings.push(NotKubeadm::DifferentPaths);
     }
-    let is_alike = |it: &Member| it.data_dir == first.data_dir && it.pki_dir == first.pki_dir;
-    members.iter().all(is_alike).then(|| first.clone()).ok_or(NotKubeadm::DifferentPaths)
+    if findings.is_empty() { Ok(first.clone()) } else { Err(findings) }
 }
 
 /// The nodes whose API server does not use the loopback address that the relay takes over.
@@ -144,7 +166,7 @@ mod tests {
     #[test]
     fn other_ways_to_run_etcd_are_refused_by_name() {
         let refusal = |kubelet, os, pods: &[Pod]| {
-            member(&[node("cp1", kubelet, os)], pods).unwrap_err().to_string()
+            member(&[node("cp1", kubelet, os)], pods).unwrap_err()[0].to_string()
         };
         assert!(refusal("v1.34.1+k3s1", "Debian", &[]).contains("k3s"));
         assert!(refusal("v1.34.1", "Talos (v1.11.0)", &[]).contains("Talos"));
@@ -158,10 +180,12 @@ mod tests {
         let nodes = ["cp1", "cp2"].map(|name| node(name, "v1.34.1", ""));
         let with = |second: &str| member(&nodes, &[etcd("cp1", STOCK), etcd("cp2", second)]);
         assert_eq!(with(STOCK).unwrap().data_dir.to_str(), Some("/var/lib/etcd"));
-        assert_eq!(with(&STOCK.replace("/var/lib/etcd", "/data")), Err(NotKubeadm::DifferentPaths));
-        let unsupported = with(&STOCK.replace("--snapshot-count", "--wal-dir"));
-        assert!(matches!(unsupported, Err(NotKubeadm::Unsupported { .. })));
-        assert_eq!(member(&nodes, &[etcd("cp1", STOCK)]), Err(NotKubeadm::NoPodOn("cp2".into())));
+        let moved = with(&STOCK.replace("/var/lib/etcd", "/data"));
+        assert_eq!(moved, Err(vec![NotKubeadm::DifferentPaths]));
+        let unsupported = etcd("cp1", &STOCK.replace("--snapshot-count", "--wal-dir"));
+        let findings = member(&nodes, &[unsupported]).unwrap_err();
+        assert!(matches!(findings[0], NotKubeadm::Unsupported { .. }));
+        assert_eq!(findings[1], NotKubeadm::NoPodOn("cp2".into()));
     }
 
     #[test]

@@ -9,50 +9,65 @@ use etcd_operator_types::HoldReason;
 use kube::{Api, ResourceExt as _};
 
 use super::KubeadmError;
+use crate::install::error::describe;
 use crate::install::print::say;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The longest interval, to which polling backs off while the API is slow or fails.
+const SLOWEST_POLL: Duration = Duration::from_secs(5);
 /// How long the operator must be blocked before the command exits. Short blocks clear by
 /// themselves.
 const BLOCKED_GRACE_PERIOD: Duration = Duration::from_secs(10);
 /// The same while etcd is unreachable, as when its only member restarts.
 const UNREACHABLE_GRACE_PERIOD: Duration = Duration::from_secs(120);
-/// A status message is printed once it has lasted this long, because many hint at a fault.
-const NORMAL_WAIT: Duration = Duration::from_secs(30);
+/// After this time without output, the command says what it is waiting for.
+const NORMAL_WAIT: Duration = Duration::from_secs(20);
 
-/// Waits until `is_done`. API errors are retried, because etcd is being restarted.
+const NOT_RECONCILED: &str = "Waiting for the controller to reconcile the EtcdCluster; see its log";
+
+/// Waits until `is_done`, which also gets `status.reason`. API errors are retried, because etcd is being restarted.
 pub(super) async fn follow(
     api: &Api<EtcdCluster>,
     requested: &EtcdCluster,
     timeout: Duration,
-    is_done: impl Fn(&AdoptionStatus) -> bool,
+    is_done: impl Fn(&AdoptionStatus, &str) -> bool,
 ) -> Result<AdoptionStatus, KubeadmError> {
     let (name, generation) = (requested.name_any(), requested.metadata.generation.unwrap_or(0));
     let mut progress = Progress::new(requested.status.as_ref().and_then(|it| it.kubeadm.clone()));
+    let mut interval = POLL_INTERVAL;
     while progress.started.elapsed() < timeout {
-        match api.get_opt(&name).await {
-            Ok(None) => return Err(KubeadmError::Deleted(name)),
-            Ok(Some(EtcdCluster { status: Some(status), .. }))
+        let response = clock::within(NORMAL_WAIT, api.get_opt(&name)).await;
+        let has_failed = !matches!(response, Some(Ok(_)));
+        match response {
+            Some(Ok(None)) => return Err(KubeadmError::Deleted(name)),
+            Some(Ok(Some(EtcdCluster { status: Some(status), .. })))
                 if status.observed_generation >= generation =>
             {
                 progress.show(&status);
-                if let Some(done) = status.kubeadm.as_ref().filter(|status| is_done(status)) {
+                if let Some(done) = status.kubeadm.as_ref().filter(|it| is_done(it, &status.reason))
+                {
                     return Ok(done.clone());
                 }
                 progress.check_blocked(status)?;
             }
-            Ok(Some(_)) | Err(_) => {}
+            Some(Ok(Some(_))) => NOT_RECONCILED.clone_into(&mut progress.message),
+            Some(Err(error)) => progress.message = format!("The API fails: {}", describe(&error)),
+            None => "The API is slow to respond".clone_into(&mut progress.message),
         }
-        clock::sleep(POLL_INTERVAL).await;
+        if progress.printed_at.elapsed() >= NORMAL_WAIT {
+            progress.print(&progress.message.clone());
+        }
+        interval = if has_failed { SLOWEST_POLL.min(interval * 2) } else { POLL_INTERVAL };
+        clock::sleep(interval).await;
     }
     Err(KubeadmError::TimedOut(progress.message))
 }
 
 struct Progress {
     started: Instant,
+    /// What is being waited for.
     message: String,
-    /// Since when the status has had that message, until it is printed.
-    unprinted_since: Option<Instant>,
+    printed_at: Instant,
     /// The status that was printed last.
     shown: AdoptionStatus,
     blocked: Option<(HoldReason, Instant)>,
@@ -62,8 +77,8 @@ impl Progress {
     fn new(before: Option<AdoptionStatus>) -> Self {
         Self {
             started: clock::instant(),
-            message: "the controller has not reconciled the EtcdCluster".to_owned(),
-            unprinted_since: None,
+            message: NOT_RECONCILED.to_owned(),
+            printed_at: clock::instant(),
             shown: before.unwrap_or_default(),
             blocked: None,
         }
@@ -74,18 +89,15 @@ impl Progress {
             changes(&self.shown, now).iter().for_each(|line| self.print(line));
             self.shown.clone_from(now);
         }
-        if !status.message.is_empty() && status.message != self.message {
+        if !status.message.is_empty() {
             self.message.clone_from(&status.message);
-            self.unprinted_since = Some(clock::instant());
-        }
-        if self.unprinted_since.take_if(|since| since.elapsed() >= NORMAL_WAIT).is_some() {
-            self.print(&self.message);
         }
     }
 
-    fn print(&self, line: &str) {
+    fn print(&mut self, line: &str) {
         let seconds = self.started.elapsed().as_secs();
         say(&format!("{}:{:02}  {line}", seconds / 60, seconds % 60));
+        self.printed_at = clock::instant();
     }
 
     fn check_blocked(&mut self, status: EtcdClusterStatus) -> Result<(), KubeadmError> {
@@ -97,7 +109,11 @@ impl Progress {
             _ => since.elapsed() >= BLOCKED_GRACE_PERIOD,
         });
         let EtcdClusterStatus { reason, message, .. } = status;
-        if is_blocked { Err(KubeadmError::Blocked { reason, message }) } else { Ok(()) }
+        match hold {
+            _ if !is_blocked => Ok(()),
+            Some(HoldReason::AdoptionFailed) => Err(KubeadmError::Failed(message)),
+            _ => Err(KubeadmError::Blocked { reason, message }),
+        }
     }
 }
 

@@ -38,8 +38,8 @@ pub(super) enum LocalError {
     #[error("{0} does not exist; move it back, or write it with `kubeadm init phase etcd local`")]
     Missing(PathBuf),
     #[error(
-        "{0} has no data, and kubeadm's pod would start an empty cluster there; restore a snapshot \
-         into it first, or run `kubeadm reset` and join the node again"
+        "{0} has no data, and kubeadm's pod would start an empty cluster there; mount its disk or \
+         put its data back. If the data is lost, see docs/runbooks/README.md"
     )]
     NoData(PathBuf),
     #[error(
@@ -56,7 +56,7 @@ impl LocalArgs {
         let of_manifest = |error| LocalError::Manifest(file.clone(), error);
         let manifest = Manifest::read(&file).map_err(of_manifest)?;
         let manifest = manifest.ok_or_else(|| LocalError::Missing(file.clone()))?;
-        let pods = ["etcd", "relay-etcd"]
+        let pods = ["etcd", "relay-etcd", "rehearsal-etcd"]
             .map(|pod| self.static_pod_path.join(format!("{pod}-{}.yaml", self.cluster)));
         if !manifest.is_stand_in() && !pods.iter().any(|pod| pod.exists()) {
             say("kubeadm's own pod runs etcd on this node already.");

@@ -9,6 +9,7 @@ pub mod release;
 use std::process::ExitCode;
 
 use etcd_operator_client::process::shutdown_signal;
+use etcd_operator_types::HoldReason;
 
 use super::error::InstallError;
 use crate::output::errln;
@@ -22,6 +23,10 @@ enum KubeadmError {
     Local(#[from] local::LocalError),
     #[error("blocked ({reason}): {message}\nThe operator continues once that is resolved.")]
     Blocked { reason: String, message: String },
+    #[error("failed ({reason}): {0}", reason = HoldReason::AdoptionFailed)]
+    Failed(String),
+    #[error("etcd was not changed, because {0}")]
+    NodeLost(String),
     #[error("timed out: {0}\nThe operator continues; run the command again to follow it.")]
     TimedOut(String),
     #[error("interrupted; the operator continues without this command")]
@@ -41,7 +46,7 @@ impl KubeadmError {
             Self::Install(InstallError::Checks(_)) => 6,
             Self::Install(error) => error.exit_code(),
             Self::Local(_) | Self::Deleted(_) => 1,
-            Self::Blocked { .. } => 3,
+            Self::Blocked { .. } | Self::Failed(_) | Self::NodeLost(_) => 3,
             Self::TimedOut(_) => 4,
             Self::Interrupted => 130,
         }

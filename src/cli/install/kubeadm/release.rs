@@ -11,7 +11,7 @@ use etcd_operator_types::AdoptionPhase;
 use etcd_operator_types::names::CLUSTER_LABEL;
 use kube::api::{DeleteParams, Patch, PatchParams};
 use kube::{Api, Client, ResourceExt as _};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::KubeadmError;
 use super::follow::follow;
@@ -35,6 +35,9 @@ pub struct ReleaseArgs {
     /// With one or two members, accept that the API pauses for more than 4 s
     #[arg(long)]
     allow_pause: bool,
+    /// Try again after the release of a member has failed
+    #[arg(long)]
+    retry: bool,
     /// Leave the operator installed. It also stays while it has other EtcdClusters
     #[arg(long)]
     keep_operator: bool,
@@ -44,7 +47,7 @@ pub struct ReleaseArgs {
     #[command(flatten)]
     connection: Connection,
     /// Release only the node on which this runs, at once and without the API
-    #[arg(long, help_heading = "On a node", conflicts_with_all = ["allow_pause", "keep_operator"])]
+    #[arg(long, help_heading = "On a node", conflicts_with_all = ["allow_pause", "keep_operator", "retry"])]
     local: bool,
     #[command(flatten)]
     node: LocalArgs,
@@ -62,8 +65,8 @@ async fn release(args: &ReleaseArgs) -> Result<(), KubeadmError> {
     let client = args.connection.connect().await.map_err(InstallError::from)?.client();
     let installed = Installed::read(&client, None).await?;
     let adopted = installed.own_clusters().find(|it| it.pointer("/spec/kubeadm").is_some());
-    match adopted.and_then(|cluster| text(cluster, "/metadata/name")) {
-        Some(name) => release_cluster(args, &client, &installed.namespace, name).await?,
+    match adopted {
+        Some(cluster) => release_cluster(args, &client, &installed.namespace, cluster).await?,
         // An earlier run may have been interrupted after it had deleted the EtcdCluster.
         None if installed.kubeadm_pki().is_some() || installed.controller.is_none() => {}
         None => return Err(KubeadmError::refused("this cluster's etcd was not adopted")),
@@ -81,15 +84,19 @@ async fn release_cluster(
     args: &ReleaseArgs,
     client: &Client,
     namespace: &str,
-    name: &str,
+    adopted: &Value,
 ) -> Result<(), KubeadmError> {
+    let name = text(adopted, "/metadata/name").unwrap_or_default();
+    let attempt = adopted.pointer("/spec/kubeadm/attempt").and_then(Value::as_u64).unwrap_or(0);
     let api = Api::<EtcdCluster>::namespaced(client.clone(), namespace);
     let mut kubeadm = serde_json::Map::from_iter([("release".to_owned(), json!(true))]);
     kubeadm.extend(args.allow_pause.then(|| ("allowPause".to_owned(), json!(true))));
+    kubeadm.extend(args.retry.then(|| ("attempt".to_owned(), json!(attempt + 1))));
     let patch = Patch::Merge(json!({"spec": {"kubeadm": kubeadm}}));
     let cluster = api.patch(name, &PatchParams::default(), &patch).await;
     let cluster = cluster.map_err(InstallError::api(format!("cannot write EtcdCluster {name}")))?;
-    let is_done = |status: &AdoptionStatus| status.phase() == Some(AdoptionPhase::Released);
+    let is_done =
+        |status: &AdoptionStatus, _: &str| status.phase() == Some(AdoptionPhase::Released);
     follow(&api, &cluster, Duration::from_secs(args.timeout), is_done).await?;
     let deleted = api.delete(name, &DeleteParams::default()).await;
     deleted.map_err(InstallError::api(format!("cannot delete EtcdCluster {name}")))?;

@@ -1,6 +1,6 @@
 //! Writes the requests to the nodes of a kubeadm cluster.
 
-use etcd_operator_api::member::{ClientRequest, EtcdMember, EtcdMemberSpec, RestartSpec};
+use etcd_operator_api::member::{ClientRequest, EtcdMember, EtcdMemberSpec, RestartSpec, Seat};
 use etcd_operator_plan::lifecycle::member_sync::Match;
 use etcd_operator_plan::membership::numbering::OrderVersion;
 use etcd_operator_plan::{Goal, Restart};
@@ -27,12 +27,14 @@ pub(crate) async fn configure(
     state: &ClusterState,
 ) -> Result<bool, ControllerError> {
     let Some(goal) = kubeadm::goal(view) else { return Ok(false) };
+    let is_withdrawing = goal == Goal::Release || kubeadm::was_checked(view);
     let holder = &context.args.holder;
     let request = state.connections.pending_key.as_ref();
     let request = request.map(|key| ClientRequest { holder: holder.clone(), csr: key.csr.clone() });
     let edit = |spec: &mut EtcdMemberSpec| {
         let kubeadm = spec.kubeadm.get_or_insert_default();
-        kubeadm.uninstall = goal == Goal::Release && view.seats().is_empty();
+        kubeadm.rehearse = !is_withdrawing;
+        kubeadm.uninstall = is_withdrawing && view.seats().is_empty();
         let requests = &mut kubeadm.client_requests;
         if let Some(request) = request.as_ref().filter(|request| !requests.contains(request)) {
             requests.retain(|other| other.holder != *holder);
@@ -85,10 +87,14 @@ pub(super) async fn hand_over(
     }
     let request = RestartSpec { id: kind.id(view.now), overruled: restart == Restart::Overruled };
     let of = |wanted| (kind == wanted).then(|| request.clone());
-    members::update_order(context, view.require(node)?, |order| {
-        (order.adopt, order.release) = (of(Request::Adopt), of(Request::Release));
-    })
-    .await?;
+    let edit = |spec: &mut EtcdMemberSpec| {
+        spec.kubeadm.get_or_insert_default().attempt = kubeadm::attempt(view);
+        if let Some(Seat { order, .. }) = &mut spec.seat {
+            (order.adopt, order.release) = (of(Request::Adopt), of(Request::Release));
+            order.sequence += 1;
+        }
+    };
+    members::change(context, view.require(node)?, edit).await?;
     Ok(Applied::Done)
 }
 

@@ -21,11 +21,31 @@ const BACKUP_RETRY: Duration = Duration::from_secs(60);
 
 pub(crate) fn goal(view: &View) -> Option<Goal> {
     let spec = view.cluster.spec.kubeadm.as_ref()?;
-    Some(match (spec.release, spec.check_only && view.seats().is_empty()) {
+    let is_touched = |member: &EtcdMember| {
+        requested_at(member).is_some() || member.kubeadm_status().is_some_and(|status| status.held)
+    };
+    let has_begun =
+        phase(view) == Some(AdoptionPhase::Adopted) || view.members.iter().any(is_touched);
+    Some(match (spec.release, spec.check_only && !has_begun) {
         (true, _) => Goal::Release,
         (false, true) => Goal::Check,
         (false, false) => Goal::Adopt,
     })
+}
+
+fn phase(view: &View) -> Option<AdoptionPhase> {
+    view.status.kubeadm.as_ref().and_then(AdoptionStatus::phase)
+}
+
+/// Whether a check has passed since the spec last changed.
+pub(crate) fn was_checked(view: &View) -> bool {
+    goal(view) == Some(Goal::Check)
+        && phase(view) == Some(AdoptionPhase::Checked)
+        && view.cluster.metadata.generation == Some(view.status.observed_generation)
+}
+
+pub(crate) fn attempt(view: &View) -> u32 {
+    view.cluster.spec.kubeadm.as_ref().map_or(0, |spec| spec.attempt)
 }
 
 pub(crate) fn is_cluster_api(view: &View) -> bool {
@@ -33,13 +53,13 @@ pub(crate) fn is_cluster_api(view: &View) -> bool {
 }
 
 pub(super) fn observed(view: &View, state: &ClusterState, settle: Duration) -> Option<Kubeadm> {
-    let phase = view.status.kubeadm.as_ref().and_then(AdoptionStatus::phase);
     let seats = view.seats();
     let deleted = seats.iter().filter(|member| view.node(&member.spec.node_name).is_none());
     Some(Kubeadm {
         goal: goal(view)?,
         allows_pause: view.cluster.spec.kubeadm.as_ref()?.allow_pause,
-        was_adopted: phase == Some(AdoptionPhase::Adopted),
+        was_adopted: phase(view) == Some(AdoptionPhase::Adopted),
+        was_checked: was_checked(view),
         is_cluster_api: is_cluster_api(view),
         nodes: view.nodes.iter().map(|node| of_node(view, node)).collect(),
         deleted: deleted.map(|member| member.node()).collect(),
@@ -68,6 +88,10 @@ pub(super) fn note_changes(view: &View, state: &mut ClusterState) {
 fn of_node(view: &View, node: &Node) -> KubeadmNode {
     let member = view.member_of(&node.name_any());
     let status = member.and_then(|member| member.kubeadm_status());
+    let is_of_this_attempt = member.is_some_and(|member| {
+        let spec = member.spec.kubeadm.as_ref();
+        requested_at(member).is_some() && spec.is_some_and(|spec| spec.attempt >= attempt(view))
+    });
     let failure = status.map(|status| status.failure.clone()).filter(|why| !why.is_empty());
     let ip = view.own_ips(node).first().copied();
     KubeadmNode {
@@ -78,8 +102,29 @@ fn of_node(view: &View, node: &Node) -> KubeadmNode {
             .zip(status)
             .map_or(Custody::Unknown, |(member, status)| custody(member, status)),
         is_installed: status.is_some_and(|status| status.installed),
-        failure: failure.zip(member.and_then(requested_at)),
+        findings: member.map(findings).unwrap_or_default(),
+        failure: failure.filter(|_| is_of_this_attempt),
+        // An agent of an earlier release reports nothing, and etcd's default is 1 s.
+        restart: Duration::from_secs(status.map_or(0, |it| it.restart_seconds).max(1).into()),
     }
+}
+
+/// What the agent has found that no amount of waiting resolves.
+fn findings(member: &EtcdMember) -> Vec<String> {
+    let (Some(all), Some(status)) = (&member.status, member.kubeadm_status()) else {
+        return Vec::new();
+    };
+    let mut findings = vec![all.duplicate_manifest.clone()];
+    if !status.held && member.spec.role == Role::Member {
+        let keeper = member.keeper().filter(|it| it.reason() == Some(KeeperReason::ForeignData));
+        let unplaced_relay = all.relay.as_ref().filter(|relay| relay.endpoint.is_empty());
+        findings.push(all.problem_message.clone());
+        findings.extend(keeper.map(|keeper| keeper.message.clone()));
+        findings.extend(unplaced_relay.map(|relay| relay.message.clone()));
+        findings.extend(status.findings.iter().cloned());
+    }
+    findings.retain(|finding| !finding.is_empty());
+    findings
 }
 
 fn custody(member: &EtcdMember, status: &KubeadmStatus) -> Custody {
@@ -111,16 +156,22 @@ fn custody(member: &EtcdMember, status: &KubeadmStatus) -> Custody {
 /// What is missing before the keeper can take over.
 fn missing(member: &EtcdMember, status: &KubeadmStatus) -> Option<String> {
     let relay = member.status.as_ref().and_then(|status| status.relay.as_ref());
-    member.problem().or_else(|| match (member.keeper(), relay) {
+    Some(match (member.keeper(), relay) {
+        (None, _) => "its keeper has not reported yet; see the events of the keeper's pod".into(),
         (Some(keeper), _) if keeper.reason() != Some(KeeperReason::StoodAside) => {
-            Some(keeper.message.clone())
+            keeper.message.clone()
         }
         (Some(keeper), _) if status.outdated || keeper.etcd_version.is_none() => {
-            Some("its keeper has not run etcd 3.5.11 or newer from the image yet".into())
+            "its keeper has not run etcd from the image yet".into()
         }
-        (None, _) => Some("its keeper has not reported yet".into()),
-        (_, None) => Some("its relay is not installed yet".into()),
-        (_, Some(relay)) => (!relay.healthy).then(|| relay.message.clone()),
+        (_, None) => "its relay is not installed yet".into(),
+        (_, Some(relay)) if !relay.healthy => relay.message.clone(),
+        // A relay of an earlier release does not tell the keeper whether the API server is served.
+        (_, Some(relay)) if relay.upgrading || relay.binary.as_deref() != member.agent_binary() => {
+            format!("its relay does not run the agent's binary yet {}", relay.message).trim().into()
+        }
+        _ if !status.rehearsed => "the takeover has not been rehearsed yet".into(),
+        _ => return None,
     })
 }
 

@@ -13,7 +13,11 @@ pub(super) fn status(view: &View, observed: &Observed, plan: &Plan) -> Option<Ad
     let is_known = view.etcd.is_ok();
     let size = view.listed().len().max(observe::kubeadm::size(view));
     let pause = i64::try_from(kubeadm::pause(observed).as_secs()).unwrap_or(i64::MAX);
-    let backup = observe::kubeadm::recent_backup(view).filter(|_| phase == AdoptionPhase::Adopting);
+    let is_early =
+        matches!(phase, AdoptionPhase::Checking | AdoptionPhase::Checked | AdoptionPhase::Adopting);
+    let backup = observe::kubeadm::recent_backup(view).filter(|_| is_early);
+    // The rehearsal's measurements leave with the check's pods.
+    let has_estimate = is_known && !observe::kubeadm::was_checked(view);
     let node = |node: &KubeadmNode| AdoptedNode {
         name: node.name.to_string(),
         state: state(&node.custody).to_owned(),
@@ -22,7 +26,7 @@ pub(super) fn status(view: &View, observed: &Observed, plan: &Plan) -> Option<Ad
     Some(AdoptionStatus {
         phase: phase.to_string(),
         size: if is_known { i32::try_from(size).unwrap_or(i32::MAX) } else { previous.size },
-        pause_seconds: if is_known { pause } else { previous.pause_seconds },
+        pause_seconds: if has_estimate { pause } else { previous.pause_seconds },
         backup: backup.or(previous.backup),
         nodes: observed.kubeadm.as_ref()?.nodes.iter().map(node).collect(),
     })
@@ -53,6 +57,10 @@ pub(super) fn nodes(
 pub(super) fn pending_rollout(node: &KubeadmNode) -> Option<String> {
     (node.custody == Custody::Outdated)
         .then(|| format!("the member does not run its changed manifest ({}) yet", node.image))
+}
+
+pub(super) fn silent(node: &KubeadmNode) -> Option<String> {
+    (node.custody == Custody::Unknown).then(|| "it has not reported on etcd.yaml".into())
 }
 
 pub(super) fn unprepared(node: &KubeadmNode) -> Option<String> {

@@ -30,7 +30,10 @@ pub(super) fn message(view: &View, observed: &Observed, what: WaitFor) -> String
 fn awaited(view: &View, observed: &Observed, what: WaitFor) -> String {
     match what {
         WaitFor::Unpause => "spec.paused to be set to false".into(),
-        WaitFor::Agents => format!("the agents on {}", silent_agents(observed)),
+        WaitFor::Agents => match kubeadm::nodes(observed, kubeadm::silent) {
+            nodes if nodes.is_empty() => format!("the agents on {}", silent_agents(observed)),
+            nodes => format!("the agent on {}", nodes.join("; on ")),
+        },
         WaitFor::PreflightChecks => match &observed.preflight {
             Preflight::Pending { missing } => format!("the preflight checks of {missing}"),
             _ => "the preflight checks".into(),
@@ -199,10 +202,7 @@ fn restart(observed: &Observed) -> String {
     let restarting = nodes_where(observed, |seat| seat.runs_with == RunsWith::UnderWay);
     let unknown = nodes_where(observed, |seat| seat.runs_with == RunsWith::Unknown);
     if !restarting.is_empty() {
-        format!(
-            "etcd to restart on {restarting}; it does so once its agent responds and the other \
-             members form a quorum"
-        )
+        format!("etcd to restart on {restarting}")
     } else if !unknown.is_empty() {
         format!("a keeper upgrade, because the keeper does not report etcd's settings: {unknown}")
     } else {

@@ -40,10 +40,35 @@ fn members_are_adopted_one_at_a_time_and_the_leader_last() {
 }
 
 #[test]
-fn a_failure_on_one_node_stops_the_others() {
-    let mut o = cluster(&[PREPARED, PREPARED, PREPARED]);
-    kubeadm(&mut o).nodes[2].failure = Some(("etcd exited".into(), NOW - secs(100)));
-    holds(&o, HoldReason::AdoptionFailed, "on cp3, etcd exited");
+fn a_failed_takeover_stops_all_others_for_good_but_not_a_release() {
+    let mut o = cluster(&[PREPARED, Custody::Adopted, PREPARED]);
+    kubeadm(&mut o).nodes[2].failure = Some("etcd exited".into());
+    (kubeadm(&mut o).requested_at, kubeadm(&mut o).backup) = (Some(EPOCH), Backup::None);
+    holds(&o, HoldReason::AdoptionFailed, "on cp3, etcd exited; kubeadm's pod runs");
+    holds(&o, HoldReason::AdoptionFailed, "adopt --retry");
+    kubeadm(&mut o).goal = Goal::Release;
+    does(&o, release(2));
+    kubeadm(&mut o).nodes[1].failure = Some("its pod did not start".into());
+    holds(&o, HoldReason::AdoptionFailed, "release --retry");
+}
+
+#[test]
+fn an_idle_keeper_is_upgraded_before_its_takeover_and_after_a_failed_one() {
+    let mut o = cluster(&[PREPARED]);
+    o.seats[0].keeper = KeeperView::Waiting { reason: "StoodAside".into() };
+    o.seats[0].binary = crate::KeeperBinary::Outdated;
+    does(&o, Step::HandOverKeeper { node: name(1) });
+    kubeadm(&mut o).nodes[0].failure = Some("a defect of the keeper".into());
+    does(&o, Step::HandOverKeeper { node: name(1) });
+}
+
+#[test]
+fn a_copy_of_the_manifest_that_appears_later_is_reported_and_stops_that_release() {
+    let mut o = adopted();
+    kubeadm(&mut o).nodes[1].findings = vec!["etcd.yaml.bak is a copy".into()];
+    holds(&o, HoldReason::AdoptionRefused, "on cp2, etcd.yaml.bak");
+    kubeadm(&mut o).goal = Goal::Release;
+    holds(&o, HoldReason::AdoptionRefused, "on cp2, etcd.yaml.bak");
 }
 
 #[test]
@@ -76,7 +101,7 @@ fn nothing_is_adopted_until_every_node_is_prepared() {
     waits(&cluster(&[PREPARED, PREPARED, unprepared.clone()]), WaitFor::MembersPrepared);
     waits(&cluster(&[PREPARED, Custody::Adopted, unprepared]), WaitFor::MembersPrepared);
     waits(&cluster(&[PREPARED, Custody::Adopted, Custody::Unknown]), WaitFor::Agents);
-    let mut o = cluster(&[PREPARED, PREPARED, PREPARED]);
+    let mut o = cluster(&[PREPARED, Custody::Adopted, PREPARED]);
     kubeadm(&mut o).nodes.pop();
     waits(&o, WaitFor::Agents);
 }
@@ -100,7 +125,8 @@ fn an_unsupported_manifest_stops_a_release_only_where_the_keeper_runs_the_member
 
 #[test]
 fn a_member_is_restarted_only_if_its_agent_reports_and_the_others_form_a_quorum() {
-    let prepared = cluster(&[PREPARED, PREPARED, PREPARED]);
+    let mut prepared = cluster(&[PREPARED, PREPARED, PREPARED]);
+    kubeadm(&mut prepared).requested_at = Some(EPOCH);
     let mut o = prepared.clone();
     o.nodes[1].readiness = Readiness::NotReady;
     waits(&o, WaitFor::Agents);

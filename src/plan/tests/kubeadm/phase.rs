@@ -13,18 +13,19 @@ fn is_in(o: &Observed, phase: AdoptionPhase) {
 fn a_check_is_complete_once_it_has_passed() {
     let mut o = untouched(3);
     is_in(&o, AdoptionPhase::Checking);
+    o = cluster(&[PREPARED, PREPARED, PREPARED]);
     kubeadm(&mut o).goal = Goal::Check;
     is_in(&o, AdoptionPhase::Checked);
     foreign_member(&mut o);
     is_in(&o, AdoptionPhase::Checking);
+    kubeadm(&mut o).was_checked = true;
+    is_in(&o, AdoptionPhase::Checked);
 }
 
 #[test]
 fn a_cluster_is_adopted_once_the_keepers_run_all_listed_members() {
     is_in(&cluster(&[Custody::Adopted, PREPARED, Custody::Adopted]), AdoptionPhase::Adopting);
     let mut o = cluster(&[Custody::Adopted, Custody::Adopted, Custody::Adopted]);
-    is_in(&o, AdoptionPhase::Adopted);
-    kubeadm(&mut o).goal = Goal::Check;
     is_in(&o, AdoptionPhase::Adopted);
     foreign_member(&mut o);
     is_in(&o, AdoptionPhase::Adopting);

@@ -61,6 +61,11 @@ pub(super) struct Node {
     pub(super) pod: Option<u8>,
     pub(super) holds: bool,
     pub(super) was_stopped_by_us: bool,
+    /// Its relay cannot serve its API server, which no check finds.
+    pub(super) has_faulty_relay: bool,
+    is_on_trial: bool,
+    /// A takeover has failed, and the administrator has not asked for another.
+    pub(super) has_failed: bool,
 }
 
 impl Node {
@@ -76,6 +81,9 @@ impl Node {
             pod: None,
             holds: false,
             was_stopped_by_us: false,
+            has_faulty_relay: false,
+            is_on_trial: false,
+            has_failed: false,
         }
     }
 
@@ -95,7 +103,7 @@ impl Node {
     }
 
     pub(super) fn unseat(&mut self) {
-        (self.seat, self.request) = (None, Request::None);
+        (self.seat, self.request, self.has_failed) = (None, Request::None, false);
     }
 
     pub(super) fn request_adoption(&mut self) {
@@ -108,11 +116,12 @@ impl Node {
 
     pub(super) fn cut_power(&mut self) {
         (self.runner, self.holds, self.was_stopped_by_us) = (Runner::Nobody, false, false);
+        self.is_on_trial = false;
     }
 
     pub(super) fn stall(&mut self) {
         if self.holds && self.runner != Runner::Keeper {
-            self.keeper(Holding::Stalled);
+            self.keeper(Holding::Failed);
         }
     }
 
@@ -124,6 +133,13 @@ impl Node {
     pub(super) fn step(&mut self, program: Program, around: Surroundings) {
         match program {
             Program::Kubelet => self.kubelet(),
+            Program::Keeper if self.is_on_trial && self.runner == Runner::Keeper => {
+                if self.has_faulty_relay {
+                    self.keeper(Holding::Failed);
+                } else {
+                    self.is_on_trial = false;
+                }
+            }
             Program::Keeper => self.keeper(if self.holds { Holding::Yes } else { Holding::No }),
             Program::Agent => self.agent(around),
             Program::Kubeadm => self.kubeadm(around),
@@ -151,7 +167,9 @@ impl Node {
             Manifest::StandIn(_) => ManifestFact::StandIn,
         };
         let data = if self.has_data { Data::Own } else { Data::Other };
-        match decide(&Facts { manifest, holding, request: self.request, data }) {
+        let custody = decide(&Facts { manifest, holding, request: self.request, data });
+        self.is_on_trial |= custody == Custody::Adopt;
+        match custody {
             Custody::Stop => {}
             Custody::Hold | Custody::Adopt => {
                 self.holds = true;
@@ -163,7 +181,8 @@ impl Node {
                 }
             }
             Custody::StandAside | Custody::Release => {
-                (self.holds, self.request) = (false, Request::None);
+                (self.holds, self.is_on_trial, self.request) = (false, false, Request::None);
+                self.has_failed |= holding == Holding::Failed;
                 self.stop(Runner::Keeper);
             }
         }
@@ -180,7 +199,9 @@ impl Node {
                 self.stop(Runner::Kubeadm);
             }
             Manifest::Stock(version)
-                if self.runner == Runner::Keeper && self.request != Request::Release =>
+                if self.runner == Runner::Keeper
+                    && !self.is_on_trial
+                    && self.request != Request::Release =>
             {
                 self.manifest = Manifest::StandIn(version);
             }
@@ -198,6 +219,7 @@ impl Node {
             // The rest of the reset stops all containers and removes all manifests.
             (false, Some(_)) => {
                 (self.manifest, self.pod, self.holds) = (Manifest::Absent, None, false);
+                self.is_on_trial = false;
             }
             (false, None) if around.has_api => {
                 (self.id, self.request) = (MemberId(self.id.0 + 16), Request::None);

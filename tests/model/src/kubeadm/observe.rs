@@ -67,12 +67,15 @@ fn kubeadm(cluster: &Cluster) -> plan::Kubeadm {
         image: format!("{:?}", node.version()),
         custody: custody(node),
         is_installed: node.pod.is_some(),
-        failure: None,
+        findings: Vec::new(),
+        failure: node.has_failed.then(String::new),
+        restart: Duration::ZERO,
     };
     plan::Kubeadm {
         goal: cluster.goal,
         allows_pause: true,
         was_adopted: cluster.was_adopted,
+        was_checked: cluster.was_checked,
         is_cluster_api: false,
         nodes: cluster.nodes.iter().enumerate().map(node).collect(),
         deleted: Vec::new(),

@@ -1,0 +1,164 @@
+//! The program of the rehearsal's pod. It only reads from etcd.
+
+use std::convert::Infallible;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use etcd_operator_client::{clock, process};
+use etcd_operator_etcd::client::{CALL_TIMEOUT, EtcdClient, Tls};
+use etcd_operator_etcd::error::EtcdError;
+use etcd_operator_node::contract::Paths;
+use etcd_operator_node::{files, relay};
+
+use super::{Report, report_file};
+use crate::args::AgentArgs;
+use crate::host::sockets;
+use crate::kubeadm::api_server;
+
+/// The key that an API server's health check reads.
+const KEY: &str = "/registry/health";
+/// The files may change until the takeover, so the rehearsal is repeated.
+const REPEAT: Duration = Duration::from_secs(10);
+const RETRY: Duration = Duration::from_millis(500);
+/// So many failures in a row are reported. Fewer may have met an election.
+const FAILURES: u32 = 3;
+/// The quickest of so many connections shows the machine's speed, whatever else it is doing.
+const SAMPLES: usize = 5;
+
+/// The command-line arguments of a rehearsal.
+#[derive(Clone, Debug)]
+pub struct RehearsalArgs {
+    /// `/var/lib/etcd-operator/<namespace>/<cluster>`.
+    pub dir: PathBuf,
+    /// The client address of kubeadm's etcd.
+    pub member: SocketAddr,
+    /// Its loopback address, if the API server uses no other.
+    pub loopback: Option<SocketAddr>,
+    /// The API server's `--etcd-cafile`.
+    pub ca: PathBuf,
+    /// The API server's `--etcd-certfile`.
+    pub cert: PathBuf,
+    /// The API server's `--etcd-keyfile`.
+    pub key: PathBuf,
+}
+
+/// Rehearses and writes the report, again and again until SIGTERM.
+///
+/// # Errors
+/// Never.
+pub async fn rehearse(args: RehearsalArgs) -> Result<(), Infallible> {
+    tokio::select! {
+        never = repeat(&args) => match never {},
+        () = process::shutdown_signal() => Ok(()),
+    }
+}
+
+async fn repeat(args: &RehearsalArgs) -> Infallible {
+    let paths = Paths::of(args.dir.clone(), PathBuf::new());
+    let (file, mut failures) = (report_file(&paths), 0);
+    loop {
+        // The agent reports a relay that is not healthy.
+        let Some(port) = healthy_relay(&paths).await else {
+            clock::sleep(RETRY).await;
+            continue;
+        };
+        let report = once(args, &paths, port).await;
+        failures = if report.findings.is_empty() { 0 } else { FAILURES.min(failures + 1) };
+        if (1..FAILURES).contains(&failures) {
+            clock::sleep(RETRY).await;
+            continue;
+        }
+        if files::read(&file).ok().flatten().as_ref() != Some(&report) {
+            tracing::info!(?report, "rehearsed the takeover");
+            if let Err(error) = files::write(&file, &report) {
+                tracing::error!(%error, file = %file.display(), "cannot write the report");
+            }
+        }
+        clock::sleep(REPEAT).await;
+    }
+}
+
+async fn healthy_relay(paths: &Paths) -> Option<u16> {
+    let port = relay::port(&paths.dir)?;
+    relay::fetch(port).await?.home.map(|_| port)
+}
+
+async fn once(args: &RehearsalArgs, paths: &Paths, relay_port: u16) -> Report {
+    let (member, mut report) = (format!("https://{}", args.member), Report::default());
+    let open = sockets::read(&AgentArgs::default()).ok();
+    let connections = open.zip(args.loopback).map(|(all, at)| api_server::connections(&all, at));
+    if connections == Some(0) {
+        let finding = "the API server has no connection to etcd, so a takeover could not be \
+                       verified; get the pod kube-apiserver running first";
+        report.findings.push(finding.into());
+    }
+    match as_api_server(args, &member, &etcd_operator_relay::url(relay_port)).await {
+        Ok(each) => {
+            let count = connections.and_then(|count| u32::try_from(count).ok()).unwrap_or(0);
+            report.reconnect_seconds = each.saturating_mul(count).as_secs();
+        }
+        Err(finding) => report.findings.push(finding),
+    }
+    report.findings.extend(as_peer(&paths.pki(), &member).await.err());
+    report
+}
+
+/// Returns how long one connection through the relay takes.
+async fn as_api_server(
+    args: &RehearsalArgs,
+    member: &str,
+    relay: &str,
+) -> Result<Duration, String> {
+    let tls = read_tls(&args.ca, &args.cert, &args.key)?;
+    // Open connections outlive their certificates, so the API server may work until etcd restarts.
+    connect(member, &tls).await.map_err(|error| {
+        format!(
+            "kubeadm's etcd takes no new connection with the API server's {} ({error}); check it \
+             with `kubeadm certs check-expiration`, because any restart of etcd would cut the API \
+             server off",
+            args.cert.display()
+        )
+    })?;
+    let through_relay = async {
+        let mut quickest = Duration::MAX;
+        for _ in 0..SAMPLES {
+            let started = clock::instant();
+            EtcdClient::new(relay, &tls).await?.status(CALL_TIMEOUT).await?;
+            quickest = quickest.min(started.elapsed());
+        }
+        connect(relay, &tls).await?.hold_watch().await.map(|_| quickest)
+    };
+    through_relay.await.map_err(|error| {
+        format!(
+            "the relay does not serve a client with the API server's {}, although etcd does \
+             ({error}); see the relay's log",
+            args.cert.display()
+        )
+    })
+}
+
+/// A restarted member needs new connections to its peers, whoever runs it.
+async fn as_peer(pki: &Path, member: &str) -> Result<(), String> {
+    let [ca, cert, key] = ["ca.crt", "peer.crt", "peer.key"].map(|name| pki.join(name));
+    let tls = read_tls(&ca, &cert, &key)?;
+    let called = async { EtcdClient::new(member, &tls).await?.status(CALL_TIMEOUT).await };
+    called.await.map(drop).map_err(|error| {
+        format!(
+            "kubeadm's etcd takes no new connection with its own peer certificate ({error}); check \
+             it with `kubeadm certs check-expiration`"
+        )
+    })
+}
+
+async fn connect(url: &str, tls: &Tls) -> Result<EtcdClient, EtcdError> {
+    let client = EtcdClient::new(url, tls).await?;
+    client.get(KEY, CALL_TIMEOUT).await.map(|_| client)
+}
+
+fn read_tls(ca: &Path, cert: &Path, key: &Path) -> Result<Tls, String> {
+    let read = |file: &Path| {
+        std::fs::read(file).map_err(|error| format!("cannot read {}: {error}", file.display()))
+    };
+    Ok(Tls { ca: read(ca)?, cert: read(cert)?, key: read(key)? })
+}

@@ -1,0 +1,65 @@
+//! `adopt --check` names what is wrong with a cluster, and its advice works.
+
+use etcd_operator_bed::faults::{self, Process};
+use etcd_operator_bed::node;
+
+use crate::support::runbook::Runbook;
+use crate::support::{Fixture, space, text_of};
+
+/// Runs a check that must fail and print these texts.
+fn assert_finds(fixture: &Fixture, findings: &[&str]) -> String {
+    let output = fixture.adopt_command().arg("--check").output().unwrap();
+    let text = text_of(&output);
+    println!("{text}");
+    assert!(!output.status.success() && !text.contains("Checks passed"), "{text}");
+    for finding in findings {
+        assert!(text.contains(finding), "{finding}: {text}\n{}", fixture.explain());
+    }
+    text
+}
+
+#[test]
+fn a_full_database_a_copy_and_what_a_rehearsal_shows_are_found_before_etcd_is_touched() {
+    let fixture = Fixture::kubeadm_customized(1);
+    let node = &fixture.bed.options().all()[0];
+    let shell = |script: &str| node::exec(node, &["sh", "-ec", script]).unwrap();
+    let etcd = faults::find(node, Process::Etcd).unwrap();
+
+    space::fill(&fixture);
+    assert_finds(&fixture, &["NOSPACE", "alarm disarm"]);
+    let page = Runbook::page(&fixture, "../kubeadm.md").section("If etcd is out of space");
+    page.run_all(node, &[("/etc/kubernetes/pki", "/etc/kubernetes/ssl")]).unwrap();
+
+    shell("cd /etc/kubernetes/manifests; cp etcd.yaml etcd.yaml.bak");
+    assert_finds(&fixture, &["etcd.yaml.bak"]);
+    assert!(!fixture.bed.layout.disk(node, "var/lib/etcd-operator/kube-system").exists());
+
+    // The API server goes on with the connections that it has.
+    let client = "/etc/kubernetes/ssl/apiserver-etcd-client";
+    shell(&format!(
+        "for kind in crt key; do cp {client}.$kind /var/lib/saved.$kind; \
+         cp /etc/kubernetes/ssl/apiserver-kubelet-client.$kind {client}.$kind; done; \
+         mkdir -p /run/etcd-operator; mount -t tmpfs -o size=4k full /run/etcd-operator; \
+         echo ballast > /run/etcd-operator/ballast; rm /etc/kubernetes/manifests/etcd.yaml.bak"
+    ));
+    assert_finds(&fixture, &["apiserver-etcd-client.crt", "cannot write to /run/etcd-operator"]);
+
+    shell(&format!(
+        "for kind in crt key; do cp /var/lib/saved.$kind {client}.$kind; done; \
+         rm /run/etcd-operator/ballast"
+    ));
+    fixture.until_api_servers_are_ready();
+    let report = fixture.adopt(&["--check"]);
+    assert_eq!(report.matches("Checks passed").count(), 1, "{report}");
+    assert_eq!(faults::find(node, Process::Etcd).unwrap(), etcd);
+}
+
+#[test]
+fn a_dead_machine_is_named_with_the_steps() {
+    let fixture = Fixture::kubeadm(3);
+    fixture.bed.power_cut(&fixture.bed.options().all()[2..]).unwrap();
+    fixture.bed.wait_api().unwrap();
+    let text = assert_finds(&fixture, &["cp3", "gone for good"]);
+    let verdict = text.split_once("etcd-operator adopt:").unwrap().1;
+    assert!(!verdict.contains("cp1") && !verdict.contains("cp2"), "{verdict}");
+}
