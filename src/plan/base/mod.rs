@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use etcd_operator_types::KeeperReason;
 use etcd_operator_types::names::OVERRULE;
-use quorum::is_healthy;
+use quorum::{is_healthy, leaves_a_quorum};
 
 use crate::{
     AgentView, EtcdHealth, HoldReason, KeeperView, ListedMember, MemberId, Node, Observed, Plan,
@@ -104,6 +104,16 @@ pub fn overrule(reason: HoldReason) -> String {
     format!(
         "; or, if you accept the risk, override this check with the annotation {OVERRULE}={reason}"
     )
+}
+
+/// The command that removes a member, unless the others would have no quorum without it.
+pub(crate) fn removal_command(members: &[ListedMember], id: MemberId) -> Option<String> {
+    leaves_a_quorum(members, id).then(|| format!("`etcdctl member remove {id}`"))
+}
+
+/// The advice while it is unknown which member can be spared.
+pub(crate) fn remove_none_yet(reason: HoldReason) -> String {
+    format!("remove no member before you have read {reason} in docs/runbooks/reasons.md")
 }
 
 /// The hold while the member list cannot be read. `message` is used if the members are the cause.

@@ -5,8 +5,8 @@
 //! quorum has equal hashes, its own is not among them, and the alarm names no other member. Once
 //! the alarm is disarmed the API works again, and the member is replaced like any other.
 
-use crate::base::leads;
 use crate::base::quorum::{is_healthy, may_remove};
+use crate::base::{leads, removal_command, remove_none_yet};
 use crate::{
     EtcdHealth, HoldReason, ListedMember, MemberId, NOBODY, Observed, Plan, Step, Stores, WaitFor,
     quorum_of,
@@ -24,11 +24,11 @@ pub(crate) fn plan(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
         return Some(Plan::Do(Step::DisarmCorrupt { member: *gone }));
     }
     if o.boot.listed(members).is_some() {
-        return Some(hold("the operator does not repair this during a pivot", members, alarmed));
+        return Some(hold("the operator does not repair this during a pivot", alarmed, None));
     }
     let (same, other, down) = match &o.stores {
         Stores::NotCompared => return Some(Plan::Do(Step::CompareStores)),
-        Stores::Unclear { why } => return Some(hold(why, members, alarmed)),
+        Stores::Unclear { why } => return Some(hold(why, alarmed, None)),
         Stores::Compared { same, other, down } => (same, other, down),
     };
     let voters: Vec<&ListedMember> = members.iter().filter(|m| !m.is_learner).collect();
@@ -42,8 +42,8 @@ pub(crate) fn plan(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
     if voters.iter().filter(|m| same.contains(&m.id)).count() < quorum_of(voters.len()) {
         return Some(hold(
             "no quorum of the members has equal hashes, so it is unknown which data is correct",
-            members,
             alarmed,
+            None,
         ));
     }
     // A named member that does not respond is removed too. It could serve wrong data again, because
@@ -63,8 +63,8 @@ pub(crate) fn plan(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
                 "the hashes of {others} differ from the rest, although the alarm names another \
                  member"
             ),
-            members,
             alarmed,
+            repair(members, other),
         ));
     }
     Some(disarm_harmless(members, alarmed, &[same.as_slice(), down].concat()))
@@ -75,16 +75,14 @@ fn disarm_harmless(members: &[ListedMember], alarmed: &[MemberId], harmless: &[M
     let are_all_harmless = members.iter().all(|m| harmless.contains(&m.id));
     match alarmed.iter().find(|id| harmless.contains(id) || (**id == NOBODY && are_all_harmless)) {
         Some(member) => Plan::Do(Step::DisarmCorrupt { member: *member }),
-        None => hold("a member whose hash cannot be read may be the corrupt one", members, alarmed),
+        None => hold("a member whose hash cannot be read may be the corrupt one", alarmed, None),
     }
 }
 
 fn remove(o: &Observed, members: &[ListedMember], bad: &ListedMember, same: &[MemberId]) -> Plan {
     let Some(seat) = o.seats.iter().find(|s| bad.peer_urls.contains(&s.peer_url)) else {
-        return Plan::hold(
-            HoldReason::HashMismatch,
-            manual_repair(&format!("{} is not managed by the operator", bad.id), bad.id),
-        );
+        let why = format!("{} is not managed by the operator", bad.id);
+        return hold(&why, &o.alarmed, repair(members, &[bad.id]));
     };
     // Its vote must not be relied on.
     let mut seen = members.to_vec();
@@ -110,25 +108,26 @@ fn remove(o: &Observed, members: &[ListedMember], bad: &ListedMember, same: &[Me
     Plan::Do(Step::RemoveCorrupt { node: seat.node.clone(), member: bad.id })
 }
 
-fn hold(why: &str, members: &[ListedMember], alarmed: &[MemberId]) -> Plan {
-    let who = alarmed
-        .iter()
-        .find(|id| **id != NOBODY)
-        .or_else(|| members.first().map(|m| &m.id))
-        .copied()
-        .unwrap_or(NOBODY);
+fn hold(why: &str, alarmed: &[MemberId], repair: Option<String>) -> Plan {
     Plan::hold(
         HoldReason::HashMismatch,
-        manual_repair(&format!("the alarm names {}, and {why}", list(alarmed)), who),
+        format!(
+            "etcd rejects all writes because the members' data differs (alarm CORRUPT): the alarm \
+             names {}, and {why}; {}",
+            list(alarmed),
+            repair.unwrap_or_else(|| remove_none_yet(HoldReason::HashMismatch))
+        ),
     )
 }
 
-fn manual_repair(why: &str, who: MemberId) -> String {
-    format!(
-        "etcd rejects all writes because the members' data differs (alarm CORRUPT): {why}; \
-         compare their hashes (etcdctl endpoint hashkv --cluster), then run etcdctl member remove \
-         {who}, or whichever member is corrupt, and etcdctl alarm disarm"
-    )
+/// How to remove the first of the members that a quorum's hashes contradict. The alarm alone is no
+/// evidence, because it may name a member that has the correct data.
+fn repair(members: &[ListedMember], outvoted: &[MemberId]) -> Option<String> {
+    let removal = removal_command(members, *outvoted.first()?)?;
+    Some(format!(
+        "if `etcdctl endpoint hashkv --cluster` confirms that the others agree, run {removal} and \
+         `etcdctl alarm disarm`"
+    ))
 }
 
 fn list(ids: &[MemberId]) -> String {

@@ -12,7 +12,7 @@
 use etcd_operator_types::Timestamp;
 
 use crate::base::quorum::{is_healthy, may_remove, takes_a_learner};
-use crate::base::{has_corrupt_data, has_lost_data, is_prepared, leads, listed};
+use crate::base::{has_corrupt_data, has_lost_data, is_prepared, leads, listed, remove_none_yet};
 use crate::{HoldReason, ListedMember, Observed, Plan, RemovalCause, Seat, Step, Stores, WaitFor};
 
 /// Removes a lost voter, if that must precede its replacement.
@@ -59,9 +59,9 @@ pub(crate) fn on_corrupt_data(o: &Observed, members: &[ListedMember]) -> Option<
             HoldReason::HashMismatch,
             format!(
                 "etcd on {} cannot run on its data, and {why}; it is not replaced, because its \
-                 data may be the correct copy; compare the other members (etcdctl endpoint hashkv \
-                 --cluster), then run etcdctl member remove {}, or whichever member is corrupt",
-                seat.node, member.id
+                 data may be the correct copy; {}",
+                seat.node,
+                remove_none_yet(HoldReason::HashMismatch)
             ),
         ))
     };

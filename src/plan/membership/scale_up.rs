@@ -3,7 +3,10 @@
 
 use super::{placement, readdress, replace};
 use crate::base::quorum::{is_healthy, may_promote, takes_a_learner};
-use crate::base::{CAUGHT_UP_ENTRIES, is_agent_available, is_prepared, listed, refused};
+use crate::base::{
+    CAUGHT_UP_ENTRIES, is_agent_available, is_prepared, listed, refused, removal_command,
+    remove_none_yet,
+};
 use crate::{
     Address, EtcdHealth, FAST_REQUEUE, HoldReason, KeeperView, ListedMember, MemberId, Observed,
     Plan, Seat, Step, WaitFor,
@@ -114,21 +117,28 @@ fn additional_learner<'a>(
 /// beside them.
 pub(crate) fn unknown_members(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
     let boot = o.boot.listed(members).map(|m| m.id);
-    let foreign: Vec<String> = members
+    let foreign: Vec<&ListedMember> = members
         .iter()
         .filter(|m| {
             Some(m.id) != boot && !o.seats.iter().any(|s| m.peer_urls.contains(&s.peer_url))
         })
-        .map(|m| format!("{} ({})", m.id, m.peer_urls.join(",")))
         .collect();
     if foreign.is_empty() {
         return None;
     }
+    // A voter that responds may serve API servers, or be one of ours whose objects were deleted.
+    let mut unused = foreign.iter().filter(|m| m.is_learner || m.health == EtcdHealth::Unknown);
+    let advice = match unused.find_map(|m| removal_command(members, m.id)) {
+        Some(removal) => format!("if it is a leftover, run {removal}"),
+        None => remove_none_yet(HoldReason::UnknownMember),
+    };
+    let foreign: Vec<String> =
+        foreign.iter().map(|m| format!("{} ({})", m.id, m.peer_urls.join(","))).collect();
     Some(Plan::hold(
         HoldReason::UnknownMember,
         format!(
-            "etcd lists {}, which the operator did not add and never removes; remove it with \
-             `etcdctl member remove`, or find out who added it",
+            "etcd lists {}, which the operator did not add and never removes; find out who added \
+             it, and {advice}",
             foreign.join(", ")
         ),
     ))

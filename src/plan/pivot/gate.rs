@@ -57,8 +57,8 @@ pub(super) fn plan(o: &Observed) -> Option<Plan> {
         Gate::HashMismatch { what } => Some(Plan::hold(
             HoldReason::HashMismatch,
             format!(
-                "the members' hashes differ: {what}; do not continue: compare them with `etcdctl \
-                 endpoint hashkv`, and if in doubt restore from the snapshot of boot etcd"
+                "the members' hashes differ: {what}; keep boot etcd and the members running, and \
+                 see HashMismatch in docs/runbooks/reasons.md"
             ),
         )),
         Gate::NotChecked | Gate::Passed { .. } | Gate::NotYet { .. } => {

@@ -31,8 +31,28 @@ fn the_hashes_are_compared_before_anything_is_done() {
     does(&alarmed(3, &[3], Stores::NotCompared), Step::CompareStores);
     let o = alarmed(3, &[3], Stores::Unclear { why: "cp2 does not answer".into() });
     holds(&o, HoldReason::HashMismatch, "cp2 does not answer");
-    // The message names the alarmed member for the administrator.
-    holds(&o, HoldReason::HashMismatch, &format!("member remove {},", id(3)));
+}
+
+#[test]
+fn only_a_member_that_a_quorum_contradicts_is_suggested_for_removal() {
+    let suggests = |o: &Observed, n| {
+        holds(o, HoldReason::HashMismatch, &format!("`etcdctl member remove {}`", id(n)));
+    };
+    let suggests_none = |o: &Observed| holds(o, HoldReason::HashMismatch, "remove no member");
+    suggests_none(&alarmed(1, &[1], Stores::Unclear { why: "no hash".into() }));
+    suggests_none(&alarmed(2, &[2], compared(&[1], &[2], &[])));
+    suggests_none(&alarmed(3, &[3], Stores::Unclear { why: "no hash".into() }));
+    // The alarm names a member with the correct data.
+    let mut o = alarmed(3, &[2], compared(&[1, 2], &[3], &[]));
+    suggests_none(&o);
+    member(&mut o, 2).health = follower();
+    suggests(&o, 3);
+    // The operator did not add it.
+    let mut o = alarmed(3, &[3], compared(&[1, 2], &[3], &[]));
+    o.seats.pop();
+    suggests(&o, 3);
+    member(&mut o, 2).health = EtcdHealth::Unknown;
+    suggests_none(&o);
 }
 
 #[test]

@@ -38,3 +38,24 @@ fn a_promotion_that_is_not_allowed_names_member_and_node() {
     members(&mut o)[0].health = EtcdHealth::Unknown;
     holds(&o, HoldReason::ToleranceTooLow, "promoting 0000000000000001 on cp1");
 }
+
+#[test]
+fn an_unknown_member_is_suggested_for_removal_only_if_it_is_unused_and_a_quorum_remains() {
+    const REMOVE: &str = "`etcdctl member remove 0000000000000066`";
+    const KEEP: &str = "remove no member";
+    for (is_learner, health, own_down, advice) in [
+        (false, EtcdHealth::Unknown, 0, REMOVE),
+        (true, follower(), 0, REMOVE),
+        (false, follower(), 0, KEEP),
+        (false, EtcdHealth::Unhealthy, 0, KEEP),
+        // The controller may be the one that is cut off.
+        (false, EtcdHealth::Unknown, 2, KEEP),
+    ] {
+        let mut o = after_the_pivot(3);
+        (0..own_down).for_each(|n| member(&mut o, 3 - n).health = EtcdHealth::Unknown);
+        foreign_member(&mut o);
+        let foreign = member(&mut o, 0x66);
+        (foreign.is_learner, foreign.health) = (is_learner, health);
+        holds(&o, HoldReason::UnknownMember, advice);
+    }
+}

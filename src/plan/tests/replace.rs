@@ -67,6 +67,7 @@ fn a_voter_with_corrupt_data_is_removed_once_the_others_have_equal_hashes() {
     {
         o.stores = unequal;
         holds(&o, HoldReason::HashMismatch, "cp3");
+        holds(&o, HoldReason::HashMismatch, "remove no member");
     }
     // It is not removed as surplus or as lost with its node either.
     o.stores = stores(&[1], &[2]);
