@@ -63,7 +63,9 @@ pub(crate) async fn write(
             }
         };
         tokio::select! {
-            outcome = statuses.changed() => if outcome.is_err() { return },
+            // A new status does not cut the backoff short. News from the watch does, because it
+            // shows that the API is back.
+            outcome = statuses.changed(), if retry.is_none() => if outcome.is_err() { return },
             outcome = members.changed() => if outcome.is_err() { return },
             () = retry_timer => if !undeclared.is_empty() { last = None },
         }
@@ -194,6 +196,27 @@ mod tests {
 
     fn status(nonce: &str) -> EtcdMemberStatus {
         EtcdMemberStatus { observed_nonce: nonce.into(), ..EtcdMemberStatus::default() }
+    }
+
+    #[tokio::test]
+    async fn new_statuses_do_not_hasten_the_retries_against_a_failing_api() {
+        const STATUSES: usize = 30;
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        let mut config = kube::Config::new(url.parse().unwrap());
+        config.default_retry = false;
+        let api = Api::default_namespaced(config.try_into().unwrap());
+        let (_member, members) = watch::channel(Arc::new(object("5", "a")));
+        let (sender, statuses) = watch::channel(Some(status("b")));
+        tokio::spawn(write(api, members, statuses));
+        drop(listener.accept().await.unwrap());
+        let mut retries = 0;
+        for nonce in 0..STATUSES {
+            sender.send_replace(Some(status(&nonce.to_string())));
+            let attempt = clock::within(Duration::from_millis(20), listener.accept()).await;
+            retries += usize::from(attempt.is_some());
+        }
+        assert!(retries < STATUSES / 3, "{retries}");
     }
 
     #[test]

@@ -6,6 +6,8 @@ pub(crate) const KUBECTL_PLUGIN: &str = "docs/reference/kubectl-plugin.md";
 pub(crate) const BACKUP: &str = "docs/backup.md";
 /// Restores through the Kubernetes API.
 pub(crate) const RESTORE: &str = "docs/restore.md";
+/// The runbooks, by symptom.
+pub(crate) const RUNBOOKS: &str = "docs/runbooks/README.md";
 /// Recovery when no node is left.
 pub(crate) const ALL_MACHINES_LOST: &str = "docs/runbooks/all-machines-lost.md";
 /// Recovery when the nodes have new IP addresses.

@@ -48,14 +48,16 @@ pub(crate) struct Failover {
 
 /// Why a request got no response. The text appears in logs and conditions.
 #[derive(Debug, thiserror::Error)]
-enum NoResponse {
-    #[error("API server {url} did not respond within {} s", limit.as_secs())]
+pub(crate) enum NoResponse {
+    #[error("API server {url} is slow: no response within {} s", limit.as_secs())]
     Timeout { url: String, limit: Duration },
     #[error(
         "failed over from API server {url} while the request was waiting; the next request goes to \
          another server"
     )]
     Abandoned { url: String },
+    #[error("API server {url} stopped responding while the request was waiting; reconnecting")]
+    Reconnecting { url: String },
 }
 
 impl Failover {
@@ -129,7 +131,12 @@ impl Failover {
             let outcome = tokio::select! {
                 outcome = clock::within(limit, server.send(request)) => outcome,
                 _ = choice.changed() => {
-                    return Err(NoResponse::Abandoned { url: server.url.clone() }.into());
+                    let url = server.url.clone();
+                    return Err(if self.current().0 == index {
+                        NoResponse::Reconnecting { url }.into()
+                    } else {
+                        NoResponse::Abandoned { url }.into()
+                    });
                 }
             };
             let error = match outcome {
@@ -362,6 +369,15 @@ pub(crate) mod tests {
         assert!(client(&failover, "default").request_text(get("/x")).await.is_err());
     }
 
+    /// A server that responds to each request after `delay`, on tokio's clock.
+    pub(crate) fn slow(delay: Duration) -> Server {
+        let service = tower::service_fn(move |_: Request<Body>| async move {
+            clock::sleep(delay).await;
+            Response::builder().body(Body::empty())
+        });
+        Server { url: "https://192.0.2.1".into(), client: Client::new(service, "default") }
+    }
+
     #[tokio::test]
     async fn a_failover_aborts_pending_requests() {
         let failover =
@@ -373,10 +389,16 @@ pub(crate) mod tests {
         });
         tokio::time::sleep(Duration::from_millis(100)).await;
         failover.switch_from(0, 1);
-        assert!(
-            tokio::time::timeout(Duration::from_secs(5), waiting).await.unwrap().unwrap().is_err()
-        );
+        let error = waiting.await.unwrap().unwrap_err().to_string();
+        assert!(error.contains("failed over"), "{error}");
         assert_eq!(client.request::<String>(get("/x")).await.unwrap(), "here");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_request_that_times_out_calls_the_server_slow() {
+        let failover = Arc::new(Failover::new(vec![slow(Duration::from_secs(60))]));
+        let error = client(&failover, "default").request_text(get("/x")).await.unwrap_err();
+        assert!(crate::retry::is_slow(&error) && error.to_string().contains("is slow"), "{error}");
     }
 
     #[tokio::test]

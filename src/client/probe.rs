@@ -1,6 +1,7 @@
 //! Detects a server that has stopped responding, even without a FIN, and fails over to one that
 //! responds.
 
+use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -16,8 +17,14 @@ use crate::failover::Failover;
 /// The interval between probes of the current server. Failover from a dead server takes at most
 /// `PERIOD + TIMEOUT`.
 const PERIOD: Duration = Duration::from_secs(3);
-/// The timeout of one probe.
+/// How long a probe may take before another server is preferred.
 const TIMEOUT: Duration = Duration::from_secs(2);
+/// How much longer it may take if no other server is better. Aborting the requests of a server that
+/// is only slow would add to its load, with new handshakes and lists.
+const PATIENCE: Duration = Duration::from_secs(6);
+/// After this many failed probes the connections may have died without a FIN, so they are all
+/// re-established.
+const MISSES: u32 = 2;
 /// The delay of a triggered probe, so that a burst of failed requests does not cause a burst of
 /// probes.
 const PAUSE: Duration = Duration::from_millis(300);
@@ -30,90 +37,145 @@ enum Health {
     Ready,
 }
 
+/// What the previous probes of the current server found.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Finding {
+    Prompt,
+    Slow,
+    /// This many in a row got no response.
+    Missed(u32),
+}
+
 pub(crate) async fn run(failover: Weak<Failover>, trigger: Arc<Notify>) {
-    let mut misses = 0_u32;
+    let mut finding = Finding::Prompt;
     loop {
         tokio::select! {
             () = clock::sleep(PERIOD) => {}
-            () = trigger.notified() => clock::sleep(PAUSE).await,
+            () = trigger.notified(), if finding != Finding::Slow => clock::sleep(PAUSE).await,
         }
         let Some(failover) = failover.upgrade() else { return };
-        misses = probe(&failover, misses).await;
+        finding = probe(&failover, finding).await;
     }
 }
 
-/// Probes the current server once. Returns the number of consecutive probes without a response.
-async fn probe(failover: &Failover, misses: u32) -> u32 {
+/// Probes the current server once.
+async fn probe(failover: &Failover, before: Finding) -> Finding {
     let (index, server) = failover.current();
-    let health = health(&server.client).await;
-    if health == Health::Ready {
-        return 0;
+    let mut response = pin!(health(&server.client));
+    let prompt = clock::within(TIMEOUT, &mut response).await;
+    if prompt == Some(Health::Ready)
+        || fail_over(failover, index, prompt.unwrap_or(Health::Unresponsive)).await
+    {
+        return Finding::Prompt;
     }
-    let others = failover.servers().iter().enumerate().filter(|(other, _)| *other != index);
-    let others = join_all(
-        others
-            .map(|(other, server)| async move { (health_of(server.client.clone()).await, other) }),
-    )
-    .await;
-    match others.into_iter().max_by_key(|(health, _)| *health) {
-        Some((better, other)) if better > health => {
-            let to = failover.servers().get(other).map_or("", |server| server.url.as_str());
-            tracing::info!(
-                from = %server.url,
-                to,
-                "API server does not respond or is not ready; failing over"
-            );
-            failover.switch_from(index, other);
-            0
+    let health = if prompt.is_some() { prompt } else { clock::within(PATIENCE, response).await };
+    let missed = match health {
+        Some(Health::Ready | Health::NotReady) if prompt.is_some() => return Finding::Prompt,
+        Some(Health::Ready | Health::NotReady) => {
+            if before != Finding::Slow {
+                tracing::warn!(server = %server.url, "API server is slow; waiting for it");
+            }
+            return Finding::Slow;
         }
-        // No server is healthier. After two probes without a response, the connections may have
-        // died without a FIN, so they are all re-established.
-        _ if health == Health::Unresponsive && misses == 1 => {
-            failover.abort_requests();
-            2
-        }
-        _ if health == Health::Unresponsive => misses.saturating_add(1),
-        _ => 0,
+        Some(Health::Unresponsive) => 1,
+        None => MISSES,
+    };
+    let earlier = match before {
+        Finding::Missed(earlier) => earlier,
+        Finding::Prompt | Finding::Slow => 0,
+    };
+    let misses = earlier.saturating_add(missed);
+    if earlier < MISSES && misses >= MISSES {
+        failover.abort_requests();
     }
+    Finding::Missed(misses)
 }
 
-async fn health_of(client: Client) -> Health {
-    health(&client).await
+/// Switches to the healthiest of the other servers, if it is better than the one at `index`.
+async fn fail_over(failover: &Failover, index: usize, own: Health) -> bool {
+    let servers = failover.servers();
+    let others = servers.iter().enumerate().filter(|(other, _)| *other != index);
+    let others = join_all(others.map(|(other, server)| async move {
+        let health = clock::within(TIMEOUT, health(&server.client)).await;
+        (health.unwrap_or(Health::Unresponsive), other)
+    }))
+    .await;
+    let Some((_, better)) = others.into_iter().max().filter(|(health, _)| *health > own) else {
+        return false;
+    };
+    let url = |index: usize| servers.get(index).map_or("", |server| server.url.as_str());
+    tracing::info!(
+        from = url(index),
+        to = url(better),
+        "API server is slow, down or not ready; failing over"
+    );
+    failover.switch_from(index, better);
+    true
 }
 
 async fn health(client: &Client) -> Health {
     let Ok(request) = Request::get("/readyz").body(Body::empty()) else {
         return Health::Unresponsive;
     };
-    match clock::within(TIMEOUT, client.send(request)).await {
-        Some(Ok(response)) if response.status().is_success() => Health::Ready,
-        Some(Ok(_)) => Health::NotReady,
-        Some(Err(_)) | None => Health::Unresponsive,
+    match client.send(request).await {
+        Ok(response) if response.status().is_success() => Health::Ready,
+        Ok(_) => Health::NotReady,
+        Err(_) => Health::Unresponsive,
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::failover::tests::{closed_port, server};
+    use crate::failover::client;
+    use crate::failover::tests::{closed_port, server, slow};
 
     #[tokio::test]
     async fn an_unresponsive_server_is_replaced_by_a_ready_one() {
         let failover =
             Failover::new(vec![closed_port().await, closed_port().await, server(Some("ok")).await]);
-        probe(&failover, 0).await;
+        probe(&failover, Finding::Prompt).await;
         assert_eq!(failover.current().0, 2);
-        assert_eq!(probe(&failover, 0).await, 0);
+        assert_eq!(probe(&failover, Finding::Prompt).await, Finding::Prompt);
         assert_eq!(failover.current().0, 2);
     }
 
     #[tokio::test]
     async fn without_a_responsive_server_the_current_one_is_kept() {
         let failover = Failover::new(vec![closed_port().await, closed_port().await]);
-        let mut misses = 0;
-        for expected in [1, 2, 3] {
-            misses = probe(&failover, misses).await;
-            assert_eq!((misses, failover.current().0), (expected, 0));
+        let mut finding = Finding::Prompt;
+        for misses in [1, 2, 3] {
+            finding = probe(&failover, finding).await;
+            assert_eq!((finding, failover.current().0), (Finding::Missed(misses), 0));
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_server_is_left_for_a_prompt_one() {
+        let failover = Failover::new(vec![slow(TIMEOUT * 2), slow(Duration::ZERO)]);
+        probe(&failover, Finding::Prompt).await;
+        assert_eq!(failover.current().0, 1);
+    }
+
+    /// Sends requests for some time to the only server, which is probed.
+    async fn requests_to(server: crate::failover::Server) -> kube::Result<()> {
+        let failover = Arc::new(Failover::new(vec![server]));
+        tokio::spawn(run(Arc::downgrade(&failover), failover.probe_trigger()));
+        let client = client(&failover, "default");
+        for _ in 0..10 {
+            client.request_text(Request::get("/x").body(Vec::new()).unwrap()).await?;
+        }
+        Ok(())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_only_server_keeps_its_requests_while_it_is_slow() {
+        requests_to(slow(TIMEOUT * 2)).await.unwrap();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_only_server_is_reconnected_without_a_word_of_failover_when_it_is_silent() {
+        let error = requests_to(slow(Duration::from_secs(3600))).await.unwrap_err().to_string();
+        assert!(error.contains("reconnecting") && !error.contains("failed over"), "{error}");
     }
 }

@@ -1,10 +1,62 @@
-//! The only user of the unmaintained crate `backoff`. deny.toml has the exception and the plan to
-//! replace it.
+//! How often a slow or failing API is asked again.
+//!
+//! This is the only user of the unmaintained crate `backoff`. deny.toml has the exception and the
+//! plan to replace it.
 
 use std::time::Duration;
 
 use backoff::ExponentialBackoff;
 use backoff::backoff::Backoff as _;
+
+use crate::clock::{self, Instant};
+use crate::failover::NoResponse;
+
+/// The longest pause, which bounds the delay after an API server recovers.
+const MAX_PAUSE: Duration = Duration::from_secs(5);
+
+/// Whether a request failed because the API server took too long or shed load.
+#[must_use]
+pub fn is_slow(error: &kube::Error) -> bool {
+    match error {
+        kube::Error::Api(status) => [429, 504].contains(&status.code),
+        kube::Error::Service(source) => {
+            matches!(source.downcast_ref(), Some(NoResponse::Timeout { .. }))
+        }
+        _ => false,
+    }
+}
+
+/// The pauses of a polling loop. Each is as long as the poll before it took, so that a slow API is
+/// left alone for half of the time, and they double while polls fail.
+pub struct Pace {
+    interval: Duration,
+    pause: Duration,
+    poll_started: Instant,
+}
+
+impl Pace {
+    /// `interval` is the pause while the API responds promptly. The first poll starts now.
+    #[must_use]
+    pub fn new(interval: Duration) -> Self {
+        Self { interval, pause: interval, poll_started: clock::instant() }
+    }
+
+    /// Pauses after a poll that succeeded.
+    pub async fn wait(&mut self) {
+        self.wait_at_least(self.interval).await;
+    }
+
+    /// Pauses after a poll that may have failed.
+    pub async fn wait_after<T, E>(&mut self, result: &Result<T, E>) {
+        self.wait_at_least(if result.is_ok() { self.interval } else { self.pause * 2 }).await;
+    }
+
+    async fn wait_at_least(&mut self, least: Duration) {
+        self.pause = self.poll_started.elapsed().max(least).min(MAX_PAUSE);
+        clock::sleep(self.pause).await;
+        self.poll_started = clock::instant();
+    }
+}
 
 /// The backoff of watches: it starts at 200 ms and doubles up to 5 s. All watches of a controller
 /// share one, so the cap bounds the delay after an API server recovers.
@@ -16,7 +68,7 @@ impl Default for WatchBackoff {
             initial_interval: Duration::from_millis(200),
             current_interval: Duration::from_millis(200),
             multiplier: 2.0,
-            max_interval: Duration::from_secs(5),
+            max_interval: MAX_PAUSE,
             max_elapsed_time: None,
             ..ExponentialBackoff::default()
         })
@@ -34,5 +86,30 @@ impl Iterator for WatchBackoff {
 impl kube::runtime::utils::Backoff for WatchBackoff {
     fn reset(&mut self) {
         self.0.reset();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn polls_back_off_while_the_api_is_slow_or_fails_and_no_longer() {
+        let mut pace = Pace::new(Duration::from_secs(1));
+        let (ok, failed) = (Ok(()), Err(()));
+        for (takes, result, pause) in [
+            (0, ok, 1),
+            (3, ok, 3),
+            (15, ok, 5),
+            (0, ok, 1),
+            (0, failed, 2),
+            (0, failed, 4),
+            (0, failed, 5),
+            (0, ok, 1),
+        ] {
+            clock::sleep(Duration::from_secs(takes)).await;
+            pace.wait_after(&result).await;
+            assert_eq!(pace.pause.as_secs(), pause, "{takes} s, {result:?}");
+        }
     }
 }

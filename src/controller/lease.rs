@@ -297,8 +297,9 @@ impl Elector {
                 format!("cannot read or write the Lease {LEASE}, so this replica is idle: {error}")
             }
             Round::TimedOut => format!(
-                "the API server does not respond to requests for the Lease {LEASE}, so this \
-                 replica is idle"
+                "the API is slow: no response to a request for the Lease {LEASE} within {} s, so \
+                 this replica is idle",
+                self.times.renew_deadline.as_secs()
             ),
         };
         if self.last_log != message {

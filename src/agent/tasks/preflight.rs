@@ -249,10 +249,7 @@ fn check_static_pod_path(args: &AgentArgs) -> Check {
     }
     match fs::write(&path, b"").and_then(|()| fs::remove_file(&path)) {
         Ok(()) => passed(NAME, format!("{shown} is writable")),
-        Err(error) => failed(
-            NAME,
-            format!("{shown} is not writable: {error}; check the DaemonSet's mount, and SELinux"),
-        ),
+        Err(error) => failed(NAME, Problem::file("write to", &dir, &error).message),
     }
 }
 

@@ -17,11 +17,14 @@ use super::objects::{self, Id, items, text};
 use super::print::count;
 use crate::output::errln;
 use etcd_operator_client::clock;
+use etcd_operator_client::retry::Pace;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// After this long, the cause of the wait is printed once. Pods normally start sooner, even with an
 /// image to pull.
 const NORMAL_WAIT: Duration = Duration::from_secs(45);
+/// Reading the operator's state normally takes milliseconds.
+const SLOW_READ: Duration = Duration::from_secs(2);
 
 /// Waits until the API serves our kinds, so that `pivot` or `kubectl apply` can follow at once.
 pub(super) async fn crds_established(
@@ -29,6 +32,7 @@ pub(super) async fn crds_established(
     timeout: Duration,
 ) -> Result<(), InstallError> {
     let started = clock::instant();
+    let mut pace = Pace::new(POLL_INTERVAL);
     for id in manifests::crds()?.iter().map(Id::of) {
         loop {
             let crd = objects::get(client, &id).await?.unwrap_or_default();
@@ -44,7 +48,7 @@ pub(super) async fn crds_established(
                 let problems = vec![format!("{id} is not established: {}", messages.join("; "))];
                 return Err(InstallError::NotRunning { seconds: timeout.as_secs(), problems });
             }
-            clock::sleep(POLL_INTERVAL).await;
+            pace.wait().await;
         }
     }
     Ok(())
@@ -59,17 +63,25 @@ pub(super) async fn operator_running(
 ) -> Result<String, InstallError> {
     let started = clock::instant();
     let mut has_explained = false;
+    let mut pace = Pace::new(POLL_INTERVAL);
     loop {
+        let requested = clock::instant();
         // A failed request is retried: the API may be restarting.
         let state = State::read(client, namespace).await;
+        let took = requested.elapsed();
         if let Some(state) = state.as_ref().ok().filter(|state| state.is_running()) {
             return Ok(state.summary());
         }
         let is_over = started.elapsed() >= timeout;
         if is_over || (!has_explained && started.elapsed() >= NORMAL_WAIT) {
             let problems = match &state {
-                Ok(state) => state.problems(client, namespace).await,
-                Err(error) => vec![format!("the API does not answer: {}", describe(error))],
+                Ok(state) => {
+                    let slow = (took >= SLOW_READ).then(|| {
+                        format!("the API is slow: reading this state took {} s", took.as_secs())
+                    });
+                    slow.into_iter().chain(state.problems(client, namespace).await).collect()
+                }
+                Err(error) => vec![format!("a request to the API failed: {}", describe(error))],
             };
             if is_over {
                 return Err(InstallError::NotRunning { seconds: timeout.as_secs(), problems });
@@ -77,7 +89,7 @@ pub(super) async fn operator_running(
             problems.iter().for_each(|problem| errln!("Still waiting: {problem}"));
             has_explained = true;
         }
-        clock::sleep(POLL_INTERVAL).await;
+        pace.wait_after(&state).await;
     }
 }
 
@@ -132,9 +144,8 @@ impl State {
     }
 
     fn pending_rollouts(&self) -> Vec<String> {
-        let unobserved = |name: &str| {
-            format!("{name} has not been processed; is kube-controller-manager running?")
-        };
+        let unobserved =
+            |name: &str| format!("kube-controller-manager has not processed {name} yet");
         let mut pending = Vec::new();
 
         let status = self.controller.status.clone().unwrap_or_default();
@@ -199,8 +210,7 @@ impl State {
         }
         if problems.is_empty() {
             problems.push(format!(
-                "no controller holds Lease {LEASE}, so the pods may not reach the API servers \
-                 (--api-server); see kubectl -n {namespace} logs deployment/{CONTROLLER}"
+                "no controller holds Lease {LEASE} yet; see kubectl -n {namespace} logs deployment/{CONTROLLER}"
             ));
         }
         problems
@@ -268,10 +278,6 @@ async fn why_not_ready(client: &Client, namespace: &str, pod: &Pod) -> String {
         .into_iter()
         .max_by_key(|event| event.last_timestamp.clone())
         .and_then(|event| event.message);
-    let fallback = if node_of(pod).is_some() {
-        "not ready"
-    } else {
-        "not scheduled; is kube-scheduler running?"
-    };
+    let fallback = if node_of(pod).is_some() { "not ready" } else { "not scheduled yet" };
     message.or(waiting.reason).unwrap_or_else(|| fallback.into())
 }

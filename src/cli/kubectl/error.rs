@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use etcd_operator_client::ClientError;
 
-use crate::links::{self, KUBECTL_PLUGIN, QUORUM_LOST, RESTORE};
+use crate::links::{self, KUBECTL_PLUGIN, QUORUM_LOST, RESTORE, RUNBOOKS};
 
 /// Why a command failed.
 #[derive(Debug, thiserror::Error)]
@@ -20,6 +20,11 @@ pub(super) enum KubectlError {
          {namespace} --cluster {cluster}\nSee {QUORUM_LOST}"
     )]
     Unreachable { url: String, why: String, namespace: String, cluster: String },
+    #[error(
+        "{0}\nTry again, and check the load on the control-plane nodes. If no request succeeds, \
+         see \"When there is no API\" in {RUNBOOKS}"
+    )]
+    Slow(String),
     #[error("authentication failed ({0}); check the credentials in the kubeconfig")]
     Unauthenticated(String),
     #[error("{0}\nSee {KUBECTL_PLUGIN} for the required permissions")]

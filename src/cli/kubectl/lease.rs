@@ -41,7 +41,7 @@ impl Leadership {
         Some(format!(
             "no controller has renewed its Lease{since}, so nothing is being reconciled and this \
              status may be stale. Either no controller is running (kubectl -n {namespace} get pods \
-             -l app.kubernetes.io/component=controller), or etcd rejects writes"
+             -l app.kubernetes.io/component=controller), the API is too slow, or etcd rejects writes"
         ))
     }
 }

@@ -164,9 +164,9 @@ async fn poll(session: &Session, created: &EtcdRestore, cluster: &str) -> Progre
         }
         (Err(error), _) | (_, Err(error)) => {
             Progress::Pending(match session.explain("etcdrestores", error) {
-                KubectlError::Unreachable { .. } => {
-                    "the Kubernetes API is unreachable, which is expected while its data is \
-                 replaced"
+                KubectlError::Unreachable { .. } | KubectlError::Slow(_) => {
+                    "the Kubernetes API does not respond, which is expected while its data is \
+                     replaced"
                         .into()
                 }
                 error => error.to_string(),

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use etcd_operator_api::EtcdCluster;
+use etcd_operator_client::retry::is_slow;
 use etcd_operator_client::{ApiServers, list};
 use etcd_operator_types::names::CLUSTER_LABEL;
 use k8s_openapi::NamespaceResourceScope;
@@ -134,7 +135,12 @@ fn explain(
     namespace: &str,
     cluster: &str,
 ) -> KubectlError {
+    let is_slow = is_slow(&error);
     match error {
+        kube::Error::Api(status) if is_slow => {
+            KubectlError::Slow(format!("the Kubernetes API is slow: {}", status.message))
+        }
+        kube::Error::Service(timeout) if is_slow => KubectlError::Slow(timeout.to_string()),
         kube::Error::Api(status) => match status.code {
             401 => KubectlError::Unauthenticated(status.message.clone()),
             403 => KubectlError::Forbidden(status.message.clone()),
@@ -181,6 +187,14 @@ pub(super) mod tests {
             DEFAULT_CLUSTER,
         )
         .to_string()
+    }
+
+    #[test]
+    fn a_slow_api_is_called_slow_and_the_quorum_is_not_blamed() {
+        for code in [429, 504] {
+            let message = explained(code, "try again later", json!(null));
+            assert!(message.contains("is slow") && !message.contains("quorum"), "{message}");
+        }
     }
 
     #[test]

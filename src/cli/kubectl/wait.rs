@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use etcd_operator_client::clock;
+use etcd_operator_client::retry::Pace;
 
 use super::error::KubectlError;
 use crate::output::errln;
@@ -28,6 +29,7 @@ pub(super) async fn follow<T>(
 ) -> Result<Option<T>, KubectlError> {
     let started = clock::instant();
     let mut printed = String::new();
+    let mut pace = Pace::new(POLL_INTERVAL);
     loop {
         match poll().await? {
             Progress::Done(outcome) => return Ok(Some(outcome)),
@@ -40,6 +42,6 @@ pub(super) async fn follow<T>(
         if started.elapsed() >= timeout {
             return Ok(None);
         }
-        clock::sleep(POLL_INTERVAL).await;
+        pace.wait().await;
     }
 }

@@ -269,7 +269,7 @@ impl Checklist {
         {
             return Some(Notice {
                 kind: NoticeKind::ApiUnreachable,
-                text: format!("The Kubernetes API is unreachable: {error}"),
+                text: format!("No status from the Kubernetes API: {error}"),
                 advice: "Retrying until --timeout expires.".into(),
             });
         }

@@ -9,7 +9,7 @@ pub(super) enum PivotError {
     Usage(String),
     #[error("refused: {0}")]
     Refused(String),
-    #[error("the Kubernetes API is unreachable: {0}")]
+    #[error("a request to the Kubernetes API failed: {0}")]
     Api(String),
 }
 

@@ -85,13 +85,13 @@ impl Progress {
     }
 
     /// Shows that the EtcdCluster could not be read.
-    pub(super) fn show_error(&self, error: &kube::Error) {
+    pub(super) fn show_error(&self, error: String) {
         let state = &mut *self.state();
-        state.checklist.observe_error(state.started.elapsed(), error.to_string());
         if matches!(state.sink, Sink::Json) {
             state
-                .print_json(json!({"note": format!("the Kubernetes API is unreachable: {error}")}));
+                .print_json(json!({"note": format!("no status from the Kubernetes API: {error}")}));
         }
+        state.checklist.observe_error(state.started.elapsed(), error);
     }
 
     /// Keeps the EtcdMembers for the next [`Self::show`].

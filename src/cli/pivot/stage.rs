@@ -128,9 +128,7 @@ impl Stage {
                      app.kubernetes.io/component=agent"
                 )
             }
-            Self::Prepare => format!(
-                "Check that the nodes can pull the etcd image: kubectl -n {namespace} get pods"
-            ),
+            Self::Prepare => format!("For the state of the pods: kubectl -n {namespace} get pods"),
             Self::Clients => {
                 "Check that --etcd-servers of every API server lists the new members.".into()
             }

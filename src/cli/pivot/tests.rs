@@ -197,7 +197,7 @@ fn a_block_is_logged_at_once_and_a_wait_only_when_it_is_longer_than_normal() {
             "
     0s  Starting the member pods
  1m51s  Slower than usual (MembersPrepared): the message
- 1m51s    Check that the nodes can pull the etcd image: kubectl -n ns get pods
+ 1m51s    For the state of the pods: kubectl -n ns get pods
 ",
         ),
         (
@@ -250,7 +250,7 @@ fn a_block_is_logged_at_once_and_a_wait_only_when_it_is_longer_than_normal() {
             21,
             "
     0s  Verifying the members' data
-   11s  The Kubernetes API is unreachable: connection refused
+   11s  No status from the Kubernetes API: connection refused
    11s    Retrying until --timeout expires.
    20s  The Kubernetes API is reachable again
 ",

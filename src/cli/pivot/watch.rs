@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use etcd_operator_api::EtcdCluster;
 use etcd_operator_client::clock;
+use etcd_operator_client::retry::Pace;
 use kube::Api;
 
 use super::args::PivotArgs;
@@ -49,14 +50,18 @@ impl Watch<'_> {
         let timeout = Duration::from_secs(self.args.timeout);
         let mut tracker =
             OutcomeTracker::new(self.args.goal(), self.generation, clock::instant(), timeout);
+        let mut pace = Pace::new(POLL_INTERVAL);
         loop {
             let requested = clock::instant();
-            match self.api.get_opt(&self.args.name).await {
+            let response = self.api.get_opt(&self.args.name).await;
+            match &response {
                 // A request to stop boot etcd may have been withdrawn since.
-                Ok(Some(_)) if requested.elapsed() > MAX_RESPONSE_TIME => {}
+                Ok(Some(_)) if requested.elapsed() > MAX_RESPONSE_TIME => {
+                    let limit = MAX_RESPONSE_TIME.as_secs();
+                    self.progress.show_error(format!("it is slow, and took more than {limit} s"));
+                }
                 Ok(Some(cluster)) => {
-                    if let Some(outcome) = self.on_status(&cluster, &mut tracker, stops_boot).await
-                    {
+                    if let Some(outcome) = self.on_status(cluster, &mut tracker, stops_boot).await {
                         return outcome;
                     }
                 }
@@ -65,12 +70,17 @@ impl Watch<'_> {
                         format!("EtcdCluster {} was deleted during the pivot", self.args.name);
                     return Outcome::Refused { why };
                 }
-                Err(error) => self.on_error(&error).await,
+                Err(error) => self.on_error(error).await,
             }
             if let Some(outcome) = tracker.timeout_outcome().filter(|_| !self.is_draining()) {
                 return outcome;
             }
-            clock::sleep(POLL_INTERVAL).await;
+            // A boot command must see each request in time, and restarts boot etcd without the API.
+            if matches!(self.boot, BootShutdown::Command(_)) {
+                clock::sleep(POLL_INTERVAL).await;
+            } else {
+                pace.wait_after(&response).await;
+            }
         }
     }
 
@@ -98,7 +108,7 @@ impl Watch<'_> {
     }
 
     async fn on_error(&mut self, error: &kube::Error) {
-        self.progress.show_error(error);
+        self.progress.show_error(error.to_string());
         if let BootShutdown::Command(stopper) = &mut self.boot
             && let Some(note) = stopper.reconcile_without_api().await
         {

@@ -91,7 +91,7 @@ fn waiting_reports_why_the_operator_is_not_running() {
     let servers = "https://192.0.2.1:16443,https://192.0.2.1:6443,https://192.0.2.2:6443,\
         https://192.0.2.2:16443";
     assert_eq!(cluster.settings("kube-system")["ETCD_OPERATOR_API_SERVERS"], servers);
-    wait().fails(4, &["is kube-controller-manager running?"]);
+    wait().fails(4, &["kube-controller-manager has not processed"]);
 
     // From here on the test stands in for the controller manager and the kubelets.
     pretend_failing_pods(&cluster);

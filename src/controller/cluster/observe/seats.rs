@@ -226,8 +226,7 @@ fn unprepared(state: &ClusterState, member: &EtcdMember) -> Option<String> {
             "its certificates are not signed yet: the agent has not sent its requests"
         }
         (None, _) => {
-            "its keeper has not reported yet; if this persists, check that the image is available \
-             and that the container may write to /var/lib/etcd-operator (SELinux)"
+            "its keeper has not reported yet; if this persists, see the events and the log of its pod"
         }
         _ if !is_running && !member.is_fresh() => "its agent has not responded",
         (_, None) => "it has no member assigned",
