@@ -58,8 +58,8 @@ pub enum ControllerError {
     )]
     NameTaken { name: String, owner: String, claimant: String },
     #[error(
-        "{kind} {name} already exists and does not belong to this cluster; delete it so that the \
-         operator can create it for the cluster's clients"
+        "{kind} {name} already exists and does not belong to this cluster; if nothing else uses \
+         it, delete it so that the operator can create it for the cluster's clients"
     )]
     ForeignObject { kind: String, name: String },
     #[error("exiting so that the kubelet restarts this process: {0}")]
@@ -114,15 +114,17 @@ pub enum CaError {
     Missing { secret: String, namespace: String, whose: &'static str },
     #[error(
         "Secret {0}, which would hold this cluster's generated CA, already exists and does not \
-         belong to this cluster; delete it, or name it in spec.TLS.ca.secretName"
+         belong to this cluster; name it in spec.TLS.ca.secretName, or delete it if nothing \
+         needs its key"
     )]
     Foreign(String),
     #[error(transparent)]
     Invalid(#[from] PkiError),
     #[error(
         "Secret {secret} holds the CA of EtcdCluster {other}, so the clients of each cluster would \
-         have full access to the other; delete this EtcdCluster and re-create it with another \
-         Secret in spec.TLS.ca.secretName, or without that field to have a CA generated"
+         have full access to the other; if this EtcdCluster has no members yet, delete it and \
+         re-create it with another Secret in spec.TLS.ca.secretName, or without that field to have \
+         a CA generated"
     )]
     Shared { secret: String, other: String },
     #[error(

@@ -59,13 +59,11 @@ enum DrainError {
     Connect(#[from] ConnectError),
     #[error(
         "no manifest in {} serves {endpoint}: boot etcd is not a static pod on this node and would \
-         not be restarted, so it was not signalled; remove it while it is running",
+         not be restarted, so it was not signalled",
         dir.display()
     )]
     NotAStaticPod { dir: PathBuf, endpoint: SocketAddr },
-    #[error(
-        "no etcd process on this node serves {0}; if boot etcd is down, remove it without a drain"
-    )]
+    #[error("no etcd process on this node serves {0}")]
     NoProcess(SocketAddr),
     #[error("processes {pids:?} all look like boot etcd at {endpoint}; none was signalled")]
     SeveralProcesses { pids: Vec<i32>, endpoint: SocketAddr },

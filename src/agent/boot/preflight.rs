@@ -19,8 +19,9 @@ pub(crate) enum BootCheckError {
     Node(#[from] Problem),
     #[error(
         "the agent may not signal boot etcd (PID {pid}): {source}. AppArmor and SELinux deny that \
-         if boot etcd's container is privileged; run boot etcd unprivileged, or the agent with the \
-         AppArmor profile Unconfined"
+         if boot etcd's container is privileged; run the agent with the \
+         AppArmor profile Unconfined, or boot etcd unprivileged. An edit of its manifest can \
+         delete its data: see PreflightFailed in docs/runbooks/reasons.md"
     )]
     SignalDenied { pid: i32, source: io::Error },
     #[error(

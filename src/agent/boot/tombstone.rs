@@ -51,7 +51,7 @@ pub(super) enum TombstoneError {
          retrying"
     )]
     MayBeOnlyMember(SocketAddr),
-    #[error("boot etcd is still a member, so no tombstone was set; remove it first")]
+    #[error("boot etcd is still a member, so no tombstone was set; leave it running")]
     StillMember,
     #[error(
         "no other member confirms that boot etcd was removed, so no tombstone was set; retrying"

@@ -102,7 +102,8 @@ fn first_token(paths: &Paths, marker: Option<&str>) -> Result<String, Problem> {
         None if !is_empty(paths)? => Err(Problem::new(
             ProblemReason::DataDirNotOurs,
             format!(
-                "{} is not empty and was not created by this operator; move its contents away",
+                "{} is not empty and was not created by this operator; if no etcd uses its \
+                 contents, move them away",
                 paths.data.display()
             ),
         )),

@@ -184,7 +184,7 @@ fn standalone(desired: &Desired, installed: &Installed) -> Option<String> {
     let clusters = installed.own_clusters().filter(|cluster| !is_datastore(cluster));
     let names: Vec<&str> = clusters.filter_map(|cluster| text(cluster, "/metadata/name")).collect();
     (desired.ends_standalone(installed) && !names.is_empty()).then(|| {
-        format!("--standalone=false would orphan EtcdCluster {}; delete it first", names.join(", "))
+        format!("--standalone=false would orphan EtcdCluster {}; omit that flag", names.join(", "))
     })
 }
 

@@ -155,8 +155,8 @@ fn cluster_refusal(cluster: &Value) -> String {
         )
     } else {
         format!(
-            "EtcdCluster {namespace}/{name} would be orphaned; delete it first: kubectl -n \
-             {namespace} delete etcd {name}"
+            "EtcdCluster {namespace}/{name} would be orphaned; if you no longer need its etcd, \
+             delete it: kubectl -n {namespace} delete etcd {name}"
         )
     }
 }

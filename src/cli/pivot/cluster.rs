@@ -109,7 +109,7 @@ fn check_adoptable<'a>(
             "; if all members were lost and a backup was restored into this boot etcd, add \
              --restored"
         } else {
-            "; use that endpoint, or delete the EtcdCluster first"
+            "; use that endpoint; or delete the EtcdCluster, after --abort if a member has joined"
         };
         return Err(PivotError::Refused(format!(
             "EtcdCluster {} exists with boot endpoint {}, not {endpoint}{remedy}",

@@ -87,11 +87,13 @@ pub(super) fn compare(reports: &[Report]) -> Verdict {
     });
     let Some(&(survivor, data)) = voters.first() else {
         let why = if learners.is_empty() {
-            "no node has intact member data; restore a backup".to_owned()
+            "no inspected node has intact member data; inspect all other disks before you restore \
+             a backup"
+                .to_owned()
         } else {
             format!(
-                "no node has intact data of a voter; save a learner's database (see {}), or \
-                 restore a backup",
+                "no inspected node has intact data of a voter; if no other disk is left, save a \
+                 learner's database (see {}), or restore a backup",
                 links::reason("DataCorrupt")
             )
         };

@@ -69,8 +69,9 @@ pub(super) enum RecoverError {
          there, run only `recover retire` on this node"
     )]
     OtherClusterRunning { endpoint: String, cluster: String },
-    #[error("the members at {} are not accounted for; power them off or run `recover retire` \
-        there, and list each with --gone", .0.join(", "))]
+    #[error("the members at {} are not accounted for; make sure that they have no quorum \
+        without this node, then power them off or run `recover retire` there, and list each with \
+        --gone", .0.join(", "))]
     UnlistedMembers(Vec<String>),
     #[error(
         "this node's log has {voters} voting members, but only {listed} others are listed. List \
@@ -79,8 +80,8 @@ pub(super) enum RecoverError {
     )]
     TooFewListed { voters: usize, listed: usize },
     #[error(
-        "{dir}: {free_mib} MiB are free, but the recovery needs {needed_mib} MiB; old data in the \
-         archive there may be safe to delete"
+        "{dir}: {free_mib} MiB are free, but the recovery needs {needed_mib} MiB; move the archive \
+         there to another disk, and delete no data or backup before the cluster is back"
     )]
     NoSpace { dir: PathBuf, free_mib: u64, needed_mib: u64 },
     #[error("a recovery is already in progress on this node ({0}); see `recover status`")]
@@ -92,8 +93,8 @@ pub(super) enum RecoverError {
 
     // The source of the data.
     #[error(
-        "this node has no data to recover from: {0}. Recover from a backup with `recover \
-         from-snapshot`"
+        "this node has no data to recover from: {0}. Recover on a node that has, or if none has, \
+         from a backup with `recover from-snapshot`"
     )]
     NoData(String),
     #[error("cannot recover from this node: {0}")]
@@ -133,8 +134,8 @@ pub(super) enum RecoverError {
     NotServing { minutes: u64 },
     #[error(
         "an etcd of another cluster ({cluster}) is running at {endpoint}, and API servers that \
-         list both nodes use both. Power off one of the two immediately, and reinstall it before \
-         it returns"
+         list both nodes use both. Power off one of the two immediately. Save its data, which \
+         may have writes that the other lacks, and reinstall it before it returns"
     )]
     RecoveredTwice { endpoint: String, cluster: String },
     #[error("no recovery is in progress on this node. The last one: {0}")]

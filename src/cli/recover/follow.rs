@@ -77,8 +77,8 @@ pub(super) async fn wait_until_serving(paths: &Paths, lineage: u64) -> Result<()
     outln!("etcd is serving after {}s", started.elapsed().as_secs());
     outln!(
         "Next:\n  1. Restart the API server on this node, then the others: their caches hold data \
-         from before the recovery.\n  2. Start the other nodes. The controller adds new members on \
-         them, up to the size of the EtcdCluster."
+         from before the recovery.\n  2. Start the other nodes, but only while they can reach \
+         this one. The controller adds new members on them, up to the size of the EtcdCluster."
     );
     Ok(())
 }

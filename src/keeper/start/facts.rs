@@ -195,8 +195,12 @@ impl Observer<'_> {
                 self.findings
                     .push(format!("{dir} belongs to member {member} of cluster {cluster}"));
                 if self.paths.layout == Layout::Kubeadm {
-                    self.findings
-                        .push("after a restore, run `etcd-operator release --local`".into());
+                    // Beside members on the old data, a restored one would be a second cluster.
+                    self.findings.push(
+                        "if you restored it by hand and no member runs on the old data, run \
+                         `etcd-operator release --local` here"
+                            .into(),
+                    );
                 }
                 DataFact::Foreign
             }
