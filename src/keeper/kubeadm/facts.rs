@@ -143,10 +143,17 @@ impl Kubeadm {
         state.kubeadm.as_ref().is_some_and(|kubeadm| kubeadm.holds) && self.args.held.exists()
     }
 
-    /// Creates or removes the file that tells the relay to take the API server's port.
+    /// Creates or removes the file that tells the relay to take the API server's port. After a
+    /// failed takeover it is renamed instead, so that the relay also closes its connections.
     pub fn mark_held(&self, is_held: bool) -> io::Result<()> {
-        let held = &self.args.held;
-        let result = if is_held { fs::write(held, "") } else { remove_if_there(held).map(drop) };
+        let (held, failed) = (&self.args.held, self.args.held.with_extension("failed"));
+        let result = if is_held {
+            remove_if_there(&failed).and_then(|_| fs::write(held, ""))
+        } else if self.trial_failure().is_some() {
+            fs::rename(held, failed)
+        } else {
+            remove_if_there(held).map(drop)
+        };
         result.inspect_err(|error| {
             tracing::error!(%error, path = %held.display(), "cannot signal the relay");
         })

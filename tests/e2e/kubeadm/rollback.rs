@@ -12,9 +12,9 @@ use crate::support::on_node::keeper_state;
 use crate::support::workload::{RATE, assert_unnoticed};
 use crate::support::{Fixture, text_of};
 
-/// The open files that a faulty relay has to spare: enough for the rehearsal and for some of the
-/// API server's connections, so that a look at one of those would pass.
-const SPARE_FILES: usize = 40;
+/// The open files that a faulty relay has to spare: its reserve, and enough for the rehearsal and
+/// for some of the API server's connections, so that a look at one of those would pass.
+const SPARE_FILES: usize = 128 + 30;
 
 /// Runs `adopt` while the relay of `victim` is short of open files.
 fn adopt_with_faulty_relay(fixture: &Fixture, victim: &Node) -> Output {
