@@ -4,11 +4,10 @@
 #
 # usage: tools.sh kubernetes [VERSION]   1.33, 1.34 or 1.37; default: $KUBERNETES_VERSION, else 1.34 with micromamba and 1.37 without
 #        tools.sh etcd|etcd-3.5|etcd-3.7|etcd-too-old|s3|helm|nextest|deny|mutants|prometheus
-#        tools.sh release                the binary, deploy/ and crds/ of the released commit
+#        tools.sh release [COMMIT]       the binary, deploy/ and crds/ of a release: 90f1caf (default) or 4129e36
 set -euo pipefail
 cd "$(dirname "$0")/.."
 cache=${BED_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/etcd-operator-bed}/tools
-release=90f1caf
 
 has_conda() { command -v micromamba > /dev/null; }
 
@@ -42,14 +41,23 @@ from_debian() {
     ln -s usr/bin "$prefix/bin"
 }
 
+# usage: from_git COMMIT PROFILE DIRECTORY   Cargo builds that profile into that directory.
 from_git() {
     mkdir -p "$prefix/source" "$prefix/bin"
-    git archive "$release" | tar -x -C "$prefix/source"
+    git archive "$1" | tar -x -C "$prefix/source"
     local target
     target=$(rustc --print host-tuple)
-    (cd "$prefix/source" && RUSTFLAGS="-C target-feature=+crt-static" cargo build --locked --profile bed --target "$target" --target-dir target)
-    cp -r "$prefix/source"/{"target/$target/bed/etcd-operator",deploy,crds} "$prefix/bin/"
+    (cd "$prefix/source" && RUSTFLAGS="-C target-feature=+crt-static" cargo build --locked --profile "$2" --target "$target" --target-dir target)
+    cp -r "$prefix/source"/{"target/$target/$3/etcd-operator",deploy,crds} "$prefix/bin/"
     rm -rf "$prefix/source"
+}
+
+release() {
+    case $1 in
+        90f1caf) once "release-$1" from_git "$1" bed bed ;;
+        4129e36) once "release-$1" from_git "$1" dev debug ;;
+        *) echo "release $1: the releases are 90f1caf and 4129e36" >&2; exit 1 ;;
+    esac
 }
 
 kubernetes() {
@@ -76,6 +84,6 @@ case ${1:-} in
     deny) prebuilt_or deny-0.19.0 cargo-deny=0.19.0 from_cargo cargo-deny@0.19.0 ;;
     mutants) once mutants-27.1.0 from_cargo cargo-mutants@27.1.0 ;;
     prometheus) once prometheus from_debian prometheus ;;
-    release) once "release-$release" from_git ;;
+    release) release "${2:-90f1caf}" ;;
     *) sed -n 's/^# \(usage: tools\|       tools\)/\1/p' tests/tools.sh >&2; exit 2 ;;
 esac

@@ -10,5 +10,7 @@ pub(crate) mod keeper_status;
 pub(crate) mod keys;
 pub(crate) mod manifest;
 pub(crate) mod order;
+#[cfg(test)]
+mod released;
 pub(crate) mod rollback;
 pub(crate) mod seat;

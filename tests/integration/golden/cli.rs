@@ -58,7 +58,7 @@ fn the_plugin_has_the_commands_of_ctl() {
 fn bed_verbs_and_json() {
     let mut facts = facts_of(bed::Arguments::command());
     for process in
-        "etcd boot-etcd keeper agent controller kube-apiserver kubelet kube-proxy containerd"
+        "etcd boot-etcd keeper relay agent controller kube-apiserver kubelet kube-proxy containerd"
             .split(' ')
     {
         if bed::Arguments::command().try_get_matches_from(["bed", "kill", "cp1", process]).is_ok() {

@@ -68,11 +68,9 @@ fn add_schema(facts: &mut Facts, path: &str, schema: &Value) {
             "required" => items(value)
                 .iter()
                 .for_each(|field| facts.constrain(path, &format!("requires {}", text(field)))),
-            "x-kubernetes-validations" => {
-                items(value).iter().filter(|rule| !is_for_kubeadm(text(&rule["rule"]))).for_each(
-                    |rule| facts.constrain(path, &format!("rule {}", text(&rule["rule"]))),
-                );
-            }
+            "x-kubernetes-validations" => items(value)
+                .iter()
+                .for_each(|rule| facts.constrain(path, &format!("rule {}", text(&rule["rule"])))),
             "x-kubernetes-int-or-string" => {
                 facts.add(format!("{path} {keyword} {value}"));
                 facts.add(format!(r#"{path} type "integer""#));
@@ -94,11 +92,4 @@ fn items(list: &Value) -> &[Value] {
 
 fn text(value: &Value) -> &str {
     value.as_str().unwrap()
-}
-
-/// Whether a rule holds for every object without `spec.kubeadm`, which no released object has.
-fn is_for_kubeadm(rule: &str) -> bool {
-    rule.starts_with("!has(self.kubeadm) || ")
-        || rule.starts_with("!has(self.spec.kubeadm) || ")
-        || rule == "has(self.kubeadm) == has(oldSelf.kubeadm)"
 }

@@ -3,6 +3,7 @@
 
 use etcd_operator_agent::stored;
 use etcd_operator_node::contract;
+use etcd_operator_relay as relay;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -24,9 +25,10 @@ fn every_field_and_variant_survives_a_round_trip() {
 }
 
 #[test]
-fn files_written_by_the_release_survive_a_round_trip() {
-    let documents = files_below(&repository("tests/fixtures/format-1/documents"));
-    let manifests = files_below(&repository("tests/fixtures/format-1/backups"));
+fn files_written_by_the_releases_survive_a_round_trip() {
+    let below = |dir: &str| files_below(&repository("tests/fixtures").join(dir));
+    let documents = [below("format-1/documents"), below("format-2/documents")].concat();
+    let manifests = below("format-1/backups");
     let mut lost = Vec::new();
     for file in
         documents.iter().chain(&manifests).filter(|file| file.extension().unwrap() == "json")
@@ -39,7 +41,7 @@ fn files_written_by_the_release_survive_a_round_trip() {
         };
         lost.extend(losses(name, format, &read(file)));
     }
-    assert!(lost.is_empty(), "incompatible with tests/fixtures/format-1:\n{}", lost.join("\n"));
+    assert!(lost.is_empty(), "incompatible with tests/fixtures/format-*:\n{}", lost.join("\n"));
 }
 
 /// Describes what a document loses in a round trip through the current type of its format.
@@ -59,6 +61,9 @@ fn losses(name: &str, format: &str, json: &str) -> Vec<String> {
         "snapshot" => round_trip::<etcd_operator_api::member::SnapshotStatus>(json),
         "backup-manifest" => round_trip::<etcd_operator_backup::Manifest>(json),
         "inspect-report" => round_trip::<etcd_operator::recover::Report>(json),
+        "relay" => round_trip::<relay::files::Config>(json),
+        "relay-state" => round_trip::<relay::files::State>(json),
+        "relay-status" => round_trip::<relay::status::Status>(json),
         "etcdclusters" => round_trip::<etcd_operator_api::EtcdCluster>(json),
         "etcdmembers" => round_trip::<etcd_operator_api::EtcdMember>(json),
         "etcdbackups" => round_trip::<etcd_operator_api::EtcdBackup>(json),

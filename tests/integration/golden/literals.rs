@@ -8,7 +8,7 @@ use std::str::FromStr;
 
 use etcd_operator_api::condition::ConditionType;
 use etcd_operator_etcd::error::ErrorKind;
-use etcd_operator_types::{ClusterPhase, KeeperPhase, PivotPhase, RestorePhase};
+use etcd_operator_types::{AdoptionPhase, ClusterPhase, KeeperPhase, PivotPhase, RestorePhase};
 use strum::VariantArray as _;
 
 use super::facts::{Facts, released};
@@ -17,6 +17,7 @@ use super::sources::{kebab_case_literals, production_code};
 /// The first word of a fact, the directory whose code writes the name, and how the name appears
 /// there.
 const SEARCHED: &[(&str, &str, &str)] = &[
+    ("adopted-node-state", "src/controller", r#"=> "{}""#),
     ("annotation-or-label", "src", r#""{}""#),
     ("backup-directory", "src/controller", r#""{}""#),
     ("cluster-reason", "src/controller", r#""{}""#),
@@ -35,6 +36,9 @@ const SEARCHED: &[(&str, &str, &str)] = &[
     ("object-name", "src", r#""{}""#),
     ("plugin-reason", "src/cli/kubectl", r#""{}""#),
     ("preflight-check", "src/agent", r#""{}""#),
+    ("relay-metric", "src/relay", r#""{}""#),
+    ("relay-metric-label", "src/relay", r#""{}""#),
+    ("relay-route", "src/relay", r#"route("{}""#),
     ("request-id-prefix", "src", r#""{}""#),
     ("restore-refusal", "src/api", r#""{}""#),
 ];
@@ -68,6 +72,7 @@ fn released_names_still_exist() {
             }
         }
     }
+    add_variants::<AdoptionPhase>(&mut facts, "adoption-phase");
     add_variants::<ConditionType>(&mut facts, "backup-condition");
     add_variants::<ConditionType>(&mut facts, "cluster-condition");
     add_variants::<ClusterPhase>(&mut facts, "cluster-phase");

@@ -1,9 +1,10 @@
-//! Golden tests: everything that the release offers is still offered, under the same name.
+//! Golden tests: everything that a release offers is still offered, under the same name.
 //!
 //! Each test collects today's facts about one subject and compares them with a list in
 //! `tests/fixtures/released/`; the README there explains the lists. When Rust names change, adapt
 //! the code that collects the facts and leave the lists alone.
 
+mod adopted;
 mod binary;
 mod cli;
 mod crds;

@@ -6,7 +6,9 @@ use etcd_operator_agent::AgentArgs;
 use etcd_operator_agent::stored::{Replace, write_manifest};
 use etcd_operator_etcd::client::{Member, Members};
 use etcd_operator_node::contract::Paths;
+use etcd_operator_node::kubeadm;
 use etcd_operator_node::render::{InitialCheck, Start, flags, parse_version};
+use etcd_operator_relay::files as relay;
 use etcd_operator_types::{ClusterId, MemberId};
 use serde_json::{Value, json};
 
@@ -17,8 +19,27 @@ use super::{read, repository};
 #[test]
 fn paths_on_nodes() {
     let paths = paths();
+    let adopted = paths.clone().with_kubeadm(Path::new("/var/lib/etcd"));
+    let relay = relay::Paths { dir: paths.dir.clone() };
     let mut facts = Facts::default();
     for (what, path) in [
+        ("adopted archive", adopted.archive()),
+        ("adopted archive, moved", adopted.moved_archive()),
+        ("adopted data marker", adopted.marker()),
+        ("adopted flag", adopted.kubeadm_flag()),
+        ("adopted member data", adopted.member("MEMBER")),
+        ("adopted member is held", kubeadm::HELD.into()),
+        ("adopted tombstone", adopted.tombstone()),
+        ("data on a kubeadm node", paths.own_data()),
+        ("kubeadm's manifest, exchanged", kubeadm::EXCHANGED.into()),
+        ("kubeadm's manifest, saved", adopted.original_manifest()),
+        ("relay", relay.binary()),
+        ("relay configuration", relay.config()),
+        ("relay pki", relay.pki()),
+        ("relay state", relay.state()),
+        ("relay, failed", relay::failure_of(&relay.staged("SHA256"))),
+        ("relay, staged", relay.staged("SHA256")),
+        ("released flag", adopted.released_flag()),
         ("archive", paths.archive()),
         ("backups", paths.backups()),
         ("data marker", paths.marker()),
@@ -147,7 +168,7 @@ fn etcd_flags_are_unchanged() {
     facts.assert_unchanged("etcd-flags");
 }
 
-fn agent(host_root: &Path, allowed_image: &str) -> AgentArgs {
+pub fn agent(host_root: &Path, allowed_image: &str) -> AgentArgs {
     let (namespace, allowed_image_prefixes) = ("kube-system".into(), vec![allowed_image.into()]);
     AgentArgs {
         namespace,

@@ -92,6 +92,21 @@ fn interrupt_pivot(facts: &mut Facts, status: Value) {
 }
 
 #[test]
+fn adopt_and_release() {
+    let mut facts = Facts::default();
+    let forbidden = StubApi::start(|_, _| Err(403));
+    for (name, case, command) in [
+        ("adopt", "usage error", binary::command("adopt --timeout=never")),
+        ("adopt", "HTTP 403", forbidden.command("adopt --image=example.com/operator:1")),
+        ("release", "HTTP 403", forbidden.command("release")),
+        ("release", "no manifest", binary::command("release --local --static-pod-path=/none")),
+    ] {
+        observe(&mut facts, name, case, command, &[]);
+    }
+    facts.assert_compatible("output-kubeadm");
+}
+
+#[test]
 fn plugin() {
     const ENUMS: &[&str] = &["verdict", "role", "usage", "store", "reason", "schedule"];
     let mut facts = Facts::default();

@@ -1,0 +1,45 @@
+//! An upgrade must not restart a member that the release 4129e36 adopted.
+
+use std::fs;
+use std::path::Path;
+
+use etcd_operator_api::member::EtcdMember;
+use etcd_operator_node::kubeadm::Manifest;
+
+use crate::args::{AgentArgs, agent_dir};
+use crate::member::manifest::{KubeadmPod, apply_kubeadm, runs_kubeadm};
+
+fn fixture(name: &str) -> String {
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/fixtures/format-2");
+    fs::read_to_string(dir.join(name)).unwrap()
+}
+
+#[test]
+fn an_adopted_member_keeps_its_digests_and_its_manifest() {
+    let root = tempfile::tempdir().unwrap();
+    let (namespace, host_root) = ("kube-system".into(), root.path().into());
+    let args = AgentArgs { namespace, host_root, ..AgentArgs::default() };
+    let (paths, file) = (args.paths("kube-etcd"), args.static_pods().join("etcd-kube-etcd.yaml"));
+    let released = fixture("manifests/etcd-kube-etcd.yaml");
+    for (path, content) in [
+        (&file, released.as_str()),
+        (&agent_dir(&paths).join("manifest.yaml"), &released),
+        (&paths.state(), &fixture("documents/state.adopted.json")),
+        (&paths.kubeadm_flag(), ""),
+    ] {
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, content).unwrap();
+    }
+    let member: EtcdMember =
+        serde_json::from_str(&fixture("documents/etcdmembers.adopted.json")).unwrap();
+    let seat = member.spec.seat.unwrap();
+    let reported = member.status.unwrap().kubeadm.unwrap().manifest.unwrap();
+
+    for name in ["manifests/etcd.yaml", "kubeadm-etcd.yaml"] {
+        let pod = KubeadmPod::of(&Manifest::parse(fixture(name)).unwrap());
+        assert_eq!(pod.digest(), reported.digest, "{name}");
+        assert!(runs_kubeadm(&args, "kube-etcd", &seat, &pod).unwrap(), "{name}");
+        apply_kubeadm(&args, "kube-etcd", &seat, &pod, true).unwrap();
+        assert_eq!(fs::read_to_string(&file).unwrap(), released, "{name}");
+    }
+}
