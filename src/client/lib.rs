@@ -4,7 +4,7 @@
 //! `--api-server`. A request that cannot connect goes to the next server immediately, because
 //! nothing was sent yet. A probe detects a server that stops responding. All pending requests and
 //! watches of that server then fail, so that the callers' ordinary retries reach a live server.
-//! kube's own retry layer is disabled, because it would attempt a write 15 times within one call
+//! kube's own retry layer is left out, because it would attempt a write 15 times within one call
 //! and hide an outage.
 
 pub mod clock;
@@ -17,6 +17,7 @@ mod probe;
 pub mod process;
 mod request;
 pub mod retry;
+mod transport;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -73,13 +74,13 @@ pub enum ClientError {
         /// What is wrong with it.
         why: String,
     },
-    /// kube rejects the configuration, usually because of the certificates.
+    /// The configuration cannot be used, usually because of the certificates.
     #[error("client for {url}: {source}")]
     Build {
         /// The server.
         url: String,
         /// What is wrong.
-        source: kube::Error,
+        source: tower::BoxError,
     },
 }
 
@@ -143,15 +144,9 @@ impl ApiServers {
 
     fn from_configs(configs: Vec<Config>, namespace: String) -> Result<Self, ClientError> {
         let mut servers = Vec::with_capacity(configs.len());
-        for mut config in configs {
-            // The failover layer applies the timeouts, because kube's read timeout would also cut
-            // off quiet watches.
-            config.connect_timeout = Some(CONNECT_TIMEOUT);
-            config.read_timeout = None;
-            config.write_timeout = Some(REQUEST_TIMEOUT);
-            config.default_retry = false;
+        for config in configs {
             let url = config.cluster_url.to_string().trim_end_matches('/').to_owned();
-            let client = Client::try_from(config)
+            let client = transport::client(&config)
                 .map_err(|source| ClientError::Build { url: url.clone(), source })?;
             servers.push(Server { url, client });
         }

@@ -4,13 +4,17 @@ mod kv;
 mod maintenance;
 mod membership;
 mod status;
+mod transport;
 
 use std::path::Path;
 use std::time::Duration;
 
 use etcd_client::{Channel as AnyChannel, Client};
-use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
+use etcd_operator_tls::TlsError;
+use rustls::ClientConfig;
+use tonic::transport::{Channel, Endpoint};
 
+use self::transport::Transport;
 use crate::error::{ErrorKind, EtcdError, classify};
 
 pub use kv::HeldWatch;
@@ -47,6 +51,10 @@ impl Tls {
             key: std::fs::read(pki.join("client.key"))?,
         })
     }
+
+    pub(crate) fn config(&self) -> Result<ClientConfig, TlsError> {
+        etcd_operator_tls::client_config(&self.ca, Some((&self.cert, &self.key)))
+    }
 }
 
 /// A client of one etcd endpoint. It connects on first use, and reconnects when necessary.
@@ -67,17 +75,27 @@ impl EtcdClient {
         if !endpoint.starts_with("https://") {
             return Err(config("not an https URL".into()));
         }
-        let tls = ClientTlsConfig::new()
-            .ca_certificate(Certificate::from_pem(&tls.ca))
-            .identity(Identity::from_pem(&tls.cert, &tls.key));
-        let channel = Endpoint::from_shared(endpoint.to_owned())
-            .and_then(|e| e.tls_config(tls))
-            .map_err(|e| config(describe(&e)))?
+        let tls = tls.config().map_err(|error| config(error.to_string()))?;
+        Self::like_etcdctl(endpoint, Some(tls)).await
+    }
+
+    /// Creates a client of an endpoint in any form that etcdctl takes, which may be without TLS.
+    ///
+    /// # Errors
+    /// When the endpoint cannot be used.
+    pub async fn like_etcdctl(
+        endpoint: &str,
+        tls: Option<ClientConfig>,
+    ) -> Result<Self, EtcdError> {
+        let config = |why: String| EtcdError::Config { endpoint: endpoint.to_owned(), why };
+        let transport = Transport::new(endpoint, tls).map_err(|why| config(why.into()))?;
+        // The transport ignores this URL. With https in it, tonic would add its own TLS.
+        let channel = Endpoint::from_static("http://etcd")
+            .origin(transport.origin.clone())
             .connect_timeout(CONNECT_TIMEOUT)
             .http2_keep_alive_interval(Duration::from_secs(5))
             .keep_alive_timeout(Duration::from_secs(5))
-            .tcp_nodelay(true)
-            .connect_lazy();
+            .connect_with_connector_lazy(tower::service_fn(move |_| transport.clone().connect()));
         let client = Client::from_channel(AnyChannel::Tonic(channel.clone()), None)
             .await
             .map_err(|e| config(e.to_string()))?;
@@ -142,7 +160,9 @@ fn describe(error: &(dyn std::error::Error + 'static)) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
     while let Some(error) = cause {
-        text = format!("{text}: {error}");
+        if !text.ends_with(&error.to_string()) {
+            text = format!("{text}: {error}");
+        }
         cause = error.source();
     }
     text

@@ -7,8 +7,7 @@ use etcd_operator_types::{ClusterId, url};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::Bytes;
 use hyper_util::rt::TokioIo;
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
@@ -33,9 +32,7 @@ enum PeerError {
     #[error(transparent)]
     Io(#[from] std::io::Error),
     #[error(transparent)]
-    Pem(#[from] rustls::pki_types::pem::Error),
-    #[error(transparent)]
-    Tls(#[from] rustls::Error),
+    Tls(#[from] etcd_operator_tls::TlsError),
     #[error(transparent)]
     Request(#[from] http::Error),
     #[error(transparent)]
@@ -92,7 +89,7 @@ async fn request_hash(
 ) -> Result<HashResponse, PeerError> {
     let address = url::strict_address(peer_url).ok_or(PeerError::Url)?;
     let stream = TcpStream::connect(address).await?;
-    let connector = TlsConnector::from(Arc::new(tls_config(tls)?));
+    let connector = TlsConnector::from(Arc::new(tls.config()?));
     let stream = connector.connect(ServerName::IpAddress(address.ip().into()), stream).await?;
     let (mut sender, connection) =
         hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
@@ -116,20 +113,4 @@ async fn request_hash(
         response = exchange => response,
         closed = connection => Err(PeerError::Closed(closed)),
     }
-}
-
-fn tls_config(tls: &Tls) -> Result<rustls::ClientConfig, PeerError> {
-    let mut roots = rustls::RootCertStore::empty();
-    for certificate in CertificateDer::pem_slice_iter(&tls.ca) {
-        roots.add(certificate?)?;
-    }
-    let key = PrivateKeyDer::from_pem_slice(&tls.key)?;
-    let chain = CertificateDer::pem_slice_iter(&tls.cert)
-        .collect::<Result<Vec<_>, _>>()
-        .map_err(|_| rustls::Error::NoCertificatesPresented)?;
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    Ok(rustls::ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()?
-        .with_root_certificates(roots)
-        .with_client_auth_cert(chain, key)?)
 }

@@ -16,6 +16,10 @@ pub(super) enum SnapshotError {
     Unpack(#[from] UnpackError),
     #[error(transparent)]
     Space(#[from] SpaceError),
+    #[error("--cacert, --cert and --key: {0}")]
+    Tls(#[from] etcd_operator_tls::TlsError),
+    #[error("a client certificate needs all of --cacert, --cert and --key")]
+    IncompleteTls,
     #[error("--endpoint names no member")]
     NoEndpoint,
     /// With one line for each endpoint.

@@ -6,7 +6,9 @@ use std::time::Duration;
 use clap::Args;
 use etcd_operator_backup::{DiskReserve, FailureReason, Request, Store, take};
 use etcd_operator_client::{clock, unique_id};
-use etcd_operator_etcd::client::{EtcdClient, Tls};
+use etcd_operator_etcd::client::EtcdClient;
+use etcd_operator_tls::client_config;
+use rustls::ClientConfig;
 
 use super::error::SnapshotError;
 use super::read::with_bar;
@@ -20,8 +22,8 @@ const TIMEOUT: Duration = Duration::from_secs(86_400);
 pub(super) struct Save {
     /// An existing directory to write to.
     dir: PathBuf,
-    /// Client URLs of members (comma-separated or repeated). The first that is healthy is used, so
-    /// name followers first.
+    /// Endpoints of members, as for etcdctl (comma-separated or repeated). The first that is
+    /// healthy is used, so name followers first.
     #[arg(
         long,
         visible_alias = "endpoints",
@@ -31,23 +33,22 @@ pub(super) struct Save {
         value_name = "URL"
     )]
     endpoint: Vec<String>,
-    /// CA certificate of etcd, in PEM format.
+    /// CA certificate of etcd, in PEM format. Without it, TLS is not used.
     #[arg(long, env = "ETCDCTL_CACERT", value_name = "FILE")]
-    cacert: PathBuf,
+    cacert: Option<PathBuf>,
     /// Client certificate, in PEM format.
     #[arg(long, env = "ETCDCTL_CERT", value_name = "FILE")]
-    cert: PathBuf,
+    cert: Option<PathBuf>,
     /// Client key, in PEM format.
     #[arg(long, env = "ETCDCTL_KEY", value_name = "FILE")]
-    key: PathBuf,
+    key: Option<PathBuf>,
     #[command(flatten)]
     format: Format,
 }
 
 impl Save {
     pub(super) async fn run(&self) -> Result<(), SnapshotError> {
-        let read = |path: &Path| std::fs::read(path).map_err(SnapshotError::file(path));
-        let tls = Tls { ca: read(&self.cacert)?, cert: read(&self.cert)?, key: read(&self.key)? };
+        let tls = self.tls()?;
         let store = Store::directory(&self.dir)?;
         let request = Request {
             backup: String::new(),
@@ -61,9 +62,9 @@ impl Save {
         };
         let reserve = DiskReserve::new(self.dir.clone(), 1);
         let mut failures = Vec::new();
-        for url in self.endpoint.iter().filter_map(|endpoint| endpoint_url(endpoint)) {
+        for url in self.endpoint.iter().map(|url| url.trim()).filter(|url| !url.is_empty()) {
             let taken = with_bar("read from etcd", async |progress| {
-                let client = EtcdClient::new(&url, &tls).await?;
+                let client = EtcdClient::like_etcdctl(url, tls.clone()).await?;
                 take(&client, &store, &reserve, &request, clock::now(), progress).await
             });
             match taken.await {
@@ -89,11 +90,17 @@ impl Save {
             SnapshotError::NoHealthyEndpoint(failures)
         })
     }
-}
 
-/// Like etcdctl, this takes `host:port` without a scheme, and ignores empty entries.
-fn endpoint_url(endpoint: &str) -> Option<String> {
-    let endpoint =
-        Some(endpoint.trim().trim_end_matches('/')).filter(|endpoint| !endpoint.is_empty())?;
-    Some(if endpoint.contains("://") { endpoint.to_owned() } else { format!("https://{endpoint}") })
+    fn tls(&self) -> Result<Option<ClientConfig>, SnapshotError> {
+        let read = |path: &Option<PathBuf>| {
+            let read = |path: &Path| std::fs::read(path).map_err(SnapshotError::file(path));
+            path.as_deref().map(read).transpose()
+        };
+        Ok(match (read(&self.cacert)?, read(&self.cert)?, read(&self.key)?) {
+            (None, None, None) => None,
+            (Some(ca), None, None) => Some(client_config(&ca, None)?),
+            (Some(ca), Some(cert), Some(key)) => Some(client_config(&ca, Some((&cert, &key)))?),
+            _ => return Err(SnapshotError::IncompleteTls),
+        })
+    }
 }

@@ -1,0 +1,113 @@
+//! The names in a certificate: which host they match, and whether a CA may issue them.
+
+use std::mem::discriminant;
+use std::net::IpAddr;
+
+use x509_parser::certificate::{BasicExtension, X509Certificate};
+use x509_parser::extensions::{GeneralName, GeneralSubtree, NameConstraints};
+
+use crate::files::parse;
+
+fn alternative<'a>(certificate: &'a X509Certificate<'_>) -> &'a [GeneralName<'a>] {
+    let names = certificate.subject_alternative_name().ok().flatten();
+    names.map_or(&[], |names| &names.value.general_names)
+}
+
+fn ip(bytes: &[u8]) -> Option<IpAddr> {
+    let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
+    v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
+}
+
+/// The certificate's subject, for messages.
+#[must_use]
+pub fn subject(certificate: &[u8]) -> String {
+    parse(certificate).map(|certificate| certificate.subject().to_string()).unwrap_or_default()
+}
+
+/// The certificate's hosts, for messages.
+pub(crate) fn listed(certificate: &[u8]) -> Vec<String> {
+    let Ok(certificate) = parse(certificate) else { return Vec::new() };
+    let text = |name: &GeneralName| match name {
+        GeneralName::DNSName(name) => Some((*name).to_owned()),
+        GeneralName::IPAddress(bytes) => Some(ip(bytes)?.to_string()),
+        _ => None,
+    };
+    alternative(&certificate).iter().filter_map(text).collect()
+}
+
+/// Whether the certificate is for this host name or IP address. The common name does not count.
+#[must_use]
+pub fn has_name(certificate: &[u8], host: &str) -> bool {
+    let Ok(certificate) = parse(certificate) else { return false };
+    let (address, host) = (host.parse::<IpAddr>().ok(), host.trim_end_matches('.'));
+    alternative(&certificate).iter().any(|name| match (name, address) {
+        (GeneralName::IPAddress(bytes), Some(address)) => {
+            ip(bytes).is_some_and(|listed| listed.to_canonical() == address.to_canonical())
+        }
+        (GeneralName::DNSName(name), None) => match name.strip_prefix("*.") {
+            Some(parent) => {
+                host.split_once('.').is_some_and(|it| it.1.eq_ignore_ascii_case(parent))
+            }
+            None => name.eq_ignore_ascii_case(host),
+        },
+        _ => false,
+    })
+}
+
+/// Whether all of a certificate's names satisfy a CA's constraints. A constrained e-mail address
+/// or URI never does.
+pub(crate) fn are_within(
+    certificate: &X509Certificate<'_>,
+    constraints: &BasicExtension<&NameConstraints<'_>>,
+) -> bool {
+    let permitted = constraints.value.permitted_subtrees.as_deref().unwrap_or_default();
+    let excluded = constraints.value.excluded_subtrees.as_deref().unwrap_or_default();
+    if constraints.critical && !permitted.iter().chain(excluded).all(|it| is_checked(&it.base)) {
+        return false;
+    }
+    alternative(certificate).iter().filter(|name| is_checked(name)).all(|name| {
+        let applies = |it: &&GeneralSubtree| discriminant(&it.base) == discriminant(name);
+        let mut permitted = permitted.iter().filter(applies).peekable();
+        (permitted.peek().is_none() || permitted.any(|it| covers(&it.base, name) == Some(true)))
+            && excluded
+                .iter()
+                .filter(applies)
+                .all(|it| covers(&it.base, name) == Some(false) && !is_wildcard_for(name, &it.base))
+    })
+}
+
+/// Whether Go applies constraints to this kind of name.
+fn is_checked(name: &GeneralName<'_>) -> bool {
+    use GeneralName::{DNSName, IPAddress, RFC822Name, URI};
+    matches!(name, DNSName(_) | IPAddress(_) | RFC822Name(_) | URI(_))
+}
+
+/// Whether a subtree holds the name. `None` if that is not known.
+fn covers(subtree: &GeneralName<'_>, name: &GeneralName<'_>) -> Option<bool> {
+    match (subtree, name) {
+        (GeneralName::DNSName(domain), GeneralName::DNSName(name)) => {
+            let (domain, name) = (domain.to_ascii_lowercase(), name.to_ascii_lowercase());
+            let is_whole = |start: &str| {
+                start.is_empty()
+                    || start.ends_with('.')
+                    || domain.is_empty()
+                    || domain.starts_with('.')
+            };
+            Some(name.strip_suffix(&domain).is_some_and(is_whole))
+        }
+        (GeneralName::IPAddress(range), GeneralName::IPAddress(address)) => {
+            let (network, mask) = range.split_at(range.len() / 2);
+            let mut bytes = address.iter().zip(network).zip(mask);
+            Some(address.len() == network.len() && bytes.all(|((a, b), mask)| (a ^ b) & mask == 0))
+        }
+        _ => None,
+    }
+}
+
+fn is_wildcard_for(name: &GeneralName<'_>, subtree: &GeneralName<'_>) -> bool {
+    let (GeneralName::DNSName(name), GeneralName::DNSName(domain)) = (name, subtree) else {
+        return false;
+    };
+    let parents = name.strip_prefix("*.").zip(domain.split_once('.'));
+    parents.is_some_and(|(of_name, (_, of_domain))| of_name.eq_ignore_ascii_case(of_domain))
+}
