@@ -11,7 +11,9 @@ use etcd_operator_api::relay::{RelaySpec, RelayStatus};
 use etcd_operator_node::contract::Order;
 use etcd_operator_node::kubeadm::{HELD, RUN_DIR};
 use etcd_operator_node::order::is_self_hosted;
-use etcd_operator_relay::files::{Config, FORMAT, Kubeadm, Paths, State, failure_of};
+use etcd_operator_relay::files::{
+    Config, FORMAT, Kubeadm, Paths, State, TlsPolicy, failure_of, verdict_of,
+};
 use etcd_operator_relay::status::Status;
 use etcd_operator_types::Ports;
 use etcd_operator_types::url::strict_address;
@@ -190,6 +192,9 @@ impl<'a> Relay<'a> {
                     member.client,
                 ],
             }),
+            tls: kubeadm.map_or(installed.tls, |Supported { manifest, .. }| {
+                TlsPolicy::of(|flag| manifest.arguments().get(flag).map(str::to_owned))
+            }),
             ..installed
         };
         self.install(&config, image)?;
@@ -204,6 +209,7 @@ impl<'a> Relay<'a> {
         let staged = self.paths.staged(sha256);
         let failure = failure_of(&staged);
         if let Some(why) = files::read(&failure)? {
+            let why = files::read(&verdict_of(&staged))?.unwrap_or(why);
             let (why, failure) = (String::from_utf8_lossy(&why), failure.display());
             let message = format!(
                 "the relay's upgrade failed: {why}; the previous binary keeps running, and no \
@@ -215,7 +221,11 @@ impl<'a> Relay<'a> {
         for other in self.paths.all_staged().iter().filter(|other| **other != staged) {
             files::remove(other)?;
         }
-        if staged.exists() { Ok(()) } else { binary::copy_own(self.args, &staged) }
+        if staged.exists() {
+            return Ok(());
+        }
+        files::remove(&verdict_of(&staged))?;
+        binary::copy_own(self.args, &staged)
     }
 
     /// The pod has no liveness probe: a restart would close the port, and the supervisor watches
@@ -405,6 +415,9 @@ mod tests {
             "{message}"
         );
         assert!(!staged.exists());
+        std::fs::write(verdict_of(&staged), "it refused a client").unwrap();
+        let message = relay.apply(&spec, None, Some("new"), Some("old")).unwrap_err().message;
+        assert!(message.contains("it refused a client"), "{message}");
         std::fs::remove_file(failure_of(&staged)).unwrap();
         relay.apply(&spec, None, Some("new"), Some("old")).unwrap();
         assert!(staged.exists());

@@ -46,12 +46,23 @@ pub struct Keeper {
 pub struct UpgradeTracker {
     pub own_binary: HashedFile,
     pub next_binary: HashedFile,
-    /// When this keeper's probation ends, if it is on probation.
-    pub probation_until: Option<Instant>,
+    pub probation: Option<Probation>,
     /// No upgrade is attempted before this time.
     pub retry_at: Option<Instant>,
     /// The hash of an unexpected `bin/keeper.next` that has already been logged.
     pub logged_mismatch: Option<String>,
+}
+
+/// What a new keeper has to show before it is installed.
+pub struct Probation {
+    /// The earliest time at which it ends.
+    pub until: Instant,
+    /// When the keeper gives up.
+    pub deadline: Instant,
+    /// Whether it has inherited a running etcd.
+    pub had_etcd: bool,
+    /// Whether the node's relay served an API server at its start, once that is known.
+    pub had_api_server: Option<bool>,
 }
 
 /// What the main loop does after a step.
@@ -70,7 +81,7 @@ impl Keeper {
         let upgrade = UpgradeTracker {
             own_binary: HashedFile::new(OWN.into()),
             next_binary: HashedFile::new(paths.keeper_next()),
-            probation_until: None,
+            probation: None,
             retry_at: None,
             logged_mismatch: None,
         };
@@ -155,7 +166,7 @@ impl Keeper {
     /// Records that the keeper exits because it was told to.
     pub fn terminate(&mut self) -> Next {
         // A requested exit is not a failure of a keeper on probation, so its upgrade is repeated.
-        if self.upgrade.probation_until.take().is_some() {
+        if self.end_probation() {
             self.file.state.upgrade = None;
         }
         self.publish(KeeperPhase::Stopped, KeeperReason::Terminated, "");
@@ -164,7 +175,9 @@ impl Keeper {
 
     /// Records the members' client URLs. The order's endpoints may all be down at the next start.
     pub fn record_endpoints(&mut self, list: &Members) {
-        let urls = list.members.iter().flat_map(|member| member.client_urls.iter().cloned());
+        // A release counts these, and an adopted member may advertise more than one.
+        let each = if self.kubeadm.is_some() { 1 } else { usize::MAX };
+        let urls = list.members.iter().flat_map(|it| it.client_urls.iter().take(each).cloned());
         let mut endpoints: Vec<String> = urls.filter(|url| strict_address(url).is_some()).collect();
         endpoints.sort();
         endpoints.dedup();

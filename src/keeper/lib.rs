@@ -10,6 +10,7 @@
 //! - `start`: gathers the facts, decides with the start table, and launches etcd.
 //! - `keeper`: the state that all of these share.
 //! - `kubeadm`: decides whether the keeper or kubeadm's own pod runs the member.
+//! - `crl`: copies an adopted etcd's revocation list for the relay.
 //! - `records`: the high-water mark and the lineage record, which are stored in etcd.
 //! - `process`: child processes, their output and their readiness.
 //!
@@ -18,6 +19,7 @@
 mod args;
 mod backoff;
 pub mod clock;
+mod crl;
 mod error;
 mod keeper;
 mod kubeadm;
@@ -45,6 +47,7 @@ pub use start::table::Decision;
 #[must_use]
 pub fn run(args: KeeperArgs) -> ExitCode {
     with_runtime(async {
+        tokio::spawn(crl::mirror(args.clone()));
         supervise::run(args).await.unwrap_or_else(|error| {
             tracing::error!(%error, "the keeper failed to start");
             ExitCode::FAILURE

@@ -1,5 +1,6 @@
 //! What a running relay reports about itself, at `/status` on the port after its own.
 
+use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::path::Path;
 use std::time::Duration;
@@ -10,6 +11,8 @@ use tokio::net::TcpStream;
 
 /// The relay's configuration, in the cluster's directory.
 pub const CONFIG_FILE: &str = "relay.json";
+/// The keeper's copy of an adopted etcd's `--client-crl-file`, among the node's certificates.
+pub const CRL_FILE: &str = "client.crl";
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// Another program may listen on that port.
 const LONGEST_RESPONSE: u64 = 64 << 10;
@@ -42,6 +45,10 @@ pub struct Status {
     /// served.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub refused: String,
+    /// Fingerprints of the client certificates that the worker has accepted, and not refused
+    /// since. Its successor in an upgrade must accept them too.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub accepted: BTreeSet<u64>,
 }
 
 /// The port of the relay that is installed in the cluster's directory `dir`.

@@ -1,11 +1,13 @@
 //! What the worker has seen of its clients: whether an API server is served, and who was refused.
 
+use std::collections::BTreeSet;
 use std::os::fd::AsRawFd as _;
 use std::sync::Mutex;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use etcd_operator_node::host::open_files_limit;
+use sha2::{Digest as _, Sha256};
 use tokio::net::TcpStream;
 
 use crate::lock;
@@ -14,8 +16,10 @@ use crate::status::Status;
 /// File descriptors that no client gets. The worker needs three for each endpoint, and a few for
 /// its files and its status.
 const RESERVED_FILES: u64 = 128;
+/// This bounds the status.
+const MAX_CERTIFICATES: usize = 256;
 
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub(crate) struct Clients {
     /// The connections of the API server's port, and their watches that etcd has created.
     pub(crate) connections: Count,
@@ -23,10 +27,21 @@ pub(crate) struct Clients {
     /// Whether etcd has acknowledged a transaction from that port.
     has_written: AtomicBool,
     refused: Mutex<String>,
+    certificates: Mutex<Certificates>,
+}
+
+/// Client certificates, by their fingerprints.
+#[derive(Debug, Default)]
+struct Certificates {
+    accepted: BTreeSet<u64>,
+    /// Those that the previous worker accepted.
+    expected: BTreeSet<u64>,
+    /// Which of those was refused, and why.
+    regression: Option<String>,
 }
 
 /// The number of things that are open.
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub(crate) struct Count(AtomicU64);
 
 /// Is counted until it is dropped.
@@ -64,6 +79,36 @@ impl Clients {
         self.watches.get() > 0 && self.has_written.load(Relaxed)
     }
 
+    /// Records that a certificate was accepted, or refused with this error.
+    pub(crate) fn judged(&self, certificate: &[u8], error: Option<&rustls::Error>) {
+        let hash = Sha256::digest(certificate);
+        let fingerprint = u64::from_be_bytes(hash.first_chunk().copied().unwrap_or_default());
+        let mut known = lock(&self.certificates);
+        match error {
+            None if known.accepted.len() < MAX_CERTIFICATES => {
+                _ = known.accepted.insert(fingerprint)
+            }
+            None => {}
+            Some(error) => {
+                known.accepted.remove(&fingerprint);
+                if known.expected.contains(&fingerprint) {
+                    let subject = etcd_operator_tls::subject(certificate);
+                    known.regression = Some(format!("{subject}: {error}"));
+                }
+            }
+        }
+    }
+
+    /// Sets the certificates that the previous worker has accepted.
+    pub(crate) fn expect(&self, fingerprints: BTreeSet<u64>) {
+        lock(&self.certificates).expected = fingerprints;
+    }
+
+    /// Which of them this worker has refused, and why.
+    pub(crate) fn regression(&self) -> Option<String> {
+        lock(&self.certificates).regression.clone()
+    }
+
     /// Records a refusal. A client that tries again and again is logged once.
     pub(crate) fn refuse(&self, why: String) {
         let mut refused = lock(&self.refused);
@@ -91,6 +136,8 @@ impl Clients {
     pub(crate) fn report(&self, status: Status) -> Status {
         let serves_api_server = self.is_api_server_served();
         let refused = if serves_api_server { String::new() } else { lock(&self.refused).clone() };
-        Status { serves_api_server, connections: self.connections.get(), refused, ..status }
+        let (connections, accepted) =
+            (self.connections.get(), lock(&self.certificates).accepted.clone());
+        Status { serves_api_server, connections, refused, accepted, ..status }
     }
 }

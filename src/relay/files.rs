@@ -1,9 +1,11 @@
 //! The relay's files on a node, in the cluster's directory
 //! `/var/lib/etcd-operator/NAMESPACE/CLUSTER`.
 
+use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use etcd_operator_node::files::{remove_if_there, write_text};
 use serde::{Deserialize, Serialize};
 
 /// The format of [`Config`] and [`State`].
@@ -74,6 +76,23 @@ pub fn failure_of(staged: &Path) -> PathBuf {
     staged.with_extension("failed")
 }
 
+/// The file in which a worker on trial says why it gave up. The supervisor, which may be of an
+/// earlier release, knows only its exit code.
+#[must_use]
+pub fn verdict_of(staged: &Path) -> PathBuf {
+    staged.with_extension("why")
+}
+
+/// Keeps a staged binary from being installed or staged again.
+///
+/// # Errors
+/// If the files cannot be changed.
+pub fn refuse(staged: &Path, why: &str) -> io::Result<()> {
+    // The note comes first, or the agent would stage the binary again. On a full disk only the
+    // removal works.
+    write_text(&failure_of(staged), why.as_bytes()).and(remove_if_there(staged).map(drop))
+}
+
 /// `relay.json`, written by `etcd-operator relay install` and by the agent.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -100,6 +119,38 @@ pub struct Config {
     /// Set on a node whose etcd was set up by kubeadm. It takes effect when a worker starts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kubeadm: Option<Kubeadm>,
+    /// What an adopted etcd demands of its clients, and the relay therefore too.
+    #[serde(default, skip_serializing_if = "TlsPolicy::is_default")]
+    pub tls: TlsPolicy,
+}
+
+/// The values of etcd's flags of these names. An empty one is not set.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+#[allow(missing_docs, reason = "each is named after its flag")]
+pub struct TlsPolicy {
+    pub tls_min_version: String,
+    pub tls_max_version: String,
+    pub cipher_suites: Vec<String>,
+    pub client_cert_allowed_hostname: Vec<String>,
+}
+
+impl TlsPolicy {
+    /// Reads it from etcd's flags.
+    pub fn of(flag: impl Fn(&str) -> Option<String>) -> Self {
+        let text = |name| flag(name).unwrap_or_default();
+        let list = |name| text(name).split_terminator(',').map(str::to_owned).collect();
+        Self {
+            tls_min_version: text("tls-min-version"),
+            tls_max_version: text("tls-max-version"),
+            cipher_suites: list("cipher-suites"),
+            client_cert_allowed_hostname: list("client-cert-allowed-hostname"),
+        }
+    }
+
+    fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 /// The relay's place on a kubeadm node.

@@ -1,15 +1,25 @@
-//! TLS in both directions, from the node's certificates. Clients need a certificate of etcd's CA,
-//! because any pod on the host's network reaches loopback.
+//! TLS in both directions, from the node's certificates. The relay accepts the clients that etcd
+//! would, and no others, because any pod on the host's network reaches loopback.
 
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustls::pki_types::pem::{self, PemObject as _};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::server::{VerifierBuilderError, WebPkiClientVerifier};
-use rustls::{ClientConfig, RootCertStore, ServerConfig};
+use etcd_operator_tls::{self as tls, Revoked, Roots, Usage};
+use rustls::client::danger::HandshakeSignatureValid;
+use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::server::NoServerSessionStorage;
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::version::{TLS12, TLS13};
+use rustls::{
+    CertRevocationListError, CertificateError, DigitallySignedStruct, DistinguishedName, Error,
+    ServerConfig, SignatureScheme, SupportedCipherSuite,
+};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
+
+use crate::clients::Clients;
+use crate::files::TlsPolicy;
+use crate::status::CRL_FILE;
 
 pub(crate) const HTTP2: &[u8] = b"h2";
 
@@ -17,12 +27,10 @@ pub(crate) const HTTP2: &[u8] = b"h2";
 pub enum TlsError {
     #[error("cannot read {0}: {1}")]
     Read(PathBuf, #[source] io::Error),
-    #[error("a certificate or key is not in PEM format: {0}")]
-    Pem(#[from] pem::Error),
-    #[error("the certificates are unusable: {0}")]
-    Rustls(#[from] rustls::Error),
-    #[error("the CA is unusable: {0}")]
-    Ca(#[from] VerifierBuilderError),
+    #[error("cannot use ca.crt, {0}.crt and {0}.key: {1}")]
+    Unusable(&'static str, #[source] tls::TlsError),
+    #[error("etcd's --cipher-suites and TLS versions leave none that the relay supports: {0}")]
+    Policy(#[from] Error),
 }
 
 /// The files as they were read, so that a renewal is noticed.
@@ -31,6 +39,8 @@ pub(crate) struct Pem {
     ca: Vec<u8>,
     server: (Vec<u8>, Vec<u8>),
     client: (Vec<u8>, Vec<u8>),
+    crl: Option<Vec<u8>>,
+    pub(crate) policy: TlsPolicy,
 }
 
 #[derive(Clone)]
@@ -42,7 +52,7 @@ pub(crate) struct Tls {
 }
 
 impl Pem {
-    pub(crate) fn read(pki: &Path) -> Result<Self, TlsError> {
+    pub(crate) fn read(pki: &Path, policy: TlsPolicy) -> Result<Self, TlsError> {
         let read = |name: &str| {
             std::fs::read(pki.join(name)).map_err(|error| TlsError::Read(pki.join(name), error))
         };
@@ -50,32 +60,121 @@ impl Pem {
             ca: read("ca.crt")?,
             server: (read("server.crt")?, read("server.key")?),
             client: (read("client.crt")?, read("client.key")?),
+            crl: pki.join(CRL_FILE).exists().then(|| read(CRL_FILE)).transpose()?,
+            policy,
         })
     }
 
-    pub(crate) fn parse(&self) -> Result<Tls, TlsError> {
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(certificates(&self.ca)?);
-        let roots = Arc::new(roots);
-        let mut server = ServerConfig::builder()
-            .with_client_cert_verifier(WebPkiClientVerifier::builder(Arc::clone(&roots)).build()?)
-            .with_single_cert(
-                certificates(&self.server.0)?,
-                PrivateKeyDer::from_pem_slice(&self.server.1)?,
-            )?;
-        let mut client =
-            ClientConfig::builder().with_root_certificates(roots).with_client_auth_cert(
-                certificates(&self.client.0)?,
-                PrivateKeyDer::from_pem_slice(&self.client.1)?,
-            )?;
+    /// `clients` learns which certificates are accepted and refused.
+    pub(crate) fn parse(&self, clients: &Arc<Clients>) -> Result<Tls, TlsError> {
+        let mut client = tls::client_config(&self.ca, Some((&self.client.0, &self.client.1)))
+            .map_err(|error| TlsError::Unusable("client", error))?;
         let plain_connector = Arc::new(client.clone()).into();
-        server.alpn_protocols = vec![HTTP2.to_vec(), b"http/1.1".to_vec()];
         client.alpn_protocols = vec![HTTP2.to_vec()];
-        let (acceptor, connector) = (Arc::new(server).into(), Arc::new(client).into());
-        Ok(Tls { acceptor, connector, plain_connector })
+        let acceptor = Arc::new(self.server(clients)?).into();
+        Ok(Tls { acceptor, connector: Arc::new(client).into(), plain_connector })
+    }
+
+    fn server(&self, clients: &Arc<Clients>) -> Result<ServerConfig, TlsError> {
+        let (policy, unusable) = (&self.policy, |error| TlsError::Unusable("server", error));
+        let roots = Roots::from_pem(&self.ca).map_err(unusable)?;
+        let verifier = Verifier {
+            subjects: roots.subjects(),
+            roots,
+            revoked: self.crl.as_deref().map_or(Some(Revoked::default()), Revoked::parse),
+            hosts: policy.client_cert_allowed_hostname.clone(),
+            clients: Arc::clone(clients),
+        };
+        let mut provider = tls::provider();
+        provider.cipher_suites.retain(|suite| is_allowed(suite, &policy.cipher_suites));
+        let of_12 = (policy.tls_min_version != "TLS1.3").then_some(&TLS12);
+        let of_13 = (policy.tls_max_version != "TLS1.2").then_some(&TLS13);
+        let own = tls::identity(&self.server.0, &self.server.1).map_err(unusable)?;
+        let mut server = ServerConfig::builder_with_provider(Arc::new(provider))
+            .with_protocol_versions(&of_12.into_iter().chain(of_13).collect::<Vec<_>>())?
+            .with_client_cert_verifier(Arc::new(verifier))
+            .with_cert_resolver(Arc::new(own));
+        server.alpn_protocols = vec![HTTP2.to_vec(), b"http/1.1".to_vec()];
+        // A resumed session would skip the verification of the client.
+        (server.session_storage, server.send_tls13_tickets) =
+            (Arc::new(NoServerSessionStorage {}), 0);
+        Ok(server)
     }
 }
 
-fn certificates(text: &[u8]) -> Result<Vec<CertificateDer<'static>>, pem::Error> {
-    CertificateDer::pem_slice_iter(text).collect()
+/// As in Go, the list does not apply to TLS 1.3, and the ChaCha20 suites have a shorter name too.
+fn is_allowed(suite: &SupportedCipherSuite, listed: &[String]) -> bool {
+    let name = suite.suite().as_str().unwrap_or_default();
+    let is_listed = |it: &String| it == name || *it == name.replace("POLY1305_SHA256", "POLY1305");
+    listed.is_empty() || suite.tls13().is_some() || listed.iter().any(is_listed)
+}
+
+#[derive(Debug)]
+struct Verifier {
+    roots: Roots,
+    subjects: Vec<DistinguishedName>,
+    /// `None` if the list cannot be parsed. etcd then refuses every client.
+    revoked: Option<Revoked>,
+    hosts: Vec<String>,
+    clients: Arc<Clients>,
+}
+
+impl Verifier {
+    fn verify(
+        &self,
+        leaf: &CertificateDer<'_>,
+        others: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        self.roots.verify(leaf, others, Usage::Client, now)?;
+        if !self.hosts.is_empty() && !self.hosts.iter().any(|host| tls::has_name(leaf, host)) {
+            return Err(CertificateError::NotValidForName.into());
+        }
+        let revoked = self.revoked.as_ref().ok_or(CertRevocationListError::ParseError)?;
+        if others.iter().chain([leaf]).any(|certificate| revoked.contains(certificate)) {
+            return Err(CertificateError::Revoked.into());
+        }
+        Ok(ClientCertVerified::assertion())
+    }
+}
+
+impl ClientCertVerifier for Verifier {
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        &self.subjects
+    }
+
+    fn verify_client_cert(
+        &self,
+        leaf: &CertificateDer<'_>,
+        others: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        self.verify(leaf, others, now).inspect_err(|error| self.clients.judged(leaf, Some(error)))
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        leaf: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        let result = tls::verify_tls12(message, leaf, signature);
+        self.clients.judged(leaf, result.as_ref().err());
+        result
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        leaf: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        let result = tls::verify_tls13(message, leaf, signature);
+        self.clients.judged(leaf, result.as_ref().err());
+        result
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        tls::schemes()
+    }
 }

@@ -1,30 +1,26 @@
 //! The new keeper's part of an upgrade, and what any other start does with an unfinished one.
 
-use std::io;
 use std::net::TcpListener;
 use std::num::ParseIntError;
 use std::path::Path;
 use std::str::FromStr;
 use std::time::Duration;
+use std::{fs, io};
 
 use etcd_operator_etcd::wal::Owner;
 use etcd_operator_node::binary::{OWN, boot_id, sha256};
-use etcd_operator_node::contract::{InheritedEtcd, Paths, State, UpgradeStep};
+use etcd_operator_node::contract::{InheritedEtcd, State, UpgradeStep};
 use etcd_operator_node::render::parse_version;
 use etcd_operator_node::state_file::{StateAtStart, StateFile};
 use etcd_operator_types::{EtcdVersion, KeeperPhase, KeeperReason};
 
-use super::exec;
+use super::{probation_marker, roll_back};
 use crate::args::KeeperArgs;
-use crate::clock::sleep_blocking;
 use crate::keeper::Keeper;
 use crate::probes;
 use crate::process::child::{Child, ProcessError};
 use crate::process::exit_log::CapturedOutput;
 use crate::process::running::{Running, comparable_flags};
-
-/// The delay between attempts to roll back.
-const ROLLBACK_RETRY: Duration = Duration::from_secs(1);
 
 /// What this process has inherited from the previous keeper.
 pub struct Startup {
@@ -49,6 +45,11 @@ enum TakeOverError {
     OwnBinary(#[source] io::Error),
     #[error("the state file records no upgrade to it ({0})")]
     NotRecorded(String),
+    #[error(
+        "it exited during its probation, which also restarted etcd; see the log of the previous \
+         container"
+    )]
+    Exited,
     #[error("it cannot listen for probes on port {0}: {1}")]
     Probes(u16, #[source] io::Error),
     #[error(transparent)]
@@ -112,29 +113,25 @@ fn take_over(args: &KeeperArgs, state: &mut State) -> Result<Startup, TakeOverEr
     let own = sha256(Path::new(OWN)).map_err(TakeOverError::OwnBinary)?;
     let upgrade = state.upgrade.as_ref().filter(|u| u.step == UpgradeStep::Started && u.to == own);
     let Some(upgrade) = upgrade else { return Err(TakeOverError::NotRecorded(own)) };
+    let marker = probation_marker(args);
+    if fs::read_to_string(&marker).is_ok_and(|marked| marked == own) {
+        let _ = fs::remove_file(&marker);
+        return Err(TakeOverError::Exited);
+    }
     let listener = probes::listen(args.probe_port)
         .map_err(|error| TakeOverError::Probes(args.probe_port, error))?;
     let adopted = upgrade.etcd.as_ref().map(|etcd| adopt(args, state, etcd)).transpose()?;
     if let Some(upgrade) = &mut state.upgrade {
         (upgrade.step, upgrade.etcd) = (UpgradeStep::Probation, None);
+        // A node that is a container, as in kind, keeps the kernel's boot ID through a restart.
+        // Without an ID, the old keeper takes any interruption for a reboot and tries again, and
+        // the marker then tells whether it was one.
+        if fs::write(&marker, &own).is_ok() {
+            upgrade.boot_id.clear();
+        }
     }
     state.keeper_binary = Some(own);
     Ok(Startup { is_on_probation: true, adopted, probe_listener: Some(listener) })
-}
-
-/// Executes the old keeper, and retries forever.
-///
-/// This keeper cannot continue instead, because it would overwrite a state that it has not read, or
-/// leave etcd unsupervised. etcd keeps serving in the meantime. The probes get no response, so the
-/// kubelet restarts the container after 3 min.
-fn roll_back(paths: &Paths) -> ! {
-    loop {
-        for binary in [paths.keeper(), paths.keeper_prev()] {
-            let error = exec(&binary);
-            tracing::error!(%error, path = %binary.display(), "cannot roll back; retrying");
-        }
-        sleep_blocking(ROLLBACK_RETRY);
-    }
 }
 
 /// Records the result of an upgrade that was still in progress when `bin/keeper` started.
@@ -154,8 +151,7 @@ fn settle_unfinished(
     } else if upgrade.boot_id != boot_id {
         tracing::warn!(
             to = upgrade.to,
-            "the machine went down while the new keeper was on probation; the upgrade may be \
-             retried"
+            "the new keeper's probation was interrupted; the upgrade may be retried"
         );
         state.upgrade = None;
     } else {
@@ -207,6 +203,9 @@ impl Keeper {
         let pid = running.etcd.pid();
         tracing::info!(pid, member = %running.owner.member, "adopted the running etcd");
         self.version = Some(version);
+        if let Some(probation) = &mut self.upgrade.probation {
+            probation.had_etcd = true;
+        }
         self.file.state.runs_with = Some(running.order.etcd.clone());
         self.file.state.etcd_pid = Some(pid);
         self.publish(KeeperPhase::Running, KeeperReason::TakenOver, "");

@@ -8,7 +8,8 @@
 //! 3. The new keeper adopts etcd (`incoming`). If it cannot, it executes `bin/keeper` again, which
 //!    adopts etcd in the same way.
 //! 4. After its `probation` the new keeper installs itself as `bin/keeper`, which the kubelet
-//!    starts. A cold start therefore never uses a keeper that has not run on this node.
+//!    starts. A cold start therefore never uses a keeper that has not run on this node. If
+//!    etcd or the API server is not served as before, it goes back as in step 3.
 //!
 //! Nothing in this module stops or signals etcd, whatever fails.
 
@@ -19,18 +20,22 @@ pub mod self_check;
 
 use std::io;
 use std::os::unix::process::CommandExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use etcd_operator_node::contract::Paths;
 pub use incoming::Startup;
 
-use crate::clock::instant;
+use crate::args::KeeperArgs;
+use crate::clock::{instant, sleep_blocking};
 use crate::keeper::Keeper;
 use crate::process::child::Exit;
 
 /// The delay after an upgrade could not start for lack of disk space, memory or time.
 const RETRY_DELAY: Duration = Duration::from_secs(30);
+/// The delay between attempts to roll back.
+const ROLLBACK_RETRY: Duration = Duration::from_secs(1);
 
 /// An event that has interrupted an upgrade, and that the caller must handle.
 #[derive(Clone, Copy, Debug)]
@@ -49,4 +54,24 @@ impl Keeper {
 /// Replaces this process with `binary`, keeping the arguments. It only returns on failure.
 fn exec(binary: &Path) -> io::Error {
     Command::new(binary).args(std::env::args_os().skip(1)).exec()
+}
+
+/// Executes the old keeper, and retries forever.
+///
+/// This keeper cannot continue instead, because it would overwrite a state that it has not read, or
+/// leave etcd unsupervised. etcd keeps serving in the meantime. The probes get no response, so the
+/// kubelet restarts the container after 3 min.
+fn roll_back(paths: &Paths) -> ! {
+    loop {
+        for binary in [paths.keeper(), paths.keeper_prev()] {
+            let error = exec(&binary);
+            tracing::error!(%error, path = %binary.display(), "cannot roll back; retrying");
+        }
+        sleep_blocking(ROLLBACK_RETRY);
+    }
+}
+
+/// The file that holds the hash of the keeper that is on probation in this pod's sandbox.
+fn probation_marker(args: &KeeperArgs) -> PathBuf {
+    args.sandbox_dir.join("keeper-on-probation")
 }

@@ -22,7 +22,7 @@ impl Keeper {
     /// main loop calls this regularly. It does not return if the upgrade succeeds.
     pub async fn advance_upgrade(&mut self, running: Option<&Running>) -> Option<Interruption> {
         self.record_own_binary().await;
-        self.finish_probation_if_due();
+        self.advance_probation(running).await;
         self.clear_withdrawn_failure();
         let target = self.requested_binary(running)?;
         if !self.is_staged(&target).await {
@@ -76,7 +76,7 @@ impl Keeper {
             return None;
         }
         let first_start = running.and_then(|running| running.first_start.as_ref());
-        let must_wait = self.upgrade.probation_until.is_some()
+        let must_wait = self.upgrade.probation.is_some()
             // A refused order would fail the self-check through no fault of the new binary.
             || state.order_refused.is_some()
             || self.upgrade.retry_at.is_some_and(|retry_at| instant() < retry_at)
@@ -171,7 +171,7 @@ impl Keeper {
     }
 }
 
-fn inherited_etcd(running: &Running) -> InheritedEtcd {
+pub(super) fn inherited_etcd(running: &Running) -> InheritedEtcd {
     InheritedEtcd {
         pid: running.etcd.pid(),
         cluster_id: running.owner.cluster.to_string(),

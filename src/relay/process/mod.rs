@@ -10,6 +10,7 @@
 mod http;
 mod supervisor;
 mod takeover;
+mod trial;
 mod worker;
 
 use std::io;
@@ -58,6 +59,9 @@ pub enum RelayError {
          `etcd-operator recover inspect`"
     )]
     SelfCheck(String),
+    /// A new binary does not serve what the previous one did.
+    #[error("going back to the previous binary: {0}")]
+    Trial(String),
     /// The supervisor is to start a new worker.
     #[error("starting over: {0}; restart the API server, whose caches are outdated")]
     Restart(#[from] Restart),
@@ -79,7 +83,7 @@ async fn listen_once_free(port: u16, is_shared: bool) -> Result<TcpListener, Rel
         match listen(port, is_shared) {
             Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
                 if !std::mem::replace(&mut is_logged, true) {
-                    tracing::warn!(port, "waiting for the port, which another process uses");
+                    tracing::warn!(port, "waiting for the port; `ss -ltnp` shows what uses it");
                 }
                 sleep(PORT_RETRY).await;
             }

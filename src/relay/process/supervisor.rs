@@ -2,7 +2,8 @@
 //! closing the port.
 //!
 //! A staged binary replaces the one that the pod starts only after it has served for a while, so a
-//! cold start never meets a binary that has not run on this node.
+//! cold start never meets a binary that has not run on this node. The new worker judges the result
+//! itself, and exits if that is bad (`trial`).
 
 use std::io;
 use std::net::TcpListener;
@@ -20,7 +21,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 use super::RelayError;
-use crate::files::{Paths, failure_of};
+use crate::files::Paths;
 
 const TICK: Duration = Duration::from_secs(1);
 /// A worker is killed after so many ticks without a heartbeat. Ticks are counted, so that a paused
@@ -221,12 +222,7 @@ async fn refuse(staged: PathBuf, why: &str) {
     let binary = staged.display();
     tracing::error!(%binary, why, "the upgrade failed; the previous binary stays");
     let why = why.to_owned();
-    // The note comes first, or the agent would stage the binary again. On a full disk only the
-    // removal works.
-    on_disk(move || {
-        files::write_text(&failure_of(&staged), why.as_bytes()).and(std::fs::remove_file(&staged))
-    })
-    .await;
+    on_disk(move || crate::files::refuse(&staged, &why)).await;
 }
 
 async fn promote(staged: PathBuf, paths: Paths) {

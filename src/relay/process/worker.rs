@@ -13,6 +13,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::takeover::Takeover;
+use super::trial::Trial;
 use super::{RelayError, http, read_config};
 use crate::files::{Paths, State};
 use crate::serve::Server;
@@ -25,6 +26,8 @@ const HEARTBEAT: Duration = Duration::from_secs(1);
 const READ_FILES: Duration = Duration::from_secs(1);
 /// The API server's longest deadline for a request.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
+/// After a failed trial, no worker accepts connections until this one has exited.
+const FAILED_DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 /// A self-check is repeated, because an outage of etcd can begin during one.
 const SELF_CHECKS: u32 = 3;
 /// After a failed accept, as when the process is out of file descriptors.
@@ -45,13 +48,14 @@ pub struct WorkerArgs {
 /// Serves until SIGTERM, and then until the clients have left.
 ///
 /// # Errors
-/// If its files are unusable at the start, or it has to start over.
+/// If its files are unusable at the start, it has to start over, or it fails its trial.
 pub async fn work(args: WorkerArgs) -> Result<(), RelayError> {
     let mut terminate = signal(SignalKind::terminate())?;
-    let (config, pem) = (read_config(&args.paths)?, Pem::read(&args.paths.pki())?);
+    let (config, clients) = (read_config(&args.paths)?, Arc::default());
+    let pem = Pem::read(&args.paths.pki(), config.tls.clone())?;
     let state = files::read::<State>(&args.paths.state()).ok().flatten().unwrap_or_default();
     let slots = SlotKeys::new(&config.node, &args.slots);
-    let upstream = Arc::new(Upstream::new(config, &state, pem.parse()?));
+    let upstream = Arc::new(Upstream::new(config, &state, pem.parse(&clients)?, clients));
     let server = Arc::new(Server::new(Arc::clone(&upstream), slots));
     let socket = std::net::TcpListener::from(io::stdin().as_fd().try_clone_to_owned()?);
     socket.set_nonblocking(true)?;
@@ -59,9 +63,12 @@ pub async fn work(args: WorkerArgs) -> Result<(), RelayError> {
     let port = listener.local_addr()?.port();
 
     let serve = async {
+        let mut trial = None;
         if args.is_standby {
             self_check(&server, &upstream).await?;
+            trial = Some(Trial::begin(&upstream, port).await);
         }
+        let fails = async { Some(trial?.fails(&upstream).await) };
         let (mut connections, mut taken_over) = (JoinSet::new(), JoinSet::new());
         let serving = async {
             tracing::info!(port, slots = args.slots, "accepting connections");
@@ -73,18 +80,18 @@ pub async fn work(args: WorkerArgs) -> Result<(), RelayError> {
                 () = heartbeat() => {}
             }
         };
-        tokio::select! {
-            () = serving => {}
-            () = follow_files(&args.paths, &upstream, pem) => {}
-            _ = terminate.recv() => {}
-        }
+        let (result, limit) = tokio::select! {
+            () = serving => (Ok(()), DRAIN_TIMEOUT),
+            () = follow_files(&args.paths, &upstream, pem) => (Ok(()), DRAIN_TIMEOUT),
+            _ = terminate.recv() => (Ok(()), DRAIN_TIMEOUT),
+            Some(why) = fails => (Err(RelayError::Trial(why)), FAILED_DRAIN_TIMEOUT),
+        };
         tracing::info!("finishing the calls in flight");
         server.draining.cancel();
-        let _ = timeout(DRAIN_TIMEOUT, async {
-            tokio::join!(connections.join_all(), taken_over.join_all())
-        })
-        .await;
-        Ok(())
+        let _ =
+            timeout(limit, async { tokio::join!(connections.join_all(), taken_over.join_all()) })
+                .await;
+        result
     };
     tokio::select! {
         served = serve => served,
@@ -176,13 +183,15 @@ async fn follow_files(paths: &Paths, upstream: &Arc<Upstream>, mut pem: Pem) {
 
 /// Each step is tried even if another fails.
 fn sync(paths: &Paths, upstream: &Upstream, known: &mut Pem) -> Result<(), RelayError> {
-    let configured = read_config(paths).map(|config| upstream.configure(config));
+    let config = read_config(paths);
+    let policy = config.as_ref().map_or(&known.policy, |config| &config.tls).clone();
+    let configured = config.map(|config| upstream.configure(config));
     let saved = upstream.unsaved().map_or(Ok(()), |state| {
         files::write(&paths.state(), &state).map(|()| upstream.saved(state))
     });
-    let pem = Pem::read(&paths.pki())?;
+    let pem = Pem::read(&paths.pki(), policy)?;
     if pem != *known {
-        upstream.tls.send_replace(pem.parse()?);
+        upstream.tls.send_replace(pem.parse(&upstream.clients)?);
         tracing::info!("using new certificates");
         *known = pem;
     }

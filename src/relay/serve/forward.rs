@@ -13,7 +13,8 @@ use super::wait::{Backoff, outcome_unknown, wait};
 use crate::protocol::write::Outcome;
 use crate::upstream::Upstream;
 use crate::upstream::link::{Failure, Head, Incoming, Lane, Link};
-use crate::wire::errors;
+use crate::wire::messages::{StatusResponse, Written};
+use crate::wire::{errors, frame, method};
 
 /// "Too many requests" is passed on after this time, so that the client learns of the overload.
 const OVERLOAD_HIDDEN: Duration = Duration::from_secs(1);
@@ -125,12 +126,27 @@ pub(super) async fn idempotent(
     head: &Head,
     request: Bytes,
 ) -> Result<Bytes, Status> {
-    let (mut backoff, mut limit) = (Backoff::new(), FIRST_TIMEOUT);
+    let (mut backoff, mut limit, mut may_be_applied) = (Backoff::new(), FIRST_TIMEOUT, false);
     loop {
-        match upstream.propose(&upstream.home().await, head, request.clone(), limit).await {
+        let link = upstream.home().await;
+        let failure = match upstream.propose(&link, head, request.clone(), limit).await {
             Ok(response) => return Ok(response),
-            Err(Failure::Lost) => limit = (limit * 2).min(LONGEST_TIMEOUT),
-            Err(failure) => failure.permanent().map_or(Ok(()), Err)?,
+            Err(failure) => failure,
+        };
+        may_be_applied |= failure.outcome() == Outcome::Unknown;
+        match failure {
+            // With `physical`, etcd gives this error only once the earlier try has finished.
+            Failure::Etcd(status)
+                if may_be_applied
+                    && head.method == method::COMPACT
+                    && errors::is_compacted(&status) =>
+            {
+                let status = link.ask::<StatusResponse>(method::STATUS, frame::encode(&())).await;
+                let header = status.and_then(|status| status.header);
+                return Ok(frame::encode(&Written { header, deleted: 0 }));
+            }
+            Failure::Lost => limit = (limit * 2).min(LONGEST_TIMEOUT),
+            failure => failure.permanent().map_or(Ok(()), Err)?,
         }
         backoff.pause().await;
     }

@@ -14,9 +14,13 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tokio_util::task::AbortOnDropHandle;
+use tonic::Status;
 
 use crate::files::Kubeadm;
 use crate::upstream::Upstream;
+use crate::upstream::link::{Failure, Head, Link};
+use crate::wire::messages::Range;
+use crate::wire::{frame, method};
 
 /// Passes on a connection that does not speak HTTP/2.
 pub(super) async fn splice(upstream: &Upstream, mut client: impl AsyncRead + AsyncWrite + Unpin) {
@@ -43,6 +47,33 @@ pub(super) async fn pass(
     if let Err(error) = exchange(tls, request, &mut respond).await {
         respond.send_reset(error.reason().unwrap_or(Reason::INTERNAL_ERROR));
     }
+}
+
+/// Whether this is the read by which `etcdctl endpoint health` judges a member. The keys of an API
+/// server, that of its own health check too, begin with a slash.
+pub(super) fn is_health_check(head: &Head, request: &Bytes) -> bool {
+    let is_health = |range: Range| range.key == "health" && range.range_end.is_empty();
+    head.method == method::RANGE && frame::decode(request).is_some_and(is_health)
+}
+
+/// Makes one call to the node's own member.
+pub(super) async fn call(
+    upstream: &Upstream,
+    kubeadm: &Kubeadm,
+    head: &Head,
+    request: Bytes,
+) -> Result<Bytes, Status> {
+    let connector = upstream.tls.borrow().connector.clone();
+    for address in &kubeadm.member {
+        if let Ok(link) = Link::dial(&format!("https://{address}"), &connector).await {
+            match link.call(head, request).await {
+                Ok(response) => return Ok(response),
+                Err(Failure::Etcd(status)) => return Err(status),
+                Err(Failure::NotSent | Failure::Lost) => break,
+            }
+        }
+    }
+    Err(Status::unavailable("relay: this node's member does not respond"))
 }
 
 /// The keeper's etcd has a loopback port. kubeadm's has none while the relay has its own.

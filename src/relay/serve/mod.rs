@@ -208,7 +208,12 @@ impl Server {
     ) {
         let (upstream, requests) = (&self.upstream, &self.upstream.metrics.requests);
         let frame = request.frame.clone();
+        let local = upstream.kubeadm().filter(|_| local::is_health_check(&head, &frame));
         let response = match Handler::of(head.method.path(), &frame) {
+            _ if let Some(kubeadm) = local => {
+                requests.inc("local");
+                wait(&mut responder, None, local::call(upstream, kubeadm, &head, frame)).await
+            }
             Some(Handler::Read(Lane::Lists)) => {
                 requests.inc("list");
                 let _turn = tokio::select! {

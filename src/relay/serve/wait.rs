@@ -21,7 +21,8 @@ pub(super) async fn wait<T>(
     }
 }
 
-/// etcd's client repeats a write after some texts, so this one is the relay's own.
+/// etcd's client repeats a write after some texts, so this one is the relay's own. It also repeats
+/// one that ends with Canceled or DeadlineExceeded.
 pub(super) fn outcome_unknown() -> Status {
     Status::unavailable("relay: etcd has not confirmed the write, which may or may not be applied")
 }

@@ -29,7 +29,7 @@ const POLL_TERM: Duration = Duration::from_millis(20);
 /// Longer than etcd's own limit for a read, 7 s with its default timers.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The key that a probe reads. It need not exist.
-const PROBED_KEY: &str = "etcd-operator/relay";
+pub(super) const PROBED_KEY: &str = "etcd-operator/relay";
 
 /// Takes the endpoint out of the view when its task is aborted.
 struct Entry(Arc<Upstream>, String);
@@ -83,6 +83,7 @@ async fn observe(upstream: &Upstream, link: &Arc<Link>) {
         () = probe(upstream, link), if is_ours => {}
         () = list_members(upstream, link), if is_ours => {}
         () = poll_term(upstream, link), if is_ours => {}
+        () = poll_leader(upstream, link), if is_ours => {}
         () = read_lineage(upstream, link), if !is_ours => {}
     }
 }
@@ -95,7 +96,7 @@ async fn ask<M: prost::Message + Default>(
     timeout(CALL_TIMEOUT, link.ask(method, frame::encode(request))).await.ok().flatten()
 }
 
-async fn get(link: &Link, key: &'static str) -> Option<RangeResponse> {
+pub(super) async fn get(link: &Link, key: &'static str) -> Option<RangeResponse> {
     ask(link, method::RANGE, &Range { key: key.into(), ..Range::default() }).await
 }
 
@@ -159,11 +160,27 @@ async fn poll_term(upstream: &Upstream, link: &Arc<Link>) {
     loop {
         upstream.until(|route| (route.home.as_ref() == Some(link)).then_some(())).await;
         upstream.hurry().await;
-        if let Some(StatusResponse { header: Some(header) }) = ask(link, method::STATUS, &()).await
+        if let Some(StatusResponse { header: Some(header), .. }) =
+            ask(link, method::STATUS, &()).await
         {
             upstream.update(|view| view.saw_term(header.raft_term));
         }
         sleep(POLL_TERM).await;
+    }
+}
+
+/// While no probe is answered, asks a voter whether that is for lack of a leader.
+async fn poll_leader(upstream: &Upstream, link: &Link) {
+    loop {
+        sleep(SLOW).await;
+        let is_due = {
+            let view = lock(&upstream.view);
+            view.is_voter(link) && view.answered.elapsed() >= 2 * SLOW
+        };
+        if is_due && let Some(StatusResponse { leader, .. }) = ask(link, method::STATUS, &()).await
+        {
+            upstream.update(|view| view.saw_leader(leader));
+        }
     }
 }
 

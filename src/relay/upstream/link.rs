@@ -194,7 +194,7 @@ impl Link {
     }
 
     /// The same for a call of the relay's own.
-    pub(super) async fn ask<M: prost::Message + Default>(
+    pub(crate) async fn ask<M: prost::Message + Default>(
         &self,
         method: &'static str,
         request: Bytes,

@@ -34,7 +34,7 @@ const TICK: Duration = Duration::from_millis(250);
 
 pub(crate) struct Upstream {
     pub(crate) metrics: Metrics,
-    pub(crate) clients: Clients,
+    pub(crate) clients: Arc<Clients>,
     pub(crate) tls: watch::Sender<Tls>,
     /// Whether the relay listens on etcd's loopback port.
     pub(crate) has_taken_over: AtomicBool,
@@ -46,10 +46,10 @@ pub(crate) struct Upstream {
 }
 
 impl Upstream {
-    pub(crate) fn new(config: Config, state: &State, tls: Tls) -> Self {
+    pub(crate) fn new(config: Config, state: &State, tls: Tls, clients: Arc<Clients>) -> Self {
         Self {
             metrics: Metrics::new(),
-            clients: Clients::default(),
+            clients,
             tls: watch::Sender::new(tls),
             has_taken_over: AtomicBool::new(false),
             kubeadm: config.kubeadm.clone(),
@@ -171,9 +171,19 @@ impl Upstream {
         self.hold(|route| &route.home).await
     }
 
-    /// The link for watches.
+    /// The link for watches, once its member has applied all that a client can have seen. Before
+    /// etcd 3.5.22 and 3.6.2, a watch on a member that is behind can go backwards (etcd#20221).
     pub(crate) async fn home_of_watches(&self) -> Arc<Link> {
-        self.hold(|route| &route.watches).await
+        loop {
+            let link = self.hold(|route| &route.watches).await;
+            tokio::select! {
+                read = endpoint::get(&link, endpoint::PROBED_KEY) => match read {
+                    Some(_) => return link,
+                    None => sleep(TICK).await,
+                },
+                () = self.watches_leave(&link) => {}
+            }
+        }
     }
 
     /// Resolves when watches are to leave this link.
@@ -181,7 +191,7 @@ impl Upstream {
         self.until(|route| (route.watches.as_ref() != Some(link)).then_some(())).await;
     }
 
-    /// Resolves when no voter has answered for so long that silent watches would be misleading.
+    /// Resolves when etcd has had no leader for so long that silent watches would be misleading.
     pub(crate) async fn cut_off(&self) {
         self.until(|route| route.is_cut_off.then_some(())).await;
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use etcd_operator_node::lineage::Record;
+use etcd_operator_types::url::address;
 use etcd_operator_types::{ClusterId, MemberId};
 use tokio::time::Instant;
 
@@ -14,11 +15,13 @@ use crate::protocol::home::{Probe, Router};
 use crate::status::Status;
 use crate::wire::messages::{Header, Member};
 
-/// Without an answer from any voter for this long, the relay is cut off or the cluster has lost its
-/// quorum.
+/// Without an answer from any voter for this long, the relay is cut off, or the cluster has lost
+/// its quorum or is overloaded.
 const CUT_OFF_AFTER: Duration = Duration::from_secs(10);
 /// With one or two voters, a restart is an outage of all.
 const SMALL_CUT_OFF_AFTER: Duration = Duration::from_secs(30);
+/// Within this time, a voter that has a leader has said so.
+const LEADERLESS_AFTER: Duration = Duration::from_secs(3);
 /// Lists wait for the API server's watch cache, so the watches follow the home soon.
 const WATCHES_FOLLOW_AFTER: Duration = Duration::from_millis(400);
 /// Watches that resume from an old revision stall a member, which can then look unfit in turn.
@@ -61,7 +64,9 @@ pub(super) struct View {
     pub(super) listed: Option<Instant>,
     router: Router,
     started: Instant,
-    answered: Instant,
+    pub(super) answered: Instant,
+    /// Since when the voters that respond have all said that they have no leader.
+    leaderless: Option<Instant>,
     term: u64,
     watches: Watches,
 }
@@ -115,6 +120,7 @@ impl View {
             listed: None,
             started: now,
             answered: now,
+            leaderless: None,
             term: 0,
             watches: Watches::default(),
         }
@@ -182,13 +188,11 @@ impl View {
             return;
         }
         let voters = || members.iter().filter(|member| !member.is_learner);
-        let own = voters()
-            .find(|member| is_on(&member.name, &self.config.node))
-            .map(|member| MemberId(member.id));
+        let own = voters().find(|member| is_own(member, &self.config)).map(|it| MemberId(it.id));
         self.router
             .set_voters(&voters().map(|member| MemberId(member.id)).collect::<Vec<_>>(), own);
         let urls: BTreeSet<&String> =
-            members.iter().flat_map(|member| &member.client_urls).collect();
+            members.iter().flat_map(|member| urls_to_dial(member, &self.config)).collect();
         self.state.endpoints = urls.into_iter().cloned().collect();
         (self.members, self.listed) = (members, Some(sent));
     }
@@ -201,10 +205,15 @@ impl View {
         self.router.answered(probe, header.revision, self.started.elapsed());
         self.saw_term(header.raft_term);
         if !probe.is_ahead_of(header.revision) {
-            self.answered = Instant::now();
+            (self.answered, self.leaderless) = (Instant::now(), None);
         } else if self.is_silent() {
             self.restart = Some(Restart::RevisionWentBack);
         }
+    }
+
+    /// A voter has named its leader, or 0.
+    pub(super) fn saw_leader(&mut self, leader: u64) {
+        self.leaderless = (leader == 0).then(|| self.leaderless.unwrap_or_else(Instant::now));
     }
 
     pub(super) fn saw_term(&mut self, term: u64) {
@@ -246,8 +255,10 @@ impl View {
         });
         self.watches = watches;
         let is_small = self.members.iter().filter(|member| !member.is_learner).count() <= 2;
-        let is_cut_off =
-            self.answered.elapsed() >= if is_small { SMALL_CUT_OFF_AFTER } else { CUT_OFF_AFTER };
+        let limit = if is_small { SMALL_CUT_OFF_AFTER } else { CUT_OFF_AFTER };
+        // Reads also stall under an overloaded leader, and caches that list again would add to that.
+        let is_cut_off = self.answered.elapsed() >= limit
+            && self.leaderless.is_some_and(|since| since.elapsed() >= LEADERLESS_AFTER);
         Route { home, watches: self.watches.link.clone(), fit, term: self.term, is_cut_off }
     }
 
@@ -286,10 +297,51 @@ fn pinned(state: &State) -> Option<ClusterId> {
     state.cluster_id.as_ref()?.parse().ok()
 }
 
+/// An adopted member may also advertise loopback or a host name, where the relay would find itself.
+fn urls_to_dial<'a>(member: &'a Member, config: &'a Config) -> impl Iterator<Item = &'a String> {
+    member.client_urls.iter().filter(|url| {
+        let Some(kubeadm) = &config.kubeadm else { return true };
+        let mut peers = member.peer_urls.iter().filter_map(|url| address(url));
+        address(url)
+            .is_some_and(|it| it != kubeadm.address && peers.any(|peer| peer.ip() == it.ip()))
+    })
+}
+
+/// An adopted member may have any name.
+fn is_own(member: &Member, config: &Config) -> bool {
+    let mut addresses = urls_to_dial(member, config).filter_map(|url| address(url));
+    is_on(&member.name, &config.node)
+        || config.kubeadm.as_ref().is_some_and(|own| addresses.any(|it| own.member.contains(&it)))
+}
+
 /// The operator names a member `<node>-<generation>`, and kubeadm `<node>`.
 fn is_on(member: &str, node: &str) -> bool {
     member == node
         || member
             .rsplit_once('-')
             .is_some_and(|(name, generation)| name == node && generation.parse::<u64>().is_ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::files::Kubeadm;
+
+    #[test]
+    fn an_adopted_member_is_known_by_its_address_and_never_dialled_on_loopback() {
+        let [address, own] = ["127.0.0.1:2379", "10.0.0.1:2379"].map(|it| it.parse().unwrap());
+        let kubeadm = Kubeadm { address, held: "/held".into(), member: vec![own] };
+        let config = Config { node: "cp1".into(), kubeadm: Some(kubeadm), ..Config::default() };
+        let member = |ip: &str| Member {
+            name: "etcd0".into(),
+            peer_urls: vec![format!("https://{ip}:2380")],
+            client_urls: ["127.0.0.1", "localhost", ip]
+                .map(|it| format!("https://{it}:2379"))
+                .into(),
+            ..Member::default()
+        };
+        let (own, other) = (member("10.0.0.1"), member("10.0.0.2"));
+        assert!(is_own(&own, &config) && !is_own(&other, &config));
+        assert!(urls_to_dial(&other, &config).eq(["https://10.0.0.2:2379"]));
+    }
 }

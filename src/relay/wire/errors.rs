@@ -20,6 +20,12 @@ pub fn is_overload(status: &Status) -> bool {
     status.code() == Code::ResourceExhausted && status.message() == "etcdserver: too many requests"
 }
 
+/// Whether the revision has been compacted.
+#[must_use]
+pub fn is_compacted(status: &Status) -> bool {
+    status.code() == Code::OutOfRange && status.message().ends_with("revision has been compacted")
+}
+
 /// What the error says about a write. Anything that is not known to be safe leaves the outcome
 /// unknown.
 #[must_use]
@@ -82,6 +88,9 @@ mod tests {
             (Code::Unknown, "raft: stopped"),
             (Code::Unknown, "context deadline exceeded"),
             (Code::Cancelled, "etcdserver: request canceled"),
+            // etcd's client repeats a write after these two codes, so they must not be passed on.
+            (Code::Cancelled, "context canceled"),
+            (Code::DeadlineExceeded, "context deadline exceeded"),
         ] {
             let status = Status::new(code, text);
             assert_eq!(

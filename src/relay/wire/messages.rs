@@ -54,7 +54,7 @@ pub struct Delete {
     pub prev_kv: bool,
 }
 
-/// A DeleteRangeResponse or, without `deleted`, a PutResponse.
+/// A DeleteRangeResponse or, without `deleted`, a PutResponse or a CompactionResponse.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct Written {
     #[prost(message, optional, tag = "1")]
@@ -176,4 +176,7 @@ pub struct WatchResponse {
 pub struct StatusResponse {
     #[prost(message, optional, tag = "1")]
     pub header: Option<Header>,
+    /// 0 if the member knows of none.
+    #[prost(uint64, tag = "4")]
+    pub leader: u64,
 }

@@ -11,6 +11,7 @@ pub mod txn;
 pub mod method {
     pub const RANGE: &str = "/etcdserverpb.KV/Range";
     pub const TXN: &str = "/etcdserverpb.KV/Txn";
+    pub const COMPACT: &str = "/etcdserverpb.KV/Compact";
     pub const WATCH: &str = "/etcdserverpb.Watch/Watch";
     pub const STATUS: &str = "/etcdserverpb.Maintenance/Status";
     pub const MEMBER_LIST: &str = "/etcdserverpb.Cluster/MemberList";

@@ -8,11 +8,11 @@ use std::time::{Duration, Instant};
 
 use etcd_operator_node::binary::sha256;
 use etcd_operator_node::contract::{Run, State, UpgradeStep};
-use etcd_operator_node::files;
 use etcd_operator_types::KeeperPhase;
 use rustix::process::Signal;
 
 use super::common::{Bed, Node, is_etcd, keeper_bin, kill, wait_for};
+use crate::relay::harness::{Relay, api_server};
 
 /// A new keeper's probation in these tests.
 const PROBATION_MS: u64 = 4_000;
@@ -30,6 +30,7 @@ fn serving_node(bed: &Bed) -> Node {
 
 fn install(node: &mut Node) {
     fs::create_dir_all(node.paths.bin()).unwrap();
+    fs::create_dir_all(node.paths.dir.join("sandbox")).unwrap();
     copy_keeper(&node.paths.keeper(), "");
     node.program = node.paths.keeper();
     node.set_env("KEEPER_PROVE_MS", &PROBATION_MS.to_string());
@@ -320,11 +321,10 @@ fn a_power_loss_during_probation_starts_the_old_keeper() {
     // It is on probation, so a cold start would use the old binary.
     assert!(runs_from(&node).ends_with("/bin/keeper.next"));
     node.power_off();
-    // After a reboot the interruption is not the new keeper's fault.
-    let mut state = node.state();
-    assert_eq!(step(&state), Some(UpgradeStep::Probation));
-    state.upgrade.as_mut().unwrap().boot_id = "of an earlier boot".into();
-    files::write(&node.paths.state(), &state).unwrap();
+    // After a reboot the interruption is not the new keeper's fault, even under the same kernel.
+    assert_eq!(step(&node.state()), Some(UpgradeStep::Probation));
+    fs::remove_dir_all(node.paths.dir.join("sandbox")).unwrap();
+    fs::create_dir(node.paths.dir.join("sandbox")).unwrap();
     assert_eq!(sha256(&node.paths.keeper()).unwrap(), old);
     node.start_keeper();
     node.wait_phase(KeeperPhase::Running, "ColdStart");
@@ -336,8 +336,66 @@ fn a_power_loss_during_probation_starts_the_old_keeper() {
     // This time only the container dies.
     node.power_off();
     node.start_keeper();
-    node.wait_phase(KeeperPhase::Running, "ColdStart");
+    wait_step(&node, UpgradeStep::Refused);
+    node.wait_ready();
     assert_refused(&node, node.etcd_pid(), &old, "it exited during its probation");
+}
+
+#[test]
+fn a_keeper_whose_etcd_is_not_ready_after_its_probation_goes_back_in_place() {
+    let bed = Bed::new();
+    let mut node = serving_node(&bed);
+    let (etcd, old) = (node.etcd_pid(), node.state().keeper_binary.unwrap());
+    let new = stage(&node, "another build");
+    kill(etcd, Signal::STOP);
+    request(&mut node, &new);
+    wait_step(&node, UpgradeStep::Refused);
+    kill(etcd, Signal::CONT);
+    assert_refused(&node, etcd, &old, "etcd was not ready during its probation");
+    assert!(runs_from(&node).ends_with("/bin/keeper"));
+
+    node.power_off();
+    node.start_keeper();
+    node.wait_phase(KeeperPhase::Running, "ColdStart");
+    assert_refused(&node, node.etcd_pid(), &old, "etcd was not ready during its probation");
+}
+
+#[test]
+fn a_keeper_under_which_etcd_keeps_exiting_goes_back() {
+    let bed = Bed::new();
+    let mut node = serving_node(&bed);
+    let new = stage(&node, "another build");
+    request(&mut node, &new);
+    wait_step(&node, UpgradeStep::Probation);
+    let state = node.wait_state("its refusal", |state| {
+        let is_refused = step(state) == Some(UpgradeStep::Refused);
+        let etcd = state.etcd_pid.filter(|pid| !is_refused && is_etcd(*pid, &node.paths.data));
+        etcd.inspect(|pid| kill(*pid, Signal::KILL));
+        is_refused
+    });
+    assert!(message(&state).contains("during its probation"), "{}", message(&state));
+    node.wait_ready();
+    assert!(runs_from(&node).ends_with("/bin/keeper"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_keeper_is_installed_only_if_the_api_server_is_served_as_before() {
+    let bed = Bed::new();
+    let mut node = serving_node(&bed);
+    let (etcd, old) = (node.etcd_pid(), node.state().keeper_binary.unwrap());
+    let relay = Relay::started(&bed, "cp1-relay", &node.client());
+    fs::copy(relay.paths.config(), node.paths.dir.join("relay.json")).unwrap();
+    let served = api_server(&bed, &relay.url()).await;
+    let bad = stage(&node, "bad");
+    request(&mut node, &bad);
+    wait_for("its first look", || node.log(), || node.log().contains("on probation").then_some(()));
+    drop(served);
+    assert_refused(&node, etcd, &old, "the node's API server was not served");
+
+    let _served = api_server(&bed, &relay.url()).await;
+    let good = stage(&node, "good");
+    request(&mut node, &good);
+    wait_step(&node, UpgradeStep::Done);
 }
 
 #[test]

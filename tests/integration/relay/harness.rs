@@ -24,6 +24,8 @@ use crate::keeper::common::{Bed, PATIENCE, etcd_bin, kill, plain_flags, port, wa
 pub struct Member {
     process: Child,
     command: Command,
+    /// Its certificates and its data.
+    pub dir: PathBuf,
     /// The port on which etcd listens.
     pub direct: String,
     /// The URL that it advertises, which is its proxy's.
@@ -80,6 +82,7 @@ pub fn cluster(bed: &Bed, size: usize, flags: &[&str]) -> Vec<Member> {
         Member {
             process: command.spawn().unwrap(),
             command,
+            dir,
             direct: url(listens),
             url: url(advertised),
             loses_answers,
@@ -187,6 +190,11 @@ impl Relay {
         self.until("it reports", |relay| !relay.get("/status").is_empty());
     }
 
+    pub fn restart(&mut self) {
+        self.kill();
+        self.start();
+    }
+
     pub fn spawn(&mut self) {
         let log = File::options().create(true).append(true).open(self.root.join("log")).unwrap();
         let mut command = Command::new("prlimit");
@@ -206,8 +214,7 @@ impl Relay {
         let (address, held) = (SocketAddr::from(([127, 0, 0, 1], port())), self.root.join("held"));
         let member = [&member.direct, &member.url].map(|url| url::address(url).unwrap()).into();
         self.change_config(|config| config.kubeadm = Some(Kubeadm { address, held, member }));
-        self.kill();
-        self.start();
+        self.restart();
         self.set_held(true);
         format!("https://{address}")
     }
@@ -284,6 +291,36 @@ impl Drop for Relay {
             eprintln!("{}{}", self.log(), self.get("/metrics"));
         }
         self.kill();
+    }
+}
+
+/// etcdctl, which has the API server's client library. It is killed when this is dropped.
+pub struct Etcdctl(pub Child);
+
+impl Etcdctl {
+    pub fn start(bed: &Bed, url: &str, arguments: &[&str], output: &str) -> Self {
+        let pki = bed.tmp.path().join("ctl-pki");
+        let mut command = Command::new(etcd_bin("etcdctl"));
+        for (flag, name) in
+            [("--cacert", "ca.crt"), ("--cert", "client.crt"), ("--key", "client.key")]
+        {
+            command.arg(flag).arg(pki.join(name));
+        }
+        let output = File::create(bed.tmp.path().join(output)).unwrap();
+        Self(
+            command
+                .args(["--endpoints", url, "--command-timeout=5m"])
+                .args(arguments)
+                .stdout(output)
+                .spawn()
+                .unwrap(),
+        )
+    }
+}
+
+impl Drop for Etcdctl {
+    fn drop(&mut self) {
+        let _ = (self.0.kill(), self.0.wait());
     }
 }
 

@@ -242,7 +242,7 @@ fn another_cluster_is_followed_only_as_the_successor_of_a_silent_one() {
 fn a_relay_starts_over_when_its_clusters_data_is_replaced_by_an_older_copy() {
     let bed = Bed::new();
     let mut member = cluster(&bed, 1, &[]).remove(0);
-    let dir = bed.tmp.path().join(format!("etcd-{}", member.direct.rsplit(':').next().unwrap()));
+    let dir = member.dir.clone();
     member.stop(Signal::TERM);
     assert!(
         Command::new("cp")

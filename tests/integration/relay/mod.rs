@@ -1,7 +1,10 @@
 //! The relay's processes, between clients and real etcd members.
 
 mod clients;
-mod harness;
+pub mod harness;
 mod lifecycle;
+mod local;
 mod streams;
+mod tls;
+mod upgrades;
 mod writes;

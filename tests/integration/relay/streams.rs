@@ -1,45 +1,13 @@
 //! Lists and watches.
 
-use std::fs::File;
-use std::process::Command;
 use std::time::Duration;
 
 use etcd_client::{GetOptions, WatchOptions};
 use rustix::process::Signal;
 use tokio::task::JoinSet;
 
-use super::harness::{Relay, client, cluster, create, move_leader};
-use crate::keeper::common::{Bed, PATIENCE, etcd_bin, kill, wait_for};
-
-/// etcdctl, which has the API server's client library. It is killed when this is dropped.
-struct Etcdctl(std::process::Child);
-
-impl Etcdctl {
-    fn start(bed: &Bed, url: &str, arguments: &[&str], output: &str) -> Self {
-        let pki = bed.tmp.path().join("ctl-pki");
-        let mut command = Command::new(etcd_bin("etcdctl"));
-        for (flag, name) in
-            [("--cacert", "ca.crt"), ("--cert", "client.crt"), ("--key", "client.key")]
-        {
-            command.arg(flag).arg(pki.join(name));
-        }
-        let output = File::create(bed.tmp.path().join(output)).unwrap();
-        Self(
-            command
-                .args(["--endpoints", url, "--command-timeout=5m"])
-                .args(arguments)
-                .stdout(output)
-                .spawn()
-                .unwrap(),
-        )
-    }
-}
-
-impl Drop for Etcdctl {
-    fn drop(&mut self) {
-        let _ = (self.0.kill(), self.0.wait());
-    }
-}
+use super::harness::{Etcdctl, Relay, client, cluster, create, move_leader};
+use crate::keeper::common::{Bed, PATIENCE, kill, wait_for};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_watch_requiring_a_leader_gets_each_event_once_through_elections_and_member_loss() {
@@ -83,6 +51,40 @@ async fn a_watch_requiring_a_leader_gets_each_event_once_through_elections_and_m
     }
     assert_eq!(seen(), written);
     assert!(relay.metric(r#"requests_total{kind="watch"}"#) >= 3.0, "the watch has moved");
+}
+
+#[test]
+fn a_watch_outlasts_reads_that_are_not_answered_and_ends_only_without_a_leader() {
+    let bed = Bed::new();
+    let mut members = cluster(&bed, 3, &[]);
+    let relay = Relay::started(&bed, "n0", &members[0].url);
+    relay.until("it reaches all members", |relay| relay.status().members.len() == 3);
+    let admin = |arguments: &[&str]| drop(bed.etcdctl(&members[0].direct, arguments));
+    for user in ["root", "client"] {
+        admin(&["user", "add", user, "--no-password"]);
+        admin(&["user", "grant-role", user, "root"]);
+    }
+    let mut watch = Etcdctl::start(&bed, &relay.url(), &["watch", "/w", "--rev=1"], "events");
+    let is_passed_on = |value: &str| {
+        admin(&["put", "/w", value]);
+        let events = || std::fs::read_to_string(bed.tmp.path().join("events")).unwrap();
+        relay.until("the event", |_| events().contains(value));
+    };
+    is_passed_on("before");
+    // The relay's certificate names no user, so its probes fail although there is a leader.
+    admin(&["auth", "enable"]);
+    relay.until("no probe is answered", |relay| relay.status().home.is_none());
+    // A new watch waits until a read has shown that its member is not behind.
+    let _later = Etcdctl::start(&bed, &relay.url(), &["watch", "/w", "--rev=1"], "later");
+    std::thread::sleep(Duration::from_secs(5));
+    is_passed_on("meanwhile");
+    admin(&["auth", "disable"]);
+    let later = || std::fs::read_to_string(bed.tmp.path().join("later")).unwrap();
+    relay.until("the new watch is served", |_| later().contains("meanwhile"));
+    assert!(watch.0.try_wait().unwrap().is_none());
+
+    members[1..].iter_mut().for_each(|member| member.stop(Signal::KILL));
+    wait_for("the watch to end", || relay.log(), || watch.0.try_wait().unwrap());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

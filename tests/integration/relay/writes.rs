@@ -6,11 +6,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::sleep;
 use std::time::Duration;
 
-use etcd_client::{Client, TxnOp, TxnOpResponse, WatchOptions};
+use etcd_client::{Client, CompactionOptions, TxnOp, TxnOpResponse, WatchOptions};
 use rustix::process::Signal;
 use tokio::task::{JoinSet, block_in_place};
 
-use super::harness::{Relay, client, cluster, create, if_unchanged, leader, move_leader};
+use super::harness::{Etcdctl, Relay, client, cluster, create, if_unchanged, leader, move_leader};
 use crate::keeper::common::Bed;
 
 const KEY: &str = "/registry/contended";
@@ -211,4 +211,45 @@ async fn requests_are_held_while_the_only_member_is_down_and_one_that_was_given_
     assert!(written.unwrap().succeeded() && read.unwrap().count() == 1);
     assert_eq!(etcd.get("/given-up", None).await.unwrap().count(), 0);
     assert!(relay.metric("held_seconds_total") > 0.0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_compaction_that_outlasts_the_relays_timeout_succeeds() {
+    let bed = Bed::new();
+    let slow = ["--compaction-batch-limit=1", "--compaction-sleep-interval=100ms"];
+    let members = cluster(&bed, 1, &slow);
+    let relay = Relay::started(&bed, "n0", &members[0].url);
+    let (mut etcd, mut revision) = (client(&bed, &relay.url()).await, 0);
+    for _ in 0..25 {
+        revision = etcd.put(KEY, "x", None).await.unwrap().header().unwrap().revision();
+    }
+    let physical = || Some(CompactionOptions::new().with_physical());
+    let response = etcd.compact(revision, physical()).await.unwrap();
+    assert_eq!(response.header().unwrap().revision(), revision);
+    let log = std::fs::read_to_string(members[0].dir.join("log")).unwrap();
+    assert!(log.contains("finished scheduled compaction"), "it has waited for that");
+    let again = etcd.compact(revision, physical()).await.unwrap_err();
+    assert!(again.to_string().contains("has been compacted"), "{again}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_write_in_doubt_ends_with_an_error_after_which_etcds_client_does_not_repeat_it() {
+    let bed = Bed::new();
+    let mut members = cluster(&bed, 1, &[]);
+    let relay = Relay::started(&bed, "n0", &members[0].url);
+    let mut etcd = client(&bed, &relay.url()).await;
+    etcd.get(KEY, None).await.unwrap();
+    members[0].signal(Signal::STOP);
+    let own = tokio::spawn(async move { etcd.put(KEY, "bare", None).await });
+    let mut of_go = Etcdctl::start(&bed, &relay.url(), &["put", KEY, "bare"], "put");
+    let writes = |relay: &Relay| relay.metric(r#"requests_total{kind="write"}"#);
+    relay.until("both are sent", |relay| writes(relay) == 2.0);
+    members[0].stop(Signal::KILL);
+    members[0].start();
+
+    // It would repeat one that ends with Canceled or DeadlineExceeded.
+    let error = own.await.unwrap().unwrap_err().to_string();
+    assert!(error.contains("unavailable") && error.contains("may or may not"), "{error}");
+    assert!(!of_go.0.wait().unwrap().success());
+    assert_eq!(writes(&relay), 2.0);
 }

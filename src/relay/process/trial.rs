@@ -1,0 +1,104 @@
+//! A new worker's proof that it serves what the old one did. If it fails, the worker exits, which
+//! makes a supervisor of any release go back to the previous binary for good.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use etcd_operator_node::files::write_text;
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+
+use crate::files::{refuse, verdict_of};
+use crate::status::{self, Status};
+use crate::upstream::Upstream;
+
+const TICK: Duration = Duration::from_millis(250);
+/// An API server moves to the new worker within 2 s, and writes every 10 s. The supervisor installs
+/// the binary after 60 s.
+const SERVED_WITHIN: Duration = Duration::from_secs(30);
+/// If clients are refused and none has a watch by then, the API is down.
+const REFUSED_FOR: Duration = Duration::from_secs(5);
+
+pub(super) struct Trial {
+    staged: PathBuf,
+    /// Whether the previous worker served an API server.
+    had_api_server: bool,
+    /// Whether it refused clients itself, and served none.
+    had_refusals: bool,
+}
+
+impl Trial {
+    /// Asks the previous worker, which is still the only one that serves its status.
+    pub(super) async fn begin(upstream: &Upstream, port: u16) -> Self {
+        let staged = std::env::current_exe().unwrap_or_default();
+        let text = status::page(port, "/status").await.unwrap_or_default();
+        let before: Status = serde_json::from_str(&text).unwrap_or_default();
+        let had_api_server = if text.contains("servesApiServer") {
+            before.serves_api_server
+        } else {
+            status::page(port, "/metrics").await.is_some_and(|text| shows_api_server(&text))
+        };
+        upstream.clients.expect(before.accepted);
+        Self { staged, had_api_server, had_refusals: !before.refused.is_empty() }
+    }
+
+    /// Resolves only if the trial fails, and says why.
+    pub(super) async fn fails(self, upstream: &Upstream) -> String {
+        // Ticks are counted, so that a paused machine does not count.
+        let (mut waited, mut was_served) = (Duration::ZERO, false);
+        let why = loop {
+            sleep(TICK).await;
+            waited += TICK;
+            if !self.is_staged().await {
+                return std::future::pending().await;
+            }
+            was_served |= upstream.clients.is_api_server_served();
+            if let Some(why) = self.failure(upstream, waited, was_served) {
+                break why;
+            }
+        };
+        let (staged, verdict) = (self.staged, why.clone());
+        // The binary must not be installed while this worker finishes its calls.
+        let _ = spawn_blocking(move || {
+            write_text(&verdict_of(&staged), verdict.as_bytes()).and(refuse(&staged, "it gave up"))
+        })
+        .await;
+        why
+    }
+
+    fn failure(&self, upstream: &Upstream, waited: Duration, was_served: bool) -> Option<String> {
+        if let Some(client) = upstream.clients.regression() {
+            return Some(format!("it refused a client that the previous binary served: {client}"));
+        }
+        if was_served {
+            return None;
+        }
+        // After a reboot, the API server may have started later than the previous worker's report.
+        let refused = upstream.status().refused;
+        let is_locked_out =
+            !refused.is_empty() && !self.had_refusals && upstream.clients.watches.get() == 0;
+        if is_locked_out && waited >= REFUSED_FOR {
+            return Some(format!("it serves no API server, and refused a client: {refused}"));
+        }
+        (self.had_api_server && waited >= SERVED_WITHIN).then(|| {
+            format!("it has not served the node's API server within {} s", SERVED_WITHIN.as_secs())
+        })
+    }
+
+    /// The supervisor ends the trial by renaming the binary.
+    async fn is_staged(&self) -> bool {
+        let staged = self.staged.clone();
+        spawn_blocking(move || staged.exists()).await.unwrap_or(true)
+    }
+}
+
+/// For a worker of a release whose status does not tell.
+fn shows_api_server(metrics: &str) -> bool {
+    let is_positive = |series: &str| {
+        let name = format!("etcd_operator_relay_{series} ");
+        metrics.lines().any(|line| line.strip_prefix(&name).is_some_and(|value| value != "0"))
+    };
+    [r#"requests_total{kind="watch"}"#, r#"requests_total{kind="write"}"#, "connections"]
+        .into_iter()
+        .all(is_positive)
+}
