@@ -316,7 +316,6 @@ impl KeeperFlags {
     pub fn run(self) -> ExitCode {
         let args = KeeperArgs {
             dir: self.dir,
-            sandbox_dir: "/dev/shm".into(),
             data: self.data,
             etcd: self.etcd,
             probe_port: self.probe_port,

@@ -14,8 +14,6 @@ pub struct KeeperArgs {
     pub dir: PathBuf,
     /// `/var/lib/etcd/<namespace>/<cluster>`, with the members' data, the archive and the marker.
     pub data: PathBuf,
-    /// A directory that outlasts the container, but not its pod's sandbox or a reboot.
-    pub sandbox_dir: PathBuf,
     /// etcd's binary in the image.
     pub etcd: PathBuf,
     /// The loopback port for the pod's probes.

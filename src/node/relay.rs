@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -49,6 +49,13 @@ pub struct Status {
     /// since. Its successor in an upgrade must accept them too.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub accepted: BTreeSet<u64>,
+}
+
+/// The name to which the keeper renames its file `held` after a failed takeover. The relay then
+/// closes the connections of etcd's loopback port.
+#[must_use]
+pub fn failed_takeover(held: &Path) -> PathBuf {
+    held.with_extension("failed")
 }
 
 /// The port of the relay that is installed in the cluster's directory `dir`.

@@ -52,7 +52,6 @@ fn main() -> ExitCode {
         }
     }
     let args = KeeperArgs {
-        sandbox_dir: format!("{dir}/sandbox").into(),
         dir: dir.into(),
         data: data.into(),
         etcd: etcd.into(),

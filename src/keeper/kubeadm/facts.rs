@@ -8,6 +8,7 @@ use etcd_operator_etcd::wal::DataDir;
 use etcd_operator_node::contract::{Order, Paths, State};
 use etcd_operator_node::files::{Stamp, remove_if_there, stamp};
 use etcd_operator_node::kubeadm::{Arguments, Listeners, Manifest};
+use etcd_operator_node::relay::failed_takeover;
 use etcd_operator_node::render::{PeerUrlDiffers, Start};
 use etcd_operator_node::{disk, identity};
 use etcd_operator_types::EtcdVersion;
@@ -146,7 +147,7 @@ impl Kubeadm {
     /// Creates or removes the file that tells the relay to take the API server's port. After a
     /// failed takeover it is renamed instead, so that the relay also closes its connections.
     pub fn mark_held(&self, is_held: bool) -> io::Result<()> {
-        let (held, failed) = (&self.args.held, self.args.held.with_extension("failed"));
+        let (held, failed) = (&self.args.held, failed_takeover(&self.args.held));
         let result = if is_held {
             remove_if_there(&failed).and_then(|_| fs::write(held, ""))
         } else if self.trial_failure().is_some() {

@@ -71,7 +71,8 @@ fn roll_back(paths: &Paths) -> ! {
     }
 }
 
-/// The file that holds the hash of the keeper that is on probation in this pod's sandbox.
+/// The file that holds the hash of the keeper that is on probation. A pod's `/dev/shm` outlasts its
+/// containers, but not a reboot.
 fn probation_marker(args: &KeeperArgs) -> PathBuf {
-    args.sandbox_dir.join("keeper-on-probation")
+    format!("/dev/shm/keeper-on-probation{}", args.dir.to_string_lossy().replace('/', "-")).into()
 }

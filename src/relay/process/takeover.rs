@@ -1,6 +1,6 @@
 //! On a kubeadm node, the relay also listens where the API server expects etcd, for as long as the
-//! keeper runs the member. Connections that were accepted there outlive the listener if they serve
-//! an API server. Otherwise they are closed, so that it turns to kubeadm's etcd.
+//! keeper runs the member. Connections that were accepted there outlive the listener, unless the
+//! takeover has failed and the API server is to turn to kubeadm's etcd.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -9,6 +9,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
+use crate::status::failed_takeover;
 use crate::upstream::Upstream;
 
 /// How often the keeper's file is checked. It is on a file system in memory.
@@ -33,7 +34,7 @@ impl Takeover {
         loop {
             let Some(kubeadm) = upstream.kubeadm() else { return std::future::pending().await };
             if !kubeadm.held.exists() {
-                if self.listener.is_some() && !upstream.clients.is_api_server_served() {
+                if failed_takeover(&kubeadm.held).exists() {
                     std::mem::take(&mut self.cut).cancel();
                 }
                 (self.listener, self.tries) = (None, 0);

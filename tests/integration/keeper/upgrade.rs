@@ -30,7 +30,6 @@ fn serving_node(bed: &Bed) -> Node {
 
 fn install(node: &mut Node) {
     fs::create_dir_all(node.paths.bin()).unwrap();
-    fs::create_dir_all(node.paths.dir.join("sandbox")).unwrap();
     copy_keeper(&node.paths.keeper(), "");
     node.program = node.paths.keeper();
     node.set_env("KEEPER_PROVE_MS", &PROBATION_MS.to_string());
@@ -323,8 +322,8 @@ fn a_power_loss_during_probation_starts_the_old_keeper() {
     node.power_off();
     // After a reboot the interruption is not the new keeper's fault, even under the same kernel.
     assert_eq!(step(&node.state()), Some(UpgradeStep::Probation));
-    fs::remove_dir_all(node.paths.dir.join("sandbox")).unwrap();
-    fs::create_dir(node.paths.dir.join("sandbox")).unwrap();
+    let dir = node.paths.dir.to_str().unwrap().replace('/', "-");
+    fs::remove_file(format!("/dev/shm/keeper-on-probation{dir}")).unwrap();
     assert_eq!(sha256(&node.paths.keeper()).unwrap(), old);
     node.start_keeper();
     node.wait_phase(KeeperPhase::Running, "ColdStart");

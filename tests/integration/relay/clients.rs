@@ -68,7 +68,7 @@ async fn an_api_server_counts_as_served_once_it_has_a_watch_and_has_written_on_i
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn connections_outlive_a_takeover_only_if_an_api_server_is_served() {
+async fn connections_outlive_a_takeover_unless_it_has_failed() {
     let bed = Bed::new();
     let members = cluster(&bed, 1, &[]);
     let mut relay = Relay::started(&bed, "n0", &members[0].url);
@@ -79,6 +79,7 @@ async fn connections_outlive_a_takeover_only_if_an_api_server_is_served() {
 
     relay.set_held(true);
     assert!(!relay.status().serves_api_server, "it has not written since");
-    relay.set_held(false);
+    let held = bed.tmp.path().join("n0/held");
+    std::fs::rename(&held, etcd_operator_relay::status::failed_takeover(&held)).unwrap();
     relay.until("they are closed", |relay| relay.status().connections == 0);
 }
