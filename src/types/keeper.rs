@@ -264,7 +264,8 @@ impl KeeperReason {
             }
             Self::ManifestMismatch => {
                 "etcd.yaml names another data directory than the one that was adopted. Revert \
-                 that edit, or run `etcd-operator release --local` on this node"
+                 that edit; or, if you restored a snapshot there and no member runs on the old \
+                 data, run `etcd-operator release --local` on this node"
             }
         }
     }

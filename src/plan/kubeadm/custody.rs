@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::findings;
 use super::preflight::{leave_to_kubeadm, long_pause, refuse, refuse_all};
 use crate::base::quorum::{may_be_down, voluntary};
-use crate::base::{is_agent_available, is_caught_up, leads, listed, move_leader};
+use crate::base::{is_agent_available, is_caught_up, leads, listed, move_leader, remove_none_yet};
 use crate::rollout::keeper_upgrade;
 use crate::{
     Backup, Custody, Goal, HoldReason, KeeperBinary, Kubeadm, KubeadmNode, ListedMember, Observed,
@@ -131,9 +131,8 @@ fn first_gate(o: &Observed, kubeadm: &Kubeadm, all: &[Own<'_>]) -> Option<Plan> 
     Some(Plan::hold(
         HoldReason::HashMismatch,
         format!(
-            "the members' hashes {why}; compare them with `etcdctl endpoint hashkv --cluster`, and \
-             save a snapshot of each before you replace any (see HashMismatch in \
-             docs/runbooks/reasons.md)"
+            "the members' hashes {why}; compare them with `etcdctl endpoint hashkv --cluster`, and {}",
+            remove_none_yet(HoldReason::HashMismatch)
         ),
     ))
 }

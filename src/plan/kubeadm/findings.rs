@@ -5,7 +5,8 @@
 
 use std::collections::BTreeSet;
 
-use crate::base::quorum::{is_healthy, leaves_a_quorum};
+use crate::base::quorum::is_healthy;
+use crate::base::removal_command;
 use crate::{Custody, Kubeadm, KubeadmNode, ListedMember, Observed, Readiness};
 
 /// All findings. The agents of all nodes that are up have reported.
@@ -68,12 +69,9 @@ fn of_member(o: &Observed, node: &KubeadmNode, members: &[ListedMember]) -> Opti
     let at_url = members.iter().find(|member| member.peer_urls.contains(url));
     let member = at_url.or_else(|| members.iter().find(|member| belongs(member, node)));
     if is_down(o, node) {
-        let removal = match member {
-            Some(member) if is_removable(member, members) => {
-                format!(", or if it is gone for good, {}, and delete its Node", removal(member))
-            }
-            Some(_) | None => String::new(),
-        };
+        let removal = member.and_then(|member| removal(member, members)).map_or(String::new(), |it| {
+            format!(", or if it is gone for good, run {it}, and delete its Node")
+        });
         return Some(format!("node {name} is not ready; bring it back{removal}"));
     }
     Some(match member {
@@ -100,19 +98,15 @@ fn of_member(o: &Observed, node: &KubeadmNode, members: &[ListedMember]) -> Opti
 }
 
 fn stray(member: &ListedMember, members: &[ListedMember]) -> String {
-    let advice = if is_removable(member, members) {
-        format!("it does not respond, so if its machine is gone for good, {}", removal(member))
-    } else {
-        "label its node as one, or correct its peer URL with `etcdctl member update`".to_owned()
+    let advice = match removal(member, members) {
+        Some(command) => format!("it does not respond, so if it is gone for good, run {command}"),
+        None => "label its node as one, or correct its peer URL with `etcdctl member update`".into(),
     };
     let urls = member.peer_urls.join(",");
     format!("etcd lists {} ({urls}), which runs on no control-plane node; {advice}", member.id)
 }
 
-fn is_removable(member: &ListedMember, members: &[ListedMember]) -> bool {
-    !is_healthy(member) && leaves_a_quorum(members, member.id)
-}
-
-fn removal(member: &ListedMember) -> String {
-    format!("run `etcdctl member remove {}`", member.id)
+/// The command that removes a member, if that is down and the others keep a quorum.
+fn removal(member: &ListedMember, members: &[ListedMember]) -> Option<String> {
+    removal_command(members, member.id).filter(|_| !is_healthy(member))
 }

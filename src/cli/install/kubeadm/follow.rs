@@ -5,6 +5,7 @@ use std::time::Duration;
 use etcd_operator_api::EtcdCluster;
 use etcd_operator_api::cluster::{AdoptionStatus, EtcdClusterStatus};
 use etcd_operator_client::clock::{self, Instant};
+use etcd_operator_client::retry::{Pace, is_slow};
 use etcd_operator_types::HoldReason;
 use kube::{Api, ResourceExt as _};
 
@@ -13,8 +14,6 @@ use crate::install::error::describe;
 use crate::install::print::say;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// The longest interval, to which polling backs off while the API is slow or fails.
-const SLOWEST_POLL: Duration = Duration::from_secs(5);
 /// How long the operator must be blocked before the command exits. Short blocks clear by
 /// themselves.
 const BLOCKED_GRACE_PERIOD: Duration = Duration::from_secs(10);
@@ -34,10 +33,10 @@ pub(super) async fn follow(
 ) -> Result<AdoptionStatus, KubeadmError> {
     let (name, generation) = (requested.name_any(), requested.metadata.generation.unwrap_or(0));
     let mut progress = Progress::new(requested.status.as_ref().and_then(|it| it.kubeadm.clone()));
-    let mut interval = POLL_INTERVAL;
+    let mut pace = Pace::new(POLL_INTERVAL);
     while progress.started.elapsed() < timeout {
         let response = clock::within(NORMAL_WAIT, api.get_opt(&name)).await;
-        let has_failed = !matches!(response, Some(Ok(_)));
+        let polled = if let Some(Ok(_)) = response { Ok(()) } else { Err(()) };
         match response {
             Some(Ok(None)) => return Err(KubeadmError::Deleted(name)),
             Some(Ok(Some(EtcdCluster { status: Some(status), .. })))
@@ -51,14 +50,15 @@ pub(super) async fn follow(
                 progress.check_blocked(status)?;
             }
             Some(Ok(Some(_))) => NOT_RECONCILED.clone_into(&mut progress.message),
-            Some(Err(error)) => progress.message = format!("The API fails: {}", describe(&error)),
-            None => "The API is slow to respond".clone_into(&mut progress.message),
+            Some(Err(error)) if !is_slow(&error) => {
+                progress.message = format!("The API fails: {}", describe(&error));
+            }
+            Some(Err(_)) | None => "The API is slow to respond".clone_into(&mut progress.message),
         }
         if progress.printed_at.elapsed() >= NORMAL_WAIT {
             progress.print(&progress.message.clone());
         }
-        interval = if has_failed { SLOWEST_POLL.min(interval * 2) } else { POLL_INTERVAL };
-        clock::sleep(interval).await;
+        pace.wait_after(&polled).await;
     }
     Err(KubeadmError::TimedOut(progress.message))
 }
