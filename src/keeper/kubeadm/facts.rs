@@ -112,6 +112,13 @@ impl Kubeadm {
             && !self.manifest.as_ref().is_some_and(joins)
     }
 
+    /// Fails the trial that an earlier keeper process of this boot has left open.
+    pub fn note_interrupted_trial(&mut self, state: &State) {
+        if state.kubeadm.as_ref().is_some_and(|state| state.is_on_trial) && self.is_held(state) {
+            self.trial.get_or_insert_with(|| Trial::interrupted(instant()));
+        }
+    }
+
     /// Why the takeover has failed its trial, if it has.
     pub fn trial_failure(&self) -> Option<String> {
         self.trial.as_ref()?.failure(instant())
@@ -195,17 +202,38 @@ pub fn request(order: Option<&Order>, state: &State) -> Request {
 mod tests {
     use super::*;
 
+    fn args(dir: &Path) -> KubeadmArgs {
+        KubeadmArgs {
+            manifest: dir.join("etcd.yaml"),
+            held: dir.join("held"),
+            image: String::new(),
+            arguments: Arguments::default(),
+        }
+    }
+
+    #[test]
+    fn a_keeper_that_died_during_its_trial_has_failed_and_one_that_lost_power_has_not() {
+        let dir = tempfile::tempdir().unwrap();
+        let (args, mut state) = (args(dir.path()), State::default());
+        let open = state.kubeadm.get_or_insert_default();
+        (open.holds, open.is_on_trial) = (true, true);
+        let mut kubeadm = Kubeadm::new(args.clone(), dir.path(), Duration::ZERO);
+        kubeadm.note_interrupted_trial(&state);
+        assert_eq!(kubeadm.trial_failure(), None);
+
+        kubeadm.mark_held(true).unwrap();
+        kubeadm.note_interrupted_trial(&state);
+        assert!(kubeadm.trial_failure().unwrap().contains("the keeper exited"));
+        kubeadm.mark_held(false).unwrap();
+        assert!(!args.held.exists() && dir.path().join("held.failed").exists());
+    }
+
     #[test]
     fn only_a_manifest_that_is_known_to_be_missing_stops_etcd() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("etcd.yaml");
         fs::write(&file, include_str!("../../../tests/fixtures/kubeadm/etcd.yaml")).unwrap();
-        let args = KubeadmArgs {
-            manifest: file.clone(),
-            held: dir.path().join("held"),
-            image: String::new(),
-            arguments: Arguments::default(),
-        };
+        let args = args(dir.path());
         let mut kubeadm = Kubeadm::new(args.clone(), dir.path(), Duration::ZERO);
         assert_eq!(kubeadm.manifest(), ManifestFact::Stock);
 

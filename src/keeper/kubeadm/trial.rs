@@ -22,12 +22,24 @@ pub struct Trial {
     expected: Option<u64>,
     most_connections: u64,
     relay: Option<Status>,
+    is_interrupted: bool,
 }
 
 impl Trial {
     pub fn new(now: Instant, timing: &Timing) -> Self {
-        let deadline = now + timing.trial_start;
-        Self { deadline, patience: None, expected: None, most_connections: 0, relay: None }
+        Self { deadline: now + timing.trial_start, is_interrupted: false, ..Self::interrupted(now) }
+    }
+
+    /// The trial of a keeper that has died. Another start of its timers could repeat for ever.
+    pub fn interrupted(now: Instant) -> Self {
+        Self {
+            deadline: now,
+            patience: None,
+            expected: None,
+            most_connections: 0,
+            relay: None,
+            is_interrupted: true,
+        }
     }
 
     pub fn awaits_etcd(&self) -> bool {
@@ -42,7 +54,8 @@ impl Trial {
         expected: Option<u64>,
         timing: &Timing,
     ) {
-        let patience = timing.trial + took;
+        // If the agent has stopped no etcd, the node has just booted, and its API server with it.
+        let patience = expected.map_or(timing.trial_start, |_| timing.trial + took);
         (self.deadline, self.patience, self.expected) = (now + patience, Some(patience), expected);
     }
 
@@ -69,6 +82,9 @@ impl Trial {
             return None;
         }
         let evidence = match &self.relay {
+            _ if self.is_interrupted => {
+                return Some("the keeper exited during the takeover".into());
+            }
             _ if self.awaits_etcd() => {
                 return Some("the keeper's etcd did not become ready".into());
             }
@@ -152,6 +168,14 @@ mod tests {
         trial.note_relay(now, Some(serving(100)));
         assert!(!trial.has_passed());
         assert!(trial.failure(now + timing.trial_start).unwrap().contains("did not become ready"));
+    }
+
+    #[test]
+    fn an_api_server_that_is_still_starting_gets_as_long_as_etcd() {
+        let (trial, now) = ready(None);
+        assert!(
+            trial.failure(now + secs(249)).is_none() && trial.failure(now + secs(250)).is_some()
+        );
     }
 
     #[test]

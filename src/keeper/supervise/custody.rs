@@ -42,6 +42,7 @@ impl Keeper {
     /// Returns `None` if the keeper is to run the member.
     pub(super) fn settle_custody(&mut self) -> Option<Next> {
         let kubeadm = self.kubeadm.as_mut()?;
+        kubeadm.note_interrupted_trial(&self.file.state);
         let facts = kubeadm.facts(&self.paths, &self.file.state, self.order.as_ref());
         let (custody, names_other_data) =
             (table::decide(&facts), kubeadm.names_other_data(&self.paths));
@@ -226,10 +227,13 @@ impl Keeper {
     }
 
     /// The kubelet needs the API to replace the stand-in, so a member without which there is no
-    /// quorum keeps serving until kubeadm's etcd is there.
+    /// quorum keeps serving until kubeadm's etcd is there. So does one whose takeover has failed,
+    /// because nobody has checked the other members then.
     fn start_private(&self, order: &Order) -> Option<Child> {
         // The list is empty until the first poll after etcd's start has succeeded.
-        let is_needed = self.file.state.known_endpoints.len() <= 2;
+        let state = &self.file.state;
+        let has_failed = state.kubeadm.as_ref().is_some_and(|state| state.failure.is_some());
+        let is_needed = has_failed || state.known_endpoints.len() <= 2;
         let kubeadm = self.kubeadm.as_ref().filter(|_| is_needed)?;
         let start = Start::Data(InitialCheck::Off);
         let flags = kubeadm.flags(order, self.version.as_ref()?, &start, Listeners::Private, 0);

@@ -47,13 +47,8 @@ pub(crate) fn plan(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
         return Some(Plan::wait(WaitFor::Agents));
     }
     let is_release = kubeadm.goal == Goal::Release;
-    // What is wrong with a member that kubeadm's pod runs does not stand in the way of a release.
-    let concerned =
-        || all.iter().map(|own| own.node).filter(|node| !is_release || !node.custody.is_kubeadms());
-    let hold = concerned().find_map(|node| failed(node, kubeadm.goal));
-    if let Some(hold) =
-        hold.or_else(|| refuse_all(concerned().flat_map(findings::of_node).collect()))
-    {
+    let findings = concerned(o, kubeadm).flat_map(findings::of_node).collect();
+    if let Some(hold) = failed(o, members).or_else(|| refuse_all(findings)) {
         return Some(hold);
     }
     if is_release {
@@ -78,15 +73,24 @@ pub(crate) fn plan(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
     Some(busy.unwrap_or_else(|| release(o, kubeadm, members, *own)))
 }
 
+/// The nodes with a seat. What is wrong with a member that kubeadm's pod runs does not stand in the
+/// way of a release.
+fn concerned<'a>(o: &'a Observed, kubeadm: &'a Kubeadm) -> impl Iterator<Item = &'a KubeadmNode> {
+    let seated = o.seats.iter().filter_map(|seat| kubeadm.node(&seat.node));
+    seated.filter(|node| kubeadm.goal != Goal::Release || !node.custody.is_kubeadms())
+}
+
 /// What failed on one node is tried on no other, and not again until the administrator asks.
-fn failed(node: &KubeadmNode, goal: Goal) -> Option<Plan> {
+pub(crate) fn failed(o: &Observed, _: &[ListedMember]) -> Option<Plan> {
+    let kubeadm = o.kubeadm.as_ref()?;
+    let (node, why) =
+        concerned(o, kubeadm).find_map(|node| Some((node, node.failure.as_ref()?)))?;
     let runner = if node.custody.is_kubeadms() { "kubeadm's pod" } else { "the keeper" };
-    let command = if goal == Goal::Release { "release" } else { "adopt" };
+    let command = if kubeadm.goal == Goal::Release { "release" } else { "adopt" };
     let message = format!(
-        "on {}, {}; {runner} runs the member again, and no other member changes hands until you run \
-         `etcd-operator {command} --retry`",
-        node.name,
-        node.failure.as_ref()?
+        "on {}, {why}; the member stays with {runner}, and no other member changes hands until you \
+         run `etcd-operator {command} --retry`",
+        node.name
     );
     Some(Plan::hold(HoldReason::AdoptionFailed, message))
 }
@@ -142,9 +146,14 @@ fn adopt(o: &Observed, kubeadm: &Kubeadm, members: &[ListedMember], own: Own<'_>
         return Plan::wait(WaitFor::MembersPrepared);
     }
     // A keeper of an earlier release would not verify the takeover.
-    let is_current = matches!(own.seat.binary, KeeperBinary::Current | KeeperBinary::Unknown);
-    if let Some(upgrade) = keeper_upgrade::plan(o, members).filter(|_| !is_current) {
-        return upgrade;
+    if !matches!(own.seat.binary, KeeperBinary::Current | KeeperBinary::Unknown) {
+        return keeper_upgrade::plan(o, members).unwrap_or_else(|| {
+            refuse(format!(
+                "the keeper on {} must be upgraded first, which needs all control-plane nodes to be \
+                 ready and not cordoned",
+                own.seat.node
+            ))
+        });
     }
     let node = own.seat.node.clone();
     obstacle(o, kubeadm, members, own)

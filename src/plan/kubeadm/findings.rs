@@ -69,9 +69,10 @@ fn of_member(o: &Observed, node: &KubeadmNode, members: &[ListedMember]) -> Opti
     let at_url = members.iter().find(|member| member.peer_urls.contains(url));
     let member = at_url.or_else(|| members.iter().find(|member| belongs(member, node)));
     if is_down(o, node) {
-        let removal = member.and_then(|member| removal(member, members)).map_or(String::new(), |it| {
-            format!(", or if it is gone for good, run {it}, and delete its Node")
-        });
+        let removal =
+            member.and_then(|member| removal(member, members)).map_or(String::new(), |it| {
+                format!(", or if it is gone for good, run {it}, and delete its Node")
+            });
         return Some(format!("node {name} is not ready; bring it back{removal}"));
     }
     Some(match member {
@@ -100,7 +101,9 @@ fn of_member(o: &Observed, node: &KubeadmNode, members: &[ListedMember]) -> Opti
 fn stray(member: &ListedMember, members: &[ListedMember]) -> String {
     let advice = match removal(member, members) {
         Some(command) => format!("it does not respond, so if it is gone for good, run {command}"),
-        None => "label its node as one, or correct its peer URL with `etcdctl member update`".into(),
+        None => {
+            "label its node as one, or correct its peer URL with `etcdctl member update`".into()
+        }
     };
     let urls = member.peer_urls.join(",");
     format!("etcd lists {} ({urls}), which runs on no control-plane node; {advice}", member.id)

@@ -52,7 +52,7 @@ const STEP_RULES: [StepRule; 27] = [
 ];
 
 /// The step rules of a cluster whose etcd was set up by kubeadm.
-const KUBEADM_RULES: [StepRule; 23] = [
+const KUBEADM_RULES: [StepRule; 24] = [
     Decides(paused),
     Decides(kubeadm::preflight::before_etcd),
     Decides(etcd_unreachable),
@@ -74,6 +74,7 @@ const KUBEADM_RULES: [StepRule; 23] = [
         matches!(reason, HoldReason::NotEnoughNodes | HoldReason::UnknownMember)
     }),
     Decides(kubeadm::custody::in_progress),
+    Defers(kubeadm::custody::failed, |_, _| true),
     Defers(restart::plan, |_, members| members.iter().all(is_healthy)),
     PrefersDeferred(unhealthy_members),
     // From here on, all members are healthy. Defragmentation goes on while kubeadm is awaited.

@@ -75,7 +75,7 @@ async fn repeat(args: &RehearsalArgs) -> Infallible {
                 tracing::error!(%error, file = %file.display(), "cannot write the report");
             }
         }
-        clock::sleep(REPEAT).await;
+        clock::sleep(if failures == 0 { REPEAT } else { RETRY * FAILURES }).await;
     }
 }
 

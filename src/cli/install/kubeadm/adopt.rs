@@ -5,8 +5,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
-use etcd_operator_api::EtcdCluster;
 use etcd_operator_api::cluster::{AdoptionStatus, DEFAULT_CA_SECRET, EtcdClusterSpec, Kubeadm};
+use etcd_operator_api::{EtcdCluster, EtcdClusterStatus};
 use etcd_operator_client::clock;
 use etcd_operator_node::kubeadm::Member;
 use etcd_operator_types::{AdoptionPhase, HoldReason};
@@ -18,7 +18,7 @@ use serde_json::json;
 
 use super::discover::NotKubeadm;
 use super::follow::follow;
-use super::{KubeadmError, discover};
+use super::{KubeadmError, discover, has_failed};
 use crate::install::args::{self, Connection, InstallArgs};
 use crate::install::error::InstallError;
 use crate::install::installed::{CONTROL_PLANE_LABEL, Installed, is_datastore};
@@ -110,10 +110,10 @@ async fn adopt(args: &AdoptArgs) -> Result<(), KubeadmError> {
     }
     let api = Api::namespaced(client, &desired.namespace);
     let cluster = args.request(&api, &desired.cluster, installed.nodes.len()).await?;
-    let is_done = |status: &AdoptionStatus, reason: &str| match status.phase() {
-        // Without a reason, the check's pods have left the nodes.
-        Some(AdoptionPhase::Checked) => args.check && reason.is_empty(),
-        Some(AdoptionPhase::Adopting) => args.check && reason.parse::<HoldReason>().is_err(),
+    let is_done = |status: &AdoptionStatus, all: &EtcdClusterStatus| match status.phase() {
+        // Without a message, the check's pods have left the nodes.
+        Some(AdoptionPhase::Checked) => args.check && all.message.is_empty(),
+        Some(AdoptionPhase::Adopting) => args.check && all.reason.parse::<HoldReason>().is_err(),
         Some(AdoptionPhase::Adopted) => {
             args.check || status.nodes.iter().all(|node| node.state == "Adopted")
         }
@@ -231,9 +231,9 @@ impl AdoptArgs {
             ));
         }
         // A check that has passed is repeated only for a changed spec.
-        let status = existing.as_ref().and_then(|it| it.status.as_ref()?.kubeadm.as_ref());
-        let was_checked = status.and_then(AdoptionStatus::phase) == Some(AdoptionPhase::Checked);
-        let is_new_attempt = self.retry || self.check && was_checked;
+        let status = existing.as_ref().and_then(|it| it.status.clone()).unwrap_or_default();
+        let was_checked = status.kubeadm.and_then(|it| it.phase()) == Some(AdoptionPhase::Checked);
+        let is_new_attempt = self.retry && has_failed(&status.reason) || self.check && was_checked;
         let kubeadm = Kubeadm {
             attempt: earlier
                 .map_or(0, |earlier| earlier.attempt.saturating_add(is_new_attempt.into())),

@@ -17,6 +17,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long the operator must be blocked before the command exits. Short blocks clear by
 /// themselves.
 const BLOCKED_GRACE_PERIOD: Duration = Duration::from_secs(10);
+/// The same for findings, which the nodes report one after the other.
+const FINDINGS_GRACE_PERIOD: Duration = Duration::from_secs(20);
 /// The same while etcd is unreachable, as when its only member restarts.
 const UNREACHABLE_GRACE_PERIOD: Duration = Duration::from_secs(120);
 /// After this time without output, the command says what it is waiting for.
@@ -24,12 +26,12 @@ const NORMAL_WAIT: Duration = Duration::from_secs(20);
 
 const NOT_RECONCILED: &str = "Waiting for the controller to reconcile the EtcdCluster; see its log";
 
-/// Waits until `is_done`, which also gets `status.reason`. API errors are retried, because etcd is being restarted.
+/// Waits until `is_done`, which also gets the whole status. API errors are retried, because etcd is being restarted.
 pub(super) async fn follow(
     api: &Api<EtcdCluster>,
     requested: &EtcdCluster,
     timeout: Duration,
-    is_done: impl Fn(&AdoptionStatus, &str) -> bool,
+    is_done: impl Fn(&AdoptionStatus, &EtcdClusterStatus) -> bool,
 ) -> Result<AdoptionStatus, KubeadmError> {
     let (name, generation) = (requested.name_any(), requested.metadata.generation.unwrap_or(0));
     let mut progress = Progress::new(requested.status.as_ref().and_then(|it| it.kubeadm.clone()));
@@ -43,8 +45,7 @@ pub(super) async fn follow(
                 if status.observed_generation >= generation =>
             {
                 progress.show(&status);
-                if let Some(done) = status.kubeadm.as_ref().filter(|it| is_done(it, &status.reason))
-                {
+                if let Some(done) = status.kubeadm.as_ref().filter(|it| is_done(it, &status)) {
                     return Ok(done.clone());
                 }
                 progress.check_blocked(status)?;
@@ -106,6 +107,7 @@ impl Progress {
         self.blocked = same.or(hold.map(|reason| (reason, clock::instant())));
         let is_blocked = self.blocked.is_some_and(|(reason, since)| match reason {
             HoldReason::EtcdUnreachable => since.elapsed() >= UNREACHABLE_GRACE_PERIOD,
+            HoldReason::AdoptionRefused => since.elapsed() >= FINDINGS_GRACE_PERIOD,
             _ => since.elapsed() >= BLOCKED_GRACE_PERIOD,
         });
         let EtcdClusterStatus { reason, message, .. } = status;

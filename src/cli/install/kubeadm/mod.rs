@@ -53,6 +53,12 @@ impl KubeadmError {
     }
 }
 
+/// Whether `status.reason` says that an attempt has failed. Only then does `--retry` start another,
+/// or running the same command again to follow an attempt would excuse its failure in advance.
+fn has_failed(reason: &str) -> bool {
+    reason.parse() == Ok(HoldReason::AdoptionFailed)
+}
+
 fn run(command: &str, work: impl Future<Output = Result<(), KubeadmError>>) -> ExitCode {
     runtime::run(Threads::Current, async {
         let result = tokio::select! {

@@ -13,9 +13,9 @@ use kube::api::{DeleteParams, Patch, PatchParams};
 use kube::{Api, Client, ResourceExt as _};
 use serde_json::{Value, json};
 
-use super::KubeadmError;
 use super::follow::follow;
 use super::local::LocalArgs;
+use super::{KubeadmError, has_failed};
 use crate::install::args::Connection;
 use crate::install::error::InstallError;
 use crate::install::installed::Installed;
@@ -91,12 +91,12 @@ async fn release_cluster(
     let api = Api::<EtcdCluster>::namespaced(client.clone(), namespace);
     let mut kubeadm = serde_json::Map::from_iter([("release".to_owned(), json!(true))]);
     kubeadm.extend(args.allow_pause.then(|| ("allowPause".to_owned(), json!(true))));
-    kubeadm.extend(args.retry.then(|| ("attempt".to_owned(), json!(attempt + 1))));
+    let is_retry = args.retry && has_failed(text(adopted, "/status/reason").unwrap_or_default());
+    kubeadm.extend(is_retry.then(|| ("attempt".to_owned(), json!(attempt + 1))));
     let patch = Patch::Merge(json!({"spec": {"kubeadm": kubeadm}}));
     let cluster = api.patch(name, &PatchParams::default(), &patch).await;
     let cluster = cluster.map_err(InstallError::api(format!("cannot write EtcdCluster {name}")))?;
-    let is_done =
-        |status: &AdoptionStatus, _: &str| status.phase() == Some(AdoptionPhase::Released);
+    let is_done = |status: &AdoptionStatus, _: &_| status.phase() == Some(AdoptionPhase::Released);
     follow(&api, &cluster, Duration::from_secs(args.timeout), is_done).await?;
     let deleted = api.delete(name, &DeleteParams::default()).await;
     deleted.map_err(InstallError::api(format!("cannot delete EtcdCluster {name}")))?;

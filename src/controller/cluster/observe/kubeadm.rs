@@ -22,7 +22,8 @@ const BACKUP_RETRY: Duration = Duration::from_secs(60);
 pub(crate) fn goal(view: &View) -> Option<Goal> {
     let spec = view.cluster.spec.kubeadm.as_ref()?;
     let is_touched = |member: &EtcdMember| {
-        requested_at(member).is_some() || member.kubeadm_status().is_some_and(|status| status.held)
+        requested_at(member).is_some()
+            || member.kubeadm_status().is_some_and(|it| it.held || !it.failure.is_empty())
     };
     let has_begun =
         phase(view) == Some(AdoptionPhase::Adopted) || view.members.iter().any(is_touched);
@@ -88,10 +89,8 @@ pub(super) fn note_changes(view: &View, state: &mut ClusterState) {
 fn of_node(view: &View, node: &Node) -> KubeadmNode {
     let member = view.member_of(&node.name_any());
     let status = member.and_then(|member| member.kubeadm_status());
-    let is_of_this_attempt = member.is_some_and(|member| {
-        let spec = member.spec.kubeadm.as_ref();
-        requested_at(member).is_some() && spec.is_some_and(|spec| spec.attempt >= attempt(view))
-    });
+    let spec = member.and_then(|member| member.spec.kubeadm.as_ref());
+    let is_of_this_attempt = spec.is_some_and(|spec| spec.attempt >= attempt(view));
     let failure = status.map(|status| status.failure.clone()).filter(|why| !why.is_empty());
     let ip = view.own_ips(node).first().copied();
     KubeadmNode {

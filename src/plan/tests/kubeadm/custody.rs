@@ -44,8 +44,10 @@ fn a_failed_takeover_stops_all_others_for_good_but_not_a_release() {
     let mut o = cluster(&[PREPARED, Custody::Adopted, PREPARED]);
     kubeadm(&mut o).nodes[2].failure = Some("etcd exited".into());
     (kubeadm(&mut o).requested_at, kubeadm(&mut o).backup) = (Some(EPOCH), Backup::None);
-    holds(&o, HoldReason::AdoptionFailed, "on cp3, etcd exited; kubeadm's pod runs");
-    holds(&o, HoldReason::AdoptionFailed, "adopt --retry");
+    holds(&o, HoldReason::AdoptionFailed, "on cp3, etcd exited; the member stays with kubeadm's");
+    let mut still_down = o.clone();
+    member(&mut still_down, 3).health = EtcdHealth::Unknown;
+    holds(&still_down, HoldReason::AdoptionFailed, "adopt --retry");
     kubeadm(&mut o).goal = Goal::Release;
     does(&o, release(2));
     kubeadm(&mut o).nodes[1].failure = Some("its pod did not start".into());
@@ -58,6 +60,9 @@ fn an_idle_keeper_is_upgraded_before_its_takeover_and_after_a_failed_one() {
     o.seats[0].keeper = KeeperView::Waiting { reason: "StoodAside".into() };
     o.seats[0].binary = crate::KeeperBinary::Outdated;
     does(&o, Step::HandOverKeeper { node: name(1) });
+    let mut cordoned = o.clone();
+    cordoned.nodes[0].cordoned = true;
+    holds(&cordoned, HoldReason::AdoptionRefused, "must be upgraded first");
     kubeadm(&mut o).nodes[0].failure = Some("a defect of the keeper".into());
     does(&o, Step::HandOverKeeper { node: name(1) });
 }
