@@ -345,11 +345,12 @@ spec:
                   bootMemberClientEndpoint:
                     description: |-
                       Client URL of boot etcd, the temporary etcd with which the control plane was started,
-                      exactly as it advertises it: `https://<IPv4>:<port>`. Cannot be changed during a pivot.
+                      as it advertises it: `https://<IPv4>:<port>` or `https://[<IPv6>]:<port>`. On dual-stack
+                      nodes, the members get addresses of the same family. Cannot be changed during a pivot.
                     type: string
                     x-kubernetes-validations:
-                    - message: 'spec.selfHosted.bootMemberClientEndpoint: must be https://<IPv4>:<port>; plain http and host names are rejected, because boot etcd must use TLS and DNS may depend on this etcd'
-                      rule: self.matches('^https://[0-9]{1,3}([.][0-9]{1,3}){3}:[0-9]{1,5}$')
+                    - message: 'spec.selfHosted.bootMemberClientEndpoint: must be https://<IPv4>:<port> or https://[<IPv6>]:<port>; plain http and host names are rejected, because boot etcd must use TLS and DNS may depend on this etcd'
+                      rule: self.matches('^https://([0-9]{1,3}([.][0-9]{1,3}){3}|[[][0-9a-fA-F.:]{2,45}[]]):[0-9]{1,5}$')
                   holdBootRemoval:
                     default: false
                     description: Pauses the pivot before the removal of boot etcd while true.
@@ -817,7 +818,7 @@ spec:
           rule: '!has(self.spec.selfHosted) || !has(oldSelf.spec.selfHosted) || self.spec.selfHosted.bootMemberClientEndpoint == oldSelf.spec.selfHosted.bootMemberClientEndpoint || (has(oldSelf.status) && has(oldSelf.status.pivot) && has(oldSelf.status.pivot.bootRemoved))'
         - message: 'spec.firstPort: cannot be changed; the members'' URLs are derived from status.firstPort'
           rule: '!has(self.spec.firstPort) || !has(oldSelf.status) || !has(oldSelf.status.firstPort) || self.spec.firstPort == oldSelf.status.firstPort'
-        - message: 'spec.size: kubeadm owns the members of this cluster; add one with `kubeadm join --control-plane` and remove one with `kubeadm reset`, or with Cluster API scale the KubeadmControlPlane'
+        - message: 'spec.size: kubeadm owns the members of this cluster; add one with `kubeadm join --control-plane`, or with Cluster API scale the KubeadmControlPlane. `kubeadm reset` removes one and erases its data, so use it only while other members exist and all are healthy'
           rule: '!has(self.spec.kubeadm) || self.spec.size == oldSelf.spec.size || (has(oldSelf.status) && has(oldSelf.status.kubeadm) && self.spec.size == oldSelf.status.kubeadm.size)'
     served: true
     storage: true

@@ -17,7 +17,7 @@ use etcd_operator_pki::{self as pki, Ca, Names, PkiError, Usage};
 use etcd_operator_relay::files::{Config, FORMAT, Paths};
 use etcd_operator_relay::process::{self, RelayError, WorkerArgs};
 use etcd_operator_relay::{DEFAULT_PORT, url};
-use etcd_operator_types::url::strict_address;
+use etcd_operator_types::url::{canonical, strict_address};
 
 use crate::output::outln;
 use crate::recover;
@@ -131,9 +131,9 @@ struct Install {
 fn endpoint(text: &str) -> Result<String, &'static str> {
     let url = text.trim_end_matches('/');
     if url.starts_with("https://") && strict_address(url).is_some() {
-        Ok(url.to_owned())
+        Ok(canonical(url))
     } else {
-        Err("expected https://<IP>:<port>")
+        Err("expected https://<IPv4>:<port> or https://[<IPv6>]:<port>")
     }
 }
 

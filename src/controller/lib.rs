@@ -56,6 +56,7 @@ pub async fn run(mut args: ControllerArgs) -> Result<(), ControllerError> {
     let metrics = args.metrics.clone();
     servers.observe(Arc::new(metrics.clone()));
     if let Some(address) = args.metrics_address {
+        let address = metrics::http::in_family_of(address, &servers.urls());
         tokio::spawn(metrics::http::serve(address, metrics.clone()));
     }
     let stuck = OnceLock::new();

@@ -228,20 +228,20 @@ fn entry(mut node: Node) -> (String, Node) {
     (node.name_any(), node)
 }
 
-/// The internal IPs of a Node. IPv4 comes first, because boot etcd uses it.
+/// The internal IPs of a Node, the primary one first. Some cloud providers also list link-local
+/// addresses, which cannot be dialled without an interface.
 pub(crate) fn ips(node: &Node) -> Vec<IpAddr> {
     let addresses = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
     let internal = addresses.filter(|address| address.type_ == "InternalIP");
-    let mut ips: Vec<IpAddr> =
-        internal.filter_map(|address| address.address.parse().ok()).collect();
-    ips.sort_by_key(IpAddr::is_ipv6);
-    ips
+    let is_link_local = |ip: &IpAddr| matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
+    let ips = internal.filter_map(|address| address.address.parse().ok());
+    ips.filter(|ip| !is_link_local(ip)).collect()
 }
 
 /// The address in boot etcd's endpoint.
 pub(crate) fn boot_ip(cluster: &EtcdCluster) -> Option<IpAddr> {
     let endpoint = &cluster.spec.self_hosted.as_ref()?.boot_member_client_endpoint;
-    url::host_and_port(endpoint).filter(|(_, port)| port.is_some())?.0.parse().ok()
+    url::address(endpoint).map(|address| address.ip().to_canonical())
 }
 
 pub(crate) fn readiness(node: &Node) -> Readiness {

@@ -1,11 +1,11 @@
 //! etcd's flags. They are rendered at each start and not stored in the manifest, so they cannot
 //! become stale.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 
 use etcd_operator_etcd::client::Members;
-use etcd_operator_types::url::strict_address;
+use etcd_operator_types::url::{self, strict_address};
 use etcd_operator_types::{EtcdVersion, MemberId, MinorVersion};
 
 use crate::contract::{EtcdSettings, MAX_LEARNERS, Order, Paths};
@@ -180,16 +180,16 @@ pub(crate) fn tuning_flags(etcd: &EtcdSettings) -> Vec<String> {
     flags
 }
 
-/// The node's address, and loopback for clients on the node itself.
+/// The node's address, and loopback for clients on the node itself. An IPv4 member does not listen
+/// on `::1`, which its machine may lack.
 fn listen_clients(client_url: &str) -> String {
-    match strict_address(client_url) {
-        Some(address) if address.ip().is_loopback() && address.ip().to_string() == "127.0.0.1" => {
-            client_url.to_owned()
-        }
-        Some(address) if address.ip().is_unspecified() => client_url.to_owned(),
-        Some(address) => format!("{client_url},https://127.0.0.1:{}", address.port()),
-        None => client_url.to_owned(),
+    let mut urls = vec![client_url.to_owned()];
+    if let Some(own) = strict_address(client_url).filter(|own| !own.ip().is_unspecified()) {
+        let ipv6: Option<IpAddr> = own.is_ipv6().then_some(Ipv6Addr::LOCALHOST.into());
+        let loopback = [Some(Ipv4Addr::LOCALHOST.into()), ipv6].into_iter().flatten();
+        urls.extend(loopback.filter(|ip| own.ip() != *ip).map(|ip| url::https(ip, own.port())));
     }
+    urls.join(",")
 }
 
 /// Loopback for the keeper's readiness check, and the node's address if the metrics are exposed.
@@ -248,6 +248,19 @@ mod tests {
             peer_urls: urls.iter().map(|u| (*u).to_owned()).collect(),
             client_urls: Vec::new(),
             is_learner: false,
+        }
+    }
+
+    #[test]
+    fn only_an_ipv6_member_listens_on_the_loopback_of_both_families() {
+        for (own, more) in [
+            ("10.0.0.1", ",https://127.0.0.1:2379"),
+            ("127.0.0.1", ""),
+            ("[fd00::1]", ",https://127.0.0.1:2379,https://[::1]:2379"),
+            ("[::1]", ",https://127.0.0.1:2379"),
+        ] {
+            let url = format!("https://{own}:2379");
+            assert_eq!(listen_clients(&url), format!("{url}{more}"));
         }
     }
 

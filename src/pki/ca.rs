@@ -1,6 +1,6 @@
 //! Creates a CA, and signs certificates with it.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::{Duration, UNIX_EPOCH};
 
 use etcd_operator_etcd::client::Tls;
@@ -229,10 +229,9 @@ fn leaf(
         for name in names.dns {
             params.subject_alt_names.push(SanType::DnsName(name.as_str().try_into()?));
         }
-        let loopback = SanType::IpAddress(IpAddr::from([127, 0, 0, 1]));
-        if !params.subject_alt_names.contains(&loopback) {
-            params.subject_alt_names.push(loopback);
-        }
+        let loopback = [Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
+        let missing = loopback.into_iter().filter(|ip| !names.ips.contains(ip));
+        params.subject_alt_names.extend(missing.map(SanType::IpAddress));
     }
     params.extended_key_usages = match usage {
         Usage::Client => vec![ExtendedKeyUsagePurpose::ClientAuth],

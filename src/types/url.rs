@@ -23,6 +23,23 @@ pub fn address(url: &str) -> Option<SocketAddr> {
     rest.unwrap_or(url).trim_end_matches('/').parse().ok()
 }
 
+/// A URL of the operator's form as [`https`] writes it, and any other text as it is. An IPv6 address
+/// has many spellings, so URLs from outside pass through here before they are compared.
+#[must_use]
+pub fn canonical(url: &str) -> String {
+    strict_address(url)
+        .map_or_else(|| url.to_owned(), |it| https(it.ip().to_canonical(), it.port()))
+}
+
+/// Whether a URL can be reached only from its own machine.
+#[must_use]
+pub fn is_loopback(url: &str) -> bool {
+    host_and_port(url).is_some_and(|(host, _)| {
+        let ip = host.trim_matches(['[', ']']).parse::<IpAddr>();
+        ip.map_or(host.starts_with("localhost"), |ip| ip.to_canonical().is_loopback())
+    })
+}
+
 /// `host:port` of a URL. Text that is not a URL is returned as it is.
 #[must_use]
 pub fn authority(url: &str) -> String {
@@ -40,6 +57,29 @@ pub fn host_and_port(url: &str) -> Option<(String, Option<u16>)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn all_spellings_of_an_address_have_one_canonical_url() {
+        for (url, expected) in [
+            ("https://[FD00:0:0::0001]:2379", "https://[fd00::1]:2379"),
+            ("https://[::ffff:10.0.0.1]:2379", "https://10.0.0.1:2379"),
+            ("https://10.0.0.1:2379", "https://10.0.0.1:2379"),
+            ("http://10.0.0.1:2379", "http://10.0.0.1:2379"),
+            ("https://etcd.example:2379", "https://etcd.example:2379"),
+        ] {
+            assert_eq!(canonical(url), expected);
+        }
+    }
+
+    #[test]
+    fn loopback_is_recognized_in_both_families_and_by_name() {
+        for host in ["127.0.0.1", "127.0.1.1", "[::1]", "[0:0:0:0:0:0:0:1]", "localhost"] {
+            assert!(is_loopback(&format!("https://{host}:2379")), "{host}");
+        }
+        for host in ["10.127.0.1", "[fd00::1]", "[::11]", "etcd.example"] {
+            assert!(!is_loopback(&format!("https://{host}:2379")), "{host}");
+        }
+    }
 
     #[test]
     fn only_the_strict_form_needs_https_and_nothing_after_the_port() {

@@ -4,6 +4,7 @@
 mod backup;
 mod bed;
 mod bench;
+mod families;
 mod healing;
 mod inputs;
 mod install;

@@ -20,6 +20,10 @@ spec:
         - sourceLabels: [__meta_kubernetes_pod_host_ip]
           targetLabel: __address__
           replacement: "$1:{{ int . }}"
+        - sourceLabels: [__meta_kubernetes_pod_host_ip]
+          regex: "(.*:.*)"
+          targetLabel: __address__
+          replacement: "[$1]:{{ int . }}"
     {{- end }}
 {{- range $cluster, $port := .etcd }}
 ---
@@ -40,6 +44,10 @@ spec:
         - sourceLabels: [__meta_kubernetes_pod_host_ip]
           targetLabel: __address__
           replacement: "$1:{{ int $port }}"
+        - sourceLabels: [__meta_kubernetes_pod_host_ip]
+          regex: "(.*:.*)"
+          targetLabel: __address__
+          replacement: "[$1]:{{ int $port }}"
         - targetLabel: etcd_cluster
           replacement: {{ $cluster | quote }}
 {{- end }}

@@ -3,6 +3,8 @@
 use std::net::SocketAddr;
 use std::path::Path;
 
+use etcd_operator_types::url::canonical;
+
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal, test_kill_process};
 
 use super::command_line::{flag, serves};
@@ -68,7 +70,7 @@ pub(crate) fn api_servers(proc: &Path) -> Vec<Vec<String>> {
         let program = Path::new(arguments.first()?).file_name()?;
         let list = flag(&arguments, "etcd-servers")?;
         (program == "kube-apiserver").then(|| {
-            list.split(',').map(|url| url.trim().trim_end_matches('/').to_owned()).collect()
+            list.split(',').map(|url| canonical(url.trim().trim_end_matches('/'))).collect()
         })
     });
     servers.collect()

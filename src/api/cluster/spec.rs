@@ -52,8 +52,9 @@ use crate::serde_helpers::any_value;
             (has(oldSelf.status) && has(oldSelf.status.kubeadm) && \
             self.spec.size == oldSelf.status.kubeadm.size)")
         .message("spec.size: kubeadm owns the members of this cluster; add one with `kubeadm join \
-                  --control-plane` and remove one with `kubeadm reset`, or with Cluster API scale \
-                  the KubeadmControlPlane"),
+                  --control-plane`, or with Cluster API scale the KubeadmControlPlane. `kubeadm \
+                  reset` removes one and erases its data, so use it only while other members \
+                  exist and all are healthy"),
     printcolumn = r#"{"name":"Size","type":"integer","jsonPath":".spec.size"}"#,
     printcolumn = r#"{"name":"Ready","type":"integer","jsonPath":".status.size"}"#,
     printcolumn = r#"{"name":"Version","type":"string","jsonPath":".status.currentVersion"}"#,
@@ -281,12 +282,13 @@ pub fn default_version() -> String {
 #[serde(rename_all = "camelCase")]
 pub struct SelfHosted {
     /// Client URL of boot etcd, the temporary etcd with which the control plane was started,
-    /// exactly as it advertises it: `https://<IPv4>:<port>`. Cannot be changed during a pivot.
+    /// as it advertises it: `https://<IPv4>:<port>` or `https://[<IPv6>]:<port>`. On dual-stack
+    /// nodes, the members get addresses of the same family. Cannot be changed during a pivot.
     #[x_kube(validation = Rule::new(
-        "self.matches('^https://[0-9]{1,3}([.][0-9]{1,3}){3}:[0-9]{1,5}$')")
-        .message("spec.selfHosted.bootMemberClientEndpoint: must be https://<IPv4>:<port>; plain \
-                  http and host names are rejected, because boot etcd must use TLS and DNS may \
-                  depend on this etcd"))]
+        "self.matches('^https://([0-9]{1,3}([.][0-9]{1,3}){3}|[[][0-9a-fA-F.:]{2,45}[]]):[0-9]{1,5}$')")
+        .message("spec.selfHosted.bootMemberClientEndpoint: must be https://<IPv4>:<port> or \
+                  https://[<IPv6>]:<port>; plain http and host names are rejected, because boot \
+                  etcd must use TLS and DNS may depend on this etcd"))]
     pub boot_member_client_endpoint: String,
     /// Keeps boot etcd as a permanent member of the cluster.
     #[serde(default)]

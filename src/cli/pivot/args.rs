@@ -100,8 +100,8 @@ impl PivotArgs {
             && strict_address(endpoint).is_none()
         {
             return usage(format!(
-                "--boot-endpoint {endpoint:?}: must be https://<IP>:<port>; plain HTTP and host \
-                 names are not supported"
+                "--boot-endpoint {endpoint:?}: must be https://<IP>:<port>, with an IPv6 address \
+                 in brackets; plain HTTP and host names are not supported"
             ));
         }
         Ok(())

@@ -7,6 +7,7 @@ use etcd_operator_api::cluster::{
 };
 use etcd_operator_api::member::{EtcdMember, Role, boot_name};
 use etcd_operator_types::names::CLUSTER_LABEL;
+use etcd_operator_types::url::canonical;
 use kube::api::{DeleteParams, ListParams, ObjectMeta, Patch, PatchParams, PostParams};
 use kube::{Api, Client, ResourceExt};
 use serde_json::json;
@@ -100,7 +101,7 @@ fn check_adoptable<'a>(
     let new_endpoint = args
         .boot_endpoint
         .as_ref()
-        .filter(|endpoint| **endpoint != hosted.boot_member_client_endpoint);
+        .filter(|endpoint| canonical(endpoint) != canonical(&hosted.boot_member_client_endpoint));
     let is_removed = is_boot_removed(found);
     if let Some(endpoint) = new_endpoint
         && !(is_removed && args.restored)

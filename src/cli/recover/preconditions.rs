@@ -97,7 +97,9 @@ fn check_all_listed(report: &Report, gone: &[String], voters: usize) -> Result<(
     let without_scheme = |text: &str| text.trim_start_matches("https://").to_owned();
     let address = |text: &str| strict_address(&format!("https://{}", without_scheme(text)));
     let ip = |text: &str| {
-        address(text).map_or_else(|| without_scheme(text), |address| address.ip().to_string())
+        let bare = || text.trim_matches(['[', ']']).parse().ok();
+        let ip = address(text).map(|address| address.ip()).or_else(bare);
+        ip.map_or_else(|| without_scheme(text), |ip| ip.to_string())
     };
     let port = |text: &str| address(text).map(|address| address.port());
     let own = ip(&report.own_endpoint);
@@ -108,7 +110,11 @@ fn check_all_listed(report: &Report, gone: &[String], voters: usize) -> Result<(
     };
     let listed: BTreeSet<String> = gone
         .iter()
-        .map(|gone| if is_colocated(gone) { without_scheme(gone) } else { ip(gone) })
+        .map(|gone| {
+            address(gone)
+                .filter(|_| is_colocated(gone))
+                .map_or_else(|| ip(gone), |it| it.to_string())
+        })
         .filter(|gone| *gone != own)
         .collect();
     let unlisted: Vec<String> = report
@@ -166,6 +172,21 @@ mod tests {
                 && why.contains("addresses-changed.md"),
             "{why}"
         );
+    }
+
+    #[test]
+    fn an_ipv6_member_may_be_listed_in_any_spelling_and_counts_once() {
+        let all = Report {
+            own_endpoint: "https://[fd00::1]:2379".into(),
+            ..report(&["https://[fd00::1]:2379", "https://[fd00::2]:2379"])
+        };
+        let spellings =
+            ["fd00::2", "FD00:0::02", "[fd00::2]", "[fd00:0::2]:2379", "https://[fd00::2]:2379"]
+                .map(str::to_owned);
+        for gone in spellings.chunks(1) {
+            check_all_listed(&all, gone, 2).unwrap();
+        }
+        check_all_listed(&all, &[&spellings[..], &["fd00:0::1".into()]].concat(), 3).unwrap_err();
     }
 
     #[test]

@@ -60,7 +60,7 @@ fn serves_at(cluster: &EtcdCluster, endpoints: &[String]) -> bool {
         let mut labels = authority.split(':').next().unwrap_or_default().split('.');
         let is_service =
             labels.next() == Some(&service) && labels.next().is_none_or(|label| label == namespace);
-        is_service || members.contains(&format!("https://{authority}"))
+        is_service || members.contains(&url::canonical(&format!("https://{authority}")))
     })
 }
 

@@ -140,8 +140,9 @@ impl View {
         self.is_away(name) || self.is_cordoned(name)
     }
 
-    /// A Node's addresses, without those that another eligible Node claims. What other Nodes claim
-    /// does not count, because a worker's kubelet can report anything.
+    /// A Node's addresses, those of the cluster's IP family first, without those that another
+    /// eligible Node claims. What other Nodes claim does not count, because a worker's kubelet can
+    /// report anything.
     pub(crate) fn own_ips(&self, node: &Node) -> Vec<IpAddr> {
         if self.is_kubeadm() {
             // kubeadm uses the API server's address, which need not be one of the Node's.
@@ -150,12 +151,32 @@ impl View {
         }
         let others = self.nodes.iter().filter(|other| other.metadata.name != node.metadata.name);
         let claimed: Vec<IpAddr> = others.flat_map(ips).collect();
-        ips(node).into_iter().filter(|ip| !claimed.contains(ip)).collect()
+        let mut own: Vec<_> = ips(node).into_iter().filter(|ip| !claimed.contains(ip)).collect();
+        let is_ipv6 = self.is_ipv6();
+        own.sort_by_key(|ip| ip.is_ipv6() != is_ipv6);
+        own
+    }
+
+    /// Whether new members prefer IPv6. They follow the existing members, or else boot etcd, or
+    /// else the Nodes' primary addresses, whose family a Service has by default.
+    fn is_ipv6(&self) -> bool {
+        let orders = self.members.iter().filter_map(|member| member.seated_order());
+        let seats = orders.filter_map(|order| Some(url::address(&order.peer_url)?.ip()));
+        let primary = self.nodes.iter().filter_map(|node| ips(node).first().copied());
+        let examples: [Vec<IpAddr>; 3] =
+            [seats.collect(), Vec::from_iter(nodes::boot_ip(&self.cluster)), primary.collect()];
+        let first = examples.iter().find(|ips| !ips.is_empty());
+        first.is_some_and(|ips| ips.iter().all(IpAddr::is_ipv6))
     }
 
     /// The address that a new member on this eligible Node would have.
     pub(crate) fn member_ip(&self, name: &str) -> Option<IpAddr> {
         self.own_ips(self.eligible_node(name)?).first().copied()
+    }
+
+    /// The client URLs that new members on the eligible Nodes would have.
+    pub(crate) fn possible_client_urls(&self) -> impl Iterator<Item = String> {
+        self.nodes.iter().filter_map(|node| self.client_urls(node).into_iter().next())
     }
 
     /// The URLs at which a member on this Node would serve clients.
@@ -324,10 +345,8 @@ impl View {
     pub(crate) fn ready_voters(&self) -> Vec<String> {
         let voters =
             self.listed().iter().filter(|member| !member.is_learner && member.is_healthy());
-        let mut urls: Vec<String> = voters
-            .filter_map(|member| member.client_urls.iter().find(|url| !url.contains("//127.")))
-            .cloned()
-            .collect();
+        let mut urls: Vec<String> =
+            voters.filter_map(Listed::remote_client_url).map(str::to_owned).collect();
         urls.sort();
         if urls.is_empty() { self.status.endpoints.clone() } else { urls }
     }
@@ -341,8 +360,58 @@ pub(crate) fn seat_port(members: &[EtcdMember]) -> Option<u16> {
 
 #[cfg(test)]
 mod tests {
-    use crate::cluster::testing::{answer, listed, reading, view};
+    use etcd_operator_etcd::client::Member;
+    use etcd_operator_types::MemberId;
+    use serde_json::json;
+
+    use crate::cluster::testing::{answer, cluster, listed, node, reading, seated, view};
     use crate::state::Listed;
+
+    #[test]
+    fn a_new_member_follows_the_members_then_boot_etcd_then_the_nodes_in_its_ip_family() {
+        let (v4, v6) = ("10.0.0.2", "fd00::2");
+        let (at_v4, at_v6) = (Some("https://10.0.0.1:2380"), Some("https://[fd00::1]:2380"));
+        for (seat, boot, of_node, expected) in [
+            (None, None, &[v4, v6][..], v4),
+            (None, None, &[v6, v4], v6),
+            (None, None, &["fe80::2", v4], v4),
+            (None, at_v4, &[v6, v4], v4),
+            (None, at_v6, &[v4, v6], v6),
+            (None, at_v6, &[v4], v4),
+            (at_v4, None, &[v6, v4], v4),
+            (at_v4, at_v6, &[v6, v4], v4),
+            (at_v6, at_v4, &[v4, v6], v6),
+        ] {
+            let mut view = view(vec![node("cp2", of_node)]);
+            let hosted = boot.map(|url| json!({"bootMemberClientEndpoint": url}));
+            view.cluster = cluster(json!({"selfHosted": hosted}));
+            view.members.extend(seat.map(|url| {
+                let mut member = seated("etcd", json!({}));
+                member.spec.seat.as_mut().unwrap().order.peer_url = url.into();
+                member
+            }));
+            let case = format!("{seat:?} {boot:?} {of_node:?}");
+            assert_eq!(view.member_ip("cp2"), expected.parse().ok(), "{case}");
+        }
+    }
+
+    #[test]
+    fn boot_etcd_is_found_and_published_however_it_spells_its_ipv6_address() {
+        let endpoint = "https://[fd00::9]:12379";
+        let mut view = view(Vec::new());
+        view.cluster = cluster(json!({"selfHosted": {"bootMemberClientEndpoint": endpoint}}));
+        let boot = Member {
+            id: MemberId(9),
+            name: "boot".into(),
+            peer_urls: Vec::new(),
+            client_urls: vec!["https://[::1]:12379".into(), "https://[FD00:0::09]:12379".into()],
+            is_learner: false,
+        };
+        view.etcd = reading(vec![Listed::new(boot, Some(answer()))]);
+        assert_eq!(view.boot_id(), Some(MemberId(9)));
+        assert_eq!(view.ready_voters(), [endpoint]);
+        assert_eq!(crate::nodes::boot_ip(&view.cluster), "fd00::9".parse().ok());
+    }
 
     #[test]
     fn only_healthy_voters_are_published_and_the_list_is_never_emptied() {

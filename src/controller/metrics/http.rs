@@ -1,7 +1,7 @@
 //! Serves `/metrics`, `/livez` and `/readyz`. They hold no secrets and use plain HTTP, so that a
 //! scraper needs no etcd certificate.
 
-use std::net::SocketAddr;
+use std::net::{Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use axum::Router;
@@ -9,6 +9,7 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use etcd_operator_client::clock;
+use etcd_operator_types::url;
 use tokio::net::TcpListener;
 
 use super::Metrics;
@@ -17,6 +18,17 @@ use super::health::Unhealthy;
 /// How many consecutive ports are tried, because replicas on the same node share its network.
 const PORTS: u16 = 4;
 const WATCHDOG_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Makes a wildcard address include IPv6 if an API server is reached over it, because the node is
+/// then scraped over it too. Elsewhere a firewall may not cover IPv6.
+#[must_use]
+pub fn in_family_of(mut address: SocketAddr, api_servers: &[String]) -> SocketAddr {
+    let is_ipv6 = |it: &String| url::authority(it).starts_with('[');
+    if address.ip().is_unspecified() && api_servers.iter().any(is_ipv6) {
+        address.set_ip(Ipv6Addr::UNSPECIFIED.into());
+    }
+    address
+}
 
 /// Serves until the future is dropped. If no port is free, the controller runs without metrics.
 pub async fn serve(address: SocketAddr, metrics: Metrics) {
@@ -91,6 +103,20 @@ mod tests {
         let mut response = String::new();
         stream.read_to_string(&mut response).await.unwrap();
         response
+    }
+
+    #[test]
+    fn the_wildcard_address_includes_ipv6_only_in_a_cluster_that_uses_it() {
+        for (given, server, expected) in [
+            ("0.0.0.0:1", "https://10.0.0.1:6443", "0.0.0.0:1"),
+            ("0.0.0.0:1", "https://api.example", "0.0.0.0:1"),
+            ("0.0.0.0:1", "https://[fd00::1]", "[::]:1"),
+            ("[::]:1", "https://10.0.0.1:6443", "[::]:1"),
+            ("127.0.0.1:1", "https://[fd00::1]:6443", "127.0.0.1:1"),
+        ] {
+            let address = in_family_of(given.parse().unwrap(), &[server.into()]);
+            assert_eq!(address.to_string(), expected, "{given} with {server}");
+        }
     }
 
     #[tokio::test]

@@ -1,7 +1,7 @@
 //! What etcd reports in one reconcile.
 
 use etcd_operator_etcd::client::{Member, MemberStatus};
-use etcd_operator_types::{ClusterId, MemberId};
+use etcd_operator_types::{ClusterId, MemberId, url};
 
 /// A linearizable member list, with the status of each member.
 #[derive(Clone, Debug)]
@@ -19,7 +19,7 @@ impl Reading {
     }
 }
 
-/// An entry of the member list.
+/// An entry of the member list, with canonical URLs.
 #[derive(Clone, Debug)]
 pub(crate) struct Listed {
     pub(crate) id: MemberId,
@@ -34,11 +34,18 @@ pub(crate) struct Listed {
 impl Listed {
     pub(crate) fn new(member: Member, status: Option<MemberStatus>) -> Self {
         let Member { id, name, peer_urls, client_urls, is_learner } = member;
+        let [peer_urls, client_urls] =
+            [peer_urls, client_urls].map(|urls| urls.iter().map(|it| url::canonical(it)).collect());
         Self { id, name, peer_urls, client_urls, is_learner, status }
     }
 
     pub(crate) fn client_url(&self) -> Option<&str> {
         self.client_urls.first().map(String::as_str)
+    }
+
+    /// The first client URL that other machines can reach.
+    pub(crate) fn remote_client_url(&self) -> Option<&str> {
+        self.client_urls.iter().map(String::as_str).find(|it| !url::is_loopback(it))
     }
 
     pub(crate) fn responds(&self) -> bool {

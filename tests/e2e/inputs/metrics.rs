@@ -79,6 +79,7 @@ fn job(fixture: &Fixture, monitor: &Value) -> Value {
         spec["podMetricsEndpoints"][0]["relabelings"].as_array().unwrap().iter().map(|rule| {
             json!({
                 "source_labels": rule["sourceLabels"],
+                "regex": rule["regex"].as_str().unwrap_or("(.*)"),
                 "target_label": rule["targetLabel"],
                 "replacement": rule["replacement"],
             })

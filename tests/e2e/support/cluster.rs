@@ -1,6 +1,7 @@
 //! Reads and changes the EtcdCluster and the operator through the Kubernetes API.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -69,7 +70,7 @@ impl Fixture {
         });
         self.until("Service kubernetes names API servers that answer", limit, || {
             let slice = list(&["endpointslice", "kubernetes", "-n", "default"]);
-            let port = &slice["ports"][0]["port"];
+            let port = serde_json::from_value(slice["ports"][0]["port"].clone()).unwrap_or(0);
             let addresses: Vec<Value> = slice["endpoints"]
                 .as_array()
                 .into_iter()
@@ -77,8 +78,8 @@ impl Fixture {
                 .map(|e| e["addresses"][0].clone())
                 .collect();
             let answers = |address: &Value| {
-                let server =
-                    format!("--server=https://{}:{port}", address.as_str().unwrap_or_default());
+                let ip = address.as_str().unwrap().parse().unwrap();
+                let server = format!("--server=https://{}", SocketAddr::new(ip, port));
                 self.bed.kubectl(&["get", "--raw=/readyz", "--request-timeout=3s", &server]).is_ok()
             };
             !addresses.is_empty() && addresses.iter().all(answers)

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use etcd_operator_bed::faults::{self, Process};
 use etcd_operator_bed::{
-    ApiServerEtcd, Bed, Installer, Layout, Operator, Options, TestBed, binaries, down,
+    ApiServerEtcd, Bed, Family, Installer, Layout, Operator, Options, TestBed, binaries, down,
     wait_for_lock,
 };
 use sha2::{Digest, Sha256};
@@ -125,6 +125,12 @@ impl Fixture {
     #[must_use]
     pub fn kubeadm_of(kubernetes: &str, nodes: u8) -> Self {
         Self::kubeadm_with(&Options { kubernetes: kubernetes.into(), ..by_kubeadm(nodes) })
+    }
+
+    /// Like [`Self::kubeadm`], with these IP families.
+    #[must_use]
+    pub fn kubeadm_in(family: Family, nodes: u8) -> Self {
+        Self::kubeadm_with(&Options { family, ..by_kubeadm(nodes) })
     }
 
     /// Like [`Self::kubeadm`], with ECDSA keys in another directory, and a small quota.

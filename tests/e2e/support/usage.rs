@@ -58,9 +58,9 @@ pub fn resource_usage(nodes: &[Node]) -> BTreeMap<String, (f64, f64)> {
 /// The leading controller's `/metrics`, or nothing if there is no leader.
 #[must_use]
 pub fn leader_metrics(nodes: &[Node]) -> String {
-    let all = nodes.iter().flat_map(|node| (23_791..23_795).map(move |port| (node.ip(), port)));
+    let all = nodes.iter().flat_map(|node| (23_791..23_795).map(move |port| node.url(port)));
     let leads = |text: &String| text.lines().any(|line| line == "etcd_operator_leading 1");
-    all.filter_map(|(ip, port)| get(&format!("{ip}:{port}"), "/metrics"))
+    all.filter_map(|url| get(url.trim_start_matches("https://"), "/metrics"))
         .find(leads)
         .unwrap_or_default()
 }

@@ -22,6 +22,8 @@ pub fn valid_clusters_are_accepted(api: &Api) {
 
     every_coreos_field_is_accepted(api);
     api.create(&cluster("defaults", self_hosted(BOOT_ENDPOINT)));
+    let ipv6 = cluster("ipv6", self_hosted("https://[FD00:0::a]:12379"));
+    api.ok(&["create", "--dry-run=server", "-f", "-"], Some(&ipv6));
     let mut tuned = self_hosted(BOOT_ENDPOINT);
     tuned["etcd"] = json!({
         "quotaBackendBytes": 4_i64 << 30,
@@ -200,7 +202,9 @@ fn invalid_extra_args() -> Vec<Rejection> {
 
 fn invalid_addresses_and_names() -> Vec<Rejection> {
     vec![
-        ("http", self_hosted("http://10.0.0.1:12379"), "must be https://<IPv4>:<port>; plain http"),
+        ("http", self_hosted("http://10.0.0.1:12379"), "; plain http and host names are rejected"),
+        ("no-brackets", self_hosted("https://fd00::1:12379"), "or https://[<IPv6>]:<port>"),
+        ("zone", self_hosted("https://[fe80::1%eth0]:12379"), "or https://[<IPv6>]:<port>"),
         ("name", self_hosted("https://boot.example:12379"), "must be https://<IPv4>:<port>"),
         ("path", self_hosted("https://10.0.0.1:12379/../../x"), "must be https://<IPv4>:<port>"),
         (

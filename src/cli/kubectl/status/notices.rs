@@ -9,6 +9,7 @@ use etcd_operator_api::relay::RelayStatus;
 use etcd_operator_api::{EtcdBackup, EtcdCluster};
 use etcd_operator_controller::BackupReason;
 use etcd_operator_types::Timestamp;
+use etcd_operator_types::url::canonical;
 use kube::ResourceExt as _;
 use serde::Serialize;
 
@@ -83,8 +84,8 @@ pub(super) fn api_servers(
     members: &[EtcdMember],
 ) -> Vec<Notice> {
     let Some(hosted) = &cluster.spec.self_hosted else { return Vec::new() };
-    let published =
-        status.endpoints.iter().filter(|url| **url != hosted.boot_member_client_endpoint);
+    let boot = canonical(&hosted.boot_member_client_endpoint);
+    let published = status.endpoints.iter().filter(|url| **url != boot);
     let mut notices = Vec::new();
     for member in
         members.iter().filter(|member| member.spec.role != Role::Boot && !member.spec.node_gone)

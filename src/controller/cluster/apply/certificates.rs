@@ -186,7 +186,9 @@ mod tests {
         for cert in [second.peer.as_ref().unwrap(), second.server.as_ref().unwrap()] {
             assert!(pki::covers(cert, &ips(&["10.0.0.1", "fd00::1"])));
         }
+        assert!(pki::covers(second.server.as_ref().unwrap(), &ips(&["127.0.0.1", "::1"])));
         assert_eq!(sign(both()), None);
+        assert_eq!(sign(vec![node("cp1", &["fd00::1", "10.0.0.1"])]), None);
         let virtual_ip = vec![
             node("cp1", &["10.0.0.1", "10.0.0.100"]),
             node("cp2", &["10.0.0.2", "10.0.0.100"]),

@@ -17,7 +17,7 @@ use etcd_operator_types::{MemberId, url};
 use super::etcd::{Applied, StepResult, applied, voter_urls};
 use crate::cluster::view::View;
 use crate::error::ControllerError;
-use crate::state::Connections;
+use crate::state::{Connections, Listed};
 
 /// How long the signal may take after it was requested.
 pub(super) const SIGNAL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -50,9 +50,7 @@ impl Leaving {
     ) -> Result<Self, ControllerError> {
         view.reading()?;
         let others = connections.clients(&voter_urls(view, Some(id))).await?;
-        let url = view
-            .by_id(id)
-            .and_then(|member| member.client_urls.iter().find(|url| !url.contains("127.0.0.1")));
+        let url = view.by_id(id).and_then(Listed::remote_client_url);
         let (url, address) = url
             .and_then(|url| Some((url, url::address(url)?)))
             .ok_or(ControllerError::NoClientAddress(id))?;

@@ -13,7 +13,6 @@ use crate::cluster::observe::preflight::participants;
 use crate::cluster::view::View;
 use crate::context::Context;
 use crate::error::ControllerError;
-use crate::nodes::ips;
 use crate::objects::{Request, members};
 use crate::state::{ClusterState, PreflightRun};
 
@@ -50,11 +49,8 @@ async fn request(
         .map_or_else(|| Request::Preflight.id(view.now), str::to_owned);
     let common = common_spec(view, id.clone());
     for member in participants(view).collect::<Vec<_>>() {
-        let node =
-            view.eligible_node(&member.spec.node_name).filter(|_| member.spec.role != Role::Boot);
-        let ports = node
-            .and_then(|node| Some(addresses(view.ports(), *ips(node).first()?)))
-            .unwrap_or_default();
+        let ip = view.member_ip(&member.spec.node_name).filter(|_| member.spec.role != Role::Boot);
+        let ports = ip.map(|ip| addresses(view.ports(), ip)).unwrap_or_default();
         let edit = |spec: &mut EtcdMemberSpec| {
             spec.nonce.clone_from(&id);
             spec.preflight = Some(PreflightSpec { ports: ports.clone(), ..common.clone() });
@@ -69,10 +65,6 @@ async fn request(
 fn common_spec(view: &View, id: String) -> PreflightSpec {
     let boot = view.listed().first();
     let boot_peers = boot.iter().flat_map(|boot| &boot.peer_urls).map(String::as_str);
-    let seats = view
-        .nodes
-        .iter()
-        .filter_map(|node| Some(url::https(*ips(node).first()?, view.ports().client)));
     // A standalone cluster shares its disks with the datastore, and must not be able to fill them.
     let need_bytes = if view.is_standalone() {
         Some(desired::settings(view).quota_backend_bytes)
@@ -84,7 +76,7 @@ fn common_spec(view: &View, id: String) -> PreflightSpec {
         id,
         image: Some(desired::pod(view).image),
         need_bytes,
-        seats: seats.take(ENTRIES).collect(),
+        seats: view.possible_client_urls().take(ENTRIES).collect(),
         ports: Vec::new(),
         reach: view.boot_endpoint().into_iter().chain(boot_peers).map(url::authority).collect(),
     }

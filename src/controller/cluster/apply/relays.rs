@@ -13,7 +13,6 @@ use crate::cluster::observe::relays;
 use crate::cluster::view::View;
 use crate::context::Context;
 use crate::error::ControllerError;
-use crate::nodes::ips;
 use crate::objects::{MemberExt as _, members};
 use crate::state::Listed;
 
@@ -51,10 +50,7 @@ fn common_spec(view: &View, port: u16) -> Option<RelaySpec> {
     let cluster_id =
         view.status.cluster_id.clone().filter(|id| *id == reading.cluster_id.to_string())?;
     let listed = reading.members.iter().flat_map(|member| member.client_urls.iter().cloned());
-    let possible = view
-        .nodes
-        .iter()
-        .filter_map(|node| Some(url::https(*ips(node).first()?, view.ports().client)));
+    let possible = view.possible_client_urls();
     // After a recovery, the node's own member may have an address that is not listed anywhere.
     // On a kubeadm node, the relay itself has the client port on loopback.
     let own_port = if view.is_kubeadm() { view.ports().client_http } else { view.ports().client };

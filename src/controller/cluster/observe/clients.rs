@@ -12,7 +12,7 @@ use crate::objects::MemberExt as _;
 use crate::state::PivotAttempt;
 
 /// etcd's gateway connects to its own server once for each client URL (`embed/serve.go`), from the
-/// listener's IP. There are two, for the node's IP and for loopback.
+/// listener's IP. There are two, for the node's IP and for loopback. An IPv6 member has a third, `::1`.
 const GATEWAY_CONNECTIONS: i64 = 2;
 /// So many loopback connections may be the gateway's and probes'. An API server has one for each
 /// resource.
@@ -130,15 +130,18 @@ fn foreign_connections(view: &View) -> Counts {
 
 /// Counts loopback clients as the listener's node, and leaves out etcd's connections to itself.
 fn attribute_loopback(view: &View, listener: &str, counts: &mut Counts) {
-    let ip = first_ip(view, listener.rsplit_once(':').map_or("", |(ip, _)| ip));
-    let Some(remotes) = counts.get_mut(listener) else { return };
+    let (Some(address), Some(remotes)) = (url::address(listener), counts.get_mut(listener)) else {
+        return;
+    };
+    let ip = first_ip(view, &address.ip().to_string());
+    let is_member = view.boot_endpoint().and_then(url::address) != Some(address);
     let over_loopback =
         remotes.remove("127.0.0.1").unwrap_or(0) + remotes.remove("::1").unwrap_or(0);
     if over_loopback > FEW_OVER_LOOPBACK {
         *remotes.entry(ip.clone()).or_default() += over_loopback;
     }
     if let Some(count) = remotes.get_mut(&ip) {
-        *count -= GATEWAY_CONNECTIONS;
+        *count -= GATEWAY_CONNECTIONS + i64::from(is_member && address.is_ipv6());
     }
 }
 
@@ -147,4 +150,26 @@ fn first_ip(view: &View, ip: &str) -> String {
     let of_node =
         view.all_nodes.iter().map(ips).find(|all| all.iter().any(|own| own.to_string() == ip));
     of_node.and_then(|all| all.first().map(ToString::to_string)).unwrap_or_else(|| ip.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::cluster::testing::{cluster, node, view};
+
+    #[test]
+    fn loopback_clients_of_an_ipv6_listener_are_its_nodes_and_the_gateway_is_no_client() {
+        let (boot, member) = ("[fd00::1]:12379", "[fd00::1]:2379");
+        let mut view = view(vec![node("cp1", &["10.0.0.1", "fd00::1"])]);
+        let endpoint = format!("https://{boot}");
+        view.cluster = cluster(json!({"selfHosted": {"bootMemberClientEndpoint": endpoint}}));
+        for (listener, of_gateway) in [(boot, 2), (member, 3)] {
+            let remotes = [("10.0.0.1".into(), of_gateway), ("::1".into(), 90)];
+            let mut counts = Counts::from([(listener.into(), remotes.into())]);
+            attribute_loopback(&view, listener, &mut counts);
+            assert_eq!(counts[listener], [("10.0.0.1".into(), 90)].into(), "{listener}");
+        }
+    }
 }

@@ -30,6 +30,7 @@ use etcd_operator_api::{EtcdCluster, EtcdMember};
 use etcd_operator_client::clock;
 use etcd_operator_plan::membership::numbering;
 use etcd_operator_plan::{Gate, Observed, Spec};
+use etcd_operator_types::url::canonical;
 use etcd_operator_types::{EtcdVersion, NodeName, names};
 use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt as _;
@@ -51,7 +52,10 @@ pub(super) async fn view(
 ) -> Result<Option<View>, ControllerError> {
     let cluster =
         context.clusters().get_opt(name).await.map_err(api_error("reading the EtcdCluster"))?;
-    let Some(cluster) = cluster else { return Ok(None) };
+    let Some(mut cluster) = cluster else { return Ok(None) };
+    if let Some(hosted) = &mut cluster.spec.self_hosted {
+        hosted.boot_member_client_endpoint = canonical(&hosted.boot_member_client_endpoint);
+    }
     let mut view = objects(context, cluster, state).await?;
     view.etcd = etcd::read(&view, state, context.args.roll_out.settle).await.map_err(Arc::new);
     if let Err(error) = recovery::recall(&mut view, &mut state.connections).await {

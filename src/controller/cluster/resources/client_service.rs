@@ -3,7 +3,7 @@
 //! them.
 
 use std::fmt::Debug;
-use std::net::SocketAddr;
+use std::net::IpAddr;
 
 use etcd_operator_pki::{self as pki, Ca};
 use etcd_operator_types::names::CLUSTER_LABEL;
@@ -40,9 +40,15 @@ pub(super) async fn apply(
     {
         return Ok(());
     }
-    upsert(context, view, |existing| secret(view, ca, existing)).await?;
-    upsert(context, view, |_| Ok(Some(service(view)))).await?;
-    upsert(context, view, |_| Ok(Some(slice(view, &urls)))).await?;
+    let name = client_name(view);
+    upsert(context, view, &name, |existing| secret(view, ca, existing)).await?;
+    upsert(context, view, &name, |_| Ok(Some(service(view)))).await?;
+    for slice in slices(view, &urls) {
+        // An empty slice is not created, but one that exists loses its last member.
+        let (name, is_used) = (slice.name_any(), !slice.endpoints.is_empty());
+        let build = |existing: Option<_>| Ok((is_used || existing.is_some()).then_some(slice));
+        upsert(context, view, &name, build).await?;
+    }
     published.service = Some(Applied { value: wanted, at: view.now });
     Ok(())
 }
@@ -52,20 +58,24 @@ pub(super) async fn apply(
 async fn upsert<K>(
     context: &Context,
     view: &View,
+    name: &str,
     build: impl FnOnce(Option<K>) -> Result<Option<K>, ControllerError>,
 ) -> Result<(), ControllerError>
 where
     K: Resource<DynamicType = (), Scope = NamespaceResourceScope>,
     K: Clone + Debug + DeserializeOwned + Serialize,
 {
-    let (api, name) = (context.api::<K>(), client_name(view));
+    let api = context.api::<K>();
     let existing =
-        api.get_opt(&name).await.map_err(api_error("reading the cluster's client resources"))?;
+        api.get_opt(name).await.map_err(api_error("reading the cluster's client resources"))?;
     if existing.as_ref().is_some_and(|object| !belongs_to(object, &view.name())) {
-        return Err(ControllerError::ForeignObject { kind: K::kind(&()).into(), name });
+        return Err(ControllerError::ForeignObject {
+            kind: K::kind(&()).into(),
+            name: name.into(),
+        });
     }
     let Some(object) = build(existing)? else { return Ok(()) };
-    let applied = api.patch(&object.name_any(), &apply_params(), &Patch::Apply(&object)).await;
+    let applied = api.patch(name, &apply_params(), &Patch::Apply(&object)).await;
     applied.map(drop).map_err(api_error("applying the cluster's client resources"))
 }
 
@@ -99,27 +109,28 @@ fn service(view: &View) -> Service {
     }
 }
 
-fn slice(view: &View, urls: &[String]) -> EndpointSlice {
-    let addresses: Vec<String> = urls
-        .iter()
-        .filter_map(|url| url::address(url))
-        .filter(SocketAddr::is_ipv4)
-        .map(|address| address.ip().to_string())
-        .collect();
+/// A slice has one IP family, which cannot be changed.
+fn slices(view: &View, urls: &[String]) -> [EndpointSlice; 2] {
+    let ips = urls.iter().filter_map(|url| Some(url::address(url)?.ip()));
+    let (ipv4, ipv6): (Vec<_>, Vec<_>) = ips.partition(IpAddr::is_ipv4);
+    let name = client_name(view);
+    [slice(view, name.clone(), "IPv4", &ipv4), slice(view, format!("{name}-ipv6"), "IPv6", &ipv6)]
+}
+
+fn slice(view: &View, name: String, family: &str, ips: &[IpAddr]) -> EndpointSlice {
     let ready = EndpointConditions { ready: Some(true), ..EndpointConditions::default() };
+    let service = client_name(view);
+    let labels = [
+        ("kubernetes.io/service-name", service.as_str()),
+        ("endpointslice.kubernetes.io/managed-by", "etcd-operator"),
+    ];
     EndpointSlice {
-        metadata: metadata(
-            view,
-            &[
-                ("kubernetes.io/service-name", &client_name(view)),
-                ("endpointslice.kubernetes.io/managed-by", "etcd-operator"),
-            ],
-        ),
-        address_type: "IPv4".into(),
-        endpoints: addresses
-            .into_iter()
-            .map(|address| Endpoint {
-                addresses: vec![address],
+        metadata: ObjectMeta { name: Some(name), ..metadata(view, &labels) },
+        address_type: family.into(),
+        endpoints: ips
+            .iter()
+            .map(|ip| Endpoint {
+                addresses: vec![ip.to_string()],
                 conditions: Some(ready.clone()),
                 ..Endpoint::default()
             })

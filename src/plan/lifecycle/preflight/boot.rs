@@ -129,10 +129,7 @@ fn unusable_peer_url(member: &Listed<'_>) -> Option<Preflight> {
         "run `etcdctl member update {} --peer-urls=https://<boot node IP>:<peer port>`",
         member.id
     );
-    let is_loopback = |peer: &&String| {
-        ["//127.", "//localhost", "//[::1]"].iter().any(|host| peer.contains(host))
-    };
-    if let Some(peer) = member.peer_urls.iter().find(is_loopback) {
+    if let Some(peer) = member.peer_urls.iter().find(|peer| url::is_loopback(peer)) {
         let message =
             format!("boot etcd's peer URL is {peer}, which other nodes cannot reach; {remedy}");
         return Some(failure(HoldReason::BootPeerUrlLoopback, message));
