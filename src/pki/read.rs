@@ -7,6 +7,7 @@ use pem::{EncodeConfig, LineEnding, Pem};
 use rcgen::KeyPair;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::parse_x509_certificate;
+use x509_parser::x509::X509Version;
 use yasna::models::ObjectIdentifier;
 
 /// The agents refuse a longer bundle.
@@ -86,13 +87,13 @@ impl Parsed {
             .filter(|(_, cert, (_, key))| {
                 cert.public_key().subject_public_key.data.as_ref() == key.public_key_raw()
             })
-            .max_by_key(|(_, cert, _)| (cert.is_ca(), cert.validity().not_after.timestamp()));
+            .max_by_key(|(_, cert, _)| (is_ca(cert), cert.validity().not_after.timestamp()));
         let Some((own_der, own_cert, (key, _))) = own else {
             return Err(CaError::Mismatch(
                 parsed.first().map(|(_, cert)| cert.subject().to_string()).unwrap_or_default(),
             ));
         };
-        if !own_cert.is_ca() {
+        if !is_ca(own_cert) {
             return Err(CaError::NotCa(own_cert.subject().to_string()));
         }
         let is_own = |cert: &X509Certificate| {
@@ -101,7 +102,7 @@ impl Parsed {
         let mut seen = HashSet::new();
         let others = parsed
             .iter()
-            .filter(|(der, cert)| cert.is_ca() && !is_own(cert) && seen.insert(*der))
+            .filter(|(der, cert)| is_ca(cert) && !is_own(cert) && seen.insert(*der))
             .map(|(der, _)| *der);
         let bundle: String =
             std::iter::once(own_der).chain(others).map(|der| encode("CERTIFICATE", der)).collect();
@@ -127,6 +128,11 @@ impl Parsed {
             && x509_parser::pem::parse_x509_pem(text.as_bytes())
                 .is_ok_and(|(_, first)| first.contents == self.der)
     }
+}
+
+/// X.509 version 1 cannot say so, and etcd trusts such a certificate if it is in its CA file.
+fn is_ca(cert: &X509Certificate<'_>) -> bool {
+    cert.is_ca() || cert.version == X509Version::V1 && cert.subject() == cert.issuer()
 }
 
 /// The PEM blocks of a file; none if it is DER.

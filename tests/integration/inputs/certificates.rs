@@ -39,3 +39,22 @@ fn certificates_from_any_common_ca_pass_strict_verification() {
         }
     }
 }
+
+#[test]
+fn a_ca_of_version_1_signs_but_a_leaf_of_version_1_does_not() {
+    let shell = Shell::new();
+    shell
+        .run(
+            "openssl genrsa -out key 2048
+             openssl req -new -key key -subj /CN=ca | openssl x509 -req -signkey key -out ca.crt
+             openssl req -new -key key -subj /CN=leaf |
+               openssl x509 -req -CA ca.crt -CAkey key -out leaf.crt",
+        )
+        .ok();
+    let read = |name: &str| std::fs::read_to_string(shell.path(name)).unwrap();
+    assert!(Ca::from_pem("the Secret", read("leaf.crt"), read("key")).is_err());
+    let ca = Ca::from_pem("the Secret", read("ca.crt"), read("key")).unwrap();
+    let (client, _) = ca.client("client", etcd_operator_client::clock::now()).unwrap();
+    std::fs::write(shell.path("client.crt"), client).unwrap();
+    shell.run("openssl verify -purpose sslclient -CAfile ca.crt client.crt").ok();
+}
