@@ -175,14 +175,14 @@ fn snapshots_are_saved_from_the_endpoints_that_etcdctl_takes() {
     bed.ca.write(&shell.path("pki"), &["127.0.0.1".parse().unwrap()]);
     let [secure, plain, peer] = [(); 3].map(|()| crate::ports::reserve(1));
     let listeners = format!(
-        "https://127.0.0.1:{secure},http://127.0.0.1:{plain},unixs://127.0.0.1:{secure},unix://plain:0"
+        "https://127.0.0.1:{secure},http://127.0.0.1:{plain},unixs://127.0.0.1:0,unix://plain:0"
     );
     let tls = "--cacert=pki/ca.crt --cert=pki/client.crt --key=pki/client.key";
     let absolute = shell.path("plain:0");
     let saves = [
         format!("127.0.0.1:{secure} {tls}"),
         format!("https://127.0.0.1:{secure}/ {tls}"),
-        format!("unixs://127.0.0.1:{secure} {tls}"),
+        format!("unixs://127.0.0.1:0 {tls}"),
         format!("http://127.0.0.1:{plain} {tls}"),
         format!("localhost:{plain}"),
         format!(":{plain}"),
