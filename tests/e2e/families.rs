@@ -9,8 +9,11 @@ use crate::support::kubeadm::LIMIT;
 use crate::support::objects::{NAMESPACE, get, kubectl, wait_ready};
 use crate::support::on_node::OPERATOR;
 use crate::support::standalone::{apply_standalone, enable_standalone};
-use crate::support::workload::{RATE, assert_unnoticed};
+use crate::support::workload::assert_unnoticed;
 use crate::support::{Fixture, assert_clean, usage};
+
+/// Requests per second. These scenarios are about addresses, and leave the load to others.
+const RATE: u32 = 10;
 
 #[test]
 fn ipv6_only_pivots_scales_and_heals() {
@@ -23,7 +26,7 @@ fn ipv6_only_pivots_scales_and_heals() {
 
     let verdict = fixture.under_witness(
         Some(2),
-        |_| {},
+        |witness| witness.rate = RATE,
         || {
             fixture.bed.apply(&cluster).unwrap();
             fixture.wait_for("PivotComplete", LIMIT);
@@ -76,7 +79,11 @@ fn dual_stack_pivots_in_the_family_of_boot_etcd() {
     for family in [Family::Ipv6Ipv4, Family::Ipv4Ipv6] {
         let fixture = before_pivot(family, 2);
         assert_dual_stack(&fixture);
-        assert_clean(&fixture.under_witness(Some(2), |_| {}, || fixture.pivot(2)));
+        assert_clean(&fixture.under_witness(
+            Some(2),
+            |witness| witness.rate = RATE,
+            || fixture.pivot(2),
+        ));
         assert_primary_addresses(&fixture);
     }
 }
