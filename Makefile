@@ -53,7 +53,7 @@ bed-kubeadm: build ## A cluster made by kubeadm init and join, with the operator
 	@$(BED) up --kubeadm
 
 adopt: ## Adopts the etcd of that cluster; ARGS=--check
-	@$(ON_BED) adopt --image "$$(jq -r .operatorImage target/bed/bed.json)" --set ETCD_OPERATOR_BACKUP_RESERVE=1 $(ARGS)
+	@$(ON_BED) adopt --image "$$(jq -r .operatorImage target/bed/bed.json)" $(ARGS)
 
 release: ## Gives it back to kubeadm; ARGS=
 	@$(ON_BED) release $(ARGS)

@@ -108,7 +108,7 @@ install_and_pivot() {
 adopt_and_release() {
     step "Running kubeadm init and join on ${BED_NODES:-3} nodes" start_bed --kubeadm
     # The nodes share this machine's disk, which may be almost full.
-    show etcd-operator adopt --image "$image" --set ETCD_OPERATOR_SETTLE_TIME=5 --set ETCD_OPERATOR_BACKUP_RESERVE=1
+    show etcd-operator adopt --image "$image"
     echo
     [ "${BED_NODES:-3}" -lt 3 ] || cut_leader
     step "Cutting the power of all nodes, and waiting until etcd is healthy again" power_cut

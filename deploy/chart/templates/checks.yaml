@@ -4,7 +4,7 @@
 {{- end }}
 {{- /* The CA is not part of the release, so that no upgrade or rollback can replace it. Without a cluster, every lookup is empty. */}}
 {{- if and (lookup "v1" "Namespace" "" "kube-system") (not (lookup "v1" "Secret" .Release.Namespace .Values.ca.secretName)) }}
-  {{- fail (printf "Secret %s/%s does not exist; create it: kubectl -n %[1]s create secret tls %[2]s --cert=ca.crt --key=ca8.key" .Release.Namespace .Values.ca.secretName) }}
+  {{- fail (printf "Secret %s/%s does not exist; create it: kubectl -n %[1]s create secret tls %[2]s --cert=ca.crt --key=ca.key" .Release.Namespace .Values.ca.secretName) }}
 {{- end }}
 {{- $api := "etcd.database.coreos.com/v1beta2" }}
 {{- if .Capabilities.APIVersions.Has (printf "%s/EtcdMember" $api) }}
