@@ -2,6 +2,7 @@
 #   BED_NODES=3   nodes of the test bed (1 to 5)   BOOT_NODE=cp1   where boot etcd and the temporary control plane run
 #   SIZE=3        members after the pivot          KEEP=1          make demo leaves the bed up
 #   BED_RELAY=off the API servers list the members instead of their relays
+#   BED_FAMILY=ipv4|ipv6|ipv4-ipv6|ipv6-ipv4       the IP families of the bed, the primary one first
 #   KUBERNETES_VERSION=1.33|1.34|1.37              FILTER=REGEX    part of soak, model, crash-points, mutants or fuzz
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c

@@ -79,7 +79,7 @@ start_bed() {
 cut_leader() {
     local leader servers
     leader=$(kubectl etcd status -o json | jq -r '.members[] | select(.leader) | .node')
-    servers=$(jq -r --arg leader "$leader" '[.nodes[] | select(.name != $leader) | "https://\(.ip):6443"] | join(",")' target/bed/bed.json)
+    servers=$(jq -r --arg leader "$leader" '[.nodes, .api.servers] | transpose | map(select(.[0].name != $leader)[1]) | join(",")' target/bed/bed.json)
     echo "Cutting the power of $leader, which leads etcd, under 50 requests/s to the other API servers ..."
     "$built/workload" --server "$servers" -- "$bed" power-cut "$leader" 2>> "$log" || [ $? = 1 ]
 }

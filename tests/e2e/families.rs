@@ -138,7 +138,7 @@ fn assert_primary_addresses(fixture: &Fixture) {
     let mut peers: Vec<_> = members.map(|it| it["peerURLs"][0].as_str().unwrap()).collect();
     peers.sort_unstable();
     assert_eq!(peers, at(2380));
-    fixture.until("the members are published and known to the relay", LIMIT, || {
+    fixture.until("the members are published and known to the relay", LIMIT / 5, || {
         let relay = &get(fixture, "etcdmember", "kube-etcd-cp1")["spec"]["relay"];
         let mut relayed = relay["endpoints"].as_array().cloned().unwrap_or_default();
         relayed.retain(|url| !url.as_str().unwrap().contains("//127.0.0.1:"));
@@ -150,7 +150,7 @@ fn assert_service_reaches_standalone_cluster(fixture: &Fixture, from: &Node) {
     enable_standalone(fixture);
     apply_standalone(fixture, "events", json!({"size": 1}));
     wait_ready(fixture, "events", 1, LIMIT);
-    fixture.until("the Service accepts connections", LIMIT, || {
+    fixture.until("the Service accepts connections", LIMIT / 5, || {
         let service = get(fixture, "service", "events-client");
         service["spec"]["clusterIP"].as_str().is_some_and(|ip| {
             let dial = format!("exec 3<>/dev/tcp/{ip}/2379");

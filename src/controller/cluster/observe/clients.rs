@@ -12,7 +12,8 @@ use crate::objects::MemberExt as _;
 use crate::state::PivotAttempt;
 
 /// etcd's gateway connects to its own server once for each client URL (`embed/serve.go`), from the
-/// listener's IP. There are two, for the node's IP and for loopback. An IPv6 member has a third, `::1`.
+/// listener's IP. There are two, for the node's IP and for loopback. An IPv6 member has a third,
+/// `::1`.
 const GATEWAY_CONNECTIONS: i64 = 2;
 /// So many loopback connections may be the gateway's and probes'. An API server has one for each
 /// resource.
