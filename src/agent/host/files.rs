@@ -30,8 +30,16 @@ pub(crate) fn write_from(path: &Path, content: impl io::Read, mode: u32) -> Resu
 }
 
 /// Removes a file. Returns whether there was one.
+///
+/// The directory is synced. Otherwise a power cut could bring back the manifest of a pod whose
+/// files are gone.
 pub(crate) fn remove(path: &Path) -> Result<bool, Problem> {
-    remove_if_there(path).map_err(|error| Problem::file("remove", path, &error))
+    let failed = |error| Problem::file("remove", path, &error);
+    let existed = remove_if_there(path).map_err(failed)?;
+    if existed {
+        sync_parent(path).map_err(failed)?;
+    }
+    Ok(existed)
 }
 
 /// Writes a file unless it has that content already. Returns whether it wrote.
@@ -79,8 +87,8 @@ pub(crate) fn write_json<T: serde::Serialize>(
 /// Missing parents get 0755.
 pub(crate) fn make_dir(path: &Path, mode: u32) -> Result<(), Problem> {
     let create = || -> io::Result<()> {
-        let exists = path.is_dir();
-        if !exists {
+        let missing: Vec<_> = path.ancestors().take_while(|dir| !dir.is_dir()).collect();
+        if !missing.is_empty() {
             if let Some(parent) = path.parent() {
                 DirBuilder::new().recursive(true).mode(0o755).create(parent)?;
             }
@@ -91,10 +99,7 @@ pub(crate) fn make_dir(path: &Path, mode: u32) -> Result<(), Problem> {
         if current & !mode != 0 {
             fs::set_permissions(path, fs::Permissions::from_mode(current & mode))?;
         }
-        if !exists {
-            sync_parent(path)?;
-        }
-        Ok(())
+        missing.into_iter().try_for_each(sync_parent)
     };
     create().map_err(|error| Problem::file("create directory", path, &error))
 }

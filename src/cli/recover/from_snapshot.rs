@@ -10,6 +10,7 @@ use etcd_operator_backup::{
     SpaceCheck, SpaceError, Verified, fetch, make_plain, manifest_beside, write_plain,
 };
 use etcd_operator_node::contract::{Paths, Source};
+use etcd_operator_node::files;
 use etcd_operator_node::order::is_self_hosted;
 use etcd_operator_node::recover::check_backup_version;
 
@@ -86,7 +87,8 @@ impl FromSnapshot {
     /// Puts a verified plain snapshot where the keeper expects that of the request `id`.
     async fn stage(&self, paths: &Paths, report: &Report, id: &str) -> Result<(), RecoverError> {
         let (dir, snapshot) = (paths.recovery(), paths.snapshot_to_recover(id));
-        std::fs::create_dir_all(&dir).map_err(RecoverError::file(&dir))?;
+        let created = std::fs::create_dir_all(&dir).and_then(|()| files::sync_parent(&dir));
+        created.map_err(RecoverError::file(&dir))?;
         remove_partial_files(&dir);
         outln!("reading {} ...", self.snapshot);
         let verified = self.unpack(paths, &snapshot).await?;

@@ -55,7 +55,13 @@ impl Restore {
         // etcdutl makes a second copy of the database.
         reserve.check(verified.db_bytes)?;
         self.run_etcdutl(&snapshot, &data).await?;
-        std::fs::rename(&data, &self.data_dir).map_err(SnapshotError::file(&self.data_dir))?;
+        // After a power cut the data directory must be complete or missing.
+        let synced = std::fs::File::open(dir).and_then(|dir| {
+            rustix::fs::syncfs(&dir)?;
+            std::fs::rename(&data, &self.data_dir)?;
+            dir.sync_all()
+        });
+        synced.map_err(SnapshotError::file(&self.data_dir))?;
         outln!(
             "{}: restored {} into a new cluster; SHA-256 of the database {}",
             self.data_dir.display(),

@@ -14,6 +14,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
+use etcd_operator_node::files::sync_parent;
 use rustix::fs::inotify::{CreateFlags, ReadFlags, Reader, WatchFlags, add_watch, init};
 use rustix::io::Errno;
 
@@ -38,8 +39,11 @@ impl FirstStart {
     pub fn watch(data_dir: &Path) -> Option<Self> {
         let member = data_dir.join("member");
         let result = (|| {
+            let missing: Vec<_> = member.ancestors().take_while(|dir| !dir.is_dir()).collect();
             // This is etcd's own mode. It refuses directories that others can read.
             fs::DirBuilder::new().recursive(true).mode(0o700).create(&member)?;
+            // etcd syncs only what it creates below these.
+            missing.into_iter().try_for_each(sync_parent)?;
             let inotify = init(CreateFlags::NONBLOCK | CreateFlags::CLOEXEC)?;
             let flags = WatchFlags::CREATE
                 | WatchFlags::MOVED_TO
