@@ -163,6 +163,9 @@ impl Bed {
     }
 
     fn empty_disk(&self, node: &Node) -> Result<()> {
+        if !crate::loop_disks::mounted(std::slice::from_ref(node)).is_empty() {
+            return Err(Error::State("a disk in a loop device cannot be wiped".into()));
+        }
         node::power_cut(node)?;
         let programs = binaries::build(&self.layout, self.options())?;
         let store = images::seed(&self.layout, &programs)?;
@@ -316,6 +319,12 @@ impl Bed {
     }
 
     fn run_kubectl(&self, args: &[&str], input: &[u8]) -> Result<String> {
+        run_prepared(self.kubectl_command(args), &format!("kubectl {}", args.join(" ")), input)
+    }
+
+    /// kubectl as admin.
+    #[must_use]
+    pub fn kubectl_command(&self, args: &[&str]) -> Command {
         let mut command = Command::new(self.layout.bin("kubectl"));
         command.arg("--kubeconfig").arg(self.layout.kubeconfig());
         // The default cache is in the home directory.
@@ -324,7 +333,7 @@ impl Bed {
         for name in ["HTTPS_PROXY", "https_proxy", "ALL_PROXY", "all_proxy"] {
             command.env_remove(name);
         }
-        run_prepared(command, &format!("kubectl {}", args.join(" ")), input)
+        command
     }
 
     /// Runs etcdctl against an endpoint with the bed's client certificate.

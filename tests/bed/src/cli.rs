@@ -37,6 +37,9 @@ enum Verb {
     },
     /// Cut the power of nodes: everything in them dies in the same instant, disks stay
     PowerCut(Names),
+    /// Move the disks to loop devices, so that a power cut drops what was not synced; restarts
+    /// all nodes
+    LoopDisks,
     /// Switch nodes on
     Start {
         #[command(flatten)]
@@ -218,6 +221,7 @@ pub fn run(arguments: &Arguments) -> Result<ExitCode> {
             let bed = open()?;
             bed.power_cut(&names.resolve(bed.options())?)
         }
+        Verb::LoopDisks => open()?.use_loop_disks(),
         Verb::Start { names, wait } => {
             let bed = open()?;
             bed.start(&names.resolve(bed.options())?)?;

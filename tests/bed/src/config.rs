@@ -9,6 +9,7 @@ use crate::family::{Family, Network};
 use crate::layout::{
     BOOT_API_PORT, Layout, NAMESPACE, Node, Operator, Options, PAUSE_IMAGE, write,
 };
+use crate::limits::{BASE_SPEC, write_base_spec};
 
 /// Writes a node's configuration to its disk.
 pub fn create_for_node(layout: &Layout, options: &Options, node: &Node) -> Result<()> {
@@ -31,6 +32,7 @@ pub fn create_for_node(layout: &Layout, options: &Options, node: &Node) -> Resul
 pub(crate) fn create_runtime(layout: &Layout, node: &Node) -> Result<()> {
     let kubernetes = layout.disk(node, "etc/kubernetes");
     write(&kubernetes.join("kube-proxy.yaml"), pretty(&kube_proxy(node)), 0o644)?;
+    write_base_spec(layout, node)?;
     write(&kubernetes.join("containerd.toml"), containerd(), 0o644)?;
     write(&kubernetes.join("cni/10-bed.conflist"), pretty(&cni(node)), 0o644)?;
     let manifests = kubernetes.join("manifests");
@@ -232,6 +234,7 @@ snapshotter = "overlayfs"
 
 [plugins."io.containerd.grpc.v1.cri".containerd.runtimes.runc]
 runtime_type = "io.containerd.runc.v2"
+base_runtime_spec = "/{BASE_SPEC}"
 
 [plugins."io.containerd.grpc.v1.cri".containerd.runtimes.runc.options]
 SystemdCgroup = false

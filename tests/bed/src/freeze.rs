@@ -121,7 +121,7 @@ fn copy(from: &Path, to: &Path) -> Result<()> {
 }
 
 fn copy_disk(from: &Path, to: &Path) -> Result<()> {
-    for part in ["var/lib", "var/log", "etc"] {
+    for part in ["var/lib", "var/log", "etc/kubernetes"] {
         let (source, target) = (from.join(part), to.join(part));
         fs::create_dir_all(&target).at(&target)?;
         for entry in fs::read_dir(&source).at(&source)?.flatten() {

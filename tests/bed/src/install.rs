@@ -26,7 +26,7 @@ impl Bed {
         )
     }
 
-    /// Like [`Self::install`], with the binary and the manifests of the released commit.
+    /// Like [`Self::install`], with the binary and the manifests of the release 90f1caf.
     pub fn install_release(&self) -> Result<()> {
         let release = binaries::tool(&self.layout, &["release"])?;
         // The bed's overlay names deploy/ by a relative path.
@@ -143,6 +143,12 @@ impl Bed {
     /// Loads the operator as cargo last built it into all nodes that are on.
     pub fn load_operator(&self) -> Result<()> {
         self.load_binary(&binaries::built(self.options().operator.package())?).map(drop)
+    }
+
+    /// Like [`Self::load_operator`], with the release that this commit is.
+    pub fn load_release(&self, commit: &str) -> Result<()> {
+        let release = binaries::tool(&self.layout, &["release", commit])?;
+        self.load_binary(&release.join("etcd-operator")).map(drop)
     }
 
     /// Builds the operator's image from a binary and loads it on all running nodes. Returns whether

@@ -145,13 +145,6 @@ fn api_server(
     if options.has_etcd_3_5() && options.api_server_etcd != ApiServerEtcd::Relay {
         command.push("--feature-gates=APIServerTracing=false".into());
     }
-    if options.api_server_etcd == ApiServerEtcd::Relay {
-        // By default the health checks time out after 2 s, but the relay may hold a request during
-        // an election.
-        command.extend(
-            ["--etcd-healthcheck-timeout=10s", "--etcd-readycheck-timeout=10s"].map(str::to_owned),
-        );
-    }
     let mounts = [
         ("pki", PKI, Access::ReadOnly),
         ("audit-policy", AUDIT_POLICY, Access::ReadOnly),

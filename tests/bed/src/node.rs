@@ -9,7 +9,7 @@ use std::time::Duration;
 use crate::cmd::wait_for;
 use crate::error::{At, Error, Result};
 use crate::layout::{Installer, Layout, Node, Options, RUN, write};
-use crate::{cgroup, config, images, manifests, network, pki};
+use crate::{cgroup, config, images, loop_disks, manifests, network, pki};
 
 /// Makes a node's disk: keys, configuration, images; on the boot node also the temporary control
 /// plane.
@@ -138,31 +138,29 @@ fn is_first_of_namespace(pid: i32) -> bool {
     pids.len() >= 2 && pids.last() == Some(&"1")
 }
 
-/// Cuts the power. The link goes down first, so that no peer receives a FIN; then all processes are
-/// killed at once.
+/// Like [`power_cut_all`], for one node.
 ///
 /// # Errors
 /// If a process of the node survives.
 pub fn power_cut(node: &Node) -> Result<()> {
-    cut(node);
-    clean_up(node)
+    power_cut_all(std::slice::from_ref(node))
 }
 
-/// Cuts the power of several nodes within a few milliseconds, before any cleanup.
+/// Cuts the power of nodes. The links go down first, so that no peer receives a FIN. Then disks in
+/// loop devices stop, and all processes are killed at once.
 ///
 /// # Errors
-/// If a process survives.
+/// If a process survives, or a disk cannot be mounted again.
 pub fn power_cut_all(nodes: &[Node]) -> Result<()> {
-    nodes.iter().for_each(cut);
-    nodes.iter().try_for_each(clean_up)
-}
-
-fn cut(node: &Node) {
-    let init = init_pid(node).and_then(rustix::process::Pid::from_raw);
-    network::unplug(node);
-    if let Some(pid) = init {
+    let inits: Vec<_> = nodes.iter().filter_map(init_pid).collect();
+    let disks = loop_disks::mounted(nodes);
+    nodes.iter().for_each(network::unplug);
+    loop_disks::shut_down(&disks)?;
+    for pid in inits.into_iter().filter_map(rustix::process::Pid::from_raw) {
         let _ = rustix::process::kill_process(pid, rustix::process::Signal::KILL);
     }
+    nodes.iter().try_for_each(clean_up)?;
+    disks.iter().try_for_each(loop_disks::Disk::recover)
 }
 
 fn clean_up(node: &Node) -> Result<()> {

@@ -48,7 +48,7 @@ fn file_system(layout: &Layout, options: &Options, node: &Node) -> Result<()> {
         let to = at(to);
         fs::create_dir_all(&to).at(&to)?;
         let from = from.to_string_lossy().into_owned();
-        mount(&["--bind", &from], &to)?;
+        mount(&["--rbind", &from], &to)?;
         if extra.is_empty() { Ok(()) } else { mount(extra, &to) }
     };
     bind(layout.disk(node, "var/lib"), "var/lib", &[])?;

@@ -8,7 +8,7 @@ use crate::error::{Error, Result};
 use crate::layout::{BRIDGE, Layout};
 
 /// A program and the Debian package that has it.
-const PROGRAMS: [(&str, &str); 15] = [
+const PROGRAMS: [(&str, &str); 17] = [
     ("containerd", "containerd"),
     ("ctr", "containerd"),
     ("runc", "runc"),
@@ -20,6 +20,8 @@ const PROGRAMS: [(&str, &str); 15] = [
     ("unshare", "util-linux"),
     ("setsid", "util-linux"),
     ("mount", "mount"),
+    ("mkfs.ext4", "e2fsprogs"),
+    ("perl", "perl-base"),
     ("conntrack", "conntrack"),
     ("protoc", "protobuf-compiler"),
     ("tar", "tar"),

@@ -4,8 +4,8 @@
 use std::path::Path;
 use std::time::Duration;
 
-use etcd_operator_bed::cmd::wait_for;
-use etcd_operator_bed::{Bed, Layout, Options, TestBed, down};
+use etcd_operator_bed::cmd::{run, wait_for};
+use etcd_operator_bed::{Bed, Layout, Options, TestBed, down, node};
 
 /// The bed's resources on this machine. There should be none after `down`.
 fn remains() -> Vec<String> {
@@ -25,6 +25,8 @@ fn remains() -> Vec<String> {
     all.retain(ours);
     let mounts = std::fs::read_to_string("/proc/self/mounts").unwrap();
     all.extend(mounts.lines().filter(|l| l.contains("etcdbed")).map(str::to_owned));
+    let devices = run(&["losetup", "--list"]).unwrap_or_default();
+    all.extend(devices.lines().filter(|l| l.contains("/nodes/cp")).map(str::to_owned));
     all
 }
 
@@ -72,4 +74,36 @@ fn all_nodes_lose_power_and_the_api_comes_back() {
         drop(bed);
         assert_eq!(remains(), Vec::<String>::new(), "left behind by {nodes} node(s)");
     }
+}
+
+#[test]
+fn loop_disks_drop_what_was_not_synced() {
+    let layout = Layout::find(None).unwrap();
+    down(&layout).unwrap();
+    let bed = TestBed::new(Bed::up(layout, Options { nodes: 1, ..Options::default() }).unwrap());
+    let nodes = bed.options().all();
+    bed.use_loop_disks().unwrap();
+    bed.wait_api().unwrap();
+    bed.kubectl(&["create", "configmap", "before", "-n", "default"]).unwrap();
+    let script = "cd /etc/kubernetes; echo a > synced; echo b > old; echo c > unsynced; \
+        sync synced old .; mv old new";
+    node::exec(&nodes[0], &["sh", "-ec", script]).unwrap();
+
+    bed.power_cut(&nodes).unwrap();
+    let read = |name: &str| {
+        std::fs::read_to_string(bed.layout.disk(&nodes[0], "etc/kubernetes").join(name)).ok()
+    };
+    let left = ["synced", "unsynced", "old", "new"].map(read);
+    assert_eq!(left.each_ref().map(Option::as_deref), [Some("a\n"), Some(""), Some("b\n"), None]);
+    bed.start(&nodes).unwrap();
+    bed.wait_api().unwrap();
+    bed.kubectl(&["get", "configmap", "before", "-n", "default"]).unwrap();
+
+    drop(bed);
+    // The kernel frees a device a moment after its last mount.
+    wait_for("the bed to be gone", Duration::from_secs(30), "losetup", || match remains() {
+        left if left.is_empty() => Ok(()),
+        left => Err(left.join(", ")),
+    })
+    .unwrap();
 }

@@ -22,6 +22,7 @@ pub mod history;
 mod http;
 mod journal;
 mod kubeconfig;
+pub mod ledger;
 mod metadata;
 pub mod options;
 mod readback;
