@@ -5,6 +5,7 @@ mod by_hand;
 mod certificates;
 mod cluster_api;
 mod findings;
+mod from_release;
 mod join_and_reset;
 mod kind;
 mod operations;

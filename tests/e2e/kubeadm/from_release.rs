@@ -1,0 +1,147 @@
+//! A cluster that the release 4129e36 adopted is upgraded to today's operator, and released.
+
+use std::time::Duration;
+
+use etcd_operator_bed::faults::{self, Process};
+use etcd_operator_bed::layout::OPERATOR_IMAGE;
+use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
+
+use crate::support::Fixture;
+use crate::support::objects::{NAMESPACE, kubectl, status};
+use crate::support::on_node::OPERATOR;
+use crate::support::workload::{RATE, assert_unnoticed};
+
+const LIMIT: Duration = Duration::from_secs(900);
+/// An API server has a connection to etcd for each, so these exceed the soft limit on open files.
+const CRDS: usize = 1200;
+
+#[test]
+fn an_upgrade_fails_no_request_and_restarts_no_etcd_and_the_release_follows() {
+    let fixture = Fixture::kubeadm(3);
+    let manifests = fixture.manifests();
+    adopt_with_the_release(&fixture);
+    upgrade(&fixture, || install_today(&fixture));
+
+    assert_unnoticed("release", &fixture.under_workload(None, RATE, || fixture.release(&[])));
+    assert_eq!(fixture.manifests(), manifests);
+    fixture.bed.options().all().iter().for_each(|node| fixture.assert_left_to_kubeadm(node));
+}
+
+/// An upgrade replaces only a relay's worker, so this one keeps the release's supervisor, and the
+/// limits that it was started with.
+#[test]
+fn an_api_server_with_1200_crds_is_served_through_a_relay_and_its_upgrade() {
+    let fixture = Fixture::kubeadm(1);
+    adopt_with_the_release(&fixture);
+    // The bed must not hide the limit, which that release does not raise.
+    let worker = faults::find(&fixture.bed.options().all()[0], Process::Relay).unwrap()[0];
+    let limits = std::fs::read_to_string(format!("/proc/{worker}/limits")).unwrap();
+    let open_files = limits.lines().find_map(|line| line.strip_prefix("Max open files"));
+    assert_eq!(open_files.unwrap().split_whitespace().next(), Some("1024"));
+    upgrade(&fixture, || install_today(&fixture));
+
+    let crds: Vec<Value> = (0..CRDS).map(crd).collect();
+    let file = fixture.bed.layout.shared().join("crds.json");
+    let list = json!({"apiVersion": "v1", "kind": "List", "items": crds});
+    std::fs::write(&file, list.to_string()).unwrap();
+    kubectl(&fixture, &["create", "--validate=false", "-f", file.to_str().unwrap()]);
+    assert_all_are_served(&fixture);
+
+    fixture.bed.load_another_build().unwrap();
+    upgrade(&fixture, || {});
+    assert_all_are_served(&fixture);
+}
+
+fn adopt_with_the_release(fixture: &Fixture) {
+    fixture.bed.load_release("4129e36").unwrap();
+    // That release takes no backup on a disk that is more than 80% full.
+    fixture.adopt(&["--allow-pause", "--set=ETCD_OPERATOR_BACKUP_RESERVE=1"]);
+    // Importing an image would delay the requests of a workload.
+    fixture.bed.load_operator().unwrap();
+}
+
+fn install_today(fixture: &Fixture) {
+    fixture.succeed(&mut fixture.operator_command(&["install", "--image", OPERATOR_IMAGE]));
+}
+
+/// Upgrades to the binary in the nodes' image under a workload.
+fn upgrade(fixture: &Fixture, install: impl FnOnce()) {
+    let (nodes, layout) = (fixture.bed.options().all(), &fixture.bed.layout);
+    let read = |file: &str| -> Vec<Vec<u8>> {
+        nodes.iter().map(|node| std::fs::read(layout.disk(node, file)).unwrap()).collect()
+    };
+    let lasting = || {
+        let etcds = nodes.iter().map(|node| faults::find(node, Process::Etcd).unwrap());
+        let pods = ["etcd", "etcd-kube-etcd", "relay-etcd-kube-etcd"]
+            .map(|pod| read(&format!("etc/kubernetes/manifests/{pod}.yaml")).concat())
+            .map(|text| String::from_utf8(text).unwrap());
+        (etcds.collect::<Vec<_>>(), pods, fixture.untouched())
+    };
+    let binary = std::fs::read(layout.bin("etcd-operator")).unwrap();
+    let hash = format!("{:x}", Sha256::digest(&binary));
+    let is_installed =
+        |name: &str| read(&format!("{OPERATOR}/bin/{name}")).iter().all(|file| *file == binary);
+    assert!(!is_installed("keeper") && !is_installed("relay"), "there is nothing to upgrade");
+
+    let before = lasting();
+    let report = fixture.under_workload(None, RATE, || {
+        install();
+        // The image's tag is always the same.
+        let operator = ["deployment/etcd-operator-controller", "daemonset/etcd-operator-agent"];
+        kubectl(fixture, &[&["rollout", "restart", "-n", NAMESPACE], &operator[..]].concat());
+        for node in &nodes {
+            fixture.until(&format!("{} is upgraded", node.name), LIMIT, || {
+                std::thread::sleep(Duration::from_secs(2));
+                let status = status(fixture, "etcdmember", &format!("kube-etcd-{}", node.name));
+                ["keeper", "relay"].iter().all(|part| status[part]["binary"] == hash)
+                    && status["relay"]["upgrading"] != true
+            });
+        }
+        fixture.wait_for("KeepersCurrent", LIMIT);
+    });
+    assert_unnoticed("upgrade", &report);
+    fixture.until("the binaries are in place", LIMIT, || {
+        is_installed("keeper") && is_installed("relay")
+    });
+    // A member whose pod counts as outdated would be restarted later.
+    fixture.until_adopted(nodes.len(), LIMIT);
+    assert_eq!(lasting(), before);
+}
+
+fn crd(number: usize) -> Value {
+    json!({
+        "apiVersion": "apiextensions.k8s.io/v1",
+        "kind": "CustomResourceDefinition",
+        "metadata": {"name": name(number)},
+        "spec": {
+            "group": group(number),
+            "scope": "Cluster",
+            "names": {"plural": format!("things{number}"), "kind": format!("Thing{number}")},
+            "versions": [{
+                "name": "v1",
+                "served": true,
+                "storage": true,
+                "schema": {"openAPIV3Schema": {"type": "object"}},
+            }],
+        },
+    })
+}
+
+fn name(number: usize) -> String {
+    format!("things{number}.{}", group(number))
+}
+
+/// The API server's work for a new CRD grows with the size of its group.
+fn group(number: usize) -> String {
+    format!("group{}.example.com", number / 30)
+}
+
+/// Lists each resource, for which the API server asks etcd on that resource's own connection.
+fn assert_all_are_served(fixture: &Fixture) {
+    let all: Vec<String> = (0..CRDS).map(name).collect();
+    let list = ["get", &all.join(","), "--request-timeout=20s"];
+    fixture.until("all resources are listed", LIMIT, || fixture.bed.kubectl(&list).is_ok());
+    let connections = fixture.relay_metric("connections");
+    assert!(connections >= CRDS as f64, "the relay has {connections} connections");
+}
