@@ -1,11 +1,12 @@
 #!/usr/bin/env bash
 # Runs a tier of the tests, counts what ran, and fails if a suite ran no test. docs/development.md describes the tiers.
-# usage: suites.sh check|test|soak|bench
-#   FILTER=REGEX    soak, bench: only the tests whose names match
+# usage: suites.sh check|test|soak|bench|power-cuts
+#   FILTER=REGEX    soak, bench, power-cuts: only the tests whose names match
 #   TEST_SEED=N     seed of the samples (default: a new one, printed)
+#   CUTS=N          power-cuts: their number (default: 100)
 #   SOAK_LANES=N    beds that run side by side (default: one for each core, if each has 5 GiB of memory)
 set -euo pipefail
-tier=${1:?usage: suites.sh check|test|soak|bench}
+tier=${1:?usage: suites.sh check|test|soak|bench|power-cuts}
 cd "$(dirname "$0")/.."
 export BED=${BED:?run this through make}
 export TEST_TIER=$tier TEST_SEED=${TEST_SEED:-$(date +%s)}
@@ -26,9 +27,10 @@ integration="binary(integration) - ($pinned)"
 model_sample='binary(model) & test(/^(planner|kubeadm)::|^model::a_pivot_survives/)'
 simulation="(binary(model) | binary(simulation)) - ($model_sample)"
 benchmarks='binary(e2e) & test(/^bench::/)'
+power_cuts='binary(e2e) & test(/^power_cuts::/)'
 # These look at the whole machine, so they run outside of the lanes.
 bed_itself='binary(e2e) & test(/^bed::(faults|lanes|power_cut)::/)'
-scenarios="binary(e2e) - ($benchmarks) - ($bed_itself)"
+scenarios="binary(e2e) - ($benchmarks) - ($power_cuts) - ($bed_itself)"
 always='test(/^install::|^pivot::three_members::a_pivot_to_three|^pivot::preflight::(what_cannot|an_enemys)|^relay::operations::a_relayed_pivot/)'
 command -v micromamba > /dev/null || scenarios+=' - test(/kubernetes_1_3[34]|^kubeadm::.*1_33/)'
 # Without a prebuilt Kubernetes, kubeadm's scenarios are left to the soak.
@@ -153,7 +155,8 @@ on_beds() {
     needs() { ! grep -q "$1" <<< "$selected" || "${@:2}" > /dev/null; }
     needs preflight::what_cannot tests/tools.sh etcd-too-old
     needs rollout::version tests/tools.sh etcd-3.7
-    needs from_release tests/tools.sh release
+    needs rollout::from_release tests/tools.sh release
+    needs kubeadm::from_release tests/tools.sh release 4129e36
     needs kubernetes_1_33 tests/tools.sh etcd-3.5
     for minor in 33 34 37; do needs "kubernetes_1_$minor" tests/tools.sh kubernetes "1.$minor"; done
     needs 'kubeadm::.*1_33' tests/tools.sh kubernetes 1.33
@@ -168,6 +171,12 @@ on_beds() {
     suite "$1" "$2" --profile e2e "${@:3}"
     unset "$runner"
     "$BED" down
+}
+
+has_loop_device() {
+    losetup --find > /dev/null 2>&1 && return
+    echo "this machine has no loop device: the tests in which a power cut drops unsynced data are skipped"
+    return 1
 }
 
 tool nextest
@@ -198,13 +207,21 @@ case $tier in
             WORLD_CASES=${WORLD_CASES:-1000} start_simulation "$simulation"
             on_beds scenarios "$scenarios" --test-threads "$lanes"
             has_beds=1
+            has_loop_device || bed_itself+=' - test(/loop_disks/)'
             suite bed "$bed_itself" --test-threads 1
             integration_tests
         fi
         finish_simulation
         ;;
     bench) on_beds benchmarks "$benchmarks" --no-capture ;;
-    *) echo "unknown tier $tier: use check, test, soak or bench" >&2; exit 2 ;;
+    power-cuts)
+        if has_loop_device; then
+            on_beds power-cuts "$power_cuts" --test-threads "$lanes" --success-output immediate
+        else
+            record power-cuts tests 0 0 0
+        fi
+        ;;
+    *) echo "unknown tier $tier: use check, test, soak, bench or power-cuts" >&2; exit 2 ;;
 esac
 
 total=$(filter='' names "all()" | wc -l)

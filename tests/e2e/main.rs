@@ -11,6 +11,7 @@ mod install;
 mod kubeadm;
 mod maintenance;
 mod pivot;
+mod power_cuts;
 mod recovery;
 mod relay;
 mod rollout;
