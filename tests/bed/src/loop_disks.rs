@@ -16,7 +16,7 @@ use crate::layout::{Layout, Node, RUN};
 /// The paths on a node that get a file system, with its name and its size, which is sparse. On a
 /// single one, etcd's syncs would commit every change of the manifests too.
 const DISKS: [(&str, &str, u64); 2] =
-    [("var/lib", "lib", 8 << 30), ("etc/kubernetes", "kubernetes", 64 << 20)];
+    [("var/lib", "lib", 32 << 30), ("etc/kubernetes", "kubernetes", 64 << 20)];
 /// ext4 must not make up for a missing sync, by flushing a file at its rename or by committing
 /// every 5 s. The machine's page cache is the medium, so no barrier has to reach its disk.
 const OPTIONS: &str = "loop,noauto_da_alloc,commit=600,barrier=0,noinit_itable";

@@ -51,11 +51,13 @@ impl<'a> Round<'a> {
     /// Runs an operation, which is over when each of its commands has succeeded.
     ///
     /// An operation mostly waits, so a moment is not a time but a number of changes of our files.
-    /// `span` is the most changes on one node between two cuts. The last cut follows the end of the
-    /// operation, because what was reported as done must last too.
+    /// `span` is the most changes on one node before the first cut. The last cut follows the end of
+    /// the operation, because what was reported as done must last too.
     pub(super) fn run(&mut self, operation: &str, span: u64, mut commands: &mut [Command]) {
         let span = span * u64::from(self.fixture.bed.options().nodes);
         for number in 0.. {
+            // A cold start changes files too, which must not keep the operation from its end.
+            let span = span + 2 * number;
             let draw =
                 |what: &str, below| self.draw(&format!("{operation} {number} {what}"), below);
             let moment = if self.cuts_left > 0 { 1 + draw("changes", span) } else { u64::MAX };
