@@ -23,7 +23,7 @@ ON_BED = KUBECONFIG=target/bed/admin.kubeconfig target/bed/bin/etcd-operator
 EXHAUSTIVE = WORLD_ALL=1 PATH="$$(tests/tools.sh nextest):$$PATH" \
 	cargo nextest run --locked --cargo-profile exhaustive --profile exhaustive --no-capture
 
-.PHONY: help demo demo-kubeadm bed bed-kubeadm adopt release pivot handover bed-down check test soak model model-relay conformance crash-points bench bench-backup bench-relay mutants fuzz crds docs dist build packages
+.PHONY: help demo demo-kubeadm bed bed-kubeadm adopt release pivot handover bed-down check test soak model model-relay conformance crash-points power-cuts bench bench-backup bench-relay mutants fuzz crds docs dist build packages
 
 help: ## This list
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 14
@@ -82,6 +82,9 @@ conformance: build ## The relay under the API server's storage tests and a linea
 
 crash-points: packages ## The simulated controller and agents crash at every one of their calls; FILTER=
 	@$(EXHAUSTIVE) -p etcd-operator-simulation --test simulation -E 'test(/^operator::/) & test(/$(or $(FILTER),.)/)'
+
+power-cuts: packages ## Cuts the power of all nodes in each operation, and drops unsynced data; CUTS=100, TEST_SEED=, FILTER=adoption or pivot
+	@tests/suites.sh power-cuts
 
 bench: build ## Benchmarks on the bed; BENCH=pivot (default), relay, adoption, manual_baseline, fifty_clusters or many_nodes
 	@$(if $(filter-out pivot,$(BENCH)),FILTER=$(BENCH) tests/suites.sh bench,tests/bench/run.sh)

@@ -55,8 +55,7 @@ fn an_api_server_with_1200_crds_is_served_through_a_relay_and_its_upgrade() {
 
 fn adopt_with_the_release(fixture: &Fixture) {
     fixture.bed.load_release("4129e36").unwrap();
-    // That release takes no backup on a disk that is more than 80% full.
-    fixture.adopt(&["--allow-pause", "--set=ETCD_OPERATOR_BACKUP_RESERVE=1"]);
+    fixture.adopt(&["--allow-pause"]);
     // Importing an image would delay the requests of a workload.
     fixture.bed.load_operator().unwrap();
 }
