@@ -71,9 +71,14 @@ pub fn check_image(args: ImageCheckArgs) -> ExitCode {
 /// The stand-in's process, which idles until it is terminated.
 #[must_use]
 pub fn stand_in() -> ExitCode {
+    let keeper = std::env::current_exe().unwrap_or_default();
+    // The binary is in `<cluster>/bin`.
+    let cluster = keeper.iter().nth_back(2).unwrap_or_default().display();
     tracing::info!(
-        "this pod is a stand-in: etcd-operator runs this member, and etcd's log is in the pod \
-         etcd-<cluster>-<node>; `etcd-operator release --local` puts kubeadm's own pod back"
+        "this pod is a stand-in: etcd-operator runs this member, and etcd's log is in this node's \
+         pod whose name starts with etcd-{cluster}; `{} release --local` on the node puts \
+         kubeadm's own pod back",
+        keeper.display()
     );
     with_events(async |mut events| {
         let far = || clock::instant() + std::time::Duration::from_secs(3600);

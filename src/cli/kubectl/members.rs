@@ -52,13 +52,14 @@ pub(super) fn member_table(
     now: Timestamp,
 ) -> String {
     let mut rows = vec![
-        ["NODE", "MEMBER", "ROLE", "VERSION", "SIZE", "BEHIND", "SINCE", "HEALTH"]
+        ["NODE", "MEMBER", "ROLE", "VERSION", "SIZE", "BEHIND", "HEALTH"]
             .map(str::to_owned)
             .to_vec(),
     ];
     let or_dash = |text: &str| if text.is_empty() { "-".to_owned() } else { text.to_owned() };
     rows.extend(members.iter().map(|member| {
         let name = if member.name.is_empty() { &member.id } else { &member.name };
+        let since = age(&member.last_transition_time, now);
         vec![
             or_dash(&member.node),
             name.clone(),
@@ -66,11 +67,10 @@ pub(super) fn member_table(
             or_dash(&member.version),
             member.db_size_mib.map_or_else(|| "-".into(), |mib| format!("{mib} MiB")),
             lags.get(&member.node).map_or_else(|| "-".into(), ToString::to_string),
-            age(&member.last_transition_time, now),
             match (member.healthy, member.message.as_str()) {
-                (true, _) => "healthy".into(),
-                (false, "") => "UNHEALTHY".into(),
-                (false, why) => format!("UNHEALTHY: {why}"),
+                (true, _) => format!("healthy for {since}"),
+                (false, "") => format!("UNHEALTHY for {since}"),
+                (false, why) => format!("UNHEALTHY for {since}: {why}"),
             },
         ]
     }));

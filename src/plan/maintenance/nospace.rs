@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use super::defragment::next;
+use crate::base::is_caught_up;
 use crate::base::quorum::is_healthy;
 use crate::observed::LONGEST_DEFRAGMENTATION;
 use crate::{HoldReason, ListedMember, Observed, Plan, SLOW_REQUEUE, Step, WaitFor};
@@ -31,8 +32,9 @@ pub(crate) fn plan(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
     }
     // Another controller may be defragmenting a silent member. The wait is limited, because a dead
     // member cannot be replaced until writes succeed.
+    let wait = Plan::Wait { what: WaitFor::VotersHealthy, requeue_after: SLOW_REQUEUE / 5 };
     if members.iter().any(|m| !m.is_learner && !is_healthy(m) && !is_long_down(o, m)) {
-        return Some(Plan::Wait { what: WaitFor::VotersHealthy, requeue_after: SLOW_REQUEUE / 5 });
+        return Some(wait);
     }
     if !space.is_compacted {
         return Some(Plan::Do(Step::Compact));
@@ -42,8 +44,13 @@ pub(crate) fn plan(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
     }
     // If a dead member leaves no quorum without this one, reads pause for these few seconds too.
     let large = members.iter().filter(|m| is_healthy(m) && is_too_large(o, m));
-    if let Some(plan) = next(members, large) {
+    // One that lags may be receiving a snapshot. Before etcd 3.5.23 and 3.6.5, a defragmentation
+    // at that moment corrupts it (etcd#20271).
+    if let Some(plan) = next(members, large.clone().filter(|m| is_caught_up(m))) {
         return Some(plan);
+    }
+    if large.count() > 0 {
+        return Some(wait);
     }
     if space.has_alarm_returned(alarmed, o.now) {
         return Some(full(&format!(

@@ -310,6 +310,16 @@ fn a_silent_member_is_awaited_for_as_long_as_a_defragmentation_may_take() {
 }
 
 #[test]
+fn a_member_that_may_be_receiving_a_snapshot_is_not_defragmented() {
+    let mut o = alarmed(3, &[1], 300, 300);
+    o.space.is_compacted = true;
+    database(&mut o, id(3)).size = 1_000 * MIB;
+    does(&o, defragments(3));
+    member(&mut o, 3).health = EtcdHealth::Healthy { is_leader: false, lag: (5_000, None) };
+    waits(&o, WaitFor::VotersHealthy);
+}
+
+#[test]
 fn only_a_recent_defragmentation_explains_silence() {
     let space = Space { defragmented: vec![(id(2), NOW)], ..Space::default() };
     assert!(space.may_be_defragmenting(id(2), NOW + ms(599_999)));

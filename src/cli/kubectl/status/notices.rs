@@ -8,8 +8,8 @@ use etcd_operator_api::member::{EtcdMember, Role};
 use etcd_operator_api::relay::RelayStatus;
 use etcd_operator_api::{EtcdBackup, EtcdCluster};
 use etcd_operator_controller::BackupReason;
-use etcd_operator_types::Timestamp;
 use etcd_operator_types::url::canonical;
+use etcd_operator_types::{EtcdVersion, Timestamp};
 use kube::ResourceExt as _;
 use serde::Serialize;
 
@@ -137,6 +137,26 @@ pub(super) fn expiry(certificate: &Certificate, now: Timestamp) -> Option<Notice
         subject: format!("{usage} certificate of {node}"),
         reason: "EtcdCertificateExpires".into(),
         message: format!("expires at {expires} and should have been renewed by now"),
+    })
+}
+
+/// The first patch releases in which a watch that changes members cannot go backwards (etcd#20221),
+/// and a defragmentation cannot corrupt a member that receives a snapshot (etcd#20271).
+const FIXED_VERSIONS: [EtcdVersion; 2] = [EtcdVersion::new(3, 5, 23), EtcdVersion::new(3, 6, 5)];
+
+pub(super) fn old_etcd(cluster: &EtcdCluster, status: &EtcdClusterStatus) -> Option<Notice> {
+    let versions = status.member_states.iter().filter_map(|it| EtcdVersion::parse(&it.version));
+    let outdated = versions.filter_map(|runs| {
+        let fixed =
+            FIXED_VERSIONS.into_iter().find(|it| it.minor() == runs.minor() && runs < *it)?;
+        Some((runs, fixed))
+    });
+    let (runs, fixed) = outdated.min()?;
+    let means = if cluster.spec.kubeadm.is_some() { "`kubeadm upgrade`" } else { "spec.version" };
+    Some(Notice {
+        subject: format!("etcd {runs}"),
+        reason: String::new(),
+        message: format!("has a bug that can corrupt a member; get {fixed} or later with {means}"),
     })
 }
 

@@ -73,7 +73,7 @@ pub(super) struct Pivot {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(super) struct Backup {
-    /// The EtcdBackup.
+    /// The EtcdBackup, or the occasion of one of the operator's own.
     pub(super) name: String,
     /// RFC 3339.
     pub(super) time: String,
@@ -102,6 +102,7 @@ impl Observed {
         notices.extend(self.members.iter().flat_map(notices::agent_and_keeper));
         notices.extend(notices::api_servers(&self.cluster, &status, &self.members));
         notices.extend(certificates.first().and_then(|first| notices::expiry(first, self.now)));
+        notices.extend(notices::old_etcd(&self.cluster, &status));
         notices.extend(backup.is_none().then(notices::no_backup));
         notices.extend(self.own_backups().filter_map(notices::failed_backup));
         notices.extend(self.own_backups().filter_map(notices::failed_drill));
@@ -205,12 +206,26 @@ impl Observed {
                 copies: status.newest.clone(),
             })
         };
-        self.own_backups().filter_map(of_backup).max_by_key(|backup| Timestamp::parse(&backup.time))
+        let time = |backup: &Backup| Timestamp::parse(&backup.time);
+        let of_members = || self.members.iter().flat_map(reported_backups).max_by_key(time);
+        self.own_backups().filter_map(of_backup).max_by_key(time).or_else(of_members)
     }
 
     fn own_backups(&self) -> impl Iterator<Item = &EtcdBackup> {
         self.backups.iter().filter(|backup| backup.spec.cluster_name == self.cluster.name_any())
     }
+}
+
+/// The backups that the operator takes before its own changes have no EtcdBackup.
+fn reported_backups(member: &EtcdMember) -> impl Iterator<Item = Backup> {
+    member.status.iter().flat_map(|status| &status.backups).filter_map(|report| {
+        let copy = Copy { node: member.spec.node_name.clone(), taken: report.taken.clone()? };
+        Some(Backup {
+            name: report.name.clone(),
+            time: copy.taken.time.clone(),
+            copies: vec![copy],
+        })
+    })
 }
 
 /// The failure tolerance, computed as the planner does, from the last reported member states.

@@ -10,6 +10,7 @@ use etcd_operator_plan::{
     Boot, Etcd, KeeperBinary, Observed, Plan, Readiness, Seat, Tolerance, WaitFor,
 };
 use etcd_operator_types::{KeeperPhase, PivotPhase, Timestamp};
+use k8s_openapi::api::core::v1::Node;
 
 use super::kubeadm;
 use super::messages::{agent_problem, unhealthy_voters};
@@ -191,8 +192,22 @@ fn outdated_keeper(view: &View, observed: &Observed, seat: &Seat, own: &str) -> 
             "its keeper's version is unknown".into()
         }
         KeeperBinary::Unknown => {
-            "its agent does not respond, or its version differs from the controller's".into()
+            view.node(seat.node.as_str()).and_then(other_architecture).unwrap_or_else(|| {
+                "its agent does not respond, or its version differs from the controller's".into()
+            })
         }
+    })
+}
+
+/// The controller knows a release only by the hash of its own binary.
+fn other_architecture(node: &Node) -> Option<String> {
+    let own = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
+    let other = &node.status.as_ref()?.node_info.as_ref()?.architecture;
+    (!other.is_empty() && other != own).then(|| {
+        format!(
+            "its node is {other}, and a controller on {own} upgrades no keeper or relay there; see \
+             Mixed architectures in docs/upgrades.md"
+        )
     })
 }
 
@@ -202,8 +217,19 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::cluster::testing::view;
+    use crate::cluster::testing::{node, view};
     use crate::objects::members;
+
+    #[test]
+    fn of_two_architectures_one_is_not_the_controllers() {
+        let named = ["amd64", "arm64"].into_iter().filter(|architecture| {
+            let mut node = node("cp1", &[]);
+            let info = node.status.as_mut().unwrap().node_info.get_or_insert_default();
+            info.architecture = (*architecture).into();
+            other_architecture(&node).is_some_and(|why| why.contains(architecture))
+        });
+        assert_eq!(named.count(), 1);
+    }
 
     #[test]
     fn refusals_of_agents_and_keepers_are_named_with_their_node() {

@@ -21,22 +21,30 @@ pub(super) async fn status(
     status: &EtcdClusterStatus,
     plan: &Plan,
 ) {
-    let is_complete =
-        status.pivot.as_ref().and_then(|pivot| pivot.phase()) == Some(PivotPhase::Complete);
+    // The stored status decides, because another controller may have reported it.
+    if completes_pivot(&view.status, status) {
+        let note = "boot etcd has been removed; the cluster is self-hosted";
+        record(context, &view.cluster, Normal, "PivotComplete", note.to_owned()).await;
+    }
     let degraded = status.conditions.iter().find(|condition| {
         condition.type_ == ConditionType::Degraded.to_string() && condition.status == "True"
     });
-    let (type_, reason, note) = match (plan, degraded) {
-        (Plan::Done, _) if is_complete => {
-            (Normal, "PivotComplete", "boot etcd has been removed; the cluster is self-hosted")
+    match degraded {
+        Some(condition) if reported.event != condition.message => {
+            reported.event.clone_from(&condition.message);
+            record(context, &view.cluster, Warning, &condition.reason, reported.event.clone())
+                .await;
         }
-        (_, Some(condition)) => (Warning, condition.reason.as_str(), condition.message.as_str()),
-        (_, None) => return,
-    };
-    if reported.event != note {
-        note.clone_into(&mut reported.event);
-        record(context, &view.cluster, type_, reason, note.to_owned()).await;
+        None if *plan == Plan::Done => reported.event.clear(),
+        Some(_) | None => {}
     }
+}
+
+fn completes_pivot(before: &EtcdClusterStatus, after: &EtcdClusterStatus) -> bool {
+    let is_complete = |status: &EtcdClusterStatus| {
+        status.pivot.as_ref().and_then(|pivot| pivot.phase()) == Some(PivotPhase::Complete)
+    };
+    is_complete(after) && !is_complete(before)
 }
 
 /// Reports a step that changes the membership or takes a member down.
@@ -127,5 +135,22 @@ pub(crate) async fn not_applied(
         last.clone_from(&note);
         tracing::warn!("{note}");
         record(context, &view.cluster, Warning, reason, note).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use etcd_operator_api::cluster::PivotStatus;
+
+    use super::*;
+
+    #[test]
+    fn a_pivot_is_reported_as_complete_once() {
+        let [kept, complete] = [PivotPhase::BootKept, PivotPhase::Complete].map(|phase| {
+            let pivot = PivotStatus { phase: phase.to_string(), ..PivotStatus::default() };
+            EtcdClusterStatus { pivot: Some(pivot), ..EtcdClusterStatus::default() }
+        });
+        assert!(completes_pivot(&kept, &complete));
+        assert!(!completes_pivot(&complete, &complete) && !completes_pivot(&kept, &kept));
     }
 }

@@ -182,10 +182,10 @@ kube-system/kube-etcd: Healthy
 
 3 of 3 members ready, etcd 3.6.16; tolerates 1 more failure
 
-NODE  MEMBER  ROLE           VERSION  SIZE     SINCE  HEALTH
-cp1   cp1-1   voter          3.6.16   120 MiB  3d     healthy
-cp2   cp2-1   voter, leader  3.6.16   120 MiB  3d     healthy
-cp3   cp3-1   voter          3.6.16   120 MiB  3d     healthy
+NODE  MEMBER  ROLE           VERSION  SIZE     HEALTH
+cp1   cp1-1   voter          3.6.16   120 MiB  healthy for 3d
+cp2   cp2-1   voter, leader  3.6.16   120 MiB  healthy for 3d
+cp3   cp3-1   voter          3.6.16   120 MiB  healthy for 3d
 
 Latest backup: 5h ago, by nightly, revision 4711, on cp1 and cp3
 Next certificate expiry: 365d (client certificate of cp1)
@@ -232,10 +232,10 @@ kube-system/kube-etcd: UNHEALTHY
 
 3 of 3 members ready, etcd 3.6.16; tolerates 1 more failure
 
-NODE  MEMBER  ROLE           VERSION  SIZE     SINCE  HEALTH
-cp1   cp1-1   voter          3.6.16   120 MiB  3d     healthy
-cp2   cp2-1   voter, leader  3.6.16   120 MiB  3d     healthy
-cp3   cp3-1   voter          3.6.16   120 MiB  3d     healthy
+NODE  MEMBER  ROLE           VERSION  SIZE     HEALTH
+cp1   cp1-1   voter          3.6.16   120 MiB  healthy for 3d
+cp2   cp2-1   voter, leader  3.6.16   120 MiB  healthy for 3d
+cp3   cp3-1   voter          3.6.16   120 MiB  healthy for 3d
 
 Next certificate expiry: 20d (client certificate of cp1)
 
@@ -286,11 +286,11 @@ kube-system/kube-etcd: UNHEALTHY
 
 2 of 3 members ready, etcd 3.6.16; tolerates no further failure
 
-NODE  MEMBER  ROLE           VERSION  SIZE     SINCE  HEALTH
-cp1   cp1-1   voter          -        -        60s    UNHEALTHY: does not answer; its keeper: \
+NODE  MEMBER  ROLE           VERSION  SIZE     HEALTH
+cp1   cp1-1   voter          -        -        UNHEALTHY for 60s: does not answer; its keeper: \
 DataLost: the data directory is empty, and this member has run here
-cp2   cp2-1   voter, leader  3.6.16   120 MiB  3d     healthy
-cp3   cp3-1   voter          3.6.16   120 MiB  3d     healthy
+cp2   cp2-1   voter, leader  3.6.16   120 MiB  healthy for 3d
+cp3   cp3-1   voter          3.6.16   120 MiB  healthy for 3d
 
 Latest backup: 5h ago, by nightly, revision 4711, on cp1 and cp3
 ";
@@ -351,9 +351,9 @@ kube-system/kube-etcd: Progressing
 1 of 3 members ready, etcd 3.6.16; tolerates no further failure
 Pivot: Joining, for 4m
 
-NODE  MEMBER            ROLE          VERSION  SIZE   SINCE  HEALTH
-cp1   boot              boot, leader  3.6.16   3 MiB  10m    healthy
-cp1   0000000000000001  learner       -        -      1s     UNHEALTHY: does not answer
+NODE  MEMBER            ROLE          VERSION  SIZE   HEALTH
+cp1   boot              boot, leader  3.6.16   3 MiB  healthy for 10m
+cp1   0000000000000001  learner       -        -      UNHEALTHY for 1s: does not answer
 
 Latest backup: 5h ago, by nightly, revision 4711, on cp1 and cp3
 Next certificate expiry: 365d (client certificate of cp1)
@@ -475,4 +475,28 @@ fn the_json_fields_are_stable() {
         (&json["backup"]["copies"][0]["node"], &json["certificates"][0]["usage"]),
         (&json!("cp1"), &json!("client"))
     );
+}
+
+#[test]
+fn the_operators_own_backup_counts_while_there_is_no_other() {
+    let report = json!({"name": "before-changes", "id": "a", "taken": verified()["newest"][0]});
+    let members = vec![member(1, NOW, json!({"backups": [report]}))];
+    let text = screen(&overview(healthy(), members, Vec::new(), Leadership::Held), NOW);
+    assert!(text.contains("Latest backup: 5h ago, by before-changes, revision 4711, on cp1\n"));
+    assert!(!text.contains("Warnings"), "{text}");
+}
+
+#[test]
+fn an_etcd_with_known_bugs_is_named_with_the_version_to_get() {
+    for (runs, to_get) in
+        [("3.5.21", Some("3.5.23")), ("3.5.23", None), ("3.6.4", Some("3.6.5")), ("3.7.0", None)]
+    {
+        let mut status = healthy();
+        status["memberStates"][1]["version"] = runs.into();
+        let backups = vec![backup("nightly", verified())];
+        let notices = overview(status, Vec::new(), backups, Leadership::Held).notices;
+        let named =
+            notices.first().and_then(|it| it.message.split("get ").nth(1)?.split(' ').next());
+        assert_eq!(named, to_get, "{runs}");
+    }
 }
