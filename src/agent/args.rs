@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use etcd_operator_node::contract::Paths;
+use etcd_operator_node::contract::{Layout, Paths};
 
 /// What `etcd-operator agent` is started with.
 #[derive(Clone, Debug)]
@@ -97,6 +97,12 @@ impl AgentArgs {
     #[must_use]
     pub fn static_pods(&self) -> PathBuf {
         self.local_path(&self.static_pod_path)
+    }
+
+    /// The data directory of the node's adopted member, on the node.
+    pub(crate) fn adopted_data(&self) -> Option<PathBuf> {
+        let mut all = self.clusters().into_iter().map(|cluster| self.node_paths(&cluster));
+        all.find(|paths| paths.layout == Layout::Kubeadm).map(|paths| paths.data)
     }
 
     /// The names of the clusters that have a directory on this node.

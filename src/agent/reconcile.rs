@@ -247,7 +247,9 @@ impl Reconciler {
 /// Fails if a mounted directory was deleted on the node.
 pub(crate) fn check_mounts(args: &AgentArgs) -> Result<(), AgentError> {
     let mounts = [&args.static_pod_path, &args.data_root, &args.operator_root];
-    let Some(path) = mounts.into_iter().find(|path| is_deleted(path)) else { return Ok(()) };
+    let adopted = args.adopted_data();
+    let mut mounts = mounts.into_iter().chain(&adopted);
+    let Some(path) = mounts.find(|path| is_deleted(path)) else { return Ok(()) };
     tracing::error!(
         path = %path.display(),
         "the directory was deleted or re-created, and this container still mounts the old one; \

@@ -2,7 +2,7 @@
 //! when it is full.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 /// Decides whether a backup may be written.
 pub trait SpaceCheck: Send + Sync {
@@ -27,8 +27,7 @@ pub enum SpaceError {
     },
     /// The write would use part of the reserve.
     #[error(
-        "{} has {} MiB free; a backup needs {} MiB and must leave {} MiB for etcd; free disk \
-         space, or retain fewer backups (backupPolicy.maxBackups)",
+        "{} has {} MiB free, up to {} MiB are needed, and {} MiB must stay free; free disk space",
         dir.display(),
         free >> 20,
         needed >> 20,
@@ -44,6 +43,9 @@ pub enum SpaceError {
         /// The bytes that must stay free.
         reserve: u64,
     },
+    /// A node's backup would use part of the reserve.
+    #[error("{0}{1}")]
+    ForBackup(Box<SpaceError>, String),
     /// The unpacked snapshot cannot be written.
     #[error("cannot write the data that was read: {0}")]
     Write(#[source] io::Error),
@@ -84,7 +86,7 @@ pub struct DiskReserve {
 impl DiskReserve {
     /// By default the kubelet evicts pods when less than this is free (`imagefs.available`).
     pub const EVICTION_PERCENT: u64 = 15;
-    /// Backups stay on the disk, so they stop well before that.
+    /// Backups stay on the disk, so by default they do not pile up to that. See [`BackupSpace`].
     pub const PERCENT: u64 = 20;
 
     /// A reserve of `percent`, and of at least 1 GiB so that etcd can keep running: a log segment
@@ -93,21 +95,81 @@ impl DiskReserve {
     pub fn new(dir: PathBuf, percent: u64) -> Self {
         Self { dir, percent, bytes: 1 << 30 }
     }
+
+    fn check_on(&self, disk: Disk, needed: u64) -> Result<(), SpaceError> {
+        let (free, reserve) = (disk.free, self.bytes.max(disk.percent(self.percent)));
+        if free >= needed.saturating_add(reserve) {
+            return Ok(());
+        }
+        Err(SpaceError::Insufficient { dir: self.dir.clone(), free, needed, reserve })
+    }
 }
 
 impl SpaceCheck for DiskReserve {
     fn check(&self, bytes: u64) -> Result<(), SpaceError> {
-        let stat = rustix::fs::statvfs(&self.dir)
-            .map_err(|errno| SpaceError::Unknown { dir: self.dir.clone(), source: errno.into() })?;
-        let (free, total) = (
-            stat.f_bavail.saturating_mul(stat.f_frsize),
-            stat.f_blocks.saturating_mul(stat.f_frsize),
-        );
-        let reserve = self.bytes.max(total / 100 * self.percent);
-        if free >= bytes.saturating_add(reserve) {
-            return Ok(());
+        self.check_on(Disk::of(&self.dir)?, bytes)
+    }
+}
+
+/// The space for the backups in a directory of a node.
+///
+/// The kubelet's image collection keeps a busy node's disk between 80 and 85% full. With the default
+/// reserve, backups therefore go on to its eviction threshold, unless they are what fills the disk.
+#[derive(Clone, Debug)]
+pub struct BackupSpace(pub DiskReserve);
+
+impl BackupSpace {
+    /// `stored` is the size of the earlier backups.
+    fn check_on(&self, disk: Disk, stored: u64, bytes: u64) -> Result<(), SpaceError> {
+        let margin = disk.percent(DiskReserve::PERCENT - DiskReserve::EVICTION_PERCENT);
+        let mut reserve = self.0.clone();
+        if reserve.percent == DiskReserve::PERCENT && stored < margin {
+            reserve.percent = DiskReserve::EVICTION_PERCENT;
         }
-        Err(SpaceError::Insufficient { dir: self.dir.clone(), free, needed: bytes, reserve })
+        reserve.check_on(disk, bytes).map_err(|error| {
+            let mut advice = String::new();
+            let pruned = Disk { free: disk.free.saturating_add(stored), ..disk };
+            if stored >= margin || reserve.check_on(pruned, bytes).is_ok() {
+                let mib = stored >> 20;
+                advice += &format!(", or keep less than these {mib} MiB (backupPolicy.maxBackups)");
+            }
+            if disk.percent(reserve.percent) > reserve.bytes {
+                advice += &format!(
+                    ". The reserve of {}% keeps the kubelet from evicting pods; if its eviction \
+                     threshold for this disk is lower, set ETCD_OPERATOR_BACKUP_RESERVE to that",
+                    reserve.percent
+                );
+            }
+            SpaceError::ForBackup(error.into(), advice)
+        })
+    }
+}
+
+impl SpaceCheck for BackupSpace {
+    fn check(&self, bytes: u64) -> Result<(), SpaceError> {
+        let files = std::fs::read_dir(&self.0.dir).into_iter().flatten().flatten();
+        let stored = files.filter_map(|file| file.metadata().ok()).map(|file| file.len()).sum();
+        self.check_on(Disk::of(&self.0.dir)?, stored, bytes)
+    }
+}
+
+/// The bytes of a file system, as the kubelet counts them.
+#[derive(Clone, Copy)]
+struct Disk {
+    free: u64,
+    total: u64,
+}
+
+impl Disk {
+    fn of(dir: &Path) -> Result<Self, SpaceError> {
+        let stat = rustix::fs::statvfs(dir)
+            .map_err(|errno| SpaceError::Unknown { dir: dir.to_owned(), source: errno.into() })?;
+        let bytes = |blocks: u64| blocks.saturating_mul(stat.f_frsize);
+        Ok(Self { free: bytes(stat.f_bavail), total: bytes(stat.f_blocks) })
+    }
+
+    fn percent(self, percent: u64) -> u64 {
+        self.total / 100 * percent
     }
 }
 
@@ -115,15 +177,44 @@ impl SpaceCheck for DiskReserve {
 mod tests {
     use super::*;
 
+    const GB: u64 = 1_000_000_000;
+    const SMALL: u64 = 4 << 20;
+
+    /// On a disk of 50 GB that is `full` per mille full.
+    fn backup(percent: u64, full: u64, stored: u64, bytes: u64) -> Result<(), String> {
+        let disk = Disk { free: 50 * GB / 1000 * (1000 - full), total: 50 * GB };
+        let space = BackupSpace(DiskReserve::new("/backups".into(), percent));
+        space.check_on(disk, stored, bytes).map_err(|error| error.to_string())
+    }
+
     #[test]
-    fn a_write_into_the_reserve_is_rejected_with_advice() {
+    fn a_write_into_the_reserve_is_rejected() {
         let dir = tempfile::tempdir().unwrap();
         let mut space = DiskReserve { dir: dir.path().to_owned(), percent: 0, bytes: 0 };
         space.check(1).unwrap();
-        assert!(space.check(u64::MAX / 2).unwrap_err().to_string().contains("maxBackups"));
+        assert!(space.check(u64::MAX / 2).is_err());
         space.bytes = u64::MAX;
         assert!(space.check(0).is_err());
         space = DiskReserve::new(dir.path().to_owned(), 100);
         assert!(space.check(0).is_err());
+    }
+
+    #[test]
+    fn a_backup_is_taken_if_the_kubelet_evicts_nothing_for_it() {
+        assert_eq!(backup(20, 820, 0, SMALL), Ok(()));
+        assert_eq!(backup(20, 849, 10 * SMALL, SMALL), Ok(()));
+        assert_eq!(backup(20, 820, GB, GB), Ok(()));
+        assert_eq!(backup(5, 940, 0, SMALL), Ok(()));
+        assert!(backup(20, 820, 0, 2 * GB).is_err());
+        assert!(backup(25, 760, 0, SMALL).is_err());
+    }
+
+    #[test]
+    fn the_advice_names_only_what_would_help() {
+        let advice = |why: String| ["maxBackups", "BACKUP_RESERVE"].map(|it| why.contains(it));
+        assert_eq!(backup(20, 860, SMALL, SMALL).map_err(advice), Err([false, true]));
+        assert_eq!(backup(20, 820, 3 * GB, SMALL).map_err(advice), Err([true, true]));
+        assert_eq!(backup(1, 990, GB, SMALL).map_err(advice), Err([true, false]));
+        assert_eq!(backup(1, 990, 0, SMALL).map_err(advice), Err([false, false]));
     }
 }

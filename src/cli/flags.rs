@@ -11,6 +11,7 @@ use etcd_operator_client::ClientOptions;
 use etcd_operator_controller::{ControllerArgs, LeaseTimes, Metrics, RollOutTimers};
 use etcd_operator_keeper::{KeeperArgs, KubeadmArgs};
 use etcd_operator_node::kubeadm::{Arguments, HELD};
+use etcd_operator_types::url;
 
 /// How to reach the Kubernetes API.
 #[derive(Args, Clone, Debug)]
@@ -27,14 +28,22 @@ pub struct ApiFlags {
     /// Path to a kubeconfig. Default: the pod's service account, or ~/.kube/config.
     #[arg(long, env = "KUBECONFIG", value_name = "FILE")]
     kubeconfig: Option<PathBuf>,
+    /// Address of this node, whose API server is added to the list. `adopt` sets it, so that a node
+    /// that kubeadm joins later does not depend on the earlier ones.
+    #[arg(long, env = "NODE_IP", value_name = "IP", hide = true)]
+    node_ip: Option<IpAddr>,
 }
 
 impl From<ApiFlags> for ClientOptions {
     fn from(flags: ApiFlags) -> Self {
-        Self {
-            api_servers: flags.api_servers.into_iter().filter(|s| !s.is_empty()).collect(),
-            kubeconfig: flags.kubeconfig,
-        }
+        let mut api_servers = flags.api_servers;
+        api_servers.retain(|url| !url.is_empty());
+        // `install` lists the nodes after a load balancer, whose port may be another.
+        let port = api_servers.iter().rev().find_map(|it| url::address(it)).map(|it| it.port());
+        let own = flags.node_ip.zip(port).map(|(ip, port)| url::https(ip, port));
+        let own = own.filter(|own| !api_servers.contains(own));
+        api_servers.extend(own);
+        Self { api_servers, kubeconfig: flags.kubeconfig }
     }
 }
 
@@ -246,8 +255,9 @@ pub struct AgentFlags {
         value_name = "PREFIX"
     )]
     allowed_images: Vec<String>,
-    /// Percentage of a node's file system that backups leave free, 1 to 90. By default the kubelet
-    /// evicts pods below 15.
+    /// Percentage of a node's file system that backups leave free, 1 to 90. With the default, backups
+    /// that take less than 5% may go on to 15, below which the kubelet evicts pods. `adopt` sets it
+    /// if the kubelets have another threshold.
     #[arg(
         long,
         env = "ETCD_OPERATOR_BACKUP_RESERVE",
@@ -396,4 +406,24 @@ pub struct DrillFlags {
     /// An IP address of this node that is in the server certificate.
     #[arg(long)]
     pub(crate) ip: IpAddr,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_that_joined_later_also_uses_its_own_api_server() {
+        let listed = ["https://192.0.2.100:443", "https://192.0.2.1:6443"].map(String::from);
+        let on = |ip: &str| {
+            let flags = ApiFlags {
+                api_servers: listed.to_vec(),
+                kubeconfig: None,
+                node_ip: ip.parse().ok(),
+            };
+            ClientOptions::from(flags).api_servers
+        };
+        assert_eq!(on("192.0.2.1"), listed);
+        assert_eq!(on("192.0.2.2"), [&listed[0], &listed[1], "https://192.0.2.2:6443"]);
+    }
 }

@@ -2,20 +2,20 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-/// The value of `--name=value` or `--name value`.
+/// The value of `--name=value` or `--name value`. As in Go, the last one counts.
 pub(crate) fn flag(arguments: &[String], name: &str) -> Option<String> {
-    let mut arguments = arguments.iter();
+    let (mut arguments, mut last) = (arguments.iter(), None);
     while let Some(argument) = arguments.next() {
         let Some(bare) = argument.strip_prefix("--").or_else(|| argument.strip_prefix('-')) else {
             continue;
         };
         match bare.split_once('=') {
-            Some((found, value)) if found == name => return Some(value.to_owned()),
-            None if bare == name => return arguments.next().cloned(),
+            Some((found, value)) if found == name => last = Some(value.to_owned()),
+            None if bare == name => last = arguments.next().cloned(),
             _ => {}
         }
     }
-    None
+    last
 }
 
 /// Whether one of the comma-separated listen URLs covers `endpoint`. The port must be equal, and
@@ -37,6 +37,12 @@ mod tests {
 
     fn endpoint() -> SocketAddr {
         "192.0.2.10:12379".parse().unwrap()
+    }
+
+    #[test]
+    fn the_last_of_a_repeated_flag_counts() {
+        let arguments = ["etcd", "--name=old", "-name", "new", "--other"].map(String::from);
+        assert_eq!(flag(&arguments, "name").as_deref(), Some("new"));
     }
 
     #[test]

@@ -4,14 +4,14 @@ use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, VolumeMount};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use crate::args::AgentArgs;
+use crate::host::inherited;
 use crate::host::static_pods::{self, host_directory, security_context};
 use crate::problem::Problem;
 
 /// Its value is the cluster's name. It differs from the members' label, by which they are counted.
 const CLUSTER_LABEL: &str = "etcd.database.coreos.com/proof-of";
 
-/// Renders a pod that runs one of the operator's programs in an etcd image. It mounts only the
-/// operator's directory, to which `program` is relative.
+/// Renders [`pod`].
 pub(crate) fn render(
     args: &AgentArgs,
     cluster: &str,
@@ -20,6 +20,19 @@ pub(crate) fn render(
     program: &str,
     flags: &[&str],
 ) -> Result<String, Problem> {
+    static_pods::encode(&pod(args, cluster, name, image, program, flags))
+}
+
+/// A pod that runs one of the operator's programs in an etcd image. It mounts only the
+/// operator's directory, to which `program` is relative.
+pub(crate) fn pod(
+    args: &AgentArgs,
+    cluster: &str,
+    name: &str,
+    image: &str,
+    program: &str,
+    flags: &[&str],
+) -> Pod {
     let dir = args.node_paths(cluster).dir.to_string_lossy().into_owned();
     let program = format!("{dir}/{program}");
     let container = Container {
@@ -58,6 +71,7 @@ pub(crate) fn render(
     };
     if let Some(spec) = &mut pod.spec {
         static_pods::mount_linked_certificates(spec, &args.paths(cluster));
+        inherited::apply_of_node(spec, args, cluster);
     }
-    static_pods::encode(&pod)
+    pod
 }

@@ -1,5 +1,6 @@
 //! The kubelet's static pod directory, and the parts that the operator's pods have in common.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use etcd_operator_node::contract::Paths;
@@ -108,9 +109,22 @@ pub(crate) fn mount(spec: &mut PodSpec, name: &str, path: &Path, access: Access)
 
 /// Mounts kubeadm's certificates, if the cluster's are links to them.
 pub(crate) fn mount_linked_certificates(spec: &mut PodSpec, paths: &Paths) {
-    let target = std::fs::read_link(paths.pki().join("ca.crt")).ok();
-    if let Some(dir) = target.as_deref().and_then(Path::parent) {
-        mount(spec, "certificates", dir, Access::Read);
+    mount_certificates(spec, &linked_directories(paths));
+}
+
+/// The directories into which the cluster's certificates are linked.
+pub(crate) fn linked_directories(paths: &Paths) -> BTreeSet<PathBuf> {
+    let links = std::fs::read_dir(paths.pki()).into_iter().flatten().flatten();
+    links.filter_map(|link| Some(std::fs::read_link(link.path()).ok()?.parent()?.into())).collect()
+}
+
+pub(crate) fn mount_certificates<'a>(
+    spec: &mut PodSpec,
+    dirs: impl IntoIterator<Item = &'a PathBuf>,
+) {
+    for (index, dir) in dirs.into_iter().enumerate() {
+        let suffix = if index == 0 { String::new() } else { format!("-{index}") };
+        mount(spec, &format!("certificates{suffix}"), dir, Access::Read);
     }
 }
 

@@ -1,32 +1,83 @@
 //! The operator's files on a kubeadm node: puts them in place, and removes them.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use etcd_operator_api::member::{RunSpec, Seat};
 use etcd_operator_etcd::wal::DataDir;
+use etcd_operator_node::contract::{Layout, Paths};
 use etcd_operator_node::disk;
-use etcd_operator_node::kubeadm::EXCHANGED;
+use etcd_operator_node::kubeadm::{Certificates, EXCHANGED, Manifest, Member};
 use etcd_operator_relay::files as relay_files;
 
 use super::{Node, Supported};
-use crate::args::agent_dir;
-use crate::host::{files, processes};
+use crate::args::{AgentArgs, agent_dir};
+use crate::host::{files, processes, static_pods};
 use crate::member::{keeper_binary, manifest, seat};
 use crate::problem::{Problem, ProblemReason};
 use crate::relay::Relay;
 
-/// The names that the operator's processes use, and kubeadm's. They are links, so that a renewal
-/// takes effect even while the API is down.
-const CERTIFICATES: [(&str, &str); 7] = [
-    ("ca.crt", "ca.crt"),
-    ("peer.crt", "peer.crt"),
-    ("peer.key", "peer.key"),
-    ("server.crt", "server.crt"),
-    ("server.key", "server.key"),
-    ("client.crt", "healthcheck-client.crt"),
-    ("client.key", "healthcheck-client.key"),
-];
+/// Why the operator cannot work with a member's directories.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum DirectoryError {
+    #[error(
+        "etcd's data is in {0}, and the member was adopted in {1}; if you restored a snapshot there \
+         and no member runs on the old data, run `etcd-operator release --local` on this node"
+    )]
+    Moved(PathBuf, PathBuf),
+    #[error("the agent cannot see {0}; if that exists, run `etcd-operator adopt` to mount it")]
+    Unseen(PathBuf),
+    #[error(transparent)]
+    NoExec(#[from] keeper_binary::NoExec),
+}
+
+/// Checks that the member's files are where the operator can use them.
+pub(super) fn check(args: &AgentArgs, member: &Member) -> Result<(), DirectoryError> {
+    let mut needed = vec![member.certificates.ca.clone()];
+    match args.adopted_data() {
+        Some(adopted) if adopted != member.data_dir => {
+            return Err(DirectoryError::Moved(member.data_dir.clone(), adopted));
+        }
+        Some(_) => {}
+        None => {
+            keeper_binary::check_executable(args)?;
+            needed.push(member.data_dir.clone());
+            needed.extend(links(args, member).map(|(_, target)| target));
+        }
+    }
+    let unseen = needed.into_iter().find(|path| !args.local_path(path).exists());
+    unseen.map_or(Ok(()), |path| Err(DirectoryError::Unseen(path)))
+}
+
+/// The cluster's paths in the agent's container. Each node may have its data elsewhere.
+pub(super) fn paths(args: &AgentArgs, cluster: &str, found: Option<&Supported>) -> Paths {
+    let paths = args.paths(cluster);
+    if paths.layout == Layout::Kubeadm {
+        return paths;
+    }
+    paths.with_kubeadm(&args.local_path(found.map_or(&args.data_root, |it| &it.member.data_dir)))
+}
+
+/// The names that the operator's processes use, and kubeadm's files on the node. They are links, so
+/// that a renewal takes effect even while the API is down.
+fn links(args: &AgentArgs, member: &Member) -> [(&'static str, PathBuf); 7] {
+    let Certificates { ca, server_cert, server_key, peer_cert, peer_key } =
+        member.certificates.clone();
+    let of_kubeadm =
+        ["crt", "key"].map(|it| member.pki_dir.join(format!("healthcheck-client.{it}")));
+    // etcd itself does not need that pair. A peer's certificate is a client's too.
+    let exists = of_kubeadm.iter().all(|file| args.local_path(file).exists());
+    let [cert, key] = if exists { of_kubeadm } else { [peer_cert.clone(), peer_key.clone()] };
+    [
+        ("ca.crt", ca),
+        ("peer.crt", peer_cert),
+        ("peer.key", peer_key),
+        ("server.crt", server_cert),
+        ("server.key", server_key),
+        ("client.crt", cert),
+        ("client.key", key),
+    ]
+}
 
 impl Node<'_> {
     /// Puts in place what the keeper needs, apart from its order and its pod.
@@ -36,8 +87,8 @@ impl Node<'_> {
         let is_new = seat.order.run == RunSpec::Wait;
         if !paths.kubeadm_flag().exists() && !is_own && !is_new {
             let message = format!(
-                "{} does not hold the data of the member that etcd lists for this node; put that \
-                 data back, or run `kubeadm reset` there and join the node again",
+                "{} does not hold the data of the member that etcd lists for this node; see \
+                 DataDirNotOurs in docs/runbooks/reasons.md",
                 paths.data.display()
             );
             return Err(Problem::new(ProblemReason::DataDirNotOurs, message));
@@ -56,12 +107,25 @@ impl Node<'_> {
             files::write(&paths.tombstone(), b"", files::SECRET)?;
         }
         files::make_dir(&paths.pki(), 0o700)?;
-        files::write_if_changed(&paths.kubeadm_flag(), b"", files::SECRET)?;
-        let pki = self.agent.args.local_path(&found.member.pki_dir);
-        for (name, target) in CERTIFICATES {
-            link(&pki.join(target), &paths.pki().join(name))?;
-        }
+        let data = paths.data.as_os_str().as_encoded_bytes();
+        files::write_if_changed(&paths.kubeadm_flag(), data, files::SECRET)?;
+        self.link_certificates(&found.member)?;
         keeper_binary::install(&self.agent.args, paths)
+    }
+
+    /// Once there are pods, no link may lead out of the directories that they mount.
+    fn link_certificates(&self, member: &Member) -> Result<(), Problem> {
+        let (args, pki) = (&self.agent.args, self.paths.pki());
+        let mounted = static_pods::linked_directories(&self.paths);
+        let links = links(args, member).map(|(name, to)| (pki.join(name), args.local_path(&to)));
+        let is_usable =
+            |to: &Path| to.exists() && to.parent().is_some_and(|it| mounted.contains(it));
+        // All or none, because a certificate must match its key.
+        if links.iter().all(|(_, to)| is_usable(to)) || links.iter().any(|(at, _)| !at.is_symlink())
+        {
+            links.iter().try_for_each(|(at, to)| link(to, at))?;
+        }
+        Ok(())
     }
 
     /// Whether the data directory holds the data of the seat's member.
@@ -77,11 +141,17 @@ impl Node<'_> {
     /// The IDs cannot tell: `kubeadm init` at the same address gives the same ones again.
     pub(super) fn was_reset(&self) -> bool {
         let is_missing = |path: &Path| path.try_exists().is_ok_and(|exists| !exists);
+        let args = &self.agent.args;
+        // The new member's data need not be where a restore had put the old one's.
+        let is_new = |manifest: Manifest| {
+            let marker =
+                |dir: PathBuf| self.paths.clone().with_kubeadm(&args.local_path(&dir)).marker();
+            !manifest.is_stand_in() && manifest.data_dir().is_some_and(|it| is_missing(&marker(it)))
+        };
         self.paths.kubeadm_flag().exists()
-            && is_missing(&self.paths.marker())
             && is_missing(&self.paths.released_flag())
-            && manifest::on_disk(&self.agent.args, self.cluster()).is_ok_and(|it| it.is_none())
-            && self.found.as_ref().is_ok_and(|found| !found.manifest.is_stand_in())
+            && manifest::on_disk(args, self.cluster()).is_ok_and(|it| it.is_none())
+            && Manifest::read(&super::file(args)).is_ok_and(|it| it.is_some_and(is_new))
     }
 
     pub(super) fn remove_pods(&self) -> Result<(), Problem> {

@@ -53,18 +53,8 @@ pub(crate) enum Refusal {
     Unreadable(PathBuf, #[source] ManifestError),
     #[error("{0} {1}")]
     Unsupported(PathBuf, #[source] kubeadm::Unsupported),
-    #[error("the member is named {0}, and must have the name of its node")]
-    Name(String),
-    #[error(
-        "etcd's data is in {0}, and the operator was installed for {1}; if you restored a \
-         snapshot there and no member runs on the old data, run `etcd-operator release --local` on \
-         this node"
-    )]
-    DataDir(PathBuf, PathBuf),
-    #[error(
-        "the agent cannot read the certificates in {0}; run `etcd-operator adopt` to mount them"
-    )]
-    Certificates(PathBuf),
+    #[error(transparent)]
+    Directory(#[from] install::DirectoryError),
     #[error("`release --local` was run on this node; delete {0} there to adopt it again")]
     Released(PathBuf),
 }
@@ -84,15 +74,7 @@ pub(crate) fn inspect(args: &AgentArgs) -> Result<Supported, Refusal> {
     let manifest = Manifest::read(&file(args)).map_err(|why| Refusal::Unreadable(shown(), why))?;
     let manifest = manifest.ok_or_else(|| Refusal::Missing(shown()))?;
     let member = manifest.member().map_err(|why| Refusal::Unsupported(shown(), why))?;
-    if member.name != args.node_name {
-        return Err(Refusal::Name(member.name));
-    }
-    if member.data_dir != args.data_root {
-        return Err(Refusal::DataDir(member.data_dir, args.data_root.clone()));
-    }
-    if !args.local_path(&member.pki_dir).join("ca.crt").is_file() {
-        return Err(Refusal::Certificates(member.pki_dir));
-    }
+    install::check(args, &member)?;
     Ok(Supported { manifest, member })
 }
 
@@ -115,10 +97,9 @@ impl<'a> Node<'a> {
         spec: &'a KubeadmSpec,
         last: Option<KubeadmStatus>,
     ) -> Self {
-        let args = &agent.args;
-        let paths =
-            args.paths(&object.spec.cluster_name).with_kubeadm(&args.local_path(&args.data_root));
-        Self { agent, object, spec, paths, found: inspect(args), last }
+        let found = inspect(&agent.args);
+        let paths = install::paths(&agent.args, &object.spec.cluster_name, found.as_ref().ok());
+        Self { agent, object, spec, paths, found, last }
     }
 
     /// The manifest, if the node is to have a relay.
@@ -271,7 +252,7 @@ impl<'a> Node<'a> {
         status.outdated = self.object.spec.seat.as_ref().is_some_and(|seat| {
             !manifest::runs_kubeadm(args, self.cluster(), seat, &pod).unwrap_or(false)
         });
-        let election = manifest.arguments().get("election-timeout").and_then(|ms| ms.parse().ok());
+        let election = manifest.value("election-timeout").and_then(|ms| ms.parse().ok());
         let restart = election.unwrap_or(ELECTION_TIMEOUT).div_ceil(1000) + reconnect_seconds;
         status.restart_seconds = u32::try_from(restart).unwrap_or(u32::MAX);
         status.manifest = Some(ManifestStatus {
@@ -281,7 +262,12 @@ impl<'a> Node<'a> {
             address: member.peer.ip().to_string(),
             quota_backend_bytes: member.quota,
         });
-        sign::sign(&args.local_path(&member.pki_dir), self.spec, self.last.as_ref(), &mut status);
+        sign::sign(
+            &args.local_path(&member.certificates.ca),
+            self.spec,
+            self.last.as_ref(),
+            &mut status,
+        );
         status
     }
 }

@@ -16,25 +16,28 @@ enum SignError {
 
 /// Each request is signed once, so one that stays in the spec does not extend anybody's access.
 pub(super) fn sign(
-    dir: &Path,
+    ca: &Path,
     spec: &KubeadmSpec,
     previous: Option<&KubeadmStatus>,
     status: &mut KubeadmStatus,
 ) {
-    status.ca = std::fs::read_to_string(dir.join("ca.crt")).unwrap_or_default();
+    status.ca = std::fs::read_to_string(ca).unwrap_or_default();
     let previous = previous.filter(|previous| previous.ca == status.ca);
     for request in &spec.client_requests {
         let mut signed = previous.iter().flat_map(|previous| &previous.client_certificates);
         let known = signed.find(|certificate| pki::matches(certificate, &request.csr)).cloned();
-        match known.map_or_else(|| issue(dir, &status.ca, &request.csr), Ok) {
+        match known.map_or_else(|| issue(ca, &status.ca, &request.csr), Ok) {
             Ok(certificate) => status.client_certificates.push(certificate),
             Err(error) => status.signing_error = error.to_string(),
         }
     }
 }
 
-fn issue(dir: &Path, certificate: &str, csr: &str) -> Result<String, SignError> {
-    let key = pki::read_file(&dir.join("ca.key"))?;
-    let ca = Ca::from_pem(&dir.to_string_lossy(), certificate, key)?;
+fn issue(path: &Path, certificate: &str, csr: &str) -> Result<String, SignError> {
+    // kubeadm writes ca.key beside ca.crt, and cfssl ca-key.pem beside ca.pem.
+    let stem = path.file_stem().unwrap_or_default().display();
+    let of_cfssl = Some(path.with_file_name(format!("{stem}-key.pem"))).filter(|it| it.exists());
+    let key = pki::read_file(&of_cfssl.unwrap_or_else(|| path.with_extension("key")))?;
+    let ca = Ca::from_pem(&path.to_string_lossy(), certificate, key)?;
     Ok(ca.sign_controller(csr, clock::now())?)
 }

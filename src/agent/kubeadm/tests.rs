@@ -23,7 +23,9 @@ impl Fixture {
         for dir in [&args.data_root, &pki] {
             fs::create_dir(dir).unwrap();
         }
-        fs::write(pki.join("ca.crt"), "").unwrap();
+        for name in ["ca.crt", "server.crt", "server.key", "peer.crt", "peer.key"] {
+            fs::write(pki.join(name), "").unwrap();
+        }
         let text = STOCK.replace("/var/lib/etcd", args.data_root.to_str().unwrap());
         fs::write(file(&args), text.replace("/etc/kubernetes/pki/etcd", pki.to_str().unwrap()))
             .unwrap();
@@ -32,11 +34,24 @@ impl Fixture {
 
     /// With the operator's files, for a member that is about to be added.
     fn installed() -> Self {
-        let mut fixture = Self::new();
-        let order = &mut fixture.member.spec.seat.as_mut().unwrap().order;
+        Self::new().install()
+    }
+
+    fn install(mut self) -> Self {
+        let order = &mut self.member.spec.seat.as_mut().unwrap().order;
         (order.run, order.member_id) = (RunSpec::Wait, None);
-        fixture.apply().unwrap();
-        fixture
+        self.apply().unwrap();
+        self
+    }
+
+    fn edit(&self, from: &str, to: &str) {
+        let text = fs::read_to_string(file(&self.agent.args)).unwrap();
+        assert!(text.contains(from), "{from}");
+        fs::write(file(&self.agent.args), text.replace(from, to)).unwrap();
+    }
+
+    fn refusal(&self) -> String {
+        inspect(&self.agent.args).err().map(|why| why.to_string()).unwrap_or_default()
     }
 
     fn paths(&self) -> Paths {
@@ -89,6 +104,46 @@ fn the_files_go_after_a_reset_and_stay_during_a_restore_by_hand() {
     fixture.apply().unwrap();
     assert!(!fixture.paths().keeper().exists() && !fixture.paths().order().exists());
     assert_eq!(fs::read_dir(&fixture.agent.args.data_root).unwrap().count(), 0);
+}
+
+#[test]
+fn each_node_keeps_the_data_directory_in_which_it_was_adopted() {
+    let fixture = Fixture::new();
+    let usual = fixture.agent.args.data_root.clone();
+    let restored = usual.with_file_name("restored");
+    let [at_usual, at_restored] = [&usual, &restored].map(|it| format!("path: {}", it.display()));
+    fixture.edit(&at_usual, &at_restored);
+    assert!(fixture.refusal().contains("cannot see"), "{}", fixture.refusal());
+    fs::create_dir(&restored).unwrap();
+    let fixture = fixture.install();
+    assert_eq!(fixture.paths().data, restored);
+    assert!(fixture.paths().marker().exists());
+
+    // `kubeadm upgrade` undoes the edit.
+    fixture.edit(&at_restored, &at_usual);
+    fixture.apply().unwrap();
+    assert!(fixture.refusal().contains("was adopted in"), "{}", fixture.refusal());
+    assert_eq!((fixture.paths().data, fs::read_dir(&usual).unwrap().count()), (restored, 0));
+
+    // So do `kubeadm reset` and `join`, which also remove the member's pod.
+    manifest::remove(&fixture.agent.args, "kube-etcd").unwrap();
+    fixture.apply().unwrap();
+    assert!(!fixture.paths().kubeadm_flag().exists() && fixture.refusal().is_empty());
+}
+
+#[test]
+fn the_links_follow_the_flags_within_the_directories_that_the_pods_mount() {
+    let fixture = Fixture::installed();
+    let target = |name| fs::read_link(fixture.paths().pki().join(name)).unwrap();
+    let pki = target("ca.crt").with_file_name("");
+    assert_eq!(target("client.crt"), pki.join("peer.crt"));
+    fs::create_dir(pki.join("new")).unwrap();
+    for (from, to) in [("server.crt", "cp1.pem"), ("cp1.pem", "new/cp1.pem")] {
+        fs::write(pki.join(to), "").unwrap();
+        fixture.edit(from, to);
+        fixture.apply().unwrap();
+        assert_eq!(target("server.crt"), pki.join("cp1.pem"));
+    }
 }
 
 #[test]

@@ -67,7 +67,11 @@ pub(crate) fn avoid_kubeadm(args: &AgentArgs, paths: &Paths) -> Result<(), Probl
 
 fn is_kubeadms_directory(args: &AgentArgs) -> bool {
     let manifest = Manifest::read(&args.static_pods().join(MANIFEST)).ok().flatten();
-    manifest.is_some_and(|it| it.is_kubeadms() && it.data_dir().as_ref() == Some(&args.data_root))
+    // After a restore into another directory, `kubeadm reset` still empties the configured one.
+    let uses_root = |it: &Manifest| {
+        it.data_dir().as_ref() == Some(&args.data_root) || it.on_node(&args.data_root).is_some()
+    };
+    manifest.is_some_and(|it| it.is_kubeadms() && uses_root(&it))
 }
 
 fn record_file(paths: &Paths) -> PathBuf {

@@ -11,7 +11,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use etcd_operator_api::member::{BackupReport, BackupRequest, BackupTaken, EtcdMember};
-use etcd_operator_backup::{self as backup, DiskReserve, FailureReason, Owner, Retention, Store};
+use etcd_operator_backup::{
+    self as backup, BackupSpace, DiskReserve, FailureReason, Owner, Retention, Store,
+};
 use etcd_operator_client::clock;
 use etcd_operator_etcd::client::Tls;
 use etcd_operator_types::ClusterId;
@@ -164,7 +166,8 @@ impl Run {
             timeout: Duration::from_secs(u64::try_from(self.request.timeout_seconds).unwrap_or(0)),
             operator_version: env!("CARGO_PKG_VERSION").to_owned(),
         };
-        let reserve = DiskReserve::new(self.dir.clone(), self.agent.args.backup_reserve);
+        let reserve =
+            BackupSpace(DiskReserve::new(self.dir.clone(), self.agent.args.backup_reserve));
         let progress = backup::Progress::default();
         let take =
             || backup::take(client.as_ref(), &store, &reserve, &request, clock::now(), &progress);

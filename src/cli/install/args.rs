@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, ValueEnum};
 use etcd_operator_client::{ApiServers, ClientError, ClientOptions};
 
+use super::kubeadm_dirs::KubeadmDirs;
 use super::{api_servers, paths, settings};
 
 /// Install or upgrade the operator
@@ -148,9 +149,9 @@ pub struct InstallArgs {
         help_heading = "Paths on the nodes"
     )]
     pub(super) boot_data: Option<String>,
-    /// The directory of kubeadm's etcd certificates. Only `adopt` sets it.
+    /// The directories of kubeadm's members. Only `adopt` sets them.
     #[arg(skip)]
-    pub(super) kubeadm_pki: Option<String>,
+    pub(super) kubeadm: KubeadmDirs,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

@@ -1,5 +1,6 @@
 //! The checks before an installation. Each failure names its cause and the way out.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use kube::{Client, ResourceExt as _};
@@ -65,13 +66,15 @@ pub(super) fn warnings(
         .map(String::as_str)
         .filter(|url| !desired.api_servers().contains(url))
         .collect();
-    if !missing.is_empty() {
+    // In a kubeadm cluster, the operator's pods also use their own node's API server.
+    let needs_list = desired.kubeadm.is_empty();
+    if needs_list && !missing.is_empty() {
         warnings.push(format!(
             "the operator's list of API servers lacks {}; --api-server auto replaces the list",
             missing.join(", ")
         ));
     }
-    if installed.controller.is_none() && installed.nodes.len() == 1 {
+    if needs_list && installed.controller.is_none() && installed.nodes.len() == 1 {
         warnings.push(
             "there is one control-plane node; after you add more, run etcd-operator \
             install --api-server auto"
@@ -79,7 +82,20 @@ pub(super) fn warnings(
         );
     }
     warnings.extend(nodes_without_ip(installed));
+    warnings.extend(mixed_architectures(installed));
     warnings
+}
+
+fn mixed_architectures(installed: &Installed) -> Option<String> {
+    let infos = installed.nodes.iter().filter_map(|node| node.status.as_ref()?.node_info.as_ref());
+    let all: BTreeSet<&str> = infos.map(|info| info.architecture.as_str()).collect();
+    (all.len() > 1).then(|| {
+        format!(
+            "the control-plane nodes are {}, and the packaged image is for one architecture; see \
+             Mixed architectures in docs/upgrades.md",
+            Vec::from_iter(all).join(" and ")
+        )
+    })
 }
 
 /// An edit of a workload that would make this command misread the installation, or report a change

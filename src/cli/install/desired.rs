@@ -13,6 +13,7 @@ use super::args::{DryRun, InstallArgs};
 use super::ca::CaPair;
 use super::error::InstallError;
 use super::installed::Installed;
+use super::kubeadm_dirs::KubeadmDirs;
 use super::names::{DEFAULT_CLUSTER, GROUP, SECRET_NAME_IN_POLICY};
 use super::objects::{items, text};
 use super::paths::{Mount, NodePath};
@@ -29,8 +30,7 @@ pub(super) struct Desired {
     pub(super) ca_secret: String,
     /// `None` leaves the Secret as it is.
     pub(super) ca: Option<CaPair>,
-    /// The directory of kubeadm's etcd certificates, which the agent mounts.
-    pub(super) kubeadm_pki: Option<String>,
+    pub(super) kubeadm: KubeadmDirs,
     pub(super) backup_secrets: Vec<String>,
     /// Empty keeps the installed ones.
     pub(super) image_pull_secrets: Vec<String>,
@@ -73,7 +73,7 @@ impl Desired {
                 .unwrap_or(DEFAULT_CA_SECRET)
                 .to_owned(),
             ca: None,
-            kubeadm_pki: args.kubeadm_pki.as_deref().or(installed.kubeadm_pki()).map(str::to_owned),
+            kubeadm: args.kubeadm.with_those_of(installed.agent.as_ref()),
             backup_secrets: args.backup_secrets.clone(),
             image_pull_secrets: args.image_pull_secrets.clone(),
             selinux_type: args.selinux_type.clone(),

@@ -10,8 +10,8 @@ use super::desired::Desired;
 use super::error::InstallError;
 use super::installed::Installed;
 use super::names::{
-    AGENT, CONFIG_MAP, CONTROLLER, DEFAULT_CLUSTER, DEFAULT_NAMESPACE, GROUP, KUBEADM_PKI,
-    POD_SECURITY_LABEL, PROTECTION, RBAC, SECRET_NAME_IN_POLICY, STANDALONE,
+    AGENT, CONFIG_MAP, CONTROLLER, DEFAULT_CLUSTER, DEFAULT_NAMESPACE, GROUP, POD_SECURITY_LABEL,
+    PROTECTION, RBAC, SECRET_NAME_IN_POLICY, STANDALONE,
 };
 use super::objects::{Cleanup, Id, items, items_mut, set, text};
 use super::settings;
@@ -240,6 +240,13 @@ fn customize_workload(workload: &mut Value, desired: &Desired, installed: Option
         }
     }
     set(workload, "/spec/template/spec/containers/0/image", desired.image.as_str());
+    if !desired.kubeadm.is_empty() {
+        const ENV: &str = "/spec/template/spec/containers/0/env";
+        let source = json!({"fieldRef": {"fieldPath": "status.hostIP"}});
+        let all =
+            [items(workload, ENV), &[json!({"name": "NODE_IP", "valueFrom": source})]].concat();
+        set(workload, ENV, all);
+    }
     let checksum = format!("/spec/template/metadata/annotations/{GROUP}~1settings-checksum");
     set(workload, &checksum, settings::checksum(&desired.settings));
     if !desired.image_pull_secrets.is_empty() {
@@ -261,17 +268,7 @@ fn customize_agent(agent: &mut Value, desired: &Desired) {
             named.for_each(|item| set(item, field, path.as_str()));
         }
     }
-    if let Some(dir) = &desired.kubeadm_pki {
-        let volume = json!({"name": KUBEADM_PKI, "hostPath": {"path": dir, "type": "Directory"}});
-        let mount = json!({"name": KUBEADM_PKI, "mountPath": dir, "readOnly": true});
-        for (list, item) in [
-            ("/spec/template/spec/volumes", volume),
-            ("/spec/template/spec/containers/0/volumeMounts", mount),
-        ] {
-            let all = [items(agent, list), &[item]].concat();
-            set(agent, list, all);
-        }
-    }
+    desired.kubeadm.mount(agent);
     if let Some(selinux_type) = &desired.selinux_type {
         set(
             agent,

@@ -13,6 +13,7 @@ mod desired;
 mod error;
 mod installed;
 pub mod kubeadm;
+mod kubeadm_dirs;
 mod manifests;
 mod names;
 mod objects;
@@ -86,7 +87,7 @@ async fn install(args: &InstallArgs) -> Result<Desired, InstallError> {
     .await?;
     match ca::to_write(given_ca, secret.as_ref()) {
         // The CA of a kubeadm cluster stays on its nodes.
-        _ if desired.kubeadm_pki.is_some() => {}
+        _ if !desired.kubeadm.is_empty() => {}
         Ok(ca) => desired.ca = ca,
         Err(problem) => {
             failures.push(format!("Secret {}/{} {problem}", desired.namespace, desired.ca_secret))
@@ -101,7 +102,7 @@ async fn install(args: &InstallArgs) -> Result<Desired, InstallError> {
         errln!("Warning: {warning}");
     }
     // The checks of an adoption follow the installation.
-    let verdict = if args.kubeadm_pki.is_some() { "Found" } else { "Checks passed:" };
+    let verdict = if args.kubeadm.is_empty() { "Checks passed:" } else { "Found" };
     report(format!(
         "{verdict} Kubernetes {version}, {}",
         count(installed.nodes.len(), "control-plane node")
@@ -134,7 +135,7 @@ async fn finish(
             rollout::operator_running(client, &desired.namespace, timeout).await?
         ));
     }
-    if installed.datastore().is_none() && desired.kubeadm_pki.is_none() {
+    if installed.datastore().is_none() && desired.kubeadm.is_empty() {
         let flags = [
             ("--namespace", desired.namespace.as_str(), names::DEFAULT_NAMESPACE),
             ("--name", &desired.cluster, names::DEFAULT_CLUSTER),

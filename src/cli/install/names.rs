@@ -14,3 +14,4 @@ pub(super) const POD_SECURITY_LABEL: &str = "pod-security.kubernetes.io/enforce"
 pub(super) const SECRET_NAME_IN_POLICY: &str = "oldObject.metadata.name == ";
 /// The agent's volume with kubeadm's etcd certificates.
 pub(super) const KUBEADM_PKI: &str = "kubeadm-pki";
+pub(super) const KUBEADM_DATA: &str = "kubeadm-data";

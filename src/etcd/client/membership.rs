@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use etcd_client::MemberAddOptions;
-use etcd_operator_types::{ClusterId, MemberId};
+use etcd_operator_types::{ClusterId, MemberId, url};
 
 use super::{CALL_TIMEOUT, EtcdClient};
 use crate::error::EtcdError;
@@ -18,7 +18,8 @@ pub struct Member {
     pub name: String,
     /// The URLs at which its peers reach the member.
     pub peer_urls: Vec<String>,
-    /// The URLs at which clients reach the member. It has none until it has started.
+    /// The URLs at which clients reach the member. It has none until it has started. Those on
+    /// the address of a peer URL come first.
     pub client_urls: Vec<String>,
     /// Whether the member is a learner.
     pub is_learner: bool,
@@ -50,8 +51,8 @@ impl EtcdClient {
                 .map(|m| Member {
                     id: MemberId(m.id),
                     name: m.name,
+                    client_urls: own_host_first(m.client_urls, &m.peer_urls),
                     peer_urls: m.peer_urls,
-                    client_urls: m.client_urls,
                     is_learner: m.is_learner,
                 })
                 .collect(),
@@ -108,5 +109,24 @@ impl EtcdClient {
     pub async fn move_leader(&self, to: MemberId) -> Result<(), EtcdError> {
         let mut client = self.client.clone();
         self.call("MoveLeader", CALL_TIMEOUT, client.move_leader(to.0)).await.map(drop)
+    }
+}
+
+/// etcd sorts a member's URLs, and the first may be one such as `https://127.0.0.1:2379`, which
+/// leads to another member from another node.
+fn own_host_first(mut client_urls: Vec<String>, peer_urls: &[String]) -> Vec<String> {
+    let ip = |url: &String| url::address(url).map(|it| it.ip()).filter(|ip| !ip.is_loopback());
+    client_urls
+        .sort_by_key(|url| ip(url).is_none() || peer_urls.iter().all(|it| ip(it) != ip(url)));
+    client_urls
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_first_client_url_is_on_the_members_own_address() {
+        let urls = ["127.0.0.1", "172.16.0.1", "192.0.2.1"].map(|ip| format!("https://{ip}:2379"));
+        let sorted = super::own_host_first(urls.to_vec(), &["https://192.0.2.1:2380".into()]);
+        assert_eq!(sorted, [2, 0, 1].map(|index| urls[index].clone()));
     }
 }

@@ -1,9 +1,13 @@
 //! Queries etcd's `/readyz`, over plain HTTP on loopback.
 
+use std::io::ErrorKind;
 use std::net::Ipv4Addr;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use etcd_operator_etcd::client::{EtcdClient, Tls};
+use etcd_operator_node::contract::{Order, Paths};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::task::AbortHandle;
@@ -15,6 +19,40 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 /// The interval while etcd is not ready. It is short because a start takes about a second.
 const NOT_READY_INTERVAL: Duration = Duration::from_millis(100);
 
+/// Where an etcd tells its readiness.
+#[derive(Clone, Debug)]
+pub struct Target {
+    metrics_port: u16,
+    /// The client URL and the certificates to use if the metrics port is closed.
+    fallback: Option<(String, PathBuf)>,
+}
+
+impl Target {
+    /// kubeadm's etcd, whose metrics listener may be on `[::1]`, on another address, or missing.
+    pub fn kubeadms(order: &Order, paths: &Paths) -> Self {
+        let fallback = Some((order.etcd.client_url.clone(), paths.pki()));
+        Self { metrics_port: order.etcd.metrics_port, fallback }
+    }
+
+    async fn is_ready(&self, path: &str) -> bool {
+        match (get(self.metrics_port, path).await, &self.fallback) {
+            (Err(error), Some((url, pki))) if error.kind() == ErrorKind::ConnectionRefused => {
+                let Ok(tls) = Tls::read(pki) else { return false };
+                let Ok(client) = EtcdClient::new(url, &tls).await else { return false };
+                // Like `/readyz`, this is a linearizable read.
+                client.member_list(TIMEOUT).await.is_ok()
+            }
+            (response, _) => response.is_ok_and(|it| it.starts_with(b"HTTP/1.1 200")),
+        }
+    }
+}
+
+impl From<u16> for Target {
+    fn from(metrics_port: u16) -> Self {
+        Self { metrics_port, fallback: None }
+    }
+}
+
 /// Keeps the pod's readiness equal to etcd's. Dropping it marks the pod as not ready.
 pub struct ReadinessWatch {
     task: AbortHandle,
@@ -22,11 +60,11 @@ pub struct ReadinessWatch {
 }
 
 impl ReadinessWatch {
-    pub fn start(port: u16, interval: Duration, health: Arc<Health>) -> Self {
-        let shared = Arc::clone(&health);
+    pub fn start(target: impl Into<Target>, interval: Duration, health: Arc<Health>) -> Self {
+        let (target, shared) = (target.into(), Arc::clone(&health));
         let task = tokio::spawn(async move {
             loop {
-                let readiness = query(port, Check::Serving).await;
+                let readiness = query(target.clone(), Check::Serving).await;
                 if shared.set_readiness(readiness) {
                     tracing::info!(?readiness, "etcd's readiness changed");
                 }
@@ -58,15 +96,15 @@ pub enum Check {
     LogApplied,
 }
 
-/// Queries the etcd with this metrics port once.
-pub async fn query(port: u16, check: Check) -> Readiness {
+/// Queries an etcd once.
+pub async fn query(target: impl Into<Target>, check: Check) -> Readiness {
     let path = match check {
         Check::Serving => "/readyz",
         Check::LogApplied => "/readyz?exclude=data_corruption",
     };
-    match tokio::time::timeout(TIMEOUT, get(port, path)).await {
-        Ok(Ok(response)) if response.starts_with(b"HTTP/1.1 200") => Readiness::Ready,
-        Ok(Ok(_) | Err(_)) | Err(_) => Readiness::NotReady,
+    match tokio::time::timeout(TIMEOUT, target.into().is_ready(path)).await {
+        Ok(true) => Readiness::Ready,
+        Ok(false) | Err(_) => Readiness::NotReady,
     }
 }
 

@@ -23,7 +23,7 @@ use crate::kubeadm::table::{self, Custody, Data, Holding, ManifestFact, Request}
 use crate::probes::Readiness;
 use crate::process::child::{Child, Environment, reap_orphans};
 use crate::process::events::Event;
-use crate::process::readiness::{self, Check, ReadinessWatch};
+use crate::process::readiness::{self, Check, ReadinessWatch, Target};
 use crate::process::running::Running;
 use crate::start::table::Decision;
 
@@ -202,8 +202,8 @@ impl Keeper {
                 if let Some(etcd) = private.take() {
                     after = self.drain_briefly(&etcd).await;
                 }
-                let port = running.order.etcd.metrics_port;
-                if readiness::query(port, Check::Serving).await == Readiness::Ready {
+                let target = Target::kubeadms(&running.order, &self.paths);
+                if readiness::query(target, Check::Serving).await == Readiness::Ready {
                     break;
                 }
             } else if instant() >= deadline {
@@ -260,8 +260,9 @@ impl Keeper {
     /// pod runs it.
     fn watch_stock(&mut self) {
         if let (Some(kubeadm), Some(order)) = (&mut self.kubeadm, &self.order) {
-            let (port, interval) = (order.etcd.metrics_port, self.args.timing.ready_poll);
-            let start = || ReadinessWatch::start(port, interval, Arc::clone(&self.health));
+            let (target, interval) =
+                (Target::kubeadms(order, &self.paths), self.args.timing.ready_poll);
+            let start = || ReadinessWatch::start(target, interval, Arc::clone(&self.health));
             kubeadm.stock_readiness.get_or_insert_with(start);
         }
     }

@@ -35,7 +35,8 @@ impl Paths {
     pub fn find(operator_root: &Path, data_root: &Path, namespace: &str, cluster: &str) -> Self {
         let paths = Self::new(operator_root, data_root, namespace, cluster);
         if paths.kubeadm_flag().exists() {
-            paths.with_kubeadm(data_root)
+            let recorded = std::fs::read_to_string(paths.kubeadm_flag()).unwrap_or_default();
+            paths.with_kubeadm(if recorded.is_empty() { data_root } else { recorded.as_ref() })
         } else if paths.own_data().is_dir() {
             Self { data: paths.own_data(), ..paths }
         } else {
@@ -62,13 +63,14 @@ impl Paths {
         Self { dir, data, layout: Layout::PerMember }
     }
 
-    /// The same paths on a kubeadm node, whose data directory is the root.
+    /// The same paths on a kubeadm node, with this data directory.
     #[must_use]
-    pub fn with_kubeadm(self, data_root: &Path) -> Self {
-        Self { data: data_root.to_owned(), layout: Layout::Kubeadm, ..self }
+    pub fn with_kubeadm(self, data: &Path) -> Self {
+        Self { data: data.to_owned(), layout: Layout::Kubeadm, ..self }
     }
 
-    /// An empty file that exists while the cluster has [`Layout::Kubeadm`] on this node.
+    /// A file that exists while the cluster has [`Layout::Kubeadm`] on this node. It holds the path of
+    /// the data directory. If it is empty, that is the data root.
     #[must_use]
     pub fn kubeadm_flag(&self) -> PathBuf {
         self.dir.join("kubeadm")

@@ -1,16 +1,19 @@
 //! etcd's arguments in kubeadm's manifest, and the keeper's changes to them. Flags that this
 //! release does not know are passed on.
 
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 
-use etcd_operator_types::{EtcdVersion, MinorVersion, url};
+use etcd_operator_types::{EtcdVersion, MinorVersion};
 
+use super::listeners::{CLIENT, Listener, METRICS, PEER_URLS};
 use crate::contract::{EtcdSettings, Order};
 use crate::render::{self, InitialCheck, PeerUrlDiffers, Start};
 
 /// etcd ignores these flags once it has data, and `kubeadm upgrade` rewrites them.
 const INITIAL_CLUSTER: [&str; 3] =
     ["initial-cluster", "initial-cluster-state", "initial-cluster-token"];
+/// etcd's default `--name`.
+pub(super) const DEFAULT_NAME: &str = "default";
 const CHECK_FLAGS: [&str; 2] =
     ["experimental-initial-corrupt-check", "experimental-compact-hash-check-enabled"];
 const CHECK_GATES: [&str; 2] = ["InitialCorruptCheck", "CompactHashCheck"];
@@ -35,9 +38,10 @@ impl Arguments {
     /// Also accepts `--name value`.
     pub fn new<'a>(words: impl IntoIterator<Item = &'a str>) -> Self {
         let mut arguments: Vec<String> = Vec::new();
-        for word in words {
+        for word in words.into_iter().filter(|word| *word != "--") {
+            let is_value = !word.starts_with('-') || word.parse::<i64>().is_ok();
             match arguments.last_mut().filter(|last| !last.contains('=')) {
-                Some(name) if !word.starts_with('-') => *name = format!("{name}={word}"),
+                Some(name) if is_value => *name = format!("{name}={word}"),
                 _ => arguments.push(format!("--{}", word.trim_start_matches('-'))),
             }
         }
@@ -58,7 +62,7 @@ impl Arguments {
 
     /// The items of a flag's comma-separated value.
     pub fn list(&self, name: &str) -> impl Iterator<Item = &str> {
-        self.get(name).unwrap_or_default().split(',').filter(|item| !item.is_empty())
+        self.get(name).unwrap_or_default().split(',').map(str::trim).filter(|item| !item.is_empty())
     }
 
     /// The arguments that matter to a member with data.
@@ -66,17 +70,6 @@ impl Arguments {
     pub fn without_initial_cluster(mut self) -> Vec<String> {
         self.remove(&INITIAL_CLUSTER);
         self.0
-    }
-
-    /// The loopback address at which kubeadm's etcd serves its node's API server.
-    #[must_use]
-    pub fn loopback(&self) -> Option<SocketAddr> {
-        let listeners = self.list("listen-client-urls").filter_map(url::address);
-        // The tests' nodes have other addresses of 127.0.0.0/8, which they advertise.
-        let advertised: Vec<_> = self.list("advertise-client-urls").map(url::address).collect();
-        listeners
-            .filter(|address| !advertised.contains(&Some(*address)))
-            .find(|address| address.ip().is_loopback())
     }
 
     /// The flags with which the keeper starts etcd. `is_in_environment` tells whether the pod sets
@@ -102,9 +95,15 @@ impl Arguments {
                 self.0.push(flag);
             }
         }
-        // The order's address is outdated after a change of the node's.
-        let peer_url = self.get("initial-advertise-peer-urls").unwrap_or_default().to_owned();
-        let order = Order { etcd: EtcdSettings { peer_url, ..settings }, ..order.clone() };
+        // The order's address is outdated after a change of the node's. A member that the operator
+        // adds has only this URL.
+        let peer_url = self.peer().map(|peer| format!("https://{peer}")).unwrap_or_default();
+        if self.list(PEER_URLS).count() > 1 {
+            self.set(PEER_URLS, &peer_url);
+        }
+        let member_name = self.get("name").unwrap_or(DEFAULT_NAME).to_owned();
+        let order =
+            Order { member_name, etcd: EtcdSettings { peer_url, ..settings }, ..order.clone() };
         Ok([self.without_initial_cluster(), render::start_flags(&order, start)?].concat())
     }
 
@@ -113,14 +112,24 @@ impl Arguments {
         match listeners {
             Listeners::Public => {
                 let of_relay = self.loopback();
-                let kept =
-                    self.list("listen-client-urls").filter(|it| url::address(it) != of_relay);
-                let urls: Vec<&str> = kept.chain([for_relay.as_str()]).collect();
-                self.set("listen-client-urls", &urls.join(","));
+                let is_kept = |url: &&str| Listener::parse(url).map(|it| it.address) != of_relay;
+                let urls = Vec::from_iter(self.list(CLIENT).filter(is_kept).chain([&*for_relay]));
+                self.set(CLIENT, &urls.join(","));
+                // If both sockets allow it, Linux lets the relay have one address of a wildcard.
+                // kubeadm's etcd does not allow it, so the ports still keep that out.
+                if self.listeners(CLIENT).any(|it| of_relay.is_some_and(|own| it.covers(own))) {
+                    self.set("socket-reuse-port", "true");
+                }
+                let for_keeper = SocketAddr::from((Ipv4Addr::LOCALHOST, etcd.metrics_port));
+                if !self.listeners(METRICS).any(|it| it.covers(for_keeper)) {
+                    let url = format!("http://{for_keeper}");
+                    let urls = Vec::from_iter(self.list(METRICS).chain([&*url])).join(",");
+                    self.set(METRICS, &urls);
+                }
             }
             Listeners::Private => {
-                self.remove(&["listen-metrics-urls", "listen-client-http-urls"]);
-                self.set("listen-client-urls", &for_relay);
+                self.remove(&[METRICS, "listen-client-http-urls"]);
+                self.set(CLIENT, &for_relay);
                 self.set("listen-peer-urls", "https://127.0.0.1:0");
             }
         }
@@ -142,7 +151,7 @@ impl Arguments {
         self.set("feature-gates", &gates.join(","));
     }
 
-    fn set(&mut self, name: &str, value: &str) {
+    pub(super) fn set(&mut self, name: &str, value: &str) {
         self.remove(&[name]);
         self.0.push(format!("--{name}={value}"));
     }
@@ -183,6 +192,40 @@ mod tests {
         let listeners = "https://10.0.0.1:2379,https://127.0.0.1:2382";
         assert_eq!(flags.get("listen-client-urls"), Some(listeners));
         assert_eq!(flags.get("data-dir"), Some("/var/lib/etcd"));
+    }
+
+    #[test]
+    fn the_listeners_stay_and_the_relay_and_the_keeper_get_theirs() {
+        let (own, probed) = ("https://127.0.0.1:2382", "http://127.0.0.1:2381");
+        for (given, expected, is_shared) in [
+            ("https://0.0.0.0:2379", "https://0.0.0.0:2379", true),
+            ("https://[::]:2379", "https://[::]:2379", true),
+            ("https://localhost:2379, https://10.0.0.1:2379", "https://10.0.0.1:2379", false),
+            ("https://10.0.0.1:2379", "https://10.0.0.1:2379", false),
+            ("https://[::1]:2379,https://127.0.0.1:2379", "https://[::1]:2379", false),
+        ] {
+            let flags = rendered(&["--listen-client-urls", given], 6, Listeners::Public);
+            assert_eq!(flags.get(CLIENT).unwrap(), format!("{expected},{own}"));
+            assert_eq!(flags.get("socket-reuse-port").is_some(), is_shared, "{given}");
+        }
+        for (given, expected) in [
+            ("", vec![probed]),
+            ("http://[::1]:2381", vec!["http://[::1]:2381", probed]),
+            ("http://10.0.0.1:2381", vec!["http://10.0.0.1:2381", probed]),
+            ("http://[::]:2381", vec!["http://[::]:2381"]),
+            ("http://localhost:2381", vec!["http://localhost:2381"]),
+        ] {
+            let flags = rendered(&["--listen-metrics-urls", given], 6, Listeners::Public);
+            assert_eq!(Vec::from_iter(flags.list(METRICS)), expected);
+        }
+    }
+
+    #[test]
+    fn the_member_keeps_its_name_and_has_one_peer_url() {
+        let urls = "--initial-advertise-peer-urls=https://cp1:2380,https://10.0.0.1:2380";
+        let flags = rendered(&["--name=etcd1", urls], 6, Listeners::Public);
+        assert_eq!(flags.get("initial-cluster"), Some("etcd1=https://10.0.0.1:2380"));
+        assert_eq!(flags.get(PEER_URLS), Some("https://10.0.0.1:2380"));
     }
 
     #[test]

@@ -1,11 +1,11 @@
 //! kubeadm's `etcd.yaml`. It is kept as a JSON value, so that fields unknown to this release stay.
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
-use super::Arguments;
+use super::{Arguments, yaml};
 
 /// The annotation that marks a stand-in. Its value is the fields that the stand-in lacks.
 pub(super) const REPLACED: &str = "etcd.database.coreos.com/replaced";
@@ -18,7 +18,24 @@ pub(super) const SUBCOMMAND: &str = "stand-in";
 /// The container's fields that the stand-in lacks or replaces.
 pub(super) const REPLACED_FIELDS: [&str; 4] =
     ["livenessProbe", "readinessProbe", "startupProbe", "ports"];
-pub(super) const CONTAINER: &str = "/spec/containers/0";
+/// The flags that the keeper needs or sets. etcd exits if a flag is also set by its environment
+/// variable, so these are moved to the command line.
+const KEEPERS_FLAGS: [&str; 14] = [
+    "name",
+    "data-dir",
+    "advertise-client-urls",
+    "initial-advertise-peer-urls",
+    "listen-client-urls",
+    "listen-client-http-urls",
+    "listen-metrics-urls",
+    "listen-peer-urls",
+    "initial-cluster",
+    "initial-cluster-state",
+    "initial-cluster-token",
+    "feature-gates",
+    "experimental-initial-corrupt-check",
+    "experimental-compact-hash-check-enabled",
+];
 
 /// Why `etcd.yaml` cannot be read or replaced.
 #[derive(Debug, thiserror::Error)]
@@ -41,9 +58,11 @@ pub enum ManifestError {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Manifest {
     /// The file as it was read.
-    pub(super) text: String,
+    pub(super) bytes: Vec<u8>,
     /// kubeadm's pod. For a stand-in, this is without the operator's changes.
     pub(super) pod: Value,
+    /// The JSON pointer of the main container. A patch puts its sidecar in front.
+    pub(super) container: String,
     is_stand_in: bool,
 }
 
@@ -53,8 +72,8 @@ impl Manifest {
     /// # Errors
     /// When it cannot be read, or is not a pod.
     pub fn read(path: &Path) -> Result<Option<Self>, ManifestError> {
-        match std::fs::read_to_string(path) {
-            Ok(text) => Self::parse(text).map(Some),
+        match std::fs::read(path) {
+            Ok(bytes) => Self::decode(bytes).map(Some),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error.into()),
         }
@@ -65,17 +84,24 @@ impl Manifest {
     /// # Errors
     /// When it is not a pod.
     pub fn parse(text: String) -> Result<Self, ManifestError> {
-        let mut pod: Value = serde_yaml_ng::from_str(&text)?;
-        if !pod.pointer(CONTAINER).is_some_and(Value::is_object) {
+        Self::decode(text.into_bytes())
+    }
+
+    fn decode(bytes: Vec<u8>) -> Result<Self, ManifestError> {
+        let mut pod = yaml::decode(&bytes)?;
+        let is_main = |it: &Value| matches!(text(it, "/name"), Some("etcd" | "kube-apiserver"));
+        let index = items(pod.pointer("/spec/containers")).position(is_main).unwrap_or(0);
+        let container = format!("/spec/containers/{index}");
+        if !pod.pointer(&container).is_some_and(Value::is_object) {
             return Err(ManifestError::NotAPod);
         }
         // The command decides, because it says who runs etcd even if the annotation was removed.
         let is_stand_in =
-            pod.pointer(&format!("{CONTAINER}/command/1")) == Some(&json!(SUBCOMMAND));
+            pod.pointer(&format!("{container}/command/1")) == Some(&json!(SUBCOMMAND));
         if is_stand_in {
-            remove_additions(&mut pod);
+            remove_additions(&mut pod, &container);
         }
-        Ok(Self { text, pod, is_stand_in })
+        Ok(Self { bytes, pod, container, is_stand_in })
     }
 
     /// Whether the pod only idles, so that the keeper has to run etcd.
@@ -100,7 +126,7 @@ impl Manifest {
     /// A field of the etcd container.
     #[must_use]
     pub fn of_container(&self, name: &str) -> Option<&Value> {
-        self.field(&format!("{CONTAINER}/{name}"))
+        self.field(&format!("{}/{name}", self.container))
     }
 
     /// The etcd image.
@@ -109,32 +135,99 @@ impl Manifest {
         self.of_container("image").and_then(Value::as_str).unwrap_or_default()
     }
 
-    /// The program, followed by its arguments.
-    pub(super) fn command_line(&self) -> impl Iterator<Item = &str> {
-        let words = |name| self.of_container(name).and_then(Value::as_array).into_iter().flatten();
-        words("command").chain(words("args")).filter_map(Value::as_str)
+    /// The arguments as they are written, without the program.
+    pub(super) fn command_line(&self) -> Arguments {
+        let words = items(self.of_container("command")).chain(items(self.of_container("args")));
+        Arguments::new(words.filter_map(Value::as_str).skip(1))
     }
 
-    /// etcd's arguments.
+    /// The arguments with which the keeper runs this etcd. They include the flags that it needs from
+    /// the environment, and name the data directory by its path on the node.
     #[must_use]
     pub fn arguments(&self) -> Arguments {
-        Arguments::new(self.command_line().skip(1))
+        let mut arguments = self.command_line();
+        for flag in KEEPERS_FLAGS {
+            if let Some(value) = self.value(flag).filter(|it| arguments.get(flag) != Some(it)) {
+                arguments.set(flag, &value);
+            }
+        }
+        let written = arguments.get("data-dir").map(PathBuf::from);
+        if let Some(dir) = self.data_dir().filter(|dir| Some(dir) != written.as_ref()) {
+            arguments.set("data-dir", &dir.to_string_lossy());
+        }
+        arguments
+    }
+
+    /// The environment that goes with [`Self::arguments`].
+    pub fn environment(&self) -> impl Iterator<Item = &Value> {
+        let moved = KEEPERS_FLAGS.map(Arguments::variable);
+        let is_kept = move |it: &&Value| moved.iter().all(|name| text(it, "/name") != Some(name));
+        items(self.of_container("env")).filter(is_kept)
+    }
+
+    /// The value that etcd gets for a flag, from its command line or its environment. One that only
+    /// the kubelet knows remains a reference, `$(NAME)`.
+    #[must_use]
+    pub fn value(&self, flag: &str) -> Option<String> {
+        let (name, variables) = (Arguments::variable(flag), || items(self.of_container("env")));
+        let value = match self.command_line().get(flag) {
+            Some(value) => value.to_owned(),
+            None if variables().any(|it| text(it, "/name") == Some(&name)) => format!("$({name})"),
+            None => return None,
+        };
+        // A variable can refer to those before it.
+        let known = variables().rev().filter(|it| it.get("valueFrom").is_none());
+        let expanded = known.fold(value, |value, variable| {
+            let reference = format!("$({})", text(variable, "/name").unwrap_or_default());
+            value.replace(&reference, text(variable, "/value").unwrap_or_default())
+        });
+        Some(expanded).filter(|value| !value.is_empty())
+    }
+
+    /// Translates a path in the container to the path on the node. Returns `None` unless a hostPath
+    /// volume holds it.
+    #[must_use]
+    pub fn on_node(&self, path: &Path) -> Option<PathBuf> {
+        let below = |mount| Some((mount, path.strip_prefix(text(mount, "/mountPath")?).ok()?));
+        let mounts = items(self.of_container("volumeMounts")).filter_map(below);
+        let (mount, rest) = mounts.min_by_key(|(_, rest)| rest.components().count())?;
+        if text(mount, "/subPathExpr").is_some() {
+            return None;
+        }
+        let volume =
+            items(self.field("/spec/volumes")).find(|it| it.get("name") == mount.get("name"))?;
+        let root = Path::new(text(volume, "/hostPath/path")?);
+        Some(root.join(text(mount, "/subPath").unwrap_or_default()).join(rest).iter().collect())
+    }
+
+    /// Where etcd's data is on the node. A restore by hand often changes only the volume's path.
+    #[must_use]
+    pub fn data_dir(&self) -> Option<PathBuf> {
+        self.on_node(self.value("data-dir")?.as_ref())
     }
 }
 
+fn items(list: Option<&Value>) -> impl DoubleEndedIterator<Item = &Value> {
+    list.and_then(Value::as_array).into_iter().flatten()
+}
+
+fn text<'a>(value: &'a Value, pointer: &str) -> Option<&'a str> {
+    value.pointer(pointer)?.as_str()
+}
+
 /// Undoes what [`super::cover`] does to a pod. Other edits stay.
-fn remove_additions(pod: &mut Value) {
+fn remove_additions(pod: &mut Value, container: &str) {
     let annotations = pod.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut);
     let replaced = annotations.and_then(|annotations| {
         annotations.remove(COVERED_AT);
         serde_json::from_str(annotations.remove(REPLACED)?.as_str()?).ok()
     });
-    for list in ["/spec/volumes", &format!("{CONTAINER}/volumeMounts")] {
+    for list in ["/spec/volumes", &format!("{container}/volumeMounts")] {
         if let Some(Value::Array(items)) = pod.pointer_mut(list) {
             items.retain(|item| item.get("name") != Some(&json!(VOLUME)));
         }
     }
-    let Some(Value::Object(container)) = pod.pointer_mut(CONTAINER) else { return };
+    let Some(Value::Object(container)) = pod.pointer_mut(container) else { return };
     container.remove("readinessProbe");
     if let Some(Value::Object(fields)) = replaced {
         container.extend(fields);

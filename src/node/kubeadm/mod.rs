@@ -1,16 +1,18 @@
 //! A node on which kubeadm has set up etcd. See `docs/design/kubeadm.md`.
 
 mod arguments;
+mod listeners;
 mod manifest;
 mod stand_in;
 mod supported;
 #[cfg(test)]
 mod testing;
+mod yaml;
 
 pub use arguments::{Arguments, Listeners};
 pub use manifest::{Manifest, ManifestError};
 pub use stand_in::{StandIn, cover, uncover};
-pub use supported::{Member, Unsupported};
+pub use supported::{Certificates, Member, Unsupported};
 
 /// The name of kubeadm's manifest in the static pod directory.
 pub const MANIFEST: &str = "etcd.yaml";

@@ -10,8 +10,9 @@ use rustix::fs::{CWD, RenameFlags, renameat_with};
 use serde_json::{Map, Value, json};
 
 use super::manifest::{
-    CONTAINER, COVERED_AT, Manifest, ManifestError, REPLACED, REPLACED_FIELDS, SUBCOMMAND, VOLUME,
+    COVERED_AT, Manifest, ManifestError, REPLACED, REPLACED_FIELDS, SUBCOMMAND, VOLUME,
 };
+use super::yaml::encode;
 use crate::contract::Paths;
 use crate::{clock, files};
 
@@ -34,8 +35,8 @@ pub fn cover(
     paths: &Paths,
     stand_in: StandIn<'_>,
 ) -> Result<(), ManifestError> {
-    files::write_text(&paths.original_manifest(), stock.text.as_bytes())?;
-    exchange(file, &stock.text, &encode(&stand_in.of(stock).ok_or(ManifestError::NotAPod)?)?)
+    files::write_text(&paths.original_manifest(), &stock.bytes)?;
+    exchange(file, &stock.bytes, &encode(&stand_in.of(stock).ok_or(ManifestError::NotAPod)?)?)
 }
 
 /// Puts kubeadm's manifest back, byte for byte. If the stand-in was edited, the edits stay.
@@ -44,18 +45,18 @@ pub fn cover(
 /// When the file is no longer `stand_in`, or the file system fails.
 pub fn uncover(file: &Path, stand_in: &Manifest, paths: &Paths) -> Result<(), ManifestError> {
     let saved = Manifest::read(&paths.original_manifest()).ok().flatten();
-    let text = match saved.filter(|saved| saved.pod == stand_in.pod) {
-        Some(saved) => saved.text,
+    let bytes = match saved.filter(|saved| saved.pod == stand_in.pod) {
+        Some(saved) => saved.bytes,
         None => encode(&stand_in.pod)?,
     };
-    exchange(file, &stand_in.text, &text)
+    exchange(file, &stand_in.bytes, &bytes)
 }
 
 impl StandIn<'_> {
     fn of(self, stock: &Manifest) -> Option<Value> {
         let mut pod = stock.pod.clone();
         let bin = self.keeper.parent()?;
-        let container = pod.pointer_mut(CONTAINER)?.as_object_mut()?;
+        let container = pod.pointer_mut(&stock.container)?.as_object_mut()?;
         let take = |name: &str| container.remove_entry(name);
         let replaced: Map<String, Value> = REPLACED_FIELDS.into_iter().filter_map(take).collect();
         let probe = json!({
@@ -77,19 +78,16 @@ impl StandIn<'_> {
     }
 }
 
-/// The kubelet reads YAML 1.1, so strings such as `yes` must be quoted. This emitter does that.
-fn encode(pod: &Value) -> io::Result<String> {
-    serde_saphyr::to_string(pod).map_err(io::Error::other)
-}
-
 /// Replaces the file if it has the expected content. kubeadm takes no lock, so the files are
 /// exchanged atomically, and exchanged back if the one that came out is another.
-fn exchange(file: &Path, expected: &str, text: &str) -> Result<(), ManifestError> {
-    let is_expected = |path: &Path| fs::read_to_string(path).is_ok_and(|found| found == expected);
+fn exchange(file: &Path, expected: &[u8], bytes: &[u8]) -> Result<(), ManifestError> {
+    let is_expected = |path: &Path| fs::read(path).is_ok_and(|found| found == expected);
     // The kubelet ignores a name that starts with a dot.
     let other = file.with_file_name(super::EXCHANGED);
-    let swap = || renameat_with(CWD, &other, CWD, file, RenameFlags::EXCHANGE);
-    files::write_text(&other, text.as_bytes())?;
+    // Linux reports two moves: the first name to the second, then back. With the names the other way
+    // round the kubelet would last see the manifest leave, and run no pod until its next scan.
+    let swap = || renameat_with(CWD, file, CWD, &other, RenameFlags::EXCHANGE);
+    files::write_text(&other, bytes)?;
     let result = (|| {
         if !is_expected(file) {
             return Err(ManifestError::Changed);
@@ -108,10 +106,13 @@ fn exchange(file: &Path, expected: &str, text: &str) -> Result<(), ManifestError
 
 #[cfg(test)]
 mod tests {
+    use std::mem::MaybeUninit;
     use std::path::PathBuf;
 
+    use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
+
     use super::*;
-    use crate::kubeadm::testing::STOCK;
+    use crate::kubeadm::testing::{STOCK, edited};
 
     struct Node {
         root: tempfile::TempDir,
@@ -150,8 +151,8 @@ mod tests {
         let stand_in = node.read();
         assert!(stand_in.is_stand_in() && !stock.is_stand_in());
         assert_eq!(stand_in.pod, stock.pod);
-        let written: Value = serde_yaml_ng::from_str(&stand_in.text).unwrap();
-        let container = written.pointer(CONTAINER).unwrap();
+        let written: Value = serde_yaml_ng::from_slice(&stand_in.bytes).unwrap();
+        let container = written.pointer(&stock.container).unwrap();
         assert_eq!(container["command"][0], "/op/bin/keeper");
         assert_eq!(container["readinessProbe"]["httpGet"]["port"], 2383);
         assert!(container.get("livenessProbe").is_none() && container.get("ports").is_none());
@@ -162,10 +163,32 @@ mod tests {
 
     #[test]
     fn the_original_comes_back_byte_for_byte() {
+        let sidecar = edited(&[("  containers:\n", "  containers:\n  - name: backup\n")]);
+        for text in [STOCK, &format!("\u{feff}# ours\n{STOCK}").replace('\n', "\r\n"), &sidecar] {
+            let node = Node::new();
+            fs::write(node.file(), text).unwrap();
+            node.cover(&node.read()).unwrap();
+            assert!(node.read().is_stand_in());
+            uncover(&node.file(), &node.read(), &node.paths()).unwrap();
+            assert_eq!(fs::read_to_string(node.file()).unwrap(), text);
+        }
+    }
+
+    #[test]
+    fn the_last_that_the_kubelet_sees_of_the_manifest_is_its_arrival() {
         let node = Node::new();
+        let watch = inotify::init(CreateFlags::NONBLOCK).unwrap();
+        inotify::add_watch(&watch, node.root.path(), WatchFlags::MOVE | WatchFlags::DELETE)
+            .unwrap();
         node.cover(&node.read()).unwrap();
-        uncover(&node.file(), &node.read(), &node.paths()).unwrap();
-        assert_eq!(fs::read_to_string(node.file()).unwrap(), STOCK);
+        let mut buffer = [MaybeUninit::uninit(); 4096];
+        let (mut events, mut last) = (inotify::Reader::new(&watch, &mut buffer), None);
+        while let Ok(event) = events.next() {
+            if event.file_name() == Some(c"etcd.yaml") {
+                last = Some(event.events());
+            }
+        }
+        assert_eq!(last, Some(ReadFlags::MOVED_TO));
     }
 
     #[test]
@@ -173,7 +196,7 @@ mod tests {
         let edit = |text: &str| text.replace("snapshot-count=10000", "snapshot-count=500");
         let node = Node::new();
         node.cover(&node.read()).unwrap();
-        fs::write(node.file(), edit(&node.read().text)).unwrap();
+        fs::write(node.file(), edit(&fs::read_to_string(node.file()).unwrap())).unwrap();
         uncover(&node.file(), &node.read(), &node.paths()).unwrap();
         let expected = Manifest::parse(edit(STOCK)).unwrap().pod;
         assert_eq!((node.read().pod, node.read().is_stand_in()), (expected.clone(), false));
@@ -190,7 +213,7 @@ mod tests {
         let (stale, newer) = (node.read(), STOCK.replace("3.6.5-0", "3.6.8-0"));
         fs::write(node.file(), &newer).unwrap();
         assert!(matches!(node.cover(&stale), Err(ManifestError::Changed)));
-        assert_eq!(node.read().text, newer);
+        assert_eq!(node.read().bytes, newer.as_bytes());
         fs::remove_file(node.file()).unwrap();
         assert!(matches!(node.cover(&stale), Err(ManifestError::Changed)));
         assert!(!node.file().exists());

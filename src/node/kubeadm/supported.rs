@@ -1,56 +1,124 @@
 //! Checks that the keeper can run the member of a manifest, and extracts what identifies it.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use etcd_operator_types::{Ports, url};
 use serde_json::Value;
 
-use super::{Arguments, Manifest};
+use super::Manifest;
+use super::arguments::DEFAULT_NAME;
+use super::listeners::{CLIENT, PEER_URLS};
 
-/// With these flags, etcd's data or configuration is elsewhere, or its ports can be shared.
-const REFUSED_FLAGS: [&str; 4] =
-    ["wal-dir", "config-file", "force-new-cluster", "socket-reuse-port"];
+/// The flags that the keeper cannot work with, each with the reason and the way out.
+const REFUSED_FLAGS: [(&str, &str); 4] = [
+    (
+        "wal-dir",
+        "and the keeper looks for the log in the data directory; stop this member, move that \
+         directory to member/wal in the data directory, and only then remove the flag",
+    ),
+    ("config-file", "which hides etcd's settings; give all of them as flags instead, data-dir too"),
+    ("force-new-cluster", "which drops all other members at each start; remove it"),
+    ("socket-reuse-port", "with which two etcds could share the member's ports; remove it"),
+];
+/// The flags that name the files of [`Certificates`], in the order of its fields.
+const CERTIFICATE_FLAGS: [&str; 5] =
+    ["trusted-ca-file", "cert-file", "key-file", "peer-cert-file", "peer-key-file"];
 /// etcd's default `--quota-backend-bytes`.
 const DEFAULT_QUOTA: i64 = 2 << 30;
 
-/// The member that kubeadm's manifest runs.
+/// The member that kubeadm's manifest runs. Its paths are those on the node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
-    /// Its name.
+    /// Its name, which need not be its node's.
     pub name: String,
     /// The address of its peer URL.
     pub peer: SocketAddr,
     /// The address of its client URL.
     pub client: SocketAddr,
-    /// The address at which it serves its node's API server.
+    /// The address at which kubeadm's API server expects it, and which the relay takes. etcd need
+    /// not listen there.
     pub loopback: SocketAddr,
-    /// Its data directory, which has the same path on the node and in the container.
+    /// Its data directory.
     pub data_dir: PathBuf,
-    /// The directory of its certificates, likewise.
+    /// The directory of its CA's certificate.
     pub pki_dir: PathBuf,
+    /// Its certificates and keys.
+    pub certificates: Certificates,
     /// Its `--quota-backend-bytes`.
     pub quota: i64,
 }
 
-/// Why the member of a manifest cannot be adopted. The message follows the manifest's name.
+/// A member's certificates and keys on the node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Certificates {
+    /// The CA of its clients.
+    pub ca: PathBuf,
+    /// What it shows its clients.
+    pub server_cert: PathBuf,
+    /// The key of that.
+    pub server_key: PathBuf,
+    /// What it shows its peers.
+    pub peer_cert: PathBuf,
+    /// The key of that.
+    pub peer_key: PathBuf,
+}
+
+impl Certificates {
+    /// The directories that hold the files.
+    #[must_use]
+    pub fn dirs(&self) -> BTreeSet<&Path> {
+        let Self { ca, server_cert, server_key, peer_cert, peer_key } = self;
+        let files = [ca, server_cert, server_key, peer_cert, peer_key];
+        files.into_iter().filter_map(|file| file.parent()).collect()
+    }
+}
+
+/// All reasons why the member of a manifest cannot be adopted. The message follows the manifest's
+/// name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Unsupported {
-    /// The pod has sidecars or init containers.
-    #[error("has more than one container; move the others to a pod of their own")]
-    Sidecar,
-    /// The pod is not kubeadm's.
+#[error(
+    "{} (an edit restarts the member, so change one node at a time)",
+    Vec::from_iter(.0.iter().map(Finding::to_string)).join(". It also ")
+)]
+pub struct Unsupported(Vec<Finding>);
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Finding {
     #[error("was not written by kubeadm: {0}")]
     NotKubeadm(&'static str),
-    /// etcd runs as another user than root.
-    #[error("runs etcd as a user other than root; turn off kubeadm's RootlessControlPlane")]
+    #[error(
+        "has an init container, for which the keeper would not wait; do its work in a systemd unit \
+         that runs before the kubelet"
+    )]
+    InitContainer,
+    #[error(
+        "runs etcd as a user other than root, who could not open the files that the keeper's etcd \
+         writes; remove runAsUser, and turn off kubeadm's RootlessControlPlane"
+    )]
     Rootless,
-    /// The pod sets a flag that the keeper cannot work with.
-    #[error("sets --{0}, which is not supported; remove it")]
-    Flag(&'static str),
-    /// A flag has a value that the keeper cannot work with.
-    #[error("has an unsupported --{0}; it must be {1}")]
-    Value(&'static str, &'static str),
+    #[error("sets --{0}, {1}")]
+    Flag(&'static str, &'static str),
+    #[error("takes --{0} from a variable that only the kubelet knows; write its value instead")]
+    Reference(&'static str),
+    #[error(
+        "sets ETCD_LISTEN_CLIENT_URLS, and the agent recognizes etcd by its command line; use \
+         --listen-client-urls instead"
+    )]
+    ListenersInEnvironment,
+    #[error("lacks {1} in --{0}; add it")]
+    Lacks(&'static str, String),
+    #[error("serves {0} without TLS, which the relay does not; use https in --listen-client-urls")]
+    Plain(SocketAddr),
+    #[error("uses port {1} in --{0}, which the operator needs; choose one outside of 2381 to 2385")]
+    Port(&'static str, u16),
+    #[error(
+        "has no --data-dir in a hostPath volume, so etcd loses its data when its container \
+         restarts; save a snapshot before you change the manifest, and restore it onto the node"
+    )]
+    DataNotOnNode,
+    #[error("has no --{0} in a hostPath volume; put the file on the node, and mount its directory")]
+    FileNotOnNode(&'static str),
 }
 
 impl Manifest {
@@ -59,177 +127,74 @@ impl Manifest {
     /// # Errors
     /// When the keeper cannot run it.
     pub fn member(&self) -> Result<Member, Unsupported> {
-        self.check_pod()?;
-        let arguments = self.arguments();
-        let is_set = |flag: &&str| self.value(&arguments, flag).is_some_and(|it| it != "false");
-        if let Some(flag) = REFUSED_FLAGS.into_iter().find(is_set) {
-            return Err(Unsupported::Flag(flag));
-        }
-        let (peer, client, loopback) = addresses(&arguments)?;
-        let not_on_node = |flag| {
-            Unsupported::Value(flag, "in a hostPath volume that has the same path on the node")
+        let mut findings = self.check_pod();
+        findings.extend(self.check_flags());
+        // Whatever else there is to say would rest on values that are not known.
+        let hides_values = |finding: &Finding| {
+            matches!(
+                finding,
+                Finding::NotKubeadm(_) | Finding::Reference(_) | Finding::Flag("config-file", _)
+            )
         };
-        let ca =
-            arguments.get("trusted-ca-file").map(Path::new).filter(|ca| ca.ends_with("ca.crt"));
-        let pki_dir = ca.and_then(Path::parent).filter(|dir| self.is_host_path(dir));
-        let data_dir = arguments.get("data-dir").map(Path::new).filter(|it| self.is_host_path(it));
-        let quota = self.value(&arguments, "quota-backend-bytes").and_then(|it| it.parse().ok());
-        Ok(Member {
-            name: arguments.get("name").unwrap_or_default().to_owned(),
+        let is_known = !findings.iter().any(hides_values);
+        let member = is_known.then(|| self.extract(&mut findings)).flatten();
+        member.filter(|_| findings.is_empty()).ok_or(Unsupported(findings))
+    }
+
+    fn extract(&self, findings: &mut Vec<Finding>) -> Option<Member> {
+        let (addresses, data_dir) = (self.arguments().addresses(findings), self.data_dir());
+        findings.extend(data_dir.is_none().then_some(Finding::DataNotOnNode));
+        let [ca, server_cert, server_key, peer_cert, peer_key] = CERTIFICATE_FLAGS.map(|flag| {
+            let file = self.value(flag).and_then(|file| self.on_node(file.as_ref()));
+            findings.extend(file.is_none().then_some(Finding::FileNotOnNode(flag)));
+            file.unwrap_or_default()
+        });
+        let [peer, client, loopback] = addresses?;
+        let quota = self.value("quota-backend-bytes").and_then(|it| it.parse().ok());
+        Some(Member {
+            name: self.value("name").unwrap_or_else(|| DEFAULT_NAME.into()),
             peer,
             client,
             loopback,
-            data_dir: data_dir.ok_or(not_on_node("data-dir"))?.to_owned(),
-            pki_dir: pki_dir.ok_or(not_on_node("trusted-ca-file"))?.to_owned(),
+            data_dir: data_dir?,
+            pki_dir: ca.parent()?.to_owned(),
+            certificates: Certificates { ca, server_cert, server_key, peer_cert, peer_key },
             quota: quota.filter(|quota| *quota > 0).unwrap_or(DEFAULT_QUOTA),
         })
     }
 
-    /// Where etcd's data is on the node. A restore by hand often changes only the volume's path.
-    #[must_use]
-    pub fn data_dir(&self) -> Option<PathBuf> {
-        let dir = PathBuf::from(self.arguments().get("data-dir")?);
-        let below = |mount| Some((mount, dir.strip_prefix(text(mount, "/mountPath")?).ok()?));
-        let mounts = items(self.of_container("volumeMounts")).filter_map(below);
-        let (mount, rest) = mounts.min_by_key(|(_, rest)| rest.components().count())?;
-        let volume =
-            items(self.field("/spec/volumes")).find(|it| it.get("name") == mount.get("name"))?;
-        let root = Path::new(text(volume, "/hostPath/path")?);
-        Some(root.join(text(mount, "/subPath").unwrap_or_default()).join(rest).iter().collect())
-    }
-
-    fn check_pod(&self) -> Result<(), Unsupported> {
-        if self.field("/spec/containers/1").or(self.field("/spec/initContainers/0")).is_some() {
-            return Err(Unsupported::Sidecar);
-        }
-        let annotation = "/metadata/annotations/kubeadm.kubernetes.io~1etcd.advertise-client-urls";
-        if self.field(annotation).is_none() {
-            return Err(Unsupported::NotKubeadm("it lacks kubeadm's annotation"));
-        }
+    /// Sidecars need no check, because they stay in the stand-in.
+    fn check_pod(&self) -> Vec<Finding> {
         let program = self.of_container("command/0").and_then(Value::as_str).map(Path::new);
-        if !program.is_some_and(|program| program.ends_with("etcd")) {
-            return Err(Unsupported::NotKubeadm("its command is not etcd"));
-        }
         let user = self.of_container("securityContext/runAsUser");
-        match user.or(self.field("/spec/securityContext/runAsUser")).and_then(Value::as_i64) {
-            None | Some(0) => Ok(()),
-            Some(_) => Err(Unsupported::Rootless),
-        }
+        let user = user.or(self.field("/spec/securityContext/runAsUser")).and_then(Value::as_i64);
+        let findings = [
+            (!self.is_kubeadms(), Finding::NotKubeadm("it lacks kubeadm's annotation")),
+            (
+                !program.is_some_and(|program| program.ends_with("etcd")),
+                Finding::NotKubeadm("its command does not start with etcd"),
+            ),
+            (self.field("/spec/initContainers/0").is_some(), Finding::InitContainer),
+            (user.is_some_and(|user| user != 0), Finding::Rootless),
+            (
+                self.command_line().get(CLIENT).is_none() && self.value(CLIENT).is_some(),
+                Finding::ListenersInEnvironment,
+            ),
+        ];
+        findings.into_iter().filter_map(|(applies, finding)| applies.then_some(finding)).collect()
     }
 
-    /// The value of a flag, or of its environment variable.
-    fn value<'a>(&'a self, arguments: &'a Arguments, flag: &str) -> Option<&'a str> {
-        let name = Arguments::variable(flag);
-        let variable = items(self.of_container("env")).find(|it| text(it, "/name") == Some(&name));
-        arguments.get(flag).or_else(|| text(variable?, "/value"))
+    fn check_flags(&self) -> impl Iterator<Item = Finding> {
+        // These are the spellings of Go's `strconv.ParseBool`.
+        let is_on = |value: String| !["0", "f", "false"].contains(&&*value.to_lowercase());
+        let refused =
+            REFUSED_FLAGS.into_iter().filter(move |(flag, _)| self.value(flag).is_some_and(is_on));
+        let needed = ["name", "data-dir", "advertise-client-urls", PEER_URLS, CLIENT];
+        let unknown = needed.into_iter().chain(CERTIFICATE_FLAGS);
+        let unknown = unknown.filter(|flag| self.value(flag).is_some_and(|it| it.contains("$(")));
+        refused.map(|(flag, why)| Finding::Flag(flag, why)).chain(unknown.map(Finding::Reference))
     }
-
-    fn is_host_path(&self, dir: &Path) -> bool {
-        let is_dir = |path: Option<&str>| path.map(Path::new) == Some(dir);
-        let mount = items(self.of_container("volumeMounts"))
-            .find(|mount| is_dir(text(mount, "/mountPath")) && mount.get("subPath").is_none());
-        items(self.field("/spec/volumes")).any(|volume| {
-            mount.is_some_and(|mount| mount.get("name") == volume.get("name"))
-                && is_dir(text(volume, "/hostPath/path"))
-        })
-    }
-}
-
-/// The peer, the client and the loopback address.
-fn addresses(arguments: &Arguments) -> Result<(SocketAddr, SocketAddr, SocketAddr), Unsupported> {
-    let ports = Ports::SELF_HOSTED;
-    let single = |flag, port: u16, rule| {
-        let address = arguments.get(flag).and_then(url::strict_address);
-        address.filter(|address| address.port() == port).ok_or(Unsupported::Value(flag, rule))
-    };
-    let peer = single("initial-advertise-peer-urls", ports.peer, "https://<IP>:2380")?;
-    let client = single("advertise-client-urls", ports.client, "https://<IP>:2379")?;
-    if client.ip() != peer.ip() {
-        return Err(Unsupported::Value("advertise-client-urls", "at the IP of the peer URL"));
-    }
-    let listens = arguments.list("listen-client-urls").any(|it| url::address(it) == Some(client));
-    let rule = "https://127.0.0.1:2379 and the advertised URL, without a wildcard address";
-    let loopback = arguments.loopback().filter(|address| listens && address.port() == ports.client);
-    let has_metrics = arguments.list("listen-metrics-urls").any(|listed| {
-        let hosts = ["127.0.0.1", "0.0.0.0", "[::]"];
-        hosts.iter().any(|host| listed == format!("http://{host}:{}", ports.metrics))
-    });
-    if !has_metrics {
-        let rule = "a list with http://127.0.0.1:2381 or http://0.0.0.0:2381";
-        return Err(Unsupported::Value("listen-metrics-urls", rule));
-    }
-    Ok((peer, client, loopback.ok_or(Unsupported::Value("listen-client-urls", rule))?))
-}
-
-fn items(list: Option<&Value>) -> impl Iterator<Item = &Value> {
-    list.and_then(Value::as_array).into_iter().flatten()
-}
-
-fn text<'a>(value: &'a Value, pointer: &str) -> Option<&'a str> {
-    value.pointer(pointer)?.as_str()
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::kubeadm::testing::STOCK;
-
-    fn member(from: &str, to: &str) -> Result<Member, Unsupported> {
-        assert!(STOCK.contains(from), "{from}");
-        Manifest::parse(STOCK.replacen(from, to, 1)).unwrap().member()
-    }
-
-    #[test]
-    fn kubeadms_manifest_is_supported() {
-        let expected = Member {
-            name: "cp1".into(),
-            peer: "10.0.0.1:2380".parse().unwrap(),
-            client: "10.0.0.1:2379".parse().unwrap(),
-            loopback: "127.0.0.1:2379".parse().unwrap(),
-            data_dir: "/var/lib/etcd".into(),
-            pki_dir: "/etc/kubernetes/pki/etcd".into(),
-            quota: 2 << 30,
-        };
-        assert_eq!(member("", ""), Ok(expected));
-        let variable = "    env: [{name: ETCD_QUOTA_BACKEND_BYTES, value: '77'}]\n    image:";
-        assert_eq!(member("    image:", variable).unwrap().quota, 77);
-        assert!(member("--snapshot-count=10000", "--force-new-cluster=false").is_ok());
-    }
-
-    #[test]
-    fn the_data_directory_is_the_one_on_the_node() {
-        let edited = |from, to| Manifest::parse(STOCK.replacen(from, to, 1)).unwrap().data_dir();
-        assert_eq!(edited("path: /var/lib/etcd", "path: /restored"), Some("/restored".into()));
-        let flag = "--data-dir=/var/lib/etcd";
-        assert_eq!(edited(flag, "--data-dir=/var/lib/etcd/new"), Some("/var/lib/etcd/new".into()));
-        assert_eq!(edited(flag, "--data-dir=/in-the-container"), None);
-    }
-
-    #[test]
-    fn what_the_keeper_cannot_run_is_refused_by_name() {
-        let listeners = "https://127.0.0.1:2379,https://10.0.0.1:2379";
-        for (from, to, named) in [
-            ("--snapshot-count=10000", "--wal-dir=/wal", "--wal-dir"),
-            ("--snapshot-count=10000", "--force-new-cluster", "--force-new-cluster"),
-            (
-                "    image:",
-                "    env: [{name: ETCD_CONFIG_FILE, value: /c}]\n    image:",
-                "--config-file",
-            ),
-            (listeners, "https://0.0.0.0:2379", "--listen-client-urls"),
-            (
-                "peer-urls=https://10.0.0.1",
-                "peer-urls=https://cp1",
-                "--initial-advertise-peer-urls",
-            ),
-            ("http://127.0.0.1:2381", "http://10.0.0.1:2381", "--listen-metrics-urls"),
-            ("path: /var/lib/etcd", "path: /var/lib/restored", "--data-dir"),
-            ("  hostNetwork:", "  - name: sidecar\n  hostNetwork:", "more than one container"),
-            ("    image:", "    securityContext: {runAsUser: 999}\n    image:", "other than root"),
-            ("    - etcd\n", "    - sh\n", "not written by kubeadm"),
-        ] {
-            let why = member(from, to).unwrap_err().to_string();
-            assert!(why.contains(named), "{to}: {why}");
-        }
-    }
-}
+mod tests;

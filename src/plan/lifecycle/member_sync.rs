@@ -272,8 +272,9 @@ impl Cluster<'_> {
     fn find(&self, node: &str, addresses: &[IpAddr]) -> Option<Match> {
         addresses.iter().find_map(|ip| {
             let member = self.listed.iter().flatten().find(|member| self.is_at(member, &[*ip]))?;
-            let of_kubeadm = (self.is_kubeadm && member.name == node).then_some(0);
-            let generation = generation_in(member.name, node).or(of_kubeadm)?;
+            // kubeadm's configuration can give a member any name.
+            let of_kubeadm = (self.is_kubeadm && !member.name.is_empty()).then_some(0);
+            let generation = of_kubeadm.or(generation_in(member.name, node))?;
             Some(Match { id: member.id, ip: *ip, generation })
         })
     }

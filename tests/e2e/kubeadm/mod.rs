@@ -8,6 +8,7 @@ mod findings;
 mod from_release;
 mod join_and_reset;
 mod kind;
+mod lived_in;
 mod operations;
 mod power_cut;
 mod rollback;

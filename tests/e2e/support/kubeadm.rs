@@ -15,9 +15,8 @@ use super::{Fixture, KillOnDrop};
 
 /// The timeout of the waits in these scenarios.
 pub const LIMIT: Duration = Duration::from_secs(300);
-/// The arguments of `adopt`. The nodes share the machine's disk, which may be almost full.
-pub const ADOPT: [&str; 4] =
-    ["adopt", "--image", OPERATOR_IMAGE, "--set=ETCD_OPERATOR_BACKUP_RESERVE=1"];
+/// The arguments of `adopt`.
+pub const ADOPT: [&str; 3] = ["adopt", "--image", OPERATOR_IMAGE];
 /// The waits between two nodes, and for kubeadm to finish, are multiples of this setting.
 const SHORT_SETTLE_TIME: &str = "--set=ETCD_OPERATOR_SETTLE_TIME=5";
 

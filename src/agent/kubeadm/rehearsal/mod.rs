@@ -85,8 +85,7 @@ fn render(args: &AgentArgs, cluster: &str, found: &Supported) -> Result<String, 
     let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
     // The relay's binary is the agent's by the time of a takeover.
     let (name, image) = (pod_name(cluster), found.manifest.image());
-    let pod = helper_pod::render(args, cluster, &name, image, "bin/relay", &flags)?;
-    let mut pod = static_pods::decode(&pod).unwrap_or_default();
+    let mut pod = helper_pod::pod(args, cluster, &name, image, "bin/relay", &flags);
     let spec = pod.spec.get_or_insert_default();
     for (volume, mount) in volumes_with(&server, &used) {
         let mounts = spec.containers.iter_mut().map(|it| it.volume_mounts.get_or_insert_default());

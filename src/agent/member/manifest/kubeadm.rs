@@ -4,7 +4,7 @@ use etcd_operator_api::member::Seat;
 use etcd_operator_node::contract::State;
 
 use super::kubeadm_pod::KubeadmPod;
-use super::template::{Inputs, digest, render};
+use super::template::{Inputs, KUBEADM_ANNOTATION, digest, render};
 use super::{check_ownership, on_disk, saved_copy, uid_seed, write};
 use crate::args::{AgentArgs, agent_dir};
 use crate::host::files;
@@ -43,7 +43,18 @@ pub(crate) fn runs_kubeadm(
     wanted: &KubeadmPod,
 ) -> Result<bool, Problem> {
     let node = args.node_paths(cluster);
-    let inputs = Inputs::new(args, cluster, &wanted.pod, seat.probe_port, &node).with(wanted);
+    let digest_of = |pod: &KubeadmPod| {
+        digest(&Inputs::new(args, cluster, &pod.pod, seat.probe_port, &node).with(pod))
+    };
     let state: Option<State> = files::read_json(&args.paths(cluster).state())?;
-    Ok(state.and_then(|state| state.pod) == Some(digest(&inputs)?))
+    let Some(running) = state.and_then(|state| state.pod) else { return Ok(false) };
+    // An upgrade of the operator restarts no etcd, so an earlier release's pod is not outdated for
+    // what that release left out.
+    let is_earlier =
+        saved_copy(args, cluster)?.is_some_and(|copy| !copy.text.contains(KUBEADM_ANNOTATION));
+    Ok(running == digest_of(wanted)?
+        || is_earlier && running == digest_of(&wanted.without_extras())?)
 }
+
+#[cfg(test)]
+mod tests;

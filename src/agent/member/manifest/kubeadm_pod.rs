@@ -1,21 +1,30 @@
-//! The member's pod on a kubeadm node. It has the image, the arguments, the environment, the
-//! resources and the volumes of kubeadm's pod, and none of its labels.
+//! The member's pod on a kubeadm node. It has the image, the arguments, the environment, the limits
+//! and the volumes of kubeadm's pod, and none of its labels.
 
-use std::path::PathBuf;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 
 use etcd_operator_api::member::Pod;
+use etcd_operator_api::quantity;
 use etcd_operator_node::kubeadm::{MANIFEST, Manifest, RUN_DIR};
-use k8s_openapi::api::core::v1::{EnvVar, PodSpec, Volume, VolumeMount};
+use k8s_openapi::api::core::v1::{EnvVar, PodSpec, ResourceRequirements, Volume, VolumeMount};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use serde::Serialize;
-use serde::de::DeserializeOwned;
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
 use crate::args::AgentArgs;
 use crate::host::files;
+use crate::host::inherited::{Inherited, typed};
 use crate::host::static_pods::{self, Access};
 
-/// What the member's pod takes from kubeadm's.
+/// The most that the member's pod requests, which is what kubeadm requests by default. The kubelet
+/// admits it beside kubeadm's pod or the stand-in, so those keep etcd's own requests.
+const MAX_REQUESTS: [(&str, &str); 3] =
+    [("cpu", "100m"), ("memory", "100Mi"), ("ephemeral-storage", "0")];
+
+/// What the member's pod takes from kubeadm's. The pod's digest covers the names, order and values
+/// of these fields.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct KubeadmPod {
     pub(super) pod: Pod,
@@ -23,6 +32,34 @@ pub(crate) struct KubeadmPod {
     environment: Vec<EnvVar>,
     volumes: Vec<Volume>,
     mounts: Vec<VolumeMount>,
+    #[serde(skip_serializing_if = "Extras::is_empty")]
+    extras: Extras,
+}
+
+/// What kubeadm does not write by itself, and the first release with `adopt` did not take over.
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
+struct Extras {
+    inherited: Inherited,
+    capabilities: Vec<String>,
+    /// The directories of certificates that kubeadm's pod has at another path than the node.
+    pki_dirs: Vec<PathBuf>,
+}
+
+impl Extras {
+    fn of(manifest: &Manifest) -> Self {
+        let member = manifest.member().ok();
+        let dirs = member.iter().flat_map(|member| member.certificates.dirs());
+        let is_elsewhere = |dir: &&Path| manifest.on_node(dir).as_deref() != Some(dir);
+        Self {
+            inherited: Inherited::of(manifest),
+            capabilities: typed(manifest.of_container("securityContext/capabilities/add")),
+            pki_dirs: dirs.filter(is_elsewhere).map(Path::to_owned).collect(),
+        }
+    }
+
+    fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 impl KubeadmPod {
@@ -34,10 +71,13 @@ impl KubeadmPod {
         };
         let (mut volumes, mut mounts): (Vec<Volume>, Vec<VolumeMount>) =
             (typed(manifest.field("/spec/volumes")), typed(manifest.of_container("volumeMounts")));
-        // The member's pod has the data directory already, and does not create it if it is missing.
-        let is_data =
-            |mount: &VolumeMount| Some(PathBuf::from(&mount.mount_path)) == manifest.data_dir();
-        mounts.retain(|mount| !is_data(mount));
+        // The member's pod has the data directory already, at its path on the node, and does not
+        // create it if it is missing.
+        let data = manifest.data_dir();
+        mounts.retain(|mount| {
+            let path = Path::new(&mount.mount_path);
+            data.as_deref() != Some(path) && data != manifest.on_node(path)
+        });
         volumes.retain(|volume| mounts.iter().any(|mount| mount.name == volume.name));
         Self {
             pod: Pod {
@@ -47,10 +87,15 @@ impl KubeadmPod {
                 ..Pod::default()
             },
             arguments: manifest.arguments().without_initial_cluster(),
-            environment: typed(manifest.of_container("env")),
+            environment: manifest.environment().map(|variable| typed(Some(variable))).collect(),
             volumes,
             mounts,
+            extras: Extras::of(manifest),
         }
+    }
+
+    pub(super) fn without_extras(&self) -> Self {
+        Self { extras: Extras::default(), ..self.clone() }
     }
 
     pub(crate) fn digest(&self) -> String {
@@ -59,7 +104,11 @@ impl KubeadmPod {
 
     /// Adds what the keeper needs on a kubeadm node to its pod.
     pub(super) fn extend(&self, args: &AgentArgs, spec: &mut PodSpec) {
-        spec.volumes.get_or_insert_default().extend(self.volumes.clone());
+        // The prefix keeps the names apart from those of the operator's volumes.
+        let renamed = |name: &str| format!("kubeadm-{name}");
+        let volumes =
+            self.volumes.iter().map(|it| Volume { name: renamed(&it.name), ..it.clone() });
+        spec.volumes.get_or_insert_default().extend(volumes);
         for container in &mut spec.containers {
             let manifest = args.static_pod_path.join(MANIFEST);
             let command = container.command.get_or_insert_default();
@@ -67,13 +116,33 @@ impl KubeadmPod {
             command.push(format!("--image={}", self.pod.image));
             command.extend(self.arguments.iter().map(|argument| format!("--etcd-arg={argument}")));
             container.env.get_or_insert_default().extend(self.environment.clone());
-            container.volume_mounts.get_or_insert_default().extend(self.mounts.clone());
+            let mounts =
+                self.mounts.iter().map(|it| VolumeMount { name: renamed(&it.name), ..it.clone() });
+            container.volume_mounts.get_or_insert_default().extend(mounts);
+            container.resources = Some(self.resources());
+            let context = container.security_context.get_or_insert_default();
+            let added = context.capabilities.get_or_insert_default().add.get_or_insert_default();
+            added.extend(self.extras.capabilities.clone());
         }
+        self.extras.inherited.apply(spec);
+        static_pods::mount_certificates(spec, &self.extras.pki_dirs);
         static_pods::mount(spec, "manifests", &args.static_pod_path, Access::Read);
         static_pods::mount(spec, "run", RUN_DIR.as_ref(), Access::Create);
     }
-}
 
-fn typed<T: DeserializeOwned + Default>(value: Option<&Value>) -> T {
-    value.and_then(|value| T::deserialize(value).ok()).unwrap_or_default()
+    /// Huge pages and devices are left out, because their requests cannot be below their limits.
+    fn resources(&self) -> ResourceRequirements {
+        let (mut requests, mut limits) = (BTreeMap::new(), BTreeMap::new());
+        for (name, most) in MAX_REQUESTS {
+            let limit = self.pod.limits.get(name);
+            limits.extend(limit.map(|limit| (name.to_owned(), Quantity(limit.clone()))));
+            // A limit without a request is also the request.
+            if let Some(own) = self.pod.requests.get(name).or(limit) {
+                let lower = if quantity::nano(own) < quantity::nano(most) { own } else { most };
+                requests.insert(name.to_owned(), Quantity(lower.to_owned()));
+            }
+        }
+        let [requests, limits] = [requests, limits].map(|it| Some(it).filter(|it| !it.is_empty()));
+        ResourceRequirements { requests, limits, claims: None }
+    }
 }

@@ -27,6 +27,8 @@ use crate::problem::{Problem, ProblemReason};
 const INPUTS_ANNOTATION: &str = "etcd.database.coreos.com/inputs";
 /// Holds the version of the template, unless it is the first.
 const TEMPLATE_ANNOTATION: &str = "etcd.database.coreos.com/template";
+/// Marks an adopted member's pod whose digest covers all of today's inputs.
+pub(super) const KUBEADM_ANNOTATION: &str = "etcd.database.coreos.com/kubeadm-template";
 const NAME_LABEL: &str = "app.kubernetes.io/name";
 /// The volume with the keeper's files.
 const OPERATOR_VOLUME: &str = "operator";
@@ -112,6 +114,9 @@ pub(super) fn render(
     annotations.insert(INPUTS_ANNOTATION.into(), digest.into());
     if !is_zero(&inputs.template) {
         annotations.insert(TEMPLATE_ANNOTATION.into(), inputs.template.to_string());
+    }
+    if inputs.kubeadm.is_some() {
+        annotations.insert(KUBEADM_ANNOTATION.into(), "1".into());
     }
 
     let dir = inputs.dir.to_string_lossy().into_owned();
@@ -241,6 +246,7 @@ pub(super) fn parse(text: String) -> Option<Manifest> {
         .remove(TEMPLATE_ANNOTATION)
         .and_then(|version| version.parse().ok())
         .unwrap_or_default();
+    annotations.remove(KUBEADM_ANNOTATION);
     labels.remove(NAME_LABEL);
     labels.remove(CLUSTER_LABEL);
     let spec = rendered.spec?;

@@ -18,15 +18,17 @@ use serde_json::json;
 
 use super::discover::NotKubeadm;
 use super::follow::follow;
-use super::{KubeadmError, discover, has_failed};
+use super::{KubeadmError, discover, has_failed, nodes};
 use crate::install::args::{self, Connection, InstallArgs};
 use crate::install::error::InstallError;
 use crate::install::installed::{CONTROL_PLANE_LABEL, Installed, is_datastore};
+use crate::install::kubeadm_dirs::KubeadmDirs;
 use crate::install::objects::{self, text};
 use crate::install::print::{count, say};
 use crate::install::{ca, install, paths, settings};
 use crate::output::errln;
 
+const BACKUP_RESERVE: &str = "ETCD_OPERATOR_BACKUP_RESERVE";
 /// How long a kubelet may take to create the mirror pod of a static pod that has changed.
 const MIRROR_POD_DELAY: Duration = Duration::from_secs(30);
 /// How often the Nodes are read during the installation.
@@ -95,8 +97,14 @@ async fn adopt(args: &AdoptArgs) -> Result<(), KubeadmError> {
     let client_files = args.client_files()?;
     let client = args.connection.connect().await.map_err(InstallError::from)?.client();
     let installed = Installed::read(&client, None).await?;
-    let member = inspect(&client, &installed).await?;
-    let for_install = args.for_install(&member);
+    let members = inspect(&client, &installed).await?;
+    let mut for_install = args.for_install(&members);
+    if !installed.settings.contains_key(BACKUP_RESERVE)
+        && let Some(percent) = nodes::backup_reserve(&client, &installed.nodes).await
+    {
+        // A later assignment wins, so this yields to the user's.
+        for_install.set.insert(0, (BACKUP_RESERVE.into(), percent.to_string()));
+    }
     let desired = tokio::select! {
         desired = install(&for_install) => desired?,
         // A controller that was scheduled to a dead node would be awaited for minutes.
@@ -141,7 +149,7 @@ async fn until_node_is_lost(client: &Client) -> KubeadmError {
 }
 
 /// Refuses what cannot be adopted, before anything is changed.
-async fn inspect(client: &Client, installed: &Installed) -> Result<Member, KubeadmError> {
+async fn inspect(client: &Client, installed: &Installed) -> Result<Vec<Member>, KubeadmError> {
     let pivoted = installed.clusters.iter().find(|it| it.pointer("/spec/selfHosted").is_some());
     if let Some(name) = pivoted.and_then(|cluster| text(cluster, "/metadata/name")) {
         let why = format!("EtcdCluster {name} is this cluster's datastore already");
@@ -153,23 +161,32 @@ async fn inspect(client: &Client, installed: &Installed) -> Result<Member, Kubea
              first"
         )));
     }
+    // Where the operator's pods run already, they fit.
+    let is_bare = |node: &&Node| {
+        let mut specs = installed.member_pods.iter().filter_map(|pod| pod.spec.as_ref());
+        specs.all(|spec| spec.node_name != node.metadata.name)
+    };
+    let full = nodes::without_room(client, installed.nodes.iter().filter(is_bare)).await?;
     let started = clock::instant();
-    let (member, pods) = loop {
+    let (members, pods) = loop {
         let pods = Api::<Pod>::namespaced(client.clone(), "kube-system");
         let pods = objects::list(pods, "tier=control-plane").await;
         let pods = pods.map_err(InstallError::api("cannot list Pods"))?;
         let mut all: Vec<_> =
             discover::lost(&installed.nodes).filter(|_| is_first(installed)).collect();
-        match discover::member(&installed.nodes, &pods) {
-            Ok(member) if all.is_empty() => break (member, pods),
+        match discover::members(&installed.nodes, &pods) {
+            Ok(members) if all.is_empty() && full.is_empty() => break (members, pods),
             found => all.extend(found.err().into_iter().flatten()),
         }
-        if !all.iter().all(NotKubeadm::may_pass) || started.elapsed() >= MIRROR_POD_DELAY {
-            return Err(InstallError::Checks(all.iter().map(ToString::to_string).collect()).into());
+        let may_pass = full.is_empty() && all.iter().all(NotKubeadm::may_pass);
+        if !may_pass || started.elapsed() >= MIRROR_POD_DELAY {
+            let findings = all.iter().map(ToString::to_string).chain(full);
+            return Err(InstallError::Checks(findings.collect()).into());
         }
         clock::sleep(Duration::from_secs(1)).await;
     };
-    for node in discover::bypassing(&pods, &member) {
+    let Some(member) = members.first() else { return Ok(members) };
+    for node in discover::bypassing(&pods, member) {
         errln!(
             "Warning: the API server on {node} does not use https://{} alone, so its requests may \
              fail while a member restarts",
@@ -184,7 +201,7 @@ async fn inspect(client: &Client, installed: &Installed) -> Result<Member, Kubea
             member.data_dir.display()
         );
     }
-    Ok(member)
+    Ok(members)
 }
 
 impl AdoptArgs {
@@ -201,14 +218,13 @@ impl AdoptArgs {
         })))
     }
 
-    fn for_install(&self, member: &Member) -> InstallArgs {
+    fn for_install(&self, members: &[Member]) -> InstallArgs {
         InstallArgs {
             image: self.image.clone(),
             set: self.set.clone(),
             image_pull_secrets: self.image_pull_secrets.clone(),
             static_pod_path: self.static_pod_path.clone(),
-            data_root: Some(member.data_dir.to_string_lossy().into_owned()),
-            kubeadm_pki: Some(member.pki_dir.to_string_lossy().into_owned()),
+            kubeadm: KubeadmDirs::of(members),
             timeout: self.timeout,
             connection: self.connection.clone(),
             ..InstallArgs::default()

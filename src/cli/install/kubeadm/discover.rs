@@ -38,8 +38,6 @@ pub(super) enum NotKubeadm {
     Lost(String),
     #[error("pod {pod} {why}")]
     Unsupported { pod: String, why: String },
-    #[error("the nodes have different directories for etcd's data or certificates")]
-    DifferentPaths,
 }
 
 impl NotKubeadm {
@@ -54,9 +52,8 @@ pub(super) fn lost(nodes: &[Node]) -> impl Iterator<Item = NotKubeadm> {
     nodes.iter().filter(|node| is_unreachable(node)).map(|node| NotKubeadm::Lost(node.name_any()))
 }
 
-/// A member whose directories all members share, or all findings. `pods` are those of the control
-/// plane.
-pub(super) fn member(nodes: &[Node], pods: &[Pod]) -> Result<Member, Vec<NotKubeadm>> {
+/// The members, or all findings. `pods` are those of the control plane.
+pub(super) fn members(nodes: &[Node], pods: &[Pod]) -> Result<Vec<Member>, Vec<NotKubeadm>> {
     for info in nodes.iter().filter_map(|node| node.status.as_ref()?.node_info.as_ref()) {
         let shows =
             |sign: &str| info.kubelet_version.contains(sign) || info.os_image.contains(sign);
@@ -79,11 +76,7 @@ pub(super) fn member(nodes: &[Node], pods: &[Pod]) -> Result<Member, Vec<NotKube
     };
     let bare = nodes.iter().filter(|node| !of_component(pods, "etcd").any(|pod| is_on(pod, node)));
     findings.extend(bare.map(|node| NotKubeadm::NoPodOn(node.name_any())));
-    let Some(first) = members.first() else { return Err(findings) };
-    if members.iter().any(|it| it.data_dir != first.data_dir || it.pki_dir != first.pki_dir) {
-        findings.push(NotKubeadm::DifferentPaths);
-    }
-    if findings.is_empty() { Ok(first.clone()) } else { Err(findings) }
+    if findings.is_empty() { Ok(members) } else { Err(findings) }
 }
 
 /// The nodes whose API server does not use the loopback address that the relay takes over.
@@ -166,7 +159,7 @@ mod tests {
     #[test]
     fn other_ways_to_run_etcd_are_refused_by_name() {
         let refusal = |kubelet, os, pods: &[Pod]| {
-            member(&[node("cp1", kubelet, os)], pods).unwrap_err()[0].to_string()
+            members(&[node("cp1", kubelet, os)], pods).unwrap_err()[0].to_string()
         };
         assert!(refusal("v1.34.1+k3s1", "Debian", &[]).contains("k3s"));
         assert!(refusal("v1.34.1", "Talos (v1.11.0)", &[]).contains("Talos"));
@@ -176,14 +169,14 @@ mod tests {
     }
 
     #[test]
-    fn every_node_needs_a_supported_pod_with_the_same_directories() {
+    fn every_node_needs_a_supported_pod() {
         let nodes = ["cp1", "cp2"].map(|name| node(name, "v1.34.1", ""));
-        let with = |second: &str| member(&nodes, &[etcd("cp1", STOCK), etcd("cp2", second)]);
-        assert_eq!(with(STOCK).unwrap().data_dir.to_str(), Some("/var/lib/etcd"));
-        let moved = with(&STOCK.replace("/var/lib/etcd", "/data"));
-        assert_eq!(moved, Err(vec![NotKubeadm::DifferentPaths]));
+        let with = |second: &str| members(&nodes, &[etcd("cp1", STOCK), etcd("cp2", second)]);
+        let found = with(&STOCK.replace("/var/lib/etcd", "/data")).unwrap();
+        let dirs = Vec::from_iter(found.iter().map(|it| it.data_dir.to_str().unwrap()));
+        assert_eq!(dirs, ["/var/lib/etcd", "/data"]);
         let unsupported = etcd("cp1", &STOCK.replace("--snapshot-count", "--wal-dir"));
-        let findings = member(&nodes, &[unsupported]).unwrap_err();
+        let findings = members(&nodes, &[unsupported]).unwrap_err();
         assert!(matches!(findings[0], NotKubeadm::Unsupported { .. }));
         assert_eq!(findings[1], NotKubeadm::NoPodOn("cp2".into()));
     }

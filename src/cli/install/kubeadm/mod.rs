@@ -4,6 +4,7 @@ pub mod adopt;
 mod discover;
 mod follow;
 mod local;
+mod nodes;
 pub mod release;
 
 use std::process::ExitCode;

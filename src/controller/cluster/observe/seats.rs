@@ -132,7 +132,9 @@ pub(super) fn seat(
 
 /// The peer URL that etcd lists for the member in a seat's order.
 pub(crate) fn listed_url<'a>(view: &'a View, member: &EtcdMember) -> Option<&'a String> {
-    view.ordered_member(member)?.peer_urls.first()
+    // An adopted member may have several.
+    let ordered = &member.order()?.peer_url;
+    view.ordered_member(member)?.peer_urls.iter().min_by_key(|url| *url != ordered)
 }
 
 pub(crate) fn address(view: &View, state: &ClusterState, member: &EtcdMember) -> Address {

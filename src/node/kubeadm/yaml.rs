@@ -1,0 +1,93 @@
+//! Decodes a manifest as the kubelet does: JSON, or the first document of YAML 1.1.
+
+use std::io;
+
+use serde::Deserialize as _;
+use serde_json::Value;
+use serde_saphyr::DuplicateKeyPolicy;
+
+use super::ManifestError;
+
+pub(super) fn decode(bytes: &[u8]) -> Result<Value, ManifestError> {
+    let text = text(bytes).ok_or_else(|| {
+        io::Error::new(io::ErrorKind::InvalidData, "it is neither UTF-8 nor UTF-16")
+    })?;
+    let text = text.trim_start_matches('\u{feff}');
+    // A YAML parser would reject or fold some characters that JSON strings may contain.
+    if let Ok(value) = serde_json::from_str(text) {
+        return Ok(value);
+    }
+    let options = serde_saphyr::options! {
+        duplicate_keys: DuplicateKeyPolicy::LastWins,
+        legacy_octal_numbers: true,
+    };
+    if let Some(Ok(value)) = serde_saphyr::read_with_options(&mut text.as_bytes(), options).next() {
+        return Ok(value);
+    }
+    // This parser knows neither `yes` nor merge keys, but is as lenient about indentation as the
+    // kubelet's, which also descends from libyaml.
+    let first = serde_yaml_ng::Deserializer::from_str(text).next();
+    Ok(Value::deserialize(first.ok_or(ManifestError::NotAPod)?)?)
+}
+
+/// PowerShell writes UTF-16, with a byte order mark.
+fn text(bytes: &[u8]) -> Option<String> {
+    let unit = match bytes {
+        [0xff, 0xfe, ..] => u16::from_le_bytes,
+        [0xfe, 0xff, ..] => u16::from_be_bytes,
+        _ => return String::from_utf8(bytes.to_vec()).ok(),
+    };
+    String::from_utf16(&Vec::from_iter(bytes.as_chunks().0.iter().copied().map(unit))).ok()
+}
+
+/// The kubelet reads YAML 1.1, so strings such as `yes` must be quoted. This emitter does that.
+pub(super) fn encode(pod: &Value) -> io::Result<Vec<u8>> {
+    serde_saphyr::to_string(pod).map(String::into_bytes).map_err(io::Error::other)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kubeadm::testing::{STOCK, edited};
+
+    #[test]
+    fn a_manifest_is_the_same_however_an_editor_saved_it() {
+        let pod = decode(STOCK.as_bytes()).unwrap();
+        let json = serde_json::to_string_pretty(&pod).unwrap();
+        let volume = "      path: /var/lib/etcd\n      type: DirectoryOrCreate";
+        let anchor = ("hostPath:\n      path: /etc", "hostPath: &host\n      path: /etc");
+        let texts = [
+            format!("\u{feff}{}", STOCK.replace('\n', "\r\n")),
+            format!("\u{feff}# restored in März\n---\n{STOCK}...\n"),
+            format!("%YAML 1.1\n---\n{STOCK}---\n"),
+            format!("{STOCK}---\nkind: Other\n"),
+            STOCK.replace('\n', "  \n").trim_end().to_owned(),
+            edited(&[("    - etcd\n", "    - etcd # the program\n#    - --name=old\n\n")]),
+            edited(&[("hostNetwork: true", "hostNetwork: yes")]),
+            edited(&[("hostNetwork: true", "hostNetwork: false\n  hostNetwork: On")]),
+            edited(&[("priority: 2000001000", "priority: 2_000_001_000")]),
+            edited(&[("failureThreshold: 8", "failureThreshold: 010")]),
+            edited(&[anchor, (volume, "      <<: *host\n      path: /var/lib/etcd")]),
+            edited(&[("- --name=cp1", "- >-\n      --name=cp1")]),
+            edited(&[(
+                "seccompProfile:\n      type: RuntimeDefault",
+                "seccompProfile: {\ntype: RuntimeDefault\n}",
+            )]),
+            format!("\u{feff}{}", json.replace("  ", "\t").replace('/', "\\/")),
+        ];
+        for text in texts {
+            assert_eq!(decode(text.as_bytes()).ok().as_ref(), Some(&pod), "{text}");
+        }
+        for unit in [u16::to_le_bytes, u16::to_be_bytes] {
+            let bytes = Vec::from_iter(format!("\u{feff}{STOCK}").encode_utf16().flat_map(unit));
+            assert_eq!(decode(&bytes).unwrap(), pod);
+        }
+    }
+
+    #[test]
+    fn a_typo_is_reported_with_its_line() {
+        let text = edited(&[("    - --name", "\t- --name")]);
+        let why = decode(text.as_bytes()).unwrap_err().to_string();
+        assert!(why.contains("line 26"), "{why}");
+    }
+}
