@@ -226,8 +226,10 @@ fn leaf(
         Usage::Peer | Usage::Server => names.ips.iter().map(|ip| SanType::IpAddress(*ip)).collect(),
     };
     if usage == Usage::Server {
-        for name in names.dns {
-            params.subject_alt_names.push(SanType::DnsName(name.as_str().try_into()?));
+        // Tools on a node are used to `localhost:2379`.
+        let others = names.dns.iter().map(String::as_str).filter(|name| *name != "localhost");
+        for name in others.chain(["localhost"]) {
+            params.subject_alt_names.push(SanType::DnsName(name.try_into()?));
         }
         let loopback = [Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
         let missing = loopback.into_iter().filter(|ip| !names.ips.contains(ip));
