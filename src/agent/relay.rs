@@ -24,7 +24,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use crate::agent::Agent;
 use crate::args::AgentArgs;
 use crate::host::static_pods::{self, Access, Priority};
-use crate::host::{binary, files, sockets};
+use crate::host::{binary, files, inherited, sockets};
 use crate::kubeadm::Supported;
 use crate::member::keys::{self, KeySet};
 use crate::problem::{Problem, ProblemReason};
@@ -193,7 +193,7 @@ impl<'a> Relay<'a> {
                 ],
             }),
             tls: kubeadm.map_or(installed.tls, |Supported { manifest, .. }| {
-                TlsPolicy::of(|flag| manifest.arguments().get(flag).map(str::to_owned))
+                TlsPolicy::of(|flag| manifest.value(flag))
             }),
             ..installed
         };
@@ -263,6 +263,7 @@ impl<'a> Relay<'a> {
         if config.kubeadm.is_some() {
             static_pods::mount(&mut spec, "run", RUN_DIR.as_ref(), Access::Create);
             static_pods::mount_linked_certificates(&mut spec, &self.args.paths(self.cluster));
+            inherited::apply_of_node(&mut spec, self.args, self.cluster);
         }
         static_pods::encode(&Pod {
             metadata: ObjectMeta {
