@@ -228,9 +228,18 @@ spec:
                       Allows restarts of a member without which the others have no quorum, even if the API is
                       expected to pause for more than 4 s.
                     type: boolean
+                  attempt:
+                    description: |-
+                      Number of the current attempt. After an adoption or a release of a member has failed, no
+                      member changes hands until this is increased.
+                    format: uint32
+                    minimum: 0.0
+                    type: integer
                   checkOnly:
                     default: false
-                    description: Runs only the preflight checks. Has no effect once the adoption has started.
+                    description: |-
+                      Does all that precedes the first takeover, and then removes the operator's pods and files
+                      from the nodes. Has no effect once a takeover was requested.
                     type: boolean
                   release:
                     default: false

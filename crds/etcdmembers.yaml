@@ -235,6 +235,13 @@ spec:
                 description: Set if the node's etcd was set up by kubeadm.
                 nullable: true
                 properties:
+                  attempt:
+                    description: |-
+                      Value of the EtcdCluster's `spec.kubeadm.attempt` when the last adoption or release of this
+                      member was requested.
+                    format: uint32
+                    minimum: 0.0
+                    type: integer
                   clientRequests:
                     description: |-
                       Requests of the controller's replicas for a client certificate. The agent signs them with
@@ -253,6 +260,9 @@ spec:
                       - holder
                       type: object
                     type: array
+                  rehearse:
+                    description: Rehearses the takeover while kubeadm's own pod runs the member.
+                    type: boolean
                   replaces:
                     description: |-
                       ID of the member, in hexadecimal, that the operator has removed from this node and is to
@@ -1195,6 +1205,11 @@ spec:
                   failure:
                     description: Human-readable reason why the last adoption or release was undone.
                     type: string
+                  findings:
+                    description: Human-readable reasons why a takeover would fail, each with the action to take.
+                    items:
+                      type: string
+                    type: array
                   held:
                     default: false
                     description: Whether the keeper runs the member. Otherwise kubeadm's own pod does.
@@ -1237,6 +1252,16 @@ spec:
                   refusal:
                     description: Human-readable reason why the member cannot be adopted, with the action to take.
                     type: string
+                  rehearsed:
+                    description: Whether the takeover was rehearsed with the API server's credentials.
+                    type: boolean
+                  restartSeconds:
+                    description: |-
+                      Estimated time in seconds that a restart of the member needs on this node for an election,
+                      and for the API server to reconnect.
+                    format: uint32
+                    minimum: 0.0
+                    type: integer
                   signingError:
                     description: Human-readable reason why those requests are not signed.
                     type: string
