@@ -96,7 +96,9 @@ async fn once(args: &RehearsalArgs, paths: &Paths, relay_port: u16) -> Report {
     match as_api_server(args, &member, &etcd_operator_relay::url(relay_port)).await {
         Ok(each) => {
             let count = connections.and_then(|count| u32::try_from(count).ok()).unwrap_or(0);
-            report.reconnect_seconds = each.saturating_mul(count).as_secs();
+            // The API server opens them all at once.
+            let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get() as u64);
+            report.reconnect_seconds = each.saturating_mul(count).as_secs() / cores;
         }
         Err(finding) => report.findings.push(finding),
     }
