@@ -22,6 +22,8 @@ spec:
       labels:
         app.kubernetes.io/name: etcd-operator
         app.kubernetes.io/component: controller
+        # Cluster API drains a node until no pod is left, and this one tolerates the cordon, so it would keep coming back.
+        cluster.x-k8s.io/drain: skip
     spec:
       serviceAccountName: etcd-operator-controller
       priorityClassName: system-cluster-critical

@@ -277,3 +277,13 @@ fn customize_agent(agent: &mut Value, desired: &Desired) {
         );
     }
 }
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn cluster_api_does_not_wait_for_a_controller_to_leave_its_node() {
+        let controller = &super::workloads("kube-system").unwrap()[0];
+        let labels = &controller["spec"]["template"]["metadata"]["labels"];
+        assert_eq!(labels["cluster.x-k8s.io/drain"], "skip");
+    }
+}
