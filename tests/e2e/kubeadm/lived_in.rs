@@ -94,6 +94,9 @@ fn check_on_noexec(fixture: &Fixture, node: &Node) {
         remount("exec");
         let agents = "--selector=app.kubernetes.io/component=agent";
         fixture.bed.kubectl(&["delete", "pods", "-n", NAMESPACE, agents]).unwrap();
+        fixture.until("the new agent has reported", LIMIT, || {
+            !get(fixture, "etcdmembers").to_string().contains("noexec")
+        });
     }
 }
 
