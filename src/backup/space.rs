@@ -113,8 +113,9 @@ impl SpaceCheck for DiskReserve {
 
 /// The space for the backups in a directory of a node.
 ///
-/// The kubelet's image collection keeps a busy node's disk between 80 and 85% full. With the default
-/// reserve, backups therefore go on to its eviction threshold, unless they are what fills the disk.
+/// The kubelet's image collection keeps a busy node's disk between 80 and 85% full. With the
+/// default reserve, backups therefore go on to its eviction threshold, unless they are what fills
+/// the disk.
 #[derive(Clone, Debug)]
 pub struct BackupSpace(pub DiskReserve);
 

@@ -255,9 +255,9 @@ pub struct AgentFlags {
         value_name = "PREFIX"
     )]
     allowed_images: Vec<String>,
-    /// Percentage of a node's file system that backups leave free, 1 to 90. With the default, backups
-    /// that take less than 5% may go on to 15, below which the kubelet evicts pods. `adopt` sets it
-    /// if the kubelets have another threshold.
+    /// Percentage of a node's file system that backups leave free, 1 to 90. With the default,
+    /// backups that take less than 5% may go on to 15, below which the kubelet evicts pods. `adopt`
+    /// sets it if the kubelets have another threshold.
     #[arg(
         long,
         env = "ETCD_OPERATOR_BACKUP_RESERVE",

@@ -128,7 +128,8 @@ impl NodePath {
             .collect();
         let (dir, path) = (flag_value(&command, "--dir")?, Path::new(flag_value(&command, flag)?));
         let root = match self {
-            // Neither an adopted cluster nor one that was created on a kubeadm node uses the data root.
+            // Neither an adopted cluster nor one that was created on a kubeadm node uses the data
+            // root.
             Self::DataRoot if flag_value(&command, "--kubeadm-manifest").is_some() => return None,
             Self::DataRoot if path.starts_with(dir) => return None,
             _ => path.parent()?.parent()?,

@@ -69,8 +69,8 @@ impl Paths {
         Self { data: data.to_owned(), layout: Layout::Kubeadm, ..self }
     }
 
-    /// A file that exists while the cluster has [`Layout::Kubeadm`] on this node. It holds the path of
-    /// the data directory. If it is empty, that is the data root.
+    /// A file that exists while the cluster has [`Layout::Kubeadm`] on this node. It holds the path
+    /// of the data directory. If it is empty, that is the data root.
     #[must_use]
     pub fn kubeadm_flag(&self) -> PathBuf {
         self.dir.join("kubeadm")

@@ -141,8 +141,8 @@ impl Manifest {
         Arguments::new(words.filter_map(Value::as_str).skip(1))
     }
 
-    /// The arguments with which the keeper runs this etcd. They include the flags that it needs from
-    /// the environment, and name the data directory by its path on the node.
+    /// The arguments with which the keeper runs this etcd. They include the flags that it needs
+    /// from the environment, and name the data directory by its path on the node.
     #[must_use]
     pub fn arguments(&self) -> Arguments {
         let mut arguments = self.command_line();

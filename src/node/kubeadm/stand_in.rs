@@ -84,8 +84,8 @@ fn exchange(file: &Path, expected: &[u8], bytes: &[u8]) -> Result<(), ManifestEr
     let is_expected = |path: &Path| fs::read(path).is_ok_and(|found| found == expected);
     // The kubelet ignores a name that starts with a dot.
     let other = file.with_file_name(super::EXCHANGED);
-    // Linux reports two moves: the first name to the second, then back. With the names the other way
-    // round the kubelet would last see the manifest leave, and run no pod until its next scan.
+    // Linux reports two moves: the first name to the second, then back. With the names the other
+    // way round the kubelet would last see the manifest leave, and run no pod until its next scan.
     let swap = || renameat_with(CWD, file, CWD, &other, RenameFlags::EXCHANGE);
     files::write_text(&other, bytes)?;
     let result = (|| {

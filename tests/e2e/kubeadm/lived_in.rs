@@ -78,7 +78,8 @@ fn live_in(fixture: &Fixture, node: &Node) {
     fixture.power_cut_and_back();
 }
 
-/// Whether a pod may run a program from a directory that is mounted `noexec` depends on the runtime.
+/// Whether a pod may run a program from a directory that is mounted `noexec` depends on the
+/// runtime.
 fn check_on_noexec(fixture: &Fixture, node: &Node) {
     let root = "/var/lib/etcd-operator";
     let remount = |option: &str| {
