@@ -55,6 +55,7 @@ pub(crate) fn view(nodes: Vec<Node>) -> View {
         all_nodes: nodes.clone(),
         nodes,
         boot_node: None,
+        service_ip: None,
         repository: "registry.example/etcd".into(),
         members: Vec::new(),
         ca: Err(Arc::new(CaError::Foreign("etcd-ca".into()))),

@@ -38,6 +38,8 @@ pub(crate) struct View {
     pub(crate) nodes: Vec<Node>,
     /// The Node on which boot etcd runs, if it runs on one.
     pub(crate) boot_node: Option<String>,
+    /// The address of the Service `kubernetes`, if the controller runs in a pod.
+    pub(crate) service_ip: Option<IpAddr>,
     /// The repository of etcd's image.
     pub(crate) repository: String,
     pub(crate) members: Vec<EtcdMember>,
@@ -158,15 +160,16 @@ impl View {
     }
 
     /// Whether new members prefer IPv6. They follow the existing members, or else boot etcd, or
-    /// else the Nodes' primary addresses, whose family a Service has by default.
+    /// else the family that a Service has by default.
     fn is_ipv6(&self) -> bool {
         let orders = self.members.iter().filter_map(|member| member.seated_order());
-        let seats = orders.filter_map(|order| Some(url::address(&order.peer_url)?.ip()));
-        let primary = self.nodes.iter().filter_map(|node| ips(node).first().copied());
-        let examples: [Vec<IpAddr>; 3] =
-            [seats.collect(), Vec::from_iter(nodes::boot_ip(&self.cluster)), primary.collect()];
-        let first = examples.iter().find(|ips| !ips.is_empty());
-        first.is_some_and(|ips| ips.iter().all(IpAddr::is_ipv6))
+        let seats: Vec<_> = orders.filter_map(|order| url::address(&order.peer_url)).collect();
+        if seats.is_empty() {
+            return nodes::boot_ip(&self.cluster)
+                .or(self.service_ip)
+                .is_some_and(|ip| ip.is_ipv6());
+        }
+        seats.iter().all(|seat| seat.is_ipv6())
     }
 
     /// The address that a new member on this eligible Node would have.
@@ -368,21 +371,24 @@ mod tests {
     use crate::state::Listed;
 
     #[test]
-    fn a_new_member_follows_the_members_then_boot_etcd_then_the_nodes_in_its_ip_family() {
+    fn a_new_member_follows_the_members_then_boot_etcd_then_services_in_its_ip_family() {
         let (v4, v6) = ("10.0.0.2", "fd00::2");
         let (at_v4, at_v6) = (Some("https://10.0.0.1:2380"), Some("https://[fd00::1]:2380"));
-        for (seat, boot, of_node, expected) in [
-            (None, None, &[v4, v6][..], v4),
-            (None, None, &[v6, v4], v6),
-            (None, None, &["fe80::2", v4], v4),
-            (None, at_v4, &[v6, v4], v4),
-            (None, at_v6, &[v4, v6], v6),
-            (None, at_v6, &[v4], v4),
-            (at_v4, None, &[v6, v4], v4),
-            (at_v4, at_v6, &[v6, v4], v4),
-            (at_v6, at_v4, &[v4, v6], v6),
+        let (in_v4, in_v6) = ("10.96.0.1", "fd00:96::1");
+        for (seat, boot, service, of_node, expected) in [
+            (None, None, "", &[v6, v4][..], v4),
+            (None, None, in_v4, &[v6, v4], v4),
+            (None, None, in_v6, &[v4, v6], v6),
+            (None, None, in_v6, &["fe80::2", v4], v4),
+            (None, at_v4, in_v6, &[v6, v4], v4),
+            (None, at_v6, in_v4, &[v4, v6], v6),
+            (None, at_v6, in_v6, &[v4], v4),
+            (at_v4, None, in_v6, &[v6, v4], v4),
+            (at_v4, at_v6, in_v6, &[v6, v4], v4),
+            (at_v6, at_v4, in_v4, &[v4, v6], v6),
         ] {
             let mut view = view(vec![node("cp2", of_node)]);
+            view.service_ip = service.parse().ok();
             let hosted = boot.map(|url| json!({"bootMemberClientEndpoint": url}));
             view.cluster = cluster(json!({"selfHosted": hosted}));
             view.members.extend(seat.map(|url| {
@@ -390,7 +396,7 @@ mod tests {
                 member.spec.seat.as_mut().unwrap().order.peer_url = url.into();
                 member
             }));
-            let case = format!("{seat:?} {boot:?} {of_node:?}");
+            let case = format!("{seat:?} {boot:?} {service} {of_node:?}");
             assert_eq!(view.member_ip("cp2"), expected.parse().ok(), "{case}");
         }
     }

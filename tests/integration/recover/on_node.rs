@@ -159,11 +159,13 @@ fn only_due_certificates_are_renewed_and_keep_their_addresses() {
     assert_eq!(certificates(&node), expired);
     renew(&node, &ca_key, &[]).unwrap();
     let new = certificates(&node);
-    for (n, kind) in ["ca", "peer", "server", "client"].into_iter().enumerate() {
+    let ips =
+        |cert: &str| names(cert).0.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ");
+    let kinds = [("ca", ""), ("peer", "127.0.0.1"), ("server", "127.0.0.1 ::1"), ("client", "")];
+    for (n, (kind, addresses)) in kinds.into_iter().enumerate() {
         assert_eq!(new[n] == expired[n], kind == "ca", "{kind}");
         assert!(kind == "ca" || !is_due(&new[n], clock::now()), "{kind}");
-        let loopback: Vec<std::net::IpAddr> = vec!["127.0.0.1".parse().unwrap()];
-        assert_eq!(names(&new[n]).0, if n == 0 || n == 3 { vec![] } else { loopback }, "{kind}");
+        assert_eq!(ips(&new[n]), addresses, "{kind}");
     }
     let output = renew(&node, &ca_key, &[]).unwrap();
     assert!(output.contains("unchanged") && !output.contains("renewed"), "{output}");
@@ -176,9 +178,8 @@ fn only_due_certificates_are_renewed_and_keep_their_addresses() {
     assert!(!is_due(&repaired[2], clock::now()));
     renew(&node, &ca_key, &["--address=10.0.0.7,fd00::7"]).unwrap();
     let moved = certificates(&node);
-    let wanted: Vec<std::net::IpAddr> =
-        ["127.0.0.1", "10.0.0.7", "fd00::7"].map(|ip| ip.parse().unwrap()).into();
-    assert_eq!((names(&moved[1]).0, names(&moved[2]).0), (wanted.clone(), wanted));
+    assert_eq!(ips(&moved[1]), "127.0.0.1 10.0.0.7 fd00::7");
+    assert_eq!(ips(&moved[2]), "127.0.0.1 ::1 10.0.0.7 fd00::7");
     assert_eq!(moved[3], repaired[3], "a client certificate has no addresses");
     renew(&node, &ca_key, &["--force"]).unwrap();
     assert!(

@@ -109,6 +109,7 @@ async fn objects(
         status,
         all_nodes,
         boot_node,
+        service_ip: std::env::var("KUBERNETES_SERVICE_HOST").ok().and_then(|ip| ip.parse().ok()),
         members,
         ca,
         pod_security,
