@@ -59,8 +59,8 @@ pub struct Probation {
     pub until: Instant,
     /// When the keeper gives up.
     pub deadline: Instant,
-    /// Whether it has inherited a running etcd.
-    pub had_etcd: bool,
+    /// The PID of the etcd that it has inherited, if one was running.
+    pub inherited: Option<u32>,
     /// Whether the node's relay served an API server at its start, once that is known.
     pub had_api_server: Option<bool>,
 }

@@ -123,6 +123,13 @@ impl Ca {
         let to_error =
             |e: rcgen::Error| PkiError::Csr { node: node.to_owned(), usage, why: e.to_string() };
         let request = CertificateSigningRequestParams::from_pem(csr).map_err(to_error)?;
+        // Tools on a node use `localhost:2379`. A name that the CA may not issue would make the
+        // whole certificate invalid.
+        let mut dns = names.dns.to_vec();
+        if !self.issuer.has_name_constraints && !dns.iter().any(|name| name == "localhost") {
+            dns.push("localhost".to_owned());
+        }
+        let names = Names { ips: names.ips, dns: &dns };
         self.issuer
             .sign(leaf(node, usage, names, now).map_err(to_error)?, &request.public_key)
             .map_err(to_error)
@@ -226,10 +233,8 @@ fn leaf(
         Usage::Peer | Usage::Server => names.ips.iter().map(|ip| SanType::IpAddress(*ip)).collect(),
     };
     if usage == Usage::Server {
-        // Tools on a node are used to `localhost:2379`.
-        let others = names.dns.iter().map(String::as_str).filter(|name| *name != "localhost");
-        for name in others.chain(["localhost"]) {
-            params.subject_alt_names.push(SanType::DnsName(name.try_into()?));
+        for name in names.dns {
+            params.subject_alt_names.push(SanType::DnsName(name.as_str().try_into()?));
         }
         let loopback = [Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
         let missing = loopback.into_iter().filter(|ip| !names.ips.contains(ip));
@@ -289,6 +294,25 @@ mod tests {
         assert!(!is_due(&signed, NOW) && !is_due(&signed, NOW - 23 * HOUR));
         assert!(is_due(&signed, NOW - 25 * HOUR), "signed by a clock that was ahead");
         assert!(is_due(&signed, NOW + 300 * 24 * HOUR));
+    }
+
+    #[test]
+    fn a_server_is_named_localhost_unless_the_ca_constrains_names() {
+        let key = KeyPair::generate().unwrap();
+        let csr = CertificateParams::default().serialize_request(&key).unwrap().pem().unwrap();
+        let corporate = rcgen::NameConstraints {
+            permitted_subtrees: vec![rcgen::GeneralSubtree::DnsName("corp.example".into())],
+            excluded_subtrees: Vec::new(),
+        };
+        for (constraints, expected) in [(None, "localhost"), (Some(corporate), "")] {
+            let mut params = CertificateParams::default();
+            params.is_ca = IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+            params.name_constraints = constraints;
+            let cert = params.self_signed(&key).unwrap().pem();
+            let ca = Ca::from_pem("s", cert, key.serialize_pem()).unwrap();
+            let signed = ca.sign(&csr, "cp1", Usage::Server, Names::default(), NOW).unwrap();
+            assert_eq!(crate::names(&signed).1.concat(), expected);
+        }
     }
 
     #[test]

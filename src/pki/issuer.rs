@@ -16,6 +16,7 @@ pub(super) struct Issuer {
     placeholder: rcgen::Issuer<'static, KeyPair>,
     subject: Vec<u8>,
     has_key_id: bool,
+    pub(super) has_name_constraints: bool,
 }
 
 impl Issuer {
@@ -33,6 +34,7 @@ impl Issuer {
             placeholder: rcgen::Issuer::new(params, key),
             subject: certificate.subject().as_raw().to_vec(),
             has_key_id,
+            has_name_constraints: !matches!(certificate.name_constraints(), Ok(None)),
         })
     }
 

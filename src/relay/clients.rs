@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use etcd_operator_node::host::open_files_limit;
+use rustls::{CertificateError, Error};
 use sha2::{Digest as _, Sha256};
 use tokio::net::TcpStream;
 
@@ -80,7 +81,7 @@ impl Clients {
     }
 
     /// Records that a certificate was accepted, or refused with this error.
-    pub(crate) fn judged(&self, certificate: &[u8], error: Option<&rustls::Error>) {
+    pub(crate) fn judged(&self, certificate: &[u8], error: Option<&Error>) {
         let hash = Sha256::digest(certificate);
         let fingerprint = u64::from_be_bytes(hash.first_chunk().copied().unwrap_or_default());
         let mut known = lock(&self.certificates);
@@ -91,7 +92,7 @@ impl Clients {
             None => {}
             Some(error) => {
                 known.accepted.remove(&fingerprint);
-                if known.expected.contains(&fingerprint) {
+                if known.expected.contains(&fingerprint) && !has_lapsed(error) {
                     let subject = etcd_operator_tls::subject(certificate);
                     known.regression = Some(format!("{subject}: {error}"));
                 }
@@ -139,5 +140,33 @@ impl Clients {
         let (connections, accepted) =
             (self.connections.get(), lock(&self.certificates).accepted.clone());
         Status { serves_api_server, connections, refused, accepted, ..status }
+    }
+}
+
+/// Whether the previous worker would now refuse the certificate too. It has not noticed if the
+/// client has kept its connection.
+fn has_lapsed(error: &Error) -> bool {
+    matches!(
+        error,
+        Error::InvalidCertificate(
+            CertificateError::ExpiredContext { .. } | CertificateError::Revoked
+        ) | Error::InvalidCertRevocationList(_)
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_revoked_certificate_is_no_fault_of_the_new_worker() {
+        let (old, new) = (Clients::default(), Clients::default());
+        old.judged(b"known", None);
+        new.expect(old.report(Status::default()).accepted);
+        new.judged(b"known", Some(&Error::from(CertificateError::Revoked)));
+        new.judged(b"stranger", Some(&Error::from(CertificateError::UnknownIssuer)));
+        assert_eq!(new.regression(), None);
+        new.judged(b"known", Some(&Error::from(CertificateError::UnknownIssuer)));
+        assert!(new.regression().is_some());
     }
 }

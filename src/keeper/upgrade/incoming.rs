@@ -204,7 +204,7 @@ impl Keeper {
         tracing::info!(pid, member = %running.owner.member, "adopted the running etcd");
         self.version = Some(version);
         if let Some(probation) = &mut self.upgrade.probation {
-            probation.had_etcd = true;
+            probation.inherited = Some(pid);
         }
         self.file.state.runs_with = Some(running.order.etcd.clone());
         self.file.state.etcd_pid = Some(pid);

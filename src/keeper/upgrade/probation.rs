@@ -26,14 +26,14 @@ impl Keeper {
         let (now, length) = (instant(), self.args.timing.probation);
         let (until, deadline) = (now + length, now + length * PATIENCE);
         self.upgrade.probation =
-            Some(Probation { until, deadline, had_etcd: false, had_api_server: None });
+            Some(Probation { until, deadline, inherited: None, had_api_server: None });
     }
 
     /// Starts the probation over after etcd has exited, if this keeper is on probation.
     pub fn restart_probation(&mut self) {
         let Some(probation) = &mut self.upgrade.probation else { return };
         probation.until = instant() + self.args.timing.probation;
-        if probation.had_etcd && instant() >= probation.deadline {
+        if probation.inherited.is_some() && instant() >= probation.deadline {
             self.give_up("etcd kept exiting", None);
         }
     }
@@ -48,15 +48,21 @@ impl Keeper {
         let Some(probation) = &mut self.upgrade.probation else { return };
         if probation.had_api_server.is_none() {
             let had_api_server = is_api_server_served(&self.paths).await;
-            tracing::info!(probation.had_etcd, had_api_server, "on probation");
+            tracing::info!(had_api_server, "on probation");
             probation.had_api_server = Some(had_api_server);
         }
         if instant() < probation.until {
             return;
         }
         let is_to_run = |order: &Order| order.run == Run::Run && order.release.is_none();
-        let needs_etcd = probation.had_etcd && self.order.as_ref().is_some_and(is_to_run);
+        let needs_etcd =
+            probation.inherited.is_some() && self.order.as_ref().is_some_and(is_to_run);
         let is_ready = running.is_some() && self.health.readiness() == Readiness::Ready;
+        let is_untouched = running.is_some_and(|it| Some(it.etcd.pid()) == probation.inherited);
+        if is_untouched && !is_ready {
+            // It has lost its quorum, or hangs. That is neither this keeper's fault nor a proof.
+            probation.deadline = instant() + self.args.timing.probation * PATIENCE;
+        }
         let missing = if needs_etcd && !is_ready {
             "etcd was not ready"
         } else if needs_etcd

@@ -18,6 +18,8 @@ const TICK: Duration = Duration::from_millis(250);
 const SERVED_WITHIN: Duration = Duration::from_secs(30);
 /// If clients are refused and none has a watch by then, the API is down.
 const REFUSED_FOR: Duration = Duration::from_secs(5);
+/// How rustls describes a client without a certificate, and one without TLS. No API server is that.
+const STRAY: [&str; 2] = ["peer sent no certificates", "received corrupt message"];
 
 pub(super) struct Trial {
     staged: PathBuf,
@@ -70,13 +72,17 @@ impl Trial {
         if let Some(client) = upstream.clients.regression() {
             return Some(format!("it refused a client that the previous binary served: {client}"));
         }
-        if was_served {
+        // While kubeadm's etcd has the port, the API server goes there.
+        if was_served || upstream.kubeadm().is_some_and(|kubeadm| !kubeadm.held.exists()) {
             return None;
         }
         // After a reboot, the API server may have started later than the previous worker's report.
         let refused = upstream.status().refused;
-        let is_locked_out =
-            !refused.is_empty() && !self.had_refusals && upstream.clients.watches.get() == 0;
+        let is_stray = STRAY.iter().any(|text| refused.contains(text));
+        let is_locked_out = !refused.is_empty()
+            && !is_stray
+            && !self.had_refusals
+            && upstream.clients.watches.get() == 0;
         if is_locked_out && waited >= REFUSED_FOR {
             return Some(format!("it serves no API server, and refused a client: {refused}"));
         }

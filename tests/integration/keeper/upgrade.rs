@@ -341,22 +341,19 @@ fn a_power_loss_during_probation_starts_the_old_keeper() {
 }
 
 #[test]
-fn a_keeper_whose_etcd_is_not_ready_after_its_probation_goes_back_in_place() {
+fn a_keeper_whose_inherited_etcd_is_not_ready_is_neither_installed_nor_blamed() {
     let bed = Bed::new();
     let mut node = serving_node(&bed);
-    let (etcd, old) = (node.etcd_pid(), node.state().keeper_binary.unwrap());
+    let etcd = node.etcd_pid();
     let new = stage(&node, "another build");
     kill(etcd, Signal::STOP);
     request(&mut node, &new);
-    wait_step(&node, UpgradeStep::Refused);
+    wait_step(&node, UpgradeStep::Probation);
+    std::thread::sleep(Duration::from_millis(4 * PROBATION_MS));
+    let meanwhile = step(&node.state());
     kill(etcd, Signal::CONT);
-    assert_refused(&node, etcd, &old, "etcd was not ready during its probation");
-    assert!(runs_from(&node).ends_with("/bin/keeper"));
-
-    node.power_off();
-    node.start_keeper();
-    node.wait_phase(KeeperPhase::Running, "ColdStart");
-    assert_refused(&node, node.etcd_pid(), &old, "etcd was not ready during its probation");
+    assert_eq!(meanwhile, Some(UpgradeStep::Probation));
+    assert_eq!(wait_step(&node, UpgradeStep::Done).etcd_pid, Some(etcd));
 }
 
 #[test]
@@ -375,6 +372,11 @@ fn a_keeper_under_which_etcd_keeps_exiting_goes_back() {
     assert!(message(&state).contains("during its probation"), "{}", message(&state));
     node.wait_ready();
     assert!(runs_from(&node).ends_with("/bin/keeper"));
+
+    node.power_off();
+    node.start_keeper();
+    node.wait_ready();
+    assert_eq!(step(&node.state()), Some(UpgradeStep::Refused), "it stays so");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
