@@ -69,7 +69,10 @@ fn is_kubeadms_directory(args: &AgentArgs) -> bool {
     let manifest = Manifest::read(&args.static_pods().join(MANIFEST)).ok().flatten();
     // After a restore into another directory, `kubeadm reset` still empties the configured one.
     let uses_root = |it: &Manifest| {
-        it.data_dir().as_ref() == Some(&args.data_root) || it.on_node(&args.data_root).is_some()
+        let root = &args.data_root;
+        root == &AgentArgs::default().data_root
+            || it.data_dir().as_ref() == Some(root)
+            || it.on_node(root).is_some()
     };
     manifest.is_some_and(|it| it.is_kubeadms() && uses_root(&it))
 }

@@ -53,7 +53,7 @@ pub(crate) fn runs_kubeadm(
     let is_earlier =
         saved_copy(args, cluster)?.is_some_and(|copy| !copy.text.contains(KUBEADM_ANNOTATION));
     Ok(running == digest_of(wanted)?
-        || is_earlier && running == digest_of(&wanted.without_extras())?)
+        || is_earlier && running == digest_of(&wanted.as_first_released())?)
 }
 
 #[cfg(test)]

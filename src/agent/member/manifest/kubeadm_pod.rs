@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use etcd_operator_api::member::Pod;
 use etcd_operator_api::quantity;
-use etcd_operator_node::kubeadm::{MANIFEST, Manifest, RUN_DIR};
+use etcd_operator_node::kubeadm::{Arguments, MANIFEST, Manifest, RUN_DIR};
 use k8s_openapi::api::core::v1::{EnvVar, PodSpec, ResourceRequirements, Volume, VolumeMount};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use serde::Serialize;
@@ -34,6 +34,9 @@ pub(crate) struct KubeadmPod {
     mounts: Vec<VolumeMount>,
     #[serde(skip_serializing_if = "Extras::is_empty")]
     extras: Extras,
+    /// The arguments and the environment as the manifest has them.
+    #[serde(skip)]
+    written: (Vec<String>, Vec<EnvVar>),
 }
 
 /// What kubeadm does not write by itself, and the first release with `adopt` did not take over.
@@ -79,6 +82,9 @@ impl KubeadmPod {
             data.as_deref() != Some(path) && data != manifest.on_node(path)
         });
         volumes.retain(|volume| mounts.iter().any(|mount| mount.name == volume.name));
+        let words: [Vec<String>; 2] =
+            ["command", "args"].map(|it| typed(manifest.of_container(it)));
+        let written = Arguments::new(words.iter().flatten().skip(1).map(String::as_str));
         Self {
             pod: Pod {
                 image: manifest.image().to_owned(),
@@ -91,11 +97,14 @@ impl KubeadmPod {
             volumes,
             mounts,
             extras: Extras::of(manifest),
+            written: (written.without_initial_cluster(), typed(manifest.of_container("env"))),
         }
     }
 
-    pub(super) fn without_extras(&self) -> Self {
-        Self { extras: Extras::default(), ..self.clone() }
+    /// What the first release with `adopt` took from the same manifest.
+    pub(super) fn as_first_released(&self) -> Self {
+        let (arguments, environment) = self.written.clone();
+        Self { arguments, environment, extras: Extras::default(), ..self.clone() }
     }
 
     pub(crate) fn digest(&self) -> String {

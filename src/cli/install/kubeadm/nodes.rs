@@ -80,12 +80,16 @@ pub(super) async fn backup_reserve(client: &Client, nodes: &[Node]) -> Option<u6
         threshold(node, &tokio::time::timeout(KUBELET_TIMEOUT, request).await.ok()?.ok()?)
     };
     let all: Option<Vec<u64>> = join_all(nodes.iter().map(of_node)).await.into_iter().collect();
-    match all?.into_iter().max()? {
-        DiskReserve::EVICTION_PERCENT => None,
-        // That value is the default, with which backups may go further.
-        DiskReserve::PERCENT => Some(DiskReserve::PERCENT + 1),
-        other => Some(other.clamp(1, 90)),
-    }
+    reserve_for(all?.into_iter().max()?)
+}
+
+/// The reserve is a point above the threshold, so that the next write of a log evicts nothing. Even
+/// without a threshold, etcd needs space for a defragmentation.
+fn reserve_for(threshold: u64) -> Option<u64> {
+    let reserve = threshold.saturating_add(1).clamp(5, 90);
+    // That value is the default, with which backups may go further.
+    let reserve = reserve + u64::from(reserve == DiskReserve::PERCENT);
+    (threshold != DiskReserve::EVICTION_PERCENT).then_some(reserve)
 }
 
 /// The percentage of free disk space below which a kubelet evicts pods, rounded up.
@@ -135,6 +139,12 @@ mod tests {
         let why = with(pod(json!({}), "1751m", "1Mi")).unwrap();
         assert!(why.contains("cp1") && why.contains("cpu") && !why.contains("memory"), "{why}");
         assert_eq!(with(pod(json!({"etcd.database.coreos.com/cluster": "a"}), "2", "1Gi")), None);
+    }
+
+    #[test]
+    fn the_reserve_stays_clear_of_the_threshold() {
+        let expected = [Some(5), Some(11), None, Some(21), Some(26)];
+        assert_eq!([0, 10, 15, 19, 25].map(reserve_for), expected);
     }
 
     #[test]

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use etcd_operator_api::EtcdCluster;
 use etcd_operator_client::clock;
-use etcd_operator_etcd::client::Members;
+use etcd_operator_etcd::client::{Member, Members};
 use etcd_operator_etcd::dial::Endpoint;
 use etcd_operator_plan::lifecycle::ownership::Kind;
 use etcd_operator_plan::{Etcd, EtcdHealth, ListedMember, Unreachable};
-use etcd_operator_types::ClusterId;
+use etcd_operator_types::{ClusterId, url};
 use futures::future::join_all;
 use kube::{Resource as _, ResourceExt as _};
 
@@ -36,10 +36,24 @@ pub(crate) async fn read(
     let unrecorded = unrecorded_endpoints(view, &mut state.connections).await;
     let endpoints = if unrecorded.is_empty() { view.endpoints() } else { unrecorded };
     let list = state.connections.member_list(&endpoints, cluster_id(view)).await;
-    let list = list.inspect_err(|_| state.health.note_unknown())?;
+    let mut list = list.inspect_err(|_| state.health.note_unknown())?;
+    if view.is_kubeadm() {
+        list.members.iter_mut().for_each(keep_own_address);
+    }
     let reading = statuses(list, state).await;
     state.health.note(&reading, view.now, settle);
     Ok(reading)
+}
+
+/// An adopted member may also advertise a host name, which no order accepts, or loopback, where a
+/// relay would find itself.
+fn keep_own_address(member: &mut Member) {
+    let ip = |url: &String| url::strict_address(url).map(|address| address.ip());
+    let own = Vec::from_iter(member.peer_urls.iter().filter_map(ip));
+    let is_own = |url: &String| ip(url).is_some_and(|ip| own.contains(&ip));
+    if member.client_urls.iter().any(is_own) {
+        member.client_urls.retain(is_own);
+    }
 }
 
 /// The only cluster whose responses count. A standalone cluster's ID is known before its bootstrap.
@@ -149,5 +163,22 @@ fn listed(member: &Listed, health: &Health) -> ListedMember {
             Some(status) if !status.is_healthy() => EtcdHealth::Unhealthy,
             Some(_) => EtcdHealth::Healthy { is_leader: member.is_leader(), lag },
         },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn an_adopted_member_is_known_by_its_own_address_alone() {
+        let urls = ["127.0.0.1", "192.0.2.1", "cp1"].map(|host| format!("https://{host}:2379"));
+        let mut member = super::Member {
+            id: etcd_operator_types::MemberId(1),
+            name: "cp1".into(),
+            peer_urls: vec!["https://192.0.2.1:2380".into()],
+            client_urls: urls.to_vec(),
+            is_learner: false,
+        };
+        super::keep_own_address(&mut member);
+        assert_eq!(member.client_urls, ["https://192.0.2.1:2379"]);
     }
 }

@@ -88,3 +88,16 @@ fn a_new_security_context_outdates_the_pod_unless_an_earlier_release_ignored_it(
     write(&args, CLUSTER, &written.text.replace(KUBEADM_ANNOTATION, "unmarked")).unwrap();
     assert!(is_current(&[SE_LINUX]) && !is_current(&[SE_LINUX, ("count=10000", "count=500")]));
 }
+
+#[test]
+fn the_first_release_left_flags_in_the_environment() {
+    let variable =
+        "    env: [{name: ETCD_LISTEN_PEER_URLS, value: 'https://[::]:2380'}]\n    image:";
+    let now =
+        pod(&[("    - --listen-peer-urls=https://10.0.0.1:2380\n", ""), ("    image:", variable)]);
+    let has = |pod: &KubeadmPod| {
+        let inputs = serde_json::to_string(pod).unwrap();
+        ["--listen-peer-urls", "ETCD_LISTEN_PEER_URLS"].map(|it| inputs.contains(it))
+    };
+    assert_eq!([has(&now), has(&now.as_first_released())], [[true, false], [false, true]]);
+}
