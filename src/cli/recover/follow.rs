@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use etcd_operator_client::clock;
 use etcd_operator_node::contract::{Paths, Recovery, RecoveryState, RecoveryStep, Source, State};
+use etcd_operator_node::files::sync_parent;
 
 use super::error::RecoverError;
 use super::target::keeper_state;
@@ -93,15 +94,16 @@ pub(super) fn is_recorded(state: &State, lineage: u64) -> Option<bool> {
 /// Removes a request that the keeper has not picked up, so that it is not carried out unattended
 /// later.
 async fn withdraw(paths: &Paths, recovery: &Recovery) -> RecoverError {
-    let removed = std::fs::remove_file(paths.recovery_request());
+    let request = paths.recovery_request();
+    let removed = std::fs::remove_file(&request).and_then(|()| sync_parent(&request));
     let _ = std::fs::remove_file(paths.snapshot_to_recover(&recovery.id));
     clock::sleep(POLL_INTERVAL * 10).await;
     if progress(paths, recovery).is_some() {
         return RecoverError::PickedUpLate;
     }
-    let note = removed.err().map(|error| {
-        format!(" (removing it failed: {error}; remove {})", paths.recovery_request().display())
-    });
+    let note = removed
+        .err()
+        .map(|error| format!(" (removing it failed: {error}; remove {})", request.display()));
     RecoverError::NotPickedUp { timeout: PICKUP_TIMEOUT, note: note.unwrap_or_default() }
 }
 

@@ -11,7 +11,10 @@ issue() {
     shift 3
     [ -f "$name.key" ] || openssl ecparam -genkey -name prime256v1 -out "$name.key"
     [ "$issuer" != self ] || signer=(-signkey "$name.key")
-    [ -z "$extensions" ] || { tr ' ' '\n' <<< "$extensions" > extensions; signer+=(-extfile extensions); }
+    if [ -n "$extensions" ]; then
+        tr ' ' '\n' <<< "$extensions" > "$name.cnf"
+        signer+=(-extfile "$name.cnf")
+    fi
     openssl req -new -key "$name.key" -subj "/CN=${SUBJECT:-$name}" | openssl x509 -req -days 2 "${signer[@]}" "$@" -out "$name.crt"
     [ "$issuer" = self ] || [ -z "${issuer##*root}" ] || cat "$issuer.crt" >> "$name.crt"
 }
