@@ -121,9 +121,9 @@ fn after_a_recovery_the_listed_member_gets_its_seat_back() {
             (|c| listed(c)[0].name = "", None),
             (|c| listed(c)[0].peer_urls = &[], None),
             (|c| listed(c)[0].name = "cp1", None),
-            (|c| (c.is_kubeadm, listed(c)[0].name) = (true, "cp2"), None),
+            (|c| (c.is_kubeadm, listed(c)[0].name) = (true, ""), None),
             (
-                |c| (c.is_kubeadm, listed(c)[0].name) = (true, "cp1"),
+                |c| (c.is_kubeadm, listed(c)[0].name) = (true, "any-name"),
                 Some(Edit::Reseat(
                     Match { generation: 0, ..FOUND },
                     OrderVersion { lineage: 3, sequence: 6 },

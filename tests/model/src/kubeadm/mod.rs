@@ -95,8 +95,9 @@ impl Cluster {
         })
     }
 
+    /// The failure of a member that kubeadm has removed since does not count.
     fn has_failure(&self) -> bool {
-        self.nodes.iter().any(|node| node.has_failed)
+        self.nodes.iter().any(|node| node.has_failed && node.seat.is_some())
     }
 
     /// Whether the operator is right to wait for the administrator, with every API server served.

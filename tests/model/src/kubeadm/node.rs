@@ -103,7 +103,7 @@ impl Node {
     }
 
     pub(super) fn unseat(&mut self) {
-        (self.seat, self.request, self.has_failed) = (None, Request::None, false);
+        (self.seat, self.request) = (None, Request::None);
     }
 
     pub(super) fn request_adoption(&mut self) {
@@ -219,7 +219,7 @@ impl Node {
             // The rest of the reset stops all containers and removes all manifests.
             (false, Some(_)) => {
                 (self.manifest, self.pod, self.holds) = (Manifest::Absent, None, false);
-                self.is_on_trial = false;
+                (self.is_on_trial, self.has_failed) = (false, false);
             }
             (false, None) if around.has_api => {
                 (self.id, self.request) = (MemberId(self.id.0 + 16), Request::None);
