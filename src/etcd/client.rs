@@ -25,8 +25,6 @@ pub use status::MemberStatus;
 /// The default timeout of a call. etcd abandons a proposal after 7 s (5 s plus two election
 /// timeouts), so waiting longer gains nothing.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a TCP and TLS connection may take.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A client's certificate, key and trusted CA, in PEM format.
 #[derive(Clone)]
@@ -92,7 +90,6 @@ impl EtcdClient {
         // The transport ignores this URL. With https in it, tonic would add its own TLS.
         let channel = Endpoint::from_static("http://etcd")
             .origin(transport.origin.clone())
-            .connect_timeout(CONNECT_TIMEOUT)
             .http2_keep_alive_interval(Duration::from_secs(5))
             .keep_alive_timeout(Duration::from_secs(5))
             .connect_with_connector_lazy(tower::service_fn(move |_| transport.clone().connect()));

@@ -3,6 +3,7 @@
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use http::Uri;
 use hyper_util::rt::TokioIo;
@@ -11,6 +12,10 @@ use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
 use tokio_rustls::TlsConnector;
+
+/// How long a TCP connection may take. The TLS handshake has the call's timeout, because an etcd
+/// that is starting accepts connections long before it serves them.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
@@ -72,7 +77,8 @@ impl Transport {
     pub(super) async fn connect(self) -> io::Result<TokioIo<Box<dyn Stream>>> {
         let mut stream: Box<dyn Stream> = match self.address {
             Address::Tcp(host, port) => {
-                let tcp = TcpStream::connect((host, port)).await?;
+                let connect = TcpStream::connect((host, port));
+                let tcp = tokio::time::timeout(CONNECT_TIMEOUT, connect).await??;
                 tcp.set_nodelay(true)?;
                 Box::new(tcp)
             }
