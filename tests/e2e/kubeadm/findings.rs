@@ -23,16 +23,20 @@ fn a_full_database_a_copy_and_what_a_rehearsal_shows_are_found_before_etcd_is_to
     let fixture = Fixture::kubeadm_customized(1);
     let node = &fixture.bed.options().all()[0];
     let shell = |script: &str| node::exec(node, &["sh", "-ec", script]).unwrap();
-    let etcd = faults::find(node, Process::Etcd).unwrap();
 
     space::fill(&fixture);
     assert_finds(&fixture, &["NOSPACE", "alarm disarm"]);
     let page = Runbook::page(&fixture, "../kubeadm.md").section("If etcd is out of space");
     page.run_all(node, &[("/etc/kubernetes/pki", "/etc/kubernetes/ssl")]).unwrap();
 
+    // The kubelet may restart etcd when a copy comes or goes, which is slow without an API.
     shell("cd /etc/kubernetes/manifests; cp etcd.yaml etcd.yaml.bak");
+    fixture.power_cut_and_back();
     assert_finds(&fixture, &["etcd.yaml.bak"]);
     assert!(!fixture.bed.layout.disk(node, "var/lib/etcd-operator/kube-system").exists());
+    shell("rm /etc/kubernetes/manifests/etcd.yaml.bak");
+    fixture.power_cut_and_back();
+    let etcd = faults::find(node, Process::Etcd).unwrap();
 
     // The API server goes on with the connections that it has.
     let client = "/etc/kubernetes/ssl/apiserver-etcd-client";
@@ -40,7 +44,7 @@ fn a_full_database_a_copy_and_what_a_rehearsal_shows_are_found_before_etcd_is_to
         "for kind in crt key; do cp {client}.$kind /var/lib/saved.$kind; \
          cp /etc/kubernetes/ssl/apiserver-kubelet-client.$kind {client}.$kind; done; \
          mkdir -p /run/etcd-operator; mount -t tmpfs -o size=4k full /run/etcd-operator; \
-         echo ballast > /run/etcd-operator/ballast; rm /etc/kubernetes/manifests/etcd.yaml.bak"
+         echo ballast > /run/etcd-operator/ballast"
     ));
     assert_finds(&fixture, &["apiserver-etcd-client.crt", "cannot write to /run/etcd-operator"]);
 
