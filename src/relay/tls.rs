@@ -29,7 +29,7 @@ pub enum TlsError {
     Read(PathBuf, #[source] io::Error),
     #[error("cannot use ca.crt, {0}.crt and {0}.key: {1}")]
     Unusable(&'static str, #[source] tls::TlsError),
-    #[error("etcd's --cipher-suites and TLS versions leave none that the relay supports: {0}")]
+    #[error("etcd's --tls-min-version and --tls-max-version allow no version of TLS: {0}")]
     Policy(#[from] Error),
 }
 
@@ -86,7 +86,13 @@ impl Pem {
             clients: Arc::clone(clients),
         };
         let mut provider = tls::provider();
-        provider.cipher_suites.retain(|suite| is_allowed(suite, &policy.cipher_suites));
+        let is_listed = |suite: &SupportedCipherSuite| is_listed(suite, &policy.cipher_suites);
+        // rustls lacks only weaker suites than its own. If the list has no others, it is ignored,
+        // because the API server would be left without etcd.
+        if provider.cipher_suites.iter().any(|suite| suite.tls13().is_none() && is_listed(suite)) {
+            // As in Go, the list does not apply to TLS 1.3.
+            provider.cipher_suites.retain(|suite| suite.tls13().is_some() || is_listed(suite));
+        }
         let of_12 = (policy.tls_min_version != "TLS1.3").then_some(&TLS12);
         let of_13 = (policy.tls_max_version != "TLS1.2").then_some(&TLS13);
         let own = tls::identity(&self.server.0, &self.server.1).map_err(unusable)?;
@@ -102,11 +108,10 @@ impl Pem {
     }
 }
 
-/// As in Go, the list does not apply to TLS 1.3, and the ChaCha20 suites have a shorter name too.
-fn is_allowed(suite: &SupportedCipherSuite, listed: &[String]) -> bool {
+/// In Go, the ChaCha20 suites have a shorter name too.
+fn is_listed(suite: &SupportedCipherSuite, listed: &[String]) -> bool {
     let name = suite.suite().as_str().unwrap_or_default();
-    let is_listed = |it: &String| it == name || *it == name.replace("POLY1305_SHA256", "POLY1305");
-    listed.is_empty() || suite.tls13().is_some() || listed.iter().any(is_listed)
+    listed.iter().any(|it| it == name || *it == name.replace("POLY1305_SHA256", "POLY1305"))
 }
 
 #[derive(Debug)]

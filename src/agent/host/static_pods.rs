@@ -209,7 +209,7 @@ pub(crate) fn check_no_copy(
         format!(
             "the static pod directory has more than one manifest of pod {name}: {} and {}. The \
              kubelet runs every file whose name does not start with a dot; move the copy out of \
-             the directory",
+             the directory, on one node at a time, because the kubelet may restart etcd",
             file_name(manifest),
             names.join(", ")
         ),

@@ -194,6 +194,10 @@ fn etcds_revocation_list_versions_cipher_suites_and_allowed_hosts_hold_at_the_re
     assert!(setup.serves_openssl(&["-tls1_3"]) && !setup.serves_openssl(&["-tls1_2"]));
     setup.set_policy(&[("tls-max-version", "TLS1.2")]);
     assert!(!setup.serves_openssl(&["-tls1_3"]) && setup.serves_openssl(&["-tls1_2"]));
+    setup.set_policy(&[("tls-min-version", "TLS1.3")]);
+    let only_cbc = ("cipher-suites", "TLS_ECDHE_ECDSA_WITH_AES_128_CBC_SHA");
+    setup.set_policy(&[("tls-max-version", "TLS1.2"), only_cbc]);
+    assert!(setup.serves_openssl(&with_suite(aes)));
 
     setup.relay.change_config(|config| {
         config.tls.client_cert_allowed_hostname.push("api.example.com".into())

@@ -140,7 +140,7 @@ async fn as_api_server(
     })
 }
 
-/// A restarted member needs new connections to its peers, whoever runs it.
+/// Checks the peer certificate, because a restarted member needs new connections to its peers.
 async fn as_peer(pki: &Path, member: &str) -> Result<(), String> {
     let [ca, cert, key] = ["ca.crt", "peer.crt", "peer.key"].map(|name| pki.join(name));
     let tls = read_tls(&ca, &cert, &key)?;
