@@ -38,7 +38,9 @@ fn a_full_database_a_copy_and_what_a_rehearsal_shows_are_found_before_etcd_is_to
     fixture.power_cut_and_back();
     let etcd = faults::find(node, Process::Etcd).unwrap();
 
-    // The API server goes on with the connections that it has.
+    // The API server goes on with the connections that it has. It opens that of a custom resource
+    // at the first request.
+    fixture.bed.kubectl(&["get", "etcd,etcdmembers,etcdbackups,etcdrestores", "-A"]).unwrap();
     let client = "/etc/kubernetes/ssl/apiserver-etcd-client";
     shell(&format!(
         "for kind in crt key; do cp {client}.$kind /var/lib/saved.$kind; \
