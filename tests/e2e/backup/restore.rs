@@ -128,7 +128,7 @@ fn assert_restore_is_not_repeated(fixture: &Fixture, restore: &Value, after: &Va
 
 fn undo_restore(fixture: &Fixture) {
     // The runbook's commands undo the restore.
-    let runbook = Runbook::page(fixture, "reasons.md").section("Undo a restore");
+    let runbook = Runbook::page(fixture, "undo-restore.md");
     let newest = "ls -t /var/lib/etcd-operator/kube-system/<cluster>/backups/before-restore/*.zst \
         | head -n 1";
     let kept: Vec<(String, String)> = fixture
