@@ -14,10 +14,11 @@ pub use backup::{
     RestoreReport, RestoreRequest, RestoreStep, SnapshotStatus,
 };
 pub use boot::{BootDrain, BootDrainStep, BootSpec, BootStatus};
+pub use etcd_operator_types::Run as RunSpec;
 pub use keeper::{HandOverStatus, KeeperHandOverStep, KeeperStatus, ORDER_REJECTED};
 pub use kubeadm::{ClientRequest, KubeadmSpec, KubeadmStatus, ManifestStatus};
 pub use preflight::{Check, PreflightSpec, PreflightStatus};
-pub use seat::{OrderSpec, Pod, RestartSpec, RollOut, RunSpec, Seat, Settings};
+pub use seat::{OrderSpec, Pod, RestartSpec, RollOut, Seat, Settings};
 pub use spec::{Certificates, ENTRIES, EtcdMember, EtcdMemberSpec, Role, boot_name, lists_url};
 pub use status::{
     ApiServerStatus, ClientCount, Csr, DataSize, EtcdMemberStatus, OwnCount, PodStatus, ProofStatus,

@@ -1,8 +1,20 @@
-//! The phases and reasons of a keeper. The variants' names appear in its state file and in the
-//! EtcdMember's status.
+//! The values that a keeper's files and an EtcdMember have in common. The variants' names appear in
+//! both.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strum::{Display, EnumString, IntoStaticStr, VariantArray};
+
+/// Whether etcd should run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum Run {
+    /// Not yet. The keeper checks the image with `etcd --version` and waits.
+    Wait,
+    /// Run etcd if the keeper finds that safe.
+    Run,
+    /// Stop etcd and keep it stopped.
+    Stop,
+}
 
 /// What the keeper is doing.
 #[derive(

@@ -11,7 +11,7 @@ pub mod url;
 mod version;
 
 pub use ids::{ClusterId, MemberId, NodeName};
-pub use keeper::{KeeperPhase, KeeperReason};
+pub use keeper::{KeeperPhase, KeeperReason, Run};
 pub use phase::{AdoptionPhase, ClusterPhase, PivotPhase, RestorePhase};
 pub use ports::Ports;
 pub use reason::{HoldReason, WaitFor};

@@ -78,7 +78,18 @@ impl KeeperStatus {
         if self.phase() == Some(KeeperPhase::Refused) {
             return Some(format!("{}: {}", self.reason, self.message));
         }
-        self.message.contains(ORDER_REJECTED).then(|| self.message.clone())
+        self.is_order_rejected().then(|| self.message.clone())
+    }
+
+    /// Records that the keeper has rejected its order. The schema has no field for that, so it
+    /// becomes part of the message.
+    pub fn set_order_rejected(&mut self, why: &str) {
+        let separator = if self.message.is_empty() { "" } else { "; " };
+        self.message += &format!("{separator}{ORDER_REJECTED}: {why}");
+    }
+
+    fn is_order_rejected(&self) -> bool {
+        self.message.contains(ORDER_REJECTED)
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use etcd_operator_types::{EtcdVersion, MinorVersion};
+use etcd_operator_types::{EtcdVersion, MinorVersion, Run};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -105,7 +105,7 @@ pub struct OrderSpec {
     pub sequence: i64,
     /// Whether etcd should run: Wait (check the image and wait), Run (start etcd if the keeper
     /// finds it safe) or Stop (stay stopped).
-    pub run: RunSpec,
+    pub run: Run,
     /// ID of the etcd cluster, as 16 hexadecimal digits.
     #[serde(default, rename = "clusterID", skip_serializing_if = "Option::is_none")]
     pub cluster_id: Option<String>,
@@ -202,15 +202,4 @@ pub struct Settings {
     /// Whether the client port serves HTTP beside gRPC.
     #[serde(default, rename = "clientHTTP", skip_serializing_if = "std::ops::Not::not")]
     pub client_http: bool,
-}
-
-/// Whether etcd should run.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
-pub enum RunSpec {
-    /// Check the image and wait.
-    Wait,
-    /// Run etcd.
-    Run,
-    /// Stay stopped.
-    Stop,
 }

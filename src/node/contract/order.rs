@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+pub use etcd_operator_types::Run;
 use serde::{Deserialize, Serialize};
 
 /// etcd's `--max-learners`: the size of the largest supported cluster.
@@ -71,17 +72,6 @@ pub struct Order {
     /// Requests that the keeper give the member back, once kubeadm's manifest is in place.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub release: Option<OneShot>,
-}
-
-/// Whether etcd should run.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Run {
-    /// Not yet. The keeper checks the image with `etcd --version` and waits.
-    Wait,
-    /// Run etcd if the start table allows it.
-    Run,
-    /// Stop etcd and keep it stopped.
-    Stop,
 }
 
 /// The settings of etcd that can change without a new pod manifest.
