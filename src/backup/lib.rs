@@ -34,4 +34,4 @@ pub use retention::Retention;
 pub use space::{BackupSpace, DiskReserve, NoLimit, SpaceCheck, SpaceError};
 pub use store::{Backup, Listing, Store};
 pub use stream::{LARGEST_SNAPSHOT, Verified, verify, verify_up_to};
-pub use take::{Request, take};
+pub use take::{Request, take, take_plain};

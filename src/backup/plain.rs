@@ -11,7 +11,7 @@ use crate::manifest::{Manifest, Name};
 use crate::space::SpaceCheck;
 use crate::stream::{LARGEST_SNAPSHOT, SpaceGuard, Verified, verify_up_to};
 
-/// Why a backup cannot be unpacked.
+/// Why a plain snapshot cannot be written.
 #[derive(Debug, thiserror::Error)]
 pub enum UnpackError {
     /// The manifest's file cannot be read.
@@ -117,6 +117,9 @@ pub async fn write_plain(
     out: &Path,
     space: &dyn SpaceCheck,
 ) -> Result<Verified, UnpackError> {
+    if out.exists() {
+        return Err(UnpackError::OutputExists(out.to_owned()));
+    }
     write_atomically(out, async |file| unpack(stored, name, expected, file, space).await).await
 }
 
@@ -141,13 +144,12 @@ pub async fn unpack(
     Ok(verified)
 }
 
-async fn write_atomically(
+/// Writes to a file with the extension `part`, which only its owner can read, and renames that to
+/// `out` once it is durable.
+pub(crate) async fn write_atomically<T>(
     out: &Path,
-    write: impl AsyncFnOnce(&mut File) -> Result<Verified, UnpackError>,
-) -> Result<Verified, UnpackError> {
-    if out.exists() {
-        return Err(UnpackError::OutputExists(out.to_owned()));
-    }
+    write: impl AsyncFnOnce(&mut File) -> Result<T, UnpackError>,
+) -> Result<T, UnpackError> {
     let io_error = |source| UnpackError::Io { path: out.to_owned(), source };
     let dir = out.parent().filter(|dir| *dir != Path::new("")).unwrap_or(Path::new("."));
     let temporary = out.with_extension("part");
@@ -157,11 +159,11 @@ async fn write_atomically(
         _ => io_error(error),
     })?;
     let written = async {
-        let verified = write(&mut file).await?;
+        let result = write(&mut file).await?;
         file.sync_all().await.map_err(io_error)?;
         std::fs::rename(&temporary, out).map_err(io_error)?;
         std::fs::File::open(dir).and_then(|dir| dir.sync_all()).map_err(io_error)?;
-        Ok(verified)
+        Ok(result)
     };
     let written = written.await;
     if written.is_err() {

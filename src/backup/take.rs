@@ -1,5 +1,6 @@
 //! Takes a backup.
 
+use std::path::Path;
 use std::time::Duration;
 
 use async_compression::Level;
@@ -8,11 +9,12 @@ use etcd_operator_etcd::client::{MemberStatus, Snapshot};
 use etcd_operator_etcd::dial::Endpoint;
 use etcd_operator_types::{ClusterId, Timestamp};
 use object_store::buffered::BufWriter;
-use tokio::io::AsyncWriteExt as _;
+use tokio::io::{AsyncWrite, AsyncWriteExt as _};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::error::{Error, from_io};
 use crate::manifest::{FORMAT, Manifest, Name};
+use crate::plain::{UnpackError, write_atomically};
 use crate::progress::{Counted, Progress};
 use crate::space::{SpaceCheck, SpaceError};
 use crate::store::{Backup, Store};
@@ -92,6 +94,23 @@ pub async fn take(
     }
 }
 
+/// Takes a snapshot into the file `out`, without compression and without a manifest. The file is
+/// created or replaced only once the snapshot is complete and durable.
+///
+/// # Errors
+/// When etcd or the disk fails, the space runs out, or the data differs from etcd's digest.
+pub async fn take_plain(
+    etcd: &dyn Endpoint,
+    out: &Path,
+    space: &dyn SpaceCheck,
+) -> Result<Snapshot, UnpackError> {
+    let failed = |source| UnpackError::Snapshot { name: out.display().to_string(), source };
+    let status = etcd.status(CALL_TIMEOUT).await.map_err(Error::Etcd).map_err(failed)?;
+    let db_size = u64::try_from(status.db_size).unwrap_or(0);
+    space.check(db_size).map_err(Error::NoSpace).map_err(failed)?;
+    write_atomically(out, async |file| stream(etcd, file, space).await.map_err(failed)).await
+}
+
 /// The time by which a backup must be complete.
 #[derive(Clone, Copy)]
 struct Deadline {
@@ -120,16 +139,8 @@ async fn upload(
     let mut encoder =
         ZstdEncoder::with_quality(SpaceGuard::new(writer, space), Level::Precise(LEVEL));
     let uploaded = async {
-        let snapshot = {
-            let mut out = Counted { inner: &mut encoder, progress };
-            let stream = async { etcd.snapshot(&mut out).await.map_err(Error::Etcd) };
-            tokio::select! {
-                snapshot = deadline.limit(stream) => snapshot?,
-                // etcd cannot reuse the snapshot's pages during the stream, so its database may
-                // grow even while a slow store accepts no data.
-                error = space_runs_out(space) => return Err(Error::NoSpace(error)),
-            }
-        };
+        let mut out = Counted { inner: &mut encoder, progress };
+        let snapshot = deadline.limit(stream(etcd, &mut out, space)).await?;
         let finish = async {
             encoder.shutdown().await.map_err(|error| from_io("cannot write the backup", &error))
         };
@@ -145,6 +156,21 @@ async fn upload(
         let _ = timeout(CALL_TIMEOUT, guard.inner.abort()).await;
     }
     Err(guard.stopped.take().unwrap_or(error))
+}
+
+/// Streams a snapshot into `out`, and stops if the space runs out.
+async fn stream(
+    etcd: &dyn Endpoint,
+    out: &mut (impl AsyncWrite + Send + Unpin),
+    space: &dyn SpaceCheck,
+) -> Result<Snapshot, Error> {
+    tokio::select! {
+        biased;
+        // etcd cannot reuse the snapshot's pages during the stream, so its database may grow even
+        // while a slow store accepts no data.
+        error = space_runs_out(space) => Err(Error::NoSpace(error)),
+        snapshot = etcd.snapshot(out) => Ok(snapshot?),
+    }
 }
 
 /// Waits until the space check fails.
