@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use etcd_operator_node::contract::{Layout, Paths};
+use etcd_operator_node::contract::Paths;
 
 /// What `etcd-operator agent` is started with.
 #[derive(Clone, Debug)]
@@ -99,12 +99,6 @@ impl AgentArgs {
         self.local_path(&self.static_pod_path)
     }
 
-    /// The data directory of the node's adopted member, on the node.
-    pub(crate) fn adopted_data(&self) -> Option<PathBuf> {
-        let mut all = self.clusters().into_iter().map(|cluster| self.node_paths(&cluster));
-        all.find(|paths| paths.layout == Layout::Kubeadm).map(|paths| paths.data)
-    }
-
     /// The names of the clusters that have a directory on this node.
     pub(crate) fn clusters(&self) -> Vec<String> {
         let root = self.local_path(&self.operator_root).join(&self.namespace);
@@ -122,6 +116,11 @@ pub(crate) fn agent_dir(paths: &Paths) -> PathBuf {
 /// The directory for the agent's files about boot etcd.
 pub(crate) fn boot_dir(paths: &Paths) -> PathBuf {
     paths.dir.join("boot")
+}
+
+/// The directory of the agent's client certificate for boot etcd.
+pub(crate) fn boot_pki(paths: &Paths) -> PathBuf {
+    boot_dir(paths).join("pki")
 }
 
 #[cfg(test)]

@@ -15,17 +15,18 @@
 mod agent;
 mod args;
 mod boot;
+mod context;
 mod error;
 pub mod host;
-mod job;
 mod kubeadm;
 mod member;
+mod mode;
 mod problem;
+mod provision;
 mod reconcile;
 pub mod relay;
-mod snapshot;
-mod spec;
 mod status;
+mod task;
 mod tasks;
 mod validate;
 mod watch;
@@ -47,8 +48,20 @@ pub mod stored {
     pub use crate::boot::drain::Journal as DrainJournal;
     pub use crate::boot::tombstone::Record as TombstoneNote;
     pub use crate::member::disk::Record as DiskRecord;
-    pub use crate::member::manifest::{Replace, apply as write_manifest};
+    pub use crate::member::manifest::Replace;
     pub use crate::member::rollback::ForcedRollout as Trial;
+
+    /// Writes the manifest of a member that was not adopted, as a reconcile does.
+    pub fn write_manifest(
+        args: &crate::AgentArgs,
+        cluster: &str,
+        seat: &etcd_operator_api::member::Seat,
+        running: Option<&str>,
+        replace: Replace,
+    ) -> Result<bool, crate::Problem> {
+        let priority = crate::mode::Mode::of_seat(seat).priority;
+        crate::member::manifest::apply(args, cluster, seat, priority, running, replace)
+    }
 }
 
 use std::sync::Arc;

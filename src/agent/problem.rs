@@ -48,6 +48,10 @@ impl Problem {
         Self { reason, message: message.into() }
     }
 
+    pub(crate) fn node_files(message: impl Into<String>) -> Self {
+        Self::new(ProblemReason::NodeFiles, message)
+    }
+
     /// A failed file operation, with a hint for the common causes.
     pub(crate) fn file(action: &str, path: &Path, error: &std::io::Error) -> Self {
         let hint = match error.kind() {
@@ -60,9 +64,6 @@ impl Problem {
             }
             _ => "",
         };
-        Self::new(
-            ProblemReason::NodeFiles,
-            format!("cannot {action} {}: {error}{hint}", path.display()),
-        )
+        Self::node_files(format!("cannot {action} {}: {error}{hint}", path.display()))
     }
 }

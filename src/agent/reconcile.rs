@@ -10,33 +10,26 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use etcd_operator_api::member::{EtcdMember, EtcdMemberStatus, KubeadmStatus, SnapshotStatus};
-use etcd_operator_api::relay::RelayStatus;
+use etcd_operator_api::member::{EtcdMember, EtcdMemberStatus, Role};
 use etcd_operator_client::clock;
 use kube::ResourceExt as _;
 use tokio::sync::Notify;
 
 use self::api_servers::ApiServerTracker;
-use self::node_files::{Outcome, Scan};
+use self::node_files::Scan;
 use crate::agent::Agent;
 use crate::args::AgentArgs;
-use crate::boot::{self, BootJobs};
+use crate::boot::BootTasks;
+use crate::context::MemberContext;
 use crate::error::AgentError;
-use crate::host::sockets;
-use crate::job::Job;
-use crate::kubeadm::ArchiveJob;
-use crate::kubeadm::takeover::TakeoverJob;
+use crate::host::{self, sockets};
 use crate::member::seat;
-use crate::problem::{Problem, ProblemReason};
-use crate::relay;
-use crate::snapshot::{self, SnapshotError};
-use crate::spec::{active_seat, member_address};
-use crate::tasks::backup::Backups;
-use crate::tasks::drill::DrillJob;
-use crate::tasks::preflight::PreflightJob;
-use crate::tasks::restore::RestoreJob;
-use crate::tasks::wal_check::WalCheck;
+use crate::mode::Mode;
+use crate::problem::Problem;
+use crate::provision::{Inputs, Report};
+use crate::tasks::{Tasks, backup, preflight, snapshot, wal_check};
 use crate::validate::validate;
+use crate::{kubeadm, relay};
 
 /// The keeper's files change without an event, so the agent polls them.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -50,19 +43,12 @@ pub(crate) struct Reconciler {
     pub(crate) changed: Arc<Notify>,
     /// The last nonce, and the `status.clockMs` that was reported with it.
     nonce: Option<(String, i64)>,
-    boot: BootJobs,
-    preflight: PreflightJob,
-    snapshot: Job<SnapshotStatus, SnapshotError>,
-    backups: Backups,
-    restore: RestoreJob,
-    drill: DrillJob,
-    wal_check: WalCheck,
-    takeover: TakeoverJob,
-    archive: ArchiveJob,
+    /// The result of the last reconcile of a valid spec.
+    last_status: Arc<EtcdMemberStatus>,
     api_servers: ApiServerTracker,
-    relay: Option<RelayStatus>,
-    kubeadm: Option<KubeadmStatus>,
-    direct_clients: Option<Vec<String>>,
+    tasks: Tasks,
+    boot_tasks: BootTasks,
+    kubeadm_tasks: kubeadm::Tasks,
 }
 
 impl Reconciler {
@@ -71,19 +57,11 @@ impl Reconciler {
             agent,
             changed: Arc::new(Notify::new()),
             nonce: None,
-            boot: BootJobs::default(),
-            preflight: PreflightJob::default(),
-            snapshot: Job::default(),
-            backups: Backups::default(),
-            restore: RestoreJob::default(),
-            drill: DrillJob::default(),
-            wal_check: WalCheck::default(),
-            takeover: TakeoverJob::default(),
-            archive: ArchiveJob::default(),
+            last_status: Arc::default(),
             api_servers: ApiServerTracker::default(),
-            relay: None,
-            kubeadm: None,
-            direct_clients: None,
+            tasks: Tasks::default(),
+            boot_tasks: BootTasks::default(),
+            kubeadm_tasks: kubeadm::Tasks::default(),
         }
     }
 
@@ -92,10 +70,10 @@ impl Reconciler {
     pub(crate) async fn reconcile(&mut self, member: &Arc<EtcdMember>) -> EtcdMemberStatus {
         let previous = member.status.clone().unwrap_or_default();
         let clock_ms = self.clock_at_nonce(member, &previous);
-        let (mut status, problems) = match validate(member) {
+        let Report { mut status, problems } = match validate(member) {
             Ok(()) => self.apply(member, &previous).await,
             // An invalid spec does not invalidate what was reported before.
-            Err(problem) => (previous, vec![problem]),
+            Err(problem) => Report { status: previous, problems: vec![problem] },
         };
         status.clock_ms = clock_ms;
         status.observed_nonce.clone_from(&member.spec.nonce);
@@ -107,78 +85,73 @@ impl Reconciler {
     }
 
     pub(crate) fn requeue_after(&self, member: &EtcdMember) -> Duration {
-        let is_urgent = !member.spec.count_clients.is_empty() || self.boot.is_draining();
+        let is_urgent = !member.spec.count_clients.is_empty() || self.boot_tasks.is_draining();
         if is_urgent { FAST_INTERVAL } else { INTERVAL }
     }
 
-    async fn apply(
-        &mut self,
-        member: &Arc<EtcdMember>,
-        previous: &EtcdMemberStatus,
-    ) -> (EtcdMemberStatus, Vec<Problem>) {
+    async fn apply(&mut self, member: &Arc<EtcdMember>, previous: &EtcdMemberStatus) -> Report {
+        let context = MemberContext {
+            agent: Arc::clone(&self.agent),
+            member: Arc::clone(member),
+            last_status: Arc::clone(&self.last_status),
+            changed: Arc::clone(&self.changed),
+        };
         let scan = if self.api_servers.is_scan_due() { Scan::Full } else { Scan::Quick };
-        let boot = boot::Context::new(&self.agent, &member.spec.cluster_name, &self.changed);
-        let Outcome { mut status, mut problems, leftover_gib, api_servers, restore, drill } =
-            self.sync_files(member, previous, &boot, scan).await;
+        let mut report = self.sync_files(&context, Mode::of(&member.spec), scan).await;
 
-        status.leftover_gib = leftover_gib.unwrap_or(previous.leftover_gib);
-        status.boot = member.spec.boot.as_ref().map(|spec| self.boot.reconcile(&boot, spec));
+        let status = &mut report.status;
         status.address_gone =
-            member_address(member).is_some_and(|ip| !self.agent.host.has_address(ip));
-        status.api_servers = self.api_servers.update(api_servers, &previous.api_servers);
-        self.relay.clone_from(&status.relay);
-        self.kubeadm.clone_from(&status.kubeadm);
-        match scan {
-            Scan::Full => self.direct_clients.clone_from(&status.direct_clients),
-            Scan::Quick => status.direct_clients.clone_from(&self.direct_clients),
+            context.member_address().is_some_and(|ip| !self.agent.host.has_address(ip));
+        let is_scanned = scan == Scan::Full && member.spec.role != Role::Boot;
+        let scanned = is_scanned.then(|| std::mem::take(&mut status.api_servers));
+        status.api_servers = self.api_servers.update(scanned, &previous.api_servers);
+        if scan == Scan::Quick {
+            status.direct_clients.clone_from(&self.last_status.direct_clients);
         }
-        problems.extend(count_connections(&self.agent.args, member, &mut status).err());
-
-        let (agent, changed) = (&self.agent, &self.changed);
-        status.preflight =
-            self.preflight.reconcile(agent, member, previous.preflight.as_ref(), changed);
-        problems.extend(self.take_snapshot(member, &mut status).err());
-        status.restore = self.restore.reconcile(agent, member, restore, changed);
-        status.drill = self.drill.reconcile(agent, member, drill, changed);
-        status.backups = self.backups.reconcile(agent, member, &previous.backups, changed);
-        if let Some(kubeadm) = status.kubeadm.as_mut().filter(|kubeadm| kubeadm.installed) {
-            let failure = self.takeover.reconcile(agent, member, changed);
-            if let Some(why) = failure.filter(|_| !kubeadm.failure.is_empty()) {
-                kubeadm.failure = why;
-            }
-            self.archive.reconcile(agent, agent.args.paths(&member.spec.cluster_name), changed);
-        }
-        problems.extend(self.check_wal(member, &mut status).err());
-        (status, problems)
+        report.problems.extend(count_connections(&self.agent.args, member, status).err());
+        self.run_tasks(&context, &mut report);
+        self.last_status = Arc::new(report.status.clone());
+        report
     }
 
     /// Runs the steps that use the disk, after the network requests that they depend on.
-    async fn sync_files(
-        &self,
-        member: &Arc<EtcdMember>,
-        previous: &EtcdMemberStatus,
-        boot: &boot::Context,
-        scan: Scan,
-    ) -> Outcome {
-        let last_relay = self.relay.as_ref().or(previous.relay.as_ref());
-        let relay = relay::fetch_status(&self.agent, member, last_relay).await;
-        let quorum = seat::check_quorum(&self.agent, member).await;
-        let (agent, member, boot_pki) =
-            (Arc::clone(&self.agent), Arc::clone(member), boot.pki.clone());
-        let kubeadm = self.kubeadm.clone().or_else(|| previous.kubeadm.clone());
+    async fn sync_files(&self, context: &MemberContext, mode: Mode, scan: Scan) -> Report {
+        let relay = relay::fetch_status(context, mode.loopback).await;
+        let quorum = seat::check_quorum(context).await;
+        let inputs = Inputs { priority: mode.priority, quorum, relay };
+        let (context, tasks) = (context.clone(), self.tasks.clone());
         let span = tracing::Span::current();
         // A disk can stall for seconds, which must not block timers and connections.
-        let task = tokio::task::spawn_blocking(move || {
-            let _span = span.enter();
-            node_files::sync(&agent, &member, boot_pki, scan, quorum.as_ref(), relay, kubeadm)
+        let synced = tokio::task::spawn_blocking(move || {
+            span.in_scope(|| node_files::sync(&context, mode, &inputs, &tasks, scan))
         });
-        task.await.unwrap_or_else(|error| {
+        synced.await.unwrap_or_else(|error| {
             let message = format!("the reconcile was interrupted: {error}; see the agent's log");
-            Outcome {
-                problems: vec![Problem::new(ProblemReason::NodeFiles, message)],
-                ..Outcome::default()
-            }
+            Report { problems: vec![Problem::node_files(message)], ..Report::default() }
         })
+    }
+
+    /// Starts the tasks that the spec requests, and reports those that have finished. Restores and
+    /// drills follow files on the node, so they are among the steps that use the disk.
+    fn run_tasks(&self, context: &MemberContext, report: &mut Report) {
+        let tasks = &self.tasks;
+        let snapshot = snapshot::reconcile(context, &tasks.snapshot);
+        if let Some(spec) = &context.member.spec.boot {
+            report.status.boot = Some(self.boot_tasks.reconcile(context, spec, snapshot));
+        } else {
+            let snapshot = snapshot.transpose().map_err(Problem::node_files);
+            report.status.snapshot = report.record(snapshot).flatten();
+        }
+        let status = &mut report.status;
+        status.preflight = preflight::reconcile(context, &tasks.preflight);
+        status.backups = backup::reconcile(context, &tasks.backup);
+        self.kubeadm_tasks.reconcile(context, status);
+        if let Some(check) = &mut status.image_check {
+            match wal_check::reconcile(context, &tasks.wal_check, &check.version).transpose() {
+                Ok(reads_log) => check.reads_log = reads_log,
+                Err(message) => report.problems.push(Problem::node_files(message)),
+            }
+        }
     }
 
     /// The node's clock when the current nonce was first seen. It is stable, so that a steady state
@@ -196,58 +169,12 @@ impl Reconciler {
         self.nonce = Some((nonce.clone(), clock_ms));
         clock_ms
     }
-
-    /// Takes the requested pre-change snapshot of the node's member.
-    fn take_snapshot(
-        &self,
-        member: &EtcdMember,
-        status: &mut EtcdMemberStatus,
-    ) -> Result<(), Problem> {
-        let Some(seat) = active_seat(member) else { return Ok(()) };
-        let Some(id) = &seat.snapshot else { return Ok(()) };
-        let cluster = &member.spec.cluster_name;
-        self.snapshot.ensure(&self.agent, id, &self.changed, || {
-            let request = snapshot::Request {
-                id: id.clone(),
-                cluster: cluster.clone(),
-                source: snapshot::Source::Member,
-                endpoint: seat.order.client_url.clone(),
-                pki: self.agent.args.paths(cluster).pki(),
-            };
-            snapshot::take(Arc::clone(&self.agent), request)
-        });
-        let outcome = self.snapshot.outcome(id).transpose();
-        status.snapshot =
-            outcome.map_err(|error| Problem::new(ProblemReason::NodeFiles, error.to_string()))?;
-        Ok(())
-    }
-
-    /// Completes a successful image check with whether that etcd reads the member's log.
-    fn check_wal(
-        &mut self,
-        member: &EtcdMember,
-        status: &mut EtcdMemberStatus,
-    ) -> Result<(), Problem> {
-        if let (Some(seat), Some(check)) = (&member.spec.seat, &mut status.image_check)
-            && !check.version.is_empty()
-        {
-            let (cluster, name) = (&member.spec.cluster_name, &seat.order.member_name);
-            check.reads_log = self.wal_check.reconcile(
-                &self.agent,
-                cluster,
-                name,
-                &check.version,
-                &self.changed,
-            )?;
-        }
-        Ok(())
-    }
 }
 
 /// Fails if a mounted directory was deleted on the node.
 pub(crate) fn check_mounts(args: &AgentArgs) -> Result<(), AgentError> {
     let mounts = [&args.static_pod_path, &args.data_root, &args.operator_root];
-    let adopted = args.adopted_data();
+    let adopted = host::kubeadm::adopted_data(args);
     let mut mounts = mounts.into_iter().chain(&adopted);
     let Some(path) = mounts.find(|path| is_deleted(path)) else { return Ok(()) };
     tracing::error!(

@@ -3,29 +3,28 @@
 //! The API server on the node may depend on it, so its manifest is written once, and nothing here
 //! removes or restarts it.
 
-use std::net::{Ipv4Addr, SocketAddr};
+pub(crate) mod kubeadm;
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 use etcd_operator_api::member::{EtcdMember, Role};
 use etcd_operator_api::relay::{RelaySpec, RelayStatus};
 use etcd_operator_node::contract::Order;
-use etcd_operator_node::kubeadm::{HELD, RUN_DIR};
-use etcd_operator_node::order::is_self_hosted;
 use etcd_operator_relay::files::{
     Config, FORMAT, Kubeadm, Paths, State, TlsPolicy, failure_of, verdict_of,
 };
 use etcd_operator_relay::status::Status;
 use etcd_operator_types::Ports;
 use etcd_operator_types::url::strict_address;
-use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, ResourceRequirements, VolumeMount};
+use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
-use crate::agent::Agent;
 use crate::args::AgentArgs;
-use crate::host::static_pods::{self, Access, Priority};
-use crate::host::{binary, files, inherited, sockets};
-use crate::kubeadm::Supported;
+use crate::context::MemberContext;
+use crate::host::static_pods::{self, Access, OPERATOR_VOLUME, Priority};
+use crate::host::{binary, files, sockets};
 use crate::member::keys::{self, KeySet};
 use crate::problem::{Problem, ProblemReason};
 use crate::validate::allow_image;
@@ -37,6 +36,22 @@ const PORT_ANNOTATION: &str = "etcd.database.coreos.com/relay-port";
 /// An API server has a connection for each resource, over 50. A relay has three, and the operator's
 /// processes one each.
 const DIRECT_CONNECTIONS: i64 = 24;
+
+/// Who listens on etcd's client port on the loopback interface.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Loopback {
+    Etcd,
+    /// The relay takes that port over, so that the API server's flags need not change.
+    Relay,
+}
+
+/// The relay's settings that come from the node instead of the spec.
+pub(crate) struct Overrides {
+    image: String,
+    tls: TlsPolicy,
+    /// The port that the relay takes over from etcd.
+    takeover: Kubeadm,
+}
 
 /// The relay of one cluster on this node.
 pub struct Relay<'a> {
@@ -93,15 +108,8 @@ impl<'a> Relay<'a> {
     /// Names the port, and the setting.
     pub fn check_ports(&self, port: u16) -> Result<(), Problem> {
         let sockets = sockets::read(self.args)?;
-        let clusters = self
-            .paths
-            .dir
-            .parent()
-            .and_then(|namespace| std::fs::read_dir(namespace).ok())
-            .into_iter()
-            .flatten();
-        let orders = clusters.flatten().filter_map(|entry| {
-            files::read_json::<Order>(&entry.path().join("order.json")).ok()?
+        let orders = self.args.clusters().into_iter().filter_map(|cluster| {
+            files::read_json::<Order>(&self.args.paths(&cluster).order()).ok()?
         });
         let members: Vec<u16> = orders
             .filter_map(|order| Some(strict_address(&order.etcd.client_url)?.port()))
@@ -154,12 +162,12 @@ impl<'a> Relay<'a> {
     fn apply(
         &self,
         spec: &RelaySpec,
-        kubeadm: Option<&Supported>,
+        overrides: Option<&Overrides>,
         own: Option<&str>,
         running: Option<&str>,
     ) -> Result<(), Problem> {
-        let image = match (spec.image.as_deref().filter(|_| !self.manifest().exists()), kubeadm) {
-            (Some(_), Some(kubeadm)) => Some(kubeadm.manifest.image()),
+        let image = match (spec.image.as_deref().filter(|_| !self.manifest().exists()), overrides) {
+            (Some(_), Some(overrides)) => Some(overrides.image.as_str()),
             (Some(image), None) => {
                 allow_image("spec.relay.image", image, &self.args.allowed_image_prefixes)?;
                 Some(image)
@@ -184,17 +192,8 @@ impl<'a> Relay<'a> {
             cluster_id: Some(spec.cluster_id.clone()),
             lineage: u64::try_from(spec.lineage).unwrap_or_default(),
             endpoints: spec.endpoints.clone(),
-            kubeadm: kubeadm.map(|Supported { member, .. }| Kubeadm {
-                address: member.loopback,
-                held: HELD.into(),
-                member: vec![
-                    (Ipv4Addr::LOCALHOST, Ports::SELF_HOSTED.client_http).into(),
-                    member.client,
-                ],
-            }),
-            tls: kubeadm.map_or(installed.tls, |Supported { manifest, .. }| {
-                TlsPolicy::of(|flag| manifest.value(flag))
-            }),
+            kubeadm: overrides.map(|overrides| overrides.takeover.clone()),
+            tls: overrides.map_or(installed.tls, |overrides| overrides.tls.clone()),
             ..installed
         };
         self.install(&config, image)?;
@@ -231,40 +230,24 @@ impl<'a> Relay<'a> {
     /// The pod has no liveness probe: a restart would close the port, and the supervisor watches
     /// its worker itself.
     fn render(&self, image: &str, config: &Config) -> Result<String, Problem> {
-        let dir = self.args.node_paths(self.cluster).dir.to_string_lossy().into_owned();
+        let path = self.args.node_paths(self.cluster).dir;
+        let dir = path.to_string_lossy();
+        let flags = ["relay", "run", "--dir", &dir];
         let requests = [("cpu", "100m"), ("memory", "32Mi")]
             .map(|(name, amount)| (name.to_owned(), Quantity(amount.to_owned())));
         let container = Container {
-            name: "relay".into(),
-            image: Some(image.into()),
-            image_pull_policy: Some("IfNotPresent".into()),
-            command: Some(
-                [&format!("{dir}/bin/relay"), "relay", "run", "--dir", &dir]
-                    .map(str::to_owned)
-                    .into(),
-            ),
             resources: Some(ResourceRequirements {
                 requests: Some(requests.into()),
                 ..ResourceRequirements::default()
             }),
-            security_context: Some(static_pods::security_context()),
-            volume_mounts: Some(vec![VolumeMount {
-                name: "operator".into(),
-                mount_path: dir.clone(),
-                ..VolumeMount::default()
-            }]),
-            ..Container::default()
+            ..static_pods::container("relay", image, &path.join("bin/relay"), &flags)
         };
         let mut spec = PodSpec {
             containers: vec![container],
-            volumes: Some(vec![static_pods::host_directory("operator", &dir)]),
             ..static_pods::host_pod(Priority::NODE_CRITICAL)
         };
-        if config.kubeadm.is_some() {
-            static_pods::mount(&mut spec, "run", RUN_DIR.as_ref(), Access::Create);
-            static_pods::mount_linked_certificates(&mut spec, &self.args.paths(self.cluster));
-            inherited::apply_of_node(&mut spec, self.args, self.cluster);
-        }
+        static_pods::mount(&mut spec, OPERATOR_VOLUME, &path, Access::Write);
+        kubeadm::extend_pod(self, config, &mut spec);
         static_pods::encode(&Pod {
             metadata: ObjectMeta {
                 name: Some(format!("relay-etcd-{}", self.cluster)),
@@ -281,32 +264,30 @@ impl<'a> Relay<'a> {
 }
 
 /// Fetches the status of the relay that the last reconcile found, if any.
-pub(crate) async fn fetch_status(
-    agent: &Agent,
-    member: &EtcdMember,
-    last: Option<&RelayStatus>,
-) -> Option<Status> {
-    let port = match member.spec.kubeadm {
-        // The endpoint may be etcd's own port.
-        Some(_) => Relay::new(&agent.args, &member.spec.cluster_name).config().ok()??.port,
-        None => strict_address(&last?.endpoint)?.port(),
+pub(crate) async fn fetch_status(context: &MemberContext, loopback: Loopback) -> Option<Status> {
+    let port = match loopback {
+        // The reported endpoint may be etcd's port, from which the status port does not follow.
+        Loopback::Relay => Relay::new(context.args(), context.cluster()).config().ok()??.port,
+        Loopback::Etcd => {
+            let last = context.reported().find_map(|status| status.relay.as_ref())?;
+            strict_address(&last.endpoint)?.port()
+        }
     };
-    agent.host.relay_status(port).await
+    context.agent.host.relay_status(port).await
 }
 
 /// Applies `spec`, if given, and returns the relay's status. A problem stays out of
 /// `status.problem`, where it would block healing.
 pub(crate) fn reconcile(
-    agent: &Agent,
-    member: &EtcdMember,
+    context: &MemberContext,
     spec: Option<&RelaySpec>,
-    kubeadm: Option<&Supported>,
+    overrides: Option<&Overrides>,
     reported: Option<Status>,
 ) -> Option<RelayStatus> {
-    let relay = Relay::new(&agent.args, &member.spec.cluster_name);
+    let relay = Relay::new(context.args(), context.cluster());
     let running = reported.as_ref().and_then(|status| status.binary.as_deref());
     let problem = spec
-        .and_then(|spec| relay.apply(spec, kubeadm, agent.hashes.own(), running).err())
+        .and_then(|spec| relay.apply(spec, overrides, context.agent.hashes.own(), running).err())
         .map(|problem| problem.message);
     let Some(config) = relay.config().ok().flatten() else {
         return problem.map(|message| RelayStatus { message, ..RelayStatus::default() });
@@ -314,7 +295,7 @@ pub(crate) fn reconcile(
     let health = match &reported {
         None => Some(format!(
             "the relay does not respond; check the pod relay-etcd-{}-{}",
-            relay.cluster, member.spec.node_name
+            relay.cluster, context.member.spec.node_name
         )),
         Some(Status { home: None, message, .. }) => {
             Some(format!("the relay has no member to send requests to: {message}"))
@@ -322,10 +303,9 @@ pub(crate) fn reconcile(
         Some(_) => None,
     };
     let Status { binary, members, has_taken_over, .. } = reported.unwrap_or_default();
-    let of_etcd =
-        config.kubeadm.filter(|_| has_taken_over).map(|it| format!("https://{}", it.address));
+    let taken_over = kubeadm::takeover_url(&config).filter(|_| has_taken_over);
     Some(RelayStatus {
-        endpoint: of_etcd.unwrap_or_else(|| etcd_operator_relay::url(config.port)),
+        endpoint: taken_over.unwrap_or_else(|| etcd_operator_relay::url(config.port)),
         healthy: health.is_none(),
         members,
         binary,
@@ -336,32 +316,25 @@ pub(crate) fn reconcile(
 
 /// The addresses that have as many connections to this node's member as an API server without a
 /// relay. Returns `None` if the member's port is not open.
-pub(crate) fn direct_clients(args: &AgentArgs, member: &EtcdMember) -> Option<Vec<String>> {
+pub(crate) fn direct_clients(
+    args: &AgentArgs,
+    member: &EtcdMember,
+    loopback: Loopback,
+) -> Option<Vec<String>> {
     let url = match member.spec.role {
         Role::Boot => &member.spec.boot.as_ref()?.client_endpoint,
-        Role::Member => member
-            .spec
-            .seat
-            .as_ref()
-            .map(|seat| &seat.order.client_url)
-            .filter(|url| is_self_hosted(url))?,
+        Role::Member => &member.spec.seat.as_ref()?.order.client_url,
         Role::Candidate => return None,
     };
     let (listener, sockets) = (strict_address(url)?, sockets::read(args).ok()?);
     sockets::listener(&sockets, &listener)?;
     let remotes =
         sockets::clients(&sockets, &[listener]).into_iter().flat_map(|count| count.remotes);
-    // On a kubeadm node, the client port on loopback is the relay's.
     let is_relayed = |ip: &str| {
-        member.spec.kubeadm.is_some()
-            && ip.parse().is_ok_and(|ip: std::net::IpAddr| ip.is_loopback())
+        loopback == Loopback::Relay && ip.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
     };
-    Some(
-        remotes
-            .filter(|(ip, connections)| *connections >= DIRECT_CONNECTIONS && !is_relayed(ip))
-            .map(|(ip, _)| ip)
-            .collect(),
-    )
+    let direct = remotes.filter(|(ip, count)| *count >= DIRECT_CONNECTIONS && !is_relayed(ip));
+    Some(direct.map(|(ip, _)| ip).collect())
 }
 
 #[cfg(test)]

@@ -16,6 +16,7 @@ use rcgen::{
 use crate::agent::Agent;
 use crate::args::AgentArgs;
 use crate::boot::Context;
+use crate::context::MemberContext;
 use crate::host::{Linux, files};
 
 pub(crate) fn args(root: &Path) -> AgentArgs {
@@ -157,6 +158,15 @@ pub(crate) fn ca() -> CertifiedIssuer<'static, KeyPair> {
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap()
+}
+
+pub(crate) fn context(args: AgentArgs, member: EtcdMember) -> MemberContext {
+    MemberContext {
+        agent: Agent::new(args, Arc::new(Linux)),
+        member: Arc::new(member),
+        last_status: Arc::default(),
+        changed: Arc::default(),
+    }
 }
 
 pub(crate) fn boot_context(root: &Path) -> Context {

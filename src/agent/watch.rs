@@ -157,12 +157,12 @@ struct Worker {
 
 impl Drop for Worker {
     fn drop(&mut self) {
-        // Jobs such as a drain continue, because they are separate tasks.
+        // Tasks such as a drain continue, because the agent owns them.
         self.tasks.iter().for_each(JoinHandle::abort);
     }
 }
 
-/// Reconciles one EtcdMember when it changes, when one of its jobs makes progress, and
+/// Reconciles one EtcdMember when it changes, when one of its tasks makes progress, and
 /// periodically.
 async fn reconcile_loop(
     agent: Arc<Agent>,

@@ -18,7 +18,7 @@ use super::drain;
 use super::peers::{ConnectError, Membership, Peers, Until};
 use super::pod::{self, DataLocation};
 use crate::host::{files, processes};
-use crate::problem::{Problem, ProblemReason};
+use crate::problem::Problem;
 
 /// The suffix of the renamed data directory.
 const SUFFIX: &str = "removed-by-etcd-operator";
@@ -148,15 +148,12 @@ fn write(context: &Context, id: String, endpoint: SocketAddr) -> Result<Record, 
         Some(DataLocation::Pod | DataLocation::Container) => {}
         None if is_node_reinstalled(context, endpoint)? => {}
         None => {
-            return Err(Problem::new(
-                ProblemReason::NodeFiles,
-                format!(
-                    "boot etcd's manifest is neither in {} nor in the archive, so the location of \
+            return Err(Problem::node_files(format!(
+                "boot etcd's manifest is neither in {} nor in the archive, so the location of \
                      its data is unknown; move its data directory away manually and create a file \
                      in its place",
-                    context.static_pods.display()
-                ),
-            ));
+                context.static_pods.display()
+            )));
         }
     }
     let record = Record { id };
@@ -193,14 +190,11 @@ fn fence_data(context: &Context, on_node: &Path) -> Result<(), Problem> {
 /// Renames a directory, if it exists, and puts a file in its place.
 fn replace_with_file(dir: &Path) -> Result<(), Problem> {
     if !dir.parent().is_some_and(Path::is_dir) {
-        return Err(Problem::new(
-            ProblemReason::NodeFiles,
-            format!(
-                "the agent cannot access boot etcd's data {}; mount it into the agent's pod, or \
+        return Err(Problem::node_files(format!(
+            "the agent cannot access boot etcd's data {}; mount it into the agent's pod, or \
                  move it away manually and create a file in its place",
-                dir.display()
-            ),
-        ));
+            dir.display()
+        )));
     }
     if dir.is_dir() {
         let (name, _) = free_name(dir)?;
@@ -222,12 +216,7 @@ fn free_name(dir: &Path) -> Result<(PathBuf, usize), Problem> {
         _ => dir.with_file_name(format!("{name}.{SUFFIX}.{taken}")),
     };
     (0..100).map(|taken| (candidate(taken), taken)).find(|(path, _)| !path.exists()).ok_or_else(
-        || {
-            Problem::new(
-                ProblemReason::NodeFiles,
-                format!("too many old copies of {}; remove some", dir.display()),
-            )
-        },
+        || Problem::node_files(format!("too many old copies of {}; remove some", dir.display())),
     )
 }
 

@@ -4,10 +4,11 @@
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Read as _};
 use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 pub(crate) use etcd_operator_etcd::snapshot::hex;
-pub(crate) use etcd_operator_node::files::{remove_if_there, sync_parent, temporary};
+use etcd_operator_node::contract::{Paths, State};
+use etcd_operator_node::files::{remove_if_there, sync_parent};
 
 use crate::problem::Problem;
 
@@ -42,6 +43,16 @@ pub(crate) fn remove(path: &Path) -> Result<bool, Problem> {
     Ok(existed)
 }
 
+/// Removes a directory with its contents, if it exists.
+pub(crate) fn remove_dir(dir: &Path) -> Result<(), Problem> {
+    match fs::remove_dir_all(dir) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            Err(Problem::file("remove", dir, &error))
+        }
+        Ok(()) | Err(_) => Ok(()),
+    }
+}
+
 /// Writes a file unless it has that content already. Returns whether it wrote.
 pub(crate) fn write_if_changed(path: &Path, content: &[u8], mode: u32) -> Result<bool, Problem> {
     if read(path)?.is_some_and(|current| current == content) {
@@ -70,6 +81,11 @@ pub(crate) fn read_json<T: serde::de::DeserializeOwned>(path: &Path) -> Result<O
             None
         }
     }))
+}
+
+/// The keeper's state, or the default if no keeper has written one.
+pub(crate) fn read_state(paths: &Paths) -> Result<State, Problem> {
+    Ok(read_json(&paths.state())?.unwrap_or_default())
 }
 
 /// Writes a JSON file atomically.
@@ -121,24 +137,21 @@ pub(crate) fn move_file(from: &Path, to: &Path) -> Result<(), Problem> {
         .map_err(|error| Problem::file("sync directory of", from, &error))
 }
 
-/// The hexadecimal `f_fsid` of the file system that holds `path` or its nearest existing parent.
+/// The hexadecimal `f_fsid` of the file system that holds `path`.
 pub(crate) fn file_system(path: &Path) -> Result<String, Problem> {
-    let existing = nearest_existing(path);
-    let stat = rustix::fs::statvfs(&existing)
-        .map_err(|error| Problem::file("stat file system of", &existing, &error.into()))?;
-    Ok(format!("{:016x}", stat.f_fsid))
+    Ok(format!("{:016x}", stat_file_system(path)?.f_fsid))
 }
 
 /// The bytes that root can still use on the file system that holds `path`.
 pub(crate) fn free_bytes(path: &Path) -> Result<u64, Problem> {
-    let existing = nearest_existing(path);
-    let stat = rustix::fs::statvfs(&existing)
-        .map_err(|error| Problem::file("stat file system of", &existing, &error.into()))?;
-    Ok(stat.f_bfree.saturating_mul(stat.f_frsize))
+    stat_file_system(path).map(|stat| stat.f_bfree.saturating_mul(stat.f_frsize))
 }
 
-fn nearest_existing(path: &Path) -> PathBuf {
-    path.ancestors().find(|existing| existing.exists()).unwrap_or(Path::new("/")).to_owned()
+/// If `path` does not exist, its nearest existing parent is used.
+fn stat_file_system(path: &Path) -> Result<rustix::fs::StatVfs, Problem> {
+    let existing = path.ancestors().find(|existing| existing.exists()).unwrap_or(Path::new("/"));
+    rustix::fs::statvfs(existing)
+        .map_err(|error| Problem::file("stat file system of", existing, &error.into()))
 }
 
 /// Random bytes from the kernel, as hex.
@@ -153,6 +166,8 @@ pub(crate) fn random_hex(bytes: usize) -> Result<String, Problem> {
 
 #[cfg(test)]
 mod tests {
+    use etcd_operator_node::files::temporary;
+
     use super::*;
 
     #[test]
@@ -197,9 +212,11 @@ mod tests {
     #[test]
     fn a_file_moves_between_file_systems() {
         let here = tempfile::tempdir().unwrap();
-        let Ok(other) = tempfile::tempdir_in("/dev/shm") else { return };
+        let other = tempfile::tempdir_in("/dev/shm").expect("this test needs /dev/shm");
         let (from, to) = (here.path().join("a"), other.path().join("b"));
         fs::write(&from, "manifest").unwrap();
+        let renamed = fs::rename(&from, &to).map_err(|error| error.kind());
+        assert_eq!(renamed, Err(io::ErrorKind::CrossesDevices), "TMPDIR must not be in /dev/shm");
         move_file(&from, &to).unwrap();
         assert!(!from.exists());
         assert_eq!(fs::read(to).unwrap(), b"manifest");

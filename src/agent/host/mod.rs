@@ -8,7 +8,7 @@ pub(crate) mod command_line;
 pub(crate) mod file_cache;
 pub(crate) mod files;
 pub(crate) mod helper_pod;
-pub(crate) mod inherited;
+pub(crate) mod kubeadm;
 pub(crate) mod processes;
 pub(crate) mod sockets;
 pub(crate) mod static_pods;

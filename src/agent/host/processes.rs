@@ -18,10 +18,7 @@ pub(crate) fn boot_etcds(proc: &Path, endpoint: SocketAddr) -> Vec<i32> {
 
 /// The PIDs of all etcd processes that serve clients at `endpoint`.
 pub(crate) fn etcds(proc: &Path, endpoint: SocketAddr) -> Vec<i32> {
-    let Ok(entries) = std::fs::read_dir(proc) else { return Vec::new() };
-    let mut pids: Vec<i32> =
-        entries.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
-    pids.retain(|pid| is_etcd(proc, *pid, endpoint));
+    let mut pids: Vec<i32> = pids(proc).filter(|pid| is_etcd(proc, *pid, endpoint)).collect();
     pids.sort_unstable();
     pids
 }
@@ -55,17 +52,13 @@ fn is_etcd(proc: &Path, pid: i32, endpoint: SocketAddr) -> bool {
 
 /// Whether a process was started from a program in this directory.
 pub(crate) fn runs_from(proc: &Path, dir: &Path) -> bool {
-    let entries = std::fs::read_dir(proc).into_iter().flatten().flatten();
-    let mut pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
-    pids.any(|pid| command_line(proc, pid).first().is_some_and(|it| Path::new(it).starts_with(dir)))
+    let is_inside = |program: &String| Path::new(program).starts_with(dir);
+    pids(proc).any(|pid| command_line(proc, pid).first().is_some_and(is_inside))
 }
 
 /// `--etcd-servers` of the API servers that run on the node.
 pub(crate) fn api_servers(proc: &Path) -> Vec<Vec<String>> {
-    let Ok(entries) = std::fs::read_dir(proc) else { return Vec::new() };
-    let pids =
-        entries.flatten().filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
-    let servers = pids.filter_map(|pid| {
+    let servers = pids(proc).filter_map(|pid| {
         let arguments = command_line(proc, pid);
         let program = Path::new(arguments.first()?).file_name()?;
         let list = flag(&arguments, "etcd-servers")?;
@@ -74,6 +67,11 @@ pub(crate) fn api_servers(proc: &Path) -> Vec<Vec<String>> {
         })
     });
     servers.collect()
+}
+
+fn pids(proc: &Path) -> impl Iterator<Item = i32> {
+    let entries = std::fs::read_dir(proc).into_iter().flatten().flatten();
+    entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
 }
 
 pub(crate) fn command_line(proc: &Path, pid: i32) -> Vec<String> {

@@ -1,20 +1,19 @@
 //! The kubelet's static pod directory, and the parts that the operator's pods have in common.
 
-use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use etcd_operator_node::contract::Paths;
+pub(crate) use etcd_operator_types::names::CLUSTER_LABEL;
 use k8s_openapi::api::core::v1::{
-    Capabilities, HostPathVolumeSource, Pod, PodSpec, SeccompProfile, SecurityContext, Volume,
-    VolumeMount,
+    Capabilities, Container, HostPathVolumeSource, Pod, PodSpec, SeccompProfile, SecurityContext,
+    Volume, VolumeMount,
 };
 use sha2::{Digest as _, Sha256};
 
 use super::files::hex;
 use crate::problem::{Problem, ProblemReason};
 
-/// The label of a member's pod. Its value is the cluster's name.
-pub(crate) const CLUSTER_LABEL: &str = "etcd.database.coreos.com/cluster";
+/// The volume with the operator's directory.
+pub(crate) const OPERATOR_VOLUME: &str = "operator";
 /// The path of etcd in the upstream image.
 pub(crate) const ETCD: &str = "/usr/local/bin/etcd";
 /// The kubelet reads no more of a manifest.
@@ -50,7 +49,21 @@ pub(crate) fn host_pod(priority: Priority) -> PodSpec {
     }
 }
 
-pub(crate) fn security_context() -> SecurityContext {
+/// A container that runs `program` from the node in an etcd image.
+pub(crate) fn container(name: &str, image: &str, program: &Path, flags: &[&str]) -> Container {
+    let mut command = vec![program.to_string_lossy().into_owned()];
+    command.extend(flags.iter().map(|flag| (*flag).to_owned()));
+    Container {
+        name: name.into(),
+        image: Some(image.into()),
+        image_pull_policy: Some("IfNotPresent".into()),
+        command: Some(command),
+        security_context: Some(security_context()),
+        ..Container::default()
+    }
+}
+
+fn security_context() -> SecurityContext {
     SecurityContext {
         // Root owns the data directory and the keys. Hardening guides tell admins to give the data
         // directory to a user `etcd`. Without `DAC_OVERRIDE`, etcd would then fail at its next WAL
@@ -71,60 +84,27 @@ pub(crate) fn security_context() -> SecurityContext {
     }
 }
 
-/// A hostPath of type `Directory`: a missing disk must stop the pod, not give it an empty
-/// directory.
-pub(crate) fn host_directory(name: &str, path: &str) -> Volume {
-    Volume {
-        name: name.into(),
-        host_path: Some(HostPathVolumeSource {
-            path: path.into(),
-            type_: Some("Directory".into()),
-        }),
-        ..Volume::default()
-    }
-}
-
 /// How a pod uses a directory of the node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Access {
     Read,
+    Write,
     /// It writes there, and the kubelet creates the directory if it is missing.
     Create,
 }
 
-/// Mounts a directory of the node at the same path.
+/// Mounts a directory of the node at the same path. Unless the access is [`Access::Create`], the
+/// directory must exist: a missing disk must stop the pod, not give it an empty directory.
 pub(crate) fn mount(spec: &mut PodSpec, name: &str, path: &Path, access: Access) {
     let mount_path = path.to_string_lossy().into_owned();
-    let mut volume = host_directory(name, &mount_path);
-    if let (Access::Create, Some(host)) = (access, &mut volume.host_path) {
-        host.type_ = Some("DirectoryOrCreate".into());
-    }
+    let type_ = if access == Access::Create { "DirectoryOrCreate" } else { "Directory" };
+    let host_path = HostPathVolumeSource { path: mount_path.clone(), type_: Some(type_.into()) };
+    let volume = Volume { name: name.into(), host_path: Some(host_path), ..Volume::default() };
     spec.volumes.get_or_insert_default().push(volume);
     let read_only = (access == Access::Read).then_some(true);
     let mount = VolumeMount { name: name.into(), mount_path, read_only, ..VolumeMount::default() };
     for container in &mut spec.containers {
         container.volume_mounts.get_or_insert_default().push(mount.clone());
-    }
-}
-
-/// Mounts kubeadm's certificates, if the cluster's are links to them.
-pub(crate) fn mount_linked_certificates(spec: &mut PodSpec, paths: &Paths) {
-    mount_certificates(spec, &linked_directories(paths));
-}
-
-/// The directories into which the cluster's certificates are linked.
-pub(crate) fn linked_directories(paths: &Paths) -> BTreeSet<PathBuf> {
-    let links = std::fs::read_dir(paths.pki()).into_iter().flatten().flatten();
-    links.filter_map(|link| Some(std::fs::read_link(link.path()).ok()?.parent()?.into())).collect()
-}
-
-pub(crate) fn mount_certificates<'a>(
-    spec: &mut PodSpec,
-    dirs: impl IntoIterator<Item = &'a PathBuf>,
-) {
-    for (index, dir) in dirs.into_iter().enumerate() {
-        let suffix = if index == 0 { String::new() } else { format!("-{index}") };
-        mount(spec, &format!("certificates{suffix}"), dir, Access::Read);
     }
 }
 
@@ -141,10 +121,9 @@ pub(crate) fn uid(digest: &str, seed: &str) -> String {
 /// A manifest is JSON, whatever its file is called. The kubelet reads YAML 1.1, in which a label
 /// such as `yes` or `1_000` is not a string, and it stops the pod of a file that it cannot decode.
 pub(crate) fn encode(pod: &Pod) -> Result<String, Problem> {
-    let json = serde_json::to_string_pretty(pod);
-    json.map(|json| json + "\n").map_err(|error| {
-        Problem::new(ProblemReason::NodeFiles, format!("cannot encode a manifest: {error}"))
-    })
+    let json = serde_json::to_string_pretty(pod)
+        .map_err(|error| Problem::node_files(format!("cannot encode a manifest: {error}")))?;
+    Ok(json + "\n")
 }
 
 /// Decodes JSON, or the YAML that other tools and the first release write.

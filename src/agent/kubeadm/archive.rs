@@ -1,34 +1,27 @@
 //! Moves archived data out of kubeadm's data directory, which `kubeadm reset` empties and `kubeadm
-//! upgrade` copies. The keeper archives there, because only a rename is atomic.
+//! upgrade` copies. The keeper has to archive within that directory, because a rename is atomic
+//! and cannot leave the file system.
 
 use std::fs::{self, File};
 use std::io;
 use std::path::Path;
-use std::sync::Arc;
 
 use etcd_operator_node::contract::Paths;
 use etcd_operator_node::{ARCHIVE_LIMIT, disk};
-use tokio::sync::Notify;
 
-use crate::agent::Agent;
-use crate::job::Job;
+use crate::context::MemberContext;
+use crate::task::Task;
 
-#[derive(Default)]
-pub(crate) struct ArchiveJob(Job<(), io::Error>);
-
-impl ArchiveJob {
-    /// Moves one entry at a time. What does not fit stays, and is reported as leftover data.
-    pub(crate) fn reconcile(&self, agent: &Agent, paths: Paths, changed: &Arc<Notify>) {
-        let entries = fs::read_dir(paths.archive()).into_iter().flatten().flatten();
-        // The keeper creates an entry with a file in the place of the data, and exchanges the two.
-        let complete = entries.map(|entry| entry.path()).filter(|it| it.join("member").is_dir());
-        let Some(entry) = complete.min() else { return };
-        let reserve = agent.args.backup_reserve;
-        let key = entry.display().to_string();
-        self.0.ensure(agent, &key, changed, || async move {
-            tokio::task::spawn_blocking(move || move_out(&entry, &paths, reserve)).await?
-        });
-    }
+/// Moves one entry at a time. What does not fit stays, and is reported as leftover data.
+pub(super) fn reconcile(context: &MemberContext, task: &Task<()>) {
+    let (paths, reserve) = (context.paths(), context.args().backup_reserve);
+    let entries = fs::read_dir(paths.archive()).into_iter().flatten().flatten();
+    // In a new entry, `member` is a file until the keeper has exchanged it with the data.
+    let complete = entries.map(|entry| entry.path()).filter(|it| it.join("member").is_dir());
+    let Some(entry) = complete.min() else { return };
+    task.run(context, &entry.display().to_string(), async move {
+        tokio::task::spawn_blocking(move || move_out(&entry, &paths, reserve)).await?
+    });
 }
 
 /// `reserve` is the percentage of the file system that stays free.

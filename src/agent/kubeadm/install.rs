@@ -1,7 +1,7 @@
 //! The operator's files on a kubeadm node: puts them in place, and removes them.
 
+use std::fs;
 use std::path::{Path, PathBuf};
-use std::{fs, io};
 
 use etcd_operator_api::member::{RunSpec, Seat};
 use etcd_operator_etcd::wal::DataDir;
@@ -10,23 +10,24 @@ use etcd_operator_node::disk;
 use etcd_operator_node::kubeadm::{Certificates, EXCHANGED, Manifest, Member};
 use etcd_operator_relay::files as relay_files;
 
-use super::{Node, Supported};
+use super::{KubeadmEtcd, Node};
 use crate::args::{AgentArgs, agent_dir};
-use crate::host::{files, processes, static_pods};
+use crate::host::kubeadm::{adopted_data, linked_directories, manifest_path};
+use crate::host::{files, processes};
 use crate::member::{keeper_binary, manifest, seat};
 use crate::problem::{Problem, ProblemReason};
 use crate::relay::Relay;
 
 /// Why the operator cannot work with a member's directories.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum DirectoryError {
+pub(super) enum DirectoryError {
     #[error(
         "etcd's data is in {0}, and the member was adopted in {1}; if you restored a snapshot there \
          and no member runs on the old data, run `etcd-operator release --local` on this node"
     )]
     Moved(PathBuf, PathBuf),
     #[error("the agent cannot see {0}; if that exists, run `etcd-operator adopt` to mount it")]
-    Unseen(PathBuf),
+    NotMounted(PathBuf),
     #[error(transparent)]
     NoExec(#[from] keeper_binary::NoExec),
 }
@@ -34,7 +35,7 @@ pub(crate) enum DirectoryError {
 /// Checks that the member's files are where the operator can use them.
 pub(super) fn check(args: &AgentArgs, member: &Member) -> Result<(), DirectoryError> {
     let mut needed = vec![member.certificates.ca.clone()];
-    match args.adopted_data() {
+    match adopted_data(args) {
         Some(adopted) if adopted != member.data_dir => {
             return Err(DirectoryError::Moved(member.data_dir.clone(), adopted));
         }
@@ -45,12 +46,12 @@ pub(super) fn check(args: &AgentArgs, member: &Member) -> Result<(), DirectoryEr
             needed.extend(links(args, member).map(|(_, target)| target));
         }
     }
-    let unseen = needed.into_iter().find(|path| !args.local_path(path).exists());
-    unseen.map_or(Ok(()), |path| Err(DirectoryError::Unseen(path)))
+    let missing = needed.into_iter().find(|path| !args.local_path(path).exists());
+    missing.map_or(Ok(()), |path| Err(DirectoryError::NotMounted(path)))
 }
 
 /// The cluster's paths in the agent's container. Each node may have its data elsewhere.
-pub(super) fn paths(args: &AgentArgs, cluster: &str, found: Option<&Supported>) -> Paths {
+pub(super) fn paths(args: &AgentArgs, cluster: &str, found: Option<&KubeadmEtcd>) -> Paths {
     let paths = args.paths(cluster);
     if paths.layout == Layout::Kubeadm {
         return paths;
@@ -58,16 +59,17 @@ pub(super) fn paths(args: &AgentArgs, cluster: &str, found: Option<&Supported>) 
     paths.with_kubeadm(&args.local_path(found.map_or(&args.data_root, |it| &it.member.data_dir)))
 }
 
-/// The names that the operator's processes use, and kubeadm's files on the node. They are links, so
-/// that a renewal takes effect even while the API is down.
+/// The names in the cluster's `pki` directory, each with the file of kubeadm's that it links to.
+/// Unlike with copies, a renewal takes effect even while the API is down.
 fn links(args: &AgentArgs, member: &Member) -> [(&'static str, PathBuf); 7] {
     let Certificates { ca, server_cert, server_key, peer_cert, peer_key } =
         member.certificates.clone();
-    let of_kubeadm =
+    let healthcheck =
         ["crt", "key"].map(|it| member.pki_dir.join(format!("healthcheck-client.{it}")));
-    // etcd itself does not need that pair. A peer's certificate is a client's too.
-    let exists = of_kubeadm.iter().all(|file| args.local_path(file).exists());
-    let [cert, key] = if exists { of_kubeadm } else { [peer_cert.clone(), peer_key.clone()] };
+    // etcd runs without the health check's certificate, so that may be missing. The peer
+    // certificate is valid for clients too.
+    let exists = healthcheck.iter().all(|file| args.local_path(file).exists());
+    let [cert, key] = if exists { healthcheck } else { [peer_cert.clone(), peer_key.clone()] };
     [
         ("ca.crt", ca),
         ("peer.crt", peer_cert),
@@ -81,11 +83,11 @@ fn links(args: &AgentArgs, member: &Member) -> [(&'static str, PathBuf); 7] {
 
 impl Node<'_> {
     /// Puts in place what the keeper needs, apart from its order and its pod.
-    pub(super) fn install(&self, found: &Supported, seat: &Seat) -> Result<(), Problem> {
+    pub(super) fn install(&self, found: &KubeadmEtcd, seat: &Seat) -> Result<(), Problem> {
         let paths = &self.paths;
-        let is_own = self.has_data(seat)?;
+        let has_data = self.has_data(seat)?;
         let is_new = seat.order.run == RunSpec::Wait;
-        if !paths.kubeadm_flag().exists() && !is_own && !is_new {
+        if !paths.kubeadm_flag().exists() && !has_data && !is_new {
             let message = format!(
                 "{} does not hold the data of the member that etcd lists for this node; see \
                  DataDirNotOurs in docs/runbooks/reasons.md",
@@ -94,7 +96,7 @@ impl Node<'_> {
             return Err(Problem::new(ProblemReason::DataDirNotOurs, message));
         }
         // After `kubeadm reset` the directory must stay empty, or the next join would fail.
-        if (is_own || is_new) && !paths.marker().exists() {
+        if (has_data || is_new) && !paths.marker().exists() {
             // The keeper recognizes its disk by the token that it has recorded.
             let recorded = self.state()?.file_system.unwrap_or_default();
             let token = match recorded.split_once(' ') {
@@ -113,14 +115,15 @@ impl Node<'_> {
         keeper_binary::install(&self.agent.args, paths)
     }
 
-    /// Once there are pods, no link may lead out of the directories that they mount.
+    /// Creates the links. Existing ones are changed only if all new targets are in directories that
+    /// the running pods mount.
     fn link_certificates(&self, member: &Member) -> Result<(), Problem> {
         let (args, pki) = (&self.agent.args, self.paths.pki());
-        let mounted = static_pods::linked_directories(&self.paths);
+        let mounted = linked_directories(&self.paths);
         let links = links(args, member).map(|(name, to)| (pki.join(name), args.local_path(&to)));
         let is_usable =
             |to: &Path| to.exists() && to.parent().is_some_and(|it| mounted.contains(it));
-        // All or none, because a certificate must match its key.
+        // They change together, because a certificate must match its key.
         if links.iter().all(|(_, to)| is_usable(to)) || links.iter().any(|(at, _)| !at.is_symlink())
         {
             links.iter().try_for_each(|(at, to)| link(to, at))?;
@@ -136,13 +139,16 @@ impl Node<'_> {
         Ok(seat::owner(seat).is_some_and(|owner| data == DataDir::Intact(owner)))
     }
 
-    /// `kubeadm reset` removes the marker and all manifests, and leaves the operator's directory.
-    /// So does a restore by hand, but only `init` and `join` go on to write kubeadm's own manifest.
-    /// The IDs cannot tell: `kubeadm init` at the same address gives the same ones again.
+    /// Whether the node has a new member after `kubeadm reset` and `init` or `join`.
+    ///
+    /// A reset removes the marker and all manifests, and leaves the operator's directory. A manual
+    /// restore does the same, but does not go on to write kubeadm's own manifest. The member's IDs
+    /// do not show a reset, because `kubeadm init` at the same address generates the same ones.
     pub(super) fn was_reset(&self) -> bool {
         let is_missing = |path: &Path| path.try_exists().is_ok_and(|exists| !exists);
         let args = &self.agent.args;
-        // The new member's data need not be where a restore had put the old one's.
+        // The marker is looked for in the new manifest's data directory, which may differ from
+        // the adopted one.
         let is_new = |manifest: Manifest| {
             let marker =
                 |dir: PathBuf| self.paths.clone().with_kubeadm(&args.local_path(&dir)).marker();
@@ -151,7 +157,7 @@ impl Node<'_> {
         self.paths.kubeadm_flag().exists()
             && is_missing(&self.paths.released_flag())
             && manifest::on_disk(args, self.cluster()).is_ok_and(|it| it.is_none())
-            && Manifest::read(&super::file(args)).is_ok_and(|it| it.is_some_and(is_new))
+            && Manifest::read(&manifest_path(args)).is_ok_and(|it| it.is_some_and(is_new))
     }
 
     pub(super) fn remove_pods(&self) -> Result<(), Problem> {
@@ -171,21 +177,17 @@ impl Node<'_> {
             return Ok(());
         }
         for dir in [paths.pki(), paths.bin(), agent_dir(paths), paths.drill()] {
-            match fs::remove_dir_all(&dir) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                    return Err(Problem::file("remove", &dir, &error));
-                }
-                Ok(()) | Err(_) => {}
-            }
+            files::remove_dir(&dir)?;
         }
         let relay = relay_files::Paths { dir: paths.dir.clone() };
-        let of_keeper = [paths.order(), paths.state(), paths.recovery_request(), paths.etcd_log()];
+        let keeper_files =
+            [paths.order(), paths.state(), paths.recovery_request(), paths.etcd_log()];
         // A power cut during an exchange of the manifests leaves this file.
         let exchanged = args.static_pods().join(EXCHANGED);
         let own = [paths.original_manifest(), exchanged, paths.marker(), paths.released_flag()];
         // The flag goes last, so that an interrupted removal is repeated.
         let last = [relay.config(), relay.state(), paths.kubeadm_flag()];
-        for file in of_keeper.iter().chain(&own).chain(&last) {
+        for file in keeper_files.iter().chain(&own).chain(&last) {
             files::remove(file)?;
         }
         tracing::info!("removed the operator's pods and files from the node");

@@ -7,46 +7,50 @@ mod archive;
 mod install;
 pub(crate) mod rehearsal;
 mod sign;
-pub(crate) mod takeover;
+mod takeover;
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
-pub(crate) use archive::ArchiveJob;
 use etcd_operator_api::member::{
-    EtcdMember, KubeadmSpec, KubeadmStatus, ManifestStatus, Role, Seat,
+    EtcdMember, EtcdMemberStatus, KubeadmSpec, KubeadmStatus, ManifestStatus, Role, Seat,
 };
 use etcd_operator_client::clock;
 use etcd_operator_node::contract::{KubeadmState, Paths, State};
 use etcd_operator_node::kubeadm::{self, MANIFEST, Manifest, ManifestError, Member, StandIn};
 use etcd_operator_types::{KeeperReason, Timestamp};
 
-use self::rehearsal::Report;
 use crate::agent::Agent;
 use crate::args::AgentArgs;
-use crate::host::{files, static_pods};
-use crate::member::manifest::{self, KubeadmPod};
+use crate::context::MemberContext;
+use crate::host::kubeadm::manifest_path;
+use crate::host::{files, processes, static_pods};
+use crate::member::manifest::kubeadm::{self as member_pod, KubeadmPod};
 use crate::member::seat::QuorumCheck;
-use crate::member::{keeper_binary, order};
-use crate::problem::{Problem, ProblemReason};
+use crate::member::{certificates, keeper_binary, order};
+use crate::problem::Problem;
+use crate::provision::{Inputs, Report};
+use crate::relay;
+use crate::task::Task;
 
-/// How long the keeper's etcd must have been ready, and kubeadm's manifest unchanged, before that
-/// is covered. A stand-in over a dead member would keep kubeadm's pod from running it.
-const COVER_AFTER: Duration = Duration::from_secs(10);
+/// How long the keeper's etcd must have been ready, and kubeadm's manifest unchanged, before the
+/// stand-in replaces that manifest. From then on, kubeadm's pod cannot run the member if the
+/// keeper fails.
+const STAND_IN_DELAY: Duration = Duration::from_secs(10);
 
 /// etcd's default `--election-timeout`, in milliseconds.
 const ELECTION_TIMEOUT: u64 = 1000;
 
-/// A manifest whose member the keeper can run.
-pub(crate) struct Supported {
-    pub(crate) manifest: Manifest,
-    pub(crate) member: Member,
+/// The node's `etcd.yaml`, and the member that it describes and that the keeper can run.
+struct KubeadmEtcd {
+    manifest: Manifest,
+    member: Member,
 }
 
 /// Why the node's member cannot be adopted.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Refusal {
+enum Refusal {
     #[error("{0} does not exist")]
     Missing(PathBuf),
     #[error("{0} cannot be read: {1}")]
@@ -59,71 +63,102 @@ pub(crate) enum Refusal {
     Released(PathBuf),
 }
 
-fn file(args: &AgentArgs) -> PathBuf {
-    args.static_pods().join(MANIFEST)
+/// Provisions a member whose pod and certificates come from kubeadm's files.
+pub(crate) fn provision(context: &MemberContext, inputs: &Inputs, report: &mut Report) {
+    let member = &context.member;
+    let Some(spec) = &member.spec.kubeadm else { return };
+    let node = Node::new(&context.agent, member, spec);
+    report.record(node.apply(inputs.quorum.as_ref()));
+    report.record(node.rehearse());
+
+    let etcd = node.relayed_etcd();
+    let overrides = etcd.map(|etcd| relay::kubeadm::overrides(&etcd.manifest, &etcd.member));
+    let relay = member.spec.relay.as_ref().filter(|_| etcd.is_some());
+    report.status.relay =
+        relay::reconcile(context, relay, overrides.as_ref(), inputs.relay.clone());
+
+    let last = context.reported().find_map(|status| status.kubeadm.as_ref());
+    report.status.kubeadm = Some(node.status(last));
+    report.status.certificates_expire_at = certificates::first_expiry(&context.paths().pki());
+    // The kubelet may run a copy of `etcd.yaml` instead of the file itself. The copy could start
+    // a second etcd beside the keeper's, or run the stand-in when kubeadm's etcd should run.
+    let file = manifest_path(context.args());
+    report.record_duplicate(static_pods::check_no_copy(&file, Some("kube-system"), "etcd"));
 }
 
-/// Fails if another file defines kubeadm's pod too. The kubelet would run either, so the copy could
-/// start etcd beside the keeper's, or idle in the place of kubeadm's.
-pub(crate) fn check_no_copy(args: &AgentArgs) -> Result<(), Problem> {
-    static_pods::check_no_copy(&file(args), Some("kube-system"), "etcd")
+/// The tasks that only a kubeadm node has.
+#[derive(Default)]
+pub(crate) struct Tasks {
+    takeover: Task<()>,
+    archive: Task<()>,
 }
 
-pub(crate) fn inspect(args: &AgentArgs) -> Result<Supported, Refusal> {
+impl Tasks {
+    /// Does nothing unless [`provision`] has reported that the operator's files are installed.
+    pub(crate) fn reconcile(&self, context: &MemberContext, status: &mut EtcdMemberStatus) {
+        let Some(status) = status.kubeadm.as_mut().filter(|it| it.installed) else { return };
+        // If the keeper has given up on a takeover, the agent's error is the better explanation.
+        let failure = takeover::reconcile(context, &self.takeover);
+        if let Some(why) = failure.filter(|_| !status.failure.is_empty()) {
+            status.failure = why;
+        }
+        archive::reconcile(context, &self.archive);
+    }
+}
+
+fn inspect(args: &AgentArgs) -> Result<KubeadmEtcd, Refusal> {
     let shown = || args.static_pod_path.join(MANIFEST);
-    let manifest = Manifest::read(&file(args)).map_err(|why| Refusal::Unreadable(shown(), why))?;
+    let manifest =
+        Manifest::read(&manifest_path(args)).map_err(|why| Refusal::Unreadable(shown(), why))?;
     let manifest = manifest.ok_or_else(|| Refusal::Missing(shown()))?;
     let member = manifest.member().map_err(|why| Refusal::Unsupported(shown(), why))?;
     install::check(args, &member)?;
-    Ok(Supported { manifest, member })
+    Ok(KubeadmEtcd { manifest, member })
 }
 
 /// One reconcile of the node's files.
-pub(crate) struct Node<'a> {
+struct Node<'a> {
     agent: &'a Agent,
     object: &'a EtcdMember,
     spec: &'a KubeadmSpec,
     /// The cluster's paths in the agent's container.
     paths: Paths,
-    found: Result<Supported, Refusal>,
-    /// The last status, which has the certificates that were signed before.
-    last: Option<KubeadmStatus>,
+    found: Result<KubeadmEtcd, Refusal>,
 }
 
 impl<'a> Node<'a> {
-    pub(crate) fn new(
-        agent: &'a Agent,
-        object: &'a EtcdMember,
-        spec: &'a KubeadmSpec,
-        last: Option<KubeadmStatus>,
-    ) -> Self {
+    fn new(agent: &'a Agent, object: &'a EtcdMember, spec: &'a KubeadmSpec) -> Self {
         let found = inspect(&agent.args);
         let paths = install::paths(&agent.args, &object.spec.cluster_name, found.as_ref().ok());
-        Self { agent, object, spec, paths, found, last }
+        Self { agent, object, spec, paths, found }
     }
 
-    /// The manifest, if the node is to have a relay.
-    pub(crate) fn for_relay(&self) -> Option<&Supported> {
+    /// The node's etcd, if it should have a relay in front of it.
+    fn relayed_etcd(&self) -> Option<&KubeadmEtcd> {
         let is_wanted = self.paths.order().exists() && self.object.spec.role == Role::Member;
         self.found.as_ref().ok().filter(|_| is_wanted && !self.paths.released_flag().exists())
     }
 
     /// Runs the rehearsal for as long as the member waits to be taken over.
-    pub(crate) fn rehearse(&self) -> Result<(), Problem> {
+    fn rehearse(&self) -> Result<(), Problem> {
         let relay = etcd_operator_relay::files::Paths { dir: self.paths.dir.clone() };
         let is_wanted =
-            self.spec.rehearse && relay.binary().exists() && self.is_left_to_kubeadm()?;
-        rehearsal::apply(&self.agent.args, self.cluster(), self.for_relay().filter(|_| is_wanted))
+            self.spec.rehearse && relay.binary().exists() && self.kubeadm_runs_member()?;
+        rehearsal::apply(
+            &self.agent.args,
+            self.cluster(),
+            self.relayed_etcd().filter(|_| is_wanted),
+        )
     }
 
     /// Applies the spec. `quorum` is the check for a pending release.
-    pub(crate) fn apply(&self, quorum: Option<&QuorumCheck>) -> Result<(), Problem> {
-        if self.spec.uninstall && self.is_left_to_kubeadm()? || self.was_reset() {
+    fn apply(&self, quorum: Option<&QuorumCheck>) -> Result<(), Problem> {
+        if self.spec.uninstall && self.kubeadm_runs_member()? || self.was_reset() {
             return self.uninstall();
         }
         if self.paths.released_flag().exists() {
-            // An earlier reconcile may have written them again while `release --local` ran.
-            return if self.is_covered() { Ok(()) } else { self.remove_pods() };
+            // An earlier reconcile may have written the pods again while `release --local` ran.
+            return if self.may_have_stand_in() { Ok(()) } else { self.remove_pods() };
         }
         let Some(seat) = &self.object.spec.seat else { return Ok(()) };
         let is_installed = self.paths.kubeadm_flag().exists();
@@ -141,26 +176,28 @@ impl<'a> Node<'a> {
         let Some(found) = found else { return Ok(()) };
         let state = self.state()?;
         if is_member {
-            // Only then is it known that etcd runs with what the manifest says.
-            let is_proven = !found.manifest.is_stand_in() && self.is_left_to_kubeadm()?;
+            // The keeper's pod is replaced only while kubeadm's pod runs the member, which shows
+            // that etcd works with the settings in this manifest.
+            let may_replace = !found.manifest.is_stand_in() && self.kubeadm_runs_member()?;
             let (args, pod) = (&self.agent.args, KubeadmPod::of(&found.manifest));
-            manifest::apply_kubeadm(args, self.cluster(), seat, &pod, is_proven)?;
+            member_pod::apply(args, self.cluster(), seat, &pod, may_replace)?;
         }
-        self.swap(&found.manifest, seat, &state, quorum)?;
+        self.exchange_manifests(&found.manifest, seat, &state, quorum)?;
         keeper_binary::stage_upgrade(&self.agent.args, &self.agent.hashes, &self.paths, seat)
     }
 
     /// Puts the stand-in in place, or kubeadm's manifest for a release.
-    fn swap(
+    fn exchange_manifests(
         &self,
         manifest: &Manifest,
         seat: &Seat,
         state: &State,
         quorum: Option<&QuorumCheck>,
     ) -> Result<(), Problem> {
-        let (args, file) = (&self.agent.args, file(&self.agent.args));
-        let is_released = seat.order.release.as_ref().is_some_and(|it| !state.has_consumed(&it.id));
-        let result = match (manifest.is_stand_in(), is_released) {
+        let (args, file) = (&self.agent.args, manifest_path(&self.agent.args));
+        let is_releasing =
+            seat.order.release.as_ref().is_some_and(|it| !state.has_consumed(&it.id));
+        let result = match (manifest.is_stand_in(), is_releasing) {
             // On an empty directory, kubeadm's flags would bootstrap an empty cluster.
             (true, true)
                 if quorum.is_some_and(QuorumCheck::allows_restart) && self.has_data(seat)? =>
@@ -168,7 +205,7 @@ impl<'a> Node<'a> {
                 tracing::info!("putting kubeadm's manifest back");
                 kubeadm::uncover(&file, manifest, &self.paths)
             }
-            (false, false) if self.may_cover(state.kubeadm.as_ref()) => {
+            (false, false) if self.may_install_stand_in(state.kubeadm.as_ref()) => {
                 tracing::info!("replacing kubeadm's manifest with the stand-in");
                 let keeper = args.node_paths(self.cluster()).keeper();
                 let stand_in = StandIn { keeper: &keeper, probe_port: seat.probe_port };
@@ -180,54 +217,59 @@ impl<'a> Node<'a> {
             Ok(()) | Err(ManifestError::Changed) => Ok(()),
             Err(error) => {
                 let message = format!("cannot replace {}: {error}", file.display());
-                Err(Problem::new(ProblemReason::NodeFiles, message))
+                Err(Problem::node_files(message))
             }
         }
     }
 
-    fn may_cover(&self, keeper: Option<&KubeadmState>) -> bool {
-        let is_old = |ms: u64| clock::now().since(Timestamp::from_millis(ms)) >= COVER_AFTER;
-        // A rename changes this time too.
-        let changed = std::fs::metadata(file(&self.agent.args)).map(|file| file.ctime());
+    /// Whether the keeper runs the member reliably enough for kubeadm's pod to be replaced.
+    fn may_install_stand_in(&self, keeper: Option<&KubeadmState>) -> bool {
+        let Some(keeper) = keeper.filter(|keeper| keeper.holds) else { return false };
+        let is_old = |ms: u64| clock::now().since(Timestamp::from_millis(ms)) >= STAND_IN_DELAY;
+        // Unlike the modification time, the change time also shows a rename.
+        let changed = std::fs::metadata(manifest_path(&self.agent.args)).map(|file| file.ctime());
         let is_unchanged =
             changed.is_ok_and(|seconds| is_old(u64::try_from(seconds).unwrap_or(0) * 1000));
-        let is_stable = |keeper: &KubeadmState| {
-            keeper.is_serving && !keeper.is_on_trial && is_old(keeper.since_ms)
-        };
-        // The state outlives a power cut, and the keeper's process does not.
-        let has_etcd =
-            || self.found.as_ref().is_ok_and(|found| takeover::is_ours(self.agent, found));
-        is_unchanged
-            && keeper.is_some_and(|keeper| {
-                keeper.holds
-                    && (is_stable(keeper) && has_etcd() || self.paths.tombstone().is_file())
-            })
+        let is_stable = keeper.is_serving && !keeper.is_on_trial && is_old(keeper.since_ms);
+        // kubeadm's pod cannot run a member that has no data, so there is nothing to wait for.
+        let has_no_data = self.paths.tombstone().is_file();
+        is_unchanged && (is_stable && self.keeper_has_etcd_process() || has_no_data)
+    }
+
+    /// The state file cannot show this, because it is outdated after a power cut.
+    fn keeper_has_etcd_process(&self) -> bool {
+        let Ok(found) = &self.found else { return false };
+        let (proc, client) = (&self.agent.args.proc, found.member.client);
+        processes::etcds(proc, client).len() > processes::boot_etcds(proc, client).len()
     }
 
     /// Whether kubeadm's manifest is in place, and the keeper neither runs the member nor is about
     /// to take it back.
-    fn is_left_to_kubeadm(&self) -> Result<bool, Problem> {
+    fn kubeadm_runs_member(&self) -> Result<bool, Problem> {
         let state = self.state()?;
-        let is_busy = state.reason() == Some(KeeperReason::Releasing)
+        let keeper_is_active = state.reason() == Some(KeeperReason::Releasing)
             || state.kubeadm.is_some_and(|keeper| keeper.holds);
-        Ok((!is_busy || self.paths.released_flag().exists()) && !self.is_covered())
+        let is_released_locally = self.paths.released_flag().exists();
+        Ok((!keeper_is_active || is_released_locally) && !self.may_have_stand_in())
     }
 
-    /// A file that cannot be read or parsed may be the stand-in, which needs the keeper.
-    fn is_covered(&self) -> bool {
-        Manifest::read(&file(&self.agent.args))
+    /// Whether `etcd.yaml` is the stand-in, which needs the keeper. A file that cannot be read or
+    /// parsed may be the stand-in too.
+    fn may_have_stand_in(&self) -> bool {
+        Manifest::read(&manifest_path(&self.agent.args))
             .map_or(true, |manifest| manifest.is_some_and(|manifest| manifest.is_stand_in()))
     }
 
     fn state(&self) -> Result<State, Problem> {
-        Ok(files::read_json(&self.paths.state())?.unwrap_or_default())
+        files::read_state(&self.paths)
     }
 
     fn cluster(&self) -> &str {
         &self.object.spec.cluster_name
     }
 
-    pub(crate) fn status(&self) -> KubeadmStatus {
+    /// `last` is the last status, which has the certificates that were signed before.
+    fn status(&self, last: Option<&KubeadmStatus>) -> KubeadmStatus {
         let args = &self.agent.args;
         let keeper = self.state().unwrap_or_default().kubeadm.unwrap_or_default();
         let released = self.paths.released_flag().exists().then(|| {
@@ -235,7 +277,7 @@ impl<'a> Node<'a> {
         });
         let report = rehearsal::report(&self.paths);
         let rehearsed = report.is_some();
-        let Report { findings, reconnect_seconds } = report.unwrap_or_default();
+        let rehearsal::Report { findings, reconnect_seconds } = report.unwrap_or_default();
         let mut status = KubeadmStatus {
             findings: [keeper.findings, findings].concat(),
             rehearsed,
@@ -247,10 +289,10 @@ impl<'a> Node<'a> {
             failure: keeper.failure.unwrap_or_default(),
             ..KubeadmStatus::default()
         };
-        let Ok(Supported { manifest, member }) = &self.found else { return status };
+        let Ok(KubeadmEtcd { manifest, member }) = &self.found else { return status };
         let pod = KubeadmPod::of(manifest);
         status.outdated = self.object.spec.seat.as_ref().is_some_and(|seat| {
-            !manifest::runs_kubeadm(args, self.cluster(), seat, &pod).unwrap_or(false)
+            !member_pod::is_running(args, self.cluster(), seat, &pod).unwrap_or(false)
         });
         let election = manifest.value("election-timeout").and_then(|ms| ms.parse().ok());
         let restart = election.unwrap_or(ELECTION_TIMEOUT).div_ceil(1000) + reconnect_seconds;
@@ -262,12 +304,8 @@ impl<'a> Node<'a> {
             address: member.peer.ip().to_string(),
             quota_backend_bytes: member.quota,
         });
-        sign::sign(
-            &args.local_path(&member.certificates.ca),
-            self.spec,
-            self.last.as_ref(),
-            &mut status,
-        );
+        let ca = args.local_path(&member.certificates.ca);
+        sign::sign(&ca, self.spec, last, &mut status);
         status
     }
 }

@@ -14,7 +14,8 @@ enum SignError {
     Pki(#[from] PkiError),
 }
 
-/// Each request is signed once, so one that stays in the spec does not extend anybody's access.
+/// Reports the CA, and a certificate for each request. A request is signed only once, so that one
+/// that stays in the spec is not renewed for ever.
 pub(super) fn sign(
     ca: &Path,
     spec: &KubeadmSpec,
@@ -36,8 +37,8 @@ pub(super) fn sign(
 fn issue(path: &Path, certificate: &str, csr: &str) -> Result<String, SignError> {
     // kubeadm writes ca.key beside ca.crt, and cfssl ca-key.pem beside ca.pem.
     let stem = path.file_stem().unwrap_or_default().display();
-    let of_cfssl = Some(path.with_file_name(format!("{stem}-key.pem"))).filter(|it| it.exists());
-    let key = pki::read_file(&of_cfssl.unwrap_or_else(|| path.with_extension("key")))?;
+    let cfssl_key = Some(path.with_file_name(format!("{stem}-key.pem"))).filter(|it| it.exists());
+    let key = pki::read_file(&cfssl_key.unwrap_or_else(|| path.with_extension("key")))?;
     let ca = Ca::from_pem(&path.to_string_lossy(), certificate, key)?;
     Ok(ca.sign_controller(csr, clock::now())?)
 }

@@ -5,9 +5,11 @@ use etcd_operator_api::member::RunSpec;
 
 use super::*;
 use crate::host::Linux;
+use crate::member::manifest;
+use crate::problem::ProblemReason;
 use crate::testing;
 
-const STOCK: &str = include_str!("../../../tests/fixtures/kubeadm/etcd.yaml");
+const ORIGINAL: &str = include_str!("../../../tests/fixtures/kubeadm/etcd.yaml");
 
 /// A node as kubeadm has left it, apart from etcd's data.
 struct Fixture {
@@ -26,9 +28,12 @@ impl Fixture {
         for name in ["ca.crt", "server.crt", "server.key", "peer.crt", "peer.key"] {
             fs::write(pki.join(name), "").unwrap();
         }
-        let text = STOCK.replace("/var/lib/etcd", args.data_root.to_str().unwrap());
-        fs::write(file(&args), text.replace("/etc/kubernetes/pki/etcd", pki.to_str().unwrap()))
-            .unwrap();
+        let text = ORIGINAL.replace("/var/lib/etcd", args.data_root.to_str().unwrap());
+        fs::write(
+            manifest_path(&args),
+            text.replace("/etc/kubernetes/pki/etcd", pki.to_str().unwrap()),
+        )
+        .unwrap();
         Self { _root: root, agent: Agent::new(args, Arc::new(Linux)), member: testing::member() }
     }
 
@@ -45,9 +50,9 @@ impl Fixture {
     }
 
     fn edit(&self, from: &str, to: &str) {
-        let text = fs::read_to_string(file(&self.agent.args)).unwrap();
+        let text = fs::read_to_string(manifest_path(&self.agent.args)).unwrap();
         assert!(text.contains(from), "{from}");
-        fs::write(file(&self.agent.args), text.replace(from, to)).unwrap();
+        fs::write(manifest_path(&self.agent.args), text.replace(from, to)).unwrap();
     }
 
     fn refusal(&self) -> String {
@@ -59,12 +64,13 @@ impl Fixture {
     }
 
     fn apply(&self) -> Result<(), Problem> {
-        Node::new(&self.agent, &self.member, &KubeadmSpec::default(), None).apply(None)
+        Node::new(&self.agent, &self.member, &KubeadmSpec::default()).apply(None)
     }
 
     /// What `kubeadm reset` and a restore by hand have in common. Returns the manifest.
     fn remove_data_and_manifests(&self) -> String {
-        let (args, text) = (&self.agent.args, fs::read_to_string(file(&self.agent.args)).unwrap());
+        let (args, text) =
+            (&self.agent.args, fs::read_to_string(manifest_path(&self.agent.args)).unwrap());
         for dir in [&args.data_root, &args.static_pod_path] {
             fs::remove_dir_all(dir).and_then(|()| fs::create_dir(dir)).unwrap();
         }
@@ -89,16 +95,16 @@ fn a_member_that_is_to_be_added_keeps_kubeadms_pod_from_bootstrapping() {
 #[test]
 fn the_files_go_after_a_reset_and_stay_during_a_restore_by_hand() {
     let fixture = Fixture::installed();
-    let stock = fixture.remove_data_and_manifests();
+    let original = fixture.remove_data_and_manifests();
     fixture.apply().unwrap();
     assert!(fixture.paths().keeper().exists() && fixture.paths().order().exists());
 
     // A link to itself makes `stat` of the marker fail with an error other than ENOENT.
-    fs::write(file(&fixture.agent.args), stock).unwrap();
+    fs::write(manifest_path(&fixture.agent.args), original).unwrap();
     let marker = fixture.paths().with_kubeadm(&fixture.agent.args.data_root).marker();
     std::os::unix::fs::symlink(&marker, &marker).unwrap();
     let spec = KubeadmSpec::default();
-    assert!(!Node::new(&fixture.agent, &fixture.member, &spec, None).was_reset());
+    assert!(!Node::new(&fixture.agent, &fixture.member, &spec).was_reset());
 
     fs::remove_file(marker).unwrap();
     fixture.apply().unwrap();
@@ -163,7 +169,7 @@ fn no_pod_comes_back_after_a_local_release() {
 fn the_keeper_stays_while_a_typo_hides_whether_the_stand_in_runs() {
     let fixture = Fixture::installed();
     fs::write(fixture.paths().released_flag(), "").unwrap();
-    fs::write(file(&fixture.agent.args), "spec: [").unwrap();
+    fs::write(manifest_path(&fixture.agent.args), "spec: [").unwrap();
     fixture.apply().unwrap();
     assert!(manifest::exists(&fixture.agent.args, "kube-etcd"));
 }

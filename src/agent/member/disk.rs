@@ -13,9 +13,8 @@ use etcd_operator_node::contract::Paths;
 use serde::{Deserialize, Serialize};
 
 use crate::args::{AgentArgs, agent_dir};
-use crate::host::files;
+use crate::host::{files, kubeadm};
 use crate::problem::{Problem, ProblemReason};
-use etcd_operator_node::kubeadm::{MANIFEST, Manifest};
 
 /// The content of `disk.json`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -57,24 +56,12 @@ pub(crate) fn prepare(paths: &Paths) -> Result<String, Problem> {
 
 /// Gives a cluster that is new on a kubeadm node a data directory that `kubeadm reset` does not
 /// empty.
-pub(crate) fn avoid_kubeadm(args: &AgentArgs, paths: &Paths) -> Result<(), Problem> {
+pub(crate) fn choose_data_dir(args: &AgentArgs, paths: &Paths) -> Result<(), Problem> {
     let is_new = !record_file(paths).exists() && !paths.data.exists();
-    if is_new && is_kubeadms_directory(args) {
+    if is_new && kubeadm::reset_empties_data_root(args) {
         files::make_dir(&paths.own_data(), 0o700)?;
     }
     Ok(())
-}
-
-fn is_kubeadms_directory(args: &AgentArgs) -> bool {
-    let manifest = Manifest::read(&args.static_pods().join(MANIFEST)).ok().flatten();
-    // After a restore into another directory, `kubeadm reset` still empties the configured one.
-    let uses_root = |it: &Manifest| {
-        let root = &args.data_root;
-        root == &AgentArgs::default().data_root
-            || it.data_dir().as_ref() == Some(root)
-            || it.on_node(root).is_some()
-    };
-    manifest.is_some_and(|it| it.is_kubeadms() && uses_root(&it))
 }
 
 fn record_file(paths: &Paths) -> PathBuf {

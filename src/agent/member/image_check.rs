@@ -3,6 +3,7 @@
 
 use etcd_operator_api::member::ProofStatus;
 use etcd_operator_node::contract::ImageCheck;
+use k8s_openapi::api::core::v1::Pod;
 
 use crate::args::AgentArgs;
 use crate::host::static_pods::ETCD;
@@ -13,17 +14,9 @@ use crate::validate::allow_image;
 /// Starts the check of `image`, or removes the pod and its result if there is none to check.
 pub(crate) fn apply(args: &AgentArgs, cluster: &str, image: Option<&str>) -> Result<(), Problem> {
     let manifest = args.static_pods().join(format!("proof-etcd-{cluster}.yaml"));
-    let result = args.paths(cluster).image_check();
-    let Some(image) = image.filter(|image| check_allowed(args, image).is_ok()) else {
-        files::remove(&manifest)?;
-        return files::remove(&result).map(drop);
-    };
-    let text = render(args, cluster, image)?;
-    // An old result does not show that the image is on the node now.
-    if files::read(&manifest)?.is_none_or(|current| current != text.as_bytes()) {
-        files::remove(&result)?;
-    }
-    if files::write_if_changed(&manifest, text.as_bytes(), files::SECRET)? {
+    let image = image.filter(|image| check_allowed(args, image).is_ok());
+    let pod = image.map(|image| pod(args, cluster, image));
+    if helper_pod::apply(&manifest, &args.paths(cluster).image_check(), pod.as_ref())? {
         tracing::info!(cluster, image, "starting an image check");
     }
     Ok(())
@@ -57,22 +50,14 @@ pub(crate) fn check_allowed(args: &AgentArgs, image: &str) -> Result<(), Problem
     allow_image("spec.seat.prove", image, &args.allowed_image_prefixes)
 }
 
-fn render(args: &AgentArgs, cluster: &str, image: &str) -> Result<String, Problem> {
+fn pod(args: &AgentArgs, cluster: &str, image: &str) -> Pod {
     let dir = args.node_paths(cluster).dir.to_string_lossy().into_owned();
-    helper_pod::render(
-        args,
-        cluster,
-        &format!("proof-etcd-{cluster}"),
-        image,
-        "bin/keeper",
-        &["prove", "--dir", &dir, "--etcd", ETCD, "--image", image],
-    )
+    let flags = ["prove", "--dir", &dir, "--etcd", ETCD, "--image", image];
+    helper_pod::pod(args, cluster, &format!("proof-etcd-{cluster}"), image, "bin/keeper", &flags)
 }
 
 #[cfg(test)]
 mod tests {
-    use k8s_openapi::api::core::v1::Pod;
-
     use super::*;
     use crate::testing;
 

@@ -1,48 +1,42 @@
 //! Converts the keeper's state file to `status.keeper`.
 
-use etcd_operator_api::member::{
-    HandOverStatus, KeeperHandOverStep, KeeperStatus, ORDER_REJECTED, Seat, Settings,
-};
-use etcd_operator_node::contract::{
-    DrainStep, EtcdSettings, NOT_DRAINED, Paths, State, Upgrade, UpgradeStep,
-};
+use etcd_operator_api::member::{HandOverStatus, KeeperHandOverStep, KeeperStatus, Seat};
+use etcd_operator_node::contract::{DrainStep, NOT_DRAINED, Paths, State, Upgrade, UpgradeStep};
 use etcd_operator_types::url::strict_address;
 use etcd_operator_types::{KeeperPhase, KeeperReason};
 
+use super::order;
 use crate::args::AgentArgs;
 use crate::host::{files, processes};
 use crate::problem::Problem;
 
 /// Returns `None` if the state file is missing or cannot be parsed.
 pub(crate) fn read(paths: &Paths) -> Result<Option<KeeperStatus>, Problem> {
-    Ok(files::read_json::<State>(&paths.state())?.map(|state| {
-        let (reason, message) = reason_and_message(&state);
-        let count = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
-        KeeperStatus {
-            version: state.keeper_version,
-            etcd_version: state.etcd_version,
-            phase: state.phase.to_string(),
-            reason,
-            message,
-            order_lineage: count(state.order_lineage),
-            order_sequence: count(state.order_sequence),
-            started_members: state.started_members,
-            removed: state.removed,
-            consumed: state.consumed,
-            drain_id: state.drain.as_ref().map(|drain| drain.id.clone()),
-            drain_step: state.drain.as_ref().map(|drain| {
-                match drain.step {
-                    DrainStep::Signalled => "Signalled",
-                    DrainStep::Gone => "Gone",
-                    DrainStep::StartedAgain => "StartedAgain",
-                }
-                .into()
-            }),
-            binary: state.keeper_binary,
-            hand_over: state.upgrade.map(upgrade_status),
-            runs_with: state.runs_with.filter(|_| state.etcd_pid.is_some()).as_ref().map(settings),
-        }
-    }))
+    let Some(state) = files::read_json::<State>(&paths.state())? else { return Ok(None) };
+    let (reason, message) = reason_and_message(&state);
+    let count = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
+    let runs_with = state.runs_with.filter(|_| state.etcd_pid.is_some());
+    let mut status = KeeperStatus {
+        version: state.keeper_version,
+        etcd_version: state.etcd_version,
+        phase: state.phase.to_string(),
+        reason,
+        message,
+        order_lineage: count(state.order_lineage),
+        order_sequence: count(state.order_sequence),
+        started_members: state.started_members,
+        removed: state.removed,
+        consumed: state.consumed,
+        drain_step: state.drain.as_ref().map(|drain| drain_step(drain.step).into()),
+        drain_id: state.drain.map(|drain| drain.id),
+        binary: state.keeper_binary,
+        hand_over: state.upgrade.map(upgrade_status),
+        runs_with: runs_with.as_ref().map(order::api_settings),
+    };
+    if let Some(why) = &state.order_refused {
+        status.set_order_rejected(why);
+    }
+    Ok(Some(status))
 }
 
 /// The state file keeps the reason for etcd's start, such as `Joining`, for as long as etcd runs.
@@ -50,26 +44,20 @@ pub(crate) fn read(paths: &Paths) -> Result<Option<KeeperStatus>, Problem> {
 fn reason_and_message(state: &State) -> (String, String) {
     let is_started = state.phase == KeeperPhase::Running
         && state.reason().is_some_and(|reason| KeeperReason::OF_A_START.contains(&reason));
-    let reason = if is_started { String::new() } else { state.reason.clone() };
-    // A postponed drain and a rejected order matter even while etcd runs.
-    let message =
-        (!is_started || state.message.starts_with(NOT_DRAINED)).then(|| state.message.clone());
-    let rejected = state.order_refused.as_ref().map(|why| format!("{ORDER_REJECTED}: {why}"));
-    (reason, message.into_iter().chain(rejected).collect::<Vec<_>>().join("; "))
+    // Released keepers have no field for this, and show it only in their message.
+    let is_drain_postponed = state.message.starts_with(NOT_DRAINED);
+    match (is_started, is_drain_postponed) {
+        (false, _) => (state.reason.clone(), state.message.clone()),
+        (true, true) => (String::new(), state.message.clone()),
+        (true, false) => (String::new(), String::new()),
+    }
 }
 
-fn settings(etcd: &EtcdSettings) -> Settings {
-    let signed = |number: u32| i32::try_from(number).unwrap_or(i32::MAX);
-    Settings {
-        quota_backend_bytes: i64::try_from(etcd.quota_backend_bytes).unwrap_or(i64::MAX),
-        heartbeat_ms: signed(etcd.heartbeat_ms),
-        election_ms: signed(etcd.election_ms),
-        max_request_bytes: signed(etcd.max_request_bytes),
-        max_txn_ops: signed(etcd.max_txn_ops),
-        snapshot_count: signed(etcd.snapshot_count),
-        extra_args: etcd.extra_args.clone(),
-        expose_metrics: etcd.expose_metrics,
-        client_http: etcd.client_http,
+fn drain_step(step: DrainStep) -> &'static str {
+    match step {
+        DrainStep::Signalled => "Signalled",
+        DrainStep::Gone => "Gone",
+        DrainStep::StartedAgain => "StartedAgain",
     }
 }
 

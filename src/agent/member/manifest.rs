@@ -4,8 +4,7 @@
 //! never because a newer agent would render it differently. The manifest has a digest of its inputs
 //! in an annotation. The agent keeps a copy, and restores it if the file is edited or deleted.
 
-mod kubeadm;
-mod kubeadm_pod;
+pub(crate) mod kubeadm;
 mod template;
 
 use std::path::{Path, PathBuf};
@@ -13,10 +12,7 @@ use std::sync::LazyLock;
 
 use etcd_operator_api::member::{PodStatus, RunSpec, Seat};
 use etcd_operator_node::contract::Paths;
-use etcd_operator_node::order::is_self_hosted;
 
-pub(crate) use self::kubeadm::{apply_kubeadm, runs_kubeadm};
-pub(crate) use self::kubeadm_pod::KubeadmPod;
 pub(crate) use self::template::Manifest;
 use self::template::{Inputs, digest, parse, render};
 use super::rollback;
@@ -46,13 +42,13 @@ pub enum Replace {
 ///
 /// `running` is the digest of the manifest that the running keeper was started from, if known.
 ///
-/// # Errors
-/// If the file is not this operator's or cannot be written, if the image is not allowed, or if the
-/// inputs changed without a rollout request.
-pub fn apply(
+/// Fails if the file is not this operator's or cannot be written, if the image is not allowed, or
+/// if the inputs changed without a rollout request.
+pub(crate) fn apply(
     args: &AgentArgs,
     cluster: &str,
     seat: &Seat,
+    priority: Priority,
     running: Option<&str>,
     replace: Replace,
 ) -> Result<bool, Problem> {
@@ -80,7 +76,7 @@ pub fn apply(
             // Only new manifests are checked, so that a running member stays managed when the
             // allowed images change.
             allow_image("spec.seat.image", &seat.pod.image, &args.allowed_image_prefixes)?;
-            render(&inputs, &digest, &uid_seed(&paths)?, priority(seat))?
+            static_pods::encode(&render(&inputs, &digest, &uid_seed(&paths)?, priority))?
         }
     };
     write(args, cluster, &text)
@@ -148,14 +144,6 @@ fn keep_existing(
     Ok(wrote)
 }
 
-fn priority(seat: &Seat) -> Priority {
-    if is_self_hosted(&seat.order.client_url) {
-        Priority::NODE_CRITICAL
-    } else {
-        Priority::CLUSTER_CRITICAL
-    }
-}
-
 /// Writes the agent's copy and then the manifest. Returns whether the manifest changed.
 pub(super) fn write(args: &AgentArgs, cluster: &str, text: &str) -> Result<bool, Problem> {
     let copy = agent_dir(&args.paths(cluster)).join(COPY);
@@ -169,11 +157,8 @@ fn path(args: &AgentArgs, cluster: &str) -> PathBuf {
 
 /// Fails if another file defines the member's pod too.
 pub(crate) fn check_no_copy(args: &AgentArgs, cluster: &str) -> Result<(), Problem> {
-    static_pods::check_no_copy(
-        &path(args, cluster),
-        Some(&args.namespace),
-        &format!("etcd-{cluster}"),
-    )
+    let name = format!("etcd-{cluster}");
+    static_pods::check_no_copy(&path(args, cluster), Some(&args.namespace), &name)
 }
 
 /// The manifest in the static pod directory, if an agent wrote it.
@@ -236,29 +221,23 @@ pub(crate) fn check_ownership(args: &AgentArgs, cluster: &str) -> Result<(), Pro
     if let Some(dir) =
         found.as_ref().and_then(|found| found.dir.as_ref()).filter(|dir| **dir != own_dir)
     {
-        return Err(Problem::new(
-            ProblemReason::NodeFiles,
-            format!(
-                "{} starts a member whose files are in {}, not in {}: it belongs to an EtcdCluster \
+        return Err(Problem::node_files(format!(
+            "{} starts a member whose files are in {}, not in {}: it belongs to an EtcdCluster \
                  in another namespace, or to another ETCD_OPERATOR_ROOT, and is left untouched; \
                  restore the previous namespace or setting",
-                path.display(),
-                dir.display(),
-                own_dir.display()
-            ),
-        ));
+            path.display(),
+            dir.display(),
+            own_dir.display()
+        )));
     }
     if !path.exists() || found.is_some() || saved_copy(args, cluster)?.is_some() {
         return Ok(());
     }
-    Err(Problem::new(
-        ProblemReason::NodeFiles,
-        format!(
-            "{} was not written by this operator and is left untouched; use another name for the \
+    Err(Problem::node_files(format!(
+        "{} was not written by this operator and is left untouched; use another name for the \
              EtcdCluster",
-            path.display()
-        ),
-    ))
+        path.display()
+    )))
 }
 
 /// A random value that is generated once per node and cluster.

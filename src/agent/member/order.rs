@@ -1,15 +1,15 @@
-//! Writes `order.json`, the desired state that the keeper follows.
+//! Writes `order.json`, the desired state that the keeper follows, and converts between the API's
+//! and the keeper's form of it.
 
-use etcd_operator_api::member::{OrderSpec, RestartSpec, RunSpec, Seat, Settings};
+use etcd_operator_api::member::{OrderSpec, RestartSpec, Seat, Settings};
 use etcd_operator_node::contract::{
-    EtcdSettings, FORMAT, OneShot, Order, Paths, Permission, PermissionKind, Restart, Run, State,
-    Unless,
+    EtcdSettings, FORMAT, OneShot, Order, Paths, Permission, PermissionKind, QUOTA_BYTES, Restart,
+    Run, Unless,
 };
 use etcd_operator_node::order::is_self_hosted;
 
 use crate::host::files;
 use crate::problem::{Problem, ProblemReason};
-use crate::spec::quota;
 
 /// Writes the seat's order, unless the one on disk is newer or the keeper could not read it.
 pub(crate) fn write(paths: &Paths, lineage: i64, seat: &Seat) -> Result<(), Problem> {
@@ -56,8 +56,7 @@ fn check_may_replace(current: &Order, wanted: &Order) -> Result<(), Problem> {
 }
 
 fn check_keeper_format(paths: &Paths) -> Result<(), Problem> {
-    let state: Option<State> = files::read_json(&paths.state())?;
-    let reads = state.map(|state| state.reads_orders).unwrap_or_default();
+    let reads = files::read_state(paths)?.reads_orders;
     // The list is empty if no keeper has run yet. The first one is a copy of this binary.
     if reads.is_empty() || reads.contains(&FORMAT) {
         return Ok(());
@@ -105,11 +104,7 @@ pub(crate) fn from_spec(lineage: i64, spec: &OrderSpec) -> Order {
         cluster_id,
         member_id,
         member_name,
-        run: match run {
-            RunSpec::Wait => Run::Wait,
-            RunSpec::Run => Run::Run,
-            RunSpec::Stop => Run::Stop,
-        },
+        run,
         etcd: etcd_settings(spec),
         peers,
         permission: bootstrap.map(|id| Permission { id, kind: PermissionKind::Bootstrap }),
@@ -148,8 +143,32 @@ fn etcd_settings(spec: &OrderSpec) -> EtcdSettings {
     }
 }
 
+/// Converts the settings with which etcd runs back to the API's form.
+pub(super) fn api_settings(etcd: &EtcdSettings) -> Settings {
+    let signed = |number: u32| i32::try_from(number).unwrap_or(i32::MAX);
+    Settings {
+        quota_backend_bytes: i64::try_from(etcd.quota_backend_bytes).unwrap_or(i64::MAX),
+        heartbeat_ms: signed(etcd.heartbeat_ms),
+        election_ms: signed(etcd.election_ms),
+        max_request_bytes: signed(etcd.max_request_bytes),
+        max_txn_ops: signed(etcd.max_txn_ops),
+        snapshot_count: signed(etcd.snapshot_count),
+        extra_args: etcd.extra_args.clone(),
+        expose_metrics: etcd.expose_metrics,
+        client_http: etcd.client_http,
+    }
+}
+
+/// `--quota-backend-bytes` of a member with these settings.
+pub(crate) fn quota(settings: &Settings) -> u64 {
+    let quota = u64::try_from(settings.quota_backend_bytes).ok();
+    quota.filter(|quota| *quota > 0).unwrap_or(QUOTA_BYTES)
+}
+
 #[cfg(test)]
 mod tests {
+    use etcd_operator_node::contract::State;
+
     use super::*;
     use crate::testing::{self, written_order};
 
@@ -177,7 +196,7 @@ mod tests {
         let paths = testing::args(root.path()).paths("kube-etcd");
         std::fs::create_dir_all(&paths.dir).unwrap();
         let mut seat = testing::member().spec.seat.unwrap();
-        (seat.order.run, seat.order.sequence) = (RunSpec::Stop, 5);
+        (seat.order.run, seat.order.sequence) = (Run::Stop, 5);
         write(&paths, 1, &seat).unwrap();
         let mut first = testing::member().spec.seat.unwrap();
         first.order.sequence = 1;

@@ -7,7 +7,7 @@ use etcd_operator_api::member::EtcdMember;
 use etcd_operator_node::kubeadm::Manifest;
 
 use crate::args::{AgentArgs, agent_dir};
-use crate::member::manifest::{KubeadmPod, apply_kubeadm, runs_kubeadm};
+use crate::member::manifest::kubeadm::{KubeadmPod, apply, is_running};
 
 fn fixture(name: &str) -> String {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/fixtures/format-2");
@@ -38,8 +38,8 @@ fn an_adopted_member_keeps_its_digests_and_its_manifest() {
     for name in ["manifests/etcd.yaml", "kubeadm-etcd.yaml"] {
         let pod = KubeadmPod::of(&Manifest::parse(fixture(name)).unwrap());
         assert_eq!(pod.digest(), reported.digest, "{name}");
-        assert!(runs_kubeadm(&args, "kube-etcd", &seat, &pod).unwrap(), "{name}");
-        apply_kubeadm(&args, "kube-etcd", &seat, &pod, true).unwrap();
+        assert!(is_running(&args, "kube-etcd", &seat, &pod).unwrap(), "{name}");
+        apply(&args, "kube-etcd", &seat, &pod, true).unwrap();
         assert_eq!(fs::read_to_string(&file).unwrap(), released, "{name}");
     }
 }

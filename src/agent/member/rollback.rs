@@ -12,7 +12,7 @@ use std::time::Duration;
 use etcd_operator_api::member::Seat;
 use etcd_operator_client::clock::{self, Instant};
 use etcd_operator_etcd::client::Tls;
-use etcd_operator_node::contract::{Order, Paths, State};
+use etcd_operator_node::contract::{Order, Paths};
 use etcd_operator_types::url::strict_address;
 use serde::{Deserialize, Serialize};
 
@@ -182,7 +182,7 @@ async fn judge(
         timers.unstable_since = now;
         // It may still run in the previous pod, if the kubelet has not acted yet. Not every keeper
         // reports its pod.
-        let state: State = files::read_json(&paths.state())?.unwrap_or_default();
+        let state = files::read_state(paths)?;
         let is_new_pod = state.pod.is_none_or(|pod| pod == rollout.new_digest);
         let succeeded = is_new_pod && responds(agent, paths, &url).await;
         return Ok(if succeeded { Verdict::Succeeded } else { Verdict::Pending });
@@ -203,6 +203,7 @@ mod tests {
     use crate::host::Linux;
     use crate::member::manifest::Replace;
     use crate::member::{order, seat};
+    use crate::stored::write_manifest;
     use crate::testing;
     use etcd_operator_api::member::{Pod, RollOut};
 
@@ -219,7 +220,7 @@ mod tests {
         let paths = args.paths("kube-etcd");
         let on_disk =
             || std::fs::read_to_string(args.static_pod_path.join("etcd-kube-etcd.yaml")).unwrap();
-        let apply = |seat: &Seat| manifest::apply(&args, "kube-etcd", seat, None, Replace::Yes);
+        let apply = |seat: &Seat| write_manifest(&args, "kube-etcd", seat, None, Replace::Yes);
         let mut seat = testing::member().spec.seat.unwrap();
         apply(&seat).unwrap();
         let (old, before) = (on_disk(), seat.pod.clone());
@@ -259,7 +260,7 @@ mod tests {
 
         // The API is back, and the spec still has the request.
         for replace in [Replace::Yes, Replace::Idle, Replace::No] {
-            let _ = manifest::apply(&args, "kube-etcd", &seat, None, replace);
+            let _ = write_manifest(&args, "kube-etcd", &seat, None, replace);
             assert_eq!(on_disk(), old, "{replace:?}");
         }
         let status = seat::pod_status(&args, "kube-etcd", None).unwrap().unwrap();

@@ -12,35 +12,33 @@ use etcd_operator_types::{KeeperPhase, KeeperReason};
 
 use super::manifest::{self, Replace};
 use super::{image_check, keeper_binary, order, rollback};
-use crate::agent::Agent;
 use crate::args::AgentArgs;
-use crate::host::binary::BinaryHashes;
+use crate::context::MemberContext;
+use crate::host::static_pods::Priority;
 use crate::host::{HostError, files};
 use crate::problem::Problem;
-use crate::spec::active_seat;
 
 /// How long a successful quorum check stays valid. A stalled disk can delay its use.
 const QUORUM_CHECK_VALIDITY: Duration = Duration::from_millis(500);
 
 /// Applies the seat. The certificates must be in place, and `quorum` is from [`check_quorum`].
 pub(crate) fn apply(
-    args: &AgentArgs,
-    hashes: &BinaryHashes,
-    member: &EtcdMember,
+    context: &MemberContext,
     seat: &Seat,
+    priority: Priority,
     quorum: Option<&QuorumCheck>,
 ) -> Result<(), Problem> {
-    let (cluster, paths) = (&member.spec.cluster_name, args.paths(&member.spec.cluster_name));
+    let (args, cluster, paths) = (context.args(), context.cluster(), context.paths());
     if !paths.order().exists() {
         manifest::check_ownership(args, cluster)?;
     }
     keeper_binary::install(args, &paths)?;
-    order::write(&paths, member.spec.lineage, seat)?;
+    order::write(&paths, context.member.spec.lineage, seat)?;
     // The order comes first, because it must reach the keeper even if the disk has no space for
     // another binary. The keeper does not run a binary that is missing.
-    let staged = keeper_binary::stage_upgrade(args, hashes, &paths, seat);
+    let staged = keeper_binary::stage_upgrade(args, &context.agent.hashes, &paths, seat);
     let image_check = image_check::apply(args, cluster, seat.check_image.as_deref());
-    let state: State = files::read_json(&paths.state())?.unwrap_or_default();
+    let state = files::read_state(&paths)?;
     let replace = if !is_etcd_running(&state) {
         Replace::Idle
     } else if quorum.is_some_and(QuorumCheck::allows_restart) {
@@ -48,7 +46,7 @@ pub(crate) fn apply(
     } else {
         Replace::No
     };
-    if manifest::apply(args, cluster, seat, state.pod.as_deref(), replace)? {
+    if manifest::apply(args, cluster, seat, priority, state.pod.as_deref(), replace)? {
         tracing::info!(%cluster, image = seat.pod.image, "wrote the static pod manifest");
     }
     staged.and(image_check)
@@ -57,8 +55,7 @@ pub(crate) fn apply(
 /// Whether the node has a member that was not removed. Whatever its keeper reports at the moment,
 /// that member may be running or about to start.
 pub(crate) fn has_member(args: &AgentArgs, cluster: &str) -> bool {
-    let state =
-        files::read_json::<State>(&args.paths(cluster).state()).ok().flatten().unwrap_or_default();
+    let state = files::read_state(&args.paths(cluster)).unwrap_or_default();
     let is_member = state.started_members.last().is_some_and(|id| !state.removed.contains(id));
     is_member && manifest::exists(args, cluster)
 }
@@ -89,9 +86,9 @@ pub(crate) enum RestartBlocked {
 
 /// If a rollout or a release is pending, asks the other members whether the running pod may be
 /// replaced. The request alone is not enough, because it may be old, for example after a power cut.
-pub(crate) async fn check_quorum(agent: &Agent, member: &EtcdMember) -> Option<QuorumCheck> {
-    let seat = active_seat(member)?;
-    let (args, cluster) = (&agent.args, &member.spec.cluster_name);
+pub(crate) async fn check_quorum(context: &MemberContext) -> Option<QuorumCheck> {
+    let seat = context.active_seat()?;
+    let (args, cluster) = (context.args(), context.cluster());
     let state = || files::read_json::<State>(&args.paths(cluster).state()).ok().flatten();
     let is_overruled = if let Some(release) = &seat.order.release {
         state().filter(|state| !state.has_consumed(&release.id))?;
@@ -102,7 +99,7 @@ pub(crate) async fn check_quorum(agent: &Agent, member: &EtcdMember) -> Option<Q
         state().filter(|state| status.pod != seat.pod && is_etcd_running(state))?;
         request.overruled
     };
-    let result = if is_overruled { Ok(()) } else { others_are_a_quorum(agent, member, seat).await };
+    let result = if is_overruled { Ok(()) } else { others_are_a_quorum(context, seat).await };
     if let Err(why) = &result {
         tracing::debug!(%why, "postponing the replacement of the pod");
     }
@@ -110,16 +107,14 @@ pub(crate) async fn check_quorum(agent: &Agent, member: &EtcdMember) -> Option<Q
 }
 
 pub(crate) async fn others_are_a_quorum(
-    agent: &Agent,
-    member: &EtcdMember,
+    context: &MemberContext,
     seat: &Seat,
 ) -> Result<(), RestartBlocked> {
-    let paths = agent.args.paths(&member.spec.cluster_name);
-    let state: State = files::read_json(&paths.state()).ok().flatten().unwrap_or_default();
-    let others =
-        peers::other_endpoints(&order::from_spec(member.spec.lineage, &seat.order), &state);
+    let paths = context.paths();
+    let order = order::from_spec(context.member.spec.lineage, &seat.order);
+    let others = peers::other_endpoints(&order, &files::read_state(&paths).unwrap_or_default());
     let owner = owner(seat).ok_or(RestartBlocked::NoMemberId)?;
-    let result = agent.host.others_are_a_quorum(&paths.pki(), &others, owner).await;
+    let result = context.agent.host.others_are_a_quorum(&paths.pki(), &others, owner).await;
     result.map_err(RestartBlocked::NoQuorum)
 }
 
@@ -174,7 +169,7 @@ pub(crate) fn pod_status(
     cluster: &str,
     quorum: Option<&QuorumCheck>,
 ) -> Result<Option<PodStatus>, Problem> {
-    let state: State = files::read_json(&args.paths(cluster).state())?.unwrap_or_default();
+    let state = files::read_state(&args.paths(cluster))?;
     let blocked = quorum.and_then(|quorum| quorum.result.as_ref().err());
     let message = blocked.map(ToString::to_string).unwrap_or_default();
     let rolled_back = rollback::rolled_back_id(&args.paths(cluster))?;

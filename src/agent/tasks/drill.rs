@@ -1,90 +1,77 @@
 //! Runs a restore drill on this node. The agent unpacks the backup, and a static pod with the
 //! member's image restores it.
 
-use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::Duration;
 
-use etcd_operator_api::member::{DrillReport, DrillRequest, EtcdMember};
+use etcd_operator_api::member::{DrillReport, DrillRequest, Seat};
 use etcd_operator_node::contract::DrillReport as DrillResult;
-use tokio::sync::Notify;
 
-use super::unpack::{PackedBackup, PrepareError};
-use crate::agent::Agent;
-use crate::args::AgentArgs;
-use crate::host::static_pods::ETCD;
+use super::error::TaskError;
+use super::unpack::PackedBackup;
+use crate::context::MemberContext;
+use crate::host::static_pods::{self, ETCD};
 use crate::host::{binary, files, helper_pod};
-use crate::job::Job;
 use crate::member::{image_check, manifest as member_manifest};
-use crate::problem::{Problem, ProblemReason};
-use crate::spec::{active_seat, member_address};
+use crate::mode::{ImageSource, Mode};
+use crate::problem::Problem;
+use crate::task::Task;
 
 /// How long the pod may take. The agent enforces this, because the EtcdBackup that would wait for
 /// the drill may have been deleted.
 const TIMEOUT: Duration = Duration::from_secs(3600);
 
-/// The progress of a drill, according to the files on the node.
-pub(crate) enum Progress {
-    NeedsUnpacking,
-    Restoring,
-    Finished(DrillReport),
-}
-
-/// Returns the progress of the requested drill, and starts its pod once the backup is unpacked.
+/// Unpacks the requested backup, starts the pod that restores it, and returns `status.drill`.
 /// Without a request, it cleans up.
-pub(crate) fn sync(args: &AgentArgs, member: &EtcdMember) -> Result<Option<Progress>, Problem> {
-    let (cluster, paths) = (&member.spec.cluster_name, args.paths(&member.spec.cluster_name));
-    let Some((request, seat)) = member.spec.drill.as_ref().zip(active_seat(member)) else {
-        clean_up(args, cluster)?;
-        return Ok(None);
+pub(crate) fn reconcile(
+    context: &MemberContext,
+    mode: Mode,
+    task: &Task<()>,
+) -> Result<Option<DrillReport>, Problem> {
+    let paths = context.paths();
+    let Some((request, seat)) = context.member.spec.drill.as_ref().zip(context.active_seat())
+    else {
+        task.cancel();
+        files::remove(&manifest(context))?;
+        return files::remove_dir(&paths.drill()).map(|()| None);
     };
+    let failure = |message| DrillResult { id: request.id.clone(), outcome: Err(message) };
     let snapshot = paths.drill_snapshot(&request.id);
     let result = files::read_json::<DrillResult>(&paths.drill_report())?;
     if let Some(result) = result.filter(|result| result.id == request.id) {
-        files::remove(&manifest(args, cluster))?;
+        files::remove(&manifest(context))?;
         // The snapshot is as large as the database.
         files::remove(&snapshot)?;
-        return Ok(Some(Progress::Finished(report(result))));
+        return Ok(Some(report(result)));
     }
     if !snapshot.is_file() {
-        return Ok(Some(Progress::NeedsUnpacking));
+        let outcome = task.run_once(context, &request.id, unpack(context.clone(), request.clone()));
+        return Ok(outcome.and_then(Result::err).map(|message| report(failure(message))));
     }
     if has_timed_out(&snapshot) {
-        let outcome = Err(format!("timed out after {} min", TIMEOUT.as_secs() / 60));
-        let result = DrillResult { id: request.id.clone(), outcome };
+        let result = failure(format!("timed out after {} min", TIMEOUT.as_secs() / 60));
         files::write_json(&paths.drill_report(), &result, files::SECRET)?;
-        return sync(args, member);
+        return reconcile(context, mode, task);
     }
-    let image = if member.spec.kubeadm.is_some() {
-        let Some(running) = member_manifest::on_disk(args, cluster)? else { return Ok(None) };
-        running.pod.image
-    } else {
-        image_check::check_allowed(args, &seat.pod.image)?;
-        seat.pod.image.clone()
-    };
-    let Some(ip) = member_address(member) else { return Ok(None) };
-    start_pod(args, cluster, &request.id, &image, ip)?;
-    Ok(Some(Progress::Restoring))
+    if let Some(image) = image(context, mode.image, seat)? {
+        start_pod(context, &request.id, &image)?;
+    }
+    Ok(None)
+}
+
+async fn unpack(context: MemberContext, request: DrillRequest) -> Result<(), TaskError> {
+    let _lock = context.agent.backup_lock.lock().await;
+    let (args, cluster) = (context.args(), context.cluster());
+    let backup = PackedBackup::locate(args, cluster, &request.path, request.remote.as_ref())?;
+    backup.unpack(&context.paths().drill_snapshot(&request.id), args.backup_reserve).await
 }
 
 fn pod_name(cluster: &str) -> String {
     format!("drill-etcd-{cluster}")
 }
 
-fn manifest(args: &AgentArgs, cluster: &str) -> PathBuf {
-    args.static_pods().join(format!("{}.yaml", pod_name(cluster)))
-}
-
-fn clean_up(args: &AgentArgs, cluster: &str) -> Result<(), Problem> {
-    files::remove(&manifest(args, cluster))?;
-    let dir = args.paths(cluster).drill();
-    match std::fs::remove_dir_all(&dir) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            Err(Problem::new(ProblemReason::NodeFiles, format!("{}: {error}", dir.display())))
-        }
-        Ok(()) | Err(_) => Ok(()),
-    }
+fn manifest(context: &MemberContext) -> PathBuf {
+    context.args().static_pods().join(format!("{}.yaml", pod_name(context.cluster())))
 }
 
 fn has_timed_out(snapshot: &Path) -> bool {
@@ -92,13 +79,27 @@ fn has_timed_out(snapshot: &Path) -> bool {
     unpacked_at.is_ok_and(|time| time.elapsed().is_ok_and(|age| age > TIMEOUT))
 }
 
-fn start_pod(
-    args: &AgentArgs,
-    cluster: &str,
-    id: &str,
-    image: &str,
-    ip: IpAddr,
-) -> Result<(), Problem> {
+/// The member's image, once it is known.
+fn image(
+    context: &MemberContext,
+    source: ImageSource,
+    seat: &Seat,
+) -> Result<Option<String>, Problem> {
+    match source {
+        ImageSource::Spec => {
+            image_check::check_allowed(context.args(), &seat.pod.image)?;
+            Ok(Some(seat.pod.image.clone()))
+        }
+        ImageSource::Node => {
+            let manifest = member_manifest::on_disk(context.args(), context.cluster())?;
+            Ok(manifest.map(|manifest| manifest.pod.image))
+        }
+    }
+}
+
+fn start_pod(context: &MemberContext, id: &str, image: &str) -> Result<(), Problem> {
+    let (args, cluster) = (context.args(), context.cluster());
+    let Some(ip) = context.member_address() else { return Ok(()) };
     // The member's keeper may be of a version that does not support drills.
     let program = args.paths(cluster).drill().join("keeper");
     if !program.exists() {
@@ -106,9 +107,9 @@ fn start_pod(
     }
     let dir = args.node_paths(cluster).dir.to_string_lossy().into_owned();
     let flags = ["drill", "--dir", &dir, "--etcd", ETCD, "--id", id, "--ip", &ip.to_string()];
-    let text =
-        helper_pod::render(args, cluster, &pod_name(cluster), image, "drill/keeper", &flags)?;
-    if files::write_if_changed(&manifest(args, cluster), text.as_bytes(), files::SECRET)? {
+    let pod = helper_pod::pod(args, cluster, &pod_name(cluster), image, "drill/keeper", &flags);
+    let text = static_pods::encode(&pod)?;
+    if files::write_if_changed(&manifest(context), text.as_bytes(), files::SECRET)? {
         tracing::info!(%cluster, id, "starting a restore test");
     }
     Ok(())
@@ -123,83 +124,42 @@ fn report(result: DrillResult) -> DrillReport {
     DrillReport { id: result.id, succeeded, message }
 }
 
-/// The background job that unpacks the backup.
-#[derive(Default)]
-pub(crate) struct DrillJob(Job<(), PrepareError>);
-
-impl DrillJob {
-    /// Runs the job if needed, and returns `status.drill`.
-    pub(crate) fn reconcile(
-        &self,
-        agent: &Arc<Agent>,
-        member: &EtcdMember,
-        progress: Option<Progress>,
-        changed: &Arc<Notify>,
-    ) -> Option<DrillReport> {
-        match progress {
-            None => {
-                self.0.cancel();
-                None
-            }
-            Some(Progress::Finished(report)) => Some(report),
-            Some(Progress::Restoring) => None,
-            Some(Progress::NeedsUnpacking) => {
-                let request = member.spec.drill.as_ref()?;
-                let error = self.0.run_once(agent, &request.id, changed, || {
-                    unpack(Arc::clone(agent), member.spec.cluster_name.clone(), request.clone())
-                })?;
-                Some(DrillReport {
-                    id: request.id.clone(),
-                    succeeded: false,
-                    message: error.to_string(),
-                })
-            }
-        }
-    }
-}
-
-async fn unpack(
-    agent: Arc<Agent>,
-    cluster: String,
-    request: DrillRequest,
-) -> Result<(), PrepareError> {
-    let _lock = agent.backup_lock.lock().await;
-    let args = &agent.args;
-    let backup = PackedBackup::locate(args, &cluster, &request.path, request.remote.as_ref())?;
-    backup.unpack(&args.paths(&cluster).drill_snapshot(&request.id), args.backup_reserve).await
-}
-
 #[cfg(test)]
 mod tests {
     use std::time::SystemTime;
 
+    use etcd_operator_api::member::EtcdMember;
+
     use super::*;
     use crate::testing;
 
-    #[test]
-    fn a_hanging_pod_times_out_and_its_files_are_removed_with_the_request() {
+    #[tokio::test]
+    async fn a_hanging_pod_times_out_and_its_files_are_removed_with_the_request() {
         let root = tempfile::tempdir().unwrap();
         let args = testing::node(root.path());
         let mut member = testing::member();
         let paths = args.paths(&member.spec.cluster_name);
         member.spec.drill =
             Some(DrillRequest { id: "drill-1".into(), path: String::new(), remote: None });
-        assert!(matches!(sync(&args, &member), Ok(Some(Progress::NeedsUnpacking))));
+        let task = Task::default();
+        let sync = |member: &EtcdMember| {
+            let context = testing::context(args.clone(), member.clone());
+            reconcile(&context, Mode::of(&member.spec), &task).unwrap()
+        };
+        assert_eq!((sync(&member), task.is_running()), (None, true), "the backup is unpacked");
 
         std::fs::create_dir_all(paths.drill()).unwrap();
         let snapshot = std::fs::File::create(paths.drill_snapshot("drill-1")).unwrap();
-        assert!(matches!(sync(&args, &member), Ok(Some(Progress::Restoring))));
+        assert_eq!(sync(&member), None);
         let pods = || std::fs::read_dir(&args.static_pod_path).unwrap().count();
         assert_eq!(pods(), 1);
         snapshot.set_modified(SystemTime::now() - TIMEOUT - Duration::from_secs(1)).unwrap();
-        let Ok(Some(Progress::Finished(report))) = sync(&args, &member) else {
-            panic!("the drill did not time out")
-        };
+        let report = sync(&member).expect("the drill did not time out");
         assert!(!report.succeeded && report.message.contains("60 min"), "{report:?}");
         assert_eq!(pods(), 0);
 
         member.spec.drill = None;
-        assert!(matches!(sync(&args, &member), Ok(None)));
+        assert_eq!((sync(&member), task.is_running()), (None, false));
         assert!(!paths.drill().exists());
     }
 }

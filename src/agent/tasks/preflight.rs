@@ -1,24 +1,24 @@
 //! Checks the node before anything is changed. The checks leave no files behind.
 
 use std::convert::Infallible;
-use std::fs::{self, OpenOptions};
+use std::fs::{self, File};
 use std::io::Write as _;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use etcd_operator_api::member::{BootSpec, Check, EtcdMember, PreflightSpec, PreflightStatus};
+use etcd_operator_api::member::{BootSpec, Check, PreflightSpec, PreflightStatus};
 use etcd_operator_client::clock;
 use futures::future::join_all;
-use tokio::sync::Notify;
 
 use crate::agent::Agent;
 use crate::args::AgentArgs;
 use crate::boot;
+use crate::context::MemberContext;
 use crate::host::{files, processes, sockets};
-use crate::job::Job;
 use crate::problem::Problem;
+use crate::task::Task;
 use crate::validate::allow_image;
 
 /// etcd's recommendation for the 99th percentile of a WAL fsync ("Hardware recommendations"). A
@@ -38,39 +38,29 @@ const MIN_FREE_BYTES: u64 = 1 << 30;
 const PORT_RELEASE_TIMEOUT: Duration = Duration::from_secs(30);
 const PORT_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The background job that runs the checks.
-#[derive(Default)]
-pub(crate) struct PreflightJob(Job<PreflightStatus, Infallible>);
-
-impl PreflightJob {
-    /// Runs the checks once per request ID, and returns `status.preflight`.
-    pub(crate) fn reconcile(
-        &self,
-        agent: &Arc<Agent>,
-        member: &EtcdMember,
-        previous: Option<&PreflightStatus>,
-        changed: &Arc<Notify>,
-    ) -> Option<PreflightStatus> {
-        let (spec, cluster) = (member.spec.preflight.as_ref()?, &member.spec.cluster_name);
-        // A previous agent may have run them.
-        if let Some(previous) = previous.filter(|previous| previous.id == spec.id) {
-            return Some(previous.clone());
-        }
-        self.0.ensure(agent, &spec.id, changed, || {
-            let context = boot::Context::new(agent, cluster, changed);
-            let boot = member.spec.boot.clone().map(|boot| (context, boot));
-            // A keeper of this cluster has run here, and may be about to exit.
-            let had_keeper = agent.args.paths(cluster).order().exists();
-            let (agent, spec) = (Arc::clone(agent), spec.clone());
-            async move {
-                if had_keeper {
-                    wait_for_ports(&agent.args, &spec.ports).await;
-                }
-                Ok(run(agent, spec, boot).await)
-            }
-        });
-        self.0.outcome(&spec.id)?.ok()
+/// Runs the checks once per request ID, and returns `status.preflight`.
+pub(crate) fn reconcile(
+    context: &MemberContext,
+    task: &Task<PreflightStatus>,
+) -> Option<PreflightStatus> {
+    let spec = context.member.spec.preflight.as_ref()?;
+    let mut reported = context.reported().filter_map(|status| status.preflight.as_ref());
+    if let Some(status) = reported.find(|status| status.id == spec.id) {
+        return Some(status.clone());
     }
+    task.run(context, &spec.id, check_node(context.clone(), spec.clone()))?.ok()
+}
+
+async fn check_node(
+    context: MemberContext,
+    spec: PreflightSpec,
+) -> Result<PreflightStatus, Infallible> {
+    // A keeper of this cluster has run here, and may be about to exit.
+    if context.paths().order().exists() {
+        wait_for_ports(context.args(), &spec.ports).await;
+    }
+    let boot = context.member.spec.boot.clone().map(|spec| (boot::Context::of(&context), spec));
+    Ok(run(context.agent, spec, boot).await)
 }
 
 async fn wait_for_ports(args: &AgentArgs, ports: &[String]) {
@@ -179,12 +169,7 @@ fn time_fsyncs(args: &AgentArgs) -> Result<Vec<Duration>, Problem> {
     files::make_dir(&root, 0o755)?;
     let path = root.join(unique_file_name(".preflight"));
     let cannot_write = |error: std::io::Error| Problem::file("write", &path, &error);
-    let mut file = OpenOptions::new()
-        .create(true)
-        .truncate(true)
-        .write(true)
-        .open(&path)
-        .map_err(cannot_write)?;
+    let mut file = File::create(&path).map_err(cannot_write)?;
     let mut times = Vec::with_capacity(FSYNC_WRITES);
     let written = (0..FSYNC_WRITES).try_for_each(|_| {
         let started = clock::instant();

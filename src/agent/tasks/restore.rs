@@ -2,7 +2,6 @@
 //! cluster's data with it.
 
 use std::path::Path;
-use std::sync::Arc;
 
 use etcd_operator_api::member::{EtcdMember, RestoreReport, RestoreRequest, RestoreStep, Role};
 use etcd_operator_api::restore::PREFIX;
@@ -13,38 +12,35 @@ use etcd_operator_node::binary::boot_id;
 use etcd_operator_node::contract::{
     FORMAT, Paths, Recovery, RecoveryState, RecoveryStep, Source, State,
 };
-use etcd_operator_node::disk::{self, ArchiveError};
-use etcd_operator_node::order::is_self_hosted;
-use etcd_operator_node::recover::{BackupVersionError, check_backup_version, known_lineage};
-use tokio::sync::Notify;
+use etcd_operator_node::disk;
+use etcd_operator_node::recover::{check_backup_version, known_lineage};
 
-use super::backup_owner::{WrongBackup, has_cluster};
-use super::unpack::{PackedBackup, PrepareError};
-use crate::agent::Agent;
-use crate::args::AgentArgs;
+use super::backup_owner::has_cluster;
+use super::error::TaskError;
+use super::unpack::PackedBackup;
+use crate::context::MemberContext;
 use crate::host::files;
-use crate::job::Job;
-use crate::problem::{Problem, ProblemReason};
-use crate::spec::quota;
+use crate::member::order::quota;
+use crate::mode::Mode;
+use crate::problem::Problem;
+use crate::task::Task;
 
-/// The progress of a restore, according to the files on the node.
-pub(crate) enum Progress {
-    NeedsUnpacking,
-    /// The backup is unpacked, or the restore has started or failed.
-    Report(RestoreReport),
-}
-
-/// Returns the progress of the requested restore, and asks the keeper to start once the request is
-/// committed. Without a request, it cleans up.
-pub(crate) fn sync(args: &AgentArgs, member: &EtcdMember) -> Result<Option<Progress>, Problem> {
-    let spec = &member.spec;
-    let paths = args.paths(&spec.cluster_name);
+/// Unpacks the requested backup, asks the keeper to start once the request is committed, and
+/// returns `status.restore`. Without a request, it cleans up.
+pub(crate) fn reconcile(
+    context: &MemberContext,
+    mode: Mode,
+    task: &Task<()>,
+) -> Result<Option<RestoreReport>, Problem> {
+    let (spec, paths) = (&context.member.spec, context.paths());
     let Some(request) = spec.restore.as_ref().filter(|_| spec.role == Role::Member) else {
-        clean_up(&paths)?;
-        return Ok(None);
+        task.cancel();
+        return clean_up(&paths).map(|()| None);
     };
-    let progress = |step, message: &str| Ok(Some(Progress::Report(report(request, step, message))));
-    let state: State = files::read_json(&paths.state())?.unwrap_or_default();
+    let report = |step, message: &str| {
+        Ok(Some(RestoreReport { id: request.id.clone(), step, message: message.to_owned() }))
+    };
+    let state = files::read_state(&paths)?;
     // A recovery to a lineage that the cluster already has is finished, or belongs to an earlier
     // cluster of this name.
     let is_current = |recovery: &&RecoveryState| {
@@ -59,27 +55,32 @@ pub(crate) fn sync(args: &AgentArgs, member: &EtcdMember) -> Result<Option<Progr
             RecoveryStep::Done => RestoreStep::Done,
             RecoveryStep::Failed => RestoreStep::Failed,
         };
-        return progress(step, &recovery.message);
+        return report(step, &recovery.message);
     }
     if state.consumed.contains(&request.id) {
-        return progress(RestoreStep::Failed, "this restore was already performed on this node");
+        return report(RestoreStep::Failed, "this restore was already performed on this node");
     }
     // The API was restored from a backup that was taken during this restore, so the request is
     // stale.
     if u64::try_from(spec.lineage).unwrap_or(0) < known_lineage(&state, &Source::Snapshot) {
-        return progress(
+        return report(
             RestoreStep::Failed,
             "the restore was requested before the cluster was recovered; create another \
              EtcdRestore to retry",
         );
     }
     if !paths.snapshot_to_recover(&request.id).is_file() {
-        return Ok(Some(Progress::NeedsUnpacking));
+        // A failure is not retried, because a bad backup stays bad.
+        let work = prepare(context.clone(), mode, request.clone());
+        return match task.run_once(context, &request.id, work) {
+            Some(Err(message)) => report(RestoreStep::Failed, &message),
+            Some(Ok(())) | None => Ok(None),
+        };
     }
     if request.commit {
         request_recovery(&paths, request, &state)?;
     }
-    progress(RestoreStep::Proven, "")
+    report(RestoreStep::Proven, "")
 }
 
 /// Cleans up after an abandoned restore. A keeper that has not started it must not, and the
@@ -89,7 +90,7 @@ fn clean_up(paths: &Paths) -> Result<(), Problem> {
     if let Some(request) =
         pending.as_ref().filter(|request| request.while_serving && request.id.starts_with(PREFIX))
     {
-        let state: State = files::read_json(&paths.state())?.unwrap_or_default();
+        let state = files::read_state(paths)?;
         let has_started = state.recovery.is_some_and(|recovery| recovery.id == request.id)
             || state.consumed.contains(&request.id);
         if !has_started {
@@ -107,24 +108,17 @@ fn clean_up(paths: &Paths) -> Result<(), Problem> {
     Ok(())
 }
 
-fn report(request: &RestoreRequest, step: RestoreStep, message: &str) -> RestoreReport {
-    RestoreReport { id: request.id.clone(), step, message: message.to_owned() }
-}
-
 /// Asks the keeper to restore the unpacked backup, unless it was already asked.
 fn request_recovery(paths: &Paths, request: &RestoreRequest, state: &State) -> Result<(), Problem> {
     let file = paths.recovery_request();
     match files::read_json::<Recovery>(&file)? {
         Some(pending) if pending.id == request.id => return Ok(()),
         Some(other) if !state.consumed.contains(&other.id) => {
-            return Err(Problem::new(
-                ProblemReason::NodeFiles,
-                format!(
-                    "the restore is waiting for a recovery that was requested on this node; see {} \
+            return Err(Problem::node_files(format!(
+                "the restore is waiting for a recovery that was requested on this node; see {} \
                      and `recover status`",
-                    file.display()
-                ),
-            ));
+                file.display()
+            )));
         }
         Some(_) | None => {}
     }
@@ -146,79 +140,23 @@ fn request_recovery(paths: &Paths, request: &RestoreRequest, state: &State) -> R
     files::write_json(&file, &recovery, files::SECRET)
 }
 
-#[derive(Debug, thiserror::Error)]
-enum RestoreError {
-    #[error("{}", .0.message)]
-    Node(#[from] Problem),
-    #[error(transparent)]
-    Prepare(#[from] PrepareError),
-    #[error(
-        "the backup's database has {bytes} bytes, and etcd would reject all writes at {quota}; \
-         raise spec.etcd.quotaBackendBytes of the EtcdCluster first"
-    )]
-    OverQuota { bytes: u64, quota: u64 },
-    #[error(transparent)]
-    Archive(#[from] ArchiveError),
-    #[error(transparent)]
-    Version(#[from] BackupVersionError),
-    #[error(transparent)]
-    WrongBackup(#[from] WrongBackup),
-    #[error(transparent)]
-    Interrupted(#[from] tokio::task::JoinError),
-}
-
-/// The background job that unpacks and verifies the backup.
-#[derive(Default)]
-pub(crate) struct RestoreJob(Job<(), RestoreError>);
-
-impl RestoreJob {
-    /// Runs the job if needed, and returns `status.restore`. A failure is not retried, because a
-    /// bad backup stays bad.
-    pub(crate) fn reconcile(
-        &self,
-        agent: &Arc<Agent>,
-        member: &EtcdMember,
-        progress: Option<Progress>,
-        changed: &Arc<Notify>,
-    ) -> Option<RestoreReport> {
-        match progress {
-            None => {
-                self.0.cancel();
-                None
-            }
-            Some(Progress::Report(report)) => Some(report),
-            Some(Progress::NeedsUnpacking) => {
-                let request = member.spec.restore.as_ref()?;
-                let error = self.0.run_once(agent, &request.id, changed, || {
-                    prepare(Arc::clone(agent), member.clone(), request.clone())
-                })?;
-                Some(report(request, RestoreStep::Failed, &error.to_string()))
-            }
-        }
-    }
-}
-
 /// Unpacks and verifies the backup, and then moves it to where the keeper expects it.
 async fn prepare(
-    agent: Arc<Agent>,
-    member: EtcdMember,
+    context: MemberContext,
+    mode: Mode,
     request: RestoreRequest,
-) -> Result<(), RestoreError> {
-    let (args, cluster) = (&agent.args, &member.spec.cluster_name);
-    let paths = args.paths(cluster);
+) -> Result<(), TaskError> {
+    let (args, cluster, paths) = (context.args(), context.cluster(), context.paths());
     let backup = PackedBackup::locate(args, cluster, &request.path, request.remote.as_ref())?;
-    check_fits(backup.db_bytes, &member, &paths)?;
+    check_fits(backup.db_bytes, &context.member, &paths)?;
     let verified = paths.snapshot_to_recover(&request.id);
     let unpacked = verified.with_extension("unpacked");
     // An agent that was killed may have left this file.
-    files::remove_if_there(&unpacked)
-        .map_err(|source| PrepareError::RemoveLeftover { path: unpacked.clone(), source })?;
+    files::remove(&unpacked)?;
     // A restore needs its space only briefly, and must not fail because backups have filled theirs.
     backup.unpack(&unpacked, args.backup_reserve.min(DiskReserve::EVICTION_PERCENT)).await?;
-    let state: State = files::read_json(&paths.state())?.unwrap_or_default();
-    let (db, namespace) = (unpacked.clone(), args.namespace.clone());
-    let check = move || verify(&db, &namespace, &member, &request, &state);
-    let result = tokio::task::spawn_blocking(check).await;
+    let db = unpacked.clone();
+    let result = tokio::task::spawn_blocking(move || verify(&context, mode, &request, &db)).await;
     if let Err(error) = result.unwrap_or_else(|error| Err(error.into())) {
         let _ = std::fs::remove_file(&unpacked);
         return Err(error);
@@ -229,26 +167,26 @@ async fn prepare(
 /// Checks that this node's etcd can start with the backup and, for the datastore, that the backup
 /// is its own.
 fn verify(
-    db: &Path,
-    namespace: &str,
-    member: &EtcdMember,
+    context: &MemberContext,
+    mode: Mode,
     request: &RestoreRequest,
-    state: &State,
-) -> Result<(), RestoreError> {
+    db: &Path,
+) -> Result<(), TaskError> {
+    let state = files::read_state(&context.paths())?;
     check_backup_version(state.etcd_version.as_deref().unwrap_or_default(), db)?;
-    if member.spec.seat.as_ref().is_some_and(|seat| is_self_hosted(&seat.order.client_url)) {
-        has_cluster(db, namespace, &member.spec.cluster_name, Some(&request.cluster_uid))?;
+    if mode.is_datastore {
+        has_cluster(db, &context.args().namespace, context.cluster(), Some(&request.cluster_uid))?;
     }
     Ok(())
 }
 
 /// Checks the quota and the archive's limit now. The keeper would find out only after it has
 /// stopped etcd.
-fn check_fits(bytes: u64, member: &EtcdMember, paths: &Paths) -> Result<(), RestoreError> {
+fn check_fits(bytes: u64, member: &EtcdMember, paths: &Paths) -> Result<(), TaskError> {
     let order = member.spec.seat.as_ref().map(|seat| &seat.order);
     let quota = quota(&order.and_then(|order| order.settings.clone()).unwrap_or_default());
     if bytes >= quota {
-        return Err(RestoreError::OverQuota { bytes, quota });
+        return Err(TaskError::OverQuota { bytes, quota });
     }
     if let Some(order) = order {
         disk::fits_archive(paths, &order.member_name, ARCHIVE_LIMIT)?;
@@ -288,9 +226,9 @@ mod tests {
                 files::SECRET,
             )
             .unwrap();
-            let Some(Progress::Report(report)) = sync(&args, &member).unwrap() else {
-                panic!("the backup is already unpacked")
-            };
+            let (mode, task) = (Mode::of(&member.spec), Task::default());
+            let context = testing::context(args.clone(), member.clone());
+            let report = reconcile(&context, mode, &task).unwrap().unwrap();
             (report.step, paths.recovery_request().exists())
         };
         assert_eq!(step_on(2), (RestoreStep::Failed, false));

@@ -4,41 +4,17 @@ use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
 use etcd_operator_api::member::RemoteBackup;
-use etcd_operator_backup::{
-    self as backup, DiskReserve, Expected, SpaceCheck as _, SpaceError, UnpackError,
-};
+use etcd_operator_backup::{self as backup, DiskReserve, Expected, SpaceCheck as _};
 use etcd_operator_client::clock;
 
+use super::error::TaskError;
 use crate::args::AgentArgs;
 use crate::host::files;
-use crate::problem::Problem;
 
 const DOWNLOAD_ATTEMPTS: u32 = 3;
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// Space is needed for the unpacked snapshot, and for the data directory that is built from it.
 const COPIES: u64 = 2;
-
-#[derive(Debug, thiserror::Error)]
-pub(super) enum PrepareError {
-    #[error("{}", .0.message)]
-    Node(#[from] Problem),
-    #[error(
-        "{} is not under {}; copy the backup there, with its manifest",
-        path.display(),
-        backups.display()
-    )]
-    OutsideBackups { path: PathBuf, backups: PathBuf },
-    #[error("{} is not a backup: there is no manifest next to it", .0.display())]
-    NoManifest(PathBuf),
-    #[error("{}: {source}", path.display())]
-    RemoveLeftover { path: PathBuf, source: std::io::Error },
-    #[error(transparent)]
-    NoSpace(#[from] SpaceError),
-    #[error(transparent)]
-    Fetch(#[from] backup::Error),
-    #[error(transparent)]
-    Unpack(#[from] UnpackError),
-}
 
 /// A backup that has not been unpacked yet.
 pub(super) struct PackedBackup {
@@ -60,7 +36,7 @@ impl PackedBackup {
         cluster: &str,
         path: &str,
         remote: Option<&RemoteBackup>,
-    ) -> Result<Self, PrepareError> {
+    ) -> Result<Self, TaskError> {
         if let Some(remote) = remote {
             return Ok(Self {
                 db_bytes: u64::try_from(remote.db_bytes).unwrap_or(u64::MAX),
@@ -72,17 +48,16 @@ impl PackedBackup {
             Some(manifest) => {
                 Ok(Self { db_bytes: manifest.db_bytes, location: Location::Disk(path) })
             }
-            None => Err(PrepareError::NoManifest(path)),
+            None => Err(TaskError::NoManifest(path)),
         }
     }
 
     /// Writes the plain snapshot to `to`, and leaves `reserve_percent` of the file system free.
-    pub(super) async fn unpack(self, to: &Path, reserve_percent: u64) -> Result<(), PrepareError> {
+    pub(super) async fn unpack(self, to: &Path, reserve_percent: u64) -> Result<(), TaskError> {
         let dir = to.parent().unwrap_or(to);
         files::make_dir(dir, 0o700)?;
         // An agent that was killed may have left this file.
-        files::remove_if_there(&to.with_extension("part"))
-            .map_err(|source| PrepareError::RemoveLeftover { path: dir.to_owned(), source })?;
+        files::remove(&to.with_extension("part"))?;
         // etcd's own data is on this file system.
         let reserve = DiskReserve::new(dir.to_owned(), reserve_percent);
         reserve.check(self.db_bytes.saturating_mul(COPIES))?;
@@ -95,7 +70,7 @@ impl PackedBackup {
 
 /// Translates a backup's path on the node to the path in the agent's container. Only the backup
 /// directories of the operator's clusters may be read.
-fn local_backup_path(args: &AgentArgs, cluster: &str, path: &str) -> Result<PathBuf, PrepareError> {
+fn local_backup_path(args: &AgentArgs, cluster: &str, path: &str) -> Result<PathBuf, TaskError> {
     let (own, path) = (args.node_paths(cluster), Path::new(path));
     let is_plain =
         |path: &&Path| path.components().all(|part| matches!(part, Component::Normal(_)));
@@ -105,17 +80,14 @@ fn local_backup_path(args: &AgentArgs, cluster: &str, path: &str) -> Result<Path
         let inside = path.strip_prefix(args.node_paths(owner).backups()).ok()?;
         Some(args.paths(owner).backups().join(inside))
     });
-    local.ok_or_else(|| PrepareError::OutsideBackups {
-        path: path.to_owned(),
-        backups: own.backups(),
-    })
+    local.ok_or_else(|| TaskError::OutsideBackups { path: path.to_owned(), backups: own.backups() })
 }
 
 async fn download_with_retries(
     remote: &RemoteBackup,
     to: &Path,
     reserve: &DiskReserve,
-) -> Result<(), PrepareError> {
+) -> Result<(), TaskError> {
     for _ in 1..DOWNLOAD_ATTEMPTS {
         match download(remote, to, reserve).await {
             Ok(()) => return Ok(()),
@@ -130,7 +102,7 @@ async fn download(
     remote: &RemoteBackup,
     to: &Path,
     reserve: &DiskReserve,
-) -> Result<(), PrepareError> {
+) -> Result<(), TaskError> {
     let ca = Some(remote.ca.as_bytes()).filter(|ca| !ca.is_empty());
     let stored = backup::fetch(&remote.url, ca, remote.address.parse().ok()).await?;
     let expected = Expected {

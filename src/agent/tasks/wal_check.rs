@@ -1,63 +1,47 @@
 //! Checks that the etcd of a new image can read the write-ahead log of this node's member.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
-use etcd_operator_etcd::wal::{self, WalError};
+use etcd_operator_etcd::wal;
 use etcd_operator_node::render::parse_version;
 use etcd_operator_types::MinorVersion;
-use tokio::sync::Notify;
 
-use crate::agent::Agent;
-use crate::job::Job;
-use crate::problem::{Problem, ProblemReason};
+use super::error::TaskError;
+use crate::context::MemberContext;
+use crate::task::{Outcome, Task};
 
 /// The first version that cannot read the v2 requests that etcd 3.5 writes to its log.
 const WITHOUT_V2: MinorVersion = MinorVersion(3, 7);
 
-#[derive(Debug, thiserror::Error)]
-enum WalCheckError {
-    #[error("reading the write-ahead log: {0}")]
-    Read(#[from] WalError),
-    #[error(transparent)]
-    Interrupted(#[from] tokio::task::JoinError),
+/// The result of one check.
+#[derive(Clone)]
+pub(crate) struct Verdict {
+    /// The member and the version of etcd that were checked.
+    subject: String,
+    is_readable: bool,
 }
 
-/// The check for one EtcdMember.
-#[derive(Default)]
-pub(crate) struct WalCheck {
-    job: Job<bool, WalCheckError>,
-    /// The member and version that passed. A later snapshot cannot change that result.
-    passed: Option<String>,
-}
-
-impl WalCheck {
-    /// Whether etcd `version` reads the member's log, once that is known. A negative result is
-    /// checked again when the log starts at another snapshot.
-    pub(crate) fn reconcile(
-        &mut self,
-        agent: &Agent,
-        cluster: &str,
-        member_name: &str,
-        version: &str,
-        changed: &Arc<Notify>,
-    ) -> Result<Option<bool>, Problem> {
-        let subject = format!("{member_name} {version}");
-        if self.passed.as_ref() == Some(&subject) {
-            return Ok(Some(true));
-        }
-        let data_dir = agent.args.paths(cluster).member(member_name);
-        let id = format!("{subject} {}", newest_snapshot(&data_dir));
-        self.job.ensure(agent, &id, changed, || is_readable(version.to_owned(), data_dir));
-        let Some(outcome) = self.job.outcome(&id) else { return Ok(None) };
-        let readable =
-            outcome.map_err(|error| Problem::new(ProblemReason::NodeFiles, error.to_string()))?;
-        self.passed = readable.then_some(subject);
-        Ok(Some(readable))
+/// Whether etcd `version` reads the member's log. An image that could not be run has no version. A
+/// negative result is checked again when the log starts at another snapshot.
+pub(crate) fn reconcile(
+    context: &MemberContext,
+    task: &Task<Verdict>,
+    version: &str,
+) -> Outcome<bool> {
+    let seat = context.member.spec.seat.as_ref().filter(|_| !version.is_empty())?;
+    let subject = format!("{} {version}", seat.order.member_name);
+    // A later snapshot cannot change a positive result.
+    if task.last_result().is_some_and(|last| last.is_readable && last.subject == subject) {
+        return Some(Ok(true));
     }
+    let data_dir = context.paths().member(&seat.order.member_name);
+    let id = format!("{subject} {}", newest_snapshot(&data_dir));
+    let check = is_readable(version.to_owned(), data_dir);
+    let work = async { check.await.map(|is_readable| Verdict { subject, is_readable }) };
+    Some(task.run(context, &id, work)?.map(|verdict| verdict.is_readable))
 }
 
-async fn is_readable(version: String, data_dir: PathBuf) -> Result<bool, WalCheckError> {
+async fn is_readable(version: String, data_dir: PathBuf) -> Result<bool, TaskError> {
     if parse_version(&version).is_none_or(|version| version.minor() < WITHOUT_V2) {
         return Ok(true);
     }

@@ -19,11 +19,12 @@ use crate::kubeadm::api_server;
 /// The key that an API server's health check reads.
 const KEY: &str = "/registry/health";
 /// The files may change until the takeover, so the rehearsal is repeated.
-const REPEAT: Duration = Duration::from_secs(10);
-const RETRY: Duration = Duration::from_millis(500);
-/// So many failures in a row are reported. Fewer may have met an election.
+const REPEAT_INTERVAL: Duration = Duration::from_secs(10);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// A failure is reported once it has occurred this often in a row, because an election can cause a
+/// single one.
 const FAILURES: u32 = 3;
-/// The quickest of so many connections shows the machine's speed, whatever else it is doing.
+/// The number of connections that are timed. The fastest one is the least affected by other load.
 const SAMPLES: usize = 5;
 
 /// The command-line arguments of a rehearsal.
@@ -43,7 +44,7 @@ pub struct RehearsalArgs {
     pub key: PathBuf,
 }
 
-/// Rehearses and writes the report, again and again until SIGTERM.
+/// Repeats the rehearsal and writes its report, until SIGTERM.
 ///
 /// # Errors
 /// Never.
@@ -60,13 +61,13 @@ async fn repeat(args: &RehearsalArgs) -> Infallible {
     loop {
         // The agent reports a relay that is not healthy.
         let Some(port) = healthy_relay(&paths).await else {
-            clock::sleep(RETRY).await;
+            clock::sleep(RETRY_DELAY).await;
             continue;
         };
-        let report = once(args, &paths, port).await;
+        let report = rehearse_once(args, &paths, port).await;
         failures = if report.findings.is_empty() { 0 } else { FAILURES.min(failures + 1) };
         if (1..FAILURES).contains(&failures) {
-            clock::sleep(RETRY).await;
+            clock::sleep(RETRY_DELAY).await;
             continue;
         }
         if files::read(&file).ok().flatten().as_ref() != Some(&report) {
@@ -75,7 +76,7 @@ async fn repeat(args: &RehearsalArgs) -> Infallible {
                 tracing::error!(%error, file = %file.display(), "cannot write the report");
             }
         }
-        clock::sleep(if failures == 0 { REPEAT } else { RETRY * FAILURES }).await;
+        clock::sleep(if failures == 0 { REPEAT_INTERVAL } else { RETRY_DELAY * FAILURES }).await;
     }
 }
 
@@ -84,7 +85,7 @@ async fn healthy_relay(paths: &Paths) -> Option<u16> {
     relay::fetch(port).await?.home.map(|_| port)
 }
 
-async fn once(args: &RehearsalArgs, paths: &Paths, relay_port: u16) -> Report {
+async fn rehearse_once(args: &RehearsalArgs, paths: &Paths, relay_port: u16) -> Report {
     let (member, mut report) = (format!("https://{}", args.member), Report::default());
     let open = sockets::read(&AgentArgs::default()).ok();
     let connections = open.zip(args.loopback).map(|(all, at)| api_server::connections(&all, at));
@@ -93,21 +94,21 @@ async fn once(args: &RehearsalArgs, paths: &Paths, relay_port: u16) -> Report {
                        verified; get the pod kube-apiserver running first";
         report.findings.push(finding.into());
     }
-    match as_api_server(args, &member, &etcd_operator_relay::url(relay_port)).await {
-        Ok(each) => {
+    match check_as_api_server(args, &member, &etcd_operator_relay::url(relay_port)).await {
+        Ok(connect_time) => {
             let count = connections.and_then(|count| u32::try_from(count).ok()).unwrap_or(0);
             // The API server opens them all at once.
             let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get() as u64);
-            report.reconnect_seconds = each.saturating_mul(count).as_secs() / cores;
+            report.reconnect_seconds = connect_time.saturating_mul(count).as_secs() / cores;
         }
         Err(finding) => report.findings.push(finding),
     }
-    report.findings.extend(as_peer(&paths.pki(), &member).await.err());
+    report.findings.extend(check_as_peer(&paths.pki(), &member).await.err());
     report
 }
 
 /// Returns how long one connection through the relay takes.
-async fn as_api_server(
+async fn check_as_api_server(
     args: &RehearsalArgs,
     member: &str,
     relay: &str,
@@ -123,13 +124,13 @@ async fn as_api_server(
         )
     })?;
     let through_relay = async {
-        let mut quickest = Duration::MAX;
+        let mut fastest = Duration::MAX;
         for _ in 0..SAMPLES {
             let started = clock::instant();
             EtcdClient::new(relay, &tls).await?.status(CALL_TIMEOUT).await?;
-            quickest = quickest.min(started.elapsed());
+            fastest = fastest.min(started.elapsed());
         }
-        connect(relay, &tls).await?.hold_watch().await.map(|_| quickest)
+        connect(relay, &tls).await?.hold_watch().await.map(|_| fastest)
     };
     through_relay.await.map_err(|error| {
         format!(
@@ -141,7 +142,7 @@ async fn as_api_server(
 }
 
 /// Checks the peer certificate, because a restarted member needs new connections to its peers.
-async fn as_peer(pki: &Path, member: &str) -> Result<(), String> {
+async fn check_as_peer(pki: &Path, member: &str) -> Result<(), String> {
     let [ca, cert, key] = ["ca.crt", "peer.crt", "peer.key"].map(|name| pki.join(name));
     let tls = read_tls(&ca, &cert, &key)?;
     let called = async { EtcdClient::new(member, &tls).await?.status(CALL_TIMEOUT).await };

@@ -10,23 +10,24 @@ use std::path::{Path, PathBuf};
 
 pub use client::{RehearsalArgs, rehearse};
 use etcd_operator_node::contract::Paths;
-use k8s_openapi::api::core::v1::{Volume, VolumeMount};
+use k8s_openapi::api::core::v1::{Pod, Volume, VolumeMount};
 use serde::{Deserialize, Serialize};
 
-use super::Supported;
+use super::KubeadmEtcd;
 use super::api_server::{ApiServer, ApiServerError};
 use crate::args::{AgentArgs, agent_dir};
-use crate::host::{files, helper_pod, static_pods};
-use crate::problem::{Problem, ProblemReason};
+use crate::host::kubeadm::parse_or_default;
+use crate::host::{files, helper_pod};
+use crate::problem::Problem;
 
 /// The API server's flags that the pod gets too.
-const FILES: [&str; 3] = ["etcd-cafile", "etcd-certfile", "etcd-keyfile"];
+const TLS_FLAGS: [&str; 3] = ["etcd-cafile", "etcd-certfile", "etcd-keyfile"];
 
 /// `agent/rehearsal.json`, which the pod writes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(super) struct Report {
-    /// What would make the takeover fail, each with the way out.
+    /// What would make the takeover fail, each with its remedy.
     pub(super) findings: Vec<String>,
     /// How long this machine needs to open all the API server's connections again.
     pub(super) reconnect_seconds: u64,
@@ -44,21 +45,14 @@ fn pod_name(cluster: &str) -> String {
 pub(super) fn apply(
     args: &AgentArgs,
     cluster: &str,
-    found: Option<&Supported>,
+    found: Option<&KubeadmEtcd>,
 ) -> Result<(), Problem> {
     let manifest = args.static_pods().join(format!("{}.yaml", pod_name(cluster)));
     let report = report_file(&args.paths(cluster));
-    let rendered = found.map(|found| render(args, cluster, found)).transpose();
-    let text = rendered.as_ref().ok().and_then(Option::as_deref).map(str::as_bytes);
-    // A report counts only for the pod that wrote it, which may have done so while it stopped.
-    if text.is_none() || files::read(&manifest)?.as_deref() != text {
-        files::remove(&report)?;
-    }
-    match text {
-        Some(text) => files::write_if_changed(&manifest, text, files::SECRET)?,
-        None => files::remove(&manifest)?,
-    };
-    rendered.map(drop)
+    // If the pod cannot be built, the previous one is removed.
+    let pod = found.map(|found| pod(args, cluster, found)).transpose();
+    helper_pod::apply(&manifest, &report, pod.as_ref().ok().and_then(Option::as_ref))?;
+    pod.map(drop).map_err(|error| Problem::node_files(error.to_string()))
 }
 
 /// The report, once the pod has written one.
@@ -66,9 +60,8 @@ pub(super) fn report(paths: &Paths) -> Option<Report> {
     files::read_json(&report_file(paths)).ok().flatten()
 }
 
-fn render(args: &AgentArgs, cluster: &str, found: &Supported) -> Result<String, Problem> {
-    let problem = |error: ApiServerError| Problem::new(ProblemReason::NodeFiles, error.to_string());
-    let server = ApiServer::read(args).map_err(problem)?;
+fn pod(args: &AgentArgs, cluster: &str, found: &KubeadmEtcd) -> Result<Pod, ApiServerError> {
+    let server = ApiServer::read(args)?;
     let mut flags = vec![
         "rehearse".to_owned(),
         format!("--dir={}", args.node_paths(cluster).dir.display()),
@@ -77,35 +70,33 @@ fn render(args: &AgentArgs, cluster: &str, found: &Supported) -> Result<String, 
     let loopback = found.member.loopback;
     flags.extend(server.uses_only(loopback).then(|| format!("--loopback={loopback}")));
     let mut used = Vec::new();
-    for flag in FILES {
-        let file = server.file(flag).map_err(problem)?;
+    for flag in TLS_FLAGS {
+        let file = server.file(flag)?;
         flags.push(format!("--{flag}={}", file.display()));
         used.push(file);
     }
     let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
-    // The relay's binary is the agent's by the time of a takeover.
+    // The keeper may be too old to rehearse. The relay is upgraded before any takeover.
     let (name, image) = (pod_name(cluster), found.manifest.image());
     let mut pod = helper_pod::pod(args, cluster, &name, image, "bin/relay", &flags);
     let spec = pod.spec.get_or_insert_default();
     for (volume, mount) in volumes_with(&server, &used) {
-        let mounts = spec.containers.iter_mut().map(|it| it.volume_mounts.get_or_insert_default());
-        for mounts in mounts {
+        for container in &mut spec.containers {
+            let mounts = container.volume_mounts.get_or_insert_default();
             // A path cannot be mounted twice, and the API server's view is the one to rehearse.
             mounts.retain(|other| Path::new(&other.mount_path) != Path::new(&mount.mount_path));
             mounts.push(mount.clone());
         }
         spec.volumes.get_or_insert_default().push(volume);
     }
-    static_pods::encode(&pod)
+    Ok(pod)
 }
 
 /// The API server's volumes that hold these files, read-only and under names of their own.
 fn volumes_with(server: &ApiServer, files: &[&Path]) -> Vec<(Volume, VolumeMount)> {
-    let (volumes, mounts) =
-        (server.manifest.field("/spec/volumes"), server.manifest.of_container("volumeMounts"));
-    let volumes = volumes.and_then(|it| Vec::<Volume>::deserialize(it).ok()).unwrap_or_default();
-    let mut mounts =
-        mounts.and_then(|it| Vec::<VolumeMount>::deserialize(it).ok()).unwrap_or_default();
+    let volumes: Vec<Volume> = parse_or_default(server.manifest.field("/spec/volumes"));
+    let mut mounts: Vec<VolumeMount> =
+        parse_or_default(server.manifest.of_container("volumeMounts"));
     mounts.retain(|mount| files.iter().any(|file| file.starts_with(&mount.mount_path)));
     let pair = |(number, mount): (usize, VolumeMount)| {
         let volume = volumes.iter().find(|volume| volume.name == mount.name)?.clone();
@@ -138,9 +129,9 @@ spec:
     fn the_pod_sees_the_api_servers_files_and_a_report_does_not_outlive_it() {
         let root = tempfile::tempdir().unwrap();
         let args = testing::node(root.path());
-        let stock = include_str!("../../../../tests/fixtures/kubeadm/etcd.yaml");
-        let manifest = Manifest::parse(stock.into()).unwrap();
-        let found = Supported { member: manifest.member().unwrap(), manifest };
+        let original = include_str!("../../../../tests/fixtures/kubeadm/etcd.yaml");
+        let manifest = Manifest::parse(original.into()).unwrap();
+        let found = KubeadmEtcd { member: manifest.member().unwrap(), manifest };
         let (paths, pods) = (args.paths("c"), args.static_pods());
         let rehearse_with = |api_server: &str| {
             fs::write(pods.join("kube-apiserver.yaml"), api_server).unwrap();

@@ -1,18 +1,42 @@
 //! Writes the member's manifest on a kubeadm node.
 
-use etcd_operator_api::member::Seat;
-use etcd_operator_node::contract::State;
+mod pod;
 
-use super::kubeadm_pod::KubeadmPod;
+use etcd_operator_api::member::Seat;
+use etcd_operator_node::contract::Paths;
+use serde::Serialize;
+
+pub(crate) use self::pod::KubeadmPod;
 use super::template::{Inputs, KUBEADM_ANNOTATION, digest, render};
 use super::{check_ownership, on_disk, saved_copy, uid_seed, write};
 use crate::args::{AgentArgs, agent_dir};
 use crate::host::files;
-use crate::host::static_pods::Priority;
+use crate::host::static_pods::{self, Priority};
 use crate::problem::Problem;
 
+/// Everything that the manifest depends on. As with [`Inputs`], a change to the serialized form
+/// restarts etcd.
+#[derive(Serialize)]
+struct KubeadmInputs<'a> {
+    #[serde(flatten)]
+    common: Inputs<'a>,
+    kubeadm: &'a KubeadmPod,
+}
+
+impl<'a> KubeadmInputs<'a> {
+    fn new(
+        args: &'a AgentArgs,
+        cluster: &'a str,
+        seat: &Seat,
+        kubeadm: &'a KubeadmPod,
+        node: &'a Paths,
+    ) -> Self {
+        Self { common: Inputs::new(args, cluster, &kubeadm.pod, seat.probe_port, node), kubeadm }
+    }
+}
+
 /// Writes the member's manifest. One that differs is replaced only if `may_replace`.
-pub(crate) fn apply_kubeadm(
+pub(crate) fn apply(
     args: &AgentArgs,
     cluster: &str,
     seat: &Seat,
@@ -20,14 +44,21 @@ pub(crate) fn apply_kubeadm(
     may_replace: bool,
 ) -> Result<(), Problem> {
     let (paths, node) = (args.paths(cluster), args.node_paths(cluster));
-    let inputs = Inputs::new(args, cluster, &wanted.pod, seat.probe_port, &node).with(wanted);
+    let inputs = KubeadmInputs::new(args, cluster, seat, wanted, &node);
     let digest = digest(&inputs)?;
     check_ownership(args, cluster)?;
     files::make_dir(&agent_dir(&paths), 0o700)?;
     let existing = saved_copy(args, cluster)?.or(on_disk(args, cluster)?);
     let text = match existing.filter(|existing| existing.digest == digest || !may_replace) {
         Some(existing) => existing.text,
-        None => render(&inputs, &digest, &uid_seed(&paths)?, Priority::NODE_CRITICAL)?,
+        None => {
+            let seed = uid_seed(&paths)?;
+            let mut pod = render(&inputs.common, &digest, &seed, Priority::NODE_CRITICAL);
+            let annotations = pod.metadata.annotations.get_or_insert_default();
+            annotations.insert(KUBEADM_ANNOTATION.into(), "1".into());
+            wanted.extend(args, pod.spec.get_or_insert_default());
+            static_pods::encode(&pod)?
+        }
     };
     if write(args, cluster, &text)? {
         tracing::info!(%cluster, "wrote the static pod manifest");
@@ -36,24 +67,21 @@ pub(crate) fn apply_kubeadm(
 }
 
 /// Whether the running keeper was started from this pod.
-pub(crate) fn runs_kubeadm(
+pub(crate) fn is_running(
     args: &AgentArgs,
     cluster: &str,
     seat: &Seat,
     wanted: &KubeadmPod,
 ) -> Result<bool, Problem> {
     let node = args.node_paths(cluster);
-    let digest_of = |pod: &KubeadmPod| {
-        digest(&Inputs::new(args, cluster, &pod.pod, seat.probe_port, &node).with(pod))
-    };
-    let state: Option<State> = files::read_json(&args.paths(cluster).state())?;
-    let Some(running) = state.and_then(|state| state.pod) else { return Ok(false) };
-    // An upgrade of the operator restarts no etcd, so an earlier release's pod is not outdated for
-    // what that release left out.
-    let is_earlier =
+    let digest_of = |pod: &KubeadmPod| digest(&KubeadmInputs::new(args, cluster, seat, pod, &node));
+    let Some(running) = files::read_state(&args.paths(cluster))?.pod else { return Ok(false) };
+    // The first release copied fewer settings from kubeadm's pod. Its pods do not count as outdated
+    // for that, because an upgrade of the operator must not restart etcd.
+    let is_of_first_release =
         saved_copy(args, cluster)?.is_some_and(|copy| !copy.text.contains(KUBEADM_ANNOTATION));
     Ok(running == digest_of(wanted)?
-        || is_earlier && running == digest_of(&wanted.as_first_released())?)
+        || is_of_first_release && running == digest_of(&wanted.as_first_released())?)
 }
 
 #[cfg(test)]

@@ -7,7 +7,6 @@ use etcd_operator_api::member::{Pod, is_zero};
 use etcd_operator_node::contract::{KEEPER_POD, Paths};
 use k8s_openapi::api::core::v1::{
     Container, EnvVar, HTTPGetAction, Pod as RenderedPod, PodSpec, Probe, ResourceRequirements,
-    VolumeMount,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -15,23 +14,18 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use serde::Serialize;
 use sha2::{Digest as _, Sha256};
 
-use super::kubeadm_pod::KubeadmPod;
 use crate::args::AgentArgs;
 use crate::host::files;
-use crate::host::static_pods::{
-    self, CLUSTER_LABEL, ETCD, Priority, host_directory, security_context, uid,
-};
-use crate::problem::{Problem, ProblemReason};
+use crate::host::static_pods::{self, Access, CLUSTER_LABEL, ETCD, OPERATOR_VOLUME, Priority, uid};
+use crate::problem::Problem;
 
 /// Holds the digest of the inputs that a manifest was rendered from.
 const INPUTS_ANNOTATION: &str = "etcd.database.coreos.com/inputs";
 /// Holds the version of the template, unless it is the first.
 const TEMPLATE_ANNOTATION: &str = "etcd.database.coreos.com/template";
-/// Marks an adopted member's pod whose digest covers all of today's inputs.
+/// Marks the pod of an adopted member, unless the first release with `adopt` rendered it.
 pub(super) const KUBEADM_ANNOTATION: &str = "etcd.database.coreos.com/kubeadm-template";
 const NAME_LABEL: &str = "app.kubernetes.io/name";
-/// The volume with the keeper's files.
-const OPERATOR_VOLUME: &str = "operator";
 /// etcd drains its clients for up to 7 s before it stops raft, and the keeper stops after it.
 const GRACE_SECONDS: i64 = 30;
 
@@ -52,10 +46,6 @@ pub(super) struct Inputs<'a> {
     probe_port: u16,
     dir: &'a Path,
     data: &'a Path,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    kubeadm: Option<&'a KubeadmPod>,
-    #[serde(skip)]
-    args: &'a AgentArgs,
 }
 
 impl<'a> Inputs<'a> {
@@ -81,22 +71,13 @@ impl<'a> Inputs<'a> {
             probe_port,
             dir,
             data,
-            kubeadm: None,
-            args,
         }
-    }
-
-    pub(super) fn with(self, kubeadm: &'a KubeadmPod) -> Self {
-        Self { kubeadm: Some(kubeadm), ..self }
     }
 }
 
-pub(super) fn digest(inputs: &Inputs<'_>) -> Result<String, Problem> {
+pub(super) fn digest(inputs: &impl Serialize) -> Result<String, Problem> {
     let json = serde_json::to_vec(inputs).map_err(|error| {
-        Problem::new(
-            ProblemReason::NodeFiles,
-            format!("cannot encode the manifest's inputs: {error}"),
-        )
+        Problem::node_files(format!("cannot encode the manifest's inputs: {error}"))
     })?;
     Ok(files::hex(&Sha256::digest(json)))
 }
@@ -106,7 +87,7 @@ pub(super) fn render(
     digest: &str,
     seed: &str,
     priority: Priority,
-) -> Result<String, Problem> {
+) -> RenderedPod {
     let mut labels = inputs.labels.clone();
     labels.insert(NAME_LABEL.into(), "etcd".into());
     labels.insert(CLUSTER_LABEL.into(), inputs.cluster.into());
@@ -115,60 +96,29 @@ pub(super) fn render(
     if !is_zero(&inputs.template) {
         annotations.insert(TEMPLATE_ANNOTATION.into(), inputs.template.to_string());
     }
-    if inputs.kubeadm.is_some() {
-        annotations.insert(KUBEADM_ANNOTATION.into(), "1".into());
-    }
-
-    let dir = inputs.dir.to_string_lossy().into_owned();
-    let data = inputs.data.to_string_lossy().into_owned();
-    let command = [
-        format!("{dir}/bin/keeper").as_str(),
-        "keeper",
-        "--dir",
-        &dir,
-        "--data",
-        &data,
-        "--etcd",
-        ETCD,
-        "--probe-port",
-        &inputs.probe_port.to_string(),
-    ]
-    .map(ToOwned::to_owned);
-
-    let mut pod = RenderedPod {
-        metadata: ObjectMeta {
-            name: Some(format!("etcd-{}", inputs.cluster)),
-            namespace: Some(inputs.namespace.into()),
-            uid: Some(uid(digest, seed)),
-            labels: Some(labels),
-            annotations: Some(annotations),
-            ..ObjectMeta::default()
-        },
-        spec: Some(PodSpec {
-            restart_policy: Some("Always".into()),
-            termination_grace_period_seconds: Some(GRACE_SECONDS),
-            containers: vec![container(inputs, digest, command.to_vec(), &dir, &data)],
-            volumes: Some(vec![
-                host_directory(OPERATOR_VOLUME, &dir),
-                host_directory("data", &data),
-            ]),
-            ..static_pods::host_pod(priority)
-        }),
-        status: None,
+    let metadata = ObjectMeta {
+        name: Some(format!("etcd-{}", inputs.cluster)),
+        namespace: Some(inputs.namespace.into()),
+        uid: Some(uid(digest, seed)),
+        labels: Some(labels),
+        annotations: Some(annotations),
+        ..ObjectMeta::default()
     };
-    if let (Some(kubeadm), Some(spec)) = (inputs.kubeadm, &mut pod.spec) {
-        kubeadm.extend(inputs.args, spec);
-    }
-    static_pods::encode(&pod)
+    let mut spec = PodSpec {
+        restart_policy: Some("Always".into()),
+        termination_grace_period_seconds: Some(GRACE_SECONDS),
+        containers: vec![container(inputs, digest)],
+        ..static_pods::host_pod(priority)
+    };
+    static_pods::mount(&mut spec, OPERATOR_VOLUME, inputs.dir, Access::Write);
+    static_pods::mount(&mut spec, "data", inputs.data, Access::Write);
+    RenderedPod { metadata, spec: Some(spec), status: None }
 }
 
-fn container(
-    inputs: &Inputs<'_>,
-    digest: &str,
-    command: Vec<String>,
-    dir: &str,
-    data: &str,
-) -> Container {
+fn container(inputs: &Inputs<'_>, digest: &str) -> Container {
+    let (dir, data) = (inputs.dir.to_string_lossy(), inputs.data.to_string_lossy());
+    let port = inputs.probe_port.to_string();
+    let flags = ["keeper", "--dir", &dir, "--data", &data, "--etcd", ETCD, "--probe-port", &port];
     let quantities = |map: &BTreeMap<String, String>| {
         (!map.is_empty()).then(|| {
             map.iter().map(|(key, value)| (key.clone(), Quantity(value.clone()))).collect()
@@ -187,16 +137,7 @@ fn container(
         failure_threshold: Some(failures),
         ..Probe::default()
     };
-    let mount = |name: &str, path: &str| VolumeMount {
-        name: name.into(),
-        mount_path: path.into(),
-        ..VolumeMount::default()
-    };
     Container {
-        name: "etcd".into(),
-        image: Some(inputs.image.into()),
-        image_pull_policy: Some("IfNotPresent".into()),
-        command: Some(command),
         // A keeper that does not know a flag would not start, so this is an environment variable.
         env: Some(vec![EnvVar {
             name: KEEPER_POD.into(),
@@ -215,9 +156,7 @@ fn container(
             limits: quantities(inputs.limits),
             ..ResourceRequirements::default()
         }),
-        security_context: Some(security_context()),
-        volume_mounts: Some(vec![mount(OPERATOR_VOLUME, dir), mount("data", data)]),
-        ..Container::default()
+        ..static_pods::container("etcd", inputs.image, &inputs.dir.join("bin/keeper"), &flags)
     }
 }
 
@@ -237,10 +176,8 @@ pub(crate) struct Manifest {
 /// Parses a manifest. Returns `None` unless an agent wrote it.
 pub(super) fn parse(text: String) -> Option<Manifest> {
     let rendered = static_pods::decode(&text)?;
-    let (mut labels, mut annotations) = (
-        rendered.metadata.labels.unwrap_or_default(),
-        rendered.metadata.annotations.unwrap_or_default(),
-    );
+    let mut labels = rendered.metadata.labels.unwrap_or_default();
+    let mut annotations = rendered.metadata.annotations.unwrap_or_default();
     let digest = annotations.remove(INPUTS_ANNOTATION)?;
     let template = annotations
         .remove(TEMPLATE_ANNOTATION)
@@ -257,11 +194,7 @@ pub(super) fn parse(text: String) -> Option<Manifest> {
     let container = spec.containers.into_iter().next()?;
     let resources = container.resources.unwrap_or_default();
     let plain = |quantities: Option<BTreeMap<String, Quantity>>| {
-        quantities
-            .unwrap_or_default()
-            .into_iter()
-            .map(|(name, quantity)| (name, quantity.0))
-            .collect()
+        quantities.into_iter().flatten().map(|(name, quantity)| (name, quantity.0)).collect()
     };
     let pod = Pod {
         image: container.image?,

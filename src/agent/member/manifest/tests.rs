@@ -3,6 +3,7 @@ use etcd_operator_node::contract::KEEPER_POD;
 use k8s_openapi::api::core::v1::Pod as RenderedPod;
 
 use super::*;
+use crate::stored::write_manifest;
 use crate::testing;
 
 fn rendered() -> String {
@@ -10,7 +11,8 @@ fn rendered() -> String {
     let args = AgentArgs { namespace: "etcd-system".into(), ..AgentArgs::default() };
     let node = args.node_paths("kube-etcd");
     let inputs = Inputs::new(&args, "kube-etcd", &seat.pod, seat.probe_port, &node);
-    render(&inputs, &digest(&inputs).unwrap(), "seed", Priority::NODE_CRITICAL).unwrap()
+    let pod = render(&inputs, &digest(&inputs).unwrap(), "seed", Priority::NODE_CRITICAL);
+    static_pods::encode(&pod).unwrap()
 }
 
 /// The renderer may change this text for new members. The digest in it must stay the same, or every
@@ -38,7 +40,7 @@ fn the_datastore_outranks_other_clusters() {
         std::fs::create_dir_all(&args.static_pod_path).unwrap();
         let mut seat = testing::member().spec.seat.unwrap();
         seat.order.client_url = format!("https://192.0.2.11:{port}");
-        apply(&args, "any", &seat, None, Replace::No).unwrap();
+        write_manifest(&args, "any", &seat, None, Replace::No).unwrap();
         let pod: RenderedPod =
             serde_yaml_ng::from_str(&on_disk(&args, "any").unwrap().unwrap().text).unwrap();
         pod.spec.unwrap().priority.unwrap()
@@ -61,7 +63,7 @@ fn the_manifest_is_written_once_and_restored_when_edited() {
     let file = args.static_pod_path.join("etcd-kube-etcd.yaml");
     let mut seat = testing::member().spec.seat.unwrap();
     let apply = |seat: &Seat, running: Option<&str>, replace| {
-        super::apply(&args, "kube-etcd", seat, running, replace)
+        write_manifest(&args, "kube-etcd", seat, running, replace)
     };
     assert!(apply(&seat, None, Replace::No).unwrap());
     assert!(!apply(&seat, None, Replace::No).unwrap());
@@ -95,7 +97,7 @@ fn new_inputs_replace_a_running_pod_only_in_a_rollout() {
     let (file, copy) = (path(&args, "kube-etcd"), agent_dir(&args.paths("kube-etcd")).join(COPY));
     let mut seat = testing::member().spec.seat.unwrap();
     let apply = |seat: &Seat, running: Option<&str>, replace| {
-        super::apply(&args, "kube-etcd", seat, running, replace)
+        write_manifest(&args, "kube-etcd", seat, running, replace)
     };
     apply(&seat, None, Replace::No).unwrap();
     // Another version of the agent rendered the running pod.
@@ -154,13 +156,13 @@ fn new_inputs_replace_a_running_pod_only_in_a_rollout() {
 fn render_seat(args: &AgentArgs, seat: &Seat) -> String {
     let node = args.node_paths("kube-etcd");
     let inputs = Inputs::new(args, "kube-etcd", &seat.pod, seat.probe_port, &node);
-    render(
+    let pod = render(
         &inputs,
         &digest(&inputs).unwrap(),
         &uid_seed(&args.paths("kube-etcd")).unwrap(),
         Priority::NODE_CRITICAL,
-    )
-    .unwrap()
+    );
+    static_pods::encode(&pod).unwrap()
 }
 
 #[test]
@@ -169,7 +171,7 @@ fn the_member_of_another_namespaces_cluster_is_left_alone() {
     let before = testing::args(root.path());
     std::fs::create_dir_all(&before.static_pod_path).unwrap();
     let seat = testing::member().spec.seat.unwrap();
-    assert!(apply(&before, "kube-etcd", &seat, None, Replace::No).unwrap());
+    assert!(write_manifest(&before, "kube-etcd", &seat, None, Replace::No).unwrap());
     let text = std::fs::read(path(&before, "kube-etcd")).unwrap();
     // The operator moved to another namespace or root directory.
     let moved = AgentArgs { namespace: "elsewhere".into(), ..testing::args(root.path()) };
@@ -177,7 +179,7 @@ fn the_member_of_another_namespaces_cluster_is_left_alone() {
         AgentArgs { operator_root: root.path().join("other"), ..testing::args(root.path()) };
     for args in [moved, other_root] {
         for replace in [Replace::No, Replace::Idle, Replace::Yes] {
-            let problem = apply(&args, "kube-etcd", &seat, None, replace).unwrap_err();
+            let problem = write_manifest(&args, "kube-etcd", &seat, None, replace).unwrap_err();
             assert!(problem.message.contains("is left untouched"), "{problem:?}");
         }
         assert!(remove(&args, "kube-etcd").is_err());
@@ -191,12 +193,15 @@ fn an_existing_manifest_stays_when_its_image_is_no_longer_allowed() {
     let args = testing::args(root.path());
     std::fs::create_dir_all(&args.static_pod_path).unwrap();
     let mut seat = testing::member().spec.seat.unwrap();
-    assert!(apply(&args, "kube-etcd", &seat, None, Replace::No).unwrap());
+    assert!(write_manifest(&args, "kube-etcd", &seat, None, Replace::No).unwrap());
     let none = AgentArgs { allowed_image_prefixes: Vec::new(), ..testing::args(root.path()) };
     std::fs::remove_file(path(&args, "kube-etcd")).unwrap();
-    assert!(apply(&none, "kube-etcd", &seat, None, Replace::No).unwrap(), "the copy is restored");
+    assert!(
+        write_manifest(&none, "kube-etcd", &seat, None, Replace::No).unwrap(),
+        "the copy is restored"
+    );
     seat.pod.labels.insert("a".into(), "b".into());
-    let problem = apply(&none, "kube-etcd", &seat, None, Replace::Yes).unwrap_err();
+    let problem = write_manifest(&none, "kube-etcd", &seat, None, Replace::Yes).unwrap_err();
     assert!(problem.message.contains("--allowed-image"), "{problem:?}");
 }
 
@@ -210,7 +215,7 @@ fn the_inputs_are_parsed_from_the_manifest() {
     let args = testing::args(root.path());
     std::fs::create_dir_all(&args.static_pod_path).unwrap();
     seat.pod.template = 1;
-    assert!(apply(&args, "kube-etcd", &seat, None, Replace::No).unwrap());
+    assert!(write_manifest(&args, "kube-etcd", &seat, None, Replace::No).unwrap());
     let next = on_disk(&args, "kube-etcd").unwrap().unwrap();
     assert_eq!(next.pod, seat.pod);
     assert_ne!(next.digest, copy.digest, "a new template version changes the digest");

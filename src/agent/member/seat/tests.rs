@@ -3,7 +3,18 @@ use etcd_operator_node::contract::{Run, Upgrade, UpgradeStep};
 
 use super::*;
 use crate::problem::ProblemReason;
+use crate::stored::write_manifest;
 use crate::testing::{self, written_order};
+
+/// Applies the seat with a new agent.
+fn apply_seat(
+    args: &AgentArgs,
+    member: &EtcdMember,
+    seat: &Seat,
+    quorum: Option<&QuorumCheck>,
+) -> Result<(), Problem> {
+    apply(&testing::context(args.clone(), member.clone()), seat, Priority::NODE_CRITICAL, quorum)
+}
 
 #[test]
 fn a_running_pod_is_replaced_only_after_a_successful_quorum_check() {
@@ -12,9 +23,8 @@ fn a_running_pod_is_replaced_only_after_a_successful_quorum_check() {
     let member = testing::member();
     let paths = args.paths(&member.spec.cluster_name);
     std::fs::create_dir_all(&paths.dir).unwrap();
-    let hashes = BinaryHashes::new(args.keeper_binary.clone());
     let mut seat = member.spec.seat.clone().unwrap();
-    apply(&args, &hashes, &member, &seat, None).unwrap();
+    apply_seat(&args, &member, &seat, None).unwrap();
     let pod = || {
         std::fs::read_to_string(
             args.static_pods().join(format!("etcd-{}.yaml", member.spec.cluster_name)),
@@ -42,7 +52,7 @@ fn a_running_pod_is_replaced_only_after_a_successful_quorum_check() {
             result: answer.map_err(|why| RestartBlocked::NoQuorum(why.into())),
             at: clock::instant(),
         });
-        let _ = apply(&args, &hashes, &member, &seat, quorum.as_ref());
+        let _ = apply_seat(&args, &member, &seat, quorum.as_ref());
         assert_eq!(pod() != before, replaced, "{answer:?}");
     }
 }
@@ -56,7 +66,7 @@ fn a_released_seat_keeps_its_pod_until_etcd_has_stopped() {
     let paths = args.paths(&member.spec.cluster_name);
     std::fs::create_dir_all(&paths.dir).unwrap();
     let mut seat = member.spec.seat.clone().unwrap();
-    manifest::apply(&args, &member.spec.cluster_name, &seat, None, Replace::Idle).unwrap();
+    write_manifest(&args, &member.spec.cluster_name, &seat, None, Replace::Idle).unwrap();
     order::write(&paths, member.spec.lineage, &seat).unwrap();
     let pod = args.static_pods().join(format!("etcd-{}.yaml", member.spec.cluster_name));
 
@@ -74,7 +84,7 @@ fn a_released_seat_keeps_its_pod_until_etcd_has_stopped() {
         assert_eq!(written_order(&paths).run, Run::Stop);
     }
     // When the seat is assigned again, it gets the same pod.
-    assert!(manifest::apply(&args, &member.spec.cluster_name, &seat, None, Replace::Idle).unwrap());
+    assert!(write_manifest(&args, &member.spec.cluster_name, &seat, None, Replace::Idle).unwrap());
 }
 
 #[test]
@@ -84,11 +94,10 @@ fn a_foreign_manifest_and_the_datastores_order_are_not_overwritten() {
     let mut member = testing::member();
     let paths = args.paths(&member.spec.cluster_name);
     std::fs::create_dir_all(&paths.dir).unwrap();
-    let hashes = BinaryHashes::new(args.keeper_binary.clone());
     let manifest = args.static_pods().join(format!("etcd-{}.yaml", member.spec.cluster_name));
     std::fs::write(&manifest, "kind: Pod").unwrap();
     let seat = member.spec.seat.clone().unwrap();
-    let problem = apply(&args, &hashes, &member, &seat, None).unwrap_err();
+    let problem = apply_seat(&args, &member, &seat, None).unwrap_err();
     assert!(
         problem.reason == ProblemReason::NodeFiles && problem.message.contains("use another name"),
         "{problem:?}"
@@ -126,8 +135,7 @@ fn a_requested_keeper_binary_is_staged_and_never_replaces_the_running_one() {
         std::fs::write(&args.keeper_binary, text).unwrap();
         member.spec.seat = Some(seat.clone());
         crate::validate::validate(&member).unwrap();
-        super::apply(&args, &BinaryHashes::new(args.keeper_binary.clone()), &member, seat, None)
-            .unwrap();
+        apply_seat(&args, &member, seat, None).unwrap();
     };
     let read = |path: std::path::PathBuf| std::fs::read_to_string(path).ok();
     let hash = |text: &str| files::hex(&<sha2::Sha256 as sha2::Digest>::digest(text));
@@ -185,7 +193,7 @@ fn the_node_has_a_member_while_its_manifest_exists_and_it_is_not_removed() {
     };
     files::write_json(&paths.state(), &started, files::SECRET).unwrap();
     assert!(!has_member(&args, "kube-etcd"), "without a manifest it cannot start");
-    manifest::apply(&args, "kube-etcd", &testing::member().spec.seat.unwrap(), None, Replace::Idle)
+    write_manifest(&args, "kube-etcd", &testing::member().spec.seat.unwrap(), None, Replace::Idle)
         .unwrap();
     assert!(has_member(&args, "kube-etcd"));
     files::write_json(

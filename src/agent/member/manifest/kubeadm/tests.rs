@@ -1,16 +1,17 @@
+use etcd_operator_node::contract::State;
 use etcd_operator_node::kubeadm::Manifest;
 use serde_json::{Value, json};
 
 use super::*;
 use crate::testing;
 
-const STOCK: &str = include_str!("../../../../../tests/fixtures/kubeadm/etcd.yaml");
+const ORIGINAL: &str = include_str!("../../../../../tests/fixtures/kubeadm/etcd.yaml");
 const CLUSTER: &str = "kube-etcd";
 const SE_LINUX: (&str, &str) =
     ("    seccompProfile:", "    seLinuxOptions: {type: spc_t}\n    seccompProfile:");
 
 fn pod(edits: &[(&str, &str)]) -> KubeadmPod {
-    let text = edits.iter().fold(STOCK.to_owned(), |text, (from, to)| {
+    let text = edits.iter().fold(ORIGINAL.to_owned(), |text, (from, to)| {
         assert!(text.contains(from), "{from}");
         text.replace(from, to)
     });
@@ -19,7 +20,7 @@ fn pod(edits: &[(&str, &str)]) -> KubeadmPod {
 
 /// Returns the manifest that is written.
 fn install(args: &AgentArgs, pod: &KubeadmPod) -> super::super::Manifest {
-    apply_kubeadm(args, CLUSTER, &testing::member().spec.seat.unwrap(), pod, true).unwrap();
+    apply(args, CLUSTER, &testing::member().spec.seat.unwrap(), pod, true).unwrap();
     on_disk(args, CLUSTER).unwrap().unwrap()
 }
 
@@ -31,7 +32,7 @@ fn container(edits: &[(&str, &str)]) -> Value {
 
 #[test]
 fn etcds_requests_are_left_to_the_stand_in_and_its_limits_hold() {
-    let stock = "      requests:\n        cpu: 100m\n        memory: 100Mi\n";
+    let original = "      requests:\n        cpu: 100m\n        memory: 100Mi\n";
     let small = json!({"cpu": "100m", "memory": "100Mi"});
     for (given, expected) in [
         ("      requests: {cpu: 4, memory: 8Gi}\n", json!({"requests": small})),
@@ -44,7 +45,7 @@ fn etcds_requests_are_left_to_the_stand_in_and_its_limits_hold() {
             json!({"requests": {"cpu": "50m"}, "limits": {"cpu": "50m"}}),
         ),
     ] {
-        assert_eq!(container(&[(stock, given)])["resources"], expected);
+        assert_eq!(container(&[(original, given)])["resources"], expected);
     }
 }
 
@@ -82,7 +83,7 @@ fn a_new_security_context_outdates_the_pod_unless_an_earlier_release_ignored_it(
     let written = install(&args, &pod(&[]));
     let state = State { pod: Some(written.digest), ..State::default() };
     files::write_json(&args.paths(CLUSTER).state(), &state, files::SECRET).unwrap();
-    let is_current = |edits: &[_]| runs_kubeadm(&args, CLUSTER, &seat, &pod(edits)).unwrap();
+    let is_current = |edits: &[_]| is_running(&args, CLUSTER, &seat, &pod(edits)).unwrap();
     assert!(is_current(&[]) && !is_current(&[SE_LINUX]));
 
     write(&args, CLUSTER, &written.text.replace(KUBEADM_ANNOTATION, "unmarked")).unwrap();

@@ -15,11 +15,11 @@ use sha2::{Digest as _, Sha256};
 
 use crate::args::AgentArgs;
 use crate::host::files;
-use crate::host::inherited::{Inherited, typed};
+use crate::host::kubeadm::{Inherited, mount_certificates, parse_or_default};
 use crate::host::static_pods::{self, Access};
 
-/// The most that the member's pod requests, which is what kubeadm requests by default. The kubelet
-/// admits it beside kubeadm's pod or the stand-in, so those keep etcd's own requests.
+/// The highest requests of the member's pod, which are kubeadm's defaults. kubeadm's pod or the
+/// stand-in already reserves etcd's full requests, and the node may not have room for them twice.
 const MAX_REQUESTS: [(&str, &str); 3] =
     [("cpu", "100m"), ("memory", "100Mi"), ("ephemeral-storage", "0")];
 
@@ -34,12 +34,13 @@ pub(crate) struct KubeadmPod {
     mounts: Vec<VolumeMount>,
     #[serde(skip_serializing_if = "Extras::is_empty")]
     extras: Extras,
-    /// The arguments and the environment as the manifest has them.
+    /// The arguments and the environment before etcd's variables were converted to flags.
     #[serde(skip)]
-    written: (Vec<String>, Vec<EnvVar>),
+    verbatim: (Vec<String>, Vec<EnvVar>),
 }
 
-/// What kubeadm does not write by itself, and the first release with `adopt` did not take over.
+/// Settings that only a customized manifest has. The first release with `adopt` ignored them, so
+/// they are left out of the digest while they are empty.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 struct Extras {
     inherited: Inherited,
@@ -55,7 +56,9 @@ impl Extras {
         let is_elsewhere = |dir: &&Path| manifest.on_node(dir).as_deref() != Some(dir);
         Self {
             inherited: Inherited::of(manifest),
-            capabilities: typed(manifest.of_container("securityContext/capabilities/add")),
+            capabilities: parse_or_default(
+                manifest.of_container("securityContext/capabilities/add"),
+            ),
             pki_dirs: dirs.filter(is_elsewhere).map(Path::to_owned).collect(),
         }
     }
@@ -72,8 +75,10 @@ impl KubeadmPod {
             let text = |amount: &Value| amount.as_str().map_or(amount.to_string(), str::to_owned);
             amounts.flatten().map(|(name, amount)| (name.clone(), text(amount))).collect()
         };
-        let (mut volumes, mut mounts): (Vec<Volume>, Vec<VolumeMount>) =
-            (typed(manifest.field("/spec/volumes")), typed(manifest.of_container("volumeMounts")));
+        let (mut volumes, mut mounts): (Vec<Volume>, Vec<VolumeMount>) = (
+            parse_or_default(manifest.field("/spec/volumes")),
+            parse_or_default(manifest.of_container("volumeMounts")),
+        );
         // The member's pod has the data directory already, at its path on the node, and does not
         // create it if it is missing.
         let data = manifest.data_dir();
@@ -83,8 +88,8 @@ impl KubeadmPod {
         });
         volumes.retain(|volume| mounts.iter().any(|mount| mount.name == volume.name));
         let words: [Vec<String>; 2] =
-            ["command", "args"].map(|it| typed(manifest.of_container(it)));
-        let written = Arguments::new(words.iter().flatten().skip(1).map(String::as_str));
+            ["command", "args"].map(|it| parse_or_default(manifest.of_container(it)));
+        let verbatim = Arguments::new(words.iter().flatten().skip(1).map(String::as_str));
         Self {
             pod: Pod {
                 image: manifest.image().to_owned(),
@@ -93,17 +98,23 @@ impl KubeadmPod {
                 ..Pod::default()
             },
             arguments: manifest.arguments().without_initial_cluster(),
-            environment: manifest.environment().map(|variable| typed(Some(variable))).collect(),
+            environment: manifest
+                .environment()
+                .map(|variable| parse_or_default(Some(variable)))
+                .collect(),
             volumes,
             mounts,
             extras: Extras::of(manifest),
-            written: (written.without_initial_cluster(), typed(manifest.of_container("env"))),
+            verbatim: (
+                verbatim.without_initial_cluster(),
+                parse_or_default(manifest.of_container("env")),
+            ),
         }
     }
 
     /// What the first release with `adopt` took from the same manifest.
     pub(super) fn as_first_released(&self) -> Self {
-        let (arguments, environment) = self.written.clone();
+        let (arguments, environment) = self.verbatim.clone();
         Self { arguments, environment, extras: Extras::default(), ..self.clone() }
     }
 
@@ -134,7 +145,7 @@ impl KubeadmPod {
             added.extend(self.extras.capabilities.clone());
         }
         self.extras.inherited.apply(spec);
-        static_pods::mount_certificates(spec, &self.extras.pki_dirs);
+        mount_certificates(spec, &self.extras.pki_dirs);
         static_pods::mount(spec, "manifests", &args.static_pod_path, Access::Read);
         static_pods::mount(spec, "run", RUN_DIR.as_ref(), Access::Create);
     }

@@ -1,0 +1,91 @@
+//! Puts a member's files in place from its spec: keys, certificates, data directory, seat and relay.
+
+use std::path::Path;
+
+use etcd_operator_api::member::{EtcdMemberStatus, Role};
+use etcd_operator_relay::status::Status;
+
+use crate::context::MemberContext;
+use crate::host::static_pods::Priority;
+use crate::member::certificates::{self, CaChange};
+use crate::member::disk;
+use crate::member::keys::{self, KeySet};
+use crate::member::seat::{self, QuorumCheck};
+use crate::problem::Problem;
+use crate::relay;
+
+/// A way to put a member's files in place. It blocks on the disk.
+pub(crate) type Provision = fn(&MemberContext, &Inputs, &mut Report);
+
+/// What is known before the node's files are touched.
+pub(crate) struct Inputs {
+    /// The priority of the member's pod.
+    pub(crate) priority: Priority,
+    /// The check for a pending rollout or release.
+    pub(crate) quorum: Option<QuorumCheck>,
+    /// The status of the node's relay, if it responds.
+    pub(crate) relay: Option<Status>,
+}
+
+/// What the steps of a reconcile have found so far.
+#[derive(Default)]
+pub(crate) struct Report {
+    pub(crate) status: EtcdMemberStatus,
+    pub(crate) problems: Vec<Problem>,
+}
+
+impl Report {
+    /// Returns the value of a step, or records its problem.
+    pub(crate) fn record<T>(&mut self, result: Result<T, Problem>) -> Option<T> {
+        result.map_err(|problem| self.problems.push(problem)).ok()
+    }
+
+    /// Records a second manifest of a pod. It is not among the problems, because those block the
+    /// healing of this member.
+    pub(crate) fn record_duplicate(&mut self, check: Result<(), Problem>) {
+        let Err(problem) = check else { return };
+        let message = &mut self.status.duplicate_manifest;
+        let separator = if message.is_empty() { "" } else { "; " };
+        *message += &format!("{separator}{problem}");
+    }
+}
+
+/// Provisions a member whose pod and certificates come from the controller. No pod is written
+/// before the certificates are on disk.
+pub(crate) fn from_spec(context: &MemberContext, inputs: &Inputs, report: &mut Report) {
+    let (args, spec) = (context.args(), &context.member.spec);
+    let has_certificates = sync_pki(context, &context.paths().pki(), KeySet::Member, report);
+    if spec.role == Role::Candidate {
+        if let Some(seat) = &spec.seat {
+            report.record(seat::release(args, &context.member, seat));
+        }
+    } else {
+        let located = disk::choose_data_dir(args, &context.paths());
+        report.status.file_system =
+            report.record(located.and_then(|()| disk::prepare(&context.paths())));
+        let is_ready = has_certificates && report.status.file_system.is_some();
+        if let Some(seat) = spec.seat.as_ref().filter(|_| is_ready) {
+            report.record(seat::apply(context, seat, inputs.priority, inputs.quorum.as_ref()));
+        }
+    }
+    let relay = spec.relay.as_ref().filter(|_| has_certificates);
+    report.status.relay = relay::reconcile(context, relay, None, inputs.relay.clone());
+}
+
+/// Generates the keys, and installs the spec's certificates. Returns whether those are on disk.
+pub(crate) fn sync_pki(
+    context: &MemberContext,
+    pki: &Path,
+    keys: KeySet,
+    report: &mut Report,
+) -> bool {
+    let spec = &context.member.spec;
+    report.status.csr = report.record(keys::requests(pki, &spec.node_name, keys));
+    let installed = spec.certificates.as_ref().and_then(|certificates| {
+        let may_run = keys == KeySet::Member && seat::has_member(context.args(), context.cluster());
+        let ca_change = if may_run { CaChange::Refused } else { CaChange::Allowed };
+        report.record(certificates::install(pki, certificates, ca_change))
+    });
+    report.status.certificates_expire_at = certificates::first_expiry(pki);
+    installed.is_some()
+}

@@ -1,0 +1,51 @@
+//! Why a task failed.
+
+use std::path::PathBuf;
+
+use etcd_operator_backup::{self as backup, SpaceError, UnpackError};
+use etcd_operator_etcd::wal::WalError;
+use etcd_operator_node::disk::ArchiveError;
+use etcd_operator_node::recover::BackupVersionError;
+
+use super::backup_owner::WrongBackup;
+use crate::problem::Problem;
+
+/// The message of each variant is reported in the status.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum TaskError {
+    #[error("{}", .0.message)]
+    Node(#[from] Problem),
+    #[error("no client certificate yet ({0}); waiting for spec.certificates")]
+    NoCertificate(#[source] std::io::Error),
+    #[error("the snapshot of {endpoint} failed: {source}")]
+    Snapshot { endpoint: String, source: UnpackError },
+    #[error(
+        "{} is not under {}; copy the backup there, with its manifest",
+        path.display(),
+        backups.display()
+    )]
+    OutsideBackups { path: PathBuf, backups: PathBuf },
+    #[error("{} is not a backup: there is no manifest next to it", .0.display())]
+    NoManifest(PathBuf),
+    #[error(
+        "the backup's database has {bytes} bytes, and etcd would reject all writes at {quota}; \
+         raise spec.etcd.quotaBackendBytes of the EtcdCluster first"
+    )]
+    OverQuota { bytes: u64, quota: u64 },
+    #[error("reading the write-ahead log: {0}")]
+    Wal(#[from] WalError),
+    #[error(transparent)]
+    Backup(#[from] backup::Error),
+    #[error(transparent)]
+    NoSpace(#[from] SpaceError),
+    #[error(transparent)]
+    Unpack(#[from] UnpackError),
+    #[error(transparent)]
+    Archive(#[from] ArchiveError),
+    #[error(transparent)]
+    Version(#[from] BackupVersionError),
+    #[error(transparent)]
+    WrongBackup(#[from] WrongBackup),
+    #[error(transparent)]
+    Interrupted(#[from] tokio::task::JoinError),
+}
