@@ -1,4 +1,4 @@
-//! Puts a member's files in place from its spec: keys, certificates, data directory, seat and relay.
+//! Puts a member's files in place from its spec: certificates, data directory, seat and relay.
 
 use std::path::Path;
 

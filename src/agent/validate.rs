@@ -4,16 +4,16 @@
 //! EtcdMembers, and each field ends up in a path, an argument or a manifest that root acts on.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 
 use etcd_operator_api::extra_args;
 use etcd_operator_api::member::{
     BackupRequest, BootSpec, Certificates, ENTRIES, EtcdMember, EtcdMemberSpec, OrderSpec,
-    PreflightSpec, RemoteBackup, Role, RollOut, RunSpec, Seat, Settings,
+    PreflightSpec, RemoteBackup, Role, RunSpec, Seat, Settings,
 };
 use etcd_operator_api::relay::RelaySpec;
 use etcd_operator_api::validate::{
-    InvalidField, NAME, check_image, count, is_name, shown, validate_pod,
+    InvalidField, NAME, check_image, count, is_name, require, shown, validate_pod,
 };
 use etcd_operator_types::Ports;
 use etcd_operator_types::url::strict_address;
@@ -26,6 +26,9 @@ const MAX_ID_LENGTH: usize = 63;
 const MAX_MEMBERS: u16 = 64;
 /// The maximum size of one PEM field.
 const MAX_PEM_BYTES: usize = 64 * 1024;
+const NOT_NEGATIVE: &str = "must not be negative";
+
+type Checked = Result<(), InvalidField>;
 
 /// Validates the spec, and stops at the first violation.
 ///
@@ -36,28 +39,19 @@ pub fn validate(member: &EtcdMember) -> Result<(), Problem> {
     name("spec.clusterName", &spec.cluster_name)?;
     name("spec.nodeName", &spec.node_name)?;
     name("metadata.namespace", member.metadata.namespace.as_deref().unwrap_or_default())?;
-    if spec.generation < 0 || spec.lineage < 0 {
-        return Err(invalid("spec.generation, spec.lineage", "must not be negative"));
-    }
+    require(spec.generation.min(spec.lineage) >= 0, "spec.generation, spec.lineage", NOT_NEGATIVE)?;
     if !spec.nonce.is_empty() {
         id("spec.nonce", &spec.nonce)?;
     }
-    if let Some(certificates) = &spec.certificates {
-        check_certificates(certificates)?;
-    }
+    spec.certificates.iter().try_for_each(check_certificates)?;
     check_role(spec)?;
-    if let Some(relay) = &spec.relay {
-        check_relay(relay)?;
-    }
-    if spec.kubeadm.as_ref().is_some_and(|kubeadm| kubeadm.client_requests.len() > ENTRIES) {
-        let rule = format!("has more than {ENTRIES} entries");
-        return Err(invalid("spec.kubeadm.clientRequests", &rule));
+    spec.relay.iter().try_for_each(check_relay)?;
+    if let Some(kubeadm) = &spec.kubeadm {
+        count("spec.kubeadm.clientRequests", kubeadm.client_requests.len())?;
     }
     addresses("spec.countClients", &spec.count_clients)?;
     addresses("spec.countOwn", &spec.count_operator_connections)?;
-    if let Some(preflight) = &spec.preflight {
-        check_preflight(preflight)?;
-    }
+    spec.preflight.iter().try_for_each(check_preflight)?;
     if let Some(restore) = &spec.restore {
         // The ID names a file, and is the cluster token of the restored cluster.
         lower_id("spec.restore.id", &restore.id)?;
@@ -70,186 +64,122 @@ pub fn validate(member: &EtcdMember) -> Result<(), Problem> {
         lower_id("spec.drill.id", &drill.id)?;
         check_remote("spec.drill.remote", drill.remote.as_ref())?;
     }
-    check_backups(&spec.backups)
+    Ok(check_backups(&spec.backups)?)
 }
 
 /// Checks that the spec has the sections of its role and no others.
-fn check_role(spec: &EtcdMemberSpec) -> Result<(), Problem> {
+fn check_role(spec: &EtcdMemberSpec) -> Checked {
+    let invalid = |field, why| Err(InvalidField::new(field, why));
     match (spec.role, &spec.seat, &spec.boot) {
-        (Role::Member, Some(seat), None) => check_seat(seat, spec)?,
-        (Role::Member, None, _) => {
-            return Err(invalid("spec.seat", "is required with role Member"));
+        (Role::Member, Some(seat), None) => check_seat(seat, spec),
+        (Role::Member, None, _) => invalid("spec.seat", "is required with role Member"),
+        (Role::Boot, None, Some(boot)) => check_boot(boot),
+        (Role::Boot, _, None) => invalid("spec.boot", "is required with role Boot"),
+        (Role::Candidate, None, None) => Ok(()),
+        (Role::Candidate, Some(seat), None) => {
+            let why = "must be Stop with role Candidate, because the node no longer has a member";
+            require(seat.order.run == RunSpec::Stop, "spec.seat.order.run", why)?;
+            check_seat(seat, spec)
         }
-        (Role::Boot, None, Some(boot)) => check_boot(boot)?,
-        (Role::Boot, _, None) => return Err(invalid("spec.boot", "is required with role Boot")),
-        (Role::Candidate, None, None) => {}
-        (Role::Candidate, Some(seat), None) if seat.order.run == RunSpec::Stop => {
-            check_seat(seat, spec)?;
-        }
-        (Role::Candidate, Some(_), None) => {
-            return Err(invalid(
-                "spec.seat.order.run",
-                "must be Stop with role Candidate, because the node no longer has a member",
-            ));
-        }
-        (_, Some(_), _) => {
-            return Err(invalid("spec.seat", "is allowed only with roles Member and Candidate"));
-        }
-        (_, _, Some(_)) => return Err(invalid("spec.boot", "is allowed only with role Boot")),
+        (_, Some(_), _) => invalid("spec.seat", "is allowed only with roles Member and Candidate"),
+        (_, _, Some(_)) => invalid("spec.boot", "is allowed only with role Boot"),
     }
-    Ok(())
 }
 
-fn check_relay(relay: &RelaySpec) -> Result<(), Problem> {
+fn check_relay(relay: &RelaySpec) -> Checked {
     let is_hex = |text: &str, digits: usize| {
         text.len() == digits && text.bytes().all(|byte| byte.is_ascii_hexdigit())
     };
     relay.image.iter().try_for_each(|image| check_image("spec.relay.image", image))?;
-    if !(1..u16::MAX).contains(&relay.port) {
-        return Err(invalid("spec.relay.port", "must be from 1 to 65534"));
-    }
-    if !is_hex(&relay.cluster_id, 16) {
-        return Err(invalid("spec.relay.clusterID", "must be 16 hexadecimal digits"));
-    }
+    require((1..u16::MAX).contains(&relay.port), "spec.relay.port", "must be from 1 to 65534")?;
+    let is_id = is_hex(&relay.cluster_id, 16);
+    require(is_id, "spec.relay.clusterID", "must be 16 hexadecimal digits")?;
     // It names a file.
-    if relay.binary.as_ref().is_some_and(|binary| !is_hex(binary, 64)) {
-        return Err(invalid("spec.relay.binary", "must be 64 hexadecimal digits"));
-    }
-    let is_url = |url: &String| strict_address(url).is_some();
-    if relay.endpoints.len() > ENTRIES || !relay.endpoints.iter().all(is_url) {
-        return Err(invalid(
-            "spec.relay.endpoints",
-            &format!("must be at most {ENTRIES} URLs of the form https://<IP>:<port>"),
-        ));
-    }
-    Ok(())
+    let is_hash = relay.binary.as_ref().is_none_or(|binary| is_hex(binary, 64));
+    require(is_hash, "spec.relay.binary", "must be 64 hexadecimal digits")?;
+    let are_urls = relay.endpoints.iter().all(|url| strict_address(url).is_some());
+    let why = format!("must be at most {ENTRIES} URLs of the form https://<IP>:<port>");
+    require(relay.endpoints.len() <= ENTRIES && are_urls, "spec.relay.endpoints", why)
 }
 
-fn check_remote(field: &str, remote: Option<&RemoteBackup>) -> Result<(), Problem> {
-    match remote.filter(|remote| !remote.url.starts_with("https://") || remote.db_bytes < 0) {
-        Some(_) => Err(invalid(field, "must have an https:// URL and a size that is not negative")),
-        None => Ok(()),
-    }
+fn check_remote(field: &str, remote: Option<&RemoteBackup>) -> Checked {
+    let is_valid = remote.is_none_or(|it| it.url.starts_with("https://") && it.db_bytes >= 0);
+    require(is_valid, field, "must have an https:// URL and a size that is not negative")
 }
 
-/// Checks an ID that becomes part of a file name.
-fn lower_id(field: &str, value: &str) -> Result<(), Problem> {
-    id(field, value)?;
-    if value.bytes().any(|byte| byte.is_ascii_uppercase() || byte == b'_') {
-        return Err(invalid(field, "must be lower-case letters, digits or '-'"));
-    }
-    Ok(())
-}
-
-fn check_backups(orders: &[BackupRequest]) -> Result<(), Problem> {
-    if orders.len() > ENTRIES {
-        return Err(invalid("spec.backups", &format!("has more than {ENTRIES} entries")));
-    }
-    for (index, order) in orders.iter().enumerate() {
+fn check_backups(requests: &[BackupRequest]) -> Checked {
+    count("spec.backups", requests.len())?;
+    let mut names = BTreeSet::new();
+    for (index, request) in requests.iter().enumerate() {
+        let field = |name| format!("spec.backups[{index}].{name}");
         // It names a directory.
-        name(&format!("spec.backups[{index}].name"), &order.name)?;
-        lower_id(&format!("spec.backups[{index}].id"), &order.id)?;
-        if order.max_age_seconds < 0 || order.timeout_seconds < 1 {
-            let fields = format!("spec.backups[{index}].maxAgeSeconds, timeoutSeconds");
-            return Err(invalid(
-                &fields,
-                "maxAgeSeconds must not be negative, and timeoutSeconds must be at least 1",
-            ));
-        }
-        if orders.iter().take(index).any(|other| other.name == order.name) {
-            return Err(invalid(&format!("spec.backups[{index}].name"), "is a duplicate"));
-        }
+        name(&field("name"), &request.name)?;
+        lower_id(&field("id"), &request.id)?;
+        require(
+            request.max_age_seconds >= 0 && request.timeout_seconds >= 1,
+            &field("maxAgeSeconds, timeoutSeconds"),
+            "maxAgeSeconds must not be negative, and timeoutSeconds must be at least 1",
+        )?;
+        require(names.insert(&request.name), &field("name"), "is a duplicate")?;
     }
     Ok(())
 }
 
-fn check_seat(seat: &Seat, spec: &EtcdMemberSpec) -> Result<(), Problem> {
+fn check_seat(seat: &Seat, spec: &EtcdMemberSpec) -> Checked {
     validate_pod(&seat.pod)?;
-    if let Some(image) = &seat.check_image {
-        check_image("spec.seat.prove", image)?;
+    seat.check_image.iter().try_for_each(|image| check_image("spec.seat.prove", image))?;
+    optional_id("spec.seat.rollOut.id", seat.roll_out.as_ref().map(|request| &request.id))?;
+    optional_id("spec.seat.snapshot", seat.snapshot.as_ref())?;
+    if let Some(hash) = &seat.keeper {
+        let why = format!("{} must be a SHA-256 of 64 lower-case hex digits", shown(hash));
+        require(hash.len() == 64 && is_hex(hash), "spec.seat.keeper", why)?;
     }
-    if let Some(RollOut { id: roll_out, .. }) = &seat.roll_out {
-        id("spec.seat.rollOut.id", roll_out)?;
-    }
-    if let Some(snapshot) = &seat.snapshot {
-        id("spec.seat.snapshot", snapshot)?;
-    }
-    if let Some(hash) = &seat.keeper
-        && !(hash.len() == 64 && is_hex(hash))
-    {
-        return Err(invalid(
-            "spec.seat.keeper",
-            &format!("{} must be a SHA-256 of 64 lower-case hex digits", shown(hash)),
-        ));
-    }
-    check_order(&seat.order, spec)?;
+    let order = &seat.order;
+    check_order(order, spec)?;
+    let [peer, client] = [&order.peer_url, &order.client_url].map(|url| port_of(url));
     let mut ports = BTreeSet::new();
-    let listeners = [&seat.order.peer_url, &seat.order.client_url]
-        .map(|url| endpoint("", url).map_or(0, |address| address.port()));
-    for port in [
-        seat.probe_port,
-        seat.order.metrics_port,
-        seat.order.client_http_port,
-        listeners[0],
-        listeners[1],
-    ] {
-        if port == 0 || !ports.insert(port) {
-            return Err(invalid(
-                "spec.seat.probePort, order.metricsPort, order.clientHttpPort, order.peerURL, \
-                 order.clientURL",
-                &format!("ports must be 1-65535 and all different; {port} is not"),
-            ));
-        }
+    for port in [seat.probe_port, order.metrics_port, order.client_http_port, peer, client] {
+        require(
+            port != 0 && ports.insert(port),
+            "spec.seat.probePort, order.metricsPort, order.clientHttpPort, order.peerURL, \
+             order.clientURL",
+            format!("ports must be 1-65535 and all different; {port} is not"),
+        )?;
     }
     Ok(())
 }
 
-fn check_order(order: &OrderSpec, spec: &EtcdMemberSpec) -> Result<(), Problem> {
-    if order.sequence < 0 {
-        return Err(invalid("spec.seat.order.sequence", "must not be negative"));
-    }
-    if order.max_learners > MAX_MEMBERS {
-        return Err(invalid("spec.seat.order.maxLearners", &format!("must be 0 to {MAX_MEMBERS}")));
-    }
-    if let Some(settings) = &order.settings {
-        check_settings(settings)?;
-    }
+fn check_order(order: &OrderSpec, spec: &EtcdMemberSpec) -> Checked {
+    let field = |name| format!("spec.seat.order.{name}");
+    require(order.sequence >= 0, &field("sequence"), NOT_NEGATIVE)?;
+    let why = format!("must be 0 to {MAX_MEMBERS}");
+    require(order.max_learners <= MAX_MEMBERS, &field("maxLearners"), why)?;
+    order.settings.iter().try_for_each(check_settings)?;
     // The name is that of a directory next to the archive and to other members' data, so only this
     // exact value is safe.
-    if order.member_name != spec.member_name() {
-        return Err(invalid(
-            "spec.seat.order.memberName",
-            "must be <spec.nodeName>-<spec.generation>, or <spec.nodeName> with spec.kubeadm",
-        ));
+    let why = "must be <spec.nodeName>-<spec.generation>, or <spec.nodeName> with spec.kubeadm";
+    require(order.member_name == spec.member_name(), &field("memberName"), why)?;
+    if order.retire {
+        let is_stopped = order.run == RunSpec::Stop && order.archive.is_some();
+        require(is_stopped, &field("retire"), "requires run: Stop and archive")?;
+        // This protects the datastore even from a mistake of the controller.
+        let why = "must not be set for the cluster's own datastore (client port 2379)";
+        require(port_of(&order.client_url) != Ports::SELF_HOSTED.client, &field("retire"), why)?;
     }
-    check_finalize(order)?;
-    endpoint("spec.seat.order.peerURL", &order.peer_url)?;
-    endpoint("spec.seat.order.clientURL", &order.client_url)?;
-    endpoints("spec.seat.order.ask", &order.peers)?;
-    if let Some(cluster) = &order.cluster_id {
-        hex_id("spec.seat.order.clusterID", cluster)?;
-    }
-    if let Some(member) = &order.member_id {
-        hex_id("spec.seat.order.memberID", member)?;
-    }
-    let [restart, adopt, release] = [&order.restart, &order.adopt, &order.release]
-        .map(|request| request.as_ref().map(|request| request.id.clone()));
-    for (field, value) in [
-        ("bootstrap", &order.bootstrap),
-        ("drain", &order.drain),
-        ("archive", &order.archive),
-        ("restart", &restart),
-        ("adopt", &adopt),
-        ("release", &release),
-    ] {
-        if let Some(value) = value {
-            id(&format!("spec.seat.order.{field}"), value)?;
-        }
-    }
-    Ok(())
+    endpoint(&field("peerURL"), &order.peer_url)?;
+    endpoint(&field("clientURL"), &order.client_url)?;
+    endpoints(&field("ask"), &order.peers)?;
+    order.cluster_id.iter().try_for_each(|id| hex_id(&field("clusterID"), id))?;
+    order.member_id.iter().try_for_each(|id| hex_id(&field("memberID"), id))?;
+    optional_id(&field("bootstrap"), order.bootstrap.as_ref())?;
+    optional_id(&field("drain"), order.drain.as_ref())?;
+    optional_id(&field("archive"), order.archive.as_ref())?;
+    optional_id(&field("restart"), order.restart.as_ref().map(|request| &request.id))?;
+    optional_id(&field("adopt"), order.adopt.as_ref().map(|request| &request.id))?;
+    optional_id(&field("release"), order.release.as_ref().map(|request| &request.id))
 }
 
-fn check_settings(settings: &Settings) -> Result<(), Problem> {
+fn check_settings(settings: &Settings) -> Checked {
     let Settings {
         quota_backend_bytes,
         heartbeat_ms,
@@ -262,89 +192,49 @@ fn check_settings(settings: &Settings) -> Result<(), Problem> {
         client_http: _,
     } = settings;
     let counts = [heartbeat_ms, election_ms, max_request_bytes, max_txn_ops, snapshot_count];
-    if *quota_backend_bytes < 0 || counts.into_iter().any(|value| *value < 0) {
-        return Err(invalid("spec.seat.order.settings", "must not be negative"));
-    }
-    if !extra_args::are_ours(extra_args) {
-        return Err(invalid(
-            "spec.seat.order.settings.extraArgs",
-            "must contain only what spec.etcd.extraArgs of an EtcdCluster allows",
-        ));
-    }
-    Ok(())
+    let is_negative = *quota_backend_bytes < 0 || counts.into_iter().any(|value| *value < 0);
+    require(!is_negative, "spec.seat.order.settings", NOT_NEGATIVE)?;
+    let why = "must contain only what spec.etcd.extraArgs of an EtcdCluster allows";
+    require(extra_args::are_ours(extra_args), "spec.seat.order.settings.extraArgs", why)
 }
 
-fn check_finalize(order: &OrderSpec) -> Result<(), Problem> {
-    if order.retire && (order.run != RunSpec::Stop || order.archive.is_none()) {
-        return Err(invalid("spec.seat.order.retire", "requires run: Stop and archive"));
-    }
-    // This protects the datastore even from a mistake of the controller.
-    if order.retire
-        && endpoint("", &order.client_url)
-            .is_ok_and(|address| address.port() == Ports::SELF_HOSTED.client)
-    {
-        return Err(invalid(
-            "spec.seat.order.retire",
-            "must not be set for the cluster's own datastore (client port 2379)",
-        ));
-    }
-    Ok(())
-}
-
-fn check_boot(boot: &BootSpec) -> Result<(), Problem> {
+fn check_boot(boot: &BootSpec) -> Checked {
     endpoint("spec.boot.clientEndpoint", &boot.client_endpoint)?;
-    for (field, value) in [("snapshot", &boot.snapshot), ("tombstone", &boot.tombstone)] {
-        if let Some(value) = value {
-            id(&format!("spec.boot.{field}"), value)?;
-        }
-    }
-    if let Some(drain) = &boot.drain {
-        id("spec.boot.drain.id", &drain.id)?;
-        hex_id("spec.boot.drain.memberID", &drain.member_id)?;
-        hex_id("spec.boot.drain.clusterID", &drain.cluster_id)?;
-        endpoints("spec.boot.drain.ask", &drain.peers)?;
-        if drain.peers.is_empty() {
-            return Err(invalid(
-                "spec.boot.drain.ask",
-                "must name a member other than boot etcd, to confirm the removal",
-            ));
-        }
-        if drain.peers.contains(&boot.client_endpoint) {
-            return Err(invalid("spec.boot.drain.ask", "must not name boot etcd itself"));
-        }
-    }
-    Ok(())
+    optional_id("spec.boot.snapshot", boot.snapshot.as_ref())?;
+    optional_id("spec.boot.tombstone", boot.tombstone.as_ref())?;
+    let Some(drain) = &boot.drain else { return Ok(()) };
+    id("spec.boot.drain.id", &drain.id)?;
+    hex_id("spec.boot.drain.memberID", &drain.member_id)?;
+    hex_id("spec.boot.drain.clusterID", &drain.cluster_id)?;
+    let field = "spec.boot.drain.ask";
+    endpoints(field, &drain.peers)?;
+    let why = "must name a member other than boot etcd, to confirm the removal";
+    require(!drain.peers.is_empty(), field, why)?;
+    require(!drain.peers.contains(&boot.client_endpoint), field, "must not name boot etcd itself")
 }
 
-fn check_preflight(preflight: &PreflightSpec) -> Result<(), Problem> {
+fn check_preflight(preflight: &PreflightSpec) -> Checked {
     id("spec.preflight.id", &preflight.id)?;
-    if let Some(image) = &preflight.image {
-        check_image("spec.preflight.image", image)?;
-    }
+    preflight.image.iter().try_for_each(|image| check_image("spec.preflight.image", image))?;
     addresses("spec.preflight.ports", &preflight.ports)?;
     endpoints("spec.preflight.seats", &preflight.seats)?;
     addresses("spec.preflight.reach", &preflight.reach)
 }
 
-fn check_certificates(certificates: &Certificates) -> Result<(), Problem> {
+fn check_certificates(certificates: &Certificates) -> Checked {
     let all = [
         ("ca", Some(&certificates.ca)),
         ("peer", certificates.peer.as_ref()),
         ("server", certificates.server.as_ref()),
         ("client", Some(&certificates.client)),
     ];
-    for (field, pem) in all {
+    for (name, pem) in all {
         let Some(pem) = pem else { continue };
-        let is_allowed = pem.bytes().all(|byte| byte == b'\n' || (b' '..=b'~').contains(&byte));
-        if pem.len() > MAX_PEM_BYTES
-            || !is_allowed
-            || !pem.trim_start().starts_with("-----BEGIN CERTIFICATE-----")
-        {
-            return Err(invalid(
-                &format!("spec.certificates.{field}"),
-                "must be a PEM certificate of at most 64 KiB",
-            ));
-        }
+        let is_pem = pem.len() <= MAX_PEM_BYTES
+            && pem.bytes().all(|byte| byte == b'\n' || (b' '..=b'~').contains(&byte))
+            && pem.trim_start().starts_with("-----BEGIN CERTIFICATE-----");
+        let field = format!("spec.certificates.{name}");
+        require(is_pem, &field, "must be a PEM certificate of at most 64 KiB")?;
     }
     Ok(())
 }
@@ -356,88 +246,77 @@ pub(crate) fn allow_image(field: &str, image: &str, allowed: &[String]) -> Resul
         Some(rest) => prefix.ends_with(['/', ':', '@']) || rest.starts_with([':', '@']),
         None => false,
     });
-    if permitted {
-        return Ok(());
-    }
-    Err(invalid(
-        field,
-        &format!(
-            "{} is not in a repository that this agent allows ({}); see the agent's flag \
-             --allowed-image",
-            shown(image),
-            allowed.join(", ")
-        ),
-    ))
+    let why = format!(
+        "{} is not in a repository that this agent allows ({}); see the agent's flag \
+         --allowed-image",
+        shown(image),
+        allowed.join(", ")
+    );
+    Ok(require(permitted, field, why)?)
 }
 
-fn addresses(field: &str, list: &[String]) -> Result<(), Problem> {
+fn addresses(field: &str, list: &[String]) -> Checked {
     count(field, list.len())?;
-    for entry in list {
-        let address: Result<SocketAddr, _> = entry.parse();
-        if !address.is_ok_and(|address| address.port() != 0) {
-            return Err(invalid(field, &format!("{} is not <IP>:<port>", shown(entry))));
-        }
-    }
-    Ok(())
+    list.iter().try_for_each(|entry| {
+        let is_address = entry.parse().is_ok_and(|address: SocketAddr| address.port() != 0);
+        require(is_address, field, format!("{} is not <IP>:<port>", shown(entry)))
+    })
 }
 
-fn endpoints(field: &str, list: &[String]) -> Result<(), Problem> {
+fn endpoints(field: &str, list: &[String]) -> Checked {
     count(field, list.len())?;
     list.iter().try_for_each(|url| endpoint(field, url).map(drop))
 }
 
 /// Accepts only `https://<IP>:<port>`: no host name (which needs DNS), no path and no user.
-pub(crate) fn endpoint(field: &str, url: &str) -> Result<SocketAddr, Problem> {
-    match strict_address(url) {
-        Some(address) if address.port() != 0 && !is_unroutable(address.ip()) => Ok(address),
-        _ => Err(invalid(field, &format!("{} is not https://<IP>:<port>", shown(url)))),
-    }
+pub(crate) fn endpoint(field: &str, url: &str) -> Result<SocketAddr, InvalidField> {
+    let is_routable = |address: &SocketAddr| {
+        address.port() != 0 && !address.ip().is_unspecified() && !address.ip().is_multicast()
+    };
+    let invalid =
+        || InvalidField::new(field, &format!("{} is not https://<IP>:<port>", shown(url)));
+    strict_address(url).filter(is_routable).ok_or_else(invalid)
 }
 
-fn is_unroutable(ip: IpAddr) -> bool {
-    ip.is_unspecified() || ip.is_multicast()
+/// The port of an [`endpoint`], or 0 if the URL is invalid.
+fn port_of(url: &str) -> u16 {
+    endpoint("", url).map_or(0, |address| address.port())
 }
 
-fn name(field: &str, value: &str) -> Result<(), Problem> {
-    if value.len() <= NAME && is_name(value) {
-        return Ok(());
-    }
-    Err(invalid(
-        field,
-        &format!(
-            "{} must be lower-case letters, digits, '-' and '.', begin and end with a letter or \
-             digit, and have at most {NAME} characters",
-            shown(value)
-        ),
-    ))
+fn name(field: &str, value: &str) -> Checked {
+    let why = format!(
+        "{} must be lower-case letters, digits, '-' and '.', begin and end with a letter or \
+         digit, and have at most {NAME} characters",
+        shown(value)
+    );
+    require(value.len() <= NAME && is_name(value), field, why)
 }
 
 /// IDs become parts of file names.
-fn id(field: &str, value: &str) -> Result<(), Problem> {
-    let is_allowed =
-        value.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
-    if !value.is_empty() && value.len() <= MAX_ID_LENGTH && is_allowed {
-        return Ok(());
-    }
-    Err(invalid(
-        field,
-        &format!("{} must be 1-{MAX_ID_LENGTH} letters, digits, '-' or '_'", shown(value)),
-    ))
+fn id(field: &str, value: &str) -> Checked {
+    let is_plain = value.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
+    let why = format!("{} must be 1-{MAX_ID_LENGTH} letters, digits, '-' or '_'", shown(value));
+    require((1..=MAX_ID_LENGTH).contains(&value.len()) && is_plain, field, why)
 }
 
-fn hex_id(field: &str, value: &str) -> Result<(), Problem> {
-    if !value.is_empty() && value.len() <= 16 && is_hex(value) {
-        return Ok(());
-    }
-    Err(invalid(field, &format!("{} must be 1-16 lower-case hex digits", shown(value))))
+fn optional_id(field: &str, value: Option<&String>) -> Checked {
+    value.map_or(Ok(()), |value| id(field, value))
+}
+
+/// Checks the ID of a backup, a restore or a drill.
+fn lower_id(field: &str, value: &str) -> Checked {
+    id(field, value)?;
+    let is_lower = !value.bytes().any(|byte| byte.is_ascii_uppercase() || byte == b'_');
+    require(is_lower, field, "must be lower-case letters, digits or '-'")
+}
+
+fn hex_id(field: &str, value: &str) -> Checked {
+    let why = format!("{} must be 1-16 lower-case hex digits", shown(value));
+    require((1..=16).contains(&value.len()) && is_hex(value), field, why)
 }
 
 fn is_hex(value: &str) -> bool {
     value.bytes().all(|byte| byte.is_ascii_digit() || (b'a'..=b'f').contains(&byte))
-}
-
-fn invalid(field: &str, why: &str) -> Problem {
-    InvalidField::new(field, why).into()
 }
 
 impl From<InvalidField> for Problem {

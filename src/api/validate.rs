@@ -1,6 +1,7 @@
 //! The checks of an EtcdMember that both the controller and the agent make.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 
 use crate::member::{ENTRIES, Pod};
 use crate::quantity;
@@ -32,20 +33,25 @@ impl InvalidField {
     }
 }
 
+/// Checks one rule of a field.
+///
+/// # Errors
+/// `why`, unless the rule holds.
+pub fn require(holds: bool, field: &str, why: impl Display) -> Result<(), InvalidField> {
+    if holds { Ok(()) } else { Err(InvalidField::new(field, &why.to_string())) }
+}
+
 /// Validates a pod's inputs. Whether the image's repository is allowed is for each agent to decide.
 ///
 /// # Errors
 /// Names the field and what is expected.
 pub fn validate_pod(pod: &Pod) -> Result<(), InvalidField> {
-    if pod.template > Pod::TEMPLATE {
-        let why = format!(
-            "is {}, but this agent supports templates up to {}: it is older than the controller; \
-             make sure that its DaemonSet rolls out",
-            pod.template,
-            Pod::TEMPLATE
-        );
-        return Err(InvalidField::new("spec.seat.template", &why));
-    }
+    let (template, newest) = (pod.template, Pod::TEMPLATE);
+    let why = format!(
+        "is {template}, but this agent supports templates up to {newest}: it is older than the \
+         controller; make sure that its DaemonSet rolls out"
+    );
+    require(template <= newest, "spec.seat.template", why)?;
     check_image("spec.seat.image", &pod.image)?;
     check_labels(&pod.labels)?;
     check_annotations(&pod.annotations)?;
@@ -61,18 +67,9 @@ pub fn check_image(field: &str, image: &str) -> Result<(), InvalidField> {
     let clean = image.bytes().all(|byte| {
         byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"./:@_-".contains(&byte)
     });
-    if image.is_empty()
-        || image.len() > 255
-        || !clean
-        || image.contains("..")
-        || image.contains("//")
-    {
-        return Err(InvalidField::new(
-            field,
-            "must be repository:tag of lower-case letters, digits and ./:@_-",
-        ));
-    }
-    Ok(())
+    let is_valid =
+        (1..=255).contains(&image.len()) && clean && !image.contains("..") && !image.contains("//");
+    require(is_valid, field, "must be repository:tag of lower-case letters, digits and ./:@_-")
 }
 
 fn check_labels(labels: &BTreeMap<String, String>) -> Result<(), InvalidField> {
@@ -92,17 +89,12 @@ fn check_annotations(annotations: &BTreeMap<String, String>) -> Result<(), Inval
     count(field, annotations.len())?;
     for (key, value) in annotations {
         check_label_key(field, key)?;
-        if value.len() > MAX_ANNOTATION_BYTES
-            || value.chars().any(|c| c.is_control() && !c.is_ascii_whitespace())
-        {
-            return Err(InvalidField::new(
-                field,
-                &format!(
-                    "the value of {key:?} must have at most {MAX_ANNOTATION_BYTES} bytes, and no \
-                     control characters but line breaks and tabs"
-                ),
-            ));
-        }
+        let is_text = value.chars().all(|c| !c.is_control() || c.is_ascii_whitespace());
+        let why = format!(
+            "the value of {key:?} must have at most {MAX_ANNOTATION_BYTES} bytes, and no control \
+             characters but line breaks and tabs"
+        );
+        require(value.len() <= MAX_ANNOTATION_BYTES && is_text, field, why)?;
     }
     Ok(())
 }
@@ -110,66 +102,36 @@ fn check_annotations(annotations: &BTreeMap<String, String>) -> Result<(), Inval
 /// Accepts the keys that Kubernetes accepts, except for the prefixes of the kubelet and the
 /// operator.
 fn check_label_key(field: &str, key: &str) -> Result<(), InvalidField> {
-    let (prefix, name) = match key.split_once('/') {
-        Some((prefix, name)) => (Some(prefix), name),
-        None => (None, key),
-    };
+    let Some((prefix, name)) = key.split_once('/') else { return check_label_name(field, key) };
     check_label_name(field, name)?;
-    let Some(prefix) = prefix else { return Ok(()) };
-    if prefix.len() > 253 || !prefix.split('.').all(is_name) {
-        return Err(InvalidField::new(field, &format!("{} is not a valid key", shown(key))));
-    }
-    if key == "app.kubernetes.io/name" {
-        return Err(InvalidField::new(field, &format!("the key {key} is set by the operator")));
-    }
-    let reserved = ["etcd.database.coreos.com", "kubernetes.io"].contains(&prefix)
+    let is_domain = prefix.len() <= 253 && prefix.split('.').all(is_name);
+    require(is_domain, field, format!("{} is not a valid key", shown(key)))?;
+    let why = format!("the key {key} is set by the operator");
+    require(key != "app.kubernetes.io/name", field, why)?;
+    let is_reserved = ["etcd.database.coreos.com", "kubernetes.io"].contains(&prefix)
         || prefix.ends_with(".alpha.kubernetes.io")
         || prefix.ends_with(".beta.kubernetes.io");
-    if reserved {
-        return Err(InvalidField::new(
-            field,
-            &format!(
-                "keys with the prefix {prefix}/ are reserved for the operator and the kubelet"
-            ),
-        ));
-    }
-    Ok(())
+    let why =
+        format!("keys with the prefix {prefix}/ are reserved for the operator and the kubelet");
+    require(!is_reserved, field, why)
 }
 
 fn check_label_name(field: &str, name: &str) -> Result<(), InvalidField> {
-    let inner = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
-    let is_alphanumeric = |byte: Option<u8>| byte.is_some_and(|byte| byte.is_ascii_alphanumeric());
-    let bytes = name.as_bytes();
-    if name.len() <= NAME
-        && name.bytes().all(inner)
-        && is_alphanumeric(bytes.first().copied())
-        && is_alphanumeric(bytes.last().copied())
-    {
-        return Ok(());
-    }
-    Err(InvalidField::new(
-        field,
-        &format!(
-            "{} is not valid: use at most {NAME} letters and digits, with -_. between them",
-            shown(name)
-        ),
-    ))
+    let is_alphanumeric = |c: char| c.is_ascii_alphanumeric();
+    let is_valid = name.len() <= NAME
+        && name.chars().all(|c| is_alphanumeric(c) || "-_.".contains(c))
+        && name.starts_with(is_alphanumeric)
+        && name.ends_with(is_alphanumeric);
+    let rule = format!("use at most {NAME} letters and digits, with -_. between them");
+    require(is_valid, field, format!("{} is not valid: {rule}", shown(name)))
 }
 
 fn check_resources(field: &str, quantities: &BTreeMap<String, String>) -> Result<(), InvalidField> {
-    for (resource, quantity) in quantities {
-        if !["cpu", "memory"].contains(&resource.as_str()) {
-            return Err(InvalidField::new(field, "only cpu and memory can be set"));
-        }
-        if quantity::nano(quantity).is_none() {
-            return Err(InvalidField::new(
-                field,
-                &format!(
-                    "{} of {resource} is not a quantity such as 250m or 512Mi",
-                    shown(quantity)
-                ),
-            ));
-        }
+    for (resource, text) in quantities {
+        let is_known = ["cpu", "memory"].contains(&resource.as_str());
+        require(is_known, field, "only cpu and memory can be set")?;
+        let why = format!("{} of {resource} is not a quantity such as 250m or 512Mi", shown(text));
+        require(quantity::nano(text).is_some(), field, why)?;
     }
     Ok(())
 }
@@ -190,14 +152,8 @@ pub fn is_name(value: &str) -> bool {
 /// # Errors
 /// Names the field and what is expected.
 pub fn count(field: &str, entries: usize) -> Result<(), InvalidField> {
-    if entries <= ENTRIES {
-        Ok(())
-    } else {
-        Err(InvalidField::new(
-            field,
-            &format!("has {entries} entries, at most {ENTRIES} are allowed"),
-        ))
-    }
+    let why = format!("has {entries} entries, at most {ENTRIES} are allowed");
+    require(entries <= ENTRIES, field, why)
 }
 
 /// Escapes and truncates an untrusted string, so that it is safe to print.

@@ -39,7 +39,8 @@ pub(crate) enum BootCheckError {
 
 /// Runs the checks. Returns boot etcd's data directory, if it is on this node.
 pub(crate) fn check(context: &Context, spec: &BootSpec) -> Result<Option<PathBuf>, BootCheckError> {
-    let endpoint = validate::endpoint("spec.boot.clientEndpoint", &spec.client_endpoint)?;
+    let endpoint = validate::endpoint("spec.boot.clientEndpoint", &spec.client_endpoint)
+        .map_err(Problem::from)?;
     // If boot etcd is not a static pod, `status.boot` shows that.
     let Some(pod) = pod::find(&context.static_pods, endpoint)? else { return Ok(None) };
     pod::check_no_copy(&pod)?;

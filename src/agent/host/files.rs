@@ -211,12 +211,13 @@ mod tests {
 
     #[test]
     fn a_file_moves_between_file_systems() {
-        let here = tempfile::tempdir().unwrap();
+        // `TMPDIR` may be in `/dev/shm` too.
+        let here = tempfile::tempdir_in("/tmp").unwrap();
         let other = tempfile::tempdir_in("/dev/shm").expect("this test needs /dev/shm");
         let (from, to) = (here.path().join("a"), other.path().join("b"));
         fs::write(&from, "manifest").unwrap();
         let renamed = fs::rename(&from, &to).map_err(|error| error.kind());
-        assert_eq!(renamed, Err(io::ErrorKind::CrossesDevices), "TMPDIR must not be in /dev/shm");
+        assert_eq!(renamed, Err(io::ErrorKind::CrossesDevices), "this test needs two file systems");
         move_file(&from, &to).unwrap();
         assert!(!from.exists());
         assert_eq!(fs::read(to).unwrap(), b"manifest");

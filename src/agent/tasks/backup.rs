@@ -56,7 +56,8 @@ async fn run(
                 _ => FailureReason::StoreUnavailable,
             };
             let (reason, message) = (reason.to_string(), error.to_string());
-            tracing::warn!(backup = %request.name, run = %request.id, reason, message, "backup failed");
+            let BackupRequest { name, id, .. } = &request;
+            tracing::warn!(backup = %name, run = %id, reason, message, "backup failed");
             (None, reason, message)
         }
     };

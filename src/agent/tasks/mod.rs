@@ -1,6 +1,6 @@
 //! The work that the controller requests in an EtcdMember's spec, each time under a new ID.
 //!
-//! Each kind has a function `reconcile`, which runs its [`Task`] and returns its part of the status.
+//! Each kind has a function `reconcile`, which runs a [`Task`] and returns a part of the status.
 
 pub(crate) mod backup;
 pub(crate) mod backup_owner;

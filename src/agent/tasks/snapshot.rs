@@ -1,5 +1,5 @@
 //! Pre-change snapshots. One is taken before the pivot and before a version change, and stays on
-//! the member's node as a last resort. It is not compressed, so that etcd's own tools can restore it.
+//! the member's node as a last resort. It is not compressed, so that `etcdutl` can restore it.
 
 use std::path::{Path, PathBuf};
 

@@ -76,7 +76,7 @@ fn pod(args: &AgentArgs, cluster: &str, found: &KubeadmEtcd) -> Result<Pod, ApiS
         used.push(file);
     }
     let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
-    // The keeper may be too old to rehearse. The relay is upgraded before any takeover.
+    // The pod runs the relay's binary, which is upgraded to the agent's before any takeover.
     let (name, image) = (pod_name(cluster), found.manifest.image());
     let mut pod = helper_pod::pod(args, cluster, &name, image, "bin/relay", &flags);
     let spec = pod.spec.get_or_insert_default();

@@ -34,7 +34,8 @@ pub(crate) struct KubeadmPod {
     mounts: Vec<VolumeMount>,
     #[serde(skip_serializing_if = "Extras::is_empty")]
     extras: Extras,
-    /// The arguments and the environment before etcd's variables were converted to flags.
+    /// The arguments and the environment exactly as the manifest has them, which is how the first
+    /// release with `adopt` used them.
     #[serde(skip)]
     verbatim: (Vec<String>, Vec<EnvVar>),
 }
