@@ -21,9 +21,11 @@ fi
 echo "tier $tier, TEST_SEED=$TEST_SEED"
 
 # The suites, as nextest filters.
-unit='kind(lib) | kind(bin)'
+# These unit tests start etcd, which `make check` does not have.
+real_etcd='(kind(lib) | kind(bin)) & test(/real_etcd/)'
+unit="(kind(lib) | kind(bin)) - ($real_etcd)"
 pinned='binary(integration) & test(/^(golden|docs)::/)'
-integration="binary(integration) - ($pinned)"
+integration="(binary(integration) | ($real_etcd)) - ($pinned)"
 model_sample='binary(model) & test(/^(planner|kubeadm)::|^model::a_pivot_survives/)'
 simulation="(binary(model) | binary(simulation)) - ($model_sample)"
 benchmarks='binary(e2e) & test(/^bench::/)'
@@ -31,7 +33,7 @@ power_cuts='binary(e2e) & test(/^power_cuts::/)'
 # These look at the whole machine, so they run outside of the lanes.
 bed_itself='binary(e2e) & test(/^bed::(faults|lanes|power_cut)::/)'
 scenarios="binary(e2e) - ($benchmarks) - ($power_cuts) - ($bed_itself)"
-always='test(/^install::|^pivot::three_members::a_pivot_to_three|^pivot::preflight::(what_cannot|an_enemys)|^relay::operations::a_relayed_pivot/)'
+always='test(/^install::command::/)'
 command -v micromamba > /dev/null || scenarios+=' - test(/kubernetes_1_3[34]|^kubeadm::.*1_33/)'
 # Without a prebuilt Kubernetes, kubeadm's scenarios are left to the soak.
 ! command -v micromamba > /dev/null || always+=' | test(/^kubeadm::.*one_node_is_checked/)'
@@ -85,12 +87,17 @@ nextest=(--locked --workspace --cargo-quiet --color never)
 # usage: names FILTERSET [ARGUMENT...]   The tests that it and FILTER select, one a line.
 names() { cargo nextest list "${nextest[@]}" --message-format oneline -E "($1) & test(/${filter:-.}/)" "${@:2}" | cut -d ' ' -f 2; }
 
-# usage: sample COUNT FILTERSET [ARGUMENT...]   A filterset of so many of its tests, drawn by the seed.
-sample() {
-    local name
-    names "${@:2}" | while read -r name; do echo "$(cksum <<< "$TEST_SEED $name $TEST_SEED") $name"; done |
-        sort -n | awk -v count="$1" 'NR <= count {printf "%stest(=%s)", (NR > 1 ? " | " : ""), $3}'
+# Sorts the words of its input, one a line, in an order that depends only on the seed.
+shuffle() {
+    local word
+    while read -r word; do echo "$(sha256sum <<< "$TEST_SEED $word") $word"; done | sort | awk '{print $NF}'
 }
+
+# usage: sample COUNT FILTERSET [ARGUMENT...]   A filterset of so many of its tests, drawn by the seed.
+sample() { names "${@:2}" | shuffle | awk -v count="$1" 'NR <= count {printf "%stest(=%s)", (NR > 1 ? " | " : ""), $1}'; }
+
+# usage: all_but_one WORD...   A regular expression for all of the words except one, which is drawn by the seed.
+all_but_one() { printf '%s\n' "$@" | shuffle | tail -n +2 | paste -s -d '|'; }
 
 # usage: suite NAME FILTERSET [ARGUMENT...]
 suite() {
@@ -137,13 +144,22 @@ finish_simulation() {
     cat "$log/background"
 }
 
+# The integration tests of `make test`. Those that exist once for each version of etcd, or for each object store, run for one of them.
+integration_sample() {
+    local versions stores
+    versions="test(/etcd_3_($(all_but_one 5 6 7))_/)"
+    stores="test(/^backup::buckets::($(all_but_one s3 azure google))::/)"
+    echo "($integration) - $versions - $stores"
+}
+
+# usage: integration_tests FILTERSET
 integration_tests() {
-    if [ -n "$filter" ] && [ -z "$(names "$integration")" ]; then return 0; fi
+    if [ -n "$filter" ] && [ -z "$(names "$1")" ]; then return 0; fi
     # Azure's emulator needs npm.
     command -v npm > /dev/null || tests/packages.sh nodejs npm
     tests/tools.sh etcd-3.5 > /dev/null
     tests/tools.sh etcd-3.7 > /dev/null
-    KEEPER_FREEZE_SECONDS=${KEEPER_FREEZE_SECONDS:-60} suite integration "$integration" --profile integration --status-level slow
+    suite integration "$1" --profile integration --status-level slow
 }
 
 # usage: on_beds NAME FILTERSET [ARGUMENT...]
@@ -200,8 +216,8 @@ case $tier in
         check go-vet go vet -C tests/conformance ./...
         check alerts tests/monitoring.sh
         if [ "$tier" = test ]; then
-            start_simulation "test(/^(properties|negative_controls)::/) | $(sample 2 "($simulation) & test(/^model::/)") | $(sample 8 'binary(simulation) & test(/^operator::/)')"
-            integration_tests
+            start_simulation "test(/^(properties|negative_controls)::/) | $(sample 1 "($simulation) & test(/^model::/)") | $(sample 4 'binary(simulation) & test(/^operator::/)')"
+            integration_tests "$(integration_sample)"
             on_beds scenarios "binary(e2e) & ($always | $(sample 1 'all()' --profile sample))" --test-threads "$lanes"
         else
             WORLD_CASES=${WORLD_CASES:-1000} start_simulation "$simulation"
@@ -209,7 +225,7 @@ case $tier in
             has_beds=1
             has_loop_device || bed_itself+=' - test(/loop_disks/)'
             suite bed "$bed_itself" --test-threads 1
-            integration_tests
+            KEEPER_FREEZE_SECONDS=${KEEPER_FREEZE_SECONDS:-60} integration_tests "$integration"
         fi
         finish_simulation
         ;;
