@@ -26,6 +26,9 @@ real_etcd='(kind(lib) | kind(bin)) & test(/real_etcd/)'
 unit="(kind(lib) | kind(bin)) - ($real_etcd)"
 pinned='binary(integration) & test(/^(golden|docs)::/)'
 integration="(binary(integration) | ($real_etcd)) - ($pinned)"
+# Each of these starts an API server of its own, or several clusters.
+slow_integration='binary(integration) & (test(/^(inputs::(commands|objects)|install::(command|uninstall|upgrade)|witness::loopback)::/)
+    | test(/^keeper::(etcd_versions|recovery::(fencing|power_loss|snapshot))::/))'
 model_sample='binary(model) & test(/^(planner|kubeadm)::|^model::a_pivot_survives/)'
 simulation="(binary(model) | binary(simulation)) - ($model_sample)"
 benchmarks='binary(e2e) & test(/^bench::/)'
@@ -145,11 +148,12 @@ finish_simulation() {
 }
 
 # The integration tests of `make test`. Those that exist once for each version of etcd, or for each object store, run for one of them.
+# Of the slow ones, about a third run.
 integration_sample() {
     local versions stores
     versions="test(/etcd_3_($(all_but_one 5 6 7))_/)"
     stores="test(/^backup::buckets::($(all_but_one s3 azure google))::/)"
-    echo "($integration) - $versions - $stores"
+    echo "(($integration) - $versions - $stores - ($slow_integration)) | $(sample 12 "$slow_integration")"
 }
 
 # usage: integration_tests FILTERSET
