@@ -12,11 +12,9 @@ impl Fixture {
     /// The EtcdCluster.
     #[must_use]
     pub fn cluster(&self) -> Value {
-        let text = self
-            .bed
-            .kubectl(&["get", "etcd", "kube-etcd", "-n", "kube-system", "-o", "json"])
-            .unwrap();
-        serde_json::from_str(&text).unwrap()
+        let cluster = self.read("etcd", "kube-etcd").unwrap();
+        assert!(cluster.is_object(), "there is no EtcdCluster");
+        cluster
     }
 
     /// Waits until a condition of the EtcdCluster is true.

@@ -6,6 +6,9 @@ use etcd_operator_bed::TestBed;
 use etcd_operator_crash_plan::{Entry, Role, SharedDir, Then, When};
 use serde_json::Value;
 
+const SHORTEST_PAUSE: Duration = Duration::from_millis(200);
+const LONGEST_PAUSE: Duration = Duration::from_secs(2);
+
 /// A test bed with the operator on it; `start.rs` has the states that a scenario can start from.
 pub struct Fixture {
     /// The bed, which is removed on drop.
@@ -19,8 +22,8 @@ impl Fixture {
         serde_json::from_slice(&std::fs::read(self.bed.layout.path("bed.json")).unwrap()).unwrap()
     }
 
-    /// Polls until `check` returns true. Polling takes at most a quarter of the time, because
-    /// kubectl competes with the bed for CPU.
+    /// Polls until `check` returns true. The pause is longer after a check that runs kubectl, which
+    /// competes with the bed for CPU. It is limited, because a long check has mostly waited.
     pub fn until(&self, what: &str, limit: Duration, mut check: impl FnMut() -> bool) {
         let started = std::time::Instant::now();
         loop {
@@ -34,7 +37,7 @@ impl Fixture {
                 limit.as_secs(),
                 self.explain()
             );
-            std::thread::sleep((checked.elapsed() * 3).max(Duration::from_millis(200)));
+            std::thread::sleep((checked.elapsed() * 3).clamp(SHORTEST_PAUSE, LONGEST_PAUSE));
         }
     }
 

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use etcd_operator_etcd::client::CALL_TIMEOUT;
 use serde_json::Value;
 
 use super::Fixture;
@@ -11,17 +12,17 @@ impl Fixture {
     #[must_use]
     pub fn members(&self) -> Vec<String> {
         let endpoints = [self.endpoints(), vec![self.boot_endpoint()]].concat();
-        let answer = endpoints
-            .iter()
-            .find_map(|e| self.bed.etcdctl(e, &["member", "list", "-w", "json"]).ok())
-            .expect("an etcd member answers");
-        let list: Value = serde_json::from_str(&answer).unwrap();
-        let mut names: Vec<String> = list["members"]
-            .as_array()
-            .unwrap()
-            .iter()
-            .map(|m| m["name"].as_str().unwrap_or_default().to_owned())
-            .collect();
+        let list = |endpoint: &String| {
+            self.call_etcd(endpoint, async |etcd| etcd.member_list(CALL_TIMEOUT).await.ok())
+        };
+        let mut answer = None;
+        // A member that is starting refuses the connection, and one without a leader may time out.
+        self.until("an etcd member answers", Duration::from_secs(20), || {
+            answer = endpoints.iter().find_map(list);
+            answer.is_some()
+        });
+        let mut names: Vec<String> =
+            answer.unwrap().members.into_iter().map(|member| member.name).collect();
         names.sort();
         names
     }

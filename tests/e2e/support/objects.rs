@@ -25,19 +25,13 @@ pub fn object(kind: &str, name: &str, spec: &Value) -> Value {
 /// An object's status, or `Null` if the object is missing or the API does not answer.
 #[must_use]
 pub fn status(fixture: &Fixture, kind: &str, name: &str) -> Value {
-    let text = fixture
-        .bed
-        .kubectl(&["get", kind, name, "-n", NAMESPACE, "-o", "json"])
-        .unwrap_or_default();
-    serde_json::from_str::<Value>(&text).unwrap_or_default()["status"].clone()
+    fixture.read(kind, name).unwrap_or_default()["status"].take()
 }
 
 /// An object; `Null` if there is none.
 #[must_use]
 pub fn get(fixture: &Fixture, kind: &str, name: &str) -> Value {
-    let text =
-        kubectl(fixture, &["get", kind, name, "-n", NAMESPACE, "-o", "json", "--ignore-not-found"]);
-    serde_json::from_str(&text).unwrap_or_default()
+    fixture.read(kind, name).unwrap()
 }
 
 /// Waits until the cluster has observed its latest spec and is Ready with `size` members.

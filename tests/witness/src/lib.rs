@@ -18,6 +18,7 @@ pub mod cli;
 mod clock;
 mod error;
 mod etcd;
+mod get;
 pub mod history;
 mod http;
 mod journal;
@@ -36,6 +37,7 @@ pub mod workload;
 mod writer;
 
 pub use error::WitnessError;
+pub use get::get;
 pub use options::Options;
 pub use run::{Running, Witness};
 pub use verdict::{Invariant, Verdict, Violation};
