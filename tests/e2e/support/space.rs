@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use etcd_operator_bed::layout::Node;
+use etcd_operator_etcd::client::CALL_TIMEOUT;
 use serde_json::json;
 
 use super::Fixture;
@@ -13,11 +14,15 @@ const VALUE_BYTES: usize = 1_000_000;
 
 /// Repeatedly overwrites one key outside of the API server's prefix.
 pub fn churn(fixture: &Fixture, times: usize) {
-    let value = vec![b'x'; VALUE_BYTES];
-    let endpoint = format!("https://{}:2379", fixture.bed.options().all()[0].ip());
-    // The write is rejected at the quota.
-    let put = || fixture.bed.etcdctl_with_input(&endpoint, &["put", "ballast"], &value).is_ok();
-    let written = (0..times).take_while(|_| put()).count();
+    let written = fixture.call_etcd(&fixture.endpoints()[0], async |etcd| {
+        let put = || etcd.put("ballast", vec![b'x'; VALUE_BYTES], CALL_TIMEOUT);
+        let mut written = 0;
+        // The write is rejected at the quota.
+        while written < times && put().await.is_ok() {
+            written += 1;
+        }
+        written
+    });
     println!("== {written} MB of old revisions");
 }
 
