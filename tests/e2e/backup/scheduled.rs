@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::support::backups::bucket;
 use crate::support::objects::{NAMESPACE, get, kubectl};
-use crate::support::{Fixture, assert_clean, text_of};
+use crate::support::{Fixture, assert_clean, light_load, text_of};
 use etcd_operator_bed::layout::{HOST_IP, Node};
 use etcd_operator_bed::node;
 use etcd_operator_bed::stores::Server;
@@ -137,14 +137,10 @@ fn backups_are_stored_on_two_nodes_verified_and_pruned() {
 fn back_up_on_demand(fixture: &Fixture, leader: &str) -> (Value, Vec<(Node, PathBuf)>) {
     // An on-demand backup under write load.
     let mut once = Value::Null;
-    let verdict = fixture.under_witness(
-        Some(3),
-        |_| {},
-        || {
-            apply_backup(fixture, "once", &json!({"clusterName": "kube-etcd"}));
-            once = until(fixture, "once", "taken", |s| s["succeeded"] == true);
-        },
-    );
+    let verdict = fixture.under_witness(Some(3), light_load, || {
+        apply_backup(fixture, "once", &json!({"clusterName": "kube-etcd"}));
+        once = until(fixture, "once", "taken", |s| s["succeeded"] == true);
+    });
     assert_clean(&verdict);
     assert_eq!(once["reason"], "Verified", "{once:#}");
     let taken = files(fixture, &once);

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::support::{Fixture, assert_clean};
+use crate::support::{Fixture, assert_clean, light_load};
 
 const LIMIT: Duration = Duration::from_secs(180);
 
@@ -45,24 +45,20 @@ fn until_guarded(fixture: &Fixture, nodes: &[&str]) {
 fn a_drain_that_would_break_quorum_is_blocked() {
     let fixture = Fixture::pivoted(3);
     until_guarded(&fixture, &["cp1", "cp2", "cp3"]);
-    let verdict = fixture.under_witness(
-        None,
-        |_| {},
-        || {
-            // One of three nodes may be drained, and its static pod stays.
-            drain(&fixture, "cp2", 120).unwrap();
-            let refused = drain(&fixture, "cp3", 20).expect_err("the second drain is blocked");
-            assert!(refused.contains("disruption budget"), "{refused}");
-            assert_eq!(fixture.members().len(), 3);
-            fixture.bed.kubectl(&["uncordon", "cp3"]).unwrap();
-            fixture.bed.kubectl(&["uncordon", "cp2"]).unwrap();
-            until_guarded(&fixture, &["cp1", "cp2", "cp3"]);
-            // Now the other node may be drained.
-            drain(&fixture, "cp3", 120).unwrap();
-            fixture.bed.kubectl(&["uncordon", "cp3"]).unwrap();
-            until_guarded(&fixture, &["cp1", "cp2", "cp3"]);
-        },
-    );
+    let verdict = fixture.under_witness(None, light_load, || {
+        // One of three nodes may be drained, and its static pod stays.
+        drain(&fixture, "cp2", 120).unwrap();
+        let refused = drain(&fixture, "cp3", 20).expect_err("the second drain is blocked");
+        assert!(refused.contains("disruption budget"), "{refused}");
+        assert_eq!(fixture.members().len(), 3);
+        fixture.bed.kubectl(&["uncordon", "cp3"]).unwrap();
+        fixture.bed.kubectl(&["uncordon", "cp2"]).unwrap();
+        until_guarded(&fixture, &["cp1", "cp2", "cp3"]);
+        // Now the other node may be drained.
+        drain(&fixture, "cp3", 120).unwrap();
+        fixture.bed.kubectl(&["uncordon", "cp3"]).unwrap();
+        until_guarded(&fixture, &["cp1", "cp2", "cp3"]);
+    });
     assert_clean(&verdict);
 
     // A cordoned node keeps its guard even when the guards' template changes, as it does after an

@@ -3,7 +3,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use crate::support::{Fixture, assert_unharmed};
+use crate::support::{Fixture, assert_unharmed, light_load};
 use etcd_operator_bed::faults::{self, Process};
 use etcd_operator_crash_plan::When;
 
@@ -24,50 +24,46 @@ fn phase(fixture: &Fixture) -> String {
 #[test]
 fn a_pivot_is_aborted_at_each_phase_then_held_and_completed() {
     let fixture = Fixture::with_crashing_operator();
-    let verdict = fixture.under_witness(
-        Some(3),
-        |_| {},
-        || {
-            let points = [
-                (When::After, "POST etcdmembers"),
-                (When::After, "MemberAdd"),
-                (When::After, "MemberPromote"),
-                (When::Before, "WriteAndRead"),
-                (When::After, "MoveLeader"),
-            ];
-            for (round, (when, call)) in points.into_iter().enumerate() {
-                let number = fixture.hold_next(when, call);
-                if round == 0 {
-                    fixture.bed.apply(&fixture.etcd_cluster(3)).unwrap();
-                } else {
-                    patch(&fixture, r#"{"abort":false}"#);
-                }
-                fixture.until_held(number, &format!("aborted {when:?} {call}"));
-                patch(&fixture, r#"{"abort":true}"#);
-                fixture.faults().release(number).unwrap();
-                fixture.until("the pivot is aborted", LIMIT, || {
-                    phase(&fixture) == "Aborted" && fixture.members() == ["boot"]
-                });
+    let verdict = fixture.under_witness(Some(3), light_load, || {
+        let points = [
+            (When::After, "POST etcdmembers"),
+            (When::After, "MemberAdd"),
+            (When::After, "MemberPromote"),
+            (When::Before, "WriteAndRead"),
+            (When::After, "MoveLeader"),
+        ];
+        for (round, (when, call)) in points.into_iter().enumerate() {
+            let number = fixture.hold_next(when, call);
+            if round == 0 {
+                fixture.bed.apply(&fixture.etcd_cluster(3)).unwrap();
+            } else {
+                patch(&fixture, r#"{"abort":false}"#);
             }
-
-            // The pivot is held at the gate, then boot etcd is kept, and finally it is removed.
-            let number = fixture.hold_next(When::Before, "WriteAndRead");
-            patch(&fixture, r#"{"abort":false}"#);
-            fixture.until_held(number, "held before the gate");
-            patch(&fixture, r#"{"holdBootRemoval":true}"#);
+            fixture.until_held(number, &format!("aborted {when:?} {call}"));
+            patch(&fixture, r#"{"abort":true}"#);
             fixture.faults().release(number).unwrap();
-            let is_held = || fixture.cluster()["status"]["reason"] == "HoldBootRemoval";
-            fixture.until("the pivot is held", LIMIT, is_held);
-            std::thread::sleep(Duration::from_secs(10));
-            assert!(is_held() && fixture.members().contains(&"boot".to_owned()));
-            patch(&fixture, r#"{"holdBootRemoval":false,"skipBootMemberRemoval":true}"#);
-            fixture.until("boot is kept", LIMIT, || phase(&fixture) == "BootKept");
-            std::thread::sleep(Duration::from_secs(10));
-            assert!(fixture.members().contains(&"boot".to_owned()));
-            patch(&fixture, r#"{"skipBootMemberRemoval":false}"#);
-            fixture.wait_for("PivotComplete", LIMIT);
-        },
-    );
+            fixture.until("the pivot is aborted", LIMIT, || {
+                phase(&fixture) == "Aborted" && fixture.members() == ["boot"]
+            });
+        }
+
+        // The pivot is held at the gate, then boot etcd is kept, and finally it is removed.
+        let number = fixture.hold_next(When::Before, "WriteAndRead");
+        patch(&fixture, r#"{"abort":false}"#);
+        fixture.until_held(number, "held before the gate");
+        patch(&fixture, r#"{"holdBootRemoval":true}"#);
+        fixture.faults().release(number).unwrap();
+        let is_held = || fixture.cluster()["status"]["reason"] == "HoldBootRemoval";
+        fixture.until("the pivot is held", LIMIT, is_held);
+        std::thread::sleep(Duration::from_secs(10));
+        assert!(is_held() && fixture.members().contains(&"boot".to_owned()));
+        patch(&fixture, r#"{"holdBootRemoval":false,"skipBootMemberRemoval":true}"#);
+        fixture.until("boot is kept", LIMIT, || phase(&fixture) == "BootKept");
+        std::thread::sleep(Duration::from_secs(10));
+        assert!(fixture.members().contains(&"boot".to_owned()));
+        patch(&fixture, r#"{"skipBootMemberRemoval":false}"#);
+        fixture.wait_for("PivotComplete", LIMIT);
+    });
     assert_unharmed(&verdict);
     assert_eq!(fixture.members().len(), 3);
 }

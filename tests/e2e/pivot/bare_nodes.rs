@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::support::{Fixture, assert_unharmed};
+use crate::support::{Fixture, assert_unharmed, light_load};
 use etcd_operator_bed::faults::{self, Process, Signal};
 use etcd_operator_bed::layout::Node;
 use etcd_operator_bed::node::exec;
@@ -37,42 +37,35 @@ fn a_pivot_needs_no_network_addon_and_outlives_its_kubelets() {
     fixture.until("no node is Ready without a pod network", Duration::from_secs(60), || {
         ready().is_ok_and(|text| text.split_whitespace().all(|status| status == "False"))
     });
-    let verdict = fixture.under_witness(
-        Some(3),
-        |_| {},
-        || {
-            let mut pivot = fixture.start_pivot(3);
-            let mut killed = BTreeSet::new();
-            let status = loop {
-                if let Some(status) = pivot.0.try_wait().unwrap() {
-                    break status;
-                }
-                for node in nodes
-                    .iter()
-                    .filter(|node| !killed.contains(&node.index))
-                    .cloned()
-                    .collect::<Vec<_>>()
+    let verdict = fixture.under_witness(Some(3), light_load, || {
+        let mut pivot = fixture.start_pivot(3);
+        let mut killed = BTreeSet::new();
+        let status = loop {
+            if let Some(status) = pivot.0.try_wait().unwrap() {
+                break status;
+            }
+            for node in nodes
+                .iter()
+                .filter(|node| !killed.contains(&node.index))
+                .cloned()
+                .collect::<Vec<_>>()
+            {
+                if fixture
+                    .bed
+                    .layout
+                    .disk(&node, "etc/kubernetes/manifests/etcd-kube-etcd.yaml")
+                    .exists()
                 {
-                    if fixture
-                        .bed
-                        .layout
-                        .disk(&node, "etc/kubernetes/manifests/etcd-kube-etcd.yaml")
-                        .exists()
-                    {
-                        faults::signal(&node, Process::Kubelet, Signal::Kill).unwrap();
-                        println!(
-                            "the kubelet on {} was killed as the manifest appeared",
-                            node.name
-                        );
-                        killed.insert(node.index);
-                    }
+                    faults::signal(&node, Process::Kubelet, Signal::Kill).unwrap();
+                    println!("the kubelet on {} was killed as the manifest appeared", node.name);
+                    killed.insert(node.index);
                 }
-                std::thread::sleep(Duration::from_millis(2));
-            };
-            assert!(status.success(), "the pivot exited with {status}; {}", fixture.explain());
-            assert_eq!(killed.len(), nodes.len());
-        },
-    );
+            }
+            std::thread::sleep(Duration::from_millis(2));
+        };
+        assert!(status.success(), "the pivot exited with {status}; {}", fixture.explain());
+        assert_eq!(killed.len(), nodes.len());
+    });
     assert_unharmed(&verdict);
     assert_eq!(fixture.members(), ["cp1-1", "cp2-1", "cp3-1"]);
     // Each node runs exactly one etcd despite the kubelet's restart.

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use crate::support::{Fixture, assert_unharmed, text_of};
+use crate::support::{Fixture, assert_unharmed, light_load, text_of};
 use etcd_operator_bed::faults::{self, Process};
 use etcd_operator_bed::layout::Node;
 use serde_json::Value;
@@ -111,7 +111,7 @@ fn run_file(command: &Value) -> String {
 
 fn pivot_of_a_plain_boot(size: u32) -> PlainBoot {
     let boot = PlainBoot::new();
-    let verdict = boot.fixture.under_witness(Some(size as usize), |_| {}, || boot.pivot(size));
+    let verdict = boot.fixture.under_witness(Some(size as usize), light_load, || boot.pivot(size));
     assert_unharmed(&verdict);
     boot.assert_stays_stopped();
     boot
@@ -170,15 +170,11 @@ fn the_pivot_command_dies_right_after_it_signalled_boot() {
     );
     std::fs::write(&wrapper, text).unwrap();
     std::fs::set_permissions(&wrapper, std::fs::Permissions::from_mode(0o755)).unwrap();
-    let verdict = fixture.under_witness(
-        Some(3),
-        |_| {},
-        || {
-            let status = boot.pivot_command(3, &wrapper).status().unwrap();
-            assert_eq!(status.signal(), Some(9), "{status}; {}", fixture.explain());
-            boot.pivot(3);
-        },
-    );
+    let verdict = fixture.under_witness(Some(3), light_load, || {
+        let status = boot.pivot_command(3, &wrapper).status().unwrap();
+        assert_eq!(status.signal(), Some(9), "{status}; {}", fixture.explain());
+        boot.pivot(3);
+    });
     assert_unharmed(&verdict);
     assert_eq!(fixture.members(), ["cp1-1", "cp2-1", "cp3-1"]);
     boot.assert_stays_stopped();

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::support::{Fixture, assert_unharmed};
+use crate::support::{Fixture, assert_unharmed, light_load};
 use etcd_operator_bed::faults::{self, Process, Signal};
 use etcd_operator_crash_plan::{Entry, Role, Then, When};
 use etcd_operator_witness::Invariant;
@@ -176,37 +176,33 @@ fn a_controller_that_was_paused_for_longer_than_its_lease_does_no_harm() {
         ];
         fixture.bed.kubectl(&lease).unwrap_or_default()
     };
-    let verdict = fixture.under_witness(
-        Some(3),
-        |_| {},
-        || {
-            pivot_with(&fixture, &points, |_, call, release| {
-                let old = holder();
-                let node = fixture
-                    .bed
-                    .kubectl(&[
-                        "get",
-                        "pod",
-                        &old,
-                        "-n",
-                        "kube-system",
-                        "-o",
-                        "jsonpath={.spec.nodeName}",
-                    ])
-                    .unwrap();
-                let node = fixture.bed.options().node(&node).unwrap();
-                // This pauses the whole process, including its timers. It resumes in the middle of
-                // its call.
-                faults::signal(&node, Process::Controller, Signal::Pause).unwrap();
-                fixture.until("another controller leads", LIMIT, || {
-                    !holder().is_empty() && holder() != old
-                });
-                println!("{} leads instead of {old}, which is paused before its {call}", holder());
-                std::thread::sleep(Duration::from_secs(3));
-                release();
-                faults::signal(&node, Process::Controller, Signal::Resume).unwrap();
+    let verdict = fixture.under_witness(Some(3), light_load, || {
+        pivot_with(&fixture, &points, |_, call, release| {
+            let old = holder();
+            let node = fixture
+                .bed
+                .kubectl(&[
+                    "get",
+                    "pod",
+                    &old,
+                    "-n",
+                    "kube-system",
+                    "-o",
+                    "jsonpath={.spec.nodeName}",
+                ])
+                .unwrap();
+            let node = fixture.bed.options().node(&node).unwrap();
+            // This pauses the whole process, including its timers. It resumes in the middle of
+            // its call.
+            faults::signal(&node, Process::Controller, Signal::Pause).unwrap();
+            fixture.until("another controller leads", LIMIT, || {
+                !holder().is_empty() && holder() != old
             });
-        },
-    );
+            println!("{} leads instead of {old}, which is paused before its {call}", holder());
+            std::thread::sleep(Duration::from_secs(3));
+            release();
+            faults::signal(&node, Process::Controller, Signal::Resume).unwrap();
+        });
+    });
     assert_unharmed(&verdict);
 }

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::support::{Fixture, assert_unharmed};
+use crate::support::{Fixture, assert_unharmed, light_load};
 use etcd_operator_bed::faults::{Process, Signal, signal};
 use etcd_operator_crash_plan::{Entry, Role, Then, When};
 use etcd_operator_witness::{Invariant, Verdict};
@@ -58,7 +58,10 @@ fn with_crashes(
     let faults = fixture.faults();
     let verdict = fixture.under_witness(
         size,
-        |options| options.allow.extend(allow),
+        |options| {
+            light_load(options);
+            options.allow.extend(allow);
+        },
         || {
             faults.plan(crashes).unwrap();
             act();

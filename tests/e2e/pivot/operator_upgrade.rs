@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::support::{Fixture, assert_unharmed};
+use crate::support::{Fixture, assert_unharmed, light_load};
 use etcd_operator_bed::Options;
 use etcd_operator_bed::faults::{self, Process};
 use serde_json::Value;
@@ -25,41 +25,35 @@ fn the_operator_is_upgraded_in_the_middle_of_a_pivot() {
     let binaries = || running_keepers(&fixture);
     let old = hex(&std::fs::read(fixture.bed.layout.bin("etcd-operator")).unwrap());
 
-    let verdict = fixture.under_witness(
-        Some(3),
-        |_| {},
-        || {
-            let mut pivot = fixture.start_pivot(3);
-            fixture.until("the first member votes", LIMIT, || {
-                fixture.cluster()["status"]["members"]["ready"]
-                    .as_array()
-                    .is_some_and(|r| r.len() > 1)
-            });
-            fixture.bed.load_another_build().unwrap();
-            restart("deployment/etcd-operator-controller");
-            assert!(pivot.0.try_wait().unwrap().is_none(), "the pivot finished before the upgrade");
-            println!("== the controllers are upgraded");
-            fixture.await_pivot(pivot);
-            fixture.wait_for("Ready", LIMIT);
-            let before = etcds();
-            // The controllers are one version ahead, and the old agents cannot provide the new
-            // keeper.
-            std::thread::sleep(Duration::from_secs(15));
-            assert_eq!(binaries(), vec![old.clone(); 3]);
+    let verdict = fixture.under_witness(Some(3), light_load, || {
+        let mut pivot = fixture.start_pivot(3);
+        fixture.until("the first member votes", LIMIT, || {
+            fixture.cluster()["status"]["members"]["ready"].as_array().is_some_and(|r| r.len() > 1)
+        });
+        fixture.bed.load_another_build().unwrap();
+        restart("deployment/etcd-operator-controller");
+        assert!(pivot.0.try_wait().unwrap().is_none(), "the pivot finished before the upgrade");
+        println!("== the controllers are upgraded");
+        fixture.await_pivot(pivot);
+        fixture.wait_for("Ready", LIMIT);
+        let before = etcds();
+        // The controllers are one version ahead, and the old agents cannot provide the new
+        // keeper.
+        std::thread::sleep(Duration::from_secs(15));
+        assert_eq!(binaries(), vec![old.clone(); 3]);
 
-            restart("daemonset/etcd-operator-agent");
-            println!("== the agents are upgraded");
-            let new = hex(&std::fs::read(fixture.bed.layout.bin("etcd-operator")).unwrap());
-            assert_ne!(new, old);
-            fixture.until("all keepers are upgraded", LIMIT, || binaries() == vec![new.clone(); 3]);
-            fixture.until("all keepers have passed probation", LIMIT, || {
-                digest("keeper") == vec![Some(new.clone()); 3]
-            });
-            assert_eq!(digest("keeper.prev"), vec![Some(old.clone()); 3]);
-            fixture.wait_for("Ready", LIMIT);
-            assert_eq!(etcds(), before, "an etcd was restarted");
-        },
-    );
+        restart("daemonset/etcd-operator-agent");
+        println!("== the agents are upgraded");
+        let new = hex(&std::fs::read(fixture.bed.layout.bin("etcd-operator")).unwrap());
+        assert_ne!(new, old);
+        fixture.until("all keepers are upgraded", LIMIT, || binaries() == vec![new.clone(); 3]);
+        fixture.until("all keepers have passed probation", LIMIT, || {
+            digest("keeper") == vec![Some(new.clone()); 3]
+        });
+        assert_eq!(digest("keeper.prev"), vec![Some(old.clone()); 3]);
+        fixture.wait_for("Ready", LIMIT);
+        assert_eq!(etcds(), before, "an etcd was restarted");
+    });
     assert_unharmed(&verdict);
 
     // A cold start uses the new keeper binaries.

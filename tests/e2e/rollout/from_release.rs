@@ -12,7 +12,7 @@ use sha2::{Digest as _, Sha256};
 use crate::support::backups::{assert_has_backup, create_marker};
 use crate::support::objects::{NAMESPACE, get, kubectl, object, status};
 use crate::support::on_node::OPERATOR;
-use crate::support::{Fixture, assert_unharmed, text_of, usage};
+use crate::support::{Fixture, assert_unharmed, light_load, text_of, usage};
 
 const LIMIT: Duration = Duration::from_secs(600);
 
@@ -109,7 +109,7 @@ fn upgrade(fixture: &Fixture) {
         fixture.wait_for("KeepersCurrent", LIMIT);
         fixture.wait_for("Ready", LIMIT);
     };
-    assert_unharmed(&fixture.under_witness(Some(3), |_| {}, install));
+    assert_unharmed(&fixture.under_witness(Some(3), light_load, install));
 
     assert_eq!(etcd_pids(), pids, "an etcd was restarted");
     assert_eq!(manifests(), released_manifests, "a static pod manifest changed");

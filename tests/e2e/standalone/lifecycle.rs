@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::support::objects::{NAMESPACE, get, kubectl, object, status, wait_ready};
 use crate::support::standalone::{apply_standalone, enable_standalone};
-use crate::support::{Fixture, assert_clean};
+use crate::support::{Fixture, assert_clean, light_load};
 use etcd_operator_bed::faults::{self, Process};
 use etcd_operator_bed::layout::Node;
 use serde_json::json;
@@ -120,7 +120,7 @@ fn wipe(fixture: &Fixture, node: &Node, member: &str) {
 #[test]
 fn standalone_clusters_run_beside_the_datastore_and_are_archived_on_deletion() {
     let fixture = Fixture::pivoted(3);
-    let verdict = fixture.under_witness(Some(3), |_| {}, || run_lifecycle(&fixture));
+    let verdict = fixture.under_witness(Some(3), light_load, || run_lifecycle(&fixture));
     assert_clean(&verdict);
     assert_eq!(fixture.members(), ["cp1-1", "cp2-1", "cp3-1"]);
 }

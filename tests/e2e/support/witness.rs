@@ -8,9 +8,14 @@ use etcd_operator_witness::{Invariant, Options as WitnessOptions, Verdict, Witne
 
 use super::Fixture;
 
-/// Writes per second in a scenario whose writes may fail, which shares the machine with another. At
-/// the default rate its bed would take 1.5 cores.
-const SHARED_RATE: u32 = 15;
+/// Writes per second in a scenario whose subject is not the load, or whose writes may fail. At the
+/// default rate its bed would take 1.5 cores.
+const LIGHT_RATE: u32 = 15;
+
+/// Configures the witness for a scenario whose subject is not the load. No write may fail.
+pub fn light_load(options: &mut WitnessOptions) {
+    options.rate = LIGHT_RATE;
+}
 
 impl Fixture {
     /// Runs `act` under the witness, with a quiet period before and after it.
@@ -35,7 +40,7 @@ impl Fixture {
         configure(&mut options);
         if options.allow.contains(&Invariant::FailedWrite) {
             if options.rate == default_rate {
-                options.rate = SHARED_RATE;
+                options.rate = LIGHT_RATE;
             }
         } else {
             // Another lane that starts its API server must not delay these writes.
