@@ -8,7 +8,7 @@ const BLUNT_GAP_MS: f64 = 1000.0;
 
 #[test]
 fn the_witness_sees_a_pivot_that_does_not_wait_for_clients() {
-    let fixture = Fixture::with_boot_on("cp1");
+    let fixture = Fixture::direct(3);
     // A minute of refused connections puts the API server's channels to the seats into a long
     // backoff.
     std::thread::sleep(std::time::Duration::from_secs(60));

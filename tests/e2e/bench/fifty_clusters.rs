@@ -21,7 +21,7 @@ const PASSES: f64 = 36.0;
 
 #[test]
 fn fifty_clusters_settle_and_rest() {
-    let fixture = Fixture::on(5);
+    let fixture = Fixture::direct(5);
     fixture.pivot(3);
     enable_standalone(&fixture);
     let size = |number: u32| if number <= OF_THREE { 3 } else { 1_u64 };

@@ -33,7 +33,7 @@ impl Actor {
             Actor::Operator if std::env::var("API_SERVER_ETCD").as_deref() != Ok("all") => {
                 Fixture::relayed(nodes)
             }
-            Actor::Manual | Actor::Operator => Fixture::on(nodes),
+            Actor::Manual | Actor::Operator => Fixture::direct(nodes),
         }
     }
 

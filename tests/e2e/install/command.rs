@@ -1,7 +1,7 @@
 //! `etcd-operator install`, with the flags of the README.
 
 use super::{IMAGE, User};
-use crate::support::{assert_unharmed, light_load, text_of};
+use crate::support::{assert_clean, light_load, text_of};
 
 #[test]
 fn the_packaged_command_installs_and_pivots() {
@@ -11,7 +11,7 @@ fn the_packaged_command_installs_and_pivots() {
          --etcd-repository etcd.test/etcd"
     );
     assert!(user.run(&install).contains("The operator is running: 2 controllers, 3 agents"));
-    assert_unharmed(&user.fixture.under_witness(Some(3), light_load, || user.pivot()));
+    assert_clean(&user.fixture.under_witness(Some(3), light_load, || user.pivot()));
 
     let pods = user.operator_pods();
     assert!(user.run(&install).contains("no changes"));

@@ -3,7 +3,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use crate::support::{Fixture, assert_unharmed, light_load};
+use crate::support::{Fixture, assert_clean, light_load};
 use etcd_operator_bed::faults::{self, Process};
 use etcd_operator_crash_plan::When;
 
@@ -64,7 +64,7 @@ fn a_pivot_is_aborted_at_each_phase_then_held_and_completed() {
         patch(&fixture, r#"{"skipBootMemberRemoval":false}"#);
         fixture.wait_for("PivotComplete", LIMIT);
     });
-    assert_unharmed(&verdict);
+    assert_clean(&verdict);
     assert_eq!(fixture.members().len(), 3);
 }
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::support::{Fixture, assert_unharmed, light_load};
+use crate::support::{Fixture, assert_clean, light_load};
 use etcd_operator_bed::faults::{self, Process, Signal};
 use etcd_operator_bed::layout::Node;
 use etcd_operator_bed::node::exec;
@@ -21,7 +21,7 @@ fn remove_pod_network(fixture: &Fixture, node: &Node) {
 
 #[test]
 fn a_pivot_needs_no_network_addon_and_outlives_its_kubelets() {
-    let fixture = Fixture::with_boot_on("cp1");
+    let fixture = Fixture::relayed(3);
     let nodes = fixture.bed.options().all();
     for node in &nodes {
         remove_pod_network(&fixture, node);
@@ -66,7 +66,7 @@ fn a_pivot_needs_no_network_addon_and_outlives_its_kubelets() {
         assert!(status.success(), "the pivot exited with {status}; {}", fixture.explain());
         assert_eq!(killed.len(), nodes.len());
     });
-    assert_unharmed(&verdict);
+    assert_clean(&verdict);
     assert_eq!(fixture.members(), ["cp1-1", "cp2-1", "cp3-1"]);
     // Each node runs exactly one etcd despite the kubelet's restart.
     for node in &nodes {

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use crate::support::{Fixture, assert_unharmed, light_load, text_of};
+use crate::support::{Fixture, assert_clean, light_load, text_of};
 use etcd_operator_bed::faults::{self, Process};
 use etcd_operator_bed::layout::Node;
 use serde_json::Value;
@@ -28,7 +28,7 @@ struct PlainBoot {
 
 impl PlainBoot {
     fn new() -> Self {
-        let fixture = Fixture::with_boot_on("cp1");
+        let fixture = Fixture::relayed(3);
         let node = fixture.bed.options().boot().unwrap();
         let plain = Self { fixture, node };
         let layout = &plain.fixture.bed.layout;
@@ -112,7 +112,7 @@ fn run_file(command: &Value) -> String {
 fn pivot_of_a_plain_boot(size: u32) -> PlainBoot {
     let boot = PlainBoot::new();
     let verdict = boot.fixture.under_witness(Some(size as usize), light_load, || boot.pivot(size));
-    assert_unharmed(&verdict);
+    assert_clean(&verdict);
     boot.assert_stays_stopped();
     boot
 }
@@ -175,7 +175,7 @@ fn the_pivot_command_dies_right_after_it_signalled_boot() {
         assert_eq!(status.signal(), Some(9), "{status}; {}", fixture.explain());
         boot.pivot(3);
     });
-    assert_unharmed(&verdict);
+    assert_clean(&verdict);
     assert_eq!(fixture.members(), ["cp1-1", "cp2-1", "cp3-1"]);
     boot.assert_stays_stopped();
 }

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 #[test]
 fn bootkubes_own_request_makes_the_pivot() {
-    let fixture = Fixture::with_boot_on("cp1");
+    let fixture = Fixture::relayed(3);
     let request = fixture.bed.layout.checkout.join("tests/fixtures/bootkube.json");
     let mut object: Value = serde_json::from_slice(&std::fs::read(request).unwrap()).unwrap();
     object["spec"]["selfHosted"]["bootMemberClientEndpoint"] = fixture.boot_endpoint().into();

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::support::{Fixture, assert_unharmed, light_load};
+use crate::support::{Fixture, assert_clean, light_load};
 use etcd_operator_bed::faults::{self, Process, Signal};
 use etcd_operator_crash_plan::{Entry, Role, Then, When};
 use etcd_operator_witness::Invariant;
@@ -204,5 +204,5 @@ fn a_controller_that_was_paused_for_longer_than_its_lease_does_no_harm() {
             faults::signal(&node, Process::Controller, Signal::Resume).unwrap();
         });
     });
-    assert_unharmed(&verdict);
+    assert_clean(&verdict);
 }

@@ -13,7 +13,7 @@ const LIMIT: Duration = Duration::from_secs(300);
 /// A pivot at its gate: three voters beside boot etcd, whose removal is held because the command
 /// timed out.
 fn held_before_the_removal() -> Fixture {
-    let fixture = Fixture::with_boot_on("cp1");
+    let fixture = Fixture::direct(3);
     let output = fixture.pivot_command(3).args(["--timeout", "5", "-o", "json"]).output().unwrap();
     assert_eq!(output.status.code(), Some(4), "{}", text_of(&output));
     let lines: Vec<Value> = String::from_utf8_lossy(&output.stdout)

@@ -11,7 +11,7 @@ const OLD: Duration = Duration::from_secs(360);
 
 #[test]
 fn an_old_api_server_and_a_gigabyte_lose_no_write() {
-    let fixture = Fixture::with_boot_on("cp1");
+    let fixture = Fixture::direct(3);
     let started = Instant::now();
     seed_data::fill(&fixture, &fixture.boot_endpoint(), 1_000);
     println!(

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::support::{Fixture, assert_unharmed, light_load};
+use crate::support::{Fixture, assert_clean, light_load};
 use etcd_operator_bed::faults::{Process, Signal, signal};
 use etcd_operator_crash_plan::{Entry, Role, Then, When};
 use etcd_operator_witness::{Invariant, Verdict};
@@ -84,7 +84,7 @@ fn crash_at_all_calls(when: When) {
     let verdict = with_crashes(&fixture, Some(3), &crashes(when, &CONTROLLER, &AGENT), &[], || {
         fixture.pivot(3)
     });
-    assert_unharmed(&verdict);
+    assert_clean(&verdict);
     assert_eq!(fixture.members(), ["cp1-1", "cp2-1", "cp3-1"]);
     fixture.wait_for("Ready", Duration::from_secs(60));
 }
@@ -111,9 +111,6 @@ const MEMBERSHIP_CALLS: [&str; 5] = [
 #[test]
 fn during_scaling_and_member_replacement() {
     const LIMIT: Duration = Duration::from_secs(300);
-    // A controller must see another member up for 145 s before it removes one, and each crash
-    // restarts that wait.
-    const SCALE_DOWN_LIMIT: Duration = Duration::from_secs(900);
     let fixture = Fixture::with_crashing_operator();
     fixture.pivot(3);
     fixture.wait_for("Ready", LIMIT);
@@ -121,10 +118,10 @@ fn during_scaling_and_member_replacement() {
         let agent = ["PATCH etcdmembers/"];
         let verdict =
             with_crashes(&fixture, None, &crashes(when, &MEMBERSHIP_CALLS, &agent), &[], || {
-                fixture.scale(1, SCALE_DOWN_LIMIT);
+                fixture.scale(1, LIMIT);
                 fixture.scale(3, LIMIT);
             });
-        assert_unharmed(&verdict);
+        assert_clean(&verdict);
 
         let before = fixture.members();
         let (node, own) = (

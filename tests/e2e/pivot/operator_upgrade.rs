@@ -3,16 +3,18 @@
 
 use std::time::Duration;
 
-use crate::support::{Fixture, assert_unharmed, light_load};
-use etcd_operator_bed::Options;
+use crate::support::{Fixture, assert_clean, light_load};
 use etcd_operator_bed::faults::{self, Process};
-use serde_json::Value;
+use etcd_operator_bed::{ApiServerEtcd, Options};
+use serde_json::{Value, json};
 
 const LIMIT: Duration = Duration::from_secs(300);
 
 #[test]
 fn the_operator_is_upgraded_in_the_middle_of_a_pivot() {
-    let fixture = Fixture::new(&Options { one_learner: true, ..Options::default() });
+    let api_server_etcd = ApiServerEtcd::Relay;
+    let fixture =
+        Fixture::new(&Options { one_learner: true, api_server_etcd, ..Options::default() });
     let nodes = fixture.bed.options().all();
     let kubectl = |args: &[&str]| fixture.bed.kubectl(args).unwrap();
     let restart = |what: &str| {
@@ -26,15 +28,18 @@ fn the_operator_is_upgraded_in_the_middle_of_a_pivot() {
     let old = hex(&std::fs::read(fixture.bed.layout.bin("etcd-operator")).unwrap());
 
     let verdict = fixture.under_witness(Some(3), light_load, || {
-        let mut pivot = fixture.start_pivot(3);
+        // The hold keeps the pivot from finishing before the upgrade.
+        let mut cluster = fixture.etcd_cluster(3);
+        cluster["spec"]["selfHosted"]["holdBootRemoval"] = true.into();
+        fixture.bed.apply(&cluster).unwrap();
         fixture.until("the first member votes", LIMIT, || {
             fixture.cluster()["status"]["members"]["ready"].as_array().is_some_and(|r| r.len() > 1)
         });
         fixture.bed.load_another_build().unwrap();
         restart("deployment/etcd-operator-controller");
-        assert!(pivot.0.try_wait().unwrap().is_none(), "the pivot finished before the upgrade");
         println!("== the controllers are upgraded");
-        fixture.await_pivot(pivot);
+        fixture.patch_spec(&json!({"selfHosted": {"holdBootRemoval": false}}));
+        fixture.wait_for("PivotComplete", LIMIT);
         fixture.wait_for("Ready", LIMIT);
         let before = etcds();
         // The controllers are one version ahead, and the old agents cannot provide the new
@@ -54,7 +59,7 @@ fn the_operator_is_upgraded_in_the_middle_of_a_pivot() {
         fixture.wait_for("Ready", LIMIT);
         assert_eq!(etcds(), before, "an etcd was restarted");
     });
-    assert_unharmed(&verdict);
+    assert_clean(&verdict);
 
     // A cold start uses the new keeper binaries.
     let took = fixture.power_cut_and_back();

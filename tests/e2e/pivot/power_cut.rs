@@ -11,7 +11,7 @@ use etcd_operator_bed::faults::{self, Process, Signal};
 /// Pauses the boot node's agent and the controllers between the request to stop boot etcd and its
 /// removal. Returns `None` if they were too fast.
 fn at_the_window(size: u32) -> Option<(Fixture, Child)> {
-    let fixture = Fixture::with_boot_on("cp1");
+    let fixture = Fixture::direct(3);
     let nodes = fixture.bed.options().all();
     let boot_node = &nodes[0];
     let mut pivot = fixture.pivot_command(size).stdout(Stdio::null()).spawn().unwrap();

@@ -29,7 +29,7 @@ fn with(mut spec: Value, pointer: &str, value: Value) -> Value {
 
 #[test]
 fn what_cannot_be_done_is_refused_with_a_reason_and_boot_is_untouched() {
-    let fixture = Fixture::with_boot_on("cp1");
+    let fixture = Fixture::direct(3);
     let good = fixture.etcd_cluster(3)["spec"].take();
     let ip = fixture
         .boot_endpoint()
@@ -131,7 +131,7 @@ fn check_pivot_command(fixture: &Fixture) {
 /// reaches a node.
 #[test]
 fn an_enemys_cluster_reaches_no_node() {
-    let fixture = Fixture::with_boot_on("cp1");
+    let fixture = Fixture::relayed(3);
     let good = fixture.etcd_cluster(3)["spec"].take();
     let on_nodes = || {
         let of = |node: &etcd_operator_bed::layout::Node| {

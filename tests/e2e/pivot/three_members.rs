@@ -1,14 +1,14 @@
-//! Three members take over from boot etcd without API clients noticing. Then all nodes lose power
-//! and come back.
+//! Without relays, three members take over from boot etcd, and API clients do not notice. Then all
+//! nodes lose power and come back, and the cluster is scaled in.
 
 use std::time::Duration;
 
-use crate::support::{Fixture, pivot_that_loses_nothing};
+use crate::support::{Fixture, assert_unharmed, pivot_that_loses_nothing};
 use etcd_operator_bed::faults::{self, Process};
 
 #[test]
-fn a_pivot_to_three_loses_no_write_and_survives_a_power_cut() {
-    let fixture = pivot_that_loses_nothing("cp1", 3);
+fn without_relays_a_pivot_and_scaling_in_lose_no_write_and_a_power_cut_is_survived() {
+    let fixture = pivot_that_loses_nothing();
     assert_eq!(fixture.members(), ["cp1-1", "cp2-1", "cp3-1"]);
 
     // A second run reports that the pivot is complete.
@@ -45,6 +45,9 @@ fn a_pivot_to_three_loses_no_write_and_survives_a_power_cut() {
     fixture.bed.wait_api().unwrap();
     assert_eq!(fixture.members(), ["cp1-1", "cp2-1", "cp3-1"]);
     fixture.wait_for("Ready", Duration::from_secs(120));
+
+    let scale_in = || fixture.scale(1, Duration::from_secs(600));
+    assert_unharmed(&fixture.under_witness(None, |_| {}, scale_in));
 }
 
 #[test]
@@ -55,7 +58,7 @@ fn the_same_power_cut_with_plain_static_pods() {
         ("the operator's members", Fixture::pivot as fn(&Fixture, u32)),
         ("plain static pods", |s, size| s.by_hand(size, &[("WAIT_CLIENTS", "1")])),
     ] {
-        let fixture = Fixture::with_boot_on("cp1");
+        let fixture = Fixture::direct(3);
         pivot(&fixture, 3);
         let took =
             [fixture.power_cut_and_back(), fixture.power_cut_and_back()].map(|d| d.as_secs_f32());

@@ -1,9 +1,10 @@
 //! Other pivot topologies: one member, and boot etcd on another node.
 
-use crate::support::pivot_that_loses_nothing;
+use crate::support::{Fixture, assert_clean};
 
 fn pivot(boot_node: &str, size: u32, members: &[&str]) {
-    let fixture = pivot_that_loses_nothing(boot_node, size);
+    let fixture = Fixture::with_boot_on(boot_node);
+    assert_clean(&fixture.under_witness(Some(size as usize), |_| {}, || fixture.pivot(size)));
     assert_eq!(fixture.members(), members);
 }
 

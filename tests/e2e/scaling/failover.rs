@@ -13,7 +13,7 @@ const IDLE_TIME: Duration = Duration::from_secs(60);
 
 #[test]
 fn the_cluster_scales_up_idles_and_survives_a_controller_failover() {
-    let fixture = Fixture::with_boot_on("cp1");
+    let fixture = Fixture::relayed(3);
     fixture.pivot(1);
     let kubectl = |args: &[&str]| fixture.bed.kubectl(args).unwrap();
     let verdict = fixture.under_witness(

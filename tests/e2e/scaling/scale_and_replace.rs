@@ -39,7 +39,7 @@ fn zone(node: &str) -> &str {
 
 #[test]
 fn one_to_three_to_five_to_three_to_one() {
-    let fixture = Fixture::on(5);
+    let fixture = Fixture::relayed(5);
     fixture.pivot(1);
     let kubectl = |args: &[&str]| drop(fixture.bed.kubectl(args).unwrap());
     for node in fixture.bed.options().all() {
@@ -108,7 +108,7 @@ fn assert_removed_members_are_archived(fixture: &Fixture) {
 
 #[test]
 fn lost_members_are_replaced() {
-    let fixture = Fixture::on(4);
+    let fixture = Fixture::relayed(4);
     fixture.pivot(3);
     fixture.set("ETCD_OPERATOR_REPLACE_AFTER", "60");
     fixture.wait_for("Ready", LIMIT);

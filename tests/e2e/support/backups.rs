@@ -23,9 +23,7 @@ pub const BROKEN_BY_A_RESTORE: [Invariant; 5] = [
 /// returns the location of the backup's first copy.
 #[must_use]
 pub fn with_backup(limit: Duration) -> (Fixture, Value) {
-    let fixture = Fixture::on(3);
-    fixture.pivot(3);
-    fixture.wait_for("Ready", limit);
+    let fixture = Fixture::pivoted(3);
     create_marker(&fixture, "before-the-backup");
     fixture.bed.apply(&object("EtcdBackup", "once", &json!({"clusterName": "kube-etcd"}))).unwrap();
     fixture

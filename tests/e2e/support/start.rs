@@ -1,5 +1,5 @@
 //! The states that a scenario starts from. Each is made once per build of the operator and frozen;
-//! scenarios thaw a copy.
+//! scenarios thaw a copy. The API servers use relays, unless a function says otherwise.
 
 use std::path::Path;
 use std::time::Duration;
@@ -17,46 +17,40 @@ use super::Fixture;
 const LIMIT: Duration = Duration::from_secs(180);
 
 impl Fixture {
-    /// Three nodes before the pivot, with boot etcd on `boot_node`.
-    #[must_use]
-    pub fn with_boot_on(boot_node: &str) -> Self {
-        Self::new(&Options { boot_node: boot_node.to_owned(), ..Options::default() })
-    }
-
     /// This many nodes before the pivot, with boot etcd on `cp1`.
-    #[must_use]
-    pub fn on(nodes: u8) -> Self {
-        Self::new(&Options { nodes, ..Options::default() })
-    }
-
-    /// Like [`Self::on`], with an API server that uses its relay.
     #[must_use]
     pub fn relayed(nodes: u8) -> Self {
         Self::new(&relayed(nodes))
     }
 
+    /// Three nodes before the pivot, with boot etcd on `boot_node`.
+    #[must_use]
+    pub fn with_boot_on(boot_node: &str) -> Self {
+        Self::new(&Options { boot_node: boot_node.to_owned(), ..relayed(3) })
+    }
+
+    /// Like [`Self::relayed`], with an API server that lists boot etcd and all seats. The operator
+    /// then waits up to 145 s before it removes a member.
+    #[must_use]
+    pub fn direct(nodes: u8) -> Self {
+        Self::new(&direct(nodes))
+    }
+
     /// Three nodes, with an API server that lists only boot etcd.
     #[must_use]
     pub fn with_api_server_on_boot_only() -> Self {
-        Self::new(&Options { api_server_etcd: ApiServerEtcd::BootOnly, ..Options::default() })
+        Self::new(&Options { api_server_etcd: ApiServerEtcd::BootOnly, ..direct(3) })
     }
 
     /// Three nodes, and an operator that exits or pauses as planned in [`Fixture::faults`].
     #[must_use]
     pub fn with_crashing_operator() -> Self {
-        Self::with_crashing_operator_on(3)
-    }
-
-    /// Like [`Self::with_crashing_operator`], with this many nodes.
-    #[must_use]
-    pub fn with_crashing_operator_on(nodes: u8) -> Self {
-        let fixture =
-            Self::new(&Options { nodes, operator: Operator::Crashing, ..Options::default() });
+        let fixture = Self::new(&Options { operator: Operator::Crashing, ..relayed(3) });
         fixture.faults().clear().unwrap();
         fixture
     }
 
-    /// This many nodes before a relayed pivot, and an operator with shortened timers
+    /// This many nodes before the pivot, and an operator with shortened timers
     /// ([`etcd_operator_crash_plan::short`]).
     #[must_use]
     pub fn with_short_timers(nodes: u8) -> Self {
@@ -74,23 +68,25 @@ impl Fixture {
     /// Three nodes, before the pivot, with neither the operator nor its image nor the CA's Secret.
     #[must_use]
     pub fn without_operator() -> Self {
-        Self::up(&Options::default())
+        Self::up(&relayed(3))
     }
 
-    /// Three nodes, before the pivot, with the binary and the manifests of the released commit.
+    /// Three nodes, before the pivot, with the binary and the manifests of the release 90f1caf,
+    /// which has no relay.
     #[must_use]
     pub fn released() -> Self {
-        let fixture = Self::without_operator();
+        let fixture = Self::up(&direct(3));
         fixture.bed.install_release().unwrap();
         fixture
     }
 
-    /// This many nodes, each with a member, after a relayed pivot.
+    /// This many nodes, each with a member, after the pivot. A rollout goes on after 10 s.
     #[must_use]
     pub fn pivoted(nodes: u8) -> Self {
         let options = relayed(nodes);
         let fixture = Self::frozen("pivoted", &options, || {
             let fixture = Self::new(&options);
+            fixture.set("ETCD_OPERATOR_SETTLE_TIME", "10");
             fixture.pivot(nodes.into());
             fixture.wait_for("Ready", LIMIT);
             fixture
@@ -224,6 +220,10 @@ impl Fixture {
 
 fn relayed(nodes: u8) -> Options {
     Options { nodes, api_server_etcd: ApiServerEtcd::Relay, ..Options::default() }
+}
+
+fn direct(nodes: u8) -> Options {
+    Options { nodes, api_server_etcd: ApiServerEtcd::All, ..Options::default() }
 }
 
 fn by_kubeadm(nodes: u8) -> Options {

@@ -64,17 +64,18 @@ impl Fixture {
 /// write to the leadership transfer, but three rarely do.
 const RUNS: u32 = 3;
 
-/// Runs a pivot under the witness and requires that no write fails. Raft drops proposals during a
-/// leadership transfer, which takes a few milliseconds on an idle machine and longer on two cores
-/// that also run three nodes. An attempt that lost writes only to that is reported and repeated
-/// from the start. One of [`RUNS`] attempts must be clean, and any other loss fails at once.
+/// Runs a pivot to three members without relays, and requires that no write fails. Raft drops
+/// proposals during a leadership transfer, which takes a few milliseconds on an idle machine and
+/// longer on two cores that also run three nodes. An attempt that lost writes only to that is
+/// reported and repeated from the start. One of [`RUNS`] attempts must be clean, and any other loss
+/// fails at once.
 #[must_use]
-pub fn pivot_that_loses_nothing(boot_node: &str, size: u32) -> Fixture {
+pub fn pivot_that_loses_nothing() -> Fixture {
     let mut left = RUNS;
     loop {
         left -= 1;
-        let fixture = Fixture::with_boot_on(boot_node);
-        let verdict = fixture.under_witness(Some(size as usize), |_| {}, || fixture.pivot(size));
+        let fixture = Fixture::direct(3);
+        let verdict = fixture.under_witness(Some(3), |_| {}, || fixture.pivot(3));
         if left == 0 || !lost_only_to_leader_transfer(&verdict) {
             assert_clean(&verdict);
             return fixture;
@@ -114,8 +115,8 @@ pub fn assert_clean(verdict: &Verdict) {
     assert_eq!(verdict.writes.failed, 0, "{:#?}", verdict.writes.failures);
 }
 
-/// Like [`assert_clean`], for scenarios that test something other than the leadership transfer.
-/// Writes lost only to the transfer are printed and tolerated.
+/// Like [`assert_clean`], for scenarios without relays that test something other than the
+/// leadership transfer. Writes lost only to the transfer are printed and tolerated.
 pub fn assert_unharmed(verdict: &Verdict) {
     if lost_only_to_leader_transfer(verdict) {
         println!("{} WRITES WERE LOST TO THE LEADERSHIP TRANSFER", verdict.writes.failed);
