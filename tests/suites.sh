@@ -37,7 +37,7 @@ power_cuts='binary(e2e) & test(/^power_cuts::/)'
 bed_itself='binary(e2e) & test(/^bed::(faults|lanes|power_cut)::/)'
 scenarios="binary(e2e) - ($benchmarks) - ($power_cuts) - ($bed_itself)"
 always='test(/^install::command::/)'
-command -v micromamba > /dev/null || scenarios+=' - test(/kubernetes_1_3[34]|^kubeadm::.*1_33/)'
+command -v micromamba > /dev/null || scenarios+=' - test(/kubernetes_1_33|^kubeadm::.*1_33/)'
 # Without a prebuilt Kubernetes, kubeadm's scenarios are left to the soak.
 ! command -v micromamba > /dev/null || always+=' | test(/^kubeadm::.*one_node_is_checked/)'
 
@@ -178,7 +178,7 @@ on_beds() {
     needs rollout::from_release tests/tools.sh release
     needs kubeadm::from_release tests/tools.sh release 4129e36
     needs kubernetes_1_33 tests/tools.sh etcd-3.5
-    for minor in 33 34 37; do needs "kubernetes_1_$minor" tests/tools.sh kubernetes "1.$minor"; done
+    for minor in 33 37; do needs "kubernetes_1_$minor" tests/tools.sh kubernetes "1.$minor"; done
     needs 'kubeadm::.*1_33' tests/tools.sh kubernetes 1.33
     needs 'kubeadm::.*1_33' tests/tools.sh kubernetes 1.34
     needs 'kubeadm::.*1_33' tests/tools.sh etcd-3.5

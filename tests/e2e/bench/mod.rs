@@ -1,6 +1,7 @@
 //! Benchmarks: `make bench` runs them, the test tiers do not.
 
 mod adoption;
+mod cold_start;
 mod fifty_clusters;
 mod manual_baseline;
 mod many_nodes;

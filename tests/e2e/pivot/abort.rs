@@ -1,5 +1,5 @@
-//! Abort, hold and skip at each phase of a pivot. Also, the kubelet restarts a boot etcd that was
-//! signalled but not removed, and a tombstoned one never serves again.
+//! Abort, hold and skip at each phase of a pivot. At its end, the kubelet restarts a boot etcd that
+//! was signalled but not removed, and a tombstoned one never serves again.
 
 use std::time::{Duration, SystemTime};
 
@@ -61,38 +61,37 @@ fn a_pivot_is_aborted_at_each_phase_then_held_and_completed() {
         fixture.until("boot is kept", LIMIT, || phase(&fixture) == "BootKept");
         std::thread::sleep(Duration::from_secs(10));
         assert!(fixture.members().contains(&"boot".to_owned()));
-        patch(&fixture, r#"{"skipBootMemberRemoval":false}"#);
-        fixture.wait_for("PivotComplete", LIMIT);
+        remove_boot_at_the_second_attempt(&fixture);
     });
     assert_clean(&verdict);
     assert_eq!(fixture.members().len(), 3);
+    assert_tombstoned_boot_does_not_serve(&fixture);
 }
 
-#[test]
-fn a_signalled_boot_comes_back_and_a_tombstoned_one_does_not() {
-    let fixture = Fixture::with_crashing_operator();
+fn boot_serves(fixture: &Fixture) -> bool {
+    let get = ["get", "no-such-key", "--command-timeout=1s"];
+    fixture.bed.etcdctl(&fixture.boot_endpoint(), &get).is_ok()
+}
+
+fn remove_boot_at_the_second_attempt(fixture: &Fixture) {
     let node = fixture.bed.options().boot().unwrap();
     let boot = || faults::find(&node, Process::BootEtcd).unwrap().first().copied();
-    let serves = || {
-        fixture
-            .bed
-            .etcdctl(&fixture.boot_endpoint(), &["get", "no-such-key", "--command-timeout=1s"])
-            .is_ok()
-    };
     let first = boot().expect("boot runs");
 
     // The controller pauses after boot etcd was signalled, so only the kubelet can bring it back.
     let number = fixture.hold_next(When::Before, "MemberRemove");
-    let pivot = fixture.start_pivot(3);
+    patch(fixture, r#"{"skipBootMemberRemoval":false}"#);
     fixture.until_held(number, "boot is signalled, not removed");
     fixture.until("the kubelet has restarted boot etcd", LIMIT, || {
-        boot().is_some_and(|pid| pid != first) && serves()
+        boot().is_some_and(|pid| pid != first) && boot_serves(fixture)
     });
     assert!(fixture.faults().holds(number), "the controller is still paused");
     fixture.faults().release(number).unwrap();
-    fixture.await_pivot(pivot);
-    assert_eq!(fixture.members(), ["cp1-1", "cp2-1", "cp3-1"]);
+    fixture.wait_for("PivotComplete", LIMIT);
+}
 
+fn assert_tombstoned_boot_does_not_serve(fixture: &Fixture) {
+    let (node, members) = (fixture.bed.options().boot().unwrap(), fixture.members());
     // An administrator restores boot etcd's manifest.
     let manifests = fixture.bed.layout.disk(&node, "etc/kubernetes/manifests");
     let archive = fixture
@@ -112,7 +111,7 @@ fn a_signalled_boot_comes_back_and_a_tombstoned_one_does_not() {
     std::fs::copy(&archived, manifests.join("boot-etcd.yaml")).unwrap();
     fixture.until("boot etcd has tried to start", LIMIT, || log().contains("data-dir"));
     for _ in 0..40 {
-        assert!(!serves(), "a tombstoned boot etcd serves");
+        assert!(!boot_serves(fixture), "a tombstoned boot etcd serves");
         std::thread::sleep(Duration::from_millis(250));
     }
     let kept = fixture.bed.layout.disk(&node, "var/lib/etcd-boot");
@@ -122,6 +121,6 @@ fn a_signalled_boot_comes_back_and_a_tombstoned_one_does_not() {
         .collect();
     assert!(names.iter().any(|n| n.ends_with(refusal)), "{names:?}");
     println!("boot etcd's last log line: {}", log().lines().last().unwrap_or_default());
-    assert_eq!(fixture.members(), ["cp1-1", "cp2-1", "cp3-1"]);
+    assert_eq!(fixture.members(), members);
     std::fs::remove_file(manifests.join("boot-etcd.yaml")).unwrap();
 }

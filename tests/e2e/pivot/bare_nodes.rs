@@ -1,5 +1,6 @@
 //! A pivot on nodes that have a kubelet and little else: no DNS (the bed has none), no pod network,
-//! no kube-proxy, and kubelets that are killed as the manifests appear.
+//! no kube-proxy, and kubelets that are killed as the manifests appear. Boot etcd is on the
+//! last node.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -21,7 +22,7 @@ fn remove_pod_network(fixture: &Fixture, node: &Node) {
 
 #[test]
 fn a_pivot_needs_no_network_addon_and_outlives_its_kubelets() {
-    let fixture = Fixture::relayed(3);
+    let fixture = Fixture::with_boot_on("cp3");
     let nodes = fixture.bed.options().all();
     for node in &nodes {
         remove_pod_network(&fixture, node);

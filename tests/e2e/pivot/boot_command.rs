@@ -109,26 +109,14 @@ fn run_file(command: &Value) -> String {
     })
 }
 
-fn pivot_of_a_plain_boot(size: u32) -> PlainBoot {
-    let boot = PlainBoot::new();
-    let verdict = boot.fixture.under_witness(Some(size as usize), light_load, || boot.pivot(size));
-    assert_clean(&verdict);
-    boot.assert_stays_stopped();
-    boot
-}
-
-#[test]
-fn a_plain_boot_and_three_members() {
-    let boot = pivot_of_a_plain_boot(3);
-    assert_eq!(boot.fixture.members(), ["cp1-1", "cp2-1", "cp3-1"]);
-    // A second run reports that the pivot is complete and does not call the program.
-    boot.pivot(3);
-}
-
 #[test]
 fn a_plain_boot_and_one_member_beside_it() {
-    let boot = pivot_of_a_plain_boot(1);
+    let boot = PlainBoot::new();
+    assert_clean(&boot.fixture.under_witness(Some(1), light_load, || boot.pivot(1)));
     assert_eq!(boot.fixture.members(), ["cp1-1"]);
+    boot.assert_stays_stopped();
+    // A second run reports that the pivot is complete and does not call the program.
+    boot.pivot(1);
 }
 
 #[test]

@@ -1,5 +1,5 @@
-//! A pivot is held before boot etcd's removal. From there it is aborted and repeated, or completed
-//! when boot etcd has no clients left.
+//! A pivot without relays is held before boot etcd's removal. From there it is aborted and
+//! repeated, and then completed when boot etcd has no clients left.
 
 use std::process::Command;
 use std::time::Duration;
@@ -10,10 +10,21 @@ use serde_json::Value;
 
 const LIMIT: Duration = Duration::from_secs(300);
 
-/// A pivot at its gate: three voters beside boot etcd, whose removal is held because the command
-/// timed out.
-fn held_before_the_removal() -> Fixture {
+#[test]
+fn a_held_pivot_is_aborted_repeated_and_completed_when_boot_etcd_has_no_clients() {
     let fixture = Fixture::direct(3);
+    pivot_until_held(&fixture);
+    assert_eq!(fixture.members(), ["boot", "cp1-1", "cp2-1", "cp3-1"]);
+    abort(&fixture);
+    // Their data is kept, so the next members are of the next generation.
+    pivot_until_held(&fixture);
+    assert_eq!(fixture.members(), ["boot", "cp1-2", "cp2-2", "cp3-2"]);
+    complete_without_clients(&fixture);
+    assert_eq!(fixture.members(), ["cp1-2", "cp2-2", "cp3-2"]);
+}
+
+/// Takes the pivot to its gate, where boot etcd's removal is held because the command timed out.
+fn pivot_until_held(fixture: &Fixture) {
     let output = fixture.pivot_command(3).args(["--timeout", "5", "-o", "json"]).output().unwrap();
     assert_eq!(output.status.code(), Some(4), "{}", text_of(&output));
     let lines: Vec<Value> = String::from_utf8_lossy(&output.stdout)
@@ -26,13 +37,9 @@ fn held_before_the_removal() -> Fixture {
     fixture.until("the pivot is held before boot's removal", LIMIT, || {
         fixture.cluster()["status"]["reason"] == "HoldBootRemoval"
     });
-    assert_eq!(fixture.members(), ["boot", "cp1-1", "cp2-1", "cp3-1"]);
-    fixture
 }
 
-#[test]
-fn an_aborted_pivot_loses_no_write_and_can_be_repeated() {
-    let fixture = held_before_the_removal();
+fn abort(fixture: &Fixture) {
     let verdict = fixture.under_witness(
         None,
         |_| {},
@@ -48,14 +55,9 @@ fn an_aborted_pivot_loses_no_write_and_can_be_repeated() {
             fixture.bed.layout.disk(&node, "etc/kubernetes/manifests/etcd-kube-etcd.yaml");
         fixture.until("the manifests are gone", Duration::from_secs(30), || !manifest.exists());
     }
-    // Their data is kept, so the next members are of the next generation.
-    fixture.pivot(3);
-    assert_eq!(fixture.members(), ["cp1-2", "cp2-2", "cp3-2"]);
 }
 
-#[test]
-fn boot_etcd_is_removed_when_it_has_no_clients() {
-    let fixture = held_before_the_removal();
+fn complete_without_clients(fixture: &Fixture) {
     // The new API servers list only the members, so the operator becomes boot etcd's only client.
     let seats: Vec<String> =
         fixture.bed.options().all().iter().map(|n| format!("https://{}:2379", n.ip())).collect();
@@ -91,5 +93,4 @@ fn boot_etcd_is_removed_when_it_has_no_clients() {
         || fixture.pivot(3),
     );
     assert_unharmed(&verdict);
-    assert_eq!(fixture.members(), ["cp1-1", "cp2-1", "cp3-1"]);
 }

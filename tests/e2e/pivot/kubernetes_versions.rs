@@ -1,33 +1,39 @@
-//! The pivot on each supported version of Kubernetes, with the etcd that matches its API server's
-//! client.
+//! The pivot on the oldest and the newest supported version of Kubernetes, with the etcd that
+//! matches its API server's client. The other scenarios run on 1.34, if there is micromamba.
 
 use std::time::Duration;
 
 use etcd_operator_bed::{ApiServerEtcd, Options};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::support::{Fixture, assert_clean, assert_unharmed};
 
-fn on(kubernetes: &str, api_server_etcd: ApiServerEtcd) -> Fixture {
-    Fixture::new(&Options { kubernetes: kubernetes.into(), api_server_etcd, ..Options::default() })
-}
+const LIMIT: Duration = Duration::from_secs(180);
 
-fn pivots(kubernetes: &str, etcd: &str, wiring: ApiServerEtcd) {
-    let fixture = on(kubernetes, wiring);
+fn on(kubernetes: &str, api_server_etcd: ApiServerEtcd) -> Fixture {
+    let fixture = Fixture::new(&Options {
+        kubernetes: kubernetes.into(),
+        api_server_etcd,
+        ..Options::default()
+    });
     let version: Value =
         serde_json::from_str(&fixture.bed.kubectl(&["get", "--raw=/version"]).unwrap()).unwrap();
     assert!(
         version["gitVersion"].as_str().unwrap().starts_with(&format!("v{kubernetes}.")),
         "{version}"
     );
+    fixture
+}
 
-    let verdict = fixture.under_witness(Some(3), |_| {}, || fixture.pivot(3));
-    if wiring == ApiServerEtcd::Relay {
+/// Runs `pivot` under the witness, and cuts the power afterwards.
+fn assert_pivots(fixture: &Fixture, etcd: &str, pivot: impl FnOnce()) {
+    let verdict = fixture.under_witness(Some(3), |_| {}, pivot);
+    if fixture.bed.options().api_server_etcd == ApiServerEtcd::Relay {
         assert_clean(&verdict)
     } else {
         assert_unharmed(&verdict)
     }
-    fixture.wait_for("Ready", Duration::from_secs(120));
+    fixture.wait_for("Ready", LIMIT);
     let running = fixture.cluster()["status"]["currentVersion"].clone();
     assert!(running.as_str().unwrap().starts_with(etcd), "{running}");
 
@@ -35,20 +41,15 @@ fn pivots(kubernetes: &str, etcd: &str, wiring: ApiServerEtcd) {
     assert_eq!(fixture.members(), ["cp1-1", "cp2-1", "cp3-1"]);
 }
 
-#[test]
-fn kubernetes_1_33_pivots_with_etcd_3_5() {
-    pivots("1.33", "3.5.", ApiServerEtcd::All);
-}
-
 /// The bed leaves the gate APIServerTracing on where there is a relay.
 #[test]
 fn kubernetes_1_33_with_tracing_pivots_through_a_relay() {
-    pivots("1.33", "3.5.", ApiServerEtcd::Relay);
+    let fixture = on("1.33", ApiServerEtcd::Relay);
+    assert_pivots(&fixture, "3.5.", || fixture.pivot(3));
 }
 
 #[test]
-fn kubernetes_1_33_with_tracing_blocks_the_pivot_until_the_gate_is_off() {
-    const LIMIT: Duration = Duration::from_secs(180);
+fn kubernetes_1_33_without_a_relay_pivots_once_tracing_is_off() {
     let fixture = on("1.33", ApiServerEtcd::All);
     let node = fixture.bed.options().boot().unwrap();
     let manifest =
@@ -60,12 +61,7 @@ fn kubernetes_1_33_with_tracing_blocks_the_pivot_until_the_gate_is_off() {
 
     std::fs::write(&manifest, original.replace("APIServerTracing=false", "APIServerTracing=true"))
         .unwrap();
-    fixture.until("the API server runs with tracing", LIMIT, || {
-        let metrics = fixture.bed.kubectl(&["get", "--raw=/metrics"]).unwrap_or_default();
-        metrics
-            .lines()
-            .any(|line| line.contains(r#"name="APIServerTracing""#) && line.ends_with(" 1"))
-    });
+    until_tracing_is(&fixture, 1);
     fixture.until("the API accepts the EtcdCluster", LIMIT, || fixture.bed.apply(&cluster).is_ok());
     fixture.until("the pivot is blocked", LIMIT, || {
         fixture.cluster()["status"]["reason"] == "ClientVersionMix"
@@ -74,21 +70,30 @@ fn kubernetes_1_33_with_tracing_blocks_the_pivot_until_the_gate_is_off() {
     assert!(message.contains("--feature-gates=APIServerTracing=false"), "{message}");
     assert_eq!(fixture.members(), ["boot"]);
 
+    // The pause lets the witness start after the API server's restart, and before the pivot.
+    fixture.patch_spec(&json!({"paused": true}));
     std::fs::write(&manifest, original).unwrap();
-    let phase =
-        ["get", "etcd", "kube-etcd", "-n", "kube-system", "-o", "jsonpath={.status.pivot.phase}"];
-    fixture.until("the pivot completes", LIMIT * 2, || {
-        fixture.bed.kubectl(&phase).is_ok_and(|phase| phase == "Complete")
+    until_tracing_is(&fixture, 0);
+    assert_pivots(&fixture, "3.5.", || {
+        fixture.patch_spec(&json!({"paused": false}));
+        fixture.wait_for("PivotComplete", LIMIT * 2);
+    });
+}
+
+/// Waits until the API server reports this value for the feature gate.
+fn until_tracing_is(fixture: &Fixture, value: u8) {
+    fixture.until(&format!("APIServerTracing is {value}"), LIMIT, || {
+        let metrics = fixture.bed.kubectl(&["get", "--raw=/metrics"]).unwrap_or_default();
+        metrics.lines().any(|line| {
+            line.contains(r#"name="APIServerTracing""#) && line.ends_with(&format!(" {value}"))
+        })
     });
 }
 
 #[test]
-fn kubernetes_1_34_pivots_with_etcd_3_6() {
-    pivots("1.34", "3.6.", ApiServerEtcd::All);
-}
-
-#[test]
 fn kubernetes_1_37_pivots_with_etcd_3_6() {
-    pivots("1.37", "3.6.", ApiServerEtcd::All);
-    pivots("1.37", "3.6.", ApiServerEtcd::Relay);
+    for wiring in [ApiServerEtcd::All, ApiServerEtcd::Relay] {
+        let fixture = on("1.37", wiring);
+        assert_pivots(&fixture, "3.6.", || fixture.pivot(3));
+    }
 }

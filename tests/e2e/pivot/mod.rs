@@ -14,4 +14,3 @@ mod power_cut;
 mod preflight;
 mod slow_learner;
 mod three_members;
-mod topologies;

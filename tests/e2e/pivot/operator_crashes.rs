@@ -8,6 +8,8 @@ use etcd_operator_bed::faults::{Process, Signal, signal};
 use etcd_operator_crash_plan::{Entry, Role, Then, When};
 use etcd_operator_witness::{Invariant, Verdict};
 
+const LIMIT: Duration = Duration::from_secs(400);
+
 /// A call is listed twice where the second one differs, for example in its member or field.
 const CONTROLLER: [&str; 18] = [
     "PUT leases/",
@@ -38,13 +40,30 @@ const AGENT: [&str; 6] = [
     "signal KILL",
 ];
 
+/// The calls that add and remove members after a pivot.
+const MEMBERSHIP_CALLS: [&str; 5] = [
+    "PUT etcdclusters/kube-etcd/status",
+    "PUT etcdmembers/",
+    "MemberRemove",
+    "MemberAdd",
+    "MemberPromote",
+];
+
 /// This crash may never fire: after the earlier ones, boot etcd has often exited by itself.
 const MAY_NOT_FIRE: &str = "signal KILL";
 
-fn crashes(when: When, controller: &[&str], agent: &[&str]) -> Vec<Entry> {
-    let die = |role, call: &str| Entry { role, call: call.to_owned(), when, then: Then::Die };
-    let controller = controller.iter().map(|call| die(Role::Controller, call));
-    controller.chain(agent.iter().map(|call| die(Role::Agent, call))).collect()
+/// A crash before each of these calls, and another after it.
+fn crashes(controller: &[&str], agent: &[&str]) -> Vec<Entry> {
+    let die = |role, call: &str| {
+        [When::Before, When::After].map(|when| Entry {
+            role,
+            call: call.to_owned(),
+            when,
+            then: Then::Die,
+        })
+    };
+    let controller = controller.iter().flat_map(|call| die(Role::Controller, call));
+    controller.chain(agent.iter().flat_map(|call| die(Role::Agent, call))).collect()
 }
 
 /// Runs `act` under the witness with these crashes planned. All except [`MAY_NOT_FIRE`] must fire.
@@ -79,79 +98,41 @@ fn with_crashes(
     verdict
 }
 
-fn crash_at_all_calls(when: When) {
+#[test]
+fn in_a_pivot_in_scaling_and_in_a_replacement() {
     let fixture = Fixture::with_crashing_operator();
-    let verdict = with_crashes(&fixture, Some(3), &crashes(when, &CONTROLLER, &AGENT), &[], || {
-        fixture.pivot(3)
-    });
-    assert_clean(&verdict);
+    let planned = crashes(&CONTROLLER, &AGENT);
+    assert_clean(&with_crashes(&fixture, Some(3), &planned, &[], || fixture.pivot(3)));
     assert_eq!(fixture.members(), ["cp1-1", "cp2-1", "cp3-1"]);
-    fixture.wait_for("Ready", Duration::from_secs(60));
-}
-
-#[test]
-fn before_each_kind_of_call() {
-    crash_at_all_calls(When::Before);
-}
-
-#[test]
-fn after_each_kind_of_call() {
-    crash_at_all_calls(When::After);
-}
-
-/// The calls that add and remove members after a pivot.
-const MEMBERSHIP_CALLS: [&str; 5] = [
-    "PUT etcdclusters/kube-etcd/status",
-    "PUT etcdmembers/",
-    "MemberRemove",
-    "MemberAdd",
-    "MemberPromote",
-];
-
-#[test]
-fn during_scaling_and_member_replacement() {
-    const LIMIT: Duration = Duration::from_secs(300);
-    let fixture = Fixture::with_crashing_operator();
-    fixture.pivot(3);
     fixture.wait_for("Ready", LIMIT);
-    for when in [When::Before, When::After] {
-        let agent = ["PATCH etcdmembers/"];
-        let verdict =
-            with_crashes(&fixture, None, &crashes(when, &MEMBERSHIP_CALLS, &agent), &[], || {
-                fixture.scale(1, LIMIT);
-                fixture.scale(3, LIMIT);
-            });
-        assert_clean(&verdict);
 
-        let before = fixture.members();
-        let (node, own) = (
-            fixture.bed.options().node("cp3").unwrap(),
-            before.iter().find(|m| m.starts_with("cp3")).expect("its member"),
-        );
-        let lost = ["MemberRemove", "MemberAdd", "MemberPromote"];
-        // Requests in flight at the killed member may fail.
-        let verdict = with_crashes(
-            &fixture,
-            None,
-            &crashes(when, &lost, &[]),
-            &[Invariant::FailedWrite],
-            || {
-                std::fs::remove_dir_all(
-                    fixture
-                        .bed
-                        .layout
-                        .disk(&node, &format!("var/lib/etcd/kube-system/kube-etcd/{own}")),
-                )
-                .unwrap();
-                signal(&node, Process::Etcd, Signal::Kill).unwrap();
-                fixture.until("the member is replaced", LIMIT, || {
-                    fixture.members().len() == 3 && fixture.members() != before
-                });
-                fixture
-                    .until("three are ready", LIMIT, || fixture.cluster()["status"]["size"] == 3);
-                fixture.wait_for("Ready", LIMIT);
-            },
-        );
-        assert!(verdict.violations.is_empty(), "{:#?}", verdict.violations);
-    }
+    let planned = crashes(&MEMBERSHIP_CALLS, &["PATCH etcdmembers/"]);
+    assert_clean(&with_crashes(&fixture, None, &planned, &[], || {
+        fixture.scale(1, LIMIT);
+        fixture.scale(3, LIMIT);
+    }));
+
+    let planned = crashes(&["MemberRemove", "MemberAdd", "MemberPromote"], &[]);
+    // Requests in flight at the killed member may fail.
+    let allow = [Invariant::FailedWrite];
+    let verdict = with_crashes(&fixture, None, &planned, &allow, || lose_a_member(&fixture));
+    assert!(verdict.violations.is_empty(), "{:#?}", verdict.violations);
+}
+
+/// Deletes the data of the member on cp3, and waits for its replacement.
+fn lose_a_member(fixture: &Fixture) {
+    let (node, before) = (fixture.bed.options().node("cp3").unwrap(), fixture.members());
+    let own = before.iter().find(|m| m.starts_with("cp3")).expect("its member");
+    let data = fixture.bed.layout.disk(&node, &format!("var/lib/etcd/kube-system/kube-etcd/{own}"));
+    std::fs::remove_dir_all(data).unwrap();
+    signal(&node, Process::Etcd, Signal::Kill).unwrap();
+    // The new member is listed before the last crash, which follows its promotion.
+    fixture
+        .until("all crashes have fired", LIMIT, || fixture.faults().pending().unwrap().is_empty());
+    fixture.until("the member is replaced", LIMIT, || {
+        let now = fixture.members();
+        now.len() == 3 && now != before
+    });
+    fixture.until("three are ready", LIMIT, || fixture.cluster()["status"]["size"] == 3);
+    fixture.wait_for("Ready", LIMIT);
 }

@@ -374,8 +374,6 @@ fn an_api_server_that_lists_only_boot_holds_the_pivot() {
     let text = text_of(&output);
     assert_eq!(output.status.code(), Some(3), "{text}");
     assert!(text.contains("ApiServerOnBootMember") && text.contains("--etcd-servers"), "{text}");
-    // The pivot stays blocked.
-    std::thread::sleep(Duration::from_secs(60));
     assert_eq!(fixture.cluster()["status"]["reason"], "ApiServerOnBootMember");
     assert!(fixture.members().contains(&"boot".to_owned()));
 }

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::support::{Fixture, assert_unharmed, pivot_that_loses_nothing};
+use crate::support::{assert_unharmed, pivot_that_loses_nothing};
 use etcd_operator_bed::faults::{self, Process};
 
 #[test]
@@ -48,25 +48,4 @@ fn without_relays_a_pivot_and_scaling_in_lose_no_write_and_a_power_cut_is_surviv
 
     let scale_in = || fixture.scale(1, Duration::from_secs(600));
     assert_unharmed(&fixture.under_witness(None, |_| {}, scale_in));
-}
-
-#[test]
-fn the_same_power_cut_with_plain_static_pods() {
-    // Each variant runs twice, because start times vary by seconds.
-    let mut lines = Vec::new();
-    for (name, pivot) in [
-        ("the operator's members", Fixture::pivot as fn(&Fixture, u32)),
-        ("plain static pods", |s, size| s.by_hand(size, &[("WAIT_CLIENTS", "1")])),
-    ] {
-        let fixture = Fixture::direct(3);
-        pivot(&fixture, 3);
-        let took =
-            [fixture.power_cut_and_back(), fixture.power_cut_and_back()].map(|d| d.as_secs_f32());
-        assert_eq!(fixture.members(), ["cp1-1", "cp2-1", "cp3-1"]);
-        lines.push(format!(
-            "power cut of all nodes, then /readyz: {name}: {:.1} s and {:.1} s",
-            took[0], took[1]
-        ));
-    }
-    println!("{}", lines.join("\n"));
 }

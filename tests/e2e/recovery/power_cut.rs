@@ -13,11 +13,12 @@ use etcd_operator_bed::layout::Node;
 use serde_json::{Value, json};
 
 const LIMIT: Duration = Duration::from_secs(600);
-/// The number of power cuts in each scenario.
-const ROUNDS: u32 = 5;
+/// The number of power cuts in each scenario. `tests/integration/keeper/recovery/power_loss.rs` and
+/// `make power-cuts` have many more.
+const ROUNDS: u32 = 2;
 /// This many power cuts fall into the start of a restore, while the backup is verified and before
 /// the other members are removed.
-const EARLY: u32 = 2;
+const EARLY: u32 = 1;
 const BEGINNING: Duration = Duration::from_secs(60);
 /// About how long it takes, once one member is left, to replace a small database, adopt it and add
 /// members. [`RECOVERY`] is the same for a recovery.

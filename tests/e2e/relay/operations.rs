@@ -1,8 +1,8 @@
 //! Planned operations of the operator under a relayed workload.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use etcd_operator_bed::faults::{self, Process, Signal};
+use etcd_operator_bed::faults::{self, Process};
 use etcd_operator_bed::relay::RELAY_URL;
 use serde_json::{Value, json};
 
@@ -24,7 +24,9 @@ fn a_relayed_pivot_fails_no_write_and_every_node_has_a_relay_after_a_power_cut()
     let fixture = Fixture::relayed(3);
     assert_clean(&fixture.under_witness(Some(3), |_| {}, || fixture.pivot(3)));
     assert_eq!(fixture.members(), ["cp1-1", "cp2-1", "cp3-1"]);
-    assert_eq!(fixture.cluster()["status"]["relayEndpoint"], RELAY_URL);
+    let status = fixture.cluster()["status"].take();
+    assert_eq!(status["relayEndpoint"], RELAY_URL);
+    assert_eq!(status["currentVersion"], fixture.bed.options().etcd_version());
     fixture.until("all relays are healthy", LIMIT, || {
         relays(&fixture).iter().all(|relay| relay["healthy"] == true)
     });
@@ -39,28 +41,6 @@ fn a_relayed_pivot_fails_no_write_and_every_node_has_a_relay_after_a_power_cut()
     fixture.bed.start(&nodes).unwrap();
     fixture.bed.wait_api().unwrap();
     let _ = fixture.agreed_cluster();
-}
-
-#[test]
-fn no_request_fails_in_a_pivot_to_one_a_restart_of_that_member_and_scaling_to_five_and_back() {
-    let fixture = Fixture::relayed(5);
-    assert_unnoticed("pivot", &fixture.under_workload(None, RATE, || fixture.pivot(1)));
-    let node = fixture.bed.options().node("cp1").unwrap();
-    for signal in [Signal::Terminate, Signal::Kill] {
-        let report = fixture.under_workload(None, RATE, || {
-            faults::signal(&node, Process::Etcd, signal).unwrap();
-            fixture.bed.wait_api().unwrap();
-        });
-        assert_unnoticed(&format!("the only member restarts ({signal:?})"), &report);
-    }
-    let report = fixture.under_workload(None, RATE, || {
-        let started = Instant::now();
-        for size in [3, 5, 3, 1] {
-            fixture.scale(size, LIMIT);
-            println!("== {size} members after {:.1} s", started.elapsed().as_secs_f32());
-        }
-    });
-    assert_unnoticed("scaling 1, 3, 5, 3, 1", &report);
 }
 
 #[test]

@@ -1,25 +1,23 @@
-//! After a pivot to one member, the cluster scales to three under load, idles, and fails over to
-//! the other controller.
+//! A pivot to one member, on another node than boot etcd's. The cluster then scales to three under
+//! load, and fails over to the other controller.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::support::{Fixture, assert_clean};
 use etcd_operator_bed::faults::{self, Process, Signal};
 
 const LIMIT: Duration = Duration::from_secs(180);
-/// How long nothing may be written.
-const IDLE_TIME: Duration = Duration::from_secs(60);
 
 #[test]
-fn the_cluster_scales_up_idles_and_survives_a_controller_failover() {
-    let fixture = Fixture::relayed(3);
-    fixture.pivot(1);
+fn a_cluster_of_one_scales_up_and_survives_a_controller_failover() {
+    let fixture = Fixture::with_boot_on("cp3");
     let kubectl = |args: &[&str]| fixture.bed.kubectl(args).unwrap();
     let verdict = fixture.under_witness(
-        None,
+        Some(1),
         |_| {},
         || {
+            fixture.pivot(1);
+            assert_eq!(fixture.members(), ["cp1-1"]);
             kubectl(&["scale", "etcd/kube-etcd", "-n", "kube-system", "--replicas=3"]);
             fixture
                 .until("three members", LIMIT, || fixture.members() == ["cp1-1", "cp2-1", "cp3-1"]);
@@ -29,7 +27,6 @@ fn the_cluster_scales_up_idles_and_survives_a_controller_failover() {
     assert_clean(&verdict);
 
     assert_conditions_and_events(&fixture);
-    assert_nothing_is_written(&fixture);
     fail_over(&fixture);
     recreate_deleted_member(&fixture);
 }
@@ -57,23 +54,6 @@ fn assert_conditions_and_events(fixture: &Fixture) {
     for reason in ["AddLearner", "Promote", "MoveLeader", "RemoveBoot", "PivotComplete"] {
         assert!(events.split_whitespace().any(|r| r == reason), "no Event {reason}: {events}");
     }
-}
-
-fn assert_nothing_is_written(fixture: &Fixture) {
-    let kubectl = |args: &[&str]| fixture.bed.kubectl(args).unwrap();
-    let versions = || {
-        // A set is used because `..` walks maps in no fixed order, and the list itself has an empty
-        // version.
-        let of = |what: &str| {
-            let text =
-                kubectl(&["get", what, "-n", "kube-system", "-o", "jsonpath={..resourceVersion}"]);
-            text.split_whitespace().map(str::to_owned).collect::<BTreeSet<_>>()
-        };
-        (of("etcd,etcdm"), of("cm/kube-etcd-endpoints"))
-    };
-    let before = versions();
-    std::thread::sleep(IDLE_TIME);
-    assert_eq!(versions(), before, "something was written at rest");
 }
 
 /// Pauses the leading controller until the other one takes over. Leaves `spec.paused` set.

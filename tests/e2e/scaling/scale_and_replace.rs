@@ -7,7 +7,8 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use crate::support::runbook::Runbook;
-use crate::support::{Fixture, assert_clean};
+use crate::support::workload::{RATE, assert_unnoticed};
+use crate::support::{Fixture, assert_clean, light_load};
 use etcd_operator_bed::faults::{self, Process, Signal};
 use etcd_operator_bed::layout::Node;
 use etcd_operator_witness::Invariant;
@@ -38,58 +39,67 @@ fn zone(node: &str) -> &str {
 }
 
 #[test]
-fn one_to_three_to_five_to_three_to_one() {
+fn no_request_fails_in_a_pivot_to_one_a_restart_of_that_member_and_scaling_to_five_and_back() {
     let fixture = Fixture::relayed(5);
-    fixture.pivot(1);
-    let kubectl = |args: &[&str]| drop(fixture.bed.kubectl(args).unwrap());
+    assert_unnoticed("pivot", &fixture.under_workload(None, RATE, || fixture.pivot(1)));
+    restart_the_only_member(&fixture);
+
     for node in fixture.bed.options().all() {
-        kubectl(&[
-            "label",
-            "node",
-            &node.name,
-            "--overwrite",
-            &format!("topology.kubernetes.io/zone={}", zone(&node.name)),
-        ]);
+        let label = format!("topology.kubernetes.io/zone={}", zone(&node.name));
+        fixture.bed.kubectl(&["label", "node", &node.name, "--overwrite", &label]).unwrap();
     }
-    let is_spread =
-        || fixture.members().iter().map(|member| zone(member)).collect::<BTreeSet<_>>().len() == 3;
-    let ask_for = |size: u8| {
-        kubectl(&["scale", "etcd/kube-etcd", "-n", "kube-system", &format!("--replicas={size}")])
-    };
-    let verdict = fixture.under_witness(
-        None,
-        |_| {},
-        || {
-            for size in [3, 5, 3] {
-                if size == 5 {
-                    kubectl(&["cordon", "cp2"]);
-                    ask_for(5);
-                    fixture.until("a node is missing", LIMIT, || {
-                        fixture.cluster()["status"]["reason"] == "NotEnoughNodes"
-                    });
-                    kubectl(&["uncordon", "cp2"]);
-                }
-                let started = Instant::now();
-                fixture.scale(size, LIMIT);
-                println!("== {size} members after {:.1} s", started.elapsed().as_secs_f32());
-                assert!(is_spread(), "{:?}", fixture.members());
-            }
-            // The size changes faster than the operator can follow.
-            [5, 1, 4, 3].into_iter().for_each(ask_for);
-            std::thread::sleep(Duration::from_secs(5));
-            [1, 5].into_iter().for_each(ask_for);
-            std::thread::sleep(Duration::from_secs(15));
-            fixture.scale(3, LIMIT);
-            fixture.scale(1, LIMIT);
-        },
-    );
-    assert_clean(&verdict);
-    // The first member, on the node of the only API server, never moved.
+    // The witness checks the changes of the membership, and the workload what the clients see.
+    assert_clean(&fixture.under_witness(None, light_load, || {
+        let report = fixture.under_workload(None, RATE / 2, || scale_to_five_and_back(&fixture));
+        assert_unnoticed("scaling 1, 3, 5, 3, 1", &report);
+    }));
+    // The first member leads, so it never moved.
     assert_eq!(fixture.members(), ["cp1-1"]);
     assert_removed_members_are_archived(&fixture);
     let took = fixture.power_cut_and_back();
     println!("/readyz {:.1} s after the power was back, on one member", took.as_secs_f32());
     assert_eq!(fixture.members(), ["cp1-1"]);
+}
+
+fn restart_the_only_member(fixture: &Fixture) {
+    let node = fixture.bed.options().node("cp1").unwrap();
+    for signal in [Signal::Terminate, Signal::Kill] {
+        let report = fixture.under_workload(None, RATE, || {
+            faults::signal(&node, Process::Etcd, signal).unwrap();
+            fixture.bed.wait_api().unwrap();
+        });
+        assert_unnoticed(&format!("the only member restarts ({signal:?})"), &report);
+    }
+}
+
+fn scale_to_five_and_back(fixture: &Fixture) {
+    let kubectl = |args: &[&str]| drop(fixture.bed.kubectl(args).unwrap());
+    let is_spread =
+        || fixture.members().iter().map(|member| zone(member)).collect::<BTreeSet<_>>().len() == 3;
+    let ask_for = |size: u8| {
+        kubectl(&["scale", "etcd/kube-etcd", "-n", "kube-system", &format!("--replicas={size}")])
+    };
+    for size in [3, 5, 3] {
+        if size == 5 {
+            kubectl(&["cordon", "cp2"]);
+            ask_for(5);
+            fixture.until("a node is missing", LIMIT, || {
+                fixture.cluster()["status"]["reason"] == "NotEnoughNodes"
+            });
+            kubectl(&["uncordon", "cp2"]);
+        }
+        let started = Instant::now();
+        fixture.scale(size, LIMIT);
+        println!("== {size} members after {:.1} s", started.elapsed().as_secs_f32());
+        assert!(is_spread(), "{:?}", fixture.members());
+    }
+    // The size changes faster than the operator can follow.
+    [5, 1, 4, 3].into_iter().for_each(ask_for);
+    std::thread::sleep(Duration::from_secs(5));
+    [1, 5].into_iter().for_each(ask_for);
+    std::thread::sleep(Duration::from_secs(15));
+    fixture.scale(3, LIMIT);
+    fixture.scale(1, LIMIT);
 }
 
 fn assert_removed_members_are_archived(fixture: &Fixture) {

@@ -169,8 +169,10 @@ fn run_lifecycle(fixture: &Fixture) {
     assert_datastore_ca_is_rejected(fixture);
     let (first, second) = (Client::of(fixture, ETCD), Client::of(fixture, "one"));
     assert_isolated(fixture, &first, &second);
+    // The new member must be up for 145 s before the cluster scales in. The restore takes as long.
+    replace_a_member(fixture, &first);
     restore_into_a_new_cluster(fixture, &second);
-    replace_and_scale(fixture, &first);
+    scale_in_and_out(fixture);
     delete_and_recreate(fixture, &first, &second);
 }
 
@@ -258,8 +260,8 @@ fn assert_isolated(fixture: &Fixture, first: &Client, second: &Client) {
     );
 }
 
-fn replace_and_scale(fixture: &Fixture, first: &Client) {
-    // A member with a lost disk is replaced, and scaling down keeps the data.
+fn replace_a_member(fixture: &Fixture, first: &Client) {
+    // A member with a lost disk is replaced.
     wipe(fixture, &fixture.bed.options().node("cp2").unwrap(), "cp2-1");
     fixture.until("the member is replaced", LIMIT, || {
         first
@@ -267,6 +269,9 @@ fn replace_and_scale(fixture: &Fixture, first: &Client) {
             .is_ok_and(|list| list.contains("cp2-2") && !list.contains("cp2-1"))
     });
     wait_ready(fixture, ETCD, 3, LIMIT);
+}
+
+fn scale_in_and_out(fixture: &Fixture) {
     kubectl(fixture, &["scale", "etcd/etcd", "-n", NAMESPACE, "--replicas=1"]);
     wait_ready(fixture, ETCD, 1, LIMIT);
     assert!(Client::of(fixture, ETCD).run(&["get", "who"]).unwrap().contains("first"));
