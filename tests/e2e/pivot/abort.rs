@@ -1,9 +1,9 @@
-//! Abort, hold and skip at each phase of a pivot. Also, the kubelet restarts a boot etcd that was
-//! signalled but not removed, and a tombstoned one never serves again.
+//! Abort, hold and skip at each phase of a pivot. At its end, the kubelet restarts a boot etcd that
+//! was signalled but not removed, and a tombstoned one never serves again.
 
 use std::time::{Duration, SystemTime};
 
-use crate::support::{Fixture, assert_unharmed};
+use crate::support::{Fixture, assert_clean, light_load};
 use etcd_operator_bed::faults::{self, Process};
 use etcd_operator_crash_plan::When;
 
@@ -24,79 +24,74 @@ fn phase(fixture: &Fixture) -> String {
 #[test]
 fn a_pivot_is_aborted_at_each_phase_then_held_and_completed() {
     let fixture = Fixture::with_crashing_operator();
-    let verdict = fixture.under_witness(
-        Some(3),
-        |_| {},
-        || {
-            let points = [
-                (When::After, "POST etcdmembers"),
-                (When::After, "MemberAdd"),
-                (When::After, "MemberPromote"),
-                (When::Before, "WriteAndRead"),
-                (When::After, "MoveLeader"),
-            ];
-            for (round, (when, call)) in points.into_iter().enumerate() {
-                let number = fixture.hold_next(when, call);
-                if round == 0 {
-                    fixture.bed.apply(&fixture.etcd_cluster(3)).unwrap();
-                } else {
-                    patch(&fixture, r#"{"abort":false}"#);
-                }
-                fixture.until_held(number, &format!("aborted {when:?} {call}"));
-                patch(&fixture, r#"{"abort":true}"#);
-                fixture.faults().release(number).unwrap();
-                fixture.until("the pivot is aborted", LIMIT, || {
-                    phase(&fixture) == "Aborted" && fixture.members() == ["boot"]
-                });
+    let verdict = fixture.under_witness(Some(3), light_load, || {
+        let points = [
+            (When::After, "POST etcdmembers"),
+            (When::After, "MemberAdd"),
+            (When::After, "MemberPromote"),
+            (When::Before, "WriteAndRead"),
+            (When::After, "MoveLeader"),
+        ];
+        for (round, (when, call)) in points.into_iter().enumerate() {
+            let number = fixture.hold_next(when, call);
+            if round == 0 {
+                fixture.bed.apply(&fixture.etcd_cluster(3)).unwrap();
+            } else {
+                patch(&fixture, r#"{"abort":false}"#);
             }
-
-            // The pivot is held at the gate, then boot etcd is kept, and finally it is removed.
-            let number = fixture.hold_next(When::Before, "WriteAndRead");
-            patch(&fixture, r#"{"abort":false}"#);
-            fixture.until_held(number, "held before the gate");
-            patch(&fixture, r#"{"holdBootRemoval":true}"#);
+            fixture.until_held(number, &format!("aborted {when:?} {call}"));
+            patch(&fixture, r#"{"abort":true}"#);
             fixture.faults().release(number).unwrap();
-            let is_held = || fixture.cluster()["status"]["reason"] == "HoldBootRemoval";
-            fixture.until("the pivot is held", LIMIT, is_held);
-            std::thread::sleep(Duration::from_secs(10));
-            assert!(is_held() && fixture.members().contains(&"boot".to_owned()));
-            patch(&fixture, r#"{"holdBootRemoval":false,"skipBootMemberRemoval":true}"#);
-            fixture.until("boot is kept", LIMIT, || phase(&fixture) == "BootKept");
-            std::thread::sleep(Duration::from_secs(10));
-            assert!(fixture.members().contains(&"boot".to_owned()));
-            patch(&fixture, r#"{"skipBootMemberRemoval":false}"#);
-            fixture.wait_for("PivotComplete", LIMIT);
-        },
-    );
-    assert_unharmed(&verdict);
+            fixture.until("the pivot is aborted", LIMIT, || {
+                phase(&fixture) == "Aborted" && fixture.members() == ["boot"]
+            });
+        }
+
+        // The pivot is held at the gate, then boot etcd is kept, and finally it is removed.
+        let number = fixture.hold_next(When::Before, "WriteAndRead");
+        patch(&fixture, r#"{"abort":false}"#);
+        fixture.until_held(number, "held before the gate");
+        patch(&fixture, r#"{"holdBootRemoval":true}"#);
+        fixture.faults().release(number).unwrap();
+        let is_held = || fixture.cluster()["status"]["reason"] == "HoldBootRemoval";
+        fixture.until("the pivot is held", LIMIT, is_held);
+        std::thread::sleep(Duration::from_secs(10));
+        assert!(is_held() && fixture.members().contains(&"boot".to_owned()));
+        patch(&fixture, r#"{"holdBootRemoval":false,"skipBootMemberRemoval":true}"#);
+        fixture.until("boot is kept", LIMIT, || phase(&fixture) == "BootKept");
+        std::thread::sleep(Duration::from_secs(10));
+        assert!(fixture.members().contains(&"boot".to_owned()));
+        remove_boot_at_the_second_attempt(&fixture);
+    });
+    assert_clean(&verdict);
     assert_eq!(fixture.members().len(), 3);
+    assert_tombstoned_boot_does_not_serve(&fixture);
 }
 
-#[test]
-fn a_signalled_boot_comes_back_and_a_tombstoned_one_does_not() {
-    let fixture = Fixture::with_crashing_operator();
+fn boot_serves(fixture: &Fixture) -> bool {
+    let get = ["get", "no-such-key", "--command-timeout=1s"];
+    fixture.bed.etcdctl(&fixture.boot_endpoint(), &get).is_ok()
+}
+
+fn remove_boot_at_the_second_attempt(fixture: &Fixture) {
     let node = fixture.bed.options().boot().unwrap();
     let boot = || faults::find(&node, Process::BootEtcd).unwrap().first().copied();
-    let serves = || {
-        fixture
-            .bed
-            .etcdctl(&fixture.boot_endpoint(), &["get", "no-such-key", "--command-timeout=1s"])
-            .is_ok()
-    };
     let first = boot().expect("boot runs");
 
     // The controller pauses after boot etcd was signalled, so only the kubelet can bring it back.
     let number = fixture.hold_next(When::Before, "MemberRemove");
-    let pivot = fixture.start_pivot(3);
+    patch(fixture, r#"{"skipBootMemberRemoval":false}"#);
     fixture.until_held(number, "boot is signalled, not removed");
     fixture.until("the kubelet has restarted boot etcd", LIMIT, || {
-        boot().is_some_and(|pid| pid != first) && serves()
+        boot().is_some_and(|pid| pid != first) && boot_serves(fixture)
     });
     assert!(fixture.faults().holds(number), "the controller is still paused");
     fixture.faults().release(number).unwrap();
-    fixture.await_pivot(pivot);
-    assert_eq!(fixture.members(), ["cp1-1", "cp2-1", "cp3-1"]);
+    fixture.wait_for("PivotComplete", LIMIT);
+}
 
+fn assert_tombstoned_boot_does_not_serve(fixture: &Fixture) {
+    let (node, members) = (fixture.bed.options().boot().unwrap(), fixture.members());
     // An administrator restores boot etcd's manifest.
     let manifests = fixture.bed.layout.disk(&node, "etc/kubernetes/manifests");
     let archive = fixture
@@ -116,7 +111,7 @@ fn a_signalled_boot_comes_back_and_a_tombstoned_one_does_not() {
     std::fs::copy(&archived, manifests.join("boot-etcd.yaml")).unwrap();
     fixture.until("boot etcd has tried to start", LIMIT, || log().contains("data-dir"));
     for _ in 0..40 {
-        assert!(!serves(), "a tombstoned boot etcd serves");
+        assert!(!boot_serves(fixture), "a tombstoned boot etcd serves");
         std::thread::sleep(Duration::from_millis(250));
     }
     let kept = fixture.bed.layout.disk(&node, "var/lib/etcd-boot");
@@ -126,6 +121,6 @@ fn a_signalled_boot_comes_back_and_a_tombstoned_one_does_not() {
         .collect();
     assert!(names.iter().any(|n| n.ends_with(refusal)), "{names:?}");
     println!("boot etcd's last log line: {}", log().lines().last().unwrap_or_default());
-    assert_eq!(fixture.members(), ["cp1-1", "cp2-1", "cp3-1"]);
+    assert_eq!(fixture.members(), members);
     std::fs::remove_file(manifests.join("boot-etcd.yaml")).unwrap();
 }

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use crate::support::{Fixture, assert_unharmed, text_of};
+use crate::support::{Fixture, assert_clean, light_load, text_of};
 use etcd_operator_bed::faults::{self, Process};
 use etcd_operator_bed::layout::Node;
 use serde_json::Value;
@@ -28,7 +28,7 @@ struct PlainBoot {
 
 impl PlainBoot {
     fn new() -> Self {
-        let fixture = Fixture::with_boot_on("cp1");
+        let fixture = Fixture::relayed(3);
         let node = fixture.bed.options().boot().unwrap();
         let plain = Self { fixture, node };
         let layout = &plain.fixture.bed.layout;
@@ -109,26 +109,14 @@ fn run_file(command: &Value) -> String {
     })
 }
 
-fn pivot_of_a_plain_boot(size: u32) -> PlainBoot {
-    let boot = PlainBoot::new();
-    let verdict = boot.fixture.under_witness(Some(size as usize), |_| {}, || boot.pivot(size));
-    assert_unharmed(&verdict);
-    boot.assert_stays_stopped();
-    boot
-}
-
-#[test]
-fn a_plain_boot_and_three_members() {
-    let boot = pivot_of_a_plain_boot(3);
-    assert_eq!(boot.fixture.members(), ["cp1-1", "cp2-1", "cp3-1"]);
-    // A second run reports that the pivot is complete and does not call the program.
-    boot.pivot(3);
-}
-
 #[test]
 fn a_plain_boot_and_one_member_beside_it() {
-    let boot = pivot_of_a_plain_boot(1);
+    let boot = PlainBoot::new();
+    assert_clean(&boot.fixture.under_witness(Some(1), light_load, || boot.pivot(1)));
     assert_eq!(boot.fixture.members(), ["cp1-1"]);
+    boot.assert_stays_stopped();
+    // A second run reports that the pivot is complete and does not call the program.
+    boot.pivot(1);
 }
 
 #[test]
@@ -170,16 +158,12 @@ fn the_pivot_command_dies_right_after_it_signalled_boot() {
     );
     std::fs::write(&wrapper, text).unwrap();
     std::fs::set_permissions(&wrapper, std::fs::Permissions::from_mode(0o755)).unwrap();
-    let verdict = fixture.under_witness(
-        Some(3),
-        |_| {},
-        || {
-            let status = boot.pivot_command(3, &wrapper).status().unwrap();
-            assert_eq!(status.signal(), Some(9), "{status}; {}", fixture.explain());
-            boot.pivot(3);
-        },
-    );
-    assert_unharmed(&verdict);
+    let verdict = fixture.under_witness(Some(3), light_load, || {
+        let status = boot.pivot_command(3, &wrapper).status().unwrap();
+        assert_eq!(status.signal(), Some(9), "{status}; {}", fixture.explain());
+        boot.pivot(3);
+    });
+    assert_clean(&verdict);
     assert_eq!(fixture.members(), ["cp1-1", "cp2-1", "cp3-1"]);
     boot.assert_stays_stopped();
 }

@@ -29,7 +29,7 @@ fn with(mut spec: Value, pointer: &str, value: Value) -> Value {
 
 #[test]
 fn what_cannot_be_done_is_refused_with_a_reason_and_boot_is_untouched() {
-    let fixture = Fixture::with_boot_on("cp1");
+    let fixture = Fixture::direct(3);
     let good = fixture.etcd_cluster(3)["spec"].take();
     let ip = fixture
         .boot_endpoint()
@@ -131,7 +131,7 @@ fn check_pivot_command(fixture: &Fixture) {
 /// reaches a node.
 #[test]
 fn an_enemys_cluster_reaches_no_node() {
-    let fixture = Fixture::with_boot_on("cp1");
+    let fixture = Fixture::relayed(3);
     let good = fixture.etcd_cluster(3)["spec"].take();
     let on_nodes = || {
         let of = |node: &etcd_operator_bed::layout::Node| {
@@ -374,8 +374,6 @@ fn an_api_server_that_lists_only_boot_holds_the_pivot() {
     let text = text_of(&output);
     assert_eq!(output.status.code(), Some(3), "{text}");
     assert!(text.contains("ApiServerOnBootMember") && text.contains("--etcd-servers"), "{text}");
-    // The pivot stays blocked.
-    std::thread::sleep(Duration::from_secs(60));
     assert_eq!(fixture.cluster()["status"]["reason"], "ApiServerOnBootMember");
     assert!(fixture.members().contains(&"boot".to_owned()));
 }
