@@ -12,7 +12,7 @@ use crate::member::disk;
 use crate::member::keys::{self, KeySet};
 use crate::member::seat::{self, QuorumCheck};
 use crate::problem::Problem;
-use crate::relay;
+use crate::relay::{self, Relay};
 
 /// A way to put a member's files in place. It blocks on the disk.
 pub(crate) type Provision = fn(&MemberContext, &Inputs, &mut Report);
@@ -82,8 +82,10 @@ pub(crate) fn sync_pki(
     let spec = &context.member.spec;
     report.status.csr = report.record(keys::requests(pki, &spec.node_name, keys));
     let installed = spec.certificates.as_ref().and_then(|certificates| {
-        let may_run = keys == KeySet::Member && seat::has_member(context.args(), context.cluster());
-        let ca_change = if may_run { CaChange::Refused } else { CaChange::Allowed };
+        let (args, cluster) = (context.args(), context.cluster());
+        let is_in_use = keys == KeySet::Member
+            && (seat::has_member(args, cluster) || Relay::new(args, cluster).has_reached_etcd());
+        let ca_change = if is_in_use { CaChange::Refused } else { CaChange::Allowed };
         report.record(certificates::install(pki, certificates, ca_change))
     });
     report.status.certificates_expire_at = certificates::first_expiry(pki);

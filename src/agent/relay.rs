@@ -92,6 +92,12 @@ impl<'a> Relay<'a> {
         Ok(Some(Config { port, installation, ..Config::default() }))
     }
 
+    /// Whether it has ever received a member list, which shows that etcd accepts the node's CA.
+    pub(crate) fn has_reached_etcd(&self) -> bool {
+        let state = files::read_json::<State>(&self.paths.state()).ok().flatten();
+        state.is_some_and(|state| !state.endpoints.is_empty())
+    }
+
     /// Generates the node's keys, unless they exist, and returns the requests for its server and
     /// its client certificate.
     ///

@@ -20,7 +20,7 @@ static CACHE: LazyLock<FileCache<Certificate>> = LazyLock::new(FileCache::defaul
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CaChange {
     Allowed,
-    /// etcd may be running.
+    /// etcd may be running, or an API server may depend on the relay, which uses the same files.
     Refused,
 }
 
@@ -43,8 +43,8 @@ pub(crate) fn install(
     if ca_change == CaChange::Refused && trusted.is_some() && !is_same_ca {
         return Err(Problem::new(
             ProblemReason::CertificateMismatch,
-            "spec.certificates.ca differs from the CA that etcd on this node uses; it was not \
-             installed, because that would cut the member off from its peers",
+            "spec.certificates.ca differs from the CA that this node uses; it was not installed, \
+             because that would cut the node's member or relay off from etcd",
         ));
     }
     for (kind, pem) in leaves.clone() {

@@ -169,3 +169,26 @@ fn a_directory_that_was_deleted_under_its_mount_is_detected() {
     root.close().unwrap();
     assert!(is_deleted(&mounted));
 }
+
+#[tokio::test]
+async fn another_ca_is_installed_only_until_the_relay_has_reached_etcd() {
+    let root = tempfile::tempdir().unwrap();
+    let dir = root.path().join("operator/etcd-system/kube-etcd");
+    let mut reconciler = new_reconciler(root.path());
+    let mut member = testing::member();
+    (member.spec.role, member.spec.seat) = (Role::Candidate, None);
+    let csr = reconciler.reconcile(&Arc::new(member.clone())).await.csr.unwrap();
+    let mut is_installed = async || {
+        sign_certificates(&mut member, &csr);
+        reconciler.reconcile(&Arc::new(member.clone())).await;
+        let offered = &member.spec.certificates.as_ref().unwrap().ca;
+        std::fs::read_to_string(dir.join("pki/ca.crt")).unwrap() == *offered
+    };
+
+    assert!(is_installed().await);
+    std::fs::write(dir.join("relay-state.json"), r#"{"format": 1}"#).unwrap();
+    assert!(is_installed().await, "a wrong CA must be correctable");
+    let reached = r#"{"format": 1, "endpoints": ["https://192.0.2.10:12379"]}"#;
+    std::fs::write(dir.join("relay-state.json"), reached).unwrap();
+    assert!(!is_installed().await, "the API server would lose its etcd");
+}

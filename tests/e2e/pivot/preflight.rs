@@ -29,7 +29,7 @@ fn with(mut spec: Value, pointer: &str, value: Value) -> Value {
 
 #[test]
 fn what_cannot_be_done_is_refused_with_a_reason_and_boot_is_untouched() {
-    let fixture = Fixture::direct(3);
+    let fixture = Fixture::relayed(3);
     let good = fixture.etcd_cluster(3)["spec"].take();
     let ip = fixture
         .boot_endpoint()
