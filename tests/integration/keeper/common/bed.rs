@@ -53,7 +53,7 @@ impl Bed {
                 Ok(value) => return value,
                 Err(why) => assert!(start.elapsed() < PATIENCE, "etcdctl {args:?}: {why}"),
             }
-            std::thread::sleep(Duration::from_millis(100));
+            std::thread::sleep(Duration::from_millis(300));
         }
     }
 

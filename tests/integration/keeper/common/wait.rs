@@ -23,10 +23,13 @@ pub fn wait_up_to<T>(
 ) -> T {
     let start = Instant::now();
     loop {
+        let probed = Instant::now();
         if let Some(value) = probe() {
             return value;
         }
         assert!(start.elapsed() < timeout, "waited {timeout:?} for: {what}\n{}", context());
-        std::thread::sleep(Duration::from_millis(10));
+        // A probe that runs etcdctl takes CPU from the other tests.
+        let pause = probed.elapsed() * 2;
+        std::thread::sleep(pause.clamp(Duration::from_millis(10), Duration::from_millis(500)));
     }
 }
