@@ -2,7 +2,6 @@
 
 use std::path::PathBuf;
 
-use etcd_operator_node::contract::Paths;
 use etcd_operator_node::kubeadm::Arguments;
 
 use crate::clock::Timing;
@@ -37,11 +36,4 @@ pub struct KubeadmArgs {
     pub image: String,
     /// The arguments with which kubeadm's pod ran that image.
     pub arguments: Arguments,
-}
-
-impl KeeperArgs {
-    pub(crate) fn paths(&self) -> Paths {
-        let paths = Paths::of(self.dir.clone(), self.data.clone());
-        if self.kubeadm.is_some() { paths.with_kubeadm(&self.data) } else { paths }
-    }
 }

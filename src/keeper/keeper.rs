@@ -5,20 +5,20 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use etcd_operator_etcd::client::Members;
-use etcd_operator_node::binary::{HashedFile, OWN};
 use etcd_operator_node::contract::{DrainStep, Order, Paths, State};
 use etcd_operator_node::files::{Stamp, stamp};
 use etcd_operator_node::lineage::Record;
 use etcd_operator_node::order;
 use etcd_operator_node::state_file::{StateFile, insert_unique};
 use etcd_operator_types::url::strict_address;
-use etcd_operator_types::{EtcdVersion, KeeperPhase, KeeperReason, MemberId};
+use etcd_operator_types::{EtcdVersion, KeeperPhase, KeeperReason};
 
 use crate::args::KeeperArgs;
 use crate::backoff::Backoff;
-use crate::kubeadm::facts::Kubeadm;
+use crate::clock::instant;
 use crate::probes::Health;
-use crate::process::events::Events;
+use crate::process::child::{Child, Exit};
+use crate::process::events::{Event, Events, NO_DEADLINE};
 
 /// The keeper of one member.
 pub struct Keeper {
@@ -31,75 +31,53 @@ pub struct Keeper {
     pub order: Option<Order>,
     /// The version of the image's etcd, once it is known.
     pub version: Option<EtcdVersion>,
-    /// The member that the order named when the state file was lost. It may have run on this node.
-    pub unknown_history: Option<MemberId>,
     pub backoff: Backoff,
-    pub upgrade: UpgradeTracker,
-    pub kubeadm: Option<Kubeadm>,
     /// The ID of a pending recovery request, and when this process first saw it without a quorum.
     pub recovery_seen: Option<(String, Instant)>,
     order_stamp: Stamp,
     last_logged: Option<(KeeperPhase, KeeperReason)>,
 }
 
-/// What the keeper keeps in memory about in-place upgrades.
-pub struct UpgradeTracker {
-    pub own_binary: HashedFile,
-    pub next_binary: HashedFile,
-    pub probation: Option<Probation>,
-    /// No upgrade is attempted before this time.
-    pub retry_at: Option<Instant>,
-    /// The hash of an unexpected `bin/keeper.next` that has already been logged.
-    pub logged_mismatch: Option<String>,
-}
-
-/// What a new keeper has to show before it is installed.
-pub struct Probation {
-    /// The earliest time at which it ends.
-    pub until: Instant,
-    /// When the keeper gives up.
-    pub deadline: Instant,
-    /// The PID of the etcd that it has inherited, if one was running.
-    pub inherited: Option<u32>,
-    /// Whether the node's relay served an API server at its start, once that is known.
-    pub had_api_server: Option<bool>,
-}
-
 /// What the main loop does after a step.
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Next {
     /// Decide again immediately.
     Decide,
     /// Decide again after this time, or when the order changes.
     Idle(Duration),
-    /// Exit the process.
+    /// Record that the keeper was told to exit, and exit.
+    Terminate,
+    /// Exit, so that the kubelet starts a new container.
     Exit(ExitCode),
 }
 
+/// Why the supervision of a running etcd stops.
+pub enum StopCause {
+    /// etcd has exited on its own.
+    Exited(Exit),
+    /// The keeper was told to exit.
+    Terminated,
+    /// etcd must be stopped for this reason.
+    Stop(KeeperReason),
+    /// The drain with this ID may start.
+    Drain(String),
+    /// The cluster was recovered on another node.
+    Superseded(Record),
+    /// A check has already stopped etcd, and this is what follows.
+    Stopped(Next),
+}
+
 impl Keeper {
-    pub fn new(args: KeeperArgs, file: StateFile, health: Arc<Health>, events: Events) -> Self {
-        let paths = args.paths();
-        let upgrade = UpgradeTracker {
-            own_binary: HashedFile::new(OWN.into()),
-            next_binary: HashedFile::new(paths.keeper_next()),
-            probation: None,
-            retry_at: None,
-            logged_mismatch: None,
-        };
+    pub fn new(args: KeeperArgs, paths: Paths, file: StateFile, events: Events) -> Self {
         Self {
-            kubeadm: args
-                .kubeadm
-                .clone()
-                .map(|kubeadm| Kubeadm::new(kubeadm, &paths.data, args.timing.stall)),
             args,
             paths,
             file,
-            health,
+            health: Arc::default(),
             events,
             order: None,
             version: None,
-            unknown_history: None,
             backoff: Backoff::default(),
-            upgrade,
             recovery_seen: None,
             order_stamp: None,
             last_logged: None,
@@ -163,21 +141,56 @@ impl Keeper {
         result.is_ok()
     }
 
-    /// Records that the keeper exits because it was told to.
-    pub fn terminate(&mut self) -> Next {
-        // A requested exit is not a failure of a keeper on probation, so its upgrade is repeated.
-        if self.end_probation() {
-            self.file.state.upgrade = None;
+    /// Changes the state and saves it. Returns whether that succeeded, and otherwise undoes the
+    /// change.
+    pub fn commit(&mut self, what: &'static str, change: impl FnOnce(&mut State)) -> bool {
+        let before = self.file.state.clone();
+        change(&mut self.file.state);
+        let is_saved = self.save(what);
+        if !is_saved {
+            self.file.state = before;
         }
-        self.publish(KeeperPhase::Stopped, KeeperReason::Terminated, "");
-        Next::Exit(ExitCode::SUCCESS)
+        is_saved
+    }
+
+    /// Sends etcd SIGTERM, and kills it if it is still running after `grace`.
+    pub async fn stop_etcd(&mut self, etcd: &Child, grace: Duration) -> Next {
+        etcd.terminate();
+        self.wait_for_exit(etcd, Some(instant() + grace)).await
+    }
+
+    /// Waits until etcd has exited, and kills it if it is still running at `kill_at`. Returns
+    /// [`Next::Terminate`] if the keeper was told to exit in the meantime.
+    pub async fn wait_for_exit(&mut self, etcd: &Child, mut kill_at: Option<Instant>) -> Next {
+        let mut next = Next::Decide;
+        loop {
+            match self.events.next(kill_at.unwrap_or(instant() + NO_DEADLINE)).await {
+                Event::Terminate => next = Next::Terminate,
+                Event::ChildExited if etcd.reap().is_some() => return next,
+                Event::Timeout if kill_at.take().is_some() => {
+                    tracing::warn!(pid = etcd.pid(), "etcd did not exit in time; killing it");
+                    etcd.kill();
+                }
+                Event::ChildExited | Event::Timeout => {}
+            }
+        }
+    }
+
+    pub fn record_version(&mut self, version: &EtcdVersion) {
+        self.file.state.etcd_version = Some(version.to_string());
+        self.version = Some(version.clone());
+    }
+
+    /// Records that etcd has been stopped on purpose.
+    pub fn record_stop(&mut self) {
+        self.file.state.etcd_pid = None;
+        self.backoff.reset();
     }
 
     /// Records the members' client URLs. The order's endpoints may all be down at the next start.
-    pub fn record_endpoints(&mut self, list: &Members) {
-        // A release counts these, and an adopted member may advertise more than one.
-        let each = if self.kubeadm.is_some() { 1 } else { usize::MAX };
-        let urls = list.members.iter().flat_map(|it| it.client_urls.iter().take(each).cloned());
+    pub fn record_endpoints(&mut self, list: &Members, per_member: usize) {
+        let urls =
+            list.members.iter().flat_map(|it| it.client_urls.iter().take(per_member).cloned());
         let mut endpoints: Vec<String> = urls.filter(|url| strict_address(url).is_some()).collect();
         endpoints.sort();
         endpoints.dedup();

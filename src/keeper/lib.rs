@@ -8,9 +8,9 @@
 //! - `upgrade`: replaces the keeper in place while etcd keeps running.
 //! - `recovery`: starts a new lineage from a snapshot or from a surviving member.
 //! - `start`: gathers the facts, decides with the start table, and launches etcd.
+//! - `mode`: what differs between the operator's own members and adopted ones.
+//! - `kubeadm`: decides whether the keeper or kubeadm's own pod runs an adopted member.
 //! - `keeper`: the state that all of these share.
-//! - `kubeadm`: decides whether the keeper or kubeadm's own pod runs the member.
-//! - `crl`: copies an adopted etcd's revocation list for the relay.
 //! - `records`: the high-water mark and the lineage record, which are stored in etcd.
 //! - `process`: child processes, their output and their readiness.
 //!
@@ -19,11 +19,12 @@
 mod args;
 mod backoff;
 pub mod clock;
-mod crl;
 mod error;
 mod keeper;
 mod kubeadm;
+mod mode;
 mod oneshot;
+mod poller;
 mod probes;
 mod process;
 mod records;
@@ -47,7 +48,6 @@ pub use start::table::Decision;
 #[must_use]
 pub fn run(args: KeeperArgs) -> ExitCode {
     with_runtime(async {
-        tokio::spawn(crl::mirror(args.clone()));
         supervise::run(args).await.unwrap_or_else(|error| {
             tracing::error!(%error, "the keeper failed to start");
             ExitCode::FAILURE
@@ -81,11 +81,8 @@ pub fn stand_in() -> ExitCode {
         keeper.display()
     );
     with_events(async |mut events| {
-        let far = || clock::instant() + std::time::Duration::from_secs(3600);
-        while events.next(far()).await != process::events::Event::Terminate {
-            // The processes of `kubectl exec` may leave orphans.
-            process::child::reap_orphans();
-        }
+        // The processes of `kubectl exec` may leave orphans.
+        events.idle_until_terminated().await;
         ExitCode::SUCCESS
     })
 }

@@ -1,16 +1,72 @@
-//! Identifies binaries by their SHA-256, because different builds can have the same version.
+//! How the keeper and the relay get a new binary. Binaries are identified by their SHA-256, because
+//! different builds can have the same version.
+//!
+//! 1. The agent copies its own binary next to the one that the kubelet starts ([`install`]).
+//! 2. The component runs that staged binary on trial, and goes back to the installed one if it
+//!    fails.
+//! 3. The staged binary replaces the installed one ([`promote`]). A cold start therefore never
+//!    uses a binary that has not run on this node.
+//!
+//! Only the trial differs. The keeper executes `bin/keeper.next` in its own process, which must
+//! remain etcd's parent. The relay starts `bin/relay-<SHA-256>` as a second worker.
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::io::{self, Read};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use sha2::{Digest, Sha256};
 use tokio::task::JoinHandle;
 
-use crate::files::{Stamp, stamp};
+use crate::files::{Stamp, remove_if_there, stamp, sync_parent, temporary, write_from};
 
 /// This process's binary, even after its file has been renamed or replaced.
 pub const OWN: &str = "/proc/self/exe";
+
+/// Copies a program to `to` atomically, and makes it executable.
+///
+/// # Errors
+/// When the file system fails.
+pub fn install(program: File, to: &Path) -> io::Result<()> {
+    write_from(to, program, 0o755)
+}
+
+/// Makes a staged binary the one that the kubelet starts.
+///
+/// # Errors
+/// When the file system fails.
+pub fn promote(staged: &Path, installed: &Path) -> io::Result<()> {
+    fs::rename(staged, installed)?;
+    sync_parent(installed)
+}
+
+/// Promotes this process's binary, which was started as `staged`. If the agent has staged a later
+/// binary there since then, that one stays staged, because it has not had its trial.
+///
+/// # Errors
+/// When the file system fails.
+pub fn promote_own(staged: &Path, installed: &Path) -> io::Result<()> {
+    let inode = |path: &Path| fs::metadata(path).map(|file| (file.dev(), file.ino()));
+    if inode(staged).ok() == Some(inode(OWN.as_ref())?) {
+        promote(staged, installed)
+    } else {
+        install(File::open(OWN)?, installed)
+    }
+}
+
+/// Links the installed binary as `previous`, so that it outlasts a promotion.
+///
+/// # Errors
+/// When the file system fails.
+pub fn keep_previous(installed: &Path, previous: &Path) -> io::Result<()> {
+    let temporary = temporary(previous);
+    remove_if_there(&temporary)?;
+    fs::hard_link(installed, &temporary)?;
+    fs::rename(&temporary, previous)?;
+    // After a failed upgrade both names are links to the same file, and then rename does nothing.
+    remove_if_there(&temporary)?;
+    sync_parent(previous)
+}
 
 /// The SHA-256 of a file, in lower-case hex.
 ///
@@ -56,14 +112,10 @@ impl HashedFile {
         if self.hashing.as_ref().is_some_and(JoinHandle::is_finished)
             && let Some(done) = self.hashing.take()
         {
-            let path = self.path.display();
-            match done.await {
-                Ok(Ok(hash)) => self.hash = Some(hash),
-                Ok(Err(error)) => {
-                    tracing::error!(%path, %error, "cannot read the binary")
-                }
+            match done.await.unwrap_or_else(|error| Err(error.into())) {
+                Ok(hash) => self.hash = Some(hash),
                 Err(error) => {
-                    tracing::error!(%path, %error, "hashing the binary was interrupted")
+                    tracing::error!(path = %self.path.display(), %error, "cannot read the binary")
                 }
             }
         }
@@ -79,7 +131,7 @@ impl HashedFile {
 /// The kernel's boot ID, which changes at each reboot. It is empty if the kernel has none.
 #[must_use]
 pub fn boot_id() -> String {
-    std::fs::read_to_string("/proc/sys/kernel/random/boot_id")
+    fs::read_to_string("/proc/sys/kernel/random/boot_id")
         .map(|id| id.trim().to_owned())
         .unwrap_or_default()
 }
@@ -87,6 +139,20 @@ pub fn boot_id() -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_promotion_keeps_the_previous_binary() {
+        let dir = tempfile::tempdir().unwrap();
+        let [installed, staged, previous] = ["a", "a.next", "a.prev"].map(|it| dir.path().join(it));
+        fs::write(&installed, "old").unwrap();
+        fs::write(&staged, "new").unwrap();
+        // The second call is that of an upgrade which is retried.
+        keep_previous(&installed, &previous).unwrap();
+        keep_previous(&installed, &previous).unwrap();
+        promote(&staged, &installed).unwrap();
+        assert_eq!([installed, previous].map(|it| fs::read_to_string(it).unwrap()), ["new", "old"]);
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 2);
+    }
 
     #[tokio::test]
     async fn a_file_is_hashed_once_and_again_when_it_changed() {

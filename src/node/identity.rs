@@ -32,6 +32,18 @@ pub fn of(record: &Identity) -> Option<Owner> {
     owner(Some(&record.cluster_id), Some(&record.member_id))
 }
 
+/// The identity that this order gives to `owner`, as the state records it.
+#[must_use]
+pub fn record(order: &Order, owner: Owner) -> Identity {
+    Identity {
+        lineage: order.lineage,
+        sequence: order.sequence,
+        cluster_id: owner.cluster.to_string(),
+        member_id: owner.member.to_string(),
+        member_name: order.member_name.clone(),
+    }
+}
+
 /// The cluster that the identity or else the order names. Responses from other clusters are
 /// ignored.
 #[must_use]

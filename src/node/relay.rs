@@ -34,9 +34,9 @@ pub struct Status {
     /// On a kubeadm node, whether the relay listens on etcd's loopback port.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_taken_over: bool,
-    /// Whether the clients of the API server's port have a watch that etcd has created, and have
-    /// had a transaction acknowledged since this worker began to listen there. An API server does
-    /// both within 10 s, and tools do not. It is false for a moment while the watches move.
+    /// Whether an API server is served: the clients of its port have an open watch, and have
+    /// completed a transaction since this worker began to listen there. An API server does both
+    /// within 10 s, and tools do not. It is false for a moment while the watches move.
     pub serves_api_server: bool,
     /// The open HTTP/2 connections of the API server's port. On a kubeadm node that is etcd's
     /// loopback port, and otherwise the relay's own.
@@ -66,6 +66,11 @@ pub fn port(dir: &Path) -> Option<u16> {
         port: u16,
     }
     Some(crate::files::read::<Config>(&dir.join(CONFIG_FILE)).ok()??.port)
+}
+
+/// Asks the relay that is installed in the cluster's directory `dir`.
+pub async fn fetch_in(dir: PathBuf) -> Option<Status> {
+    fetch(port(&dir)?).await
 }
 
 /// Asks the relay that serves API servers on `port`.

@@ -1,4 +1,4 @@
-//! What the keeper knows about kubeadm's manifest, and about its own hold on the member.
+//! What the keeper knows about kubeadm's manifest, and whether it runs the member itself.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -8,7 +8,7 @@ use etcd_operator_etcd::wal::DataDir;
 use etcd_operator_node::contract::{Order, Paths, State};
 use etcd_operator_node::files::{Stamp, remove_if_there, stamp};
 use etcd_operator_node::kubeadm::{Arguments, Listeners, Manifest};
-use etcd_operator_node::relay::failed_takeover;
+use etcd_operator_node::relay::{Status, failed_takeover};
 use etcd_operator_node::render::{PeerUrlDiffers, Start};
 use etcd_operator_node::{disk, identity};
 use etcd_operator_types::EtcdVersion;
@@ -18,32 +18,38 @@ use super::table::{Data, Facts, Holding, ManifestFact, Request};
 use super::trial::Trial;
 use crate::args::KubeadmArgs;
 use crate::clock::instant;
+use crate::poller::Poller;
 use crate::process::readiness::ReadinessWatch;
 
 /// How long `etcd.yaml` may be missing before etcd is stopped.
 const ABSENT_AFTER: Duration = Duration::from_secs(5);
+/// How often the relay's status is fetched during a trial.
+const RELAY_POLL: Duration = Duration::from_millis(250);
 
 /// The keeper's view of a kubeadm node.
 pub struct Kubeadm {
-    pub args: KubeadmArgs,
+    pub(super) args: KubeadmArgs,
+    /// See [`crate::clock::Timing::stall`].
     stall: Duration,
     stamp: Stamp,
-    /// What the file held when it could last be read. `None` if it is missing.
+    /// The last content of `etcd.yaml` that could be read. `None` if the file is missing.
     manifest: Option<Manifest>,
     /// Why the file cannot be read now.
-    pub error: Option<String>,
-    pub data_dir: DataDirWatch,
+    pub(super) error: Option<String>,
     absent_since: Option<Instant>,
+    pub(super) data_dir: DataDirWatch,
     /// Since when the keeper has failed to run a member that kubeadm's pod might run.
-    pub failing_since: Option<Instant>,
-    /// Whether etcd was stopped because the file was missing. Another disk may be mounted since.
-    pub was_stopped: bool,
-    /// Follows kubeadm's etcd while that runs the member.
-    pub stock_readiness: Option<ReadinessWatch>,
-    /// The takeover whose result has not been seen yet.
-    pub trial: Option<Trial>,
+    pub(super) failing_since: Option<Instant>,
+    /// Whether the file has been missing, which stops etcd. An administrator may have mounted
+    /// another disk in that time.
+    pub(super) was_stopped: bool,
+    /// Follows the readiness of kubeadm's etcd while that runs the member.
+    pub(super) readiness: Option<ReadinessWatch>,
+    /// The takeover that has not been verified yet.
+    pub(super) trial: Option<Trial>,
+    pub(super) relay: Poller<Option<Status>>,
     /// The flags that the image's etcd has accepted in a rehearsal.
-    pub accepted_flags: Vec<String>,
+    pub(super) accepted_flags: Vec<String>,
 }
 
 impl Kubeadm {
@@ -58,30 +64,31 @@ impl Kubeadm {
             absent_since: None,
             failing_since: None,
             was_stopped: false,
-            stock_readiness: None,
+            readiness: None,
             trial: None,
+            relay: Poller::new(RELAY_POLL),
             accepted_flags: Vec::new(),
         }
     }
 
-    pub fn has_changed(&self) -> bool {
+    pub fn has_manifest_changed(&self) -> bool {
         stamp(&self.args.manifest) != self.stamp
     }
 
     pub fn manifest(&mut self) -> ManifestFact {
-        if self.has_changed() || self.error.is_some() {
+        if self.has_manifest_changed() || self.error.is_some() {
             self.read();
         }
         if self.manifest.is_some() {
             self.absent_since = None;
-            return if self.is_covered() { ManifestFact::StandIn } else { ManifestFact::Stock };
+            return if self.has_stand_in() { ManifestFact::StandIn } else { ManifestFact::Stock };
         }
         let is_brief = self.absent_since.get_or_insert_with(instant).elapsed() < ABSENT_AFTER;
         if is_brief { ManifestFact::BrieflyAbsent } else { ManifestFact::Absent }
     }
 
-    /// A failing disk or a typo says nothing about who is to run the member, so the last reading
-    /// stands.
+    /// Keeps the last content if the file is unreadable, because a failing disk or a typo says
+    /// nothing about who should run the member.
     fn read(&mut self) {
         self.stamp = stamp(&self.args.manifest);
         match Manifest::read(&self.args.manifest) {
@@ -94,7 +101,7 @@ impl Kubeadm {
         }
     }
 
-    pub fn is_covered(&self) -> bool {
+    pub fn has_stand_in(&self) -> bool {
         self.manifest.as_ref().is_some_and(Manifest::is_stand_in)
     }
 
@@ -112,7 +119,8 @@ impl Kubeadm {
             && !self.manifest.as_ref().is_some_and(joins)
     }
 
-    /// Fails the trial that an earlier keeper process of this boot has left open.
+    /// Marks the takeover as failed if an earlier keeper process of this boot exited
+    /// during its trial.
     pub fn note_interrupted_trial(&mut self, state: &State) {
         if state.kubeadm.as_ref().is_some_and(|state| state.is_on_trial) && self.is_held(state) {
             self.trial.get_or_insert_with(|| Trial::interrupted(instant()));
@@ -146,7 +154,8 @@ impl Kubeadm {
         }
     }
 
-    /// The file is gone after a reboot, and the state after `kubeadm reset`.
+    /// Whether the keeper has been running the member in this boot. A reboot removes the file
+    /// `held`, and `kubeadm reset` removes the state, so both are needed.
     fn is_held(&self, state: &State) -> bool {
         state.kubeadm.as_ref().is_some_and(|kubeadm| kubeadm.holds) && self.args.held.exists()
     }
@@ -167,23 +176,31 @@ impl Kubeadm {
         })
     }
 
-    /// Renders etcd's flags from those that kubeadm's pod last ran with. After every other failure
-    /// the file's are tried, because the node's address may have changed.
+    /// Restarts the time after which a member that is down is left to kubeadm's pod.
+    pub fn reset_stall_timer(&mut self) {
+        self.failing_since = None;
+    }
+
+    /// Renders etcd's flags from those that kubeadm's pod last ran with. After every second failure
+    /// it tries those in `etcd.yaml` instead, because the node's address may have changed.
     pub fn flags(
         &self,
         order: &Order,
         version: &EtcdVersion,
         start: &Start<'_>,
-        listeners: Listeners,
         failures: u32,
     ) -> Result<Vec<String>, PeerUrlDiffers> {
-        // The flags of another version could end this one.
+        // Flags that were written for another image are not tried, because etcd exits on a flag
+        // that it does not know.
         let is_usable = |file: &&Manifest| file.image() == self.args.image && file.member().is_ok();
         let of_file = self.manifest.as_ref().filter(|_| failures % 2 == 1).filter(is_usable);
         let arguments = of_file.map_or_else(|| self.args.arguments.clone(), Manifest::arguments);
-        let is_in_environment = |flag: &str| std::env::var_os(Arguments::variable(flag)).is_some();
-        arguments.render(order, version, start, listeners, is_in_environment)
+        arguments.render(order, version, start, Listeners::Public, is_in_environment)
     }
+}
+
+pub(super) fn is_in_environment(flag: &str) -> bool {
+    std::env::var_os(Arguments::variable(flag)).is_some()
 }
 
 pub fn request(order: Option<&Order>, state: &State) -> Request {

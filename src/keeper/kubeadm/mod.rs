@@ -1,7 +1,16 @@
 //! The keeper on a node whose etcd was set up by kubeadm. See `docs/design/kubeadm.md`.
+//!
+//! `facts` gathers the input of the [`table`], and `runner` carries out its decision: a
+//! `rehearsal`, a `takeover` with its `trial`, or a `release`.
 
-pub mod data_dir;
-pub mod facts;
-pub mod rehearsal;
+mod crl;
+mod data_dir;
+mod facts;
+mod rehearsal;
+mod release;
+mod runner;
 pub mod table;
-pub mod trial;
+mod takeover;
+mod trial;
+
+pub use facts::Kubeadm;

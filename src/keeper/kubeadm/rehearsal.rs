@@ -5,9 +5,50 @@ use std::path::Path;
 use std::{fs, io};
 
 use etcd_operator_node::contract::{Order, Paths};
+use etcd_operator_node::render::{InitialCheck, Start};
+use etcd_operator_types::KeeperReason;
 
-/// What would keep the keeper from taking over, each with the way out.
-pub fn findings(held: &Path, paths: &Paths, order: &Order) -> Vec<String> {
+use super::Kubeadm;
+use super::runner::kubeadm_state;
+use crate::keeper::Keeper;
+use crate::process::version;
+
+impl Kubeadm {
+    /// Records in the state what would make a takeover fail.
+    pub(super) async fn rehearse(&mut self, keeper: &mut Keeper) {
+        let mut found = Vec::new();
+        if let Err(why) = self.try_etcd(keeper).await {
+            found.push(format!("the keeper cannot run etcd: {why}"));
+        }
+        if let Some(order) = &keeper.order
+            && keeper.file.state.reason() == Some(KeeperReason::StoodAside)
+        {
+            found.extend(findings(&self.args.held, &keeper.paths, order));
+        }
+        kubeadm_state(keeper).findings = found;
+        keeper.save("the rehearsal's result");
+    }
+
+    /// Runs the image's etcd with the member's flags, which it checks before it prints its version.
+    async fn try_etcd(&mut self, keeper: &mut Keeper) -> Result<(), String> {
+        let version = version::supported(keeper.version.clone(), &keeper.args.etcd).await;
+        let version = version.map_err(|error| error.to_string())?;
+        // The version shows that the image runs, which the controller needs to know first.
+        keeper.record_version(&version);
+        let Some(order) = &keeper.order else { return Ok(()) };
+        let flags = self.flags(order, &version, &Start::Data(InitialCheck::On), 0);
+        let flags = flags.map_err(|error| error.to_string())?;
+        if self.accepted_flags != flags {
+            let tried = version::query_with(&keeper.args.etcd, flags.clone()).await;
+            tried.map_err(|error| format!("{error}; correct etcd.yaml or spec.etcd"))?;
+            self.accepted_flags = flags;
+        }
+        Ok(())
+    }
+}
+
+/// Checks the directories and the port that the keeper needs. Each finding includes its remedy.
+fn findings(held: &Path, paths: &Paths, order: &Order) -> Vec<String> {
     let unwritable = |dir: &Path| {
         let error = try_writing(dir).err()?;
         Some(format!(
@@ -24,7 +65,8 @@ pub fn findings(held: &Path, paths: &Paths, order: &Order) -> Vec<String> {
     dirs.filter_map(unwritable).chain(taken).collect()
 }
 
-/// The file gets no name where the file system allows that, so that a crash leaves nothing.
+/// Writes an unnamed file if the file system supports that, so that a crash leaves nothing
+/// behind.
 fn try_writing(dir: &Path) -> io::Result<()> {
     use rustix::fs::{Access, Mode, OFlags, access, open};
     match open(dir, OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC, Mode::RUSR) {

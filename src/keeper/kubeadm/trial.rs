@@ -7,17 +7,16 @@ use etcd_operator_node::relay::Status;
 use crate::clock::Timing;
 
 /// The share of the earlier connections that must be back, in percent. The rest may have been those
-/// of tools. An API server has one for each resource, and one that is served proves nothing about
-/// the others.
+/// of tools. An API server has a connection for each resource, so a single one is not enough.
 const CONNECTIONS_BACK: u64 = 90;
 
-/// A takeover whose result has not been seen yet.
+/// A takeover that has not been verified yet.
 #[derive(Debug)]
 pub struct Trial {
-    /// When it has failed, unless there is progress before.
+    /// The time at which it fails. Progress postpones this.
     deadline: Instant,
     /// How long to wait for the next progress, once etcd has been ready.
-    patience: Option<Duration>,
+    timeout: Option<Duration>,
     /// See [`etcd_operator_node::contract::Takeover::connections`]. `None` if that is not known.
     expected: Option<u64>,
     most_connections: u64,
@@ -30,11 +29,12 @@ impl Trial {
         Self { deadline: now + timing.trial_start, is_interrupted: false, ..Self::interrupted(now) }
     }
 
-    /// The trial of a keeper that has died. Another start of its timers could repeat for ever.
+    /// The trial of a keeper that exited before the result was known. It fails at once, because a
+    /// keeper that keeps crashing would otherwise restart the timers forever.
     pub fn interrupted(now: Instant) -> Self {
         Self {
             deadline: now,
-            patience: None,
+            timeout: None,
             expected: None,
             most_connections: 0,
             relay: None,
@@ -43,10 +43,11 @@ impl Trial {
     }
 
     pub fn awaits_etcd(&self) -> bool {
-        self.patience.is_none()
+        self.timeout.is_none()
     }
 
-    /// `took` is how long etcd needed to start. The API server of a slow machine is slow too.
+    /// Records that etcd is ready. The time that its start `took` is added to the timeout, because
+    /// the API server of a slow machine is slow too.
     pub fn note_ready(
         &mut self,
         now: Instant,
@@ -54,19 +55,20 @@ impl Trial {
         expected: Option<u64>,
         timing: &Timing,
     ) {
-        // If the agent has stopped no etcd, the node has just booted, and its API server with it.
-        let patience = expected.map_or(timing.trial_start, |_| timing.trial + took);
-        (self.deadline, self.patience, self.expected) = (now + patience, Some(patience), expected);
+        // Without a count, the agent found no etcd to stop. The node has then just booted, and its
+        // API server is still starting.
+        let timeout = expected.map_or(timing.trial_start, |_| timing.trial + took);
+        (self.deadline, self.timeout, self.expected) = (now + timeout, Some(timeout), expected);
     }
 
     /// Records the relay's status, or that it does not respond.
     pub fn note_relay(&mut self, now: Instant, relay: Option<Status>) {
         let connections = relay.as_ref().map_or(0, |relay| relay.connections);
-        if let Some(patience) = self.patience
+        if let Some(timeout) = self.timeout
             && connections > self.most_connections
             && self.most_connections < self.needed()
         {
-            (self.deadline, self.most_connections) = (now + patience, connections);
+            (self.deadline, self.most_connections) = (now + timeout, connections);
         }
         self.relay = relay;
     }

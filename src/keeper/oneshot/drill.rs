@@ -14,20 +14,16 @@ use etcd_operator_etcd::error::EtcdError;
 use etcd_operator_node::contract::{DrillReport, Paths, Restored};
 use etcd_operator_node::files;
 use etcd_operator_node::peers::{CertificateError, client_tls};
-use etcd_operator_node::render::tls_flags;
 use etcd_operator_types::url;
 
-use crate::clock::instant;
-use crate::process::events::{Event, Events};
+use crate::process::events::Events;
 use crate::process::readiness::Check;
-use crate::process::tool::{SnapshotRestore, Tool, ToolError, remove_scratch_dir};
+use crate::process::tool::{Listen, SnapshotRestore, Tool, ToolError, remove_scratch_dir};
 
 /// The timeout of a request to the restored etcd.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// It exceeds the size of any database. The test only reads.
 const QUOTA_BYTES: u64 = 16 << 30;
-/// The timeout of the wait for SIGTERM, which is simply repeated.
-const NO_DEADLINE: Duration = Duration::from_secs(3600);
 const MEMBER_NAME: &str = "drill";
 
 /// The command-line arguments of a restore test.
@@ -75,7 +71,8 @@ pub async fn run(args: DrillArgs, mut events: Events) -> ExitCode {
         serde_json::from_slice::<DrillReport>(&text).is_ok_and(|report| report.id == args.id)
     });
     if is_reported {
-        return wait_for_termination(&mut events).await;
+        events.idle_until_terminated().await;
+        return ExitCode::SUCCESS;
     }
     let data_dir = paths.drill().join("data");
     // The marker limits the test to one attempt. Otherwise it would compete with etcd after each
@@ -95,11 +92,7 @@ pub async fn run(args: DrillArgs, mut events: Events) -> ExitCode {
         tracing::error!(%error, "cannot write the result of the restore test");
         return ExitCode::FAILURE;
     }
-    wait_for_termination(&mut events).await
-}
-
-async fn wait_for_termination(events: &mut Events) -> ExitCode {
-    while events.next(instant() + NO_DEADLINE).await != Event::Terminate {}
+    events.idle_until_terminated().await;
     ExitCode::SUCCESS
 }
 
@@ -113,7 +106,7 @@ async fn restore_and_verify(
     let snapshot = paths.drill_snapshot(&args.id);
     // The expected content is read without etcd, so that the comparison is independent.
     let expected = Db::open(&snapshot)?.keys()?;
-    let listen = Listen::free(args.ip).map_err(|error| DrillError::NoPort(args.ip, error))?;
+    let listen = free_ports(args.ip).map_err(|error| DrillError::NoPort(args.ip, error))?;
     let restore = SnapshotRestore {
         snapshot: &snapshot,
         name: MEMBER_NAME,
@@ -124,31 +117,13 @@ async fn restore_and_verify(
     };
     restore.run(events, &args.etcd, paths.drill().join("etcdutl.log")).await?;
 
-    let flags = etcd_flags(&listen, data_dir, &paths.pki());
+    let mut flags = listen.flags(MEMBER_NAME, data_dir, &paths.pki());
+    flags.push(format!("--quota-backend-bytes={QUOTA_BYTES}"));
     let etcd = Tool::spawn(&args.etcd, &flags, paths.drill().join("etcd.log"))?;
     etcd.wait_until_ready(events, Check::Serving, listen.metrics_port).await?;
     let served = read_keys(&listen.client_url, &paths.pki()).await;
     etcd.stop(events).await?;
     compare(&served?, &expected)
-}
-
-fn etcd_flags(listen: &Listen, data_dir: &Path, pki: &Path) -> Vec<String> {
-    let Listen { peer_url, client_url, metrics_port } = listen;
-    let mut flags = vec![
-        format!("--name={MEMBER_NAME}"),
-        format!("--data-dir={}", data_dir.display()),
-        format!("--listen-peer-urls={peer_url}"),
-        format!("--initial-advertise-peer-urls={peer_url}"),
-        format!("--listen-client-urls={client_url}"),
-        format!("--advertise-client-urls={client_url}"),
-        format!("--listen-metrics-urls=http://127.0.0.1:{metrics_port}"),
-        format!("--initial-cluster={MEMBER_NAME}={peer_url}"),
-        format!("--quota-backend-bytes={QUOTA_BYTES}"),
-        "--logger=zap".to_owned(),
-        "--log-outputs=stderr".to_owned(),
-    ];
-    flags.extend(tls_flags(pki));
-    flags
 }
 
 async fn read_keys(url: &str, pki: &Path) -> Result<Keys, DrillError> {
@@ -171,24 +146,14 @@ fn compare(served: &Keys, expected: &Keys) -> Result<Restored, DrillError> {
     Ok(summary(served))
 }
 
-/// Where the restored etcd listens.
-struct Listen {
-    peer_url: String,
-    client_url: String,
-    /// A port on loopback.
-    metrics_port: u16,
-}
-
-impl Listen {
-    fn free(ip: IpAddr) -> io::Result<Self> {
-        // All three sockets are open at the same time, so that their ports differ.
-        let peer = TcpListener::bind((ip, 0))?;
-        let client = TcpListener::bind((ip, 0))?;
-        let metrics = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
-        Ok(Self {
-            peer_url: url::https(ip, peer.local_addr()?.port()),
-            client_url: url::https(ip, client.local_addr()?.port()),
-            metrics_port: metrics.local_addr()?.port(),
-        })
-    }
+fn free_ports(ip: IpAddr) -> io::Result<Listen> {
+    // All three sockets are open at the same time, so that their ports differ.
+    let peer = TcpListener::bind((ip, 0))?;
+    let client = TcpListener::bind((ip, 0))?;
+    let metrics = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
+    Ok(Listen {
+        peer_url: url::https(ip, peer.local_addr()?.port()),
+        client_url: url::https(ip, client.local_addr()?.port()),
+        metrics_port: metrics.local_addr()?.port(),
+    })
 }

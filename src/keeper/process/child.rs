@@ -13,7 +13,7 @@ use crate::clock::instant;
 /// The length at which the kernel truncates the name of a process, in bytes.
 const MAX_PROCESS_NAME: usize = 15;
 
-/// A running etcd or etcdutl.
+/// A running etcd, etcdutl or self-check.
 ///
 /// The keeper does not use [`std::process::Child`], because as PID 1 it has to reap every process
 /// that exits, and gets all exit statuses that way.
@@ -32,7 +32,7 @@ pub enum Environment {
     Inherited,
 }
 
-/// Why a process cannot be adopted.
+/// Why a process cannot be inherited.
 #[derive(Debug, thiserror::Error)]
 pub enum ProcessError {
     #[error("{0} is not a valid PID")]
@@ -67,14 +67,19 @@ impl Child {
                 command.env_remove(name);
             }
         }
+        Self::spawn_command(command)
+    }
+
+    /// Starts a command. Dropping it closes the keeper's copies of the child's files.
+    pub fn spawn_command(mut command: Command) -> io::Result<Self> {
         let pid =
             to_pid(command.spawn()?.id()).ok_or_else(|| io::Error::other("PID out of range"))?;
         Ok(Self { pid, started: instant() })
     }
 
-    /// Adopts an etcd that the previous binary of this process started, since execve preserves a
+    /// Inherits an etcd that the previous binary of this process started, since execve preserves a
     /// process's children. That etcd may have exited already, so the caller must reap next.
-    pub fn adopt(pid: u32, binary: &Path, uptime: Duration) -> Result<Self, ProcessError> {
+    pub fn inherit(pid: u32, binary: &Path, uptime: Duration) -> Result<Self, ProcessError> {
         let id = to_pid(pid).ok_or(ProcessError::InvalidPid(pid))?;
         let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))
             .map_err(|error| ProcessError::Unreadable(pid, error))?;
@@ -109,7 +114,7 @@ impl Child {
     fn signal(&self, signal: Signal) {
         // The child has not been reaped, so its PID cannot have been reused.
         if let Err(error) = kill_process(self.pid, signal) {
-            tracing::error!(pid = self.pid(), ?signal, %error, "cannot signal etcd");
+            tracing::error!(pid = self.pid(), ?signal, %error, "cannot signal a child");
         }
     }
 
@@ -119,7 +124,7 @@ impl Child {
     }
 }
 
-pub fn to_pid(pid: u32) -> Option<Pid> {
+fn to_pid(pid: u32) -> Option<Pid> {
     i32::try_from(pid).ok().and_then(Pid::from_raw)
 }
 
@@ -183,12 +188,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_an_etcd_that_is_a_child_of_this_process_is_adopted() {
+    fn only_an_etcd_that_is_a_child_of_this_process_is_inherited() {
         assert_eq!(name_and_parent("7 (a) b) S 42 7 7 0"), Some(("a) b", 42)));
         assert_eq!(name_and_parent("7 etcd"), None);
         let mut child = Command::new("sleep").arg("100").spawn().unwrap();
         let adopt = |pid, binary: &str| {
-            let adopted = Child::adopt(pid, Path::new(binary), Duration::ZERO);
+            let adopted = Child::inherit(pid, Path::new(binary), Duration::ZERO);
             adopted.map(|etcd| etcd.pid()).map_err(|error| error.to_string())
         };
         // The process only gets its name once it has called execve.

@@ -1,9 +1,15 @@
 //! The signals that the keeper waits for.
 
 use std::io;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
+
+use super::child::reap_all;
+use crate::clock::instant;
+
+/// The timeout of a wait that has no deadline and is simply repeated.
+pub const NO_DEADLINE: Duration = Duration::from_secs(3600);
 
 /// The keeper's signal handlers.
 pub struct Events {
@@ -51,5 +57,20 @@ impl Events {
             _ = self.child.recv() => Event::ChildExited,
             () = tokio::time::sleep_until(deadline.into()) => Event::Timeout,
         }
+    }
+
+    /// Like [`Self::next`], but also reaps orphans. This discards exit statuses, so only call it
+    /// while no etcd is running.
+    pub async fn next_idle(&mut self, deadline: Instant) -> Event {
+        let event = self.next(deadline).await;
+        if event == Event::ChildExited {
+            reap_all();
+        }
+        event
+    }
+
+    /// Reaps orphans until the process is told to exit.
+    pub async fn idle_until_terminated(&mut self) {
+        while self.next_idle(instant() + NO_DEADLINE).await != Event::Terminate {}
     }
 }

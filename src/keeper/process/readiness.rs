@@ -19,7 +19,7 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 /// The interval while etcd is not ready. It is short because a start takes about a second.
 const NOT_READY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Where an etcd tells its readiness.
+/// Where an etcd's readiness is queried.
 #[derive(Clone, Debug)]
 pub struct Target {
     metrics_port: u16,
@@ -28,8 +28,8 @@ pub struct Target {
 }
 
 impl Target {
-    /// kubeadm's etcd, whose metrics listener may be on `[::1]`, on another address, or missing.
-    pub fn kubeadms(order: &Order, paths: &Paths) -> Self {
+    /// An etcd that another pod runs. Its metrics listener may be on another address, or missing.
+    pub fn with_fallback(order: &Order, paths: &Paths) -> Self {
         let fallback = Some((order.etcd.client_url.clone(), paths.pki()));
         Self { metrics_port: order.etcd.metrics_port, fallback }
     }

@@ -1,7 +1,7 @@
 //! The member's running etcd.
 
 use etcd_operator_etcd::wal::Owner;
-use etcd_operator_node::contract::{Order, Paths};
+use etcd_operator_node::contract::{InheritedEtcd, Order, Paths};
 use etcd_operator_node::render::{InitialCheck, Start, flags};
 use etcd_operator_types::EtcdVersion;
 
@@ -22,6 +22,18 @@ pub struct Running {
     pub output: Option<CapturedOutput>,
     /// Whether it has ever been ready.
     pub was_ready: bool,
+}
+
+impl Running {
+    /// What the next keeper of this process needs in order to inherit this etcd.
+    pub fn for_next_keeper(&self) -> InheritedEtcd {
+        InheritedEtcd {
+            pid: self.etcd.pid(),
+            cluster_id: self.owner.cluster.to_string(),
+            member_id: self.owner.member.to_string(),
+            ran_seconds: self.etcd.started.elapsed().as_secs(),
+        }
+    }
 }
 
 /// An order's flags, without those that depend on the kind of start. etcd needs a restart when they

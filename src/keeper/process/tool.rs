@@ -6,6 +6,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use etcd_operator_node::render::tls_flags;
+
 use super::child::{Child, Environment, Exit, reap_orphans};
 use super::events::{Event, Events};
 use super::exit_log::{MAX_MESSAGE, last_error};
@@ -129,6 +131,35 @@ impl Tool {
         while self.child.reap().is_none() {
             events.next(instant() + POLL).await;
         }
+    }
+}
+
+/// Where a temporary etcd listens.
+pub struct Listen {
+    pub peer_url: String,
+    pub client_url: String,
+    /// A port on loopback.
+    pub metrics_port: u16,
+}
+
+impl Listen {
+    /// The flags of a temporary etcd that is the only member of its cluster.
+    pub fn flags(&self, name: &str, data_dir: &Path, pki: &Path) -> Vec<String> {
+        let Self { peer_url, client_url, metrics_port } = self;
+        let mut flags = vec![
+            format!("--name={name}"),
+            format!("--data-dir={}", data_dir.display()),
+            format!("--listen-peer-urls={peer_url}"),
+            format!("--initial-advertise-peer-urls={peer_url}"),
+            format!("--listen-client-urls={client_url}"),
+            format!("--advertise-client-urls={client_url}"),
+            format!("--listen-metrics-urls=http://127.0.0.1:{metrics_port}"),
+            format!("--initial-cluster={name}={peer_url}"),
+            "--logger=zap".to_owned(),
+            "--log-outputs=stderr".to_owned(),
+        ];
+        flags.extend(tls_flags(pki));
+        flags
     }
 }
 

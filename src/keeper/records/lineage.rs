@@ -13,14 +13,13 @@ use std::time::Duration;
 
 use etcd_operator_etcd::client::{EtcdClient, MemberStatus, Tls};
 use etcd_operator_etcd::error::EtcdError;
-use etcd_operator_etcd::wal::Owner;
 use etcd_operator_node::contract::StartedLineage;
 use etcd_operator_node::lineage::{KEY, Record};
 use etcd_operator_node::peers::{client_tls, first_success};
 use etcd_operator_types::{ClusterId, Timestamp};
 use tokio::task::JoinSet;
 
-use super::{connect, unusable};
+use super::{LocalMember, unusable};
 use crate::clock::sleep;
 
 /// The percentage of its quota from which a database counts as full.
@@ -34,16 +33,14 @@ const DEFRAGMENT_RETRY: Duration = Duration::from_secs(300);
 
 /// Writes the record to the recovered cluster, and clears the alarms that came with its data.
 pub async fn write(
-    pki: &Path,
-    endpoint: &str,
-    owner: Owner,
-    started: &StartedLineage,
-    supersedes: &[String],
-    timeout: Duration,
+    member: LocalMember,
+    started: StartedLineage,
+    supersedes: Vec<String>,
 ) -> Result<(), EtcdError> {
-    let client = connect(pki, endpoint).await?;
+    let (client, timeout) = (member.connect().await?, member.timeout);
+    let endpoint = &member.etcd.client_url;
     let (cluster, previous) = client.get(KEY, timeout).await?;
-    if cluster != owner.cluster {
+    if cluster != member.owner.cluster {
         return Err(unusable(endpoint, format!("belongs to cluster {cluster}")));
     }
     let previous = previous.and_then(|value| serde_json::from_slice::<Record>(&value).ok());
@@ -59,9 +56,9 @@ pub async fn write(
         lineage: started.lineage,
         ordered_ms: started.requested_at.as_millis(),
         cluster_id: cluster.to_string(),
-        supersedes: supersedes.to_vec(),
+        supersedes,
         revision: status.revision,
-        restored: started.restored.clone(),
+        restored: started.restored,
     }
     .merged_with(previous);
     let value = serde_json::to_vec(&record).map_err(|error| unusable(endpoint, error))?;
@@ -151,16 +148,12 @@ pub async fn find_successor(
 }
 
 /// Queries each endpoint's lineage. Endpoints with no conclusive response are left out.
-pub async fn query_all(
-    pki: &Path,
-    endpoints: &[String],
-    cluster: ClusterId,
-    timeout: Duration,
-) -> Vec<(String, PeerLineage)> {
-    let Ok(tls) = client_tls(pki) else { return Vec::new() };
+pub async fn query_all(member: LocalMember, endpoints: Vec<String>) -> Vec<(String, PeerLineage)> {
+    let Ok(tls) = client_tls(&member.pki) else { return Vec::new() };
+    let (cluster, timeout) = (member.owner.cluster, member.timeout);
     let mut tasks = JoinSet::new();
     for endpoint in endpoints {
-        let (endpoint, tls) = (endpoint.clone(), tls.clone());
+        let tls = tls.clone();
         tasks.spawn(async move {
             query(&endpoint, &tls, cluster, timeout).await.map(|lineage| (endpoint, lineage))
         });

@@ -15,11 +15,10 @@ use std::time::Duration;
 use etcd_operator_etcd::client::EtcdClient;
 use etcd_operator_etcd::error::{ErrorKind, EtcdError};
 use etcd_operator_etcd::wal::Owner;
-use etcd_operator_node::contract::EtcdSettings;
 use etcd_operator_node::peers::{CertificateError, client_tls, first_success};
 use serde::{Deserialize, Serialize};
 
-use super::{connect, unusable};
+use super::{LocalMember, unusable};
 
 /// The prefix of the keys. It is outside the API server's `/registry`.
 const PREFIX: &str = "etcd-operator/marks/";
@@ -122,15 +121,10 @@ pub struct Sample {
 /// Never write a mark through another member's endpoint.
 ///
 /// This fails on a learner and without a quorum.
-pub async fn advance(
-    pki: &Path,
-    etcd: &EtcdSettings,
-    owner: Owner,
-    previous: Option<u64>,
-    timeout: Duration,
-) -> Result<Sample, EtcdError> {
+pub async fn advance(member: LocalMember, previous: Option<u64>) -> Result<Sample, EtcdError> {
+    let client = member.connect().await?;
+    let LocalMember { owner, etcd, timeout, .. } = member;
     let endpoint = &etcd.client_url;
-    let client = connect(pki, endpoint).await?;
     let status = client.status(timeout).await?;
     if (status.cluster_id, status.member_id) != (owner.cluster, owner.member) {
         let why = format!("is member {} of cluster {}", status.member_id, status.cluster_id);

@@ -10,6 +10,7 @@ use etcd_operator_node::recover::{known_lineage, retired};
 use etcd_operator_node::{disk, files, identity};
 use etcd_operator_types::MemberId;
 
+use super::progress;
 use crate::clock::{instant, now};
 use crate::keeper::Keeper;
 use crate::start::facts::Observation;
@@ -58,120 +59,117 @@ pub(super) enum Refusal {
     Stale,
 }
 
-impl Keeper {
-    /// The recovery request, unless it is finished. An unusable file counts as missing.
-    pub fn pending_recovery(&self) -> Option<Recovery> {
-        let path = self.paths.recovery_request();
-        let why = match files::read::<Recovery>(&path) {
-            Ok(None) => return None,
-            Ok(Some(recovery)) if recovery.format == FORMAT => {
-                return (!self.file.state.has_consumed(&recovery.id)).then_some(recovery);
-            }
-            Ok(Some(recovery)) => {
-                format!("has format {}; this keeper reads {FORMAT}", recovery.format)
-            }
-            Err(error) => error.to_string(),
-        };
-        tracing::debug!(path = %path.display(), why, "ignoring the recovery request");
-        None
-    }
+/// The recovery request, unless it is finished. An unusable file counts as missing.
+pub fn pending(keeper: &Keeper) -> Option<Recovery> {
+    let path = keeper.paths.recovery_request();
+    let why = match files::read::<Recovery>(&path) {
+        Ok(None) => return None,
+        Ok(Some(recovery)) if recovery.format == FORMAT => {
+            return (!keeper.file.state.has_consumed(&recovery.id)).then_some(recovery);
+        }
+        Ok(Some(recovery)) => {
+            format!("has format {}; this keeper reads {FORMAT}", recovery.format)
+        }
+        Err(error) => error.to_string(),
+    };
+    tracing::debug!(path = %path.display(), why, "ignoring the recovery request");
+    None
+}
 
-    /// Whether the request may be worked on while etcd is not running. A request for a serving
-    /// cluster must first pass [`Self::admit_while_serving`].
-    pub fn may_recover_while_stopped(&self, recovery: &Recovery) -> bool {
-        !recovery.while_serving || self.recovery_step(recovery).is_some()
-    }
+/// Whether the request may be worked on while etcd is not running. A request for a serving
+/// cluster must first pass [`admit_while_serving`].
+pub fn may_run_while_stopped(keeper: &Keeper, recovery: &Recovery) -> bool {
+    !recovery.while_serving || progress::step(keeper, recovery).is_some()
+}
 
-    /// Handles a request while a quorum responds. Returns whether etcd must now be stopped for it.
-    ///
-    /// Only a restore of a cluster whose sole member is `own` is admitted. That is saved before
-    /// etcd stops, so that the restore continues after a power loss.
-    pub fn admit_while_serving(
-        &mut self,
-        recovery: &Recovery,
-        list: &Members,
-        own: MemberId,
-    ) -> bool {
-        let admitted = match list.members.as_slice() {
-            _ if !recovery.while_serving => Err(Refusal::QuorumResponds),
-            [only] if only.id == own && !only.is_learner => check_fresh(recovery),
-            members => Err(Refusal::NotOnlyMember(members.len())),
-        };
-        if let Err(why) = admitted {
-            self.fail_recovery(recovery, &why);
-            return false;
-        }
-        self.set_recovery_step(recovery, RecoveryStep::Building, "");
-        self.save("restore started")
+/// Handles a request while a quorum responds. Returns whether etcd must now be stopped for it.
+///
+/// Only a restore of a cluster whose sole member is `own` is admitted. That is saved before
+/// etcd stops, so that the restore continues after a power loss.
+pub fn admit_while_serving(
+    keeper: &mut Keeper,
+    recovery: &Recovery,
+    list: &Members,
+    own: MemberId,
+) -> bool {
+    let admitted = match list.members.as_slice() {
+        _ if !recovery.while_serving => Err(Refusal::QuorumResponds),
+        [only] if only.id == own && !only.is_learner => check_fresh(recovery),
+        members => Err(Refusal::NotOnlyMember(members.len())),
+    };
+    if let Err(why) = admitted {
+        progress::fail(keeper, recovery, &why);
+        return false;
     }
+    progress::set_step(&mut keeper.file.state, recovery, RecoveryStep::Building, "");
+    keeper.save("restore started")
+}
 
-    /// How long a quorum must have been missing to rule out an election.
-    pub fn quorum_loss_timeout(&self) -> Duration {
-        let election = self.order.as_ref().map_or(0, |order| order.etcd.election_ms);
-        self.args.timing.quorum_loss.max(Duration::from_millis(u64::from(election)) * 3)
-    }
+/// How long a quorum must have been missing to rule out an election.
+pub fn quorum_loss_timeout(keeper: &Keeper) -> Duration {
+    let election = keeper.order.as_ref().map_or(0, |order| order.etcd.election_ms);
+    keeper.args.timing.quorum_loss.max(Duration::from_millis(u64::from(election)) * 3)
+}
 
-    /// Whether [`Self::quorum_loss_timeout`] has passed since the first call for this request. A
-    /// quorum that responds in that time fails the request.
-    pub fn has_waited_for_quorum(&mut self, recovery: &Recovery) -> bool {
-        if let Some((id, since)) = &self.recovery_seen
-            && *id == recovery.id
-        {
-            return since.elapsed() >= self.quorum_loss_timeout();
-        }
-        self.recovery_seen = Some((recovery.id.clone(), instant()));
-        // This tells the `recover` command that its request has been seen.
-        if self.recovery_step(recovery).is_none() {
-            self.set_recovery_step(recovery, RecoveryStep::Waiting, "");
-            self.save("recovery requested");
-        }
-        false
+/// Whether [`quorum_loss_timeout`] has passed since the first call for this request. A
+/// quorum that responds in that time fails the request.
+pub fn has_waited_for_quorum(keeper: &mut Keeper, recovery: &Recovery) -> bool {
+    if let Some((id, since)) = &keeper.recovery_seen
+        && *id == recovery.id
+    {
+        return since.elapsed() >= quorum_loss_timeout(keeper);
     }
+    keeper.recovery_seen = Some((recovery.id.clone(), instant()));
+    // This tells the `recover` command that its request has been seen.
+    if progress::step(keeper, recovery).is_none() {
+        progress::set_step(&mut keeper.file.state, recovery, RecoveryStep::Waiting, "");
+        keeper.save("recovery requested");
+    }
+    false
+}
 
-    /// Checks the request against the state, the peers and the data.
-    pub(super) fn check_request(
-        &self,
-        recovery: &Recovery,
-        order: &Order,
-        observed: &Observation,
-    ) -> Result<(), Refusal> {
-        let known = known_lineage(&self.file.state, &recovery.from);
-        if recovery.lineage <= known {
-            return Err(Refusal::OldLineage { requested: recovery.lineage, known });
-        }
-        if order.cluster_id.is_none() && observed.identity.is_none() {
-            return Err(Refusal::NeverAdded);
-        }
-        check_peers(recovery, observed)?;
-        let is_plain = |b: u8| b.is_ascii_alphanumeric() || b == b'-';
-        if !(1..=64).contains(&recovery.id.len()) || !recovery.id.bytes().all(is_plain) {
-            return Err(Refusal::InvalidId);
-        }
-        match &recovery.from {
-            Source::Retire if retired(&self.file.state).is_some() => Err(Refusal::AlreadyFenced),
-            Source::Snapshot | Source::Retire => Ok(()),
-            Source::Survivor { member, .. } => self.check_survivor(member, order, observed),
-        }
+/// Checks the request against the state, the peers and the data.
+pub(super) fn check_request(
+    keeper: &Keeper,
+    recovery: &Recovery,
+    order: &Order,
+    observed: &Observation,
+) -> Result<(), Refusal> {
+    let known = known_lineage(&keeper.file.state, &recovery.from);
+    if recovery.lineage <= known {
+        return Err(Refusal::OldLineage { requested: recovery.lineage, known });
     }
+    if order.cluster_id.is_none() && observed.identity.is_none() {
+        return Err(Refusal::NeverAdded);
+    }
+    check_peers(recovery, observed)?;
+    let is_plain = |b: u8| b.is_ascii_alphanumeric() || b == b'-';
+    if !(1..=64).contains(&recovery.id.len()) || !recovery.id.bytes().all(is_plain) {
+        return Err(Refusal::InvalidId);
+    }
+    match &recovery.from {
+        Source::Retire if retired(&keeper.file.state).is_some() => Err(Refusal::AlreadyFenced),
+        Source::Snapshot | Source::Retire => Ok(()),
+        Source::Survivor { member, .. } => check_survivor(keeper, member, order, observed),
+    }
+}
 
-    fn check_survivor(
-        &self,
-        member: &str,
-        order: &Order,
-        observed: &Observation,
-    ) -> Result<(), Refusal> {
-        if observed.facts.identity == IdentityFact::Removed {
-            return Err(Refusal::MemberRemoved);
-        }
-        let own = observed.identity.or_else(|| identity::of(retired(&self.file.state)?));
-        let data = disk::classify(&self.paths, &order.member_name).ok();
-        if own.is_some_and(|own| {
-            own.member.to_string() == member && data == Some(DataDir::Intact(own))
-        }) {
-            return Ok(());
-        }
-        Err(Refusal::ForeignData { member: member.to_owned(), detail: observed.detail.clone() })
+fn check_survivor(
+    keeper: &Keeper,
+    member: &str,
+    order: &Order,
+    observed: &Observation,
+) -> Result<(), Refusal> {
+    if observed.facts.identity == IdentityFact::Removed {
+        return Err(Refusal::MemberRemoved);
     }
+    let own = observed.identity.or_else(|| identity::of(retired(&keeper.file.state)?));
+    let data = disk::classify(&keeper.paths, &order.member_name).ok();
+    if own.is_some_and(|own| own.member.to_string() == member && data == Some(DataDir::Intact(own)))
+    {
+        return Ok(());
+    }
+    Err(Refusal::ForeignData { member: member.to_owned(), detail: observed.detail.clone() })
 }
 
 fn check_peers(recovery: &Recovery, observed: &Observation) -> Result<(), Refusal> {

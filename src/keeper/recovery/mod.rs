@@ -11,13 +11,16 @@ mod switch;
 
 use std::time::Duration;
 
-use etcd_operator_etcd::wal::{DataDir, Owner};
+use etcd_operator_etcd::wal::Owner;
 use etcd_operator_node::binary::boot_id;
 use etcd_operator_node::contract::{Order, Recovery, RecoveryStep, Source};
-use etcd_operator_node::{disk, identity};
+use etcd_operator_node::identity;
 use etcd_operator_types::{KeeperPhase, KeeperReason};
 
-use self::admission::{Refusal, check_fresh};
+use self::admission::{Refusal, check_fresh, check_request};
+pub use self::admission::{
+    admit_while_serving, has_waited_for_quorum, may_run_while_stopped, pending, quorum_loss_timeout,
+};
 use self::rebuild::RebuildError;
 use crate::keeper::{Keeper, Next};
 use crate::process::tool::ToolError;
@@ -37,64 +40,73 @@ enum Stage {
     Irreversible,
 }
 
-impl Keeper {
-    /// Takes the next step of a recovery, while etcd is not running.
-    pub async fn recover(
-        &mut self,
-        recovery: &Recovery,
-        order: Option<&Order>,
-        observed: &Observation,
-    ) -> Next {
-        if observed.decision == Decision::Wait(KeeperReason::DiskUnreadable) {
-            // Nothing is known yet about the data or the peers.
-            return self.wait(KeeperPhase::Waiting, KeeperReason::DiskUnreadable, &observed.detail);
-        }
-        let Some(order) = order else { return self.fail_recovery(recovery, &Refusal::NoOrder) };
-        let owner = identity::of_new_cluster(&order.etcd.peer_url, &recovery.id);
-        let stage = self.stage(recovery, order, owner);
-        let admitted = self.check_request(recovery, order, observed);
-        match admitted.and_then(|()| check_not_outdated(recovery, stage)) {
-            Err(why) if stage != Stage::Irreversible => return self.fail_recovery(recovery, &why),
-            // Two clusters that both serve are worse than no member on this node.
-            Err(why) if observed.members.is_some() => return self.block_after_archiving(&why),
-            Err(why) => {
-                tracing::warn!(
-                    %why,
-                    "continuing the recovery anyway: its data is already complete"
-                );
-            }
-            Ok(()) => {}
-        }
-        // This wait is repeated after a power loss, when all members start at the same time.
-        if stage != Stage::Irreversible
-            && !recovery.while_serving
-            && !self.has_waited_for_quorum(recovery)
-        {
-            let detail = "no quorum responds; waiting a little longer for one";
-            self.publish(KeeperPhase::Waiting, KeeperReason::Recovering, detail);
-            return Next::Idle(QUORUM_POLL);
-        }
-        if recovery.from == Source::Retire {
-            self.fence(recovery, order)
-        } else if self.recovery_step(recovery) == Some(RecoveryStep::Switching) {
-            self.switch(recovery, order, owner)
-        } else {
-            self.build(recovery, order, owner).await
-        }
+/// Takes the next step of a recovery, while etcd is not running.
+pub async fn advance(
+    keeper: &mut Keeper,
+    recovery: &Recovery,
+    order: Option<&Order>,
+    observed: &Observation,
+) -> Next {
+    if observed.decision == Decision::Wait(KeeperReason::DiskUnreadable) {
+        // Nothing is known yet about the data or the peers.
+        return keeper.wait(KeeperPhase::Waiting, KeeperReason::DiskUnreadable, &observed.detail);
     }
+    let Some(order) = order else { return progress::fail(keeper, recovery, &Refusal::NoOrder) };
+    let owner = identity::of_new_cluster(&order.etcd.peer_url, &recovery.id);
+    let stage = Attempt { keeper, recovery, order, owner }.stage();
+    let admitted = check_request(keeper, recovery, order, observed);
+    match admitted.and_then(|()| check_not_outdated(recovery, stage)) {
+        Err(why) if stage != Stage::Irreversible => return progress::fail(keeper, recovery, &why),
+        // Two clusters that both serve are worse than no member on this node.
+        Err(why) if observed.members.is_some() => {
+            return progress::block_after_archiving(keeper, &why);
+        }
+        Err(why) => {
+            tracing::warn!(%why, "continuing the recovery anyway: its data is already complete")
+        }
+        Ok(()) => {}
+    }
+    // This wait is repeated after a power loss, when all members start at the same time.
+    if stage != Stage::Irreversible
+        && !recovery.while_serving
+        && !has_waited_for_quorum(keeper, recovery)
+    {
+        let detail = "no quorum responds; waiting a little longer for one";
+        keeper.publish(KeeperPhase::Waiting, KeeperReason::Recovering, detail);
+        return Next::Idle(QUORUM_POLL);
+    }
+    let step = progress::step(keeper, recovery);
+    let mut attempt = Attempt { keeper, recovery, order, owner };
+    if recovery.from == Source::Retire {
+        attempt.fence()
+    } else if step == Some(RecoveryStep::Switching) {
+        attempt.switch()
+    } else {
+        attempt.build().await
+    }
+}
 
-    fn stage(&self, recovery: &Recovery, order: &Order, owner: Owner) -> Stage {
-        match self.recovery_step(recovery) {
+/// A recovery, and what all of its steps need.
+struct Attempt<'a> {
+    keeper: &'a mut Keeper,
+    recovery: &'a Recovery,
+    order: &'a Order,
+    /// The IDs of the new cluster and of its first member.
+    owner: Owner,
+}
+
+impl Attempt<'_> {
+    fn stage(&self) -> Stage {
+        match progress::step(self.keeper, self.recovery) {
             None | Some(RecoveryStep::Waiting) => Stage::NotStarted,
             Some(RecoveryStep::Building | RecoveryStep::Done | RecoveryStep::Failed) => {
                 Stage::Reversible
             }
             Some(RecoveryStep::Switching) => {
                 // If there was no old data to move, abandoning the recovery loses nothing.
-                let has_moved = self.file.state.recovery.as_ref().is_some_and(|state| state.moved);
-                let is_in_place = disk::classify(&self.paths, &order.member_name).ok()
-                    == Some(DataDir::Intact(owner));
-                if (has_moved || is_in_place) && !self.has_old_data(order, owner) {
+                let has_moved =
+                    self.keeper.file.state.recovery.as_ref().is_some_and(|state| state.moved);
+                if (has_moved || self.has_new_data()) && !self.has_old_data() {
                     Stage::Irreversible
                 } else {
                     Stage::Reversible
@@ -103,18 +115,23 @@ impl Keeper {
         }
     }
 
-    async fn build(&mut self, recovery: &Recovery, order: &Order, owner: Owner) -> Next {
-        self.set_recovery_step(recovery, RecoveryStep::Building, "");
-        self.publish(KeeperPhase::Waiting, KeeperReason::Recovering, "");
-        match self.rebuild(recovery, order, owner).await {
+    async fn build(&mut self) -> Next {
+        progress::set_step(&mut self.keeper.file.state, self.recovery, RecoveryStep::Building, "");
+        self.keeper.publish(KeeperPhase::Waiting, KeeperReason::Recovering, "");
+        match self.rebuild().await {
             Ok(()) => {
-                self.set_recovery_step(recovery, RecoveryStep::Switching, "");
+                progress::set_step(
+                    &mut self.keeper.file.state,
+                    self.recovery,
+                    RecoveryStep::Switching,
+                    "",
+                );
                 // Building takes time, so the peers are queried again before the switch.
                 Next::Decide
             }
             // The next keeper starts the build over.
-            Err(RebuildError::Tool(ToolError::Terminated)) => self.terminate(),
-            Err(error) => self.fail_recovery(recovery, &error),
+            Err(RebuildError::Tool(ToolError::Terminated)) => Next::Terminate,
+            Err(error) => progress::fail(self.keeper, self.recovery, &error),
         }
     }
 }

@@ -13,19 +13,20 @@ use std::path::{Path, PathBuf};
 
 use etcd_operator_etcd::db::Db;
 use etcd_operator_etcd::wal::{self, DataDir, Owner, WalError};
-use etcd_operator_node::contract::{Order, Recovery, RecoveryStep, Source};
+use etcd_operator_node::contract::{Order, RecoveryStep, Source};
 use etcd_operator_node::disk::{self, ArchiveError};
-use etcd_operator_node::render::tls_flags;
 use etcd_operator_types::url::strict_address;
 use tokio::task::{JoinError, spawn_blocking};
 
+use super::{Attempt, progress};
 use crate::clock::instant;
 use crate::error::{PathError, at};
-use crate::keeper::Keeper;
-use crate::process::child::{Exit, reap_orphans};
+use crate::process::child::Exit;
 use crate::process::events::Event;
 use crate::process::readiness::Check;
-use crate::process::tool::{LogTail, POLL, SnapshotRestore, Tool, ToolError, remove_scratch_dir};
+use crate::process::tool::{
+    Listen, LogTail, POLL, SnapshotRestore, Tool, ToolError, remove_scratch_dir,
+};
 
 /// What the first recovery adds to the revision. It exceeds what a cluster writes between a backup
 /// and its loss: at etcd's limit of about 10,000 writes per second it lasts more than a day.
@@ -79,35 +80,30 @@ pub(super) struct LastEntry {
     index: u64,
 }
 
-impl Keeper {
+impl Attempt<'_> {
     /// Builds the data of the new cluster's only member, and syncs it to disk. The files of an
     /// earlier attempt are discarded.
-    pub(super) async fn rebuild(
-        &mut self,
-        recovery: &Recovery,
-        order: &Order,
-        owner: Owner,
-    ) -> Result<(), RebuildError> {
-        let work_dir = self.paths.recovery();
+    pub(super) async fn rebuild(&mut self) -> Result<(), RebuildError> {
+        let work_dir = self.keeper.paths.recovery();
         let new_data = work_dir.join(NEW_DATA);
         remove_scratch_dir(&work_dir.join(SURVIVOR_COPY))?;
         remove_scratch_dir(&new_data)?;
         fs::create_dir_all(&work_dir).map_err(at(&work_dir))?;
-        let snapshot = match recovery.from {
-            Source::Snapshot => self.paths.snapshot_to_recover(&recovery.id),
+        let snapshot = match self.recovery.from {
+            Source::Snapshot => self.keeper.paths.snapshot_to_recover(&self.recovery.id),
             Source::Survivor { last_term: term, last_index: index, .. } => {
-                self.snapshot_survivor(recovery, order, LastEntry { term, index }).await?
+                self.snapshot_survivor(LastEntry { term, index }).await?
             }
             Source::Retire => return Err(RebuildError::NoSource),
         };
         if !snapshot.is_file() {
             return Err(RebuildError::NoSnapshot(snapshot));
         }
-        self.report_progress(recovery, "building the data of the new cluster");
-        self.restore_snapshot(recovery, order, &snapshot).await?;
+        self.report_progress("building the data of the new cluster");
+        self.restore_snapshot(&snapshot).await?;
         let found = wal::classify(&new_data).map_err(at(&new_data))?;
-        if found != DataDir::Intact(owner) {
-            return Err(RebuildError::WrongData { owner, found });
+        if found != DataDir::Intact(self.owner) {
+            return Err(RebuildError::WrongData { owner: self.owner, found });
         }
         self.run_blocking(move || {
             let synced = File::open(&work_dir).and_then(|dir| Ok(rustix::fs::syncfs(dir)?));
@@ -117,15 +113,10 @@ impl Keeper {
     }
 
     /// Copies the member's data and applies its whole log. Returns the path of the database.
-    async fn snapshot_survivor(
-        &mut self,
-        recovery: &Recovery,
-        order: &Order,
-        inspected: LastEntry,
-    ) -> Result<PathBuf, RebuildError> {
-        self.report_progress(recovery, "copying the data of this member");
-        let copy = self.paths.recovery().join(SURVIVOR_COPY);
-        let (from, to) = (self.paths.member(&order.member_name), copy.clone());
+    async fn snapshot_survivor(&mut self, inspected: LastEntry) -> Result<PathBuf, RebuildError> {
+        self.report_progress("copying the data of this member");
+        let copy = self.keeper.paths.recovery().join(SURVIVOR_COPY);
+        let (from, to) = (self.keeper.paths.member(&self.order.member_name), copy.clone());
         self.run_blocking(move || {
             // The locks keep any etcd from changing the data during the copy.
             let _locks = disk::lock(&from)?;
@@ -137,47 +128,58 @@ impl Keeper {
         if found != inspected {
             return Err(RebuildError::LogChanged { found, inspected });
         }
-        self.report_progress(recovery, "replaying the write-ahead log");
-        let flags = isolated_flags(order, &self.paths.pki(), &copy)?;
-        let etcd = Tool::spawn(&self.args.etcd, &flags, self.paths.recovery().join(ETCD_LOG))?;
-        etcd.wait_until_ready(&mut self.events, Check::LogApplied, order.etcd.metrics_port).await?;
+        self.report_progress("replaying the write-ahead log");
+        let flags = isolated_flags(self.order, &self.keeper.paths.pki(), &copy)?;
+        let etcd = Tool::spawn(
+            &self.keeper.args.etcd,
+            &flags,
+            self.keeper.paths.recovery().join(ETCD_LOG),
+        )?;
+        etcd.wait_until_ready(
+            &mut self.keeper.events,
+            Check::LogApplied,
+            self.order.etcd.metrics_port,
+        )
+        .await?;
         // etcd writes what it has applied to the database when it shuts down.
-        let exit = etcd.stop(&mut self.events).await?;
+        let exit = etcd.stop(&mut self.keeper.events).await?;
         if !exit.is_graceful() {
             return Err(RebuildError::Replay(exit, etcd.log_tail()));
         }
         Ok(copy.join(DATABASE))
     }
 
-    async fn restore_snapshot(
-        &mut self,
-        recovery: &Recovery,
-        order: &Order,
-        snapshot: &Path,
-    ) -> Result<(), ToolError> {
-        let old_database = self.paths.member(&order.member_name).join(DATABASE);
-        let bump = bump_for_lineage(recovery.lineage).max(bump_above(&old_database, snapshot));
+    async fn restore_snapshot(&mut self, snapshot: &Path) -> Result<(), ToolError> {
+        let old_database = self.keeper.paths.member(&self.order.member_name).join(DATABASE);
+        let bump = bump_for_lineage(self.recovery.lineage).max(bump_above(&old_database, snapshot));
         let mut extra_args = vec![format!("--bump-revision={bump}"), "--mark-compacted".to_owned()];
-        if matches!(recovery.from, Source::Survivor { .. }) {
+        if matches!(self.recovery.from, Source::Survivor { .. }) {
             // Unlike a snapshot, a member's database has no trailing digest.
             extra_args.push("--skip-hash-check".to_owned());
         }
-        let work_dir = self.paths.recovery();
+        let work_dir = self.keeper.paths.recovery();
         let restore = SnapshotRestore {
             snapshot,
-            name: &order.member_name,
-            peer_url: &order.etcd.peer_url,
-            token: &recovery.id,
+            name: &self.order.member_name,
+            peer_url: &self.order.etcd.peer_url,
+            token: &self.recovery.id,
             data_dir: &work_dir.join(NEW_DATA),
             extra_args,
         };
-        restore.run(&mut self.events, &self.args.etcd, work_dir.join(ETCDUTL_LOG)).await
+        restore
+            .run(&mut self.keeper.events, &self.keeper.args.etcd, work_dir.join(ETCDUTL_LOG))
+            .await
     }
 
-    fn report_progress(&mut self, recovery: &Recovery, what: &str) {
-        tracing::info!(id = recovery.id, what, "recovering");
-        self.set_recovery_step(recovery, RecoveryStep::Building, what);
-        self.save("recovery progress");
+    fn report_progress(&mut self, what: &str) {
+        tracing::info!(id = self.recovery.id, what, "recovering");
+        progress::set_step(
+            &mut self.keeper.file.state,
+            self.recovery,
+            RecoveryStep::Building,
+            what,
+        );
+        self.keeper.save("recovery progress");
     }
 
     /// Runs `work` on another thread, and abandons it if the keeper is told to exit.
@@ -189,10 +191,8 @@ impl Keeper {
         loop {
             tokio::select! {
                 joined = &mut task => return joined?,
-                event = self.events.next(instant() + POLL) => match event {
-                    Event::Terminate => return Err(ToolError::Terminated.into()),
-                    Event::ChildExited => reap_orphans(),
-                    Event::Timeout => {}
+                event = self.keeper.events.next_idle(instant() + POLL) => if event == Event::Terminate {
+                    return Err(ToolError::Terminated.into());
                 },
             }
         }
@@ -218,23 +218,15 @@ fn bump_above(old_database: &Path, snapshot: &Path) -> u64 {
 fn isolated_flags(order: &Order, pki: &Path, copy: &Path) -> Result<Vec<String>, RebuildError> {
     let peer_address = strict_address(&order.etcd.peer_url)
         .ok_or_else(|| RebuildError::InvalidUrl(order.etcd.peer_url.clone()))?;
-    let peer = format!("https://127.0.0.1:{}", peer_address.port());
-    let client = format!("https://127.0.0.1:{}", order.etcd.client_http_port);
-    let mut flags = vec![
-        format!("--name={}", order.member_name),
-        format!("--data-dir={}", copy.display()),
-        format!("--listen-peer-urls={peer}"),
-        format!("--initial-advertise-peer-urls={peer}"),
-        format!("--listen-client-urls={client}"),
-        format!("--advertise-client-urls={client}"),
-        format!("--listen-metrics-urls=http://127.0.0.1:{}", order.etcd.metrics_port),
-        format!("--initial-cluster={}={peer}", order.member_name),
-        "--initial-cluster-state=existing".to_owned(),
-        "--force-new-cluster=true".to_owned(),
-        "--logger=zap".to_owned(),
-        "--log-outputs=stderr".to_owned(),
-    ];
-    flags.extend(tls_flags(pki));
+    let listen = Listen {
+        peer_url: format!("https://127.0.0.1:{}", peer_address.port()),
+        client_url: order.etcd.local_url(),
+        metrics_port: order.etcd.metrics_port,
+    };
+    let mut flags = listen.flags(&order.member_name, copy, pki);
+    flags.extend(
+        ["--initial-cluster-state=existing", "--force-new-cluster=true"].map(str::to_owned),
+    );
     if order.etcd.quota_backend_bytes != 0 {
         flags.push(format!("--quota-backend-bytes={}", order.etcd.quota_backend_bytes));
     }

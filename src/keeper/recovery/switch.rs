@@ -3,17 +3,16 @@
 use std::path::PathBuf;
 
 use etcd_operator_etcd::wal::{self, DataDir, Owner};
-use etcd_operator_node::contract::{
-    Identity, Order, Recovery, RecoveryStep, Run, StartedLineage, State,
-};
+use etcd_operator_node::contract::{Order, Recovery, RecoveryStep, Run, StartedLineage, State};
 use etcd_operator_node::disk::{self, ArchiveError};
 use etcd_operator_node::identity;
 use etcd_operator_node::recover::RETIRED_SEQUENCE;
 use etcd_operator_node::state_file::insert_unique;
 
 use super::rebuild::NEW_DATA;
+use super::{Attempt, progress};
 use crate::error::{PathError, at};
-use crate::keeper::{Keeper, Next};
+use crate::keeper::Next;
 
 /// The sequence of the order that a recovered node gives itself. The controller's orders follow it.
 const FIRST_SEQUENCE: u64 = 1;
@@ -29,75 +28,83 @@ enum SwitchError {
     Io(#[from] PathError),
 }
 
-impl Keeper {
-    /// Replaces the old data with the data that was built for `owner`, and starts the new lineage.
-    pub(super) fn switch(&mut self, recovery: &Recovery, order: &Order, owner: Owner) -> Next {
+impl Attempt<'_> {
+    /// Replaces the old data with the data that was built, and starts the new lineage.
+    pub(super) fn switch(&mut self) -> Next {
+        let (recovery, order, owner) = (self.recovery, self.order, self.owner);
         // This must be on disk before anything is moved.
-        if let Some(state) = &mut self.file.state.recovery {
-            state.moved |= disk::has_files(&self.paths, &order.member_name);
+        if let Some(state) = &mut self.keeper.file.state.recovery {
+            state.moved |= disk::has_files(&self.keeper.paths, &self.order.member_name);
         }
-        if !self.save("recovered data complete") {
-            return self.block_recovery(STATE_UNWRITABLE);
+        if !self.keeper.save("recovered data complete") {
+            return progress::block(self.keeper, STATE_UNWRITABLE);
         }
-        match self.replace_data(order, owner) {
-            Ok(()) => self.commit(recovery, |state| start_lineage(state, recovery, order, owner)),
-            Err(why) if self.has_old_data(order, owner) => self.fail_recovery(recovery, &why),
-            Err(why) => self.block_after_archiving(&why),
+        match self.replace_data() {
+            Ok(()) => self.commit(|state| start_lineage(state, recovery, order, owner)),
+            Err(why) if self.has_old_data() => progress::fail(self.keeper, self.recovery, &why),
+            Err(why) => progress::block_after_archiving(self.keeper, &why),
         }
     }
 
     /// Abandons this node's member, because the cluster is recovered on another node.
-    pub(super) fn fence(&mut self, recovery: &Recovery, order: &Order) -> Next {
-        self.commit(recovery, |state| await_lineage(state, recovery, order))
+    pub(super) fn fence(&mut self) -> Next {
+        let (recovery, order) = (self.recovery, self.order);
+        self.commit(|state| await_lineage(state, recovery, order))
     }
 
-    /// Whether the data directory still holds data other than that of the new member `owner`.
-    pub(super) fn has_old_data(&self, order: &Order, owner: Owner) -> bool {
-        match disk::classify(&self.paths, &order.member_name) {
-            Ok(DataDir::Intact(found)) => found != owner,
+    /// Whether the data directory still holds data other than that of the new member.
+    pub(super) fn has_old_data(&self) -> bool {
+        match disk::classify(&self.keeper.paths, &self.order.member_name) {
+            Ok(DataDir::Intact(found)) => found != self.owner,
             Ok(DataDir::Damaged(_)) => true,
             Ok(DataDir::Empty) | Err(_) => false,
         }
     }
 
+    /// Whether the data directory holds the data that was built.
+    pub(super) fn has_new_data(&self) -> bool {
+        let data = disk::classify(&self.keeper.paths, &self.order.member_name);
+        data.ok() == Some(DataDir::Intact(self.owner))
+    }
+
     /// It is safe to repeat this after a power loss at any point.
-    fn replace_data(&self, order: &Order, owner: Owner) -> Result<(), SwitchError> {
-        let new_data = self.paths.recovery().join(NEW_DATA);
-        let data_dir = self.paths.member(&order.member_name);
-        if disk::classify(&self.paths, &order.member_name).ok() == Some(DataDir::Intact(owner)) {
+    fn replace_data(&self) -> Result<(), SwitchError> {
+        if self.has_new_data() {
             return Ok(());
         }
+        let (paths, name) = (&self.keeper.paths, &self.order.member_name);
+        let new_data = paths.recovery().join(NEW_DATA);
         let found = wal::classify(&new_data).map_err(at(&new_data))?;
-        if found != DataDir::Intact(owner) {
+        if found != DataDir::Intact(self.owner) {
             return Err(SwitchError::WrongData(new_data, found));
         }
-        if disk::has_files(&self.paths, &order.member_name) {
-            let to = disk::archive(&self.paths, &order.member_name, self.args.archive_limit)?;
+        if disk::has_files(paths, name) {
+            let to = disk::archive(paths, name, self.keeper.args.archive_limit)?;
             tracing::warn!(to = %to.display(), "archived the data from before the recovery");
         }
-        disk::install(&self.paths, &order.member_name, &new_data).map_err(at(&data_dir))?;
+        disk::install(paths, name, &new_data).map_err(at(&paths.member(name)))?;
         Ok(())
     }
 
     /// Moves the state to the new lineage and saves it. From then on the orders of the previous
     /// lineage are ignored.
-    fn commit(&mut self, recovery: &Recovery, change: impl FnOnce(&mut State)) -> Next {
-        let before = self.file.state.clone();
-        change(&mut self.file.state);
-        insert_unique(&mut self.file.state.consumed, &recovery.id);
-        self.set_recovery_step(recovery, RecoveryStep::Done, "");
-        if !self.save("recovery finished") {
+    fn commit(&mut self, change: impl FnOnce(&mut State)) -> Next {
+        let is_saved = self.keeper.commit("recovery finished", |state| {
+            change(state);
+            insert_unique(&mut state.consumed, &self.recovery.id);
+            progress::set_step(state, self.recovery, RecoveryStep::Done, "");
+        });
+        if !is_saved {
             // etcd must not start yet, because the next keeper would consider its data foreign.
-            self.file.state = before;
-            return self.block_recovery(STATE_UNWRITABLE);
+            return progress::block(self.keeper, STATE_UNWRITABLE);
         }
         tracing::warn!(
-            lineage = recovery.lineage,
-            id = recovery.id,
+            lineage = self.recovery.lineage,
+            id = self.recovery.id,
             "recovered the cluster with a new lineage"
         );
-        self.backoff.reset();
-        self.remove_scratch_files(recovery);
+        self.keeper.backoff.reset();
+        progress::remove_scratch_files(self.keeper, self.recovery);
         Next::Decide
     }
 }
@@ -127,13 +134,13 @@ fn start_lineage(state: &mut State, recovery: &Recovery, order: &Order, owner: O
         peers: Vec::new(),
         ..order.clone()
     };
-    state.identity = Some(identity_in(&first, owner));
+    state.identity = Some(identity::record(&first, owner));
     set_own_order(state, first);
 }
 
 /// Makes the node wait, without a member, for an order of the new lineage.
 fn await_lineage(state: &mut State, recovery: &Recovery, order: &Order) {
-    state.retired = identity::newest(order, state).map(|old| identity_in(order, old));
+    state.retired = identity::newest(order, state).map(|old| identity::record(order, old));
     let waiting = Order {
         lineage: recovery.lineage,
         sequence: RETIRED_SEQUENCE,
@@ -169,14 +176,4 @@ fn set_own_order(state: &mut State, order: Order) {
         ..order
     }));
     (state.watermark_peer_url, state.drain) = (None, None);
-}
-
-fn identity_in(order: &Order, owner: Owner) -> Identity {
-    Identity {
-        lineage: order.lineage,
-        sequence: order.sequence,
-        cluster_id: owner.cluster.to_string(),
-        member_id: owner.member.to_string(),
-        member_name: order.member_name.clone(),
-    }
 }

@@ -4,9 +4,7 @@ use std::io;
 
 use etcd_operator_etcd::client::Members;
 use etcd_operator_etcd::wal::{self, DataDir, Owner, WalError};
-use etcd_operator_node::contract::{
-    Layout, Order, Paths, PermissionKind, RequiredIndex, Run, State,
-};
+use etcd_operator_node::contract::{Order, PermissionKind, RequiredIndex, Run, State};
 use etcd_operator_node::disk::{self, FileSystem};
 use etcd_operator_node::identity;
 use etcd_operator_node::lineage::Record;
@@ -18,6 +16,7 @@ use super::table::{
     PeersFact, PermissionFact, decide,
 };
 use crate::clock::Timing;
+use crate::mode::Mode;
 use crate::records::{lineage, watermark};
 
 /// The facts, the decision, and the details that are needed to carry it out.
@@ -56,17 +55,17 @@ enum DiskError {
 /// Gathers the facts and decides. `unknown_history` is a member that may have run on this node
 /// before the state file was lost.
 pub async fn observe(
-    paths: &Paths,
+    mode: &Mode,
     state: &State,
     order: Option<&Order>,
     unknown_history: Option<MemberId>,
     timing: &Timing,
 ) -> Observation {
-    let mut observer = Observer { paths, state, timing, findings: Vec::new() };
+    let mut observer = Observer { mode, state, timing, findings: Vec::new() };
     let file_system = observer.file_system();
     let identity = order.and_then(|order| identity::newest(order, state));
     let facts = Facts {
-        layout: paths.layout,
+        layout: mode.paths.layout,
         disk: if file_system.is_some() { Disk::Mounted } else { Disk::Missing },
         order: order.map_or(OrderFact::Absent, |order| match order.run {
             Run::Wait => OrderFact::Wait,
@@ -141,7 +140,7 @@ fn archive(order: &Order, state: &State) -> ArchiveFact {
 
 /// Gathers the facts that need I/O.
 struct Observer<'a> {
-    paths: &'a Paths,
+    mode: &'a Mode,
     state: &'a State,
     timing: &'a Timing,
     findings: Vec<String>,
@@ -150,7 +149,7 @@ struct Observer<'a> {
 impl Observer<'_> {
     /// The data's file system, unless it is missing or is not the recorded one.
     fn file_system(&mut self) -> Option<FileSystem> {
-        let problem = match FileSystem::of(self.paths) {
+        let problem = match FileSystem::of(&self.mode.paths) {
             Ok(Some(found)) => match &self.state.file_system {
                 Some(recorded) if !found.matches(recorded) => {
                     let found = found.record();
@@ -158,8 +157,8 @@ impl Observer<'_> {
                 }
                 Some(_) | None => return Some(found),
             },
-            Ok(None) => format!("{} does not exist", self.paths.marker().display()),
-            Err(error) => format!("{}: {error}", self.paths.data.display()),
+            Ok(None) => format!("{} does not exist", self.mode.paths.marker().display()),
+            Err(error) => format!("{}: {error}", self.mode.paths.data.display()),
         };
         self.findings.push(problem);
         None
@@ -186,22 +185,15 @@ impl Observer<'_> {
     }
 
     fn data(&mut self, order: &Order, identity: Option<Owner>) -> io::Result<DataFact> {
-        let path = self.paths.member(&order.member_name);
+        let path = self.mode.paths.member(&order.member_name);
         let dir = path.display();
-        Ok(match disk::classify(self.paths, &order.member_name)? {
+        Ok(match disk::classify(&self.mode.paths, &order.member_name)? {
             DataDir::Empty => DataFact::Empty,
             DataDir::Intact(owner) if Some(owner) == identity => DataFact::Own,
             DataDir::Intact(Owner { member, cluster }) => {
                 self.findings
                     .push(format!("{dir} belongs to member {member} of cluster {cluster}"));
-                if self.paths.layout == Layout::Kubeadm {
-                    // Beside members on the old data, a restored one would be a second cluster.
-                    self.findings.push(
-                        "if you restored it by hand and no member runs on the old data, run \
-                         `etcd-operator release --local` here"
-                            .into(),
-                    );
-                }
+                self.findings.extend(self.mode.foreign_data_advice.map(str::to_owned));
                 DataFact::Foreign
             }
             DataDir::Damaged(damage) => {
@@ -218,7 +210,7 @@ impl Observer<'_> {
             return;
         };
         let member = observed.identity.map(|own| own.member);
-        let (pki, others) = (self.paths.pki(), peers::other_endpoints(order, self.state));
+        let (pki, others) = (self.mode.paths.pki(), peers::other_endpoints(order, self.state));
         let expected = ExpectedCluster::new(cluster, member, self.state);
         let search = lineage::find_successor(&pki, &others, cluster, self.timing.request);
         let list = peers::member_list(&pki, &others, &expected, self.timing.request);
@@ -269,7 +261,7 @@ impl Observer<'_> {
         if !has_quorum && recorded.is_none() {
             return Ok((LogFact::Complete, None));
         }
-        let wal_dir = self.paths.member(&order.member_name).join("member").join("wal");
+        let wal_dir = self.mode.paths.member(&order.member_name).join("member").join("wal");
         // The log is read on another thread, so that a slow disk does not block the runtime.
         let (mark, last_index) = tokio::join!(
             async { if has_quorum { self.read_watermark(order, owner).await } else { Ok(None) } },
@@ -312,6 +304,7 @@ impl Observer<'_> {
         peer_urls.sort_unstable();
         peer_urls.dedup();
         let others = peers::other_endpoints(order, self.state);
-        watermark::read(&self.paths.pki(), &others, owner, &peer_urls, self.timing.request).await
+        watermark::read(&self.mode.paths.pki(), &others, owner, &peer_urls, self.timing.request)
+            .await
     }
 }

@@ -7,22 +7,18 @@ use std::fs;
 
 use etcd_operator_etcd::client::Members;
 use etcd_operator_etcd::wal::{self, DataDir};
-use etcd_operator_node::contract::Paths;
 use etcd_operator_node::disk;
 use etcd_operator_types::ClusterId;
+
+use crate::keeper::Keeper;
 
 /// Archives the data of members that this cluster no longer lists, and of clusters that are known
 /// to be superseded.
 ///
 /// The data of other clusters and damaged data stay in place. Failures are only logged, because
 /// nothing depends on this.
-pub fn archive(
-    paths: &Paths,
-    own_name: &str,
-    members: &Members,
-    superseded: &[String],
-    limit: u64,
-) {
+pub fn archive(keeper: &Keeper, own_name: &str, members: &Members) {
+    let (paths, superseded) = (&keeper.paths, &keeper.file.state.superseded_clusters);
     let cluster = members.cluster_id.to_string();
     let is_superseded =
         |of: ClusterId| !superseded.contains(&cluster) && superseded.contains(&of.to_string());
@@ -46,7 +42,7 @@ pub fn archive(
             continue;
         }
         let member = owner.member;
-        match disk::archive(paths, name, limit) {
+        match disk::archive(paths, name, keeper.args.archive_limit) {
             Ok(to) => {
                 tracing::warn!(%member, to = %to.display(), "archived the data of a removed member")
             }

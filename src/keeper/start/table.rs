@@ -174,6 +174,17 @@ impl Decision {
             | Self::AwaitDisk(r) => r,
         }
     }
+
+    /// Whether another pod may run the member if the keeper does not. Foreign data may have been
+    /// restored by hand, and another member may be added in the place of a removed one.
+    pub(crate) fn allows_other_pod(self) -> bool {
+        matches!(
+            self,
+            Self::Start(_)
+                | Self::Wait(KeeperReason::ForeignData)
+                | Self::Stop(KeeperReason::MemberRemoved)
+        )
+    }
 }
 
 /// The start table: decides from the facts whether and how etcd starts.
@@ -226,15 +237,16 @@ pub fn decide(facts: &Facts) -> Decision {
 
 /// Decides for a node that has an identity.
 fn decide_with_identity(facts: &Facts) -> Decision {
-    let is_kubeadm = facts.layout == Layout::Kubeadm;
+    let is_shared = facts.layout == Layout::Kubeadm;
     let is_new = (facts.peers, facts.history) == (PeersFact::Unstarted, History::NeverRan);
     match (facts.peers, facts.data) {
-        // In kubeadm's directory, a new member finds what its predecessor has left.
-        (_, DataFact::Foreign | DataFact::Damaged) if is_kubeadm && is_new => {
+        // In a directory that all of a node's members use in turn, a new member finds the data of
+        // its predecessor.
+        (_, DataFact::Foreign | DataFact::Damaged) if is_shared && is_new => {
             Decision::Archive(KeeperReason::ArchivingForeign)
         }
-        // An administrator has restored a snapshot there.
-        (PeersFact::Unstarted | PeersFact::Started, DataFact::Foreign) if is_kubeadm => {
+        // Any other foreign data there is a snapshot that an administrator has restored.
+        (PeersFact::Unstarted | PeersFact::Started, DataFact::Foreign) if is_shared => {
             Decision::Wait(KeeperReason::ForeignData)
         }
         (PeersFact::NoAnswer, DataFact::Own) => match facts.log {

@@ -1,16 +1,14 @@
 //! The main loop: load the order, observe, decide and act, and repeat whenever something changes.
 
 mod cluster_checks;
-mod custody;
 mod decide;
 mod drain;
+mod exit;
 mod monitor;
 mod order_checks;
-mod poller;
-mod stop;
-mod takeover;
 
 use std::io;
+use std::ops::ControlFlow::{Break, Continue};
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,110 +16,121 @@ use std::time::Duration;
 use etcd_operator_node::contract::KEEPER_POD;
 use etcd_operator_node::identity;
 use etcd_operator_node::state_file::{StateAtStart, StateFile, insert_unique};
-use etcd_operator_types::{KeeperPhase, KeeperReason};
+use etcd_operator_types::{KeeperPhase, KeeperReason, MemberId};
 
 use crate::args::KeeperArgs;
 use crate::clock::instant;
-use crate::keeper::{Keeper, Next};
-use crate::kubeadm::facts::Kubeadm;
-use crate::probes::{self, Health};
-use crate::process::child::reap_orphans;
+use crate::keeper::{Keeper, Next, StopCause};
+use crate::mode::Mode;
+use crate::probes;
 use crate::process::events::{Event, Events};
 use crate::process::running::Running;
-use crate::upgrade::{Interruption, Startup};
+use crate::upgrade::{Startup, Upgrader};
+
+/// The parts of the keeper that last as long as its process.
+struct Supervisor {
+    keeper: Keeper,
+    mode: Mode,
+    upgrader: Upgrader,
+    /// The member that the order named when the state file was lost. It may have run on this node.
+    unknown_history: Option<MemberId>,
+}
 
 /// Runs the keeper until it exits. Fails if the signal handlers or the probes cannot be set up.
 pub async fn run(args: KeeperArgs) -> io::Result<ExitCode> {
-    let (mut keeper, adopted) = initialize(args)?;
-    let mut next = match adopted {
-        Some(running) => keeper.supervise_etcd(running).await,
+    let (mut supervisor, inherited) = Supervisor::start(args)?;
+    let mut next = match inherited {
+        Some(running) => supervisor.supervise_etcd(running).await,
         None => Next::Decide,
     };
     loop {
         next = match next {
-            Next::Decide => keeper.decide_and_act().await,
-            Next::Idle(delay) => keeper.idle(delay).await,
+            Next::Decide => supervisor.decide_and_act().await,
+            Next::Idle(delay) => supervisor.idle(delay).await,
+            Next::Terminate => {
+                supervisor.upgrader.cancel_probation(&mut supervisor.keeper);
+                supervisor.keeper.publish(KeeperPhase::Stopped, KeeperReason::Terminated, "");
+                return Ok(ExitCode::SUCCESS);
+            }
             Next::Exit(code) => return Ok(code),
         };
     }
 }
 
-/// Loads the state and the order, and starts serving probes. After an in-place upgrade this also
-/// returns the etcd that is already running.
-fn initialize(args: KeeperArgs) -> io::Result<(Keeper, Option<Running>)> {
-    let events = Events::listen()?;
-    let health = Arc::new(Health::default());
-    let (mut file, at_start) = StateFile::load(args.paths().state());
-    let startup = Startup::resolve(&args, &mut file, at_start);
-    file.state.pod = std::env::var(KEEPER_POD).ok();
-    probes::serve(args.probe_port, startup.probe_listener, Arc::clone(&health))?;
-    let mut keeper = Keeper::new(args, file, health, events);
-    if startup.is_on_probation {
-        keeper.start_probation();
-    }
-    keeper.load_order();
-    if at_start == StateAtStart::Lost {
-        keeper.assume_order_was_used();
-    }
-    let running = startup.adopted.map(|adopted| keeper.resume(adopted));
-    if running.is_none() {
-        // Readers of the state must not mistake the previous keeper's phase for this one's.
-        keeper.publish(KeeperPhase::Deciding, KeeperReason::KeeperStarted, "");
-    }
-    Ok((keeper, running))
-}
-
-impl Keeper {
-    /// Records the order's permission as used and its member as started, permanently.
-    ///
-    /// The controller only grants a permission or adds a member after it has seen the keeper's
-    /// state. If the order has one and there is no state, the state must have been lost.
-    fn assume_order_was_used(&mut self) {
-        let Some(order) = &self.order else { return };
-        let state = &mut self.file.state;
-        if let Some(permission) = &order.permission {
-            tracing::warn!(
-                permission = permission.id,
-                "the state file is missing, but order.json holds a bootstrap permission; assuming \
-                 that it was already used"
-            );
-            insert_unique(&mut state.consumed, &permission.id);
+impl Supervisor {
+    /// Loads the state and the order, and starts serving probes. After an in-place upgrade this
+    /// also returns the etcd that is already running.
+    fn start(args: KeeperArgs) -> io::Result<(Self, Option<Running>)> {
+        let events = Events::listen()?;
+        let mode = Mode::of(&args);
+        let (file, at_start) = StateFile::load(mode.paths.state());
+        let mut keeper = Keeper::new(args, mode.paths.clone(), file, events);
+        let Startup { upgrader, inherited, probe_listener } =
+            Startup::resolve(&mut keeper, at_start);
+        keeper.file.state.pod = std::env::var(KEEPER_POD).ok();
+        probes::serve(keeper.args.probe_port, probe_listener, Arc::clone(&keeper.health))?;
+        mode.spawn_tasks();
+        keeper.load_order();
+        let unknown_history = match at_start {
+            StateAtStart::Lost => assume_order_was_used(&mut keeper),
+            StateAtStart::Found => None,
+        };
+        let running = inherited.map(|inherited| inherited.resume(&mut keeper));
+        if running.is_none() {
+            // Readers of the state must not mistake the previous keeper's phase for this one's.
+            keeper.publish(KeeperPhase::Deciding, KeeperReason::KeeperStarted, "");
         }
-        if let Some(owner) = identity::newest(order, state) {
-            tracing::warn!(
-                member = %owner.member,
-                "the state file is missing, but order.json names a member; assuming that it may \
-                 have run on this node"
-            );
-            insert_unique(&mut state.started_members, &owner.member.to_string());
-            self.unknown_history = Some(owner.member);
-        }
+        Ok((Self { keeper, mode, upgrader, unknown_history }, running))
     }
 
     /// Waits, while no etcd runs, until the delay has passed or the order file changes.
     async fn idle(&mut self, delay: Duration) -> Next {
-        let deadline = instant() + delay;
+        let (keeper, deadline) = (&mut self.keeper, instant() + delay);
         loop {
-            match self.events.next(deadline.min(instant() + self.args.timing.order_poll)).await {
-                Event::Terminate => return self.terminate(),
-                Event::ChildExited => reap_orphans(),
-                Event::Timeout => {}
+            let next_poll = deadline.min(instant() + keeper.args.timing.order_poll);
+            if keeper.events.next_idle(next_poll).await == Event::Terminate {
+                return Next::Terminate;
             }
-            if self.order_file_changed() {
-                self.backoff.reset();
+            if keeper.order_file_changed() {
+                keeper.backoff.reset();
                 return Next::Decide;
             }
-            if instant() >= deadline || self.kubeadm.as_ref().is_some_and(Kubeadm::has_changed) {
+            if instant() >= deadline || self.mode.has_changed() {
                 return Next::Decide;
             }
             // No upgrade starts while etcd waits for its restart, which a self-check could delay.
-            if self.backoff.remaining().is_none() {
-                match self.advance_upgrade(None).await {
-                    None => {}
-                    Some(Interruption::Terminated) => return self.terminate(),
-                    Some(Interruption::EtcdExited(_)) => return Next::Decide,
+            if keeper.backoff.remaining().is_none() {
+                match self.upgrader.advance(keeper, None).await {
+                    Continue(()) => {}
+                    Break(StopCause::Terminated) => return Next::Terminate,
+                    Break(_) => return Next::Decide,
                 }
             }
         }
     }
+}
+
+/// Records the order's permission as used and its member as started, permanently. Returns that
+/// member.
+///
+/// The controller only grants a permission or adds a member after it has seen the keeper's state.
+/// If the order has one and there is no state, the state must have been lost.
+fn assume_order_was_used(keeper: &mut Keeper) -> Option<MemberId> {
+    let (order, state) = (keeper.order.as_ref()?, &mut keeper.file.state);
+    if let Some(permission) = &order.permission {
+        tracing::warn!(
+            permission = permission.id,
+            "the state file is missing, but order.json holds a bootstrap permission; assuming that \
+             it was already used"
+        );
+        insert_unique(&mut state.consumed, &permission.id);
+    }
+    let member = identity::newest(order, state)?.member;
+    tracing::warn!(
+        %member,
+        "the state file is missing, but order.json names a member; assuming that it may have run \
+         on this node"
+    );
+    insert_unique(&mut state.started_members, &member.to_string());
+    Some(member)
 }

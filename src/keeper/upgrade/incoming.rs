@@ -11,29 +11,30 @@ use etcd_operator_etcd::wal::Owner;
 use etcd_operator_node::binary::{OWN, boot_id, sha256};
 use etcd_operator_node::contract::{InheritedEtcd, State, UpgradeStep};
 use etcd_operator_node::render::parse_version;
-use etcd_operator_node::state_file::{StateAtStart, StateFile};
+use etcd_operator_node::state_file::StateAtStart;
 use etcd_operator_types::{EtcdVersion, KeeperPhase, KeeperReason};
 
-use super::{probation_marker, roll_back};
-use crate::args::KeeperArgs;
+use super::probation::{self, Probation};
+use super::{Upgrader, roll_back};
 use crate::keeper::Keeper;
 use crate::probes;
 use crate::process::child::{Child, ProcessError};
 use crate::process::exit_log::CapturedOutput;
 use crate::process::running::{Running, comparable_flags};
 
+const EXITED: &str = "it exited during its probation, which also restarted etcd; see the log of the \
+                      previous container";
+
 /// What this process has inherited from the previous keeper.
 pub struct Startup {
-    /// Whether this is the new keeper of an upgrade. Otherwise the kubelet has started it, or a new
-    /// keeper has rolled back to it.
-    pub is_on_probation: bool,
-    pub adopted: Option<Adopted>,
+    pub upgrader: Upgrader,
+    pub inherited: Option<Inherited>,
     /// The socket for probes, if it is already open.
     pub probe_listener: Option<TcpListener>,
 }
 
 /// An etcd that was already running when this keeper started.
-pub struct Adopted {
+pub struct Inherited {
     running: Running,
     version: EtcdVersion,
 }
@@ -45,10 +46,7 @@ enum TakeOverError {
     OwnBinary(#[source] io::Error),
     #[error("the state file records no upgrade to it ({0})")]
     NotRecorded(String),
-    #[error(
-        "it exited during its probation, which also restarted etcd; see the log of the previous \
-         container"
-    )]
+    #[error("{EXITED}")]
     Exited,
     #[error("it cannot listen for probes on port {0}: {1}")]
     Probes(u16, #[source] io::Error),
@@ -65,26 +63,26 @@ enum TakeOverError {
 impl Startup {
     /// Continues or settles the upgrade in the state. If this is a new keeper that cannot take
     /// over, the process becomes the old keeper again and the call does not return.
-    pub fn resolve(args: &KeeperArgs, file: &mut StateFile, at_start: StateAtStart) -> Self {
+    pub fn resolve(keeper: &mut Keeper, at_start: StateAtStart) -> Self {
         if !runs_from_next() {
-            return start_as_installed(args, &mut file.state);
+            return start_as_installed(keeper);
         }
         if at_start == StateAtStart::Lost {
             // This keeper must not overwrite a state that it cannot read.
             tracing::error!("cannot read the state file; rolling back to bin/keeper");
-            roll_back(&args.paths());
+            roll_back(&keeper.paths);
         }
-        take_over(args, &mut file.state).unwrap_or_else(|why| {
+        take_over(keeper).unwrap_or_else(|why| {
             tracing::error!(%why, "cannot take over; rolling back to bin/keeper");
-            if let Some(upgrade) = &mut file.state.upgrade {
-                // The record keeps its etcd, which the old keeper has to adopt.
+            if let Some(upgrade) = &mut keeper.file.state.upgrade {
+                // The record keeps its etcd, which the old keeper has to inherit.
                 upgrade.step = UpgradeStep::Refused;
                 upgrade.message = format!("it could not take over: {why}");
             }
-            if let Err(error) = file.save() {
+            if let Err(error) = keeper.file.save() {
                 tracing::error!(%error, "cannot record why the keeper upgrade failed");
             }
-            roll_back(&args.paths())
+            roll_back(&keeper.paths)
         })
     }
 }
@@ -96,42 +94,52 @@ fn runs_from_next() -> bool {
     exe.file_name().is_some_and(|name| name.to_string_lossy().starts_with("keeper.next"))
 }
 
-fn start_as_installed(args: &KeeperArgs, state: &mut State) -> Startup {
-    let inherited = state.upgrade.as_mut().and_then(|upgrade| upgrade.etcd.take());
+/// The start of a keeper that the kubelet has started, or to which a new keeper has rolled back.
+fn start_as_installed(keeper: &mut Keeper) -> Startup {
+    let state = &mut keeper.file.state;
+    let etcd = state.upgrade.as_mut().and_then(|upgrade| upgrade.etcd.take());
     settle_unfinished(state, &boot_id(), || sha256(Path::new(OWN)));
     // That etcd still runs after a rollback, but not in a new container.
-    let adopted = inherited.and_then(|inherited| {
-        adopt(args, state, &inherited)
-            .inspect_err(|why| tracing::info!(%why, "no running etcd to adopt"))
+    let inherited = etcd.and_then(|etcd| {
+        inherit(keeper, &etcd)
+            .inspect_err(|why| tracing::info!(%why, "no running etcd to inherit"))
             .ok()
     });
-    Startup { is_on_probation: false, adopted, probe_listener: None }
+    Startup { upgrader: Upgrader::new(&keeper.paths, None), inherited, probe_listener: None }
 }
 
 /// Acquires everything that the new keeper needs. The state only changes if that succeeds.
-fn take_over(args: &KeeperArgs, state: &mut State) -> Result<Startup, TakeOverError> {
+fn take_over(keeper: &mut Keeper) -> Result<Startup, TakeOverError> {
     let own = sha256(Path::new(OWN)).map_err(TakeOverError::OwnBinary)?;
-    let upgrade = state.upgrade.as_ref().filter(|u| u.step == UpgradeStep::Started && u.to == own);
+    let upgrade = keeper
+        .file
+        .state
+        .upgrade
+        .as_ref()
+        .filter(|u| u.step == UpgradeStep::Started && u.to == own);
     let Some(upgrade) = upgrade else { return Err(TakeOverError::NotRecorded(own)) };
-    let marker = probation_marker(args);
+    let marker = probation::marker(&keeper.paths);
     if fs::read_to_string(&marker).is_ok_and(|marked| marked == own) {
         let _ = fs::remove_file(&marker);
         return Err(TakeOverError::Exited);
     }
-    let listener = probes::listen(args.probe_port)
-        .map_err(|error| TakeOverError::Probes(args.probe_port, error))?;
-    let adopted = upgrade.etcd.as_ref().map(|etcd| adopt(args, state, etcd)).transpose()?;
-    if let Some(upgrade) = &mut state.upgrade {
+    let port = keeper.args.probe_port;
+    let listener = probes::listen(port).map_err(|error| TakeOverError::Probes(port, error))?;
+    let inherited = upgrade.etcd.as_ref().map(|etcd| inherit(keeper, etcd)).transpose()?;
+    let pid = upgrade.etcd.as_ref().map(|etcd| etcd.pid);
+    if let Some(upgrade) = &mut keeper.file.state.upgrade {
         (upgrade.step, upgrade.etcd) = (UpgradeStep::Probation, None);
-        // A node that is a container, as in kind, keeps the kernel's boot ID through a restart.
-        // Without an ID, the old keeper takes any interruption for a reboot and tries again, and
-        // the marker then tells whether it was one.
+        // The boot ID cannot tell a reboot from a crash on a node that is a container, as in kind.
+        // With an empty ID the old keeper always retries the upgrade, and the marker then shows
+        // whether this keeper had crashed.
         if fs::write(&marker, &own).is_ok() {
             upgrade.boot_id.clear();
         }
     }
-    state.keeper_binary = Some(own);
-    Ok(Startup { is_on_probation: true, adopted, probe_listener: Some(listener) })
+    keeper.file.state.keeper_binary = Some(own);
+    let upgrader =
+        Upgrader::new(&keeper.paths, Some(Probation::new(keeper.args.timing.probation, pid)));
+    Ok(Startup { upgrader, inherited, probe_listener: Some(listener) })
 }
 
 /// Records the result of an upgrade that was still in progress when `bin/keeper` started.
@@ -156,9 +164,7 @@ fn settle_unfinished(
         state.upgrade = None;
     } else {
         upgrade.step = UpgradeStep::Refused;
-        upgrade.message = "it exited during its probation, which also restarted etcd; see the log \
-                           of the previous container"
-            .to_owned();
+        EXITED.clone_into(&mut upgrade.message);
         tracing::error!(
             to = upgrade.to,
             "the new keeper exited during its probation; the upgrade is not retried automatically"
@@ -167,12 +173,9 @@ fn settle_unfinished(
 }
 
 /// Describes the running etcd as if this keeper had started it.
-fn adopt(
-    args: &KeeperArgs,
-    state: &State,
-    inherited: &InheritedEtcd,
-) -> Result<Adopted, TakeOverError> {
-    let etcd = Child::adopt(inherited.pid, &args.etcd, Duration::from_secs(inherited.ran_seconds))?;
+fn inherit(keeper: &Keeper, inherited: &InheritedEtcd) -> Result<Inherited, TakeOverError> {
+    let (state, uptime) = (&keeper.file.state, Duration::from_secs(inherited.ran_seconds));
+    let etcd = Child::inherit(inherited.pid, &keeper.args.etcd, uptime)?;
     // This is the order that the previous keeper followed. The loop acts on any newer one.
     let mut order = state.last_order.as_deref().cloned().ok_or(TakeOverError::NoOrder)?;
     // That order may have settings for which etcd has not been restarted yet.
@@ -185,30 +188,27 @@ fn adopt(
         cluster: parse_id(&inherited.cluster_id)?,
         member: parse_id(&inherited.member_id)?,
     };
-    let paths = args.paths();
     // The flags are rendered again, so that a change in the rendering does not restart etcd.
-    let flags = comparable_flags(&order, &paths, &version);
-    let output = CapturedOutput::resume(&paths);
+    let flags = comparable_flags(&order, &keeper.paths, &version);
+    let output = CapturedOutput::resume(&keeper.paths);
     let running = Running { etcd, order, owner, flags, first_start: None, output, was_ready: true };
-    Ok(Adopted { running, version })
+    Ok(Inherited { running, version })
 }
 
 fn parse_id<T: FromStr<Err = ParseIntError>>(id: &str) -> Result<T, TakeOverError> {
     id.parse().map_err(|error| TakeOverError::InvalidId(id.to_owned(), error))
 }
 
-impl Keeper {
-    /// Records an adopted etcd as this keeper's.
-    pub fn resume(&mut self, Adopted { running, version }: Adopted) -> Running {
+impl Inherited {
+    /// Records the etcd as this keeper's.
+    pub fn resume(self, keeper: &mut Keeper) -> Running {
+        let Self { running, version } = self;
         let pid = running.etcd.pid();
-        tracing::info!(pid, member = %running.owner.member, "adopted the running etcd");
-        self.version = Some(version);
-        if let Some(probation) = &mut self.upgrade.probation {
-            probation.inherited = Some(pid);
-        }
-        self.file.state.runs_with = Some(running.order.etcd.clone());
-        self.file.state.etcd_pid = Some(pid);
-        self.publish(KeeperPhase::Running, KeeperReason::TakenOver, "");
+        tracing::info!(pid, member = %running.owner.member, "inherited the running etcd");
+        keeper.version = Some(version);
+        keeper.file.state.runs_with = Some(running.order.etcd.clone());
+        keeper.file.state.etcd_pid = Some(pid);
+        keeper.publish(KeeperPhase::Running, KeeperReason::TakenOver, "");
         running
     }
 }

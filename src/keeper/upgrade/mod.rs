@@ -5,11 +5,11 @@
 //! 1. The old keeper runs the new binary's [`self_check`] in the same pod.
 //! 2. It becomes the new binary with execve (`outgoing`). The PID stays the same, so the container
 //!    keeps running and etcd remains its child.
-//! 3. The new keeper adopts etcd (`incoming`). If it cannot, it executes `bin/keeper` again, which
-//!    adopts etcd in the same way.
-//! 4. After its `probation` the new keeper installs itself as `bin/keeper`, which the kubelet
-//!    starts. A cold start therefore never uses a keeper that has not run on this node. If
-//!    etcd or the API server is not served as before, it goes back as in step 3.
+//! 3. The new keeper inherits etcd (`incoming`). If it cannot, it executes `bin/keeper` again, which
+//!    inherits etcd in the same way.
+//! 4. After its `probation` the new keeper promotes itself to `bin/keeper`
+//!    ([`etcd_operator_node::binary`]). If etcd or the API server is not served as before, it goes
+//!    back as in step 3.
 //!
 //! Nothing in this module stops or signals etcd, whatever fails.
 
@@ -20,36 +20,18 @@ pub mod self_check;
 
 use std::io;
 use std::os::unix::process::CommandExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
 use etcd_operator_node::contract::Paths;
 pub use incoming::Startup;
+pub use outgoing::Upgrader;
 
-use crate::args::KeeperArgs;
-use crate::clock::{instant, sleep_blocking};
-use crate::keeper::Keeper;
-use crate::process::child::Exit;
+use crate::clock::sleep_blocking;
 
-/// The delay after an upgrade could not start for lack of disk space, memory or time.
-const RETRY_DELAY: Duration = Duration::from_secs(30);
 /// The delay between attempts to roll back.
 const ROLLBACK_RETRY: Duration = Duration::from_secs(1);
-
-/// An event that has interrupted an upgrade, and that the caller must handle.
-#[derive(Clone, Copy, Debug)]
-pub enum Interruption {
-    /// The keeper was told to exit.
-    Terminated,
-    EtcdExited(Exit),
-}
-
-impl Keeper {
-    fn retry_upgrade_later(&mut self) {
-        self.upgrade.retry_at = Some(instant() + RETRY_DELAY);
-    }
-}
 
 /// Replaces this process with `binary`, keeping the arguments. It only returns on failure.
 fn exec(binary: &Path) -> io::Error {
@@ -69,10 +51,4 @@ fn roll_back(paths: &Paths) -> ! {
         }
         sleep_blocking(ROLLBACK_RETRY);
     }
-}
-
-/// The file that holds the hash of the keeper that is on probation. A pod's `/dev/shm` outlasts its
-/// containers, but not a reboot.
-fn probation_marker(args: &KeeperArgs) -> PathBuf {
-    format!("/dev/shm/keeper-on-probation{}", args.dir.to_string_lossy().replace('/', "-")).into()
 }

@@ -1,74 +1,106 @@
 //! The old keeper's part of an upgrade.
 
-use std::io;
-use std::time::Duration;
+use std::ops::ControlFlow::{self, Break, Continue};
+use std::time::{Duration, Instant};
 
-use etcd_operator_node::binary::boot_id;
-use etcd_operator_node::contract::{InheritedEtcd, Paths, Upgrade, UpgradeStep};
-use etcd_operator_node::files::{remove_if_there, sync_dir, temporary};
+use etcd_operator_node::binary::{self, HashedFile, OWN, boot_id};
+use etcd_operator_node::contract::{Paths, Upgrade, UpgradeStep};
 
-use super::self_check::Outcome;
-use super::{Interruption, exec};
+use super::exec;
+use super::probation::{self, Probation};
+use super::self_check::{self, Outcome};
 use crate::clock::instant;
-use crate::keeper::Keeper;
+use crate::keeper::{Keeper, StopCause};
 use crate::process::events::Event;
 use crate::process::running::Running;
 
+/// The delay after an upgrade could not start for lack of disk space, memory or time.
+const RETRY_DELAY: Duration = Duration::from_secs(30);
 /// How long the keeper waits for pending signals right before execve.
 const SIGNAL_WAIT: Duration = Duration::from_millis(2);
 
-impl Keeper {
+/// What the keeper keeps in memory about in-place upgrades.
+pub struct Upgrader {
+    own_binary: HashedFile,
+    next_binary: HashedFile,
+    /// Set while this keeper is the new one of an upgrade.
+    probation: Option<Probation>,
+    /// No upgrade is attempted before this time.
+    retry_at: Option<Instant>,
+    /// The hash of an unexpected `bin/keeper.next` that has already been logged.
+    logged_mismatch: Option<String>,
+}
+
+impl Upgrader {
+    pub(super) fn new(paths: &Paths, probation: Option<Probation>) -> Self {
+        Self {
+            own_binary: HashedFile::new(OWN.into()),
+            next_binary: HashedFile::new(paths.keeper_next()),
+            probation,
+            retry_at: None,
+            logged_mismatch: None,
+        }
+    }
+
     /// Ends this keeper's probation when it is due, and starts a requested upgrade if possible. The
-    /// main loop calls this regularly. It does not return if the upgrade succeeds.
-    pub async fn advance_upgrade(&mut self, running: Option<&Running>) -> Option<Interruption> {
-        self.record_own_binary().await;
-        self.advance_probation(running).await;
-        self.clear_withdrawn_failure();
-        let target = self.requested_binary(running)?;
+    /// main loop calls this regularly. It does not return if the upgrade succeeds, and breaks if a
+    /// signal or etcd's exit interrupts it.
+    pub async fn advance(
+        &mut self,
+        keeper: &mut Keeper,
+        running: Option<&Running>,
+    ) -> ControlFlow<StopCause> {
+        if keeper.file.state.keeper_binary.is_none()
+            && let Some(hash) = self.own_binary.poll().await
+        {
+            keeper.file.state.keeper_binary = Some(hash.to_owned());
+            keeper.save("keeper binary");
+        }
+        if let Some(probation) = &mut self.probation
+            && probation.advance(keeper, running).await
+        {
+            self.probation = None;
+        }
+        clear_withdrawn_failure(keeper);
+        let Some(target) = self.requested_binary(keeper, running) else { return Continue(()) };
         if !self.is_staged(&target).await {
-            return None;
+            return Continue(());
         }
-        match self.run_self_check(running).await {
-            Outcome::Passed if self.upgrade.next_binary.is_changed() => None,
-            Outcome::Passed => self.exec_next(target, running).await,
-            Outcome::Failed(error) => {
-                self.record_upgrade_failure(target, error.to_string());
-                None
-            }
-            Outcome::Postponed => None,
-            Outcome::Interrupted(interruption) => Some(interruption),
+        match self_check::run(keeper, running).await {
+            Outcome::Passed if self.next_binary.is_changed() => {}
+            Outcome::Passed => self.exec_next(keeper, target, running).await?,
+            Outcome::Failed(error) => record_failure(keeper, target, error.to_string()),
+            Outcome::Outdated => {}
+            Outcome::Overloaded => self.retry_later(),
+            Outcome::Interrupted(cause) => return Break(cause),
+        }
+        Continue(())
+    }
+
+    /// Starts the probation over after etcd has exited, if this keeper is on probation.
+    pub fn restart_probation(&mut self, keeper: &mut Keeper) {
+        if let Some(probation) = &mut self.probation {
+            probation.restart(keeper);
         }
     }
 
-    async fn record_own_binary(&mut self) {
-        if self.file.state.keeper_binary.is_none()
-            && let Some(hash) = self.upgrade.own_binary.poll().await
-        {
-            self.file.state.keeper_binary = Some(hash.to_owned());
-            self.save("keeper binary");
+    /// Forgets an upgrade that is on probation, so that it is repeated. An exit on request is not a
+    /// failure of the new keeper.
+    pub fn cancel_probation(&mut self, keeper: &mut Keeper) {
+        probation::remove_marker(&keeper.paths);
+        if self.probation.take().is_some() {
+            keeper.file.state.upgrade = None;
         }
     }
 
-    /// An order that requests no keeper is how an administrator allows a failed upgrade to be
-    /// retried.
-    fn clear_withdrawn_failure(&mut self) {
-        let state = &mut self.file.state;
-        if state.upgrade.as_ref().is_some_and(|upgrade| upgrade.step == UpgradeStep::Refused)
-            && state.order_refused.is_none()
-            && self.order.as_ref().is_some_and(|order| order.keeper.is_none())
-        {
-            tracing::info!(
-                "the keeper upgrade is no longer requested; a failed upgrade may now be retried"
-            );
-            state.upgrade = None;
-            self.save("keeper upgrade failure cleared");
-        }
+    fn retry_later(&mut self) {
+        self.retry_at = Some(instant() + RETRY_DELAY);
     }
 
     /// The hash of the binary to upgrade to, if an upgrade is requested and may start now.
-    fn requested_binary(&self, running: Option<&Running>) -> Option<String> {
-        let state = &self.file.state;
-        let target = self.order.as_ref()?.keeper.as_ref()?.to_ascii_lowercase();
+    fn requested_binary(&self, keeper: &Keeper, running: Option<&Running>) -> Option<String> {
+        let state = &keeper.file.state;
+        let target = keeper.order.as_ref()?.keeper.as_ref()?.to_ascii_lowercase();
         let has_failed = |last: &Upgrade| last.step == UpgradeStep::Refused && last.to == target;
         if state.keeper_binary.as_ref()? == &target
             || state.upgrade.as_ref().is_some_and(has_failed)
@@ -76,10 +108,10 @@ impl Keeper {
             return None;
         }
         let first_start = running.and_then(|running| running.first_start.as_ref());
-        let must_wait = self.upgrade.probation.is_some()
+        let must_wait = self.probation.is_some()
             // A refused order would fail the self-check through no fault of the new binary.
             || state.order_refused.is_some()
-            || self.upgrade.retry_at.is_some_and(|retry_at| instant() < retry_at)
+            || self.retry_at.is_some_and(|retry_at| instant() < retry_at)
             // The watch on a first start would not survive the execve.
             || first_start.is_some_and(|first_start| !first_start.has_log());
         (!must_wait).then_some(target)
@@ -87,107 +119,104 @@ impl Keeper {
 
     /// Whether `bin/keeper.next` has this hash.
     async fn is_staged(&mut self, wanted: &str) -> bool {
-        let Some(found) = self.upgrade.next_binary.poll().await else { return false };
-        if found != wanted && self.upgrade.logged_mismatch.as_deref() != Some(found) {
+        let Some(found) = self.next_binary.poll().await else { return false };
+        if found != wanted && self.logged_mismatch.as_deref() != Some(found) {
             tracing::warn!(
                 found,
                 wanted,
                 "bin/keeper.next is not the requested keeper; not running it"
             );
-            self.upgrade.logged_mismatch = Some(found.to_owned());
+            self.logged_mismatch = Some(found.to_owned());
         }
         found == wanted
     }
 
-    /// A failed upgrade is not retried automatically. It would fail again, and each attempt is a
-    /// risk for the running etcd.
-    fn record_upgrade_failure(&mut self, to: String, message: String) {
-        tracing::error!(to, message, "keeper upgrade failed; the current keeper keeps running");
-        self.file.state.upgrade = Some(Upgrade {
-            to,
-            step: UpgradeStep::Refused,
-            message,
-            etcd: None,
-            boot_id: boot_id(),
-        });
-        self.save("keeper upgrade failed");
-    }
-
     /// Records the upgrade and executes the new binary. It only returns if that does not happen.
-    async fn exec_next(&mut self, to: String, running: Option<&Running>) -> Option<Interruption> {
-        if let Err(error) = link_previous(&self.paths) {
+    async fn exec_next(
+        &mut self,
+        keeper: &mut Keeper,
+        to: String,
+        running: Option<&Running>,
+    ) -> ControlFlow<StopCause> {
+        if let Err(error) =
+            binary::keep_previous(&keeper.paths.keeper(), &keeper.paths.keeper_prev())
+        {
             tracing::error!(
                 %error,
                 "cannot save bin/keeper as bin/keeper.prev; retrying the keeper upgrade later"
             );
-            self.retry_upgrade_later();
-            return None;
+            self.retry_later();
+            return Continue(());
         }
-        let before = self.file.state.upgrade.replace(Upgrade {
+        let before = keeper.file.state.upgrade.clone();
+        let started = Upgrade {
             to: to.clone(),
             step: UpgradeStep::Started,
             message: String::new(),
-            etcd: running.map(inherited_etcd),
+            etcd: running.map(Running::for_next_keeper),
             boot_id: boot_id(),
-        });
+        };
         // Without this record on disk the new keeper would not know of its etcd.
-        if !self.save("keeper upgrade started") {
-            self.file.state.upgrade = before;
-            self.retry_upgrade_later();
-            return None;
+        if !keeper.commit("keeper upgrade started", |state| state.upgrade = Some(started)) {
+            self.retry_later();
+            return Continue(());
         }
-        if let Some(interruption) = self.pending_interruption(running).await {
-            self.file.state.upgrade = before;
-            self.save("keeper upgrade interrupted");
-            return Some(interruption);
+        if let Some(cause) = pending_signal(keeper, running).await {
+            keeper.file.state.upgrade = before;
+            keeper.save("keeper upgrade interrupted");
+            return Break(cause);
         }
         tracing::info!(to, "executing the new keeper");
         // A SIGTERM is lost in the few milliseconds until the new keeper listens for it. PID 1
         // ignores signals without a handler, and blocking one across execve needs unsafe code. The
         // kubelet then kills the container after its grace period, which is as safe as a power
         // loss: etcd's data is synced, the state records the upgrade as started, and `bin/keeper`
-        // is the old binary. An etcd that exits in this gap stays a zombie until it is adopted.
-        let error = exec(&self.paths.keeper_next());
-        if let Err(error) = self.events.after_failed_exec() {
+        // is the old binary. An etcd that exits in this gap stays a zombie until it is reaped.
+        let error = exec(&keeper.paths.keeper_next());
+        if let Err(error) = keeper.events.after_failed_exec() {
             tracing::error!(%error, "cannot install the SIGPIPE handler");
         }
-        self.record_upgrade_failure(to, format!("it cannot be executed: {error}"));
-        None
+        record_failure(keeper, to, format!("it cannot be executed: {error}"));
+        Continue(())
     }
+}
 
-    /// Handles the signals that have already arrived, which execve would discard.
-    async fn pending_interruption(&mut self, running: Option<&Running>) -> Option<Interruption> {
-        loop {
-            match self.events.next(instant() + SIGNAL_WAIT).await {
-                Event::Terminate => return Some(Interruption::Terminated),
-                Event::ChildExited => {
-                    if let Some(exit) = running.and_then(|running| running.etcd.reap()) {
-                        return Some(Interruption::EtcdExited(exit));
-                    }
+/// An order that requests no keeper is how an administrator allows a failed upgrade to be
+/// retried.
+fn clear_withdrawn_failure(keeper: &mut Keeper) {
+    let state = &mut keeper.file.state;
+    if state.upgrade.as_ref().is_some_and(|upgrade| upgrade.step == UpgradeStep::Refused)
+        && state.order_refused.is_none()
+        && keeper.order.as_ref().is_some_and(|order| order.keeper.is_none())
+    {
+        tracing::info!(
+            "the keeper upgrade is no longer requested; a failed upgrade may now be retried"
+        );
+        state.upgrade = None;
+        keeper.save("keeper upgrade failure cleared");
+    }
+}
+
+/// A failed upgrade is not retried automatically. It would fail again, and each attempt is a
+/// risk for the running etcd.
+fn record_failure(keeper: &mut Keeper, to: String, message: String) {
+    tracing::error!(to, message, "keeper upgrade failed; the current keeper keeps running");
+    keeper.file.state.upgrade =
+        Some(Upgrade { to, step: UpgradeStep::Refused, message, etcd: None, boot_id: boot_id() });
+    keeper.save("keeper upgrade failed");
+}
+
+/// Handles the signals that have already arrived, which execve would discard.
+async fn pending_signal(keeper: &mut Keeper, running: Option<&Running>) -> Option<StopCause> {
+    loop {
+        match keeper.events.next(instant() + SIGNAL_WAIT).await {
+            Event::Terminate => return Some(StopCause::Terminated),
+            Event::ChildExited => {
+                if let Some(exit) = running.and_then(|running| running.etcd.reap()) {
+                    return Some(StopCause::Exited(exit));
                 }
-                Event::Timeout => return None,
             }
+            Event::Timeout => return None,
         }
     }
-}
-
-pub(super) fn inherited_etcd(running: &Running) -> InheritedEtcd {
-    InheritedEtcd {
-        pid: running.etcd.pid(),
-        cluster_id: running.owner.cluster.to_string(),
-        member_id: running.owner.member.to_string(),
-        ran_seconds: running.etcd.started.elapsed().as_secs(),
-    }
-}
-
-/// Links `bin/keeper` as `bin/keeper.prev`, so that the old binary outlasts the upgrade.
-fn link_previous(paths: &Paths) -> io::Result<()> {
-    let previous = paths.keeper_prev();
-    let temporary = temporary(&previous);
-    remove_if_there(&temporary)?;
-    std::fs::hard_link(paths.keeper(), &temporary)?;
-    std::fs::rename(&temporary, &previous)?;
-    // After a failed upgrade both names are links to the same file, and then rename does nothing.
-    remove_if_there(&temporary)?;
-    sync_dir(&paths.bin())
 }

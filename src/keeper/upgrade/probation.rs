@@ -1,144 +1,132 @@
 //! What a new keeper must show before it becomes the binary that the kubelet starts: that it keeps
 //! running, and that its etcd and the node's API server are served as they were before.
 
-use std::fs::{self, File, OpenOptions};
-use std::io;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
-use std::path::Path;
+use std::fs;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
 
-use etcd_operator_node::binary::OWN;
 use etcd_operator_node::contract::{Order, Paths, Run, UpgradeStep};
-use etcd_operator_node::files::{sync_dir, temporary};
-use etcd_operator_node::relay;
+use etcd_operator_node::{binary, relay};
 
-use super::outgoing::inherited_etcd;
-use super::{probation_marker, roll_back};
+use super::roll_back;
 use crate::clock::instant;
-use crate::keeper::{Keeper, Probation};
+use crate::keeper::Keeper;
 use crate::probes::Readiness;
 use crate::process::running::Running;
 
 /// A keeper gives up after so many times the length of its probation.
-const PATIENCE: u32 = 3;
+const DEADLINE_FACTOR: u32 = 3;
 
-impl Keeper {
-    pub fn start_probation(&mut self) {
-        let (now, length) = (instant(), self.args.timing.probation);
-        let (until, deadline) = (now + length, now + length * PATIENCE);
-        self.upgrade.probation =
-            Some(Probation { until, deadline, inherited: None, had_api_server: None });
+/// The probation of this keeper.
+pub(super) struct Probation {
+    length: Duration,
+    /// The earliest time at which it ends.
+    until: Instant,
+    /// When the keeper gives up.
+    deadline: Instant,
+    /// The PID of the etcd that it has inherited, if one was running.
+    inherited: Option<u32>,
+    /// Whether the node's relay served an API server at its start, once that is known.
+    had_api_server: Option<bool>,
+}
+
+impl Probation {
+    pub fn new(length: Duration, inherited: Option<u32>) -> Self {
+        let (until, deadline) = (instant() + length, instant() + length * DEADLINE_FACTOR);
+        Self { length, until, deadline, inherited, had_api_server: None }
     }
 
-    /// Starts the probation over after etcd has exited, if this keeper is on probation.
-    pub fn restart_probation(&mut self) {
-        let Some(probation) = &mut self.upgrade.probation else { return };
-        probation.until = instant() + self.args.timing.probation;
-        if probation.inherited.is_some() && instant() >= probation.deadline {
-            self.give_up("etcd kept exiting", None);
+    /// Starts over after etcd has exited.
+    pub fn restart(&mut self, keeper: &mut Keeper) {
+        self.until = instant() + self.length;
+        if self.inherited.is_some() && instant() >= self.deadline {
+            give_up(keeper, "etcd kept exiting", None);
         }
     }
 
-    /// Returns whether this keeper was on probation.
-    pub fn end_probation(&mut self) -> bool {
-        let _ = fs::remove_file(probation_marker(&self.args));
-        self.upgrade.probation.take().is_some()
-    }
-
-    pub(super) async fn advance_probation(&mut self, running: Option<&Running>) {
-        let Some(probation) = &mut self.upgrade.probation else { return };
-        if probation.had_api_server.is_none() {
-            let had_api_server = is_api_server_served(&self.paths).await;
+    /// Promotes this keeper or rolls it back when that is due. Returns whether it was promoted.
+    pub async fn advance(&mut self, keeper: &mut Keeper, running: Option<&Running>) -> bool {
+        if self.had_api_server.is_none() {
+            let had_api_server = is_api_server_served(&keeper.paths).await;
             tracing::info!(had_api_server, "on probation");
-            probation.had_api_server = Some(had_api_server);
+            self.had_api_server = Some(had_api_server);
         }
-        if instant() < probation.until {
-            return;
+        if instant() < self.until {
+            return false;
         }
         let is_to_run = |order: &Order| order.run == Run::Run && order.release.is_none();
-        let needs_etcd =
-            probation.inherited.is_some() && self.order.as_ref().is_some_and(is_to_run);
-        let is_ready = running.is_some() && self.health.readiness() == Readiness::Ready;
-        let is_untouched = running.is_some_and(|it| Some(it.etcd.pid()) == probation.inherited);
-        if is_untouched && !is_ready {
-            // It has lost its quorum, or hangs. That is neither this keeper's fault nor a proof.
-            probation.deadline = instant() + self.args.timing.probation * PATIENCE;
+        let needs_etcd = self.inherited.is_some() && keeper.order.as_ref().is_some_and(is_to_run);
+        let is_ready = running.is_some() && keeper.health.readiness() == Readiness::Ready;
+        let is_inherited = running.is_some_and(|it| Some(it.etcd.pid()) == self.inherited);
+        if is_inherited && !is_ready {
+            // etcd has lost its quorum, or hangs. This keeper did not start it and is not at fault,
+            // so the probation is extended.
+            self.deadline = instant() + self.length * DEADLINE_FACTOR;
         }
-        let missing = if needs_etcd && !is_ready {
+        let problem = if needs_etcd && !is_ready {
             "etcd was not ready"
         } else if needs_etcd
-            && probation.had_api_server == Some(true)
-            && !is_api_server_served(&self.paths).await
+            && self.had_api_server == Some(true)
+            && !is_api_server_served(&keeper.paths).await
         {
             "the node's API server was not served"
         } else {
-            return self.pass_probation();
+            return self.promote(keeper);
         };
-        probation.until = instant() + self.args.timing.ready_poll;
-        if instant() >= probation.deadline {
-            self.give_up(missing, running);
+        self.until = instant() + keeper.args.timing.ready_poll;
+        if instant() >= self.deadline {
+            give_up(keeper, problem, running);
         }
+        false
     }
 
-    fn pass_probation(&mut self) {
-        if let Err(error) = install_own_binary(&self.paths) {
+    fn promote(&mut self, keeper: &mut Keeper) -> bool {
+        if let Err(error) = binary::promote_own(&keeper.paths.keeper_next(), &keeper.paths.keeper())
+        {
             tracing::error!(%error, "cannot install the new keeper as bin/keeper; retrying");
-            if let Some(probation) = &mut self.upgrade.probation {
-                probation.until = instant() + self.args.timing.probation;
-            }
-            return;
+            self.until = instant() + self.length;
+            return false;
         }
-        self.end_probation();
-        if let Some(upgrade) = &mut self.file.state.upgrade {
+        remove_marker(&keeper.paths);
+        if let Some(upgrade) = &mut keeper.file.state.upgrade {
             upgrade.step = UpgradeStep::Done;
             tracing::info!(
                 binary = upgrade.to,
                 "keeper upgrade finished; this keeper is now bin/keeper"
             );
         }
-        self.save("keeper upgrade finished");
+        keeper.save("keeper upgrade finished");
+        true
     }
+}
 
-    /// Becomes the old keeper again, which adopts etcd. It returns only if the state cannot be
-    /// saved, because the old keeper would then not know of its etcd.
-    fn give_up(&mut self, why: &str, running: Option<&Running>) {
-        let before = self.file.state.upgrade.clone();
-        if let Some(upgrade) = &mut self.file.state.upgrade {
-            (upgrade.step, upgrade.etcd) = (UpgradeStep::Refused, running.map(inherited_etcd));
+/// Becomes the old keeper again, which inherits etcd. It returns only if the state cannot be saved,
+/// because the old keeper would then not know of its etcd.
+fn give_up(keeper: &mut Keeper, why: &str, running: Option<&Running>) {
+    let is_saved = keeper.commit("keeper upgrade failed", |state| {
+        if let Some(upgrade) = &mut state.upgrade {
+            upgrade.step = UpgradeStep::Refused;
+            upgrade.etcd = running.map(Running::for_next_keeper);
             upgrade.message = format!("{why} during its probation");
         }
-        if !self.save("keeper upgrade failed") {
-            self.file.state.upgrade = before;
-            return;
-        }
+    });
+    if is_saved {
         tracing::error!(why, "the probation has failed; rolling back to bin/keeper");
-        self.end_probation();
-        roll_back(&self.paths)
+        remove_marker(&keeper.paths);
+        roll_back(&keeper.paths)
     }
 }
 
 async fn is_api_server_served(paths: &Paths) -> bool {
-    let Some(port) = relay::port(&paths.dir) else { return false };
-    relay::fetch(port).await.is_some_and(|status| status.serves_api_server)
+    relay::fetch_in(paths.dir.clone()).await.is_some_and(|status| status.serves_api_server)
 }
 
-/// Makes this process's binary `bin/keeper`.
-fn install_own_binary(paths: &Paths) -> io::Result<()> {
-    let (own, next) = (Path::new(OWN), paths.keeper_next());
-    let inode = |path: &Path| fs::metadata(path).map(|m| (m.dev(), m.ino()));
-    if inode(&next).ok() == Some(inode(own)?) {
-        fs::rename(next, paths.keeper())?;
-    } else {
-        // The agent has staged a later binary, which has not had its probation.
-        let temporary = temporary(&paths.keeper());
-        let mut file = OpenOptions::new()
-            .write(true)
-            .create(true)
-            .truncate(true)
-            .mode(0o755)
-            .open(&temporary)?;
-        io::copy(&mut File::open(own)?, &mut file)?;
-        file.sync_all()?;
-        fs::rename(temporary, paths.keeper())?;
-    }
-    sync_dir(&paths.bin())
+/// The file that holds the hash of the keeper that is on probation. A pod's `/dev/shm` outlasts its
+/// containers, but not a reboot.
+pub(super) fn marker(paths: &Paths) -> PathBuf {
+    format!("/dev/shm/keeper-on-probation{}", paths.dir.to_string_lossy().replace('/', "-")).into()
+}
+
+pub(super) fn remove_marker(paths: &Paths) {
+    let _ = fs::remove_file(marker(paths));
 }

@@ -7,17 +7,16 @@ use std::time::Duration;
 
 use etcd_operator_node::order;
 use etcd_operator_node::state_file::{StateAtStart, StateFile};
-use rustix::process::{Signal, kill_process};
 use serde_json::Value;
 use tokio::io::AsyncReadExt;
 use tokio::net::unix::pipe::Receiver;
 use tokio::task::JoinHandle;
 
-use super::Interruption;
 use crate::args::KeeperArgs;
 use crate::clock::instant;
-use crate::keeper::Keeper;
-use crate::process::child::{Exit, reap_all, to_pid};
+use crate::keeper::{Keeper, StopCause};
+use crate::mode::Mode;
+use crate::process::child::{Child, Exit, reap_all};
 use crate::process::events::Event;
 use crate::process::running::Running;
 use crate::start::facts::observe;
@@ -28,16 +27,17 @@ const MAX_OUTPUT: u64 = 64 * 1024;
 const OUTPUT_TIMEOUT: Duration = Duration::from_millis(500);
 /// How many characters of the output go into the state.
 const MAX_REPORTED: usize = 400;
-/// The field of the report that says that the binary can adopt a running etcd. A binary that cannot
+/// The field of the report that says that the binary can inherit a running etcd. A binary that cannot
 /// would find the data in use, and leave etcd unsupervised.
 const TAKES_OVER: &str = "takesOver";
 
 /// Prints this binary's report. Keepers of other releases read it.
 pub async fn report(args: &KeeperArgs) -> ExitCode {
-    let paths = args.paths();
+    let mode = Mode::of(args);
+    let paths = &mode.paths;
     let (file, at_start) = StateFile::load(paths.state());
     let loaded = order::load(&paths.order(), &file.state);
-    let observed = observe(&paths, &file.state, loaded.order.as_ref(), None, &args.timing).await;
+    let observed = observe(&mode, &file.state, loaded.order.as_ref(), None, &args.timing).await;
     let is_state_readable = at_start == StateAtStart::Found || !paths.state().exists();
     let report = serde_json::json!({
         "stateReadable": is_state_readable,
@@ -59,9 +59,11 @@ pub async fn report(args: &KeeperArgs) -> ExitCode {
 pub(super) enum Outcome {
     Passed,
     Failed(SelfCheckError),
-    /// The check gave no result, which is not the binary's fault.
-    Postponed,
-    Interrupted(Interruption),
+    /// The binary or the order has changed, so the check has to be repeated.
+    Outdated,
+    /// The node lacked the memory or the time for the check, which is not the binary's fault.
+    Overloaded,
+    Interrupted(StopCause),
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -70,77 +72,69 @@ pub(super) enum SelfCheckError {
     Spawn(#[source] io::Error),
     #[error("its self-check failed with {exit}: {output}")]
     Failed { exit: Exit, output: String },
-    #[error("its self-check does not report that it can adopt a running etcd: {output}")]
-    CannotAdopt { output: String },
+    #[error("its self-check does not report that it can inherit a running etcd: {output}")]
+    CannotInherit { output: String },
 }
 
-impl Keeper {
-    /// Runs the self-check of `bin/keeper.next`, with the arguments that it would get.
-    pub(super) async fn run_self_check(&mut self, running: Option<&Running>) -> Outcome {
-        let path = self.paths.keeper_next();
-        tracing::info!(path = %path.display(), "running the new keeper's self-check");
-        let error = match SelfCheck::spawn(&path) {
-            Ok(check) => return self.wait_for_self_check(check, running).await,
-            Err(error) => error,
-        };
-        match error.kind() {
-            // The file is still open for writing, so it is about to change.
-            ErrorKind::ExecutableFileBusy => Outcome::Postponed,
-            // A lack of processes or memory is temporary.
-            ErrorKind::WouldBlock | ErrorKind::OutOfMemory => {
-                tracing::warn!(%error, "cannot run the new keeper's self-check now; retrying");
-                self.retry_upgrade_later();
-                Outcome::Postponed
-            }
-            _ => Outcome::Failed(SelfCheckError::Spawn(error)),
+/// Runs the keeper-check of `bin/keeper.next`, with the arguments that it would get.
+pub(super) async fn run(keeper: &mut Keeper, running: Option<&Running>) -> Outcome {
+    let path = keeper.paths.keeper_next();
+    tracing::info!(path = %path.display(), "running the new keeper's keeper-check");
+    let error = match SelfCheck::spawn(&path) {
+        Ok(check) => return wait(keeper, check, running).await,
+        Err(error) => error,
+    };
+    match error.kind() {
+        // The file is still open for writing, so it is about to change.
+        ErrorKind::ExecutableFileBusy => Outcome::Outdated,
+        // A lack of processes or memory is temporary.
+        ErrorKind::WouldBlock | ErrorKind::OutOfMemory => {
+            tracing::warn!(%error, "cannot run the new keeper's keeper-check now; retrying");
+            Outcome::Overloaded
         }
+        _ => Outcome::Failed(SelfCheckError::Spawn(error)),
     }
+}
 
-    /// Waits for the check. A signal, a new order and etcd's exit all take precedence over it.
-    async fn wait_for_self_check(
-        &mut self,
-        check: SelfCheck,
-        running: Option<&Running>,
-    ) -> Outcome {
-        let timeout = self.args.timing.self_check;
-        let deadline = instant() + timeout;
-        let outcome = loop {
-            match self.events.next(deadline.min(instant() + self.args.timing.order_poll)).await {
-                Event::Terminate => break Outcome::Interrupted(Interruption::Terminated),
-                Event::ChildExited => {
-                    let reaped = reap_all();
-                    let etcd_exit = running.and_then(|running| reaped.exit_of(running.etcd.pid()));
-                    let interrupted = |exit| Outcome::Interrupted(Interruption::EtcdExited(exit));
-                    match (etcd_exit, reaped.exit_of(check.pid)) {
-                        (Some(exit), None) => break interrupted(exit),
-                        (Some(exit), Some(_)) => return interrupted(exit),
-                        (None, Some(_)) if self.order_file_changed() => return Outcome::Postponed,
-                        (None, Some(exit)) => return check.evaluate(exit).await,
-                        (None, None) => {}
-                    }
+/// Waits for the check. A signal, a new order and etcd's exit all take precedence over it.
+async fn wait(keeper: &mut Keeper, check: SelfCheck, running: Option<&Running>) -> Outcome {
+    let timeout = keeper.args.timing.self_check;
+    let deadline = instant() + timeout;
+    let outcome = loop {
+        match keeper.events.next(deadline.min(instant() + keeper.args.timing.order_poll)).await {
+            Event::Terminate => break Outcome::Interrupted(StopCause::Terminated),
+            Event::ChildExited => {
+                let reaped = reap_all();
+                let etcd_exit = running.and_then(|running| reaped.exit_of(running.etcd.pid()));
+                let interrupted = |exit| Outcome::Interrupted(StopCause::Exited(exit));
+                match (etcd_exit, reaped.exit_of(check.child.pid())) {
+                    (Some(exit), None) => break interrupted(exit),
+                    (Some(exit), Some(_)) => return interrupted(exit),
+                    (None, Some(_)) if keeper.order_file_changed() => return Outcome::Outdated,
+                    (None, Some(exit)) => return check.evaluate(exit).await,
+                    (None, None) => {}
                 }
-                Event::Timeout => {}
             }
-            if self.order_file_changed() {
-                break Outcome::Postponed;
-            }
-            if instant() >= deadline {
-                // The node may be busy, so a timeout says nothing about the binary.
-                let seconds = timeout.as_secs();
-                tracing::warn!(seconds, "the new keeper's self-check timed out; retrying");
-                self.retry_upgrade_later();
-                break Outcome::Postponed;
-            }
-        };
-        // The loop only breaks while the check has not been reaped, so its PID is still valid.
-        check.kill();
-        outcome
-    }
+            Event::Timeout => {}
+        }
+        if keeper.order_file_changed() {
+            break Outcome::Outdated;
+        }
+        if instant() >= deadline {
+            // The node may be busy, so a timeout says nothing about the binary.
+            let seconds = timeout.as_secs();
+            tracing::warn!(seconds, "the new keeper's keeper-check timed out; retrying");
+            break Outcome::Overloaded;
+        }
+    };
+    // The loop only breaks while the check has not been reaped, so its PID is still valid.
+    check.child.kill();
+    outcome
 }
 
 /// A running self-check. The keeper reaps it like any other child.
 struct SelfCheck {
-    pid: u32,
+    child: Child,
     output: JoinHandle<Vec<u8>>,
 }
 
@@ -150,11 +144,10 @@ impl SelfCheck {
         let mut command = Command::new(binary);
         command.args(std::env::args_os().skip(1)).arg("--self-check");
         command.stdin(Stdio::null()).stdout(writer.try_clone()?).stderr(writer);
-        let pid = command.spawn()?.id();
-        // This closes the keeper's write ends of the pipe, or the reader would never see EOF.
-        drop(command);
+        // This also closes the keeper's write ends of the pipe, or the reader would never see EOF.
+        let child = Child::spawn_command(command)?;
         let reader = Receiver::from_owned_fd(reader.into())?;
-        Ok(Self { pid, output: tokio::spawn(read_output(reader)) })
+        Ok(Self { child, output: tokio::spawn(read_output(reader)) })
     }
 
     async fn evaluate(mut self, exit: Exit) -> Outcome {
@@ -167,24 +160,16 @@ impl SelfCheck {
         };
         let text = String::from_utf8_lossy(&bytes);
         let output = tail(text.trim());
-        let can_adopt = |line: &str| {
+        let can_inherit = |line: &str| {
             serde_json::from_str::<Value>(line)
                 .is_ok_and(|report| report.get(TAKES_OVER) == Some(&Value::Bool(true)))
         };
         if !exit.is_success() {
             Outcome::Failed(SelfCheckError::Failed { exit, output })
-        } else if !text.lines().any(can_adopt) {
-            Outcome::Failed(SelfCheckError::CannotAdopt { output })
+        } else if !text.lines().any(can_inherit) {
+            Outcome::Failed(SelfCheckError::CannotInherit { output })
         } else {
             Outcome::Passed
-        }
-    }
-
-    fn kill(&self) {
-        if let Some(pid) = to_pid(self.pid)
-            && let Err(error) = kill_process(pid, Signal::KILL)
-        {
-            tracing::error!(?pid, %error, "cannot kill the self-check");
         }
     }
 }

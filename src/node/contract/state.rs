@@ -108,7 +108,7 @@ pub struct State {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct KubeadmState {
-    /// Whether the keeper does. After a reboot this is outdated until the keeper has decided.
+    /// Whether the keeper runs it. After a reboot this is outdated until the keeper has decided.
     pub holds: bool,
     /// When this or [`Self::is_serving`] last changed, in milliseconds since 1970.
     pub since_ms: u64,
@@ -158,7 +158,7 @@ pub struct Upgrade {
     /// Why the upgrade failed.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub message: String,
-    /// The running etcd, from the execve until a keeper has adopted it.
+    /// The running etcd, from the execve until a keeper has inherited it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub etcd: Option<InheritedEtcd>,
     /// The kernel's boot ID when the upgrade started. A reboot is not the new keeper's fault.
@@ -182,7 +182,7 @@ pub enum UpgradeStep {
     Refused,
 }
 
-/// A running etcd that the next keeper must adopt. Its order and version are in the [`State`].
+/// A running etcd that the next keeper must inherit. Its order and version are in the [`State`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct InheritedEtcd {

@@ -29,8 +29,8 @@ pub enum Listeners {
     /// At the addresses in kubeadm's manifest, and on a loopback port for the relay.
     Public,
     /// Only on loopback, for the relay. kubeadm's etcd can then open all its ports, and waits for
-    /// the lock on the database instead of exiting. It still reaches its peers, because
-    /// it opens those connections itself.
+    /// the lock on the database instead of exiting. The keeper's etcd still reaches its peers,
+    /// because it opens those connections itself.
     Private,
 }
 
@@ -95,8 +95,8 @@ impl Arguments {
                 self.0.push(flag);
             }
         }
-        // The order's address is outdated after a change of the node's. A member that the operator
-        // adds has only this URL.
+        // The peer URL comes from the arguments, because the order's is outdated after the node's
+        // address has changed. It is the only one, as for a member that the operator adds.
         let peer_url = self.peer().map(|peer| format!("https://{peer}")).unwrap_or_default();
         if self.list(PEER_URLS).count() > 1 {
             self.set(PEER_URLS, &peer_url);
@@ -115,13 +115,13 @@ impl Arguments {
                 let is_kept = |url: &&str| Listener::parse(url).map(|it| it.address) != of_relay;
                 let urls = Vec::from_iter(self.list(CLIENT).filter(is_kept).chain([&*for_relay]));
                 self.set(CLIENT, &urls.join(","));
-                // If both sockets allow it, Linux lets the relay have one address of a wildcard.
-                // kubeadm's etcd does not allow it, so the ports still keep that out.
-                if self.listeners(CLIENT).any(|it| of_relay.is_some_and(|own| it.covers(own))) {
+                // With SO_REUSEPORT on both sockets, the relay can listen on an address that etcd's
+                // wildcard includes. kubeadm's etcd lacks that option, so it still cannot start.
+                if self.listeners(CLIENT).any(|it| of_relay.is_some_and(|own| it.includes(own))) {
                     self.set("socket-reuse-port", "true");
                 }
                 let for_keeper = SocketAddr::from((Ipv4Addr::LOCALHOST, etcd.metrics_port));
-                if !self.listeners(METRICS).any(|it| it.covers(for_keeper)) {
+                if !self.listeners(METRICS).any(|it| it.includes(for_keeper)) {
                     let url = format!("http://{for_keeper}");
                     let urls = Vec::from_iter(self.list(METRICS).chain([&*url])).join(",");
                     self.set(METRICS, &urls);
@@ -170,19 +170,19 @@ fn split(word: &str) -> (&str, &str) {
 mod tests {
     use super::*;
     use crate::kubeadm::Manifest;
-    use crate::kubeadm::testing::STOCK;
+    use crate::kubeadm::testing::ORIGINAL;
     use crate::order::tests::order;
 
     fn rendered(extra: &[&str], minor: u64, listeners: Listeners) -> Arguments {
-        let mut stock = Manifest::parse(STOCK.into()).unwrap().arguments();
-        stock.0.extend(Arguments::new(extra.iter().copied()).0);
+        let mut original = Manifest::parse(ORIGINAL.into()).unwrap().arguments();
+        original.0.extend(Arguments::new(extra.iter().copied()).0);
         let mut order = order(1, 1);
         let etcd = &mut order.etcd;
         (etcd.quota_backend_bytes, etcd.snapshot_count) = (8 << 30, 7);
         (etcd.max_txn_ops, etcd.max_request_bytes) = (256, 9);
         let (version, start) = (EtcdVersion::new(3, minor, 30), Start::Data(InitialCheck::Off));
         let is_in_environment = |name: &str| name == "max-request-bytes";
-        Arguments(stock.render(&order, &version, &start, listeners, is_in_environment).unwrap())
+        Arguments(original.render(&order, &version, &start, listeners, is_in_environment).unwrap())
     }
 
     #[test]

@@ -13,7 +13,7 @@ pub(super) const PEER_URLS: &str = "initial-advertise-peer-urls";
 const CLIENT_URLS: &str = "advertise-client-urls";
 const PORTS: Ports = Ports::SELF_HOSTED;
 
-/// A TCP listener. etcd takes no host name there but `localhost`.
+/// A TCP listener. The only host name that etcd accepts for one is `localhost`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Listener {
     pub(super) address: SocketAddr,
@@ -27,8 +27,8 @@ impl Listener {
         Some(Self { address, is_tls: url.starts_with("https:") })
     }
 
-    /// In Go, either wildcard address takes both families.
-    pub(super) fn covers(self, address: SocketAddr) -> bool {
+    /// Whether it listens at this address. In Go, a wildcard includes both IPv4 and IPv6.
+    pub(super) fn includes(self, address: SocketAddr) -> bool {
         self.address == address
             || self.address.port() == address.port() && self.address.ip().is_unspecified()
     }
@@ -81,23 +81,23 @@ impl Arguments {
         if !self.advertises(client) {
             findings.push(lacks(CLIENT_URLS));
         }
-        if !self.listeners(CLIENT).any(|it| it.is_tls && it.covers(client)) {
+        if !self.listeners(CLIENT).any(|it| it.is_tls && it.includes(client)) {
             findings.push(lacks(CLIENT));
         }
-        if self.listeners(CLIENT).any(|it| !it.is_tls && it.covers(loopback)) {
+        if self.listeners(CLIENT).any(|it| !it.is_tls && it.includes(loopback)) {
             findings.push(Finding::Plain(loopback));
         }
         Some([peer, client, loopback])
     }
 
-    /// The keeper adds listeners on these ports, and has one itself.
+    /// Reports listeners on the ports that the keeper needs for etcd and for its own probes.
     fn check_reserved_ports(&self, findings: &mut Vec<Finding>) {
         for flag in [CLIENT, METRICS, "listen-client-http-urls", "listen-peer-urls"] {
             for port in [PORTS.metrics, PORTS.client_http, PORTS.probe] {
-                let is_as_needed =
+                let is_the_keepers_too =
                     |it: Listener| flag == METRICS && port == PORTS.metrics && !it.is_tls;
                 let address = (Ipv4Addr::LOCALHOST, port).into();
-                if self.listeners(flag).any(|it| it.covers(address) && !is_as_needed(it)) {
+                if self.listeners(flag).any(|it| it.includes(address) && !is_the_keepers_too(it)) {
                     findings.push(Finding::Port(flag, port));
                 }
             }

@@ -10,7 +10,7 @@ use super::{Arguments, yaml};
 /// The annotation that marks a stand-in. Its value is the fields that the stand-in lacks.
 pub(super) const REPLACED: &str = "etcd.database.coreos.com/replaced";
 /// The annotation that makes each stand-in a new pod for the kubelet.
-pub(super) const COVERED_AT: &str = "etcd.database.coreos.com/covered-at";
+pub(super) const INSTALLED_AT: &str = "etcd.database.coreos.com/covered-at";
 /// The stand-in's volume with the keeper's binary.
 pub(super) const VOLUME: &str = "etcd-operator";
 /// The stand-in's subcommand.
@@ -219,7 +219,7 @@ fn text<'a>(value: &'a Value, pointer: &str) -> Option<&'a str> {
 fn remove_additions(pod: &mut Value, container: &str) {
     let annotations = pod.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut);
     let replaced = annotations.and_then(|annotations| {
-        annotations.remove(COVERED_AT);
+        annotations.remove(INSTALLED_AT);
         serde_json::from_str(annotations.remove(REPLACED)?.as_str()?).ok()
     });
     for list in ["/spec/volumes", &format!("{container}/volumeMounts")] {

@@ -10,7 +10,7 @@ use rustix::fs::{CWD, RenameFlags, renameat_with};
 use serde_json::{Map, Value, json};
 
 use super::manifest::{
-    COVERED_AT, Manifest, ManifestError, REPLACED, REPLACED_FIELDS, SUBCOMMAND, VOLUME,
+    INSTALLED_AT, Manifest, ManifestError, REPLACED, REPLACED_FIELDS, SUBCOMMAND, VOLUME,
 };
 use super::yaml::encode;
 use crate::contract::Paths;
@@ -28,15 +28,15 @@ pub struct StandIn<'a> {
 /// Saves kubeadm's manifest, and replaces it with a stand-in.
 ///
 /// # Errors
-/// When the file is no longer `stock`, or the file system fails.
+/// When the file is no longer `original`, or the file system fails.
 pub fn cover(
     file: &Path,
-    stock: &Manifest,
+    original: &Manifest,
     paths: &Paths,
     stand_in: StandIn<'_>,
 ) -> Result<(), ManifestError> {
-    files::write_text(&paths.original_manifest(), &stock.bytes)?;
-    exchange(file, &stock.bytes, &encode(&stand_in.of(stock).ok_or(ManifestError::NotAPod)?)?)
+    files::write_text(&paths.original_manifest(), &original.bytes)?;
+    exchange(file, &original.bytes, &encode(&stand_in.of(original).ok_or(ManifestError::NotAPod)?)?)
 }
 
 /// Puts kubeadm's manifest back, byte for byte. If the stand-in was edited, the edits stay.
@@ -53,10 +53,10 @@ pub fn uncover(file: &Path, stand_in: &Manifest, paths: &Paths) -> Result<(), Ma
 }
 
 impl StandIn<'_> {
-    fn of(self, stock: &Manifest) -> Option<Value> {
-        let mut pod = stock.pod.clone();
+    fn of(self, original: &Manifest) -> Option<Value> {
+        let mut pod = original.pod.clone();
         let bin = self.keeper.parent()?;
-        let container = pod.pointer_mut(&stock.container)?.as_object_mut()?;
+        let container = pod.pointer_mut(&original.container)?.as_object_mut()?;
         let take = |name: &str| container.remove_entry(name);
         let replaced: Map<String, Value> = REPLACED_FIELDS.into_iter().filter_map(take).collect();
         let probe = json!({
@@ -73,13 +73,13 @@ impl StandIn<'_> {
         pod.pointer_mut("/spec/volumes")?.as_array_mut()?.push(volume);
         let annotations = pod.pointer_mut("/metadata/annotations")?.as_object_mut()?;
         annotations.insert(REPLACED.into(), Value::Object(replaced).to_string().into());
-        annotations.insert(COVERED_AT.into(), clock::now().to_string().into());
+        annotations.insert(INSTALLED_AT.into(), clock::now().to_string().into());
         Some(pod)
     }
 }
 
 /// Replaces the file if it has the expected content. kubeadm takes no lock, so the files are
-/// exchanged atomically, and exchanged back if the one that came out is another.
+/// exchanged atomically, and exchanged back if the replaced file had changed in the meantime.
 fn exchange(file: &Path, expected: &[u8], bytes: &[u8]) -> Result<(), ManifestError> {
     let is_expected = |path: &Path| fs::read(path).is_ok_and(|found| found == expected);
     // The kubelet ignores a name that starts with a dot.
@@ -112,7 +112,7 @@ mod tests {
     use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
 
     use super::*;
-    use crate::kubeadm::testing::{STOCK, edited};
+    use crate::kubeadm::testing::{ORIGINAL, edited};
 
     struct Node {
         root: tempfile::TempDir,
@@ -121,7 +121,7 @@ mod tests {
     impl Node {
         fn new() -> Self {
             let node = Self { root: tempfile::tempdir().unwrap() };
-            fs::write(node.file(), STOCK).unwrap();
+            fs::write(node.file(), ORIGINAL).unwrap();
             node
         }
 
@@ -137,26 +137,26 @@ mod tests {
             Manifest::read(&self.file()).unwrap().unwrap()
         }
 
-        fn cover(&self, stock: &Manifest) -> Result<(), ManifestError> {
+        fn cover(&self, original: &Manifest) -> Result<(), ManifestError> {
             let stand_in = StandIn { keeper: "/op/bin/keeper".as_ref(), probe_port: 2383 };
-            cover(&self.file(), stock, &self.paths(), stand_in)
+            cover(&self.file(), original, &self.paths(), stand_in)
         }
     }
 
     #[test]
     fn a_stand_in_looks_like_kubeadms_pod_but_starts_no_etcd() {
         let node = Node::new();
-        let stock = node.read();
-        node.cover(&stock).unwrap();
+        let original = node.read();
+        node.cover(&original).unwrap();
         let stand_in = node.read();
-        assert!(stand_in.is_stand_in() && !stock.is_stand_in());
-        assert_eq!(stand_in.pod, stock.pod);
+        assert!(stand_in.is_stand_in() && !original.is_stand_in());
+        assert_eq!(stand_in.pod, original.pod);
         let written: Value = serde_yaml_ng::from_slice(&stand_in.bytes).unwrap();
-        let container = written.pointer(&stock.container).unwrap();
+        let container = written.pointer(&original.container).unwrap();
         assert_eq!(container["command"][0], "/op/bin/keeper");
         assert_eq!(container["readinessProbe"]["httpGet"]["port"], 2383);
         assert!(container.get("livenessProbe").is_none() && container.get("ports").is_none());
-        assert_eq!(written["metadata"]["labels"], stock.pod["metadata"]["labels"]);
+        assert_eq!(written["metadata"]["labels"], original.pod["metadata"]["labels"]);
         // kubeadm waits for the pod's hash to change, and the kubelet would report a UID instead.
         assert!(written["metadata"].get("uid").is_none());
     }
@@ -164,7 +164,9 @@ mod tests {
     #[test]
     fn the_original_comes_back_byte_for_byte() {
         let sidecar = edited(&[("  containers:\n", "  containers:\n  - name: backup\n")]);
-        for text in [STOCK, &format!("\u{feff}# ours\n{STOCK}").replace('\n', "\r\n"), &sidecar] {
+        for text in
+            [ORIGINAL, &format!("\u{feff}# ours\n{ORIGINAL}").replace('\n', "\r\n"), &sidecar]
+        {
             let node = Node::new();
             fs::write(node.file(), text).unwrap();
             node.cover(&node.read()).unwrap();
@@ -198,7 +200,7 @@ mod tests {
         node.cover(&node.read()).unwrap();
         fs::write(node.file(), edit(&fs::read_to_string(node.file()).unwrap())).unwrap();
         uncover(&node.file(), &node.read(), &node.paths()).unwrap();
-        let expected = Manifest::parse(edit(STOCK)).unwrap().pod;
+        let expected = Manifest::parse(edit(ORIGINAL)).unwrap().pod;
         assert_eq!((node.read().pod, node.read().is_stand_in()), (expected.clone(), false));
 
         node.cover(&node.read()).unwrap();
@@ -210,7 +212,7 @@ mod tests {
     #[test]
     fn a_file_that_kubeadm_has_replaced_or_moved_away_is_left_alone() {
         let node = Node::new();
-        let (stale, newer) = (node.read(), STOCK.replace("3.6.5-0", "3.6.8-0"));
+        let (stale, newer) = (node.read(), ORIGINAL.replace("3.6.5-0", "3.6.8-0"));
         fs::write(node.file(), &newer).unwrap();
         assert!(matches!(node.cover(&stale), Err(ManifestError::Changed)));
         assert_eq!(node.read().bytes, newer.as_bytes());

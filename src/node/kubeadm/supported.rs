@@ -10,7 +10,7 @@ use super::Manifest;
 use super::arguments::DEFAULT_NAME;
 use super::listeners::{CLIENT, PEER_URLS};
 
-/// The flags that the keeper cannot work with, each with the reason and the way out.
+/// The flags that the keeper cannot work with, each with the reason and the remedy.
 const REFUSED_FLAGS: [(&str, &str); 4] = [
     (
         "wal-dir",
@@ -54,13 +54,13 @@ pub struct Member {
 pub struct Certificates {
     /// The CA of its clients.
     pub ca: PathBuf,
-    /// What it shows its clients.
+    /// Its server certificate.
     pub server_cert: PathBuf,
-    /// The key of that.
+    /// The key of the server certificate.
     pub server_key: PathBuf,
-    /// What it shows its peers.
+    /// Its peer certificate.
     pub peer_cert: PathBuf,
-    /// The key of that.
+    /// The key of the peer certificate.
     pub peer_key: PathBuf,
 }
 
@@ -129,7 +129,7 @@ impl Manifest {
     pub fn member(&self) -> Result<Member, Unsupported> {
         let mut findings = self.check_pod();
         findings.extend(self.check_flags());
-        // Whatever else there is to say would rest on values that are not known.
+        // After these findings the flags' values are unknown, so further checks would mislead.
         let hides_values = |finding: &Finding| {
             matches!(
                 finding,

@@ -48,20 +48,20 @@ pub(super) fn encode(pod: &Value) -> io::Result<Vec<u8>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kubeadm::testing::{STOCK, edited};
+    use crate::kubeadm::testing::{ORIGINAL, edited};
 
     #[test]
     fn a_manifest_is_the_same_however_an_editor_saved_it() {
-        let pod = decode(STOCK.as_bytes()).unwrap();
+        let pod = decode(ORIGINAL.as_bytes()).unwrap();
         let json = serde_json::to_string_pretty(&pod).unwrap();
         let volume = "      path: /var/lib/etcd\n      type: DirectoryOrCreate";
         let anchor = ("hostPath:\n      path: /etc", "hostPath: &host\n      path: /etc");
         let texts = [
-            format!("\u{feff}{}", STOCK.replace('\n', "\r\n")),
-            format!("\u{feff}# restored in März\n---\n{STOCK}...\n"),
-            format!("%YAML 1.1\n---\n{STOCK}---\n"),
-            format!("{STOCK}---\nkind: Other\n"),
-            STOCK.replace('\n', "  \n").trim_end().to_owned(),
+            format!("\u{feff}{}", ORIGINAL.replace('\n', "\r\n")),
+            format!("\u{feff}# restored in März\n---\n{ORIGINAL}...\n"),
+            format!("%YAML 1.1\n---\n{ORIGINAL}---\n"),
+            format!("{ORIGINAL}---\nkind: Other\n"),
+            ORIGINAL.replace('\n', "  \n").trim_end().to_owned(),
             edited(&[("    - etcd\n", "    - etcd # the program\n#    - --name=old\n\n")]),
             edited(&[("hostNetwork: true", "hostNetwork: yes")]),
             edited(&[("hostNetwork: true", "hostNetwork: false\n  hostNetwork: On")]),
@@ -79,7 +79,7 @@ mod tests {
             assert_eq!(decode(text.as_bytes()).ok().as_ref(), Some(&pod), "{text}");
         }
         for unit in [u16::to_le_bytes, u16::to_be_bytes] {
-            let bytes = Vec::from_iter(format!("\u{feff}{STOCK}").encode_utf16().flat_map(unit));
+            let bytes = Vec::from_iter(format!("\u{feff}{ORIGINAL}").encode_utf16().flat_map(unit));
             assert_eq!(decode(&bytes).unwrap(), pod);
         }
     }

@@ -183,11 +183,11 @@ fn a_keeper_that_fails_its_self_check_is_refused_and_not_tried_again() {
         },
     );
     assert_refused(&node, etcd, &old, "its self-check failed with exit code 3: no such luck");
-    // A binary that does not report that it can adopt etcd is refused too.
+    // A binary that does not report that it can inherit etcd is refused too.
     let cannot_adopt = stage_script(&node, "echo '{}'", "exit 1");
     request(&mut node, &cannot_adopt);
     node.wait_state("its refusal", |s| s.upgrade.as_ref().is_some_and(|h| h.to == cannot_adopt));
-    assert_refused(&node, etcd, &old, "does not report that it can adopt");
+    assert_refused(&node, etcd, &old, "does not report that it can inherit");
     // A different binary is tried.
     let good = stage(&node, "good");
     request(&mut node, &good);
@@ -445,7 +445,7 @@ fn an_etcd_that_dies_during_the_upgrade_is_restarted() {
         s.phase == KeeperPhase::Running && s.etcd_pid.is_some_and(|pid| pid != etcd)
     });
     assert_eq!((state.keeper_binary.as_ref(), state.etcd_starts), (Some(&new), 1));
-    assert!(node.log().contains("signal 9"), "it was adopted, and reaped");
+    assert!(node.log().contains("signal 9"), "it was inherited, and reaped");
     node.wait_ready();
     wait_step(&node, UpgradeStep::Done);
 }

@@ -68,7 +68,7 @@ fn other_ways_to_say_the_same_give_the_same_member() {
 
 #[test]
 fn the_loopback_address_has_the_family_of_the_advertised_one() {
-    let stock = [("127.0.0.1:", "[::1]:"), ("10.0.0.1", "[fd00::1]")];
+    let original = [("127.0.0.1:", "[::1]:"), ("10.0.0.1", "[fd00::1]")];
     let listeners = "https://[::1]:2379,https://[fd00::1]:2379";
     for other in [
         listeners,
@@ -76,11 +76,11 @@ fn the_loopback_address_has_the_family_of_the_advertised_one() {
         "https://127.0.0.1:2379,https://[::1]:2379,https://[fd00::1]:2379",
     ] {
         let Member { peer, client, loopback, .. } =
-            member(&[stock[0], stock[1], (listeners, other)]);
+            member(&[original[0], original[1], (listeners, other)]);
         let expected = ["[fd00::1]:2380", "[fd00::1]:2379", "[::1]:2379"];
         assert_eq!([peer, client, loopback].map(|it| it.to_string()), expected, "{other}");
     }
-    assert_eq!(member(&[stock[1]]).loopback.to_string(), "127.0.0.1:2379");
+    assert_eq!(member(&[original[1]]).loopback.to_string(), "127.0.0.1:2379");
 }
 
 #[test]

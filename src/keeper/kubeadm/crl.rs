@@ -5,25 +5,31 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{env, fs, io};
 
+use etcd_operator_node::contract::Paths;
 use etcd_operator_node::files::{remove_if_there, write_text};
 use etcd_operator_node::kubeadm::Arguments;
 use etcd_operator_node::relay::CRL_FILE;
 
-use crate::args::KeeperArgs;
+use super::Kubeadm;
 use crate::clock::sleep;
 
 const FLAG: &str = "client-crl-file";
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Keeps the copy current. While the list cannot be read, the last copy stays.
-pub async fn mirror(args: KeeperArgs) {
-    let Some(kubeadm) = &args.kubeadm else { return };
-    let flag = kubeadm.arguments.get(FLAG).map(str::to_owned);
-    let list = flag.or_else(|| env::var(Arguments::variable(FLAG)).ok());
-    let list = list.filter(|path| !path.is_empty()).map(PathBuf::from);
+impl Kubeadm {
+    /// Keeps the copy current in the background. While the list cannot be read, the last copy stays.
+    pub fn spawn_crl_mirror(&self, paths: &Paths) {
+        let flag = self.args.arguments.get(FLAG).map(str::to_owned);
+        let list = flag.or_else(|| env::var(Arguments::variable(FLAG)).ok());
+        let list = list.filter(|path| !path.is_empty()).map(PathBuf::from);
+        tokio::spawn(mirror(list, paths.pki().join(CRL_FILE)));
+    }
+}
+
+async fn mirror(list: Option<PathBuf>, to: PathBuf) {
     let mut has_failed = false;
     loop {
-        let (from, to) = (list.clone(), args.paths().pki().join(CRL_FILE));
+        let (from, to) = (list.clone(), to.clone());
         match tokio::task::spawn_blocking(move || copy(from.as_deref(), &to)).await {
             Ok(Ok(())) if list.is_none() => return,
             Ok(Err(error)) if !has_failed => {

@@ -17,20 +17,23 @@ pub struct Poller<T> {
     pending: Option<JoinHandle<T>>,
 }
 
-impl<T> Poller<T> {
+impl<T: Send + 'static> Poller<T> {
     pub fn new(interval: Duration) -> Self {
         Self { interval, due: instant() + interval.min(MAX_FIRST_DELAY), pending: None }
     }
 
     /// Returns the result of the pending request if it has finished. Otherwise starts a request if
     /// one is due. It never waits.
-    pub async fn poll(&mut self, start: impl FnOnce() -> JoinHandle<T>) -> Option<T> {
+    pub async fn poll<F>(&mut self, request: impl FnOnce() -> F) -> Option<T>
+    where
+        F: Future<Output = T> + Send + 'static,
+    {
         match self.pending.take() {
-            Some(request) if request.is_finished() => return request.await.ok(),
-            Some(request) => self.pending = Some(request),
+            Some(pending) if pending.is_finished() => return pending.await.ok(),
+            Some(pending) => self.pending = Some(pending),
             None if instant() >= self.due => {
                 self.due = instant() + self.interval;
-                self.pending = Some(start());
+                self.pending = Some(tokio::spawn(request()));
             }
             None => {}
         }

@@ -1,0 +1,195 @@
+//! Carries out the table's decision about who runs the member, and records it in the state.
+
+use std::ops::ControlFlow::{self, Break, Continue};
+use std::process::ExitCode;
+use std::sync::Arc;
+
+use etcd_operator_node::contract::KubeadmState;
+use etcd_operator_node::state_file::insert_unique;
+use etcd_operator_types::{KeeperPhase, KeeperReason};
+
+use super::Kubeadm;
+use super::facts::request;
+use super::table::{self, Custody, Data, Facts, Holding, ManifestFact, Request};
+use crate::clock::{instant, now};
+use crate::keeper::{Keeper, Next, StopCause};
+use crate::probes::Readiness;
+use crate::process::readiness::{ReadinessWatch, Target};
+use crate::process::running::Running;
+
+impl Kubeadm {
+    /// Returns `None` if the keeper should run the member. Otherwise it rehearses a takeover.
+    pub async fn claim_member(&mut self, keeper: &mut Keeper) -> Option<Next> {
+        let next = self.decide(keeper)?;
+        self.rehearse(keeper).await;
+        Some(next)
+    }
+
+    fn decide(&mut self, keeper: &mut Keeper) -> Option<Next> {
+        self.note_interrupted_trial(&keeper.file.state);
+        let facts = self.facts(&keeper.paths, &keeper.file.state, keeper.order.as_ref());
+        let custody = table::decide(&facts);
+        self.was_stopped |= facts.manifest == ManifestFact::Absent;
+        if (self.was_stopped || self.data_dir.is_moved()) && custody != Custody::Stop {
+            tracing::info!("exiting, so that the data directory is mounted again");
+            return Some(Next::Exit(ExitCode::SUCCESS));
+        }
+        match custody {
+            Custody::Stop => {
+                let detail = self.error.as_deref().unwrap_or_default();
+                Some(keeper.wait(KeeperPhase::Waiting, KeeperReason::ManifestMissing, detail))
+            }
+            Custody::Hold => {
+                if facts.request == Request::Adopt {
+                    consume_request(keeper);
+                }
+                self.run_member(keeper)
+            }
+            Custody::Adopt => {
+                // The request is recorded first, so that a reboot does not repeat it.
+                consume_request(keeper);
+                // Without the relay on its port, the API server would have no etcd.
+                if let Err(error) = self.mark_held(true) {
+                    fail_request(keeper, format!("the keeper cannot signal the relay: {error}"));
+                    return Some(Next::Decide);
+                }
+                kubeadm_state(keeper).is_on_trial = true;
+                self.run_member(keeper)
+            }
+            Custody::StandAside | Custody::Release => Some(self.leave_to_kubeadm(keeper, &facts)),
+        }
+    }
+
+    fn run_member(&mut self, keeper: &mut Keeper) -> Option<Next> {
+        self.set_held(keeper, true);
+        self.begin_trial(keeper);
+        // A status that was requested while an earlier etcd ran says nothing about the next one.
+        self.relay.restart();
+        self.failing_since.get_or_insert_with(instant);
+        self.names_other_data(&keeper.paths)
+            .then(|| keeper.wait(KeeperPhase::Waiting, KeeperReason::ManifestMismatch, ""))
+    }
+
+    fn leave_to_kubeadm(&mut self, keeper: &mut Keeper, facts: &Facts) -> Next {
+        consume_request(keeper);
+        if facts.holding == Holding::Failed {
+            let stalled = format!("the keeper could not run etcd: {}", keeper.file.state.message);
+            fail_request(keeper, self.trial_failure().unwrap_or(stalled));
+        }
+        self.set_held(keeper, false);
+        // The node's quorum guard asks the keeper whether the member is ready, also while kubeadm's
+        // pod runs it.
+        if let (None, Some(order)) = (&self.readiness, &keeper.order) {
+            let target = Target::with_fallback(order, &keeper.paths);
+            let (interval, health) = (keeper.args.timing.ready_poll, Arc::clone(&keeper.health));
+            self.readiness = Some(ReadinessWatch::start(target, interval, health));
+        }
+        let reason = if facts.data == Data::Own {
+            KeeperReason::StoodAside
+        } else {
+            KeeperReason::ForeignData
+        };
+        keeper.wait(KeeperPhase::Waiting, reason, "")
+    }
+
+    /// Stops etcd if the manifest is gone or the data was replaced. Releases the member if that is
+    /// requested, or if its takeover has failed.
+    pub async fn check(
+        &mut self,
+        keeper: &mut Keeper,
+        running: &Running,
+    ) -> ControlFlow<StopCause> {
+        self.advance_trial(keeper, running).await;
+        let (order, state) = (keeper.order.as_ref(), &keeper.file.state);
+        let facts = match request(order, state) {
+            // Only a release depends on the data, which is costly to read.
+            Request::Release => self.facts(&keeper.paths, state, order),
+            request => Facts {
+                manifest: self.manifest(),
+                holding: self.trial_failure().map_or(Holding::Yes, |_| Holding::Failed),
+                request,
+                data: Data::Own,
+            },
+        };
+        // The next cold start would use other data, and lose the writes that etcd accepts now.
+        if self.names_other_data(&keeper.paths) {
+            return Break(StopCause::Stop(KeeperReason::ManifestMismatch));
+        }
+        if self.data_dir.is_moved()
+            || running.was_ready && self.data_dir.is_member_replaced(running.etcd.pid())
+        {
+            tracing::warn!("etcd's data was moved away while it ran");
+            return Break(StopCause::Stop(KeeperReason::ForeignData));
+        }
+        // After an in-place upgrade the keeper may never have read the file. If it is unreadable it
+        // then counts as missing, which must not stop etcd.
+        let is_unreadable = self.error.is_some();
+        self.was_stopped |= facts.manifest == ManifestFact::Absent && !is_unreadable;
+        if running.was_ready {
+            self.reset_stall_timer();
+        }
+        record_readiness(keeper);
+        match (table::decide(&facts), facts.holding) {
+            (Custody::Stop, _) if is_unreadable => Continue(()),
+            (Custody::Stop, _) => Break(StopCause::Stop(KeeperReason::ManifestMissing)),
+            (Custody::Release, _) | (Custody::StandAside, Holding::Failed) => {
+                Break(StopCause::Stopped(self.release(keeper, running).await))
+            }
+            (Custody::Hold | Custody::Adopt | Custody::StandAside, _) => Continue(()),
+        }
+    }
+
+    /// Records whether the keeper runs the member: first in the state, then for the relay.
+    pub(super) fn set_held(&mut self, keeper: &mut Keeper, is_held: bool) {
+        let state = kubeadm_state(keeper);
+        state.is_serving = false;
+        state.is_on_trial &= is_held;
+        if is_held {
+            state.findings.clear();
+        }
+        if state.holds != is_held {
+            (state.holds, state.since_ms) = (is_held, now().as_millis());
+            keeper.save("who runs the member");
+        }
+        // A failure is logged, and the next decision tries again.
+        let _ = self.mark_held(is_held);
+        if is_held {
+            self.readiness = None;
+        } else {
+            (self.trial, self.failing_since) = (None, None);
+        }
+    }
+}
+
+pub(super) fn kubeadm_state(keeper: &mut Keeper) -> &mut KubeadmState {
+    keeper.file.state.kubeadm.get_or_insert_default()
+}
+
+fn record_readiness(keeper: &mut Keeper) {
+    let is_serving = keeper.health.readiness() == Readiness::Ready;
+    let state = kubeadm_state(keeper);
+    if state.is_serving != is_serving {
+        (state.is_serving, state.since_ms) = (is_serving, now().as_millis());
+        keeper.save("etcd's readiness");
+    }
+}
+
+/// Records the order's request to adopt or to release the member as done.
+pub(super) fn consume_request(keeper: &mut Keeper) {
+    let Some(order) = &keeper.order else { return };
+    let state = &mut keeper.file.state;
+    let mut requests = order.adopt.iter().chain(&order.release);
+    if let Some(request) = requests.find(|request| !state.has_consumed(&request.id)) {
+        // Sequences only increase, so an earlier request never returns.
+        state.consumed.retain(|id| !id.starts_with("adopt-") && !id.starts_with("release-"));
+        insert_unique(&mut state.consumed, &request.id);
+        kubeadm_state(keeper).failure = None;
+        keeper.save("request carried out");
+    }
+}
+
+pub(super) fn fail_request(keeper: &mut Keeper, why: String) {
+    tracing::error!("{why}");
+    kubeadm_state(keeper).failure = Some(why);
+    keeper.save("request failed");
+}

@@ -1,0 +1,81 @@
+//! Waits for kubeadm's etcd to stop during a takeover, and verifies the takeover's result.
+
+use std::time::Duration;
+
+use etcd_operator_node::contract::{Order, Takeover};
+use etcd_operator_node::{disk, files, relay};
+use etcd_operator_types::url::strict_address;
+use etcd_operator_types::{KeeperPhase, KeeperReason};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use super::Kubeadm;
+use super::runner::kubeadm_state;
+use super::trial::Trial;
+use crate::clock::instant;
+use crate::keeper::{Keeper, Next};
+use crate::process::events::Event;
+use crate::process::running::Running;
+
+/// How often the keeper looks for kubeadm's etcd, while the member is down.
+pub(super) const POLL: Duration = Duration::from_millis(20);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(400);
+
+impl Kubeadm {
+    /// Waits until the agent has stopped kubeadm's etcd, which frees its locks a moment before its
+    /// ports.
+    pub async fn wait_for_data(keeper: &mut Keeper, order: &Order) -> Next {
+        keeper.publish(KeeperPhase::Waiting, KeeperReason::Adopting, "");
+        let deadline = instant() + keeper.args.timing.retry;
+        while instant() < deadline {
+            if disk::lock(&keeper.paths.data).is_ok() && !is_peer_port_open(order).await {
+                break;
+            }
+            if keeper.events.next_idle(instant() + POLL).await == Event::Terminate {
+                return Next::Terminate;
+            }
+        }
+        Next::Decide
+    }
+
+    /// Starts the trial's timers if the state says that a takeover is on trial.
+    pub(super) fn begin_trial(&mut self, keeper: &Keeper) {
+        if keeper.file.state.kubeadm.as_ref().is_some_and(|state| state.is_on_trial) {
+            self.trial.get_or_insert_with(|| Trial::new(instant(), &keeper.args.timing));
+        }
+    }
+
+    /// Updates the trial with etcd's readiness and the relay's status, and ends it if it has passed.
+    pub(super) async fn advance_trial(&mut self, keeper: &mut Keeper, running: &Running) {
+        // After an in-place upgrade, etcd runs although this process has not begun the trial.
+        self.begin_trial(keeper);
+        let Some(trial) = &mut self.trial else { return };
+        if trial.awaits_etcd() && running.was_ready {
+            let takeover = files::read::<Takeover>(&keeper.paths.takeover()).ok().flatten();
+            let current = takeover.filter(|takeover| keeper.file.state.has_consumed(&takeover.id));
+            let expected = current.map(|takeover| takeover.connections);
+            trial.note_ready(
+                instant(),
+                running.etcd.started.elapsed(),
+                expected,
+                &keeper.args.timing,
+            );
+        }
+        if let Some(status) = self.relay.poll(|| relay::fetch_in(keeper.paths.dir.clone())).await {
+            trial.note_relay(instant(), status);
+        }
+        // An agent of an earlier release installs the stand-in without waiting for the trial.
+        if trial.has_passed() || self.has_stand_in() {
+            tracing::info!("the takeover is complete");
+            self.trial = None;
+            kubeadm_state(keeper).is_on_trial = false;
+            keeper.save("takeover verified");
+        }
+    }
+}
+
+/// Whether an etcd listens on the member's peer port.
+pub(super) async fn is_peer_port_open(order: &Order) -> bool {
+    let Some(address) = strict_address(&order.etcd.peer_url) else { return false };
+    matches!(timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await, Ok(Ok(_)))
+}
