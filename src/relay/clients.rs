@@ -17,7 +17,7 @@ use crate::status::Status;
 /// File descriptors that no client gets. The worker needs three for each endpoint, and a few for
 /// its files and its status.
 const RESERVED_FILES: u64 = 128;
-/// This bounds the status.
+/// How many fingerprints are kept, which limits the size of the status.
 const MAX_CERTIFICATES: usize = 256;
 
 #[derive(Debug, Default)]
@@ -45,7 +45,7 @@ struct Certificates {
 #[derive(Debug, Default)]
 pub(crate) struct Count(AtomicU64);
 
-/// Is counted until it is dropped.
+/// A guard that is counted until it is dropped.
 pub(crate) struct Counted<'a>(&'a Count);
 
 impl Count {
@@ -66,8 +66,9 @@ impl Drop for Counted<'_> {
 }
 
 impl Clients {
-    /// The worker has begun to listen on the API server's port.
-    pub(crate) fn start_over(&self) {
+    /// Forgets earlier writes and refusals, when the worker begins to listen on the API server's
+    /// port.
+    pub(crate) fn reset(&self) {
         self.has_written.store(false, Relaxed);
         lock(&self.refused).clear();
     }
@@ -81,7 +82,7 @@ impl Clients {
     }
 
     /// Records that a certificate was accepted, or refused with this error.
-    pub(crate) fn judged(&self, certificate: &[u8], error: Option<&Error>) {
+    pub(crate) fn record_verification(&self, certificate: &[u8], error: Option<&Error>) {
         let hash = Sha256::digest(certificate);
         let fingerprint = u64::from_be_bytes(hash.first_chunk().copied().unwrap_or_default());
         let mut known = lock(&self.certificates);
@@ -92,7 +93,7 @@ impl Clients {
             None => {}
             Some(error) => {
                 known.accepted.remove(&fingerprint);
-                if known.expected.contains(&fingerprint) && !has_lapsed(error) {
+                if known.expected.contains(&fingerprint) && !is_expired_or_revoked(error) {
                     let subject = etcd_operator_tls::subject(certificate);
                     known.regression = Some(format!("{subject}: {error}"));
                 }
@@ -101,7 +102,7 @@ impl Clients {
     }
 
     /// Sets the certificates that the previous worker has accepted.
-    pub(crate) fn expect(&self, fingerprints: BTreeSet<u64>) {
+    pub(crate) fn set_expected(&self, fingerprints: BTreeSet<u64>) {
         lock(&self.certificates).expected = fingerprints;
     }
 
@@ -143,9 +144,9 @@ impl Clients {
     }
 }
 
-/// Whether the previous worker would now refuse the certificate too. It has not noticed if the
-/// client has kept its connection.
-fn has_lapsed(error: &Error) -> bool {
+/// The previous worker would refuse such a certificate too. It only lists it as accepted because
+/// the client has not reconnected since.
+fn is_expired_or_revoked(error: &Error) -> bool {
     matches!(
         error,
         Error::InvalidCertificate(
@@ -161,12 +162,12 @@ mod tests {
     #[test]
     fn a_revoked_certificate_is_no_fault_of_the_new_worker() {
         let (old, new) = (Clients::default(), Clients::default());
-        old.judged(b"known", None);
-        new.expect(old.report(Status::default()).accepted);
-        new.judged(b"known", Some(&Error::from(CertificateError::Revoked)));
-        new.judged(b"stranger", Some(&Error::from(CertificateError::UnknownIssuer)));
+        old.record_verification(b"known", None);
+        new.set_expected(old.report(Status::default()).accepted);
+        new.record_verification(b"known", Some(&Error::from(CertificateError::Revoked)));
+        new.record_verification(b"stranger", Some(&Error::from(CertificateError::UnknownIssuer)));
         assert_eq!(new.regression(), None);
-        new.judged(b"known", Some(&Error::from(CertificateError::UnknownIssuer)));
+        new.record_verification(b"known", Some(&Error::from(CertificateError::UnknownIssuer)));
         assert!(new.regression().is_some());
     }
 }

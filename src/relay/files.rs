@@ -45,7 +45,8 @@ impl Paths {
         self.dir.join("bin")
     }
 
-    /// The binary that the pod starts. Only the first one is the agent's to write.
+    /// The binary that the pod starts. The agent writes the first one, and the relay all later
+    /// ones.
     #[must_use]
     pub fn binary(&self) -> PathBuf {
         self.bin().join("relay")
@@ -88,8 +89,8 @@ pub fn verdict_of(staged: &Path) -> PathBuf {
 /// # Errors
 /// If the files cannot be changed.
 pub fn refuse(staged: &Path, why: &str) -> io::Result<()> {
-    // The note comes first, or the agent would stage the binary again. On a full disk only the
-    // removal works.
+    // The reason is written first, or the agent would stage the binary again. The binary is removed
+    // even if that write fails on a full disk.
     write_text(&failure_of(staged), why.as_bytes()).and(remove_if_there(staged).map(drop))
 }
 

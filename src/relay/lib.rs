@@ -7,11 +7,13 @@
 //! - `upstream`: the connections to the members, and which of them gets the requests.
 //! - `serve`: the API server's connections, and its reads, writes and watches.
 //! - [`process`]: the supervisor that owns the port, and the worker that it starts and upgrades.
+//! - `mode`: what differs on a kubeadm node.
 //! - [`files`] and [`status`]: the contract with the agent.
 
 mod clients;
 pub mod files;
 mod metrics;
+mod mode;
 pub mod process;
 pub mod protocol;
 mod serve;

@@ -154,7 +154,8 @@ impl ClientCertVerifier for Verifier {
         others: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.verify(leaf, others, now).inspect_err(|error| self.clients.judged(leaf, Some(error)))
+        self.verify(leaf, others, now)
+            .inspect_err(|error| self.clients.record_verification(leaf, Some(error)))
     }
 
     fn verify_tls12_signature(
@@ -164,7 +165,7 @@ impl ClientCertVerifier for Verifier {
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
         let result = tls::verify_tls12(message, leaf, signature);
-        self.clients.judged(leaf, result.as_ref().err());
+        self.clients.record_verification(leaf, result.as_ref().err());
         result
     }
 
@@ -175,7 +176,7 @@ impl ClientCertVerifier for Verifier {
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
         let result = tls::verify_tls13(message, leaf, signature);
-        self.clients.judged(leaf, result.as_ref().err());
+        self.clients.record_verification(leaf, result.as_ref().err());
         result
     }
 

@@ -1,14 +1,17 @@
 //! On a kubeadm node, the relay also listens where the API server expects etcd, for as long as the
 //! keeper runs the member. Connections that were accepted there outlive the listener, unless the
-//! takeover has failed and the API server is to turn to kubeadm's etcd.
+//! takeover has failed and the API server must reconnect to kubeadm's etcd.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tokio::net::{TcpListener, TcpStream};
-use tokio::time::sleep;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
+use crate::mode::EtcdPort;
+use crate::serve::Server;
 use crate::status::failed_takeover;
 use crate::upstream::Upstream;
 
@@ -17,46 +20,46 @@ const POLL: Duration = Duration::from_millis(50);
 /// How often the port is tried while kubeadm's etcd has it. An API server whose connection is
 /// refused waits a second before it tries again.
 const BIND_RETRY: Duration = Duration::from_millis(2);
-/// After so many tries, kubeadm's etcd has kept the port for longer than it takes to stop.
+/// How many tries use that short interval. They last longer than kubeadm's etcd takes to stop.
 const FAST_TRIES: u32 = 15_000;
 
-#[derive(Default)]
-pub(super) struct Takeover {
-    listener: Option<TcpListener>,
-    tries: u32,
-    /// Closes the connections that were accepted.
-    pub(super) cut: CancellationToken,
-}
-
-impl Takeover {
-    /// Waits for a connection. Cancel safe.
-    pub(super) async fn accept(&mut self, upstream: &Upstream) -> TcpStream {
-        loop {
-            let Some(kubeadm) = upstream.kubeadm() else { return std::future::pending().await };
-            if !kubeadm.held.exists() {
-                if failed_takeover(&kubeadm.held).exists() {
-                    std::mem::take(&mut self.cut).cancel();
+/// Serves etcd's loopback port whenever the relay should have it. It never returns.
+pub(super) async fn accept(
+    upstream: &Upstream,
+    server: &Arc<Server>,
+    connections: &mut JoinSet<()>,
+) {
+    let Some(EtcdPort { address, held }) = &upstream.mode.etcd_port else {
+        return std::future::pending().await;
+    };
+    let (mut listener, mut tries, mut close) = (None, 0_u32, CancellationToken::new());
+    loop {
+        if !held.exists() {
+            if failed_takeover(held).exists() {
+                std::mem::take(&mut close).cancel();
+            }
+            (listener, tries) = (None, 0);
+        } else if listener.is_none() {
+            // With SO_REUSEPORT, the old and the new worker of an upgrade both listen.
+            listener = super::listen_at(*address, true).ok();
+            tries = tries.saturating_add(1);
+            upstream.clients.reset();
+        }
+        let is_listening = listener.is_some();
+        if upstream.has_taken_over.swap(is_listening, Ordering::Relaxed) != is_listening {
+            tracing::info!(%address, is_listening, "etcd's loopback port");
+        }
+        match &listener {
+            Some(listener) => match timeout(POLL, listener.accept()).await {
+                Ok(Ok((tcp, _))) => {
+                    connections.spawn(Arc::clone(server).connection(tcp, close.clone()));
+                    while connections.try_join_next().is_some() {}
                 }
-                (self.listener, self.tries) = (None, 0);
-            } else if self.listener.is_none() {
-                // With SO_REUSEPORT, the old and the new worker of an upgrade both listen.
-                self.listener = super::listen_at(kubeadm.address, true).ok();
-                self.tries = self.tries.saturating_add(1);
-                upstream.clients.start_over();
-            }
-            let is_listening = self.listener.is_some();
-            if upstream.has_taken_over.swap(is_listening, Ordering::Relaxed) != is_listening {
-                tracing::info!(address = %kubeadm.address, is_listening, "etcd's loopback port");
-            }
-            match &self.listener {
-                Some(listener) => match tokio::time::timeout(POLL, listener.accept()).await {
-                    Ok(Ok((tcp, _))) => return tcp,
-                    Ok(Err(_)) => sleep(POLL).await,
-                    Err(_) => {}
-                },
-                None if (1..FAST_TRIES).contains(&self.tries) => sleep(BIND_RETRY).await,
-                None => sleep(POLL).await,
-            }
+                Ok(Err(_)) => sleep(POLL).await,
+                Err(_) => {}
+            },
+            None if (1..FAST_TRIES).contains(&tries) => sleep(BIND_RETRY).await,
+            None => sleep(POLL).await,
         }
     }
 }

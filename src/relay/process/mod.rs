@@ -8,8 +8,8 @@
 //! accepts connections, and SIGTERM to make it finish its calls and exit.
 
 mod http;
+mod kubeadm;
 mod supervisor;
-mod takeover;
 mod trial;
 mod worker;
 

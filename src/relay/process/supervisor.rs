@@ -1,9 +1,8 @@
 //! PID 1 of the relay's pod: keeps a worker running, and upgrades it to a staged binary without
 //! closing the port.
 //!
-//! A staged binary replaces the one that the pod starts only after it has served for a while, so a
-//! cold start never meets a binary that has not run on this node. The new worker judges the result
-//! itself, and exits if that is bad (`trial`).
+//! A staged binary is promoted once its worker has served for a while ([`binary`]). That worker
+//! checks itself that it serves the API server, and exits if it does not (`trial`).
 
 use std::io;
 use std::net::TcpListener;
@@ -12,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
-use etcd_operator_node::files;
+use etcd_operator_node::binary;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::AsyncReadExt as _;
 use tokio::process::{Child, ChildStdout, Command};
@@ -108,15 +107,15 @@ struct Worker {
 
 impl Worker {
     /// Waits for a heartbeat. `false` if the worker has exited instead.
-    async fn beats(&mut self) -> bool {
+    async fn heartbeat(&mut self) -> bool {
         self.heartbeats.read(&mut [0; 64]).await.is_ok_and(|count| count > 0)
     }
 
     /// Waits until the worker has exited or hangs, and says how it ended. Cancel safe.
-    async fn ends(&mut self) -> String {
+    async fn failure(&mut self) -> String {
         let mut silent = 0;
         while silent < SILENT_TICKS {
-            match timeout(TICK, self.beats()).await {
+            match timeout(TICK, self.heartbeat()).await {
                 Ok(true) => silent = 0,
                 Ok(false) => return self.exit().await,
                 Err(_) => silent += 1,
@@ -172,7 +171,7 @@ impl Supervisor {
         while let Some(worker) = &mut self.worker {
             let slots = if worker.slots == SlotSet::A { SlotSet::B } else { SlotSet::A };
             let (staged, successor) = tokio::select! {
-                why = worker.ends() => return why,
+                why = worker.failure() => return why,
                 found = successor(&self.launcher, slots) => found,
             };
             tracing::info!(binary = %staged.display(), "upgrading");
@@ -181,7 +180,7 @@ impl Supervisor {
             // The old worker's slots are needed for the next upgrade.
             let trial = async { tokio::join!(sleep(self.trial), old) };
             tokio::select! {
-                why = new.ends() => {
+                why = new.failure() => {
                     refuse(staged, &why).await;
                     return why;
                 }
@@ -206,7 +205,7 @@ async fn successor(launcher: &Launcher, slots: SlotSet) -> (PathBuf, Worker) {
         // etcd may be down, so there is no time limit. The agent removes a binary that is no longer
         // wanted.
         while staged.exists() {
-            match timeout(TICK, worker.beats()).await {
+            match timeout(TICK, worker.heartbeat()).await {
                 Ok(true) => return (staged, worker),
                 Ok(false) => {
                     refuse(staged, &worker.exit().await).await;
@@ -227,10 +226,7 @@ async fn refuse(staged: PathBuf, why: &str) {
 
 async fn promote(staged: PathBuf, paths: Paths) {
     tracing::info!(binary = %staged.display(), "the upgrade is complete");
-    on_disk(move || {
-        std::fs::rename(&staged, paths.binary()).and_then(|()| files::sync_dir(&paths.bin()))
-    })
-    .await;
+    on_disk(move || binary::promote(&staged, &paths.binary())).await;
 }
 
 async fn on_disk(change: impl FnOnce() -> io::Result<()> + Send + 'static) {

@@ -1,5 +1,5 @@
-//! A new worker's proof that it serves what the old one did. If it fails, the worker exits, which
-//! makes a supervisor of any release go back to the previous binary for good.
+//! Checks that a new worker serves the clients that the old one served. If not, the worker exits,
+//! which makes a supervisor of any release roll back to the previous binary.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -18,8 +18,8 @@ const TICK: Duration = Duration::from_millis(250);
 const SERVED_WITHIN: Duration = Duration::from_secs(30);
 /// If clients are refused and none has a watch by then, the API is down.
 const REFUSED_FOR: Duration = Duration::from_secs(5);
-/// How rustls describes a client without a certificate, and one without TLS. No API server is that.
-const STRAY: [&str; 2] = ["peer sent no certificates", "received corrupt message"];
+/// rustls's errors for a client without a certificate, and for one without TLS.
+const NOT_AN_API_SERVER: [&str; 2] = ["peer sent no certificates", "received corrupt message"];
 
 pub(super) struct Trial {
     staged: PathBuf,
@@ -40,12 +40,12 @@ impl Trial {
         } else {
             status::page(port, "/metrics").await.is_some_and(|text| shows_api_server(&text))
         };
-        upstream.clients.expect(before.accepted);
+        upstream.clients.set_expected(before.accepted);
         Self { staged, had_api_server, had_refusals: !before.refused.is_empty() }
     }
 
     /// Resolves only if the trial fails, and says why.
-    pub(super) async fn fails(self, upstream: &Upstream) -> String {
+    pub(super) async fn wait_for_failure(self, upstream: &Upstream) -> String {
         // Ticks are counted, so that a paused machine does not count.
         let (mut waited, mut was_served) = (Duration::ZERO, false);
         let why = loop {
@@ -72,15 +72,15 @@ impl Trial {
         if let Some(client) = upstream.clients.regression() {
             return Some(format!("it refused a client that the previous binary served: {client}"));
         }
-        // While kubeadm's etcd has the port, the API server goes there.
-        if was_served || upstream.kubeadm().is_some_and(|kubeadm| !kubeadm.held.exists()) {
+        if was_served || upstream.mode.is_bypassed() {
             return None;
         }
-        // After a reboot, the API server may have started later than the previous worker's report.
+        // Refusals count even if the previous worker served no API server, because after a reboot
+        // the API server may have started since.
         let refused = upstream.status().refused;
-        let is_stray = STRAY.iter().any(|text| refused.contains(text));
+        let is_other_client = NOT_AN_API_SERVER.iter().any(|text| refused.contains(text));
         let is_locked_out = !refused.is_empty()
-            && !is_stray
+            && !is_other_client
             && !self.had_refusals
             && upstream.clients.watches.get() == 0;
         if is_locked_out && waited >= REFUSED_FOR {
@@ -98,7 +98,7 @@ impl Trial {
     }
 }
 
-/// For a worker of a release whose status does not tell.
+/// Whether a worker serves an API server, for earlier releases that lack this in their status.
 fn shows_api_server(metrics: &str) -> bool {
     let is_positive = |series: &str| {
         let name = format!("etcd_operator_relay_{series} ");

@@ -12,9 +12,8 @@ use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::takeover::Takeover;
 use super::trial::Trial;
-use super::{RelayError, http, read_config};
+use super::{RelayError, http, kubeadm, read_config};
 use crate::files::{Paths, State};
 use crate::serve::Server;
 use crate::tls::Pem;
@@ -68,14 +67,14 @@ pub async fn work(args: WorkerArgs) -> Result<(), RelayError> {
             self_check(&server, &upstream).await?;
             trial = Some(Trial::begin(&upstream, port).await);
         }
-        let fails = async { Some(trial?.fails(&upstream).await) };
+        let failure = async { Some(trial?.wait_for_failure(&upstream).await) };
         let (mut connections, mut taken_over) = (JoinSet::new(), JoinSet::new());
         let serving = async {
             tracing::info!(port, slots = args.slots, "accepting connections");
             let status = http::serve(Arc::clone(&upstream), port.saturating_add(1));
             tokio::select! {
                 () = accept(&listener, &server, &mut connections) => {}
-                () = take_over(&upstream, &server, &mut taken_over) => {}
+                () = kubeadm::accept(&upstream, &server, &mut taken_over) => {}
                 () = status => {}
                 () = heartbeat() => {}
             }
@@ -84,7 +83,7 @@ pub async fn work(args: WorkerArgs) -> Result<(), RelayError> {
             () = serving => (Ok(()), DRAIN_TIMEOUT),
             () = follow_files(&args.paths, &upstream, pem) => (Ok(()), DRAIN_TIMEOUT),
             _ = terminate.recv() => (Ok(()), DRAIN_TIMEOUT),
-            Some(why) = fails => (Err(RelayError::Trial(why)), FAILED_DRAIN_TIMEOUT),
+            Some(why) = failure => (Err(RelayError::Trial(why)), FAILED_DRAIN_TIMEOUT),
         };
         tracing::info!("finishing the calls in flight");
         server.draining.cancel();
@@ -120,7 +119,8 @@ async fn self_check(server: &Arc<Server>, upstream: &Upstream) -> Result<(), Rel
         result = check => result,
         () = accept(&listener, server, &mut connections) => Ok(()),
     };
-    // They end by themselves, and are then no longer counted.
+    // Aborting these connections would leave them counted in the metrics.
+    // They close by themselves.
     connections.detach_all();
     result
 }
@@ -141,15 +141,6 @@ async fn accept(listener: &TcpListener, server: &Arc<Server>, connections: &mut 
     }
 }
 
-async fn take_over(upstream: &Upstream, server: &Arc<Server>, connections: &mut JoinSet<()>) {
-    let mut takeover = Takeover::default();
-    loop {
-        let tcp = takeover.accept(upstream).await;
-        connections.spawn(Arc::clone(server).connection(tcp, takeover.cut.clone()));
-        while connections.try_join_next().is_some() {}
-    }
-}
-
 /// Returns when the supervisor is gone.
 async fn heartbeat() {
     while io::stdout().write_all(b"\n").is_ok() {
@@ -157,7 +148,7 @@ async fn heartbeat() {
     }
 }
 
-/// Takes up a new configuration and renewed certificates, and saves the state. A disk that stalls
+/// Applies a new configuration and renewed certificates, and saves the state. A disk that stalls
 /// or fails stops no request.
 async fn follow_files(paths: &Paths, upstream: &Arc<Upstream>, mut pem: Pem) {
     let mut logged = None;

@@ -3,6 +3,7 @@
 
 use std::future::poll_fn;
 use std::io;
+use std::net::SocketAddr;
 
 use bytes::Bytes;
 use h2::server::SendResponse;
@@ -16,18 +17,19 @@ use tokio_rustls::client::TlsStream;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
 
-use crate::files::Kubeadm;
 use crate::upstream::Upstream;
 use crate::upstream::link::{Failure, Head, Link};
 use crate::wire::messages::Range;
 use crate::wire::{frame, method};
 
 /// Passes on a connection that does not speak HTTP/2.
-pub(super) async fn splice(upstream: &Upstream, mut client: impl AsyncRead + AsyncWrite + Unpin) {
+pub(super) async fn splice(
+    upstream: &Upstream,
+    addresses: &[SocketAddr],
+    mut client: impl AsyncRead + AsyncWrite + Unpin,
+) {
     let connector = upstream.tls.borrow().plain_connector.clone();
-    if let Some(kubeadm) = upstream.kubeadm()
-        && let Ok(mut member) = connect(upstream, kubeadm, &connector).await
-    {
+    if let Ok(mut member) = connect(upstream, addresses, &connector).await {
         let _ = tokio::io::copy_bidirectional(&mut client, &mut member).await;
     }
 }
@@ -35,12 +37,12 @@ pub(super) async fn splice(upstream: &Upstream, mut client: impl AsyncRead + Asy
 /// Passes on one HTTP/2 stream, and its response.
 pub(super) async fn pass(
     upstream: &Upstream,
-    kubeadm: &Kubeadm,
+    addresses: &[SocketAddr],
     request: Request<RecvStream>,
     mut respond: SendResponse<Bytes>,
 ) {
     let connector = upstream.tls.borrow().connector.clone();
-    let Ok(tls) = connect(upstream, kubeadm, &connector).await else {
+    let Ok(tls) = connect(upstream, addresses, &connector).await else {
         // gRPC reports this as Unavailable.
         return respond.send_reset(Reason::REFUSED_STREAM);
     };
@@ -59,12 +61,12 @@ pub(super) fn is_health_check(head: &Head, request: &Bytes) -> bool {
 /// Makes one call to the node's own member.
 pub(super) async fn call(
     upstream: &Upstream,
-    kubeadm: &Kubeadm,
+    addresses: &[SocketAddr],
     head: &Head,
     request: Bytes,
 ) -> Result<Bytes, Status> {
     let connector = upstream.tls.borrow().connector.clone();
-    for address in &kubeadm.member {
+    for address in addresses {
         if let Ok(link) = Link::dial(&format!("https://{address}"), &connector).await {
             match link.call(head, request).await {
                 Ok(response) => return Ok(response),
@@ -76,13 +78,13 @@ pub(super) async fn call(
     Err(Status::unavailable("relay: this node's member does not respond"))
 }
 
-/// The keeper's etcd has a loopback port. kubeadm's has none while the relay has its own.
+/// Tries the addresses in turn, because only the keeper's etcd has a loopback port for the relay.
 async fn connect(
     upstream: &Upstream,
-    kubeadm: &Kubeadm,
+    addresses: &[SocketAddr],
     tls: &TlsConnector,
 ) -> io::Result<TlsStream<TcpStream>> {
-    let tcp = TcpStream::connect(kubeadm.member.as_slice()).await?;
+    let tcp = TcpStream::connect(addresses).await?;
     if !upstream.clients.has_room_for(&tcp) {
         return Err(io::ErrorKind::QuotaExceeded.into());
     }

@@ -9,6 +9,7 @@ mod watch;
 mod write;
 
 use std::hash::{BuildHasher as _, RandomState};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,7 +25,6 @@ use tonic::Status;
 use self::pool::Pool;
 use self::stream::{Origin, REQUEST_BUDGET, Request, Requests, Responder, Retry};
 use self::wait::wait;
-use crate::files::Kubeadm;
 use crate::tls::HTTP2;
 use crate::upstream::Upstream;
 use crate::upstream::link::{CONNECTION_WINDOW, Head, Lane};
@@ -96,15 +96,13 @@ impl Server {
         }
     }
 
-    /// Serves one connection until the client closes it, or `cut` is cancelled.
-    pub(crate) async fn connection(self: Arc<Self>, tcp: TcpStream, cut: CancellationToken) {
+    /// Serves one connection until the client closes it, or `close` is cancelled.
+    pub(crate) async fn connection(self: Arc<Self>, tcp: TcpStream, close: CancellationToken) {
         if !self.upstream.clients.has_room_for(&tcp) {
             return;
         }
         let _ = tcp.set_nodelay(true);
-        let is_api_servers_port = self.upstream.kubeadm().is_none_or(|kubeadm| {
-            tcp.local_addr().is_ok_and(|local| local.port() == kubeadm.address.port())
-        });
+        let is_api_servers_port = self.upstream.mode.is_api_servers_port(tcp.local_addr().ok());
         let acceptor = self.upstream.tls.borrow().acceptor.clone();
         let tls = match timeout(HANDSHAKE_TIMEOUT, acceptor.accept(tcp)).await {
             Ok(Ok(tls)) => tls,
@@ -113,8 +111,10 @@ impl Server {
             }
             Ok(Err(_)) | Err(_) => return,
         };
-        if self.upstream.kubeadm().is_some() && tls.get_ref().1.alpn_protocol() != Some(HTTP2) {
-            return local::splice(&self.upstream, tls).await;
+        if let Some(member) = self.upstream.mode.local_member()
+            && tls.get_ref().1.alpn_protocol() != Some(HTTP2)
+        {
+            return local::splice(&self.upstream, member, tls).await;
         }
         // The client is authenticated, so h2's limits against floods would only close the
         // connections of a busy API server.
@@ -138,7 +138,7 @@ impl Server {
                     let Some(Ok((request, respond))) = accepted else { break };
                     tokio::spawn(Arc::clone(&self).call(request, respond, origin.clone()));
                 }
-                () = cut.cancelled() => break,
+                () = close.cancelled() => break,
                 () = &mut turn, if !closing.is_cancelled() => {
                     connection.graceful_shutdown();
                     closing.cancel();
@@ -149,10 +149,10 @@ impl Server {
     }
 
     /// The node's own member, if this call is for it alone.
-    fn local_member(&self, path: &str) -> Option<&Kubeadm> {
-        self.upstream.kubeadm().filter(|kubeadm| match path {
+    fn local_member(&self, path: &str) -> Option<&[SocketAddr]> {
+        self.upstream.mode.local_member().filter(|member| match path {
             // Cluster API expects the local member's status. An API server is content with any.
-            method::STATUS => self.upstream.is_fit_at(&kubeadm.member),
+            method::STATUS => self.upstream.is_fit_at(member),
             method::WATCH | "/etcdserverpb.KV/RangeStream" => false,
             _ => Handler::of(path, &Bytes::new()).is_none(),
         })
@@ -164,9 +164,9 @@ impl Server {
         respond: SendResponse<Bytes>,
         origin: Origin,
     ) {
-        if let Some(kubeadm) = self.local_member(request.uri().path()) {
+        if let Some(member) = self.local_member(request.uri().path()) {
             self.upstream.metrics.requests.inc("local");
-            return local::pass(&self.upstream, kubeadm, request, respond).await;
+            return local::pass(&self.upstream, member, request, respond).await;
         }
         let (http::request::Parts { uri, mut headers, .. }, body) = request.into_parts();
         let Some(method) = uri.into_parts().path_and_query else { return };
@@ -208,11 +208,11 @@ impl Server {
     ) {
         let (upstream, requests) = (&self.upstream, &self.upstream.metrics.requests);
         let frame = request.frame.clone();
-        let local = upstream.kubeadm().filter(|_| local::is_health_check(&head, &frame));
+        let local = upstream.mode.local_member().filter(|_| local::is_health_check(&head, &frame));
         let response = match Handler::of(head.method.path(), &frame) {
-            _ if let Some(kubeadm) = local => {
+            _ if let Some(member) = local => {
                 requests.inc("local");
-                wait(&mut responder, None, local::call(upstream, kubeadm, &head, frame)).await
+                wait(&mut responder, None, local::call(upstream, member, &head, frame)).await
             }
             Some(Handler::Read(Lane::Lists)) => {
                 requests.inc("list");

@@ -21,9 +21,10 @@ use self::link::{Failure, Head, Link};
 pub(crate) use self::view::Restart;
 use self::view::{Route, View};
 use crate::clients::Clients;
-use crate::files::{Config, Kubeadm, State};
+use crate::files::{Config, State};
 use crate::lock;
 use crate::metrics::Metrics;
+use crate::mode::Mode;
 use crate::status::Status;
 use crate::tls::Tls;
 
@@ -38,7 +39,7 @@ pub(crate) struct Upstream {
     pub(crate) tls: watch::Sender<Tls>,
     /// Whether the relay listens on etcd's loopback port.
     pub(crate) has_taken_over: AtomicBool,
-    kubeadm: Option<Kubeadm>,
+    pub(crate) mode: Mode,
     view: Mutex<View>,
     route: watch::Sender<Route>,
     /// The number of calls that are late.
@@ -52,7 +53,7 @@ impl Upstream {
             clients,
             tls: watch::Sender::new(tls),
             has_taken_over: AtomicBool::new(false),
-            kubeadm: config.kubeadm.clone(),
+            mode: Mode::of(&config),
             view: Mutex::new(View::new(config, state)),
             route: watch::Sender::new(Route::default()),
             late: watch::Sender::new(0),
@@ -128,10 +129,6 @@ impl Upstream {
         let has_taken_over = self.has_taken_over.load(Ordering::Relaxed);
         let status = lock(&self.view).status(&self.route.borrow());
         self.clients.report(Status { has_taken_over, ..status })
-    }
-
-    pub(crate) fn kubeadm(&self) -> Option<&Kubeadm> {
-        self.kubeadm.as_ref()
     }
 
     /// Whether a member at one of these addresses is fit.

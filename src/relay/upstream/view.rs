@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use etcd_operator_node::lineage::Record;
-use etcd_operator_types::url::address;
 use etcd_operator_types::{ClusterId, MemberId};
 use tokio::time::Instant;
 
 use super::link::Link;
 use crate::files::{Config, State};
+use crate::mode::Mode;
 use crate::protocol::home::{Probe, Router};
 use crate::status::Status;
 use crate::wire::messages::{Header, Member};
@@ -188,11 +188,14 @@ impl View {
             return;
         }
         let voters = || members.iter().filter(|member| !member.is_learner);
-        let own = voters().find(|member| is_own(member, &self.config)).map(|it| MemberId(it.id));
+        // The current configuration applies, because the node's address may have changed.
+        let mode = Mode::of(&self.config);
+        let own =
+            voters().find(|it| mode.is_on_node(it, &self.config.node)).map(|it| MemberId(it.id));
         self.router
             .set_voters(&voters().map(|member| MemberId(member.id)).collect::<Vec<_>>(), own);
         let urls: BTreeSet<&String> =
-            members.iter().flat_map(|member| urls_to_dial(member, &self.config)).collect();
+            members.iter().flat_map(|member| mode.urls_to_dial(member)).collect();
         self.state.endpoints = urls.into_iter().cloned().collect();
         (self.members, self.listed) = (members, Some(sent));
     }
@@ -295,53 +298,4 @@ impl View {
 
 fn pinned(state: &State) -> Option<ClusterId> {
     state.cluster_id.as_ref()?.parse().ok()
-}
-
-/// An adopted member may also advertise loopback or a host name, where the relay would find itself.
-fn urls_to_dial<'a>(member: &'a Member, config: &'a Config) -> impl Iterator<Item = &'a String> {
-    member.client_urls.iter().filter(|url| {
-        let Some(kubeadm) = &config.kubeadm else { return true };
-        let mut peers = member.peer_urls.iter().filter_map(|url| address(url));
-        address(url)
-            .is_some_and(|it| it != kubeadm.address && peers.any(|peer| peer.ip() == it.ip()))
-    })
-}
-
-/// An adopted member may have any name.
-fn is_own(member: &Member, config: &Config) -> bool {
-    let mut addresses = urls_to_dial(member, config).filter_map(|url| address(url));
-    is_on(&member.name, &config.node)
-        || config.kubeadm.as_ref().is_some_and(|own| addresses.any(|it| own.member.contains(&it)))
-}
-
-/// The operator names a member `<node>-<generation>`, and kubeadm `<node>`.
-fn is_on(member: &str, node: &str) -> bool {
-    member == node
-        || member
-            .rsplit_once('-')
-            .is_some_and(|(name, generation)| name == node && generation.parse::<u64>().is_ok())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::files::Kubeadm;
-
-    #[test]
-    fn an_adopted_member_is_known_by_its_address_and_never_dialled_on_loopback() {
-        let [address, own] = ["127.0.0.1:2379", "10.0.0.1:2379"].map(|it| it.parse().unwrap());
-        let kubeadm = Kubeadm { address, held: "/held".into(), member: vec![own] };
-        let config = Config { node: "cp1".into(), kubeadm: Some(kubeadm), ..Config::default() };
-        let member = |ip: &str| Member {
-            name: "etcd0".into(),
-            peer_urls: vec![format!("https://{ip}:2380")],
-            client_urls: ["127.0.0.1", "localhost", ip]
-                .map(|it| format!("https://{it}:2379"))
-                .into(),
-            ..Member::default()
-        };
-        let (own, other) = (member("10.0.0.1"), member("10.0.0.2"));
-        assert!(is_own(&own, &config) && !is_own(&other, &config));
-        assert!(urls_to_dial(&other, &config).eq(["https://10.0.0.2:2379"]));
-    }
 }
