@@ -97,7 +97,7 @@ impl Keeper {
         self.order_stamp = stamp(&path);
         let state = &mut self.file.state;
         let loaded = order::load(&path, state);
-        let refused = loaded.refused.map(|refusal| refusal.to_string());
+        let refused = loaded.refused;
         if let Some(why) = refused.as_ref().filter(|_| refused != state.order_refused) {
             tracing::warn!(why, "ignoring order.json");
         }

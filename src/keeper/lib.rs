@@ -19,7 +19,6 @@
 mod args;
 mod backoff;
 pub mod clock;
-mod error;
 mod keeper;
 mod kubeadm;
 mod mode;

@@ -3,7 +3,7 @@
 //! Liveness only reflects the keeper, because an etcd that is slow, defragmenting or waiting must
 //! not be killed. Readiness is etcd's own, as of the last check.
 
-use std::io::{Read, Write};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -13,6 +13,8 @@ use crate::clock::sleep_blocking;
 
 /// How long a client may take to send its request, and to read the response.
 const CLIENT_TIMEOUT: Duration = Duration::from_millis(500);
+/// How many bytes of a request are read.
+const MAX_REQUEST: u64 = 1024;
 /// The delay between attempts to listen while the port is in use.
 const LISTEN_RETRY: Duration = Duration::from_secs(1);
 
@@ -23,24 +25,15 @@ pub struct Health {
     text: Mutex<String>,
 }
 
-/// Whether etcd reports that it is ready.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Readiness {
-    /// Its `/readyz` returned 200.
-    Ready,
-    /// It did not, or etcd is not running.
-    NotReady,
-}
-
 impl Health {
     /// Sets etcd's readiness. Returns whether it changed.
-    pub fn set_readiness(&self, readiness: Readiness) -> bool {
-        let ready = readiness == Readiness::Ready;
-        self.ready.swap(ready, Ordering::Relaxed) != ready
+    pub fn set_ready(&self, is_ready: bool) -> bool {
+        self.ready.swap(is_ready, Ordering::Relaxed) != is_ready
     }
 
-    pub fn readiness(&self) -> Readiness {
-        if self.ready.load(Ordering::Relaxed) { Readiness::Ready } else { Readiness::NotReady }
+    /// Whether etcd is running, and its `/readyz` returned 200.
+    pub fn is_ready(&self) -> bool {
+        self.ready.load(Ordering::Relaxed)
     }
 
     /// Sets the body of a failed readiness probe.
@@ -66,23 +59,7 @@ pub fn serve(
     health: Arc<Health>,
 ) -> std::io::Result<()> {
     std::thread::Builder::new().name("probe".into()).spawn(move || {
-        let mut logged = false;
-        let mut listening = listening;
-        let listener = loop {
-            match listening.take().map_or_else(|| listen(port), Ok) {
-                Ok(listener) => break listener,
-                Err(error) if !logged => {
-                    tracing::error!(
-                        port,
-                        %error,
-                        "cannot listen for probes; retrying (check that the port is free)"
-                    );
-                    logged = true;
-                }
-                Err(_) => {}
-            }
-            sleep_blocking(LISTEN_RETRY);
-        };
+        let listener = listening.unwrap_or_else(|| listen_once_free(port));
         for stream in listener.incoming().flatten() {
             // A client that disconnects needs no handling.
             let _ = respond(stream, &health);
@@ -91,32 +68,39 @@ pub fn serve(
     Ok(())
 }
 
+fn listen_once_free(port: u16) -> TcpListener {
+    let mut result = listen(port);
+    if let Err(error) = &result {
+        tracing::error!(
+            port,
+            %error,
+            "cannot listen for probes; retrying (check that the port is free)"
+        );
+    }
+    loop {
+        if let Ok(listener) = result {
+            return listener;
+        }
+        sleep_blocking(LISTEN_RETRY);
+        result = listen(port);
+    }
+}
+
 fn respond(mut stream: TcpStream, health: &Health) -> std::io::Result<()> {
     stream.set_read_timeout(Some(CLIENT_TIMEOUT))?;
     stream.set_write_timeout(Some(CLIENT_TIMEOUT))?;
-    let mut buffer = [0; 1024];
-    let mut filled = 0;
-    // Only the first line is needed. The rest is read so that closing does not reset the
-    // connection.
-    while let Some(unfilled) = buffer.get_mut(filled..).filter(|r| !r.is_empty()) {
-        match stream.read(unfilled)? {
-            0 => break,
-            n => filled += n,
-        }
-        if buffer.get(..filled).is_some_and(|read| read.windows(4).any(|w| w == b"\r\n\r\n")) {
-            break;
-        }
-    }
-    let request = String::from_utf8_lossy(buffer.get(..filled).unwrap_or_default());
+    let mut lines = BufReader::new((&stream).take(MAX_REQUEST)).lines();
+    let request = lines.next().transpose()?.unwrap_or_default();
+    // The headers are read too, because closing a socket with unread data resets the connection.
+    while lines.next().transpose()?.is_some_and(|header| !header.is_empty()) {}
     let mut fields = request.split_ascii_whitespace();
     let path = match (fields.next(), fields.next()) {
         (Some("GET" | "HEAD"), Some(path)) => path.split('?').next().unwrap_or_default(),
         _ => "",
     };
-    let (status, body) = match (path, health.readiness()) {
-        ("/livez", _) => ("200 OK", "ok".to_owned()),
-        ("/readyz", Readiness::Ready) => ("200 OK", "ok".to_owned()),
-        ("/readyz", Readiness::NotReady) => ("503 Service Unavailable", health.text()),
+    let (status, body) = match (path, health.is_ready()) {
+        ("/livez", _) | ("/readyz", true) => ("200 OK", "ok".to_owned()),
+        ("/readyz", false) => ("503 Service Unavailable", health.text()),
         _ => ("404 Not Found", "not found; use /livez or /readyz".to_owned()),
     };
     let length = body.len() + 1;
@@ -157,8 +141,8 @@ mod tests {
             waiting.starts_with("HTTP/1.1 503 ") && waiting.contains("NotAddedYet"),
             "{waiting}"
         );
-        assert!(health.set_readiness(Readiness::Ready));
-        assert!(!health.set_readiness(Readiness::Ready));
+        assert!(health.set_ready(true));
+        assert!(!health.set_ready(true));
         assert!(get(port, "/readyz?verbose").starts_with("HTTP/1.1 200 "));
         assert!(get(port, "/metrics").starts_with("HTTP/1.1 404 "));
     }

@@ -11,7 +11,7 @@ use rustix::io::Errno;
 
 use crate::clock;
 use crate::contract::{Layout, Paths};
-use crate::files::sync_dir;
+use crate::files::{PathError, at, sync_dir};
 
 /// Identifies the data directory's file system by its ID and by the content of the marker file.
 ///
@@ -130,13 +130,8 @@ pub enum ArchiveError {
         limit: u64,
     },
     /// The file system failed.
-    #[error("{path}: {source}")]
-    Io {
-        /// The file or directory.
-        path: PathBuf,
-        /// The cause.
-        source: io::Error,
-    },
+    #[error(transparent)]
+    Io(#[from] PathError),
 }
 
 /// etcd's two locks on a data directory: a flock on the database and a record lock on the last log
@@ -154,23 +149,15 @@ pub struct Locks {
 /// # Errors
 /// [`ArchiveError::InUse`] if another process holds one.
 pub fn lock(member: &Path) -> Result<Locks, ArchiveError> {
-    let mut held = Vec::new();
-    let database = member.join("member").join("snap").join("db");
-    if let Some(file) = open(&database)? {
-        let result = flock(&file, FlockOperation::NonBlockingLockExclusive);
-        held.push(locked(&database, file, result)?);
-    }
-    let wal_dir = member.join("member").join("wal");
+    let (mut held, exclusive) = (Vec::new(), FlockOperation::NonBlockingLockExclusive);
+    held.extend(lock_file(&member.join("member/snap/db"), |file| flock(file, exclusive))?);
+    let wal_dir = member.join("member/wal");
     let segment = match wal::last_segment(&wal_dir) {
-        Ok(segment) => segment,
         Err(error) if is_missing(&error) => None,
-        Err(source) => return Err(ArchiveError::Io { path: wal_dir, source }),
+        segment => segment.map_err(at(&wal_dir))?,
     };
-    if let Some(segment) = segment
-        && let Some(file) = open(&segment)?
-    {
-        let result = fcntl_lock(&file, FlockOperation::NonBlockingLockExclusive);
-        held.push(locked(&segment, file, result)?);
+    if let Some(segment) = segment {
+        held.extend(lock_file(&segment, |file| fcntl_lock(file, exclusive))?);
     }
     Ok(Locks { _held: held })
 }
@@ -179,19 +166,19 @@ fn is_missing(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory)
 }
 
-fn open(path: &Path) -> Result<Option<File>, ArchiveError> {
-    match OpenOptions::new().read(true).write(true).open(path) {
-        Ok(file) => Ok(Some(file)),
-        Err(error) if is_missing(&error) => Ok(None),
-        Err(source) => Err(ArchiveError::Io { path: path.to_owned(), source }),
-    }
-}
-
-fn locked(path: &Path, file: File, result: Result<(), Errno>) -> Result<File, ArchiveError> {
-    match result {
-        Ok(()) => Ok(file),
+/// Opens and locks a file. Returns `None` if it does not exist.
+fn lock_file(
+    path: &Path,
+    lock: impl FnOnce(&File) -> Result<(), Errno>,
+) -> Result<Option<File>, ArchiveError> {
+    let file = match OpenOptions::new().read(true).write(true).open(path) {
+        Err(error) if is_missing(&error) => return Ok(None),
+        file => file.map_err(at(path))?,
+    };
+    match lock(&file) {
+        Ok(()) => Ok(Some(file)),
         Err(Errno::AGAIN | Errno::ACCESS) => Err(ArchiveError::InUse(path.to_owned())),
-        Err(errno) => Err(ArchiveError::Io { path: path.to_owned(), source: errno.into() }),
+        Err(errno) => Err(at(path)(errno.into()).into()),
     }
 }
 
@@ -201,10 +188,8 @@ fn locked(path: &Path, file: File, result: Result<(), Errno>) -> Result<File, Ar
 /// When the archive would hold more than `limit` bytes, or the file system fails.
 pub fn fits_archive(paths: &Paths, member_name: &str, limit: u64) -> Result<(), ArchiveError> {
     let size_of = |path: PathBuf| match size(&path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            Err(ArchiveError::Io { path, source: error })
-        }
-        size => Ok(size.unwrap_or(0)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(0),
+        size => size.map_err(at(&path)),
     };
     let archive = paths.archive();
     let (held, more) = (size_of(archive.clone())?, size_of(paths.member_files(member_name))?);
@@ -222,28 +207,24 @@ pub fn fits_archive(paths: &Paths, member_name: &str, limit: u64) -> Result<(), 
 pub fn archive(paths: &Paths, member_name: &str, limit: u64) -> Result<PathBuf, ArchiveError> {
     let from = paths.member(member_name);
     let archive = paths.archive();
-    let io = |path: &Path| {
-        let path = path.to_owned();
-        move |source| ArchiveError::Io { path, source }
-    };
     let _locks = lock(&from)?;
-    fs::create_dir_all(&archive).map_err(io(&archive))?;
+    fs::create_dir_all(&archive).map_err(at(&archive))?;
     fits_archive(paths, member_name, limit)?;
     let mut number = clock::now().as_millis();
     let to = loop {
         let to = archive.join(format!("{member_name}-{number}"));
         match fs::symlink_metadata(&to) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => break to,
-            Err(error) => return Err(io(&to)(error)),
+            Err(error) => return Err(at(&to)(error).into()),
             Ok(_) => number += 1,
         }
     };
     match paths.layout {
-        Layout::PerMember => fs::rename(&from, &to).map_err(io(&to))?,
-        Layout::Kubeadm => leave_tombstone(paths, &to).map_err(io(&to))?,
+        Layout::PerMember => fs::rename(&from, &to).map_err(at(&to))?,
+        Layout::Kubeadm => leave_tombstone(paths, &to).map_err(at(&to))?,
     }
-    sync_dir(&archive).map_err(io(&archive))?;
-    sync_dir(&paths.data).map_err(io(&paths.data))?;
+    sync_dir(&archive).map_err(at(&archive))?;
+    sync_dir(&paths.data).map_err(at(&paths.data))?;
     Ok(to)
 }
 

@@ -11,6 +11,16 @@ use serde::de::DeserializeOwned;
 /// The largest JSON file that is read, in bytes. The operator's files are much smaller.
 const MAX_FILE: u64 = 1 << 20;
 
+/// An I/O error that names its file.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}: {1}")]
+pub struct PathError(PathBuf, #[source] io::Error);
+
+/// Adds the path to an error, for use with `map_err`.
+pub fn at(path: &Path) -> impl FnOnce(io::Error) -> PathError {
+    move |error| PathError(path.to_owned(), error)
+}
+
 /// Why a JSON file is unusable. The message is meant to follow the file's name.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {

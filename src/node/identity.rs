@@ -10,7 +10,8 @@ use crate::contract::{Identity, Order, State};
 /// keeper's own only applies to the order's lineage and member name.
 #[must_use]
 pub fn newest(order: &Order, state: &State) -> Option<Owner> {
-    let ordered = owner(order.cluster_id.as_deref(), order.member_id.as_deref());
+    let ids = order.cluster_id.as_ref().zip(order.member_id.as_ref());
+    let ordered = ids.and_then(|(cluster, member)| parse(cluster, member));
     let own = state
         .identity
         .as_ref()
@@ -18,7 +19,7 @@ pub fn newest(order: &Order, state: &State) -> Option<Owner> {
             own.lineage == order.lineage
                 && (own.member_name.is_empty() || own.member_name == order.member_name)
         })
-        .and_then(|own| Some((own.sequence, owner(Some(&own.cluster_id), Some(&own.member_id))?)));
+        .and_then(|own| Some((own.sequence, of(own)?)));
     match (ordered, own) {
         (Some(_), Some((sequence, own))) if sequence > order.sequence => Some(own),
         (Some(ordered), _) => Some(ordered),
@@ -29,7 +30,7 @@ pub fn newest(order: &Order, state: &State) -> Option<Owner> {
 /// Parses the IDs of an identity.
 #[must_use]
 pub fn of(record: &Identity) -> Option<Owner> {
-    owner(Some(&record.cluster_id), Some(&record.member_id))
+    parse(&record.cluster_id, &record.member_id)
 }
 
 /// The identity that this order gives to `owner`, as the state records it.
@@ -51,8 +52,10 @@ pub fn cluster(order: &Order, identity: Option<Owner>) -> Option<ClusterId> {
     identity.map(|i| i.cluster).or_else(|| order.cluster_id.as_deref()?.parse().ok())
 }
 
-fn owner(cluster: Option<&str>, member: Option<&str>) -> Option<Owner> {
-    Some(Owner { cluster: cluster?.parse().ok()?, member: member?.parse().ok()? })
+/// Parses a cluster ID and a member ID.
+#[must_use]
+pub fn parse(cluster: &str, member: &str) -> Option<Owner> {
+    Some(Owner { cluster: cluster.parse().ok()?, member: member.parse().ok()? })
 }
 
 /// The IDs that etcd gives a new cluster of one member (its `computeMemberID` and `genID`). They

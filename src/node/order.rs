@@ -1,7 +1,6 @@
 //! Chooses the order that is in effect. That is `order.json` if it is readable, valid and not
 //! stale, and otherwise the copy of the last accepted order in the state.
 
-use std::fmt;
 use std::path::Path;
 
 use etcd_operator_types::url::strict_address;
@@ -15,26 +14,8 @@ use crate::files::{ReadError, read};
 pub struct Loaded {
     /// The order, or `None` if there has never been one.
     pub order: Option<Order>,
-    /// Why the file is ignored, if it is.
-    pub refused: Option<Refusal>,
-}
-
-/// Why `order.json` is ignored, and what applies instead.
-#[derive(Debug)]
-pub struct Refusal {
-    rejection: Rejection,
-    has_fallback: bool,
-}
-
-impl fmt::Display for Refusal {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let fallback = if self.has_fallback {
-            "the last accepted desired state stays in effect"
-        } else {
-            "there is no earlier desired state"
-        };
-        write!(f, "{}; {fallback}", self.rejection)
-    }
+    /// Why the file is ignored and what applies instead, if it is ignored.
+    pub refused: Option<String>,
 }
 
 /// Why an order is not accepted.
@@ -89,8 +70,11 @@ pub fn load(path: &Path, state: &State) -> Loaded {
         Ok(order) => Loaded { order: Some(order), refused: None },
         Err(Rejection::Missing) if fallback.is_none() => Loaded { order: None, refused: None },
         Err(rejection) => {
-            let refusal = Refusal { rejection, has_fallback: fallback.is_some() };
-            Loaded { order: fallback, refused: Some(refusal) }
+            let instead = match fallback {
+                Some(_) => "the last accepted desired state stays in effect",
+                None => "there is no earlier desired state",
+            };
+            Loaded { order: fallback, refused: Some(format!("{rejection}; {instead}")) }
         }
     }
 }

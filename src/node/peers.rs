@@ -116,12 +116,6 @@ pub fn other_endpoints(order: &Order, state: &State) -> Vec<String> {
     all.into_iter().filter(|url| **url != order.etcd.client_url).cloned().collect()
 }
 
-/// A response that does not end the wait for the other endpoints.
-enum Inconclusive {
-    NotListed(Members),
-    Failed(EndpointError),
-}
-
 /// Queries all endpoints in parallel, and returns the first list that includes this node's member.
 ///
 /// A list without that member is only returned if no endpoint lists it. Another cluster with the
@@ -139,55 +133,63 @@ pub async fn member_list(
     if endpoints.is_empty() {
         return Err(MemberListError::NoEndpoint);
     }
-    let query = |endpoint: String| {
-        let (tls, expected) = (tls.clone(), expected.clone());
-        async move {
-            let list = query_endpoint(&endpoint, &tls, &expected, timeout)
-                .await
-                .map_err(Inconclusive::Failed)?;
-            let is_listed =
-                expected.member.is_none_or(|own| list.members.iter().any(|m| m.id == own));
-            if is_listed { Ok(list) } else { Err(Inconclusive::NotListed(list)) }
+    let own = expected.clone();
+    let query = move |client: EtcdClient| async move {
+        tokio::select! {
+            list = checked_list(&client, &own, timeout) => list,
+            () = until_leaderless(&client, timeout) => {
+                Err(EndpointError::NoLeader(client.endpoint().to_owned()))
+            }
         }
     };
-    let responses = match first_success(endpoints, query).await {
-        Ok(list) => return Ok(list),
-        Err(responses) => responses,
+    let is_listed =
+        |list: &Members| expected.member.is_none_or(|own| list.members.iter().any(|m| m.id == own));
+    let mut responses = Responses::request(endpoints, &tls, query);
+    let without_member = match responses.next().await {
+        Some(list) if !is_listed(&list) => list,
+        first => return first.ok_or(MemberListError::AllFailed(responses.failures)),
     };
-    let mut failures = Vec::new();
-    for response in responses {
-        match response {
-            Inconclusive::NotListed(list) => return Ok(list),
-            Inconclusive::Failed(error) => failures.push(error),
-        }
-    }
-    Err(MemberListError::AllFailed(failures))
+    Ok(responses.find(is_listed).await.unwrap_or(without_member))
 }
 
-/// Runs `request` for all endpoints in parallel, and returns the first success.
-///
-/// # Errors
-/// All failures, when no request succeeds.
-pub async fn first_success<T, E, F>(
-    endpoints: &[String],
-    request: impl Fn(String) -> F,
-) -> Result<T, Vec<E>>
-where
-    T: Send + 'static,
-    E: Send + 'static,
-    F: Future<Output = Result<T, E>> + Send + 'static,
-{
-    let mut tasks: JoinSet<_> = endpoints.iter().cloned().map(request).collect();
-    let mut failures = Vec::new();
-    while let Some(joined) = tasks.join_next().await {
-        // The tasks are not aborted here, so a join error is a panic, which has been logged.
-        let Ok(result) = joined else { continue };
-        match result {
-            Ok(response) => return Ok(response),
-            Err(error) => failures.push(error),
+/// The responses of several endpoints to one request, in the order in which they arrive. Dropping
+/// it cancels the pending requests.
+pub struct Responses<T, E> {
+    tasks: JoinSet<Result<T, E>>,
+    /// The errors of the requests that have failed so far.
+    pub failures: Vec<E>,
+}
+
+impl<T: Send + 'static, E: From<EtcdError> + Send + 'static> Responses<T, E> {
+    /// Connects to all endpoints in parallel, and runs `request` on each connection.
+    pub fn request<F: Future<Output = Result<T, E>> + Send>(
+        endpoints: &[String],
+        tls: &Tls,
+        request: impl FnOnce(EtcdClient) -> F + Clone + Send + 'static,
+    ) -> Self {
+        let call = |endpoint: &String| {
+            let (endpoint, tls, request) = (endpoint.clone(), tls.clone(), request.clone());
+            async move { request(EtcdClient::new(&endpoint, &tls).await?).await }
+        };
+        Self { tasks: endpoints.iter().map(call).collect(), failures: Vec::new() }
+    }
+
+    /// The next successful response, or `None` once all requests have finished.
+    pub async fn next(&mut self) -> Option<T> {
+        self.find(|_| true).await
+    }
+
+    /// The next successful response that is wanted. Others are discarded.
+    pub async fn find(&mut self, is_wanted: impl Fn(&T) -> bool) -> Option<T> {
+        loop {
+            match self.tasks.join_next().await? {
+                Ok(Ok(response)) if is_wanted(&response) => return Some(response),
+                Ok(Err(error)) => self.failures.push(error),
+                // The tasks are not aborted here, so a join error is a panic, which was logged.
+                Ok(Ok(_)) | Err(_) => {}
+            }
         }
     }
-    Err(failures)
 }
 
 /// Makes a removal durable by writing through another member.
@@ -196,26 +198,10 @@ where
 /// that would still need the vote of the removed member.
 pub async fn persist_removal(pki: &Path, endpoints: &[String], timeout: Duration) {
     let Ok(tls) = client_tls(pki) else { return };
-    let write = |url: String| {
-        let tls = tls.clone();
-        async move { EtcdClient::new(&url, &tls).await?.write_and_read("removal").await }
-    };
-    let written = tokio::time::timeout(timeout, first_success(endpoints, write)).await;
-    if !written.is_ok_and(|result| result.is_ok()) {
+    let write = |client: EtcdClient| async move { client.write_and_read("removal").await };
+    let mut writes = Responses::request(endpoints, &tls, write);
+    if !matches!(tokio::time::timeout(timeout, writes.next()).await, Ok(Some(_))) {
         tracing::warn!("no member has committed a write since the removal");
-    }
-}
-
-async fn query_endpoint(
-    endpoint: &str,
-    tls: &Tls,
-    expected: &ExpectedCluster,
-    timeout: Duration,
-) -> Result<Members, EndpointError> {
-    let client = EtcdClient::new(endpoint, tls).await?;
-    tokio::select! {
-        list = checked_list(&client, expected, timeout) => list,
-        () = until_leaderless(&client, timeout) => Err(EndpointError::NoLeader(endpoint.into())),
     }
 }
 

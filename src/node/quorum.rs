@@ -3,12 +3,12 @@
 use std::path::Path;
 use std::time::Duration;
 
-use etcd_operator_etcd::client::{EtcdClient, Member, Tls};
+use etcd_operator_etcd::client::{EtcdClient, Member, MemberStatus, Tls};
 use etcd_operator_etcd::wal::Owner;
 use etcd_operator_types::{ClusterId, quorum_of};
 use tokio::task::JoinSet;
 
-use crate::peers::{self, CertificateError, ExpectedCluster, MemberListError};
+use crate::peers::{self, CertificateError, ExpectedCluster, MemberListError, Responses};
 
 /// For how long the member stops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,15 +86,9 @@ pub async fn check_without(
 }
 
 async fn is_healthy(member: Member, cluster: ClusterId, tls: Tls, timeout: Duration) -> bool {
-    let id = member.id;
-    let check = |url: String| {
-        let tls = tls.clone();
-        async move {
-            let client = EtcdClient::new(&url, &tls).await.map_err(drop)?;
-            let status = client.status(timeout).await.map_err(drop)?;
-            let is_same_member = (status.member_id, status.cluster_id) == (id, cluster);
-            if is_same_member && status.is_healthy() { Ok(()) } else { Err(()) }
-        }
+    let status = move |client: EtcdClient| async move { client.status(timeout).await };
+    let is_healthy = |status: &MemberStatus| {
+        (status.member_id, status.cluster_id) == (member.id, cluster) && status.is_healthy()
     };
-    peers::first_success(&member.client_urls, check).await.is_ok()
+    Responses::request(&member.client_urls, &tls, status).find(is_healthy).await.is_some()
 }

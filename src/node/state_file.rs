@@ -13,22 +13,15 @@ pub struct StateFile {
     on_disk: Option<State>,
     /// The current state, which may not have been saved yet.
     pub state: State,
-}
-
-/// Whether the keeper found a state at its start. Without one it cannot know which members have
-/// run on this node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum StateAtStart {
-    /// The file was loaded.
-    Found,
-    /// The file was missing or unusable.
-    Lost,
+    /// Whether the file was missing or unusable when it was loaded. The keeper then cannot know
+    /// which members have run on this node.
+    pub was_lost: bool,
 }
 
 impl StateFile {
     /// Loads the state. An unusable file is treated as missing.
     #[must_use]
-    pub fn load(path: PathBuf) -> (Self, StateAtStart) {
+    pub fn load(path: PathBuf) -> Self {
         let on_disk = match read::<State>(&path) {
             Ok(Some(state)) if state.format == FORMAT => Some(state),
             Ok(Some(state)) => {
@@ -48,7 +41,6 @@ impl StateFile {
                 None
             }
         };
-        let at_start = if on_disk.is_some() { StateAtStart::Found } else { StateAtStart::Lost };
         let state = State {
             format: FORMAT,
             reads_orders: vec![FORMAT],
@@ -59,7 +51,7 @@ impl StateFile {
             keeper_binary: None,
             ..on_disk.clone().unwrap_or_default()
         };
-        (Self { path, on_disk, state }, at_start)
+        Self { path, was_lost: on_disk.is_none(), on_disk, state }
     }
 
     /// Writes the state if it has changed.
@@ -93,18 +85,18 @@ mod tests {
     fn the_state_is_persisted_and_written_only_when_it_changed() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("state.json");
-        let (mut file, found) = StateFile::load(path.clone());
-        assert_eq!(found, StateAtStart::Lost);
+        let mut file = StateFile::load(path.clone());
+        assert!(file.was_lost);
         insert_unique(&mut file.state.started_members, "a1");
         insert_unique(&mut file.state.started_members, "a1");
         file.save().unwrap();
         let before = fs::metadata(&path).unwrap().modified().unwrap();
         file.save().unwrap();
         assert_eq!(fs::metadata(&path).unwrap().modified().unwrap(), before);
-        let (reloaded, found) = StateFile::load(path.clone());
+        let reloaded = StateFile::load(path.clone());
         assert_eq!(reloaded.state.started_members, ["a1"]);
-        assert_eq!(found, StateAtStart::Found);
+        assert!(!reloaded.was_lost);
         fs::write(&path, &fs::read(&path).unwrap()[..40]).unwrap();
-        assert_eq!(StateFile::load(path).1, StateAtStart::Lost);
+        assert!(StateFile::load(path).was_lost);
     }
 }

@@ -17,7 +17,8 @@ const FLAG: &str = "client-crl-file";
 const INTERVAL: Duration = Duration::from_secs(1);
 
 impl Kubeadm {
-    /// Keeps the copy current in the background. While the list cannot be read, the last copy stays.
+    /// Spawns a task that keeps the copy current. While the list cannot be read, the last copy
+    /// stays.
     pub fn spawn_crl_mirror(&self, paths: &Paths) {
         let flag = self.args.arguments.get(FLAG).map(str::to_owned);
         let list = flag.or_else(|| env::var(Arguments::variable(FLAG)).ok());

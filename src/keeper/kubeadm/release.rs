@@ -13,7 +13,6 @@ use super::runner::{consume_request, fail_request};
 use super::takeover::{POLL, is_peer_port_open};
 use crate::clock::instant;
 use crate::keeper::{Keeper, Next};
-use crate::probes::Readiness;
 use crate::process::child::{Child, Environment};
 use crate::process::events::Event;
 use crate::process::readiness::{self, Check, Target};
@@ -54,7 +53,7 @@ impl Kubeadm {
                     next = keeper.stop_etcd(&etcd, DRAIN).await;
                 }
                 let target = Target::with_fallback(&running.order, &keeper.paths);
-                if readiness::query(target, Check::Serving).await == Readiness::Ready {
+                if readiness::is_ready(target, Check::Serving).await {
                     break;
                 }
             } else if instant() >= deadline {
@@ -83,7 +82,7 @@ impl Kubeadm {
     fn start_private_etcd(&self, keeper: &Keeper, order: &Order) -> Option<Child> {
         let state = &keeper.file.state;
         let has_failed = state.kubeadm.as_ref().is_some_and(|state| state.failure.is_some());
-        // The list is empty until the first poll after etcd's start, which counts as a small cluster.
+        // The list may still be empty soon after etcd's start. That counts as a small cluster.
         if !has_failed && state.known_endpoints.len() > 2 {
             return None;
         }

@@ -13,7 +13,6 @@ use super::facts::request;
 use super::table::{self, Custody, Data, Facts, Holding, ManifestFact, Request};
 use crate::clock::{instant, now};
 use crate::keeper::{Keeper, Next, StopCause};
-use crate::probes::Readiness;
 use crate::process::readiness::{ReadinessWatch, Target};
 use crate::process::running::Running;
 
@@ -166,7 +165,7 @@ pub(super) fn kubeadm_state(keeper: &mut Keeper) -> &mut KubeadmState {
 }
 
 fn record_readiness(keeper: &mut Keeper) {
-    let is_serving = keeper.health.readiness() == Readiness::Ready;
+    let is_serving = keeper.health.is_ready();
     let state = kubeadm_state(keeper);
     if state.is_serving != is_serving {
         (state.is_serving, state.since_ms) = (is_serving, now().as_millis());

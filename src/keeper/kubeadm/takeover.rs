@@ -45,7 +45,7 @@ impl Kubeadm {
         }
     }
 
-    /// Updates the trial with etcd's readiness and the relay's status, and ends it if it has passed.
+    /// Updates the trial with etcd's readiness and the relay's status, and ends one that passed.
     pub(super) async fn advance_trial(&mut self, keeper: &mut Keeper, running: &Running) {
         // After an in-place upgrade, etcd runs although this process has not begun the trial.
         self.begin_trial(keeper);

@@ -67,10 +67,8 @@ enum DrillError {
 /// Runs the test once, writes its report, and waits until the agent removes the pod.
 pub async fn run(args: DrillArgs, mut events: Events) -> ExitCode {
     let paths = Paths::of(args.dir.clone(), PathBuf::new());
-    let is_reported = fs::read(paths.drill_report()).is_ok_and(|text| {
-        serde_json::from_slice::<DrillReport>(&text).is_ok_and(|report| report.id == args.id)
-    });
-    if is_reported {
+    let report = files::read::<DrillReport>(&paths.drill_report());
+    if matches!(report, Ok(Some(report)) if report.id == args.id) {
         events.idle_until_terminated().await;
         return ExitCode::SUCCESS;
     }

@@ -1,5 +1,6 @@
 //! Starts, signals and reaps child processes, including the orphans that PID 1 inherits.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -120,7 +121,7 @@ impl Child {
 
     /// Reaps all children that have exited. Returns this one's status if it is among them.
     pub fn reap(&self) -> Option<Exit> {
-        reap_all().exit_of(self.pid())
+        reap_all().remove(&self.pid())
     }
 }
 
@@ -135,22 +136,13 @@ fn name_and_parent(stat: &str) -> Option<(&str, u32)> {
     Some((name, after.split_ascii_whitespace().nth(1)?.parse().ok()?))
 }
 
-/// The PIDs and exit statuses of the children that were reaped together.
-pub struct Reaped(Vec<(u32, Exit)>);
-
-impl Reaped {
-    pub fn exit_of(&self, pid: u32) -> Option<Exit> {
-        self.0.iter().find(|(reaped, _)| *reaped == pid).map(|(_, exit)| *exit)
-    }
-}
-
-/// Reaps all children that have exited.
-pub fn reap_all() -> Reaped {
-    let mut reaped = Vec::new();
+/// Reaps all children that have exited, and returns their exit statuses by PID.
+pub fn reap_all() -> BTreeMap<u32, Exit> {
+    let mut reaped = BTreeMap::new();
     while let Ok(Some((pid, status))) = wait(WaitOptions::NOHANG) {
-        reaped.push((pid.as_raw_nonzero().get().unsigned_abs(), Exit(status)));
+        reaped.insert(pid.as_raw_nonzero().get().unsigned_abs(), Exit(status));
     }
-    Reaped(reaped)
+    reaped
 }
 
 /// Reaps and discards exit statuses. Only call this while no etcd is running.
@@ -192,17 +184,17 @@ mod tests {
         assert_eq!(name_and_parent("7 (a) b) S 42 7 7 0"), Some(("a) b", 42)));
         assert_eq!(name_and_parent("7 etcd"), None);
         let mut child = Command::new("sleep").arg("100").spawn().unwrap();
-        let adopt = |pid, binary: &str| {
-            let adopted = Child::inherit(pid, Path::new(binary), Duration::ZERO);
-            adopted.map(|etcd| etcd.pid()).map_err(|error| error.to_string())
+        let inherit = |pid, binary: &str| {
+            let inherited = Child::inherit(pid, Path::new(binary), Duration::ZERO);
+            inherited.map(|etcd| etcd.pid()).map_err(|error| error.to_string())
         };
         // The process only gets its name once it has called execve.
-        while adopt(child.id(), "/bin/sleep").is_err() {
+        while inherit(child.id(), "/bin/sleep").is_err() {
             std::thread::yield_now();
         }
-        assert!(adopt(child.id(), "/bin/sleepy").unwrap_err().contains("is `sleep`, not sleepy"));
+        assert!(inherit(child.id(), "/bin/sleepy").unwrap_err().contains("is `sleep`, not sleepy"));
         assert!(
-            adopt(std::process::id(), "/bin/sleep")
+            inherit(std::process::id(), "/bin/sleep")
                 .unwrap_err()
                 .contains("not a child of this keeper")
         );
@@ -214,8 +206,8 @@ mod tests {
         while !is_zombie() {
             std::thread::yield_now();
         }
-        assert_eq!(adopt(child.id(), "/bin/sleep"), Ok(child.id()));
+        assert_eq!(inherit(child.id(), "/bin/sleep"), Ok(child.id()));
         child.wait().unwrap();
-        assert!(adopt(child.id(), "/bin/sleep").unwrap_err().contains("No such file"));
+        assert!(inherit(child.id(), "/bin/sleep").unwrap_err().contains("No such file"));
     }
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use super::child::reap_all;
+use super::child::reap_orphans;
 use crate::clock::instant;
 
 /// The timeout of a wait that has no deadline and is simply repeated.
@@ -64,7 +64,7 @@ impl Events {
     pub async fn next_idle(&mut self, deadline: Instant) -> Event {
         let event = self.next(deadline).await;
         if event == Event::ChildExited {
-            reap_all();
+            reap_orphans();
         }
         event
     }

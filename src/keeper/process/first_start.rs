@@ -25,15 +25,6 @@ pub struct FirstStart {
     inode: (u64, u64),
 }
 
-/// What inotify has observed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
-    /// No log ever appeared.
-    NeverHadLog,
-    /// A log appeared, or that cannot be ruled out.
-    MayHaveRun,
-}
-
 impl FirstStart {
     /// Starts watching an empty data directory. Returns `None` if that is not possible.
     pub fn watch(data_dir: &Path) -> Option<Self> {
@@ -70,26 +61,26 @@ impl FirstStart {
         }
     }
 
-    /// Whether the log exists now. This does not consume the events that [`Self::verdict`] reads.
+    /// Whether the log exists now. This leaves the events for [`Self::never_had_log`].
     pub fn has_log(&self) -> bool {
         self.member.join("wal").exists()
     }
 
-    /// Call this after etcd has exited.
-    pub fn verdict(&self) -> Verdict {
+    /// Whether it is certain that no log ever appeared. Call this after etcd has exited.
+    pub fn never_had_log(&self) -> bool {
         let same = fs::metadata(&self.member).is_ok_and(|m| (m.dev(), m.ino()) == self.inode);
         let no_log = fs::symlink_metadata(self.member.join("wal"))
             .is_err_and(|e| e.kind() == std::io::ErrorKind::NotFound);
         if !same || !no_log {
-            return Verdict::MayHaveRun;
+            return false;
         }
         let mut buffer = [MaybeUninit::uninit(); 4096];
         let mut events = Reader::new(&self.inotify, &mut buffer);
         loop {
             match events.next() {
-                Err(Errno::AGAIN) => return Verdict::NeverHadLog,
+                Err(Errno::AGAIN) => return true,
                 Err(Errno::INTR) => {}
-                Err(_) => return Verdict::MayHaveRun,
+                Err(_) => return false,
                 Ok(event) => {
                     let lost_track = ReadFlags::QUEUE_OVERFLOW
                         | ReadFlags::DELETE_SELF
@@ -99,7 +90,7 @@ impl FirstStart {
                     if event.events().intersects(lost_track)
                         || event.file_name().is_some_and(|name| name.to_bytes() == b"wal")
                     {
-                        return Verdict::MayHaveRun;
+                        return false;
                     }
                 }
             }
@@ -113,41 +104,31 @@ mod tests {
 
     #[test]
     fn an_id_is_unused_only_if_no_log_ever_appeared_in_the_directory() {
-        let verdict = |act: fn(&Path)| {
+        let is_unused = |act: fn(&Path)| {
             let dir = tempfile::tempdir().unwrap();
             let watch = FirstStart::watch(dir.path()).unwrap();
             act(&dir.path().join("member"));
-            watch.verdict()
+            watch.never_had_log()
         };
-        assert_eq!(verdict(|_| {}), Verdict::NeverHadLog);
-        assert_eq!(
-            verdict(|m| {
-                fs::create_dir_all(m.join("snap")).unwrap();
-                fs::write(m.join("snap/db"), b"").unwrap();
-                fs::create_dir_all(m.join("wal.tmp")).unwrap();
-            }),
-            Verdict::NeverHadLog
-        );
-        let renamed: fn(&Path) = |m| {
+        assert!(is_unused(|_| {}));
+        assert!(is_unused(|m| {
+            fs::create_dir_all(m.join("snap")).unwrap();
+            fs::write(m.join("snap/db"), b"").unwrap();
+            fs::create_dir_all(m.join("wal.tmp")).unwrap();
+        }));
+        assert!(!is_unused(|m| {
             fs::create_dir_all(m.join("wal.tmp")).unwrap();
             fs::rename(m.join("wal.tmp"), m.join("wal")).unwrap();
+        }));
+        let wipe_log: fn(&Path) = |m| {
+            fs::create_dir(m.join("wal")).unwrap();
+            fs::remove_dir(m.join("wal")).unwrap();
         };
-        assert_eq!(verdict(renamed), Verdict::MayHaveRun);
-        assert_eq!(
-            verdict(|m| {
-                fs::create_dir(m.join("wal")).unwrap();
-                fs::remove_dir(m.join("wal")).unwrap();
-            }),
-            Verdict::MayHaveRun,
-            "the log was there, and was wiped"
-        );
-        assert_eq!(
-            verdict(|m| {
-                fs::remove_dir(m).unwrap();
-                fs::create_dir(m).unwrap();
-            }),
-            Verdict::MayHaveRun,
-            "the directory was replaced"
-        );
+        assert!(!is_unused(wipe_log));
+        let replace_directory: fn(&Path) = |m| {
+            fs::remove_dir(m).unwrap();
+            fs::create_dir(m).unwrap();
+        };
+        assert!(!is_unused(replace_directory));
     }
 }

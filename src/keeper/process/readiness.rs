@@ -13,7 +13,7 @@ use tokio::net::TcpStream;
 use tokio::task::AbortHandle;
 
 use crate::clock::sleep;
-use crate::probes::{Health, Readiness};
+use crate::probes::Health;
 
 const TIMEOUT: Duration = Duration::from_secs(1);
 /// The interval while etcd is not ready. It is short because a start takes about a second.
@@ -34,7 +34,7 @@ impl Target {
         Self { metrics_port: order.etcd.metrics_port, fallback }
     }
 
-    async fn is_ready(&self, path: &str) -> bool {
+    async fn query(&self, path: &str) -> bool {
         match (get(self.metrics_port, path).await, &self.fallback) {
             (Err(error), Some((url, pki))) if error.kind() == ErrorKind::ConnectionRefused => {
                 let Ok(tls) = Tls::read(pki) else { return false };
@@ -64,15 +64,11 @@ impl ReadinessWatch {
         let (target, shared) = (target.into(), Arc::clone(&health));
         let task = tokio::spawn(async move {
             loop {
-                let readiness = query(target.clone(), Check::Serving).await;
-                if shared.set_readiness(readiness) {
-                    tracing::info!(?readiness, "etcd's readiness changed");
+                let is_ready = is_ready(target.clone(), Check::Serving).await;
+                if shared.set_ready(is_ready) {
+                    tracing::info!(is_ready, "etcd's readiness changed");
                 }
-                sleep(match readiness {
-                    Readiness::Ready => interval,
-                    Readiness::NotReady => interval.min(NOT_READY_INTERVAL),
-                })
-                .await;
+                sleep(if is_ready { interval } else { interval.min(NOT_READY_INTERVAL) }).await;
             }
         });
         Self { task: task.abort_handle(), health }
@@ -83,7 +79,7 @@ impl Drop for ReadinessWatch {
     fn drop(&mut self) {
         // The runtime has one thread, so the task cannot run again and overwrite the value.
         self.task.abort();
-        self.health.set_readiness(Readiness::NotReady);
+        self.health.set_ready(false);
     }
 }
 
@@ -97,15 +93,12 @@ pub enum Check {
 }
 
 /// Queries an etcd once.
-pub async fn query(target: impl Into<Target>, check: Check) -> Readiness {
+pub async fn is_ready(target: impl Into<Target>, check: Check) -> bool {
     let path = match check {
         Check::Serving => "/readyz",
         Check::LogApplied => "/readyz?exclude=data_corruption",
     };
-    match tokio::time::timeout(TIMEOUT, target.into().is_ready(path)).await {
-        Ok(true) => Readiness::Ready,
-        Ok(false) | Err(_) => Readiness::NotReady,
-    }
+    tokio::time::timeout(TIMEOUT, target.into().query(path)).await.unwrap_or(false)
 }
 
 async fn get(port: u16, path: &str) -> std::io::Result<Vec<u8>> {

@@ -1,9 +1,7 @@
 //! The member's running etcd.
 
 use etcd_operator_etcd::wal::Owner;
-use etcd_operator_node::contract::{InheritedEtcd, Order, Paths};
-use etcd_operator_node::render::{InitialCheck, Start, flags};
-use etcd_operator_types::EtcdVersion;
+use etcd_operator_node::contract::{InheritedEtcd, Order};
 
 use super::child::Child;
 use super::exit_log::CapturedOutput;
@@ -14,8 +12,6 @@ pub struct Running {
     pub etcd: Child,
     pub order: Order,
     pub owner: Owner,
-    /// Its [`comparable_flags`].
-    pub flags: Vec<String>,
     /// Set if this is the member's first start.
     pub first_start: Option<FirstStart>,
     /// Set if its output goes to a file instead of the keeper's log.
@@ -34,11 +30,4 @@ impl Running {
             ran_seconds: self.etcd.started.elapsed().as_secs(),
         }
     }
-}
-
-/// An order's flags, without those that depend on the kind of start. etcd needs a restart when they
-/// change.
-pub fn comparable_flags(order: &Order, paths: &Paths, version: &EtcdVersion) -> Vec<String> {
-    // Only a join can fail to render.
-    flags(order, paths, version, &Start::Data(InitialCheck::Off)).unwrap_or_default()
 }

@@ -1,11 +1,11 @@
 //! Runs etcdutl and temporary etcds on scratch data, for recoveries and restore tests.
 
-use std::fmt;
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use etcd_operator_node::files::{PathError, at};
 use etcd_operator_node::render::tls_flags;
 
 use super::child::{Child, Environment, Exit, reap_orphans};
@@ -13,8 +13,6 @@ use super::events::{Event, Events};
 use super::exit_log::{MAX_MESSAGE, last_error};
 use super::readiness::{self, Check};
 use crate::clock::instant;
-use crate::error::{PathError, at};
-use crate::probes::Readiness;
 
 /// How long etcd may take to apply its log and become ready. A database of 8 GiB on a slow disk
 /// takes minutes.
@@ -31,24 +29,14 @@ pub enum ToolError {
     #[error(transparent)]
     Io(#[from] PathError),
     #[error("etcdutl snapshot restore: {0}{1}")]
-    Restore(Exit, LogTail),
+    Restore(Exit, String),
     #[error("etcd failed to start on a copy of the data: {0}{1}")]
-    Start(Exit, LogTail),
+    Start(Exit, String),
     #[error(
         "etcd on a copy of the data was not ready within {seconds} s{0}",
         seconds = READY_TIMEOUT.as_secs()
     )]
-    NotReady(LogTail),
-}
-
-/// A tool's last error, or else its last line. It is displayed as the suffix of a message.
-#[derive(Debug)]
-pub struct LogTail(Option<String>);
-
-impl fmt::Display for LogTail {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.as_ref().map_or(Ok(()), |line| write!(f, ": {line}"))
-    }
+    NotReady(String),
 }
 
 /// A child whose output goes to a log file.
@@ -88,7 +76,7 @@ impl Tool {
                 }
                 Event::Timeout => {}
             }
-            if readiness::query(metrics_port, check).await == Readiness::Ready {
+            if readiness::is_ready(metrics_port, check).await {
                 return Ok(());
             }
             if instant() >= deadline {
@@ -104,14 +92,15 @@ impl Tool {
         self.wait(events).await
     }
 
-    pub fn log_tail(&self) -> LogTail {
+    /// The last error in its output, or else the last line, as the suffix of a message.
+    pub fn log_tail(&self) -> String {
         let bytes = fs::read(&self.log).unwrap_or_default();
         let text = String::from_utf8_lossy(&bytes);
         let last_line = || {
             let line = text.lines().rev().find(|line| !line.trim().is_empty())?;
             Some(line.chars().take(MAX_MESSAGE).collect())
         };
-        LogTail(last_error(&text).or_else(last_line))
+        last_error(&text).or_else(last_line).map(|line| format!(": {line}")).unwrap_or_default()
     }
 
     async fn wait(&self, events: &mut Events) -> Result<Exit, ToolError> {

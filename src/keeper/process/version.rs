@@ -4,11 +4,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
 use std::time::Duration;
 
+use etcd_operator_node::files::{PathError, at};
 use etcd_operator_node::render::{OLDEST, parse_version_output};
 use etcd_operator_types::EtcdVersion;
 use tokio::task::{JoinError, spawn_blocking};
-
-use crate::error::{PathError, at};
 
 /// The binary may have to be loaded from a slow disk.
 const TIMEOUT: Duration = Duration::from_secs(20);

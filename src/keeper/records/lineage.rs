@@ -11,13 +11,12 @@
 use std::path::Path;
 use std::time::Duration;
 
-use etcd_operator_etcd::client::{EtcdClient, MemberStatus, Tls};
+use etcd_operator_etcd::client::{EtcdClient, MemberStatus};
 use etcd_operator_etcd::error::EtcdError;
 use etcd_operator_node::contract::StartedLineage;
 use etcd_operator_node::lineage::{KEY, Record};
-use etcd_operator_node::peers::{client_tls, first_success};
+use etcd_operator_node::peers::{Responses, client_tls};
 use etcd_operator_types::{ClusterId, Timestamp};
-use tokio::task::JoinSet;
 
 use super::{LocalMember, unusable};
 use crate::clock::sleep;
@@ -135,34 +134,24 @@ pub async fn find_successor(
     timeout: Duration,
 ) -> Option<Record> {
     let tls = client_tls(pki).ok()?;
-    let find = |endpoint: String| {
-        let tls = tls.clone();
-        async move {
-            match query(&endpoint, &tls, cluster, timeout).await {
-                Some(PeerLineage::Successor(record)) => Ok(record),
-                Some(PeerLineage::Same) | None => Err(()),
-            }
+    let mut responses = Responses::request(endpoints, &tls, move |it| query(it, cluster, timeout));
+    loop {
+        if let (_, PeerLineage::Successor(record)) = responses.next().await? {
+            return Some(record);
         }
-    };
-    first_success(endpoints, find).await.ok()
+    }
 }
 
 /// Queries each endpoint's lineage. Endpoints with no conclusive response are left out.
 pub async fn query_all(member: LocalMember, endpoints: Vec<String>) -> Vec<(String, PeerLineage)> {
     let Ok(tls) = client_tls(&member.pki) else { return Vec::new() };
     let (cluster, timeout) = (member.owner.cluster, member.timeout);
-    let mut tasks = JoinSet::new();
-    for endpoint in endpoints {
-        let tls = tls.clone();
-        tasks.spawn(async move {
-            query(&endpoint, &tls, cluster, timeout).await.map(|lineage| (endpoint, lineage))
-        });
+    let mut responses = Responses::request(&endpoints, &tls, move |it| query(it, cluster, timeout));
+    let mut lineages = Vec::new();
+    while let Some(lineage) = responses.next().await {
+        lineages.push(lineage);
     }
-    let mut responses = Vec::new();
-    while let Some(response) = tasks.join_next().await {
-        responses.extend(response.ok().flatten());
-    }
-    responses
+    lineages
 }
 
 /// Removes the peers of this lineage from `unconfirmed`. Returns the record of a recovery that was
@@ -189,22 +178,26 @@ pub fn confirm(
     None
 }
 
+/// Returns the client's endpoint and its lineage.
 async fn query(
-    endpoint: &str,
-    tls: &Tls,
+    client: EtcdClient,
     cluster: ClusterId,
     timeout: Duration,
-) -> Option<PeerLineage> {
-    let client = EtcdClient::new(endpoint, tls).await.ok()?;
-    let status = client.status(timeout).await.ok()?;
+) -> Result<(String, PeerLineage), EtcdError> {
+    let (endpoint, status) = (client.endpoint().to_owned(), client.status(timeout).await?);
     if status.cluster_id == cluster {
-        return Some(PeerLineage::Same);
+        return Ok((endpoint, PeerLineage::Same));
     }
     // Without a leader the read would only time out.
-    status.leader?;
-    let (other, value) = client.get(KEY, timeout).await.ok()?;
-    let record = Record::of(other, &value?)?;
-    (other != cluster && record.is_successor_of(cluster)).then_some(PeerLineage::Successor(record))
+    if status.leader.is_some()
+        && let (other, Some(value)) = client.get(KEY, timeout).await?
+        && let Some(record) = Record::of(other, &value)
+        && other != cluster
+        && record.is_successor_of(cluster)
+    {
+        return Ok((endpoint, PeerLineage::Successor(record)));
+    }
+    Err(unusable(&endpoint, "belongs to an unrelated cluster, or has no leader"))
 }
 
 #[cfg(test)]

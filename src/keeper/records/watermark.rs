@@ -15,7 +15,7 @@ use std::time::Duration;
 use etcd_operator_etcd::client::EtcdClient;
 use etcd_operator_etcd::error::{ErrorKind, EtcdError};
 use etcd_operator_etcd::wal::Owner;
-use etcd_operator_node::peers::{CertificateError, client_tls, first_success};
+use etcd_operator_node::peers::{CertificateError, Responses, client_tls};
 use serde::{Deserialize, Serialize};
 
 use super::{LocalMember, unusable};
@@ -62,33 +62,32 @@ pub async fn read(
     timeout: Duration,
 ) -> Result<Option<u64>, ReadError> {
     let tls = client_tls(pki)?;
-    let read_from = |endpoint: String| {
-        let (tls, keys) = (tls.clone(), peer_urls.iter().map(|url| key(url)).collect::<Vec<_>>());
-        async move {
-            let client = EtcdClient::new(&endpoint, &tls).await?;
-            let mut highest = None;
-            for key in keys {
-                let (cluster, value) = client.get(&key, timeout).await?;
-                if cluster != owner.cluster {
-                    let why = format!("belongs to cluster {cluster}, not {}", owner.cluster);
-                    return Err(unusable(&endpoint, why));
-                }
-                highest = highest.max(value.and_then(|value| parse(owner, &value)));
+    let keys: Vec<String> = peer_urls.iter().map(|url| key(url)).collect();
+    let read_marks = move |client: EtcdClient| async move {
+        let mut highest = None;
+        for key in keys {
+            let (cluster, value) = client.get(&key, timeout).await?;
+            if cluster != owner.cluster {
+                let why = format!("belongs to cluster {cluster}, not {}", owner.cluster);
+                return Err(unusable(client.endpoint(), why));
             }
-            Ok(highest)
+            highest = highest.max(value.and_then(|value| parse(owner, &value)));
         }
+        Ok(highest)
     };
-    match first_success(endpoints, read_from).await {
-        Ok(highest) => Ok(highest),
-        // With etcd's authentication enabled no mark can be read or written. The member must still
-        // be able to start.
-        Err(failures) if !failures.is_empty() && failures.iter().all(is_denied) => {
-            let why = join(&failures);
-            tracing::warn!(why, "etcd denies reads, so this member's high-water mark is unknown");
-            Ok(None)
-        }
-        Err(failures) => Err(ReadError::AllFailed(failures)),
+    let mut responses = Responses::request(endpoints, &tls, read_marks);
+    if let Some(highest) = responses.next().await {
+        return Ok(highest);
     }
+    let failures = responses.failures;
+    // With etcd's authentication enabled no mark can be read or written. The member must still be
+    // able to start.
+    if !failures.is_empty() && failures.iter().all(is_denied) {
+        let why = join(&failures);
+        tracing::warn!(why, "etcd denies reads, so this member's high-water mark is unknown");
+        return Ok(None);
+    }
+    Err(ReadError::AllFailed(failures))
 }
 
 fn is_denied(error: &EtcdError) -> bool {

@@ -96,6 +96,10 @@ struct Attempt<'a> {
 }
 
 impl Attempt<'_> {
+    fn set_step(&mut self, step: RecoveryStep, message: &str) {
+        progress::set_step(&mut self.keeper.file.state, self.recovery, step, message);
+    }
+
     fn stage(&self) -> Stage {
         match progress::step(self.keeper, self.recovery) {
             None | Some(RecoveryStep::Waiting) => Stage::NotStarted,
@@ -116,16 +120,11 @@ impl Attempt<'_> {
     }
 
     async fn build(&mut self) -> Next {
-        progress::set_step(&mut self.keeper.file.state, self.recovery, RecoveryStep::Building, "");
+        self.set_step(RecoveryStep::Building, "");
         self.keeper.publish(KeeperPhase::Waiting, KeeperReason::Recovering, "");
         match self.rebuild().await {
             Ok(()) => {
-                progress::set_step(
-                    &mut self.keeper.file.state,
-                    self.recovery,
-                    RecoveryStep::Switching,
-                    "",
-                );
+                self.set_step(RecoveryStep::Switching, "");
                 // Building takes time, so the peers are queried again before the switch.
                 Next::Decide
             }

@@ -15,18 +15,17 @@ use etcd_operator_etcd::db::Db;
 use etcd_operator_etcd::wal::{self, DataDir, Owner, WalError};
 use etcd_operator_node::contract::{Order, RecoveryStep, Source};
 use etcd_operator_node::disk::{self, ArchiveError};
+use etcd_operator_node::files::{PathError, at};
 use etcd_operator_types::url::strict_address;
 use tokio::task::{JoinError, spawn_blocking};
 
-use super::{Attempt, progress};
+use super::Attempt;
 use crate::clock::instant;
-use crate::error::{PathError, at};
+use crate::keeper::Keeper;
 use crate::process::child::Exit;
 use crate::process::events::Event;
 use crate::process::readiness::Check;
-use crate::process::tool::{
-    Listen, LogTail, POLL, SnapshotRestore, Tool, ToolError, remove_scratch_dir,
-};
+use crate::process::tool::{Listen, POLL, SnapshotRestore, Tool, ToolError, remove_scratch_dir};
 
 /// What the first recovery adds to the revision. It exceeds what a cluster writes between a backup
 /// and its loss: at etcd's limit of about 10,000 writes per second it lasts more than a day.
@@ -69,7 +68,7 @@ pub(super) enum RebuildError {
     #[error("{0} is not https://IP:PORT")]
     InvalidUrl(String),
     #[error("etcd on a copy of the data exited with {0}{1}")]
-    Replay(Exit, LogTail),
+    Replay(Exit, String),
     #[error("etcdutl did not produce the data of member {}: {found:?}", owner.member)]
     WrongData { owner: Owner, found: DataDir },
 }
@@ -129,20 +128,12 @@ impl Attempt<'_> {
             return Err(RebuildError::LogChanged { found, inspected });
         }
         self.report_progress("replaying the write-ahead log");
-        let flags = isolated_flags(self.order, &self.keeper.paths.pki(), &copy)?;
-        let etcd = Tool::spawn(
-            &self.keeper.args.etcd,
-            &flags,
-            self.keeper.paths.recovery().join(ETCD_LOG),
-        )?;
-        etcd.wait_until_ready(
-            &mut self.keeper.events,
-            Check::LogApplied,
-            self.order.etcd.metrics_port,
-        )
-        .await?;
+        let Keeper { args, paths, events, .. } = &mut *self.keeper;
+        let flags = isolated_flags(self.order, &paths.pki(), &copy)?;
+        let etcd = Tool::spawn(&args.etcd, &flags, paths.recovery().join(ETCD_LOG))?;
+        etcd.wait_until_ready(events, Check::LogApplied, self.order.etcd.metrics_port).await?;
         // etcd writes what it has applied to the database when it shuts down.
-        let exit = etcd.stop(&mut self.keeper.events).await?;
+        let exit = etcd.stop(events).await?;
         if !exit.is_graceful() {
             return Err(RebuildError::Replay(exit, etcd.log_tail()));
         }
@@ -150,14 +141,15 @@ impl Attempt<'_> {
     }
 
     async fn restore_snapshot(&mut self, snapshot: &Path) -> Result<(), ToolError> {
-        let old_database = self.keeper.paths.member(&self.order.member_name).join(DATABASE);
+        let Keeper { args, paths, events, .. } = &mut *self.keeper;
+        let old_database = paths.member(&self.order.member_name).join(DATABASE);
         let bump = bump_for_lineage(self.recovery.lineage).max(bump_above(&old_database, snapshot));
         let mut extra_args = vec![format!("--bump-revision={bump}"), "--mark-compacted".to_owned()];
         if matches!(self.recovery.from, Source::Survivor { .. }) {
             // Unlike a snapshot, a member's database has no trailing digest.
             extra_args.push("--skip-hash-check".to_owned());
         }
-        let work_dir = self.keeper.paths.recovery();
+        let work_dir = paths.recovery();
         let restore = SnapshotRestore {
             snapshot,
             name: &self.order.member_name,
@@ -166,19 +158,12 @@ impl Attempt<'_> {
             data_dir: &work_dir.join(NEW_DATA),
             extra_args,
         };
-        restore
-            .run(&mut self.keeper.events, &self.keeper.args.etcd, work_dir.join(ETCDUTL_LOG))
-            .await
+        restore.run(events, &args.etcd, work_dir.join(ETCDUTL_LOG)).await
     }
 
     fn report_progress(&mut self, what: &str) {
         tracing::info!(id = self.recovery.id, what, "recovering");
-        progress::set_step(
-            &mut self.keeper.file.state,
-            self.recovery,
-            RecoveryStep::Building,
-            what,
-        );
+        self.set_step(RecoveryStep::Building, what);
         self.keeper.save("recovery progress");
     }
 
@@ -191,9 +176,11 @@ impl Attempt<'_> {
         loop {
             tokio::select! {
                 joined = &mut task => return joined?,
-                event = self.keeper.events.next_idle(instant() + POLL) => if event == Event::Terminate {
-                    return Err(ToolError::Terminated.into());
-                },
+                event = self.keeper.events.next_idle(instant() + POLL) => {
+                    if event == Event::Terminate {
+                        return Err(ToolError::Terminated.into());
+                    }
+                }
             }
         }
     }
@@ -224,9 +211,8 @@ fn isolated_flags(order: &Order, pki: &Path, copy: &Path) -> Result<Vec<String>,
         metrics_port: order.etcd.metrics_port,
     };
     let mut flags = listen.flags(&order.member_name, copy, pki);
-    flags.extend(
-        ["--initial-cluster-state=existing", "--force-new-cluster=true"].map(str::to_owned),
-    );
+    flags.push("--initial-cluster-state=existing".to_owned());
+    flags.push("--force-new-cluster=true".to_owned());
     if order.etcd.quota_backend_bytes != 0 {
         flags.push(format!("--quota-backend-bytes={}", order.etcd.quota_backend_bytes));
     }

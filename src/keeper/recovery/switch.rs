@@ -5,13 +5,13 @@ use std::path::PathBuf;
 use etcd_operator_etcd::wal::{self, DataDir, Owner};
 use etcd_operator_node::contract::{Order, Recovery, RecoveryStep, Run, StartedLineage, State};
 use etcd_operator_node::disk::{self, ArchiveError};
+use etcd_operator_node::files::{PathError, at};
 use etcd_operator_node::identity;
 use etcd_operator_node::recover::RETIRED_SEQUENCE;
 use etcd_operator_node::state_file::insert_unique;
 
 use super::rebuild::NEW_DATA;
 use super::{Attempt, progress};
-use crate::error::{PathError, at};
 use crate::keeper::Next;
 
 /// The sequence of the order that a recovered node gives itself. The controller's orders follow it.

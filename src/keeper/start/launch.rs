@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use etcd_operator_etcd::wal::Owner;
 use etcd_operator_node::contract::{DrainStep, Order};
 use etcd_operator_node::disk::{self, ArchiveError};
+use etcd_operator_node::files::{PathError, at};
 use etcd_operator_node::identity;
 use etcd_operator_node::render::{InitialCheck, PeerUrlDiffers, Start};
 use etcd_operator_node::state_file::insert_unique;
@@ -14,13 +15,12 @@ use etcd_operator_types::{EtcdVersion, KeeperPhase, KeeperReason};
 use super::facts::Observation;
 use super::orphaned_data;
 use super::table::Decision;
-use crate::error::{PathError, at};
 use crate::keeper::Keeper;
 use crate::mode::Mode;
 use crate::process::child::Child;
 use crate::process::exit_log::CapturedOutput;
 use crate::process::first_start::FirstStart;
-use crate::process::running::{Running, comparable_flags};
+use crate::process::running::Running;
 
 /// The files that etcd and the keeper's own client need.
 const CERTIFICATES: [&str; 7] =
@@ -56,7 +56,7 @@ impl LaunchError {
         match self {
             Self::CertificatesMissing { .. } => KeeperReason::CertificatesMissing,
             Self::Lock(ArchiveError::InUse(_)) => KeeperReason::DataInUse,
-            Self::Lock(ArchiveError::Full { .. } | ArchiveError::Io { .. }) => {
+            Self::Lock(ArchiveError::Full { .. } | ArchiveError::Io(_)) => {
                 KeeperReason::DiskUnreadable
             }
             Self::NoIdentity | Self::NoStandIn => KeeperReason::NotAddedYet,
@@ -102,15 +102,7 @@ pub fn launch(
         .map_err(at(&keeper.args.etcd))
         .map_err(LaunchError::Spawn)?;
     record_after_start(keeper, order, &etcd, reason);
-    Ok(Running {
-        etcd,
-        order: order.clone(),
-        owner,
-        flags: comparable_flags(order, &keeper.paths, version),
-        first_start,
-        output,
-        was_ready: false,
-    })
+    Ok(Running { etcd, order: order.clone(), owner, first_start, output, was_ready: false })
 }
 
 /// Records everything that must survive a power loss at the moment when etcd starts.

@@ -150,7 +150,7 @@ fn archive(keeper: &mut Keeper, order: &Order, reason: KeeperReason, detail: &st
             let reason = match error {
                 ArchiveError::Full { .. } => KeeperReason::ArchiveFull,
                 ArchiveError::InUse(_) => KeeperReason::DataInUse,
-                ArchiveError::Io { .. } => KeeperReason::ArchiveFailed,
+                ArchiveError::Io(_) => KeeperReason::ArchiveFailed,
             };
             keeper.wait(KeeperPhase::Refused, reason, &error.to_string())
         }

@@ -8,7 +8,7 @@ use etcd_operator_types::{KeeperPhase, KeeperReason};
 use crate::keeper::{Keeper, Next};
 use crate::process::child::{Exit, reap_orphans};
 use crate::process::exit_log::{CapturedOutput, data_fault, last_error};
-use crate::process::first_start::{FirstStart, Verdict};
+use crate::process::first_start::FirstStart;
 use crate::process::running::Running;
 use crate::upgrade::Upgrader;
 
@@ -30,8 +30,8 @@ pub(super) fn handle(
     let output = running.output.take().map(CapturedOutput::finish).unwrap_or_default();
     let fault = keeper.backoff.confirm_fault(data_fault(&output));
     let error = last_error(&output).map(|error| format!(": {error}")).unwrap_or_default();
-    let verdict = running.first_start.as_ref().map(FirstStart::verdict);
-    let may_rejoin = verdict == Some(Verdict::NeverHadLog) && undo_first_start(keeper, &running);
+    let never_had_log = running.first_start.as_ref().is_some_and(FirstStart::never_had_log);
+    let may_rejoin = never_had_log && undo_first_start(keeper, &running);
     // The uptime alone is not enough, because etcd may take long to read a large database.
     let was_stable = uptime >= STABLE_UPTIME && running.was_ready;
     let delay = if may_rejoin {

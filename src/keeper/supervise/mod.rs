@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use etcd_operator_node::contract::KEEPER_POD;
 use etcd_operator_node::identity;
-use etcd_operator_node::state_file::{StateAtStart, StateFile, insert_unique};
+use etcd_operator_node::state_file::{StateFile, insert_unique};
 use etcd_operator_types::{KeeperPhase, KeeperReason, MemberId};
 
 use crate::args::KeeperArgs;
@@ -63,18 +63,14 @@ impl Supervisor {
     fn start(args: KeeperArgs) -> io::Result<(Self, Option<Running>)> {
         let events = Events::listen()?;
         let mode = Mode::of(&args);
-        let (file, at_start) = StateFile::load(mode.paths.state());
+        let file = StateFile::load(mode.paths.state());
         let mut keeper = Keeper::new(args, mode.paths.clone(), file, events);
-        let Startup { upgrader, inherited, probe_listener } =
-            Startup::resolve(&mut keeper, at_start);
+        let Startup { upgrader, inherited, probe_listener } = Startup::resolve(&mut keeper);
         keeper.file.state.pod = std::env::var(KEEPER_POD).ok();
         probes::serve(keeper.args.probe_port, probe_listener, Arc::clone(&keeper.health))?;
         mode.spawn_tasks();
         keeper.load_order();
-        let unknown_history = match at_start {
-            StateAtStart::Lost => assume_order_was_used(&mut keeper),
-            StateAtStart::Found => None,
-        };
+        let unknown_history = assume_order_was_used(&mut keeper);
         let running = inherited.map(|inherited| inherited.resume(&mut keeper));
         if running.is_none() {
             // Readers of the state must not mistake the previous keeper's phase for this one's.
@@ -110,13 +106,14 @@ impl Supervisor {
     }
 }
 
-/// Records the order's permission as used and its member as started, permanently. Returns that
-/// member.
+/// If there was no state, records the order's permission as used and its member as started,
+/// permanently. Returns that member.
 ///
 /// The controller only grants a permission or adds a member after it has seen the keeper's state.
 /// If the order has one and there is no state, the state must have been lost.
 fn assume_order_was_used(keeper: &mut Keeper) -> Option<MemberId> {
-    let (order, state) = (keeper.order.as_ref()?, &mut keeper.file.state);
+    let order = keeper.order.as_ref().filter(|_| keeper.file.was_lost)?;
+    let state = &mut keeper.file.state;
     if let Some(permission) = &order.permission {
         tracing::warn!(
             permission = permission.id,

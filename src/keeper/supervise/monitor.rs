@@ -11,7 +11,6 @@ use super::order_checks::OrderChecks;
 use super::{Supervisor, drain, exit};
 use crate::clock::instant;
 use crate::keeper::{Keeper, Next, StopCause};
-use crate::probes::Readiness;
 use crate::process::child::Child;
 use crate::process::events::Event;
 use crate::process::readiness::ReadinessWatch;
@@ -63,7 +62,7 @@ impl Supervisor {
             }
             order.check_drain(keeper, running).await?;
             wait_for_signal(keeper, running).await?;
-            running.was_ready |= keeper.health.readiness() == Readiness::Ready;
+            running.was_ready |= keeper.health.is_ready();
             if let Some(output) = &mut running.output {
                 output.forward();
             }

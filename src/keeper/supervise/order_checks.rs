@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use etcd_operator_node::contract::{NOT_DRAINED, Restart, Run, Unless};
 use etcd_operator_node::quorum::{self, Absence, QuorumError};
+use etcd_operator_node::render::{self, InitialCheck, Start};
 use etcd_operator_node::{identity, peers};
 use etcd_operator_types::KeeperReason;
 
@@ -12,7 +13,7 @@ use super::drain;
 use crate::clock::instant;
 use crate::keeper::{Keeper, StopCause};
 use crate::poller::Poller;
-use crate::process::running::{Running, comparable_flags};
+use crate::process::running::Running;
 
 /// How long the result of a quorum check stays valid. The loop normally picks it up within
 /// [`crate::clock::Timing::order_poll`], but another step may have delayed that.
@@ -115,7 +116,10 @@ impl OrderChecks {
 fn pending_restart(keeper: &mut Keeper, running: &Running) -> Option<Restart> {
     let order = keeper.order.as_ref()?;
     let restart = order.restart.as_ref().filter(|r| !keeper.file.state.has_consumed(&r.id))?;
-    if comparable_flags(order, &keeper.paths, keeper.version.as_ref()?) != running.flags {
+    // Both orders are rendered by this keeper, so that a change in the rendering restarts nothing.
+    let (version, start) = (keeper.version.as_ref()?, Start::Data(InitialCheck::Off));
+    let flags = |order| render::flags(order, &keeper.paths, version, &start);
+    if flags(order) != flags(&running.order) {
         return Some(restart.clone());
     }
     keeper.consume_restart(&order.clone());

@@ -1,17 +1,14 @@
 //! The new keeper's part of an upgrade, and what any other start does with an unfinished one.
 
 use std::net::TcpListener;
-use std::num::ParseIntError;
 use std::path::Path;
-use std::str::FromStr;
 use std::time::Duration;
 use std::{fs, io};
 
-use etcd_operator_etcd::wal::Owner;
 use etcd_operator_node::binary::{OWN, boot_id, sha256};
 use etcd_operator_node::contract::{InheritedEtcd, State, UpgradeStep};
+use etcd_operator_node::identity;
 use etcd_operator_node::render::parse_version;
-use etcd_operator_node::state_file::StateAtStart;
 use etcd_operator_types::{EtcdVersion, KeeperPhase, KeeperReason};
 
 use super::probation::{self, Probation};
@@ -20,10 +17,10 @@ use crate::keeper::Keeper;
 use crate::probes;
 use crate::process::child::{Child, ProcessError};
 use crate::process::exit_log::CapturedOutput;
-use crate::process::running::{Running, comparable_flags};
+use crate::process::running::Running;
 
-const EXITED: &str = "it exited during its probation, which also restarted etcd; see the log of the \
-                      previous container";
+const EXITED: &str = "it exited during its probation, which also restarted etcd; see the log of \
+                      the previous container";
 
 /// What this process has inherited from the previous keeper.
 pub struct Startup {
@@ -52,22 +49,18 @@ enum TakeOverError {
     Probes(u16, #[source] io::Error),
     #[error(transparent)]
     Process(#[from] ProcessError),
-    #[error("the state file has no desired state")]
-    NoOrder,
-    #[error("the state file has no etcd version")]
-    NoVersion,
-    #[error("ID {0}: {1}")]
-    InvalidId(String, #[source] ParseIntError),
+    #[error("the state file has no valid {0}")]
+    Incomplete(&'static str),
 }
 
 impl Startup {
     /// Continues or settles the upgrade in the state. If this is a new keeper that cannot take
     /// over, the process becomes the old keeper again and the call does not return.
-    pub fn resolve(keeper: &mut Keeper, at_start: StateAtStart) -> Self {
+    pub fn resolve(keeper: &mut Keeper) -> Self {
         if !runs_from_next() {
             return start_as_installed(keeper);
         }
-        if at_start == StateAtStart::Lost {
+        if keeper.file.was_lost {
             // This keeper must not overwrite a state that it cannot read.
             tracing::error!("cannot read the state file; rolling back to bin/keeper");
             roll_back(&keeper.paths);
@@ -177,26 +170,19 @@ fn inherit(keeper: &Keeper, inherited: &InheritedEtcd) -> Result<Inherited, Take
     let (state, uptime) = (&keeper.file.state, Duration::from_secs(inherited.ran_seconds));
     let etcd = Child::inherit(inherited.pid, &keeper.args.etcd, uptime)?;
     // This is the order that the previous keeper followed. The loop acts on any newer one.
-    let mut order = state.last_order.as_deref().cloned().ok_or(TakeOverError::NoOrder)?;
+    let mut order =
+        state.last_order.as_deref().cloned().ok_or(TakeOverError::Incomplete("desired state"))?;
     // That order may have settings for which etcd has not been restarted yet.
     if let Some(settings) = &state.runs_with {
         order.etcd = settings.clone();
     }
-    let version =
-        state.etcd_version.as_deref().and_then(parse_version).ok_or(TakeOverError::NoVersion)?;
-    let owner = Owner {
-        cluster: parse_id(&inherited.cluster_id)?,
-        member: parse_id(&inherited.member_id)?,
-    };
-    // The flags are rendered again, so that a change in the rendering does not restart etcd.
-    let flags = comparable_flags(&order, &keeper.paths, &version);
+    let version = state.etcd_version.as_deref().and_then(parse_version);
+    let version = version.ok_or(TakeOverError::Incomplete("etcd version"))?;
+    let owner = identity::parse(&inherited.cluster_id, &inherited.member_id)
+        .ok_or(TakeOverError::Incomplete("IDs"))?;
     let output = CapturedOutput::resume(&keeper.paths);
-    let running = Running { etcd, order, owner, flags, first_start: None, output, was_ready: true };
+    let running = Running { etcd, order, owner, first_start: None, output, was_ready: true };
     Ok(Inherited { running, version })
-}
-
-fn parse_id<T: FromStr<Err = ParseIntError>>(id: &str) -> Result<T, TakeOverError> {
-    id.parse().map_err(|error| TakeOverError::InvalidId(id.to_owned(), error))
 }
 
 impl Inherited {

@@ -5,8 +5,8 @@
 //! 1. The old keeper runs the new binary's [`self_check`] in the same pod.
 //! 2. It becomes the new binary with execve (`outgoing`). The PID stays the same, so the container
 //!    keeps running and etcd remains its child.
-//! 3. The new keeper inherits etcd (`incoming`). If it cannot, it executes `bin/keeper` again, which
-//!    inherits etcd in the same way.
+//! 3. The new keeper inherits etcd (`incoming`). If it cannot, it executes `bin/keeper` again,
+//!    which inherits etcd in the same way.
 //! 4. After its `probation` the new keeper promotes itself to `bin/keeper`
 //!    ([`etcd_operator_node::binary`]). If etcd or the API server is not served as before, it goes
 //!    back as in step 3.

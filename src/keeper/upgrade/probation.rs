@@ -11,7 +11,6 @@ use etcd_operator_node::{binary, relay};
 use super::roll_back;
 use crate::clock::instant;
 use crate::keeper::Keeper;
-use crate::probes::Readiness;
 use crate::process::running::Running;
 
 /// A keeper gives up after so many times the length of its probation.
@@ -56,7 +55,7 @@ impl Probation {
         }
         let is_to_run = |order: &Order| order.run == Run::Run && order.release.is_none();
         let needs_etcd = self.inherited.is_some() && keeper.order.as_ref().is_some_and(is_to_run);
-        let is_ready = running.is_some() && keeper.health.readiness() == Readiness::Ready;
+        let is_ready = running.is_some() && keeper.health.is_ready();
         let is_inherited = running.is_some_and(|it| Some(it.etcd.pid()) == self.inherited);
         if is_inherited && !is_ready {
             // etcd has lost its quorum, or hangs. This keeper did not start it and is not at fault,

@@ -6,7 +6,7 @@ use std::process::{Command, ExitCode, Stdio};
 use std::time::Duration;
 
 use etcd_operator_node::order;
-use etcd_operator_node::state_file::{StateAtStart, StateFile};
+use etcd_operator_node::state_file::StateFile;
 use serde_json::Value;
 use tokio::io::AsyncReadExt;
 use tokio::net::unix::pipe::Receiver;
@@ -27,21 +27,21 @@ const MAX_OUTPUT: u64 = 64 * 1024;
 const OUTPUT_TIMEOUT: Duration = Duration::from_millis(500);
 /// How many characters of the output go into the state.
 const MAX_REPORTED: usize = 400;
-/// The field of the report that says that the binary can inherit a running etcd. A binary that cannot
-/// would find the data in use, and leave etcd unsupervised.
+/// The field of the report that says that the binary can inherit a running etcd. A binary that
+/// cannot would find the data in use, and leave etcd unsupervised.
 const TAKES_OVER: &str = "takesOver";
 
 /// Prints this binary's report. Keepers of other releases read it.
 pub async fn report(args: &KeeperArgs) -> ExitCode {
     let mode = Mode::of(args);
     let paths = &mode.paths;
-    let (file, at_start) = StateFile::load(paths.state());
+    let file = StateFile::load(paths.state());
     let loaded = order::load(&paths.order(), &file.state);
     let observed = observe(&mode, &file.state, loaded.order.as_ref(), None, &args.timing).await;
-    let is_state_readable = at_start == StateAtStart::Found || !paths.state().exists();
+    let is_state_readable = !file.was_lost || !paths.state().exists();
     let report = serde_json::json!({
         "stateReadable": is_state_readable,
-        "orderRefused": loaded.refused.as_ref().map(ToString::to_string),
+        "orderRefused": loaded.refused,
         "decision": format!("{:?}", observed.decision),
         "message": observed.decision.reason().message(),
         "detail": observed.detail,
@@ -76,10 +76,10 @@ pub(super) enum SelfCheckError {
     CannotInherit { output: String },
 }
 
-/// Runs the keeper-check of `bin/keeper.next`, with the arguments that it would get.
+/// Runs the self-check of `bin/keeper.next`, with the arguments that it would get.
 pub(super) async fn run(keeper: &mut Keeper, running: Option<&Running>) -> Outcome {
     let path = keeper.paths.keeper_next();
-    tracing::info!(path = %path.display(), "running the new keeper's keeper-check");
+    tracing::info!(path = %path.display(), "running the new keeper's self-check");
     let error = match SelfCheck::spawn(&path) {
         Ok(check) => return wait(keeper, check, running).await,
         Err(error) => error,
@@ -89,7 +89,7 @@ pub(super) async fn run(keeper: &mut Keeper, running: Option<&Running>) -> Outco
         ErrorKind::ExecutableFileBusy => Outcome::Outdated,
         // A lack of processes or memory is temporary.
         ErrorKind::WouldBlock | ErrorKind::OutOfMemory => {
-            tracing::warn!(%error, "cannot run the new keeper's keeper-check now; retrying");
+            tracing::warn!(%error, "cannot run the new keeper's self-check now; retrying");
             Outcome::Overloaded
         }
         _ => Outcome::Failed(SelfCheckError::Spawn(error)),
@@ -104,10 +104,10 @@ async fn wait(keeper: &mut Keeper, check: SelfCheck, running: Option<&Running>) 
         match keeper.events.next(deadline.min(instant() + keeper.args.timing.order_poll)).await {
             Event::Terminate => break Outcome::Interrupted(StopCause::Terminated),
             Event::ChildExited => {
-                let reaped = reap_all();
-                let etcd_exit = running.and_then(|running| reaped.exit_of(running.etcd.pid()));
+                let mut reaped = reap_all();
+                let etcd_exit = running.and_then(|running| reaped.remove(&running.etcd.pid()));
                 let interrupted = |exit| Outcome::Interrupted(StopCause::Exited(exit));
-                match (etcd_exit, reaped.exit_of(check.child.pid())) {
+                match (etcd_exit, reaped.remove(&check.child.pid())) {
                     (Some(exit), None) => break interrupted(exit),
                     (Some(exit), Some(_)) => return interrupted(exit),
                     (None, Some(_)) if keeper.order_file_changed() => return Outcome::Outdated,
@@ -123,7 +123,7 @@ async fn wait(keeper: &mut Keeper, check: SelfCheck, running: Option<&Running>) 
         if instant() >= deadline {
             // The node may be busy, so a timeout says nothing about the binary.
             let seconds = timeout.as_secs();
-            tracing::warn!(seconds, "the new keeper's keeper-check timed out; retrying");
+            tracing::warn!(seconds, "the new keeper's self-check timed out; retrying");
             break Outcome::Overloaded;
         }
     };

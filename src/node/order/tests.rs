@@ -114,12 +114,12 @@ fn a_missing_or_truncated_order_leaves_the_last_one_in_effect() {
     for length in 0..text.len() {
         let loaded = load_text(&text[..length], &state);
         assert_eq!(loaded.order, Some(order(1, 1)));
-        assert!(loaded.refused.unwrap().to_string().contains("truncated"));
+        assert!(loaded.refused.unwrap().contains("truncated"));
         assert_eq!(load_text(&text[..length], &State::default()).order, None);
     }
     let gone = load(std::path::Path::new("/nowhere/order.json"), &state);
     assert_eq!(gone.order, Some(order(1, 1)));
-    assert!(gone.refused.unwrap().to_string().contains("missing"));
+    assert!(gone.refused.unwrap().contains("missing"));
     let never = load(std::path::Path::new("/nowhere/order.json"), &State::default());
     assert!(matches!(never, Loaded { order: None, refused: None }), "{never:?}");
 }
@@ -128,7 +128,7 @@ fn a_missing_or_truncated_order_leaves_the_last_one_in_effect() {
 fn an_unknown_format_is_refused_regardless_of_the_other_fields() {
     let loaded = load_text(br#"{"format": 2, "other": "new"}"#, &accepted(&order(1, 1)));
     assert_eq!(loaded.order, Some(order(1, 1)));
-    assert!(loaded.refused.unwrap().to_string().contains("format 2"));
+    assert!(loaded.refused.unwrap().contains("format 2"));
 }
 
 #[test]
@@ -153,10 +153,6 @@ fn a_malicious_order_is_refused_and_the_field_is_named() {
         corrupt(&mut bad);
         let loaded = load_text(&serde_json::to_vec(&bad).unwrap(), &accepted(&order(1, 1)));
         assert_eq!(loaded.order, Some(order(1, 1)), "{field}");
-        assert!(
-            loaded.refused.as_ref().unwrap().to_string().contains(field),
-            "{:?}",
-            loaded.refused
-        );
+        assert!(loaded.refused.as_ref().unwrap().contains(field), "{:?}", loaded.refused);
     }
 }

@@ -28,6 +28,9 @@ const TICK: Duration = Duration::from_secs(1);
 const SILENT_TICKS: u32 = 30;
 /// Only a worker that exits again and again is restarted with a delay.
 const RESTART_DELAY: Duration = Duration::from_millis(500);
+/// The names of the two sets of slots. The old and the new worker of an upgrade must share none.
+const SLOTS_A: &str = "a";
+const SLOTS_B: &str = "b";
 
 /// Runs until SIGTERM or SIGINT. A new binary is on trial for the time given.
 ///
@@ -58,22 +61,15 @@ pub async fn supervise(paths: Paths, trial: Duration) -> Result<(), RelayError> 
     Ok(())
 }
 
-/// The two sets of slots, so that the old and the new worker of an upgrade share none.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum SlotSet {
-    A,
-    B,
-}
-
 struct Launcher {
     paths: Paths,
     listener: TcpListener,
 }
 
 impl Launcher {
-    fn start(&self, binary: &Path, slots: SlotSet, is_standby: bool) -> io::Result<Worker> {
+    fn start(&self, binary: &Path, slots: &'static str, is_standby: bool) -> io::Result<Worker> {
         let mut child = Command::new(binary)
-            .args(["relay", "worker", "--slots", if slots == SlotSet::A { "a" } else { "b" }])
+            .args(["relay", "worker", "--slots", slots])
             .arg("--dir")
             .arg(&self.paths.dir)
             .args(is_standby.then_some("--standby"))
@@ -102,7 +98,7 @@ impl Launcher {
 struct Worker {
     child: Child,
     heartbeats: ChildStdout,
-    slots: SlotSet,
+    slots: &'static str,
 }
 
 impl Worker {
@@ -149,7 +145,7 @@ struct Supervisor {
 
 impl Supervisor {
     async fn run(&mut self) {
-        let mut slots = SlotSet::A;
+        let mut slots = SLOTS_A;
         loop {
             let earliest_restart = sleep(RESTART_DELAY);
             let why = match self.launcher.start(&self.launcher.paths.binary(), slots, false) {
@@ -169,7 +165,7 @@ impl Supervisor {
     /// why.
     async fn serve(&mut self) -> String {
         while let Some(worker) = &mut self.worker {
-            let slots = if worker.slots == SlotSet::A { SlotSet::B } else { SlotSet::A };
+            let slots = if worker.slots == SLOTS_A { SLOTS_B } else { SLOTS_A };
             let (staged, successor) = tokio::select! {
                 why = worker.failure() => return why,
                 found = successor(&self.launcher, slots) => found,
@@ -192,7 +188,7 @@ impl Supervisor {
 }
 
 /// Waits until a staged binary has reached etcd and accepts connections.
-async fn successor(launcher: &Launcher, slots: SlotSet) -> (PathBuf, Worker) {
+async fn successor(launcher: &Launcher, slots: &'static str) -> (PathBuf, Worker) {
     loop {
         let staged = launcher.staged().await;
         let mut worker = match launcher.start(&staged, slots, true) {
