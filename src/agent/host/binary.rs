@@ -4,10 +4,9 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, OnceLock, PoisonError};
 
-use etcd_operator_node::binary::sha256;
+use etcd_operator_node::binary::{install, sha256};
 use etcd_operator_node::files::{Stamp, stamp};
 
-use super::files;
 use crate::args::AgentArgs;
 use crate::problem::Problem;
 
@@ -15,7 +14,7 @@ use crate::problem::Problem;
 pub(crate) fn copy_own(args: &AgentArgs, to: &Path) -> Result<(), Problem> {
     let source = File::open(&args.keeper_binary)
         .map_err(|error| Problem::file("read", &args.keeper_binary, &error))?;
-    files::write_from(to, source, files::PROGRAM)
+    install(source, to).map_err(|error| Problem::file("write", to, &error))
 }
 
 /// Caches the SHA-256 of the agent's binary, and of one other binary until that file changes.

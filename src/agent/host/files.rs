@@ -15,8 +15,6 @@ use crate::problem::Problem;
 pub(crate) const SECRET: u32 = 0o600;
 /// The mode of files that all users may read.
 pub(crate) const PUBLIC: u32 = 0o644;
-/// The mode of executables.
-pub(crate) const PROGRAM: u32 = 0o755;
 
 /// Writes a hidden temporary file, syncs it, renames it, and syncs the directory.
 pub(crate) fn write(path: &Path, content: &[u8], mode: u32) -> Result<(), Problem> {
