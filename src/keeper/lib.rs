@@ -35,7 +35,7 @@ mod upgrade;
 use std::process::ExitCode;
 
 pub use args::{KeeperArgs, KubeadmArgs};
-pub use kubeadm::table as custody;
+pub use kubeadm::table as kubeadm_table;
 pub use oneshot::drill::DrillArgs;
 pub use oneshot::image_check::ImageCheckArgs;
 use process::events::Events;

@@ -166,13 +166,13 @@ impl<'a> Node<'a> {
                 if quorum.is_some_and(QuorumCheck::allows_restart) && self.has_data(seat)? =>
             {
                 tracing::info!("putting kubeadm's manifest back");
-                kubeadm::uncover(&file, manifest, &self.paths)
+                kubeadm::restore_original(&file, manifest, &self.paths)
             }
             (false, false) if self.may_cover(state.kubeadm.as_ref()) => {
                 tracing::info!("replacing kubeadm's manifest with the stand-in");
                 let keeper = args.node_paths(self.cluster()).keeper();
                 let stand_in = StandIn { keeper: &keeper, probe_port: seat.probe_port };
-                kubeadm::cover(&file, manifest, &self.paths, stand_in)
+                kubeadm::install_stand_in(&file, manifest, &self.paths, stand_in)
             }
             _ => Ok(()),
         };

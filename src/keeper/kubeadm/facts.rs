@@ -14,7 +14,7 @@ use etcd_operator_node::{disk, identity};
 use etcd_operator_types::EtcdVersion;
 
 use super::data_dir::DataDirWatch;
-use super::table::{Data, Facts, Holding, ManifestFact, Request};
+use super::table::{Data, Facts, KeeperRole, ManifestFact, Request};
 use super::trial::Trial;
 use crate::args::KubeadmArgs;
 use crate::clock::instant;
@@ -81,7 +81,11 @@ impl Kubeadm {
         }
         if self.manifest.is_some() {
             self.absent_since = None;
-            return if self.has_stand_in() { ManifestFact::StandIn } else { ManifestFact::Stock };
+            return if self.has_stand_in() {
+                ManifestFact::StandIn
+            } else {
+                ManifestFact::Original
+            };
         }
         let is_brief = self.absent_since.get_or_insert_with(instant).elapsed() < ABSENT_AFTER;
         if is_brief { ManifestFact::BrieflyAbsent } else { ManifestFact::Absent }
@@ -140,10 +144,10 @@ impl Kubeadm {
         let own = order.and_then(|order| identity::newest(order, state));
         Facts {
             manifest,
-            holding: match (self.is_held(state), has_failed) {
-                (false, _) => Holding::No,
-                (true, false) => Holding::Yes,
-                (true, true) => Holding::Failed,
+            role: match (self.is_held(state), has_failed) {
+                (false, _) => KeeperRole::Idle,
+                (true, false) => KeeperRole::Running,
+                (true, true) => KeeperRole::Failed,
             },
             request: request(order, state),
             data: match disk::classify(paths, "") {
@@ -252,10 +256,10 @@ mod tests {
         fs::write(&file, include_str!("../../../tests/fixtures/kubeadm/etcd.yaml")).unwrap();
         let args = args(dir.path());
         let mut kubeadm = Kubeadm::new(args.clone(), dir.path(), Duration::ZERO);
-        assert_eq!(kubeadm.manifest(), ManifestFact::Stock);
+        assert_eq!(kubeadm.manifest(), ManifestFact::Original);
 
         fs::write(&file, "spec: [").unwrap();
-        assert_eq!(kubeadm.manifest(), ManifestFact::Stock);
+        assert_eq!(kubeadm.manifest(), ManifestFact::Original);
         // Without an earlier reading, the keeper waits and can say why.
         let mut restarted = Kubeadm::new(args, dir.path(), Duration::ZERO);
         assert_eq!(restarted.manifest(), ManifestFact::BrieflyAbsent);
@@ -264,7 +268,7 @@ mod tests {
         // A link to itself makes every call fail with another error than ENOENT.
         fs::remove_file(&file).unwrap();
         std::os::unix::fs::symlink(&file, &file).unwrap();
-        assert_eq!(kubeadm.manifest(), ManifestFact::Stock);
+        assert_eq!(kubeadm.manifest(), ManifestFact::Original);
 
         fs::remove_file(&file).unwrap();
         assert_eq!(kubeadm.manifest(), ManifestFact::BrieflyAbsent);

@@ -10,7 +10,7 @@ use etcd_operator_types::{KeeperPhase, KeeperReason};
 
 use super::Kubeadm;
 use super::facts::request;
-use super::table::{self, Custody, Data, Facts, Holding, ManifestFact, Request};
+use super::table::{self, Action, Data, Facts, KeeperRole, ManifestFact, Request};
 use crate::clock::{instant, now};
 use crate::keeper::{Keeper, Next, StopCause};
 use crate::process::readiness::{ReadinessWatch, Target};
@@ -27,24 +27,24 @@ impl Kubeadm {
     fn decide(&mut self, keeper: &mut Keeper) -> Option<Next> {
         self.note_interrupted_trial(&keeper.file.state);
         let facts = self.facts(&keeper.paths, &keeper.file.state, keeper.order.as_ref());
-        let custody = table::decide(&facts);
+        let action = table::decide(&facts);
         self.was_stopped |= facts.manifest == ManifestFact::Absent;
-        if (self.was_stopped || self.data_dir.is_moved()) && custody != Custody::Stop {
+        if (self.was_stopped || self.data_dir.is_moved()) && action != Action::Stop {
             tracing::info!("exiting, so that the data directory is mounted again");
             return Some(Next::Exit(ExitCode::SUCCESS));
         }
-        match custody {
-            Custody::Stop => {
+        match action {
+            Action::Stop => {
                 let detail = self.error.as_deref().unwrap_or_default();
                 Some(keeper.wait(KeeperPhase::Waiting, KeeperReason::ManifestMissing, detail))
             }
-            Custody::Hold => {
+            Action::Run => {
                 if facts.request == Request::Adopt {
                     consume_request(keeper);
                 }
                 self.run_member(keeper)
             }
-            Custody::Adopt => {
+            Action::TakeOver => {
                 // The request is recorded first, so that a reboot does not repeat it.
                 consume_request(keeper);
                 // Without the relay on its port, the API server would have no etcd.
@@ -55,7 +55,7 @@ impl Kubeadm {
                 kubeadm_state(keeper).is_on_trial = true;
                 self.run_member(keeper)
             }
-            Custody::StandAside | Custody::Release => Some(self.leave_to_kubeadm(keeper, &facts)),
+            Action::LeaveToKubeadm | Action::Release => Some(self.leave_to_kubeadm(keeper, &facts)),
         }
     }
 
@@ -71,7 +71,7 @@ impl Kubeadm {
 
     fn leave_to_kubeadm(&mut self, keeper: &mut Keeper, facts: &Facts) -> Next {
         consume_request(keeper);
-        if facts.holding == Holding::Failed {
+        if facts.role == KeeperRole::Failed {
             let stalled = format!("the keeper could not run etcd: {}", keeper.file.state.message);
             fail_request(keeper, self.trial_failure().unwrap_or(stalled));
         }
@@ -105,7 +105,7 @@ impl Kubeadm {
             Request::Release => self.facts(&keeper.paths, state, order),
             request => Facts {
                 manifest: self.manifest(),
-                holding: self.trial_failure().map_or(Holding::Yes, |_| Holding::Failed),
+                role: self.trial_failure().map_or(KeeperRole::Running, |_| KeeperRole::Failed),
                 request,
                 data: Data::Own,
             },
@@ -128,13 +128,13 @@ impl Kubeadm {
             self.reset_stall_timer();
         }
         record_readiness(keeper);
-        match (table::decide(&facts), facts.holding) {
-            (Custody::Stop, _) if is_unreadable => Continue(()),
-            (Custody::Stop, _) => Break(StopCause::Stop(KeeperReason::ManifestMissing)),
-            (Custody::Release, _) | (Custody::StandAside, Holding::Failed) => {
+        match (table::decide(&facts), facts.role) {
+            (Action::Stop, _) if is_unreadable => Continue(()),
+            (Action::Stop, _) => Break(StopCause::Stop(KeeperReason::ManifestMissing)),
+            (Action::Release, _) | (Action::LeaveToKubeadm, KeeperRole::Failed) => {
                 Break(StopCause::Stopped(self.release(keeper, running).await))
             }
-            (Custody::Hold | Custody::Adopt | Custody::StandAside, _) => Continue(()),
+            (Action::Run | Action::TakeOver | Action::LeaveToKubeadm, _) => Continue(()),
         }
     }
 

@@ -9,7 +9,7 @@ pub struct Facts {
     /// What `etcd.yaml` is.
     pub manifest: ManifestFact,
     /// Whether the keeper runs the member already.
-    pub holding: Holding,
+    pub role: KeeperRole,
     /// What the order asks for.
     pub request: Request,
     /// What the data directory holds.
@@ -22,24 +22,24 @@ pub struct Facts {
 pub enum ManifestFact {
     /// The stand-in, which runs no etcd.
     StandIn,
-    /// Anything else. The kubelet keeps starting it.
-    Stock,
+    /// kubeadm's own manifest, or any other that is not a stand-in. The kubelet keeps starting it.
+    Original,
     /// It is missing, as between the two moves of `kubeadm upgrade`.
     BrieflyAbsent,
     /// It has been missing for longer, which is how an administrator stops etcd.
     Absent,
 }
 
-/// Whether the keeper has been running the member since earlier in this boot.
+/// What the keeper has done with the member since the node booted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(test, derive(strum::VariantArray))]
-pub enum Holding {
-    /// It has not.
-    No,
-    /// It has.
-    Yes,
-    /// It has, but has failed: its etcd has been down for a while on data that kubeadm's pod could
-    /// run, or the API server was not served after the takeover.
+pub enum KeeperRole {
+    /// It does not run the member.
+    Idle,
+    /// It has been running the member.
+    Running,
+    /// It has failed to run the member: its etcd has been down for a while on data that kubeadm's
+    /// pod could run, or the API server was not served after the takeover.
     Failed,
 }
 
@@ -67,37 +67,37 @@ pub enum Data {
     Other,
 }
 
-/// Who runs the member.
+/// What the keeper does with the member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Custody {
-    /// The keeper does, as far as the start table allows, and the relay has the loopback port.
-    Hold,
-    /// The same, from now on.
-    Adopt,
-    /// kubeadm's pod does.
-    StandAside,
-    /// The same, from now on: the keeper stops its etcd, and waits for kubeadm's.
+pub enum Action {
+    /// Run it, as far as the start table allows. The relay has etcd's loopback port.
+    Run,
+    /// Take it over from kubeadm's pod, and then run it.
+    TakeOver,
+    /// Let kubeadm's pod run it.
+    LeaveToKubeadm,
+    /// Stop the keeper's etcd, and wait for kubeadm's.
     Release,
-    /// Nobody does.
+    /// Keep it stopped. No pod runs it.
     Stop,
 }
 
 /// Decides who runs the member.
 #[must_use]
-pub fn decide(facts: &Facts) -> Custody {
-    match (facts.manifest, facts.holding) {
-        (ManifestFact::Absent, _) | (ManifestFact::BrieflyAbsent, Holding::No) => Custody::Stop,
-        (ManifestFact::StandIn | ManifestFact::BrieflyAbsent, _) => Custody::Hold,
-        (ManifestFact::Stock, _) if facts.data == Data::Tombstone => Custody::Hold,
-        (ManifestFact::Stock, Holding::Failed) => Custody::StandAside,
-        (ManifestFact::Stock, Holding::Yes) => match (facts.request, facts.data) {
+pub fn decide(facts: &Facts) -> Action {
+    match (facts.manifest, facts.role) {
+        (ManifestFact::Absent, _) | (ManifestFact::BrieflyAbsent, KeeperRole::Idle) => Action::Stop,
+        (ManifestFact::StandIn | ManifestFact::BrieflyAbsent, _) => Action::Run,
+        (ManifestFact::Original, _) if facts.data == Data::Tombstone => Action::Run,
+        (ManifestFact::Original, KeeperRole::Failed) => Action::LeaveToKubeadm,
+        (ManifestFact::Original, KeeperRole::Running) => match (facts.request, facts.data) {
             // On an empty directory, kubeadm's flags would bootstrap an empty cluster.
-            (Request::Release, Data::Own) => Custody::Release,
-            _ => Custody::Hold,
+            (Request::Release, Data::Own) => Action::Release,
+            _ => Action::Run,
         },
-        (ManifestFact::Stock, Holding::No) => match (facts.request, facts.data) {
-            (Request::Adopt, Data::Own) => Custody::Adopt,
-            _ => Custody::StandAside,
+        (ManifestFact::Original, KeeperRole::Idle) => match (facts.request, facts.data) {
+            (Request::Adopt, Data::Own) => Action::TakeOver,
+            _ => Action::LeaveToKubeadm,
         },
     }
 }
@@ -108,11 +108,11 @@ mod tests {
 
     use super::*;
 
-    fn all() -> Vec<(Facts, Custody)> {
+    fn all() -> Vec<(Facts, Action)> {
         let mut all = Vec::new();
-        for (&manifest, &holding) in pairs(ManifestFact::VARIANTS, Holding::VARIANTS) {
+        for (&manifest, &role) in pairs(ManifestFact::VARIANTS, KeeperRole::VARIANTS) {
             for (&request, &data) in pairs(Request::VARIANTS, Data::VARIANTS) {
-                let facts = Facts { manifest, holding, request, data };
+                let facts = Facts { manifest, role, request, data };
                 all.push((facts, decide(&facts)));
             }
         }
@@ -125,26 +125,26 @@ mod tests {
 
     #[test]
     fn after_a_cold_start_the_manifest_decides() {
-        let cold = |facts: &Facts| facts.holding == Holding::No && facts.data == Data::Own;
-        for (facts, custody) in all().into_iter().filter(|(facts, _)| cold(facts)) {
+        let cold = |facts: &Facts| facts.role == KeeperRole::Idle && facts.data == Data::Own;
+        for (facts, action) in all().into_iter().filter(|(facts, _)| cold(facts)) {
             let expected = match (facts.manifest, facts.request) {
-                (ManifestFact::StandIn, _) => Custody::Hold,
-                (ManifestFact::Stock, Request::Adopt) => Custody::Adopt,
-                (ManifestFact::Stock, _) => Custody::StandAside,
-                _ => Custody::Stop,
+                (ManifestFact::StandIn, _) => Action::Run,
+                (ManifestFact::Original, Request::Adopt) => Action::TakeOver,
+                (ManifestFact::Original, _) => Action::LeaveToKubeadm,
+                _ => Action::Stop,
             };
-            assert_eq!(custody, expected, "{facts:?}");
+            assert_eq!(action, expected, "{facts:?}");
         }
     }
 
     #[test]
     fn the_member_is_never_left_to_a_pod_that_cannot_run_it() {
-        for (facts, custody) in all() {
-            if matches!(custody, Custody::StandAside | Custody::Release) {
-                assert_eq!(facts.manifest, ManifestFact::Stock, "{facts:?}");
+        for (facts, action) in all() {
+            if matches!(action, Action::LeaveToKubeadm | Action::Release) {
+                assert_eq!(facts.manifest, ManifestFact::Original, "{facts:?}");
                 assert_ne!(facts.data, Data::Tombstone, "{facts:?}");
             }
-            if matches!(custody, Custody::Adopt | Custody::Release) {
+            if matches!(action, Action::TakeOver | Action::Release) {
                 assert_eq!(facts.data, Data::Own, "{facts:?}");
             }
         }
@@ -152,12 +152,12 @@ mod tests {
 
     #[test]
     fn an_upgrade_by_kubeadm_restarts_no_member_unless_it_is_down_anyway() {
-        let of = |manifest, holding| {
-            decide(&Facts { manifest, holding, request: Request::None, data: Data::Own })
+        let of = |manifest, role| {
+            decide(&Facts { manifest, role, request: Request::None, data: Data::Own })
         };
-        assert_eq!(of(ManifestFact::BrieflyAbsent, Holding::Yes), Custody::Hold);
-        assert_eq!(of(ManifestFact::Stock, Holding::Yes), Custody::Hold);
-        assert_eq!(of(ManifestFact::Stock, Holding::Failed), Custody::StandAside);
-        assert_eq!(of(ManifestFact::Absent, Holding::Yes), Custody::Stop);
+        assert_eq!(of(ManifestFact::BrieflyAbsent, KeeperRole::Running), Action::Run);
+        assert_eq!(of(ManifestFact::Original, KeeperRole::Running), Action::Run);
+        assert_eq!(of(ManifestFact::Original, KeeperRole::Failed), Action::LeaveToKubeadm);
+        assert_eq!(of(ManifestFact::Absent, KeeperRole::Running), Action::Stop);
     }
 }

@@ -215,7 +215,7 @@ fn text<'a>(value: &'a Value, pointer: &str) -> Option<&'a str> {
     value.pointer(pointer)?.as_str()
 }
 
-/// Undoes what [`super::cover`] does to a pod. Other edits stay.
+/// Undoes what [`super::install_stand_in`] does to a pod. Other edits stay.
 fn remove_additions(pod: &mut Value, container: &str) {
     let annotations = pod.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut);
     let replaced = annotations.and_then(|annotations| {

@@ -11,7 +11,7 @@ mod yaml;
 
 pub use arguments::{Arguments, Listeners};
 pub use manifest::{Manifest, ManifestError};
-pub use stand_in::{StandIn, cover, uncover};
+pub use stand_in::{StandIn, install_stand_in, restore_original};
 pub use supported::{Certificates, Member, Unsupported};
 
 /// The name of kubeadm's manifest in the static pod directory.

@@ -29,7 +29,7 @@ pub struct StandIn<'a> {
 ///
 /// # Errors
 /// When the file is no longer `original`, or the file system fails.
-pub fn cover(
+pub fn install_stand_in(
     file: &Path,
     original: &Manifest,
     paths: &Paths,
@@ -43,7 +43,11 @@ pub fn cover(
 ///
 /// # Errors
 /// When the file is no longer `stand_in`, or the file system fails.
-pub fn uncover(file: &Path, stand_in: &Manifest, paths: &Paths) -> Result<(), ManifestError> {
+pub fn restore_original(
+    file: &Path,
+    stand_in: &Manifest,
+    paths: &Paths,
+) -> Result<(), ManifestError> {
     let saved = Manifest::read(&paths.original_manifest()).ok().flatten();
     let bytes = match saved.filter(|saved| saved.pod == stand_in.pod) {
         Some(saved) => saved.bytes,
@@ -137,9 +141,9 @@ mod tests {
             Manifest::read(&self.file()).unwrap().unwrap()
         }
 
-        fn cover(&self, original: &Manifest) -> Result<(), ManifestError> {
+        fn install_stand_in(&self, original: &Manifest) -> Result<(), ManifestError> {
             let stand_in = StandIn { keeper: "/op/bin/keeper".as_ref(), probe_port: 2383 };
-            cover(&self.file(), original, &self.paths(), stand_in)
+            install_stand_in(&self.file(), original, &self.paths(), stand_in)
         }
     }
 
@@ -147,7 +151,7 @@ mod tests {
     fn a_stand_in_looks_like_kubeadms_pod_but_starts_no_etcd() {
         let node = Node::new();
         let original = node.read();
-        node.cover(&original).unwrap();
+        node.install_stand_in(&original).unwrap();
         let stand_in = node.read();
         assert!(stand_in.is_stand_in() && !original.is_stand_in());
         assert_eq!(stand_in.pod, original.pod);
@@ -169,9 +173,9 @@ mod tests {
         {
             let node = Node::new();
             fs::write(node.file(), text).unwrap();
-            node.cover(&node.read()).unwrap();
+            node.install_stand_in(&node.read()).unwrap();
             assert!(node.read().is_stand_in());
-            uncover(&node.file(), &node.read(), &node.paths()).unwrap();
+            restore_original(&node.file(), &node.read(), &node.paths()).unwrap();
             assert_eq!(fs::read_to_string(node.file()).unwrap(), text);
         }
     }
@@ -182,7 +186,7 @@ mod tests {
         let watch = inotify::init(CreateFlags::NONBLOCK).unwrap();
         inotify::add_watch(&watch, node.root.path(), WatchFlags::MOVE | WatchFlags::DELETE)
             .unwrap();
-        node.cover(&node.read()).unwrap();
+        node.install_stand_in(&node.read()).unwrap();
         let mut buffer = [MaybeUninit::uninit(); 4096];
         let (mut events, mut last) = (inotify::Reader::new(&watch, &mut buffer), None);
         while let Ok(event) = events.next() {
@@ -197,15 +201,15 @@ mod tests {
     fn edits_of_the_stand_in_stay_and_a_lost_copy_does_not_matter() {
         let edit = |text: &str| text.replace("snapshot-count=10000", "snapshot-count=500");
         let node = Node::new();
-        node.cover(&node.read()).unwrap();
+        node.install_stand_in(&node.read()).unwrap();
         fs::write(node.file(), edit(&fs::read_to_string(node.file()).unwrap())).unwrap();
-        uncover(&node.file(), &node.read(), &node.paths()).unwrap();
+        restore_original(&node.file(), &node.read(), &node.paths()).unwrap();
         let expected = Manifest::parse(edit(ORIGINAL)).unwrap().pod;
         assert_eq!((node.read().pod, node.read().is_stand_in()), (expected.clone(), false));
 
-        node.cover(&node.read()).unwrap();
+        node.install_stand_in(&node.read()).unwrap();
         fs::remove_file(node.paths().original_manifest()).unwrap();
-        uncover(&node.file(), &node.read(), &node.paths()).unwrap();
+        restore_original(&node.file(), &node.read(), &node.paths()).unwrap();
         assert_eq!((node.read().pod, node.read().is_stand_in()), (expected, false));
     }
 
@@ -214,10 +218,10 @@ mod tests {
         let node = Node::new();
         let (stale, newer) = (node.read(), ORIGINAL.replace("3.6.5-0", "3.6.8-0"));
         fs::write(node.file(), &newer).unwrap();
-        assert!(matches!(node.cover(&stale), Err(ManifestError::Changed)));
+        assert!(matches!(node.install_stand_in(&stale), Err(ManifestError::Changed)));
         assert_eq!(node.read().bytes, newer.as_bytes());
         fs::remove_file(node.file()).unwrap();
-        assert!(matches!(node.cover(&stale), Err(ManifestError::Changed)));
+        assert!(matches!(node.install_stand_in(&stale), Err(ManifestError::Changed)));
         assert!(!node.file().exists());
     }
 }

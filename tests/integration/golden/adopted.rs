@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 
 use etcd_operator_agent::relay::Relay;
-use etcd_operator_node::kubeadm::{MANIFEST, Manifest, uncover};
+use etcd_operator_node::kubeadm::{MANIFEST, Manifest, restore_original};
 use etcd_operator_relay::protocol::write::{AttemptId, Receipt};
 use etcd_operator_relay::wire::frame;
 use etcd_operator_relay::wire::messages::{KeyValue, Range, RangeResponse};
@@ -33,7 +33,7 @@ fn the_stand_in_gives_kubeadms_manifest_back_with_and_without_the_saved_copy() {
         put(&file, "manifests/etcd.yaml");
         let stand_in = Manifest::read(&file).unwrap().unwrap();
         assert!(stand_in.is_stand_in());
-        uncover(&file, &stand_in, &paths).unwrap();
+        restore_original(&file, &stand_in, &paths).unwrap();
         read(&file)
     };
     let pod = |text: &str| serde_yaml_ng::from_str::<Value>(text).unwrap();

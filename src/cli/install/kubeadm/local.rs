@@ -72,7 +72,7 @@ impl LocalArgs {
             errln!("Warning: {}: {error}; the agent may adopt this node again", flag.display());
         }
         if manifest.is_stand_in() {
-            kubeadm::uncover(&file, &manifest, &paths).map_err(of_manifest)?;
+            kubeadm::restore_original(&file, &manifest, &paths).map_err(of_manifest)?;
         }
         for pod in pods {
             let removed = files::remove_if_there(&pod).and_then(|_| files::sync_parent(&pod));

@@ -1,6 +1,8 @@
 //! One node of a kubeadm cluster, and the programs that act on it.
 
-use etcd_operator_keeper::custody::{Custody, Data, Facts, Holding, ManifestFact, Request, decide};
+use etcd_operator_keeper::kubeadm_table::{
+    Action, Data, Facts, KeeperRole, ManifestFact, Request, decide,
+};
 use etcd_operator_types::MemberId;
 
 /// `etcd.yaml`, with the version that it names.
@@ -121,7 +123,7 @@ impl Node {
 
     pub(super) fn stall(&mut self) {
         if self.holds && self.runner != Runner::Keeper {
-            self.keeper(Holding::Failed);
+            self.keeper(KeeperRole::Failed);
         }
     }
 
@@ -135,12 +137,14 @@ impl Node {
             Program::Kubelet => self.kubelet(),
             Program::Keeper if self.is_on_trial && self.runner == Runner::Keeper => {
                 if self.has_faulty_relay {
-                    self.keeper(Holding::Failed);
+                    self.keeper(KeeperRole::Failed);
                 } else {
                     self.is_on_trial = false;
                 }
             }
-            Program::Keeper => self.keeper(if self.holds { Holding::Yes } else { Holding::No }),
+            Program::Keeper => {
+                self.keeper(if self.holds { KeeperRole::Running } else { KeeperRole::Idle })
+            }
             Program::Agent => self.agent(around),
             Program::Kubeadm => self.kubeadm(around),
         }
@@ -157,21 +161,21 @@ impl Node {
         }
     }
 
-    fn keeper(&mut self, holding: Holding) {
+    fn keeper(&mut self, role: KeeperRole) {
         if self.pod.is_none() {
             return;
         }
         let manifest = match self.manifest {
             Manifest::Absent => ManifestFact::BrieflyAbsent,
-            Manifest::Stock(_) => ManifestFact::Stock,
+            Manifest::Stock(_) => ManifestFact::Original,
             Manifest::StandIn(_) => ManifestFact::StandIn,
         };
         let data = if self.has_data { Data::Own } else { Data::Other };
-        let custody = decide(&Facts { manifest, holding, request: self.request, data });
-        self.is_on_trial |= custody == Custody::Adopt;
-        match custody {
-            Custody::Stop => {}
-            Custody::Hold | Custody::Adopt => {
+        let action = decide(&Facts { manifest, role, request: self.request, data });
+        self.is_on_trial |= action == Action::TakeOver;
+        match action {
+            Action::Stop => {}
+            Action::Run | Action::TakeOver => {
                 self.holds = true;
                 if self.request == Request::Adopt {
                     self.request = Request::None;
@@ -180,9 +184,9 @@ impl Node {
                     self.runner = Runner::Keeper;
                 }
             }
-            Custody::StandAside | Custody::Release => {
+            Action::LeaveToKubeadm | Action::Release => {
                 (self.holds, self.is_on_trial, self.request) = (false, false, Request::None);
-                self.has_failed |= holding == Holding::Failed;
+                self.has_failed |= role == KeeperRole::Failed;
                 self.stop(Runner::Keeper);
             }
         }

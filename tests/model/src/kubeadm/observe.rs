@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use etcd_operator_keeper::custody::Request;
+use etcd_operator_keeper::kubeadm_table::Request;
 use etcd_operator_plan as plan;
 use etcd_operator_plan::{Custody, EtcdHealth, KeeperView, Observed};
 use etcd_operator_types::{ClusterId, NodeName, Timestamp};
