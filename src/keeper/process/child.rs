@@ -1,5 +1,6 @@
 //! Starts, signals and reaps child processes, including the orphans that PID 1 inherits.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -13,7 +14,7 @@ use crate::clock::instant;
 /// The length at which the kernel truncates the name of a process, in bytes.
 const MAX_PROCESS_NAME: usize = 15;
 
-/// A running etcd or etcdutl.
+/// A running etcd, etcdutl or self-check.
 ///
 /// The keeper does not use [`std::process::Child`], because as PID 1 it has to reap every process
 /// that exits, and gets all exit statuses that way.
@@ -32,7 +33,7 @@ pub enum Environment {
     Inherited,
 }
 
-/// Why a process cannot be adopted.
+/// Why a process cannot be inherited.
 #[derive(Debug, thiserror::Error)]
 pub enum ProcessError {
     #[error("{0} is not a valid PID")]
@@ -67,14 +68,19 @@ impl Child {
                 command.env_remove(name);
             }
         }
+        Self::spawn_command(command)
+    }
+
+    /// Starts a command. Dropping it closes the keeper's copies of the child's files.
+    pub fn spawn_command(mut command: Command) -> io::Result<Self> {
         let pid =
             to_pid(command.spawn()?.id()).ok_or_else(|| io::Error::other("PID out of range"))?;
         Ok(Self { pid, started: instant() })
     }
 
-    /// Adopts an etcd that the previous binary of this process started, since execve preserves a
+    /// Inherits an etcd that the previous binary of this process started, since execve preserves a
     /// process's children. That etcd may have exited already, so the caller must reap next.
-    pub fn adopt(pid: u32, binary: &Path, uptime: Duration) -> Result<Self, ProcessError> {
+    pub fn inherit(pid: u32, binary: &Path, uptime: Duration) -> Result<Self, ProcessError> {
         let id = to_pid(pid).ok_or(ProcessError::InvalidPid(pid))?;
         let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))
             .map_err(|error| ProcessError::Unreadable(pid, error))?;
@@ -109,17 +115,17 @@ impl Child {
     fn signal(&self, signal: Signal) {
         // The child has not been reaped, so its PID cannot have been reused.
         if let Err(error) = kill_process(self.pid, signal) {
-            tracing::error!(pid = self.pid(), ?signal, %error, "cannot signal etcd");
+            tracing::error!(pid = self.pid(), ?signal, %error, "cannot signal a child");
         }
     }
 
     /// Reaps all children that have exited. Returns this one's status if it is among them.
     pub fn reap(&self) -> Option<Exit> {
-        reap_all().exit_of(self.pid())
+        reap_all().remove(&self.pid())
     }
 }
 
-pub fn to_pid(pid: u32) -> Option<Pid> {
+fn to_pid(pid: u32) -> Option<Pid> {
     i32::try_from(pid).ok().and_then(Pid::from_raw)
 }
 
@@ -130,22 +136,13 @@ fn name_and_parent(stat: &str) -> Option<(&str, u32)> {
     Some((name, after.split_ascii_whitespace().nth(1)?.parse().ok()?))
 }
 
-/// The PIDs and exit statuses of the children that were reaped together.
-pub struct Reaped(Vec<(u32, Exit)>);
-
-impl Reaped {
-    pub fn exit_of(&self, pid: u32) -> Option<Exit> {
-        self.0.iter().find(|(reaped, _)| *reaped == pid).map(|(_, exit)| *exit)
-    }
-}
-
-/// Reaps all children that have exited.
-pub fn reap_all() -> Reaped {
-    let mut reaped = Vec::new();
+/// Reaps all children that have exited, and returns their exit statuses by PID.
+pub fn reap_all() -> BTreeMap<u32, Exit> {
+    let mut reaped = BTreeMap::new();
     while let Ok(Some((pid, status))) = wait(WaitOptions::NOHANG) {
-        reaped.push((pid.as_raw_nonzero().get().unsigned_abs(), Exit(status)));
+        reaped.insert(pid.as_raw_nonzero().get().unsigned_abs(), Exit(status));
     }
-    Reaped(reaped)
+    reaped
 }
 
 /// Reaps and discards exit statuses. Only call this while no etcd is running.
@@ -183,21 +180,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_an_etcd_that_is_a_child_of_this_process_is_adopted() {
+    fn only_an_etcd_that_is_a_child_of_this_process_is_inherited() {
         assert_eq!(name_and_parent("7 (a) b) S 42 7 7 0"), Some(("a) b", 42)));
         assert_eq!(name_and_parent("7 etcd"), None);
         let mut child = Command::new("sleep").arg("100").spawn().unwrap();
-        let adopt = |pid, binary: &str| {
-            let adopted = Child::adopt(pid, Path::new(binary), Duration::ZERO);
-            adopted.map(|etcd| etcd.pid()).map_err(|error| error.to_string())
+        let inherit = |pid, binary: &str| {
+            let inherited = Child::inherit(pid, Path::new(binary), Duration::ZERO);
+            inherited.map(|etcd| etcd.pid()).map_err(|error| error.to_string())
         };
         // The process only gets its name once it has called execve.
-        while adopt(child.id(), "/bin/sleep").is_err() {
+        while inherit(child.id(), "/bin/sleep").is_err() {
             std::thread::yield_now();
         }
-        assert!(adopt(child.id(), "/bin/sleepy").unwrap_err().contains("is `sleep`, not sleepy"));
+        assert!(inherit(child.id(), "/bin/sleepy").unwrap_err().contains("is `sleep`, not sleepy"));
         assert!(
-            adopt(std::process::id(), "/bin/sleep")
+            inherit(std::process::id(), "/bin/sleep")
                 .unwrap_err()
                 .contains("not a child of this keeper")
         );
@@ -209,8 +206,8 @@ mod tests {
         while !is_zombie() {
             std::thread::yield_now();
         }
-        assert_eq!(adopt(child.id(), "/bin/sleep"), Ok(child.id()));
+        assert_eq!(inherit(child.id(), "/bin/sleep"), Ok(child.id()));
         child.wait().unwrap();
-        assert!(adopt(child.id(), "/bin/sleep").unwrap_err().contains("No such file"));
+        assert!(inherit(child.id(), "/bin/sleep").unwrap_err().contains("No such file"));
     }
 }
