@@ -12,6 +12,7 @@ mod error;
 mod instrumented;
 mod lease;
 pub mod metrics;
+mod mode;
 mod nodes;
 mod objects;
 mod restore;

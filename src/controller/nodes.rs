@@ -10,7 +10,7 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use etcd_operator_api::cluster::CONTROL_PLANE_LABEL;
+use etcd_operator_api::cluster::{CONTROL_PLANE_LABEL, SelfHosted};
 use etcd_operator_api::member::Role;
 use etcd_operator_api::{EtcdCluster, EtcdMember};
 use etcd_operator_client::clock::{self, Instant};
@@ -77,6 +77,7 @@ impl Nodes {
         &self,
         cluster: &EtcdCluster,
         members: &[EtcdMember],
+        boot_ip: Option<IpAddr>,
         listed: &mut Option<NodeList>,
     ) -> Result<Vec<Node>, ControllerError> {
         let watched: Vec<Option<ByName>> =
@@ -90,7 +91,7 @@ impl Nodes {
                 }) {
                     Some(last) => last.nodes.clone(),
                     None => {
-                        let (at, nodes) = (clock::instant(), self.list(cluster).await?);
+                        let (at, nodes) = (clock::instant(), self.list(cluster, boot_ip).await?);
                         listed.insert(NodeList { at, generation, nodes }).nodes.clone()
                     }
                 },
@@ -111,7 +112,11 @@ impl Nodes {
         Ok(nodes.into_values().collect())
     }
 
-    async fn list(&self, cluster: &EtcdCluster) -> Result<ByName, ControllerError> {
+    async fn list(
+        &self,
+        cluster: &EtcdCluster,
+        boot_ip: Option<IpAddr>,
+    ) -> Result<ByName, ControllerError> {
         let mut nodes = ByName::new();
         for selector in selectors(cluster) {
             nodes.extend(self.find(&ListParams::default().labels(&selector), |_| true).await?);
@@ -122,7 +127,7 @@ impl Nodes {
             .status
             .as_ref()
             .is_some_and(etcd_operator_api::EtcdClusterStatus::has_passed_preflight);
-        if let Some(boot) = boot_ip(cluster)
+        if let Some(boot) = boot_ip
             .filter(|boot| !is_checked && !nodes.values().any(|node| ips(node).contains(boot)))
         {
             nodes
@@ -239,9 +244,8 @@ pub(crate) fn ips(node: &Node) -> Vec<IpAddr> {
 }
 
 /// The address in boot etcd's endpoint.
-pub(crate) fn boot_ip(cluster: &EtcdCluster) -> Option<IpAddr> {
-    let endpoint = &cluster.spec.self_hosted.as_ref()?.boot_member_client_endpoint;
-    url::address(endpoint).map(|address| address.ip().to_canonical())
+pub(crate) fn boot_ip(pivot: Option<&SelfHosted>) -> Option<IpAddr> {
+    url::address(&pivot?.boot_member_client_endpoint).map(|address| address.ip().to_canonical())
 }
 
 pub(crate) fn readiness(node: &Node) -> Readiness {

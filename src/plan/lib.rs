@@ -5,7 +5,8 @@
 //! and never as absent.
 //!
 //! Start with `rules/`: [`RULES`] is the order of a reconcile, and `STEP_RULES` the order in which
-//! [`plan`] looks for the next change to etcd. Both name the module of each rule.
+//! [`plan`] looks for the next change to etcd. Both name the module of each rule. [`Mode`] says
+//! what differs between pivoted, adopted and standalone clusters.
 
 pub mod admission;
 pub mod backup;
@@ -14,6 +15,7 @@ pub mod kubeadm;
 pub mod lifecycle;
 pub mod maintenance;
 pub mod membership;
+pub mod mode;
 mod observed;
 mod phase;
 pub mod pivot;
@@ -27,6 +29,7 @@ pub use etcd_operator_types::{ClusterId, HoldReason, MemberId, NodeName, WaitFor
 pub use membership::absence::{Absences, SeatSeen};
 pub use membership::evict::eviction_backoff;
 pub use membership::progress::{Progress, Sample};
+pub use mode::{Mode, StepRules, plan};
 pub use observed::{
     Address, AgentView, ApiServer, Backup, Boot, BootDrain, BootHost, ClientCounts, Custody,
     Database, Defragment, Downgrade, Etcd, EtcdHealth, Founding, Gate, Goal, KeeperBinary,
@@ -36,7 +39,7 @@ pub use observed::{
 };
 pub use phase::Decision;
 pub use rollout::restart::RollOutTimers;
-pub use rules::steps::{SIZES, plan};
+pub use rules::steps::SIZES;
 pub use rules::{RULES, Rule, Scope, When};
 pub use step::{FAST_REQUEUE, Plan, Removal, RemovalCause, Restart, SLOW_REQUEUE, Step};
 

@@ -60,6 +60,7 @@ const BOOT: MemberId = MemberId(0xb);
 /// Boot etcd is alone, the preflight has passed, the snapshot is taken, and there is no seat.
 fn before_the_first_change(nodes: usize, size: u32) -> Observed {
     Observed {
+        step_rules: crate::StepRules::Full,
         kubeadm: None,
         now: NOW,
         spec: Spec::of_size(size),

@@ -53,9 +53,10 @@ pub(crate) fn new_pod(view: &View, candidate: Candidate) -> Pod {
 
 pub(crate) fn settings(view: &View) -> Settings {
     let etcd = view.cluster.spec.etcd.clone().unwrap_or_default();
-    let of_kubeadm = view.node_members().filter_map(|it| Some(it.manifest()?.quota_backend_bytes));
+    let of_manifests =
+        view.node_members().filter_map(|it| Some(it.manifest()?.quota_backend_bytes));
     with_quota(Settings {
-        quota_backend_bytes: of_kubeadm.min().or(etcd.quota_backend_bytes).unwrap_or_default(),
+        quota_backend_bytes: of_manifests.min().or(etcd.quota_backend_bytes).unwrap_or_default(),
         heartbeat_ms: etcd.heartbeat_interval.unwrap_or_default(),
         election_ms: etcd.election_timeout.unwrap_or_default(),
         max_request_bytes: etcd.max_request_bytes.unwrap_or_default(),
@@ -63,7 +64,7 @@ pub(crate) fn settings(view: &View) -> Settings {
         snapshot_count: etcd.snapshot_count.unwrap_or_default(),
         extra_args: etcd.extra_args,
         expose_metrics: etcd.expose_metrics.unwrap_or(false),
-        client_http: view.is_standalone()
+        client_http: view.mode.serves_applications
             && etcd.client_http.unwrap_or_else(|| has_client_http(view)),
     })
 }
@@ -153,10 +154,10 @@ pub(crate) fn seat(view: &View, node: &str, ip: IpAddr, generation: i64) -> Seat
             run: RunSpec::Wait,
             cluster_id: None,
             member_id: None,
-            member_name: if view.is_kubeadm() {
-                node.to_owned()
-            } else {
+            member_name: if view.mode.names_members {
                 format!("{node}-{generation}")
+            } else {
+                node.to_owned()
             },
             peer_url: url::https(ip, ports.peer),
             client_url: url::https(ip, ports.client),
@@ -189,7 +190,7 @@ pub(crate) fn ca_name(cluster: &str) -> String {
 #[cfg(test)]
 mod tests {
     use etcd_operator_etcd::client::MemberStatus;
-    use etcd_operator_plan::lifecycle::ownership::Kind;
+    use etcd_operator_plan::Mode;
     use serde_json::json;
 
     use super::*;
@@ -220,7 +221,7 @@ mod tests {
     fn only_a_new_standalone_cluster_gets_http_by_default() {
         let mut view = view(Vec::new());
         assert!(!settings(&view).client_http, "the datastore");
-        view.kind = Kind::Standalone;
+        view.mode = Mode::STANDALONE;
         assert!(settings(&view).client_http);
         for has in [true, false] {
             let mut member = seated("etcd:v3.6.16", json!({}));

@@ -7,7 +7,7 @@ mod reconcile;
 mod resources;
 mod status;
 #[cfg(test)]
-mod testing;
+pub(crate) mod testing;
 mod view;
 
 use std::sync::Arc;
@@ -16,7 +16,6 @@ use std::time::Duration;
 use etcd_operator_api::EtcdMember;
 use etcd_operator_client::retry::WatchBackoff;
 use etcd_operator_client::{clock, list, watch_config};
-use etcd_operator_plan::lifecycle::ownership::Kind;
 use futures::StreamExt as _;
 use kube::core::DeserializeGuard;
 use kube::runtime::controller::{Action, Controller};
@@ -29,6 +28,7 @@ pub use self::observe::pod_spec::{PodError, check_pod};
 use crate::context::Context;
 use crate::error::{AFTER_CONFLICT, AFTER_ERROR, ControllerError};
 use crate::metrics::Outcome;
+use crate::mode;
 
 /// The requeue interval of a settled cluster. etcd's health cannot be watched.
 const RESYNC: Duration = Duration::from_secs(10);
@@ -54,7 +54,7 @@ pub(crate) async fn serve(context: Arc<Context>) {
 async fn dispatch(outline: Arc<Outline>, context: Arc<Context>) -> Result<Action, ControllerError> {
     let (cluster, name) = (&outline.0, outline.name_any());
     let is_ours = cluster.metadata.namespace.as_deref() == Some(&context.args.namespace);
-    let is_datastore = is_ours && observe::ownership::kind(cluster, &[]) == Kind::Datastore;
+    let is_datastore = is_ours && mode::of(cluster, &[]).serves_api;
     let _permit = if is_datastore { None } else { context.permits.acquire().await.ok() };
     if !context.lease.may_act() || context.is_stopping() {
         return Ok(Action::await_change());

@@ -8,7 +8,7 @@ use etcd_operator_client::clock;
 use etcd_operator_etcd::client::MemberStatus;
 use etcd_operator_etcd::dial::Grpc;
 use etcd_operator_pki::Ca;
-use etcd_operator_plan::lifecycle::ownership::Kind;
+use etcd_operator_plan::Mode;
 use etcd_operator_types::{ClusterId, MemberId};
 use k8s_openapi::api::core::v1::Node;
 use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair};
@@ -45,12 +45,13 @@ pub(crate) fn cluster(spec: Value) -> EtcdCluster {
 
 /// The view of a datastore that has no EtcdMembers, no CA and no answer from etcd.
 pub(crate) fn view(nodes: Vec<Node>) -> View {
+    let cluster =
+        cluster(json!({"selfHosted": {"bootMemberClientEndpoint": "https://10.0.0.9:12379"}}));
     View {
-        kind: Kind::Datastore,
+        mode: Mode::PIVOTED,
+        pivot: crate::mode::pivot(&cluster),
         now: clock::now(),
-        cluster: cluster(
-            json!({"selfHosted": {"bootMemberClientEndpoint": "https://10.0.0.9:12379"}}),
-        ),
+        cluster,
         status: EtcdClusterStatus::default(),
         all_nodes: nodes.clone(),
         nodes,
@@ -63,6 +64,11 @@ pub(crate) fn view(nodes: Vec<Node>) -> View {
         api_server_client: None,
         etcd: Err(Arc::new(ReadError::NoEndpoint)),
     }
+}
+
+pub(crate) fn set_spec(view: &mut View, spec: Value) {
+    view.cluster = cluster(spec);
+    view.pivot = crate::mode::pivot(&view.cluster);
 }
 
 pub(crate) fn state() -> ClusterState {

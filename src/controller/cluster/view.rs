@@ -4,21 +4,22 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use etcd_operator_api::cluster::Intent;
+use etcd_operator_api::cluster::{Intent, SelfHosted};
 use etcd_operator_api::member::{EtcdMember, OrderSpec, Role, Seat};
 use etcd_operator_api::{EtcdCluster, EtcdClusterStatus};
 use etcd_operator_client::clock;
 use etcd_operator_etcd::client::MemberStatus;
 use etcd_operator_pki::Ca;
-use etcd_operator_plan::lifecycle::ownership::Kind;
+
 use etcd_operator_plan::lifecycle::preflight::ApiServerClient;
-use etcd_operator_plan::{Readiness, admission};
+use etcd_operator_plan::{Mode, Readiness, admission};
 use etcd_operator_types::{MemberId, NodeName, PivotPhase, Ports, Timestamp, url};
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::{Resource as _, ResourceExt as _};
 
 use crate::error::{CaError, ControllerError, ReadError};
+use crate::mode;
 use crate::nodes::{self, ips};
 use crate::objects::MemberExt as _;
 use crate::state::{Listed, Reading};
@@ -29,7 +30,9 @@ const STALE_AFTER: Duration = Duration::from_secs(20);
 pub(crate) struct View {
     pub(crate) now: Timestamp,
     pub(crate) cluster: EtcdCluster,
-    pub(crate) kind: Kind,
+    pub(crate) mode: Mode,
+    /// The pivot's settings, if the cluster has or had a boot etcd.
+    pub(crate) pivot: Option<SelfHosted>,
     /// The cluster's status, with what etcd's own record adds to one that was lost.
     pub(crate) status: EtcdClusterStatus,
     /// The control-plane Nodes, the eligible ones, and those of the EtcdMembers.
@@ -62,14 +65,6 @@ impl View {
         clock::now().since(self.now) > STALE_AFTER
     }
 
-    pub(crate) fn is_standalone(&self) -> bool {
-        self.kind == Kind::Standalone
-    }
-
-    pub(crate) fn is_kubeadm(&self) -> bool {
-        self.cluster.spec.kubeadm.is_some()
-    }
-
     /// Why the controller has no client certificate.
     pub(crate) fn credentials_error(&self) -> Option<&Arc<CaError>> {
         self.ca.as_ref().err().filter(|error| !matches!(***error, CaError::OnNodes))
@@ -77,15 +72,15 @@ impl View {
 
     /// The owners of the cluster's resources. The datastore's are never garbage-collected.
     pub(crate) fn owners(&self) -> Option<Vec<OwnerReference>> {
-        self.cluster.owner_ref(&()).filter(|_| self.is_standalone()).map(|owner| vec![owner])
+        self.cluster.owner_ref(&()).filter(|_| self.mode.is_deletable).map(|owner| vec![owner])
     }
 
     pub(crate) fn ports(&self) -> Ports {
         let recorded = || u16::try_from(self.status.first_port?).ok();
-        let first = seat_port(&self.members).or_else(recorded);
+        let first = mode::seat_port(&self.members).or_else(recorded);
         // No port is used before a standalone cluster has been given its own.
         first
-            .filter(|port| self.is_standalone() && *port <= Ports::LAST)
+            .filter(|port| self.mode.has_own_ports && *port <= Ports::LAST)
             .map_or(Ports::SELF_HOSTED, Ports::starting_at)
     }
 
@@ -101,7 +96,7 @@ impl View {
     }
 
     pub(crate) fn boot_endpoint(&self) -> Option<&str> {
-        Some(&self.cluster.spec.self_hosted.as_ref()?.boot_member_client_endpoint)
+        Some(&self.pivot.as_ref()?.boot_member_client_endpoint)
     }
 
     pub(crate) fn is_boot_removed(&self) -> bool {
@@ -146,7 +141,7 @@ impl View {
     /// eligible Node claims. What other Nodes claim does not count, because a worker's kubelet can
     /// report anything.
     pub(crate) fn own_ips(&self, node: &Node) -> Vec<IpAddr> {
-        if self.is_kubeadm() {
+        if !self.mode.uses_node_addresses {
             // kubeadm uses the API server's address, which need not be one of the Node's.
             let manifest = self.member_of(&node.name_any()).and_then(|member| member.manifest());
             return manifest.and_then(|it| it.address.parse().ok()).into_iter().collect();
@@ -162,10 +157,10 @@ impl View {
     /// Whether new members prefer IPv6. They follow the existing members, or else boot etcd, or
     /// else the family that a Service has by default.
     fn is_ipv6(&self) -> bool {
-        let orders = self.members.iter().filter_map(|member| member.seated_order());
-        let seats: Vec<_> = orders.filter_map(|order| url::address(&order.peer_url)).collect();
+        let seats: Vec<_> =
+            self.orders().filter_map(|order| url::address(&order.peer_url)).collect();
         if seats.is_empty() {
-            return nodes::boot_ip(&self.cluster)
+            return nodes::boot_ip(self.pivot.as_ref())
                 .or(self.service_ip)
                 .is_some_and(|ip| ip.is_ipv6());
         }
@@ -196,6 +191,11 @@ impl View {
             self.members.iter().filter(|member| member.seated_order().is_some()).collect();
         seats.sort_by_key(|member| &member.spec.node_name);
         seats
+    }
+
+    /// The seats' orders.
+    pub(crate) fn orders(&self) -> impl Iterator<Item = &OrderSpec> {
+        self.members.iter().filter_map(|member| member.seated_order())
     }
 
     /// The EtcdMembers of the Nodes that exist, without boot etcd's.
@@ -234,7 +234,7 @@ impl View {
 
     /// Whether a node has an etcd that this cluster did not start.
     pub(crate) fn has_foreign_etcd(&self, member: &EtcdMember) -> bool {
-        self.kind != Kind::Datastore
+        !self.mode.serves_api
             && member.spec.seat.is_none()
             && (member.has_pod() || member.is_etcd_running())
     }
@@ -325,18 +325,17 @@ impl View {
         self.listed().iter().find(|member| member.peer_urls.contains(&order.peer_url))
     }
 
-    /// The endpoints that may respond: boot etcd's until it is removed, the published ones, and
-    /// those of the seats that were started.
+    /// The endpoints that may respond: boot etcd's until it is removed, the published ones, those
+    /// of the seats that were started, and those of members that the operator has not placed.
     pub(crate) fn endpoints(&self) -> Vec<String> {
         let boot = self.boot_endpoint().filter(|_| self.is_pivoting()).map(str::to_owned);
-        let orders = self.members.iter().filter_map(|member| member.seated_order());
-        let started = orders.filter(|order| order.member_id.is_some() || order.bootstrap.is_some());
+        let started =
+            self.orders().filter(|order| order.member_id.is_some() || order.bootstrap.is_some());
+        let nodes = self.nodes.iter().filter(|_| !self.mode.places_members);
         let mut all: Vec<String> = started
             .map(|order| order.client_url.clone())
             .chain(boot)
-            .chain(
-                self.nodes.iter().filter(|_| self.is_kubeadm()).flat_map(|it| self.client_urls(it)),
-            )
+            .chain(nodes.flat_map(|node| self.client_urls(node)))
             .chain(self.status.endpoints.clone())
             .collect();
         all.sort();
@@ -355,19 +354,13 @@ impl View {
     }
 }
 
-/// The client port in the seats' orders.
-pub(crate) fn seat_port(members: &[EtcdMember]) -> Option<u16> {
-    let mut orders = members.iter().filter_map(|member| member.seated_order());
-    orders.find_map(|order| url::address(&order.client_url)).map(|address| address.port())
-}
-
 #[cfg(test)]
 mod tests {
     use etcd_operator_etcd::client::Member;
     use etcd_operator_types::MemberId;
     use serde_json::json;
 
-    use crate::cluster::testing::{answer, cluster, listed, node, reading, seated, view};
+    use crate::cluster::testing::{answer, listed, node, reading, seated, set_spec, view};
     use crate::state::Listed;
 
     #[test]
@@ -390,7 +383,7 @@ mod tests {
             let mut view = view(vec![node("cp2", of_node)]);
             view.service_ip = service.parse().ok();
             let hosted = boot.map(|url| json!({"bootMemberClientEndpoint": url}));
-            view.cluster = cluster(json!({"selfHosted": hosted}));
+            set_spec(&mut view, json!({"selfHosted": hosted}));
             view.members.extend(seat.map(|url| {
                 let mut member = seated("etcd", json!({}));
                 member.spec.seat.as_mut().unwrap().order.peer_url = url.into();
@@ -405,7 +398,7 @@ mod tests {
     fn boot_etcd_is_found_and_published_however_it_spells_its_ipv6_address() {
         let endpoint = "https://[fd00::9]:12379";
         let mut view = view(Vec::new());
-        view.cluster = cluster(json!({"selfHosted": {"bootMemberClientEndpoint": endpoint}}));
+        set_spec(&mut view, json!({"selfHosted": {"bootMemberClientEndpoint": endpoint}}));
         let boot = Member {
             id: MemberId(9),
             name: "boot".into(),
@@ -416,7 +409,7 @@ mod tests {
         view.etcd = reading(vec![Listed::new(boot, Some(answer()))]);
         assert_eq!(view.boot_id(), Some(MemberId(9)));
         assert_eq!(view.ready_voters(), [endpoint]);
-        assert_eq!(crate::nodes::boot_ip(&view.cluster), "fd00::9".parse().ok());
+        assert_eq!(crate::nodes::boot_ip(view.pivot.as_ref()), "fd00::9".parse().ok());
     }
 
     #[test]

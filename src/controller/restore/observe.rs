@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use etcd_operator_api::backup::Bucket;
-use etcd_operator_api::cluster::AdoptionStatus;
 use etcd_operator_api::cluster::{MemberRole, MemberState};
 use etcd_operator_api::condition::{self, ConditionType};
 use etcd_operator_api::member::{RestoreReport, RestoreStep};
@@ -17,6 +16,7 @@ use super::history::restore_id;
 use super::status;
 use crate::context::Context;
 use crate::error::{ControllerError, api_error};
+use crate::mode;
 use crate::objects::{Request, members};
 use crate::stores::{self, StoreError};
 
@@ -114,8 +114,7 @@ pub(super) fn unfinished(
         is_restored: status.restored.contains(&identity.id),
         is_abandoned: status.given_up_restores.contains(&identity.id),
         is_cluster_ready: condition::is_true(&status.conditions, ConditionType::Ready)
-            // A member in kubeadm's own pod would not follow a restore.
-            && status.kubeadm.as_ref().is_none_or(AdoptionStatus::has_all_members)
+            && mode::runs_all_members(&status)
             && !cluster.spec.paused
             && cluster.metadata.deletion_timestamp.is_none(),
         identity,

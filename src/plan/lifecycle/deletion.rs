@@ -6,8 +6,8 @@ use crate::NodeName;
 /// A deleted EtcdCluster that still has the operator's finalizer.
 #[derive(Clone, Debug)]
 pub struct Deleted {
-    /// Whether it is a standalone cluster.
-    pub is_standalone: bool,
+    /// [`crate::Mode::is_deletable`].
+    pub is_deletable: bool,
     /// `spec.paused`.
     pub is_paused: bool,
     /// The nodes on which the status records a member.
@@ -91,7 +91,7 @@ impl Deleted {
     /// Decides what happens next.
     #[must_use]
     pub fn decide(&self) -> Action {
-        if !self.is_standalone {
+        if !self.is_deletable {
             return Action::RemoveFinalizer;
         }
         if self.is_paused {

@@ -8,16 +8,15 @@ use std::net::IpAddr;
 use etcd_operator_types::{KeeperPhase, url};
 
 use crate::membership::numbering::{OrderVersion, generation_in};
+use crate::mode::CaSource;
 use crate::rollout::pod::{Candidate, WaitingSeat};
-use crate::{MemberId, NodeName};
+use crate::{MemberId, Mode, NodeName};
 
 /// The cluster, as far as its EtcdMembers are concerned.
 #[derive(Clone, Debug)]
 pub struct Cluster<'a> {
-    /// Whether it is a standalone cluster.
-    pub is_standalone: bool,
-    /// Whether its etcd was set up by kubeadm.
-    pub is_kubeadm: bool,
+    /// Its mode.
+    pub mode: &'a Mode,
     /// The lineage in its status.
     pub lineage: i64,
     /// Whether its status has a cluster ID.
@@ -211,9 +210,10 @@ pub fn lineage(cluster: &Cluster<'_>) -> Vec<Action> {
 /// Creates the EtcdMembers that are missing, and corrects the others. Nothing here changes etcd.
 #[must_use]
 pub fn objects(cluster: &Cluster<'_>) -> Vec<Action> {
-    // While etcd is silent, it is unknown whether a node has a member already. In a kubeadm cluster
-    // it stays silent until an agent has signed the controller's certificate.
-    let is_known = cluster.listed.is_some() || !cluster.has_cluster_id || cluster.is_kubeadm;
+    // While etcd is silent, it is unknown whether a node has a member already. But if the CA is on
+    // the nodes, the controller needs an EtcdMember to request its client certificate.
+    let is_known =
+        cluster.listed.is_some() || !cluster.has_cluster_id || cluster.mode.ca == CaSource::Nodes;
     let create = |(node, addresses): &(NodeName, Vec<IpAddr>)| {
         Action::Create(node.clone(), cluster.find(node.as_str(), addresses))
     };
@@ -272,9 +272,8 @@ impl Cluster<'_> {
     fn find(&self, node: &str, addresses: &[IpAddr]) -> Option<Match> {
         addresses.iter().find_map(|ip| {
             let member = self.listed.iter().flatten().find(|member| self.is_at(member, &[*ip]))?;
-            // kubeadm's configuration can give a member any name.
-            let of_kubeadm = (self.is_kubeadm && !member.name.is_empty()).then_some(0);
-            let generation = of_kubeadm.or(generation_in(member.name, node))?;
+            let has_any_name = !self.mode.names_members && !member.name.is_empty();
+            let generation = if has_any_name { 0 } else { generation_in(member.name, node)? };
             Some(Match { id: member.id, ip: *ip, generation })
         })
     }
@@ -291,8 +290,9 @@ impl Cluster<'_> {
     /// A candidate's node has a member if the object was created while etcd was silent, or is older
     /// than the member.
     fn adopt(&self, object: &Object<'_>) -> Option<Edit> {
-        // A kubeadm cluster's members get their seats after its preflight checks.
-        let is_candidate = object.role == Role::Candidate && object.is_eligible && !self.is_kubeadm;
+        // Members that the operator has not placed get their seats after the preflight checks.
+        let is_candidate =
+            object.role == Role::Candidate && object.is_eligible && self.mode.places_members;
         let found = self.find(object.node, &object.addresses).filter(|_| is_candidate)?;
         Some(self.reseat(object, found))
     }
@@ -322,7 +322,7 @@ impl Cluster<'_> {
             keeper.known.lineage == object.lineage && keeper.known.sequence >= order.sequence;
         // What runs there belongs to another lineage, or to a later state of this one.
         let is_foreign =
-            self.is_standalone && order.is_waiting && keeper.phase == Some(KeeperPhase::Running);
+            self.mode.bootstraps && order.is_waiting && keeper.phase == Some(KeeperPhase::Running);
         if !is_ahead || is_foreign {
             return None;
         }

@@ -4,8 +4,8 @@ use std::net::IpAddr;
 
 use etcd_operator_types::Ports;
 
-use super::ownership::{Kind, Standalones};
-use crate::{Founding, HoldReason, NodeName};
+use crate::mode::Standalones;
+use crate::{Founding, HoldReason, Mode, NodeName};
 
 /// The default first ports. They end below the controller's metrics port, 23791.
 const DEFAULT_PORTS: std::ops::Range<u16> = 22_379..23_780;
@@ -14,8 +14,8 @@ const PORT_STEP: usize = 10;
 /// What is known about a cluster's bootstrap.
 #[derive(Clone, Debug)]
 pub struct Bootstrap<'a> {
-    /// The cluster's kind.
-    pub kind: &'a Kind,
+    /// The cluster's mode.
+    pub mode: &'a Mode,
     /// Whether it is allowed as a standalone cluster.
     pub standalones: Standalones,
     /// Its name.
@@ -126,9 +126,7 @@ impl Bootstrap<'_> {
     #[must_use]
     pub fn actions(&self) -> Vec<Action> {
         let is_new = !self.has_started();
-        if *self.kind != Kind::Standalone
-            || is_new && !self.has_first_port && !self.have_all_reported()
-        {
+        if !self.mode.bootstraps || is_new && !self.has_first_port && !self.have_all_reported() {
             return Vec::new();
         }
         let is_empty = !self.has_cluster_id && !self.has_seats();
@@ -155,20 +153,21 @@ impl Bootstrap<'_> {
     /// Decides how far the bootstrap is.
     #[must_use]
     pub fn founding(&self) -> Founding {
-        match self.kind {
-            Kind::Datastore if self.lacks_self_hosted => invalid(
+        if let Some(why) = &self.mode.refusal {
+            return invalid(why);
+        }
+        if self.mode.serves_api && self.lacks_self_hosted {
+            return invalid(
                 "spec.selfHosted is missing, but the EtcdMembers belong to a cluster's own \
                  datastore; set it to its previous value",
-            ),
-            Kind::Datastore => Founding::Over,
-            Kind::Unclear { why } => invalid(why),
-            Kind::Standalone if self.has_cluster_id || self.has_ordered_cluster_id => {
-                Founding::Over
-            }
-            Kind::Standalone => match self.first_member.clone() {
-                Some(FirstMember { node, is_permitted }) => Founding::Chosen { node, is_permitted },
-                None => self.refusal().map_or_else(|| self.before_first_member(), invalid),
-            },
+            );
+        }
+        if !self.mode.bootstraps || self.has_cluster_id || self.has_ordered_cluster_id {
+            return Founding::Over;
+        }
+        match self.first_member.clone() {
+            Some(FirstMember { node, is_permitted }) => Founding::Chosen { node, is_permitted },
+            None => self.refusal().map_or_else(|| self.before_first_member(), invalid),
         }
     }
 

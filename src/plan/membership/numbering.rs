@@ -18,8 +18,8 @@ pub struct OrderVersion {
 /// The counters that a node has used.
 #[derive(Clone, Copy, Debug)]
 pub struct History {
-    /// Whether the cluster is standalone, so that an earlier one may have had the same name.
-    pub is_standalone: bool,
+    /// Whether a deleted cluster may have had the same name.
+    pub may_have_predecessor: bool,
     /// The cluster's lineage.
     pub lineage: i64,
     /// The generation in the node's EtcdMember.
@@ -53,7 +53,7 @@ impl History {
     }
 
     fn earlier_sequence(&self) -> i64 {
-        if self.is_standalone { self.known.sequence } else { 0 }
+        if self.may_have_predecessor { self.known.sequence } else { 0 }
     }
 }
 

@@ -4,6 +4,16 @@ use std::time::Duration;
 
 use etcd_operator_types::{NodeName, Timestamp};
 
+use super::Observed;
+
+impl Observed {
+    /// Whether the keeper on this node is not expected to run etcd, because another pod does.
+    pub(crate) fn is_keeper_idle(&self, name: &NodeName) -> bool {
+        let node = self.kubeadm.as_ref().and_then(|kubeadm| kubeadm.node(name));
+        node.is_some_and(|node| node.custody.is_kubeadms())
+    }
+}
+
 /// A kubeadm cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Kubeadm {

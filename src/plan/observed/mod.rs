@@ -16,11 +16,15 @@ pub use seat::{Address, KeeperBinary, KeeperView, RunsWith, Seat, is_data_lost};
 pub(crate) use space::LONGEST_DEFRAGMENTATION;
 pub use space::{Database, Defragment, Space};
 
+use crate::StepRules;
+
 /// Everything that one reconcile has observed.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Observed {
     /// The time of the observation. Only differences matter.
     pub now: Timestamp,
+    /// [`crate::Mode::step_rules`].
+    pub step_rules: StepRules,
     /// The EtcdCluster's spec.
     pub spec: Spec,
     /// Nodes that may carry a member.
@@ -68,7 +72,7 @@ pub struct Observed {
     pub stores: Stores,
     /// The members' databases.
     pub space: Space,
-    /// Set if the cluster's etcd was set up by kubeadm.
+    /// The input of the rules in [`crate::kubeadm`], which no other rule reads.
     pub kubeadm: Option<Kubeadm>,
 }
 

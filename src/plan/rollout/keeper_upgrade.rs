@@ -77,9 +77,7 @@ fn refused(seat: &Seat) -> Option<&str> {
 /// Whether its etcd is running, or left to kubeadm's pod, on a node that is not about to be taken
 /// down.
 fn is_stable(o: &Observed, seat: &Seat) -> bool {
-    let node = o.kubeadm.as_ref().and_then(|kubeadm| kubeadm.node(&seat.node));
-    let is_idle = node.is_some_and(|node| node.custody.is_kubeadms());
-    (seat.keeper == KeeperView::Running || is_idle) && stays(o, seat)
+    (seat.keeper == KeeperView::Running || o.is_keeper_idle(&seat.node)) && stays(o, seat)
 }
 
 fn stays(o: &Observed, seat: &Seat) -> bool {

@@ -2,6 +2,7 @@
 //!
 //! Each rule has an input of its own, which the controller observes only when it reaches the rule.
 
+pub(crate) mod kubeadm;
 pub(crate) mod steps;
 
 /// One concern of an EtcdCluster's reconcile.
@@ -93,7 +94,7 @@ pub struct Scope {
     pub is_leader: bool,
     /// `spec.paused`.
     pub is_paused: bool,
-    /// See [`crate::lifecycle::ownership::Kind::is_managed`].
+    /// See [`crate::Mode::is_managed`].
     pub is_managed: bool,
 }
 

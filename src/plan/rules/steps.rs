@@ -9,9 +9,7 @@ use crate::base::unreachable;
 use crate::maintenance::{corruption, defragment, leader, nospace};
 use crate::membership::{bootstrap, evict, readdress, replace, scale_down, scale_up};
 use crate::rollout::{keeper_upgrade, restart};
-use crate::{
-    Etcd, HoldReason, ListedMember, Observed, Plan, SLOW_REQUEUE, WaitFor, kubeadm, pivot,
-};
+use crate::{Etcd, HoldReason, ListedMember, Observed, Plan, SLOW_REQUEUE, WaitFor, pivot};
 
 /// The sizes that a cluster may have. etcd recommends at most 7, and 9 still works.
 pub const SIZES: RangeInclusive<u32> = 1..=9;
@@ -51,42 +49,6 @@ const STEP_RULES: [StepRule; 27] = [
     UnlessDeferred(pivot::await_tombstone),
 ];
 
-/// The step rules of a cluster whose etcd was set up by kubeadm.
-const KUBEADM_RULES: [StepRule; 24] = [
-    Decides(paused),
-    Decides(kubeadm::preflight::before_etcd),
-    Decides(etcd_unreachable),
-    // Nothing is repaired before the adoption has begun.
-    Decides(kubeadm::preflight::plan),
-    Decides(corruption::plan),
-    Decides(nospace::plan),
-    Decides(kubeadm::membership::unseat_removed),
-    Decides(kubeadm::preflight::seat_voters),
-    Decides(keeper_upgrade::cancel),
-    Decides(restart::cancel),
-    Decides(kubeadm::membership::remove_deleted),
-    Decides(kubeadm::membership::await_join),
-    Decides(replace::plan),
-    Decides(kubeadm::membership::before_restore),
-    Decides(evict::plan),
-    Defers(scale_up::after_pivot, |reason, _| {
-        // During a release the members outlive their seats.
-        matches!(reason, HoldReason::NotEnoughNodes | HoldReason::UnknownMember)
-    }),
-    Decides(kubeadm::custody::in_progress),
-    Defers(kubeadm::custody::failed, |_, _| true),
-    Defers(restart::plan, |_, members| members.iter().all(is_healthy)),
-    PrefersDeferred(unhealthy_members),
-    // From here on, all members are healthy. Defragmentation goes on while kubeadm is awaited.
-    Decides(kubeadm::defragment),
-    // The way out of these may be a new keeper.
-    Defers(kubeadm::custody::plan, |reason, _| {
-        matches!(reason, HoldReason::AdoptionFailed | HoldReason::AdoptionRefused)
-    }),
-    Defers(keeper_upgrade::plan, |_, _| true),
-    Decides(leader::plan),
-];
-
 /// A rule's plan, or `None` if it has nothing to do. The list is empty while etcd is unreachable.
 type Check = fn(&Observed, &[ListedMember]) -> Option<Plan>;
 
@@ -95,7 +57,7 @@ type Check = fn(&Observed, &[ListedMember]) -> Option<Plan>;
 /// A hold that must not block unrelated work is deferred. The first such hold is the result if no
 /// later rule has a plan.
 #[derive(Clone, Copy)]
-enum StepRule {
+pub(super) enum StepRule {
     /// Its plan is the result.
     Decides(Check),
     /// Its plan is the result, unless that is a hold for which the condition is true.
@@ -106,16 +68,11 @@ enum StepRule {
     UnlessDeferred(Check),
 }
 
-/// Chooses the one next step.
-#[must_use]
-pub fn plan(o: &Observed) -> Plan {
-    match o.kubeadm {
-        None => first_plan(o, &STEP_RULES),
-        Some(_) => kubeadm::membership::veto(o, first_plan(o, &KUBEADM_RULES)),
-    }
+pub(crate) fn plan(o: &Observed) -> Plan {
+    first_plan(o, &STEP_RULES)
 }
 
-fn first_plan(o: &Observed, rules: &[StepRule]) -> Plan {
+pub(super) fn first_plan(o: &Observed, rules: &[StepRule]) -> Plan {
     let members = match &o.etcd {
         Etcd::Known { members, .. } => members.as_slice(),
         Etcd::Unknown { .. } => &[],
@@ -154,16 +111,16 @@ fn invalid_size(o: &Observed, _: &[ListedMember]) -> Option<Plan> {
     })
 }
 
-fn paused(o: &Observed, _: &[ListedMember]) -> Option<Plan> {
+pub(super) fn paused(o: &Observed, _: &[ListedMember]) -> Option<Plan> {
     o.spec.paused.then_some(Plan::Wait { what: WaitFor::Unpause, requeue_after: SLOW_REQUEUE })
 }
 
-fn etcd_unreachable(o: &Observed, _: &[ListedMember]) -> Option<Plan> {
+pub(super) fn etcd_unreachable(o: &Observed, _: &[ListedMember]) -> Option<Plan> {
     let Etcd::Unknown { why, cause } = &o.etcd else { return None };
     Some(unreachable(cause, why, format!("cannot read the member list linearizably: {why}")))
 }
 
-fn unhealthy_members(_: &Observed, members: &[ListedMember]) -> Option<Plan> {
+pub(super) fn unhealthy_members(_: &Observed, members: &[ListedMember]) -> Option<Plan> {
     let wait = Plan::Wait { what: WaitFor::VotersHealthy, requeue_after: SLOW_REQUEUE };
     (!members.iter().all(is_healthy)).then_some(wait)
 }

@@ -31,6 +31,7 @@ fn cluster(custodies: &[Custody]) -> Observed {
         failure: None,
         restart: secs(1),
     };
+    o.step_rules = crate::StepRules::Kubeadm;
     o.kubeadm = Some(Kubeadm {
         goal: Goal::Adopt,
         allows_pause: false,

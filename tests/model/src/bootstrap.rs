@@ -1,7 +1,7 @@
 //! The bootstrap of a cluster without boot etcd. Its API runs on another etcd.
 
-use etcd_operator_plan::lifecycle::ownership::{Kind, Standalones};
 use etcd_operator_plan::lifecycle::standalone::{Bootstrap, BootstrapNode, FirstMember, Report};
+use etcd_operator_plan::mode::{Mode, Standalones};
 use etcd_operator_plan::{Founding, MemberId, NodeName, Readiness};
 
 use crate::api::Api;
@@ -58,7 +58,7 @@ pub(crate) fn founding(world: &World, api: &Api) -> Founding {
         is_permitted: seat(node).is_some_and(|seat| seat.is_permitted),
     };
     let bootstrap = Bootstrap {
-        kind: &Kind::Standalone,
+        mode: &Mode::STANDALONE,
         standalones: Standalones::Allowed,
         name: "c",
         lacks_self_hosted: false,

@@ -112,6 +112,7 @@ pub fn observe(
     let observed = Observed {
         now: time(world.now),
         spec: api.spec.clone(),
+        step_rules: etcd_operator_plan::Mode::PIVOTED.step_rules,
         kubeadm: None,
         nodes: world
             .nodes

@@ -133,7 +133,7 @@ fn issue(
 
 /// The DNS names of a standalone cluster's Service.
 fn service_names(view: &View) -> Vec<String> {
-    if !view.is_standalone() {
+    if !view.mode.serves_applications {
         return Vec::new();
     }
     let name = desired::client_name(view);

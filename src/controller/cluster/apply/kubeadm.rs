@@ -1,6 +1,8 @@
 //! Writes the requests to the nodes of a kubeadm cluster.
 
-use etcd_operator_api::member::{ClientRequest, EtcdMember, EtcdMemberSpec, RestartSpec, Seat};
+use etcd_operator_api::member::{
+    ClientRequest, EtcdMember, EtcdMemberSpec, KubeadmSpec, RestartSpec, Seat,
+};
 use etcd_operator_plan::lifecycle::member_sync::Match;
 use etcd_operator_plan::membership::numbering::OrderVersion;
 use etcd_operator_plan::{Goal, Restart};
@@ -96,6 +98,18 @@ pub(super) async fn hand_over(
     };
     members::change(context, view.require(node)?, edit).await?;
     Ok(Applied::Done)
+}
+
+/// `spec.kubeadm` of a new EtcdMember.
+pub(super) fn initial_spec(view: &View) -> Option<KubeadmSpec> {
+    kubeadm::goal(view).map(|_| KubeadmSpec::default())
+}
+
+/// Whether the member's data is not the operator's to archive, because kubeadm has removed the
+/// member or runs it again.
+pub(super) fn keeps_data(spec: &EtcdMemberSpec) -> bool {
+    let id = spec.seat.as_ref().and_then(|seat| seat.order.member_id.as_ref());
+    spec.kubeadm.as_ref().is_some_and(|kubeadm| kubeadm.replaces.as_ref() != id)
 }
 
 /// Records that the operator itself removes this node's member, so that it may add another.

@@ -1,7 +1,7 @@
 //! Creates and corrects EtcdMembers. Nothing here changes etcd.
 
 use etcd_operator_api::member::{
-    BootSpec, EtcdMember, EtcdMemberSpec, KubeadmSpec, Pod, Role, RunSpec, Seat, boot_name,
+    BootSpec, EtcdMember, EtcdMemberSpec, Pod, Role, RunSpec, Seat, boot_name,
 };
 use etcd_operator_client::unique_id;
 use etcd_operator_plan::lifecycle::member_sync::{Action, Cluster, Edit, Match};
@@ -44,7 +44,7 @@ async fn create(context: &Context, view: &View, node: &NodeName, listed: Option<
     let cluster = view.name();
     let mut spec =
         members::blank(&cluster, node.as_str(), Role::Candidate, view.status.lineage.max(1));
-    spec.kubeadm = view.is_kubeadm().then(KubeadmSpec::default);
+    spec.kubeadm = kubeadm::initial_spec(view);
     if let Some(listed) = listed {
         tracing::info!(%node, member = %listed.id, "re-creating the EtcdMember of a listed member");
         seat_listed(view, &mut spec, listed, 1);
@@ -91,7 +91,9 @@ async fn apply(
             .await
         }
         Edit::MarkNodeGone(is_gone) => update(&|spec| spec.node_gone = *is_gone).await,
-        Edit::RaiseSequence(sequence) => update(&|spec| raise_sequence(spec, *sequence)).await,
+        Edit::RaiseSequence(sequence) => {
+            update(&|spec| raise_sequence(view, spec, *sequence)).await
+        }
         Edit::RaiseLineage(lineage) => {
             update(&|spec| {
                 spec.lineage = *lineage;
@@ -131,10 +133,10 @@ pub(super) fn seat_listed(view: &View, spec: &mut EtcdMemberSpec, listed: Match,
     spec.seat = Some(seat);
 }
 
-fn raise_sequence(spec: &mut EtcdMemberSpec, sequence: i64) {
+fn raise_sequence(view: &View, spec: &mut EtcdMemberSpec, sequence: i64) {
     let Some(seat) = &mut spec.seat else { return };
     seat.order.sequence = sequence;
-    if seat.order.run == RunSpec::Wait && spec.kubeadm.is_none() {
+    if seat.order.run == RunSpec::Wait && view.mode.names_members {
         spec.generation = spec.generation.max(sequence);
         seat.order.member_name = format!("{}-{}", spec.node_name, spec.generation);
     }

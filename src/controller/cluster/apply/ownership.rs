@@ -38,7 +38,7 @@ pub(crate) async fn block_duplicate(
 /// Yields the Lease if this replica reaches the API, but not the datastore on which that runs.
 pub(crate) fn yield_if_cut_off(context: &Context, view: &View, state: &mut ClusterState) {
     let previous = state.lifecycle.etcd_silence.take();
-    if !view.cluster.spec.is_datastore()
+    if !view.mode.claims_datastore
         || view.status.cluster_id.is_none()
         || view.credentials_error().is_some()
     {

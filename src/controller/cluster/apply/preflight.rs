@@ -66,7 +66,7 @@ fn common_spec(view: &View, id: String) -> PreflightSpec {
     let boot = view.listed().first();
     let boot_peers = boot.iter().flat_map(|boot| &boot.peer_urls).map(String::as_str);
     // A standalone cluster shares its disks with the datastore, and must not be able to fill them.
-    let need_bytes = if view.is_standalone() {
+    let need_bytes = if view.mode.bootstraps {
         Some(desired::settings(view).quota_backend_bytes)
     } else {
         boot.and_then(|boot| boot.status.as_ref())

@@ -5,7 +5,6 @@ use std::net::Ipv4Addr;
 
 use etcd_operator_api::member::ENTRIES;
 use etcd_operator_api::relay::RelaySpec;
-use etcd_operator_plan::lifecycle::ownership::Kind;
 use etcd_operator_plan::rollout::relay;
 use etcd_operator_types::{PivotPhase, url};
 
@@ -46,25 +45,25 @@ pub(crate) async fn configure(context: &Context, view: &View) -> Result<bool, Co
 
 /// Returns `None` unless etcd confirms the cluster ID in the status, which may come from a backup.
 fn common_spec(view: &View, port: u16) -> Option<RelaySpec> {
-    let reading = view.etcd.as_ref().ok().filter(|_| view.kind == Kind::Datastore)?;
+    let reading = view.etcd.as_ref().ok().filter(|_| view.mode.serves_api)?;
     let cluster_id =
         view.status.cluster_id.clone().filter(|id| *id == reading.cluster_id.to_string())?;
     let listed = reading.members.iter().flat_map(|member| member.client_urls.iter().cloned());
     let possible = view.possible_client_urls();
     // After a recovery, the node's own member may have an address that is not listed anywhere.
-    // On a kubeadm node, the relay itself has the client port on loopback.
-    let own_port = if view.is_kubeadm() { view.ports().client_http } else { view.ports().client };
+    let ports = view.ports();
+    let own_port = if view.mode.relay_has_client_port { ports.client_http } else { ports.client };
     let own = url::https(Ipv4Addr::LOCALHOST.into(), own_port);
     let is_valid =
         |endpoint: &String| endpoint.starts_with("https://") && url::address(endpoint).is_some();
     let endpoints: BTreeSet<String> =
         listed.chain([own]).chain(possible).filter(is_valid).take(ENTRIES).collect();
     // An aborted pivot must leave no relay behind.
-    let is_pivoted = view.is_kubeadm()
+    let is_needed = view.mode.relay_has_client_port
         || view.is_boot_removed()
         || view.pivot_phase() == Some(PivotPhase::Complete);
     Some(RelaySpec {
-        image: image(view).filter(|_| is_pivoted),
+        image: image(view).filter(|_| is_needed),
         port,
         cluster_id,
         lineage: view.status.lineage.max(1),

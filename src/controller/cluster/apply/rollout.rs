@@ -51,7 +51,7 @@ pub(crate) async fn sync_pods(context: &Context, view: &View) -> Result<bool, Co
     let is_over = rollout::rolled_back(view).is_some() || rollout::is_rolled_out(view);
     let mut is_changed = false;
     for member in view.seats() {
-        let Some(report) = rollout::pod_report(member) else { continue };
+        let Some(report) = rollout::pod_report(view, member) else { continue };
         let health = rollout::health(view, member);
         let edit = |seat: &mut Seat| {
             edit_pod(seat, |order| {
@@ -114,16 +114,14 @@ pub(super) async fn start(
     let overruled = restart == Restart::Overruled;
     let member = view.require(node)?;
     let (settings, pod, report) =
-        (desired::settings(view), desired::pod(view), rollout::pod_report(member));
+        (desired::settings(view), desired::pod(view), rollout::pod_report(view, member));
     let restart = RestartSpec { id: Request::Restart.id(view.now), overruled };
     let request = PodRequest { id: Request::Pod.id(view.now), overruled };
     let edit = |spec: &mut EtcdMemberSpec| {
         // The nonce shows whether the agent is there to deliver the order.
         spec.nonce.clone_from(&restart.id);
         let Some(seat) = &mut spec.seat else { return };
-        if view.is_kubeadm()
-            || !edit_pod(seat, |order| order.start(report.as_ref(), &pod, request.clone()))
-        {
+        if !edit_pod(seat, |order| order.start(report.as_ref(), &pod, request.clone())) {
             seat.order.restart = Some(restart.clone());
         }
         seat.order.settings = Some(settings.clone());
@@ -136,7 +134,7 @@ pub(super) async fn start(
 /// The pod stays, and the settings take effect at etcd's next start.
 pub(super) async fn cancel(context: &Context, view: &View, node: &NodeName) -> StepResult {
     let member = view.require(node)?;
-    let report = rollout::pod_report(member);
+    let report = rollout::pod_report(view, member);
     let edit = |seat: &mut Seat| {
         seat.order.sequence += i64::from(seat.order.restart.take().is_some());
         edit_pod(seat, |order| order.cancel(report.as_ref()));

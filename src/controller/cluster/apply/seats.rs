@@ -22,7 +22,7 @@ pub(super) async fn assign(context: &Context, view: &View, nodes: &[NodeName]) -
             continue;
         };
         let history = History {
-            is_standalone: view.is_standalone(),
+            may_have_predecessor: view.mode.is_deletable,
             lineage: view.status.lineage,
             generation: member.spec.generation,
             sequence: member.order().map_or(0, |order| order.sequence),
@@ -118,9 +118,8 @@ pub(super) async fn release(
     let lineage = lineage.max(member.known_order().lineage);
     let edit = |spec: &mut EtcdMemberSpec| {
         (spec.role, spec.lineage) = (Role::Candidate, lineage);
+        let is_ours = !kubeadm::keeps_data(spec);
         let Some(seat) = &mut spec.seat else { return };
-        // The data of a member that kubeadm has removed, or that it runs again, is kubeadm's.
-        let is_ours = spec.kubeadm.as_ref().is_none_or(|it| it.replaces == seat.order.member_id);
         seat.order.archive = (is_ours && seat.order.member_id.is_some()).then(|| archive.clone());
         seat.order.sequence += 1;
         seat.order.run = RunSpec::Stop;

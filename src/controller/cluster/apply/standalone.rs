@@ -17,10 +17,11 @@ use kube::api::{ObjectMeta, PostParams};
 
 use super::etcd::{Applied, StepResult};
 use crate::cluster::resources::tls_secret;
-use crate::cluster::view::{View, seat_port};
+use crate::cluster::view::View;
 use crate::cluster::{desired, observe};
 use crate::context::Context;
 use crate::error::{ControllerError, api_error, is_conflict, is_forbidden};
+use crate::mode;
 use crate::objects::{self, MemberExt as _, Request, clusters, members};
 use crate::state::ClusterState;
 
@@ -140,7 +141,7 @@ fn recorded(view: &View, lineage: i64) -> EtcdClusterStatus {
     };
     EtcdClusterStatus {
         lineage,
-        first_port: view.status.first_port.or(seat_port(&view.members).map(i32::from)),
+        first_port: view.status.first_port.or(mode::seat_port(&view.members).map(i32::from)),
         founding: view.status.founding.clone().or_else(|| view.members.iter().find_map(of_order)),
         ..view.status.clone()
     }

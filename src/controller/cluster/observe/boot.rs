@@ -101,8 +101,8 @@ fn tombstone(member: &EtcdMember, lineage: i64) -> Tombstone {
 /// Whether the spec asks for a command, and boot etcd is not a pod that its agent stops or has
 /// stopped.
 pub(crate) fn is_stopped_by_command(view: &View) -> bool {
-    let is_wanted = view.cluster.spec.self_hosted.as_ref().and_then(|hosted| hosted.stop_boot)
-        == Some(StopBoot::Command);
+    let is_wanted =
+        view.pivot.as_ref().and_then(|pivot| pivot.stop_boot) == Some(StopBoot::Command);
     let is_pod = |member: &EtcdMember| {
         let is_stopped = |status: &BootStatus| {
             matches!(status.drain_step, Some(BootDrainStep::Signalled | BootDrainStep::Gone))

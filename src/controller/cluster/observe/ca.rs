@@ -4,9 +4,8 @@ use std::sync::Arc;
 
 use etcd_operator_api::cluster::DEFAULT_CA_SECRET;
 use etcd_operator_api::{EtcdCluster, EtcdMember};
-use etcd_operator_etcd::client::Tls;
 use etcd_operator_pki::{self as pki, Ca};
-use etcd_operator_plan::lifecycle::ownership::Kind;
+use etcd_operator_plan::mode::{CaSource, Mode};
 use etcd_operator_types::Timestamp;
 use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt as _;
@@ -15,6 +14,7 @@ use super::{client_certificate, ownership};
 use crate::cluster::desired::ca_name;
 use crate::context::Context;
 use crate::error::{CaError, ControllerError, api_error};
+use crate::mode;
 use crate::objects::{self, MemberExt as _};
 use crate::state::{Connections, Credentials};
 
@@ -24,7 +24,7 @@ type CaState = Result<Arc<Ca>, Arc<CaError>>;
 /// The cluster whose CA is loaded.
 pub(super) struct Subject<'a> {
     pub(super) cluster: &'a EtcdCluster,
-    pub(super) kind: &'a Kind,
+    pub(super) mode: &'a Mode,
     pub(super) members: &'a [EtcdMember],
     pub(super) now: Timestamp,
 }
@@ -35,17 +35,16 @@ impl Subject<'_> {
         context: &Context,
         connections: &mut Connections,
     ) -> Result<CaState, ControllerError> {
-        if self.cluster.spec.kubeadm.is_some() {
-            let given = self.given_certificate(context, connections).await?;
-            let state = given
-                .unwrap_or_else(|| client_certificate::read(self.members, connections, self.now));
-            return Ok(Err(Arc::new(state)));
-        }
         let name = self.secret_name();
-        let loaded = match self.kind {
-            Kind::Unclear { why } => Err(CaError::UnclearKind(why.clone())),
-            Kind::Standalone if name == DEFAULT_CA_SECRET => Err(CaError::OfDatastore(name)),
-            Kind::Datastore | Kind::Standalone => {
+        let loaded = match (&self.mode.refusal, self.mode.ca) {
+            (Some(why), _) => Err(CaError::UnclearKind(why.clone())),
+            (None, CaSource::Nodes) => {
+                Err(client_certificate::read(context, self.members, connections, self.now).await?)
+            }
+            (None, CaSource::Dedicated) if name == DEFAULT_CA_SECRET => {
+                Err(CaError::OfDatastore(name))
+            }
+            (None, CaSource::BootEtcd | CaSource::Dedicated) => {
                 match context.api::<Secret>().get_opt(&name).await {
                     Ok(Some(secret)) => {
                         self.load(secret, connections).and_then(|ca| self.check_unchanged(ca))
@@ -68,45 +67,25 @@ impl Subject<'_> {
         Ok(loaded.map_err(Arc::new))
     }
 
-    /// With an external CA, the Secret holds a client certificate of the administrator's.
-    async fn given_certificate(
-        &self,
-        context: &Context,
-        connections: &mut Connections,
-    ) -> Result<Option<CaError>, ControllerError> {
-        let secret = context.api::<Secret>().get_opt(DEFAULT_CA_SECRET).await;
-        let secret = secret.map_err(api_error("reading the client certificate's Secret"))?;
-        let credentials = secret.and_then(|secret| {
-            let file = |key: &str| Some(secret.data.as_ref()?.get(key)?.0.clone());
-            let tls = Tls { ca: file("ca.crt")?, cert: file("tls.crt")?, key: file("tls.key")? };
-            Some(Credentials { version: secret.resource_version()?, ca: None, tls })
-        });
-        let Some(credentials) = credentials else { return Ok(None) };
-        if connections.credentials().is_none_or(|known| known.version != credentials.version) {
-            connections.pending_key = None;
-            connections.set_credentials(credentials);
-        }
-        Ok(Some(CaError::OnNodes))
-    }
-
     fn secret_name(&self) -> String {
-        if *self.kind == Kind::Standalone && !ownership::is_ca_named(self.cluster) {
+        if self.mode.ca == CaSource::Dedicated && !ownership::is_ca_named(self.cluster) {
             return ca_name(&self.cluster.name_any());
         }
         self.cluster.spec.ca_secret().to_owned()
     }
 
     fn is_new(&self) -> bool {
-        *self.kind == Kind::Standalone && !ownership::has_started(self.cluster, self.members)
+        self.mode.ca == CaSource::Dedicated && !mode::has_started(self.cluster, self.members)
     }
 
     fn missing(&self, namespace: &str) -> CaError {
-        let whose = if *self.kind == Kind::Standalone { "the members'" } else { "boot etcd's" };
+        let whose =
+            if self.mode.ca == CaSource::Dedicated { "the members'" } else { "boot etcd's" };
         CaError::Missing { secret: self.secret_name(), namespace: namespace.to_owned(), whose }
     }
 
     fn forbidden(&self, detail: String) -> CaError {
-        let remedy = if *self.kind == Kind::Standalone {
+        let remedy = if self.mode.ca == CaSource::Dedicated {
             "kubectl apply -f deploy/standalone.yaml".to_owned()
         } else {
             format!(
@@ -205,12 +184,8 @@ mod tests {
             let mut cluster = cluster(json!({}));
             cluster.status.get_or_insert_default().cluster_id = id.map(str::to_owned);
             let members = std::slice::from_ref(member);
-            let subject = Subject {
-                cluster: &cluster,
-                kind: &Kind::Datastore,
-                members,
-                now: Timestamp::EPOCH,
-            };
+            let subject =
+                Subject { cluster: &cluster, mode: &Mode::PIVOTED, members, now: Timestamp::EPOCH };
             subject.check_unchanged(ca_with(key)).map(drop).map_err(|error| error.to_string())
         };
         assert_eq!(check(Some("7"), &member, &key), Ok(()), "its certificate may be renewed");

@@ -1,21 +1,46 @@
-//! The controller's client certificate for a kubeadm cluster, which an agent signs.
+//! The controller's client certificate for a cluster whose CA is on the nodes.
 
 use etcd_operator_api::EtcdMember;
+use etcd_operator_api::cluster::DEFAULT_CA_SECRET;
 use etcd_operator_etcd::client::Tls;
 use etcd_operator_pki as pki;
 use etcd_operator_types::Timestamp;
+use k8s_openapi::api::core::v1::Secret;
+use kube::ResourceExt as _;
 
-use crate::error::CaError;
+use crate::context::Context;
+use crate::error::{CaError, ControllerError, api_error};
 use crate::objects::MemberExt as _;
 use crate::state::{ClientKey, Connections, Credentials};
 
-/// Takes up a certificate that was signed, and generates a key if a new one is needed. The result
-/// is always an error, because the controller never has this CA.
-pub(super) fn read(
+/// Loads the certificate. The result describes the CA, which the controller never has.
+pub(super) async fn read(
+    context: &Context,
     members: &[EtcdMember],
     connections: &mut Connections,
     now: Timestamp,
-) -> CaError {
+) -> Result<CaError, ControllerError> {
+    let secret = context.api::<Secret>().get_opt(DEFAULT_CA_SECRET).await;
+    let secret = secret.map_err(api_error("reading the client certificate's Secret"))?;
+    let Some(credentials) = secret.as_ref().and_then(from_secret) else {
+        return Ok(from_agents(members, connections, now));
+    };
+    if connections.credentials().is_none_or(|known| known.version != credentials.version) {
+        connections.pending_key = None;
+        connections.set_credentials(credentials);
+    }
+    Ok(CaError::OnNodes)
+}
+
+/// With an external CA, the administrator provides the certificate in a Secret.
+fn from_secret(secret: &Secret) -> Option<Credentials> {
+    let file = |key: &str| Some(secret.data.as_ref()?.get(key)?.0.clone());
+    let tls = Tls { ca: file("ca.crt")?, cert: file("tls.crt")?, key: file("tls.key")? };
+    Some(Credentials { version: secret.resource_version()?, ca: None, tls })
+}
+
+/// Uses a certificate that an agent has signed, and generates a key if a new one is needed.
+fn from_agents(members: &[EtcdMember], connections: &mut Connections, now: Timestamp) -> CaError {
     let statuses = || members.iter().filter_map(|member| member.kubeadm_status());
     let signed = connections.pending_key.as_ref().and_then(|ClientKey { csr, key }| {
         statuses().find_map(|status| {

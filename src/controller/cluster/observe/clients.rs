@@ -158,14 +158,14 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::cluster::testing::{cluster, node, view};
+    use crate::cluster::testing::{node, set_spec, view};
 
     #[test]
     fn loopback_clients_of_an_ipv6_listener_are_its_nodes_and_the_gateway_is_no_client() {
         let (boot, member) = ("[fd00::1]:12379", "[fd00::1]:2379");
         let mut view = view(vec![node("cp1", &["10.0.0.1", "fd00::1"])]);
         let endpoint = format!("https://{boot}");
-        view.cluster = cluster(json!({"selfHosted": {"bootMemberClientEndpoint": endpoint}}));
+        set_spec(&mut view, json!({"selfHosted": {"bootMemberClientEndpoint": endpoint}}));
         for (listener, of_gateway) in [(boot, 2), (member, 3)] {
             let remotes = [("10.0.0.1".into(), of_gateway), ("::1".into(), 90)];
             let mut counts = Counts::from([(listener.into(), remotes.into())]);

@@ -6,7 +6,6 @@ use etcd_operator_api::EtcdCluster;
 use etcd_operator_client::clock;
 use etcd_operator_etcd::client::{Member, Members};
 use etcd_operator_etcd::dial::Endpoint;
-use etcd_operator_plan::lifecycle::ownership::Kind;
 use etcd_operator_plan::{Etcd, EtcdHealth, ListedMember, Unreachable};
 use etcd_operator_types::{ClusterId, url};
 use futures::future::join_all;
@@ -37,7 +36,7 @@ pub(crate) async fn read(
     let endpoints = if unrecorded.is_empty() { view.endpoints() } else { unrecorded };
     let list = state.connections.member_list(&endpoints, cluster_id(view)).await;
     let mut list = list.inspect_err(|_| state.health.note_unknown())?;
-    if view.is_kubeadm() {
+    if !view.mode.uses_node_addresses {
         list.members.iter_mut().for_each(keep_own_address);
     }
     let reading = statuses(list, state).await;
@@ -58,9 +57,9 @@ fn keep_own_address(member: &mut Member) {
 
 /// The only cluster whose responses count. A standalone cluster's ID is known before its bootstrap.
 fn cluster_id(view: &View) -> Option<ClusterId> {
-    let ordered = view.members.iter().find_map(|member| member.seated_order()?.cluster_id.as_ref());
+    let ordered = view.orders().find_map(|order| order.cluster_id.as_ref());
     let planned = ordered.or(view.status.founding.as_ref().map(|first| &first.cluster_id));
-    view.status.cluster_id.as_ref().or(planned.filter(|_| view.is_standalone()))?.parse().ok()
+    view.status.cluster_id.as_ref().or(planned.filter(|_| view.mode.bootstraps))?.parse().ok()
 }
 
 async fn statuses(Members { cluster_id, members }: Members, state: &mut ClusterState) -> Reading {
@@ -89,8 +88,7 @@ async fn statuses(Members { cluster_id, members }: Members, state: &mut ClusterS
 /// Only an etcd that holds this very EtcdCluster counts.
 async fn unrecorded_endpoints(view: &View, connections: &mut Connections) -> Vec<String> {
     let mut found = Vec::new();
-    if view.kind != Kind::Datastore || view.status.cluster_id.is_some() || !view.seats().is_empty()
-    {
+    if !view.mode.serves_api || view.status.cluster_id.is_some() || !view.seats().is_empty() {
         return found;
     }
     let uid = view.cluster.uid().unwrap_or_default();

@@ -40,7 +40,7 @@ fn phase(view: &View) -> Option<AdoptionPhase> {
 
 /// Whether a check has passed since the spec last changed.
 pub(crate) fn was_checked(view: &View) -> bool {
-    goal(view) == Some(Goal::Check)
+    is_check_only(view)
         && phase(view) == Some(AdoptionPhase::Checked)
         && view.cluster.metadata.generation == Some(view.status.observed_generation)
 }
@@ -49,8 +49,18 @@ pub(crate) fn attempt(view: &View) -> u32 {
     view.cluster.spec.kubeadm.as_ref().map_or(0, |spec| spec.attempt)
 }
 
+/// Whether only the checks are wanted, which must leave nothing behind.
+pub(crate) fn is_check_only(view: &View) -> bool {
+    goal(view) == Some(Goal::Check)
+}
+
+/// Whether kubeadm's own pod runs the member, and so does not follow its order.
+pub(super) fn ignores_order(member: &EtcdMember) -> bool {
+    member.kubeadm_status().is_some_and(|status| !status.held)
+}
+
 pub(crate) fn is_cluster_api(view: &View) -> bool {
-    view.is_kubeadm() && view.nodes.iter().any(nodes::is_machine)
+    goal(view).is_some() && view.nodes.iter().any(nodes::is_machine)
 }
 
 pub(super) fn observed(view: &View, state: &ClusterState, settle: Duration) -> Option<Kubeadm> {
@@ -73,7 +83,7 @@ pub(super) fn observed(view: &View, state: &ClusterState, settle: Duration) -> O
 
 /// Notes when kubeadm last changed something. A new controller has not seen the time before it.
 pub(super) fn note_changes(view: &View, state: &mut ClusterState) {
-    let Some(reading) = view.etcd.as_ref().ok().filter(|_| view.is_kubeadm()) else { return };
+    let Some(reading) = view.etcd.as_ref().ok().filter(|_| goal(view).is_some()) else { return };
     let mut hasher = DefaultHasher::new();
     reading.ids().hash(&mut hasher);
     for node in &view.nodes {

@@ -75,7 +75,7 @@ fn is_unprepared(view: &View, state: &ClusterState, member: &EtcdMember) -> bool
     let is_ready = view.eligible_node(node).is_some()
         && !view.is_leaving(node)
         && !matches!(
-            seats::keeper(state, member),
+            seats::keeper(view, state, member),
             KeeperView::NotPrepared { .. } | KeeperView::Refused { .. }
         );
     !is_ready && member.order().is_some_and(|order| order.member_id.is_none())
@@ -88,8 +88,9 @@ pub(super) fn limits(view: &View) -> LearnerLimits {
     LearnerLimits {
         max_learners: match desired::max_learners(view) {
             0 if view.is_pivoting() => None,
-            0 if view.is_kubeadm() => Some(1),
-            0 => Some(MAX_LEARNERS as usize),
+            0 if view.mode.owns_pod => Some(MAX_LEARNERS as usize),
+            // This is etcd's default.
+            0 => Some(1),
             limit => Some(limit.into()),
         },
         has_etcd_3_5: view.statuses().any(|status| is_3_5(&status.version)),

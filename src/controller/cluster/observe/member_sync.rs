@@ -16,8 +16,7 @@ use crate::state::{ClusterState, Listed};
 pub(crate) fn cluster<'a>(view: &'a View, state: &ClusterState, holder: &str) -> Cluster<'a> {
     let new_nodes = view.nodes.iter().filter(|node| view.member_of(&node.name_any()).is_none());
     Cluster {
-        is_standalone: view.is_standalone(),
-        is_kubeadm: view.is_kubeadm(),
+        mode: &view.mode,
         lineage: view.status.lineage,
         has_cluster_id: view.status.cluster_id.is_some(),
         has_foreign_intent: view.foreign_intent(holder).is_some(),
@@ -88,7 +87,7 @@ fn order<'a>(
         member: view.listed_member(member).map(|listed| listed.id),
         peers: &spec.peers,
         has_open_drain: spec.drain.as_ref().is_some_and(|drain| !is_finished(drain)),
-        pod: (is_waiting && !view.is_kubeadm() && pod_spec::refusal(view).is_none()).then(|| {
+        pod: (is_waiting && view.mode.owns_pod && pod_spec::refusal(view).is_none()).then(|| {
             WaitingSeat {
                 unprepared_for: state.membership.unprepared_for(&member.node(), view.now),
                 has_pod_of_spec: member

@@ -30,7 +30,6 @@ use etcd_operator_api::{EtcdCluster, EtcdMember};
 use etcd_operator_client::clock;
 use etcd_operator_plan::membership::numbering;
 use etcd_operator_plan::{Gate, Observed, Spec};
-use etcd_operator_types::url::canonical;
 use etcd_operator_types::{EtcdVersion, NodeName, names};
 use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt as _;
@@ -40,6 +39,7 @@ use super::desired;
 use super::view::View;
 use crate::context::Context;
 use crate::error::{ControllerError, ReadError, api_error};
+use crate::mode;
 use crate::nodes::{boot_ip, ips};
 use crate::objects::members;
 use crate::state::ClusterState;
@@ -52,10 +52,7 @@ pub(super) async fn view(
 ) -> Result<Option<View>, ControllerError> {
     let cluster =
         context.clusters().get_opt(name).await.map_err(api_error("reading the EtcdCluster"))?;
-    let Some(mut cluster) = cluster else { return Ok(None) };
-    if let Some(hosted) = &mut cluster.spec.self_hosted {
-        hosted.boot_member_client_endpoint = canonical(&hosted.boot_member_client_endpoint);
-    }
+    let Some(cluster) = cluster else { return Ok(None) };
     let mut view = objects(context, cluster, state).await?;
     view.etcd = etcd::read(&view, state, context.args.roll_out.settle).await.map_err(Arc::new);
     if let Err(error) = recovery::recall(&mut view, &mut state.connections).await {
@@ -74,7 +71,8 @@ async fn objects(
     state: &mut ClusterState,
 ) -> Result<View, ControllerError> {
     let status = cluster.status.clone().unwrap_or_default();
-    let needs_preflight = cluster.spec.self_hosted.is_some() && !status.has_passed_preflight();
+    let pivot = mode::pivot(&cluster);
+    let needs_preflight = pivot.is_some() && !status.has_passed_preflight();
     // This can take long, so it comes before the reads that have to be fresh.
     let api_server_client = if needs_preflight {
         api_servers::etcd_client(&context.client, &mut state.pivot.tracing_off_at).await?
@@ -83,12 +81,13 @@ async fn objects(
     };
     let mut members = members::list(context, &cluster.name_any()).await?;
     let now = clock::now();
-    let all_nodes = context.nodes.of(&cluster, &members, &mut state.nodes).await?;
-    let boot_node = boot_ip(&cluster)
+    let boot_ip = boot_ip(pivot.as_ref());
+    let all_nodes = context.nodes.of(&cluster, &members, boot_ip, &mut state.nodes).await?;
+    let boot_node = boot_ip
         .and_then(|ip| all_nodes.iter().find(|node| ips(node).contains(&ip)))
         .map(|node| node.name_any());
-    let kind = ownership::kind(&cluster, &members);
-    let subject = ca::Subject { cluster: &cluster, kind: &kind, members: &members, now };
+    let mode = mode::of(&cluster, &members);
+    let subject = ca::Subject { cluster: &cluster, mode: &mode, members: &members, now };
     let ca = subject.read(context, &mut state.connections).await?;
     let pod_security = if needs_preflight { preflight::pod_security(context).await? } else { None };
     // After the loss of all machines, the new boot etcd may be on none of the Nodes.
@@ -105,7 +104,8 @@ async fn objects(
         etcd: Err(Arc::new(ReadError::NoEndpoint)),
         now,
         cluster,
-        kind,
+        mode,
+        pivot,
         status,
         all_nodes,
         boot_node,
@@ -145,6 +145,7 @@ pub(super) fn observed(context: &Context, view: &View, state: &ClusterState) -> 
     let seat = |member| seats::seat(view, state, member, args.binary.as_deref());
     Observed {
         now: view.now,
+        step_rules: view.mode.step_rules,
         spec: spec(view),
         nodes: view.nodes.iter().map(|node| seats::node(view, node)).collect(),
         seats: view.seats().into_iter().map(seat).collect(),
@@ -176,21 +177,21 @@ pub(super) fn observed(context: &Context, view: &View, state: &ClusterState) -> 
 
 fn spec(view: &View) -> Spec {
     let (spec, annotations) = (&view.cluster.spec, view.cluster.annotations());
-    let hosted = spec.self_hosted.clone().unwrap_or_default();
+    let pivot = view.pivot.clone().unwrap_or_default();
     let restore = view.status.restore.as_ref().filter(|restore| restore.proven);
     Spec {
         // A restore replaces the data of one member, from which the others are then rebuilt.
         size: match restore {
             Some(_) => 1,
-            None if view.is_kubeadm() => u32::try_from(kubeadm::size(view)).unwrap_or(0),
-            None => u32::try_from(spec.size).unwrap_or(0),
+            None if view.mode.places_members => u32::try_from(spec.size).unwrap_or(0),
+            None => u32::try_from(kubeadm::size(view)).unwrap_or(0),
         },
         keeps: restore.map(|restore| NodeName::from(&restore.node)),
         paused: spec.paused,
-        hold_boot_removal: hosted.hold_boot_removal,
-        skip_boot_removal: hosted.skip_boot_member_removal,
-        abort: hosted.abort,
-        preflight_only: hosted.preflight_only,
+        hold_boot_removal: pivot.hold_boot_removal,
+        skip_boot_removal: pivot.skip_boot_member_removal,
+        abort: pivot.abort,
+        preflight_only: pivot.preflight_only,
         overruled: annotations.get(names::OVERRULE).and_then(|reason| reason.parse().ok()),
         leader: annotations.get(names::LEADER).map(NodeName::from),
     }

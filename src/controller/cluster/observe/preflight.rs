@@ -21,7 +21,7 @@ use crate::state::PreflightRun;
 
 pub(super) fn result(view: &View, run: Option<&PreflightRun>) -> Preflight {
     // Once a standalone cluster has seats, its own members occupy the ports that would be checked.
-    if view.status.has_passed_preflight() || view.is_standalone() && !view.seats().is_empty() {
+    if view.status.has_passed_preflight() || view.mode.bootstraps && !view.seats().is_empty() {
         return Preflight::Passed;
     }
     let agents =

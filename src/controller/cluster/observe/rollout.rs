@@ -60,10 +60,9 @@ pub(crate) fn pod_order(seat: &Seat) -> SeatPod {
     }
 }
 
-/// A kubeadm node's pod follows its manifest, and not the seat.
-pub(crate) fn pod_report(member: &EtcdMember) -> Option<PodReport<Pod>> {
-    member.spec.kubeadm.is_none().then_some(())?;
-    let (status, seat) = (member.pod_status()?, member.spec.seat.as_ref()?);
+/// Returns `None` if the pod does not follow the seat.
+pub(crate) fn pod_report(view: &View, member: &EtcdMember) -> Option<PodReport<Pod>> {
+    let (status, seat) = (member.pod_status()?, owned_seat(view, member)?);
     Some(PodReport {
         pod: status.pod.clone(),
         is_running: status.runs,
@@ -75,30 +74,34 @@ pub(crate) fn pod_report(member: &EtcdMember) -> Option<PodReport<Pod>> {
     })
 }
 
-pub(crate) fn pod_runs_with(member: &EtcdMember, wanted: &Pod) -> RunsWith {
-    let runs_with = |seat: &Seat| pod_order(seat).runs_with(pod_report(member).as_ref(), wanted);
-    let seat = member.spec.seat.as_ref().filter(|_| member.spec.kubeadm.is_none());
-    seat.map_or(RunsWith::Current, runs_with)
+fn owned_seat<'a>(view: &View, member: &'a EtcdMember) -> Option<&'a Seat> {
+    member.spec.seat.as_ref().filter(|_| view.mode.owns_pod)
+}
+
+pub(super) fn pod_runs_with(view: &View, member: &EtcdMember) -> RunsWith {
+    let Some(seat) = owned_seat(view, member) else { return RunsWith::Current };
+    pod_order(seat).runs_with(pod_report(view, member).as_ref(), &desired::pod(view))
 }
 
 /// Whether every member has the spec's pod.
 pub(crate) fn is_rolled_out(view: &View) -> bool {
-    let wanted = desired::pod(view);
-    view.seats().into_iter().all(|member| pod_runs_with(member, &wanted) == RunsWith::Current)
+    view.seats().into_iter().all(|member| pod_runs_with(view, member) == RunsWith::Current)
 }
 
 /// When the restart or the replacement that has not been carried out yet was requested.
-pub(super) fn restart_ordered_at(member: &EtcdMember) -> Option<Timestamp> {
+pub(super) fn restart_ordered_at(view: &View, member: &EtcdMember) -> Option<Timestamp> {
     let of_pod = || {
-        Request::Pod
-            .issued_at(&pod_order(member.spec.seat.as_ref()?).pending(&pod_report(member)?)?.id)
+        Request::Pod.issued_at(
+            &pod_order(member.spec.seat.as_ref()?).pending(&pod_report(view, member)?)?.id,
+        )
     };
     open_restart(member).and_then(|restart| Request::Restart.issued_at(&restart.id)).or_else(of_pod)
 }
 
 /// When the pod whose manifest is in place was requested.
-pub(super) fn replaced_at(member: &EtcdMember) -> Option<Timestamp> {
-    Request::Pod.issued_at(&pod_order(member.spec.seat.as_ref()?).applied(&pod_report(member)?)?.id)
+pub(super) fn replaced_at(view: &View, member: &EtcdMember) -> Option<Timestamp> {
+    Request::Pod
+        .issued_at(&pod_order(member.spec.seat.as_ref()?).applied(&pod_report(view, member)?)?.id)
 }
 
 pub(super) fn may_roll_back(view: &View, member: &EtcdMember) -> bool {
@@ -154,7 +157,7 @@ pub(crate) fn wanted_minor(view: &View) -> Option<MinorVersion> {
 }
 
 pub(super) fn downgrade(view: &View) -> Downgrade {
-    let wanted = wanted_minor(view).filter(|_| !view.is_kubeadm());
+    let wanted = wanted_minor(view).filter(|_| view.mode.owns_pod);
     wanted.map_or(Downgrade::None, |wanted| version::downgrade(wanted, &versions(view)))
 }
 
@@ -250,7 +253,7 @@ fn snapshot_request<'a>(view: &View, member: &'a EtcdMember) -> Option<SnapshotR
 }
 
 pub(super) fn preparation(view: &View, state: &ClusterState) -> Preparation {
-    if view.is_kubeadm() {
+    if !view.mode.owns_pod {
         return Preparation::Ready;
     }
     image_change(view, state, &desired::pod(view).image, &versions(view)).preparation()

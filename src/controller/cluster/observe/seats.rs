@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use etcd_operator_api::member::{EtcdMember, KeeperHandOverStep, KeeperStatus, RunSpec};
-use etcd_operator_plan::lifecycle::ownership::Kind;
+use etcd_operator_plan::mode::CaSource;
+
 use etcd_operator_plan::membership::address::{AddressFacts, Listing};
 use etcd_operator_plan::membership::numbering::generation_in;
 use etcd_operator_plan::{
@@ -49,12 +50,13 @@ pub(crate) fn evicted_at(member: &EtcdMember, now: Timestamp) -> Option<Timestam
 fn is_taken(view: &View, member: &EtcdMember) -> bool {
     // The keeper must know that the previous member is gone, because the next one has its name.
     let is_read = member.order().is_some_and(|it| it.sequence <= member.known_order().sequence);
-    if view.is_kubeadm() && !(kubeadm::is_replaced(view, member) && is_read) {
+    let may_get_seat = view.mode.places_members || kubeadm::is_replaced(view, member) && is_read;
+    if !may_get_seat {
         return true;
     }
     let (name, ip) = (&member.spec.node_name, view.member_ip(&member.spec.node_name));
     let may_have_etcd = !member.has_reported() || view.has_foreign_etcd(member);
-    if view.kind != Kind::Datastore && (ip.is_none() || may_have_etcd) {
+    if !view.mode.serves_api && (ip.is_none() || may_have_etcd) {
         return true;
     }
     let is_used = |url: String| {
@@ -107,15 +109,15 @@ pub(super) fn seat(
         address: address(view, state, member),
         url_of: view.url_owner(member),
         ordered: id,
-        keeper: keeper(state, member),
-        runs_with: match member.kubeadm_status() {
-            // kubeadm's own pod does not follow the order.
-            Some(status) if !status.held => RunsWith::Current,
-            _ => settings.and(rollout::pod_runs_with(member, &desired::pod(view))),
+        keeper: keeper(view, state, member),
+        runs_with: if kubeadm::ignores_order(member) {
+            RunsWith::Current
+        } else {
+            settings.and(rollout::pod_runs_with(view, member))
         },
         binary,
-        restart_ordered_at: rollout::restart_ordered_at(member),
-        replaced_at: rollout::replaced_at(member),
+        restart_ordered_at: rollout::restart_ordered_at(view, member),
+        replaced_at: rollout::replaced_at(view, member),
         may_roll_back: rollout::may_roll_back(view, member),
         problem: member.problem(),
         no_progress_since: progress.map(Progress::since),
@@ -181,7 +183,7 @@ fn refusal(member: &EtcdMember) -> Option<KeeperReason> {
     member.keeper().filter(|keeper| keeper.phase() == Some(KeeperPhase::Refused))?.reason()
 }
 
-pub(super) fn keeper(state: &ClusterState, member: &EtcdMember) -> KeeperView {
+pub(super) fn keeper(view: &View, state: &ClusterState, member: &EtcdMember) -> KeeperView {
     let known = member.known_order();
     let is_running = member.order().is_some_and(|order| order.run == RunSpec::Run);
     // Only `recover retire` raises a node's lineage without an order.
@@ -193,7 +195,7 @@ pub(super) fn keeper(state: &ClusterState, member: &EtcdMember) -> KeeperView {
             message: message.into(),
         };
     }
-    if let Some(why) = unprepared(state, member) {
+    if let Some(why) = unprepared(view, state, member) {
         return KeeperView::NotPrepared { why };
     }
     let KeeperStatus { reason, message, .. } = member.keeper().cloned().unwrap_or_default();
@@ -212,7 +214,7 @@ pub(super) fn keeper(state: &ClusterState, member: &EtcdMember) -> KeeperView {
 }
 
 /// What is missing before the keeper's report can be used.
-fn unprepared(state: &ClusterState, member: &EtcdMember) -> Option<String> {
+fn unprepared(view: &View, state: &ClusterState, member: &EtcdMember) -> Option<String> {
     // A loss of data counts whatever else is wrong on the node.
     if let Some(problem) =
         member.problem().filter(|_| !refusal(member).is_some_and(plan::is_data_lost))
@@ -224,7 +226,7 @@ fn unprepared(state: &ClusterState, member: &EtcdMember) -> Option<String> {
     }
     let is_running = member.keeper_phase() == Some(KeeperPhase::Running);
     let why = match (member.keeper(), &member.spec.seat) {
-        _ if member.spec.certificates.is_none() && member.spec.kubeadm.is_none() => {
+        _ if member.spec.certificates.is_none() && view.mode.ca != CaSource::Nodes => {
             "its certificates are not signed yet: the agent has not sent its requests"
         }
         (None, _) => {
@@ -244,7 +246,7 @@ fn unprepared(state: &ClusterState, member: &EtcdMember) -> Option<String> {
             // The spec may have changed since the seat was made, and a running pod may be about to
             // be replaced.
             let wanted = seat.pod.image.rsplit_once(":v").map_or("", |(_, version)| version);
-            return (version != wanted && !is_running && member.spec.kubeadm.is_none())
+            return (version != wanted && !is_running && view.mode.owns_pod)
                 .then(|| format!("its image contains etcd {version}, not {wanted}"));
         }
     };

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use etcd_operator_api::member::{EtcdMember, RunSpec};
-use etcd_operator_plan::lifecycle::ownership::Standalones;
 use etcd_operator_plan::lifecycle::standalone::{Bootstrap, BootstrapNode, FirstMember, Report};
+use etcd_operator_plan::mode::Standalones;
 use etcd_operator_types::{NodeName, Timestamp, url};
 
 use super::ownership;
@@ -18,17 +18,16 @@ pub(crate) fn bootstrap<'a>(
     standalones: Standalones,
 ) -> Bootstrap<'a> {
     let (cluster, status) = (&view.cluster, &view.status);
-    let orders = || view.members.iter().filter_map(|member| member.seated_order());
     let eligible = view.nodes.iter().filter_map(|node| node.metadata.name.as_ref());
     let nodes: BTreeSet<&String> =
         eligible.chain(view.seats().into_iter().map(|member| &member.spec.node_name)).collect();
     let known =
         view.members.iter().map(|member| member.known_order()).filter(|order| order.sequence > 0);
     Bootstrap {
-        kind: &view.kind,
+        mode: &view.mode,
         standalones,
         name: cluster.metadata.name.as_deref().unwrap_or_default(),
-        lacks_self_hosted: !cluster.spec.is_datastore()
+        lacks_self_hosted: !view.mode.claims_datastore
             && status.cluster_id.is_none()
             && view.etcd.is_err(),
         is_deleted: cluster.metadata.deletion_timestamp.is_some(),
@@ -39,8 +38,8 @@ pub(crate) fn bootstrap<'a>(
         wanted_port: cluster.spec.first_port,
         has_first_port: status.first_port.is_some(),
         has_cluster_id: status.cluster_id.is_some(),
-        has_ordered_cluster_id: orders().any(|order| order.cluster_id.is_some()),
-        has_ordered_bootstrap: orders().any(|order| order.bootstrap.is_some()),
+        has_ordered_cluster_id: view.orders().any(|order| order.cluster_id.is_some()),
+        has_ordered_bootstrap: view.orders().any(|order| order.bootstrap.is_some()),
         first_member: status.founding.as_ref().map(|first| {
             let order = view.member_of(&first.node).and_then(|member| member.order());
             FirstMember {

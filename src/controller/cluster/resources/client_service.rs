@@ -32,7 +32,7 @@ pub(super) async fn apply(
     view: &View,
     published: &mut Published,
 ) -> Result<(), ControllerError> {
-    let (Ok(ca), true) = (&view.ca, view.is_standalone()) else { return Ok(()) };
+    let (Ok(ca), true) = (&view.ca, view.mode.serves_applications) else { return Ok(()) };
     let (port, urls) = (view.ports().client, view.ready_voters());
     let wanted = (port, urls.clone());
     if urls.is_empty()

@@ -3,8 +3,8 @@
 
 mod client_service;
 mod endpoints;
+mod kubeadm;
 pub(super) mod quorum_guards;
-mod size;
 
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
@@ -26,7 +26,7 @@ pub(super) async fn apply(context: &Context, view: &View, state: &mut ClusterSta
         events::not_applied(context, view, &mut state.reported, Resource::Service, &error).await;
     }
     quorum_guards::apply(context, view, state).await;
-    size::follow(context, view).await;
+    kubeadm::update_size(context, view).await;
 }
 
 pub(super) fn tls_secret<const N: usize>(

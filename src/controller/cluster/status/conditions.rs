@@ -50,7 +50,7 @@ impl Conditions<'_> {
     }
 
     /// Sets a condition that is true unless there are complaints.
-    fn unless(&mut self, type_: Type, complaints: &[String], reason: Reason) {
+    pub(super) fn unless(&mut self, type_: Type, complaints: &[String], reason: Reason) {
         let reason = if complaints.is_empty() { Reason::AsExpected } else { reason };
         self.set(type_, complaints.is_empty(), reason, &complaints.join("; "));
     }
@@ -73,10 +73,7 @@ pub(super) fn record(
         Conditions { all: &mut all, now: view.now, generation: status.observed_generation };
     record_health(view, observed, plan, status, &mut conditions);
     conditions.unless(Type::MembersReconciled, &node_problems(view), Reason::NodeProblem);
-    if view.is_kubeadm() {
-        let pending = kubeadm::nodes(observed, kubeadm::pending_rollout);
-        conditions.unless(Type::ManifestsApplied, &pending, Reason::RolloutPending);
-    }
+    kubeadm::record_condition(observed, &mut conditions);
     let ignored = view.cluster.spec.ignored_fields().join(", ");
     if ignored.is_empty() {
         conditions.all.retain(|condition| condition.type_ != Type::FieldIgnored.to_string());

@@ -123,10 +123,10 @@ pub(crate) async fn not_applied(
             &mut reported.guards_error,
         ),
     };
-    let (subject, place) = if view.is_standalone() {
-        ("without spec.selfHosted", ", as in deploy/standalone.yaml")
-    } else {
+    let (subject, place) = if view.mode.serves_api {
         ("not named kube-etcd", " in deploy/rbac-controller.yaml")
+    } else {
+        ("without spec.selfHosted", ", as in deploy/standalone.yaml")
     };
     let note = format!(
         "{error}; {consequence}an EtcdCluster {subject} needs permissions for {what}{place}"

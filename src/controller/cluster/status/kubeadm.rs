@@ -1,9 +1,11 @@
 //! What the status says about the adoption of a kubeadm cluster's etcd.
 
 use etcd_operator_api::cluster::{AdoptedNode, AdoptionStatus};
+use etcd_operator_api::condition::{ConditionReason, ConditionType};
 use etcd_operator_plan::{Custody, KubeadmNode, Observed, Plan, kubeadm};
 use etcd_operator_types::AdoptionPhase;
 
+use super::conditions::Conditions;
 use crate::cluster::observe;
 use crate::cluster::view::View;
 
@@ -53,8 +55,20 @@ pub(super) fn nodes(
     nodes.filter_map(|node| Some(format!("{}: {}", node.name, describe(node)?))).collect()
 }
 
-/// kubeadm reports an upgrade as soon as it has written the manifest.
-pub(super) fn pending_rollout(node: &KubeadmNode) -> Option<String> {
+/// kubeadm reports an upgrade as soon as it has written the manifest, so this condition tells when
+/// the members run it.
+pub(super) fn record_condition(observed: &Observed, conditions: &mut Conditions<'_>) {
+    if observed.kubeadm.is_some() {
+        let pending = nodes(observed, pending_rollout);
+        conditions.unless(
+            ConditionType::ManifestsApplied,
+            &pending,
+            ConditionReason::RolloutPending,
+        );
+    }
+}
+
+fn pending_rollout(node: &KubeadmNode) -> Option<String> {
     (node.custody == Custody::Outdated)
         .then(|| format!("the member does not run its changed manifest ({}) yet", node.image))
 }

@@ -59,7 +59,7 @@ pub(super) async fn report_during_alarm(
     let status = compute(context, view, state, observed, decision);
     if let Plan::Hold { reason, next_step } = &decision.plan {
         tracing::warn!(%reason, "{next_step}");
-    } else if !view.is_standalone() {
+    } else if view.mode.serves_api {
         return;
     }
     if let Err(error) = write(context, view, &mut state.reported, status, &decision.plan).await {
@@ -94,7 +94,7 @@ fn compute(
     status.observed_generation = view.cluster.metadata.generation.unwrap_or(0);
     status.selector = format!("{CLUSTER_LABEL}={}", view.name());
     status.kubeadm = kubeadm::status(view, observed, &decision.plan);
-    if !view.is_kubeadm() {
+    if view.mode.owns_pod {
         status.target_version = view.cluster.spec.plain_version().to_owned();
     }
     (status.reason, status.message) = match &decision.plan {

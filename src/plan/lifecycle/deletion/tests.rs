@@ -14,12 +14,7 @@ fn stopped() -> DeletedMember {
 }
 
 fn deleted(member: DeletedMember) -> Deleted {
-    Deleted {
-        is_standalone: true,
-        is_paused: false,
-        recorded: vec![name(1)],
-        members: vec![member],
-    }
+    Deleted { is_deletable: true, is_paused: false, recorded: vec![name(1)], members: vec![member] }
 }
 
 #[test]
@@ -27,7 +22,7 @@ fn only_a_standalone_cluster_that_is_not_paused_is_finalized() {
     assert_eq!(deleted(stopped()).decide(), Action::Finish);
     let paused = Deleted { is_paused: true, ..deleted(stopped()) };
     assert_eq!(paused.decide(), Action::Paused);
-    assert_eq!(Deleted { is_standalone: false, ..paused }.decide(), Action::RemoveFinalizer);
+    assert_eq!(Deleted { is_deletable: false, ..paused }.decide(), Action::RemoveFinalizer);
 }
 
 #[test]

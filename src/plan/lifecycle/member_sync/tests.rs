@@ -57,8 +57,7 @@ fn cluster() -> Cluster<'static> {
         responds: true,
     };
     Cluster {
-        is_standalone: false,
-        is_kubeadm: false,
+        mode: &Mode::PIVOTED,
         lineage: 2,
         has_cluster_id: true,
         has_foreign_intent: false,
@@ -121,9 +120,9 @@ fn after_a_recovery_the_listed_member_gets_its_seat_back() {
             (|c| listed(c)[0].name = "", None),
             (|c| listed(c)[0].peer_urls = &[], None),
             (|c| listed(c)[0].name = "cp1", None),
-            (|c| (c.is_kubeadm, listed(c)[0].name) = (true, ""), None),
+            (|c| (c.mode, listed(c)[0].name) = (&Mode::ADOPTED, ""), None),
             (
-                |c| (c.is_kubeadm, listed(c)[0].name) = (true, "any-name"),
+                |c| (c.mode, listed(c)[0].name) = (&Mode::ADOPTED, "any-name"),
                 Some(Edit::Reseat(
                     Match { generation: 0, ..FOUND },
                     OrderVersion { lineage: 3, sequence: 6 },
@@ -217,9 +216,9 @@ fn an_order_that_the_node_rejects_as_older_catches_up() {
             (|c| keeper(c).known.sequence = 8, reseat(2, 9)),
             (|c| keeper(c).known.sequence = 4, None),
             (|c| keeper(c).known.lineage = 3, None),
-            (|c| c.is_standalone = true, reseat(2, 6)),
+            (|c| c.mode = &Mode::STANDALONE, reseat(2, 6)),
             (|c| order(c).is_waiting = true, reseat(2, 6)),
-            (|c| (c.is_standalone, order(c).is_waiting) = (true, true), None),
+            (|c| (c.mode, order(c).is_waiting) = (&Mode::STANDALONE, true), None),
             (|c| listed(c)[0].name = "", None),
             (|c| listed(c)[0].peer_urls = &[], None),
             (|c| listed(c)[0].name = "cp2-1", raise()),

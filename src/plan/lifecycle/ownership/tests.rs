@@ -1,11 +1,6 @@
 use super::*;
 use crate::tests::{NOW, assert_contains, secs};
 
-fn unclear(evidence: &Evidence) -> Option<String> {
-    let Kind::Unclear { why } = Kind::of(evidence) else { return None };
-    Some(why)
-}
-
 fn claim(name: &str, created: u64, standing: Standing) -> Claim {
     Claim {
         namespace: "ns".into(),
@@ -13,57 +8,6 @@ fn claim(name: &str, created: u64, standing: Standing) -> Claim {
         created: Some(NOW + secs(created)),
         standing,
     }
-}
-
-#[test]
-fn what_may_be_the_datastore_is_never_taken_for_a_standalone_cluster() {
-    let new = Evidence::default;
-    let started = || Evidence { has_cluster_id: true, has_started: true, ..new() };
-    let running =
-        || vec![NodeEvidence { is_running: true, has_pod: true, ..NodeEvidence::default() }];
-    for (evidence, kind) in [
-        (new(), Kind::Standalone),
-        (Evidence { is_self_hosted: true, ..new() }, Kind::Datastore),
-        (Evidence { has_boot_member: true, ..new() }, Kind::Datastore),
-        (Evidence { seat_port: Some(2379), ..new() }, Kind::Datastore),
-        (started(), Kind::Datastore),
-        (Evidence { has_first_port: true, nodes: running(), ..started() }, Kind::Standalone),
-        // A part of the status was lost.
-        (Evidence { seat_port: Some(22_379), nodes: running(), ..started() }, Kind::Standalone),
-    ] {
-        assert_eq!(Kind::of(&evidence), kind, "{evidence:?}");
-    }
-}
-
-#[test]
-fn an_etcd_of_an_earlier_cluster_makes_the_kind_unclear() {
-    let empty = || NodeEvidence { name: "cp1".into(), ..NodeEvidence::default() };
-    let seated = || NodeEvidence { is_seated: true, has_pod: true, ..empty() };
-    let on = |node| Evidence { nodes: vec![node], ..Evidence::default() };
-    for node in [empty(), seated(), NodeEvidence { knows_later_order: true, ..empty() }] {
-        assert_eq!(Kind::of(&on(node)), Kind::Standalone);
-    }
-    for node in [
-        NodeEvidence { has_pod: true, ..empty() },
-        NodeEvidence { is_running: true, ..empty() },
-        NodeEvidence { is_running: true, ..seated() },
-        NodeEvidence { knows_later_order: true, ..seated() },
-    ] {
-        assert_contains(unclear(&on(node.clone())), "node cp1");
-        assert_contains(unclear(&on(node)), "spec.selfHosted");
-    }
-    assert_contains(
-        unclear(&Evidence { foreign_member: Some("c-cp1".into()), ..on(empty()) }),
-        "EtcdMember c-cp1",
-    );
-}
-
-#[test]
-fn a_standalone_cluster_is_managed_only_if_that_is_allowed() {
-    assert!(Kind::Datastore.is_managed(Standalones::Disabled));
-    assert!(Kind::Standalone.is_managed(Standalones::Allowed));
-    assert!(!Kind::Standalone.is_managed(Standalones::Disabled));
-    assert!(!Kind::Unclear { why: String::new() }.is_managed(Standalones::Allowed));
 }
 
 #[test]

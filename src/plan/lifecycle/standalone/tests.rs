@@ -13,7 +13,7 @@ fn cluster(change: Change) -> Bootstrap<'static> {
         moved_to: None,
     };
     let mut cluster = Bootstrap {
-        kind: &Kind::Standalone,
+        mode: &Mode::STANDALONE,
         standalones: Standalones::Allowed,
         name: "c",
         lacks_self_hosted: false,
@@ -55,7 +55,7 @@ fn a_bootstrap_that_is_not_allowed_says_why_and_what_to_do() {
         (|c| c.has_first_port = false, "with spec.firstPort set"),
         (|c| (c.has_first_port, c.wanted_port) = (false, Some(7)), "spec.firstPort is 7"),
         (
-            |c| (c.kind, c.lacks_self_hosted) = (&Kind::Datastore, true),
+            |c| (c.mode, c.lacks_self_hosted) = (&Mode::PIVOTED, true),
             "set it to its previous value",
         ),
         (|c| (c.has_finalizer, c.forbidden) = (false, Some("no rights")), "no rights"),
@@ -63,8 +63,8 @@ fn a_bootstrap_that_is_not_allowed_says_why_and_what_to_do() {
     for (change, text) in table {
         assert_contains(refusal(&cluster(change)), text);
     }
-    let kind = Kind::Unclear { why: "another cluster's".into() };
-    assert_contains(refusal(&Bootstrap { kind: &kind, ..cluster(|_| ()) }), "another cluster's");
+    let mode = Mode::refused("another cluster's".into());
+    assert_contains(refusal(&Bootstrap { mode: &mode, ..cluster(|_| ()) }), "another cluster's");
 }
 
 #[test]
@@ -81,7 +81,7 @@ fn the_first_member_is_chosen_once_all_agents_have_reported() {
         (|c| c.first_member = first(), Founding::Chosen { node: name(1), is_permitted: true }),
         (|c| (c.has_cluster_id, c.standalones) = (true, Standalones::Disabled), Founding::Over),
         (|c| c.has_ordered_cluster_id = true, Founding::Over),
-        (|c| c.kind = &Kind::Datastore, Founding::Over),
+        (|c| c.mode = &Mode::PIVOTED, Founding::Over),
     ];
     for (case, (change, expected)) in table.into_iter().enumerate() {
         assert_eq!(cluster(change).founding(), expected, "case {case}");
@@ -90,7 +90,7 @@ fn the_first_member_is_chosen_once_all_agents_have_reported() {
 
 #[test]
 fn nothing_is_written_for_a_new_cluster_until_all_agents_have_reported() {
-    assert_eq!(cluster(|c| c.kind = &Kind::Datastore).actions(), []);
+    assert_eq!(cluster(|c| c.mode = &Mode::PIVOTED).actions(), []);
     let unheard = || cluster(|c| (c.has_first_port, c.nodes[0].has_reported) = (false, false));
     assert_eq!(unheard().actions(), []);
     for other in [

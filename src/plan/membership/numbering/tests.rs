@@ -5,14 +5,14 @@ use crate::tests::secs;
 fn no_generation_and_no_order_version_is_used_twice() {
     let version = |lineage, sequence| OrderVersion { lineage, sequence };
     let new = History {
-        is_standalone: false,
+        may_have_predecessor: false,
         lineage: 0,
         generation: 0,
         sequence: 0,
         listed_generation: 0,
         known: version(0, 7),
     };
-    let standalone = History { is_standalone: true, ..new };
+    let standalone = History { may_have_predecessor: true, ..new };
     for (history, generation, order) in [
         (new, 1, version(1, 1)),
         (History { generation: 2, sequence: 5, lineage: 3, ..new }, 3, version(3, 6)),

@@ -34,6 +34,7 @@ pub(super) fn observe(cluster: &Cluster) -> Observed {
     Observed {
         now: time(10_000_000),
         spec: plan::Spec::of_size(u32::try_from(seats.len()).unwrap_or_default()),
+        step_rules: etcd_operator_plan::Mode::ADOPTED.step_rules,
         kubeadm: Some(kubeadm(cluster)),
         nodes: nodes().map(|(index, _)| ready_node(index)).collect(),
         seats,

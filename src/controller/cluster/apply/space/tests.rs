@@ -158,11 +158,14 @@ impl Etcds {
     /// The controller's view of this cluster after its pivot. Its API server is never reached.
     fn controller(&self) -> (View, ClusterState, Context) {
         let mut view = testing::view(Vec::new());
-        view.cluster = testing::cluster(json!({
-            "size": 3,
-            "etcd": {"quotaBackendBytes": QUOTA},
-            "selfHosted": {"bootMemberClientEndpoint": "https://127.0.0.1:1"},
-        }));
+        testing::set_spec(
+            &mut view,
+            json!({
+                "size": 3,
+                "etcd": {"quotaBackendBytes": QUOTA},
+                "selfHosted": {"bootMemberClientEndpoint": "https://127.0.0.1:1"},
+            }),
+        );
         let pivot = json!({
             "phase": "Complete",
             "bootMemberID": "000000000000000b",

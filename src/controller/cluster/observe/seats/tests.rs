@@ -41,7 +41,7 @@ fn a_loss_of_data_counts_once_the_agent_has_confirmed_it_for_that_member() {
         member
     };
     let counts = |state: &ClusterState, reason| {
-        matches!(keeper(state, &refused(reason)), KeeperView::Refused { .. })
+        matches!(keeper(&view(Vec::new()), state, &refused(reason)), KeeperView::Refused { .. })
     };
     let mut state = state();
     assert!(counts(&state, "ArchiveFull"), "nothing is removed for this reason");

@@ -10,7 +10,6 @@ mod manifests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use etcd_operator_plan::Goal;
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
@@ -31,7 +30,7 @@ const READING: &str = "reading the quorum guards";
 
 /// There are no guards until boot etcd is removed, because it is part of the quorum.
 pub(super) async fn apply(context: &Context, view: &View, state: &mut ClusterState) {
-    if view.is_pivoting() || view.cluster.spec.paused || kubeadm::goal(view) == Some(Goal::Check) {
+    if view.is_pivoting() || view.cluster.spec.paused || kubeadm::is_check_only(view) {
         return;
     }
     // Cluster API drains a node at two members, which a guard would block for ever.

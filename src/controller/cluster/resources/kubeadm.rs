@@ -7,7 +7,7 @@ use crate::cluster::view::View;
 use crate::context::Context;
 
 /// Nothing depends on that field, so a failure is only logged.
-pub(super) async fn follow(context: &Context, view: &View) {
+pub(super) async fn update_size(context: &Context, view: &View) {
     let size = view.cluster.status.as_ref().and_then(|status| status.kubeadm.as_ref());
     let size = size.map(|kubeadm| kubeadm.size).filter(|size| (1..=9).contains(size));
     let Some(size) = size.filter(|size| *size != view.cluster.spec.size) else { return };

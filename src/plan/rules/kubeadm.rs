@@ -1,0 +1,48 @@
+//! The rules that choose the next change to an etcd that kubeadm has set up, in order.
+
+use super::steps::StepRule::{self, Decides, Defers, PrefersDeferred};
+use super::steps::{etcd_unreachable, first_plan, paused, unhealthy_members};
+use crate::base::quorum::is_healthy;
+use crate::maintenance::{corruption, leader, nospace};
+use crate::membership::{evict, replace, scale_up};
+use crate::rollout::{keeper_upgrade, restart};
+use crate::{HoldReason, Observed, Plan, kubeadm};
+
+const STEP_RULES: [StepRule; 24] = [
+    Decides(paused),
+    Decides(kubeadm::preflight::before_etcd),
+    Decides(etcd_unreachable),
+    // Nothing is repaired before the adoption has begun.
+    Decides(kubeadm::preflight::plan),
+    Decides(corruption::plan),
+    Decides(nospace::plan),
+    Decides(kubeadm::membership::unseat_removed),
+    Decides(kubeadm::preflight::seat_voters),
+    Decides(keeper_upgrade::cancel),
+    Decides(restart::cancel),
+    Decides(kubeadm::membership::remove_deleted),
+    Decides(kubeadm::membership::await_join),
+    Decides(replace::plan),
+    Decides(kubeadm::membership::before_restore),
+    Decides(evict::plan),
+    Defers(scale_up::after_pivot, |reason, _| {
+        // During a release the members outlive their seats.
+        matches!(reason, HoldReason::NotEnoughNodes | HoldReason::UnknownMember)
+    }),
+    Decides(kubeadm::custody::in_progress),
+    Defers(kubeadm::custody::failed, |_, _| true),
+    Defers(restart::plan, |_, members| members.iter().all(is_healthy)),
+    PrefersDeferred(unhealthy_members),
+    // From here on, all members are healthy. Defragmentation goes on while kubeadm is awaited.
+    Decides(kubeadm::defragment),
+    // The way out of these may be a new keeper.
+    Defers(kubeadm::custody::plan, |reason, _| {
+        matches!(reason, HoldReason::AdoptionFailed | HoldReason::AdoptionRefused)
+    }),
+    Defers(keeper_upgrade::plan, |_, _| true),
+    Decides(leader::plan),
+];
+
+pub(crate) fn plan(o: &Observed) -> Plan {
+    kubeadm::membership::veto(o, first_plan(o, &STEP_RULES))
+}
