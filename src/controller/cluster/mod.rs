@@ -4,6 +4,7 @@ mod apply;
 mod desired;
 mod observe;
 mod reconcile;
+mod remember;
 mod resources;
 mod status;
 #[cfg(test)]

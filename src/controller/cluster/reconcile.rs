@@ -1,12 +1,13 @@
-//! One reconcile of an EtcdCluster: observe it, and try the planner's rules in order.
+//! One reconcile of an EtcdCluster: observe it, remember that, and try the planner's rules in order.
 
 use etcd_operator_plan::lifecycle::member_sync;
+use etcd_operator_plan::maintenance::alarm::requeue_after_disarm;
 use etcd_operator_plan::{Decision, Plan, RULES, Rule, SLOW_REQUEUE};
 use kube::ResourceExt as _;
 
 use super::apply::{self, End};
 use super::view::View;
-use super::{observe, resources, status};
+use super::{observe, remember, resources, status};
 use crate::context::Context;
 use crate::error::ControllerError;
 use crate::restore;
@@ -19,7 +20,9 @@ pub(super) async fn reconcile(
     name: &str,
     state: &mut ClusterState,
 ) -> Result<End, ControllerError> {
-    let Some(mut view) = observe::view(context, name, state).await? else {
+    let view =
+        observe::view(context, name, &mut state.connections, &mut state.caches, &state.health);
+    let Some(mut view) = view.await? else {
         context.args.metrics.set_cluster(name, None);
         return Ok(End::SETTLED);
     };
@@ -28,6 +31,7 @@ pub(super) async fn reconcile(
         return Ok(End::CHANGED);
     }
     state.uid = view.cluster.uid();
+    remember::observation(context, &view, state);
     for (rule, when) in RULES {
         if when.holds(observe::ownership::scope(context, &view))
             && let Some(end) = run(rule, context, &mut view, state).await?
@@ -45,31 +49,34 @@ async fn run(
     view: &mut View,
     state: &mut ClusterState,
 ) -> Result<Option<End>, ControllerError> {
+    let ClusterState {
+        connections, health, lifecycle, membership, pivot, published, reported, ..
+    } = state;
     let is_changed = match rule {
-        Rule::Deletion => return apply::deletion::run(context, view, state).await,
+        Rule::Deletion => return apply::deletion::run(context, view, published, reported).await,
         Rule::Duplicate => return apply::ownership::block_duplicate(context, view, state).await,
         Rule::Alarm => return apply::alarm::run(context, view, state).await,
-        Rule::Kubeadm => apply::kubeadm::configure(context, view, state).await?,
+        Rule::Kubeadm => apply::kubeadm::configure(context, view, connections).await?,
         Rule::Standby => return Ok(Some(End::waiting(SLOW_REQUEUE))),
         Rule::Recovery => apply::recovery::adopt(context, view, state).await?,
-        Rule::Progress => {
-            observe::learners::note_progress(view, state, context.args.learner_timeout);
-            false
+        Rule::Certificates => {
+            apply::certificates::sign(context, view, &mut membership.unsigned).await?
         }
-        Rule::Certificates => apply::certificates::sign(context, view, state).await?,
-        Rule::Standalone => apply::standalone::prepare(context, view, state).await?,
+        Rule::Standalone => apply::standalone::prepare(context, view, lifecycle).await?,
         Rule::Lineage => {
-            apply::member_sync::run(context, view, state, member_sync::lineage).await?
+            apply::member_sync::run(context, view, membership, member_sync::lineage).await?
         }
         Rule::DeletedRestore => restore::cancel_if_deleted(context, &view.cluster).await?,
         Rule::MemberObjects => {
-            apply::member_sync::run(context, view, state, member_sync::objects).await?
+            apply::member_sync::run(context, view, membership, member_sync::objects).await?
         }
-        Rule::DataLoss => apply::confirm::data_loss(context, view, state).await?,
-        Rule::AddressLoss => apply::confirm::address_loss(context, view, state).await?,
+        Rule::DataLoss => apply::confirm::data_loss(context, view, membership, pivot).await?,
+        Rule::AddressLoss => apply::confirm::address_loss(context, view, membership, pivot).await?,
         Rule::Settings => apply::rollout::reset_settings(context, view).await?,
         Rule::Pods => apply::rollout::sync_pods(context, view).await?,
-        Rule::Learners => apply::confirm::measure_learners(context, view, state).await?,
+        Rule::Learners => {
+            apply::confirm::measure_learners(context, view, health, membership).await?
+        }
         Rule::Relays => apply::relays::configure(context, view).await?,
         Rule::NextStep => return next_step(context, view, state).await.map(Some),
     };
@@ -82,20 +89,23 @@ async fn next_step(
     view: &View,
     state: &mut ClusterState,
 ) -> Result<End, ControllerError> {
-    observe::boot::note_signal(view, state);
     let observed = observe::observed(context, view, state);
     let decision = Decision::of(&observed);
     tracing::debug!(plan = ?decision.plan, "planned");
-    resources::apply(context, view, state).await;
-    apply::ownership::yield_if_cut_off(context, view, state);
+    resources::apply(context, view, &mut state.published, &mut state.reported).await;
+    apply::ownership::yield_if_cut_off(context, view, &mut state.lifecycle);
     let written = status::report(context, view, state, &observed, &decision).await?;
-    apply::preflight::repeat(context, view, state, &observed.preflight).await?;
+    apply::preflight::repeat(context, view, &mut state.pivot.attempt, &observed.preflight).await?;
     Ok(match &decision.plan {
         Plan::Do(step) => {
             apply::intent::take(context, view, state, &observed, step, written).await?
         }
         Plan::Wait { requeue_after, .. } => End::waiting(*requeue_after),
         Plan::Hold { .. } => End::BLOCKED,
-        Plan::Done => apply::settle(view, state),
+        Plan::Done => {
+            state.membership.failed_drains.clear();
+            let last_disarm = state.maintenance.repairs.last_disarm;
+            End { requeue_after: requeue_after_disarm(last_disarm, view.now), ..End::SETTLED }
+        }
     })
 }

@@ -1,6 +1,9 @@
 //! What the controller keeps between the reconciles of one cluster, by concern.
 //!
 //! All of it may be lost at any time. It is then observed again, which only makes steps later.
+//!
+//! Observations enter it in `cluster/remember.rs`. Apart from that, a function that acts records
+//! what it has done, in the part that it is given.
 
 mod connections;
 mod health;
@@ -18,7 +21,7 @@ use etcd_operator_plan::admission::Rejected;
 use etcd_operator_plan::lifecycle::leadership::Silence;
 use etcd_operator_plan::maintenance::comparison::Comparison;
 use etcd_operator_plan::membership::confirm::Confirmations;
-use etcd_operator_plan::{Gate, Observed, Progress, RemoteClient, Step};
+use etcd_operator_plan::{Gate, Observed, Plan, Progress, RemoteClient, Step};
 use etcd_operator_types::{HoldReason, MemberId, NodeName, Timestamp};
 pub(crate) use health::Health;
 pub(crate) use published::{Applied, GuardImage, Guards, Published};
@@ -34,14 +37,12 @@ const DRAIN_BACKOFF: Duration = Duration::from_secs(300);
 pub(crate) struct ClusterState {
     /// The UID of the EtcdCluster. Another object of the same name is another cluster.
     pub(crate) uid: Option<String>,
-    /// When this state was created.
-    pub(crate) created: Timestamp,
     /// When the last reconcile started.
     last_reconcile: Timestamp,
     /// The term of the Lease in which this was observed.
     term: u64,
     pub(crate) connections: Connections,
-    pub(crate) nodes: Option<NodeList>,
+    pub(crate) caches: Caches,
     pub(crate) health: Health,
     pub(crate) lifecycle: Lifecycle,
     pub(crate) membership: Membership,
@@ -56,13 +57,12 @@ impl ClusterState {
     pub(crate) fn new(dial: Arc<dyn Dial>, term: u64) -> Self {
         Self {
             uid: None,
-            created: clock::now(),
             last_reconcile: Timestamp::EPOCH,
             term,
             connections: Connections::new(dial),
-            nodes: None,
+            caches: Caches::default(),
             health: Health::default(),
-            lifecycle: Lifecycle::default(),
+            lifecycle: Lifecycle { created: clock::now(), ..Lifecycle::default() },
             membership: Membership::default(),
             pivot: Pivot::default(),
             maintenance: Maintenance::default(),
@@ -97,17 +97,25 @@ impl ClusterState {
     }
 }
 
+/// The results of reads that are too expensive for every reconcile.
+#[derive(Default)]
+pub(crate) struct Caches {
+    pub(crate) nodes: Option<NodeList>,
+    /// When the API server's feature gate `APIServerTracing` was last seen to be off.
+    pub(crate) tracing_off_at: Option<Timestamp>,
+    /// When no other EtcdCluster was last seen to be the datastore.
+    pub(crate) unique_at: Option<Timestamp>,
+}
+
 #[derive(Default)]
 pub(crate) struct Lifecycle {
-    /// When this was last seen to be the only self-hosted cluster.
-    pub(crate) unique_at: Option<Timestamp>,
+    /// When this state was created.
+    pub(crate) created: Timestamp,
     /// Why the finalizer or the CA of a standalone cluster could not be written.
     pub(crate) forbidden: Option<String>,
     /// Since when a cluster has responded that could replace the silent one in the status.
     pub(crate) successor_since: Option<Timestamp>,
     pub(crate) etcd_silence: Option<Silence>,
-    /// Why certificate requests are not signed, by the name of their EtcdMember.
-    pub(crate) unsigned: BTreeMap<String, String>,
     /// Since when something has been missing for the rollout of another image.
     pub(crate) preparing_since: Option<Timestamp>,
     /// A digest of what kubeadm changes, and since when it has had this value.
@@ -119,6 +127,8 @@ pub(crate) struct Membership {
     pub(crate) learners: HashMap<MemberId, Progress>,
     /// The seats that have no member and are not ready for one.
     pub(crate) unprepared: HashMap<NodeName, Progress>,
+    /// Why certificate requests are not signed, by the name of their EtcdMember.
+    pub(crate) unsigned: BTreeMap<String, String>,
     pub(crate) data_loss: Confirmations<MemberId>,
     pub(crate) address_loss: Confirmations<NodeName>,
     /// When a lost member was last removed.
@@ -151,13 +161,15 @@ impl FailedDrains {
     pub(crate) fn remove(&mut self, id: MemberId) {
         self.0.remove(&id);
     }
+
+    pub(crate) fn clear(&mut self) {
+        self.0.clear();
+    }
 }
 
 #[derive(Default)]
 pub(crate) struct Pivot {
     pub(crate) attempt: PivotAttempt,
-    /// When the API server's feature gate `APIServerTracing` was last seen to be off.
-    pub(crate) tracing_off_at: Option<Timestamp>,
     /// Since when boot etcd has been seen as signalled.
     pub(crate) signalled_since: Option<Timestamp>,
 }
@@ -237,4 +249,13 @@ pub(crate) struct Reported {
     pub(crate) hold: Option<(HoldReason, Timestamp)>,
     /// The steps that were taken while no Event could be written, with what was observed then.
     pub(crate) backlog: Vec<(Step, Observed)>,
+}
+
+impl Reported {
+    pub(crate) fn note_hold(&mut self, plan: &Plan, now: Timestamp) {
+        let previous = self.hold.take();
+        if let Plan::Hold { reason, .. } = plan {
+            self.hold = previous.filter(|(before, _)| before == reason).or(Some((*reason, now)));
+        }
+    }
 }

@@ -20,8 +20,6 @@ pub enum Rule {
     Standby,
     /// Adopts a cluster that was recovered on a node: [`crate::lifecycle::recovery`].
     Recovery,
-    /// Counts how long learners and unprepared members have stalled: [`crate::Progress`].
-    Progress,
     /// Signs certificate requests: [`crate::lifecycle::certificates`].
     Certificates,
     /// Prepares a standalone cluster for its bootstrap: [`crate::lifecycle::standalone`].
@@ -49,7 +47,7 @@ pub enum Rule {
 }
 
 /// All rules, in the order in which they are tried, and when each applies.
-pub const RULES: [(Rule, When); 19] = [
+pub const RULES: [(Rule, When); 18] = [
     (Rule::Deletion, When::Leader),
     (Rule::Duplicate, When::Always),
     // The Lease cannot be renewed during an alarm, so every replica repairs etcd.
@@ -58,7 +56,6 @@ pub const RULES: [(Rule, When); 19] = [
     (Rule::Kubeadm, When::Always),
     (Rule::Standby, When::NotLeader),
     (Rule::Recovery, When::Always),
-    (Rule::Progress, When::Always),
     // Nothing else keeps a paused cluster's certificates from expiring.
     (Rule::Certificates, When::Always),
     (Rule::Standalone, When::Managed),

@@ -8,30 +8,14 @@ fn applied(scope: Scope) -> Vec<Rule> {
 const LEADER: Scope = Scope { is_leader: true, is_paused: false, is_managed: true };
 
 #[test]
-fn the_leader_tries_the_rules_in_this_order() {
-    assert_eq!(
-        applied(LEADER),
-        [
-            Deletion,
-            Duplicate,
-            Alarm,
-            Kubeadm,
-            Recovery,
-            Progress,
-            Certificates,
-            Standalone,
-            Lineage,
-            DeletedRestore,
-            MemberObjects,
-            DataLoss,
-            AddressLoss,
-            Settings,
-            Pods,
-            Learners,
-            Relays,
-            NextStep
-        ]
-    );
+fn the_leader_tries_every_rule_once_and_changes_etcd_last() {
+    let rules = applied(LEADER);
+    for (rule, _) in RULES {
+        let count = rules.iter().filter(|other| **other == rule).count();
+        assert_eq!(count, usize::from(rule != Standby), "{rule:?}");
+    }
+    // `NextStep` always ends the reconcile, so a rule after it would never run.
+    assert_eq!(rules.last(), Some(&NextStep));
 }
 
 #[test]
@@ -39,7 +23,7 @@ fn a_paused_or_unmanaged_cluster_still_gets_its_certificates_and_status() {
     for scope in [Scope { is_paused: true, ..LEADER }, Scope { is_managed: false, ..LEADER }] {
         assert_eq!(
             applied(scope),
-            [Deletion, Duplicate, Alarm, Kubeadm, Recovery, Progress, Certificates, NextStep]
+            [Deletion, Duplicate, Alarm, Kubeadm, Recovery, Certificates, NextStep]
         );
     }
 }

@@ -21,7 +21,7 @@ pub(crate) async fn run(
     view: &View,
     state: &mut ClusterState,
 ) -> Result<Option<End>, ControllerError> {
-    if maintenance::corrupt(view).is_empty() && maintenance::full(view).is_empty() {
+    if !maintenance::has_alarm(view) {
         return Ok(None);
     }
     let observed = observe::observed(context, view, state);

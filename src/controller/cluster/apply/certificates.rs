@@ -1,5 +1,6 @@
 //! Signs the agents' certificate requests. The controller chooses the names, not the request.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use etcd_operator_api::member::{Certificates, Csr, EtcdMember};
@@ -13,7 +14,6 @@ use crate::cluster::view::View;
 use crate::context::Context;
 use crate::error::ControllerError;
 use crate::objects::{MemberExt as _, members};
-use crate::state::ClusterState;
 
 #[derive(Debug, thiserror::Error)]
 enum SignError {
@@ -32,13 +32,13 @@ enum SignError {
 pub(crate) async fn sign(
     context: &Context,
     view: &View,
-    state: &mut ClusterState,
+    unsigned: &mut BTreeMap<String, String>,
 ) -> Result<bool, ControllerError> {
     let Ok(ca) = &view.ca else { return Ok(false) };
     let mut is_changed = false;
     for member in &view.members {
         let name = member.name_any();
-        let previous = state.lifecycle.unsigned.remove(&name);
+        let previous = unsigned.remove(&name);
         match renewed(view, ca, member) {
             Ok(None) => {}
             Ok(issued) => {
@@ -51,7 +51,7 @@ pub(crate) async fn sign(
                 if previous.as_ref() != Some(&why) {
                     tracing::warn!(member = name, why, "not signing the certificate requests");
                 }
-                state.lifecycle.unsigned.insert(name, why);
+                unsigned.insert(name, why);
             }
         }
     }

@@ -11,46 +11,32 @@ use crate::cluster::view::View;
 use crate::context::Context;
 use crate::error::ControllerError;
 use crate::objects::{MemberExt as _, Request, members};
-use crate::state::{ClusterState, PivotAttempt};
+use crate::state::{Health, Membership, Pivot};
 
 pub(crate) async fn data_loss(
     context: &Context,
     view: &View,
-    state: &mut ClusterState,
+    state: &mut Membership,
+    pivot: &mut Pivot,
 ) -> Result<bool, ControllerError> {
     let reporting = view.seats().into_iter().filter(|member| seats::reports_loss(member));
     let unhealthy = reporting.filter_map(|member| {
         Some((view.by_id(member.member_id()?).filter(|listed| !listed.is_healthy())?.id, member))
     });
     let suspects: Vec<_> = unhealthy.collect();
-    ask(
-        context,
-        view,
-        Request::Loss,
-        &suspects,
-        &mut state.membership.data_loss,
-        &mut state.pivot.attempt,
-    )
-    .await
+    ask(context, view, Request::Loss, &suspects, &mut state.data_loss, pivot).await
 }
 
 /// The Node alone may be wrong about an address.
 pub(crate) async fn address_loss(
     context: &Context,
     view: &View,
-    state: &mut ClusterState,
+    state: &mut Membership,
+    pivot: &mut Pivot,
 ) -> Result<bool, ControllerError> {
     let moved = view.seats().into_iter().filter(|member| seats::may_have_moved(view, member));
     let suspects: Vec<_> = moved.map(|member| (member.node(), member)).collect();
-    ask(
-        context,
-        view,
-        Request::Address,
-        &suspects,
-        &mut state.membership.address_loss,
-        &mut state.pivot.attempt,
-    )
-    .await
+    ask(context, view, Request::Address, &suspects, &mut state.address_loss, pivot).await
 }
 
 /// Sends a new nonce to the suspects that have not been asked. Returns whether there were any.
@@ -60,7 +46,7 @@ async fn ask<K: Ord + Clone>(
     kind: Request,
     suspects: &[(K, &EtcdMember)],
     confirmations: &mut Confirmations<K>,
-    pivot: &mut PivotAttempt,
+    pivot: &mut Pivot,
 ) -> Result<bool, ControllerError> {
     if view.etcd.is_err() {
         return Ok(false);
@@ -74,7 +60,7 @@ async fn ask<K: Ord + Clone>(
             members::change(context, member, |spec| spec.nonce.clone_from(&nonce)).await?;
             confirmations.asked(subject.clone(), member.spec.nonce.clone());
             // A count of clients would send its old nonce again, and that answer confirms nothing.
-            pivot.count = None;
+            pivot.attempt.count = None;
         }
     }
     Ok(!unasked.is_empty())
@@ -85,14 +71,15 @@ async fn ask<K: Ord + Clone>(
 pub(crate) async fn measure_learners(
     context: &Context,
     view: &View,
-    state: &mut ClusterState,
+    health: &Health,
+    state: &mut Membership,
 ) -> Result<bool, ControllerError> {
     if view.etcd.is_err() {
         return Ok(false);
     }
     let mut is_changed = false;
     for member in view.seats() {
-        let (measures, is_voter) = (measures(view, state, member), view.is_voter(member));
+        let (measures, is_voter) = (measures(view, health, state, member), view.is_voter(member));
         let edit = |spec: &mut EtcdMemberSpec| {
             spec.seat.iter_mut().for_each(|seat| seat.measure_data = measures);
             if is_voter {
@@ -104,10 +91,10 @@ pub(crate) async fn measure_learners(
     Ok(is_changed)
 }
 
-fn measures(view: &View, state: &mut ClusterState, member: &EtcdMember) -> bool {
+fn measures(view: &View, health: &Health, state: &mut Membership, member: &EtcdMember) -> bool {
     let Some(id) = learners::learner_id(view, member) else { return false };
-    let sample = learners::sample(view, &state.health, member, id);
-    let progress = state.membership.learners.get(&id);
+    let sample = learners::sample(view, health, member, id);
+    let progress = state.learners.get(&id);
     let learner = Learner {
         lag: sample.lag,
         stalled_for: progress.map_or(Duration::ZERO, |progress| view.now.since(progress.since())),
@@ -116,7 +103,7 @@ fn measures(view: &View, state: &mut ClusterState, member: &EtcdMember) -> bool 
     let measures = confirm::measures_data(learner);
     if measures && !learner.is_measured {
         // Progress could not be seen so far, so the timeout starts now.
-        state.membership.learners.insert(id, Progress::begin(view.now, sample));
+        state.learners.insert(id, Progress::begin(view.now, sample));
     }
     measures
 }

@@ -14,7 +14,7 @@ use crate::cluster::view::View;
 use crate::context::Context;
 use crate::error::ControllerError;
 use crate::objects::{MemberExt as _, clusters, members};
-use crate::state::ClusterState;
+use crate::state::{Published, Reported};
 
 const AFTER_WRITE: Duration = Duration::from_secs(1);
 /// An agent's answer triggers a reconcile by itself.
@@ -24,13 +24,14 @@ const WHILE_WAITING: Duration = Duration::from_secs(5);
 pub(crate) async fn run(
     context: &Context,
     view: &View,
-    state: &mut ClusterState,
+    published: &mut Published,
+    reported: &mut Reported,
 ) -> Result<Option<End>, ControllerError> {
     let Some(deleted) = observe::ownership::deleted(view) else { return Ok(None) };
     let action = deleted.decide();
     if let Action::Stop(_) | Action::Finish = action {
         // A node drain must not wait for members that are going away.
-        quorum_guards::remove(context, view, state).await;
+        quorum_guards::remove(context, view, published, reported).await;
     }
     match action {
         Action::RemoveFinalizer => {

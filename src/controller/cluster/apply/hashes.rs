@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use etcd_operator_client::clock;
+use etcd_operator_etcd::dial::Dial;
 use etcd_operator_etcd::error::EtcdError;
 use etcd_operator_plan::maintenance::comparison::{self, Comparison, Hash, LARGE_DATABASE};
 use etcd_operator_plan::pivot::gate::{self, NewMember};
@@ -13,7 +14,7 @@ use super::etcd::{Applied, StepResult, any_voter, applied};
 use crate::cluster::observe::maintenance;
 use crate::cluster::view::View;
 use crate::error::ControllerError;
-use crate::state::{ClusterState, Connections, GateCheck, Listed, Reading};
+use crate::state::{Connections, GateCheck, Health, Listed, Maintenance, Reading};
 
 /// How long a database that was read is assumed to stay in the page cache.
 const CACHED_FOR: Duration = Duration::from_secs(1800);
@@ -42,29 +43,34 @@ pub(super) enum HashError {
     Write(MemberId, #[source] EtcdError),
 }
 
-pub(super) async fn check_gate(view: &View, state: &mut ClusterState) -> StepResult {
+pub(super) async fn check_gate(
+    view: &View,
+    health: &Health,
+    connections: &mut Connections,
+    state: &mut Maintenance,
+) -> Result<GateCheck, ControllerError> {
     let (reading, boot) = (view.reading()?, view.boot_id());
     let new: Vec<&Listed> =
         reading.members.iter().filter(|member| Some(member.id) != boot).collect();
     let facts = |member: &&Listed| NewMember {
         name: member.name.clone(),
-        connected_for: state.health.connected_for(member.id, view.now),
+        connected_for: health.connected_for(member.id, view.now),
     };
     let not_yet = |why: String| Gate::NotYet { at: clock::now(), why };
     let result = match gate::too_early(&new.iter().map(facts).collect::<Vec<_>>()) {
         Some(why) => not_yet(why),
-        None => test_members(reading, state, &new)
+        None => test_members(reading, connections, state, &new)
             .await
             .unwrap_or_else(|error| not_yet(error.to_string())),
     };
     tracing::info!(gate = ?result, "checked whether boot etcd can be removed");
-    state.pivot.attempt.gate = Some(GateCheck { members: reading.ids(), result });
-    Ok(Applied::Done)
+    Ok(GateCheck { members: reading.ids(), result })
 }
 
 async fn test_members(
     reading: &Reading,
-    state: &mut ClusterState,
+    connections: &mut Connections,
+    state: &mut Maintenance,
     new: &[&Listed],
 ) -> Result<Gate, HashError> {
     for member in new {
@@ -72,29 +78,29 @@ async fn test_members(
         let Some(url) = member.client_url().filter(|_| member.is_responding_voter()) else {
             continue;
         };
-        let written = state
-            .connections
-            .client(url)
-            .await?
-            .write_and_read(&format!("gate-{}", member.id))
-            .await;
+        let written =
+            connections.client(url).await?.write_and_read(&format!("gate-{}", member.id)).await;
         written.map_err(|error| HashError::Write(member.id, error))?;
     }
-    cache_databases(reading, state, LARGE_DATABASE).await?;
+    cache_databases(reading, connections, state, LARGE_DATABASE).await?;
     let responding: Vec<&Listed> =
         reading.members.iter().filter(|member| member.responds()).collect();
-    let (revision, hashes) = hash_all(reading, &mut state.connections, &responding).await?;
+    let (revision, hashes) = hash_all(reading, connections, &responding).await?;
     Ok(gate::judge(revision, &hashes, clock::now()))
 }
 
-pub(super) async fn compare(view: &View, state: &mut ClusterState) -> StepResult {
+pub(super) async fn compare(
+    view: &View,
+    connections: &mut Connections,
+    state: &mut Maintenance,
+) -> StepResult {
     let (reading, is_alarmed) = (view.reading()?, !maintenance::corrupt(view).is_empty());
     let result = async {
         // During an alarm there is no write that hashing could block.
         if !is_alarmed {
-            cache_databases(reading, state, LARGE_DATABASE).await?;
+            cache_databases(reading, connections, state, LARGE_DATABASE).await?;
         }
-        group(reading, state).await
+        group(reading, connections, state).await
     };
     let result = match result.await {
         Err(HashError::Cached(_)) => return Ok(Applied::Done),
@@ -109,29 +115,31 @@ pub(super) async fn compare(view: &View, state: &mut ClusterState) -> StepResult
         Ok(result) => result,
     };
     tracing::warn!(?result, "compared the members' hashes");
-    state.maintenance.comparison =
+    state.comparison =
         Some(Comparison { at: clock::now(), members: reading.ids(), is_alarmed, result });
     Ok(Applied::Done)
 }
 
-async fn group(reading: &Reading, state: &mut ClusterState) -> Result<Stores, HashError> {
+async fn group(
+    reading: &Reading,
+    connections: &mut Connections,
+    state: &mut Maintenance,
+) -> Result<Stores, HashError> {
     let responding = reading.members.iter().filter(|member| member.responds());
     let (learners, voters): (Vec<&Listed>, Vec<&Listed>) =
         responding.partition(|member| member.is_learner);
-    let (revision, mut hashes) = hash_all(reading, &mut state.connections, &voters).await?;
+    let (revision, mut hashes) = hash_all(reading, connections, &voters).await?;
     for learner in learners {
         // A learner may not have reached that revision.
         hashes.extend(
-            hash(reading, &mut state.connections, learner, revision)
-                .await
-                .map(|hash| (learner.id, hash)),
+            hash(reading, connections, learner, revision).await.map(|hash| (learner.id, hash)),
         );
     }
-    Ok(comparison::group(&hashes, down(reading, state).await))
+    Ok(comparison::group(&hashes, down(reading, connections.dial.as_ref(), state).await))
 }
 
 /// The silent members that serve no clients, because nothing listens at their addresses.
-async fn down(reading: &Reading, state: &ClusterState) -> Vec<MemberId> {
+async fn down(reading: &Reading, dial: &dyn Dial, state: &Maintenance) -> Vec<MemberId> {
     let mut down = Vec::new();
     for member in &reading.members {
         if member.responds() {
@@ -140,11 +148,11 @@ async fn down(reading: &Reading, state: &ClusterState) -> Vec<MemberId> {
         let mut is_closed = true;
         for url in &member.client_urls {
             is_closed &= match url::address(url) {
-                Some(address) => state.connections.dial.is_closed(address).await,
+                Some(address) => dial.is_closed(address).await,
                 None => false,
             };
         }
-        if is_closed || comparison::is_explained(state.maintenance.removed_at, clock::now()) {
+        if is_closed || comparison::is_explained(state.removed_at, clock::now()) {
             down.push(member.id);
         }
     }
@@ -158,11 +166,12 @@ async fn down(reading: &Reading, state: &ClusterState) -> Vec<MemberId> {
 /// snapshot reads the same pages and blocks nothing. A learner has only just received its data.
 pub(super) async fn cache_databases(
     reading: &Reading,
-    state: &mut ClusterState,
+    connections: &mut Connections,
+    state: &mut Maintenance,
     above: i64,
 ) -> Result<(), HashError> {
     let is_cached = |id: MemberId| {
-        state.maintenance.cached_at.get(&id).is_some_and(|at| clock::now().since(*at) < CACHED_FOR)
+        state.cached_at.get(&id).is_some_and(|at| clock::now().since(*at) < CACHED_FOR)
     };
     let is_due = |member: &&Listed| {
         !member.is_learner
@@ -177,9 +186,9 @@ pub(super) async fn cache_databases(
     else {
         return Ok(());
     };
-    let read = state.connections.client(url).await?.snapshot(&mut tokio::io::sink()).await;
+    let read = connections.client(url).await?.snapshot(&mut tokio::io::sink()).await;
     read.map_err(|error| HashError::Cache(id, error))?;
-    state.maintenance.cached_at.insert(id, clock::now());
+    state.cached_at.insert(id, clock::now());
     Err(HashError::Cached(id))
 }
 

@@ -8,6 +8,7 @@ use etcd_operator_client::clock;
 use etcd_operator_plan::admission::{INTENT_LIFETIME, RETRY, Rejected, Verdict};
 use etcd_operator_plan::backup::pre_change::Action;
 use etcd_operator_plan::{Observed, Step};
+use etcd_operator_types::Timestamp;
 
 use super::etcd::Applied;
 use super::{End, step};
@@ -17,7 +18,7 @@ use crate::cluster::view::View;
 use crate::context::Context;
 use crate::error::ControllerError;
 use crate::objects::{Request, backups, clusters};
-use crate::state::{ClusterState, PreChangeBackup};
+use crate::state::{ClusterState, Connections, PreChangeBackup, Steps};
 
 /// The requeue interval while a backup, or another controller's step, is in progress.
 const POLL: Duration = Duration::from_secs(1);
@@ -44,10 +45,11 @@ pub(crate) async fn take(
             End::CHANGED
         });
     }
-    if is_backing_up(context, view, state, step).await? {
+    if is_backing_up(context, view, &mut state.steps, state.membership.lost_at, step).await? {
         return Ok(End::waiting(POLL));
     }
-    match admission::admission(view, state, &context.args.holder).decide(step) {
+    let admission = admission::admission(view, &state.health, &state.steps, &context.args.holder);
+    match admission.decide(step) {
         Verdict::Postpone => return Ok(End::changed(RETRY)),
         Verdict::Yield => {
             tracing::info!(intent = ?view.status.intent, "another controller has announced a step");
@@ -55,7 +57,7 @@ pub(crate) async fn take(
         }
         Verdict::Take => {}
     }
-    if !announce(context, view, state, step, object).await? {
+    if !announce(context, view, &mut state.connections, step, object).await? {
         return Ok(End::CHANGED);
     }
     tracing::info!(?step, "step");
@@ -75,7 +77,7 @@ pub(crate) async fn take(
 async fn announce(
     context: &Context,
     view: &View,
-    state: &mut ClusterState,
+    connections: &mut Connections,
     step: &Step,
     object: EtcdCluster,
 ) -> Result<bool, ControllerError> {
@@ -87,9 +89,7 @@ async fn announce(
         lineage: view.status.lineage,
     };
     let announced = clusters::set_intent(context, object, Some(intent)).await?;
-    if context.lease.is_held()
-        && admission::is_membership_unchanged(view, &mut state.connections).await
-    {
+    if context.lease.is_held() && admission::is_membership_unchanged(view, connections).await {
         return Ok(true);
     }
     clusters::set_intent(context, announced, None).await?;
@@ -100,11 +100,12 @@ async fn announce(
 async fn is_backing_up(
     context: &Context,
     view: &View,
-    state: &mut ClusterState,
+    steps: &mut Steps,
+    lost_at: Option<Timestamp>,
     step: &Step,
 ) -> Result<bool, ControllerError> {
     let kind = Request::BeforeChanges;
-    match admission::pre_change(view, state).decide(step) {
+    match admission::pre_change(view, steps, lost_at).decide(step) {
         Action::Proceed => Ok(false),
         Action::Wait => Ok(true),
         Action::Request(node) => {
@@ -116,11 +117,11 @@ async fn is_backing_up(
                 view.now,
             )
             .await?;
-            state.steps.backup = Some(PreChangeBackup { id, at: view.now, is_abandoned: false });
+            steps.backup = Some(PreChangeBackup { id, at: view.now, is_abandoned: false });
             Ok(true)
         }
         Action::Abandon => {
-            let Some(request) = &mut state.steps.backup else { return Ok(false) };
+            let Some(request) = &mut steps.backup else { return Ok(false) };
             request.is_abandoned = true;
             let why = match admission::backup_report(view, &request.id) {
                 Some(report) => format!("{}: {}", report.reason, report.message),

@@ -15,7 +15,7 @@ use crate::cluster::view::View;
 use crate::context::Context;
 use crate::error::ControllerError;
 use crate::objects::{MemberExt as _, Request, backups, members};
-use crate::state::ClusterState;
+use crate::state::Connections;
 
 /// Two replicas, and the two that replace them.
 const CLIENT_REQUESTS: usize = 4;
@@ -26,12 +26,12 @@ const BACKUP_TIMEOUT_SECONDS: i64 = 3600;
 pub(crate) async fn configure(
     context: &Context,
     view: &View,
-    state: &ClusterState,
+    connections: &Connections,
 ) -> Result<bool, ControllerError> {
     let Some(goal) = kubeadm::goal(view) else { return Ok(false) };
     let is_withdrawing = goal == Goal::Release || kubeadm::was_checked(view);
     let holder = &context.args.holder;
-    let request = state.connections.pending_key.as_ref();
+    let request = connections.pending_key.as_ref();
     let request = request.map(|key| ClientRequest { holder: holder.clone(), csr: key.csr.clone() });
     let edit = |spec: &mut EtcdMemberSpec| {
         let kubeadm = spec.kubeadm.get_or_insert_default();

@@ -15,13 +15,13 @@ use crate::cluster::{desired, observe};
 use crate::context::Context;
 use crate::error::ControllerError;
 use crate::objects::members;
-use crate::state::ClusterState;
+use crate::state::Membership;
 
 /// Applies the actions of a rule. Returns whether anything has changed.
 pub(crate) async fn run(
     context: &Context,
     view: &View,
-    state: &ClusterState,
+    state: &Membership,
     rule: fn(&Cluster<'_>) -> Vec<Action>,
 ) -> Result<bool, ControllerError> {
     let actions = rule(&observe::member_sync::cluster(view, state, &context.args.holder));

@@ -14,7 +14,7 @@ use crate::cluster::view::View;
 use crate::context::Context;
 use crate::error::ControllerError;
 use crate::objects::{Request, members};
-use crate::state::{ClusterState, Connections, Listed, READ_TIMEOUT};
+use crate::state::{Connections, FailedDrains, Listed, Membership, READ_TIMEOUT};
 
 pub(super) async fn add_learner(
     view: &View,
@@ -42,29 +42,31 @@ pub(super) async fn promote(
 pub(super) async fn remove(
     context: &Context,
     view: &View,
-    state: &mut ClusterState,
+    connections: &mut Connections,
+    failed_drains: &mut FailedDrains,
     node: &NodeName,
     id: MemberId,
 ) -> StepResult {
     let Some(listed) = view.by_id(id) else { return Ok(Applied::NotYet) };
     let member = &kubeadm::mark_replaced(context, view.require(node)?).await?;
     if !listed.is_learner && listed.is_healthy() {
-        return drain_and_remove(context, view, state, member, id).await;
+        return drain_and_remove(context, view, connections, failed_drains, member, id).await;
     }
-    if !still_serves_nothing(view, &mut state.connections, listed).await? || view.is_stale() {
+    if !still_serves_nothing(view, connections, listed).await? || view.is_stale() {
         return Ok(Applied::NotYet);
     }
-    remove_undrained(view, &mut state.connections, id).await
+    remove_undrained(view, connections, id).await
 }
 
 async fn drain_and_remove(
     context: &Context,
     view: &View,
-    state: &mut ClusterState,
+    connections: &mut Connections,
+    failed_drains: &mut FailedDrains,
     member: &EtcdMember,
     id: MemberId,
 ) -> StepResult {
-    let leaving = Leaving::new(view, &mut state.connections, id).await?;
+    let leaving = Leaving::new(view, connections, id).await?;
     if view.is_stale() {
         return Ok(Applied::NotYet);
     }
@@ -89,10 +91,10 @@ async fn drain_and_remove(
             order.drain = None
         })
         .await?;
-        state.membership.failed_drains.add(id, clock::now());
+        failed_drains.add(id, clock::now());
         return Ok(Applied::NotYet);
     }
-    state.membership.failed_drains.remove(id);
+    failed_drains.remove(id);
     leaving.remove_drained().await
 }
 
@@ -161,7 +163,8 @@ pub(super) async fn evict(
 pub(super) async fn readdress(
     context: &Context,
     view: &View,
-    state: &mut ClusterState,
+    connections: &mut Connections,
+    state: &Membership,
     node: &NodeName,
     id: Option<MemberId>,
 ) -> StepResult {
@@ -174,8 +177,7 @@ pub(super) async fn readdress(
         Address::Mislisted => &seat.order.peer_url,
     };
     if let Some(id) = id.filter(|_| observe::seats::listed_url(view, member) != Some(peer_url)) {
-        let updated =
-            any_voter(view, &mut state.connections).await?.member_update(id, peer_url).await;
+        let updated = any_voter(view, connections).await?.member_update(id, peer_url).await;
         if applied("MemberUpdate", updated)? == Applied::NotYet {
             return Ok(Applied::NotYet);
         }

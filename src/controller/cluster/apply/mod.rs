@@ -26,11 +26,8 @@ mod step;
 use std::time::Duration;
 
 use etcd_operator_plan::SLOW_REQUEUE;
-use etcd_operator_plan::maintenance::alarm::requeue_after_disarm;
 
-use super::view::View;
 use crate::metrics::Outcome;
-use crate::state::{ClusterState, FailedDrains};
 
 /// How a reconcile ends.
 #[derive(Clone, Copy)]
@@ -53,14 +50,5 @@ impl End {
 
     pub(crate) const fn waiting(requeue_after: Duration) -> Self {
         Self { outcome: Outcome::Waits, requeue_after: Some(requeue_after) }
-    }
-}
-
-/// Ends the reconcile of a cluster that needs no step.
-pub(super) fn settle(view: &View, state: &mut ClusterState) -> End {
-    state.membership.failed_drains = FailedDrains::default();
-    End {
-        requeue_after: requeue_after_disarm(state.maintenance.repairs.last_disarm, view.now),
-        ..End::SETTLED
     }
 }

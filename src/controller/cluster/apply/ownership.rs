@@ -11,7 +11,7 @@ use crate::cluster::view::View;
 use crate::cluster::{observe, status};
 use crate::context::Context;
 use crate::error::{ControllerError, ReadError};
-use crate::state::ClusterState;
+use crate::state::{ClusterState, Lifecycle};
 
 pub(crate) async fn block_duplicate(
     context: &Context,
@@ -19,7 +19,7 @@ pub(crate) async fn block_duplicate(
     state: &mut ClusterState,
 ) -> Result<Option<End>, ControllerError> {
     let Some(why) =
-        observe::ownership::duplicate(context, &view.cluster, &mut state.lifecycle).await?
+        observe::ownership::duplicate(context, &view.cluster, &mut state.caches).await?
     else {
         return Ok(None);
     };
@@ -36,8 +36,8 @@ pub(crate) async fn block_duplicate(
 }
 
 /// Yields the Lease if this replica reaches the API, but not the datastore on which that runs.
-pub(crate) fn yield_if_cut_off(context: &Context, view: &View, state: &mut ClusterState) {
-    let previous = state.lifecycle.etcd_silence.take();
+pub(crate) fn yield_if_cut_off(context: &Context, view: &View, state: &mut Lifecycle) {
+    let previous = state.etcd_silence.take();
     if !view.mode.claims_datastore
         || view.status.cluster_id.is_none()
         || view.credentials_error().is_some()
@@ -52,6 +52,6 @@ pub(crate) fn yield_if_cut_off(context: &Context, view: &View, state: &mut Clust
         context.yields.fetch_add(1, Ordering::Relaxed);
         context.lease.step_aside(YIELD_FOR);
     } else {
-        state.lifecycle.etcd_silence = Some(silence);
+        state.etcd_silence = Some(silence);
     }
 }

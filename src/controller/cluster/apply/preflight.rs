@@ -14,22 +14,26 @@ use crate::cluster::view::View;
 use crate::context::Context;
 use crate::error::ControllerError;
 use crate::objects::{Request, members};
-use crate::state::{ClusterState, PreflightRun};
+use crate::state::{PivotAttempt, PreflightRun};
 
-pub(super) async fn start(context: &Context, view: &View, state: &mut ClusterState) -> StepResult {
-    request(context, view, state, None).await.map(|()| Applied::Done)
+pub(super) async fn start(
+    context: &Context,
+    view: &View,
+    attempt: &mut PivotAttempt,
+) -> StepResult {
+    request(context, view, attempt, None).await.map(|()| Applied::Done)
 }
 
 /// Asks again, some time after a check has failed.
 pub(crate) async fn repeat(
     context: &Context,
     view: &View,
-    state: &mut ClusterState,
+    attempt: &mut PivotAttempt,
     result: &Preflight,
 ) -> Result<(), ControllerError> {
-    let requested_at = state.pivot.attempt.preflight.as_ref().map(|run| run.requested_at);
+    let requested_at = attempt.preflight.as_ref().map(|run| run.requested_at);
     match requested_at.and_then(|at| preflight::repeats(result, at, view.now)) {
-        Some(failure) => request(context, view, state, Some(failure.to_owned())).await,
+        Some(failure) => request(context, view, attempt, Some(failure.to_owned())).await,
         None => Ok(()),
     }
 }
@@ -37,10 +41,10 @@ pub(crate) async fn repeat(
 async fn request(
     context: &Context,
     view: &View,
-    state: &mut ClusterState,
+    attempt: &mut PivotAttempt,
     previous_failure: Option<String>,
 ) -> Result<(), ControllerError> {
-    let ours = state.pivot.attempt.preflight.as_ref().map(|run| run.id.as_str());
+    let ours = attempt.preflight.as_ref().map(|run| run.id.as_str());
     let theirs = participants(view)
         .filter_map(|member| Some(member.spec.preflight.as_ref()?.id.as_str()))
         .max();
@@ -58,7 +62,7 @@ async fn request(
         members::change(context, member, edit).await?;
     }
     let requested_at = Request::Preflight.issued_at(&id).unwrap_or(view.now);
-    state.pivot.attempt.preflight = Some(PreflightRun { id, requested_at, previous_failure });
+    attempt.preflight = Some(PreflightRun { id, requested_at, previous_failure });
     Ok(())
 }
 

@@ -14,7 +14,7 @@ use crate::cluster::view::View;
 use crate::context::Context;
 use crate::error::ControllerError;
 use crate::objects::{MemberExt as _, Request, members};
-use crate::state::{ClusterState, Connections, Listed};
+use crate::state::{Connections, Lifecycle, Listed};
 
 /// Edits a seat's pod in the planner's form.
 fn edit_pod<T>(seat: &mut Seat, edit: impl FnOnce(&mut SeatPod) -> T) -> T {
@@ -69,7 +69,7 @@ pub(crate) async fn sync_pods(context: &Context, view: &View) -> Result<bool, Co
 }
 
 /// Requests the image checks and the snapshot that are missing.
-pub(super) async fn prepare(context: &Context, view: &View, state: &ClusterState) -> StepResult {
+pub(super) async fn prepare(context: &Context, view: &View, state: &Lifecycle) -> StepResult {
     let (image, versions) = (desired::pod(view).image, rollout::versions(view));
     let change = rollout::image_change(view, state, &image, &versions);
     let needs_snapshot = change.needs_snapshot() && change.snapshot.is_none();

@@ -12,7 +12,7 @@ use crate::cluster::view::View;
 use crate::context::Context;
 use crate::error::ControllerError;
 use crate::objects::{MemberExt as _, Request, members};
-use crate::state::ClusterState;
+use crate::state::Membership;
 
 pub(super) async fn assign(context: &Context, view: &View, nodes: &[NodeName]) -> StepResult {
     let nonce = Request::Seat.id(view.now);
@@ -86,7 +86,7 @@ pub(super) fn assign_id(view: &View, order: &mut OrderSpec, id: MemberId) {
 pub(super) async fn unseat(
     context: &Context,
     view: &View,
-    state: &ClusterState,
+    state: &Membership,
     node: &NodeName,
 ) -> StepResult {
     let mut member = view.require_seat(node)?.0.clone();
@@ -94,12 +94,12 @@ pub(super) async fn unseat(
         seats: view.seats().len(),
         size: usize::try_from(view.cluster.spec.size).unwrap_or(0),
         is_pivoting: view.is_pivoting(),
-        unprepared_for: state.membership.unprepared_for(node, view.now),
+        unprepared_for: state.unprepared_for(node, view.now),
     };
     if facts.is_eviction(context.args.learner_timeout) {
         member = record_eviction(context, view, &member).await?;
     }
-    if state.membership.corrupt.is_some_and(|id| member.member_id() == Some(id)) {
+    if state.corrupt.is_some_and(|id| member.member_id() == Some(id)) {
         member = kubeadm::mark_replaced(context, &member).await?;
     }
     release(context, &member, member.spec.lineage).await?;

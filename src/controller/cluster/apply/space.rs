@@ -10,7 +10,7 @@ use futures::future::join_all;
 use super::etcd::{Applied, StepResult, any_voter, applied, still_healthy};
 use crate::cluster::observe::maintenance;
 use crate::cluster::view::View;
-use crate::state::{ClusterState, Compaction, Listed};
+use crate::state::{Compaction, Connections, Listed, Maintenance};
 
 /// How long a reconcile waits for etcd, which is less than an intent's lifetime. etcd goes on
 /// afterwards.
@@ -23,7 +23,11 @@ const COMMITS: usize = 4;
 /// Compacts all but the current revisions. No write has passed since the alarm, so watchers are up
 /// to date and only paginated lists start over. The API servers' own compaction is a put, and is
 /// rejected.
-pub(super) async fn compact(view: &View, state: &mut ClusterState) -> StepResult {
+pub(super) async fn compact(
+    view: &View,
+    connections: &mut Connections,
+    state: &mut Maintenance,
+) -> StepResult {
     let is_healthy_voter = |member: &&Listed| {
         member.status.as_ref().is_some_and(|status| !status.is_learner && status.is_healthy())
     };
@@ -35,7 +39,7 @@ pub(super) async fn compact(view: &View, state: &mut ClusterState) -> StepResult
         return Ok(Applied::NotYet);
     };
     let urls: Vec<&str> = voters.iter().filter_map(|member| member.client_url()).collect();
-    let clients = state.connections.clients(&urls).await?;
+    let clients = connections.clients(&urls).await?;
     for _ in 0..COMMITS {
         for result in join_all(clients.iter().map(|client| client.compact(revision, TIMEOUT))).await
         {
@@ -44,14 +48,19 @@ pub(super) async fn compact(view: &View, state: &mut ClusterState) -> StepResult
             }
         }
     }
-    state.maintenance.compaction = Some(Compaction { at: clock::now(), revision });
+    state.compaction = Some(Compaction { at: clock::now(), revision });
     Ok(Applied::Done)
 }
 
 /// All members are asked again first, because another controller may be defragmenting one, and an
 /// election may have happened.
-pub(super) async fn defragment(view: &View, state: &mut ClusterState, id: MemberId) -> StepResult {
-    let Some(statuses) = still_healthy(view, &mut state.connections).await? else {
+pub(super) async fn defragment(
+    view: &View,
+    connections: &mut Connections,
+    state: &mut Maintenance,
+    id: MemberId,
+) -> StepResult {
+    let Some(statuses) = still_healthy(view, connections).await? else {
         return Ok(Applied::NotYet);
     };
     let leads = statuses
@@ -62,9 +71,9 @@ pub(super) async fn defragment(view: &View, state: &mut ClusterState, id: Member
     else {
         return Ok(Applied::NotYet);
     };
-    let client = state.connections.client(url).await?;
+    let client = connections.client(url).await?;
     // The attempt counts even if it fails, so that it is not repeated at once.
-    state.maintenance.repairs.defragmented.insert(id, clock::now());
+    state.repairs.defragmented.insert(id, clock::now());
     let result = client.defragment(TIMEOUT).await;
     tracing::info!(member = %id, ?result, "defragmented");
     match result {
@@ -73,15 +82,19 @@ pub(super) async fn defragment(view: &View, state: &mut ClusterState, id: Member
     }
 }
 
-pub(super) async fn disarm(view: &View, state: &mut ClusterState, id: MemberId) -> StepResult {
+pub(super) async fn disarm(
+    view: &View,
+    connections: &mut Connections,
+    state: &mut Maintenance,
+    id: MemberId,
+) -> StepResult {
     // Writes pass after the last alarm, so a new one needs a new compaction.
     if maintenance::full(view).len() == 1 {
-        state.maintenance.compaction = None;
+        state.compaction = None;
     }
-    let result =
-        applied("Alarm", any_voter(view, &mut state.connections).await?.disarm_no_space(id).await)?;
+    let result = applied("Alarm", any_voter(view, connections).await?.disarm_no_space(id).await)?;
     if result == Applied::Done {
-        state.maintenance.repairs.disarmed.insert(id, clock::now());
+        state.repairs.disarmed.insert(id, clock::now());
     }
     Ok(result)
 }

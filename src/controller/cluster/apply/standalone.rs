@@ -23,17 +23,16 @@ use crate::context::Context;
 use crate::error::{ControllerError, api_error, is_conflict, is_forbidden};
 use crate::mode;
 use crate::objects::{self, MemberExt as _, Request, clusters, members};
-use crate::state::ClusterState;
+use crate::state::Lifecycle;
 
 /// Returns whether anything was written.
 pub(crate) async fn prepare(
     context: &Context,
     view: &View,
-    state: &mut ClusterState,
+    state: &mut Lifecycle,
 ) -> Result<bool, ControllerError> {
-    state.lifecycle.forbidden = None;
-    let facts =
-        observe::standalone::bootstrap(view, state, observe::ownership::standalones(context, view));
+    state.forbidden = None;
+    let facts = observe::standalone::bootstrap(context, view, state);
     let (actions, has_started) = (facts.actions(), facts.has_started());
     for action in actions {
         match apply(context, view, &action, state.created).await {
@@ -41,7 +40,7 @@ pub(crate) async fn prepare(
             Err(ControllerError::Api { source, .. })
                 if is_forbidden(&source) && matches!(action, Action::Claim { .. }) =>
             {
-                state.lifecycle.forbidden = Some(format!(
+                state.forbidden = Some(format!(
                     "the controller lacks the permissions that standalone clusters require; run \
                      kubectl apply -f deploy/standalone.yaml ({source})"
                 ));

@@ -43,43 +43,54 @@ async fn dispatch(
     state: &mut ClusterState,
     step: &Step,
 ) -> StepResult {
-    let connections = &mut state.connections;
+    let ClusterState { connections, health, lifecycle, membership, pivot, maintenance, .. } = state;
     match step {
-        Step::RunPreflight => preflight::start(context, view, state).await,
+        Step::RunPreflight => preflight::start(context, view, &mut pivot.attempt).await,
         Step::SnapshotBoot => boot::snapshot(context, view).await,
-        Step::CountClients => boot::count_clients(context, view, state).await,
-        Step::CheckGate => hashes::check_gate(view, state).await,
-        Step::RemoveBoot { boot, how } => boot::remove(context, view, state, *boot, *how).await,
+        Step::CountClients => boot::count_clients(context, view, &mut pivot.attempt).await,
+        Step::CheckGate => {
+            pivot.attempt.gate =
+                Some(hashes::check_gate(view, health, connections, maintenance).await?);
+            Ok(Applied::Done)
+        }
+        Step::RemoveBoot { boot, how } => {
+            boot::remove(context, view, connections, pivot, *boot, *how).await
+        }
         Step::WithdrawBootDrain => boot::withdraw(context, view).await,
         Step::TombstoneBoot => boot::tombstone(context, view).await,
         Step::Found { node } => standalone::bootstrap(context, view, node).await,
         Step::AssignSeats { nodes } => seats::assign(context, view, nodes).await,
         Step::StartMember { node, member } => seats::start(context, view, node, *member).await,
         Step::Unseat { node } | Step::LeaveToKubeadm { node } => {
-            seats::unseat(context, view, state, node).await
+            seats::unseat(context, view, membership, node).await
         }
         Step::AddLearner { node } => membership::add_learner(view, connections, node).await,
         Step::Promote { member, .. } => membership::promote(view, connections, *member).await,
         Step::RemoveMember { node, member, .. } => {
-            membership::remove(context, view, state, node, *member).await
+            let failed_drains = &mut membership.failed_drains;
+            membership::remove(context, view, connections, failed_drains, node, *member).await
         }
         Step::Evict { node, member } => {
             membership::evict(context, view, connections, node, *member).await
         }
         Step::Readdress { node, member } => {
-            membership::readdress(context, view, state, node, *member).await
+            membership::readdress(context, view, connections, membership, node, *member).await
         }
         Step::MoveLeader { from, to } => leader::transfer(view, connections, *from, *to).await,
-        Step::CompareStores => hashes::compare(view, state).await,
+        Step::CompareStores => hashes::compare(view, connections, maintenance).await,
         Step::RemoveCorrupt { member, .. } => {
-            state.membership.corrupt = Some(*member);
+            membership.corrupt = Some(*member);
             membership::remove_corrupt(view, connections, *member).await
         }
         Step::DisarmCorrupt { member } => hashes::disarm(view, connections, *member).await,
-        Step::Compact => space::compact(view, state).await,
-        Step::Defragment { member } => space::defragment(view, state, *member).await,
-        Step::DisarmNoSpace { member } => space::disarm(view, state, *member).await,
-        Step::PrepareRollOut => rollout::prepare(context, view, state).await,
+        Step::Compact => space::compact(view, connections, maintenance).await,
+        Step::Defragment { member } => {
+            space::defragment(view, connections, maintenance, *member).await
+        }
+        Step::DisarmNoSpace { member } => {
+            space::disarm(view, connections, maintenance, *member).await
+        }
+        Step::PrepareRollOut => rollout::prepare(context, view, lifecycle).await,
         Step::EnableDowngrade => rollout::enable_downgrade(view, connections).await,
         Step::CancelDowngrade => rollout::cancel_downgrade(view, connections).await,
         Step::RollOut { node, restart } => rollout::start(context, view, node, *restart).await,

@@ -7,10 +7,15 @@ use etcd_operator_types::{MemberId, Timestamp};
 
 use crate::cluster::view::View;
 use crate::objects::{MemberExt as _, Request, backups};
-use crate::state::{ClusterState, Connections};
+use crate::state::{Connections, Health, Steps};
 
 /// `holder` is this controller's name.
-pub(crate) fn admission<'a>(view: &View, state: &'a ClusterState, holder: &str) -> Admission<'a> {
+pub(crate) fn admission<'a>(
+    view: &View,
+    health: &Health,
+    steps: &'a Steps,
+    holder: &str,
+) -> Admission<'a> {
     let responding = view.listed().iter().filter(|member| member.responds());
     let cluster_id = view.etcd.as_ref().ok().map(|reading| reading.cluster_id.to_string());
     let intent = view.foreign_intent(holder);
@@ -18,16 +23,16 @@ pub(crate) fn admission<'a>(view: &View, state: &'a ClusterState, holder: &str) 
         now: view.now,
         voters: view.listed().iter().filter(|member| !member.is_learner).count(),
         connected: responding
-            .map(|member| (member.id, state.health.connected_for(member.id, view.now)))
+            .map(|member| (member.id, health.connected_for(member.id, view.now)))
             .collect(),
-        rejected: state.steps.rejected.as_ref(),
+        rejected: steps.rejected.as_ref(),
         has_foreign_intent: intent.is_some_and(|intent| {
             Some(&intent.cluster_id) == cluster_id.as_ref() && intent.lineage == view.status.lineage
         }),
     }
 }
 
-pub(crate) fn pre_change(view: &View, state: &ClusterState) -> PreChange {
+pub(crate) fn pre_change(view: &View, steps: &Steps, lost_at: Option<Timestamp>) -> PreChange {
     let voter = |member: &EtcdMember| {
         let listed = view.by_id(member.member_id()?).filter(|listed| listed.is_healthy())?;
         let is_learner = listed.status.as_ref()?.is_learner;
@@ -45,9 +50,9 @@ pub(crate) fn pre_change(view: &View, state: &ClusterState) -> PreChange {
         now: view.now,
         is_boot_listed: view.is_boot_listed(),
         silent: silent(view),
-        lost_at: state.membership.lost_at,
+        lost_at,
         voters: view.seats().into_iter().filter_map(voter).collect(),
-        request: state.steps.backup.as_ref().map(|request| pre_change::Request {
+        request: steps.backup.as_ref().map(|request| pre_change::Request {
             at: request.at,
             is_answered: backup_report(view, &request.id).is_some(),
             is_abandoned: request.is_abandoned,

@@ -10,7 +10,7 @@ use etcd_operator_plan::{Boot, BootDrain, BootHost, Snapshot, Tombstone};
 
 use crate::cluster::view::View;
 use crate::objects::MemberExt as _;
-use crate::state::{ClusterState, Pivot};
+use crate::state::Pivot;
 
 /// A signalled boot etcd is killed or restarted within 10 s. If nothing is reported for this long,
 /// its node or its command has died.
@@ -162,13 +162,10 @@ fn attempt_of(id: &str) -> u32 {
     id.rsplit('-').next().and_then(|attempt| attempt.parse().ok()).unwrap_or(1)
 }
 
-/// Notes since when boot etcd has been seen as signalled.
-pub(crate) fn note_signal(view: &View, state: &mut ClusterState) {
+pub(crate) fn is_signalled(view: &View) -> bool {
     let of_agent = view.boot_member().and_then(|member| member.boot_status()?.drain_step);
-    let is_signalled = of_agent == Some(BootDrainStep::Signalled)
-        || matches!(command_drain(view), BootDrain::Signalled { .. });
-    state.pivot.signalled_since =
-        is_signalled.then(|| state.pivot.signalled_since.unwrap_or(view.now));
+    of_agent == Some(BootDrainStep::Signalled)
+        || matches!(command_drain(view), BootDrain::Signalled { .. })
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ use kube::{Resource as _, ResourceExt as _};
 use crate::cluster::view::View;
 use crate::error::{CaError, ReadError};
 use crate::objects::MemberExt as _;
-use crate::state::{ClusterState, Connections, Health, Listed, READ_TIMEOUT, Reading};
+use crate::state::{Connections, Health, Listed, READ_TIMEOUT, Reading};
 
 /// A learner that is starting accepts connections long before it responds, and would delay every
 /// reconcile.
@@ -22,26 +22,22 @@ const STARTING_TIMEOUT: Duration = Duration::from_millis(200);
 /// The API servers' `--etcd-prefix` in Kubernetes and in OpenShift.
 const PREFIXES: [&str; 2] = ["registry", "kubernetes.io"];
 
-/// Also notes each member's health. One counts as settled after it has responded for `settle`.
 pub(crate) async fn read(
     view: &View,
-    state: &mut ClusterState,
-    settle: Duration,
+    connections: &mut Connections,
+    health: &Health,
 ) -> Result<Reading, ReadError> {
     if let Some(error) = view.credentials_error() {
         return Err(ReadError::Ca(error.clone()));
     }
     // Another boot etcd may have started at the old one's endpoint.
-    let unrecorded = unrecorded_endpoints(view, &mut state.connections).await;
+    let unrecorded = unrecorded_endpoints(view, connections).await;
     let endpoints = if unrecorded.is_empty() { view.endpoints() } else { unrecorded };
-    let list = state.connections.member_list(&endpoints, cluster_id(view)).await;
-    let mut list = list.inspect_err(|_| state.health.note_unknown())?;
+    let mut list = connections.member_list(&endpoints, cluster_id(view)).await?;
     if !view.mode.uses_node_addresses {
         list.members.iter_mut().for_each(keep_own_address);
     }
-    let reading = statuses(list, state).await;
-    state.health.note(&reading, view.now, settle);
-    Ok(reading)
+    Ok(statuses(list, connections, health).await)
 }
 
 /// An adopted member may also advertise a host name, which no order accepts, or loopback, where a
@@ -62,14 +58,15 @@ fn cluster_id(view: &View) -> Option<ClusterId> {
     view.status.cluster_id.as_ref().or(planned.filter(|_| view.mode.bootstraps))?.parse().ok()
 }
 
-async fn statuses(Members { cluster_id, members }: Members, state: &mut ClusterState) -> Reading {
+async fn statuses(list: Members, connections: &mut Connections, health: &Health) -> Reading {
+    let Members { cluster_id, members } = list;
     let mut calls = Vec::new();
     for member in members {
         let client = match member.client_urls.first() {
-            Some(url) => state.connections.client(url).await.ok(),
+            Some(url) => connections.client(url).await.ok(),
             None => None,
         };
-        let is_starting = member.is_learner && state.health.is_starting(member.id, clock::now());
+        let is_starting = member.is_learner && health.is_starting(member.id, clock::now());
         let timeout = if is_starting { STARTING_TIMEOUT } else { READ_TIMEOUT };
         calls.push(async move {
             let status = match client {

@@ -13,7 +13,7 @@ use kube::ResourceExt as _;
 use crate::cluster::view::View;
 use crate::nodes;
 use crate::objects::{MemberExt as _, Request, backups};
-use crate::state::ClusterState;
+use crate::state::{Lifecycle, Reading};
 
 /// The age up to which a backup counts, and a failed one is reported.
 const BACKUP_VALID: Duration = Duration::from_secs(3600);
@@ -63,7 +63,7 @@ pub(crate) fn is_cluster_api(view: &View) -> bool {
     goal(view).is_some() && view.nodes.iter().any(nodes::is_machine)
 }
 
-pub(super) fn observed(view: &View, state: &ClusterState, settle: Duration) -> Option<Kubeadm> {
+pub(super) fn observed(view: &View, state: &Lifecycle, settle: Duration) -> Option<Kubeadm> {
     let seats = view.seats();
     let deleted = seats.iter().filter(|member| view.node(&member.spec.node_name).is_none());
     Some(Kubeadm {
@@ -75,15 +75,15 @@ pub(super) fn observed(view: &View, state: &ClusterState, settle: Duration) -> O
         nodes: view.nodes.iter().map(|node| of_node(view, node)).collect(),
         deleted: deleted.map(|member| member.node()).collect(),
         backup: backup(view),
-        changed_at: state.lifecycle.kubeadm_change.map_or(view.now, |(_, at)| at),
+        changed_at: state.kubeadm_change.map_or(view.now, |(_, at)| at),
         requested_at: seats.into_iter().filter_map(requested_at).filter(|at| *at <= view.now).max(),
         settle,
     })
 }
 
-/// Notes when kubeadm last changed something. A new controller has not seen the time before it.
-pub(super) fn note_changes(view: &View, state: &mut ClusterState) {
-    let Some(reading) = view.etcd.as_ref().ok().filter(|_| goal(view).is_some()) else { return };
+/// A digest of what kubeadm changes: the members, the manifests, the kubelets and the cordons.
+pub(crate) fn digest(view: &View, reading: &Reading) -> Option<u64> {
+    goal(view)?;
     let mut hasher = DefaultHasher::new();
     reading.ids().hash(&mut hasher);
     for node in &view.nodes {
@@ -92,8 +92,7 @@ pub(super) fn note_changes(view: &View, state: &mut ClusterState) {
         (manifest.map(|it| &it.digest), info.map(|it| &it.kubelet_version)).hash(&mut hasher);
         nodes::is_cordoned(node).hash(&mut hasher);
     }
-    let (digest, last) = (hasher.finish(), &mut state.lifecycle.kubeadm_change);
-    *last = last.filter(|(known, _)| *known == digest).or(Some((digest, view.now)));
+    Some(hasher.finish())
 }
 
 fn of_node(view: &View, node: &Node) -> KubeadmNode {

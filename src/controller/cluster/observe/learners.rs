@@ -1,20 +1,18 @@
 //! The progress of learners, in bytes on their nodes' disks and in applied entries.
 
 use std::collections::HashMap;
-use std::hash::Hash;
-use std::time::Duration;
 
 use etcd_operator_api::member::EtcdMember;
 use etcd_operator_node::contract::MAX_LEARNERS;
 use etcd_operator_plan::membership::numbering::LearnerLimits;
-use etcd_operator_plan::{KeeperView, Progress, Sample};
-use etcd_operator_types::{EtcdVersion, MemberId, MinorVersion, Timestamp};
+use etcd_operator_plan::{KeeperView, Sample};
+use etcd_operator_types::{EtcdVersion, MemberId, MinorVersion, NodeName};
 
 use super::seats;
 use crate::cluster::desired;
 use crate::cluster::view::View;
 use crate::objects::MemberExt as _;
-use crate::state::{ClusterState, Health};
+use crate::state::{Health, Membership};
 
 /// The ID in a seat's order, if etcd lists it as a learner.
 pub(crate) fn learner_id(view: &View, member: &EtcdMember) -> Option<MemberId> {
@@ -36,41 +34,24 @@ pub(crate) fn sample(view: &View, health: &Health, member: &EtcdMember, id: Memb
     }
 }
 
-/// Nothing is noted without a member list, so an outage does not count against a learner.
-pub(crate) fn note_progress(view: &View, state: &mut ClusterState, timeout: Duration) {
-    if view.etcd.is_err() {
-        return;
-    }
+/// Learners whose agent has never reported are left out, because a long snapshot transfer would
+/// look like no progress.
+pub(crate) fn samples(view: &View, health: &Health) -> HashMap<MemberId, Sample> {
     let of_learner = |member: &EtcdMember| {
-        learner_id(view, member).map(|id| (id, sample(view, &state.health, member, id)))
+        learner_id(view, member).map(|id| (id, sample(view, health, member, id)))
     };
-    // Without its agent's report, a long snapshot transfer would look like no progress.
     let has_agent = |member: &&EtcdMember| member.agent_binary().is_some();
-    let learners = view.seats().into_iter().filter(has_agent).filter_map(of_learner).collect();
-    let unprepared = view.seats().into_iter().filter(|member| is_unprepared(view, state, member));
-    let unprepared = unprepared.map(|member| (member.node(), Sample::default())).collect();
-    track(&mut state.membership.learners, learners, view.now, timeout);
-    track(&mut state.membership.unprepared, unprepared, view.now, timeout);
+    view.seats().into_iter().filter(has_agent).filter_map(of_learner).collect()
 }
 
-fn track<K: Eq + Hash>(
-    known: &mut HashMap<K, Progress>,
-    seen: HashMap<K, Sample>,
-    now: Timestamp,
-    timeout: Duration,
-) {
-    known.retain(|key, _| seen.contains_key(key));
-    for (key, sample) in seen {
-        known
-            .entry(key)
-            .and_modify(|progress| progress.note(now, sample, timeout))
-            .or_insert_with(|| Progress::begin(now, sample));
-    }
+pub(crate) fn unprepared(view: &View, state: &Membership) -> HashMap<NodeName, Sample> {
+    let seats = view.seats().into_iter().filter(|member| is_unprepared(view, state, member));
+    seats.map(|member| (member.node(), Sample::default())).collect()
 }
 
 /// Whether a seat without a member is waiting for its node, its agent, its image or its
 /// certificates.
-fn is_unprepared(view: &View, state: &ClusterState, member: &EtcdMember) -> bool {
+fn is_unprepared(view: &View, state: &Membership, member: &EtcdMember) -> bool {
     let node = &member.spec.node_name;
     let is_ready = view.eligible_node(node).is_some()
         && !view.is_leaving(node)
@@ -109,12 +90,11 @@ mod tests {
     #[test]
     fn a_learner_is_timed_only_once_its_agent_reports() {
         for (status, is_timed) in [(json!({}), false), (json!({"offers": "abc"}), true)] {
-            let (mut view, mut state) = (testing::view(Vec::new()), testing::state());
+            let mut view = testing::view(Vec::new());
             view.members = vec![testing::seated("etcd:v3.6.16", status)];
             let learner = Listed { is_learner: true, ..testing::listed(7, None) };
             view.etcd = testing::reading(vec![learner]);
-            note_progress(&view, &mut state, Duration::from_secs(1));
-            assert_eq!(state.membership.learners.contains_key(&MemberId(7)), is_timed);
+            assert_eq!(samples(&view, &Health::default()).contains_key(&MemberId(7)), is_timed);
         }
     }
 }

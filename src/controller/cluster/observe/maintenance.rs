@@ -21,6 +21,10 @@ const COMPACTED_FOR: Duration = Duration::from_secs(60);
 /// The same if there are none. A long read, such as a backup's, may have kept pages in use.
 const FULLY_COMPACTED_FOR: Duration = Duration::from_secs(3600);
 
+pub(crate) fn has_alarm(view: &View) -> bool {
+    !corrupt(view).is_empty() || !full(view).is_empty()
+}
+
 /// The members that CORRUPT alarms name.
 pub(crate) fn corrupt(view: &View) -> Vec<MemberId> {
     alarmed(view, MemberStatus::corrupt_members)

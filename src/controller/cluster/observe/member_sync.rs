@@ -10,10 +10,10 @@ use super::pod_spec;
 use crate::cluster::desired;
 use crate::cluster::view::View;
 use crate::objects::MemberExt as _;
-use crate::state::{ClusterState, Listed};
+use crate::state::{Listed, Membership};
 
 /// `holder` is this controller's name.
-pub(crate) fn cluster<'a>(view: &'a View, state: &ClusterState, holder: &str) -> Cluster<'a> {
+pub(crate) fn cluster<'a>(view: &'a View, state: &Membership, holder: &str) -> Cluster<'a> {
     let new_nodes = view.nodes.iter().filter(|node| view.member_of(&node.name_any()).is_none());
     Cluster {
         mode: &view.mode,
@@ -43,7 +43,7 @@ pub(super) fn listed(member: &Listed) -> member_sync::Listed<'_> {
     }
 }
 
-fn object<'a>(view: &View, state: &ClusterState, member: &'a EtcdMember) -> Object<'a> {
+fn object<'a>(view: &View, state: &Membership, member: &'a EtcdMember) -> Object<'a> {
     let (spec, node) = (&member.spec, view.node(&member.spec.node_name));
     Object {
         node: &spec.node_name,
@@ -70,7 +70,7 @@ fn object<'a>(view: &View, state: &ClusterState, member: &'a EtcdMember) -> Obje
 
 fn order<'a>(
     view: &View,
-    state: &ClusterState,
+    state: &Membership,
     member: &EtcdMember,
     spec: &'a OrderSpec,
 ) -> Order<'a> {
@@ -89,7 +89,7 @@ fn order<'a>(
         has_open_drain: spec.drain.as_ref().is_some_and(|drain| !is_finished(drain)),
         pod: (is_waiting && view.mode.owns_pod && pod_spec::refusal(view).is_none()).then(|| {
             WaitingSeat {
-                unprepared_for: state.membership.unprepared_for(&member.node(), view.now),
+                unprepared_for: state.unprepared_for(&member.node(), view.now),
                 has_pod_of_spec: member
                     .spec
                     .seat

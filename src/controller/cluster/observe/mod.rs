@@ -1,5 +1,6 @@
 //! Reads the API and etcd, and translates what was read into the planner's inputs. Every read is
-//! bounded, and what could not be read is unknown.
+//! bounded, and what could not be read is unknown. Nothing here changes the cluster's state, apart
+//! from the connections and caches through which it reads.
 
 pub(super) mod admission;
 mod api_servers;
@@ -42,25 +43,24 @@ use crate::error::{ControllerError, ReadError, api_error};
 use crate::mode;
 use crate::nodes::{boot_ip, ips};
 use crate::objects::members;
-use crate::state::ClusterState;
+use crate::state::{Caches, ClusterState, Connections, Health, Reading};
 
 /// Reads a cluster. Returns `None` if its EtcdCluster is gone.
 pub(super) async fn view(
     context: &Context,
     name: &str,
-    state: &mut ClusterState,
+    connections: &mut Connections,
+    caches: &mut Caches,
+    health: &Health,
 ) -> Result<Option<View>, ControllerError> {
     let cluster =
         context.clusters().get_opt(name).await.map_err(api_error("reading the EtcdCluster"))?;
     let Some(cluster) = cluster else { return Ok(None) };
-    let mut view = objects(context, cluster, state).await?;
-    view.etcd = etcd::read(&view, state, context.args.roll_out.settle).await.map_err(Arc::new);
-    if let Err(error) = recovery::recall(&mut view, &mut state.connections).await {
+    let mut view = objects(context, cluster, connections, caches).await?;
+    view.etcd = etcd::read(&view, connections, health).await.map_err(Arc::new);
+    if let Err(error) = recovery::recall(&mut view, connections).await {
         view.etcd = Err(Arc::new(error));
     }
-    seats::note_absences(&view, state, context.args.replace_after);
-    rollout::note_preparation(&view, state);
-    kubeadm::note_changes(&view, state);
     Ok(Some(view))
 }
 
@@ -68,27 +68,28 @@ pub(super) async fn view(
 async fn objects(
     context: &Context,
     cluster: EtcdCluster,
-    state: &mut ClusterState,
+    connections: &mut Connections,
+    caches: &mut Caches,
 ) -> Result<View, ControllerError> {
     let status = cluster.status.clone().unwrap_or_default();
     let pivot = mode::pivot(&cluster);
     let needs_preflight = pivot.is_some() && !status.has_passed_preflight();
     // This can take long, so it comes before the reads that have to be fresh.
     let api_server_client = if needs_preflight {
-        api_servers::etcd_client(&context.client, &mut state.pivot.tracing_off_at).await?
+        api_servers::etcd_client(&context.client, &mut caches.tracing_off_at).await?
     } else {
         None
     };
     let mut members = members::list(context, &cluster.name_any()).await?;
     let now = clock::now();
     let boot_ip = boot_ip(pivot.as_ref());
-    let all_nodes = context.nodes.of(&cluster, &members, boot_ip, &mut state.nodes).await?;
+    let all_nodes = context.nodes.of(&cluster, &members, boot_ip, &mut caches.nodes).await?;
     let boot_node = boot_ip
         .and_then(|ip| all_nodes.iter().find(|node| ips(node).contains(&ip)))
         .map(|node| node.name_any());
     let mode = mode::of(&cluster, &members);
     let subject = ca::Subject { cluster: &cluster, mode: &mode, members: &members, now };
-    let ca = subject.read(context, &mut state.connections).await?;
+    let ca = subject.read(context, connections).await?;
     let pod_security = if needs_preflight { preflight::pod_security(context).await? } else { None };
     // After the loss of all machines, the new boot etcd may be on none of the Nodes.
     let is_left_over = |member: &EtcdMember| {
@@ -130,32 +131,28 @@ fn repository(cluster: &EtcdCluster, members: &[EtcdMember], setting: &str) -> S
 
 /// The input of the planner's step rules.
 pub(super) fn observed(context: &Context, view: &View, state: &ClusterState) -> Observed {
+    let ClusterState { health, lifecycle, membership, pivot, .. } = state;
     let args = &context.args;
-    let gate = state
-        .pivot
-        .attempt
-        .gate
-        .as_ref()
-        .filter(|check| view.etcd.as_ref().is_ok_and(|reading| reading.ids() == check.members));
+    let ids = view.etcd.as_ref().ok().map(Reading::ids);
+    let gate = pivot.attempt.gate.as_ref().filter(|check| Some(&check.members) == ids.as_ref());
     let adds_beside_dead = |version: &str| {
         EtcdVersion::parse(version).is_some_and(|version| numbering::adds_beside_dead(&version))
     };
     let mut space = maintenance::space(view, &state.maintenance);
     space.is_read |= context.uploads.is_busy();
-    let seat = |member| seats::seat(view, state, member, args.binary.as_deref());
+    let seat = |member| seats::seat(view, health, membership, member, args.binary.as_deref());
     Observed {
         now: view.now,
         step_rules: view.mode.step_rules,
         spec: spec(view),
         nodes: view.nodes.iter().map(|node| seats::node(view, node)).collect(),
         seats: view.seats().into_iter().map(seat).collect(),
-        boot: boot::boot(view, &state.pivot),
-        founding: standalone::bootstrap(view, state, ownership::standalones(context, view))
-            .founding(),
-        etcd: etcd::members(view, &state.health),
-        clients: clients::counts(view, &state.pivot.attempt),
+        boot: boot::boot(view, pivot),
+        founding: standalone::bootstrap(context, view, lifecycle).founding(),
+        etcd: etcd::members(view, health),
+        clients: clients::counts(view, &pivot.attempt),
         gate: gate.map_or(Gate::NotChecked, |check| check.result.clone()),
-        preflight: preflight::result(view, state.pivot.attempt.preflight.as_ref()),
+        preflight: preflight::result(view, pivot.attempt.preflight.as_ref()),
         learner_timeout: args.learner_timeout,
         replace_after: args.replace_after,
         roll_out_timeout: args.roll_out.timeout,
@@ -164,14 +161,14 @@ pub(super) fn observed(context: &Context, view: &View, state: &ClusterState) -> 
         learners_at_once: learners::limits(view).at_once(),
         roll_out_refused: desired::settings_conflict(view).or_else(|| rollout::pod_conflict(view)),
         rolled_back: rollout::rolled_back(view),
-        roll_out: rollout::preparation(view, state),
+        roll_out: rollout::preparation(view, lifecycle),
         downgrade: rollout::downgrade(view),
         api_servers: api_servers::all(view),
         all_relayed: relays::serving_all(view).is_some(),
         alarmed: maintenance::corrupt(view),
         stores: maintenance::stores(view, &state.maintenance),
         space,
-        kubeadm: kubeadm::observed(view, state, args.roll_out.settle),
+        kubeadm: kubeadm::observed(view, lifecycle, args.roll_out.settle),
     }
 }
 

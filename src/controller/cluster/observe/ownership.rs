@@ -19,7 +19,7 @@ use crate::context::Context;
 use crate::error::{ControllerError, api_error};
 use crate::mode;
 use crate::objects::{MemberExt as _, clusters};
-use crate::state::Lifecycle;
+use crate::state::Caches;
 
 /// How often a cluster that has no duplicate looks for one.
 const DUPLICATE_INTERVAL: Duration = Duration::from_secs(60);
@@ -28,7 +28,7 @@ pub(super) fn is_ca_named(cluster: &EtcdCluster) -> bool {
     cluster.spec.tls.as_ref().is_some_and(|tls| tls.ca.is_some())
 }
 
-pub(crate) fn standalones(context: &Context, view: &View) -> Standalones {
+pub(super) fn standalones(context: &Context, view: &View) -> Standalones {
     let is_allowed = context.args.standalone || mode::has_started(&view.cluster, &view.members);
     if is_allowed { Standalones::Allowed } else { Standalones::Disabled }
 }
@@ -99,10 +99,10 @@ pub(crate) fn claim(cluster: &EtcdCluster) -> Option<Claim> {
 pub(crate) async fn duplicate(
     context: &Context,
     cluster: &EtcdCluster,
-    state: &mut Lifecycle,
+    caches: &mut Caches,
 ) -> Result<Option<String>, ControllerError> {
     let now = clock::now();
-    let is_due = state.unique_at.is_none_or(|at| now.since(at) >= DUPLICATE_INTERVAL);
+    let is_due = caches.unique_at.is_none_or(|at| now.since(at) >= DUPLICATE_INTERVAL);
     let Some(own) = claim(cluster).filter(|_| is_due) else { return Ok(None) };
     // An operator that was moved finds the datastore in its previous namespace.
     let api = Api::<Outline>::all(context.client.clone());
@@ -111,6 +111,6 @@ pub(crate) async fn duplicate(
         .await
         .map_err(api_error("listing EtcdClusters"))?;
     let why = ownership::duplicate(&own.namespace, &own.name, &claims);
-    state.unique_at = why.is_none().then_some(now);
+    caches.unique_at = why.is_none().then_some(now);
     Ok(why)
 }

@@ -14,7 +14,7 @@ use super::pod_spec;
 use crate::cluster::desired;
 use crate::cluster::view::View;
 use crate::objects::{MemberExt as _, Request};
-use crate::state::ClusterState;
+use crate::state::Lifecycle;
 
 /// What identifies a request to replace a pod.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -206,7 +206,7 @@ pub(crate) fn rolled_back(view: &View) -> Option<String> {
 
 pub(crate) fn image_change<'a>(
     view: &'a View,
-    state: &ClusterState,
+    state: &Lifecycle,
     image: &'a str,
     members: &'a [MemberVersion],
 ) -> ImageChange<'a> {
@@ -233,7 +233,7 @@ pub(crate) fn image_change<'a>(
         outdated: view.seats().into_iter().filter_map(outdated).collect(),
         members,
         snapshot: view.seats().into_iter().find_map(|member| snapshot_request(view, member)),
-        pending_since: state.lifecycle.preparing_since.unwrap_or(view.now),
+        pending_since: state.preparing_since.unwrap_or(view.now),
     }
 }
 
@@ -252,19 +252,9 @@ fn snapshot_request<'a>(view: &View, member: &'a EtcdMember) -> Option<SnapshotR
     })
 }
 
-pub(super) fn preparation(view: &View, state: &ClusterState) -> Preparation {
+pub(crate) fn preparation(view: &View, state: &Lifecycle) -> Preparation {
     if !view.mode.owns_pod {
         return Preparation::Ready;
     }
     image_change(view, state, &desired::pod(view).image, &versions(view)).preparation()
-}
-
-pub(super) fn note_preparation(view: &View, state: &mut ClusterState) {
-    state.lifecycle.preparing_since = match preparation(view, state) {
-        Preparation::Pending { since, .. } => Some(since),
-        Preparation::Ready
-        | Preparation::NotAsked
-        | Preparation::Unconverted
-        | Preparation::Failed { .. } => None,
-    };
 }

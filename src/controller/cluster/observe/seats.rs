@@ -1,7 +1,5 @@
 //! The nodes and the seats, as the planner's input.
 
-use std::time::Duration;
-
 use etcd_operator_api::member::{EtcdMember, KeeperHandOverStep, KeeperStatus, RunSpec};
 use etcd_operator_plan::mode::CaSource;
 
@@ -19,7 +17,7 @@ use crate::cluster::desired;
 use crate::cluster::view::View;
 use crate::nodes;
 use crate::objects::MemberExt as _;
-use crate::state::{ClusterState, Listed};
+use crate::state::{Health, Listed, Membership};
 
 pub(super) fn node(view: &View, node: &Node) -> plan::Node {
     let name = node.name_any();
@@ -72,33 +70,33 @@ fn is_taken(view: &View, member: &EtcdMember) -> bool {
     view.etcd.is_ok() && ip.is_none_or(|ip| is_used(url::https(ip, view.ports().peer)))
 }
 
-/// Notes which voters are down, and which seats' nodes are away.
-pub(super) fn note_absences(view: &View, state: &mut ClusterState, grace: Duration) {
-    let Ok(reading) = &view.etcd else { return };
-    let down = reading.members.iter().filter(|member| !member.is_learner && !member.is_healthy());
-    let down: Vec<MemberId> = down.map(|member| member.id).collect();
+pub(crate) fn down_voters(view: &View) -> Vec<MemberId> {
+    let down = view.listed().iter().filter(|member| !member.is_learner && !member.is_healthy());
+    down.map(|member| member.id).collect()
+}
+
+pub(crate) fn seen(view: &View) -> Vec<SeatSeen<NodeName>> {
     let seen = |seat: &EtcdMember| SeatSeen {
         node: seat.node(),
         is_away: view.is_away(&seat.spec.node_name),
         member: seat.member_id(),
     };
-    let seats: Vec<_> = view.seats().into_iter().map(seen).collect();
-    state.health.absences.note(view.now, grace, &down, &seats);
+    view.seats().into_iter().map(seen).collect()
 }
 
 pub(super) fn seat(
     view: &View,
-    state: &ClusterState,
+    health: &Health,
+    state: &Membership,
     member: &EtcdMember,
     own_binary: Option<&str>,
 ) -> plan::Seat {
-    let (node, order, health) = (member.node(), member.order(), &state.health);
+    let (node, order) = (member.node(), member.order());
     // An order for another lineage says nothing about the cluster that responds.
     let id = if view.etcd.is_ok() { view.ordered_id(member) } else { member.member_id() };
     let binary = keeper_binary(member, own_binary);
-    let progress = id
-        .and_then(|id| state.membership.learners.get(&id))
-        .or_else(|| state.membership.unprepared.get(&node));
+    let progress =
+        id.and_then(|id| state.learners.get(&id)).or_else(|| state.unprepared.get(&node));
     let settings = rollout::settings(member, &binary).runs_with(&desired::settings(view));
     plan::Seat {
         member_name: order.map(|order| order.member_name.clone()).unwrap_or_default(),
@@ -127,7 +125,7 @@ pub(super) fn seat(
         up_since: id.filter(|_| view.is_healthy(member)).and_then(|id| health.responding_since(id)),
         away_since: health.absences.away_since(&node),
         is_leaving: view.is_leaving(node.as_str()),
-        failed_drains: id.map_or(0, |id| state.membership.failed_drains.count(id, view.now)),
+        failed_drains: id.map_or(0, |id| state.failed_drains.count(id, view.now)),
         node,
     }
 }
@@ -139,10 +137,10 @@ pub(crate) fn listed_url<'a>(view: &'a View, member: &EtcdMember) -> Option<&'a 
     view.ordered_member(member)?.peer_urls.iter().min_by_key(|url| *url != ordered)
 }
 
-pub(crate) fn address(view: &View, state: &ClusterState, member: &EtcdMember) -> Address {
+pub(crate) fn address(view: &View, state: &Membership, member: &EtcdMember) -> Address {
     let judge = || {
         let (ordered, node) = (&member.order()?.peer_url, view.node(&member.spec.node_name)?);
-        let is_answered = state.membership.address_loss.is_answered(&member.node(), member.nonce());
+        let is_answered = state.address_loss.is_answered(&member.node(), member.nonce());
         let facts = AddressFacts {
             ordered: url::address(ordered)?,
             listing: match listed_url(view, member) {
@@ -183,7 +181,7 @@ fn refusal(member: &EtcdMember) -> Option<KeeperReason> {
     member.keeper().filter(|keeper| keeper.phase() == Some(KeeperPhase::Refused))?.reason()
 }
 
-pub(super) fn keeper(view: &View, state: &ClusterState, member: &EtcdMember) -> KeeperView {
+pub(super) fn keeper(view: &View, state: &Membership, member: &EtcdMember) -> KeeperView {
     let known = member.known_order();
     let is_running = member.order().is_some_and(|order| order.run == RunSpec::Run);
     // Only `recover retire` raises a node's lineage without an order.
@@ -199,8 +197,7 @@ pub(super) fn keeper(view: &View, state: &ClusterState, member: &EtcdMember) -> 
         return KeeperView::NotPrepared { why };
     }
     let KeeperStatus { reason, message, .. } = member.keeper().cloned().unwrap_or_default();
-    let is_confirmed =
-        member.member_id().is_some_and(|id| state.membership.data_loss.was_answered(&id));
+    let is_confirmed = member.member_id().is_some_and(|id| state.data_loss.was_answered(&id));
     match member.keeper_phase() {
         Some(KeeperPhase::Running) => KeeperView::Running,
         Some(KeeperPhase::Refused) if is_confirmed || !reports_loss(member) => {
@@ -214,14 +211,14 @@ pub(super) fn keeper(view: &View, state: &ClusterState, member: &EtcdMember) -> 
 }
 
 /// What is missing before the keeper's report can be used.
-fn unprepared(view: &View, state: &ClusterState, member: &EtcdMember) -> Option<String> {
+fn unprepared(view: &View, state: &Membership, member: &EtcdMember) -> Option<String> {
     // A loss of data counts whatever else is wrong on the node.
     if let Some(problem) =
         member.problem().filter(|_| !refusal(member).is_some_and(plan::is_data_lost))
     {
         return Some(problem);
     }
-    if let Some(why) = state.lifecycle.unsigned.get(&member.name_any()) {
+    if let Some(why) = state.unsigned.get(&member.name_any()) {
         return Some(format!("its certificate requests cannot be signed: {why}"));
     }
     let is_running = member.keeper_phase() == Some(KeeperPhase::Running);

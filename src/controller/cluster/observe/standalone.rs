@@ -4,18 +4,18 @@ use std::collections::BTreeSet;
 
 use etcd_operator_api::member::{EtcdMember, RunSpec};
 use etcd_operator_plan::lifecycle::standalone::{Bootstrap, BootstrapNode, FirstMember, Report};
-use etcd_operator_plan::mode::Standalones;
 use etcd_operator_types::{NodeName, Timestamp, url};
 
 use super::ownership;
 use crate::cluster::view::View;
+use crate::context::Context;
 use crate::objects::{MemberExt as _, Request, clusters};
-use crate::state::ClusterState;
+use crate::state::Lifecycle;
 
 pub(crate) fn bootstrap<'a>(
+    context: &Context,
     view: &'a View,
-    state: &'a ClusterState,
-    standalones: Standalones,
+    state: &'a Lifecycle,
 ) -> Bootstrap<'a> {
     let (cluster, status) = (&view.cluster, &view.status);
     let eligible = view.nodes.iter().filter_map(|node| node.metadata.name.as_ref());
@@ -25,14 +25,14 @@ pub(crate) fn bootstrap<'a>(
         view.members.iter().map(|member| member.known_order()).filter(|order| order.sequence > 0);
     Bootstrap {
         mode: &view.mode,
-        standalones,
+        standalones: ownership::standalones(context, view),
         name: cluster.metadata.name.as_deref().unwrap_or_default(),
         lacks_self_hosted: !view.mode.claims_datastore
             && status.cluster_id.is_none()
             && view.etcd.is_err(),
         is_deleted: cluster.metadata.deletion_timestamp.is_some(),
         has_finalizer: clusters::has_finalizer(cluster),
-        forbidden: state.lifecycle.forbidden.as_deref(),
+        forbidden: state.forbidden.as_deref(),
         ca_error: view.ca.as_ref().err().map(ToString::to_string),
         is_ca_named: ownership::is_ca_named(cluster),
         wanted_port: cluster.spec.first_port,

@@ -13,19 +13,24 @@ use kube::api::ObjectMeta;
 use super::status::events::{self, Resource};
 use super::view::View;
 use crate::context::Context;
-use crate::state::ClusterState;
+use crate::state::{Published, Reported};
 
-pub(super) async fn apply(context: &Context, view: &View, state: &mut ClusterState) {
+pub(super) async fn apply(
+    context: &Context,
+    view: &View,
+    published: &mut Published,
+    reported: &mut Reported,
+) {
     if view.etcd.is_err() {
         return;
     }
-    if let Err(error) = endpoints::apply(context, view, &mut state.published).await {
-        events::not_applied(context, view, &mut state.reported, Resource::Endpoints, &error).await;
+    if let Err(error) = endpoints::apply(context, view, published).await {
+        events::not_applied(context, view, reported, Resource::Endpoints, &error).await;
     }
-    if let Err(error) = client_service::apply(context, view, &mut state.published).await {
-        events::not_applied(context, view, &mut state.reported, Resource::Service, &error).await;
+    if let Err(error) = client_service::apply(context, view, published).await {
+        events::not_applied(context, view, reported, Resource::Service, &error).await;
     }
-    quorum_guards::apply(context, view, state).await;
+    quorum_guards::apply(context, view, published, reported).await;
     kubeadm::update_size(context, view).await;
 }
 

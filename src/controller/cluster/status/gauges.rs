@@ -3,22 +3,22 @@
 use etcd_operator_api::EtcdClusterStatus;
 use etcd_operator_api::member::Role;
 use etcd_operator_pki as pki;
-use etcd_operator_plan::{Etcd, Observed, Plan, Tolerance};
+use etcd_operator_plan::{Etcd, Observed, Tolerance};
 
 use crate::cluster::view::View;
 use crate::metrics::{self as gauge, Gauge, Sample, seconds_of};
-use crate::state::{ClusterState, Health, Listed};
+use crate::state::{Health, Listed, Reported};
 
 pub(super) fn samples(
     view: &View,
-    state: &mut ClusterState,
+    health: &Health,
+    reported: &Reported,
     observed: &Observed,
-    plan: &Plan,
     status: &EtcdClusterStatus,
 ) -> Vec<Sample> {
     let mut all = vec![sample(&gauge::SIZE_WANTED, vec![], f64::from(observed.spec.size))];
     for member in view.listed() {
-        all.extend(of_member(member, &state.health, observed, status));
+        all.extend(of_member(member, health, observed, status));
     }
     if let Etcd::Known { members, .. } = &observed.etcd {
         let tolerance = i32::try_from(Tolerance::of(members).0).unwrap_or(i32::MAX);
@@ -38,17 +38,10 @@ pub(super) fn samples(
         };
         all.push(sample(&gauge::CONDITION, vec![("type", condition.type_.clone())], value));
     }
-    let previous = state.reported.hold.take();
-    if let Plan::Hold { reason, .. } = plan {
-        let since =
-            previous.filter(|(before, _)| before == reason).map_or(view.now, |(_, since)| since);
-        state.reported.hold = Some((*reason, since));
-        all.push(sample(&gauge::HOLD, vec![("reason", reason.to_string())], 1.0));
-        all.push(sample(
-            &gauge::HOLD_SINCE,
-            vec![("reason", reason.to_string())],
-            seconds_of(since),
-        ));
+    if let Some((reason, since)) = reported.hold {
+        let labels = vec![("reason", reason.to_string())];
+        all.push(sample(&gauge::HOLD, labels.clone(), 1.0));
+        all.push(sample(&gauge::HOLD_SINCE, labels, seconds_of(since)));
     }
     all.extend(of_nodes(view));
     all

@@ -41,6 +41,7 @@ pub(super) async fn report(
     decision: &Decision,
 ) -> Result<EtcdCluster, ControllerError> {
     log_clients(observed, &decision.plan, &mut state.reported);
+    state.reported.note_hold(&decision.plan, view.now);
     let status = compute(context, view, state, observed, decision);
     if status.pivot.as_ref().and_then(PivotStatus::phase) == Some(PivotPhase::Aborted) {
         state.pivot.attempt = PivotAttempt::default();
@@ -56,6 +57,7 @@ pub(super) async fn report_during_alarm(
     observed: &Observed,
     decision: &Decision,
 ) {
+    state.reported.note_hold(&decision.plan, view.now);
     let status = compute(context, view, state, observed, decision);
     if let Plan::Hold { reason, next_step } = &decision.plan {
         tracing::warn!(%reason, "{next_step}");
@@ -86,7 +88,7 @@ async fn write(
 fn compute(
     context: &Context,
     view: &View,
-    state: &mut ClusterState,
+    state: &ClusterState,
     observed: &Observed,
     decision: &Decision,
 ) -> EtcdClusterStatus {
@@ -114,20 +116,15 @@ fn compute(
         status.relay_endpoint = relays::serving_all(view).map(str::to_owned);
     }
     if view.boot_endpoint().is_some() {
-        record_pivot(
-            view,
-            &state.pivot.attempt,
-            observed,
-            decision,
-            status.pivot.get_or_insert_default(),
-        );
+        let pivot = status.pivot.get_or_insert_default();
+        record_pivot(view, &state.pivot.attempt, observed, decision, pivot);
     }
     if status.phase() != Some(ClusterPhase::Running) {
         status.phase = decision.phase.to_string();
     }
     status.intent = view.foreign_intent(&context.args.holder).cloned();
     conditions::record(view, observed, &decision.plan, context.args.binary.as_deref(), &mut status);
-    let samples = gauges::samples(view, state, observed, &decision.plan, &status);
+    let samples = gauges::samples(view, &state.health, &state.reported, observed, &status);
     context.args.metrics.set_cluster(&view.name(), Some(samples));
     status
 }

@@ -18,7 +18,7 @@ use crate::cluster::view::View;
 use crate::context::Context;
 use crate::error::ControllerError;
 use crate::objects::{MemberExt as _, Request, members};
-use crate::state::ClusterState;
+use crate::state::{Connections, Pivot, PivotAttempt};
 
 /// How often the API is asked whether boot etcd was signalled.
 const POLL: Duration = Duration::from_millis(200);
@@ -46,9 +46,9 @@ pub(super) async fn tombstone(context: &Context, view: &View) -> StepResult {
 pub(super) async fn count_clients(
     context: &Context,
     view: &View,
-    state: &mut ClusterState,
+    attempt: &mut PivotAttempt,
 ) -> StepResult {
-    let (listeners, attempt) = (clients::listeners(view), &mut state.pivot.attempt);
+    let listeners = clients::listeners(view);
     let Some(boot) = listeners.first() else { return Ok(Applied::Done) };
     if view
         .seats()
@@ -85,11 +85,12 @@ pub(super) async fn count_clients(
 pub(super) async fn remove(
     context: &Context,
     view: &View,
-    state: &mut ClusterState,
+    connections: &mut Connections,
+    pivot: &mut Pivot,
     id: MemberId,
     how: Removal,
 ) -> StepResult {
-    let leaving = Leaving::new(view, &mut state.connections, id).await?;
+    let leaving = Leaving::new(view, connections, id).await?;
     if view.is_stale() {
         return Ok(Applied::NotYet);
     }
@@ -108,7 +109,7 @@ pub(super) async fn remove(
         return Ok(Applied::NotYet);
     }
     shutdown.request(context, &drain).await?;
-    state.pivot.signalled_since = None;
+    pivot.signalled_since = None;
     let answer =
         clock::within(SIGNAL_TIMEOUT, signal(context, &shutdown, &drain.id, &leaving)).await;
     if answer == Some(Answer::Signalled) {

@@ -18,11 +18,11 @@ use super::*;
 use crate::args::ControllerArgs;
 use crate::cluster::apply::hashes::{HashError, cache_databases};
 use crate::cluster::apply::leader;
-use crate::cluster::{observe, testing};
+use crate::cluster::{observe, remember, testing};
 use crate::context::Context;
 use crate::lease::LeaseTimes;
 use crate::metrics::Metrics;
-use crate::state::{Credentials, Repairs};
+use crate::state::{ClusterState, Credentials, Repairs};
 
 const DEADLINE: Duration = Duration::from_secs(120);
 const CALL: Duration = Duration::from_secs(10);
@@ -213,20 +213,27 @@ async fn reconcile(
     loop {
         assert!(since.elapsed() < DEADLINE, "no end: {steps:?}");
         view.now = clock::now();
-        view.etcd =
-            observe::etcd::read(view, state, context.args.roll_out.settle).await.map_err(Arc::new);
+        view.etcd = observe::etcd::read(view, &mut state.connections, &state.health)
+            .await
+            .map_err(Arc::new);
+        remember::observation(context, view, state);
         let now = observe::observed(context, view, state);
         if view.etcd.is_ok() && now.space.full.is_empty() {
             return (steps, None);
         }
         let done = match etcd_operator_plan::plan(&now) {
             Plan::Do(step) => {
+                let ClusterState { connections, maintenance, .. } = state;
                 let done = match &step {
-                    Step::Compact => compact(view, state).await,
-                    Step::Defragment { member } => defragment(view, state, *member).await,
-                    Step::DisarmNoSpace { member } => disarm(view, state, *member).await,
+                    Step::Compact => compact(view, connections, maintenance).await,
+                    Step::Defragment { member } => {
+                        defragment(view, connections, maintenance, *member).await
+                    }
+                    Step::DisarmNoSpace { member } => {
+                        disarm(view, connections, maintenance, *member).await
+                    }
                     Step::MoveLeader { from, to } => {
-                        leader::transfer(view, &mut state.connections, *from, *to).await
+                        leader::transfer(view, connections, *from, *to).await
                     }
                     other => panic!("{other:?}"),
                 };
@@ -269,14 +276,14 @@ async fn recovers_from_nospace(what: &str) {
     etcds.etcdctl(&["put", "another", "value"]).unwrap();
 
     // Each member reads its database once before it is hashed.
-    let reading =
-        observe::etcd::read(&view, &mut state, context.args.roll_out.settle).await.unwrap();
+    let ClusterState { connections, health, maintenance, .. } = &mut state;
+    let reading = observe::etcd::read(&view, connections, health).await.unwrap();
     let mut cut_off = reading.clone();
     cut_off.members[0].client_urls = vec!["https://127.0.0.1:1".into()];
-    let failed = cache_databases(&cut_off, &mut state, 1 << 10).await;
+    let failed = cache_databases(&cut_off, connections, maintenance, 1 << 10).await;
     assert!(matches!(failed, Err(HashError::Cache(..))), "{failed:?}");
     let mut have_read = Vec::new();
-    while let Err(error) = cache_databases(&reading, &mut state, 1 << 10).await {
+    while let Err(error) = cache_databases(&reading, connections, maintenance, 1 << 10).await {
         let HashError::Cached(id) = error else { panic!("{error}") };
         assert!(!have_read.contains(&id), "{id} has read its database twice");
         have_read.push(id);

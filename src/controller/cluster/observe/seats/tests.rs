@@ -1,3 +1,5 @@
+use std::time::Duration;
+
 use etcd_operator_api::member::Role;
 use etcd_operator_plan::membership::confirm::Nonce;
 use serde_json::json;
@@ -24,9 +26,12 @@ fn the_status_does_not_tell_for_how_long_a_member_has_been_up() {
     });
     view.status.member_states = vec![serde_json::from_value(recorded).unwrap()];
     let member = seated("etcd:v3.6.16", json!({}));
-    assert_eq!(seat(&view, &state, &member, None).up_since, None);
+    assert_eq!(seat(&view, &state.health, &state.membership, &member, None).up_since, None);
     state.health.note(view.reading().unwrap(), view.now, Duration::ZERO);
-    assert_eq!(seat(&view, &state, &member, None).up_since, Some(view.now));
+    assert_eq!(
+        seat(&view, &state.health, &state.membership, &member, None).up_since,
+        Some(view.now)
+    );
 }
 
 #[test]
@@ -40,8 +45,11 @@ fn a_loss_of_data_counts_once_the_agent_has_confirmed_it_for_that_member() {
         member.spec.nonce = "new".into();
         member
     };
-    let counts = |state: &ClusterState, reason| {
-        matches!(keeper(&view(Vec::new()), state, &refused(reason)), KeeperView::Refused { .. })
+    let counts = |state: &crate::state::ClusterState, reason| {
+        matches!(
+            keeper(&view(Vec::new()), &state.membership, &refused(reason)),
+            KeeperView::Refused { .. }
+        )
     };
     let mut state = state();
     assert!(counts(&state, "ArchiveFull"), "nothing is removed for this reason");

@@ -24,18 +24,23 @@ use crate::cluster::view::View;
 use crate::context::Context;
 use crate::error::{ControllerError, api_error};
 use crate::objects::apply_params;
-use crate::state::{Applied, ClusterState, GuardImage, Guards, Published};
+use crate::state::{Applied, GuardImage, Guards, Published, Reported};
 
 const READING: &str = "reading the quorum guards";
 
 /// There are no guards until boot etcd is removed, because it is part of the quorum.
-pub(super) async fn apply(context: &Context, view: &View, state: &mut ClusterState) {
+pub(super) async fn apply(
+    context: &Context,
+    view: &View,
+    published: &mut Published,
+    reported: &mut Reported,
+) {
     if view.is_pivoting() || view.cluster.spec.paused || kubeadm::is_check_only(view) {
         return;
     }
     // Cluster API drains a node at two members, which a guard would block for ever.
     if kubeadm::is_cluster_api(view) {
-        return remove(context, view, state).await;
+        return remove(context, view, published, reported).await;
     }
     let voters = view.seats().into_iter().filter(|member| view.is_voter(member));
     let nodes = voters
@@ -43,16 +48,27 @@ pub(super) async fn apply(context: &Context, view: &View, state: &mut ClusterSta
             Some((member.spec.node_name.clone(), member.spec.seat.as_ref()?.probe_port.into()))
         })
         .collect();
-    place(context, view, state, nodes).await;
+    place(context, view, published, reported, nodes).await;
 }
 
-pub(crate) async fn remove(context: &Context, view: &View, state: &mut ClusterState) {
-    place(context, view, state, Placement::new()).await;
+pub(crate) async fn remove(
+    context: &Context,
+    view: &View,
+    published: &mut Published,
+    reported: &mut Reported,
+) {
+    place(context, view, published, reported, Placement::new()).await;
 }
 
-async fn place(context: &Context, view: &View, state: &mut ClusterState, nodes: Placement) {
-    if let Err(error) = sync(context, view, &mut state.published, nodes).await {
-        events::not_applied(context, view, &mut state.reported, Resource::Guards, &error).await;
+async fn place(
+    context: &Context,
+    view: &View,
+    published: &mut Published,
+    reported: &mut Reported,
+    nodes: Placement,
+) {
+    if let Err(error) = sync(context, view, published, nodes).await {
+        events::not_applied(context, view, reported, Resource::Guards, &error).await;
     }
 }
 
