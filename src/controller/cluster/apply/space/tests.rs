@@ -258,11 +258,6 @@ fn defragments_all_with_the_leader_last(steps: &[Step]) -> bool {
 static ONE_AT_A_TIME: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
 async fn recovers_from_nospace(what: &str) {
-    // Each version takes a minute on a loaded machine.
-    if what != "etcd" && std::env::var("TEST_TIER").is_ok_and(|tier| tier == "test") {
-        println!("{what}: not in this sample (make soak runs it)");
-        return;
-    }
     let _turn = ONE_AT_A_TIME.lock().await;
     let etcds = Etcds::start(what);
     let (mut view, mut state, context) = etcds.controller();
@@ -310,16 +305,16 @@ async fn recovers_from_nospace(what: &str) {
 }
 
 #[tokio::test]
-async fn etcd_3_5_accepts_writes_again_after_nospace() {
+async fn real_etcd_3_5_accepts_writes_again_after_nospace() {
     recovers_from_nospace("etcd-3.5").await;
 }
 
 #[tokio::test]
-async fn etcd_3_6_accepts_writes_again_after_nospace() {
+async fn real_etcd_3_6_accepts_writes_again_after_nospace() {
     recovers_from_nospace("etcd").await;
 }
 
 #[tokio::test]
-async fn etcd_3_7_accepts_writes_again_after_nospace() {
+async fn real_etcd_3_7_accepts_writes_again_after_nospace() {
     recovers_from_nospace("etcd-3.7").await;
 }
