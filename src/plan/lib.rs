@@ -28,10 +28,10 @@ pub use base::{CAUGHT_UP_ENTRIES, overrule};
 pub use etcd_operator_types::{ClusterId, HoldReason, MemberId, NodeName, WaitFor, quorum_of};
 pub use membership::absence::{Absences, SeatSeen};
 pub use membership::evict::eviction_backoff;
-pub use membership::progress::{Progress, Sample};
+pub use membership::progress::{Sample, StallTimer};
 pub use mode::{Mode, StepRules, plan};
 pub use observed::{
-    Address, AgentView, ApiServer, Backup, Boot, BootDrain, BootHost, ClientCounts, Custody,
+    Address, AdoptionState, AgentView, ApiServer, Backup, Boot, BootDrain, BootHost, ClientCounts,
     Database, Defragment, Downgrade, Etcd, EtcdHealth, Founding, Gate, Goal, KeeperBinary,
     KeeperView, Kubeadm, KubeadmNode, ListedMember, NOBODY, Node, Observed, Preflight, Preparation,
     Readiness, RemoteClient, RunsWith, Seat, Snapshot, Space, Spec, Stores, Tombstone, Unreachable,

@@ -108,14 +108,14 @@ fn of_step(o: &Observed, step: &Step) -> PivotPhase {
         | Step::CancelDowngrade
         | Step::RollOut { .. }
         | Step::RollBack { .. }
-        | Step::CallOffRollOut { .. }
+        | Step::CancelRollOut { .. }
         | Step::SeatVoter { .. }
         | Step::BackUp { .. }
         | Step::AdoptMember { .. }
         | Step::ReleaseMember { .. }
         | Step::LeaveToKubeadm { .. }
-        | Step::HandOverKeeper { .. }
-        | Step::CallOffHandOver { .. } => PivotPhase::Complete,
+        | Step::UpgradeKeeper { .. }
+        | Step::CancelKeeperUpgrade { .. } => PivotPhase::Complete,
     }
 }
 

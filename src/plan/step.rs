@@ -176,18 +176,21 @@ pub enum Step {
         /// The seat's node.
         node: NodeName,
     },
-    /// Cancel the request before it is carried out.
-    CallOffRollOut {
+    /// Cancel a restart or a new pod before it is carried out.
+    #[strum(serialize = "CallOffRollOut")]
+    CancelRollOut {
         /// The seat's node.
         node: NodeName,
     },
     /// Upgrade a seat's keeper in place to the operator's version, while etcd keeps running.
-    HandOverKeeper {
+    #[strum(serialize = "HandOverKeeper")]
+    UpgradeKeeper {
         /// The seat's node.
         node: NodeName,
     },
-    /// Cancel the request before it is carried out.
-    CallOffHandOver {
+    /// Cancel a keeper's upgrade before it has started.
+    #[strum(serialize = "CallOffHandOver")]
+    CancelKeeperUpgrade {
         /// The seat's node.
         node: NodeName,
     },
@@ -246,19 +249,20 @@ pub enum Removal {
 }
 
 impl Step {
-    /// The variant's name, which is the Event's reason and a metric label.
+    /// The step's released name, which is the Event's reason and a metric label.
     #[must_use]
     pub fn kind(&self) -> &'static str {
         self.into()
     }
 
-    /// The text in `status.intent.step`. It is part of the API, which has no cause for a removal.
+    /// The text in `status.intent.step`. It is part of the API, and must not change with this type.
     #[must_use]
     pub fn intent_text(&self) -> String {
         match self {
             Self::RemoveMember { node, member, .. } => {
                 format!("RemoveMember {{ node: {node:?}, member: {member:?} }}")
             }
+            Self::UpgradeKeeper { node } => format!("{} {{ node: {node:?} }}", self.kind()),
             other => format!("{other:?}"),
         }
     }
@@ -287,12 +291,12 @@ impl Step {
             | Self::RemoveCorrupt { .. }
             | Self::DisarmCorrupt { .. }
             | Self::WithdrawBootDrain
-            | Self::CallOffHandOver { .. }
-            | Self::CallOffRollOut { .. }
+            | Self::CancelKeeperUpgrade { .. }
+            | Self::CancelRollOut { .. }
             | Self::TombstoneBoot => false,
             // A faulty keeper restarts its member, so no other controller may take a member down or
             // change the membership based on an earlier observation.
-            Self::HandOverKeeper { .. }
+            Self::UpgradeKeeper { .. }
             // This races with another controller adding the seat's learner, which would be left
             // without a seat.
             | Self::Unseat { .. }

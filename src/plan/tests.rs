@@ -81,7 +81,7 @@ fn before_the_first_change(nodes: usize, size: u32) -> Observed {
         learner_timeout: LEARNER_TIMEOUT,
         replace_after: GRACE,
         roll_out_timeout: crate::RollOutTimers::default().timeout,
-        adds_beside_dead: true,
+        adds_while_voter_down: true,
         roll_out_refused: None,
         rolled_back: None,
         roll_out: Preparation::Ready,

@@ -9,6 +9,7 @@ mod resources;
 mod status;
 #[cfg(test)]
 pub(crate) mod testing;
+mod validate;
 mod view;
 
 use std::sync::Arc;
@@ -25,7 +26,7 @@ use kube::{Api, ResourceExt as _};
 use tracing::Instrument as _;
 
 use self::observe::Outline;
-pub use self::observe::pod_spec::{PodError, check_pod};
+pub use self::validate::{PodError, check_pod};
 use crate::context::Context;
 use crate::error::{AFTER_CONFLICT, AFTER_ERROR, ControllerError};
 use crate::metrics::Outcome;

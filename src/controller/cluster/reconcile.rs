@@ -58,7 +58,7 @@ async fn run(
         Rule::Alarm => return apply::alarm::run(context, view, state).await,
         Rule::Kubeadm => apply::kubeadm::configure(context, view, connections).await?,
         Rule::Standby => return Ok(Some(End::waiting(SLOW_REQUEUE))),
-        Rule::Recovery => apply::recovery::adopt(context, view, state).await?,
+        Rule::Recovery => apply::recovery::follow_replacement(context, view, state).await?,
         Rule::Certificates => {
             apply::certificates::sign(context, view, &mut membership.unsigned).await?
         }

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::hash::Hash;
 use std::time::Duration;
 
-use etcd_operator_plan::{Preparation, Progress, Sample};
+use etcd_operator_plan::{Preparation, Sample, StallTimer};
 use etcd_operator_types::Timestamp;
 
 use super::observe::{boot, kubeadm, learners, maintenance, rollout, seats};
@@ -37,7 +37,7 @@ pub(super) fn observation(context: &Context, view: &View, state: &mut ClusterSta
 }
 
 fn track<K: Eq + Hash>(
-    known: &mut HashMap<K, Progress>,
+    known: &mut HashMap<K, StallTimer>,
     seen: HashMap<K, Sample>,
     now: Timestamp,
     timeout: Duration,
@@ -47,6 +47,6 @@ fn track<K: Eq + Hash>(
         known
             .entry(key)
             .and_modify(|progress| progress.note(now, sample, timeout))
-            .or_insert_with(|| Progress::begin(now, sample));
+            .or_insert_with(|| StallTimer::begin(now, sample));
     }
 }

@@ -60,7 +60,8 @@ impl View {
         self.cluster.name_any()
     }
 
-    /// Whether the process has stood still since the view was taken. A signal cannot be withdrawn.
+    /// Whether the view is too old for a step that cannot be undone, as after a pause of the
+    /// process.
     pub(crate) fn is_stale(&self) -> bool {
         clock::now().since(self.now) > STALE_AFTER
     }

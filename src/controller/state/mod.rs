@@ -21,7 +21,7 @@ use etcd_operator_plan::admission::Rejected;
 use etcd_operator_plan::lifecycle::leadership::Silence;
 use etcd_operator_plan::maintenance::comparison::Comparison;
 use etcd_operator_plan::membership::confirm::Confirmations;
-use etcd_operator_plan::{Gate, Observed, Plan, Progress, RemoteClient, Step};
+use etcd_operator_plan::{Gate, Observed, Plan, RemoteClient, StallTimer, Step};
 use etcd_operator_types::{HoldReason, MemberId, NodeName, Timestamp};
 pub(crate) use health::Health;
 pub(crate) use published::{Applied, GuardImage, Guards, Published};
@@ -124,9 +124,9 @@ pub(crate) struct Lifecycle {
 
 #[derive(Default)]
 pub(crate) struct Membership {
-    pub(crate) learners: HashMap<MemberId, Progress>,
+    pub(crate) learners: HashMap<MemberId, StallTimer>,
     /// The seats that have no member and are not ready for one.
-    pub(crate) unprepared: HashMap<NodeName, Progress>,
+    pub(crate) unprepared: HashMap<NodeName, StallTimer>,
     /// Why certificate requests are not signed, by the name of their EtcdMember.
     pub(crate) unsigned: BTreeMap<String, String>,
     pub(crate) data_loss: Confirmations<MemberId>,

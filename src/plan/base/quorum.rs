@@ -43,7 +43,7 @@ pub fn is_healthy(member: &ListedMember) -> bool {
 /// or NotReady, it is about to be restarted, or its keeper is being upgraded.
 pub(crate) fn voluntary(o: &Observed, members: &[ListedMember]) -> Vec<ListedMember> {
     let is_going = |s: &Seat| {
-        s.is_leaving || s.runs_with == RunsWith::UnderWay || s.binary == KeeperBinary::HandingOver
+        s.is_leaving || s.runs_with == RunsWith::UnderWay || s.binary == KeeperBinary::Upgrading
     };
     let goes_down =
         |m: &ListedMember| o.seats.iter().any(|s| is_going(s) && m.peer_urls.contains(&s.peer_url));
@@ -102,5 +102,5 @@ pub fn may_remove(members: &[ListedMember], id: MemberId) -> bool {
 pub(crate) fn takes_a_learner(o: &Observed, members: &[ListedMember]) -> bool {
     let voters = members.iter().filter(|m| !m.is_learner);
     let (count, healthy) = voters.fold((0, 0), |(n, h), m| (n + 1, h + usize::from(is_healthy(m))));
-    healthy == count || (o.adds_beside_dead && healthy >= quorum_of(count + 1))
+    healthy == count || (o.adds_while_voter_down && healthy >= quorum_of(count + 1))
 }

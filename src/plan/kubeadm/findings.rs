@@ -1,4 +1,4 @@
-//! What stands in the way of an adoption, and what to do about it.
+//! The problems that block an adoption, each with its remedy.
 //!
 //! An administrator may follow the advice to the letter. So it never removes a member that may be
 //! running, or resets a node, which empties its data directory.
@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use crate::base::quorum::is_healthy;
 use crate::base::removal_command;
-use crate::{Custody, Kubeadm, KubeadmNode, ListedMember, Observed, Readiness};
+use crate::{AdoptionState, Kubeadm, KubeadmNode, ListedMember, Observed, Readiness};
 
 /// All findings. The agents of all nodes that are up have reported.
 pub(super) fn all(o: &Observed, kubeadm: &Kubeadm, members: &[ListedMember]) -> Vec<String> {
@@ -42,7 +42,7 @@ pub(super) fn of_nodes(kubeadm: &Kubeadm) -> Vec<String> {
 /// What a node's agent has found.
 pub(super) fn of_node(node: &KubeadmNode) -> Vec<String> {
     let refusal =
-        if let Custody::Unsupported { why, .. } = &node.custody { Some(why) } else { None };
+        if let AdoptionState::Unsupported { why, .. } = &node.state { Some(why) } else { None };
     refusal
         .into_iter()
         .chain(&node.findings)
@@ -52,7 +52,7 @@ pub(super) fn of_node(node: &KubeadmNode) -> Vec<String> {
 
 /// Whether the agent of a node that is up has not reported.
 pub(super) fn awaits_agent(o: &Observed, kubeadm: &Kubeadm) -> bool {
-    kubeadm.nodes.iter().any(|node| node.custody == Custody::Unknown && !is_down(o, node))
+    kubeadm.nodes.iter().any(|node| node.state == AdoptionState::Unknown && !is_down(o, node))
 }
 
 fn is_down(o: &Observed, node: &KubeadmNode) -> bool {

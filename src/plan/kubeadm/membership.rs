@@ -8,7 +8,7 @@ use crate::{
 };
 
 /// Releases the seat of a member that is no longer listed. kubeadm may already have added another
-/// one at the same URL, which is kubeadm's to start and to promote.
+/// one at the same URL, which the operator must neither start nor promote.
 pub(crate) fn unseat_removed(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
     let is_over =
         |seat: &&Seat| seat.ordered.is_some_and(|id| members.iter().all(|it| it.id != id));

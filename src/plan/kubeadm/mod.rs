@@ -3,17 +3,18 @@
 //! kubeadm decides which members there are, and what they run. The operator decides only who runs
 //! them, and replaces a member whose data is lost on the same node.
 
-pub(crate) mod custody;
 mod findings;
 pub(crate) mod membership;
 pub(crate) mod preflight;
+pub(crate) mod takeover;
 
 use std::time::Duration;
 
 use etcd_operator_types::AdoptionPhase;
 
 use crate::{
-    Custody, Etcd, Goal, Kubeadm, KubeadmNode, ListedMember, NodeName, Observed, Plan, Seat, Step,
+    AdoptionState, Etcd, Goal, Kubeadm, KubeadmNode, ListedMember, NodeName, Observed, Plan, Seat,
+    Step,
 };
 
 /// The part of the API's pause that is the drain and etcd's start.
@@ -37,7 +38,7 @@ pub fn pause(o: &Observed) -> Duration {
 #[must_use]
 pub fn phase(o: &Observed, plan: &Plan) -> Option<AdoptionPhase> {
     let kubeadm = o.kubeadm.as_ref()?;
-    let is_adopted = |node: &NodeName| kubeadm.node(node).is_some_and(|it| it.custody.is_adopted());
+    let is_adopted = |node: &NodeName| kubeadm.node(node).is_some_and(|it| it.state.is_adopted());
     let has_all = matches!(&o.etcd, Etcd::Known { members, .. } if members.len() == o.seats.len());
     let is_leaving = matches!(plan, Plan::Do(Step::LeaveToKubeadm { .. }));
     Some(match kubeadm.goal {
@@ -56,8 +57,7 @@ pub fn phase(o: &Observed, plan: &Plan) -> Option<AdoptionPhase> {
 /// avoid it meanwhile.
 pub(crate) fn defragment(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
     let kubeadm = o.kubeadm.as_ref()?;
-    let is_adopted =
-        |seat: &Seat| kubeadm.node(&seat.node).is_some_and(|it| it.custody.is_adopted());
+    let is_adopted = |seat: &Seat| kubeadm.node(&seat.node).is_some_and(|it| it.state.is_adopted());
     o.seats.iter().all(is_adopted).then(|| crate::maintenance::defragment::plan(o, members))?
 }
 
@@ -66,13 +66,13 @@ impl Kubeadm {
     fn has_begun(&self) -> bool {
         let is_untouched = |node: &KubeadmNode| {
             node.failure.is_none()
-                && (node.custody.is_kubeadms() || node.custody == Custody::Unknown)
+                && (node.state.is_run_by_kubeadm() || node.state == AdoptionState::Unknown)
         };
         self.was_adopted || self.requested_at.is_some() || !self.nodes.iter().all(is_untouched)
     }
 
     fn is_uninstalled(&self) -> bool {
-        self.nodes.iter().all(|node| !node.is_installed && node.custody != Custody::Unknown)
+        self.nodes.iter().all(|node| !node.is_installed && node.state != AdoptionState::Unknown)
     }
 
     pub(crate) fn node(&self, name: &NodeName) -> Option<&KubeadmNode> {

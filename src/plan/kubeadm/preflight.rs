@@ -1,10 +1,10 @@
-//! All that precedes the first takeover. `adopt --check` takes the same steps, and stops there.
+//! The steps before the first takeover. `adopt --check` takes the same steps, and then stops.
 
 use std::time::Duration;
 
-use super::{custody, findings, membership, pause};
+use super::{findings, membership, pause, takeover};
 use crate::{
-    Custody, Etcd, Goal, HoldReason, Kubeadm, ListedMember, Observed, Plan, Seat, Step,
+    AdoptionState, Etcd, Goal, HoldReason, Kubeadm, ListedMember, Observed, Plan, Seat, Step,
     Unreachable, WaitFor,
 };
 
@@ -19,7 +19,8 @@ pub(crate) fn before_etcd(o: &Observed, _: &[ListedMember]) -> Option<Plan> {
     // After a restore by hand and `release --local`, etcd is no longer the cluster that was
     // adopted.
     if kubeadm.was_checked
-        || kubeadm.goal == Goal::Release && kubeadm.nodes.iter().all(|it| it.custody.is_kubeadms())
+        || kubeadm.goal == Goal::Release
+            && kubeadm.nodes.iter().all(|it| it.state.is_run_by_kubeadm())
     {
         return Some(withdraw(o, kubeadm));
     }
@@ -31,13 +32,14 @@ pub(crate) fn before_etcd(o: &Observed, _: &[ListedMember]) -> Option<Plan> {
     })
 }
 
-/// Decides alone until a takeover has been requested, so that nothing is repaired before.
+/// Always has a plan until a takeover has been requested, so that no later rule repairs anything.
 pub(crate) fn plan(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
     let kubeadm = o.kubeadm.as_ref()?;
     match kubeadm.goal {
         Goal::Release if o.seats.is_empty() => Some(finish_release(o, kubeadm, members)),
         Goal::Release => None,
-        // The EtcdMembers of an adopted cluster may have been deleted, and its members need care.
+        // If the EtcdMembers were deleted, the later rules re-create the seats once the agents
+        // report.
         Goal::Adopt | Goal::Check if kubeadm.has_begun() => (o.seats.is_empty()
             && findings::awaits_agent(o, kubeadm))
         .then_some(Plan::wait(WaitFor::Agents)),
@@ -66,14 +68,14 @@ fn prepare(o: &Observed, kubeadm: &Kubeadm, members: &[ListedMember]) -> Option<
         .or(pause)
         .or_else(|| seat_voters(o, members))
         .or_else(|| membership::await_join(o, members))
-        .or_else(|| custody::plan(o, members))
+        .or_else(|| takeover::plan(o, members))
 }
 
 fn finish_release(o: &Observed, kubeadm: &Kubeadm, members: &[ListedMember]) -> Plan {
-    if kubeadm.nodes.iter().any(|node| node.custody == Custody::Unknown) {
+    if kubeadm.nodes.iter().any(|node| node.state == AdoptionState::Unknown) {
         return Plan::wait(WaitFor::Agents);
     }
-    let held = kubeadm.nodes.iter().find(|node| !node.custody.is_kubeadms());
+    let held = kubeadm.nodes.iter().find(|node| !node.state.is_run_by_kubeadm());
     seat_voters(o, members).unwrap_or_else(|| match held {
         None => withdraw(o, kubeadm),
         Some(node) => refuse(format!(
@@ -103,7 +105,7 @@ pub(crate) fn seat_voters(o: &Observed, members: &[ListedMember]) -> Option<Plan
     let kubeadm = o.kubeadm.as_ref()?;
     let mut unseated = kubeadm.nodes.iter().filter(|node| {
         o.seats.iter().all(|seat| seat.node != node.name)
-            && (kubeadm.goal != Goal::Release || node.custody.is_adopted())
+            && (kubeadm.goal != Goal::Release || node.state.is_adopted())
     });
     unseated.find_map(|node| {
         let member = members.iter().find(|it| it.peer_urls.contains(&node.peer_url))?;

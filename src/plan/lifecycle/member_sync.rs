@@ -226,7 +226,7 @@ pub fn objects(cluster: &Cluster<'_>) -> Vec<Action> {
     actions.extend(cluster.edits(|object| {
         let is_gone = !object.node_exists;
         [
-            cluster.adopt(object),
+            cluster.reseat_candidate(object),
             (object.is_marked_gone != is_gone).then_some(Edit::MarkNodeGone(is_gone)),
         ]
     }));
@@ -289,7 +289,7 @@ impl Cluster<'_> {
 
     /// A candidate's node has a member if the object was created while etcd was silent, or is older
     /// than the member.
-    fn adopt(&self, object: &Object<'_>) -> Option<Edit> {
+    fn reseat_candidate(&self, object: &Object<'_>) -> Option<Edit> {
         // Members that the operator has not placed get their seats after the preflight checks.
         let is_candidate =
             object.role == Role::Candidate && object.is_eligible && self.mode.places_members;

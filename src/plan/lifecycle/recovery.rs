@@ -1,4 +1,4 @@
-//! Which cluster is adopted when the one in the status has stopped responding.
+//! Which cluster the controller switches to when the one in the status has stopped responding.
 //!
 //! A recovery on a node needs no API, so the API's objects still describe the previous lineage.
 //! The new one is known only from a record in etcd itself.
@@ -69,9 +69,9 @@ impl AtBootEndpoint {
     }
 }
 
-/// Whether a replacement that was first seen at `since` may be adopted now.
+/// Whether the controller may switch to a replacement that it first saw at `since`.
 #[must_use]
-pub fn may_adopt(since: Timestamp, now: Timestamp) -> bool {
+pub fn may_switch(since: Timestamp, now: Timestamp) -> bool {
     now.since(since) >= SILENCE
 }
 

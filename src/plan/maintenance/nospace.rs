@@ -107,8 +107,9 @@ fn beyond_repair(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
             learner.id
         )));
     }
-    let is_tried = |m: &&ListedMember| space.was_defragmented_within(m.id, o.now, RETRY_AFTER);
-    if let Some(member) = members.iter().filter(is_large).find(is_tried) {
+    let was_defragmented =
+        |m: &&ListedMember| space.was_defragmented_within(m.id, o.now, RETRY_AFTER);
+    if let Some(member) = members.iter().filter(is_large).find(was_defragmented) {
         return Some(full(&format!(
             "{} was defragmented less than a minute ago, but is full again or did not shrink; the \
              operator will retry; check its etcd's log, that its disk has space for a second copy \

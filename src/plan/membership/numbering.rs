@@ -90,7 +90,7 @@ impl Release {
 
 /// Whether this etcd accepts a learner while a voter is down (`mayAddMember`).
 #[must_use]
-pub fn adds_beside_dead(version: &EtcdVersion) -> bool {
+pub fn adds_while_voter_down(version: &EtcdVersion) -> bool {
     match version.minor() {
         MinorVersion(3, 5) => version.patch() >= 30,
         MinorVersion(3, 6) => version.patch() >= 11,

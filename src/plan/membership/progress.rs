@@ -18,8 +18,8 @@ pub struct Sample {
     pub lag: Option<u64>,
 }
 
-/// The progress of one learner. It is kept only in memory, so a restarted controller evicts later,
-/// never sooner.
+/// Measures for how long a learner has made no progress. It is kept only in memory, so a restarted
+/// controller evicts later, never sooner.
 ///
 /// Only exceeding the maximum so far is progress, so a snapshot transfer that keeps restarting is
 /// none.
@@ -29,14 +29,14 @@ pub struct Sample {
 /// agent is down. That costs a copy of the data but no safety, and the attempts back off
 /// (`evict.rs`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Progress {
+pub struct StallTimer {
     size: Option<u64>,
     applied: Option<u64>,
     since: Timestamp,
     last_seen: Timestamp,
 }
 
-impl Progress {
+impl StallTimer {
     /// Starts with the first observation.
     #[must_use]
     pub fn begin(now: Timestamp, sample: Sample) -> Self {

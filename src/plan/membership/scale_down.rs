@@ -63,8 +63,8 @@ pub(crate) fn plan(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
     }
 }
 
-/// Whether the learner may be the replacement for a voter that is down. A new controller has not
-/// seen for how long that is.
+/// Whether the learner may be the replacement for a voter that is down. A new controller does not
+/// know yet for how long that voter has been down.
 fn is_about_to_replace(o: &Observed, ours: &[(&Seat, &ListedMember)]) -> bool {
     let mut voters = ours.iter().filter(|(_, m)| !m.is_learner);
     let is_new = |s: &Seat| s.down_since.is_none_or(|at| o.now.since(at) < o.replace_after);

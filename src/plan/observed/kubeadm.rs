@@ -10,7 +10,7 @@ impl Observed {
     /// Whether the keeper on this node is not expected to run etcd, because another pod does.
     pub(crate) fn is_keeper_idle(&self, name: &NodeName) -> bool {
         let node = self.kubeadm.as_ref().and_then(|kubeadm| kubeadm.node(name));
-        node.is_some_and(|node| node.custody.is_kubeadms())
+        node.is_some_and(|node| node.state.is_run_by_kubeadm())
     }
 }
 
@@ -62,10 +62,10 @@ pub struct KubeadmNode {
     /// The image in its manifest.
     pub image: String,
     /// Who runs its member.
-    pub custody: Custody,
+    pub state: AdoptionState,
     /// Whether it has pods or files of the operator.
     pub is_installed: bool,
-    /// Why its member must not change hands now, each with the way out.
+    /// The problems that block a takeover or a release, each with its remedy.
     pub findings: Vec<String>,
     /// Why its last adoption or release was undone, unless the administrator has since asked for
     /// another attempt.
@@ -76,32 +76,32 @@ pub struct KubeadmNode {
 
 /// Who runs a node's member.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Custody {
+pub enum AdoptionState {
     /// The agent has not reported.
     Unknown,
     /// The keeper cannot run what the manifest describes.
     Unsupported {
         /// Why not.
         why: String,
-        /// Whether it still runs the member as it was before.
-        is_held: bool,
+        /// Whether the keeper still runs the member with the previous manifest.
+        is_run_by_keeper: bool,
     },
-    /// kubeadm's pod does.
+    /// kubeadm's pod runs it.
     Kubeadm {
         /// What is missing before the keeper can take over, if anything.
         missing: Option<String>,
     },
     /// The keeper is taking over, or has done so and the stand-in is not in place yet.
     Adopting,
-    /// The keeper does.
+    /// The keeper runs it.
     Adopted,
-    /// The keeper does, but not as the manifest says now.
+    /// The keeper runs it, but the manifest has changed since.
     Outdated,
     /// The keeper is giving the member back.
     Releasing,
 }
 
-impl Custody {
+impl AdoptionState {
     /// Whether the keeper runs the member, and the stand-in is in place.
     #[must_use]
     pub fn is_adopted(&self) -> bool {
@@ -110,8 +110,8 @@ impl Custody {
 
     /// Whether the member is known to be left to kubeadm's pod.
     #[must_use]
-    pub fn is_kubeadms(&self) -> bool {
-        matches!(self, Self::Kubeadm { .. } | Self::Unsupported { is_held: false, .. })
+    pub fn is_run_by_kubeadm(&self) -> bool {
+        matches!(self, Self::Kubeadm { .. } | Self::Unsupported { is_run_by_keeper: false, .. })
     }
 }
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 pub use boot::{Boot, BootDrain, BootHost, ClientCounts, Gate, RemoteClient, Snapshot, Tombstone};
 pub use etcd::{Downgrade, Etcd, EtcdHealth, ListedMember, NOBODY, Stores, Unreachable};
 use etcd_operator_types::{HoldReason, MemberId, NodeName, Timestamp};
-pub use kubeadm::{Backup, Custody, Goal, Kubeadm, KubeadmNode};
+pub use kubeadm::{AdoptionState, Backup, Goal, Kubeadm, KubeadmNode};
 pub use seat::{Address, KeeperBinary, KeeperView, RunsWith, Seat, is_data_lost};
 pub(crate) use space::LONGEST_DEFRAGMENTATION;
 pub use space::{Database, Defragment, Space};
@@ -50,7 +50,7 @@ pub struct Observed {
     /// [`crate::RollOutTimers::timeout`].
     pub roll_out_timeout: Duration,
     /// Whether etcd accepts a learner while a voter is down, as it does since 3.5.30 and 3.6.11.
-    pub adds_beside_dead: bool,
+    pub adds_while_voter_down: bool,
     /// How many learners a sole voter may be given at once: at most `--max-learners`, and one if
     /// its database is large.
     pub learners_at_once: usize,

@@ -33,7 +33,7 @@ pub struct Seat {
     pub may_roll_back: bool,
     /// The problem that its agent reports, if any.
     pub problem: Option<String>,
-    /// Since when its learner has made no progress ([`crate::Progress`]), or the seat has been
+    /// Since when its learner has made no progress ([`crate::StallTimer`]), or the seat has been
     /// unprepared.
     pub no_progress_since: Option<Timestamp>,
     /// Since when its member has been unhealthy.
@@ -145,7 +145,7 @@ pub enum KeeperBinary {
     /// The upgrade was requested, and has not started.
     Ordered,
     /// The upgrade is in progress.
-    HandingOver,
+    Upgrading,
     /// The upgrade was refused.
     Refused {
         /// Why.

@@ -26,7 +26,7 @@ pub(super) fn plan(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
     if reachability::a_relay_reaches_none(o, is_ours) && !(two_voters && gate::was_passed(o)) {
         return Some(Plan::wait(WaitFor::ApiServersConnect));
     }
-    match clients_seen(o, members)? {
+    match check_counts(o, members)? {
         _ if two_voters && gate::was_passed(o) => None,
         Plan::Wait { what: WaitFor::ApiServersConnect, .. }
             if gate::plan(o).is_none() && !is_any_stranded(o) =>
@@ -38,17 +38,16 @@ pub(super) fn plan(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
 }
 
 /// Returns `None` if the API servers would keep working without boot etcd.
-fn clients_seen(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
+fn check_counts(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
     let (since, remotes) = match &o.clients {
         ClientCounts::Unknown { .. } => return Some(Plan::Do(Step::CountClients)),
         ClientCounts::Known { listening_since, remotes } => (*listening_since, remotes),
     };
     let backoff_over = o.now.since(since) >= CLIENTS_LONGEST_BACKOFF;
     // A client may not have reconnected yet to a member that was down.
-    let are_tried = backoff_over && reachability::are_tried(o);
-    // No agent runs beside such a boot etcd, so its clients cannot be counted and only time can
-    // tell.
-    let is_beside = !matches!(
+    let have_clients_retried = backoff_over && reachability::have_clients_retried(o);
+    // Without an agent on boot etcd's node, its clients cannot be counted.
+    let has_agent = !matches!(
         o.boot,
         Boot::Member { host: BootHost::Elsewhere, .. }
             | Boot::Member { host: BootHost::Command, snapshot: Snapshot::Impossible, .. }
@@ -56,13 +55,13 @@ fn clients_seen(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
     // The API runs on boot etcd, so it has clients. If none is seen, it is in a network namespace
     // of its own.
     let is_uncounted =
-        !(o.all_relayed || is_beside && remotes.iter().any(|r| r.to_boot > FEW_CONNECTIONS));
+        !(o.all_relayed || has_agent && remotes.iter().any(|r| r.to_boot > FEW_CONNECTIONS));
     // Two voters wait for the backoff only once, and not again after an outage.
-    if is_uncounted && !(are_tried || has_two_voters(o, members) && backoff_over) {
+    if is_uncounted && !(have_clients_retried || has_two_voters(o, members) && backoff_over) {
         return Some(Plan::wait(WaitFor::ApiServersConnect));
     }
     if let Some(lost) = remotes.iter().find(|r| is_stranded(r)) {
-        if !are_tried {
+        if !have_clients_retried {
             return Some(Plan::wait(WaitFor::ApiServersConnect));
         }
         return Some(Plan::hold(
@@ -75,7 +74,7 @@ fn clients_seen(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
             ),
         ));
     }
-    if is_uncounted && let Some(why) = on_boot_alone(o, members, remotes) {
+    if is_uncounted && let Some(why) = find_boot_only_server(o, members, remotes) {
         return Some(Plan::hold(
             HoldReason::ApiServerOnBootMember,
             format!(
@@ -84,8 +83,8 @@ fn clients_seen(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
             ),
         ));
     }
-    let like_boot = |r: &RemoteClient| r.to_members.iter().all(|n| *n >= r.to_boot);
-    if !backoff_over && !o.all_relayed && !remotes.iter().all(like_boot) {
+    let is_fully_connected = |r: &RemoteClient| r.to_members.iter().all(|n| *n >= r.to_boot);
+    if !backoff_over && !o.all_relayed && !remotes.iter().all(is_fully_connected) {
         return Some(Plan::wait(WaitFor::ApiServersConnect));
     }
     None
@@ -112,7 +111,7 @@ fn is_stranded(remote: &RemoteClient) -> bool {
 
 /// Finds an API server that lists only boot etcd when the clients cannot be counted: by its command
 /// line, or because none uses a new member.
-fn on_boot_alone(
+fn find_boot_only_server(
     o: &Observed,
     members: &[ListedMember],
     remotes: &[RemoteClient],

@@ -55,8 +55,8 @@ fn after_joining(o: &Observed, members: &[ListedMember], boot: &ListedMember) ->
         return plan;
     }
     if o.spec.hold_boot_removal && two_voters && !gate::was_passed(o) {
-        // These two voters are left over from a larger size. Without a passed gate the safe
-        // direction is back.
+        // These two voters are left over from a larger size. The gate has not passed, so remove the
+        // new member and keep boot etcd.
         return abort::back_to_boot(o, members);
     }
     if o.spec.hold_boot_removal && !two_voters {

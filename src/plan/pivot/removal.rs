@@ -24,8 +24,8 @@ pub(crate) fn in_flight(o: &Observed, members: &[ListedMember]) -> Option<Plan> 
         // Boot etcd is killed if it is removed, and restarted after 10 s if not. Either ends this
         // wait.
         BootDrain::Signalled { .. } => Some(Plan::wait(WaitFor::BootDrain)),
-        // The controller that made the request would have withdrawn it, so it has died. An agent
-        // must not stop boot etcd whenever it reads the request.
+        // A pending request was left by a controller that died. Withdraw it, or the agent could
+        // stop boot etcd at any later time.
         BootDrain::Ordered { .. } => Some(Plan::Do(Step::WithdrawBootDrain)),
         BootDrain::None
         | BootDrain::StartedAgain { .. }
@@ -92,7 +92,7 @@ pub(super) fn after_failed_drains(o: &Observed, members: &[ListedMember]) -> Opt
         | BootDrain::Signalled { .. }
         | BootDrain::Gone => return None,
     };
-    // Resetting the count with two voters would keep them forever.
+    // Don't reset the attempts with two voters, or the rollback to one voter would never happen.
     let two_voters = has_two_voters(o, members);
     if o.spec.hold_boot_removal && !two_voters {
         return Some(Plan::Do(Step::WithdrawBootDrain));

@@ -28,7 +28,7 @@ pub(crate) fn plan(o: &Observed, _: &[ListedMember]) -> Option<Plan> {
     }
     if o.seats
         .iter()
-        .any(|seat| matches!(seat.binary, KeeperBinary::Ordered | KeeperBinary::HandingOver))
+        .any(|seat| matches!(seat.binary, KeeperBinary::Ordered | KeeperBinary::Upgrading))
     {
         return Some(Plan::Wait {
             what: WaitFor::KeeperHandOver,
@@ -43,7 +43,7 @@ pub(crate) fn plan(o: &Observed, _: &[ListedMember]) -> Option<Plan> {
         .iter()
         .filter(|seat| seat.binary == KeeperBinary::Outdated)
         .min_by_key(|seat| &seat.node)?;
-    Some(Plan::Do(Step::HandOverKeeper { node: outdated.node.clone() }))
+    Some(Plan::Do(Step::UpgradeKeeper { node: outdated.node.clone() }))
 }
 
 /// Whether the seats allow an upgrade to start.
@@ -60,7 +60,7 @@ pub(crate) fn cancel(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
     let others = || members.iter().filter(|m| !m.peer_urls.contains(&ordered.peer_url));
     let is_safe = others().all(|m| is_healthy(m) && !m.is_learner)
         && o.seats.iter().all(|seat| stays(o, seat));
-    (!is_safe).then(|| Plan::Do(Step::CallOffHandOver { node: ordered.node.clone() }))
+    (!is_safe).then(|| Plan::Do(Step::CancelKeeperUpgrade { node: ordered.node.clone() }))
 }
 
 fn refused(seat: &Seat) -> Option<&str> {
@@ -70,7 +70,7 @@ fn refused(seat: &Seat) -> Option<&str> {
         | KeeperBinary::Current
         | KeeperBinary::Outdated
         | KeeperBinary::Ordered
-        | KeeperBinary::HandingOver => None,
+        | KeeperBinary::Upgrading => None,
     }
 }
 

@@ -8,7 +8,7 @@ use etcd_operator_types::{EtcdVersion, Timestamp};
 use super::version::{self, MemberVersion};
 use crate::{NodeName, Preparation};
 
-/// A snapshot beside a member that has been unhealthy for this long is no way back.
+/// A snapshot no longer counts once the member on its node has been unhealthy for this long.
 pub const SNAPSHOT_LOST_AFTER: Duration = Duration::from_secs(300);
 
 /// The state of a change of image.

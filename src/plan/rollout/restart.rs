@@ -57,8 +57,8 @@ pub(crate) fn plan(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
     }
     // A stopped member is updated at once, which also reverts a bad setting. It waits only while
     // another member has yet to settle.
-    let is_tried = o.seats.iter().any(|seat| seat.runs_with == RunsWith::UnderWay);
-    let is_ready = o.roll_out == Preparation::Ready && o.rolled_back.is_none() && !is_tried;
+    let is_restarting = o.seats.iter().any(|seat| seat.runs_with == RunsWith::UnderWay);
+    let is_ready = o.roll_out == Preparation::Ready && o.rolled_back.is_none() && !is_restarting;
     if let Some(seat) =
         o.seats.iter().filter(is_outdated).find(|seat| is_ready && is_stopped(seat, members))
     {
@@ -80,7 +80,7 @@ fn next_restart(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
     // upgrade that is blocked is not waited for.
     let may_upgrade = members.iter().all(is_healthy) && keeper_upgrade::may_begin(o);
     let awaits_upgrade = |seat: &Seat| match seat.binary {
-        KeeperBinary::Ordered | KeeperBinary::HandingOver => true,
+        KeeperBinary::Ordered | KeeperBinary::Upgrading => true,
         KeeperBinary::Outdated => may_upgrade,
         KeeperBinary::Unknown | KeeperBinary::Current | KeeperBinary::Refused { .. } => false,
     };
@@ -301,7 +301,7 @@ pub(crate) fn cancel(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
     o.seats
         .iter()
         .find(is_due)
-        .map(|seat| Plan::Do(Step::CallOffRollOut { node: seat.node.clone() }))
+        .map(|seat| Plan::Do(Step::CancelRollOut { node: seat.node.clone() }))
 }
 
 /// Whether both the keeper and etcd's silence show that no etcd is running there.

@@ -29,14 +29,14 @@ const STEP_RULES: [StepRule; 24] = [
         // During a release the members outlive their seats.
         matches!(reason, HoldReason::NotEnoughNodes | HoldReason::UnknownMember)
     }),
-    Decides(kubeadm::custody::in_progress),
-    Defers(kubeadm::custody::failed, |_, _| true),
+    Decides(kubeadm::takeover::in_progress),
+    Defers(kubeadm::takeover::failed, |_, _| true),
     Defers(restart::plan, |_, members| members.iter().all(is_healthy)),
     PrefersDeferred(unhealthy_members),
     // From here on, all members are healthy. Defragmentation goes on while kubeadm is awaited.
     Decides(kubeadm::defragment),
-    // The way out of these may be a new keeper.
-    Defers(kubeadm::custody::plan, |reason, _| {
+    // These holds must not block a keeper upgrade, which may resolve them.
+    Defers(kubeadm::takeover::plan, |reason, _| {
         matches!(reason, HoldReason::AdoptionFailed | HoldReason::AdoptionRefused)
     }),
     Defers(keeper_upgrade::plan, |_, _| true),

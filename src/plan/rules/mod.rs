@@ -18,7 +18,7 @@ pub enum Rule {
     Kubeadm,
     /// Leaves everything else to the replica that holds the Lease.
     Standby,
-    /// Adopts a cluster that was recovered on a node: [`crate::lifecycle::recovery`].
+    /// Switches to a cluster that was recovered on a node: [`crate::lifecycle::recovery`].
     Recovery,
     /// Signs certificate requests: [`crate::lifecycle::certificates`].
     Certificates,
@@ -52,7 +52,7 @@ pub const RULES: [(Rule, When); 18] = [
     (Rule::Duplicate, When::Always),
     // The Lease cannot be renewed during an alarm, so every replica repairs etcd.
     (Rule::Alarm, When::Always),
-    // Every replica needs a certificate of its own for that.
+    // To repair etcd, every replica needs a client certificate of its own.
     (Rule::Kubeadm, When::Always),
     (Rule::Standby, When::NotLeader),
     (Rule::Recovery, When::Always),

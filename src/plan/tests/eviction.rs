@@ -220,7 +220,7 @@ mod progress {
 
     use etcd_operator_types::Timestamp;
 
-    use crate::{Progress, Sample};
+    use crate::{Sample, StallTimer};
 
     const TIMEOUT_MS: u64 = 40_000;
     const LEARNER_TIMEOUT: Duration = Duration::from_millis(TIMEOUT_MS);
@@ -235,7 +235,7 @@ mod progress {
 
     /// Since when there was no progress after these samples, a second apart from 0 on.
     fn since(samples: &[Sample]) -> u64 {
-        let mut progress = Progress::begin(time(0), samples[0]);
+        let mut progress = StallTimer::begin(time(0), samples[0]);
         for (at, sample) in (0..).step_by(1_000).zip(samples).skip(1) {
             progress.note(time(at), *sample, LEARNER_TIMEOUT);
         }
@@ -269,7 +269,7 @@ mod progress {
 
     #[test]
     fn the_count_restarts_after_a_gap_in_the_observations() {
-        let mut progress = Progress::begin(time(0), size(5));
+        let mut progress = StallTimer::begin(time(0), size(5));
         progress.note(time(TIMEOUT_MS / 4), size(5), LEARNER_TIMEOUT);
         assert_eq!(progress.since().as_millis(), 0);
         progress.note(time(TIMEOUT_MS / 2 + 1), size(5), LEARNER_TIMEOUT);
@@ -281,7 +281,7 @@ mod progress {
             LEARNER_TIMEOUT,
         );
         assert_eq!(progress.most(), (Some(5), Some(9)), "a smaller size is no progress");
-        let mut progress = Progress::begin(time(TIMEOUT_MS / 2 + 1), size(5));
+        let mut progress = StallTimer::begin(time(TIMEOUT_MS / 2 + 1), size(5));
         // A clock that is set back causes no eviction.
         progress.note(time(1_000), size(5), LEARNER_TIMEOUT);
         assert_eq!(

@@ -14,7 +14,7 @@ fn changes_of_members_seats_or_the_leader_need_an_intent() {
         Step::RemoveBoot { boot: BOOT, how: Removal::Alive },
         Step::RemoveMember { node: node.clone(), member, cause: RemovalCause::ScaleIn },
         Step::Evict { node: node.clone(), member },
-        Step::HandOverKeeper { node: node.clone() },
+        Step::UpgradeKeeper { node: node.clone() },
         Step::EnableDowngrade,
         Step::CancelDowngrade,
         Step::Unseat { node },
@@ -34,7 +34,7 @@ fn requests_reads_and_idempotent_steps_need_none() {
         Step::CheckGate,
         Step::WithdrawBootDrain,
         Step::TombstoneBoot,
-        Step::CallOffHandOver { node: name(1) },
+        Step::CancelKeeperUpgrade { node: name(1) },
     ] {
         assert!(!step.is_disruptive(), "{step:?}");
     }

@@ -27,8 +27,8 @@ fn keepers_are_upgraded_one_after_the_other() {
     for size in [1, 3, 5] {
         let mut o = upgraded(size);
         for n in 1..=size as usize {
-            does(&o, Step::HandOverKeeper { node: name(n) });
-            for binary in [KeeperBinary::Ordered, KeeperBinary::HandingOver] {
+            does(&o, Step::UpgradeKeeper { node: name(n) });
+            for binary in [KeeperBinary::Ordered, KeeperBinary::Upgrading] {
                 o.seats[n - 1].binary = binary;
                 waits(&o, WaitFor::KeeperHandOver);
             }
@@ -75,13 +75,13 @@ fn no_keeper_is_upgraded_while_anything_else_is_wrong_or_in_progress() {
     for (case, disturb) in disturbed.iter().enumerate() {
         let mut o = upgraded(3);
         disturb(&mut o);
-        let is_other = !matches!(plan(&o), Plan::Do(Step::HandOverKeeper { .. }));
+        let is_other = !matches!(plan(&o), Plan::Do(Step::UpgradeKeeper { .. }));
         assert!(is_other, "case {case}: {:?}", plan(&o));
     }
     // A node without a seat does not matter.
     let mut o = upgraded(3);
     o.nodes[4].cordoned = true;
-    does(&o, Step::HandOverKeeper { node: name(1) });
+    does(&o, Step::UpgradeKeeper { node: name(1) });
 }
 
 #[test]
@@ -97,22 +97,22 @@ fn a_pending_upgrade_is_cancelled_if_anything_becomes_unhealthy() {
         let mut o = upgraded(3);
         o.seats[0].binary = KeeperBinary::Ordered;
         disturb(&mut o);
-        assert_eq!(plan(&o), Plan::Do(Step::CallOffHandOver { node: name(1) }), "case {case}");
+        assert_eq!(plan(&o), Plan::Do(Step::CancelKeeperUpgrade { node: name(1) }), "case {case}");
         // One that has started is not cancelled, because it finishes quickly.
-        o.seats[0].binary = KeeperBinary::HandingOver;
-        assert_ne!(plan(&o), Plan::Do(Step::CallOffHandOver { node: name(1) }), "case {case}");
+        o.seats[0].binary = KeeperBinary::Upgrading;
+        assert_ne!(plan(&o), Plan::Do(Step::CancelKeeperUpgrade { node: name(1) }), "case {case}");
     }
     // Its own member may be down because of the upgrade, whose outcome is not known yet.
     let mut o = upgraded(3);
     o.seats[0].binary = KeeperBinary::Ordered;
     member(&mut o, 1).health = EtcdHealth::Unknown;
-    assert_ne!(plan(&o), Plan::Do(Step::CallOffHandOver { node: name(1) }));
+    assert_ne!(plan(&o), Plan::Do(Step::CancelKeeperUpgrade { node: name(1) }));
     // A problem of its own agent does not cancel it, because it would be requested again at once.
     let mut o = upgraded(3);
     o.seats[0].binary = KeeperBinary::Ordered;
     o.seats[0].keeper =
         KeeperView::NotPrepared { why: "its agent has no room for the binary".into() };
-    assert_ne!(plan(&o), Plan::Do(Step::CallOffHandOver { node: name(1) }));
+    assert_ne!(plan(&o), Plan::Do(Step::CancelKeeperUpgrade { node: name(1) }));
 }
 
 #[test]
@@ -129,7 +129,7 @@ fn never_during_a_pivot() {
         for seat in &mut o.seats {
             (seat.keeper, seat.binary) = (KeeperView::Running, KeeperBinary::Outdated);
         }
-        let is_other = !matches!(plan(&o), Plan::Do(Step::HandOverKeeper { .. }));
+        let is_other = !matches!(plan(&o), Plan::Do(Step::UpgradeKeeper { .. }));
         assert!(is_other, "{:?}", plan(&o));
     }
 }
@@ -141,5 +141,5 @@ fn a_keeper_of_which_nothing_is_known_is_left_alone() {
     assert_eq!(plan(&o), Plan::Done);
     // The other keepers report their binaries, and are upgraded.
     o.seats[1].binary = KeeperBinary::Outdated;
-    does(&o, Step::HandOverKeeper { node: name(2) });
+    does(&o, Step::UpgradeKeeper { node: name(2) });
 }

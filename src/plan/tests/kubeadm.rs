@@ -1,18 +1,18 @@
 //! The adoption of a kubeadm cluster, its release, and what kubeadm does in between.
 
-mod custody;
 mod membership;
 mod phase;
 mod preflight;
+mod takeover;
 
 use super::*;
-use crate::{Backup, Custody, Database, Goal, Kubeadm, KubeadmNode, Stores};
+use crate::{AdoptionState, Backup, Database, Goal, Kubeadm, KubeadmNode, Stores};
 
-const PREPARED: Custody = Custody::Kubeadm { missing: None };
+const PREPARED: AdoptionState = AdoptionState::Kubeadm { missing: None };
 
 /// All members are seated and healthy, `cp1` leads, and the last change was long ago.
-fn cluster(custodies: &[Custody]) -> Observed {
-    let size = custodies.len();
+fn cluster(states: &[AdoptionState]) -> Observed {
+    let size = states.len();
     let mut o = removed(u32::try_from(size).expect("a size"));
     o.boot = Boot::None;
     o.nodes.truncate(size);
@@ -21,11 +21,11 @@ fn cluster(custodies: &[Custody]) -> Observed {
         other: Vec::new(),
         down: Vec::new(),
     };
-    let node = |(n, custody): (usize, &Custody)| KubeadmNode {
+    let node = |(n, state): (usize, &AdoptionState)| KubeadmNode {
         name: name(n),
         peer_url: url(n),
         image: "etcd:3.5".into(),
-        custody: custody.clone(),
+        state: state.clone(),
         is_installed: true,
         findings: Vec::new(),
         failure: None,
@@ -38,7 +38,7 @@ fn cluster(custodies: &[Custody]) -> Observed {
         was_adopted: false,
         was_checked: false,
         is_cluster_api: false,
-        nodes: (1..).zip(custodies).map(node).collect(),
+        nodes: (1..).zip(states).map(node).collect(),
         deleted: Vec::new(),
         backup: Backup::Taken,
         changed_at: EPOCH,
@@ -50,7 +50,7 @@ fn cluster(custodies: &[Custody]) -> Observed {
 }
 
 fn adopted() -> Observed {
-    let mut o = cluster(&[Custody::Adopted, Custody::Adopted, Custody::Adopted]);
+    let mut o = cluster(&[AdoptionState::Adopted, AdoptionState::Adopted, AdoptionState::Adopted]);
     kubeadm(&mut o).was_adopted = true;
     o
 }
@@ -81,6 +81,6 @@ fn database_for(member: MemberId, seconds: u64) -> Database {
     Database { member, size, in_use: size, quota: 8 << 30 }
 }
 
-fn unsupported(is_held: bool) -> Custody {
-    Custody::Unsupported { why: "the manifest has two containers".into(), is_held }
+fn unsupported(is_run_by_keeper: bool) -> AdoptionState {
+    AdoptionState::Unsupported { why: "the manifest has two containers".into(), is_run_by_keeper }
 }

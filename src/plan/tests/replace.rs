@@ -185,7 +185,7 @@ fn if_etcd_accepts_no_learner_the_lost_member_is_removed_once_its_replacement_is
     does(&o, Step::AddLearner { node: name(4) });
     // Before 3.5.30 and 3.6.11, etcd accepts none beside any dead voter.
     let mut o = away_of_five(6);
-    o.adds_beside_dead = false;
+    o.adds_while_voter_down = false;
     does(&o, Step::AssignSeats { nodes: vec![name(6)] });
     o.seats.push(seat(6));
     removes(&o, 3, NodeLost);

@@ -24,7 +24,7 @@ fn work_in_progress_is_polled_five_times_a_second() {
 #[test]
 fn a_keeper_upgrade_is_polled_twice_a_second() {
     let mut o = after_the_pivot(3);
-    o.seats[0].binary = KeeperBinary::HandingOver;
+    o.seats[0].binary = KeeperBinary::Upgrading;
     requeues_after(&o, WaitFor::KeeperHandOver, 500);
 }
 

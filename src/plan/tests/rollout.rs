@@ -173,7 +173,7 @@ fn a_pending_restart_is_cancelled_once_another_member_is_unhealthy() {
         order(&mut o, 2);
         o
     };
-    let off = Step::CallOffRollOut { node: name(2) };
+    let off = Step::CancelRollOut { node: name(2) };
     let mut o = ordered();
     member(&mut o, 3).health = EtcdHealth::Unknown;
     does(&o, off.clone());
@@ -198,7 +198,7 @@ fn a_pending_restart_is_cancelled_once_another_member_is_unhealthy() {
     overrule(&mut o);
     waits(&o, WaitFor::MemberRestart);
     o.spec.overruled = None;
-    does(&o, Step::CallOffRollOut { node: name(1) });
+    does(&o, Step::CancelRollOut { node: name(1) });
 }
 
 #[test]
@@ -273,7 +273,7 @@ fn a_restart_that_the_agent_does_not_deliver_is_cancelled() {
     o.seats[1].restart_ordered_at = Some(NOW - ms(30_000));
     requeues_after(&o, 200);
     o.seats[1].restart_ordered_at = Some(NOW - ms(30_001));
-    does(&o, Step::CallOffRollOut { node: name(2) });
+    does(&o, Step::CancelRollOut { node: name(2) });
     // It was delivered, and the keeper waits for the other members.
     o.nodes[1].agent = AgentView::Fresh;
     requeues_after(&o, 1_000);
@@ -285,7 +285,7 @@ fn a_restart_that_the_agent_does_not_deliver_is_cancelled() {
 
 #[test]
 fn a_keeper_upgrade_finishes_first() {
-    for binary in [KeeperBinary::Ordered, KeeperBinary::HandingOver] {
+    for binary in [KeeperBinary::Ordered, KeeperBinary::Upgrading] {
         let mut o = outdated(3);
         o.seats[2].binary = binary;
         waits(&o, WaitFor::KeeperHandOver);
@@ -293,7 +293,7 @@ fn a_keeper_upgrade_finishes_first() {
     // The upgrade may restart its etcd.
     let mut o = after_the_pivot(3);
     o.spec.size = 2;
-    o.seats[0].binary = KeeperBinary::HandingOver;
+    o.seats[0].binary = KeeperBinary::Upgrading;
     assert!(!matches!(plan(&o), Plan::Do(Step::RemoveMember { .. })), "{:?}", plan(&o));
 }
 
@@ -301,7 +301,7 @@ fn a_keeper_upgrade_finishes_first() {
 fn a_blocked_rollout_does_not_block_keepers_and_is_still_reported() {
     let mut o = outdated(1);
     o.seats[0].binary = KeeperBinary::Outdated;
-    does(&o, Step::HandOverKeeper { node: name(1) });
+    does(&o, Step::UpgradeKeeper { node: name(1) });
     let mut o = after_the_pivot(3);
     o.seats[1].runs_with = RunsWith::Unknown;
     waits(&o, WaitFor::MemberRestart);
@@ -311,7 +311,7 @@ fn a_blocked_rollout_does_not_block_keepers_and_is_still_reported() {
     (o.roll_out_refused, o.seats[2].binary) =
         (Some("spec.etcd.quotaBackendBytes is 1".into()), KeeperBinary::Outdated);
     o.seats[1].runs_with = RunsWith::Outdated;
-    does(&o, Step::HandOverKeeper { node: name(3) });
+    does(&o, Step::UpgradeKeeper { node: name(3) });
     member(&mut o, 2).health = EtcdHealth::Unhealthy;
     holds(&o, HoldReason::InvalidSpec, "quotaBackendBytes");
 }
@@ -448,7 +448,7 @@ fn a_new_pod_is_cancelled_only_until_it_runs() {
     order(&mut o, 2);
     member(&mut o, 3).health = EtcdHealth::Unknown;
     o.seats[1].replaced_at = Some(NOW - ms(1_000));
-    does(&o, Step::CallOffRollOut { node: name(2) });
+    does(&o, Step::CancelRollOut { node: name(2) });
     // That would be another restart.
     o.seats[1].restart_ordered_at = None;
     waits(&o, WaitFor::MemberRestart);
@@ -458,7 +458,7 @@ fn a_new_pod_is_cancelled_only_until_it_runs() {
 fn keepers_are_upgraded_before_anything_is_rolled_out() {
     let mut o = outdated(3);
     o.seats[2].binary = KeeperBinary::Outdated;
-    does(&o, Step::HandOverKeeper { node: name(3) });
+    does(&o, Step::UpgradeKeeper { node: name(3) });
     o.seats[2].binary = KeeperBinary::Current;
     applies(&o, 2);
 }

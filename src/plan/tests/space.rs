@@ -123,7 +123,7 @@ fn no_member_is_defragmented_while_anything_else_is_wrong_or_in_progress() {
         ("a node is cordoned", |o| o.seats[2].is_leaving = true),
         ("one is restarted", |o| o.seats[2].runs_with = RunsWith::UnderWay),
         ("one is to be restarted", |o| o.seats[2].runs_with = RunsWith::Outdated),
-        ("a keeper is being upgraded", |o| o.seats[2].binary = KeeperBinary::HandingOver),
+        ("a keeper is being upgraded", |o| o.seats[2].binary = KeeperBinary::Upgrading),
         ("it shrinks", |o| o.spec.size = 1),
         ("it is paused", |o| o.spec.paused = true),
         ("the data is corrupt", |o| o.alarmed = vec![id(3)]),

@@ -164,7 +164,7 @@ fn apply(
             world.api.seats.retain(|s| s.node != node);
         }
         Step::RollOut { node, .. } => roll_out(world, node, seen)?,
-        Step::CallOffRollOut { node } => cancel_roll_out(world, node)?,
+        Step::CancelRollOut { node } => cancel_roll_out(world, node)?,
         Step::PrepareRollOut => crate::pods::prepare(world),
         Step::RollBack { node } => roll_back(world, node, seen)?,
         Step::CompareStores => crate::stores::compare(world, controller, seen),
@@ -189,8 +189,8 @@ fn apply(
         | Step::AdoptMember { .. }
         | Step::ReleaseMember { .. }
         | Step::LeaveToKubeadm { .. }
-        | Step::HandOverKeeper { .. }
-        | Step::CallOffHandOver { .. } => {
+        | Step::UpgradeKeeper { .. }
+        | Step::CancelKeeperUpgrade { .. } => {
             return Err(Failure::NoSuchThing);
         }
     }

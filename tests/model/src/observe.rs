@@ -7,8 +7,8 @@ use std::time::Duration;
 use etcd_operator_plan::rollout::settings::RestartRequest;
 use etcd_operator_plan::{
     Absences, AgentView, Boot, ClientCounts, ClusterId, Etcd, EtcdHealth, Gate, KeeperBinary,
-    KeeperView, ListedMember, MemberId, Node, NodeName, Observed, Preflight, Progress, Readiness,
-    RemoteClient, Sample, Seat, SeatSeen, Stores, Unreachable,
+    KeeperView, ListedMember, MemberId, Node, NodeName, Observed, Preflight, Readiness,
+    RemoteClient, Sample, Seat, SeatSeen, StallTimer, Stores, Unreachable,
 };
 
 use crate::api::{Api, SeatObject};
@@ -32,7 +32,7 @@ pub struct Controller {
     /// A removal that it is carrying out.
     pub(crate) removal: Option<BootRemoval>,
     pub(crate) lags: BTreeMap<MemberId, u64>,
-    pub(crate) progress: BTreeMap<MemberId, Progress>,
+    pub(crate) progress: BTreeMap<MemberId, StallTimer>,
     /// Voters that are down, and nodes of seats that are away.
     pub(crate) absences: Absences<usize>,
     pub(crate) cache: Option<Api>,
@@ -131,7 +131,7 @@ pub fn observe(
         learner_timeout: LEARNER_TIMEOUT,
         replace_after: REPLACE_AFTER,
         roll_out_timeout: etcd_operator_plan::RollOutTimers::default().timeout,
-        adds_beside_dead: true,
+        adds_while_voter_down: true,
         roll_out_refused: None,
         rolled_back: pods::rolled_back(&api),
         roll_out: pods::preparation(world, &api),
@@ -202,7 +202,7 @@ fn seat(world: &World, controller: &Controller, seat: &SeatObject, wanted: (u8, 
         no_progress_since: seat
             .ordered
             .and_then(|id| controller.progress.get(&id))
-            .map(Progress::since),
+            .map(StallTimer::since),
         away_since: controller.absences.away_since(&seat.node),
         up_since: seat.ordered.and_then(|id| world.raft.up_since(id)).map(time),
         is_leaving: is_away(world, seat.node) || world.nodes[seat.node].cordoned,
@@ -276,7 +276,7 @@ fn note_progress(world: &World, controller: &mut Controller, etcd: &Etcd) {
             .progress
             .entry(member.id)
             .and_modify(|p| p.note(time(world.now), sample, LEARNER_TIMEOUT))
-            .or_insert_with(|| Progress::begin(time(world.now), sample));
+            .or_insert_with(|| StallTimer::begin(time(world.now), sample));
     }
 }
 

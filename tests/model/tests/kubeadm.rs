@@ -1,7 +1,7 @@
 //! Every interleaving of an adoption and a release with power cuts and kubeadm's commands.
 
 use etcd_operator_model::kubeadm::Adoption;
-use etcd_operator_plan::{Custody, Goal, Observed, Plan, plan};
+use etcd_operator_plan::{AdoptionState, Goal, Observed, Plan, plan};
 use stateright::{Checker as _, Model as _};
 
 fn check(goal: Goal, nodes: usize, faults: u8) {
@@ -42,8 +42,8 @@ fn a_planner_that_does_not_wait_for_a_release_is_caught() {
     fn impatient(observed: &Observed) -> Plan {
         let mut observed = observed.clone();
         let nodes = observed.kubeadm.iter_mut().flat_map(|kubeadm| &mut kubeadm.nodes);
-        for node in nodes.filter(|node| node.custody == Custody::Releasing) {
-            node.custody = Custody::Kubeadm { missing: None };
+        for node in nodes.filter(|node| node.state == AdoptionState::Releasing) {
+            node.state = AdoptionState::Kubeadm { missing: None };
         }
         plan(&observed)
     }

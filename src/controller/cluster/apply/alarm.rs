@@ -47,7 +47,8 @@ pub(crate) async fn run(
     })
 }
 
-/// Nothing can be announced. Another replica that takes the same step takes it for the same member.
+/// No intent can be written during an alarm. That is safe, because each step names its member, so a
+/// second replica can only repeat it.
 async fn repair(
     context: &Context,
     view: &View,

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use etcd_operator_api::member::{EtcdMember, EtcdMemberSpec};
-use etcd_operator_plan::Progress;
+use etcd_operator_plan::StallTimer;
 use etcd_operator_plan::membership::confirm::{self, Confirmations, Learner};
 
 use crate::cluster::observe::{learners, seats};
@@ -27,7 +27,7 @@ pub(crate) async fn data_loss(
     ask(context, view, Request::Loss, &suspects, &mut state.data_loss, pivot).await
 }
 
-/// The Node alone may be wrong about an address.
+/// Asks the agent before a member is moved, because a Node can report a wrong address.
 pub(crate) async fn address_loss(
     context: &Context,
     view: &View,
@@ -59,7 +59,8 @@ async fn ask<K: Ord + Clone>(
             let nonce = kind.id(view.now);
             members::change(context, member, |spec| spec.nonce.clone_from(&nonce)).await?;
             confirmations.asked(subject.clone(), member.spec.nonce.clone());
-            // A count of clients would send its old nonce again, and that answer confirms nothing.
+            // Otherwise `CountClients` would send its old nonce again, which would look like an
+            // answer.
             pivot.attempt.count = None;
         }
     }
@@ -103,7 +104,7 @@ fn measures(view: &View, health: &Health, state: &mut Membership, member: &EtcdM
     let measures = confirm::measures_data(learner);
     if measures && !learner.is_measured {
         // Progress could not be seen so far, so the timeout starts now.
-        state.learners.insert(id, Progress::begin(view.now, sample));
+        state.learners.insert(id, StallTimer::begin(view.now, sample));
     }
     measures
 }

@@ -80,8 +80,7 @@ async fn stop(context: &Context, view: &View, member: &EtcdMember) -> Result<(),
         let Some(seat) = &mut spec.seat else { return };
         seat.measure_data = false;
         let order = &mut seat.order;
-        // The first member's order may have only its permission to bootstrap, which is removed
-        // here.
+        // The first member's order may have no IDs yet, and needs them once it may not bootstrap.
         if let (None, Some(first)) = (&order.member_id, first) {
             (order.cluster_id, order.member_id) =
                 (Some(first.cluster_id.clone()), Some(first.member_id.clone()));

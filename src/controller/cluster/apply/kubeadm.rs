@@ -17,9 +17,9 @@ use crate::error::ControllerError;
 use crate::objects::{MemberExt as _, Request, backups, members};
 use crate::state::Connections;
 
-/// Two replicas, and the two that replace them.
+/// How many certificate requests are kept: those of two replicas, and of the two that replace them.
 const CLIENT_REQUESTS: usize = 4;
-/// The adoption does not start without its backup, so that gets more time than one before a change.
+/// This is far longer than for other backups, because the adoption cannot start without this one.
 const BACKUP_TIMEOUT_SECONDS: i64 = 3600;
 
 /// Writes `spec.kubeadm` of the EtcdMembers. Returns whether anything has changed.
@@ -77,7 +77,7 @@ pub(super) async fn back_up(context: &Context, view: &View, node: &NodeName) -> 
 }
 
 /// `kind` is [`Request::Adopt`] or [`Request::Release`].
-pub(super) async fn hand_over(
+pub(super) async fn request_transfer(
     context: &Context,
     view: &View,
     node: &NodeName,

@@ -85,7 +85,7 @@ async fn apply(
         Edit::Reseat(listed, version) => {
             update(&|spec| {
                 seat_listed(view, spec, *listed, version.sequence);
-                // An earlier restore would replace the data once more.
+                // A leftover restore request would replace the data again.
                 (spec.lineage, spec.restore) = (version.lineage, None);
             })
             .await

@@ -23,7 +23,7 @@ pub(crate) async fn block_duplicate(
     else {
         return Ok(None);
     };
-    // With the other cluster's members in its status, this one would pass for the datastore.
+    // If its status listed the other cluster's members, this one would look like the datastore.
     if view.seats().is_empty() {
         view.etcd = Err(Arc::new(ReadError::Duplicate(why.clone())));
     }

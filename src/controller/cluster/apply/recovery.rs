@@ -1,4 +1,4 @@
-//! Adopts a cluster that was recovered or reinstalled without the controller.
+//! Switches to a cluster that was recovered or reinstalled without the controller.
 
 use etcd_operator_api::cluster::Intent;
 use etcd_operator_api::member::{BootSpec, EtcdMemberSpec, Role};
@@ -20,7 +20,7 @@ use crate::restore;
 use crate::state::ClusterState;
 
 /// Returns whether the status now describes another cluster.
-pub(crate) async fn adopt(
+pub(crate) async fn follow_replacement(
     context: &Context,
     view: &View,
     state: &mut ClusterState,
@@ -30,29 +30,29 @@ pub(crate) async fn adopt(
         state.lifecycle.successor_since = None;
         return Ok(false);
     };
-    if !recovery::may_adopt(*state.lifecycle.successor_since.get_or_insert(view.now), view.now) {
+    if !recovery::may_switch(*state.lifecycle.successor_since.get_or_insert(view.now), view.now) {
         return Ok(false);
     }
-    let is_adopted = match replacement {
+    let has_switched = match replacement {
         Replacement::Recovered { endpoint, record } => {
-            adopt_recovered(context, view, endpoint, &record).await?
+            switch_to_recovered(context, view, endpoint, &record).await?
         }
         Replacement::Reinstalled { boot, cluster_id } => {
             let is_restarted = restart_pivot(context, view, boot.as_ref(), cluster_id).await?;
-            // Each attempt is a write, so the next one waits again.
+            // Wait again before the next attempt, because each one writes to the API.
             state.lifecycle.successor_since = None;
             is_restarted
         }
     };
-    if is_adopted {
+    if has_switched {
         state.reset();
         // The members that are added next replace lost ones.
         state.membership.lost_at = Some(view.now);
     }
-    Ok(is_adopted)
+    Ok(has_switched)
 }
 
-async fn adopt_recovered(
+async fn switch_to_recovered(
     context: &Context,
     view: &View,
     endpoint: String,
@@ -75,7 +75,7 @@ async fn adopt_recovered(
     let mut status = EtcdClusterStatus {
         lineage,
         cluster_id: Some(record.cluster_id.clone()),
-        // These two date from the time of the backup.
+        // The intent and the restore came back with the backup, and are outdated.
         intent: None,
         restore: None,
         // The seats may know no endpoint that responds.

@@ -175,8 +175,8 @@ pub(super) async fn upgrade_keeper(context: &Context, view: &View, node: &NodeNa
     request_keeper(context, view, node, context.args.binary.as_ref()).await
 }
 
-/// Requests the running binary. An empty field is how an administrator permits a failed upgrade to
-/// be retried.
+/// Requests the running binary instead of clearing the field, because an administrator clears it to
+/// retry a failed upgrade.
 pub(super) async fn cancel_keeper_upgrade(
     context: &Context,
     view: &View,

@@ -95,16 +95,18 @@ async fn dispatch(
         Step::CancelDowngrade => rollout::cancel_downgrade(view, connections).await,
         Step::RollOut { node, restart } => rollout::start(context, view, node, *restart).await,
         Step::RollBack { node } => rollout::roll_back(context, view, node).await,
-        Step::CallOffRollOut { node } => rollout::cancel(context, view, node).await,
+        Step::CancelRollOut { node } => rollout::cancel(context, view, node).await,
         Step::SeatVoter { node, member } => kubeadm::seat_voter(context, view, node, *member).await,
         Step::BackUp { node } => kubeadm::back_up(context, view, node).await,
         Step::AdoptMember { node, restart } => {
-            kubeadm::hand_over(context, view, node, Request::Adopt, *restart).await
+            kubeadm::request_transfer(context, view, node, Request::Adopt, *restart).await
         }
         Step::ReleaseMember { node, restart } => {
-            kubeadm::hand_over(context, view, node, Request::Release, *restart).await
+            kubeadm::request_transfer(context, view, node, Request::Release, *restart).await
         }
-        Step::HandOverKeeper { node } => rollout::upgrade_keeper(context, view, node).await,
-        Step::CallOffHandOver { node } => rollout::cancel_keeper_upgrade(context, view, node).await,
+        Step::UpgradeKeeper { node } => rollout::upgrade_keeper(context, view, node).await,
+        Step::CancelKeeperUpgrade { node } => {
+            rollout::cancel_keeper_upgrade(context, view, node).await
+        }
     }
 }

@@ -45,7 +45,8 @@ fn from_agents(members: &[EtcdMember], connections: &mut Connections, now: Times
     let signed = connections.pending_key.as_ref().and_then(|ClientKey { csr, key }| {
         statuses().find_map(|status| {
             let cert = status.client_certificates.iter().find(|cert| pki::matches(cert, csr))?;
-            // A node whose clock is wrong would have the controller renew it again and again.
+            // Ignore one that is already due, or a wrong clock on a node would cause endless
+            // renewals.
             (!pki::is_due(cert, now)).then(|| Tls {
                 ca: status.ca.clone().into_bytes(),
                 cert: cert.clone().into_bytes(),

@@ -72,7 +72,7 @@ pub(super) fn counts(view: &View, attempt: &PivotAttempt) -> ClientCounts {
     ClientCounts::Known { listening_since, remotes: remotes.into_iter().map(remote).collect() }
 }
 
-/// A request that has reached only some of the agents is no count.
+/// Names a listener that no agent was asked about, which makes the count incomplete.
 fn unasked(view: &View, listeners: &[String]) -> Option<String> {
     let is_asked = |listener: &String| {
         view.members.iter().any(|member| member.spec.count_clients.contains(listener))

@@ -40,8 +40,8 @@ pub(crate) async fn read(
     Ok(statuses(list, connections, health).await)
 }
 
-/// An adopted member may also advertise a host name, which no order accepts, or loopback, where a
-/// relay would find itself.
+/// Drops the other client URLs of an adopted member. An order accepts no host name, and at a
+/// loopback address a relay would connect to itself.
 fn keep_own_address(member: &mut Member) {
     let ip = |url: &String| url::strict_address(url).map(|address| address.ip());
     let own = Vec::from_iter(member.peer_urls.iter().filter_map(ip));

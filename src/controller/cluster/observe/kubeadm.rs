@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use etcd_operator_api::cluster::AdoptionStatus;
 use etcd_operator_api::member::{EtcdMember, KubeadmStatus, RestartSpec, Role};
-use etcd_operator_plan::{Backup, Custody, Goal, Kubeadm, KubeadmNode};
+use etcd_operator_plan::{AdoptionState, Backup, Goal, Kubeadm, KubeadmNode};
 use etcd_operator_types::{AdoptionPhase, KeeperReason, NodeName, Timestamp, names, url};
 use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt as _;
@@ -15,8 +15,9 @@ use crate::nodes;
 use crate::objects::{MemberExt as _, Request, backups};
 use crate::state::{Lifecycle, Reading};
 
-/// The age up to which a backup counts, and a failed one is reported.
+/// How old the backup before the adoption may be.
 const BACKUP_VALID: Duration = Duration::from_secs(3600);
+/// How long a failed backup is reported before it is retried.
 const BACKUP_RETRY: Duration = Duration::from_secs(60);
 
 pub(crate) fn goal(view: &View) -> Option<Goal> {
@@ -106,9 +107,9 @@ fn of_node(view: &View, node: &Node) -> KubeadmNode {
         name: NodeName(node.name_any()),
         peer_url: ip.map(|ip| url::https(ip, view.ports().peer)).unwrap_or_default(),
         image: member.and_then(|it| Some(it.manifest()?.image.clone())).unwrap_or_default(),
-        custody: member
+        state: member
             .zip(status)
-            .map_or(Custody::Unknown, |(member, status)| custody(member, status)),
+            .map_or(AdoptionState::Unknown, |(member, status)| state(member, status)),
         is_installed: status.is_some_and(|status| status.installed),
         findings: member.map(findings).unwrap_or_default(),
         failure: failure.filter(|_| is_of_this_attempt),
@@ -117,7 +118,7 @@ fn of_node(view: &View, node: &Node) -> KubeadmNode {
     }
 }
 
-/// What the agent has found that no amount of waiting resolves.
+/// The problems that the agent reports, and that only an administrator can resolve.
 fn findings(member: &EtcdMember) -> Vec<String> {
     let (Some(all), Some(status)) = (&member.status, member.kubeadm_status()) else {
         return Vec::new();
@@ -135,9 +136,12 @@ fn findings(member: &EtcdMember) -> Vec<String> {
     findings
 }
 
-fn custody(member: &EtcdMember, status: &KubeadmStatus) -> Custody {
+fn state(member: &EtcdMember, status: &KubeadmStatus) -> AdoptionState {
     let Some(manifest) = status.manifest.as_ref().filter(|_| status.refusal.is_empty()) else {
-        return Custody::Unsupported { why: status.refusal.clone(), is_held: status.held };
+        return AdoptionState::Unsupported {
+            why: status.refusal.clone(),
+            is_run_by_keeper: status.held,
+        };
     };
     let (order, keeper) = (member.seated_order(), member.keeper());
     // A node without the operator's files has forgotten which requests it has carried out.
@@ -149,15 +153,15 @@ fn custody(member: &EtcdMember, status: &KubeadmStatus) -> Custody {
     let reason = keeper.and_then(|keeper| keeper.reason());
     if is_open(order.and_then(|it| it.release.as_ref())) || reason == Some(KeeperReason::Releasing)
     {
-        return Custody::Releasing;
+        return AdoptionState::Releasing;
     }
     match (status.held, manifest.stand_in) {
-        (true, true) if status.outdated => Custody::Outdated,
-        (true, true) => Custody::Adopted,
+        (true, true) if status.outdated => AdoptionState::Outdated,
+        (true, true) => AdoptionState::Adopted,
         (false, false) if !is_open(order.and_then(|order| order.adopt.as_ref())) => {
-            Custody::Kubeadm { missing: missing(member, status) }
+            AdoptionState::Kubeadm { missing: missing(member, status) }
         }
-        _ => Custody::Adopting,
+        _ => AdoptionState::Adopting,
     }
 }
 
@@ -224,7 +228,7 @@ pub(crate) fn is_replaced(view: &View, member: &EtcdMember) -> bool {
             view.cluster.annotations().get(names::REJOIN).and_then(|it| it.parse().ok());
         of_spec == Some(id) || annotated.is_some() && annotated == member.member_id()
     };
-    // `kubeadm reset` has been run on a node that has nothing of the operator's.
+    // If the operator's files are gone, `kubeadm reset` was run, and the node gets no member.
     let is_there = view.eligible_node(&member.spec.node_name).is_some()
         && member.kubeadm_status().is_some_and(|status| status.installed);
     member.spec.role == Role::Candidate
@@ -232,7 +236,7 @@ pub(crate) fn is_replaced(view: &View, member: &EtcdMember) -> bool {
         && member.order().is_some_and(|order| order.member_id.as_ref().is_none_or(is_marked))
 }
 
-/// The number of members that there are, and that are about to be replaced.
+/// The number of members, including those that were removed and are about to be replaced.
 pub(crate) fn size(view: &View) -> usize {
     let is_pending = |member: &&EtcdMember| is_replaced(view, member);
     view.seats().len() + view.members.iter().filter(is_pending).count()

@@ -6,9 +6,8 @@ use etcd_operator_plan::rollout::pod::{Candidate, WaitingSeat};
 use etcd_operator_types::{NodeName, PivotPhase, url};
 use kube::ResourceExt as _;
 
-use super::pod_spec;
-use crate::cluster::desired;
 use crate::cluster::view::View;
+use crate::cluster::{desired, validate};
 use crate::objects::MemberExt as _;
 use crate::state::{Listed, Membership};
 
@@ -87,7 +86,7 @@ fn order<'a>(
         member: view.listed_member(member).map(|listed| listed.id),
         peers: &spec.peers,
         has_open_drain: spec.drain.as_ref().is_some_and(|drain| !is_finished(drain)),
-        pod: (is_waiting && view.mode.owns_pod && pod_spec::refusal(view).is_none()).then(|| {
+        pod: (is_waiting && view.mode.owns_pod && validate::pod_error(view).is_none()).then(|| {
             WaitingSeat {
                 unprepared_for: state.unprepared_for(&member.node(), view.now),
                 has_pod_of_spec: member

@@ -15,7 +15,6 @@ pub(super) mod maintenance;
 pub(super) mod member_sync;
 mod outline;
 pub(super) mod ownership;
-pub(super) mod pod_spec;
 pub(super) mod preflight;
 pub(super) mod recovery;
 pub(super) mod relays;
@@ -135,8 +134,9 @@ pub(super) fn observed(context: &Context, view: &View, state: &ClusterState) -> 
     let args = &context.args;
     let ids = view.etcd.as_ref().ok().map(Reading::ids);
     let gate = pivot.attempt.gate.as_ref().filter(|check| Some(&check.members) == ids.as_ref());
-    let adds_beside_dead = |version: &str| {
-        EtcdVersion::parse(version).is_some_and(|version| numbering::adds_beside_dead(&version))
+    let adds_while_voter_down = |version: &str| {
+        EtcdVersion::parse(version)
+            .is_some_and(|version| numbering::adds_while_voter_down(&version))
     };
     let mut space = maintenance::space(view, &state.maintenance);
     space.is_read |= context.uploads.is_busy();
@@ -156,8 +156,8 @@ pub(super) fn observed(context: &Context, view: &View, state: &ClusterState) -> 
         learner_timeout: args.learner_timeout,
         replace_after: args.replace_after,
         roll_out_timeout: args.roll_out.timeout,
-        adds_beside_dead: view.etcd.is_ok()
-            && view.statuses().all(|status| adds_beside_dead(&status.version)),
+        adds_while_voter_down: view.etcd.is_ok()
+            && view.statuses().all(|status| adds_while_voter_down(&status.version)),
         learners_at_once: learners::limits(view).at_once(),
         roll_out_refused: desired::settings_conflict(view).or_else(|| rollout::pod_conflict(view)),
         rolled_back: rollout::rolled_back(view),

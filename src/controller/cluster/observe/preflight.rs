@@ -11,7 +11,8 @@ use etcd_operator_types::{EtcdVersion, Timestamp, names};
 use k8s_openapi::api::core::v1::{Namespace, Node};
 use kube::{Api, ResourceExt as _};
 
-use super::{boot, member_sync, pod_spec, relays};
+use super::{boot, member_sync, relays};
+use crate::cluster::validate;
 use crate::cluster::view::View;
 use crate::context::Context;
 use crate::error::{ControllerError, api_error, is_forbidden};
@@ -94,7 +95,7 @@ fn cluster(view: &View) -> ClusterFacts<'_> {
         nodes: view.nodes.iter().map(eligible).collect(),
         without_address: without_address.map(|node| node.name_any()).collect(),
         pod_security: view.pod_security.as_deref(),
-        pod_error: pod_spec::refusal(view).map(|error| error.to_string()),
+        pod_error: validate::pod_error(view).map(|error| error.to_string()),
     }
 }
 

@@ -10,9 +10,8 @@ use etcd_operator_plan::rollout::version::{self, MemberVersion};
 use etcd_operator_plan::{Downgrade, KeeperBinary, Preparation, RunsWith};
 use etcd_operator_types::{EtcdVersion, KeeperPhase, MinorVersion, Timestamp};
 
-use super::pod_spec;
-use crate::cluster::desired;
 use crate::cluster::view::View;
+use crate::cluster::{desired, validate};
 use crate::objects::{MemberExt as _, Request};
 use crate::state::Lifecycle;
 
@@ -177,7 +176,7 @@ pub(super) fn pod_conflict(view: &View) -> Option<String> {
         versions(view).into_iter().filter_map(|member| member.binary).chain(of_images).collect();
     // The kubelet could start the old pod from a copy of its manifest, and the rollout would hang.
     let duplicate = || view.seats().into_iter().find_map(duplicate_manifest);
-    let invalid = pod_spec::refusal(view).map(|error| error.to_string());
+    let invalid = validate::pod_error(view).map(|error| error.to_string());
     invalid
         .or_else(duplicate)
         .or_else(|| version::skew(&running, view.cluster.spec.plain_version()))

@@ -6,7 +6,7 @@ use etcd_operator_plan::mode::CaSource;
 use etcd_operator_plan::membership::address::{AddressFacts, Listing};
 use etcd_operator_plan::membership::numbering::generation_in;
 use etcd_operator_plan::{
-    self as plan, Address, AgentView, KeeperBinary, KeeperView, Progress, RunsWith, SeatSeen,
+    self as plan, Address, AgentView, KeeperBinary, KeeperView, RunsWith, SeatSeen, StallTimer,
 };
 use etcd_operator_types::{KeeperPhase, KeeperReason, MemberId, NodeName, Timestamp, url};
 use k8s_openapi::api::core::v1::Node;
@@ -39,14 +39,14 @@ pub(super) fn node(view: &View, node: &Node) -> plan::Node {
     }
 }
 
-/// A time in the future was written by a wrong clock.
+/// A time in the future is ignored, because a wrong clock has written it.
 pub(crate) fn evicted_at(member: &EtcdMember, now: Timestamp) -> Option<Timestamp> {
     Timestamp::parse(member.spec.evicted.as_deref()?).filter(|at| *at <= now)
 }
 
 /// Whether a new member on this node could collide with another etcd.
 fn is_taken(view: &View, member: &EtcdMember) -> bool {
-    // The keeper must know that the previous member is gone, because the next one has its name.
+    // A replacement has the name of the removed member, so the keeper must know of the removal.
     let is_read = member.order().is_some_and(|it| it.sequence <= member.known_order().sequence);
     let may_get_seat = view.mode.places_members || kubeadm::is_replaced(view, member) && is_read;
     if !may_get_seat {
@@ -118,7 +118,7 @@ pub(super) fn seat(
         replaced_at: rollout::replaced_at(view, member),
         may_roll_back: rollout::may_roll_back(view, member),
         problem: member.problem(),
-        no_progress_since: progress.map(Progress::since),
+        no_progress_since: progress.map(StallTimer::since),
         down_since: id.and_then(|id| health.absences.down_since(id)),
         unsettled_since: id.and_then(|id| health.unsettled_since(id)),
         // The status cannot tell this, because it misses an outage in which no controller ran.
@@ -261,7 +261,7 @@ fn keeper_binary(member: &EtcdMember, own: Option<&str>) -> KeeperBinary {
     if let Some(upgrade) = keeper.and_then(|keeper| keeper.hand_over.as_ref()) {
         match upgrade.step {
             KeeperHandOverStep::Begun | KeeperHandOverStep::Proving => {
-                return KeeperBinary::HandingOver;
+                return KeeperBinary::Upgrading;
             }
             KeeperHandOverStep::Refused if upgrade.to == own => {
                 return KeeperBinary::Refused { message: upgrade.message.clone() };

@@ -168,7 +168,7 @@ fn outdated_keeper(view: &View, observed: &Observed, seat: &Seat, own: &str) -> 
     Some(match &seat.binary {
         KeeperBinary::Current => return None,
         KeeperBinary::Refused { message } => format!("the keeper upgrade failed: {message}"),
-        KeeperBinary::Ordered | KeeperBinary::HandingOver => {
+        KeeperBinary::Ordered | KeeperBinary::Upgrading => {
             format!("the keeper upgrade is in progress{}", agent_problem(seat))
         }
         KeeperBinary::Outdated => {

@@ -75,7 +75,7 @@ pub(crate) async fn step(
         | Step::RollBack { .. }
         | Step::AdoptMember { .. }
         | Step::ReleaseMember { .. }
-        | Step::HandOverKeeper { .. } => (Normal, step.kind()),
+        | Step::UpgradeKeeper { .. } => (Normal, step.kind()),
         _ => return,
     };
     let note = messages::step(observed, step);

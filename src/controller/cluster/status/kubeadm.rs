@@ -2,7 +2,7 @@
 
 use etcd_operator_api::cluster::{AdoptedNode, AdoptionStatus};
 use etcd_operator_api::condition::{ConditionReason, ConditionType};
-use etcd_operator_plan::{Custody, KubeadmNode, Observed, Plan, kubeadm};
+use etcd_operator_plan::{AdoptionState, KubeadmNode, Observed, Plan, kubeadm};
 use etcd_operator_types::AdoptionPhase;
 
 use super::conditions::Conditions;
@@ -18,11 +18,11 @@ pub(super) fn status(view: &View, observed: &Observed, plan: &Plan) -> Option<Ad
     let is_early =
         matches!(phase, AdoptionPhase::Checking | AdoptionPhase::Checked | AdoptionPhase::Adopting);
     let backup = observe::kubeadm::recent_backup(view).filter(|_| is_early);
-    // The rehearsal's measurements leave with the check's pods.
+    // Keep the previous estimate after a check, because the pods that measured it are removed.
     let has_estimate = is_known && !observe::kubeadm::was_checked(view);
     let node = |node: &KubeadmNode| AdoptedNode {
         name: node.name.to_string(),
-        state: state(&node.custody).to_owned(),
+        state: state(&node.state).to_owned(),
         image: node.image.clone(),
     };
     Some(AdoptionStatus {
@@ -34,15 +34,15 @@ pub(super) fn status(view: &View, observed: &Observed, plan: &Plan) -> Option<Ad
     })
 }
 
-fn state(custody: &Custody) -> &'static str {
-    match custody {
-        Custody::Unknown => "Unknown",
-        Custody::Unsupported { .. } => "Unsupported",
-        Custody::Kubeadm { .. } => "Kubeadm",
-        Custody::Adopting => "Adopting",
-        Custody::Adopted => "Adopted",
-        Custody::Outdated => "Outdated",
-        Custody::Releasing => "Releasing",
+fn state(state: &AdoptionState) -> &'static str {
+    match state {
+        AdoptionState::Unknown => "Unknown",
+        AdoptionState::Unsupported { .. } => "Unsupported",
+        AdoptionState::Kubeadm { .. } => "Kubeadm",
+        AdoptionState::Adopting => "Adopting",
+        AdoptionState::Adopted => "Adopted",
+        AdoptionState::Outdated => "Outdated",
+        AdoptionState::Releasing => "Releasing",
     }
 }
 
@@ -69,22 +69,22 @@ pub(super) fn record_condition(observed: &Observed, conditions: &mut Conditions<
 }
 
 fn pending_rollout(node: &KubeadmNode) -> Option<String> {
-    (node.custody == Custody::Outdated)
+    (node.state == AdoptionState::Outdated)
         .then(|| format!("the member does not run its changed manifest ({}) yet", node.image))
 }
 
 pub(super) fn silent(node: &KubeadmNode) -> Option<String> {
-    (node.custody == Custody::Unknown).then(|| "it has not reported on etcd.yaml".into())
+    (node.state == AdoptionState::Unknown).then(|| "it has not reported on etcd.yaml".into())
 }
 
 pub(super) fn unprepared(node: &KubeadmNode) -> Option<String> {
-    if let Custody::Kubeadm { missing } = &node.custody { missing.clone() } else { None }
+    if let AdoptionState::Kubeadm { missing } = &node.state { missing.clone() } else { None }
 }
 
 pub(super) fn in_transition(node: &KubeadmNode) -> Option<String> {
-    match node.custody {
-        Custody::Adopting => Some("taking over from kubeadm's pod".into()),
-        Custody::Releasing => Some("starting kubeadm's pod".into()),
+    match node.state {
+        AdoptionState::Adopting => Some("taking over from kubeadm's pod".into()),
+        AdoptionState::Releasing => Some("starting kubeadm's pod".into()),
         _ => None,
     }
 }

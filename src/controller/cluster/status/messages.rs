@@ -51,7 +51,7 @@ pub(super) fn step(observed: &Observed, step: &Step) -> String {
         Step::RollBack { node } => {
             &format!("rolling back etcd on {node}: it failed to start with the new pod")
         }
-        Step::CallOffRollOut { node } => {
+        Step::CancelRollOut { node } => {
             &format!("cancelling the restart of etcd on {node}: {UNHEALTHY}")
         }
         Step::SeatVoter { node, .. } => &format!("preparing the keeper and the relay on {node}"),
@@ -62,8 +62,8 @@ pub(super) fn step(observed: &Observed, step: &Step) -> String {
         Step::ReleaseMember { node, .. } => {
             &format!("giving the member on {node} back to kubeadm's pod")
         }
-        Step::HandOverKeeper { node } => &format!("upgrading the keeper on {node}"),
-        Step::CallOffHandOver { node } => {
+        Step::UpgradeKeeper { node } => &format!("upgrading the keeper on {node}"),
+        Step::CancelKeeperUpgrade { node } => {
             &format!("cancelling the keeper upgrade on {node}: {UNHEALTHY}")
         }
     };

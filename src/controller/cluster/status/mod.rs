@@ -153,7 +153,7 @@ fn record_pivot(
     if let Plan::Do(Step::Evict { .. } | Step::RemoveMember { .. } | Step::Unseat { .. }) =
         decision.plan
     {
-        // The replacement has not been listening.
+        // The wait for the clients starts again once the replacement is listening.
         pivot.listening_since = None;
     } else if pivot.listening_since.is_none() {
         pivot.listening_since = attempt.listening_since.map(|since| since.to_string());

@@ -84,7 +84,7 @@ fn awaited(view: &View, observed: &Observed, what: WaitFor) -> String {
             .into(),
         WaitFor::KeeperHandOver => {
             let nodes = nodes_where(observed, |seat| {
-                matches!(seat.binary, KeeperBinary::Ordered | KeeperBinary::HandingOver)
+                matches!(seat.binary, KeeperBinary::Ordered | KeeperBinary::Upgrading)
             });
             format!("the keeper upgrade on {nodes}; etcd keeps running")
         }

@@ -57,7 +57,7 @@ fn only_recent_releases_add_a_learner_beside_a_dead_voter() {
         [(4, 40, false), (5, 29, false), (5, 30, true), (6, 10, false), (6, 11, true), (7, 0, true)]
     {
         assert_eq!(
-            adds_beside_dead(&EtcdVersion::new(3, minor, patch)),
+            adds_while_voter_down(&EtcdVersion::new(3, minor, patch)),
             expected,
             "3.{minor}.{patch}"
         );

@@ -62,7 +62,7 @@ fn a_dead_member_is_removed_only_once_its_node_is_deleted() {
 #[test]
 fn a_member_that_kubeadm_is_adding_gets_a_seat_once_it_votes_under_its_name() {
     let mut o = adopted();
-    kubeadm(&mut o).nodes[2].custody = PREPARED;
+    kubeadm(&mut o).nodes[2].state = PREPARED;
     o.seats.pop();
     member(&mut o, 3).is_learner = true;
     waits(&o, WaitFor::KubeadmChanges);

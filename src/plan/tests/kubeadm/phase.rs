@@ -24,8 +24,11 @@ fn a_check_is_complete_once_it_has_passed() {
 
 #[test]
 fn a_cluster_is_adopted_once_the_keepers_run_all_listed_members() {
-    is_in(&cluster(&[Custody::Adopted, PREPARED, Custody::Adopted]), AdoptionPhase::Adopting);
-    let mut o = cluster(&[Custody::Adopted, Custody::Adopted, Custody::Adopted]);
+    is_in(
+        &cluster(&[AdoptionState::Adopted, PREPARED, AdoptionState::Adopted]),
+        AdoptionPhase::Adopting,
+    );
+    let mut o = cluster(&[AdoptionState::Adopted, AdoptionState::Adopted, AdoptionState::Adopted]);
     is_in(&o, AdoptionPhase::Adopted);
     foreign_member(&mut o);
     is_in(&o, AdoptionPhase::Adopting);
@@ -34,7 +37,7 @@ fn a_cluster_is_adopted_once_the_keepers_run_all_listed_members() {
 #[test]
 fn a_cluster_stays_adopted_while_kubeadm_runs_a_new_member() {
     let mut o = adopted();
-    kubeadm(&mut o).nodes[2].custody = PREPARED;
+    kubeadm(&mut o).nodes[2].state = PREPARED;
     is_in(&o, AdoptionPhase::Adopted);
 }
 
@@ -46,7 +49,7 @@ fn a_release_is_complete_once_no_node_can_have_anything_of_the_operator() {
     let changes: [fn(&mut Observed); 3] = [
         |o| o.seats.push(seat(1)),
         |o| kubeadm(o).nodes[2].is_installed = true,
-        |o| kubeadm(o).nodes[2].custody = Custody::Unknown,
+        |o| kubeadm(o).nodes[2].state = AdoptionState::Unknown,
     ];
     for change in changes {
         let mut o = released.clone();

@@ -17,7 +17,9 @@ fn refusal(o: &Observed) -> String {
 fn a_check_takes_the_steps_of_the_adoption_and_withdraws_in_place_of_the_takeover() {
     let changes: [fn(&mut Observed); 6] = [
         |o| *o = untouched(3),
-        |o| kubeadm(o).nodes[1].custody = Custody::Kubeadm { missing: Some("the relay".into()) },
+        |o| {
+            kubeadm(o).nodes[1].state = AdoptionState::Kubeadm { missing: Some("the relay".into()) }
+        },
         |o| kubeadm(o).nodes[1].findings = vec!["the rehearsal failed".into()],
         |o| kubeadm(o).backup = Backup::None,
         |o| kubeadm(o).backup = Backup::Failed { why: "no room".into() },
@@ -53,7 +55,7 @@ fn all_findings_are_reported_at_once() {
     let mut o = untouched(2);
     o.space.databases = vec![database_for(id(1), 9)];
     let nodes = &mut kubeadm(&mut o).nodes;
-    (nodes[0].findings, nodes[1].custody) = (vec!["a copy".into()], unsupported(false));
+    (nodes[0].findings, nodes[1].state) = (vec!["a copy".into()], unsupported(false));
     nodes[1].image = "etcd:3.6".into();
     let all = refusal(&o);
     for finding in ["on cp1, a copy", "on cp2, the manifest", "different images", "--allow-pause"] {
@@ -75,7 +77,7 @@ fn a_member_that_was_restored_without_its_peer_url_is_updated_and_never_removed(
 fn a_dead_machine_is_named_alone_and_its_member_is_removed_only_if_a_quorum_remains() {
     let mut o = untouched(3);
     let dead = &mut kubeadm(&mut o).nodes[2];
-    (dead.custody, dead.peer_url) = (Custody::Unknown, String::new());
+    (dead.state, dead.peer_url) = (AdoptionState::Unknown, String::new());
     o.nodes[2].readiness = Readiness::NotReady;
     assert_eq!(refusal(&o), "node cp3 is not ready; bring it back");
     member(&mut o, 3).health = EtcdHealth::Unknown;
@@ -114,7 +116,7 @@ fn a_release_does_not_end_while_a_node_without_a_seat_is_adopted() {
     kubeadm(&mut o).goal = Goal::Release;
     o.seats.clear();
     does(&o, Step::SeatVoter { node: name(1), member: id(1) });
-    kubeadm(&mut o).nodes[..2].iter_mut().for_each(|node| node.custody = PREPARED);
+    kubeadm(&mut o).nodes[..2].iter_mut().for_each(|node| node.state = PREPARED);
     members(&mut o).pop();
     holds(&o, HoldReason::AdoptionRefused, "cp3 has the operator's pods");
 }
@@ -122,7 +124,7 @@ fn a_release_does_not_end_while_a_node_without_a_seat_is_adopted() {
 #[test]
 fn the_preflight_waits_for_all_agents_and_needs_healthy_voters() {
     let mut o = untouched(3);
-    kubeadm(&mut o).nodes[2].custody = Custody::Unknown;
+    kubeadm(&mut o).nodes[2].state = AdoptionState::Unknown;
     waits(&o, WaitFor::Agents);
     let mut o = untouched(3);
     member(&mut o, 3).health = EtcdHealth::Unknown;
@@ -135,7 +137,7 @@ fn the_preflight_waits_for_all_agents_and_needs_healthy_voters() {
 #[test]
 fn an_unsupported_manifest_is_reported_even_if_etcd_is_unreachable() {
     let mut o = untouched(3);
-    kubeadm(&mut o).nodes[1].custody = unsupported(false);
+    kubeadm(&mut o).nodes[1].state = unsupported(false);
     holds(&o, HoldReason::AdoptionRefused, "on cp2, the manifest has two containers");
     unreachable(&mut o, Unreachable::Members);
     holds(&o, HoldReason::AdoptionRefused, "on cp2, the manifest has two containers");
@@ -172,11 +174,11 @@ fn three_voters_have_no_pause_but_a_learner_is_no_voter() {
 
 #[test]
 fn a_release_ends_without_etcd_once_kubeadm_runs_all_members() {
-    let mut o = cluster(&[PREPARED, unsupported(false), Custody::Adopted]);
+    let mut o = cluster(&[PREPARED, unsupported(false), AdoptionState::Adopted]);
     kubeadm(&mut o).goal = Goal::Release;
     unreachable(&mut o, Unreachable::Members);
     holds(&o, HoldReason::EtcdUnreachable, "no answer");
-    kubeadm(&mut o).nodes[2].custody = PREPARED;
+    kubeadm(&mut o).nodes[2].state = PREPARED;
     does(&o, Step::LeaveToKubeadm { node: name(1) });
     o.seats.clear();
     waits(&o, WaitFor::MemberHandOver);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use etcd_operator_keeper::custody::Request;
 use etcd_operator_plan as plan;
-use etcd_operator_plan::{Custody, EtcdHealth, KeeperView, Observed};
+use etcd_operator_plan::{AdoptionState, EtcdHealth, KeeperView, Observed};
 use etcd_operator_types::{ClusterId, NodeName, Timestamp};
 
 use super::Cluster;
@@ -47,7 +47,7 @@ pub(super) fn observe(cluster: &Cluster) -> Observed {
         learner_timeout: TIMEOUT,
         replace_after: TIMEOUT,
         roll_out_timeout: TIMEOUT,
-        adds_beside_dead: true,
+        adds_while_voter_down: true,
         roll_out_refused: None,
         rolled_back: None,
         roll_out: plan::Preparation::Ready,
@@ -66,7 +66,7 @@ fn kubeadm(cluster: &Cluster) -> plan::Kubeadm {
         name: name(index),
         peer_url: url(index),
         image: format!("{:?}", node.version()),
-        custody: custody(node),
+        state: state(node),
         is_installed: node.pod.is_some(),
         findings: Vec::new(),
         failure: node.has_failed.then(String::new),
@@ -87,16 +87,20 @@ fn kubeadm(cluster: &Cluster) -> plan::Kubeadm {
     }
 }
 
-fn custody(node: &Node) -> Custody {
+fn state(node: &Node) -> AdoptionState {
     match (node.manifest, node.holds, node.request) {
-        (Manifest::Absent, is_held, _) => Custody::Unsupported { why: String::new(), is_held },
-        (_, _, Request::Release) => Custody::Releasing,
-        (Manifest::StandIn(version), true, _) if node.pod == Some(version) => Custody::Adopted,
-        (Manifest::StandIn(_), true, _) => Custody::Outdated,
-        (Manifest::Stock(version), false, Request::None) => {
-            Custody::Kubeadm { missing: (node.pod != Some(version)).then(String::new) }
+        (Manifest::Absent, is_held, _) => {
+            AdoptionState::Unsupported { why: String::new(), is_run_by_keeper: is_held }
         }
-        _ => Custody::Adopting,
+        (_, _, Request::Release) => AdoptionState::Releasing,
+        (Manifest::StandIn(version), true, _) if node.pod == Some(version) => {
+            AdoptionState::Adopted
+        }
+        (Manifest::StandIn(_), true, _) => AdoptionState::Outdated,
+        (Manifest::Stock(version), false, Request::None) => {
+            AdoptionState::Kubeadm { missing: (node.pod != Some(version)).then(String::new) }
+        }
+        _ => AdoptionState::Adopting,
     }
 }
 

@@ -116,7 +116,7 @@ pub(super) async fn remove(
         return leaving.remove_drained().await;
     }
     tracing::warn!(responds, ?answer, "boot etcd was not signalled");
-    // A request that was answered stays, because it counts the attempts.
+    // Keep a request that was answered, because its ID holds the number of attempts.
     if answer.is_none() {
         shutdown.cancel(context).await?;
     }

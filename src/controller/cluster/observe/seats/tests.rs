@@ -64,7 +64,7 @@ fn a_loss_of_data_counts_once_the_agent_has_confirmed_it_for_that_member() {
 
 #[test]
 fn a_keeper_is_outdated_only_where_its_agent_has_the_controllers_binary() {
-    use KeeperBinary::{Current, HandingOver, Outdated, Refused, Unknown};
+    use KeeperBinary::{Current, Outdated, Refused, Unknown, Upgrading};
     let seen = |running: Option<&str>, agent: Option<&str>, upgrade: Option<(&str, &str)>| {
         let upgrade = upgrade.map(|(to, step)| json!({"to": to, "step": step, "message": "why"}));
         let keeper = json!({"phase": "Running", "binary": running, "handOver": upgrade});
@@ -82,8 +82,8 @@ fn a_keeper_is_outdated_only_where_its_agent_has_the_controllers_binary() {
     assert_eq!(seen(old, None, None), Unknown);
     // Upgrades run one at a time, whichever binary they lead to.
     for step in ["Begun", "Proving"] {
-        assert_eq!(seen(own, own, Some(("own", step))), HandingOver);
-        assert_eq!(seen(new, own, Some(("new", step))), HandingOver);
+        assert_eq!(seen(own, own, Some(("own", step))), Upgrading);
+        assert_eq!(seen(new, own, Some(("new", step))), Upgrading);
     }
     assert_eq!(seen(old, own, Some(("own", "Refused"))), Refused { message: "why".into() });
     assert_eq!(seen(old, own, Some(("other", "Refused"))), Outdated);

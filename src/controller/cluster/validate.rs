@@ -53,7 +53,7 @@ pub enum PodError {
     AboveAllocatable { resource: String, request: String, node: String, allocatable: String },
 }
 
-pub(super) fn refusal(view: &View) -> Option<PodError> {
+pub(super) fn pod_error(view: &View) -> Option<PodError> {
     let pod = desired::pod(view);
     let seated: Vec<&Node> =
         view.seats().into_iter().filter_map(|member| view.node(&member.spec.node_name)).collect();
@@ -144,7 +144,7 @@ mod tests {
             serde_json::from_value(json!({"cpu": "1900m", "memory": "3900000Ki"})).unwrap();
         let mut view = view(vec![node]);
         view.cluster.spec.pod = Some(serde_json::from_value(pod).unwrap());
-        refusal(&view).map(|error| error.to_string())
+        pod_error(&view).map(|error| error.to_string())
     }
 
     #[test]

@@ -31,17 +31,17 @@ fn nothing_is_adopted_before_a_backup_and_equal_hashes() {
 #[test]
 fn members_are_adopted_one_at_a_time_and_the_leader_last() {
     does(&cluster(&[PREPARED, PREPARED, PREPARED]), adopt(2));
-    waits(&cluster(&[PREPARED, Custody::Adopting, PREPARED]), WaitFor::MemberHandOver);
-    let mut o = cluster(&[PREPARED, Custody::Adopted, PREPARED]);
+    waits(&cluster(&[PREPARED, AdoptionState::Adopting, PREPARED]), WaitFor::MemberHandOver);
+    let mut o = cluster(&[PREPARED, AdoptionState::Adopted, PREPARED]);
     does(&o, adopt(3));
     kubeadm(&mut o).requested_at = Some(NOW - secs(30));
     waits(&o, WaitFor::MembersSettle);
-    does(&cluster(&[PREPARED, Custody::Adopted, Custody::Adopted]), adopt(1));
+    does(&cluster(&[PREPARED, AdoptionState::Adopted, AdoptionState::Adopted]), adopt(1));
 }
 
 #[test]
 fn a_failed_takeover_stops_all_others_for_good_but_not_a_release() {
-    let mut o = cluster(&[PREPARED, Custody::Adopted, PREPARED]);
+    let mut o = cluster(&[PREPARED, AdoptionState::Adopted, PREPARED]);
     kubeadm(&mut o).nodes[2].failure = Some("etcd exited".into());
     (kubeadm(&mut o).requested_at, kubeadm(&mut o).backup) = (Some(EPOCH), Backup::None);
     holds(&o, HoldReason::AdoptionFailed, "on cp3, etcd exited; the member stays with kubeadm's");
@@ -59,12 +59,12 @@ fn an_idle_keeper_is_upgraded_before_its_takeover_and_after_a_failed_one() {
     let mut o = cluster(&[PREPARED]);
     o.seats[0].keeper = KeeperView::Waiting { reason: "StoodAside".into() };
     o.seats[0].binary = crate::KeeperBinary::Outdated;
-    does(&o, Step::HandOverKeeper { node: name(1) });
+    does(&o, Step::UpgradeKeeper { node: name(1) });
     let mut cordoned = o.clone();
     cordoned.nodes[0].cordoned = true;
     holds(&cordoned, HoldReason::AdoptionRefused, "must be upgraded first");
     kubeadm(&mut o).nodes[0].failure = Some("a defect of the keeper".into());
-    does(&o, Step::HandOverKeeper { node: name(1) });
+    does(&o, Step::UpgradeKeeper { node: name(1) });
 }
 
 #[test]
@@ -80,7 +80,7 @@ fn a_copy_of_the_manifest_that_appears_later_is_reported_and_stops_that_release(
 fn an_upgrade_is_rolled_out_once_kubeadm_has_done_all_nodes() {
     let mut o = adopted();
     for node in &mut kubeadm(&mut o).nodes[..2] {
-        (node.custody, node.image) = (Custody::Outdated, "etcd:3.6".into());
+        (node.state, node.image) = (AdoptionState::Outdated, "etcd:3.6".into());
     }
     waits(&o, WaitFor::KubeadmChanges);
     kubeadm(&mut o).nodes[2].image = "etcd:3.6".into();
@@ -94,19 +94,19 @@ fn a_release_unseats_only_once_all_members_are_back() {
     let mut o = adopted();
     kubeadm(&mut o).goal = Goal::Release;
     does(&o, release(2));
-    kubeadm(&mut o).nodes[1..].iter_mut().for_each(|node| node.custody = PREPARED);
+    kubeadm(&mut o).nodes[1..].iter_mut().for_each(|node| node.state = PREPARED);
     assert!(matches!(plan(&o), Plan::Do(Step::MoveLeader { .. })));
-    kubeadm(&mut o).nodes[0].custody = PREPARED;
+    kubeadm(&mut o).nodes[0].state = PREPARED;
     does(&o, Step::LeaveToKubeadm { node: name(2) });
 }
 
 #[test]
 fn nothing_is_adopted_until_every_node_is_prepared() {
-    let unprepared = Custody::Kubeadm { missing: Some("the image".into()) };
+    let unprepared = AdoptionState::Kubeadm { missing: Some("the image".into()) };
     waits(&cluster(&[PREPARED, PREPARED, unprepared.clone()]), WaitFor::MembersPrepared);
-    waits(&cluster(&[PREPARED, Custody::Adopted, unprepared]), WaitFor::MembersPrepared);
-    waits(&cluster(&[PREPARED, Custody::Adopted, Custody::Unknown]), WaitFor::Agents);
-    let mut o = cluster(&[PREPARED, Custody::Adopted, PREPARED]);
+    waits(&cluster(&[PREPARED, AdoptionState::Adopted, unprepared]), WaitFor::MembersPrepared);
+    waits(&cluster(&[PREPARED, AdoptionState::Adopted, AdoptionState::Unknown]), WaitFor::Agents);
+    let mut o = cluster(&[PREPARED, AdoptionState::Adopted, PREPARED]);
     kubeadm(&mut o).nodes.pop();
     waits(&o, WaitFor::Agents);
 }
@@ -120,11 +120,11 @@ fn a_sole_member_is_compared_with_nothing() {
 
 #[test]
 fn an_unsupported_manifest_stops_a_release_only_where_the_keeper_runs_the_member() {
-    let mut o = cluster(&[Custody::Adopted, Custody::Adopted, unsupported(false)]);
+    let mut o = cluster(&[AdoptionState::Adopted, AdoptionState::Adopted, unsupported(false)]);
     holds(&o, HoldReason::AdoptionRefused, "on cp3");
     kubeadm(&mut o).goal = Goal::Release;
     does(&o, release(2));
-    kubeadm(&mut o).nodes[2].custody = unsupported(true);
+    kubeadm(&mut o).nodes[2].state = unsupported(true);
     holds(&o, HoldReason::AdoptionRefused, "on cp3");
 }
 
@@ -145,7 +145,7 @@ fn a_member_is_restarted_only_if_its_agent_reports_and_the_others_form_a_quorum(
 
 #[test]
 fn the_next_member_waits_for_the_handover_and_the_time_to_settle() {
-    let mut o = cluster(&[PREPARED, Custody::Adopted, PREPARED]);
+    let mut o = cluster(&[PREPARED, AdoptionState::Adopted, PREPARED]);
     kubeadm(&mut o).requested_at = Some(NOW - ms(69_999));
     waits(&o, WaitFor::MembersSettle);
     assert!(matches!(plan(&o), Plan::Wait { requeue_after, .. }
@@ -157,7 +157,7 @@ fn the_next_member_waits_for_the_handover_and_the_time_to_settle() {
 #[test]
 fn a_member_that_kubeadm_has_added_is_adopted_once_the_control_plane_is_quiet() {
     let mut o = adopted();
-    kubeadm(&mut o).nodes[2].custody = PREPARED;
+    kubeadm(&mut o).nodes[2].state = PREPARED;
     kubeadm(&mut o).backup = Backup::None;
     does(&o, adopt(3));
     kubeadm(&mut o).changed_at = NOW - secs(299);
@@ -169,7 +169,7 @@ fn a_member_that_kubeadm_has_added_is_adopted_once_the_control_plane_is_quiet() 
 
 #[test]
 fn a_second_member_is_adopted_only_with_consent_because_a_third_usually_follows() {
-    let mut o = cluster(&[Custody::Adopted, PREPARED]);
+    let mut o = cluster(&[AdoptionState::Adopted, PREPARED]);
     kubeadm(&mut o).was_adopted = true;
     waits(&o, WaitFor::KubeadmChanges);
     kubeadm(&mut o).allows_pause = true;
@@ -178,10 +178,10 @@ fn a_second_member_is_adopted_only_with_consent_because_a_third_usually_follows(
 
 #[test]
 fn a_leader_is_released_in_place_only_if_it_is_alone() {
-    let mut o = cluster(&[Custody::Adopted]);
+    let mut o = cluster(&[AdoptionState::Adopted]);
     kubeadm(&mut o).goal = Goal::Release;
     does(&o, Step::ReleaseMember { node: name(1), restart: Restart::Overruled });
-    let mut o = cluster(&[Custody::Adopted, PREPARED]);
+    let mut o = cluster(&[AdoptionState::Adopted, PREPARED]);
     kubeadm(&mut o).goal = Goal::Release;
     does(&o, Step::MoveLeader { from: id(1), to: id(2) });
 }
@@ -192,6 +192,6 @@ fn databases_are_defragmented_only_once_the_keepers_run_all_members() {
     o.space.defragment = crate::Defragment::Always;
     o.space.databases = vec![Database { in_use: 1 << 20, ..database_for(id(2), 8) }];
     does(&o, Step::Defragment { member: id(2) });
-    kubeadm(&mut o).nodes[2].custody = PREPARED;
+    kubeadm(&mut o).nodes[2].state = PREPARED;
     does(&o, adopt(3));
 }
