@@ -2,6 +2,7 @@
 
 use etcd_operator_types::{ClusterPhase, PivotPhase};
 
+use crate::base::seat_of;
 use crate::{Boot, Etcd, HoldReason, Observed, Plan, Step, Tombstone, WaitFor};
 
 /// A plan, with the phases in which it leaves the cluster.
@@ -31,9 +32,7 @@ impl Decision {
 
 fn cluster_phase(o: &Observed, plan: &Plan) -> ClusterPhase {
     if let Etcd::Known { members, .. } = &o.etcd
-        && members
-            .iter()
-            .any(|m| !m.is_learner && o.seats.iter().any(|s| m.peer_urls.contains(&s.peer_url)))
+        && members.iter().any(|m| !m.is_learner && seat_of(o, m).is_some())
     {
         return ClusterPhase::Running;
     }

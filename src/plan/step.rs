@@ -43,121 +43,64 @@ impl Plan {
     pub(crate) fn wait(what: WaitFor) -> Self {
         Self::Wait { what, requeue_after: FAST_REQUEUE }
     }
+
+    pub(crate) fn wait_slowly(what: WaitFor) -> Self {
+        Self::Wait { what, requeue_after: SLOW_REQUEUE }
+    }
 }
 
-/// One step.
+/// One step. `node` is the node of the seat that it concerns, and `member` the ID of the member.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, IntoStaticStr)]
+#[allow(missing_docs, reason = "the same fields recur in most variants")]
 pub enum Step {
     /// Ask the agents to check their nodes.
     RunPreflight,
     /// Have boot etcd's agent take a snapshot.
     SnapshotBoot,
     /// Assign seats to these nodes. Their keepers start, check the image and wait.
-    AssignSeats {
-        /// The nodes.
-        nodes: Vec<NodeName>,
-    },
+    AssignSeats { nodes: Vec<NodeName> },
     /// Record the first member of a new cluster, and then permit its keeper to bootstrap.
-    Found {
-        /// The seat's node.
-        node: NodeName,
-    },
+    Found { node: NodeName },
     /// MemberAdd as learner.
-    AddLearner {
-        /// The seat's node.
-        node: NodeName,
-    },
+    AddLearner { node: NodeName },
     /// Tell the keeper its member ID: it starts etcd.
-    StartMember {
-        /// The seat's node.
-        node: NodeName,
-        /// Its ID.
-        member: MemberId,
-    },
+    StartMember { node: NodeName, member: MemberId },
     /// Ask the agents to count the clients of boot etcd and of the new members.
     CountClients,
     /// MemberPromote.
-    Promote {
-        /// The seat's node.
-        node: NodeName,
-        /// Its ID.
-        member: MemberId,
-    },
+    Promote { node: NodeName, member: MemberId },
     /// Compare hashes; write and read through each new voter.
     CheckGate,
     /// MoveLeader, sent to the leader.
-    MoveLeader {
-        /// The leader.
-        from: MemberId,
-        /// The next leader.
-        to: MemberId,
-    },
+    MoveLeader { from: MemberId, to: MemberId },
     /// Remove boot etcd from the cluster.
-    RemoveBoot {
-        /// Its ID.
-        boot: MemberId,
-        /// Whether it is drained first.
-        how: Removal,
-    },
+    RemoveBoot { boot: MemberId, how: Removal },
     /// Withdraw a request to stop boot etcd that no agent has carried out.
     WithdrawBootDrain,
     /// Archive boot etcd's manifest, and leave a tombstone that keeps it from starting.
     TombstoneBoot,
     /// Drain, remove and kill a member. One that does not respond is only removed.
-    RemoveMember {
-        /// The seat's node.
-        node: NodeName,
-        /// Its ID.
-        member: MemberId,
-        /// Why it is removed.
-        cause: RemovalCause,
-    },
+    RemoveMember { node: NodeName, member: MemberId, cause: RemovalCause },
     /// Remove a learner that makes no progress or has lost its data. The eviction is recorded, so
     /// that another node is tried first.
-    Evict {
-        /// The seat's node.
-        node: NodeName,
-        /// Its ID.
-        member: MemberId,
-    },
+    Evict { node: NodeName, member: MemberId },
     /// Release a seat that has no listed member. Its data is archived on the node.
-    Unseat {
-        /// The seat's node.
-        node: NodeName,
-    },
-    /// Give a seat whose node has another address its new URLs: MemberUpdate, then its order.
-    Readdress {
-        /// The seat's node.
-        node: NodeName,
-        /// Its member, if etcd lists one.
-        member: Option<MemberId>,
-    },
+    Unseat { node: NodeName },
+    /// Give a seat whose node has another address its new URLs: MemberUpdate if etcd lists its
+    /// member, then its order.
+    Readdress { node: NodeName, member: Option<MemberId> },
     /// Compare the members' hashes, one member at a time.
     CompareStores,
     /// Remove a member whose hash differs from that of a quorum.
-    RemoveCorrupt {
-        /// The seat's node.
-        node: NodeName,
-        /// Its ID.
-        member: MemberId,
-    },
+    RemoveCorrupt { node: NodeName, member: MemberId },
     /// Disarm a CORRUPT alarm whose member is gone, serves no clients or has the right data.
-    DisarmCorrupt {
-        /// The member that the alarm names.
-        member: MemberId,
-    },
+    DisarmCorrupt { member: MemberId },
     /// Compact the old revisions away, and wait until each member has done so.
     Compact,
     /// Defragment a member's database. The member serves no clients meanwhile.
-    Defragment {
-        /// The member.
-        member: MemberId,
-    },
+    Defragment { member: MemberId },
     /// Disarm a NOSPACE alarm, now that all databases are below their quota.
-    DisarmNoSpace {
-        /// The member that the alarm names.
-        member: MemberId,
-    },
+    DisarmNoSpace { member: MemberId },
     /// Request the checks of a new image, and the snapshot.
     PrepareRollOut,
     /// Have etcd convert its data for the minor version before its own.
@@ -165,69 +108,31 @@ pub enum Step {
     /// Cancel the downgrade.
     CancelDowngrade,
     /// Restart a seat's etcd with the spec's settings and pod.
-    RollOut {
-        /// The seat's node.
-        node: NodeName,
-        /// What its keeper must check right before.
-        restart: Restart,
-    },
+    RollOut { node: NodeName, restart: Restart },
     /// Restore the previous pod of a member that failed to start.
-    RollBack {
-        /// The seat's node.
-        node: NodeName,
-    },
+    RollBack { node: NodeName },
     /// Cancel a restart or a new pod before it is carried out.
     #[strum(serialize = "CallOffRollOut")]
-    CancelRollOut {
-        /// The seat's node.
-        node: NodeName,
-    },
+    CancelRollOut { node: NodeName },
     /// Upgrade a seat's keeper in place to the operator's version, while etcd keeps running.
     #[strum(serialize = "HandOverKeeper")]
-    UpgradeKeeper {
-        /// The seat's node.
-        node: NodeName,
-    },
+    UpgradeKeeper { node: NodeName },
     /// Cancel a keeper's upgrade before it has started.
     #[strum(serialize = "CallOffHandOver")]
-    CancelKeeperUpgrade {
-        /// The seat's node.
-        node: NodeName,
-    },
+    CancelKeeperUpgrade { node: NodeName },
     /// Give a seat to a voter that kubeadm's pod runs. Its keeper and its relay start and wait.
-    SeatVoter {
-        /// Its node.
-        node: NodeName,
-        /// Its ID.
-        member: MemberId,
-    },
+    SeatVoter { node: NodeName, member: MemberId },
     /// Have a node take and verify a backup.
-    BackUp {
-        /// The seat's node.
-        node: NodeName,
-    },
+    BackUp { node: NodeName },
     /// Have the keeper take a member over from kubeadm's pod.
-    AdoptMember {
-        /// The seat's node.
-        node: NodeName,
-        /// What its agent must check right before.
-        restart: Restart,
-    },
+    AdoptMember { node: NodeName, restart: Restart },
     /// Have the keeper give a member back to kubeadm's pod.
-    ReleaseMember {
-        /// The seat's node.
-        node: NodeName,
-        /// What its agent must check right before.
-        restart: Restart,
-    },
+    ReleaseMember { node: NodeName, restart: Restart },
     /// Release the seat of a member that kubeadm's pod runs.
-    LeaveToKubeadm {
-        /// The seat's node.
-        node: NodeName,
-    },
+    LeaveToKubeadm { node: NodeName },
 }
 
-/// What a keeper must check before it restarts its etcd.
+/// What the node must check right before it restarts its etcd.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Restart {
     /// The other voters must form a quorum.

@@ -11,7 +11,7 @@ use quorum::{is_healthy, leaves_a_quorum};
 
 use crate::{
     AgentView, EtcdHealth, HoldReason, KeeperView, ListedMember, MemberId, Node, Observed, Plan,
-    Readiness, Seat, Step, Unreachable, WaitFor, is_data_lost,
+    Readiness, RemovalCause, Seat, Step, Unreachable, WaitFor, is_data_lost,
 };
 
 /// Entries that a learner may lag behind the leader's commit index and still count as caught up. At
@@ -27,6 +27,19 @@ pub(crate) fn listed<'a>(seat: &Seat, members: &'a [ListedMember]) -> Option<&'a
     members.iter().find(|m| seat.url_of.is_none() && m.peer_urls.contains(&seat.peer_url))
 }
 
+/// The seats that have a member, with that member.
+pub(crate) fn seated<'a>(
+    o: &'a Observed,
+    members: &'a [ListedMember],
+) -> impl Iterator<Item = (&'a Seat, &'a ListedMember)> {
+    o.seats.iter().filter_map(|seat| Some((seat, listed(seat, members)?)))
+}
+
+/// The seat at a member's peer URL.
+pub(crate) fn seat_of<'a>(o: &'a Observed, member: &ListedMember) -> Option<&'a Seat> {
+    o.seats.iter().find(|seat| member.peer_urls.contains(&seat.peer_url))
+}
+
 /// Whether a member reports that it is the leader.
 pub(crate) fn leads(member: &ListedMember) -> bool {
     matches!(member.health, EtcdHealth::Healthy { is_leader: true, .. })
@@ -37,19 +50,15 @@ pub(crate) fn is_caught_up(member: &ListedMember) -> bool {
     matches!(member.health, EtcdHealth::Healthy { lag: (now, _), .. } if now <= CAUGHT_UP_ENTRIES)
 }
 
+/// The larger lag of the last two samples, if the member had caught up in both.
+pub(crate) fn steady_lag(member: &ListedMember) -> Option<u64> {
+    let EtcdHealth::Healthy { lag: (now, before), .. } = member.health else { return None };
+    Some(now.max(before?)).filter(|lag| *lag <= CAUGHT_UP_ENTRIES)
+}
+
 /// The best next leader, which is the voter with the least lag in both samples.
-pub(crate) fn successor(ours: &[&ListedMember]) -> Option<MemberId> {
-    ours.iter()
-        .filter_map(|m| match m.health {
-            EtcdHealth::Healthy { lag: (now, Some(before)), .. }
-                if now <= CAUGHT_UP_ENTRIES && before <= CAUGHT_UP_ENTRIES =>
-            {
-                Some((now.max(before), m.id))
-            }
-            EtcdHealth::Healthy { .. } | EtcdHealth::Unhealthy | EtcdHealth::Unknown => None,
-        })
-        .min()
-        .map(|(_, id)| id)
+pub(crate) fn successor(voters: &[&ListedMember]) -> Option<MemberId> {
+    voters.iter().filter_map(|m| Some((steady_lag(m)?, m.id))).min().map(|(_, id)| id)
 }
 
 /// Transfers the leadership to the best of the candidates, or waits until one has caught up.
@@ -58,6 +67,20 @@ pub(crate) fn move_leader(from: MemberId, candidates: &[&ListedMember]) -> Plan 
         Some(to) => Plan::Do(Step::MoveLeader { from, to }),
         None => Plan::wait(WaitFor::VotersHealthy),
     }
+}
+
+/// Takes a step that stops a member. A leader first transfers its leadership to another voter.
+pub(crate) fn as_follower(members: &[ListedMember], member: &ListedMember, step: Step) -> Plan {
+    let others = Vec::from_iter(members.iter().filter(|m| m.id != member.id && !m.is_learner));
+    if leads(member) && !others.is_empty() {
+        move_leader(member.id, &others)
+    } else {
+        Plan::Do(step)
+    }
+}
+
+pub(crate) fn remove_member(seat: &Seat, member: &ListedMember, cause: RemovalCause) -> Plan {
+    Plan::Do(Step::RemoveMember { node: seat.node.clone(), member: member.id, cause })
 }
 
 /// Whether a voter has only just become unhealthy, or is being defragmented. One whose ID is not in
@@ -88,6 +111,12 @@ pub(crate) fn has_lost_data(seat: &Seat) -> bool {
 /// Whether etcd cannot run on the seat's data, or found that it differs from its peers'.
 pub(crate) fn has_corrupt_data(seat: &Seat) -> bool {
     seat.keeper.refusal() == Some(KeeperReason::DataCorrupt)
+}
+
+/// The hold for a seat whose keeper refuses to start etcd.
+pub(crate) fn hold_if_refused(seat: &Seat) -> Option<Plan> {
+    let KeeperView::Refused { reason, message } = &seat.keeper else { return None };
+    Some(refused(seat, reason, message))
 }
 
 pub(crate) fn refused(seat: &Seat, reason: &str, message: &str) -> Plan {

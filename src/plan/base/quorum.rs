@@ -13,9 +13,7 @@ impl Tolerance {
     /// The tolerance of a set of members.
     #[must_use]
     pub fn of(members: &[ListedMember]) -> Self {
-        let voters = members.iter().filter(|m| !m.is_learner);
-        let (count, healthy) =
-            voters.fold((0, 0), |(n, h), m| (n + 1, h + usize::from(is_healthy(m))));
+        let (count, healthy) = count_voters(members);
         Self(to_i64(healthy) - to_i64(quorum_of(count)))
     }
 
@@ -26,6 +24,12 @@ impl Tolerance {
     }
 }
 
+/// The number of voters, and of healthy voters.
+fn count_voters(members: &[ListedMember]) -> (usize, usize) {
+    let voters = members.iter().filter(|m| !m.is_learner);
+    (voters.clone().count(), voters.filter(|m| is_healthy(m)).count())
+}
+
 fn to_i64(n: usize) -> i64 {
     i64::try_from(n).unwrap_or(i64::MAX)
 }
@@ -33,10 +37,7 @@ fn to_i64(n: usize) -> i64 {
 /// Whether a member responds, has a leader and has no alarm.
 #[must_use]
 pub fn is_healthy(member: &ListedMember) -> bool {
-    match member.health {
-        EtcdHealth::Healthy { .. } => true,
-        EtcdHealth::Unhealthy | EtcdHealth::Unknown => false,
-    }
+    matches!(member.health, EtcdHealth::Healthy { .. })
 }
 
 /// The members as a voluntary step must count them. A member counts as down if its node is cordoned
@@ -63,16 +64,8 @@ fn allowed(before: &[ListedMember], after: &[ListedMember]) -> bool {
 /// Whether `id` may be promoted: it becomes a voter, healthy if it is healthy now.
 #[must_use]
 pub fn may_promote(members: &[ListedMember], id: MemberId) -> bool {
-    let after: Vec<_> = members
-        .iter()
-        .cloned()
-        .map(|mut m| {
-            if m.id == id {
-                m.is_learner = false;
-            }
-            m
-        })
-        .collect();
+    let mut after = members.to_vec();
+    after.iter_mut().filter(|m| m.id == id).for_each(|m| m.is_learner = false);
     allowed(members, &after)
 }
 
@@ -100,7 +93,6 @@ pub fn may_remove(members: &[ListedMember], id: MemberId) -> bool {
 /// voter that is down. So it accepts none while one of three is down, but since 3.5.30 and 3.6.11
 /// it does while one of five is.
 pub(crate) fn takes_a_learner(o: &Observed, members: &[ListedMember]) -> bool {
-    let voters = members.iter().filter(|m| !m.is_learner);
-    let (count, healthy) = voters.fold((0, 0), |(n, h), m| (n + 1, h + usize::from(is_healthy(m))));
+    let (count, healthy) = count_voters(members);
     healthy == count || (o.adds_while_voter_down && healthy >= quorum_of(count + 1))
 }

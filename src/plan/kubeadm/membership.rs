@@ -1,11 +1,9 @@
 //! Follows the members that kubeadm adds and removes.
 
 use crate::base::quorum::{is_healthy, may_remove};
-use crate::base::{leads, listed};
+use crate::base::{leads, listed, remove_member, seat_of};
 use crate::membership::scale_down;
-use crate::{
-    Goal, HoldReason, ListedMember, Observed, Plan, RemovalCause, SLOW_REQUEUE, Seat, Step, WaitFor,
-};
+use crate::{Goal, HoldReason, ListedMember, Observed, Plan, RemovalCause, Seat, Step, WaitFor};
 
 /// Releases the seat of a member that is no longer listed. kubeadm may already have added another
 /// one at the same URL, which the operator must neither start nor promote.
@@ -24,20 +22,18 @@ pub(crate) fn remove_deleted(o: &Observed, members: &[ListedMember]) -> Option<P
             && seat.down_since.is_some_and(|since| o.now.since(since) >= kubeadm.settle)
     };
     o.seats.iter().filter(is_dead).find_map(|seat| {
-        let member = listed(seat, members).filter(|member| !is_healthy(member))?.id;
-        let step =
-            Step::RemoveMember { node: seat.node.clone(), member, cause: RemovalCause::NodeLost };
-        (may_remove(members, member) && members.iter().any(leads)).then_some(Plan::Do(step))
+        let member = listed(seat, members).filter(|member| !is_healthy(member))?;
+        let is_safe = may_remove(members, member.id) && members.iter().any(leads);
+        is_safe.then(|| remove_member(seat, member, RemovalCause::NodeLost))
     })
 }
 
 /// Waits while kubeadm has a member that has no seat yet. Nothing is added or restarted beside it.
 pub(crate) fn await_join(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
-    let has_seat =
-        |it: &ListedMember| o.seats.iter().any(|seat| it.peer_urls.contains(&seat.peer_url));
+    let has_seat = |member| seat_of(o, member).is_some();
     let is_release = o.kubeadm.as_ref()?.goal == Goal::Release;
     (!is_release && !members.iter().all(has_seat))
-        .then_some(Plan::Wait { what: WaitFor::KubeadmChanges, requeue_after: SLOW_REQUEUE })
+        .then_some(Plan::wait_slowly(WaitFor::KubeadmChanges))
 }
 
 /// Only a restore removes healthy members.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::findings;
 use super::preflight::{leave_to_kubeadm, long_pause, refuse, refuse_all};
 use crate::base::quorum::{may_be_down, voluntary};
-use crate::base::{is_agent_available, is_caught_up, leads, listed, move_leader, remove_none_yet};
+use crate::base::{as_follower, is_agent_available, is_caught_up, leads, listed, remove_none_yet};
 use crate::rollout::keeper_upgrade;
 use crate::{
     AdoptionState, Backup, Goal, HoldReason, KeeperBinary, Kubeadm, KubeadmNode, ListedMember,
@@ -102,7 +102,7 @@ pub(crate) fn failed(o: &Observed, _: &[ListedMember]) -> Option<Plan> {
 }
 
 fn await_kubeadm() -> Plan {
-    Plan::Wait { what: WaitFor::KubeadmChanges, requeue_after: SLOW_REQUEUE }
+    Plan::wait_slowly(WaitFor::KubeadmChanges)
 }
 
 /// Waits while kubeadm may be changing the cluster. Two members usually mean that a join or a reset
@@ -175,14 +175,9 @@ fn take_over(
 }
 
 fn release(o: &Observed, kubeadm: &Kubeadm, members: &[ListedMember], target: Target<'_>) -> Plan {
-    let others: Vec<&ListedMember> =
-        members.iter().filter(|it| it.id != target.member.id).collect();
-    obstacle(o, kubeadm, members, target).unwrap_or_else(|| {
-        if leads(target.member) && !others.is_empty() {
-            return move_leader(target.member.id, &others);
-        }
-        Plan::Do(Step::ReleaseMember { node: target.seat.node.clone(), restart: restart(members) })
-    })
+    let step = Step::ReleaseMember { node: target.seat.node.clone(), restart: restart(members) };
+    obstacle(o, kubeadm, members, target)
+        .unwrap_or_else(|| as_follower(members, target.member, step))
 }
 
 /// One or two voters have no quorum during a restart. `long_pause` has already accepted that.

@@ -6,7 +6,7 @@
 //! the alarm is disarmed the API works again, and the member is replaced like any other.
 
 use crate::base::quorum::{is_healthy, may_remove};
-use crate::base::{leads, removal_command, remove_none_yet};
+use crate::base::{leads, removal_command, remove_none_yet, seat_of};
 use crate::{
     EtcdHealth, HoldReason, ListedMember, MemberId, NOBODY, Observed, Plan, Step, Stores, WaitFor,
     quorum_of,
@@ -80,7 +80,7 @@ fn disarm_harmless(members: &[ListedMember], alarmed: &[MemberId], harmless: &[M
 }
 
 fn remove(o: &Observed, members: &[ListedMember], bad: &ListedMember, same: &[MemberId]) -> Plan {
-    let Some(seat) = o.seats.iter().find(|s| bad.peer_urls.contains(&s.peer_url)) else {
+    let Some(seat) = seat_of(o, bad) else {
         let why = format!("{} is not managed by the operator", bad.id);
         return hold(&why, &o.alarmed, repair(members, &[bad.id]));
     };

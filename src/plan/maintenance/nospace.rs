@@ -7,8 +7,8 @@
 use std::time::Duration;
 
 use super::defragment::next;
-use crate::base::is_caught_up;
 use crate::base::quorum::is_healthy;
+use crate::base::{is_caught_up, seat_of};
 use crate::observed::LONGEST_DEFRAGMENTATION;
 use crate::{HoldReason, ListedMember, Observed, Plan, SLOW_REQUEUE, Step, WaitFor};
 
@@ -64,12 +64,12 @@ pub(crate) fn plan(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
 
 /// Whether a voter has been silent for longer than a defragmentation takes, or has no seat.
 fn is_long_down(o: &Observed, member: &ListedMember) -> bool {
-    let seat = o.seats.iter().find(|s| member.peer_urls.contains(&s.peer_url));
+    let seat = seat_of(o, member);
     seat.is_none_or(|s| s.down_since.is_some_and(|at| o.now.since(at) >= LONGEST_DEFRAGMENTATION))
 }
 
 fn describe(o: &Observed, member: &ListedMember) -> String {
-    let seat = o.seats.iter().find(|s| member.peer_urls.contains(&s.peer_url));
+    let seat = seat_of(o, member);
     seat.map_or_else(|| format!("member {}", member.id), |s| format!("{} on {}", member.id, s.node))
 }
 

@@ -12,7 +12,10 @@
 use etcd_operator_types::Timestamp;
 
 use crate::base::quorum::{is_healthy, may_remove, takes_a_learner};
-use crate::base::{has_corrupt_data, has_lost_data, is_prepared, leads, listed, remove_none_yet};
+use crate::base::{
+    has_corrupt_data, has_lost_data, is_prepared, leads, listed, remove_member, remove_none_yet,
+    seated,
+};
 use crate::{HoldReason, ListedMember, Observed, Plan, RemovalCause, Seat, Step, Stores, WaitFor};
 
 /// Removes a lost voter, if that must precede its replacement.
@@ -54,44 +57,35 @@ pub(crate) fn on_corrupt_data(o: &Observed, members: &[ListedMember]) -> Option<
     if !matches!(removal, Plan::Do(_)) {
         return Some(removal);
     }
-    let hold = |why: &str| {
-        Some(Plan::hold(
-            HoldReason::HashMismatch,
-            format!(
-                "etcd on {} cannot run on its data, and {why}; it is not replaced, because its \
-                 data may be the correct copy; {}",
-                seat.node,
-                remove_none_yet(HoldReason::HashMismatch)
-            ),
-        ))
-    };
-    let mut others = members.iter().filter(|m| !m.is_learner && m.id != member.id);
-    match &o.stores {
+    let others = || members.iter().filter(|m| !m.is_learner && m.id != member.id);
+    let why = match &o.stores {
         // A comparison would block the members' writes without deciding anything.
-        _ if !others.all(is_healthy) => {
-            hold("not all other members respond, so their hashes cannot be compared")
+        _ if !others().all(is_healthy) => {
+            "not all other members respond, so their hashes cannot be compared"
         }
-        Stores::NotCompared => Some(Plan::Do(Step::CompareStores)),
-        Stores::Unclear { why } => {
-            hold(&format!("the other members' hashes cannot be compared: {why}"))
+        Stores::NotCompared => return Some(Plan::Do(Step::CompareStores)),
+        Stores::Unclear { why } => &format!("the other members' hashes cannot be compared: {why}"),
+        Stores::Compared { same, other, .. }
+            if other.is_empty() && others().all(|m| same.contains(&m.id)) =>
+        {
+            return Some(removal);
         }
-        Stores::Compared { same, other, .. } => {
-            let mut others = members.iter().filter(|m| !m.is_learner && m.id != member.id);
-            let are_equal = other.is_empty() && others.all(|m| same.contains(&m.id));
-            if are_equal {
-                Some(removal)
-            } else {
-                hold("the other members' hashes are not confirmed to be equal")
-            }
-        }
-    }
+        Stores::Compared { .. } => "the other members' hashes are not confirmed to be equal",
+    };
+    let message = format!(
+        "etcd on {} cannot run on its data, and {why}; it is not replaced, because its data may be \
+         the correct copy; {}",
+        seat.node,
+        remove_none_yet(HoldReason::HashMismatch)
+    );
+    Some(Plan::hold(HoldReason::HashMismatch, message))
 }
 
 fn voters<'a>(
     o: &'a Observed,
     members: &'a [ListedMember],
 ) -> impl Iterator<Item = (&'a Seat, &'a ListedMember)> {
-    o.seats.iter().filter_map(|s| Some((s, listed(s, members).filter(|m| !m.is_learner)?)))
+    seated(o, members).filter(|(_, member)| !member.is_learner)
 }
 
 /// The one voter that another node should replace, because it and its node have been down for long
@@ -156,5 +150,5 @@ fn remove(
     if !members.iter().any(leads) {
         return Plan::wait(WaitFor::VotersHealthy);
     }
-    Plan::Do(Step::RemoveMember { node: seat.node.clone(), member: member.id, cause })
+    remove_member(seat, member, cause)
 }

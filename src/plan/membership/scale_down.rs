@@ -5,11 +5,12 @@ use std::cmp::Reverse;
 use super::{replace, scale_up};
 use crate::base::quorum::{is_healthy, leaves_a_quorum, may_remove, voluntary};
 use crate::base::{
-    is_caught_up, leads, listed, may_be_back_soon, move_leader, overrule, reachability,
+    is_caught_up, leads, may_be_back_soon, move_leader, overrule, reachability, remove_member,
+    seated,
 };
 use crate::{
     ApiServer, FAST_REQUEUE, HoldReason, ListedMember, NodeName, Observed, Plan, RemovalCause,
-    SLOW_REQUEUE, Seat, Step, WaitFor,
+    Seat, WaitFor,
 };
 
 /// How many requests to stop a member may fail before the operator holds.
@@ -18,20 +19,15 @@ const DRAINS: u32 = 3;
 /// Removes one surplus member. Learners come first, then voters that are down, then those whose
 /// node is leaving, then the last follower in the most crowded zone, and the leader last.
 pub(crate) fn plan(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
-    let mut ours: Vec<(&Seat, &ListedMember)> =
-        o.seats.iter().filter_map(|s| listed(s, members).map(|m| (s, m))).collect();
+    let mut ours: Vec<(&Seat, &ListedMember)> = seated(o, members).collect();
     if ours.len() <= replace::wanted_seats(o, members) {
         return None;
     }
     if let Some((seat, learner)) = ours.iter().find(|(_, m)| m.is_learner) {
         if is_about_to_replace(o, &ours) {
-            return Some(Plan::Wait { what: WaitFor::VotersHealthy, requeue_after: SLOW_REQUEUE });
+            return Some(Plan::wait_slowly(WaitFor::VotersHealthy));
         }
-        return Some(Plan::Do(Step::RemoveMember {
-            node: seat.node.clone(),
-            member: learner.id,
-            cause: RemovalCause::ScaleIn,
-        }));
+        return Some(remove_member(seat, learner, RemovalCause::ScaleIn));
     }
     if let Some(plan) = scale_up::unknown_members(o, members) {
         return Some(plan);
@@ -44,7 +40,7 @@ pub(crate) fn plan(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
     let crowd = |seat: &Seat| zones.iter().filter(|z| **z == zone(&seat.node)).count();
     let stays = |seat: &Seat| o.spec.keeps.as_ref() == Some(&seat.node);
     if o.spec.keeps.is_some() && !ours.iter().any(|(s, m)| stays(s) && is_healthy(m)) {
-        return Some(Plan::Wait { what: WaitFor::VotersHealthy, requeue_after: SLOW_REQUEUE });
+        return Some(Plan::wait_slowly(WaitFor::VotersHealthy));
     }
     // A lagging member is of less use than those that stay.
     let place = |(s, m): &(&Seat, &ListedMember)| {
@@ -53,12 +49,9 @@ pub(crate) fn plan(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
     ours.sort_by_key(|own| (place(own), Reverse(crowd(own.0)), Reverse(&own.0.node)));
     let obstacles: Vec<Option<Plan>> =
         ours.iter().map(|(seat, m)| obstacle(o, members, &ours, seat, m)).collect();
-    let chosen = ours
-        .iter()
-        .zip(&obstacles)
-        .position(|((seat, _), obstacle)| obstacle.is_none() && !stays(seat));
-    match chosen.and_then(|index| ours.get(index)) {
-        Some((seat, leaving)) => Some(remove(members, seat, leaving)),
+    let mut candidates = ours.iter().zip(&obstacles);
+    match candidates.find(|((seat, _), obstacle)| obstacle.is_none() && !stays(seat)) {
+        Some(((seat, leaving), _)) => Some(remove(members, seat, leaving)),
         None => obstacles.into_iter().next().flatten(),
     }
 }
@@ -98,11 +91,7 @@ fn remove(members: &[ListedMember], seat: &Seat, leaving: &ListedMember) -> Plan
     if !stay.iter().any(|m| leads(m)) {
         return Plan::wait(WaitFor::VotersHealthy);
     }
-    Plan::Do(Step::RemoveMember {
-        node: seat.node.clone(),
-        member: leaving.id,
-        cause: RemovalCause::ScaleIn,
-    })
+    remove_member(seat, leaving, RemovalCause::ScaleIn)
 }
 
 /// Why a voter cannot be removed now.
@@ -148,10 +137,7 @@ fn obstacle(
     }
     // Until gRPC's longest backoff is over, an API server may be connected only to this member.
     if is_healthy(leaving) && reachability::may_lose_etcd(o, &seen, leaving.id) {
-        return Some(Plan::Wait {
-            what: WaitFor::ApiServersReconnect,
-            requeue_after: SLOW_REQUEUE,
-        });
+        return Some(Plan::wait_slowly(WaitFor::ApiServersReconnect));
     }
     // Otherwise every write would have to wait for the lagging voter.
     let is_behind = |m: &&ListedMember| {

@@ -4,8 +4,8 @@
 use super::{placement, readdress, replace};
 use crate::base::quorum::{is_healthy, may_promote, takes_a_learner};
 use crate::base::{
-    CAUGHT_UP_ENTRIES, is_agent_available, is_prepared, listed, refused, removal_command,
-    remove_none_yet,
+    hold_if_refused, is_agent_available, is_prepared, listed, removal_command, remove_none_yet,
+    seat_of, seated, steady_lag,
 };
 use crate::{
     Address, EtcdHealth, FAST_REQUEUE, HoldReason, KeeperView, ListedMember, MemberId, Observed,
@@ -117,12 +117,8 @@ fn additional_learner<'a>(
 /// beside them.
 pub(crate) fn unknown_members(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
     let boot = o.boot.listed(members).map(|m| m.id);
-    let foreign: Vec<&ListedMember> = members
-        .iter()
-        .filter(|m| {
-            Some(m.id) != boot && !o.seats.iter().any(|s| m.peer_urls.contains(&s.peer_url))
-        })
-        .collect();
+    let is_foreign = |m: &&ListedMember| Some(m.id) != boot && seat_of(o, m).is_none();
+    let foreign: Vec<&ListedMember> = members.iter().filter(is_foreign).collect();
     if foreign.is_empty() {
         return None;
     }
@@ -146,30 +142,18 @@ pub(crate) fn unknown_members(o: &Observed, members: &[ListedMember]) -> Option<
 
 /// The wait or hold for a seat whose image, certificates or disk have not been checked.
 pub(crate) fn unprepared(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
-    for seat in o.seats.iter().filter(|s| listed(s, members).is_none()) {
-        if !is_agent_available(o, seat) {
-            return Some(Plan::wait(WaitFor::Agents));
-        }
-        match &seat.keeper {
-            KeeperView::NotPrepared { .. } => return Some(Plan::wait(WaitFor::MembersPrepared)),
-            KeeperView::Refused { reason, message } => return Some(refused(seat, reason, message)),
-            KeeperView::Waiting { .. } | KeeperView::Running | KeeperView::Stopped => {}
-        }
-    }
-    None
+    o.seats.iter().filter(|s| listed(s, members).is_none()).find_map(|seat| match seat.keeper {
+        _ if !is_agent_available(o, seat) => Some(Plan::wait(WaitFor::Agents)),
+        KeeperView::NotPrepared { .. } => Some(Plan::wait(WaitFor::MembersPrepared)),
+        _ => hold_if_refused(seat),
+    })
 }
 
 /// The hold for a member whose keeper refuses to start it.
 pub(crate) fn refused_member(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
-    let is_listed =
-        |seat: &&Seat| listed(seat, members).is_some_and(|m| seat.ordered == Some(m.id));
-    o.seats.iter().filter(is_listed).find_map(|seat| match &seat.keeper {
-        KeeperView::Refused { reason, message } => Some(refused(seat, reason, message)),
-        KeeperView::NotPrepared { .. }
-        | KeeperView::Waiting { .. }
-        | KeeperView::Running
-        | KeeperView::Stopped => None,
-    })
+    seated(o, members)
+        .filter(|(seat, m)| seat.ordered == Some(m.id))
+        .find_map(|(seat, _)| hold_if_refused(seat))
 }
 
 fn next_for_seat(
@@ -215,35 +199,18 @@ fn next_for_seat(
     if !member.is_learner {
         return None;
     }
-    match caught_up(seat, member) {
-        Err(plan) => Some(plan),
-        Ok(()) => match promotion {
-            Promotion::WhenCaughtUp => Some(
-                replace::remove_lost(o, members)
-                    .unwrap_or_else(|| promote(o, members, seat, member.id)),
-            ),
-            Promotion::ByThePivot => None,
-        },
+    if let Some(hold) = hold_if_refused(seat) {
+        return Some(hold);
     }
-}
-
-fn caught_up(seat: &Seat, member: &ListedMember) -> Result<(), Plan> {
-    match &seat.keeper {
-        KeeperView::Refused { reason, message } => return Err(refused(seat, reason, message)),
-        KeeperView::NotPrepared { .. }
-        | KeeperView::Waiting { .. }
-        | KeeperView::Running
-        | KeeperView::Stopped => {}
+    if !is_healthy(member) {
+        return Some(Plan::wait(WaitFor::LearnerStarts));
     }
-    match member.health {
-        EtcdHealth::Unknown | EtcdHealth::Unhealthy => Err(Plan::wait(WaitFor::LearnerStarts)),
-        EtcdHealth::Healthy { lag: (now, Some(before)), .. }
-            if now <= CAUGHT_UP_ENTRIES && before <= CAUGHT_UP_ENTRIES =>
-        {
-            Ok(())
-        }
-        EtcdHealth::Healthy { .. } => Err(Plan::wait(WaitFor::LearnerCatchesUp)),
+    if steady_lag(member).is_none() {
+        return Some(Plan::wait(WaitFor::LearnerCatchesUp));
     }
+    (promotion == Promotion::WhenCaughtUp).then(|| {
+        replace::remove_lost(o, members).unwrap_or_else(|| promote(o, members, seat, member.id))
+    })
 }
 
 /// Promotes the learner if all remaining voters are healthy. After the pivot, an unhealthy one

@@ -67,31 +67,21 @@ pub enum Snapshot {
     Impossible,
 }
 
-/// The drain of boot etcd, as its node's agent or the `pivot` command reports it.
+/// The drain of boot etcd, as its node's agent or the `pivot` command reports it. Attempts are
+/// counted from 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[allow(missing_docs, reason = "the same field recurs in most variants")]
 pub enum BootDrain {
     /// None was ordered.
     None,
     /// It was requested, and there is no report yet.
-    Ordered {
-        /// The attempt, counted from 1.
-        attempt: u32,
-    },
+    Ordered { attempt: u32 },
     /// SIGTERM was sent.
-    Signalled {
-        /// The attempt, counted from 1.
-        attempt: u32,
-    },
+    Signalled { attempt: u32 },
     /// It was restarted, because it was still a member 10 s after the signal.
-    StartedAgain {
-        /// The attempt, counted from 1.
-        attempt: u32,
-    },
+    StartedAgain { attempt: u32 },
     /// It could not be found or signalled.
-    Failed {
-        /// The attempt, counted from 1.
-        attempt: u32,
-    },
+    Failed { attempt: u32 },
     /// The request was withdrawn, because no `pivot` command is running the boot command. This
     /// becomes `None` once such a command reports that it has started.
     Unanswered,

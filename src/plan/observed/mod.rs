@@ -72,7 +72,7 @@ pub struct Observed {
     pub stores: Stores,
     /// The members' databases.
     pub space: Space,
-    /// The input of the rules in [`crate::kubeadm`], which no other rule reads.
+    /// The input of the rules in [`crate::kubeadm`].
     pub kubeadm: Option<Kubeadm>,
 }
 

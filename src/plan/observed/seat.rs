@@ -153,5 +153,13 @@ pub enum KeeperBinary {
     },
 }
 
+impl KeeperBinary {
+    /// Whether an upgrade has been requested, and has not finished.
+    #[must_use]
+    pub fn is_changing(&self) -> bool {
+        matches!(self, Self::Ordered | Self::Upgrading)
+    }
+}
+
 #[cfg(test)]
 mod tests;

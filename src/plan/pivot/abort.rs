@@ -1,7 +1,7 @@
 //! Rolling a pivot back, until boot etcd is the only member again.
 
 use crate::base::quorum::{is_healthy, may_remove};
-use crate::base::{leads, listed, may_be_back_soon, overrule, successor};
+use crate::base::{leads, may_be_back_soon, move_leader, overrule, remove_member, seated};
 use crate::membership::scale_down::not_stopped;
 use crate::{
     FAST_REQUEUE, HoldReason, ListedMember, Observed, Plan, RemovalCause, Seat, Step, WaitFor,
@@ -22,8 +22,7 @@ pub(super) fn back_to_boot(o: &Observed, members: &[ListedMember]) -> Plan {
              members; bring boot etcd back, or unset selfHosted.abort",
         );
     }
-    let mut listed: Vec<(&Seat, &ListedMember)> =
-        o.seats.iter().filter_map(|s| listed(s, members).map(|m| (s, m))).collect();
+    let mut listed: Vec<(&Seat, &ListedMember)> = seated(o, members).collect();
     listed.sort_by_key(|(_, m)| (!m.is_learner, leads(m), is_healthy(m), m.id));
     let Some((seat, member)) = listed.first() else {
         return match o.seats.first() {
@@ -50,10 +49,8 @@ pub(super) fn back_to_boot(o: &Observed, members: &[ListedMember]) -> Plan {
         // A silent member may be the leader, so voters are removed only once boot etcd is.
         if !leads(boot) {
             let leader = members.iter().find(|m| leads(m));
-            return match (leader, successor(&[boot])) {
-                (Some(leader), Some(to)) => Plan::Do(Step::MoveLeader { from: leader.id, to }),
-                (Some(_), None) | (None, _) => Plan::wait(WaitFor::VotersHealthy),
-            };
+            return leader
+                .map_or(Plan::wait(WaitFor::VotersHealthy), |m| move_leader(m.id, &[boot]));
         }
         if !may_remove(members, member.id) {
             return Plan::wait(WaitFor::VotersHealthy);
@@ -65,9 +62,5 @@ pub(super) fn back_to_boot(o: &Observed, members: &[ListedMember]) -> Plan {
             return plan;
         }
     }
-    Plan::Do(Step::RemoveMember {
-        node: seat.node.clone(),
-        member: member.id,
-        cause: RemovalCause::RollBack,
-    })
+    remove_member(seat, member, RemovalCause::RollBack)
 }

@@ -3,7 +3,7 @@
 use super::gate;
 use super::voters::has_two_voters;
 use crate::base::reachability::CLIENTS_LONGEST_BACKOFF;
-use crate::base::{listed, reachability};
+use crate::base::{reachability, seated};
 use crate::{
     ApiServer, Boot, BootHost, ClientCounts, HoldReason, ListedMember, MemberId, Observed, Plan,
     RemoteClient, Snapshot, Step, WaitFor,
@@ -19,15 +19,14 @@ const FEW_CONNECTIONS: u32 = 4;
 /// reconnect, so they are not compared again while the gate is fresh. With two voters, which must
 /// not last, a passed gate of any age is enough.
 pub(super) fn plan(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
-    let two_voters = has_two_voters(o, members);
-    let is_ours = |id: &MemberId| {
-        o.seats.iter().filter_map(|seat| listed(seat, members)).any(|member| member.id == *id)
-    };
-    if reachability::a_relay_reaches_none(o, is_ours) && !(two_voters && gate::was_passed(o)) {
+    if has_two_voters(o, members) && gate::was_passed(o) {
+        return None;
+    }
+    let is_ours = |id: &MemberId| seated(o, members).any(|(_, member)| member.id == *id);
+    if reachability::a_relay_reaches_none(o, is_ours) {
         return Some(Plan::wait(WaitFor::ApiServersConnect));
     }
     match check_counts(o, members)? {
-        _ if two_voters && gate::was_passed(o) => None,
         Plan::Wait { what: WaitFor::ApiServersConnect, .. }
             if gate::plan(o).is_none() && !is_any_stranded(o) =>
         {

@@ -69,10 +69,7 @@ pub(super) fn plan(o: &Observed) -> Option<Plan> {
 
 /// Whether the gate was passed with the members that are listed now, at whatever time.
 pub(super) fn was_passed(o: &Observed) -> bool {
-    match o.gate {
-        Gate::Passed { .. } => true,
-        Gate::NotChecked | Gate::NotYet { .. } | Gate::HashMismatch { .. } => false,
-    }
+    matches!(o.gate, Gate::Passed { .. })
 }
 
 #[cfg(test)]

@@ -13,9 +13,7 @@ use crate::{
 /// The next upgrade, or what it waits for. All members are healthy when this is called.
 pub(crate) fn plan(o: &Observed, _: &[ListedMember]) -> Option<Plan> {
     // What failed on one node is not tried on the next.
-    if let Some((seat, message)) =
-        o.seats.iter().find_map(|seat| refused(seat).map(|message| (seat, message)))
-    {
+    if let Some((seat, message)) = o.seats.iter().find_map(|seat| Some((seat, refused(seat)?))) {
         return Some(Plan::hold(
             HoldReason::KeeperHandOverFailed,
             format!(
@@ -26,24 +24,13 @@ pub(crate) fn plan(o: &Observed, _: &[ListedMember]) -> Option<Plan> {
             ),
         ));
     }
-    if o.seats
-        .iter()
-        .any(|seat| matches!(seat.binary, KeeperBinary::Ordered | KeeperBinary::Upgrading))
-    {
-        return Some(Plan::Wait {
-            what: WaitFor::KeeperHandOver,
-            requeue_after: SLOW_REQUEUE / 10,
-        });
+    if o.seats.iter().any(|seat| seat.binary.is_changing()) {
+        let requeue_after = SLOW_REQUEUE / 10;
+        return Some(Plan::Wait { what: WaitFor::KeeperHandOver, requeue_after });
     }
-    if !may_begin(o) {
-        return None;
-    }
-    let outdated = o
-        .seats
-        .iter()
-        .filter(|seat| seat.binary == KeeperBinary::Outdated)
-        .min_by_key(|seat| &seat.node)?;
-    Some(Plan::Do(Step::UpgradeKeeper { node: outdated.node.clone() }))
+    let outdated = o.seats.iter().filter(|seat| seat.binary == KeeperBinary::Outdated);
+    let next = outdated.min_by_key(|seat| &seat.node)?;
+    may_begin(o).then(|| Plan::Do(Step::UpgradeKeeper { node: next.node.clone() }))
 }
 
 /// Whether the seats allow an upgrade to start.
@@ -64,14 +51,7 @@ pub(crate) fn cancel(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
 }
 
 fn refused(seat: &Seat) -> Option<&str> {
-    match &seat.binary {
-        KeeperBinary::Refused { message } => Some(message),
-        KeeperBinary::Unknown
-        | KeeperBinary::Current
-        | KeeperBinary::Outdated
-        | KeeperBinary::Ordered
-        | KeeperBinary::Upgrading => None,
-    }
+    if let KeeperBinary::Refused { message } = &seat.binary { Some(message) } else { None }
 }
 
 /// Whether its etcd is running, or left to kubeadm's pod, on a node that is not about to be taken

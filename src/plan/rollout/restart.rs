@@ -9,8 +9,8 @@ use etcd_operator_types::{ROLL_OUT_TIMEOUT, Timestamp};
 use super::keeper_upgrade;
 use crate::base::quorum::{is_healthy, may_be_down, voluntary};
 use crate::base::{
-    is_agent_available, is_caught_up, leads, listed, may_be_back_soon, move_leader, overrule,
-    reachability,
+    as_follower, is_agent_available, is_caught_up, leads, listed, may_be_back_soon, overrule,
+    reachability, seated,
 };
 use crate::membership::replace;
 use crate::{
@@ -46,56 +46,54 @@ const DELIVERED_WITHIN: Duration = Duration::from_secs(30);
 /// The next restart, or what it waits for. Returns `None` if none is needed, or something else
 /// comes first.
 pub(crate) fn plan(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
-    let is_outdated = |seat: &&Seat| seat.runs_with == RunsWith::Outdated;
+    let outdated = || o.seats.iter().filter(|seat| is_outdated(seat));
     // A downgrade without a rollout is cancelled too, because it keeps members from joining.
     let is_idle = o.roll_out_refused.is_some() || o.rolled_back.is_some();
     if o.downgrade == Downgrade::Unwanted || (o.downgrade == Downgrade::Wanted && is_idle) {
         return Some(cancel_downgrade(o, members));
     }
-    if let (Some(_), Some(why)) = (o.seats.iter().find(is_outdated), &o.roll_out_refused) {
+    if let (Some(_), Some(why)) = (outdated().next(), &o.roll_out_refused) {
         return Some(Plan::hold(HoldReason::InvalidSpec, why.clone()));
     }
     // A stopped member is updated at once, which also reverts a bad setting. It waits only while
     // another member has yet to settle.
     let is_restarting = o.seats.iter().any(|seat| seat.runs_with == RunsWith::UnderWay);
     let is_ready = o.roll_out == Preparation::Ready && o.rolled_back.is_none() && !is_restarting;
-    if let Some(seat) =
-        o.seats.iter().filter(is_outdated).find(|seat| is_ready && is_stopped(seat, members))
-    {
-        return Some(apply(seat, Restart::WhileQuorum));
+    if let Some(seat) = outdated().find(|seat| is_ready && is_stopped(seat, members)) {
+        return Some(Plan::Do(roll_out(seat, Restart::WhileQuorum)));
     }
     if let Some(wait) = under_way(o, |_| true) {
         return Some(wait);
     }
-    if let (Some(_), Some(what)) = (o.seats.iter().find(is_outdated), &o.rolled_back) {
+    if let (Some(_), Some(what)) = (outdated().next(), &o.rolled_back) {
         return Some(Plan::hold(HoldReason::RollOutFailed, what.clone()));
     }
     next_restart(o, members)
 }
 
+fn is_outdated(seat: &Seat) -> bool {
+    seat.runs_with == RunsWith::Outdated
+}
+
 /// Chooses the next member, once nothing else has to come first.
 fn next_restart(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
-    let is_outdated = |seat: &&Seat| seat.runs_with == RunsWith::Outdated;
     // A keeper of another version may not report what it runs with, so it is upgraded first. An
     // upgrade that is blocked is not waited for.
     let may_upgrade = members.iter().all(is_healthy) && keeper_upgrade::may_begin(o);
-    let awaits_upgrade = |seat: &Seat| match seat.binary {
-        KeeperBinary::Ordered | KeeperBinary::Upgrading => true,
-        KeeperBinary::Outdated => may_upgrade,
-        KeeperBinary::Unknown | KeeperBinary::Current | KeeperBinary::Refused { .. } => false,
+    let awaits_upgrade = |seat: &Seat| {
+        seat.binary.is_changing() || seat.binary == KeeperBinary::Outdated && may_upgrade
     };
     let is_busy = |seat: &Seat| seat.runs_with == RunsWith::Unknown || awaits_upgrade(seat);
     if o.seats.iter().any(is_busy) {
         return None;
     }
-    if o.seats.iter().any(|seat| is_outdated(&seat))
+    if o.seats.iter().any(is_outdated)
         && let Some(plan) = prepare(o)
     {
         return Some(plan);
     }
     // An unhealthy member comes first, because what it runs with may be the cause.
-    let outdated =
-        o.seats.iter().filter(is_outdated).filter_map(|seat| Some((seat, listed(seat, members)?)));
+    let outdated = seated(o, members).filter(|(seat, _)| is_outdated(seat));
     let (seat, member) =
         outdated.min_by_key(|(seat, member)| (is_caught_up(member), leads(member), &seat.node))?;
     if members.iter().any(|m| m.id != member.id && !is_healthy(m)) {
@@ -139,19 +137,13 @@ fn restart(o: &Observed, members: &[ListedMember], seat: &Seat, member: &ListedM
     // The downgrade is enabled only if a restart can follow. etcd needs the versions of all members
     // for it.
     if o.roll_out == Preparation::Unconverted {
-        let is_known = members.iter().all(is_healthy);
-        return if is_known {
-            Plan::Do(Step::EnableDowngrade)
-        } else {
-            Plan::wait(WaitFor::VotersHealthy)
-        };
+        if !members.iter().all(is_healthy) {
+            return Plan::wait(WaitFor::VotersHealthy);
+        }
+        return Plan::Do(Step::EnableDowngrade);
     }
-    let others: Vec<&ListedMember> =
-        members.iter().filter(|m| m.id != member.id && !m.is_learner).collect();
-    if leads(member) && !others.is_empty() {
-        return move_leader(member.id, &others);
-    }
-    apply(seat, if has_quorum { Restart::WhileQuorum } else { Restart::Overruled })
+    let restart = if has_quorum { Restart::WhileQuorum } else { Restart::Overruled };
+    as_follower(members, member, roll_out(seat, restart))
 }
 
 /// Cancels the downgrade, but not while an older etcd may still be started. The cluster's version
@@ -247,11 +239,11 @@ fn under_way(o: &Observed, counts: impl Fn(&Seat) -> bool) -> Option<Plan> {
 pub(crate) fn remaining(o: &Observed, _: &[ListedMember]) -> Option<Plan> {
     let is_left =
         o.seats.iter().any(|seat| matches!(seat.runs_with, RunsWith::Unknown | RunsWith::Outdated));
-    is_left.then_some(Plan::Wait { what: WaitFor::MemberRestart, requeue_after: SLOW_REQUEUE })
+    is_left.then_some(Plan::wait_slowly(WaitFor::MemberRestart))
 }
 
-fn apply(seat: &Seat, restart: Restart) -> Plan {
-    Plan::Do(Step::RollOut { node: seat.node.clone(), restart })
+fn roll_out(seat: &Seat, restart: Restart) -> Step {
+    Step::RollOut { node: seat.node.clone(), restart }
 }
 
 /// Each API server that lists the member needs another healthy one that it has connected to.
@@ -280,7 +272,7 @@ fn api_servers(
         ));
     }
     (is_healthy(member) && reachability::may_lose_etcd(o, seen, member.id))
-        .then_some(Plan::Wait { what: WaitFor::ApiServersReconnect, requeue_after: SLOW_REQUEUE })
+        .then_some(Plan::wait_slowly(WaitFor::ApiServersReconnect))
 }
 
 /// Cancels a pending restart if another member or node has become unhealthy, or the agent does not

@@ -9,7 +9,7 @@ use crate::base::unreachable;
 use crate::maintenance::{corruption, defragment, leader, nospace};
 use crate::membership::{bootstrap, evict, readdress, replace, scale_down, scale_up};
 use crate::rollout::{keeper_upgrade, restart};
-use crate::{Etcd, HoldReason, ListedMember, Observed, Plan, SLOW_REQUEUE, WaitFor, pivot};
+use crate::{Etcd, HoldReason, ListedMember, Observed, Plan, WaitFor, pivot};
 
 /// The sizes that a cluster may have. etcd recommends at most 7, and 9 still works.
 pub const SIZES: RangeInclusive<u32> = 1..=9;
@@ -112,7 +112,7 @@ fn invalid_size(o: &Observed, _: &[ListedMember]) -> Option<Plan> {
 }
 
 pub(super) fn paused(o: &Observed, _: &[ListedMember]) -> Option<Plan> {
-    o.spec.paused.then_some(Plan::Wait { what: WaitFor::Unpause, requeue_after: SLOW_REQUEUE })
+    o.spec.paused.then_some(Plan::wait_slowly(WaitFor::Unpause))
 }
 
 pub(super) fn etcd_unreachable(o: &Observed, _: &[ListedMember]) -> Option<Plan> {
@@ -121,6 +121,6 @@ pub(super) fn etcd_unreachable(o: &Observed, _: &[ListedMember]) -> Option<Plan>
 }
 
 pub(super) fn unhealthy_members(_: &Observed, members: &[ListedMember]) -> Option<Plan> {
-    let wait = Plan::Wait { what: WaitFor::VotersHealthy, requeue_after: SLOW_REQUEUE };
+    let wait = Plan::wait_slowly(WaitFor::VotersHealthy);
     (!members.iter().all(is_healthy)).then_some(wait)
 }
